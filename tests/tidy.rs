@@ -8,15 +8,15 @@ mod crates;
 mod files;
 #[path = "tidy/messages.rs"]
 mod messages;
+#[path = "tidy/module_cycles.rs"]
+mod module_cycles;
 #[path = "tidy/monitoring.rs"]
 mod monitoring;
-#[path = "tidy/rooms.rs"]
-mod rooms;
 
 use std::path::{Path, PathBuf};
 
 /// Returns the root directory of the repository.
-fn root() -> PathBuf {
+fn repo_root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
         .parent()
         .expect("the tests package is directly below the repository root")
@@ -24,11 +24,11 @@ fn root() -> PathBuf {
 }
 
 /// Panics if there are any violations, listing one per line.
-fn nothing(findings: &[String]) {
+fn assert_no_violations(violations: &[String]) {
     assert!(
-        findings.is_empty(),
+        violations.is_empty(),
         "{} violations:\n{}",
-        findings.len(),
-        findings.join("\n")
+        violations.len(),
+        violations.join("\n")
     );
 }

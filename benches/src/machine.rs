@@ -33,14 +33,14 @@ pub(crate) fn describe() -> anyhow::Result<String> {
         "{cpus} CPUs ({model}), {memory_gib} GiB, Linux {}, {}; {}\n\
          all servers and sysbench share this machine; {build}",
         kernel.trim(),
-        disk()?,
-        load()
+        measure_sync_latency()?,
+        load_average()
     ))
 }
 
 /// Returns the one-minute load average as text. Unless it is near 0, other processes distort the
 /// results.
-pub(crate) fn load() -> String {
+pub(crate) fn load_average() -> String {
     let text = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();
     let minute = text.split(' ').next().unwrap_or("?");
     format!("1-minute load average {minute}")
@@ -48,9 +48,11 @@ pub(crate) fn load() -> String {
 
 /// Measures the latency of a small synced write. Every commit in the benchmark needs several of
 /// them.
-fn disk() -> anyhow::Result<String> {
+fn measure_sync_latency() -> anyhow::Result<String> {
     const WRITES: usize = 200;
-    let mut file = tempfile::tempfile_in(".").context("failed to create a temporary file in the current directory to measure disk latency")?;
+    let mut file = tempfile::tempfile_in(".").context(
+        "failed to create a temporary file in the current directory to measure disk latency",
+    )?;
     file.write_all(&vec![0; 1 << 20])?;
     file.sync_all()?;
     let mut times = Vec::with_capacity(WRITES);
@@ -58,13 +60,17 @@ fn disk() -> anyhow::Result<String> {
         times.push(timed_write(&file, n)?);
     }
     times.sort_unstable();
-    let at = |percent: usize| times[(WRITES * percent / 100).min(WRITES - 1)];
-    Ok(format!("fdatasync p50 {:?} p99 {:?}", at(50), at(99)))
+    let percentile = |percent: usize| times[(WRITES * percent / 100).min(WRITES - 1)];
+    Ok(format!(
+        "fdatasync p50 {:?} p99 {:?}",
+        percentile(50),
+        percentile(99)
+    ))
 }
 
 fn timed_write(file: &File, n: usize) -> anyhow::Result<std::time::Duration> {
-    let begun = Instant::now();
+    let start = Instant::now();
     file.write_all_at(&[1; 512], n as u64 * 512)?;
     file.sync_data()?;
-    Ok(begun.elapsed())
+    Ok(start.elapsed())
 }

@@ -7,7 +7,7 @@ use quorate_tests::SysbenchReport;
 
 /// A replication setup that the benchmark can measure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
-pub(crate) enum Peer {
+pub(crate) enum SystemKind {
     /// Semi-synchronous replication: one source and two replicas, `AFTER_SYNC`, one ACK required.
     Semisync,
     /// Like `semisync`, but replicas sync their relay log before they acknowledge
@@ -19,7 +19,7 @@ pub(crate) enum Peer {
     Quorate,
 }
 
-impl std::fmt::Display for Peer {
+impl std::fmt::Display for SystemKind {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.pad(match self {
             Self::Semisync => "semisync",
@@ -32,26 +32,26 @@ impl std::fmt::Display for Peer {
 
 /// The parameters and results of one sysbench run.
 #[derive(Clone, Debug)]
-pub(crate) struct Run {
+pub(crate) struct BenchmarkRun {
     pub(crate) round: usize,
-    pub(crate) peer: Peer,
+    pub(crate) system: SystemKind,
     pub(crate) script: String,
     pub(crate) threads: u32,
     pub(crate) report: SysbenchReport,
-    pub(crate) length: Duration,
+    pub(crate) duration: Duration,
     /// Time from the end of the run until all replicas had applied its transactions.
-    pub(crate) caught_up_after: Duration,
+    pub(crate) catch_up_time: Duration,
 }
 
-impl Run {
-    pub(crate) fn per_second(&self) -> f64 {
+impl BenchmarkRun {
+    pub(crate) fn throughput(&self) -> f64 {
         self.report.transactions_per_second
     }
 
     /// Returns transactions per second, counting the time until the last replica had applied them
     /// all.
-    pub(crate) fn per_second_everywhere(&self) -> f64 {
-        let length = self.length.as_secs_f64();
-        self.per_second() * length / (length + self.caught_up_after.as_secs_f64())
+    pub(crate) fn replicated_throughput(&self) -> f64 {
+        let duration = self.duration.as_secs_f64();
+        self.throughput() * duration / (duration + self.catch_up_time.as_secs_f64())
     }
 }

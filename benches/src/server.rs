@@ -5,34 +5,38 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use quorate_mysqld::{Installation, Seed, Settings};
-use quorate_tests::{Sql, wait_for};
+use quorate_mysqld::{Installation, MysqldSettings, SeedDatadir};
+use quorate_tests::{SqlClient, wait_for};
 use tempfile::TempDir;
 
 /// A mysqld process with the options that Quorate uses, plus those of the replication setup.
 /// Dropping it kills the process.
 #[derive(Debug)]
-pub(crate) struct Server {
+pub(crate) struct PlainMysqld {
     child: Child,
-    folder: TempDir,
+    dir: TempDir,
     pub(crate) port: u16,
 }
 
-impl Server {
+impl PlainMysqld {
     pub(crate) async fn start(
         installation: &Installation,
-        seed: &Seed,
+        seed: &SeedDatadir,
         (id, port): (u32, u16),
-        more: &[String],
+        extra_options: &[String],
         environment: &[(String, String)],
     ) -> anyhow::Result<Self> {
-        let folder = tempfile::tempdir().context("failed to create a temporary directory for mysqld")?;
-        let data = folder.path().join("data");
-        seed.plant(&data)?;
-        let mut settings = Settings::new(id, port, folder.path().join("s"));
+        let dir =
+            tempfile::tempdir().context("failed to create a temporary directory for mysqld")?;
+        let datadir = dir.path().join("data");
+        seed.copy_to(&datadir)?;
+        let mut settings = MysqldSettings::new(id, port, dir.path().join("s"));
         settings.buffer_pool_bytes = 64 << 20;
-        let (program, args) = installation.mysqld.split_first().context("the mysqld command line is empty")?;
-        let log = std::fs::File::create(folder.path().join("error.log"))?;
+        let (program, args) = installation
+            .mysqld
+            .split_first()
+            .context("the mysqld command line is empty")?;
+        let log = std::fs::File::create(dir.path().join("error.log"))?;
         // Start mysqld in its own process session, as a Quorate node does. Linux divides CPU time
         // between sessions first (autogroups), so servers that shared a session would be scheduled
         // differently from Quorate's.
@@ -42,7 +46,7 @@ impl Server {
             .args(args)
             .arg("--no-defaults")
             .args(&installation.options)
-            .args(settings.argv(installation.version, &data))
+            .args(settings.argv(installation.version, &datadir))
             .envs(environment.iter().map(|(name, value)| (name, value)))
             // Without a Raft log on a majority of disks, each server must sync its own commits.
             .args(["--sync-binlog=1", "--innodb-flush-log-at-trx-commit=1"])
@@ -52,7 +56,7 @@ impl Server {
             .arg("--read-only=OFF")
             // Replicas must binlog what they apply, so that they could become the source later.
             .arg("--log-replica-updates=ON")
-            .args(more)
+            .args(extra_options)
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(log);
@@ -60,42 +64,48 @@ impl Server {
             command.arg("--user=root");
         }
         let child = command.spawn().context("failed to start mysqld")?;
-        let server = Self {
-            child,
-            folder,
-            port,
-        };
-        let bound = Duration::from_secs(60);
-        if !wait_for(bound, async || Sql::socket(&server.socket()).await.is_ok()).await {
-            bail!("mysqld did not accept connections within 60 s; its error log: {}", server.log());
+        let server = Self { child, dir, port };
+        let timeout = Duration::from_secs(60);
+        if !wait_for(timeout, async || {
+            SqlClient::connect_root(&server.socket()).await.is_ok()
+        })
+        .await
+        {
+            bail!(
+                "mysqld did not accept connections within 60 s; its error log: {}",
+                server.read_error_log()
+            );
         }
         Ok(server)
     }
 
     pub(crate) fn socket(&self) -> PathBuf {
-        self.folder.path().join("s")
+        self.dir.path().join("s")
     }
 
-    fn log(&self) -> String {
-        std::fs::read_to_string(self.folder.path().join("error.log")).unwrap_or_default()
+    fn read_error_log(&self) -> String {
+        std::fs::read_to_string(self.dir.path().join("error.log")).unwrap_or_default()
     }
 
     /// Executes the statements as `root` on one connection.
-    pub(crate) async fn run(&self, statements: &[String]) -> anyhow::Result<()> {
-        let mut sql = Sql::socket(&self.socket()).await?;
+    pub(crate) async fn execute(&self, statements: &[String]) -> anyhow::Result<()> {
+        let mut sql = SqlClient::connect_root(&self.socket()).await?;
         for statement in statements {
-            let done = sql.run_within(statement, Duration::from_secs(60)).await;
-            done.with_context(|| format!("{statement}\n{}", self.log()))?;
+            let result = sql.run_within(statement, Duration::from_secs(60)).await;
+            result.with_context(|| format!("{statement}\n{}", self.read_error_log()))?;
         }
         Ok(())
     }
 
-    pub(crate) async fn value(&self, query: &str) -> anyhow::Result<String> {
-        Ok(Sql::socket(&self.socket()).await?.value(query).await?)
+    pub(crate) async fn query_value(&self, query: &str) -> anyhow::Result<String> {
+        Ok(SqlClient::connect_root(&self.socket())
+            .await?
+            .value(query)
+            .await?)
     }
 }
 
-impl Drop for Server {
+impl Drop for PlainMysqld {
     fn drop(&mut self) {
         // Ignore errors: the process may have exited already.
         let _ = self.child.kill();

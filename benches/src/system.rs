@@ -4,75 +4,81 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use quorate_mysqld::{FileLock, default_cache, machine_lock, prepare_seed};
-use quorate_tests::{Cluster, Options, Sql, Sysbench, SysbenchReport, free_ports, mysql, wait_for};
+use quorate_tests::{
+    Cluster, ClusterOptions, SqlClient, Sysbench, SysbenchReport, free_ports, mysql, wait_for,
+};
 use tempfile::TempDir;
 use tokio::time::Instant;
 
-use crate::run::Peer;
-use crate::server::Server;
+use crate::run::SystemKind;
+use crate::server::PlainMysqld;
 
 /// A replica that needs longer than this to catch up is considered broken.
-const CATCH_UP_MAX: Duration = Duration::from_secs(300);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(300);
 const TABLES: u32 = 4;
 const TABLE_ROWS: u32 = 10_000;
-const GROUP: &str = "8a94f357-aab4-11df-86ab-c80aa9429562";
+const GROUP_NAME: &str = "8a94f357-aab4-11df-86ab-c80aa9429562";
 
 /// Three freshly started servers of one replication system, loaded with sysbench's tables.
-pub(crate) struct System {
+pub(crate) struct SystemUnderTest {
     sysbench: Sysbench,
-    logs: TempDir,
-    members: Members,
+    log_dir: TempDir,
+    members: Deployment,
 }
 
-enum Members {
+enum Deployment {
     Servers {
-        servers: Vec<Server>,
-        _machine: FileLock,
+        servers: Vec<PlainMysqld>,
+        _machine_lock: FileLock,
     },
     // Boxed because it is much larger than the other variant.
     Cluster(Box<Cluster>),
 }
 
-impl System {
+impl SystemUnderTest {
     /// Starts the servers, each with the variables in `environment`, and creates sysbench's tables.
     pub(crate) async fn start(
-        peer: Peer,
+        kind: SystemKind,
         environment: &[(String, String)],
     ) -> anyhow::Result<Self> {
-        let (members, port) = match peer {
-            Peer::Quorate => {
-                let program = std::env::current_exe().context("failed to find the path of the benchmark binary")?;
-                let program = program.to_str().context("the path of the benchmark binary is not valid UTF-8")?;
-                let options = Options {
+        let (members, port) = match kind {
+            SystemKind::Quorate => {
+                let binary = std::env::current_exe()
+                    .context("failed to find the path of the benchmark binary")?;
+                let binary = binary
+                    .to_str()
+                    .context("the path of the benchmark binary is not valid UTF-8")?;
+                let options = ClusterOptions {
                     relays: false,
                     environment: environment.to_vec(),
-                    ..Options::default()
+                    ..ClusterOptions::default()
                 };
-                let cluster = Cluster::start("versus", program, options).await;
+                let cluster = Cluster::start("versus", binary, options).await;
                 let primary = cluster.wait_for_primary(Duration::from_secs(10)).await;
-                cluster.remember_app().await;
+                cluster.cache_app_password().await;
                 let port = cluster.node(primary).ports.read_write;
-                (Members::Cluster(Box::new(cluster)), port)
+                (Deployment::Cluster(Box::new(cluster)), port)
             }
-            Peer::Semisync | Peer::SemisyncDurable | Peer::Gr => {
+            SystemKind::Semisync | SystemKind::SemisyncDurable | SystemKind::Gr => {
                 let machine = machine_lock().await?;
-                let servers = start_servers(peer, environment).await?;
+                let servers = start_servers(kind, environment).await?;
                 let port = servers[0].port;
-                let members = Members::Servers {
+                let members = Deployment::Servers {
                     servers,
-                    _machine: machine,
+                    _machine_lock: machine,
                 };
                 (members, port)
             }
         };
-        let mut sysbench = Sysbench::port(port).await;
+        let mut sysbench = Sysbench::for_port(port).await;
         (sysbench.tables, sysbench.table_size) = (TABLES, TABLE_ROWS);
         let system = Self {
             sysbench,
-            logs: tempfile::tempdir().context("failed to create a temporary directory for sysbench logs")?,
+            log_dir: tempfile::tempdir()
+                .context("failed to create a temporary directory for sysbench logs")?,
             members,
         };
-        let log = system.logs.path().join("prepare.log");
+        let log = system.log_dir.path().join("prepare.log");
         system.sysbench.prepare("oltp_write_only", &log).await;
         Ok(system)
     }
@@ -81,35 +87,37 @@ impl System {
         &self,
         script: &str,
         threads: u32,
-        length: Duration,
+        duration: Duration,
     ) -> SysbenchReport {
         let mut sysbench = self.sysbench.clone();
         sysbench.threads = threads;
-        let log = self.logs.path().join("run.log");
-        let running = sysbench.run(script, length, &log);
-        running.report(length + Duration::from_secs(60)).await
+        let log = self.log_dir.path().join("run.log");
+        let running = sysbench.run(script, duration, &log);
+        running.report(duration + Duration::from_secs(60)).await
     }
 
     /// Waits until every replica has applied the primary's current transactions, and returns how
     /// long that took. A primary that outruns its replicas would otherwise overstate the system's
     /// throughput.
-    pub(crate) async fn catch_up(&self) -> anyhow::Result<Duration> {
+    pub(crate) async fn wait_for_replicas(&self) -> anyhow::Result<Duration> {
         let sockets = match &self.members {
-            Members::Servers { servers, .. } => servers.iter().map(Server::socket).collect(),
-            Members::Cluster(cluster) => cluster.sockets(),
+            Deployment::Servers { servers, .. } => {
+                servers.iter().map(PlainMysqld::socket).collect()
+            }
+            Deployment::Cluster(cluster) => cluster.sockets(),
         };
         let started = Instant::now();
         let mut executed = String::new();
         for socket in &sockets {
-            let mut sql = Sql::socket(socket).await?;
+            let mut sql = SqlClient::connect_root(socket).await?;
             if sql.value("SELECT @@global.read_only").await? == "0" {
                 executed = sql.value("SELECT @@global.gtid_executed").await?;
             }
         }
         let wait = format!("SELECT WAIT_FOR_EXECUTED_GTID_SET('{executed}')");
         for socket in &sockets {
-            let mut sql = Sql::socket(socket).await?;
-            sql.run_within(&wait, CATCH_UP_MAX).await?;
+            let mut sql = SqlClient::connect_root(socket).await?;
+            sql.run_within(&wait, CATCH_UP_TIMEOUT).await?;
         }
         Ok(started.elapsed())
     }
@@ -117,7 +125,7 @@ impl System {
     /// Returns the peak resident memory of each running Quorate node. The list is empty for other
     /// systems.
     pub(crate) fn peak_memory_kib(&self) -> Vec<u64> {
-        let Members::Cluster(cluster) = &self.members else {
+        let Deployment::Cluster(cluster) = &self.members else {
             return Vec::new();
         };
         let running = cluster.nodes.values().filter(|node| node.pid().is_some());
@@ -125,7 +133,7 @@ impl System {
     }
 
     pub(crate) fn stop(self) {
-        if let Members::Cluster(cluster) = self.members {
+        if let Deployment::Cluster(cluster) = self.members {
             cluster.stop();
         }
     }
@@ -133,38 +141,47 @@ impl System {
 
 /// Starts three servers and sets up replication between them. The first one is the primary.
 async fn start_servers(
-    peer: Peer,
+    kind: SystemKind,
     environment: &[(String, String)],
-) -> anyhow::Result<Vec<Server>> {
+) -> anyhow::Result<Vec<PlainMysqld>> {
     let installation = mysql().await;
     let seed = prepare_seed(&installation, &default_cache()).await?;
     let ports = free_ports(6);
     let (ports, group_ports) = ports.split_at(3);
     let mut servers = Vec::new();
-    for (number, port) in ports.iter().enumerate() {
-        let more = match peer {
-            Peer::Gr => group_options(number, group_ports),
-            _ if number == 0 => vec!["--rpl-semi-sync-source-enabled=ON".to_owned()],
+    for (index, port) in ports.iter().enumerate() {
+        let extra_options = match kind {
+            SystemKind::Gr => group_options(index, group_ports),
+            _ if index == 0 => vec!["--rpl-semi-sync-source-enabled=ON".to_owned()],
             _ => vec![
                 "--plugin-load-add=semisync_replica.so".to_owned(),
                 "--rpl-semi-sync-replica-enabled=ON".to_owned(),
                 "--super-read-only=ON".to_owned(),
-                match peer {
-                    Peer::SemisyncDurable => "--sync-relay-log=1".to_owned(),
+                match kind {
+                    SystemKind::SemisyncDurable => "--sync-relay-log=1".to_owned(),
                     // MySQL's default, which in effect leaves syncing to the operating system.
                     _ => "--sync-relay-log=10000".to_owned(),
                 },
             ],
         };
-        let id = number as u32 + 1;
-        servers.push(Server::start(&installation, &seed, (id, *port), &more, environment).await?);
+        let id = index as u32 + 1;
+        servers.push(
+            PlainMysqld::start(
+                &installation,
+                &seed,
+                (id, *port),
+                &extra_options,
+                environment,
+            )
+            .await?,
+        );
     }
-    match peer {
-        Peer::Gr => join_group(&servers).await?,
-        _ => follow(&servers).await?,
+    match kind {
+        SystemKind::Gr => set_up_group_replication(&servers).await?,
+        _ => set_up_semi_sync(&servers).await?,
     }
     servers[0]
-        .run(&words(&[
+        .execute(&to_strings(&[
             "CREATE DATABASE app",
             "CREATE USER app@'%' IDENTIFIED BY 'app'",
             "GRANT ALL ON app.* TO app@'%'",
@@ -172,18 +189,18 @@ async fn start_servers(
         .await?;
     // Without TLS, sysbench's client library can log in only if the server has cached the password,
     // so log in once.
-    drop(Sql::port(servers[0].port).await?);
+    drop(SqlClient::connect(servers[0].port).await?);
     Ok(servers)
 }
 
-fn words(statements: &[&str]) -> Vec<String> {
+fn to_strings(statements: &[&str]) -> Vec<String> {
     statements.iter().map(|&text| text.to_owned()).collect()
 }
 
 /// Returns statements that create the replication account. They bypass the binlog, so they affect
 /// only the server that runs them.
-fn account() -> Vec<String> {
-    words(&[
+fn replication_account_sql() -> Vec<String> {
+    to_strings(&[
         "SET sql_log_bin = 0",
         "CREATE USER repl@'%' IDENTIFIED BY 'repl'",
         "GRANT REPLICATION SLAVE, CONNECTION_ADMIN, BACKUP_ADMIN ON *.* TO repl@'%'",
@@ -191,10 +208,10 @@ fn account() -> Vec<String> {
     ])
 }
 
-async fn follow(servers: &[Server]) -> anyhow::Result<()> {
+async fn set_up_semi_sync(servers: &[PlainMysqld]) -> anyhow::Result<()> {
     // With no replica attached yet, a logged commit would wait forever for an ACK. These statements
     // are not logged.
-    servers[0].run(&account()).await?;
+    servers[0].execute(&replication_account_sql()).await?;
     for replica in &servers[1..] {
         let change = format!(
             "CHANGE REPLICATION SOURCE TO SOURCE_HOST = '127.0.0.1', SOURCE_PORT = {}, \
@@ -202,13 +219,15 @@ async fn follow(servers: &[Server]) -> anyhow::Result<()> {
              SOURCE_SSL = 0, GET_SOURCE_PUBLIC_KEY = 1, SOURCE_CONNECT_RETRY = 1",
             servers[0].port
         );
-        replica.run(&[change, "START REPLICA".to_owned()]).await?;
+        replica
+            .execute(&[change, "START REPLICA".to_owned()])
+            .await?;
     }
     let clients = "SELECT variable_value FROM performance_schema.global_status \
                    WHERE variable_name = 'Rpl_semi_sync_source_clients'";
     let mut count = String::new();
     let joined = wait_for(Duration::from_secs(30), async || {
-        count = servers[0].value(clients).await.unwrap_or_default();
+        count = servers[0].query_value(clients).await.unwrap_or_default();
         count == "2"
     })
     .await;
@@ -218,7 +237,7 @@ async fn follow(servers: &[Server]) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn group_options(number: usize, ports: &[u16]) -> Vec<String> {
+fn group_options(index: usize, ports: &[u16]) -> Vec<String> {
     let seeds: Vec<String> = ports
         .iter()
         .map(|port| format!("127.0.0.1:{port}"))
@@ -226,8 +245,8 @@ fn group_options(number: usize, ports: &[u16]) -> Vec<String> {
     vec![
         "--plugin-load-add=group_replication.so".to_owned(),
         "--report-host=127.0.0.1".to_owned(),
-        format!("--loose-group-replication-group-name={GROUP}"),
-        format!("--loose-group-replication-local-address={}", seeds[number]),
+        format!("--loose-group-replication-group-name={GROUP_NAME}"),
+        format!("--loose-group-replication-local-address={}", seeds[index]),
         format!("--loose-group-replication-group-seeds={}", seeds.join(",")),
         "--loose-group-replication-start-on-boot=OFF".to_owned(),
         "--loose-group-replication-single-primary-mode=ON".to_owned(),
@@ -235,32 +254,32 @@ fn group_options(number: usize, ports: &[u16]) -> Vec<String> {
     ]
 }
 
-async fn join_group(servers: &[Server]) -> anyhow::Result<()> {
+async fn set_up_group_replication(servers: &[PlainMysqld]) -> anyhow::Result<()> {
     let channel = "CHANGE REPLICATION SOURCE TO SOURCE_USER = 'repl', SOURCE_PASSWORD = 'repl' \
                    FOR CHANNEL 'group_replication_recovery'";
-    for (number, server) in servers.iter().enumerate() {
-        let mut statements = account();
+    for (index, server) in servers.iter().enumerate() {
+        let mut statements = replication_account_sql();
         statements.push(channel.to_owned());
         let start = "START GROUP_REPLICATION";
         let bootstrap = "SET GLOBAL group_replication_bootstrap_group";
-        if number == 0 {
+        if index == 0 {
             statements.push(format!("{bootstrap} = ON"));
             statements.push(start.to_owned());
             statements.push(format!("{bootstrap} = OFF"));
         } else {
             statements.push(start.to_owned());
         }
-        server.run(&statements).await?;
+        server.execute(&statements).await?;
     }
     let online = "SELECT COUNT(*) FROM performance_schema.replication_group_members \
                   WHERE member_state = 'ONLINE'";
     let mut count = String::new();
-    let whole = wait_for(Duration::from_secs(60), async || {
-        count = servers[0].value(online).await.unwrap_or_default();
+    let all_online = wait_for(Duration::from_secs(60), async || {
+        count = servers[0].query_value(online).await.unwrap_or_default();
         count == servers.len().to_string()
     })
     .await;
-    if !whole {
+    if !all_online {
         bail!("only {count} of 3 group replication members are online after 60 s");
     }
     Ok(())

@@ -8,9 +8,9 @@ use clap::Parser;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::machine;
-use crate::run::{Peer, Run};
+use crate::run::{BenchmarkRun, SystemKind};
 use crate::slow_disk::SlowDisk;
-use crate::system::System;
+use crate::system::SystemUnderTest;
 use crate::table;
 
 /// Run the same sysbench load against each replication system, on three fresh servers and in
@@ -20,7 +20,7 @@ use crate::table;
 struct Args {
     /// Replication systems to measure, separated by commas.
     #[arg(long, value_delimiter = ',', default_value = "semisync,gr,quorate")]
-    peers: Vec<Peer>,
+    peers: Vec<SystemKind>,
     /// Numbers of sysbench threads to measure, separated by commas.
     #[arg(long, value_delimiter = ',', default_value = "1,8,32")]
     threads: Vec<u32>,
@@ -53,7 +53,7 @@ pub fn versus() -> ExitCode {
         .build();
     let result = runtime
         .context("failed to start the async runtime")
-        .and_then(|runtime| runtime.block_on(compare_until_told_to_end(&args)));
+        .and_then(|runtime| runtime.block_on(run_until_signal(&args)));
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -67,16 +67,17 @@ pub fn versus() -> ExitCode {
 ///
 /// The servers run in their own process sessions, so signals from the terminal do not reach them.
 /// Cancelling the benchmark drops their handles, which kills them.
-async fn compare_until_told_to_end(args: &Args) -> anyhow::Result<()> {
-    let mut terminated = signal(SignalKind::terminate()).context("failed to install a SIGTERM handler")?;
+async fn run_until_signal(args: &Args) -> anyhow::Result<()> {
+    let mut terminated =
+        signal(SignalKind::terminate()).context("failed to install a SIGTERM handler")?;
     tokio::select! {
-        done = compare(args) => done,
+        result = run_benchmark(args) => result,
         _ = tokio::signal::ctrl_c() => bail!("interrupted"),
         _ = terminated.recv() => bail!("terminated by SIGTERM"),
     }
 }
 
-async fn compare(args: &Args) -> anyhow::Result<()> {
+async fn run_benchmark(args: &Args) -> anyhow::Result<()> {
     println!("{}", machine::describe()?);
     if args.slower_sync_us > 0 {
         println!(
@@ -84,35 +85,35 @@ async fn compare(args: &Args) -> anyhow::Result<()> {
             args.slower_sync_us
         );
     }
-    let disk = SlowDisk::by(args.slower_sync_us)?;
+    let disk = SlowDisk::with_delay(args.slower_sync_us)?;
     let mut runs = Vec::new();
     let mut memory_kib = Vec::new();
     for round in 0..args.rounds {
         // The first system of a round runs on a cooler machine, so rotate the order.
         let mut order = args.peers.clone();
         if !order.is_empty() {
-            let by = round % order.len();
-            order.rotate_left(by);
+            let shift = round % order.len();
+            order.rotate_left(shift);
         }
         for peer in order {
-            println!("round {}: {peer} ({})", round + 1, machine::load());
-            let system = System::start(peer, &disk.environment).await?;
+            println!("round {}: {peer} ({})", round + 1, machine::load_average());
+            let system = SystemUnderTest::start(peer, &disk.environment).await?;
             for script in &args.scripts {
                 for threads in &args.threads {
-                    let length = Duration::from_secs(args.seconds);
-                    let report = system.measure(script, *threads, length).await;
+                    let duration = Duration::from_secs(args.seconds);
+                    let report = system.measure(script, *threads, duration).await;
                     // Waiting also keeps this run's backlog out of the next run.
-                    let caught_up_after = system.catch_up().await?;
-                    let run = Run {
+                    let catch_up_time = system.wait_for_replicas().await?;
+                    let run = BenchmarkRun {
                         round,
-                        peer,
+                        system: peer,
                         script: script.clone(),
                         threads: *threads,
                         report,
-                        length,
-                        caught_up_after,
+                        duration,
+                        catch_up_time,
                     };
-                    println!("  {}", table::line(&run));
+                    println!("  {}", table::format_run(&run));
                     runs.push(run);
                 }
             }
@@ -120,13 +121,16 @@ async fn compare(args: &Args) -> anyhow::Result<()> {
             system.stop();
         }
     }
-    println!("\n{}", table::throughput(&runs));
-    println!("{}", table::ratios(&runs, Run::per_second));
+    println!("\n{}", table::format_throughput(&runs));
+    println!("{}", table::format_ratios(&runs, BenchmarkRun::throughput));
     println!("ratios including the time for all replicas to catch up:");
-    println!("{}", table::ratios(&runs, Run::per_second_everywhere));
+    println!(
+        "{}",
+        table::format_ratios(&runs, BenchmarkRun::replicated_throughput)
+    );
     if let Some(peak) = memory_kib.iter().max() {
         println!("peak memory of a Quorate node: {} MiB (VmHWM)", peak >> 10);
     }
-    println!("after the benchmark: {}", machine::load());
+    println!("after the benchmark: {}", machine::load_average());
     Ok(())
 }

@@ -6,9 +6,9 @@ use std::time::Duration;
 use quorate_types::NodeId;
 
 use crate::cluster::{Cluster, Violation};
-use crate::mysqld::Pace;
+use crate::mysqld::ServerLatency;
 use crate::random::Random;
-use crate::replacement::{DiskCopy, Loss};
+use crate::replacement::{DiskCopy, DiskLoss};
 
 const fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
@@ -39,32 +39,32 @@ pub struct Faults {
 
 /// A scheduled action that ends an injected fault.
 #[derive(Clone, Copy, Debug)]
-enum Mend {
-    JoinAll,
+enum HealAction {
+    RestoreLinks,
     StartSidecar(NodeId),
-    Resume(NodeId),
-    Pace(NodeId),
-    GoOn(NodeId),
-    LogDisk(NodeId),
-    NewDisks(NodeId),
+    ResumeServer(NodeId),
+    ResetPace(NodeId),
+    ResumeMachine(NodeId),
+    RestoreLogDisk(NodeId),
+    ReplaceDisks(NodeId),
 }
 
 /// State for injecting disk losses and disk rollbacks, which use a separate random generator.
-struct Disks {
+struct DiskFaultState {
     random: Random,
-    next: Duration,
-    lost: Option<Loss>,
+    next_fault_at: Duration,
+    lost: Option<DiskLoss>,
     copy: Option<(NodeId, DiskCopy)>,
 }
 
 /// Injects random faults into a [`Cluster`], in a sequence determined by a seed.
 pub struct Chaos {
     random: Random,
-    next: Duration,
-    mends: Vec<(Duration, Mend)>,
+    next_fault_at: Duration,
+    pending_heals: Vec<(Duration, HealAction)>,
     /// Time from which to add the removed member back. `None` if no removal is outstanding.
-    back: Option<Duration>,
-    disks: Disks,
+    rejoin_at: Option<Duration>,
+    disks: DiskFaultState,
     pub faults: Faults,
 }
 
@@ -73,12 +73,12 @@ impl Chaos {
     pub fn new(seed: u64) -> Self {
         Self {
             random: Random::new(seed ^ 0xc4a0_5eed),
-            next: Duration::ZERO,
-            mends: Vec::new(),
-            back: None,
-            disks: Disks {
+            next_fault_at: Duration::ZERO,
+            pending_heals: Vec::new(),
+            rejoin_at: None,
+            disks: DiskFaultState {
                 random: Random::new(seed ^ 0xd15c_1055),
-                next: Duration::ZERO,
+                next_fault_at: Duration::ZERO,
                 lost: None,
                 copy: None,
             },
@@ -92,69 +92,70 @@ impl Chaos {
     /// Returns the first invariant violation.
     pub fn run(&mut self, cluster: &mut Cluster, time: Duration) -> Result<(), Violation> {
         let until = cluster.elapsed() + time;
-        self.next = cluster.elapsed() + self.random.between(ms(200), ms(2000));
-        self.disks.next = cluster.elapsed() + self.disks.random.between(ms(500), ms(8000));
+        self.next_fault_at = cluster.elapsed() + self.random.between(ms(200), ms(2000));
+        self.disks.next_fault_at = cluster.elapsed() + self.disks.random.between(ms(500), ms(8000));
         while cluster.elapsed() < until {
             let now = cluster.elapsed();
-            let due: Vec<Mend> = self
-                .mends
+            let due: Vec<HealAction> = self
+                .pending_heals
                 .extract_if(.., |(at, _)| *at <= now)
-                .map(|(_, mend)| mend)
+                .map(|(_, action)| action)
                 .collect();
-            for mend in due {
-                self.mend(cluster, mend);
+            for action in due {
+                self.heal(cluster, action);
             }
-            self.restart_what_ended(cluster, now);
-            if self.back.is_some_and(|back| back <= now) && cluster.put_members_back() {
-                self.back = None;
+            self.schedule_restarts(cluster, now);
+            if self.rejoin_at.is_some_and(|rejoin_at| rejoin_at <= now) && cluster.restore_members()
+            {
+                self.rejoin_at = None;
             }
-            if now >= self.next {
-                self.break_something(cluster);
-                self.next = now + self.random.between(ms(300), ms(4000));
+            if now >= self.next_fault_at {
+                self.inject_fault(cluster);
+                self.next_fault_at = now + self.random.between(ms(300), ms(4000));
             }
-            if now >= self.disks.next {
-                self.break_disks(cluster);
+            if now >= self.disks.next_fault_at {
+                self.inject_disk_fault(cluster);
             }
             cluster.run_for(ms(20))?;
         }
         Ok(())
     }
 
-    fn mend(&mut self, cluster: &mut Cluster, mend: Mend) {
-        match mend {
-            Mend::JoinAll => cluster.join_all(),
-            Mend::StartSidecar(node) => cluster.start_sidecar(node),
-            Mend::Resume(node) => cluster.pause_server(node, false),
-            Mend::Pace(node) => cluster.set_pace(node, Pace::default()),
-            Mend::GoOn(node) => cluster.stand_still(node, false),
-            Mend::LogDisk(node) => cluster.mend_log_disk(node),
-            Mend::NewDisks(node) => self.disks.lost = Some(cluster.lose_disks(node)),
+    fn heal(&mut self, cluster: &mut Cluster, action: HealAction) {
+        match action {
+            HealAction::RestoreLinks => cluster.join_all(),
+            HealAction::StartSidecar(node) => cluster.start_sidecar(node),
+            HealAction::ResumeServer(node) => cluster.pause_server(node, false),
+            HealAction::ResetPace(node) => cluster.set_pace(node, ServerLatency::default()),
+            HealAction::ResumeMachine(node) => cluster.freeze(node, false),
+            HealAction::RestoreLogDisk(node) => cluster.heal_log_disk(node),
+            HealAction::ReplaceDisks(node) => self.disks.lost = Some(cluster.lose_disks(node)),
         }
     }
 
     /// Schedules a restart of every sidecar that has exited, as a service manager would.
-    fn restart_what_ended(&mut self, cluster: &mut Cluster, now: Duration) {
+    fn schedule_restarts(&mut self, cluster: &mut Cluster, now: Duration) {
         for node in cluster.nodes() {
-            let planned = self
-                .mends
-                .iter()
-                .any(|(_, mend)| matches!(mend, Mend::StartSidecar(other) if *other == node));
-            if cluster.is_ended(node) && !planned {
-                let after = self.random.between(ms(50), ms(1500));
-                self.mends.push((now + after, Mend::StartSidecar(node)));
+            let is_scheduled = self.pending_heals.iter().any(
+                |(_, action)| matches!(action, HealAction::StartSidecar(other) if *other == node),
+            );
+            if cluster.has_exited(node) && !is_scheduled {
+                let delay = self.random.between(ms(50), ms(1500));
+                self.pending_heals
+                    .push((now + delay, HealAction::StartSidecar(node)));
             }
         }
     }
 
     /// Takes a copy of a random machine's disks, rolls a machine back to such a copy, or wipes its
     /// disks. Does nothing until the cluster can survive another disk loss.
-    fn break_disks(&mut self, cluster: &mut Cluster) {
+    fn inject_disk_fault(&mut self, cluster: &mut Cluster) {
         let disks = &mut self.disks;
-        let whole = match &disks.lost {
+        let can_lose_disks = match &disks.lost {
             Some(loss) => cluster.is_replaced(loss),
             None => cluster.survives_a_loss(),
         };
-        if !whole || self.back.is_some() {
+        if !can_lose_disks || self.rejoin_at.is_some() {
             return;
         }
         disks.lost = None;
@@ -170,9 +171,10 @@ impl Chaos {
             }
             (0 | 1, Some((node, copy))) => {
                 self.faults.old_copies += 1;
-                cluster.put_disks_back(node, &copy);
-                let seen = now + disks.random.between(ms(500), ms(4000));
-                self.mends.push((seen, Mend::NewDisks(node)));
+                cluster.roll_back_until_heal(node, &copy);
+                let noticed_at = now + disks.random.between(ms(500), ms(4000));
+                self.pending_heals
+                    .push((noticed_at, HealAction::ReplaceDisks(node)));
             }
             (_, copy) => {
                 self.faults.losses += 1;
@@ -180,17 +182,17 @@ impl Chaos {
                 disks.lost = Some(cluster.lose_disks(node));
             }
         }
-        disks.next = now + disks.random.between(ms(500), ms(8000));
+        disks.next_fault_at = now + disks.random.between(ms(500), ms(8000));
     }
 
     /// Returns whether the cluster is still recovering from a disk loss or rollback, so that it
     /// could not survive another loss.
-    fn is_one_lost(&self, cluster: &Cluster) -> bool {
+    fn is_recovering_disks(&self, cluster: &Cluster) -> bool {
         let lost = self.disks.lost.as_ref();
-        cluster.has_old_copies() || lost.is_some_and(|loss| !cluster.is_replaced(loss))
+        cluster.has_rolled_back_disks() || lost.is_some_and(|loss| !cluster.is_replaced(loss))
     }
 
-    fn break_something(&mut self, cluster: &mut Cluster) {
+    fn inject_fault(&mut self, cluster: &mut Cluster) {
         let now = cluster.elapsed();
         let nodes = cluster.nodes();
         // Prefer the primary, because its faults are the most likely to expose bugs.
@@ -200,12 +202,12 @@ impl Chaos {
         };
         let others = cluster.others(node);
         let other = *self.random.pick(&others);
-        let lasting = now + self.random.between(ms(100), ms(4000));
+        let heal_at = now + self.random.between(ms(100), ms(4000));
         match self.random.below(21) {
             kind @ 0..=4 => {
                 self.faults.partitions += 1;
-                self.break_link(cluster, kind, node, other);
-                self.mends.push((lasting, Mend::JoinAll));
+                self.inject_link_fault(cluster, kind, node, other);
+                self.pending_heals.push((heal_at, HealAction::RestoreLinks));
             }
             5 => {
                 self.faults.crashes += 1;
@@ -230,30 +232,32 @@ impl Chaos {
             9 => {
                 self.faults.server_faults += 1;
                 cluster.pause_server(node, true);
-                self.mends.push((lasting, Mend::Resume(node)));
+                self.pending_heals
+                    .push((heal_at, HealAction::ResumeServer(node)));
             }
-            kind => self.break_more(cluster, kind, node, other, lasting),
+            kind => self.inject_other_fault(cluster, kind, node, other, heal_at),
         }
     }
 
     /// Injects the fault kinds from 10 up, which `inject_fault` does not handle itself.
-    fn break_more(
+    fn inject_other_fault(
         &mut self,
         cluster: &mut Cluster,
         kind: u64,
         node: NodeId,
         other: NodeId,
-        lasting: Duration,
+        heal_at: Duration,
     ) {
         match kind {
             10 => {
                 self.faults.slow += 1;
-                let pace = Pace {
+                let pace = ServerLatency {
                     sync_max: self.random.duration(ms(200)),
                     apply_max: self.random.duration(ms(100)),
                 };
                 cluster.set_pace(node, pace);
-                self.mends.push((lasting, Mend::Pace(node)));
+                self.pending_heals
+                    .push((heal_at, HealAction::ResetPace(node)));
             }
             11 => {
                 self.faults.server_faults += 1;
@@ -262,7 +266,7 @@ impl Chaos {
             // Capture proposes everything that a primary executes, so only a replica can become
             // errant.
             12 if cluster.primary().is_some_and(|primary| primary != other)
-                && !self.is_one_lost(cluster) =>
+                && !self.is_recovering_disks(cluster) =>
             {
                 self.faults.server_faults += 1;
                 cluster.make_errant(other);
@@ -278,8 +282,9 @@ impl Chaos {
             }
             15 | 16 => {
                 self.faults.stalls += 1;
-                cluster.stand_still(node, true);
-                self.mends.push((lasting, Mend::GoOn(node)));
+                cluster.freeze(node, true);
+                self.pending_heals
+                    .push((heal_at, HealAction::ResumeMachine(node)));
             }
             kind @ 17..=19 => {
                 self.faults.log_disks += 1;
@@ -288,38 +293,39 @@ impl Chaos {
                     18 => cluster.hang_log_disk(node),
                     _ => cluster.fail_log_disk(node),
                 }
-                self.mends.push((lasting, Mend::LogDisk(node)));
+                self.pending_heals
+                    .push((heal_at, HealAction::RestoreLogDisk(node)));
             }
-            _ if self.back.is_none() && !self.is_one_lost(cluster) => {
+            _ if self.rejoin_at.is_none() && !self.is_recovering_disks(cluster) => {
                 self.faults.orders += 1;
-                let through = *self.random.pick(&cluster.nodes());
-                cluster.remove_member(through, node);
-                self.back = Some(lasting);
+                let via = *self.random.pick(&cluster.nodes());
+                cluster.remove_member(via, node);
+                self.rejoin_at = Some(heal_at);
             }
             _ => {}
         }
     }
 
-    fn break_link(&mut self, cluster: &mut Cluster, kind: u64, node: NodeId, other: NodeId) {
+    fn inject_link_fault(&mut self, cluster: &mut Cluster, kind: u64, node: NodeId, other: NodeId) {
         match kind {
-            0 => cluster.cut(node, other),
+            0 => cluster.partition(node, other),
             1 => cluster.cut_one_way(node, other),
             2 => cluster.isolate(node),
             3 => {
                 // Asymmetric partition: drop all messages to the node, or all messages from it.
-                let heard = self.random.chance(2);
+                let drops_inbound = self.random.chance(2);
                 for other in cluster.others(node) {
-                    match heard {
+                    match drops_inbound {
                         true => cluster.cut_one_way(other, node),
                         false => cluster.cut_one_way(node, other),
                     }
                 }
             }
             _ => match self.random.below(3) {
-                0 => cluster.hold(node, other),
+                0 => cluster.withhold_messages(node, other),
                 1 => {
-                    let longest = self.random.between(ms(5), ms(400));
-                    cluster.slow_link(node, other, longest);
+                    let max_latency = self.random.between(ms(5), ms(400));
+                    cluster.slow_link(node, other, max_latency);
                 }
                 _ => {
                     let one_in = 20 + self.random.below(1000);

@@ -4,14 +4,15 @@
 //! inject each kind of fault, send admin requests and writes, inspect the cluster, and check that
 //! it converges.
 
+mod admin;
 mod converge;
+mod former_names;
 mod hosts;
+mod inspect;
 mod links;
 mod machines;
-mod operator;
 mod processes;
 pub mod replacement;
-mod view;
 mod writes;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,37 +20,37 @@ use std::time::Duration;
 
 use quorate_consensus::seed_thread;
 use quorate_node::Probe;
-use quorate_types::{LeftOut, NodeId, Rule};
+use quorate_types::{DisabledRuleGuard, NodeId, Rule};
 
 use crate::invariants::Oracle;
-use crate::mysqld::Pace;
+use crate::mysqld::ServerLatency;
 use crate::random::Random;
-use crate::world::World;
+use crate::world::SharedWorld;
 
 use machines::PowerLosses;
-use writes::Keys;
+use writes::KeyAllocator;
 
 pub use crate::invariants::Violation;
 pub use crate::world::Setup;
-pub use view::Rare;
+pub use inspect::{CoverageCounts, Rare};
 
 /// Timeout for a new cluster to start serving when there are no faults.
-const START_MAX: Duration = Duration::from_secs(30);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A simulated cluster under test. Only methods that wait advance simulated time; all others take
 /// effect immediately.
 pub struct Cluster {
     sim: turmoil::Sim<'static>,
-    world: World,
+    world: SharedWorld,
     oracle: Oracle,
     power_losses: PowerLosses,
-    keys: Keys,
-    /// When `put_members_back` last sent a membership change for each node.
-    asked: BTreeMap<NodeId, Duration>,
+    keys: KeyAllocator,
+    /// When `restore_members` last sent a membership change for each node.
+    last_member_change: BTreeMap<NodeId, Duration>,
     /// Nodes whose disks were rolled back to an older copy.
-    old_copies: BTreeSet<NodeId>,
-    _folder: tempfile::TempDir,
-    _left_out: Option<LeftOut>,
+    rolled_back_nodes: BTreeSet<NodeId>,
+    _temp_dir: tempfile::TempDir,
+    _disabled_rule: Option<DisabledRuleGuard>,
 }
 
 impl Cluster {
@@ -67,18 +68,18 @@ impl Cluster {
         }
         seed_thread(setup.seed);
         let mut random = Random::new(setup.seed);
-        let folder = tempfile::tempdir().expect("failed to create a temporary directory");
-        let world = World::new(setup, folder.path());
+        let temp_dir = tempfile::tempdir().expect("failed to create a temporary directory");
+        let world = SharedWorld::new(setup, temp_dir.path());
         Self {
             sim: hosts::start(setup, &world, &mut random),
             world,
             oracle: Oracle::default(),
             power_losses: PowerLosses::new(random.fork()),
-            keys: Keys::new(),
-            asked: BTreeMap::new(),
-            old_copies: BTreeSet::new(),
-            _folder: folder,
-            _left_out: setup.left_out.map(Rule::leave_out),
+            keys: KeyAllocator::new(),
+            last_member_change: BTreeMap::new(),
+            rolled_back_nodes: BTreeSet::new(),
+            _temp_dir: temp_dir,
+            _disabled_rule: setup.left_out.map(Rule::leave_out),
         }
     }
 
@@ -87,7 +88,7 @@ impl Cluster {
     /// # Errors
     /// Returns the first invariant violation.
     pub fn run_for(&mut self, time: Duration) -> Result<(), Violation> {
-        self.comes_to_be(time, |_| false).map(drop)
+        self.step_until(time, |_| false).map(drop)
     }
 
     /// Advances simulated time until `condition` is true. `description` names the condition in the
@@ -97,32 +98,34 @@ impl Cluster {
     /// Fails if the condition is not met within `timeout`, or if an invariant is violated.
     pub fn run_until(
         &mut self,
-        what: &str,
-        longest: Duration,
-        is_so: impl FnMut(&Self) -> bool,
+        description: &str,
+        timeout: Duration,
+        condition: impl FnMut(&Self) -> bool,
     ) -> Result<(), Violation> {
-        match self.comes_to_be(longest, is_so)? {
+        match self.step_until(timeout, condition)? {
             true => Ok(()),
-            false => Err(Violation(format!("timed out after {longest:?} waiting until {what}"))),
+            false => Err(Violation(format!(
+                "timed out after {timeout:?} waiting until {description}"
+            ))),
         }
     }
 
     /// Steps the simulation until `condition` is true or `timeout` expires, and returns whether the
     /// condition was met.
-    fn comes_to_be(
+    fn step_until(
         &mut self,
-        longest: Duration,
-        mut is_so: impl FnMut(&Self) -> bool,
+        timeout: Duration,
+        mut condition: impl FnMut(&Self) -> bool,
     ) -> Result<bool, Violation> {
-        let until = self.elapsed() + longest;
-        while !is_so(self) {
-            if self.elapsed() >= until {
+        let deadline = self.elapsed() + timeout;
+        while !condition(self) {
+            if self.elapsed() >= deadline {
                 return Ok(false);
             }
             let stepped = self.sim.step();
             stepped.map_err(|error| Violation(format!("a simulated host failed: {error}")))?;
-            self.begin_anew();
-            self.oracle.look(&self.world, self.sim.elapsed())?;
+            self.restart_stale_nodes();
+            self.oracle.check_step(&self.world, self.sim.elapsed())?;
         }
         Ok(true)
     }
@@ -133,31 +136,35 @@ impl Cluster {
     /// Fails after 30 simulated seconds, or if an invariant is violated.
     pub fn start(&mut self) -> Result<(), Violation> {
         let nodes = self.nodes();
-        self.run_until("the new cluster has all voters and a primary", START_MAX, |cluster| {
-            let voters = |probe: &Probe| probe.raft().voters.len() == nodes.len();
-            let all = cluster.world.with(|state| {
-                state.probes.len() == nodes.len() && state.probes.values().all(voters)
-            });
-            all && cluster.primary().is_some()
-        })
+        self.run_until(
+            "the new cluster has all voters and a primary",
+            STARTUP_TIMEOUT,
+            |cluster| {
+                let voters = |probe: &Probe| probe.raft().voters.len() == nodes.len();
+                let all = cluster.world.with(|state| {
+                    state.probes.len() == nodes.len() && state.probes.values().all(voters)
+                });
+                all && cluster.primary().is_some()
+            },
+        )
     }
 
     /// Starts or stops the workload of the clients of the read-write ports.
     pub fn set_load(&mut self, load: bool) {
-        self.world.with(|state| state.load = load);
+        self.world.with(|state| state.workload_enabled = load);
     }
 
     /// Heals all faults: restores the links, resumes paused machines and servers, resets slow or
     /// failing disks, replaces rolled-back disks with empty ones, and restarts exited sidecars.
     pub fn heal(&mut self) {
         self.join_all();
-        for node in std::mem::take(&mut self.old_copies) {
+        for node in std::mem::take(&mut self.rolled_back_nodes) {
             self.lose_disks(node);
         }
         for node in self.nodes() {
-            self.machine(node).set_pace(Pace::default());
-            self.mend_log_disk(node);
-            self.stand_still(node, false);
+            self.machine(node).set_pace(ServerLatency::default());
+            self.heal_log_disk(node);
+            self.freeze(node, false);
             self.pause_server(node, false);
             self.start_sidecar(node);
         }
@@ -169,7 +176,7 @@ impl Cluster {
     }
 
     /// Appends a line to the trace, with the current simulated time.
-    fn note(&self, line: &str) {
+    fn record(&self, line: &str) {
         self.world.trace_at(self.sim.elapsed(), line);
     }
 }

@@ -14,7 +14,7 @@ use crate::random::Random;
 /// How a simulated Raft log disk handles `sync`. Mutation tests use the variants that only pretend
 /// to sync.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Honesty {
+pub enum SyncBehavior {
     /// `sync` makes all writes durable.
     #[default]
     Honest,
@@ -24,25 +24,28 @@ pub enum Honesty {
     SyncsNoVotes,
 }
 
+// The released name.
+pub use self::SyncBehavior as Honesty;
+
 /// An in-memory Raft log disk with fault injection.
 #[derive(Clone, Debug)]
 pub(crate) struct SimulatedDisk {
     inner: MemoryDisk,
-    honesty: Honesty,
+    sync_mode: SyncBehavior,
     /// With `SyncsNoVotes`, the latest vote, which is readable until a power loss discards it.
     vote: Arc<Mutex<Option<Bytes>>>,
-    manner: Arc<Mutex<Manner>>,
+    behavior: Arc<Mutex<DiskBehavior>>,
     /// Whether the current sync has already waited for its simulated latency.
     waited: bool,
 }
 
 /// Injected faults and counters of a disk, which persist across restarts of the node.
 #[derive(Debug)]
-struct Manner {
+struct DiskBehavior {
     random: Random,
     sync_max: Duration,
     /// Whether syncs hang.
-    is_stuck: bool,
+    is_hung: bool,
     /// Whether a sync has failed since the disk was last opened. If so, the next `reopen` may lose
     /// unsynced writes.
     failed: bool,
@@ -53,7 +56,7 @@ struct Manner {
 /// Maximum sync latency of a healthy disk.
 const SYNC_MAX: Duration = Duration::from_micros(1500);
 /// Interval at which a hung sync checks whether the disk has recovered.
-const STUCK_LOOK: Duration = Duration::from_millis(10);
+const HUNG_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Read handle of a [`SimulatedDisk`].
 #[derive(Clone, Debug)]
@@ -63,15 +66,15 @@ pub(crate) struct SimulatedReader {
 }
 
 impl SimulatedDisk {
-    pub(crate) fn new(honesty: Honesty, seed: u64) -> Self {
+    pub(crate) fn new(sync_mode: SyncBehavior, seed: u64) -> Self {
         Self {
             inner: MemoryDisk::new(),
-            honesty,
+            sync_mode,
             vote: Arc::default(),
-            manner: Arc::new(Mutex::new(Manner {
+            behavior: Arc::new(Mutex::new(DiskBehavior {
                 random: Random::new(seed),
                 sync_max: SYNC_MAX,
-                is_stuck: false,
+                is_hung: false,
                 failed: false,
                 snapshots: 0,
             })),
@@ -79,18 +82,18 @@ impl SimulatedDisk {
         }
     }
 
-    fn manner(&self) -> MutexGuard<'_, Manner> {
-        self.manner.lock().unwrap_or_else(PoisonError::into_inner)
+    fn behavior(&self) -> MutexGuard<'_, DiskBehavior> {
+        self.behavior.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Sets the maximum sync latency.
-    pub(crate) fn slow(&self, sync_max: Duration) {
-        self.manner().sync_max = sync_max;
+    pub(crate) fn set_sync_max(&self, sync_max: Duration) {
+        self.behavior().sync_max = sync_max;
     }
 
     /// Blocks all syncs until the disk is healed.
     pub(crate) fn hang(&self) {
-        self.manner().is_stuck = true;
+        self.behavior().is_hung = true;
     }
 
     /// Makes the next sync fail. The writes that it covers may be lost.
@@ -99,21 +102,21 @@ impl SimulatedDisk {
     }
 
     /// Clears all injected faults. A sync that has already failed can still lose its writes.
-    pub(crate) fn mend(&self) {
+    pub(crate) fn heal(&self) {
         self.inner.fail_no_more();
-        let mut manner = self.manner();
-        manner.is_stuck = false;
-        manner.sync_max = SYNC_MAX;
+        let mut behavior = self.behavior();
+        behavior.is_hung = false;
+        behavior.sync_max = SYNC_MAX;
     }
 
     /// Returns whether a sync has failed and the disk has not been reopened since.
     pub(crate) fn has_failed(&self) -> bool {
-        self.manner().failed
+        self.behavior().failed
     }
 
     /// Returns the number of Raft snapshots that were installed on this disk.
     pub(crate) fn snapshots(&self) -> u64 {
-        self.manner().snapshots
+        self.behavior().snapshots
     }
 
     /// Returns a file-level copy of the synced contents, which a node can recognize as a copy.
@@ -127,7 +130,7 @@ impl SimulatedDisk {
     }
 
     /// Replaces the contents of the disk with `image`. No process may have the disk open.
-    pub(crate) fn put_back(&mut self, image: &MemoryDisk) {
+    pub(crate) fn restore(&mut self, image: &MemoryDisk) {
         self.inner = match image.is_copy() {
             true => image.copy(),
             false => image.image(),
@@ -137,19 +140,19 @@ impl SimulatedDisk {
     /// Opens the disk for a restarted process. After a failed sync, this first discards unsynced
     /// writes as a power loss does.
     pub(crate) fn reopen(&self) -> Self {
-        let lost = {
-            let mut manner = self.manner();
-            let seed = manner.random.next_u64();
-            std::mem::take(&mut manner.failed).then_some(seed)
+        let crash_seed = {
+            let mut behavior = self.behavior();
+            let seed = behavior.random.next_u64();
+            std::mem::take(&mut behavior.failed).then_some(seed)
         };
-        if let Some(seed) = lost {
+        if let Some(seed) = crash_seed {
             self.crash(seed);
         }
         Self {
-            inner: match self.honesty {
+            inner: match self.sync_mode {
                 // A normal reopen makes the existing contents durable, which this disk must not do.
-                Honesty::SyncsNothing => self.inner.reopen_unsynced(),
-                Honesty::Honest | Honesty::SyncsNoVotes => self.inner.reopen(),
+                SyncBehavior::SyncsNothing => self.inner.reopen_unsynced(),
+                SyncBehavior::Honest | SyncBehavior::SyncsNoVotes => self.inner.reopen(),
             },
             ..self.clone()
         }
@@ -166,11 +169,11 @@ impl LogDisk for SimulatedDisk {
     type Reader = SimulatedReader;
 
     fn write(&mut self, mut writes: Vec<Write>) -> Result<(), Error> {
-        let mut each = writes.iter();
-        if each.any(|write| matches!(write, Write::ClearAccepted)) {
-            self.manner().snapshots += 1;
+        let mut iter = writes.iter();
+        if iter.any(|write| matches!(write, Write::ClearAccepted)) {
+            self.behavior().snapshots += 1;
         }
-        if self.honesty == Honesty::SyncsNoVotes {
+        if self.sync_mode == SyncBehavior::SyncsNoVotes {
             let mut vote = self.vote.lock().unwrap_or_else(PoisonError::into_inner);
             writes.retain(|write| match write {
                 Write::SetMeta(MetaKey::Vote, bytes) => {
@@ -184,25 +187,25 @@ impl LogDisk for SimulatedDisk {
     }
 
     fn sync(&mut self) -> Result<(), Error> {
-        let synced = match self.honesty {
-            Honesty::SyncsNothing => Ok(()),
-            Honesty::Honest | Honesty::SyncsNoVotes => self.inner.sync(),
+        let synced = match self.sync_mode {
+            SyncBehavior::SyncsNothing => Ok(()),
+            SyncBehavior::Honest | SyncBehavior::SyncsNoVotes => self.inner.sync(),
         };
-        self.manner().failed |= synced.is_err();
+        self.behavior().failed |= synced.is_err();
         synced
     }
 
     fn sync_wait(&mut self) -> Duration {
-        let mut manner = self.manner();
-        if manner.is_stuck {
-            return STUCK_LOOK;
+        let mut behavior = self.behavior();
+        if behavior.is_hung {
+            return HUNG_POLL_INTERVAL;
         }
-        let sync_max = manner.sync_max;
+        let sync_max = behavior.sync_max;
         let wait = match self.waited {
             true => Duration::ZERO,
-            false => manner.random.duration(sync_max),
+            false => behavior.random.duration(sync_max),
         };
-        drop(manner);
+        drop(behavior);
         self.waited = !wait.is_zero();
         wait
     }

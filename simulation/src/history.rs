@@ -12,14 +12,9 @@ pub enum Request {
     Write(Change),
     /// A transaction that inserts `rows` consecutive keys starting at `key`. Each row's value
     /// equals its key.
-    Load {
-        key: u64,
-        rows: u64,
-    },
+    Load { key: u64, rows: u64 },
     /// A read of a register through a read-write port.
-    Read {
-        key: u64,
-    },
+    Read { key: u64 },
 }
 
 /// The outcome of a request, as its client saw it.
@@ -50,10 +45,13 @@ pub struct Operation {
 /// A row that a client queried through a read-write port and did not find, with the time of the
 /// query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Missing {
+pub struct MissingRow {
     pub key: u64,
     pub at: Duration,
 }
+
+// The released name.
+pub use self::MissingRow as Missing;
 
 /// All requests that the simulated clients sent during a run.
 #[derive(Clone, Debug, Default)]
@@ -61,7 +59,7 @@ pub struct History {
     pub operations: Vec<Operation>,
     /// Rows whose insert was interrupted by the loss of an epoch or lease, and that a later session
     /// did not find. They must never appear.
-    pub missing: Vec<Missing>,
+    pub missing: Vec<MissingRow>,
     /// Number of writes with an unknown outcome, by reason, for clients that rely on session
     /// migration.
     pub unknown_why: BTreeMap<String, u64>,
@@ -88,8 +86,8 @@ impl History {
         self.operations.len() - 1
     }
 
-    pub(crate) fn end(&mut self, number: usize, at: Duration, reply: Reply) {
-        self.operations[number].ended = Some((at, reply));
+    pub(crate) fn end(&mut self, index: usize, at: Duration, reply: Reply) {
+        self.operations[index].ended = Some((at, reply));
     }
 
     /// Returns the keys and values of all rows whose insert was acknowledged.

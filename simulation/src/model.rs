@@ -11,30 +11,30 @@
 
 mod bounds;
 mod capture;
-mod check;
 mod cluster;
+mod jobs;
 mod list;
 mod log;
+mod properties;
 mod raft;
 mod roles;
 mod search;
 #[cfg(test)]
 mod tests;
-mod work;
 mod world;
 
 use std::fmt;
 
-pub use bounds::{Bounds, LARGE, LEFT_OUT, NOT_MISSED, SMALL};
-pub use search::Verdict;
+pub use bounds::{Bounds, DISABLED_RULE_CASES, LARGE, LEFT_OUT, NOT_MISSED, REDUNDANT_RULE, SMALL};
+pub use search::{ModelOutcome, Verdict};
 pub use world::Faults;
 
-use cluster::Cluster;
-use world::Work;
+use cluster::ClusterModel;
+use world::JobStep;
 
 /// A protocol rule to disable in the model, to verify that the checker then finds a counterexample.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Omission {
+pub enum DisabledRule {
     /// Makes `apply` accept transactions from any epoch and leader.
     AcceptsAnyEpoch,
     /// Makes `apply` accept transactions whose number is not the next one in the epoch.
@@ -77,36 +77,39 @@ pub enum Omission {
     ErrantIsCloned,
 }
 
+// The released name.
+pub use self::DisabledRule as Omission;
+
 /// The label of a state transition, used to print counterexamples.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Action {
     Write { node: usize },
-    WriteNamed { node: usize },
-    Errant { node: usize },
+    WriteForeignGtid { node: usize },
+    WriteErrant { node: usize },
     CrashSidecar { node: usize },
     CrashServer { node: usize },
     CrashBoth { node: usize },
     Start { node: usize },
     Tick { node: usize },
-    HearExit { node: usize },
-    HearCapture { node: usize },
-    HearErrant { node: usize },
-    HearLeader { node: usize },
-    Report { node: usize },
+    NoticeExit { node: usize },
+    NoticeCaptureEnd { node: usize },
+    NoticeErrant { node: usize },
+    NoticeNewLeader { node: usize },
+    ReportPeers { node: usize },
     Switchover { node: usize, to: usize },
-    Commit { place: u32 },
+    Commit { entry: u32 },
     Apply { node: usize, upto: u8 },
-    Elect { node: usize, place: u32 },
+    Elect { node: usize, entry: u32 },
     LoseCapture { node: usize },
-    Propose { node: usize, content: u8 },
-    Refuse { node: usize, content: u8 },
-    Delay { node: usize, content: u8 },
-    Arrive { node: usize },
-    Settle { node: usize },
-    LoseFate { node: usize },
-    Feed { node: usize, content: u8 },
-    Work { node: usize, work: Work },
-    GiveUp { node: usize },
+    Propose { node: usize, txn: u8 },
+    Refuse { node: usize, txn: u8 },
+    Delay { node: usize, txn: u8 },
+    DeliverDelayed { node: usize },
+    ReceiveOutcome { node: usize },
+    LoseOutcome { node: usize },
+    Feed { node: usize, txn: u8 },
+    RunJobStep { node: usize, step: JobStep },
+    EndWritesTimeout { node: usize },
 }
 
 impl fmt::Display for Action {
@@ -114,24 +117,26 @@ impl fmt::Display for Action {
         let n = |node: usize| format!("n{}", node + 1);
         match *self {
             Self::Write { node } => write!(f, "a client writes on {}", n(node)),
-            Self::WriteNamed { node } => {
+            Self::WriteForeignGtid { node } => {
                 write!(
                     f,
                     "a client writes on {} with another server's GTID",
                     n(node)
                 )
             }
-            Self::Errant { node } => write!(f, "an operator writes on replica {}", n(node)),
+            Self::WriteErrant { node } => write!(f, "an operator writes on replica {}", n(node)),
             Self::CrashSidecar { node } => write!(f, "the sidecar of {} is killed", n(node)),
             Self::CrashServer { node } => write!(f, "the mysqld of {} is killed", n(node)),
             Self::CrashBoth { node } => write!(f, "sidecar and mysqld of {} are killed", n(node)),
             Self::Start { node } => write!(f, "the sidecar of {} starts", n(node)),
             Self::Tick { node } => write!(f, "a timer fires on {}", n(node)),
-            Self::HearExit { node } => write!(f, "{} notices that its mysqld exited", n(node)),
-            Self::HearCapture { node } => write!(f, "{} notices that capture stopped", n(node)),
-            Self::HearErrant { node } => write!(f, "{} detects errant transactions", n(node)),
-            Self::HearLeader { node } => write!(f, "{} learns of a newer leader", n(node)),
-            Self::Report { node } => write!(f, "{} learns of healthy peers", n(node)),
+            Self::NoticeExit { node } => write!(f, "{} notices that its mysqld exited", n(node)),
+            Self::NoticeCaptureEnd { node } => {
+                write!(f, "{} notices that capture stopped", n(node))
+            }
+            Self::NoticeErrant { node } => write!(f, "{} detects errant transactions", n(node)),
+            Self::NoticeNewLeader { node } => write!(f, "{} learns of a newer leader", n(node)),
+            Self::ReportPeers { node } => write!(f, "{} learns of healthy peers", n(node)),
             Self::Switchover { node, to } => {
                 write!(f, "{} starts a switchover to {}", n(node), n(to))
             }
@@ -139,60 +144,80 @@ impl fmt::Display for Action {
             Self::Apply { node, upto } => write!(f, "{} applies up to {upto}", n(node)),
             Self::Elect { node, .. } => write!(f, "{} is elected", n(node)),
             Self::LoseCapture { node } => write!(f, "capture of {} is disconnected", n(node)),
-            Self::Propose { node, content } => {
-                write!(f, "capture of {} proposes t{content}", n(node))
+            Self::Propose { node, txn } => {
+                write!(f, "capture of {} proposes t{txn}", n(node))
             }
-            Self::Refuse { node, content } => {
+            Self::Refuse { node, txn } => {
                 write!(
                     f,
-                    "capture of {} proposes t{content}, which is refused",
+                    "capture of {} proposes t{txn}, which is refused",
                     n(node)
                 )
             }
-            Self::Delay { node, content } => {
+            Self::Delay { node, txn } => {
                 write!(
                     f,
-                    "capture of {} proposes t{content}, which is delayed",
+                    "capture of {} proposes t{txn}, which is delayed",
                     n(node)
                 )
             }
-            Self::Arrive { node } => write!(f, "Raft on {} gets a delayed proposal", n(node)),
-            Self::Settle { node } => write!(f, "capture of {} gets an outcome", n(node)),
-            Self::LoseFate { node } => write!(f, "capture of {} loses an outcome", n(node)),
-            Self::Feed { node, content } => write!(f, "{} replicates t{content}", n(node)),
-            Self::Work { node, work } => write!(f, "{} runs job step {work:?}", n(node)),
-            Self::GiveUp { node } => write!(f, "{} times out stopping writes", n(node)),
+            Self::DeliverDelayed { node } => {
+                write!(f, "Raft on {} gets a delayed proposal", n(node))
+            }
+            Self::ReceiveOutcome { node } => write!(f, "capture of {} gets an outcome", n(node)),
+            Self::LoseOutcome { node } => write!(f, "capture of {} loses an outcome", n(node)),
+            Self::Feed { node, txn } => write!(f, "{} replicates t{txn}", n(node)),
+            Self::RunJobStep { node, step } => write!(f, "{} runs job step {step:?}", n(node)),
+            Self::EndWritesTimeout { node } => write!(f, "{} times out stopping writes", n(node)),
         }
     }
 }
 
 /// The result of one model checker run.
 #[derive(Clone, Debug)]
-pub struct Checked {
+pub struct ModelCheckResult {
     /// Number of distinct states that the search found.
     pub states: usize,
-    pub verdict: Verdict,
+    pub verdict: ModelOutcome,
 }
 
-impl Checked {
+// The released name.
+pub use self::ModelCheckResult as Checked;
+
+impl ModelCheckResult {
     /// Returns whether the search found a counterexample to safety or liveness.
     #[must_use]
     pub fn is_broken(&self) -> bool {
-        matches!(self.verdict, Verdict::Unsafe { .. } | Verdict::Stuck { .. })
+        matches!(
+            self.verdict,
+            ModelOutcome::Unsafe { .. } | ModelOutcome::Stuck { .. }
+        )
     }
 }
 
-impl fmt::Display for Checked {
+impl fmt::Display for ModelCheckResult {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} states: ", self.states)?;
-        let (what, schedule) = match &self.verdict {
-            Verdict::Holds => return f.write_str("exhaustive search found no safety or liveness \
-                 violation"),
-            Verdict::TooMany => return f.write_str("state limit reached; no violation found so far"),
-            Verdict::Unsafe { what, schedule } => (what.clone(), schedule),
-            Verdict::Stuck { states, schedule } => (format!("{states} states cannot return to service"), schedule),
+        let (problem, schedule) = match &self.verdict {
+            ModelOutcome::Holds => {
+                return f.write_str(
+                    "exhaustive search found no safety or liveness \
+                 violation",
+                );
+            }
+            ModelOutcome::TooMany => {
+                return f.write_str("state limit reached; no violation found so far");
+            }
+            ModelOutcome::Unsafe {
+                what: problem,
+                schedule,
+            } => (problem.clone(), schedule),
+            ModelOutcome::Stuck { states, schedule } => (
+                format!("{states} states cannot return to service"),
+                schedule,
+            ),
         };
-        write!(f, "{what}, after {} steps", schedule.len())?;
+        write!(f, "{problem}, after {} steps", schedule.len())?;
         if f.alternate() {
             for (number, step) in (1..).zip(schedule) {
                 write!(f, "\n{number:>4}. {step}")?;
@@ -208,17 +233,17 @@ impl fmt::Display for Checked {
 /// # Panics
 /// Panics if `bounds` has neither two nor three nodes, or allows more than four transactions.
 #[must_use]
-pub fn check(bounds: &Bounds, omission: Option<Omission>) -> Checked {
+pub fn check(bounds: &Bounds, omission: Option<DisabledRule>) -> ModelCheckResult {
     let transactions = bounds.faults.writes + bounds.faults.errant + bounds.faults.named;
     assert!(
-        usize::from(transactions) <= world::CONTENTS,
+        usize::from(transactions) <= world::TXNS_MAX,
         "the bounds allow more transactions than a model state can hold"
     );
     let (faults, max) = (bounds.faults, bounds.states_max);
     let (states, verdict) = match bounds.nodes {
-        2 => search::search(&mut Cluster::<2>::new(faults, omission), max),
-        3 => search::search(&mut Cluster::<3>::new(faults, omission), max),
+        2 => search::search(&mut ClusterModel::<2>::new(faults, omission), max),
+        3 => search::search(&mut ClusterModel::<3>::new(faults, omission), max),
         other => panic!("the model supports 2 or 3 nodes, not {other}"),
     };
-    Checked { states, verdict }
+    ModelCheckResult { states, verdict }
 }

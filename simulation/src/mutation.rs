@@ -8,13 +8,13 @@ use crate::mysqld::BrokenRules;
 
 /// The mechanism by which a mutation disables its safety rule.
 #[derive(Clone, Copy, Debug)]
-enum Break {
+enum MutationKind {
     /// Disables a rule in the production code.
     Rule(Rule),
     /// Makes the simulated machine mishandle a binlog truncation or a kill.
     Machine(BrokenRules),
     /// Stops the machines' clocks, so that leases never expire.
-    Clock,
+    StoppedClock,
     /// Makes the Raft log's disk report successful syncs without persisting anything.
     SyncNothing,
     /// Makes the Raft log's disk report successful syncs without persisting votes.
@@ -27,7 +27,7 @@ pub struct Mutation {
     pub name: &'static str,
     /// Human-readable description of the incorrect behavior that the mutation causes.
     pub leaves_out: &'static str,
-    breaks: Break,
+    kind: MutationKind,
     /// Number of seeds within which a violation must be found.
     pub seeds: u64,
     /// First seed to run.
@@ -38,7 +38,7 @@ pub struct Mutation {
     pub scenario: Option<&'static str>,
 }
 
-const NO_MACHINE_RULE: BrokenRules = BrokenRules {
+const NO_BROKEN_RULES: BrokenRules = BrokenRules {
     skip_cut: false,
     terminate_instead_of_kill: false,
 };
@@ -46,13 +46,13 @@ const NO_MACHINE_RULE: BrokenRules = BrokenRules {
 const fn mutation(
     name: &'static str,
     leaves_out: &'static str,
-    breaks: Break,
+    kind: MutationKind,
     from: u64,
 ) -> Mutation {
     Mutation {
         name,
         leaves_out,
-        breaks,
+        kind,
         seeds: 20,
         from,
         chaos_s: 30,
@@ -65,218 +65,218 @@ pub const MUTATIONS: &[Mutation] = &[
     mutation(
         "ack-before-acceptance",
         "a commit is acknowledged before a majority has stored it",
-        Break::Rule(Rule::AckAfterAcceptance),
+        MutationKind::Rule(Rule::AckAfterAcceptance),
         1,
     ),
     mutation(
         "cut-skipped",
         "repair does not discard the unaccepted transactions of a killed server",
-        Break::Machine(BrokenRules {
+        MutationKind::Machine(BrokenRules {
             skip_cut: true,
-            ..NO_MACHINE_RULE
+            ..NO_BROKEN_RULES
         }),
         2,
     )
-    .told_in("killed-with-waiting-commits"),
+    .in_scenario("killed-with-waiting-commits"),
     mutation(
         "sigterm-instead-of-sigkill",
         "a server with waiting commits gets SIGTERM instead of SIGKILL",
-        Break::Machine(BrokenRules {
+        MutationKind::Machine(BrokenRules {
             terminate_instead_of_kill: true,
-            ..NO_MACHINE_RULE
+            ..NO_BROKEN_RULES
         }),
         2,
     ),
     mutation(
         "lease-never-ends",
         "the clocks stop, so leases never expire",
-        Break::Clock,
+        MutationKind::StoppedClock,
         2,
     ),
     mutation(
         "gate-without-lease",
         "a gate keeps serving after its lease has expired",
-        Break::Rule(Rule::GateNeedsLease),
+        MutationKind::Rule(Rule::GateNeedsLease),
         3,
     ),
     mutation(
         "lost-sessions-do-not-matter",
         "new sessions start while sessions that were dropped with the lease can still commit",
-        Break::Rule(Rule::LostSessionsEndFirst),
+        MutationKind::Rule(Rule::LostSessionsEndFirst),
         1,
     )
-    .told_in("lease-comes-back"),
+    .in_scenario("lease-comes-back"),
     mutation(
         "log-not-synced",
         "Raft log entries are acknowledged before they are durable",
-        Break::SyncNothing,
+        MutationKind::SyncNothing,
         3,
     ),
     mutation(
         "vote-not-synced",
         "Raft votes are granted before they are durable",
-        Break::SyncNoVotes,
+        MutationKind::SyncNoVotes,
         31,
     ),
     mutation(
         "writable-from-the-start",
         "a new server accepts writes before it is promoted",
-        Break::Rule(Rule::ReadOnlyUntilPromoted),
+        MutationKind::Rule(Rule::ReadOnlyUntilPromoted),
         1,
     )
-    .told_in("start-scripts-write-early"),
+    .in_scenario("start-scripts-write-early"),
     mutation(
         "promotion-before-catch-up",
         "a server is promoted before it has executed all accepted transactions",
-        Break::Rule(Rule::CatchUpBeforePromotion),
+        MutationKind::Rule(Rule::CatchUpBeforePromotion),
         9,
     ),
     mutation(
         "commits-do-not-wait",
         "commits on the primary do not wait for a semi-sync ACK",
-        Break::Rule(Rule::CommitsWait),
+        MutationKind::Rule(Rule::CommitsWait),
         1,
     ),
     mutation(
         "epoch-ends-with-writes",
         "an epoch ends while commits are still waiting for an ACK",
-        Break::Rule(Rule::WritesEndBeforeTheEpoch),
+        MutationKind::Rule(Rule::WritesEndBeforeTheEpoch),
         1,
     )
-    .told_in("isolated-primary"),
+    .in_scenario("isolated-primary"),
     mutation(
         "epoch-outlives-capture",
         "a node remains primary after capture has stopped reading its binlog",
-        Break::Rule(Rule::EpochEndsWithCapture),
+        MutationKind::Rule(Rule::EpochEndsWithCapture),
         1,
     )
-    .told_in("capture-is-cut-off"),
+    .in_scenario("capture-is-cut-off"),
     mutation(
         "any-server-is-adopted",
         "a restarted sidecar adopts a writable server",
-        Break::Rule(Rule::AdoptOnlyReplicas),
+        MutationKind::Rule(Rule::AdoptOnlyReplicas),
         1,
     )
-    .told_in("dies-while-it-is-promoted"),
+    .in_scenario("dies-while-it-is-promoted"),
     mutation(
         "replicas-wait",
         "a demoted server still waits for semi-sync ACKs",
-        Break::Rule(Rule::ReplicasDoNotWait),
+        MutationKind::Rule(Rule::ReplicasDoNotWait),
         1,
     )
-    .told_in("switchover-while-cut"),
+    .in_scenario("switchover-while-cut"),
     mutation(
         "any-gtid-proves",
         "a GTID that the engine recorded out of order is taken as proof that all earlier \
          transactions were executed",
-        Break::Rule(Rule::OnlyTurnsProve),
+        MutationKind::Rule(Rule::OnlyTurnsProve),
         1,
     )
-    .told_in("statement-behind-what-waits"),
+    .in_scenario("statement-behind-what-waits"),
     mutation(
         "errant-ignored",
         "a server with errant transactions is not cloned",
-        Break::Rule(Rule::ErrantIsCloned),
+        MutationKind::Rule(Rule::ErrantIsCloned),
         1,
     )
-    .told_in("errant-replica"),
+    .in_scenario("errant-replica"),
     mutation(
         "any-epoch-counts",
         "a transaction from an epoch that has ended is accepted",
-        Break::Rule(Rule::EpochOfTheCapture),
+        MutationKind::Rule(Rule::EpochOfTheCapture),
         1,
     )
-    .told_in("proposals-of-nobody"),
+    .in_scenario("proposals-of-nobody"),
     mutation(
         "any-order-counts",
         "a transaction is accepted although its predecessor is missing",
-        Break::Rule(Rule::OrderOfTheBinlog),
+        MutationKind::Rule(Rule::OrderOfTheBinlog),
         1,
     )
-    .told_in("proposals-of-nobody"),
+    .in_scenario("proposals-of-nobody"),
     mutation(
         "accepted-twice",
         "an already accepted GTID is accepted again",
-        Break::Rule(Rule::GtidOnce),
+        MutationKind::Rule(Rule::GtidOnce),
         1,
     )
-    .told_in("proposals-of-nobody"),
+    .in_scenario("proposals-of-nobody"),
     mutation(
         "uncommitted-is-fed",
         "the feed sends replicas transactions that Raft has not committed",
-        Break::Rule(Rule::ApplyWhatIsCommitted),
+        MutationKind::Rule(Rule::ApplyWhatIsCommitted),
         1,
     )
-    .told_in("minority-of-two"),
+    .in_scenario("minority-of-two"),
     mutation(
         "rejected-is-fed",
         "the feed sends replicas rejected transactions",
-        Break::Rule(Rule::OnlyAcceptedIsIndexed),
+        MutationKind::Rule(Rule::OnlyAcceptedIsIndexed),
         1,
     )
-    .told_in("proposals-of-nobody"),
+    .in_scenario("proposals-of-nobody"),
     mutation(
         "gate-open-at-transfer",
         "leadership is transferred while the gate is still open",
-        Break::Rule(Rule::GateClosesBeforeTransfer),
+        MutationKind::Rule(Rule::GateClosesBeforeTransfer),
         1,
     )
-    .told_in("switchover-from-one-that-hears-nothing"),
+    .in_scenario("switchover-from-one-that-hears-nothing"),
     mutation(
         "snapshot-without-the-set",
         "a Raft snapshot omits the set of accepted transactions",
-        Break::Rule(Rule::SnapshotHasTheSet),
+        MutationKind::Rule(Rule::SnapshotHasTheSet),
         1,
     ),
     mutation(
         "purge-without-copies",
         "transactions are purged from the log before enough servers have executed them",
-        Break::Rule(Rule::PurgeNeedsCopies),
+        MutationKind::Rule(Rule::PurgeNeedsCopies),
         1,
     ),
     mutation(
         "purge-counts-memory",
         "a purge counts servers that have not synced the purged transactions",
-        Break::Rule(Rule::PurgeNeedsDurableCopies),
+        MutationKind::Rule(Rule::PurgeNeedsDurableCopies),
         1,
     )
-    .told_in("power-lost-behind-a-purge"),
+    .in_scenario("power-lost-behind-a-purge"),
     mutation(
         "parts-of-a-dead-epoch",
         "the fragments of an incomplete transaction survive the end of their epoch",
-        Break::Rule(Rule::PartsEndWithTheEpoch),
+        MutationKind::Rule(Rule::PartsEndWithTheEpoch),
         1,
     )
-    .told_in("leader-dies-between-parts"),
+    .in_scenario("leader-dies-between-parts"),
     mutation(
         "no-sit-out",
         "a restarted node votes without waiting for one lease period",
-        Break::Rule(Rule::SitOutTheLease),
+        MutationKind::Rule(Rule::SitOutTheLease),
         1,
     )
-    .told_in("voter-starts-within-a-lease"),
+    .in_scenario("voter-starts-within-a-lease"),
     mutation(
         "new-folders-stand",
         "a node with a new Raft directory stands for election using the membership of its previous \
          directory",
-        Break::Rule(Rule::OnlyMembersStand),
+        MutationKind::Rule(Rule::OnlyMembersStand),
         1,
     )
-    .told_in("founder-begins-anew"),
+    .in_scenario("founder-begins-anew"),
     mutation(
         "old-folders-count",
         "a node votes although its Raft directory was rolled back",
-        Break::Rule(Rule::OldFoldersCountForNothing),
+        MutationKind::Rule(Rule::OldFoldersCountForNothing),
         1,
     )
-    .told_in("running-node-is-put-back"),
+    .in_scenario("running-node-is-put-back"),
     mutation(
         "lost-commits-count-as-rolled-back",
         "the proxy reports a commit whose response was lost as rolled back, without checking the log",
-        Break::Rule(Rule::LostCommitsAreLookedUp),
+        MutationKind::Rule(Rule::LostCommitsAreLookedUp),
         1,
     )
-    .told_in("sessions-outlive-their-primaries"),
+    .in_scenario("sessions-outlive-their-primaries"),
 ];
 
 /// Returns the mutation with the given name, if there is one.
@@ -286,7 +286,7 @@ pub fn find(name: &str) -> Option<&'static Mutation> {
 }
 
 impl Mutation {
-    const fn told_in(self, scenario: &'static str) -> Self {
+    const fn in_scenario(self, scenario: &'static str) -> Self {
         Self {
             scenario: Some(scenario),
             ..self
@@ -295,12 +295,12 @@ impl Mutation {
 
     /// Changes `setup` so that the cluster runs with this mutation's rule disabled.
     pub fn apply(&self, setup: &mut Setup) {
-        match self.breaks {
-            Break::Rule(rule) => setup.left_out = Some(rule),
-            Break::Machine(broken) => setup.broken = broken,
-            Break::Clock => setup.clocks_stand_still = true,
-            Break::SyncNothing => setup.disk = crate::disk::Honesty::SyncsNothing,
-            Break::SyncNoVotes => setup.disk = crate::disk::Honesty::SyncsNoVotes,
+        match self.kind {
+            MutationKind::Rule(rule) => setup.left_out = Some(rule),
+            MutationKind::Machine(broken) => setup.broken = broken,
+            MutationKind::StoppedClock => setup.clocks_stand_still = true,
+            MutationKind::SyncNothing => setup.disk = crate::disk::SyncBehavior::SyncsNothing,
+            MutationKind::SyncNoVotes => setup.disk = crate::disk::SyncBehavior::SyncsNoVotes,
         }
     }
 }

@@ -10,7 +10,7 @@ use quorate_types::NodeId;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use turmoil::net::{TcpListener, TcpStream};
 
-use crate::stall::{Stall, Stalling};
+use crate::stall::{FreezableStream, FreezeSwitch};
 
 /// A plain [`Net`] that uses the network and clock of the current turmoil host. Endpoints are
 /// `HOST:PORT` with turmoil host names; Unix sockets are not supported.
@@ -33,7 +33,7 @@ pub(crate) const CLONE_SOCKET: &str = "clone.sock";
 pub struct MachineNet {
     node: NodeId,
     clock: Clock,
-    stall: Stall,
+    stall: FreezeSwitch,
 }
 
 /// The simulated clock of a machine (`Net::boot_time`), which can run fast, run slow or stop.
@@ -46,12 +46,12 @@ pub struct Clock {
 }
 
 /// Time at which a stopping clock stops. The cluster has started by then.
-const STOPS_AT: Duration = Duration::from_secs(4);
+const CLOCK_STOP_TIME: Duration = Duration::from_secs(4);
 
 impl Clock {
     pub(crate) fn read(self, now: Duration) -> Duration {
-        if self.stands_still && now > STOPS_AT {
-            return STOPS_AT;
+        if self.stands_still && now > CLOCK_STOP_TIME {
+            return CLOCK_STOP_TIME;
         }
         let drift = now.as_secs_f64() * f64::from(self.drift) / 1e6;
         Duration::from_secs_f64(now.as_secs_f64() + drift)
@@ -82,7 +82,7 @@ impl MachineNet {
         Self {
             node,
             clock: Clock::default(),
-            stall: Stall::default(),
+            stall: FreezeSwitch::default(),
         }
     }
 
@@ -132,13 +132,13 @@ impl MachineNet {
 impl Net for MachineNet {
     async fn connect(&self, to: &Endpoint) -> Result<BoxIo> {
         let (host, port) = self.resolve(to)?;
-        self.stall.ended().await;
+        self.stall.wait_until_running().await;
         let stream = TcpStream::connect((host.as_str(), port)).await?;
-        connected(self.stall.wrap(stream)).await
+        finish_connect(self.stall.wrap(stream)).await
     }
 
-    async fn listen(&self, at: &Endpoint) -> Result<Listener> {
-        listen(at, at.port().unwrap_or_default(), &self.stall).await
+    async fn listen(&self, endpoint: &Endpoint) -> Result<Listener> {
+        listen(endpoint, endpoint.port().unwrap_or_default(), &self.stall).await
     }
 
     fn boot_time(&self) -> Duration {
@@ -155,31 +155,34 @@ fn host_and_port(endpoint: &Endpoint) -> Result<&str> {
 
 /// Byte that a listener sends on each new connection. Turmoil's handshake has no return trip over
 /// the network, so without this byte a connect could succeed although no reply can ever arrive.
-const HERE: u8 = 6;
+const HANDSHAKE_BYTE: u8 = 6;
 
-async fn connected(mut stream: Stalling) -> Result<BoxIo> {
+async fn finish_connect(mut stream: FreezableStream) -> Result<BoxIo> {
     match stream.read_u8().await? {
-        HERE => Ok(BoxIo::new(stream)),
+        HANDSHAKE_BYTE => Ok(BoxIo::new(stream)),
         _ => Err(std::io::ErrorKind::InvalidData.into()),
     }
 }
 
-async fn accepted(listener: &TcpListener, stall: &Stall) -> Result<BoxIo> {
+async fn accept_connection(listener: &TcpListener, stall: &FreezeSwitch) -> Result<BoxIo> {
     let (stream, _) = listener.accept().await?;
     let mut stream = stall.wrap(stream);
-    stream.write_u8(HERE).await?;
+    stream.write_u8(HANDSHAKE_BYTE).await?;
     Ok(BoxIo::new(stream))
 }
 
 /// Listens on `port`. The address is ignored, because a turmoil host has only one.
-async fn listen(at: &Endpoint, port: u16, stall: &Stall) -> Result<Listener> {
+async fn listen(endpoint: &Endpoint, port: u16, stall: &FreezeSwitch) -> Result<Listener> {
     let listener = TcpListener::bind(("0.0.0.0", port)).await?;
     let local = match port {
         0 => Endpoint::Tcp(format!("127.0.0.1:{}", listener.local_addr()?.port())),
-        _ => at.clone(),
+        _ => endpoint.clone(),
     };
     let incoming = stream::unfold((listener, stall.clone()), |(listener, stall)| async move {
-        Some((accepted(&listener, &stall).await, (listener, stall)))
+        Some((
+            accept_connection(&listener, &stall).await,
+            (listener, stall),
+        ))
     });
     Ok(Listener {
         local,
@@ -190,12 +193,17 @@ async fn listen(at: &Endpoint, port: u16, stall: &Stall) -> Result<Listener> {
 impl Net for SimulatedNet {
     async fn connect(&self, to: &Endpoint) -> Result<BoxIo> {
         let stream = TcpStream::connect(host_and_port(to)?).await?;
-        connected(Stall::default().wrap(stream)).await
+        finish_connect(FreezeSwitch::default().wrap(stream)).await
     }
 
-    async fn listen(&self, at: &Endpoint) -> Result<Listener> {
-        host_and_port(at)?;
-        listen(at, at.port().unwrap_or_default(), &Stall::default()).await
+    async fn listen(&self, endpoint: &Endpoint) -> Result<Listener> {
+        host_and_port(endpoint)?;
+        listen(
+            endpoint,
+            endpoint.port().unwrap_or_default(),
+            &FreezeSwitch::default(),
+        )
+        .await
     }
 
     fn boot_time(&self) -> Duration {

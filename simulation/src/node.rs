@@ -4,17 +4,17 @@ use std::fmt::Write as _;
 use std::path::Path;
 use std::time::Duration;
 
-use quorate_consensus::Exec;
+use quorate_consensus::WriterMode;
 use quorate_mysqld::{CAPTURE_USER, CLONE_USER, CONTROL_USER, FEED_USER};
 use quorate_node::config::{Config, Secrets};
-use quorate_node::{CaptureOptions, Node, NodeFailure, Parts};
-use quorate_types::{NodeId, chain};
+use quorate_node::{CaptureOptions, Node, NodeDependencies, NodeFailure};
+use quorate_types::{NodeId, error_chain};
 
 use crate::mysqld::binlog::VERSION;
 use crate::mysqld::{SimulatedHost, password_of};
 use crate::network::{SERVER_PORT, address};
 use crate::random::Random;
-use crate::world::World;
+use crate::world::SharedWorld;
 
 pub(crate) const READ_WRITE_PORT: u16 = 7001;
 pub(crate) const READ_ONLY_PORT: u16 = 7002;
@@ -23,11 +23,11 @@ pub(crate) const GRPC_PORT: u16 = 7004;
 const HTTP_PORT: u16 = 7005;
 pub(crate) const GATE_PORT: u16 = 7006;
 /// Unix time in milliseconds at which the simulated wall clock starts: 2026-01-01.
-const EPOCH_MS: u64 = 1_767_225_600_000;
+const WALL_CLOCK_START_MS: u64 = 1_767_225_600_000;
 
 pub(crate) type Error = Box<dyn std::error::Error>;
 
-fn config_text(node: NodeId, nodes: &[NodeId], patience: u64) -> String {
+fn config_text(node: NodeId, nodes: &[NodeId], timing_factor: u64) -> String {
     let mut text = format!("node = {node}\ndir = \"n{node}\"\nsecrets = \"secrets\"\n[listen]\n");
     // The feed may listen only on this machine, so it needs a loopback address.
     for (name, port) in [
@@ -47,9 +47,9 @@ fn config_text(node: NodeId, nodes: &[NodeId], patience: u64) -> String {
     let _ = writeln!(
         text,
         "[timing]\nelection_min_ms = {}\nelection_max_ms = {}\nquorum_loss_probe_ms = {}",
-        150 * patience,
-        300 * patience,
-        600 * patience
+        150 * timing_factor,
+        300 * timing_factor,
+        600 * timing_factor
     );
     for peer in nodes.iter().filter(|peer| **peer != node) {
         let (grpc, gate) = (address(*peer, GRPC_PORT), address(*peer, GATE_PORT));
@@ -60,12 +60,12 @@ fn config_text(node: NodeId, nodes: &[NodeId], patience: u64) -> String {
 
 /// Writes a certificate, and returns the config section that enables session migration, which
 /// requires one. The simulated clients do not use TLS, because its randomness cannot be seeded.
-fn keep_sessions(folder: &Path) -> Result<&'static str, Error> {
-    let made = rcgen::generate_simple_self_signed(["localhost".to_owned()])?;
-    std::fs::write(folder.join("ports.pem"), made.cert.pem())?;
+fn enable_session_migration(dir: &Path) -> Result<&'static str, Error> {
+    let certified = rcgen::generate_simple_self_signed(["localhost".to_owned()])?;
+    std::fs::write(dir.join("ports.pem"), certified.cert.pem())?;
     std::fs::write(
-        folder.join("ports-key.pem"),
-        made.signing_key.serialize_pem(),
+        dir.join("ports-key.pem"),
+        certified.signing_key.serialize_pem(),
     )?;
     Ok("[applications]\ncert = \"ports.pem\"\nkey = \"ports-key.pem\"\n")
 }
@@ -81,56 +81,56 @@ fn secrets() -> Secrets {
 
 /// Runs a node's sidecar until its turmoil host is crashed. After the sidecar fails or shuts down,
 /// the host stays idle.
-pub(crate) async fn run_sidecar(world: World, node: NodeId) -> Result<(), Error> {
-    let why = match start(&world, node).await {
+pub(crate) async fn run_sidecar(world: SharedWorld, node: NodeId) -> Result<(), Error> {
+    let exit_reason = match start(&world, node).await {
         Ok(mut running) => {
             world.with(|state| state.probes.insert(node, running.probe()));
             world.trace(&format!("n{node} started"));
             tokio::select! {
                 biased;
-                () = stop_asked(&world, node) => {
+                () = wait_for_stop_request(&world, node) => {
                     running.stop().await;
                     "stopped".to_owned()
                 }
                 failure = running.failed() => match failure {
-                    old if old.is_old_folder() => {
-                        world.with(|state| state.begin_anew.insert(node));
-                        old.to_string()
+                    stale if stale.is_stale_raft_dir() => {
+                        world.with(|state| state.stale_nodes.insert(node));
+                        stale.to_string()
                     }
                     NodeFailure::Consensus(fatal) => format!("failed: {fatal}"),
                     panicked @ NodeFailure::Panicked(_) => return Err(panicked.into()),
                 },
             }
         }
-        Err(error) => format!("failed to start: {}", chain(&*error)),
+        Err(error) => format!("failed to start: {}", error_chain(&*error)),
     };
-    world.trace(&format!("n{node} {why}"));
+    world.trace(&format!("n{node} {exit_reason}"));
     world.with(|state| {
         state.probes.remove(&node);
         state.stopping.remove(&node);
-        state.ended.insert(node, why);
+        state.exited.insert(node, exit_reason);
     });
     std::future::pending().await
 }
 
-async fn stop_asked(world: &World, node: NodeId) {
+async fn wait_for_stop_request(world: &SharedWorld, node: NodeId) {
     while !world.with(|state| state.stopping.contains(&node)) {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 
-async fn start(world: &World, node: NodeId) -> Result<Node, Error> {
+async fn start(world: &SharedWorld, node: NodeId) -> Result<Node, Error> {
     let nodes = world.nodes();
     let setup = world.with(|state| state.setup.clone());
     let (retention, entry_bytes_max) = (setup.retention(), setup.entry_bytes_max);
     let mut text = config_text(node, &nodes, setup.patience);
-    let (folder, machine, disk, net, starts, seed) = world.with(|state| {
+    let (dir, machine, disk, net, starts, seed) = world.with(|state| {
         let starts = state.starts.entry(node).or_default();
         *starts += 1;
         let disk = state.disks.get_mut(&node).expect("every node has a disk");
         *disk = disk.reopen();
         (
-            state.folder.clone(),
+            state.temp_dir.clone(),
             state.machines[&node].clone(),
             disk.clone(),
             state.nets[&node].clone(),
@@ -139,21 +139,25 @@ async fn start(world: &World, node: NodeId) -> Result<Node, Error> {
         )
     });
     if setup.keeps_sessions {
-        text += keep_sessions(&folder)?;
+        text += enable_session_migration(&dir)?;
     }
-    let mut config = Config::parse(&text, &folder).map_err(|findings| format!("{findings:?}"))?;
+    let mut config = Config::parse(&text, &dir).map_err(|errors| format!("{errors:?}"))?;
     // Bypass config validation, because a short run needs smaller limits than a config file may
     // set.
     config.retention = retention;
     std::fs::create_dir_all(&config.dir)?;
-    let settings =
-        quorate_mysqld::Settings::new(node.0 as u32, SERVER_PORT, config.mysqld.socket.clone());
-    let wall_clock = || EPOCH_MS + turmoil::sim_elapsed().unwrap_or_default().as_millis() as u64;
-    let parts = Parts {
+    let settings = quorate_mysqld::MysqldSettings::new(
+        node.0 as u32,
+        SERVER_PORT,
+        config.mysqld.socket.clone(),
+    );
+    let wall_clock =
+        || WALL_CLOCK_START_MS + turmoil::sim_elapsed().unwrap_or_default().as_millis() as u64;
+    let parts = NodeDependencies {
         net,
         host: SimulatedHost::new(&machine),
         open_log: Box::new(move || Ok(disk)),
-        exec: Exec::Task,
+        exec: WriterMode::Task,
         raft: tokio::runtime::Handle::current(),
         seed: Random::new(seed ^ node.0 << 32 ^ starts).next_u64(),
         settings,

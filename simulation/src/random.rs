@@ -40,15 +40,15 @@ impl Random {
     }
 
     /// Returns a random duration between `min` and `max`, inclusive.
-    pub fn between(&mut self, least: Duration, most: Duration) -> Duration {
-        least + self.duration(most.saturating_sub(least))
+    pub fn between(&mut self, min: Duration, max: Duration) -> Duration {
+        min + self.duration(max.saturating_sub(min))
     }
 
     /// Returns a random element of a slice.
     ///
     /// # Panics
     /// Panics if the slice is empty.
-    pub fn pick<'a, T>(&mut self, from: &'a [T]) -> &'a T {
-        &from[self.below(from.len() as u64) as usize]
+    pub fn pick<'a, T>(&mut self, items: &'a [T]) -> &'a T {
+        &items[self.below(items.len() as u64) as usize]
     }
 }

@@ -11,7 +11,7 @@ use crate::run::Report;
 
 /// The result of one run, which `sim one` prints as JSON for its parent process. The counters are
 /// those of [`Counts`](crate::history::Counts), [`Faults`](crate::chaos::Faults) and
-/// [`Rare`](crate::Rare).
+/// [`CoverageCounts`](crate::Rare).
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Summary {
     pub seed: u64,
@@ -120,10 +120,10 @@ impl Total {
             ("partially applied transactions", |run| run.in_parts),
             ("interrupted inserts found missing", |run| run.missing),
         ];
-        kinds.map(|(what, of)| {
-            let each = self.runs.iter().map(of);
-            let runs = each.clone().filter(|times| *times > 0).count();
-            (what, each.sum(), runs)
+        kinds.map(|(label, counter)| {
+            let counts = self.runs.iter().map(counter);
+            let runs = counts.clone().filter(|count| *count > 0).count();
+            (label, counts.sum(), runs)
         })
     }
 
@@ -132,8 +132,8 @@ impl Total {
     #[must_use]
     pub fn unknown_why(&self) -> BTreeMap<&str, u64> {
         let mut all = BTreeMap::new();
-        for (why, times) in self.runs.iter().flat_map(|run| &run.unknown_why) {
-            *all.entry(why.as_str()).or_default() += times;
+        for (reason, count) in self.runs.iter().flat_map(|run| &run.unknown_why) {
+            *all.entry(reason.as_str()).or_default() += count;
         }
         all
     }
@@ -141,16 +141,16 @@ impl Total {
     /// Formats the totals as lines of text: requests, faults, rare events and write outages.
     #[must_use]
     pub fn to_text(&self) -> String {
-        let sum = |of: fn(&Summary) -> u64| self.runs.iter().map(of).sum::<u64>();
+        let sum = |counter: fn(&Summary) -> u64| self.runs.iter().map(counter).sum::<u64>();
         let mut pauses: Vec<u64> = self
             .runs
             .iter()
             .flat_map(|run| run.pauses_ms.iter().copied())
             .collect();
         pauses.sort_unstable();
-        let at = |part: f64| {
+        let percentile = |quantile: f64| {
             let last = pauses.len().checked_sub(1);
-            last.map_or(0, |last| pauses[(last as f64 * part).round() as usize])
+            last.map_or(0, |last| pauses[(last as f64 * quantile).round() as usize])
         };
         let mut text = String::new();
         let _ = writeln!(
@@ -179,12 +179,12 @@ impl Total {
         );
         let rare = self
             .rare()
-            .map(|(what, sum, runs)| format!("{sum} {what} (in {runs} seeds)"));
+            .map(|(label, sum, runs)| format!("{sum} {label} (in {runs} seeds)"));
         let _ = writeln!(text, "rare events: {}", rare.join(", "));
         let unknown = self.unknown_why();
         let reasons = unknown
             .iter()
-            .map(|(why, times)| format!(" {times}: {why};"));
+            .map(|(reason, count)| format!(" {count}: {reason};"));
         let _ = writeln!(
             text,
             "unknown outcomes despite session migration: {}{}",
@@ -195,10 +195,10 @@ impl Total {
             text,
             "write outages: {}; p50 {} ms, p90 {} ms, p99 {} ms, max {} ms of simulated time",
             pauses.len(),
-            at(0.5),
-            at(0.9),
-            at(0.99),
-            at(1.0),
+            percentile(0.5),
+            percentile(0.9),
+            percentile(0.99),
+            percentile(1.0),
         );
         text
     }
@@ -266,7 +266,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_total_tells_the_quantiles_and_who_failed() {
+    fn total_reports_percentiles_and_failed_seeds() {
         let mut total = Total::default();
         for seed in 1..=5 {
             total.add(Summary {

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::chaos::{Chaos, Faults};
-use crate::cluster::{Cluster, Rare, Setup, Violation};
+use crate::cluster::{Cluster, CoverageCounts, Setup, Violation};
 use crate::history::Counts;
 
 /// Time after healing within which all elections, repairs and clones must finish.
-const CONVERGED: Duration = Duration::from_secs(20);
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Minimum number of commits in a run. A run with fewer exercises too little, and fails.
 const COMMITS_MIN: u64 = 50;
 
@@ -20,7 +20,7 @@ pub struct Report {
     pub simulated: Duration,
     pub counts: Counts,
     pub faults: Faults,
-    pub rare: Rare,
+    pub rare: CoverageCounts,
     /// Duration of each write outage, during which no node was primary.
     pub pauses: Vec<Duration>,
     /// Number of writes with an unknown outcome, by reason, for clients that rely on session
@@ -38,7 +38,7 @@ pub struct Report {
 pub fn run(setup: &Setup, chaos: Duration) -> Report {
     let mut cluster = Cluster::new(&setup.varied());
     let mut faults = Chaos::new(setup.seed);
-    let violation = all_of_it(&mut cluster, &mut faults, chaos).err();
+    let violation = run_phases(&mut cluster, &mut faults, chaos).err();
     Report {
         seed: setup.seed,
         simulated: cluster.elapsed(),
@@ -46,18 +46,18 @@ pub fn run(setup: &Setup, chaos: Duration) -> Report {
         faults: faults.faults,
         rare: cluster.rare(),
         pauses: cluster.oracle().pauses().to_vec(),
-        unknown_why: cluster.unknown_why(),
+        unknown_why: cluster.unknown_reasons(),
         nodes: cluster.describe(),
         trace: cluster.trace(),
         violation,
     }
 }
 
-fn all_of_it(cluster: &mut Cluster, faults: &mut Chaos, chaos: Duration) -> Result<(), Violation> {
+fn run_phases(cluster: &mut Cluster, faults: &mut Chaos, chaos: Duration) -> Result<(), Violation> {
     cluster.start()?;
     cluster.set_load(true);
     faults.run(cluster, chaos)?;
-    cluster.must_converge(CONVERGED)?;
+    cluster.must_converge(CONVERGENCE_TIMEOUT)?;
     let committed = cluster.counts().committed;
     match committed < COMMITS_MIN {
         true => Err(Violation(format!(

@@ -16,17 +16,17 @@ use turmoil::net::TcpStream;
 
 /// A shared switch that freezes and resumes one machine.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Stall(Arc<Mutex<State>>);
+pub(crate) struct FreezeSwitch(Arc<Mutex<FreezeState>>);
 
 #[derive(Debug, Default)]
-struct State {
+struct FreezeState {
     since: Option<Duration>,
     /// Tasks blocked by the freeze, in the order in which they blocked.
     waiting: Vec<Waker>,
 }
 
-impl Stall {
-    fn state(&self) -> MutexGuard<'_, State> {
+impl FreezeSwitch {
+    fn state(&self) -> MutexGuard<'_, FreezeState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -52,19 +52,23 @@ impl Stall {
             return Poll::Ready(());
         }
         let waker = context.waker();
-        if !state.waiting.iter().any(|known| known.will_wake(waker)) {
+        if !state
+            .waiting
+            .iter()
+            .any(|registered| registered.will_wake(waker))
+        {
             state.waiting.push(waker.clone());
         }
         Poll::Pending
     }
 
     /// Waits until the machine is not frozen.
-    pub(crate) async fn ended(&self) {
+    pub(crate) async fn wait_until_running(&self) {
         poll_fn(|context| self.poll(context)).await;
     }
 
-    pub(crate) fn wrap(&self, stream: TcpStream) -> Stalling {
-        Stalling {
+    pub(crate) fn wrap(&self, stream: TcpStream) -> FreezableStream {
+        FreezableStream {
             stream,
             stall: self.clone(),
         }
@@ -72,12 +76,12 @@ impl Stall {
 }
 
 /// A TCP stream whose I/O blocks while its machine is frozen.
-pub(crate) struct Stalling {
+pub(crate) struct FreezableStream {
     stream: TcpStream,
-    stall: Stall,
+    stall: FreezeSwitch,
 }
 
-impl AsyncRead for Stalling {
+impl AsyncRead for FreezableStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -88,7 +92,7 @@ impl AsyncRead for Stalling {
     }
 }
 
-impl AsyncWrite for Stalling {
+impl AsyncWrite for FreezableStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

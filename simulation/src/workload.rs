@@ -1,7 +1,7 @@
 //! The simulated application clients. They insert rows, and read and write registers, through the
 //! nodes' ports, and record each outcome in the history.
 
-mod kept;
+mod migrating;
 
 use std::time::Duration;
 
@@ -10,101 +10,110 @@ use quorate_net::{Endpoint, Net};
 use quorate_types::{NodeId, Secret};
 use tokio::time::timeout;
 
-use crate::history::{Missing, Reply, Request};
+use crate::history::{MissingRow, Reply, Request};
 use crate::mysqld::Change;
 use crate::network::{MachineNet, address};
 use crate::node::{READ_ONLY_PORT, READ_WRITE_PORT};
 use crate::random::Random;
-use crate::world::World;
+use crate::world::SharedWorld;
 
 /// Name of the turmoil host that runs the clients. It is never partitioned from any node.
-pub(crate) const APPLICATIONS: &str = "apps";
+pub(crate) const CLIENTS_HOST: &str = "apps";
 /// Number of registers, which are rows that all clients read and update concurrently.
 pub(crate) const REGISTERS: u64 = 4;
 /// Time after which a client gives up waiting, and closes its connection.
-const ANSWER_MAX: Duration = Duration::from_secs(4);
-const PAUSE_MAX: Duration = Duration::from_millis(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(4);
+const THINK_TIME_MAX: Duration = Duration::from_millis(30);
 /// Number of attempts to check whether a row with an unknown outcome exists.
-const LOOKS: u64 = 4;
+const ROW_CHECK_ATTEMPTS: u64 = 4;
 /// On average, one in this many requests is a bulk insert.
-const LOADS: u64 = 60;
+const BULK_INSERT_ONE_IN: u64 = 60;
 /// Average number of requests before a client reconnects.
-const REQUESTS: u64 = 20;
+const REQUESTS_PER_CONNECTION: u64 = 20;
 
 /// Whether a client of the read-write ports relies on session migration.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Client {
+pub(crate) enum ClientKind {
     /// Uses short-lived connections, and expects them to close when the primary changes.
     Plain,
     /// Uses long-lived connections, which the proxy migrates to the new primary.
-    Kept,
+    Migrating,
 }
 
-impl Client {
+impl ClientKind {
     /// Returns the average number of requests before the client reconnects.
     fn requests(self) -> u64 {
         match self {
-            Self::Plain => REQUESTS,
-            Self::Kept => kept::REQUESTS,
+            Self::Plain => REQUESTS_PER_CONNECTION,
+            Self::Migrating => migrating::REQUESTS_PER_CONNECTION,
         }
     }
 
-    async fn connect(self, world: &World, random: &mut Random) -> Option<(NodeId, Connection)> {
+    async fn connect(
+        self,
+        world: &SharedWorld,
+        random: &mut Random,
+    ) -> Option<(NodeId, Connection)> {
         let nodes = world.nodes();
         let node = *random.pick(&nodes);
         let opened = match self {
             Self::Plain => open(node, READ_WRITE_PORT).await,
-            Self::Kept => kept::open(node).await,
+            Self::Migrating => migrating::open(node).await,
         };
         opened.map(|opened| (node, opened))
     }
 }
 
 /// Runs one client of the read-write ports until the simulation ends.
-pub(crate) async fn run_client(world: World, client: u64, kind: Client, mut random: Random) {
+pub(crate) async fn run_client(
+    world: SharedWorld,
+    client: u64,
+    kind: ClientKind,
+    mut random: Random,
+) {
     let mut connection: Option<(NodeId, Connection)> = None;
     let mut next = 0;
     loop {
-        let pause = random.duration(PAUSE_MAX);
+        let pause = random.duration(THINK_TIME_MAX);
         tokio::time::sleep(pause).await;
-        if !world.with(|state| state.load) {
+        if !world.with(|state| state.workload_enabled) {
             connection = None;
             continue;
         }
         if connection.is_none() || random.chance(kind.requests()) {
             connection = kind.connect(&world, &mut random).await;
         }
-        let Some((node, open)) = &mut connection else {
+        let Some((node, conn)) = &mut connection else {
             continue;
         };
-        let by_itself = serves(&world, *node);
+        let is_on_primary = serves(&world, *node);
         let request = next_request(client, kind, &mut next, &mut random);
-        if kind == Client::Kept {
-            let is_whole = random.chance(3);
-            if !kept::ask(&world, client, open, request, is_whole).await {
+        if kind == ClientKind::Migrating {
+            let autocommit = random.chance(3);
+            if !migrating::execute(&world, client, conn, request, autocommit).await {
                 connection = None;
             }
             continue;
         }
-        let reply = ask(&world, client, open, request).await;
+        let reply = execute(&world, client, conn, request).await;
         if !matches!(reply, Reply::Done | Reply::Value(_)) {
             connection = None;
         }
         if let (Request::Write(Change::Insert { key, .. }), Reply::Unknown) = (request, reply)
-            && by_itself
+            && is_on_primary
         {
-            look_for(&world, key, &mut random).await;
+            check_row_exists(&world, key, &mut random).await;
         }
     }
 }
 
 /// Chooses a client's next request. Row keys and register values are never reused.
-fn next_request(client: u64, kind: Client, next: &mut u64, random: &mut Random) -> Request {
+fn next_request(client: u64, kind: ClientKind, next: &mut u64, random: &mut Random) -> Request {
     *next += 1;
     let unique = client << 32 | *next;
     let key = random.below(REGISTERS);
     match random.below(5) {
-        _ if kind == Client::Plain && random.chance(LOADS) => {
+        _ if kind == ClientKind::Plain && random.chance(BULK_INSERT_ONE_IN) => {
             let rows = 20 + random.below(200);
             *next += rows;
             Request::Load { key: unique, rows }
@@ -119,7 +128,7 @@ fn next_request(client: u64, kind: Client, next: &mut u64, random: &mut Random) 
 }
 
 /// Returns whether a node's gate currently lets writes through.
-fn serves(world: &World, node: NodeId) -> bool {
+fn serves(world: &SharedWorld, node: NodeId) -> bool {
     let now = turmoil::sim_elapsed().unwrap_or_default();
     world.with(|state| {
         let probe = state.probes.get(&node);
@@ -131,19 +140,19 @@ fn serves(world: &World, node: NodeId) -> bool {
 ///
 /// Call this only if the insert went through the primary's own port. If a connection between two
 /// nodes fails, the insert may still commit at any later time, as with any lost MySQL connection.
-async fn look_for(world: &World, key: u64, random: &mut Random) {
-    for _ in 0..LOOKS {
-        let Some((_, mut open)) = connect(world, READ_WRITE_PORT, random).await else {
+async fn check_row_exists(world: &SharedWorld, key: u64, random: &mut Random) {
+    for _ in 0..ROW_CHECK_ATTEMPTS {
+        let Some((_, mut conn)) = connect(world, READ_WRITE_PORT, random).await else {
             continue;
         };
         let sql = format!("SELECT v FROM t WHERE k = {key}");
-        let Ok(Ok(answer)) = timeout(ANSWER_MAX, open.query(&sql)).await else {
+        let Ok(Ok(result)) = timeout(RESPONSE_TIMEOUT, conn.query(&sql)).await else {
             continue;
         };
         let at = turmoil::sim_elapsed().unwrap_or_default();
-        if answer.scalar().is_none() {
+        if result.scalar().is_none() {
             world.trace(&format!("row {key} of an interrupted insert is missing"));
-            world.with(|state| state.history.missing.push(Missing { key, at }));
+            world.with(|state| state.history.missing.push(MissingRow { key, at }));
         }
         return;
     }
@@ -151,12 +160,12 @@ async fn look_for(world: &World, key: u64, random: &mut Random) {
 
 /// Runs the client of the read-only ports, which checks that each row it finds has the value that
 /// was inserted.
-pub(crate) async fn run_reader(world: World, mut random: Random) {
+pub(crate) async fn run_reader(world: SharedWorld, mut random: Random) {
     let mut connection: Option<(NodeId, Connection)> = None;
     loop {
-        let pause = random.duration(PAUSE_MAX);
+        let pause = random.duration(THINK_TIME_MAX);
         tokio::time::sleep(pause).await;
-        if connection.is_none() || random.chance(REQUESTS) {
+        if connection.is_none() || random.chance(REQUESTS_PER_CONNECTION) {
             connection = connect(&world, READ_ONLY_PORT, &mut random).await;
         }
         let rows = world.with(|state| {
@@ -168,17 +177,19 @@ pub(crate) async fn run_reader(world: World, mut random: Random) {
             });
             rows.collect::<Vec<_>>()
         });
-        let (Some((_, open)), false) = (&mut connection, rows.is_empty()) else {
+        let (Some((_, conn)), false) = (&mut connection, rows.is_empty()) else {
             continue;
         };
         let (key, value) = *random.pick(&rows);
         let sql = format!("SELECT v FROM t WHERE k = {key}");
-        match timeout(ANSWER_MAX, open.query(&sql)).await {
-            Ok(Ok(answer)) => {
-                let found = answer.scalar().and_then(|found| found.parse().ok());
+        match timeout(RESPONSE_TIMEOUT, conn.query(&sql)).await {
+            Ok(Ok(result)) => {
+                let found = result.scalar().and_then(|found| found.parse().ok());
                 if found.is_some_and(|found: u64| found != value) {
-                    world.trace(&format!("VIOLATION a replica returned the wrong value {found:?} \
-                         for row {key}"));
+                    world.trace(&format!(
+                        "VIOLATION a replica returned the wrong value {found:?} \
+                         for row {key}"
+                    ));
                 }
             }
             Ok(Err(_)) | Err(_) => connection = None,
@@ -186,7 +197,11 @@ pub(crate) async fn run_reader(world: World, mut random: Random) {
     }
 }
 
-async fn connect(world: &World, port: u16, random: &mut Random) -> Option<(NodeId, Connection)> {
+async fn connect(
+    world: &SharedWorld,
+    port: u16,
+    random: &mut Random,
+) -> Option<(NodeId, Connection)> {
     let nodes = world.nodes();
     let node = *random.pick(&nodes);
     Some((node, open(node, port).await?))
@@ -223,12 +238,12 @@ async fn open_at(
         let io = MachineNet::new(node).connect(endpoint).await.ok()?;
         Connection::connect(io, &options).await.ok()
     };
-    timeout(ANSWER_MAX, connect).await.ok()?
+    timeout(RESPONSE_TIMEOUT, connect).await.ok()?
 }
 
 /// Sends a request, records its outcome in the history and the trace, and returns the outcome.
-pub(crate) async fn ask(
-    world: &World,
+pub(crate) async fn execute(
+    world: &SharedWorld,
     client: u64,
     connection: &mut Connection,
     request: Request,
@@ -249,11 +264,11 @@ pub(crate) async fn ask(
         Request::Read { key } => format!("SELECT v FROM r WHERE k = {key}"),
     };
     let now = || turmoil::sim_elapsed().unwrap_or_default();
-    let number = world.with(|state| state.history.begin(client, request, now()));
-    let answer = timeout(ANSWER_MAX, connection.query(&sql)).await;
-    let reply = match (&answer, request) {
-        (Ok(Ok(answer)), Request::Read { .. }) => {
-            let value = answer.scalar().and_then(|value| value.parse().ok());
+    let index = world.with(|state| state.history.begin(client, request, now()));
+    let result = timeout(RESPONSE_TIMEOUT, connection.query(&sql)).await;
+    let reply = match (&result, request) {
+        (Ok(Ok(result)), Request::Read { .. }) => {
+            let value = result.scalar().and_then(|value| value.parse().ok());
             value.map_or(Reply::Unknown, Reply::Value)
         }
         (Ok(Ok(_)), Request::Write(_) | Request::Load { .. }) => Reply::Done,
@@ -263,7 +278,7 @@ pub(crate) async fn ask(
         (Err(_), _) => Reply::GaveUp,
         (Ok(_), _) => Reply::Unknown,
     };
-    world.with(|state| state.history.end(number, now(), reply));
+    world.with(|state| state.history.end(index, now(), reply));
     world.trace(&format!("client {client} {request:?}: {reply:?}"));
     reply
 }

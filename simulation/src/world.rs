@@ -18,7 +18,7 @@ use crate::network::MachineNet;
 pub use setup::Setup;
 
 /// The machines, disks, client history and trace of a simulation.
-pub(crate) struct State {
+pub(crate) struct WorldState {
     pub(crate) machines: BTreeMap<NodeId, Machine>,
     pub(crate) disks: BTreeMap<NodeId, SimulatedDisk>,
     /// The network and clock of each machine.
@@ -28,53 +28,53 @@ pub(crate) struct State {
     /// Sidecars for which a graceful shutdown was requested.
     pub(crate) stopping: BTreeSet<NodeId>,
     /// Sidecars that have exited or were killed, with the reason.
-    pub(crate) ended: BTreeMap<NodeId, String>,
+    pub(crate) exited: BTreeMap<NodeId, String>,
     /// Sidecars that exited because their Raft directory is stale, and must restart with an empty
     /// one.
-    pub(crate) begin_anew: BTreeSet<NodeId>,
+    pub(crate) stale_nodes: BTreeSet<NodeId>,
     /// Number of times each sidecar has started.
     pub(crate) starts: BTreeMap<NodeId, u64>,
     /// Number of admin requests that are waiting for a response.
-    pub(crate) orders: u64,
+    pub(crate) pending_requests: u64,
     /// Number of successful membership changes.
-    pub(crate) changes: u64,
+    pub(crate) membership_changes: u64,
     /// Whether the clients of the read-write ports are sending requests.
-    pub(crate) load: bool,
+    pub(crate) workload_enabled: bool,
     pub(crate) history: History,
     pub(crate) trace: Vec<String>,
     /// Temporary directory for the files that nodes write to the real file system.
-    pub(crate) folder: PathBuf,
+    pub(crate) temp_dir: PathBuf,
     pub(crate) setup: Setup,
 }
 
 /// A cloneable handle to the state that all simulated hosts share.
 #[derive(Clone)]
-pub(crate) struct World(Arc<Mutex<State>>);
+pub(crate) struct SharedWorld(Arc<Mutex<WorldState>>);
 
-impl World {
+impl SharedWorld {
     /// Creates the shared state of a cluster that has no nodes yet.
-    pub(crate) fn new(setup: &Setup, folder: &Path) -> Self {
-        Self(Arc::new(Mutex::new(State {
+    pub(crate) fn new(setup: &Setup, temp_dir: &Path) -> Self {
+        Self(Arc::new(Mutex::new(WorldState {
             machines: BTreeMap::new(),
             disks: BTreeMap::new(),
             nets: BTreeMap::new(),
             probes: BTreeMap::new(),
             stopping: BTreeSet::new(),
-            ended: BTreeMap::new(),
-            begin_anew: BTreeSet::new(),
+            exited: BTreeMap::new(),
+            stale_nodes: BTreeSet::new(),
             starts: BTreeMap::new(),
-            orders: 0,
-            changes: 0,
-            load: false,
+            pending_requests: 0,
+            membership_changes: 0,
+            workload_enabled: false,
             history: History::default(),
             trace: Vec::new(),
-            folder: folder.to_owned(),
+            temp_dir: temp_dir.to_owned(),
             setup: setup.clone(),
         })))
     }
 
-    pub(crate) fn with<T>(&self, use_it: impl FnOnce(&mut State) -> T) -> T {
-        use_it(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+    pub(crate) fn with<T>(&self, f: impl FnOnce(&mut WorldState) -> T) -> T {
+        f(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     pub(crate) fn trace(&self, line: &str) {

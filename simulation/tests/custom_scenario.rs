@@ -12,9 +12,11 @@ fn isolate_and_kill_primary(cluster: &mut Cluster) -> Result<(), Violation> {
     cluster.isolate(old);
     cluster.run_for(Duration::from_millis(50))?;
     cluster.kill_server(old);
-    cluster.run_until("another node is primary", Duration::from_secs(3), |cluster| {
-        cluster.primary().is_some_and(|now| now != old)
-    })
+    cluster.run_until(
+        "another node is primary",
+        Duration::from_secs(3),
+        |cluster| cluster.primary().is_some_and(|now| now != old),
+    )
 }
 
 #[test]

@@ -7,22 +7,22 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_consensus::{
-    Consensus, ConsensusConfig, Exec, Identity, ProposalFate, Timings, seed_thread,
+    Consensus, ConsensusConfig, ProposalOutcome, RaftIdentity, RaftTimings, WriterMode, seed_thread,
 };
 use quorate_net::{Endpoint, Net};
 use quorate_simulation::SimulatedNet;
 use quorate_storage::MemoryDisk;
 use quorate_types::{
-    BinlogSource, ClusterId, Command, Gtid, Incarnation, NodeId, Outcome, SourceId, Transaction,
-    TransactionBatch, Uuid,
+    ApplyOutcome, BinlogSource, ClusterId, Command, Gtid, GtidSource, Incarnation, NodeId,
+    Transaction, TransactionBatch, Uuid,
 };
 
 const NODES: u64 = 3;
 const PORT: u16 = 7003;
 /// Environment variable that makes the test binary run this seed and print its trace.
-const CHILD: &str = "QUORATE_SMOKE_SEED";
+const CHILD_SEED_VAR: &str = "QUORATE_SMOKE_SEED";
 
-const TIMINGS: Timings = Timings {
+const TIMINGS: RaftTimings = RaftTimings {
     heartbeat: Duration::from_millis(50),
     election_min: Duration::from_millis(150),
     election_max: Duration::from_millis(300),
@@ -33,7 +33,7 @@ type Error = Box<dyn std::error::Error>;
 
 /// State shared between the simulated hosts and the test that drives them.
 #[derive(Default)]
-struct World {
+struct SmokeTestState {
     nodes: BTreeMap<u64, Consensus>,
     disks: BTreeMap<u64, MemoryDisk>,
     starts: BTreeMap<u64, u64>,
@@ -42,11 +42,11 @@ struct World {
 }
 
 #[derive(Clone, Default)]
-struct Shared(Arc<Mutex<World>>);
+struct SharedState(Arc<Mutex<SmokeTestState>>);
 
-impl Shared {
-    fn with<T>(&self, use_it: impl FnOnce(&mut World) -> T) -> T {
-        use_it(&mut self.0.lock().expect("mutex is not poisoned"))
+impl SharedState {
+    fn with<T>(&self, f: impl FnOnce(&mut SmokeTestState) -> T) -> T {
+        f(&mut self.0.lock().expect("mutex is not poisoned"))
     }
 
     fn trace(&self, line: &str) {
@@ -56,14 +56,14 @@ impl Shared {
 
     fn leader(&self) -> Option<u64> {
         self.with(|world| {
-            let leads = |node: &Consensus| {
+            let leader_term = |node: &Consensus| {
                 let view = node.view().borrow().clone();
                 view.is_leader.then_some(view.term)
             };
             let leaders = world
                 .nodes
                 .iter()
-                .filter_map(|(id, node)| Some((leads(node)?, *id)));
+                .filter_map(|(id, node)| Some((leader_term(node)?, *id)));
             leaders.max().map(|(_, id)| id)
         })
     }
@@ -77,28 +77,28 @@ fn endpoint(id: u64) -> Endpoint {
     Endpoint::Tcp(format!("{}:{PORT}", host(id)))
 }
 
-async fn run_node(id: u64, shared: Shared) -> Result<(), Error> {
+async fn run_node(id: u64, shared: SharedState) -> Result<(), Error> {
     let (disk, start_counter) = shared.with(|world| {
         let starts = world.starts.entry(id).or_default();
         *starts += 1;
         (world.disks.entry(id).or_default().clone(), *starts)
     });
-    let mut config = ConsensusConfig::new(Identity {
+    let mut config = ConsensusConfig::new(RaftIdentity {
         cluster: ClusterId(1),
         node: NodeId(id),
         incarnation: Incarnation(id),
         start_counter,
     });
     config.timings = TIMINGS;
-    config.exec = Exec::Inline;
-    config.sit_out = (start_counter > 1).then_some(TIMINGS.election_max);
+    config.writer_mode = WriterMode::Inline;
+    config.startup_vote_delay = (start_counter > 1).then_some(TIMINGS.election_max);
     let (consensus, service) = Consensus::start(config, SimulatedNet, disk).await?;
     shared.with(|world| world.nodes.insert(id, consensus.clone()));
-    tokio::spawn(watch(id, consensus.clone(), shared.clone()));
+    tokio::spawn(trace_raft_state(id, consensus.clone(), shared.clone()));
     tokio::spawn(write(id, consensus.clone(), shared));
     if id == 1 && start_counter == 1 {
         consensus.initialize_single(endpoint(1).to_string()).await?;
-        tokio::spawn(grow(consensus));
+        tokio::spawn(add_voters(consensus));
     }
     let listener = SimulatedNet.listen(&endpoint(id)).await?;
     tonic::transport::Server::builder()
@@ -111,11 +111,14 @@ async fn run_node(id: u64, shared: Shared) -> Result<(), Error> {
 }
 
 /// Adds the other nodes to the cluster as voters.
-async fn grow(consensus: Consensus) {
+async fn add_voters(consensus: Consensus) {
     let mut view = consensus.view();
     let _ = view.wait_for(|view| view.is_leader).await;
     // A leader can change the membership only after it has committed an entry.
-    consensus.barrier().await.expect("the only voter is the leader");
+    consensus
+        .barrier()
+        .await
+        .expect("the only voter is the leader");
     for id in 2..=NODES {
         let address = endpoint(id).to_string();
         consensus
@@ -129,7 +132,7 @@ async fn grow(consensus: Consensus) {
     }
 }
 
-async fn watch(id: u64, consensus: Consensus, shared: Shared) {
+async fn trace_raft_state(id: u64, consensus: Consensus, shared: SharedState) {
     let mut view = consensus.view();
     while view.changed().await.is_ok() {
         let view = view.borrow().clone();
@@ -141,7 +144,7 @@ async fn watch(id: u64, consensus: Consensus, shared: Shared) {
 }
 
 /// Proposes one transaction every 10 ms, as a primary would, whenever this node is the leader.
-async fn write(id: u64, consensus: Consensus, shared: Shared) {
+async fn write(id: u64, consensus: Consensus, shared: SharedState) {
     let mut view = consensus.view();
     let mut sequence = 0;
     while view.wait_for(|view| view.is_leader).await.is_ok() {
@@ -151,19 +154,19 @@ async fn write(id: u64, consensus: Consensus, shared: Shared) {
         let begin = Command::SetPrimary {
             node: Some(NodeId(id)),
         };
-        let begun = consensus.propose(leader, begin).await.await;
-        let Ok(ProposalFate::Applied { outcome, .. }) = begun else {
+        let proposal = consensus.propose(leader, begin).await.await;
+        let Ok(ProposalOutcome::Applied { outcome, .. }) = proposal else {
             tokio::time::sleep(Duration::from_millis(10)).await;
             continue;
         };
-        let Outcome::PrimarySet { epoch: Some(epoch) } = outcome else {
+        let ApplyOutcome::PrimarySet { epoch: Some(epoch) } = outcome else {
             continue;
         };
         for number in 1.. {
             sequence += 1;
             let start = shared.with(|world| world.starts[&id]);
             let gtid = Gtid {
-                source: SourceId::from(Uuid([(id * 16 + start) as u8; 16])),
+                source: GtidSource::from(Uuid([(id * 16 + start) as u8; 16])),
                 sequence,
             };
             let batch = TransactionBatch {
@@ -179,15 +182,15 @@ async fn write(id: u64, consensus: Consensus, shared: Shared) {
                     events: Bytes::from_static(&[7; 100]),
                 }],
             };
-            let fate = consensus
+            let result = consensus
                 .propose(leader, Command::Transactions(batch))
                 .await
                 .await;
-            shared.trace(&format!("n{id} {gtid} {fate:?}"));
-            let Ok(ProposalFate::Applied {
-                outcome: Outcome::Transactions { accepted: 1, .. },
+            shared.trace(&format!("n{id} {gtid} {result:?}"));
+            let Ok(ProposalOutcome::Applied {
+                outcome: ApplyOutcome::Transactions { accepted: 1, .. },
                 ..
-            }) = fate
+            }) = result
             else {
                 break;
             };
@@ -207,7 +210,7 @@ fn run_until(sim: &mut turmoil::Sim<'_>, ms: u64) {
 
 fn run(seed: u64) -> Vec<String> {
     seed_thread(seed);
-    let shared = Shared::default();
+    let shared = SharedState::default();
     let mut sim = turmoil::Builder::new()
         .rng_seed(seed)
         .enable_random_order()
@@ -233,7 +236,9 @@ fn run(seed: u64) -> Vec<String> {
         sim.repair(host(first), host(other));
     }
     run_until(&mut sim, 8_000);
-    let crashed = shared.leader().expect("no leader after healing the partition");
+    let crashed = shared
+        .leader()
+        .expect("no leader after healing the partition");
     sim.crash(host(crashed));
     shared.with(|world| {
         world.nodes.remove(&crashed);
@@ -251,7 +256,7 @@ fn run(seed: u64) -> Vec<String> {
 
 /// Checks that the nodes have the acknowledged transactions, and that nodes at the same log index
 /// have equal states.
-fn check(shared: &Shared) {
+fn check(shared: &SharedState) {
     shared.with(|world| {
         assert_eq!(world.nodes.len() as u64, NODES);
         let states: Vec<_> = world
@@ -259,7 +264,10 @@ fn check(shared: &Shared) {
             .values()
             .map(|node| node.applied_state().borrow().clone())
             .collect();
-        assert!(world.acknowledged.len() > 100, "too few acknowledged writes");
+        assert!(
+            world.acknowledged.len() > 100,
+            "too few acknowledged writes"
+        );
         // The latest acknowledged transactions may not have reached a follower yet.
         let missing = |state: &quorate_consensus::AppliedState| {
             let missing = |gtid: &&Gtid| !state.accepted.contains(**gtid);
@@ -283,7 +291,7 @@ fn check(shared: &Shared) {
 /// libraries have a process-wide random generator.
 #[test]
 fn same_seed_produces_same_trace() {
-    if let Ok(seed) = std::env::var(CHILD) {
+    if let Ok(seed) = std::env::var(CHILD_SEED_VAR) {
         for line in run(seed.parse().expect("the seed is a number")) {
             println!("TRACE {line}");
         }
@@ -291,11 +299,12 @@ fn same_seed_produces_same_trace() {
     }
     let trace = |seed: &str| {
         let name = "same_seed_produces_same_trace";
-        let output = std::process::Command::new(std::env::current_exe().expect("path of the test binary"))
-            .args(["--exact", name, "--nocapture"])
-            .env(CHILD, seed)
-            .output()
-            .expect("failed to start the child process");
+        let output =
+            std::process::Command::new(std::env::current_exe().expect("path of the test binary"))
+                .args(["--exact", name, "--nocapture"])
+                .env(CHILD_SEED_VAR, seed)
+                .output()
+                .expect("failed to start the child process");
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
         let errors = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "seed {seed}: {errors}");

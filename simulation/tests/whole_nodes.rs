@@ -24,7 +24,7 @@ fn trace(seed: u64) -> Vec<u8> {
 }
 
 #[test]
-fn the_same_seed_gives_the_same_trace_of_whole_nodes() {
+fn same_seed_produces_same_cluster_trace() {
     for seed in [3, 4] {
         let summary = run(seed);
         assert_eq!(summary.violation, None, "seed {seed}");

@@ -31,7 +31,7 @@ pub(crate) struct CloneCauses {
 }
 
 impl CloneCauses {
-    fn explain(&self, node: NodeId, reason: &str) -> bool {
+    fn explains(&self, node: NodeId, reason: &str) -> bool {
         // Only the schemas `w0_a`, `w1_a`, … get DDL whose result each server computes differently (protocol 4.11).
         let differs_after_ddl = reason.contains(messages::TABLE_DIFFERS)
             && reason.trim_start_matches('`').starts_with('w');
@@ -92,7 +92,7 @@ impl CloneAudit {
             let history = CloneHistory::read(cluster.node(*id));
             let reasons = history.reasons_since(earlier);
             count += reasons.len() as u64;
-            let first = reasons.iter().find(|reason| !causes.explain(*id, reason));
+            let first = reasons.iter().find(|reason| !causes.explains(*id, reason));
             unexplained.extend(first.map(|reason| {
                 format!("no injected fault explains the clone of node {id}: {reason}")
             }));
@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_fault_explains_clones_of_its_own_node_only() {
+    fn fault_explains_only_clones_of_affected_node() {
         let causes = CloneCauses {
             lost_data: [NodeId(1)].into(),
             terminated: [NodeId(2)].into(),
@@ -126,13 +126,13 @@ mod tests {
             ("w1_a.t1 differs from the primary's: 3 rows", [true; 3]),
             (messages::TRANSACTIONS_PURGED, [true; 3]),
         ] {
-            let found = [1, 2, 3].map(|id| causes.explain(NodeId(id), reason));
+            let found = [1, 2, 3].map(|id| causes.explains(NodeId(id), reason));
             assert_eq!(found, explained, "{reason}");
         }
     }
 
     #[test]
-    fn a_replaced_data_directory_counts_without_a_log_message() {
+    fn replaced_datadir_counts_without_log_message() {
         let history = |inode| CloneHistory {
             logged_reasons: Vec::new(),
             data_dir_inode: Some(inode),

@@ -6,22 +6,22 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use quorate_tests::{Cluster, Flow, NodeProcess, Signal, SmallDisk, messages, wait_for};
+use quorate_tests::{Cluster, NodeProcess, Signal, SmallDisk, TrafficMode, messages, wait_for};
 use quorate_types::{NodeId, SplitMix64};
 use tokio::time::Instant;
 
-pub(crate) use self::focused::draw_focus;
+pub(crate) use self::focused::choose_focused_faults;
 use crate::checks::Violation;
 use crate::clones::CloneCauses;
-use crate::images::Images;
-use crate::load::Shared;
-use crate::prediction::{Outage, Prediction};
-use crate::readers;
+use crate::images::DiskImages;
+use crate::load::ClientHistory;
+use crate::long_reads;
+use crate::prediction::{FailoverPrediction, WriteOutage};
 
 /// A kind of fault. "Sidecar" is the `quorate` process, "server" is its mysqld, and "node" is both.
 /// `Kill`, `Stop` and `Term` name the signal that is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Kind {
+pub(crate) enum FaultKind {
     KillSidecar,
     KillServer,
     KillNode,
@@ -46,177 +46,187 @@ pub(crate) enum Kind {
 
 /// The kind of disk loss that a mixed round injects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Loss {
-    Wipe(Kind),
-    PutBack,
+enum DiskLoss {
+    Wipe(FaultKind),
+    RestoreImage,
     /// All machines crash, and one stays down until the others accept writes.
     Machine,
     None,
 }
 
 /// The faults that rounds choose from. Repeating an entry makes it more likely.
-const COMMON: &[Kind] = &[
-    Kind::KillSidecar,
-    Kind::KillServer,
-    Kind::KillServer,
-    Kind::KillServer,
-    Kind::KillNode,
-    Kind::KillNode,
-    Kind::KillNode,
-    Kind::StopSidecar,
-    Kind::StopServer,
-    Kind::StopNode,
-    Kind::TermSidecar,
-    Kind::TermServer,
-    Kind::KillAll,
-    Kind::KillAllSidecars,
-    Kind::KillAllServers,
-    Kind::KillAllServers,
-    Kind::Isolate,
-    Kind::Isolate,
-    Kind::HoldOutward,
-    Kind::HoldInward,
-    Kind::CutPair,
-    Kind::SlowLinks,
-    Kind::Switchover,
+const COMMON_FAULTS: &[FaultKind] = &[
+    FaultKind::KillSidecar,
+    FaultKind::KillServer,
+    FaultKind::KillServer,
+    FaultKind::KillServer,
+    FaultKind::KillNode,
+    FaultKind::KillNode,
+    FaultKind::KillNode,
+    FaultKind::StopSidecar,
+    FaultKind::StopServer,
+    FaultKind::StopNode,
+    FaultKind::TermSidecar,
+    FaultKind::TermServer,
+    FaultKind::KillAll,
+    FaultKind::KillAllSidecars,
+    FaultKind::KillAllServers,
+    FaultKind::KillAllServers,
+    FaultKind::Isolate,
+    FaultKind::Isolate,
+    FaultKind::HoldOutward,
+    FaultKind::HoldInward,
+    FaultKind::CutPair,
+    FaultKind::SlowLinks,
+    FaultKind::Switchover,
 ];
 
 /// The disk losses that mixed rounds choose from. A round has at most one, so that all other copies
 /// of the data are intact. All but the image restore happen at the start of the round, because an
 /// earlier fault may have left a node in need of a clone.
-const LOSSES: &[Loss] = &[
-    Loss::Wipe(Kind::WipeData),
-    Loss::Wipe(Kind::WipeNode),
-    Loss::PutBack,
-    Loss::PutBack,
-    Loss::Machine,
-    Loss::None,
+const DISK_LOSSES: &[DiskLoss] = &[
+    DiskLoss::Wipe(FaultKind::WipeData),
+    DiskLoss::Wipe(FaultKind::WipeNode),
+    DiskLoss::RestoreImage,
+    DiskLoss::RestoreImage,
+    DiskLoss::Machine,
+    DiskLoss::None,
 ];
 /// One in this many rounds adds no network latency. The others do, because latency makes many
 /// commits wait at the same time.
-const NEAR_ONE_ROUND_IN: u64 = 3;
+const NO_LATENCY_ONE_ROUND_IN: u64 = 3;
 /// One in this many faults is immediately followed by another of the same kind.
-const AGAIN_ONE_IN: u64 = 4;
+const REPEAT_FAULT_ONE_IN: u64 = 4;
 /// One in this many faults is injected without waiting for writes to resume. The others wait for up
 /// to [`WRITES_RESUME_TIMEOUT`].
-const SERVED_ONE_IN: u64 = 4;
-const SERVICE_MAX: Duration = Duration::from_secs(10);
+const SKIP_WRITE_WAIT_ONE_IN: u64 = 4;
+const WRITES_RESUME_TIMEOUT: Duration = Duration::from_secs(10);
 /// Half of the faults wait up to this long for a replica's applier to be blocked on a table lock.
-const WAIT_MAX: Duration = Duration::from_secs(4);
+const BLOCKED_APPLIER_TIMEOUT: Duration = Duration::from_secs(4);
 /// With `--full-disks`, one in this many faults fills up a Raft log disk.
-const FULL_ONE_FAULT_IN: u64 = 5;
+const FULL_DISK_ONE_FAULT_IN: u64 = 5;
 /// Size of each Raft log disk. It is far above the log's retention limit of 32 MiB, because sled
 /// never releases disk space.
-const DISK_MIB: u32 = 2048;
+const LOG_DISK_MIB: u32 = 2048;
 
 /// An injected fault, with the information needed to undo it.
 #[derive(Clone, Copy, Debug)]
-struct Fault {
-    kind: Kind,
+struct InjectedFault {
+    kind: FaultKind,
     node: NodeId,
-    other: NodeId,
+    peer: NodeId,
     /// Process id of the node's mysqld when the fault was injected.
-    server: Option<u32>,
+    mysqld_pid: Option<u32>,
     /// Process id of the node's `quorate` process when the fault was injected.
-    sidecar: Option<u32>,
+    sidecar_pid: Option<u32>,
     was_primary: bool,
     /// Recorded only before the kill of a single node, sidecar or server.
-    prediction: Option<Prediction>,
+    prediction: Option<FailoverPrediction>,
 }
 
 /// Injects random faults into the cluster and keeps statistics about them.
-pub(crate) struct Faults {
+pub(crate) struct FaultInjector {
     pub(crate) random: SplitMix64,
-    began: Instant,
-    pub(crate) counts: BTreeMap<Kind, u64>,
+    started_at: Instant,
+    pub(crate) counts: BTreeMap<FaultKind, u64>,
     /// Whether a mysqld got SIGTERM in this round. It then commits transactions that are waiting
     /// for an ACK, and clients that bypass the gate can see them. Quorate's guarantees exclude this
     /// case, and the server is repaired afterwards.
-    pub(crate) a_server_was_asked_to_end: bool,
+    pub(crate) mysqld_got_sigterm: bool,
     /// The size-limited disks that hold the Raft logs. Empty without `--full-disks`.
-    pub(crate) disks: BTreeMap<NodeId, SmallDisk>,
+    pub(crate) log_disks: BTreeMap<NodeId, SmallDisk>,
     /// The time and kind of each fault that took down a primary.
-    pub(crate) primaries_struck: Vec<(Instant, Kind)>,
-    pub(crate) images: Images,
+    pub(crate) primary_faults: Vec<(Instant, FaultKind)>,
+    pub(crate) images: DiskImages,
     /// Number of times that a node was restored from a disk image.
-    pub(crate) put_back: u64,
+    pub(crate) image_restores: u64,
     /// Number of servers that were killed while their applier was waiting for a reader's table
     /// lock.
-    pub(crate) killed_amid_a_change: u64,
+    pub(crate) kills_during_lock_wait: u64,
     /// The latency of all network links in this round while no network fault affects them.
-    distance: Flow,
+    link_latency: TrafficMode,
     /// The faults of this round that justify a clone. Reset at the start of each round.
     pub(crate) clone_causes: CloneCauses,
     /// The measured write outage of each kill whose failover prediction was checked.
-    pub(crate) outages: Vec<Outage>,
-    shared: Shared,
+    pub(crate) outages: Vec<WriteOutage>,
+    history: ClientHistory,
 }
 
-impl Faults {
-    pub(crate) fn new(seed: u64, shared: Shared) -> Self {
+impl FaultInjector {
+    pub(crate) fn new(seed: u64, history: ClientHistory) -> Self {
         Self {
             random: SplitMix64::new(seed),
-            began: Instant::now(),
+            started_at: Instant::now(),
             counts: BTreeMap::new(),
-            a_server_was_asked_to_end: false,
-            disks: BTreeMap::new(),
-            primaries_struck: Vec::new(),
-            images: Images::default(),
-            put_back: 0,
-            killed_amid_a_change: 0,
-            distance: Flow::Pass,
+            mysqld_got_sigterm: false,
+            log_disks: BTreeMap::new(),
+            primary_faults: Vec::new(),
+            images: DiskImages::default(),
+            image_restores: 0,
+            kills_during_lock_wait: 0,
+            link_latency: TrafficMode::Pass,
             clone_causes: CloneCauses::default(),
             outages: Vec::new(),
-            shared,
+            history,
         }
     }
 
-    pub(crate) fn say(&self, what: &str) {
-        println!("{:8.2} s  {what}", self.began.elapsed().as_secs_f64());
+    pub(crate) fn log(&self, message: &str) {
+        println!(
+            "{:8.2} s  {message}",
+            self.started_at.elapsed().as_secs_f64()
+        );
     }
 
-    pub(crate) fn between(&mut self, least_ms: u64, most_ms: u64) -> Duration {
-        Duration::from_millis(least_ms + self.random.below(most_ms - least_ms))
+    pub(crate) fn random_duration(&mut self, min_ms: u64, max_ms: u64) -> Duration {
+        Duration::from_millis(min_ms + self.random.below(max_ms - min_ms))
     }
 
     /// Injects the faults of a mixed round for `duration`. The cluster may not have recovered from
     /// the last fault when this returns.
-    pub(crate) async fn round(
+    pub(crate) async fn mixed_round(
         &mut self,
         cluster: &mut Cluster,
-        lasts: Duration,
-        patience: Duration,
+        duration: Duration,
+        recovery_timeout: Duration,
     ) -> Result<(), Violation> {
-        let end = Instant::now() + lasts;
+        let deadline = Instant::now() + duration;
         self.begin_round(cluster);
-        let loss = LOSSES[self.random.below(LOSSES.len() as u64) as usize];
+        let loss = DISK_LOSSES[self.random.below(DISK_LOSSES.len() as u64) as usize];
         // Disk images do not include a Raft log that is on a separate disk.
-        let put_back = loss == Loss::PutBack && self.disks.is_empty();
-        let mut put_back_at = put_back.then(|| Instant::now() + self.between(0, 15_000));
+        let restores_image = loss == DiskLoss::RestoreImage && self.log_disks.is_empty();
+        let mut restore_at =
+            restores_image.then(|| Instant::now() + self.random_duration(0, 15_000));
         match loss {
-            Loss::Wipe(kind) => self.episode(cluster, kind).await?,
-            Loss::Machine => self.lose_a_machine(cluster, patience).await?,
-            Loss::PutBack | Loss::None => {}
-        }
-        while Instant::now() < end {
-            if self.random.below(SERVED_ONE_IN) != 0 {
-                wait_for_service(&self.shared).await;
+            DiskLoss::Wipe(kind) => self.run_fault(cluster, kind).await?,
+            DiskLoss::Machine => {
+                self.crash_all_and_lose_one(cluster, recovery_timeout)
+                    .await?
             }
-            tokio::time::sleep(self.between(300, 3000)).await;
+            DiskLoss::RestoreImage | DiskLoss::None => {}
+        }
+        while Instant::now() < deadline {
+            if self.random.below(SKIP_WRITE_WAIT_ONE_IN) != 0 {
+                wait_for_next_commit(&self.history).await;
+            }
+            tokio::time::sleep(self.random_duration(300, 3000)).await;
             if self.random.below(2) == 0 {
-                wait_for(WAIT_MAX, async || {
-                    !readers::waiting(cluster).await.is_empty()
+                wait_for(BLOCKED_APPLIER_TIMEOUT, async || {
+                    !long_reads::blocked_appliers(cluster).await.is_empty()
                 })
                 .await;
             }
-            if put_back_at.take_if(|at| *at <= Instant::now()).is_some() {
-                self.put_back(cluster).await;
+            if restore_at
+                .take_if(|index| *index <= Instant::now())
+                .is_some()
+            {
+                self.restore_from_image(cluster).await;
                 continue;
             }
-            let kind = self.draw();
-            self.episode(cluster, kind).await?;
-            if self.random.below(AGAIN_ONE_IN) == 0 {
-                self.episode(cluster, kind).await?;
+            let kind = self.random_kind();
+            self.run_fault(cluster, kind).await?;
+            if self.random.below(REPEAT_FAULT_ONE_IN) == 0 {
+                self.run_fault(cluster, kind).await?;
             }
         }
         Ok(())
@@ -224,40 +234,50 @@ impl Faults {
 
     fn begin_round(&mut self, cluster: &Cluster) {
         self.clone_causes = CloneCauses::default();
-        self.a_server_was_asked_to_end = false;
-        self.distance = match self.random.below(NEAR_ONE_ROUND_IN) {
-            0 => Flow::Pass,
-            _ => Flow::Delay(self.between(5, 40)),
+        self.mysqld_got_sigterm = false;
+        self.link_latency = match self.random.below(NO_LATENCY_ONE_ROUND_IN) {
+            0 => TrafficMode::Pass,
+            _ => TrafficMode::Delay(self.random_duration(5, 40)),
         };
-        self.keep_distance(cluster);
+        self.apply_link_latency(cluster);
     }
 
     /// Leaves the killed node down until writes resume, and checks the outage against the failover
     /// delay that the status predicted. No other fault may be active.
-    async fn check_prediction(&mut self, cluster: &Cluster, fault: Fault) -> Result<(), Violation> {
+    async fn check_prediction(
+        &mut self,
+        cluster: &Cluster,
+        fault: InjectedFault,
+    ) -> Result<(), Violation> {
         let Some(prediction) = fault.prediction else {
             return Ok(());
         };
-        let forces_failover = fault.was_primary && fault.kind != Kind::KillServer;
-        let outage = prediction.check(cluster, &self.shared, fault.node, forces_failover);
+        let forces_failover = fault.was_primary && fault.kind != FaultKind::KillServer;
+        let outage = prediction.check(cluster, &self.history, fault.node, forces_failover);
         if let Some(outage) = outage.await? {
-            self.say(&format!("prediction held: {outage}"));
+            self.log(&format!("prediction held: {outage}"));
             self.outages.push(outage);
         }
         Ok(())
     }
 
-    fn keep_distance(&self, cluster: &Cluster) {
+    fn apply_link_latency(&self, cluster: &Cluster) {
         for node in cluster.nodes.keys() {
-            hold(cluster, &cluster.others(*node), *node, true, self.distance);
+            set_link_flow(
+                cluster,
+                &cluster.others(*node),
+                *node,
+                true,
+                self.link_latency,
+            );
         }
     }
 
-    fn draw(&mut self) -> Kind {
-        if !self.disks.is_empty() && self.random.below(FULL_ONE_FAULT_IN) == 0 {
-            return Kind::FullDisk;
+    fn random_kind(&mut self) -> FaultKind {
+        if !self.log_disks.is_empty() && self.random.below(FULL_DISK_ONE_FAULT_IN) == 0 {
+            return FaultKind::FullDisk;
         }
-        COMMON[self.random.below(COMMON.len() as u64) as usize]
+        COMMON_FAULTS[self.random.below(COMMON_FAULTS.len() as u64) as usize]
     }
 
     pub(crate) async fn put_logs_on_small_disks(&mut self, cluster: &mut Cluster) {
@@ -265,84 +285,89 @@ impl Faults {
         for id in ids {
             cluster.node(id).signal(Signal::TERM);
             let node = cluster.node_mut(id);
-            node.exited(Duration::from_secs(30)).await;
-            let disk = SmallDisk::put_under(&node.dir.join("raft"), DISK_MIB);
-            self.disks.insert(id, disk);
+            node.wait_for_exit(Duration::from_secs(30)).await;
+            let disk = SmallDisk::mount(&node.dir.join("raft"), LOG_DISK_MIB);
+            self.log_disks.insert(id, disk);
             node.start(false);
-            cluster.wait_until_whole(Duration::from_secs(120)).await;
+            cluster.wait_until_healthy(Duration::from_secs(120)).await;
         }
     }
 
     /// Crashes all machines and restarts all but one. Fails unless the restarted nodes accept
     /// writes without the missing one.
-    async fn lose_a_machine(
+    async fn crash_all_and_lose_one(
         &mut self,
         cluster: &mut Cluster,
-        patience: Duration,
+        recovery_timeout: Duration,
     ) -> Result<(), Violation> {
-        tokio::time::sleep(self.between(1000, 8000)).await;
-        let Some(Fault { node, .. }) = self.strike(cluster, Kind::KillAll).await? else {
+        tokio::time::sleep(self.random_duration(1000, 8000)).await;
+        let Some(InjectedFault { node, .. }) = self.inject(cluster, FaultKind::KillAll).await?
+        else {
             return Ok(());
         };
         for id in cluster.others(node) {
             cluster.kill_node(id).await;
-            start(cluster, id);
+            start_if_down(cluster, id);
         }
-        self.say(&format!("restarted all nodes except node {node}"));
-        let returned = Instant::now();
-        let serves = wait_for(patience, async || {
-            self.shared.notes().rows.first_after(returned).is_some()
+        self.log(&format!("restarted all nodes except node {node}"));
+        let restarted_at = Instant::now();
+        let accepts_writes = wait_for(recovery_timeout, async || {
+            self.history
+                .records()
+                .rows
+                .first_commit_after(restarted_at)
+                .is_some()
         });
-        let serves = serves.await;
-        start(cluster, node);
-        self.say("fault ended");
-        match serves {
+        let accepts_writes = accepts_writes.await;
+        start_if_down(cluster, node);
+        self.log("fault ended");
+        match accepts_writes {
             true => Ok(()),
             false => Err(Violation(format!(
                 "after a crash of all machines, the restarted nodes did not accept writes within \
-                 {patience:?} while node {node} stayed down"
+                 {recovery_timeout:?} while node {node} stayed down"
             ))),
         }
     }
 
     /// Injects one fault, sometimes overlapped by a second one, waits for a random time, and then
     /// undoes them.
-    async fn episode(&mut self, cluster: &mut Cluster, kind: Kind) -> Result<(), Violation> {
-        let mut faults = vec![self.strike(cluster, kind).await?];
-        let mut lasts = self.between(200, 6000);
+    async fn run_fault(&mut self, cluster: &mut Cluster, kind: FaultKind) -> Result<(), Violation> {
+        let mut faults = vec![self.inject(cluster, kind).await?];
+        let mut duration = self.random_duration(200, 6000);
         if self.random.below(4) == 0 {
-            tokio::time::sleep(self.between(0, 800)).await;
-            let second = self.draw();
-            faults.push(self.strike(cluster, second).await?);
+            tokio::time::sleep(self.random_duration(0, 800)).await;
+            let second = self.random_kind();
+            faults.push(self.inject(cluster, second).await?);
             // A majority may be down now, so keep the overlap short.
-            lasts = lasts.min(Duration::from_secs(2));
+            duration = duration.min(Duration::from_secs(2));
         } else if let Some(fault) = faults[0] {
-            let struck = Instant::now();
+            let injected_at = Instant::now();
             self.check_prediction(cluster, fault).await?;
-            lasts = lasts.saturating_sub(struck.elapsed());
+            duration = duration.saturating_sub(injected_at.elapsed());
         }
-        tokio::time::sleep(lasts).await;
+        tokio::time::sleep(duration).await;
         if self.random.below(2) == 0 {
             faults.reverse();
         }
         for fault in faults.into_iter().flatten() {
-            relieve(cluster, &self.disks, fault).await?;
+            undo_fault(cluster, &self.log_disks, fault).await?;
         }
-        self.keep_distance(cluster);
-        self.say("fault ended");
+        self.apply_link_latency(cluster);
+        self.log("fault ended");
         Ok(())
     }
 
     /// Chooses a victim and injects a fault of this kind. Returns `None` if the victim is already
     /// down.
-    async fn strike(
+    async fn inject(
         &mut self,
         cluster: &mut Cluster,
-        kind: Kind,
-    ) -> Result<Option<Fault>, Violation> {
+        kind: FaultKind,
+    ) -> Result<Option<InjectedFault>, Violation> {
         let ids: Vec<NodeId> = cluster.nodes.keys().copied().collect();
         let primary = cluster.primary().await;
-        let waiting = readers::waiting(cluster).await;
+        let waiting = long_reads::blocked_appliers(cluster).await;
         // Always draw all three numbers, so that later random choices depend only on the seed.
         let (any, next, prefer) = (
             self.random.below(3),
@@ -356,65 +381,68 @@ impl Faults {
             _ => None,
         };
         let node = preferred.unwrap_or(any);
-        let at = ids.iter().position(|id| *id == node).unwrap_or(0);
-        let other = ids[(at + next as usize) % ids.len()];
+        let index = ids.iter().position(|id| *id == node).unwrap_or(0);
+        let peer = ids[(index + next as usize) % ids.len()];
         if cluster.node(node).pid().is_none() {
             return Ok(None);
         }
         let prediction = match kind {
-            Kind::KillSidecar | Kind::KillServer | Kind::KillNode => {
-                Some(Prediction::record(cluster, &self.shared).await)
+            FaultKind::KillSidecar | FaultKind::KillServer | FaultKind::KillNode => {
+                Some(FailoverPrediction::record(cluster, &self.history).await)
             }
             _ => None,
         };
-        let fault = Fault {
+        let fault = InjectedFault {
             kind,
             node,
-            other,
-            server: cluster.node(node).mysqld_pid(),
-            sidecar: cluster.node(node).pid(),
+            peer,
+            mysqld_pid: cluster.node(node).mysqld_pid(),
+            sidecar_pid: cluster.node(node).pid(),
             was_primary: primary == Some(node),
             prediction,
         };
         self.record(fault);
-        self.killed_amid_a_change += match kind {
-            Kind::KillServer | Kind::KillNode => u64::from(waiting.contains(&node)),
-            Kind::KillAll | Kind::KillAllServers => waiting.len() as u64,
+        self.kills_during_lock_wait += match kind {
+            FaultKind::KillServer | FaultKind::KillNode => u64::from(waiting.contains(&node)),
+            FaultKind::KillAll | FaultKind::KillAllServers => waiting.len() as u64,
             _ => 0,
         };
         let before = Instant::now();
-        carry_out(cluster, &self.disks, fault).await?;
-        let ends_a_primary = !matches!(
+        apply_fault(cluster, &self.log_disks, fault).await?;
+        let disrupts_primary = !matches!(
             kind,
-            Kind::CutPair | Kind::SlowLinks | Kind::Switchover | Kind::TermSidecar
+            FaultKind::CutPair
+                | FaultKind::SlowLinks
+                | FaultKind::Switchover
+                | FaultKind::TermSidecar
         );
-        if ends_a_primary
+        if disrupts_primary
             && (primary == Some(node)
                 || matches!(
                     kind,
-                    Kind::KillAll | Kind::KillAllSidecars | Kind::KillAllServers
+                    FaultKind::KillAll | FaultKind::KillAllSidecars | FaultKind::KillAllServers
                 ))
         {
-            self.primaries_struck.push((before, kind));
+            self.primary_faults.push((before, kind));
         }
         Ok(Some(fault))
     }
 
     /// Prints a fault and adds it to the statistics.
-    fn record(&mut self, fault: Fault) {
-        let (kind, node, other) = (fault.kind, fault.node, fault.other);
+    fn record(&mut self, fault: InjectedFault) {
+        let (kind, node, peer) = (fault.kind, fault.node, fault.peer);
         let role = if fault.was_primary { " (primary)" } else { "" };
         let status = fault.prediction.map(|one| format!("; status: {one}"));
         let status = status.unwrap_or_default();
-        self.say(&format!(
-            "{kind:?} on node {node}{role}, peer {other}{status}"
+        self.log(&format!(
+            "{kind:?} on node {node}{role}, peer {peer}{status}"
         ));
         *self.counts.entry(kind).or_default() += 1;
-        if matches!(kind, Kind::WipeData | Kind::WipeNode) {
+        if matches!(kind, FaultKind::WipeData | FaultKind::WipeNode) {
             self.clone_causes.lost_data.insert(node);
         }
-        if kind == Kind::TermServer {
-            self.a_server_was_asked_to_end = true;
+        if kind == FaultKind::TermServer {
+            self.mysqld_got_sigterm = true;
             self.clone_causes.terminated.insert(node);
         }
     }
@@ -423,7 +451,9 @@ impl Faults {
     /// all processes.
     pub(crate) async fn heal(&mut self, cluster: &mut Cluster) {
         cluster.links.heal();
-        self.disks.values().for_each(|disk| disk.grow(DISK_MIB));
+        self.log_disks
+            .values()
+            .for_each(|disk| disk.grow(LOG_DISK_MIB));
         for node in cluster.nodes.values_mut() {
             if node.pid().is_none() {
                 node.start(false);
@@ -431,7 +461,7 @@ impl Faults {
             node.signal(Signal::CONT);
             node.try_signal_mysqld(Signal::CONT);
         }
-        self.say("all faults removed");
+        self.log("all faults removed");
     }
 }
 
@@ -439,35 +469,35 @@ impl Faults {
 ///
 /// On a busy machine, back-to-back faults would keep the cluster from ever accepting writes, so
 /// there would be no data to lose.
-async fn wait_for_service(shared: &Shared) -> bool {
+async fn wait_for_next_commit(history: &ClientHistory) -> bool {
     let now = Instant::now();
-    wait_for(SERVICE_MAX, async || {
-        shared.notes().rows.first_after(now).is_some()
+    wait_for(WRITES_RESUME_TIMEOUT, async || {
+        history.records().rows.first_commit_after(now).is_some()
     })
     .await
 }
 
-async fn carry_out(
+async fn apply_fault(
     cluster: &mut Cluster,
-    disks: &BTreeMap<NodeId, SmallDisk>,
-    fault: Fault,
+    log_disks: &BTreeMap<NodeId, SmallDisk>,
+    fault: InjectedFault,
 ) -> Result<(), Violation> {
-    let (node, other) = (fault.node, fault.other);
+    let (node, peer) = (fault.node, fault.peer);
     let others = cluster.others(node);
     match fault.kind {
-        Kind::KillSidecar => cluster.node_mut(node).kill(),
-        Kind::KillServer => cluster.node(node).try_signal_mysqld(Signal::KILL),
-        Kind::KillNode => kill_node(cluster, node),
-        Kind::StopSidecar => cluster.node(node).signal(Signal::STOP),
-        Kind::StopServer => cluster.node(node).try_signal_mysqld(Signal::STOP),
-        Kind::StopNode => stand_still(cluster, node),
-        Kind::KillAllServers => {
+        FaultKind::KillSidecar => cluster.node_mut(node).kill(),
+        FaultKind::KillServer => cluster.node(node).try_signal_mysqld(Signal::KILL),
+        FaultKind::KillNode => kill_node(cluster, node),
+        FaultKind::StopSidecar => cluster.node(node).signal(Signal::STOP),
+        FaultKind::StopServer => cluster.node(node).try_signal_mysqld(Signal::STOP),
+        FaultKind::StopNode => pause_node(cluster, node),
+        FaultKind::KillAllServers => {
             let all = cluster.nodes.values();
             all.for_each(|node| node.try_signal_mysqld(Signal::KILL));
         }
-        Kind::TermSidecar => cluster.node(node).signal(Signal::TERM),
-        Kind::TermServer => cluster.node(node).try_signal_mysqld(Signal::TERM),
-        Kind::KillAll => {
+        FaultKind::TermSidecar => cluster.node(node).signal(Signal::TERM),
+        FaultKind::TermServer => cluster.node(node).try_signal_mysqld(Signal::TERM),
+        FaultKind::KillAll => {
             // Signal all processes before waiting for any, so that no node notices the failure of
             // another.
             for node in cluster.nodes.values() {
@@ -478,38 +508,40 @@ async fn carry_out(
             }
             cluster.nodes.values_mut().for_each(|node| node.kill());
         }
-        Kind::KillAllSidecars => {
+        FaultKind::KillAllSidecars => {
             for node in cluster.nodes.values().filter(|node| node.pid().is_some()) {
                 node.signal(Signal::KILL);
             }
             cluster.nodes.values_mut().for_each(|node| node.kill());
         }
-        Kind::Isolate => cluster.links.isolate(node, true),
-        Kind::HoldOutward => hold(cluster, &others, node, true, Flow::Hold),
-        Kind::HoldInward => hold(cluster, &others, node, false, Flow::Hold),
-        Kind::CutPair => cluster.links.cut(node, other, true),
-        Kind::SlowLinks => {
-            let slow = Flow::Delay(Duration::from_millis(40));
-            hold(cluster, &others, node, true, slow);
-            hold(cluster, &others, node, false, slow);
+        FaultKind::Isolate => cluster.links.isolate(node, true),
+        FaultKind::HoldOutward => set_link_flow(cluster, &others, node, true, TrafficMode::Hold),
+        FaultKind::HoldInward => set_link_flow(cluster, &others, node, false, TrafficMode::Hold),
+        FaultKind::CutPair => cluster.links.cut(node, peer, true),
+        FaultKind::SlowLinks => {
+            let slow = TrafficMode::Delay(Duration::from_millis(40));
+            set_link_flow(cluster, &others, node, true, slow);
+            set_link_flow(cluster, &others, node, false, slow);
         }
-        Kind::WipeData | Kind::WipeNode => {
-            wipe(cluster, node, fault.kind == Kind::WipeNode).await?
+        FaultKind::WipeData | FaultKind::WipeNode => {
+            wipe(cluster, node, fault.kind == FaultKind::WipeNode).await?
         }
-        Kind::FullDisk => disks[&node].fill(),
-        Kind::Switchover => {
+        FaultKind::FullDisk => log_disks[&node].fill(),
+        FaultKind::Switchover => {
             let to = node.to_string();
             // The switchover may be refused, and another node may have become primary by now.
-            let answer = cluster.ask(other, &["switchover", "--to", &to]).await;
-            if let Err(why) = answer {
-                println!("            switchover refused: {}", why.trim());
+            let response = cluster
+                .run_command(peer, &["switchover", "--to", &to])
+                .await;
+            if let Err(error) = response {
+                println!("            switchover refused: {}", error.trim());
             }
         }
     }
     Ok(())
 }
 
-pub(crate) fn stand_still(cluster: &Cluster, node: NodeId) {
+pub(crate) fn pause_node(cluster: &Cluster, node: NodeId) {
     cluster.node(node).signal(Signal::STOP);
     cluster.node(node).try_signal_mysqld(Signal::STOP);
 }
@@ -521,14 +553,20 @@ fn kill_node(cluster: &mut Cluster, node: NodeId) {
     node.kill();
 }
 
-fn hold(cluster: &Cluster, others: &[NodeId], node: NodeId, outward: bool, flow: Flow) {
-    for other in others {
+fn set_link_flow(
+    cluster: &Cluster,
+    others: &[NodeId],
+    node: NodeId,
+    outward: bool,
+    flow: TrafficMode,
+) {
+    for peer in others {
         let (from, to) = if outward {
-            (node, *other)
+            (node, *peer)
         } else {
-            (*other, node)
+            (*peer, node)
         };
-        cluster.links.flow(from, to, flow);
+        cluster.links.set_traffic(from, to, flow);
     }
 }
 
@@ -546,26 +584,30 @@ async fn wipe(cluster: &mut Cluster, id: NodeId, with_log: bool) -> Result<(), V
             "mysqld of node {id} is still running 10 s after SIGKILL"
         )));
     }
-    let folders: &[&str] = if with_log {
+    let dirs: &[&str] = if with_log {
         &["mysql", "raft"]
     } else {
         &["mysql"]
     };
-    for folder in folders.iter().map(|name| node.dir.join(name)) {
-        assert!(node.owns(&folder), "refusing to delete {}: it does not belong to the node", folder.display());
-        empty(&folder).expect("failed to delete a directory of the node");
+    for dir in dirs.iter().map(|name| node.dir.join(name)) {
+        assert!(
+            node.owns(&dir),
+            "refusing to delete {}: it does not belong to the node",
+            dir.display()
+        );
+        remove_dir_or_contents(&dir).expect("failed to delete a directory of the node");
     }
     Ok(())
 }
 
 /// Enlarges a full disk and restarts the node, as an operator would, whether or not the node has
 /// noticed the problem.
-fn make_room(node: &mut NodeProcess, disk: &SmallDisk) {
-    disk.grow(DISK_MIB);
+fn recover_from_full_disk(node: &mut NodeProcess, disk: &SmallDisk) {
+    disk.grow(LOG_DISK_MIB);
     let log = std::fs::read_to_string(node.log()).unwrap_or_default();
-    let said = log.matches(messages::LOG_DISK_FULL).count();
+    let count = log.matches(messages::LOG_DISK_FULL).count();
     println!(
-        "            node {} has logged a full disk {said} times so far",
+        "            node {} has logged a full disk {count} times so far",
         node.id
     );
     node.kill();
@@ -573,8 +615,8 @@ fn make_room(node: &mut NodeProcess, disk: &SmallDisk) {
 }
 
 /// Deletes a directory and its contents. If it is a mount point, only the contents are deleted.
-fn empty(folder: &Path) -> std::io::Result<()> {
-    for entry in std::fs::read_dir(folder)? {
+fn remove_dir_or_contents(dir: &Path) -> std::io::Result<()> {
+    for entry in std::fs::read_dir(dir)? {
         let entry = entry?;
         match entry.file_type()?.is_dir() {
             true => std::fs::remove_dir_all(entry.path())?,
@@ -582,76 +624,87 @@ fn empty(folder: &Path) -> std::io::Result<()> {
         }
     }
     // Removing a mount point fails with EBUSY.
-    match std::fs::remove_dir(folder) {
+    match std::fs::remove_dir(dir) {
         Err(error) if error.kind() == std::io::ErrorKind::ResourceBusy => Ok(()),
         removed => removed,
     }
 }
 
 /// Undoes a fault. Any further recovery is left to the node.
-async fn relieve(
+async fn undo_fault(
     cluster: &mut Cluster,
-    disks: &BTreeMap<NodeId, SmallDisk>,
-    fault: Fault,
+    log_disks: &BTreeMap<NodeId, SmallDisk>,
+    fault: InjectedFault,
 ) -> Result<(), Violation> {
     let node = fault.node;
     match fault.kind {
-        Kind::KillServer | Kind::KillAllServers | Kind::TermServer | Kind::Switchover => {}
-        Kind::FullDisk => make_room(cluster.node_mut(node), &disks[&node]),
-        Kind::KillSidecar | Kind::KillNode | Kind::WipeData | Kind::WipeNode => {
-            start(cluster, node)
-        }
-        Kind::KillAll | Kind::KillAllSidecars => {
+        FaultKind::KillServer
+        | FaultKind::KillAllServers
+        | FaultKind::TermServer
+        | FaultKind::Switchover => {}
+        FaultKind::FullDisk => recover_from_full_disk(cluster.node_mut(node), &log_disks[&node]),
+        FaultKind::KillSidecar
+        | FaultKind::KillNode
+        | FaultKind::WipeData
+        | FaultKind::WipeNode => start_if_down(cluster, node),
+        FaultKind::KillAll | FaultKind::KillAllSidecars => {
             let ids: Vec<NodeId> = cluster.nodes.keys().copied().collect();
-            ids.into_iter().for_each(|node| start(cluster, node));
+            ids.into_iter()
+                .for_each(|node| start_if_down(cluster, node));
         }
-        Kind::StopSidecar => go_on(cluster, node),
-        Kind::StopServer => go_on_server(cluster, fault),
-        Kind::StopNode => {
-            go_on_server(cluster, fault);
-            go_on(cluster, node);
+        FaultKind::StopSidecar => resume_sidecar(cluster, node),
+        FaultKind::StopServer => resume_mysqld(cluster, fault),
+        FaultKind::StopNode => {
+            resume_mysqld(cluster, fault);
+            resume_sidecar(cluster, node);
         }
-        Kind::TermSidecar => {
+        FaultKind::TermSidecar => {
             // An overlapping fault may have paused the process, or killed and restarted it.
-            go_on(cluster, node);
-            let is_running = cluster.node(node).pid() == fault.sidecar;
+            resume_sidecar(cluster, node);
+            let is_running = cluster.node(node).pid() == fault.sidecar_pid;
             // A clean shutdown of its mysqld can take a minute.
-            let bound = Duration::from_secs(90);
-            if is_running && cluster.node_mut(node).exited(bound).await.is_none() {
+            let timeout = Duration::from_secs(90);
+            if is_running
+                && cluster
+                    .node_mut(node)
+                    .wait_for_exit(timeout)
+                    .await
+                    .is_none()
+            {
                 return Err(Violation(format!(
-                    "node {node} did not exit within {bound:?} after SIGTERM"
+                    "node {node} did not exit within {timeout:?} after SIGTERM"
                 )));
             }
-            start(cluster, node);
+            start_if_down(cluster, node);
         }
-        Kind::Isolate => cluster.links.isolate(node, false),
-        Kind::CutPair => cluster.links.cut(node, fault.other, false),
-        Kind::HoldOutward | Kind::HoldInward | Kind::SlowLinks => {
-            for other in cluster.others(node) {
-                cluster.links.flow(node, other, Flow::Pass);
-                cluster.links.flow(other, node, Flow::Pass);
+        FaultKind::Isolate => cluster.links.isolate(node, false),
+        FaultKind::CutPair => cluster.links.cut(node, fault.peer, false),
+        FaultKind::HoldOutward | FaultKind::HoldInward | FaultKind::SlowLinks => {
+            for peer in cluster.others(node) {
+                cluster.links.set_traffic(node, peer, TrafficMode::Pass);
+                cluster.links.set_traffic(peer, node, TrafficMode::Pass);
             }
         }
     }
     Ok(())
 }
 
-pub(crate) fn start(cluster: &mut Cluster, node: NodeId) {
+pub(crate) fn start_if_down(cluster: &mut Cluster, node: NodeId) {
     let node = cluster.node_mut(node);
     if node.pid().is_none() {
         node.start(false);
     }
 }
 
-pub(crate) fn go_on(cluster: &Cluster, node: NodeId) {
+pub(crate) fn resume_sidecar(cluster: &Cluster, node: NodeId) {
     if cluster.node(node).pid().is_some() {
         cluster.node(node).signal(Signal::CONT);
     }
 }
 
 /// Resumes the paused mysqld, unless the node has killed and replaced it in the meantime.
-fn go_on_server(cluster: &Cluster, fault: Fault) {
-    if fault.server.is_some() && cluster.node(fault.node).mysqld_pid() == fault.server {
+fn resume_mysqld(cluster: &Cluster, fault: InjectedFault) {
+    if fault.mysqld_pid.is_some() && cluster.node(fault.node).mysqld_pid() == fault.mysqld_pid {
         cluster.node(fault.node).try_signal_mysqld(Signal::CONT);
     }
 }

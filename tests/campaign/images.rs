@@ -8,7 +8,7 @@ use quorate_tests::{Cluster, Signal};
 use quorate_types::NodeId;
 
 /// Files that images exclude, because they belong to a running process or to the test itself.
-const LEFT_OUT: &[&str] = &[
+const EXCLUDED_FILES: &[&str] = &[
     "node.toml",
     "quorate.log",
     "mysqld.log",
@@ -20,13 +20,13 @@ const LEFT_OUT: &[&str] = &[
 
 /// The most recent disk image of each node.
 #[derive(Default)]
-pub(crate) struct Images {
-    taken: BTreeMap<NodeId, PathBuf>,
+pub(crate) struct DiskImages {
+    paths: BTreeMap<NodeId, PathBuf>,
 }
 
-impl Images {
-    pub(crate) fn has(&self, node: NodeId) -> bool {
-        self.taken.contains_key(&node)
+impl DiskImages {
+    pub(crate) fn contains(&self, node: NodeId) -> bool {
+        self.paths.contains_key(&node)
     }
 
     /// Copies a node's files into a new image. A running node is paused during the copy, so that
@@ -52,51 +52,60 @@ impl Images {
             node.try_signal_mysqld(signal);
         };
         signal(Signal::STOP);
-        for name in contents(&node.dir) {
+        for name in list_included_files(&node.dir) {
             copy(&node.dir.join(name), &image);
         }
         signal(Signal::CONT);
-        self.taken.insert(id, image);
+        self.paths.insert(id, image);
     }
 
     /// Replaces a node's files with its most recent image. The node must not be running.
     ///
     /// # Panics
     /// Panics if the node has no image, or if the files cannot be copied.
-    pub(crate) fn put_back(&self, cluster: &Cluster, id: NodeId) {
+    pub(crate) fn restore(&self, cluster: &Cluster, id: NodeId) {
         let node = cluster.node(id);
-        for name in contents(&node.dir) {
+        for name in list_included_files(&node.dir) {
             let path = node.dir.join(name);
-            assert!(node.owns(&path), "refusing to delete {}: it does not belong to the node", path.display());
+            assert!(
+                node.owns(&path),
+                "refusing to delete {}: it does not belong to the node",
+                path.display()
+            );
             match path.is_dir() {
-                true => std::fs::remove_dir_all(&path).expect("failed to delete a directory of the node"),
+                true => std::fs::remove_dir_all(&path)
+                    .expect("failed to delete a directory of the node"),
                 false => std::fs::remove_file(&path).expect("failed to delete a file of the node"),
             }
         }
-        let image = &self.taken[&id];
-        for name in contents(image) {
+        let image = &self.paths[&id];
+        for name in list_included_files(image) {
             copy(&image.join(name), &node.dir);
         }
     }
 }
 
-fn contents(folder: &Path) -> Vec<String> {
-    let entries = std::fs::read_dir(folder).expect("failed to list a node or image directory");
+fn list_included_files(dir: &Path) -> Vec<String> {
+    let entries = std::fs::read_dir(dir).expect("failed to list a node or image directory");
     let names = entries.map(|entry| entry.expect("failed to read a directory entry").file_name());
     let names = names.map(|name| name.to_string_lossy().into_owned());
     names
-        .filter(|name| !LEFT_OUT.contains(&name.as_str()))
+        .filter(|name| !EXCLUDED_FILES.contains(&name.as_str()))
         .collect()
 }
 
 /// Copies recursively, preserving permissions, owners and sparse files. Only its owner can access a
 /// MySQL data directory.
 fn copy(from: &Path, into: &Path) {
-    let copied = Command::new("cp")
+    let status = Command::new("cp")
         .args(["-a", "--reflink=auto", "--sparse=always"])
         .arg(from)
         .arg(into)
         .status();
-    let copied = copied.expect("failed to run cp");
-    assert!(copied.success(), "failed to copy {}: cp ended with {copied}", from.display());
+    let status = status.expect("failed to run cp");
+    assert!(
+        status.success(),
+        "failed to copy {}: cp ended with {status}",
+        from.display()
+    );
 }

@@ -6,98 +6,102 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use quorate_tests::{Outcomes, Sql, SqlError};
+use quorate_tests::{SqlClient, SqlError, WriteOutcomes};
 use quorate_types::SplitMix64;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use crate::checks::Presence;
-use crate::registers::{Done, Operation};
+use crate::checks::ExpectedPresence;
+use crate::registers::{RegisterAction, RegisterOperation};
 
 const CLIENTS: u64 = 8;
 pub(crate) const ACCOUNTS: u64 = 20;
-const ACCOUNT_BEGINS_WITH: i64 = 1000;
-pub(crate) const TOTAL: i64 = ACCOUNTS as i64 * ACCOUNT_BEGINS_WITH;
+const INITIAL_BALANCE: i64 = 1000;
+pub(crate) const TOTAL_BALANCE: i64 = ACCOUNTS as i64 * INITIAL_BALANCE;
 const REGISTERS: u64 = 4;
 /// Statement timeout. It is longer than any fault lasts, so that few statements end with an unknown
 /// outcome.
-const PATIENCE: Duration = Duration::from_secs(20);
+const STATEMENT_TIMEOUT: Duration = Duration::from_secs(20);
 /// Number of most recent rows that a reader fetches per poll.
-const LOOK_BACK_ROWS: u64 = 30;
+const RECENT_ROWS: u64 = 30;
 
 /// All responses and observations of the clients since the chaos test began.
 #[derive(Default)]
-pub(crate) struct Notes {
+pub(crate) struct ClientRecords {
     next_id: u64,
-    pub(crate) rows: Outcomes,
+    pub(crate) rows: WriteOutcomes,
     /// Row ids that a reader saw through an application port.
     pub(crate) seen: BTreeSet<u64>,
     /// Row ids that a reader saw directly on a mysqld socket in this round.
     pub(crate) seen_on_sockets: BTreeSet<u64>,
     /// Ids and outcomes of the rows that were inserted directly on a mysqld socket in this round.
-    sent_to_sockets: Vec<(u64, Fate)>,
-    pub(crate) registers: Vec<Operation>,
-    pub(crate) tables: BTreeMap<String, Presence>,
+    socket_inserts: Vec<(u64, StatementOutcome)>,
+    pub(crate) registers: Vec<RegisterOperation>,
+    pub(crate) tables: BTreeMap<String, ExpectedPresence>,
     /// Descriptions of invalid states that a reader observed.
-    pub(crate) wrong: Vec<String>,
+    pub(crate) violations: Vec<String>,
     /// Number of acknowledged large transactions.
-    pub(crate) large: u64,
+    pub(crate) large_transactions: u64,
     pub(crate) running_batch_jobs: u32,
     pub(crate) last_batch_job_end: Option<Instant>,
 }
 
 /// Shared handle to the [`ClientRecords`].
 #[derive(Clone, Default)]
-pub(crate) struct Shared(Arc<Mutex<Notes>>);
+pub(crate) struct ClientHistory(Arc<Mutex<ClientRecords>>);
 
-impl Shared {
-    pub(crate) fn notes(&self) -> MutexGuard<'_, Notes> {
+impl ClientHistory {
+    pub(crate) fn records(&self) -> MutexGuard<'_, ClientRecords> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn next_id(&self) -> u64 {
-        let mut notes = self.notes();
-        notes.next_id += 1;
-        notes.next_id
+        let mut records = self.records();
+        records.next_id += 1;
+        records.next_id
     }
 
-    fn end_row(&self, id: u64, sent: Instant, fate: Fate) {
-        let rows = &mut self.notes().rows;
-        match fate {
-            Fate::Acknowledged => {
+    fn record_insert(&self, id: u64, sent: Instant, outcome: StatementOutcome) {
+        let rows = &mut self.records().rows;
+        match outcome {
+            StatementOutcome::Acknowledged => {
                 rows.acknowledged.insert(id);
                 rows.sent_at.push(sent);
                 rows.acknowledged_at.push(Instant::now());
             }
-            Fate::Refused => drop(rows.refused.insert(id)),
-            Fate::Unknown => drop(rows.unknown.insert(id)),
+            StatementOutcome::Refused => drop(rows.rejected.insert(id)),
+            StatementOutcome::Unknown => drop(rows.unknown.insert(id)),
         }
     }
 
-    pub(crate) fn end_row_on_socket(&self, id: u64, fate: Fate) {
-        self.notes().sent_to_sockets.push((id, fate));
+    pub(crate) fn record_socket_insert(&self, id: u64, outcome: StatementOutcome) {
+        self.records().socket_inserts.push((id, outcome));
     }
 }
 
-impl Notes {
+impl ClientRecords {
     /// Merges this round's inserts on mysqld sockets into `rows`. If a mysqld got SIGTERM, an OK on
     /// a socket guarantees nothing and counts as an unknown outcome (see docs/use/limits.md).
-    pub(crate) fn count_sockets(&mut self, a_server_was_asked_to_end: bool) {
-        for (id, fate) in std::mem::take(&mut self.sent_to_sockets) {
-            let of_fate = match fate {
-                Fate::Acknowledged if !a_server_was_asked_to_end => &mut self.rows.acknowledged,
-                Fate::Refused => &mut self.rows.refused,
-                Fate::Acknowledged | Fate::Unknown => &mut self.rows.unknown,
+    pub(crate) fn merge_socket_inserts(&mut self, mysqld_got_sigterm: bool) {
+        for (id, outcome) in std::mem::take(&mut self.socket_inserts) {
+            let ids = match outcome {
+                StatementOutcome::Acknowledged if !mysqld_got_sigterm => {
+                    &mut self.rows.acknowledged
+                }
+                StatementOutcome::Refused => &mut self.rows.rejected,
+                StatementOutcome::Acknowledged | StatementOutcome::Unknown => {
+                    &mut self.rows.unknown
+                }
             };
-            of_fate.insert(id);
+            ids.insert(id);
         }
     }
 }
 
 /// The outcome of a statement, as seen by the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fate {
+pub(crate) enum StatementOutcome {
     Acknowledged,
     /// The statement definitely had no effect: the server returned an error, or `COMMIT` was never
     /// sent.
@@ -105,7 +109,7 @@ pub(crate) enum Fate {
     Unknown,
 }
 
-impl From<Result<(), SqlError>> for Fate {
+impl From<Result<(), SqlError>> for StatementOutcome {
     fn from(result: Result<(), SqlError>) -> Self {
         match result {
             Ok(()) => Self::Acknowledged,
@@ -117,10 +121,10 @@ impl From<Result<(), SqlError>> for Fate {
 
 /// Creates and fills the test tables. Drops existing ones first, so that it can be retried after an
 /// error.
-pub(crate) async fn prepare(sql: &mut Sql) -> Result<(), SqlError> {
+pub(crate) async fn prepare(sql: &mut SqlClient) -> Result<(), SqlError> {
     let rows =
         |count: u64, row: &dyn Fn(u64) -> String| (0..count).map(row).collect::<Vec<_>>().join(",");
-    let accounts = rows(ACCOUNTS, &|id| format!("({id},{ACCOUNT_BEGINS_WITH})"));
+    let accounts = rows(ACCOUNTS, &|id| format!("({id},{INITIAL_BALANCE})"));
     let registers = rows(REGISTERS, &|id| format!("({id},0,0)"));
     for statement in [
         "DROP TABLE IF EXISTS inserted, accounts, registers, large, probes",
@@ -135,21 +139,21 @@ pub(crate) async fn prepare(sql: &mut Sql) -> Result<(), SqlError> {
         &format!("INSERT INTO accounts VALUES {accounts}"),
         &format!("INSERT INTO registers VALUES {registers}"),
     ] {
-        sql.run_within(statement, PATIENCE).await?;
+        sql.run_within(statement, STATEMENT_TIMEOUT).await?;
     }
     Ok(())
 }
 
 /// How frequently the clients write during a round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Pace {
+pub(crate) enum LoadLevel {
     Busy,
     /// Few row changes between DDL and account statements, as in a nightly maintenance window.
     Quiet,
 }
 
-impl Pace {
-    fn pause_max_ms(self) -> u64 {
+impl LoadLevel {
+    fn max_pause_ms(self) -> u64 {
         match self {
             Self::Busy => 20,
             Self::Quiet => 2000,
@@ -158,42 +162,44 @@ impl Pace {
 }
 
 /// Handle to the running writers and readers of the base load.
-pub(crate) struct Load {
+pub(crate) struct BaseLoad {
     stop: watch::Sender<bool>,
     tasks: Vec<JoinHandle<()>>,
 }
 
-impl Load {
+impl BaseLoad {
     pub(crate) fn start(
-        shared: &Shared,
+        history: &ClientHistory,
         read_write: &[u16],
         read_only: &[u16],
         sockets: &[PathBuf],
-        pace: Pace,
+        level: LoadLevel,
         seed: u64,
     ) -> Self {
         let (stop, stopped) = watch::channel(false);
         let mut seeds = SplitMix64::new(seed);
-        let mut session = |home: u64| Session {
+        let mut client = |first_port: u64| LoadClient {
             ports: read_write.to_vec(),
-            at: home as usize,
-            open: None,
+            port_index: first_port as usize,
+            connection: None,
             random: SplitMix64::new(seeds.next_u64()),
             stopped: stopped.clone(),
-            shared: shared.clone(),
+            history: history.clone(),
         };
         let mut tasks: Vec<_> = (0..CLIENTS)
-            .map(|home| tokio::spawn(session(home).mix(pace)))
+            .map(|first_port| tokio::spawn(client(first_port).run_mixed_load(level)))
             .collect();
-        tasks.push(tokio::spawn(session(0).change_tables()));
-        tasks.push(tokio::spawn(session(1).write_large()));
+        tasks.push(tokio::spawn(client(0).run_ddl()));
+        tasks.push(tokio::spawn(client(1).run_large_transactions()));
         let ports = read_write
             .iter()
             .chain(read_only)
-            .map(|port| Place::Port(*port));
-        let places = ports.chain(sockets.iter().cloned().map(Place::Socket));
+            .map(|port| ReadEndpoint::Port(*port));
+        let endpoints = ports.chain(sockets.iter().cloned().map(ReadEndpoint::Socket));
         tasks.extend(
-            places.map(|place| tokio::spawn(watch(place, shared.clone(), stopped.clone()))),
+            endpoints.map(|endpoint| {
+                tokio::spawn(run_reader(endpoint, history.clone(), stopped.clone()))
+            }),
         );
         Self { stop, tasks }
     }
@@ -207,29 +213,29 @@ impl Load {
     }
 }
 
-struct Session {
+struct LoadClient {
     ports: Vec<u16>,
-    at: usize,
-    open: Option<Sql>,
+    port_index: usize,
+    connection: Option<SqlClient>,
     random: SplitMix64,
     stopped: watch::Receiver<bool>,
-    shared: Shared,
+    history: ClientHistory,
 }
 
-impl Session {
+impl LoadClient {
     /// Takes the open connection, or connects to the next port that works. Returns `None` once the
     /// load is stopped.
-    async fn take(&mut self) -> Option<Sql> {
+    async fn take_connection(&mut self) -> Option<SqlClient> {
         loop {
             if *self.stopped.borrow() {
                 return None;
             }
-            if let Some(sql) = self.open.take() {
+            if let Some(sql) = self.connection.take() {
                 return Some(sql);
             }
-            match Sql::port(self.ports[self.at % self.ports.len()]).await {
+            match SqlClient::connect(self.ports[self.port_index % self.ports.len()]).await {
                 Ok(sql) => return Some(sql),
-                Err(_) => self.at += 1,
+                Err(_) => self.port_index += 1,
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
@@ -240,50 +246,51 @@ impl Session {
         let _ = tokio::time::timeout(pause, self.stopped.wait_for(|stopped| *stopped)).await;
     }
 
-    async fn mix(mut self, pace: Pace) {
-        while let Some(mut sql) = self.take().await {
-            let went_well = match self.random.below(10) {
+    async fn run_mixed_load(mut self, level: LoadLevel) {
+        while let Some(mut sql) = self.take_connection().await {
+            let succeeded = match self.random.below(10) {
                 0..5 => self.insert(&mut sql).await,
                 5..7 => self.transfer(&mut sql).await,
-                7 => self.set(&mut sql).await,
-                _ => self.read(&mut sql).await,
+                7 => self.write_random_register(&mut sql).await,
+                _ => self.read_random_register(&mut sql).await,
             };
             // Reconnect after any error. Closing the connection rolls back any open transaction.
-            self.open = went_well.then_some(sql);
-            self.pause(pace.pause_max_ms()).await;
+            self.connection = succeeded.then_some(sql);
+            self.pause(level.max_pause_ms()).await;
         }
     }
 
-    async fn insert(&mut self, sql: &mut Sql) -> bool {
-        let id = self.shared.next_id();
+    async fn insert(&mut self, sql: &mut SqlClient) -> bool {
+        let id = self.history.next_id();
         let sent = Instant::now();
         let insert = format!("INSERT INTO inserted (id) VALUES ({id})");
-        let fate = sql.run_within(&insert, PATIENCE).await.into();
-        self.shared.end_row(id, sent, fate);
-        fate == Fate::Acknowledged
+        let outcome = sql.run_within(&insert, STATEMENT_TIMEOUT).await.into();
+        self.history.record_insert(id, sent, outcome);
+        outcome == StatementOutcome::Acknowledged
     }
 
     /// Runs `statements` in one transaction, together with the insert of row `id`, which later
     /// shows whether it committed. Returns whether the commit was acknowledged.
-    async fn transaction(&mut self, sql: &mut Sql, id: u64, statements: &[String]) -> bool {
+    async fn transaction(&mut self, sql: &mut SqlClient, id: u64, statements: &[String]) -> bool {
         let insert = format!("INSERT INTO inserted (id) VALUES ({id})");
         let begin = "BEGIN".to_owned();
         let all = std::iter::once(&begin).chain(statements).chain([&insert]);
         for statement in all {
-            if sql.run_within(statement, PATIENCE).await.is_err() {
+            if sql.run_within(statement, STATEMENT_TIMEOUT).await.is_err() {
                 // COMMIT was never sent.
-                self.shared.end_row(id, Instant::now(), Fate::Refused);
+                self.history
+                    .record_insert(id, Instant::now(), StatementOutcome::Refused);
                 return false;
             }
         }
         let sent = Instant::now();
-        let fate = sql.run_within("COMMIT", PATIENCE).await.into();
-        self.shared.end_row(id, sent, fate);
-        fate == Fate::Acknowledged
+        let outcome = sql.run_within("COMMIT", STATEMENT_TIMEOUT).await.into();
+        self.history.record_insert(id, sent, outcome);
+        outcome == StatementOutcome::Acknowledged
     }
 
-    async fn transfer(&mut self, sql: &mut Sql) -> bool {
-        let id = self.shared.next_id();
+    async fn transfer(&mut self, sql: &mut SqlClient) -> bool {
+        let id = self.history.next_id();
         let (from, step) = (
             self.random.below(ACCOUNTS),
             1 + self.random.below(ACCOUNTS - 1),
@@ -300,71 +307,81 @@ impl Session {
             .await
     }
 
-    async fn set(&mut self, sql: &mut Sql) -> bool {
-        let (register, value) = (self.random.below(REGISTERS), self.shared.next_id());
-        let begun = Instant::now();
-        let set = format!(
+    async fn write_random_register(&mut self, sql: &mut SqlClient) -> bool {
+        let (register, value) = (self.random.below(REGISTERS), self.history.next_id());
+        let started = Instant::now();
+        let update = format!(
             "UPDATE registers SET version = LAST_INSERT_ID(version + 1), value = {value} WHERE id = {register}"
         );
-        let result = match tokio::time::timeout(PATIENCE, sql.run_for_id(&set)).await {
+        let result = match tokio::time::timeout(STATEMENT_TIMEOUT, sql.run_for_id(&update)).await {
             Ok(result) => result,
-            Err(_) => Err(SqlError::Unknown("timed out waiting for the response".to_owned())),
+            Err(_) => Err(SqlError::Unknown(
+                "timed out waiting for the response".to_owned(),
+            )),
         };
-        let done = match &result {
-            Err(SqlError::Server { .. }) => Done::Refused,
-            Ok(version) => Done::Set {
+        let action = match &result {
+            Err(SqlError::Server { .. }) => RegisterAction::Refused,
+            Ok(version) => RegisterAction::Write {
                 value,
                 version: Some(*version),
             },
-            Err(SqlError::Unknown(_)) => Done::Set {
+            Err(SqlError::Unknown(_)) => RegisterAction::Write {
                 value,
                 version: None,
             },
         };
         let is_known = !matches!(result, Err(SqlError::Unknown(_)));
-        let operation = Operation {
+        let operation = RegisterOperation {
             register,
-            begun,
+            started,
             ended: is_known.then(Instant::now),
-            done,
+            action,
         };
-        self.shared.notes().registers.push(operation);
+        self.history.records().registers.push(operation);
         result.is_ok()
     }
 
-    async fn read(&mut self, sql: &mut Sql) -> bool {
+    async fn read_random_register(&mut self, sql: &mut SqlClient) -> bool {
         let register = self.random.below(REGISTERS);
-        let begun = Instant::now();
-        let answer = tokio::time::timeout(PATIENCE, read_register(sql, register)).await;
-        let Ok(Ok(done)) = answer else { return false };
-        let operation = Operation {
-            register,
-            begun,
-            ended: Some(Instant::now()),
-            done,
+        let started = Instant::now();
+        let response = tokio::time::timeout(STATEMENT_TIMEOUT, read_register(sql, register)).await;
+        let Ok(Ok(action)) = response else {
+            return false;
         };
-        self.shared.notes().registers.push(operation);
+        let operation = RegisterOperation {
+            register,
+            started,
+            ended: Some(Instant::now()),
+            action,
+        };
+        self.history.records().registers.push(operation);
         true
     }
 
-    async fn change_tables(mut self) {
-        while let Some(mut sql) = self.take().await {
-            let id = self.shared.next_id();
+    async fn run_ddl(mut self) {
+        while let Some(mut sql) = self.take_connection().await {
+            let id = self.history.next_id();
             let table = format!("ddl_{id}");
-            let went_well = self.table_life(&mut sql, &table, id).await;
-            self.open = went_well.then_some(sql);
+            let succeeded = self.create_alter_drop(&mut sql, &table, id).await;
+            self.connection = succeeded.then_some(sql);
             self.pause(1000).await;
         }
     }
 
-    async fn table_life(&mut self, sql: &mut Sql, table: &str, id: u64) -> bool {
+    async fn create_alter_drop(&mut self, sql: &mut SqlClient, table: &str, id: u64) -> bool {
         let create = format!("CREATE TABLE {table} (id INT PRIMARY KEY, body VARCHAR(20))");
         let column = format!("{table}.extra");
         let alter = format!("ALTER TABLE {table} ADD COLUMN extra INT DEFAULT 7");
         for (name, statement) in [(table, create), (&column, alter)] {
-            let fate = Fate::from(sql.run_within(&statement, PATIENCE).await);
-            self.note_table(name, fate, Presence::There, Presence::Gone);
-            if fate != Fate::Acknowledged {
+            let outcome =
+                StatementOutcome::from(sql.run_within(&statement, STATEMENT_TIMEOUT).await);
+            self.record_presence(
+                name,
+                outcome,
+                ExpectedPresence::Present,
+                ExpectedPresence::Absent,
+            );
+            if outcome != StatementOutcome::Acknowledged {
                 return false;
             }
         }
@@ -373,47 +390,69 @@ impl Session {
         }
         self.pause(200).await;
         let drop = format!("DROP TABLE {table}");
-        let fate = Fate::from(sql.run_within(&drop, PATIENCE).await);
-        self.note_table(&column, fate, Presence::Gone, Presence::There);
-        self.note_table(table, fate, Presence::Gone, Presence::There);
-        fate == Fate::Acknowledged
+        let outcome = StatementOutcome::from(sql.run_within(&drop, STATEMENT_TIMEOUT).await);
+        self.record_presence(
+            &column,
+            outcome,
+            ExpectedPresence::Absent,
+            ExpectedPresence::Present,
+        );
+        self.record_presence(
+            table,
+            outcome,
+            ExpectedPresence::Absent,
+            ExpectedPresence::Present,
+        );
+        outcome == StatementOutcome::Acknowledged
     }
 
-    fn note_table(&self, name: &str, fate: Fate, done: Presence, refused: Presence) {
-        let presence = match fate {
-            Fate::Acknowledged => done,
-            Fate::Refused => refused,
-            Fate::Unknown => Presence::Either,
+    fn record_presence(
+        &self,
+        name: &str,
+        outcome: StatementOutcome,
+        if_acknowledged: ExpectedPresence,
+        if_refused: ExpectedPresence,
+    ) {
+        let presence = match outcome {
+            StatementOutcome::Acknowledged => if_acknowledged,
+            StatementOutcome::Refused => if_refused,
+            StatementOutcome::Unknown => ExpectedPresence::Either,
         };
-        self.shared.notes().tables.insert(name.to_owned(), presence);
+        self.history
+            .records()
+            .tables
+            .insert(name.to_owned(), presence);
     }
 
-    async fn write_large(mut self) {
-        while let Some(mut sql) = self.take().await {
-            let id = self.shared.next_id();
+    async fn run_large_transactions(mut self) {
+        while let Some(mut sql) = self.take_connection().await {
+            let id = self.history.next_id();
             let parts = 4 + self.random.below(40);
             // Each row is 144 KB.
             let part = format!(
                 "INSERT INTO large (id, parts, body) VALUES ({id}, {parts}, REPEAT(UUID(), 4000))"
             );
-            let went_well = self
+            let succeeded = self
                 .transaction(&mut sql, id, &vec![part; parts as usize])
                 .await;
-            if went_well {
-                self.shared.notes().large += 1;
+            if succeeded {
+                self.history.records().large_transactions += 1;
             }
-            self.open = went_well.then_some(sql);
+            self.connection = succeeded.then_some(sql);
             self.pause(6000).await;
         }
     }
 }
 
-pub(crate) async fn read_register(sql: &mut Sql, register: u64) -> Result<Done, SqlError> {
+pub(crate) async fn read_register(
+    sql: &mut SqlClient,
+    register: u64,
+) -> Result<RegisterAction, SqlError> {
     let select = format!("SELECT version, value FROM registers WHERE id = {register}");
     let rows = sql.rows(&select).await?;
     let number = |column: usize| rows.first().and_then(|row| row.get(column)?.parse().ok());
     match (number(0), number(1)) {
-        (Some(version), Some(value)) => Ok(Done::Read { value, version }),
+        (Some(version), Some(value)) => Ok(RegisterAction::Read { value, version }),
         _ => Err(SqlError::Unknown(format!(
             "unexpected result for register {register}: {rows:?}"
         ))),
@@ -421,16 +460,18 @@ pub(crate) async fn read_register(sql: &mut Sql, register: u64) -> Result<Done, 
 }
 
 /// Reads every register on a server, and returns the reads as operations of zero duration.
-pub(crate) async fn read_registers(sql: &mut Sql) -> Result<Vec<Operation>, SqlError> {
+pub(crate) async fn read_registers(
+    sql: &mut SqlClient,
+) -> Result<Vec<RegisterOperation>, SqlError> {
     let mut operations = Vec::new();
     for register in 0..REGISTERS {
-        let done = read_register(sql, register).await?;
+        let action = read_register(sql, register).await?;
         let now = Instant::now();
-        operations.push(Operation {
+        operations.push(RegisterOperation {
             register,
-            begun: now,
+            started: now,
             ended: Some(now),
-            done,
+            action,
         });
     }
     Ok(operations)
@@ -438,44 +479,57 @@ pub(crate) async fn read_registers(sql: &mut Sql) -> Result<Vec<Operation>, SqlE
 
 /// An application port or mysqld socket that a reader connects to.
 #[derive(Clone, Debug)]
-enum Place {
+enum ReadEndpoint {
     Port(u16),
     Socket(PathBuf),
 }
 
 /// Repeatedly reads the newest rows and the sum of all account balances from `endpoint`, whenever
 /// it is reachable.
-async fn watch(place: Place, shared: Shared, stopped: watch::Receiver<bool>) {
-    let mut open = None;
+async fn run_reader(
+    endpoint: ReadEndpoint,
+    history: ClientHistory,
+    stopped: watch::Receiver<bool>,
+) {
+    let mut connection = None;
     while !*stopped.borrow() {
-        let sql = match (open.take(), &place) {
+        let sql = match (connection.take(), &endpoint) {
             (Some(sql), _) => Ok(sql),
-            (None, Place::Port(port)) => Sql::port(*port).await,
-            (None, Place::Socket(path)) => Sql::socket(path).await,
+            (None, ReadEndpoint::Port(port)) => SqlClient::connect(*port).await,
+            (None, ReadEndpoint::Socket(path)) => SqlClient::connect_root(path).await,
         };
         if let Ok(mut sql) = sql {
-            let looked =
-                tokio::time::timeout(Duration::from_secs(5), look(&mut sql, &place, &shared)).await;
-            open = matches!(looked, Ok(Ok(()))).then_some(sql);
+            let result = tokio::time::timeout(
+                Duration::from_secs(5),
+                read_once(&mut sql, &endpoint, &history),
+            )
+            .await;
+            connection = matches!(result, Ok(Ok(()))).then_some(sql);
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
 
-async fn look(sql: &mut Sql, place: &Place, shared: &Shared) -> Result<(), SqlError> {
-    let newest = format!("SELECT id FROM app.inserted ORDER BY seq DESC LIMIT {LOOK_BACK_ROWS}");
+async fn read_once(
+    sql: &mut SqlClient,
+    endpoint: &ReadEndpoint,
+    history: &ClientHistory,
+) -> Result<(), SqlError> {
+    let newest = format!("SELECT id FROM app.inserted ORDER BY seq DESC LIMIT {RECENT_ROWS}");
     let rows = sql.rows(&newest).await?;
     let ids = rows.iter().filter_map(|row| row[0].parse::<u64>().ok());
-    match place {
-        Place::Port(_) => shared.notes().seen.extend(ids),
-        Place::Socket(_) => shared.notes().seen_on_sockets.extend(ids),
+    match endpoint {
+        ReadEndpoint::Port(_) => history.records().seen.extend(ids),
+        ReadEndpoint::Socket(_) => history.records().seen_on_sockets.extend(ids),
     }
     let sum = sql.value("SELECT SUM(balance) FROM app.accounts").await?;
     // The sum is NULL if the table exists but has no rows yet.
-    if sum != TOTAL.to_string() && sum != "NULL" {
-        let wrong = format!("a reader on {place:?} saw account balances that add up to {sum} \
-             instead of {TOTAL}");
-        shared.notes().wrong.push(wrong);
+    if sum != TOTAL_BALANCE.to_string() && sum != "NULL" {
+        let violation = format!(
+            "a reader on {endpoint:?} saw account balances that add up to {sum} \
+             instead of {TOTAL_BALANCE}"
+        );
+        history.records().violations.push(violation);
     }
     Ok(())
 }

@@ -12,14 +12,14 @@ const DISK_STALL_THRESHOLD: Duration = Duration::from_millis(100);
 /// Samples of the load on CPUs and disk over a period.
 #[derive(Debug, Default)]
 pub(crate) struct MachineLoad {
-    samples: Vec<Sample>,
+    samples: Vec<CpuSample>,
     /// Total duration of disk stalls. No commit is possible during a stall, however many CPUs are
     /// idle.
     pub(crate) disk_stalls: Duration,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Sample {
+struct CpuSample {
     /// Number of threads that are running or waiting for a CPU or a disk, divided by the number of
     /// CPUs.
     threads_per_cpu: f64,
@@ -31,7 +31,8 @@ impl MachineLoad {
     /// Reads `/proc/stat`, and times a synced write to a file in `dir`.
     pub(crate) async fn sample(&mut self, dir: &Path) {
         let stat = std::fs::read_to_string("/proc/stat").expect("failed to read /proc/stat");
-        self.samples.push(parse(&stat).expect("failed to parse /proc/stat"));
+        self.samples
+            .push(parse_proc_stat(&stat).expect("failed to parse /proc/stat"));
         let (path, start) = (dir.join("disk-probe"), Instant::now());
         let write = tokio::task::spawn_blocking(move || {
             let mut file = std::fs::File::create(path)?;
@@ -52,7 +53,11 @@ impl MachineLoad {
         let (Some(first), Some(last)) = (self.samples.first(), self.samples.last()) else {
             return 1.0;
         };
-        let threads: f64 = self.samples.iter().map(|one| one.threads_per_cpu).sum();
+        let threads: f64 = self
+            .samples
+            .iter()
+            .map(|sample| sample.threads_per_cpu)
+            .sum();
         let contention = (threads / self.samples.len() as f64).max(1.0);
         let total = (last.total_ticks - first.total_ticks).max(1.0);
         let available = (total - (last.stolen_ticks - first.stolen_ticks)).max(1.0);
@@ -60,18 +65,18 @@ impl MachineLoad {
     }
 }
 
-fn parse(stat: &str) -> Option<Sample> {
+fn parse_proc_stat(stat: &str) -> Option<CpuSample> {
     let numbers = |name: &str| -> Option<Vec<f64>> {
         let line = stat.lines().find_map(|line| line.strip_prefix(name))?;
-        let words = line.split_whitespace();
-        words.map(|word| word.parse().ok()).collect()
+        let fields = line.split_whitespace();
+        fields.map(|field| field.parse().ok()).collect()
     };
     // The eighth value is steal time. Later ones are guest times, which the first two include.
     let ticks = numbers("cpu ")?;
     let ticks = ticks.get(..8)?;
     let threads = numbers("procs_running ")?.first()? + numbers("procs_blocked ")?.first()?;
     let cpus = stat.lines().filter(|line| line.starts_with("cpu")).count() - 1;
-    Some(Sample {
+    Some(CpuSample {
         threads_per_cpu: threads / cpus.max(1) as f64,
         stolen_ticks: ticks[7],
         total_ticks: ticks.iter().sum(),
@@ -87,7 +92,7 @@ mod tests {
             let stat = format!(
                 "cpu  {user} 0 0 0 0 0 0 {stolen} 9 9\ncpu0 1\ncpu1 1\nprocs_running {running}\nprocs_blocked 1\n"
             );
-            parse(&stat).expect("the test input should parse")
+            parse_proc_stat(&stat).expect("the test input should parse")
         });
         let load = MachineLoad {
             samples: samples.to_vec(),

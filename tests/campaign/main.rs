@@ -5,27 +5,27 @@
 //! same data, and that data must match the responses that clients received. See
 //! docs/develop/testing.md.
 
-mod campaign;
 mod checks;
 mod clones;
-mod crowd;
-mod early;
+mod convergence;
+mod expected_schema;
 mod faults;
-mod healed;
+mod image_restore;
 mod images;
-mod journal;
 mod load;
+mod long_reads;
 mod machine_load;
-mod memory;
-mod photo;
 mod prediction;
-mod put_back;
-mod readers;
+mod recovery;
 mod registers;
 mod report;
 mod round;
 mod round_plan;
-mod settled;
+mod runner;
+mod schema_snapshot;
+mod startup_writes;
+mod statement_clients;
+mod statement_log;
 mod statements;
 mod workloads;
 
@@ -34,6 +34,6 @@ fn main() -> std::process::ExitCode {
     let first = std::env::args().nth(1);
     match first.is_some_and(|first| !first.starts_with('-')) {
         true => quorate::main(),
-        false => campaign::main(),
+        false => runner::main(),
     }
 }

@@ -4,12 +4,12 @@ use std::fmt;
 use std::time::Duration;
 
 use futures_util::future::{join_all, select_all};
-use quorate_tests::{Cluster, Sql};
+use quorate_tests::{Cluster, SqlClient};
 use quorate_types::NodeId;
 use tokio::time::{Instant, sleep};
 
 use crate::checks::Violation;
-use crate::load::Shared;
+use crate::load::ClientHistory;
 use crate::machine_load::MachineLoad;
 
 const DELAY_METRIC: &str = "quorate_failover_delay_seconds";
@@ -25,7 +25,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The fault tolerance and failover delay that the nodes reported just before a kill.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Prediction {
+pub(crate) struct FailoverPrediction {
     /// The number of node failures that the cluster can survive, as the lowest value that any node
     /// reports. It is 0 if a node is unreachable or reports that writes are blocked.
     survives: u64,
@@ -38,21 +38,21 @@ pub(crate) struct Prediction {
 
 /// The time from a kill to the next commit, with the data needed to evaluate it.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Outage {
+pub(crate) struct WriteOutage {
     pub(crate) duration: Duration,
     predicted_s: f64,
     slowdown: f64,
     disk_stalls: Duration,
 }
 
-impl fmt::Display for Prediction {
+impl fmt::Display for FailoverPrediction {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (survives, delay_s) = (self.survives, self.delay_s);
         write!(f, "survives {survives}, failover delay {delay_s:.1} s")
     }
 }
 
-impl fmt::Display for Outage {
+impl fmt::Display for WriteOutage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
@@ -66,8 +66,8 @@ impl fmt::Display for Outage {
     }
 }
 
-impl Prediction {
-    pub(crate) async fn record(cluster: &Cluster, shared: &Shared) -> Self {
+impl FailoverPrediction {
+    pub(crate) async fn record(cluster: &Cluster, history: &ClientHistory) -> Self {
         let survives = join_all(cluster.nodes.values().map(async |node| {
             let status = node.status().await?;
             let accepts_writes = status["no_writes"].is_null();
@@ -75,13 +75,13 @@ impl Prediction {
         }));
         let (survives, delay_s) = tokio::join!(survives, highest_delay_s(cluster));
         let survives = survives.into_iter().map(Option::unwrap_or_default).min();
-        let notes = shared.notes();
+        let records = history.records();
         let is_recent = |end: Instant| end.elapsed() < ESTIMATE_LATENCY;
         Self {
             survives: survives.unwrap_or_default(),
             delay_s,
-            may_be_revised: notes.running_batch_jobs > 0
-                || notes.last_batch_job_end.is_some_and(is_recent),
+            may_be_revised: records.running_batch_jobs > 0
+                || records.last_batch_job_end.is_some_and(is_recent),
         }
     }
 
@@ -93,10 +93,10 @@ impl Prediction {
     pub(crate) async fn check(
         self,
         cluster: &Cluster,
-        shared: &Shared,
+        history: &ClientHistory,
         victim: NodeId,
         forces_failover: bool,
-    ) -> Result<Option<Outage>, Violation> {
+    ) -> Result<Option<WriteOutage>, Violation> {
         if self.survives == 0 {
             return Ok(None);
         }
@@ -119,7 +119,12 @@ impl Prediction {
         };
         // Account statements can block the probes' logins while open connections commit.
         let other_client_commits = async {
-            while shared.notes().rows.first_after(killed_at).is_none() {
+            while history
+                .records()
+                .rows
+                .first_commit_after(killed_at)
+                .is_none()
+            {
                 sleep(POLL_INTERVAL).await;
             }
         };
@@ -129,7 +134,7 @@ impl Prediction {
             () = other_client_commits => true,
             () = deadline => false,
         };
-        let outage = Outage {
+        let outage = WriteOutage {
             duration: killed_at.elapsed(),
             predicted_s,
             slowdown: load.slowdown(),
@@ -162,7 +167,7 @@ async fn highest_delay_s(cluster: &Cluster) -> f64 {
 /// Retries a small insert, which conflicts with no other client, until it is acknowledged.
 async fn commit_once(port: u16) {
     loop {
-        if let Ok(mut sql) = Sql::port(port).await
+        if let Ok(mut sql) = SqlClient::connect(port).await
             && sql.run("INSERT INTO probes () VALUES ()").await.is_ok()
         {
             return;

@@ -13,9 +13,9 @@ use crate::checks::Violation;
 
 /// An operation on a register, with the response that the client received.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Done {
+pub(crate) enum RegisterAction {
     /// A write of `value`. `version` is the resulting version, or `None` if the outcome is unknown.
-    Set {
+    Write {
         value: u64,
         version: Option<u64>,
     },
@@ -28,64 +28,66 @@ pub(crate) enum Done {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Operation {
+pub(crate) struct RegisterOperation {
     pub(crate) register: u64,
-    pub(crate) begun: Instant,
+    pub(crate) started: Instant,
     /// When the response arrived. `None` means that the operation may take effect at any later
     /// time, or never.
     pub(crate) ended: Option<Instant>,
-    pub(crate) done: Done,
+    pub(crate) action: RegisterAction,
 }
 
 /// An operation whose position in the register's version order is known.
 #[derive(Clone, Copy, Debug)]
-struct Placed {
-    operation: Operation,
+struct VersionedOperation {
+    operation: RegisterOperation,
     version: u64,
     is_write: bool,
 }
 
 /// Checks that the history of each register is linearizable. All registers start with value 0 and
 /// version 0.
-pub(crate) fn judge(history: &[Operation]) -> Result<(), Violation> {
-    let mut registers: BTreeMap<u64, Vec<Operation>> = BTreeMap::new();
+pub(crate) fn check_linearizable(history: &[RegisterOperation]) -> Result<(), Violation> {
+    let mut registers: BTreeMap<u64, Vec<RegisterOperation>> = BTreeMap::new();
     for operation in history {
         let of_register = registers.entry(operation.register).or_default();
         of_register.push(*operation);
     }
-    registers.values().try_for_each(|all| judge_one(all))
+    registers
+        .values()
+        .try_for_each(|operations| check_register(operations))
 }
 
-fn judge_one(all: &[Operation]) -> Result<(), Violation> {
-    let versions = versions(all)?;
-    let placed = all.iter().filter_map(|operation| {
-        let (version, is_write) = match operation.done {
-            Done::Set { value, version } => {
+fn check_register(operations: &[RegisterOperation]) -> Result<(), Violation> {
+    let versions = versions_by_value(operations)?;
+    let versioned = operations.iter().filter_map(|operation| {
+        let (version, is_write) = match operation.action {
+            RegisterAction::Write { value, version } => {
                 (version.or_else(|| versions.get(&value).copied())?, true)
             }
-            Done::Read { version, .. } => (version, false),
-            Done::Refused => return None,
+            RegisterAction::Read { version, .. } => (version, false),
+            RegisterAction::Refused => return None,
         };
-        Some(Placed {
+        Some(VersionedOperation {
             operation: *operation,
             version,
             is_write,
         })
     });
-    let mut by_begin: Vec<Placed> = placed.collect();
-    by_begin.sort_by_key(|one| one.operation.begun);
-    let mut by_end: Vec<Placed> = by_begin.clone();
-    by_end.retain(|one| one.operation.ended.is_some());
-    by_end.sort_by_key(|one| one.operation.ended);
+    let mut by_start: Vec<VersionedOperation> = versioned.collect();
+    by_start.sort_by_key(|current| current.operation.started);
+    let mut by_end: Vec<VersionedOperation> = by_start.clone();
+    by_end.retain(|current| current.operation.ended.is_some());
+    by_end.sort_by_key(|current| current.operation.ended);
 
     let mut ended = by_end.iter().peekable();
-    let mut newest: Option<Placed> = None;
-    for one in &by_begin {
-        let before = |other: &&Placed| {
+    let mut newest: Option<VersionedOperation> = None;
+    for current in &by_start {
+        let before = |other: &&VersionedOperation| {
             other
                 .operation
                 .ended
-                .is_some_and(|end| end < one.operation.begun)
+                .is_some_and(|end| end < current.operation.started)
         };
         while let Some(other) = ended.next_if(|other| before(other)) {
             if newest.is_none_or(|newest| newest.version < other.version) {
@@ -93,16 +95,16 @@ fn judge_one(all: &[Operation]) -> Result<(), Violation> {
             }
         }
         let Some(newest) = newest else { continue };
-        let late = if one.is_write {
-            one.version <= newest.version
+        let is_stale = if current.is_write {
+            current.version <= newest.version
         } else {
-            one.version < newest.version
+            current.version < newest.version
         };
-        if late {
+        if is_stale {
             return Err(Violation(format!(
                 "the read-write port is not linearizable: {:?} completed before {:?} started, but \
                  the latter got version {}",
-                newest.operation, one.operation, one.version
+                newest.operation, current.operation, current.version
             )));
         }
     }
@@ -111,17 +113,17 @@ fn judge_one(all: &[Operation]) -> Result<(), Violation> {
 
 /// Maps each value to the version that clients saw with it. Fails if the mapping is not one-to-one,
 /// or if a value was never validly written.
-fn versions(all: &[Operation]) -> Result<BTreeMap<u64, u64>, Violation> {
+fn versions_by_value(operations: &[RegisterOperation]) -> Result<BTreeMap<u64, u64>, Violation> {
     let mut versions = BTreeMap::from([(0, 0)]);
     let mut values = BTreeMap::from([(0, 0)]);
-    for operation in all {
-        let (value, version) = match operation.done {
-            Done::Set {
+    for operation in operations {
+        let (value, version) = match operation.action {
+            RegisterAction::Write {
                 value,
                 version: Some(version),
             }
-            | Done::Read { value, version } => (value, version),
-            Done::Set { version: None, .. } | Done::Refused => continue,
+            | RegisterAction::Read { value, version } => (value, version),
+            RegisterAction::Write { version: None, .. } | RegisterAction::Refused => continue,
         };
         let same_value = *values.entry(version).or_insert(value) == value;
         let same_version = *versions.entry(value).or_insert(version) == version;
@@ -134,10 +136,14 @@ fn versions(all: &[Operation]) -> Result<BTreeMap<u64, u64>, Violation> {
         }
     }
     let mut written: Vec<u64> = vec![0];
-    written.extend(all.iter().filter_map(|operation| match operation.done {
-        Done::Set { value, .. } => Some(value),
-        _ => None,
-    }));
+    written.extend(
+        operations
+            .iter()
+            .filter_map(|operation| match operation.action {
+                RegisterAction::Write { value, .. } => Some(value),
+                _ => None,
+            }),
+    );
     written.sort_unstable();
     match versions
         .keys()
@@ -156,93 +162,98 @@ mod tests {
 
     use super::*;
 
-    fn at(start: Instant, begun: u64, ended: Option<u64>, done: Done) -> Operation {
-        Operation {
+    fn operation(
+        start: Instant,
+        started: u64,
+        ended: Option<u64>,
+        action: RegisterAction,
+    ) -> RegisterOperation {
+        RegisterOperation {
             register: 1,
-            begun: start + Duration::from_millis(begun),
+            started: start + Duration::from_millis(started),
             ended: ended.map(|ended| start + Duration::from_millis(ended)),
-            done,
+            action,
         }
     }
 
-    fn set(value: u64, version: u64) -> Done {
-        Done::Set {
+    fn write(value: u64, version: u64) -> RegisterAction {
+        RegisterAction::Write {
             value,
             version: Some(version),
         }
     }
 
-    fn read(value: u64, version: u64) -> Done {
-        Done::Read { value, version }
+    fn read(value: u64, version: u64) -> RegisterAction {
+        RegisterAction::Read { value, version }
     }
 
-    const LOST: Done = Done::Set {
+    const UNKNOWN_WRITE: RegisterAction = RegisterAction::Write {
         value: 10,
         version: None,
     };
 
     #[test]
-    fn a_history_with_an_order_passes() {
+    fn accepts_linearizable_history() {
         let start = Instant::now();
         let history = [
-            at(start, 0, Some(10), set(10, 1)),
-            at(start, 5, Some(15), set(20, 2)),
+            operation(start, 0, Some(10), write(10, 1)),
+            operation(start, 5, Some(15), write(20, 2)),
             // The first read overlaps both writes.
-            at(start, 6, Some(7), read(10, 1)),
-            at(start, 8, Some(20), read(20, 2)),
+            operation(start, 6, Some(7), read(10, 1)),
+            operation(start, 8, Some(20), read(20, 2)),
         ];
-        assert!(judge(&history).is_ok());
+        assert!(check_linearizable(&history).is_ok());
         // A write with an unknown outcome may take effect late, or never.
         let late = [
-            at(start, 0, None, LOST),
-            at(start, 5, Some(6), read(0, 0)),
-            at(start, 100, Some(101), read(10, 1)),
+            operation(start, 0, None, UNKNOWN_WRITE),
+            operation(start, 5, Some(6), read(0, 0)),
+            operation(start, 100, Some(101), read(10, 1)),
         ];
-        assert!(judge(&late).is_ok());
-        assert!(judge(&late[..2]).is_ok());
+        assert!(check_linearizable(&late).is_ok());
+        assert!(check_linearizable(&late[..2]).is_ok());
     }
 
     #[test]
-    fn a_stale_read_is_found() {
+    fn detects_stale_read() {
         let start = Instant::now();
         let history = [
-            at(start, 0, Some(1), set(10, 1)),
-            at(start, 2, Some(3), set(20, 2)),
-            at(start, 4, Some(5), read(10, 1)),
+            operation(start, 0, Some(1), write(10, 1)),
+            operation(start, 2, Some(3), write(20, 2)),
+            operation(start, 4, Some(5), read(10, 1)),
         ];
-        assert!(judge(&history).is_err());
+        assert!(check_linearizable(&history).is_err());
         let history = [
-            at(start, 0, Some(1), set(10, 1)),
-            at(start, 2, Some(3), read(0, 0)),
+            operation(start, 0, Some(1), write(10, 1)),
+            operation(start, 2, Some(3), read(0, 0)),
         ];
-        assert!(judge(&history).is_err());
+        assert!(check_linearizable(&history).is_err());
         // A value that was read once must not disappear.
         let history = [
-            at(start, 0, None, LOST),
-            at(start, 5, Some(6), read(10, 1)),
-            at(start, 7, Some(8), read(0, 0)),
+            operation(start, 0, None, UNKNOWN_WRITE),
+            operation(start, 5, Some(6), read(10, 1)),
+            operation(start, 7, Some(8), read(0, 0)),
         ];
-        assert!(judge(&history).is_err());
+        assert!(check_linearizable(&history).is_err());
     }
 
     #[test]
-    fn a_value_from_the_future_a_refused_one_and_a_lost_update_are_found() {
+    fn detects_future_read_rejected_value_and_lost_update() {
         let start = Instant::now();
         let future = [
-            at(start, 0, Some(1), read(10, 1)),
-            at(start, 2, Some(3), set(10, 1)),
+            operation(start, 0, Some(1), read(10, 1)),
+            operation(start, 2, Some(3), write(10, 1)),
         ];
-        assert!(judge(&future).is_err());
+        assert!(check_linearizable(&future).is_err());
         let refused = [
-            at(start, 0, Some(1), Done::Refused),
-            at(start, 2, Some(3), read(10, 1)),
+            operation(start, 0, Some(1), RegisterAction::Refused),
+            operation(start, 2, Some(3), read(10, 1)),
         ];
-        assert!(judge(&refused).is_err());
+        assert!(check_linearizable(&refused).is_err());
         // Both writes started from the same version, so one update was lost.
         let lost = [
-            at(start, 0, Some(5), set(10, 1)),
-            at(start, 1, Some(6), set(20, 1)),
+            operation(start, 0, Some(5), write(10, 1)),
+            operation(start, 1, Some(6), write(20, 1)),
         ];
-        assert!(judge(&lost).is_err());
+        assert!(check_linearizable(&lost).is_err());
     }
 }

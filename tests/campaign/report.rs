@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::campaign::Campaign;
-use crate::faults::Kind;
+use crate::faults::FaultKind;
+use crate::runner::ChaosTest;
 
-impl Campaign {
-    pub(crate) fn report(&self) {
-        let notes = self.shared.notes();
-        let rows = &notes.rows;
+impl ChaosTest {
+    pub(crate) fn print_report(&self) {
+        let records = self.history.records();
+        let rows = &records.rows;
         let counts: Vec<_> = self
             .faults
             .counts
@@ -22,46 +22,46 @@ impl Campaign {
             self.rounds,
             counts.join(", ")
         );
-        let journal = self.scene.journal();
+        let log = self.schema_tracker.statement_log();
         println!(
             "random statements: {} acknowledged, {} rejected, {} unknown; {} nodes restored from a \
              disk image, {} servers killed while their applier waited for a table lock",
-            journal.acknowledged,
-            journal.refused,
-            journal.unknown,
-            self.faults.put_back,
-            self.faults.killed_amid_a_change,
+            log.acknowledged,
+            log.refused,
+            log.unknown,
+            self.faults.image_restores,
+            self.faults.kills_during_lock_wait,
         );
         println!(
             "rows: {} acknowledged ({} large), {} unknown, {} rejected, {} seen by readers; {} \
              register operations; {} tables and columns",
             rows.acknowledged.len(),
-            notes.large,
+            records.large_transactions,
             rows.unknown.len(),
-            rows.refused.len(),
-            notes.seen.len(),
-            notes.registers.len(),
-            notes.tables.len(),
+            rows.rejected.len(),
+            records.seen.len(),
+            records.registers.len(),
+            records.tables.len(),
         );
         let mut all = Vec::new();
-        let mut by_kind: BTreeMap<Kind, Vec<Duration>> = BTreeMap::new();
-        for (moment, kind) in &self.faults.primaries_struck {
-            if let Some(took) = rows.first_after(*moment) {
-                all.push(took);
-                by_kind.entry(*kind).or_default().push(took);
+        let mut by_kind: BTreeMap<FaultKind, Vec<Duration>> = BTreeMap::new();
+        for (injected_at, kind) in &self.faults.primary_faults {
+            if let Some(outage_time) = rows.first_commit_after(*injected_at) {
+                all.push(outage_time);
+                by_kind.entry(*kind).or_default().push(outage_time);
             }
         }
         println!(
             "time from a fault on the primary to the first new commit: {}",
-            spread(all)
+            format_percentiles(all)
         );
         for (kind, times) in by_kind {
-            println!("  {kind:?}: {}", spread(times));
+            println!("  {kind:?}: {}", format_percentiles(times));
         }
         let outages = self.faults.outages.iter().map(|outage| outage.duration);
         println!(
             "time from a kill with a checked prediction to the next commit: {}",
-            spread(outages.collect())
+            format_percentiles(outages.collect())
         );
         println!("clones, all explained: {}", self.explained_clones);
         println!(
@@ -71,16 +71,16 @@ impl Campaign {
     }
 }
 
-fn spread(mut times: Vec<Duration>) -> String {
+fn format_percentiles(mut times: Vec<Duration>) -> String {
     times.sort();
     let Some(max) = times.last() else {
         return "none".to_owned();
     };
-    let at = |percent: usize| times[(times.len() - 1) * percent / 100];
+    let percentile = |percent: usize| times[(times.len() - 1) * percent / 100];
     format!(
         "p50 {:.2?}, p90 {:.2?}, max {max:.2?} ({} samples)",
-        at(50),
-        at(90),
+        percentile(50),
+        percentile(90),
         times.len()
     )
 }

@@ -2,114 +2,130 @@
 
 use std::time::Duration;
 
-use quorate_tests::{NodeProcess, Sql, SqlError, eventually};
+use quorate_tests::{NodeProcess, SqlClient, SqlError, eventually};
 use tokio::time::Instant;
 
-use crate::campaign::Campaign;
 use crate::checks::Violation;
 use crate::clones::CloneAudit;
-use crate::crowd::Crowd;
-use crate::early::Early;
-use crate::healed::no_fault_said;
-use crate::load::{Load, Pace};
+use crate::convergence;
+use crate::load::{BaseLoad, LoadLevel};
+use crate::recovery::check_logs_for_bugs;
 use crate::round_plan::RoundPlan;
-use crate::settled;
-use crate::statements::Mix;
-use crate::workloads::{Clients, Scenario, Workload};
+use crate::runner::ChaosTest;
+use crate::startup_writes::StartupWriters;
+use crate::statement_clients::StatementClients;
+use crate::statements::StatementMix;
+use crate::workloads::{RunningWorkloads, Workload, WorkloadSet};
 
 const QUIET_ONE_ROUND_IN: u64 = 2;
 const TRUNCATE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// All clients that run during a round.
 struct RoundClients {
-    load: Load,
-    crowd: Option<Crowd>,
-    early: Early,
-    workloads: Clients,
+    load: BaseLoad,
+    statements: Option<StatementClients>,
+    startup_writers: StartupWriters,
+    workloads: RunningWorkloads,
 }
 
-impl Campaign {
-    pub(crate) async fn round(&mut self, plan: &RoundPlan) -> Result<(), Violation> {
+impl ChaosTest {
+    pub(crate) async fn run_round(&mut self, plan: &RoundPlan) -> Result<(), Violation> {
         let number = self.rounds + 1;
-        self.faults.say(&format!("round {number}: {plan:?}"));
+        self.faults.log(&format!("round {number}: {plan:?}"));
         let audit = CloneAudit::begin(&self.cluster);
-        let mut scenario = match plan {
-            RoundPlan::Mixed => Scenario::default(),
-            RoundPlan::Focused { workloads, .. } => Scenario::draw(workloads, &mut self.random),
+        let mut workload_set = match plan {
+            RoundPlan::Mixed => WorkloadSet::default(),
+            RoundPlan::Focused { workloads, .. } => {
+                WorkloadSet::generate(workloads, &mut self.random)
+            }
         };
-        for description in &scenario.descriptions {
-            self.faults.say(description);
+        for description in &workload_set.descriptions {
+            self.faults.log(description);
         }
-        self.until_done(async |sql| scenario.create_tables(sql).await)
+        self.retry_on_port(async |sql| workload_set.create_tables(sql).await)
             .await?;
-        let clients = self.start_clients(plan, &mut scenario);
-        let checked = self.inject_and_check(plan, &scenario, clients).await;
+        let clients = self.start_clients(plan, &mut workload_set);
+        let checked = self.inject_and_check(plan, &workload_set, clients).await;
         // The logs often name the cause of another violation, so all are reported together.
         let clones = audit.check(&self.cluster, &self.faults.clone_causes);
         let clones = clones.map(|count| self.explained_clones += count);
-        all_of([checked, no_fault_said(&self.cluster), clones])?;
+        merge_violations([checked, check_logs_for_bugs(&self.cluster), clones])?;
         self.rounds += 1;
-        let rows = self.shared.notes().rows.acknowledged.len();
-        self.faults.say(&format!(
+        let rows = self.history.records().rows.acknowledged.len();
+        self.faults.log(&format!(
             "round {number} passed, {rows} rows acknowledged so far"
         ));
         // Retry the cleanup: on a loaded machine, the Raft leader can change even without a fault.
-        self.until_done(async |sql| {
-            scenario.drop_tables(sql).await?;
+        self.retry_on_port(async |sql| {
+            workload_set.drop_tables(sql).await?;
             sql.run_within("TRUNCATE TABLE large", TRUNCATE_TIMEOUT)
                 .await
         })
         .await
     }
 
-    fn start_clients(&mut self, plan: &RoundPlan, scenario: &mut Scenario) -> RoundClients {
+    fn start_clients(&mut self, plan: &RoundPlan, workload_set: &mut WorkloadSet) -> RoundClients {
         let random = &mut self.random;
-        let (pace, mix) = match plan {
+        let (level, mix) = match plan {
             RoundPlan::Mixed => {
-                let pace = match random.below(QUIET_ONE_ROUND_IN) {
-                    0 => Pace::Quiet,
-                    _ => Pace::Busy,
+                let level = match random.below(QUIET_ONE_ROUND_IN) {
+                    0 => LoadLevel::Quiet,
+                    _ => LoadLevel::Busy,
                 };
-                (pace, Some(Mix::draw(random, pace, self.prepares)))
+                (
+                    level,
+                    Some(StatementMix::for_mixed_round(random, level, self.uses_xa)),
+                )
             }
             RoundPlan::Focused { workloads, .. } => {
-                let has_crowd = workloads.contains(&Workload::Statements);
-                let mix = has_crowd.then(|| Mix::draw_focused(random, self.prepares));
-                (Pace::Quiet, mix)
+                let has_statements = workloads.contains(&Workload::Statements);
+                let mix =
+                    has_statements.then(|| StatementMix::for_focused_round(random, self.uses_xa));
+                (LoadLevel::Quiet, mix)
             }
         };
         let (ports, sockets) = (self.cluster.read_write_ports(), self.cluster.sockets());
         let read_only = self.cluster.read_only_ports();
-        let crowd = mix.map(|mix| {
-            self.faults.say(&format!("statements: {mix}"));
-            Crowd::start(&self.scene, &ports, &sockets, &mix, random.next_u64())
+        let statements = mix.map(|mix| {
+            self.faults.log(&format!("statements: {mix}"));
+            StatementClients::start(
+                &self.schema_tracker,
+                &ports,
+                &sockets,
+                &mix,
+                random.next_u64(),
+            )
         });
-        let shared = &self.shared;
+        let history = &self.history;
         RoundClients {
-            load: Load::start(
-                shared,
+            load: BaseLoad::start(
+                history,
                 &ports,
                 &read_only,
                 &sockets,
-                pace,
+                level,
                 random.next_u64(),
             ),
-            crowd,
-            early: Early::start(&sockets, shared),
-            workloads: scenario.start_clients(shared, &ports, random.next_u64()),
+            statements,
+            startup_writers: StartupWriters::start(&sockets, history),
+            workloads: workload_set.start_clients(history, &ports, random.next_u64()),
         }
     }
 
     async fn inject_and_check(
         &mut self,
         plan: &RoundPlan,
-        scenario: &Scenario,
+        workload_set: &WorkloadSet,
         clients: RoundClients,
     ) -> Result<(), Violation> {
         let duration = Duration::from_millis(8000 + self.random.below(17_000));
         let (faults, cluster) = (&mut self.faults, &mut self.cluster);
         let injected = match plan {
-            RoundPlan::Mixed => faults.round(cluster, duration, self.patience).await,
+            RoundPlan::Mixed => {
+                faults
+                    .mixed_round(cluster, duration, self.recovery_timeout)
+                    .await
+            }
             RoundPlan::Focused { faults: kinds, .. } => {
                 faults.focused_round(cluster, kinds, duration).await
             }
@@ -119,40 +135,51 @@ impl Campaign {
         let healed = Instant::now();
         if injected.is_err() {
             // Distinguishes a slow failover from a cluster that never recovers.
-            return all_of([injected, self.wait_for_writes(healed).await.map(drop)]);
+            return merge_violations([injected, self.wait_for_writes(healed).await.map(drop)]);
         }
-        let (serves, whole) = self.wait_until_healed(healed).await?;
+        let (writes_resumed, all_healthy) = self.wait_for_recovery(healed).await?;
         clients.load.finish().await;
-        if let Some(crowd) = clients.crowd {
-            crowd.finish().await;
+        if let Some(statements) = clients.statements {
+            statements.finish().await;
         }
-        clients.early.finish().await;
+        clients.startup_writers.finish().await;
         let counts = clients.workloads.finish().await;
-        self.faults.say(&format!(
-            "writes resumed after {serves:.1?}, all nodes healthy after {whole:.1?}"
+        self.faults.log(&format!(
+            "writes resumed after {writes_resumed:.1?}, all nodes healthy after {all_healthy:.1?}"
         ));
-        if !scenario.descriptions.is_empty() {
-            self.faults.say(&format!(
+        if !workload_set.descriptions.is_empty() {
+            self.faults.log(&format!(
                 "workloads: {} succeeded, {} failed, last server error: {:?}",
                 counts.succeeded, counts.failed, counts.last_server_error
             ));
         }
-        self.check_servers(scenario).await
+        self.check_servers(workload_set).await
     }
 
-    async fn check_servers(&mut self, scenario: &Scenario) -> Result<(), Violation> {
-        self.until_root_has(settled::end_prepared).await?;
-        if let Some(wrong) = self.scene.first_wrong() {
-            return Err(Violation(wrong));
+    async fn check_servers(&mut self, workload_set: &WorkloadSet) -> Result<(), Violation> {
+        self.retry_as_root(convergence::roll_back_prepared_xa)
+            .await?;
+        if let Some(mismatch) = self.schema_tracker.first_mismatch() {
+            return Err(Violation(mismatch));
         }
-        self.check_invariants(&scenario.invariants).await?;
+        self.check_invariants(&workload_set.invariants).await?;
         let sockets = self.cluster.sockets();
-        let all = match settled::equal(&sockets, &self.scene, self.patience).await {
-            Ok(all) => all,
-            Err(Violation(why)) => return Err(Violation(why + &self.lost_rows().await)),
+        let snapshot = match convergence::wait_for_convergence(
+            &sockets,
+            &self.schema_tracker,
+            self.recovery_timeout,
+        )
+        .await
+        {
+            Ok(snapshot) => snapshot,
+            Err(Violation(reason)) => {
+                return Err(Violation(reason + &self.describe_missing_rows().await));
+            }
         };
-        self.scene.judge(&all, "all servers").map_err(Violation)?;
-        self.check().await
+        self.schema_tracker
+            .check(&snapshot, "all servers")
+            .map_err(Violation)?;
+        self.check_data().await
     }
 
     /// Runs the invariant queries on each server, once that server has applied all accepted
@@ -164,7 +191,7 @@ impl Campaign {
         let mut results = Vec::new();
         for (id, node) in &self.cluster.nodes {
             let mut result = Ok(None);
-            eventually(self.patience, async || {
+            eventually(self.recovery_timeout, async || {
                 result = first_broken_invariant(node, queries).await;
                 result.is_ok()
             })
@@ -176,7 +203,7 @@ impl Campaign {
                 )))
             }));
         }
-        all_of(results)
+        merge_violations(results)
     }
 }
 
@@ -186,14 +213,15 @@ async fn first_broken_invariant(
     node: &NodeProcess,
     queries: &[String],
 ) -> Result<Option<String>, SqlError> {
-    let unavailable = |why: &str| SqlError::Unknown(why.to_owned());
+    let unavailable = |reason: &str| SqlError::Unknown(reason.to_owned());
     let status = node
         .status()
         .await
         .ok_or_else(|| unavailable("the node's status is unavailable"))?;
     let accepted = status["committed"]["gtid_set"].as_str();
-    let accepted = accepted.ok_or_else(|| unavailable("the node's status has no accepted GTID set"))?;
-    let mut sql = Sql::socket(&node.socket()).await?;
+    let accepted =
+        accepted.ok_or_else(|| unavailable("the node's status has no accepted GTID set"))?;
+    let mut sql = SqlClient::connect_root(&node.socket()).await?;
     let wait = format!("SELECT WAIT_FOR_EXECUTED_GTID_SET('{accepted}', 1)");
     if sql.value(&wait).await? != "0" {
         return Err(unavailable("the server is lagging"));
@@ -207,7 +235,9 @@ async fn first_broken_invariant(
     Ok(None)
 }
 
-fn all_of(results: impl IntoIterator<Item = Result<(), Violation>>) -> Result<(), Violation> {
+fn merge_violations(
+    results: impl IntoIterator<Item = Result<(), Violation>>,
+) -> Result<(), Violation> {
     let violations = results.into_iter().filter_map(Result::err);
     let messages: Vec<_> = violations.map(|Violation(message)| message).collect();
     match messages.is_empty() {

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use clap::ValueEnum;
 use quorate_types::SplitMix64;
 
-use crate::faults::{self, Kind};
+use crate::faults::{self, FaultKind};
 use crate::workloads::Workload;
 
 const MIXED_ONE_IN: u64 = 3;
@@ -21,7 +21,7 @@ pub(crate) enum RoundPlan {
     /// A few workloads at a high rate and a few kinds of faults, which arrive before the cluster has recovered.
     Focused {
         workloads: BTreeSet<Workload>,
-        faults: Vec<Kind>,
+        faults: Vec<FaultKind>,
     },
 }
 
@@ -30,22 +30,22 @@ pub(crate) struct RoundPlanner {
     random: SplitMix64,
     /// The workloads given with `--workload`. If not empty, every round is focused on exactly
     /// these.
-    only: BTreeSet<Workload>,
+    fixed_workloads: BTreeSet<Workload>,
 }
 
 impl RoundPlanner {
-    pub(crate) fn new(seed: u64, only: &[Workload]) -> Self {
+    pub(crate) fn new(seed: u64, fixed_workloads: &[Workload]) -> Self {
         Self {
             // Invert the seed, so that this random sequence is independent of the one used for all
             // other choices.
             random: SplitMix64::new(!seed),
-            only: only.iter().copied().collect(),
+            fixed_workloads: fixed_workloads.iter().copied().collect(),
         }
     }
 
     pub(crate) fn next_round(&mut self) -> RoundPlan {
         let random = &mut self.random;
-        let mut workloads = self.only.clone();
+        let mut workloads = self.fixed_workloads.clone();
         if workloads.is_empty() {
             if random.below(MIXED_ONE_IN) == 0 {
                 return RoundPlan::Mixed;
@@ -55,7 +55,7 @@ impl RoundPlanner {
                 workloads.insert(pick(random, Workload::value_variants()));
             }
         }
-        let faults = faults::draw_focus(random);
+        let faults = faults::choose_focused_faults(random);
         RoundPlan::Focused { workloads, faults }
     }
 }
@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn thirty_rounds_include_mixed_ones_and_every_workload() {
+    fn plans_mixed_rounds_and_every_workload() {
         let mut planner = RoundPlanner::new(1, &[]);
         let (mut mixed, mut seen) = (0, BTreeSet::new());
         for _ in 0..30 {

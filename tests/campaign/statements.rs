@@ -6,40 +6,40 @@
 //! docs/use/limits.md lists them.
 
 mod accounts;
-mod programs;
+mod generator;
+mod maintenance;
 mod rows;
+mod stored_objects;
 mod tables;
-mod upkeep;
-mod words;
 
 use std::collections::BTreeSet;
 
 use quorate_types::SplitMix64;
 
-use crate::load::Pace;
-use crate::memory::Shows;
-use crate::photo::Photo;
+use crate::expected_schema::Postcondition;
+use crate::load::LoadLevel;
 use crate::round_plan::pick;
-use words::Words;
+use crate::schema_snapshot::SchemaSnapshot;
+use generator::SqlGenerator;
 
 /// One SQL statement or a short sequence of them, with its possible effects on object definitions.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Statement {
+pub(crate) struct RandomStatement {
     /// The SQL texts in execution order. A statement that changes object definitions has only one.
     pub(crate) texts: Vec<String>,
     /// Whether to skip the remaining texts if the first one fails, because they would then have a
     /// different effect.
-    pub(crate) needs_first: bool,
+    pub(crate) stop_if_first_fails: bool,
     /// Maximum pause between two texts, in milliseconds.
-    pub(crate) pause_ms: u64,
+    pub(crate) max_pause_ms: u64,
     /// Substrings that select the snapshot keys of all objects whose definition the statement may
     /// change.
-    pub(crate) touches: Vec<String>,
+    pub(crate) affected_keys: Vec<String>,
     /// The states that objects must have once the statement is acknowledged, by snapshot key.
-    pub(crate) leaves: Vec<(String, Shows)>,
+    pub(crate) postconditions: Vec<(String, Postcondition)>,
 }
 
-impl Statement {
+impl RandomStatement {
     fn new(text: impl Into<String>) -> Self {
         Self {
             texts: vec![text.into()],
@@ -47,23 +47,23 @@ impl Statement {
         }
     }
 
-    fn touching(mut self, part: impl Into<String>) -> Self {
-        self.touches.push(part.into());
+    fn affects(mut self, part: impl Into<String>) -> Self {
+        self.affected_keys.push(part.into());
         self
     }
 
-    fn leaving(mut self, key: impl Into<String>, shows: Shows) -> Self {
-        self.leaves.push((key.into(), shows));
+    fn ensures(mut self, key: impl Into<String>, condition: Postcondition) -> Self {
+        self.postconditions.push((key.into(), condition));
         self
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Kind {
+pub(crate) enum StatementKind {
     CreateTable,
     CopyTable,
     AlterTable,
-    NumberRows,
+    AddAutoIncrement,
     RenameTable,
     DropTable,
     Truncate,
@@ -77,8 +77,8 @@ pub(crate) enum Kind {
     Setting,
     // The remaining kinds define no objects that outlive the session.
     Flush,
-    Upkeep,
-    Nothing,
+    TableMaintenance,
+    NoOp,
     Call,
     Temporary,
     Rows,
@@ -89,111 +89,119 @@ pub(crate) enum Kind {
 }
 
 /// Statement kinds and their weights for the clients that run DDL.
-const DEFINE: &[(Kind, u64)] = &[
-    (Kind::CreateTable, 12),
-    (Kind::CopyTable, 4),
-    (Kind::AlterTable, 24),
-    (Kind::NumberRows, 8),
-    (Kind::RenameTable, 8),
-    (Kind::DropTable, 4),
-    (Kind::Truncate, 1),
-    (Kind::View, 4),
-    (Kind::Trigger, 4),
-    (Kind::Event, 3),
-    (Kind::Routine, 4),
-    (Kind::Schema, 1),
-    (Kind::Account, 6),
-    (Kind::Grant, 8),
-    (Kind::Setting, 6),
-    (Kind::Flush, 3),
-    (Kind::ManyRows, 4),
+const DDL_WEIGHTS: &[(StatementKind, u64)] = &[
+    (StatementKind::CreateTable, 12),
+    (StatementKind::CopyTable, 4),
+    (StatementKind::AlterTable, 24),
+    (StatementKind::AddAutoIncrement, 8),
+    (StatementKind::RenameTable, 8),
+    (StatementKind::DropTable, 4),
+    (StatementKind::Truncate, 1),
+    (StatementKind::View, 4),
+    (StatementKind::Trigger, 4),
+    (StatementKind::Event, 3),
+    (StatementKind::Routine, 4),
+    (StatementKind::Schema, 1),
+    (StatementKind::Account, 6),
+    (StatementKind::Grant, 8),
+    (StatementKind::Setting, 6),
+    (StatementKind::Flush, 3),
+    (StatementKind::ManyRows, 4),
 ];
 
 /// Statement kinds and their weights for the clients that use the same objects concurrently with
 /// the DDL.
-const WORK: &[(Kind, u64)] = &[
-    (Kind::Flush, 12),
-    (Kind::Upkeep, 4),
-    (Kind::Nothing, 8),
-    (Kind::Call, 2),
-    (Kind::Temporary, 3),
-    (Kind::Rows, 24),
-    (Kind::Transaction, 24),
-    (Kind::Lock, 1),
-    (Kind::Xa, 2),
+const DML_WEIGHTS: &[(StatementKind, u64)] = &[
+    (StatementKind::Flush, 12),
+    (StatementKind::TableMaintenance, 4),
+    (StatementKind::NoOp, 8),
+    (StatementKind::Call, 2),
+    (StatementKind::Temporary, 3),
+    (StatementKind::Rows, 24),
+    (StatementKind::Transaction, 24),
+    (StatementKind::Lock, 1),
+    (StatementKind::Xa, 2),
 ];
 
 /// Replaces [`DML_WEIGHTS`] in quiet rounds, which change few rows.
-const WORK_QUIETLY: &[(Kind, u64)] = &[
-    (Kind::Flush, 12),
-    (Kind::Upkeep, 3),
-    (Kind::Nothing, 12),
-    (Kind::Temporary, 1),
-    (Kind::Rows, 2),
-    (Kind::Transaction, 2),
+const QUIET_DML_WEIGHTS: &[(StatementKind, u64)] = &[
+    (StatementKind::Flush, 12),
+    (StatementKind::TableMaintenance, 3),
+    (StatementKind::NoOp, 12),
+    (StatementKind::Temporary, 1),
+    (StatementKind::Rows, 2),
+    (StatementKind::Transaction, 2),
 ];
 
 /// A mixed round omits each optional statement kind with a probability of one in this many, because
 /// one kind may mask the effects of another.
-const LEFT_OUT_ONE_IN: u64 = 3;
+const EXCLUDE_KIND_ONE_IN: u64 = 3;
 const FOCUSED_SPEEDUP: u64 = 6;
 
-fn all_kinds() -> BTreeSet<Kind> {
-    DEFINE.iter().chain(WORK).map(|(kind, _)| *kind).collect()
+fn all_kinds() -> BTreeSet<StatementKind> {
+    DDL_WEIGHTS
+        .iter()
+        .chain(DML_WEIGHTS)
+        .map(|(kind, _)| *kind)
+        .collect()
 }
 
 /// The statement kinds that a round uses, and the rate at which it sends them.
 #[derive(Clone, Debug)]
-pub(crate) struct Mix {
-    left_out: BTreeSet<Kind>,
-    pace: Pace,
+pub(crate) struct StatementMix {
+    excluded: BTreeSet<StatementKind>,
+    level: LoadLevel,
     is_focused: bool,
 }
 
-impl std::fmt::Display for Mix {
+impl std::fmt::Display for StatementMix {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self.is_focused {
-            true => write!(f, "only {:?}", &all_kinds() - &self.left_out),
-            false => write!(f, "{:?}, without {:?}", self.pace, self.left_out),
+            true => write!(f, "only {:?}", &all_kinds() - &self.excluded),
+            false => write!(f, "{:?}, without {:?}", self.level, self.excluded),
         }
     }
 }
 
-impl Mix {
+impl StatementMix {
     /// Chooses the statement kinds of a mixed round. XA is enabled for the whole test run by
     /// `uses_xa` instead of per round, because a replica behaves differently once it has applied a
     /// prepared transaction.
-    pub(crate) fn draw(random: &mut SplitMix64, pace: Pace, prepares: bool) -> Self {
-        let left_out = all_kinds().into_iter().filter(|kind| match kind {
-            Kind::CreateTable | Kind::AlterTable | Kind::Flush => false,
-            Kind::Rows | Kind::Transaction => false,
-            Kind::Xa => !prepares,
-            _ => random.below(LEFT_OUT_ONE_IN) == 0,
+    pub(crate) fn for_mixed_round(
+        random: &mut SplitMix64,
+        level: LoadLevel,
+        uses_xa: bool,
+    ) -> Self {
+        let excluded = all_kinds().into_iter().filter(|kind| match kind {
+            StatementKind::CreateTable | StatementKind::AlterTable | StatementKind::Flush => false,
+            StatementKind::Rows | StatementKind::Transaction => false,
+            StatementKind::Xa => !uses_xa,
+            _ => random.below(EXCLUDE_KIND_ONE_IN) == 0,
         });
         Self {
-            left_out: left_out.collect(),
-            pace,
+            excluded: excluded.collect(),
+            level,
             is_focused: false,
         }
     }
 
     /// Chooses the statement kinds of a focused round: up to two DDL kinds and up to two others,
     /// ignoring their weights.
-    pub(crate) fn draw_focused(random: &mut SplitMix64, prepares: bool) -> Self {
-        let mut left_out = all_kinds();
-        for weights in [DEFINE, DEFINE, WORK, WORK] {
+    pub(crate) fn for_focused_round(random: &mut SplitMix64, uses_xa: bool) -> Self {
+        let mut excluded = all_kinds();
+        for weights in [DDL_WEIGHTS, DDL_WEIGHTS, DML_WEIGHTS, DML_WEIGHTS] {
             let kinds = weights.iter().map(|(kind, _)| *kind);
             let kinds = kinds.filter(|kind| match kind {
                 // At a high rate, these would block all writes or grow the tables without bound.
-                Kind::Lock | Kind::ManyRows => false,
-                Kind::Xa => prepares,
+                StatementKind::Lock | StatementKind::ManyRows => false,
+                StatementKind::Xa => uses_xa,
                 _ => true,
             });
-            left_out.remove(&pick(random, &kinds.collect::<Vec<_>>()));
+            excluded.remove(&pick(random, &kinds.collect::<Vec<_>>()));
         }
         Self {
-            left_out,
-            pace: Pace::Busy,
+            excluded,
+            level: LoadLevel::Busy,
             is_focused: true,
         }
     }
@@ -207,78 +215,88 @@ impl Mix {
     }
 
     /// Generates a statement that may change object definitions in `namespace`.
-    pub(crate) fn define(&self, random: &mut SplitMix64, world: &str, photo: &Photo) -> Statement {
-        self.statement(DEFINE, random, world, photo)
+    pub(crate) fn next_ddl(
+        &self,
+        random: &mut SplitMix64,
+        namespace: &str,
+        snapshot: &SchemaSnapshot,
+    ) -> RandomStatement {
+        self.next_weighted(DDL_WEIGHTS, random, namespace, snapshot)
     }
 
     /// Generates a statement that changes no object definitions.
-    pub(crate) fn work(&self, random: &mut SplitMix64, world: &str, photo: &Photo) -> Statement {
-        let weights = match self.pace {
-            Pace::Busy => WORK,
-            Pace::Quiet => WORK_QUIETLY,
+    pub(crate) fn next_dml(
+        &self,
+        random: &mut SplitMix64,
+        namespace: &str,
+        snapshot: &SchemaSnapshot,
+    ) -> RandomStatement {
+        let weights = match self.level {
+            LoadLevel::Busy => DML_WEIGHTS,
+            LoadLevel::Quiet => QUIET_DML_WEIGHTS,
         };
-        self.statement(weights, random, world, photo)
+        self.next_weighted(weights, random, namespace, snapshot)
     }
 
-    fn statement(
+    fn next_weighted(
         &self,
-        weights: &[(Kind, u64)],
+        weights: &[(StatementKind, u64)],
         random: &mut SplitMix64,
-        world: &str,
-        photo: &Photo,
-    ) -> Statement {
+        namespace: &str,
+        snapshot: &SchemaSnapshot,
+    ) -> RandomStatement {
         let kinds: Vec<_> = weights
             .iter()
-            .filter(|(kind, _)| !self.left_out.contains(kind))
+            .filter(|(kind, _)| !self.excluded.contains(kind))
             .collect();
-        let mut at = random.below(kinds.iter().map(|(_, weight)| weight).sum());
+        let mut remaining = random.below(kinds.iter().map(|(_, weight)| weight).sum());
         let kind = kinds.iter().find(|(_, weight)| {
-            let found = at < *weight;
-            at = at.saturating_sub(*weight);
+            let found = remaining < *weight;
+            remaining = remaining.saturating_sub(*weight);
             found
         });
         let (kind, _) = kind.expect("the random number is less than the sum of all weights");
-        write(*kind, &mut Words::new(random, world, photo))
+        generate(*kind, &mut SqlGenerator::new(random, namespace, snapshot))
     }
 }
 
-fn write(kind: Kind, words: &mut Words<'_>) -> Statement {
+fn generate(kind: StatementKind, sql_gen: &mut SqlGenerator<'_>) -> RandomStatement {
     let mut statement = match kind {
-        Kind::CreateTable => tables::create(words),
-        Kind::CopyTable => tables::copy(words),
-        Kind::AlterTable => tables::alter(words),
-        Kind::NumberRows => tables::number_rows(words),
-        Kind::RenameTable => tables::rename(words),
-        Kind::DropTable => tables::drop(words),
-        Kind::Truncate => tables::truncate(words),
-        Kind::View => programs::view(words),
-        Kind::Trigger => programs::trigger(words),
-        Kind::Event => programs::event(words),
-        Kind::Routine => programs::routine(words),
-        Kind::Schema => programs::schema(words),
-        Kind::Account => accounts::account(words),
-        Kind::Grant => accounts::grant(words),
-        Kind::Setting => upkeep::setting(words),
-        Kind::Flush => upkeep::flush(words),
-        Kind::Upkeep => upkeep::upkeep(words),
-        Kind::Nothing => upkeep::nothing(words),
-        Kind::Call => rows::call(words),
-        Kind::Temporary => rows::temporary(words),
-        Kind::Rows => Statement::new(rows::change(words)),
-        Kind::ManyRows => rows::many(words),
-        Kind::Transaction => rows::transaction(words),
-        Kind::Lock => rows::lock(words),
-        Kind::Xa => rows::xa(words),
+        StatementKind::CreateTable => tables::create(sql_gen),
+        StatementKind::CopyTable => tables::copy(sql_gen),
+        StatementKind::AlterTable => tables::alter(sql_gen),
+        StatementKind::AddAutoIncrement => tables::add_auto_increment(sql_gen),
+        StatementKind::RenameTable => tables::rename(sql_gen),
+        StatementKind::DropTable => tables::drop(sql_gen),
+        StatementKind::Truncate => tables::truncate(sql_gen),
+        StatementKind::View => stored_objects::view(sql_gen),
+        StatementKind::Trigger => stored_objects::trigger(sql_gen),
+        StatementKind::Event => stored_objects::event(sql_gen),
+        StatementKind::Routine => stored_objects::routine(sql_gen),
+        StatementKind::Schema => stored_objects::schema(sql_gen),
+        StatementKind::Account => accounts::account(sql_gen),
+        StatementKind::Grant => accounts::grant(sql_gen),
+        StatementKind::Setting => maintenance::setting(sql_gen),
+        StatementKind::Flush => maintenance::flush(sql_gen),
+        StatementKind::TableMaintenance => maintenance::table_maintenance(sql_gen),
+        StatementKind::NoOp => maintenance::no_op(sql_gen),
+        StatementKind::Call => rows::call_procedure(sql_gen),
+        StatementKind::Temporary => rows::temporary_table(sql_gen),
+        StatementKind::Rows => RandomStatement::new(rows::random_dml(sql_gen)),
+        StatementKind::ManyRows => rows::bulk_insert(sql_gen),
+        StatementKind::Transaction => rows::transaction(sql_gen),
+        StatementKind::Lock => rows::lock_tables(sql_gen),
+        StatementKind::Xa => rows::xa(sql_gen),
     };
     for text in &mut statement.texts {
-        *text = words.styled(std::mem::take(text));
+        *text = sql_gen.vary_style(std::mem::take(text));
     }
     let is_ascii = statement.texts.iter().all(|text| text.is_ascii());
-    if !is_ascii && !statement.touches.is_empty() {
+    if !is_ascii && !statement.affected_keys.is_empty() {
         // Under another session character set, a non-ASCII name refers to a different object. The
         // empty substring matches every key.
-        statement.touches.push(String::new());
-        statement.leaves.clear();
+        statement.affected_keys.push(String::new());
+        statement.postconditions.clear();
     }
     statement
 }
@@ -287,7 +305,7 @@ fn write(kind: Kind, words: &mut Words<'_>) -> Statement {
 mod tests {
     use super::*;
 
-    fn photo() -> Photo {
+    fn snapshot() -> SchemaSnapshot {
         let table = "CREATE TABLE `t1` (\n  `c7` int DEFAULT NULL,\n  `c8` text\n) ENGINE=InnoDB";
         [("table `w1_a`.`t1`", table), ("procedure `w1_a`.`p1`", "")]
             .map(|(key, text)| (key.to_owned(), text.to_owned()))
@@ -295,47 +313,47 @@ mod tests {
     }
 
     #[test]
-    fn a_seed_says_the_same_again() {
-        let say = |seed| {
+    fn same_seed_generates_same_statements() {
+        let generate_all = |seed| {
             let mut random = SplitMix64::new(seed);
-            let mix = Mix::draw(&mut random, Pace::Busy, true);
-            let all = (0..50).map(|_| mix.define(&mut random, "w1", &photo()).texts);
+            let mix = StatementMix::for_mixed_round(&mut random, LoadLevel::Busy, true);
+            let all = (0..50).map(|_| mix.next_ddl(&mut random, "w1", &snapshot()).texts);
             all.collect::<Vec<_>>()
         };
-        assert_eq!(say(1), say(1));
-        assert_ne!(say(1), say(2));
+        assert_eq!(generate_all(1), generate_all(1));
+        assert_ne!(generate_all(1), generate_all(2));
     }
 
     #[test]
-    fn who_works_beside_defines_nothing() {
+    fn dml_statements_affect_no_definitions() {
         let mut random = SplitMix64::new(3);
-        let mix = Mix {
-            left_out: BTreeSet::new(),
-            pace: Pace::Busy,
+        let mix = StatementMix {
+            excluded: BTreeSet::new(),
+            level: LoadLevel::Busy,
             is_focused: false,
         };
         for _ in 0..2000 {
-            let statement = mix.work(&mut random, "w1", &photo());
-            assert!(statement.leaves.is_empty(), "{statement:?}");
-            assert!(statement.touches.is_empty(), "{statement:?}");
+            let statement = mix.next_dml(&mut random, "w1", &snapshot());
+            assert!(statement.postconditions.is_empty(), "{statement:?}");
+            assert!(statement.affected_keys.is_empty(), "{statement:?}");
         }
     }
 
     #[test]
-    fn the_odd_statements_come_up() {
+    fn generates_rare_statements() {
         let mut random = SplitMix64::new(4);
-        let mix = Mix {
-            left_out: BTreeSet::new(),
-            pace: Pace::Busy,
+        let mix = StatementMix {
+            excluded: BTreeSet::new(),
+            level: LoadLevel::Busy,
             is_focused: false,
         };
         let mut texts = BTreeSet::new();
         for _ in 0..4000 {
-            texts.extend(mix.define(&mut random, "w1", &photo()).texts);
-            texts.extend(mix.work(&mut random, "w1", &photo()).texts);
+            texts.extend(mix.next_ddl(&mut random, "w1", &snapshot()).texts);
+            texts.extend(mix.next_dml(&mut random, "w1", &snapshot()).texts);
         }
         let texts: Vec<String> = texts.iter().map(|text| text.to_uppercase()).collect();
-        for odd in [
+        for fragment in [
             "FLUSH PRIVILEGES",
             "DROP TRIGGER IF EXISTS",
             "AUTO_INCREMENT PRIMARY KEY FIRST, RENAME TO",
@@ -347,7 +365,10 @@ mod tests {
             "SET SESSION TIME_ZONE",
             "GENERATED ALWAYS",
         ] {
-            assert!(texts.iter().any(|text| text.contains(odd)), "{odd}");
+            assert!(
+                texts.iter().any(|text| text.contains(fragment)),
+                "{fragment}"
+            );
         }
     }
 }

@@ -9,13 +9,13 @@ mod unique_keys;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quorate_tests::{Sql, SqlError};
+use quorate_tests::{SqlClient, SqlError};
 use quorate_types::SplitMix64;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::load::Shared;
+use crate::load::ClientHistory;
 
 /// Long enough for a batch statement that flow control delays.
 const STATEMENT_TIMEOUT: Duration = Duration::from_secs(120);
@@ -37,7 +37,7 @@ pub(crate) enum Workload {
 
 /// The tables, clients and invariants of the workloads in one round.
 #[derive(Default)]
-pub(crate) struct Scenario {
+pub(crate) struct WorkloadSet {
     /// Descriptions of the randomly chosen parameters, which the test prints.
     pub(crate) descriptions: Vec<String>,
     /// The tables to drop after the round. Child tables come before their parents.
@@ -45,12 +45,12 @@ pub(crate) struct Scenario {
     setup: Vec<String>,
     /// Queries that must return 0 on every server, even if all servers agree with each other.
     pub(crate) invariants: Vec<String>,
-    clients: Vec<Client>,
+    clients: Vec<WorkloadClient>,
 }
 
 type StatementSource = Box<dyn FnMut(&mut SplitMix64) -> Vec<String> + Send>;
 
-struct Client {
+struct WorkloadClient {
     /// Generator of the next statements to execute. After an error, the client skips the rest of
     /// them.
     next_statements: StatementSource,
@@ -58,7 +58,7 @@ struct Client {
     is_batch_job: bool,
 }
 
-impl Client {
+impl WorkloadClient {
     fn new(
         max_pause_ms: u64,
         next_statements: impl FnMut(&mut SplitMix64) -> Vec<String> + Send + 'static,
@@ -71,24 +71,24 @@ impl Client {
     }
 }
 
-impl Scenario {
-    pub(crate) fn draw(workloads: &BTreeSet<Workload>, random: &mut SplitMix64) -> Self {
-        let mut scenario = Self::default();
+impl WorkloadSet {
+    pub(crate) fn generate(workloads: &BTreeSet<Workload>, random: &mut SplitMix64) -> Self {
+        let mut set = Self::default();
         for workload in workloads {
             match workload {
-                Workload::Cascades => cascades::add(&mut scenario, random),
-                Workload::UniqueKeys => unique_keys::add(&mut scenario, random),
-                Workload::BatchJobs => batch_jobs::add(&mut scenario, random),
-                Workload::NoopDdl => noop_ddl::add(&mut scenario, random),
+                Workload::Cascades => cascades::add(&mut set, random),
+                Workload::UniqueKeys => unique_keys::add(&mut set, random),
+                Workload::BatchJobs => batch_jobs::add(&mut set, random),
+                Workload::NoopDdl => noop_ddl::add(&mut set, random),
                 // `StatementClients` runs this workload.
                 Workload::Statements => {}
             }
         }
-        scenario
+        set
     }
 
     /// Creates and fills the tables. Can be repeated after an error.
-    pub(crate) async fn create_tables(&self, sql: &mut Sql) -> Result<(), SqlError> {
+    pub(crate) async fn create_tables(&self, sql: &mut SqlClient) -> Result<(), SqlError> {
         self.drop_tables(sql).await?;
         for statement in &self.setup {
             sql.run_within(statement, STATEMENT_TIMEOUT).await?;
@@ -96,7 +96,7 @@ impl Scenario {
         Ok(())
     }
 
-    pub(crate) async fn drop_tables(&self, sql: &mut Sql) -> Result<(), SqlError> {
+    pub(crate) async fn drop_tables(&self, sql: &mut SqlClient) -> Result<(), SqlError> {
         if self.tables.is_empty() {
             return Ok(());
         }
@@ -104,22 +104,27 @@ impl Scenario {
         sql.run_within(&statement, STATEMENT_TIMEOUT).await
     }
 
-    pub(crate) fn start_clients(&mut self, shared: &Shared, ports: &[u16], seed: u64) -> Clients {
+    pub(crate) fn start_clients(
+        &mut self,
+        history: &ClientHistory,
+        ports: &[u16],
+        seed: u64,
+    ) -> RunningWorkloads {
         let (stop, stopped) = watch::channel(false);
         let mut seeds = SplitMix64::new(seed);
         let tasks = self.clients.drain(..).map(|client| {
-            let (shared, ports, stopped) = (shared.clone(), ports.to_vec(), stopped.clone());
+            let (history, ports, stopped) = (history.clone(), ports.to_vec(), stopped.clone());
             let random = SplitMix64::new(seeds.next_u64());
-            tokio::spawn(client.run(shared, ports, random, stopped))
+            tokio::spawn(client.run(history, ports, random, stopped))
         });
         let tasks = tasks.collect();
-        Clients { stop, tasks }
+        RunningWorkloads { stop, tasks }
     }
 }
 
 /// Returns a `SELECT` whose column `i` has the values from 0 to `count - 1`, for a `count` of up to
 /// a million.
-fn integers(count: u64) -> String {
+fn select_integers(count: u64) -> String {
     format!(
         "WITH RECURSIVE n (i) AS (SELECT 0 UNION ALL SELECT i + 1 FROM n WHERE i < 999) \
          SELECT high.i * 1000 + low.i AS i FROM n AS high JOIN n AS low \
@@ -127,8 +132,8 @@ fn integers(count: u64) -> String {
     )
 }
 
-/// The running clients of a [`Scenario`].
-pub(crate) struct Clients {
+/// The running clients of a [`WorkloadSet`].
+pub(crate) struct RunningWorkloads {
     stop: watch::Sender<bool>,
     tasks: Vec<JoinHandle<ClientCounts>>,
 }
@@ -142,7 +147,7 @@ pub(crate) struct ClientCounts {
     pub(crate) last_server_error: Option<SqlError>,
 }
 
-impl Clients {
+impl RunningWorkloads {
     /// Makes each client exit after its current statements.
     pub(crate) fn stop(&self) {
         self.stop.send_replace(true);
@@ -161,10 +166,10 @@ impl Clients {
     }
 }
 
-impl Client {
+impl WorkloadClient {
     async fn run(
         mut self,
-        shared: Shared,
+        history: ClientHistory,
         ports: Vec<u16>,
         mut random: SplitMix64,
         mut stopped: watch::Receiver<bool>,
@@ -175,16 +180,16 @@ impl Client {
             let Some(sql) = &mut connection else {
                 let port = crate::round_plan::pick(&mut random, &ports);
                 sleep(RECONNECT_INTERVAL).await;
-                connection = Sql::port(port).await.ok();
+                connection = SqlClient::connect(port).await.ok();
                 continue;
             };
             let statements = (self.next_statements)(&mut random);
-            shared.notes().running_batch_jobs += u32::from(self.is_batch_job);
+            history.records().running_batch_jobs += u32::from(self.is_batch_job);
             let result = execute(sql, &statements).await;
             if self.is_batch_job {
-                let mut notes = shared.notes();
-                notes.running_batch_jobs -= 1;
-                notes.last_batch_job_end = Some(Instant::now());
+                let mut records = history.records();
+                records.running_batch_jobs -= 1;
+                records.last_batch_job_end = Some(Instant::now());
             }
             match result {
                 Ok(()) => counts.succeeded += 1,
@@ -206,7 +211,7 @@ impl Client {
     }
 }
 
-async fn execute(sql: &mut Sql, statements: &[String]) -> Result<(), SqlError> {
+async fn execute(sql: &mut SqlClient, statements: &[String]) -> Result<(), SqlError> {
     for statement in statements {
         sql.run_within(statement, STATEMENT_TIMEOUT).await?;
     }

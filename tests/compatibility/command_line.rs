@@ -4,12 +4,12 @@ use std::process::Command;
 
 use quorate_tests::ReleasedList;
 
-use crate::PROGRAM;
+use crate::BINARY;
 
 /// Builds a command that only parses `args`. The parser validates arguments from left to right and exits at `--help`,
 /// so hidden aliases are accepted, required arguments may be omitted, and the command does not run.
 fn parse_only(args: &str) -> Command {
-    let mut command = Command::new(PROGRAM);
+    let mut command = Command::new(BINARY);
     command.args(args.split(' ')).arg("--help");
     command
 }

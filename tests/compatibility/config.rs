@@ -10,7 +10,7 @@ use quorate_node::config::{Config, Secrets};
 use quorate_tests::ReleasedList;
 use toml::{Table, Value};
 
-use crate::PROGRAM;
+use crate::BINARY;
 
 /// A config with only the keys that a witness requires. Other nodes also need `mysqld.port`.
 const MINIMAL_CONFIG: &str = r#"
@@ -52,7 +52,7 @@ fn node_config_accepts(entry: &str) -> bool {
     }
     merge(&mut config, parse(&to_toml(entry)));
     Config::parse(&config.to_string(), Path::new("/etc/quorate"))
-        .inspect_err(|findings| println!("{entry}: {findings:?}"))
+        .inspect_err(|errors| println!("{entry}: {errors:?}"))
         .is_ok()
 }
 
@@ -97,7 +97,7 @@ fn released_follow_files_are_accepted() {
     let is_accepted = |entry: &str| {
         write_private(&dir.path().join("source.toml"), &to_toml(entry));
         let args = "follow status --source source.toml --follower absent.toml";
-        let mut command = Command::new(PROGRAM);
+        let mut command = Command::new(BINARY);
         let output = command.args(args.split(' ')).current_dir(&dir).output();
         String::from_utf8_lossy(&output.expect("run quorate").stderr).contains("absent.toml")
     };

@@ -4,13 +4,14 @@
 //! `quorate status --json` runs against a mock node. `/api/status` serializes the same type. The history endpoints need
 //! a running node, so their rare fields are checked by serializing the response type.
 
-use quorate_node::http::{EventKind, HistoryEvent, HistoryJson, Sample};
+use quorate_node::http::{ChartSample, HistoryEvent, HistoryEventKind, HistoryJson};
 use quorate_tests::{JsonDocuments, ReleasedList, healthy_view, status_output};
 use quorate_types::{
-    ClusterView, FollowingView, HeldUp, KeptCut, NodeId, NodeView, Role, TableChange,
+    ClusterView, DiscardedTransactions, FollowStatus, NodeId, NodeView, OutdatedNode, Role,
+    SchemaChangeProgress,
 };
 
-use crate::PROGRAM;
+use crate::BINARY;
 
 fn text() -> String {
     "text".to_owned()
@@ -22,11 +23,11 @@ fn view_with_all_fields() -> ClusterView {
     view.archive_age_s = Some(1);
     view.backup_proof_age_s = Some(1);
     view.retention.held_by.insert(NodeId(2), text());
-    let held_up = HeldUp {
+    let blocked_features = OutdatedNode {
         features: vec![text()],
         why: text(),
     };
-    view.held_up.insert(NodeId(2), held_up);
+    view.held_up.insert(NodeId(2), blocked_features);
     let safety = view.safety.get_or_insert_default();
     safety.reasons.push(text());
     safety.no_writes = text();
@@ -39,11 +40,11 @@ fn view_with_all_fields() -> ClusterView {
         node.bound_sessions.insert(text(), 1);
         node.busy_ms = 60_000;
         node.busy_table = text();
-        node.following = Some(FollowingView::default());
-        node.kept_cuts.push(KeptCut::default());
-        node.table_change = Some(TableChange {
+        node.following = Some(FollowStatus::default());
+        node.kept_cuts.push(DiscardedTransactions::default());
+        node.table_change = Some(SchemaChangeProgress {
             ended: Some(text()),
-            ..TableChange::default()
+            ..SchemaChangeProgress::default()
         });
     }
     for (id, role) in (4..).zip(Role::ALL) {
@@ -59,14 +60,14 @@ fn view_with_all_fields() -> ClusterView {
 
 fn history_with_all_fields() -> HistoryJson {
     let kinds = [
-        EventKind::Start,
-        EventKind::Role,
-        EventKind::Failover,
-        EventKind::Switchover,
-        EventKind::Members,
-        EventKind::Order,
-        EventKind::Safety,
-        EventKind::Note,
+        HistoryEventKind::Start,
+        HistoryEventKind::Role,
+        HistoryEventKind::Failover,
+        HistoryEventKind::Switchover,
+        HistoryEventKind::Members,
+        HistoryEventKind::Order,
+        HistoryEventKind::Safety,
+        HistoryEventKind::Note,
     ];
     let event = |kind| HistoryEvent {
         at_ms: 1,
@@ -79,7 +80,7 @@ fn history_with_all_fields() -> HistoryJson {
     };
     HistoryJson {
         now_ms: 1,
-        samples: vec![Sample {
+        samples: vec![ChartSample {
             at_ms: 1,
             transactions_per_s: Some(1.0),
             commit_us: Some(1),
@@ -93,7 +94,7 @@ fn history_with_all_fields() -> HistoryJson {
 async fn released_json_fields_are_serialized() {
     let mut documents = JsonDocuments::default();
     for view in [view_with_all_fields(), ClusterView::default()] {
-        documents.add("status", &status_output(PROGRAM, &view, &["--json"]).await);
+        documents.add("status", &status_output(BINARY, &view, &["--json"]).await);
     }
     let history = serde_json::to_string(&history_with_all_fields());
     documents.add("history", &history.expect("serialize the history"));

@@ -8,4 +8,4 @@ mod protobuf;
 mod source_literals;
 
 /// The `quorate` binary under test.
-const PROGRAM: &str = env!("CARGO_BIN_EXE_quorate-under-test");
+const BINARY: &str = env!("CARGO_BIN_EXE_quorate-under-test");

@@ -34,8 +34,8 @@ fn rarely_visible_names_are_in_the_code() {
     let crates = Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates");
     let mut code_by_crate = BTreeMap::new();
     ReleasedList::load("source-literals.txt").assert_all(|entry| {
-        let words: Vec<&str> = entry.splitn(3, ' ').collect();
-        let [_kind, name, literal] = words[..] else {
+        let parts: Vec<&str> = entry.splitn(3, ' ').collect();
+        let [_kind, name, literal] = parts[..] else {
             panic!("expected KIND CRATE LITERAL, found `{entry}`");
         };
         code_by_crate

@@ -19,4 +19,4 @@ mod upgrade;
 mod xa;
 
 /// The `quorate` binary under test.
-const PROGRAM: &str = env!("CARGO_BIN_EXE_quorate-under-test");
+const BINARY: &str = env!("CARGO_BIN_EXE_quorate-under-test");

@@ -10,9 +10,9 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::cluster::Cluster;
 use crate::commands::run_quorate;
 use crate::equality::assert_servers_equal;
-use crate::machine::eventually;
-use crate::options::Options;
-use crate::sql::Sql;
+use crate::options::ClusterOptions;
+use crate::polling::eventually;
+use crate::sql::SqlClient;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// Separates the timestamp of a restore point from the commits before and after it.
@@ -22,7 +22,10 @@ const QUIET_PERIOD: Duration = Duration::from_millis(300);
 #[must_use]
 pub fn cluster_backup_dir(backup_dir: &Path) -> PathBuf {
     let mut entries = backup_dir.read_dir().expect("list the backups").flatten();
-    entries.next().expect("the backup directory is empty").path()
+    entries
+        .next()
+        .expect("the backup directory is empty")
+        .path()
 }
 
 /// A running `quorate archive`.
@@ -30,8 +33,8 @@ pub struct Archiver(Child);
 
 impl Archiver {
     #[must_use]
-    pub fn start(program: &str, cluster: &Cluster, backup_dir: &Path) -> Self {
-        let mut command = Command::new(program);
+    pub fn start(binary: &str, cluster: &Cluster, backup_dir: &Path) -> Self {
+        let mut command = Command::new(binary);
         command.arg("archive").args(cluster.connection_args());
         command.arg("--out").arg(backup_dir).stdin(Stdio::null());
         Self(command.spawn().expect("start the archiver"))
@@ -84,11 +87,16 @@ impl RestorePoint {
         let time = sql.value("SELECT CAST(UTC_TIMESTAMP(3) AS CHAR)").await;
         let time = time.expect("read the time");
         let rows = read_rows(&mut sql).await;
-        let uuid = sql.value("SELECT @@server_uuid").await.expect("failed to read the server UUID");
+        let uuid = sql
+            .value("SELECT @@server_uuid")
+            .await
+            .expect("failed to read the server UUID");
         let executed = sql.gtid_executed().await;
-        let own = executed.iter();
-        let own = own.filter(|(source, _)| source.to_string() == uuid);
-        let (source, interval) = own.last().expect("the primary has no GTID of its own");
+        let primary_gtids = executed.iter();
+        let primary_gtids = primary_gtids.filter(|(source, _)| source.to_string() == uuid);
+        let (source, interval) = primary_gtids
+            .last()
+            .expect("the primary has no GTID of its own");
         tokio::time::sleep(QUIET_PERIOD).await;
         sql.run("UNLOCK TABLES").await.expect("unlock the tables");
         let last = Gtid {
@@ -101,24 +109,30 @@ impl RestorePoint {
 }
 
 /// Restores to `at`, bootstraps a new cluster from the result, and compares it with `expected`.
-pub async fn assert_restores(program: &str, backup_dir: &Path, at: &str, expected: &RestorePoint) {
-    let options = Options {
+pub async fn assert_restores(binary: &str, backup_dir: &Path, at: &str, expected: &RestorePoint) {
+    let options = ClusterOptions {
         nodes: 2,
-        ..Options::default()
+        ..ClusterOptions::default()
     };
-    let mut cluster = Cluster::lay_out("backup-restored", program, options).await;
+    let mut cluster = Cluster::prepare("backup-restored", binary, options).await;
     let datadir = cluster.node(NodeId(1)).dir.join("mysql");
     let (from, out) = (backup_dir.display(), datadir.display());
     let (from, out) = (from.to_string(), out.to_string());
     let args = ["restore", "--from", &from, "--at", at, "--out", &out];
-    println!("{}", run_quorate(program, &args));
+    println!("{}", run_quorate(binary, &args));
     cluster.start_all().await;
     assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
     let mut sql = cluster.node(NodeId(1)).root().await;
     assert_eq!(read_rows(&mut sql).await, expected.rows, "{at}");
     let old_dir = cluster_backup_dir(backup_dir).display().to_string();
-    let status = cluster.node(NodeId(1)).status().await.expect("failed to get the status");
-    let id = status["cluster"].as_str().expect("the status has no cluster ID");
+    let status = cluster
+        .node(NodeId(1))
+        .status()
+        .await
+        .expect("failed to get the status");
+    let id = status["cluster"]
+        .as_str()
+        .expect("the status has no cluster ID");
     assert!(!old_dir.ends_with(id), "the new cluster has the old ID");
     let query = "SELECT STATUS FROM information_schema.EVENTS";
     let is_enabled = eventually(TIMEOUT, async || {
@@ -128,7 +142,7 @@ pub async fn assert_restores(program: &str, backup_dir: &Path, at: &str, expecte
     cluster.stop();
 }
 
-async fn read_rows(sql: &mut Sql) -> Vec<Vec<String>> {
+async fn read_rows(sql: &mut SqlClient) -> Vec<Vec<String>> {
     let query = "SELECT id, note FROM app.written UNION ALL SELECT id, part FROM app.parts ORDER BY id, note";
     sql.rows(query).await.expect("read the rows")
 }

@@ -2,23 +2,23 @@
 
 use std::path::Path;
 
-use quorate_net::Tls;
+use quorate_net::ClusterTls;
 use quorate_types::NodeId;
 
 /// Runs `quorate certs` to generate a CA and certificates for `nodes` nodes in the directory `out`.
 ///
 /// # Panics
 /// If the command fails.
-pub fn make_certs(out: &Path, program: &str, nodes: u64) {
+pub fn generate_certs(out: &Path, binary: &str, nodes: u64) {
     let hosts = vec!["127.0.0.1"; nodes as usize].join(",");
-    let made = std::process::Command::new(program)
+    let status = std::process::Command::new(binary)
         .arg("certs")
         .arg("--out")
         .arg(out)
         .args(["--nodes", &hosts])
         .status()
         .expect("failed to run quorate");
-    assert!(made.success(), "`quorate certs` failed: {made}");
+    assert!(status.success(), "`quorate certs` failed: {status}");
 }
 
 /// Generates a certificate for the client ports and returns the `[applications]` config section
@@ -27,8 +27,8 @@ pub fn make_certs(out: &Path, program: &str, nodes: u64) {
 /// # Panics
 /// If the certificate cannot be generated.
 #[must_use]
-pub fn port_certificate(certs: &Path, program: &str) -> String {
-    make_certs(certs, program, 1);
+pub fn client_port_tls_config(certs: &Path, binary: &str) -> String {
+    generate_certs(certs, binary, 1);
     format!(
         "[applications]\ncert = {:?}\nkey = {:?}\n",
         certs.join("node-1.pem"),
@@ -41,8 +41,8 @@ pub fn port_certificate(certs: &Path, program: &str) -> String {
 /// # Panics
 /// If the files cannot be loaded.
 #[must_use]
-pub fn member_tls(certs: &Path, id: NodeId) -> Tls {
+pub fn load_node_tls(certs: &Path, id: NodeId) -> ClusterTls {
     let (cert, key) = (format!("node-{id}.pem"), format!("node-{id}-key.pem"));
-    Tls::load(&certs.join("ca.pem"), &certs.join(cert), &certs.join(key))
+    ClusterTls::load(&certs.join("ca.pem"), &certs.join(cert), &certs.join(key))
         .expect("failed to load the node's certificates")
 }

@@ -7,35 +7,35 @@ use std::time::Duration;
 use quorate_mysqld::{default_cache, machine_lock, prepare_seed};
 use quorate_types::NodeId;
 
-use crate::layout::Layout;
-use crate::machine::{Stolen, eventually};
-use crate::node_process::{NodeProcess, Ports, Signal};
-use crate::options::Options;
+use crate::layout::ClusterLayout;
+use crate::node_process::{NodePorts, NodeProcess, Signal};
+use crate::options::ClusterOptions;
+use crate::polling::{CpuStealMonitor, eventually};
 use crate::ports::free_ports;
-use crate::reaper::Reaper;
-use crate::relay::Links;
-use crate::sql::{Sql, SqlError};
-use crate::undisturbed::{say, show_panics};
+use crate::reaper::OrphanReaper;
+use crate::relay::PeerLinks;
+use crate::sql::{SqlClient, SqlError};
+use crate::steal_retry::{install_panic_hook, print_uncaptured};
 
 /// A test cluster of `quorate` processes, each with its mysqld, connected through TCP relays.
 pub struct Cluster {
     pub nodes: BTreeMap<NodeId, NodeProcess>,
-    pub links: Links,
+    pub links: PeerLinks,
     pub dir: PathBuf,
     /// The nodes that the test expects to be non-voting learners.
     pub learners: BTreeSet<NodeId>,
-    program: String,
-    options: Options,
-    pub(crate) stolen: Stolen,
+    binary: String,
+    options: ClusterOptions,
+    pub(crate) cpu_steal: CpuStealMonitor,
     // Must be the last field: dropping it releases the machine-wide lock, and the next test may
     // only start after all processes have exited.
-    _reaper: Option<Reaper>,
+    _reaper: Option<OrphanReaper>,
 }
 
 impl Drop for Cluster {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            say(&self.last_words());
+            print_uncaptured(&self.failure_report());
         }
     }
 }
@@ -47,76 +47,78 @@ impl Cluster {
     /// # Panics
     /// If the cluster does not become healthy. The output gives the reason and the location of the
     /// logs.
-    pub async fn start(story: &str, program: &str, options: Options) -> Self {
-        let mut cluster = Self::lay_out(story, program, options).await;
+    pub async fn start(test_name: &str, binary: &str, options: ClusterOptions) -> Self {
+        let mut cluster = Self::prepare(test_name, binary, options).await;
         cluster.start_all().await;
-        cluster.make_app().await;
+        cluster.create_app_account().await;
         cluster
     }
 
     /// Returns the directory that contains a test's logs and data.
     #[must_use]
-    pub fn story_folder(story: &str) -> PathBuf {
+    pub fn test_dir(test_name: &str) -> PathBuf {
         Path::new(env!("CARGO_MANIFEST_DIR"))
             .join("../target/stories")
-            .join(story)
+            .join(test_name)
     }
 
     /// Creates the directories and config files of a new cluster without starting any node.
     ///
     /// # Panics
     /// If MySQL is unavailable or the directories cannot be created.
-    pub async fn lay_out(story: &str, program: &str, options: Options) -> Self {
-        show_panics();
+    pub async fn prepare(test_name: &str, binary: &str, options: ClusterOptions) -> Self {
+        install_panic_hook();
         // Only one cluster runs on a machine at a time, because clusters would disturb each other's
         // timing.
-        let machine = machine_lock().await.expect("failed to acquire the machine-wide test lock");
+        let lock = machine_lock()
+            .await
+            .expect("failed to acquire the machine-wide test lock");
         // The first run downloads MySQL and initializes the seed data directory. Do that now, so
         // that it does not count towards the nodes' startup time.
-        let installation = crate::tools::mysql().await;
+        let installation = crate::external_tools::mysql().await;
         let seed = prepare_seed(&installation, &default_cache()).await;
         seed.expect("failed to prepare the seed data directory");
-        let dir = fresh_folder(&Self::story_folder(story));
-        let reaper = Reaper::watch(&dir, machine);
-        Self::lay_out_in(dir, program, options, Some(reaper)).await
+        let dir = recreate_dir(&Self::test_dir(test_name));
+        let reaper = OrphanReaper::start(&dir, lock);
+        Self::prepare_in(dir, binary, options, Some(reaper)).await
     }
 
     /// Prepares a second cluster in a subdirectory of this one. The second cluster must be dropped
     /// first.
-    pub async fn lay_out_another(&self, name: &str, options: Options) -> Self {
-        let dir = fresh_folder(&self.dir.join(name));
-        Self::lay_out_in(dir, &self.program, options, None).await
+    pub async fn prepare_second(&self, name: &str, options: ClusterOptions) -> Self {
+        let dir = recreate_dir(&self.dir.join(name));
+        Self::prepare_in(dir, &self.binary, options, None).await
     }
 
-    async fn lay_out_in(
+    async fn prepare_in(
         dir: PathBuf,
-        program: &str,
-        options: Options,
-        reaper: Option<Reaper>,
+        binary: &str,
+        options: ClusterOptions,
+        reaper: Option<OrphanReaper>,
     ) -> Self {
         let ids = (1..=options.nodes).map(NodeId);
-        let ports: BTreeMap<NodeId, Ports> = ids.map(|id| (id, Ports::free())).collect();
+        let ports: BTreeMap<NodeId, NodePorts> = ids.map(|id| (id, NodePorts::free())).collect();
         let links = match options.relays {
-            true => Links::start(&ports).await,
-            false => Links::default(),
+            true => PeerLinks::start(&ports).await,
+            false => PeerLinks::default(),
         };
-        let layout = Layout {
+        let layout = ClusterLayout {
             dir: &dir,
-            program,
+            binary,
             options: &options,
         };
-        layout.make_secrets();
+        layout.generate_secrets();
         let ids = ports.keys();
-        let nodes = ids.map(|id| (*id, layout.make_node(*id, &ports, &links)));
+        let nodes = ids.map(|id| (*id, layout.create_node(*id, &ports, &links)));
         Self {
             nodes: nodes.collect(),
             links,
             _reaper: reaper,
             dir,
             learners: BTreeSet::new(),
-            program: program.to_owned(),
+            binary: binary.to_owned(),
             options,
-            stolen: Stolen::from_now(),
+            cpu_steal: CpuStealMonitor::start(),
         }
     }
 
@@ -131,7 +133,7 @@ impl Cluster {
         for (id, node) in &mut self.nodes {
             node.start(*id == first);
         }
-        self.wait_until_whole(self.options.patience).await;
+        self.wait_until_healthy(self.options.startup_timeout).await;
     }
 
     /// Creates the `app` database and user, for a cluster that was prepared and started in separate
@@ -139,26 +141,29 @@ impl Cluster {
     ///
     /// # Panics
     /// If the cluster does not accept writes.
-    pub async fn make_app(&self) {
-        let mut last = None;
-        let made = eventually(Duration::from_secs(30), async || {
-            last = self.try_to_make_app().await.err();
-            last.is_none()
+    pub async fn create_app_account(&self) {
+        let mut last_error = None;
+        let created = eventually(Duration::from_secs(30), async || {
+            last_error = self.try_create_app_account().await.err();
+            last_error.is_none()
         });
-        assert!(made.await, "failed to create the app database and user: {last:?}");
+        assert!(
+            created.await,
+            "failed to create the app database and user: {last_error:?}"
+        );
     }
 
-    async fn try_to_make_app(&self) -> Result<(), SqlError> {
+    async fn try_create_app_account(&self) -> Result<(), SqlError> {
         let primary = self.primary().await;
         let primary = primary.ok_or_else(|| SqlError::Unknown("no primary".to_owned()))?;
-        let mut sql = Sql::socket(&self.nodes[&primary].socket()).await?;
+        let mut sql = SqlClient::connect_root(&self.nodes[&primary].socket()).await?;
         for statement in [
             "CREATE DATABASE IF NOT EXISTS app",
             "CREATE USER IF NOT EXISTS app@'%' IDENTIFIED BY 'app'",
             "GRANT ALL ON app.* TO app@'%'",
         ] {
-            let bound = Duration::from_secs(20);
-            sql.run_within(statement, bound).await?;
+            let timeout = Duration::from_secs(20);
+            sql.run_within(statement, timeout).await?;
         }
         Ok(())
     }
@@ -168,24 +173,31 @@ impl Cluster {
     ///
     /// # Panics
     /// If a server keeps rejecting the login.
-    pub async fn remember_app(&self) {
+    pub async fn cache_app_password(&self) {
         for node in self.nodes.values() {
             // The account reaches the replicas with a delay.
-            let bound = Duration::from_secs(20);
-            let took = eventually(bound, async || Sql::port(node.ports.mysql).await.is_ok()).await;
-            assert!(took, "failed to log in as app to the server of node {}", node.id);
+            let timeout = Duration::from_secs(20);
+            let logged_in = eventually(timeout, async || {
+                SqlClient::connect(node.ports.mysql).await.is_ok()
+            })
+            .await;
+            assert!(
+                logged_in,
+                "failed to log in as app to the server of node {}",
+                node.id
+            );
         }
     }
 
-    fn layout(&self) -> Layout<'_> {
-        Layout {
+    fn layout(&self) -> ClusterLayout<'_> {
+        ClusterLayout {
             dir: &self.dir,
-            program: &self.program,
+            binary: &self.binary,
             options: &self.options,
         }
     }
 
-    fn ports(&self) -> BTreeMap<NodeId, Ports> {
+    fn ports(&self) -> BTreeMap<NodeId, NodePorts> {
         let nodes = self.nodes.iter();
         nodes.map(|(id, node)| (*id, node.ports)).collect()
     }
@@ -197,9 +209,9 @@ impl Cluster {
     /// If the node already exists or cannot be started.
     pub fn add_node(&mut self, id: NodeId) {
         let mut ports = self.ports();
-        let known = ports.insert(id, Ports::free());
-        assert!(known.is_none(), "node {id} already exists");
-        let mut node = self.layout().make_node(id, &ports, &self.links);
+        let previous = ports.insert(id, NodePorts::free());
+        assert!(previous.is_none(), "node {id} already exists");
+        let mut node = self.layout().create_node(id, &ports, &self.links);
         node.start(false);
         self.nodes.insert(id, node);
     }
@@ -209,15 +221,16 @@ impl Cluster {
     ///
     /// # Panics
     /// If the node's config file cannot be written.
-    pub fn move_node(&mut self, id: NodeId) {
+    pub fn change_peer_ports(&mut self, id: NodeId) {
         // Choose the new ports while the node still runs, so that they differ from its current
         // ones.
-        let fresh = free_ports(2);
+        let new_ports = free_ports(2);
         let node = self.node_mut(id);
         node.kill();
-        (node.ports.grpc, node.ports.gate) = (fresh[0], fresh[1]);
+        (node.ports.grpc, node.ports.gate) = (new_ports[0], new_ports[1]);
         let ports = self.ports();
-        self.layout().configure(self.node(id), &ports, &self.links);
+        self.layout()
+            .write_config(self.node(id), &ports, &self.links);
         self.node_mut(id).start(false);
     }
 
@@ -229,11 +242,14 @@ impl Cluster {
         let node = self.node_mut(id);
         node.kill();
         node.try_signal_mysqld(Signal::KILL);
-        let gone = eventually(Duration::from_secs(10), async || {
+        let exited = eventually(Duration::from_secs(10), async || {
             node.mysqld_pid().is_none()
         })
         .await;
-        assert!(gone, "timed out waiting for the mysqld of node {id} to exit");
+        assert!(
+            exited,
+            "timed out waiting for the mysqld of node {id} to exit"
+        );
     }
 
     #[must_use]
@@ -244,7 +260,9 @@ impl Cluster {
     /// # Panics
     /// If there is no such node.
     pub fn node_mut(&mut self, id: NodeId) -> &mut NodeProcess {
-        self.nodes.get_mut(&id).expect("the cluster has no node with this ID")
+        self.nodes
+            .get_mut(&id)
+            .expect("the cluster has no node with this ID")
     }
 
     pub(crate) fn ids(&self) -> Vec<NodeId> {
@@ -271,8 +289,8 @@ impl Cluster {
     ///
     /// # Panics
     /// If the connection or the login fails.
-    pub async fn connect(&self, node: NodeId) -> Sql {
-        let session = Sql::port(self.node(node).ports.read_write).await;
+    pub async fn connect(&self, node: NodeId) -> SqlClient {
+        let session = SqlClient::connect(self.node(node).ports.read_write).await;
         session.expect("failed to connect to the read-write port")
     }
 
@@ -288,7 +306,7 @@ impl Cluster {
         nodes.map(|node| node.ports.read_only).collect()
     }
 
-    /// Runs a `quorate` command with `--addr` set to the node `at`, and returns its standard
+    /// Runs a `quorate` command with `--addr` set to the node `node_id`, and returns its standard
     /// output.
     ///
     /// # Errors
@@ -296,16 +314,18 @@ impl Cluster {
     ///
     /// # Panics
     /// If the command cannot be started or takes more than a minute.
-    pub async fn ask(&self, at: NodeId, words: &[&str]) -> Result<String, String> {
-        let output = tokio::process::Command::new(&self.program)
-            .args(words)
+    pub async fn run_command(&self, node_id: NodeId, args: &[&str]) -> Result<String, String> {
+        let output = tokio::process::Command::new(&self.binary)
+            .args(args)
             .arg("--addr")
-            .arg(format!("127.0.0.1:{}", self.node(at).ports.grpc))
+            .arg(format!("127.0.0.1:{}", self.node(node_id).ports.grpc))
             .stdin(std::process::Stdio::null())
             .kill_on_drop(true)
             .output();
         let output = tokio::time::timeout(Duration::from_secs(60), output).await;
-        let output = output.expect("the command timed out").expect("failed to run quorate");
+        let output = output
+            .expect("the command timed out")
+            .expect("failed to run quorate");
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         match output.status.success() {
             true => Ok(text(&output.stdout)),
@@ -315,27 +335,27 @@ impl Cluster {
 
     /// Returns the diagnostics for a failed test: the CPU steal time, and each node's state and
     /// last log lines.
-    fn last_words(&self) -> String {
+    fn failure_report(&self) -> String {
         let mut text = format!(
             "{}: CPU steal time during the test was {:.1} %\n",
             self.dir.display(),
-            self.stolen.share() * 100.0
+            self.cpu_steal.fraction() * 100.0
         );
         for node in self.nodes.values() {
-            text += &node.last_words();
+            text += &node.failure_report();
         }
         text
     }
 
     /// Sends SIGTERM to every running node and waits for the nodes to exit.
-    pub async fn end_nodes(&mut self) {
+    pub async fn shut_down_nodes(&mut self) {
         for node in self.nodes.values() {
             if node.pid().is_some() {
                 node.signal(Signal::TERM);
             }
         }
         for node in self.nodes.values_mut() {
-            node.exited(Duration::from_secs(30)).await;
+            node.wait_for_exit(Duration::from_secs(30)).await;
         }
     }
 
@@ -352,10 +372,11 @@ impl Cluster {
 
 /// Creates an empty directory, replacing the one from the previous run, and returns its canonical
 /// path.
-fn fresh_folder(dir: &Path) -> PathBuf {
+fn recreate_dir(dir: &Path) -> PathBuf {
     if dir.exists() {
         std::fs::remove_dir_all(dir).expect("failed to remove the previous run's directory");
     }
     std::fs::create_dir_all(dir).expect("failed to create the test directory");
-    dir.canonicalize().expect("failed to resolve the test directory")
+    dir.canonicalize()
+        .expect("failed to resolve the test directory")
 }

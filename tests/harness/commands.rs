@@ -11,8 +11,8 @@ const PROMOTION_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Runs a command that must succeed. Returns its standard output, followed by its standard error.
 #[expect(clippy::must_use_candidate, reason = "the output is often irrelevant")]
-pub fn run_quorate(program: &str, args: &[&str]) -> String {
-    let output = Command::new(program).args(args).output();
+pub fn run_quorate(binary: &str, args: &[&str]) -> String {
+    let output = Command::new(binary).args(args).output();
     let output = output.expect("run quorate");
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     assert!(output.status.success(), "{args:?}: {text}");
@@ -38,7 +38,7 @@ impl Cluster {
     /// Switches the primary over to the node `to`, and waits until that node is the primary.
     pub async fn switch_over(&self, to: NodeId) {
         let target = to.to_string();
-        let result = self.ask(to, &["switchover", "--to", &target]).await;
+        let result = self.run_command(to, &["switchover", "--to", &target]).await;
         result.expect("the switchover failed");
         assert_eq!(self.wait_for_primary(PROMOTION_TIMEOUT).await, to);
     }

@@ -12,20 +12,20 @@ use std::time::Duration;
 
 use quorate_mysqld::{FileLock, Installation, default_cache, fetch_debian_tool};
 
-use crate::machine::eventually;
-use crate::tools::mysql;
+use crate::external_tools::mysql;
+use crate::polling::eventually;
 
-const BOOT_MAX: Duration = Duration::from_secs(60);
+const BOOT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The location of the MySQL installation inside the containers. Wrapper scripts put its binaries
 /// on `PATH`.
-const MYSQL: &str = "/opt/mysql";
+const MYSQL_DIR: &str = "/opt/mysql";
 /// The Debian packages that Quorate's package depends on or recommends, and those that an
 /// administrator uses.
 const PACKAGES: &str =
     "adduser,dbus,libgcc-s1,logrotate,nftables,openssh-server,polkitd,sudo,systemd-sysv";
 /// The name of the base image in the cache directory. Change it whenever the image is built
 /// differently.
-const BASE: &str = "machine.2";
+const BASE_IMAGE: &str = "machine.2";
 
 /// Runs a command and returns its standard output.
 ///
@@ -33,78 +33,81 @@ const BASE: &str = "machine.2";
 /// If the command fails.
 pub fn checked_output(command: &mut Command) -> String {
     let output = command.output().expect("failed to run the command");
-    let said = String::from_utf8_lossy(&output.stdout).into_owned();
-    let errors = String::from_utf8_lossy(&output.stderr);
+    let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
+    let stderr = String::from_utf8_lossy(&output.stderr);
     let status = output.status;
-    assert!(status.success(), "{command:?}: {status}\n{said}{errors}");
-    said
+    assert!(status.success(), "{command:?}: {status}\n{stdout}{stderr}");
+    stdout
 }
 
 /// An isolated virtual network of containers. Dropping it stops the network and all its containers.
-pub struct Network {
-    folder: PathBuf,
-    base: PathBuf,
+pub struct ContainerNetwork {
+    dir: PathBuf,
+    base_image: PathBuf,
     process: Child,
     /// The PID of the network's first process, whose namespaces `nsenter` enters.
-    id: String,
-    machines: BTreeMap<String, Child>,
+    pid: String,
+    containers: BTreeMap<String, Child>,
 }
 
-impl Network {
+impl ContainerNetwork {
     /// The path of the mysqld binary in the containers. PATH has only a wrapper.
     pub const MYSQLD: &str = "/opt/mysql/usr/sbin/mysqld";
 
-    /// Starts a network in which the containers named in `hosts` can boot. `folder` stores their
+    /// Starts a network in which the containers named in `hosts` can boot. `dir` stores their
     /// disks and is the working directory of commands.
-    pub async fn start(folder: &Path, program: &str, hosts: &[&str]) -> Self {
-        let base = base().await;
+    pub async fn start(dir: &Path, binary: &str, hosts: &[&str]) -> Self {
+        let image = ensure_base_image().await;
         let lines = (1..)
             .zip(hosts)
             .map(|(number, host)| format!("10.21.0.{number} {host}\n"));
-        let names = format!("127.0.0.1 localhost\n{}", lines.collect::<String>());
-        std::fs::write(folder.join("hosts"), names).expect("failed to write the hosts file");
+        let hosts_file = format!("127.0.0.1 localhost\n{}", lines.collect::<String>());
+        std::fs::write(dir.join("hosts"), hosts_file).expect("failed to write the hosts file");
         let mut process = script("network")
-            .arg(folder.join("hosts"))
+            .arg(dir.join("hosts"))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
             .expect("failed to start the container network");
-        let mut id = String::new();
-        let said = process.stdout.take().expect("stdout is piped");
-        BufReader::new(said)
-            .read_line(&mut id)
+        let mut pid = String::new();
+        let stdout = process.stdout.take().expect("stdout is piped");
+        BufReader::new(stdout)
+            .read_line(&mut pid)
             .expect("failed to read the PID of the container network");
-        assert!(!id.is_empty(), "failed to start the container network: this test must run as root");
+        assert!(
+            !pid.is_empty(),
+            "failed to start the container network: this test must run as root"
+        );
         let network = Self {
-            folder: folder.to_owned(),
-            base,
+            dir: dir.to_owned(),
+            base_image: image,
             process,
-            id: id.trim().to_owned(),
-            machines: BTreeMap::new(),
+            pid: pid.trim().to_owned(),
+            containers: BTreeMap::new(),
         };
-        let product = Command::new(program);
-        network.program("quorate", &product);
+        let quorate = Command::new(binary);
+        network.add_wrapper("quorate", &quorate);
         // Replace `scp` with a local copy. Real SSH would only add the need for keys.
         let copy = "to=${!#}; cp -r \"${@:1:$#-1}\" \"/proc/$(cat \"${to%:}/id\")/cwd/root\"";
-        network.program("scp", Command::new("bash").args(["-c", copy]).arg("scp"));
+        network.add_wrapper("scp", Command::new("bash").args(["-c", copy]).arg("scp"));
         network
     }
 
     /// Installs a wrapper script called `name` that runs `command`, on the `PATH` of
-    /// [`Self::here`].
-    pub fn program(&self, name: &str, command: &Command) {
-        let folder = self.folder.join("bin");
-        std::fs::create_dir_all(&folder).expect("failed to create the bin directory");
-        write_program(&folder.join(name), &running(command, &[]));
+    /// [`Self::run_local`].
+    pub fn add_wrapper(&self, name: &str, command: &Command) {
+        let bin_dir = self.dir.join("bin");
+        std::fs::create_dir_all(&bin_dir).expect("failed to create the bin directory");
+        write_executable(&bin_dir.join(name), &wrapper_script(command, &[]));
     }
 
     /// Runs shell commands on the administrator's workstation, which is this machine inside the
     /// containers' network namespace. Returns their standard output.
-    pub fn here(&self, commands: &str) -> String {
+    pub fn run_local(&self, commands: &str) -> String {
         let path = std::env::var("PATH").unwrap_or_default();
-        let bin = self.folder.join("bin");
+        let bin = self.dir.join("bin");
         checked_output(
-            self.inside()
+            self.nsenter()
                 .args(["bash", "-ec", commands])
                 .env("PATH", format!("{}:{path}", bin.display())),
         )
@@ -112,13 +115,13 @@ impl Network {
 
     /// Runs shell commands in a container, as root in root's home directory. Returns their standard
     /// output.
-    pub fn on(&self, host: &str, commands: &str) -> String {
+    pub fn run_on(&self, host: &str, commands: &str) -> String {
         checked_output(&mut self.shell(host, &format!("cd\n{commands}")))
     }
 
     /// Runs shell commands in a container with `input` on standard input. Standard error is merged
     /// into standard output.
-    pub fn typed(&self, host: &str, commands: &str, input: &str) -> Output {
+    pub fn run_with_input(&self, host: &str, commands: &str, input: &str) -> Output {
         let mut child = self
             .shell(host, &format!("cd\nexec 2>&1\n{commands}"))
             .stdin(Stdio::piped())
@@ -129,18 +132,20 @@ impl Network {
         // The command may exit without reading its input.
         let _ = stdin.write_all(input.as_bytes());
         drop(stdin);
-        child.wait_with_output().expect("failed to wait for the command")
+        child
+            .wait_with_output()
+            .expect("failed to wait for the command")
     }
 
     fn shell(&self, host: &str, commands: &str) -> Command {
-        let id = std::fs::read_to_string(self.folder.join(host).join("id"));
-        let id = id.expect("the container is not running");
-        let mut shell = self.inside();
+        let pid = std::fs::read_to_string(self.dir.join(host).join("id"));
+        let pid = pid.expect("the container is not running");
+        let mut shell = self.nsenter();
         shell
             .args([
                 "nsenter", "--mount", "--pid", "--net", "--uts", "--ipc", "--cgroup",
             ])
-            .args(["--target", id.trim()])
+            .args(["--target", pid.trim()])
             .args([
                 "env",
                 "--ignore-environment",
@@ -156,29 +161,36 @@ impl Network {
     }
 
     /// Copies a file or directory into root's home directory in a container.
-    pub fn copy(&self, file: &Path, host: &str) {
-        self.here(&format!("scp -r '{}' {host}:", file.display()));
+    pub fn copy_to(&self, file: &Path, host: &str) {
+        self.run_local(&format!("scp -r '{}' {host}:", file.display()));
     }
 
     /// Boots a container and waits until systemd has finished starting up.
     pub async fn boot(&mut self, host: &str) {
-        let disk = self.folder.join(host);
-        let number = self.machines.len() + 1;
+        let disk = self.dir.join(host);
+        let number = self.containers.len() + 1;
         let address = format!("10.21.0.{number}");
         if !disk.exists() {
             let etc = disk.join("changes/etc");
             std::fs::create_dir_all(&etc).expect("failed to create the container's /etc");
-            let names = std::fs::read_to_string(self.folder.join("hosts")).expect("failed to read the hosts file");
-            let own = names.replace(&format!("{address} {host}"), &format!("127.0.1.1 {host}"));
-            assert_ne!(own, names, "containers must first be booted in the order of `hosts`");
-            std::fs::write(etc.join("hosts"), own).expect("failed to write /etc/hosts");
+            let hosts_file = std::fs::read_to_string(self.dir.join("hosts"))
+                .expect("failed to read the hosts file");
+            let own_hosts =
+                hosts_file.replace(&format!("{address} {host}"), &format!("127.0.1.1 {host}"));
+            assert_ne!(
+                own_hosts, hosts_file,
+                "containers must first be booted in the order of `hosts`"
+            );
+            std::fs::write(etc.join("hosts"), own_hosts).expect("failed to write /etc/hosts");
             std::fs::write(etc.join("hostname"), host).expect("failed to write /etc/hostname");
             // Without a machine ID, systemd would treat this as a first boot and enable all units.
             std::fs::write(etc.join("machine-id"), format!("{number:032x}\n"))
                 .expect("failed to write /etc/machine-id");
-            std::fs::write(disk.join("address"), address).expect("failed to write the container's address");
+            std::fs::write(disk.join("address"), address)
+                .expect("failed to write the container's address");
         }
-        let address = std::fs::read_to_string(disk.join("address")).expect("failed to read the container's address");
+        let address = std::fs::read_to_string(disk.join("address"))
+            .expect("failed to read the container's address");
         let log = File::options()
             .create(true)
             .append(true)
@@ -186,27 +198,29 @@ impl Network {
         let log = log.expect("failed to open the console log");
         // Remove the PID file of the previous boot.
         let _ = std::fs::remove_file(disk.join("id"));
-        let machine = self
-            .inside()
+        let container = self
+            .nsenter()
             .arg(script("machine").get_program())
-            .args([&self.base, &disk])
+            .args([&self.base_image, &disk])
             .arg(address)
             .stdin(Stdio::null())
             .stdout(log.try_clone().expect("failed to clone the file handle"))
             .stderr(log)
             .spawn();
-        self.machines
-            .insert(host.to_owned(), machine.expect("failed to start the container"));
-        let up = eventually(BOOT_MAX, async || {
-            let id = std::fs::read_to_string(disk.join("id")).unwrap_or_default();
-            let state = match id.is_empty() {
+        self.containers.insert(
+            host.to_owned(),
+            container.expect("failed to start the container"),
+        );
+        let is_booted = eventually(BOOT_TIMEOUT, async || {
+            let pid = std::fs::read_to_string(disk.join("id")).unwrap_or_default();
+            let state = match pid.is_empty() {
                 true => String::new(),
-                false => self.on(host, "systemctl is-system-running || true"),
+                false => self.run_on(host, "systemctl is-system-running || true"),
             };
             matches!(state.trim(), "running" | "degraded")
         });
         assert!(
-            up.await,
+            is_booted.await,
             "timed out waiting for {host} to boot: see {}/console",
             disk.display()
         );
@@ -214,46 +228,60 @@ impl Network {
 
     /// Shuts a container down cleanly, as `reboot` does, and boots it again.
     pub async fn reboot(&mut self, host: &str) {
-        self.on(host, "systemctl reboot --no-block");
-        let machine = self.machines.get_mut(host).expect("the container is not running");
-        let off = eventually(BOOT_MAX * 2, async || {
-            machine.try_wait().expect("failed to poll the container").is_some()
+        self.run_on(host, "systemctl reboot --no-block");
+        let container = self
+            .containers
+            .get_mut(host)
+            .expect("the container is not running");
+        let is_stopped = eventually(BOOT_TIMEOUT * 2, async || {
+            container
+                .try_wait()
+                .expect("failed to poll the container")
+                .is_some()
         });
-        assert!(off.await, "timed out waiting for {host} to shut down");
+        assert!(
+            is_stopped.await,
+            "timed out waiting for {host} to shut down"
+        );
         self.boot(host).await;
     }
 
     pub fn stop(mut self) {
         drop(self.process.stdin.take());
-        self.process.wait().expect("failed to wait for the container network");
-        for machine in self.machines.values_mut() {
-            machine.wait().expect("failed to wait for a container");
+        self.process
+            .wait()
+            .expect("failed to wait for the container network");
+        for container in self.containers.values_mut() {
+            container.wait().expect("failed to wait for a container");
         }
     }
 
     /// Returns an `nsenter` command that runs its arguments in the network's namespaces.
-    fn inside(&self) -> Command {
+    fn nsenter(&self) -> Command {
         let mut command = Command::new("nsenter");
-        command.args(["--mount", "--pid", "--net", "--target", &self.id]);
-        command.arg(format!("--wd={}", self.folder.display()));
+        command.args(["--mount", "--pid", "--net", "--target", &self.pid]);
+        command.arg(format!("--wd={}", self.dir.display()));
         command
     }
 }
 
 /// Returns a shell script that runs `command` with the script's own arguments, followed by
 /// `options`.
-fn running(command: &Command, options: &[OsString]) -> String {
-    let quoted = |words: Vec<&OsStr>| {
-        let quote = |word: &OsStr| word.to_string_lossy().replace('\'', r"'\''");
-        let words = words.into_iter().map(|word| format!("'{}' ", quote(word)));
-        words.collect::<String>()
+fn wrapper_script(command: &Command, options: &[OsString]) -> String {
+    let quoted = |args: Vec<&OsStr>| {
+        let quote = |arg: &OsStr| arg.to_string_lossy().replace('\'', r"'\''");
+        let args = args.into_iter().map(|arg| format!("'{}' ", quote(arg)));
+        args.collect::<String>()
     };
     let first = std::iter::once(command.get_program()).chain(command.get_args());
-    let (first, last) = (first.collect(), options.iter().map(|one| &**one).collect());
+    let (first, last) = (
+        first.collect(),
+        options.iter().map(|option| &**option).collect(),
+    );
     format!("#!/bin/sh\nexec {}\"$@\" {}\n", quoted(first), quoted(last))
 }
 
-fn write_program(path: &Path, text: &str) {
+fn write_executable(path: &Path, text: &str) {
     std::fs::write(path, text).expect("failed to write the script");
     let mode = std::fs::Permissions::from_mode(0o755);
     std::fs::set_permissions(path, mode).expect("failed to make the script executable");
@@ -270,17 +298,17 @@ fn script(name: &str) -> Command {
 
 /// Returns the path of the containers' base image, which has this machine's Debian release and
 /// MySQL. The image is built once and kept in the cache directory.
-async fn base() -> PathBuf {
+async fn ensure_base_image() -> PathBuf {
     let cache = default_cache();
-    let base = cache.join(BASE);
+    let image = cache.join(BASE_IMAGE);
     mysql().await;
     let _lock = FileLock::acquire(&cache.join("machine.lock"))
         .await
         .expect("failed to lock the cache directory");
-    if base.exists() {
-        return base;
+    if image.exists() {
+        return image;
     }
-    let fetched = Installation::at(&cache.join("mysql")).await.expect(
+    let installation = Installation::from_path(&cache.join("mysql")).await.expect(
         "failed to find a MySQL installation that Quorate downloaded: a system-wide installation \
          cannot be copied into the image",
     );
@@ -290,11 +318,11 @@ async fn base() -> PathBuf {
         .expect("failed to download mmdebstrap")
         .root()
         .join("usr/bin/mmdebstrap");
-    let partial = cache.join(format!("{BASE}.partial"));
+    let partial = cache.join(format!("{BASE_IMAGE}.partial"));
     let _ = std::fs::remove_dir_all(&partial);
-    println!("building a clean Debian image in {}", base.display());
+    println!("building a clean Debian image in {}", image.display());
     // Prometheus is only downloaded, so that a test can install it later without network access.
-    let make = r#". /etc/os-release
+    let build_script = r#". /etc/os-release
         perl "$1" --variant=apt --include="$2" --skip=cleanup/apt \
           --customize-hook='chroot "$1" apt-get clean' \
           --customize-hook='chroot "$1" apt-get install --yes --download-only prometheus' "$VERSION_CODENAME" "$3"
@@ -304,30 +332,33 @@ async fn base() -> PathBuf {
         mkdir "$3/var/lib/mysql-files""#;
     checked_output(
         Command::new("bash")
-            .args(["-ec", make, "bash"])
+            .args(["-ec", build_script, "bash"])
             .arg(tool)
             .arg(PACKAGES)
             .args([&partial, &cache.join("mysql")])
-            .arg(MYSQL),
+            .arg(MYSQL_DIR),
     );
-    install_mysql(&fetched, &cache.join("mysql"), &partial);
-    std::fs::rename(&partial, &base).expect("failed to move the image into place");
-    base
+    install_mysql(&installation, &cache.join("mysql"), &partial);
+    std::fs::rename(&partial, &image).expect("failed to move the image into place");
+    image
 }
 
 /// Writes wrapper scripts that put the copied MySQL binaries on the image's `PATH`.
-fn install_mysql(fetched: &Installation, from: &Path, disk: &Path) {
-    let here = from.display().to_string();
-    let put = |name: &str, text: &str| {
-        write_program(&disk.join(name), &text.replace(&here, MYSQL));
+fn install_mysql(installation: &Installation, from: &Path, disk: &Path) {
+    let source_dir = from.display().to_string();
+    let install = |name: &str, text: &str| {
+        write_executable(&disk.join(name), &text.replace(&source_dir, MYSQL_DIR));
     };
     for name in ["mysql", "mysqlbinlog", "mysqldump"] {
-        put(
+        install(
             &format!("usr/bin/{name}"),
-            &running(&fetched.tool(name), &[]),
+            &wrapper_script(&installation.tool(name), &[]),
         );
     }
-    let mut server = Command::new(&fetched.mysqld[0]);
-    server.args(&fetched.mysqld[1..]);
-    put("usr/sbin/mysqld", &running(&server, &fetched.options));
+    let mut server = Command::new(&installation.mysqld[0]);
+    server.args(&installation.mysqld[1..]);
+    install(
+        "usr/sbin/mysqld",
+        &wrapper_script(&server, &installation.options),
+    );
 }

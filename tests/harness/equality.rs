@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use quorate_types::GtidSet;
 
-use crate::machine::eventually;
-use crate::sql::{Sql, SqlError};
+use crate::polling::eventually;
+use crate::sql::{SqlClient, SqlError};
 
 /// Returns a server's `gtid_executed` and the checksum of every application table.
 ///
 /// # Errors
 /// If the server is unreachable or a query fails.
 pub async fn fingerprint(socket: &Path) -> Result<(GtidSet, Vec<Vec<String>>), SqlError> {
-    let mut sql = Sql::socket(socket).await?;
+    let mut sql = SqlClient::connect_root(socket).await?;
     // With a multi-valued index on a JSON array, `CHECKSUM TABLE` was observed to depend on memory
     // addresses. Tables with JSON columns are therefore compared by the text of their rows.
     let tables = "SELECT CONCAT('`', table_schema, '`.`', table_name, '`'), \
@@ -24,8 +24,8 @@ pub async fn fingerprint(socket: &Path) -> Result<(GtidSet, Vec<Vec<String>>), S
                   AND table_type = 'BASE TABLE' ORDER BY 1";
     let mut checksums = Vec::new();
     for row in sql.rows(tables).await? {
-        let (table, documents) = (&row[0], &row[1]);
-        let checksum = match documents.as_str() {
+        let (table, json_table_columns) = (&row[0], &row[1]);
+        let checksum = match json_table_columns.as_str() {
             "NULL" => format!("CHECKSUM TABLE {table} EXTENDED"),
             columns => format!(
                 "SELECT '{table}', COUNT(*), BIT_XOR(CRC32(CONCAT_WS('#', {columns}))) FROM {table}"
@@ -34,22 +34,30 @@ pub async fn fingerprint(socket: &Path) -> Result<(GtidSet, Vec<Vec<String>>), S
         checksums.extend(sql.rows(&checksum).await?);
     }
     let executed = sql.value("SELECT @@global.gtid_executed").await?;
-    Ok((executed.parse().expect("gtid_executed is not a valid GTID set"), checksums))
+    Ok((
+        executed
+            .parse()
+            .expect("gtid_executed is not a valid GTID set"),
+        checksums,
+    ))
 }
 
 /// Waits until all servers have the same `gtid_executed` and the same checksum for every table.
 ///
 /// # Panics
 /// If the servers still differ when the wait times out.
-pub async fn assert_servers_equal(sockets: &[PathBuf], bound: Duration) {
-    let mut last = Vec::new();
-    let equal = eventually(bound, async || {
-        last.clear();
+pub async fn assert_servers_equal(sockets: &[PathBuf], timeout: Duration) {
+    let mut fingerprints = Vec::new();
+    let equal = eventually(timeout, async || {
+        fingerprints.clear();
         for socket in sockets {
-            last.push(fingerprint(socket).await.map_err(|error| error.to_string()));
+            fingerprints.push(fingerprint(socket).await.map_err(|error| error.to_string()));
         }
-        last[0].is_ok() && last.iter().all(|one| *one == last[0])
+        fingerprints[0].is_ok() && fingerprints.iter().all(|other| *other == fingerprints[0])
     })
     .await;
-    assert!(equal, "servers differ after {bound:?}:\n{last:#?}");
+    assert!(
+        equal,
+        "servers differ after {timeout:?}:\n{fingerprints:#?}"
+    );
 }

@@ -4,9 +4,9 @@
 use std::path::Path;
 use std::time::Duration;
 
-use crate::machine::eventually;
 use crate::node_process::{NodeProcess, Signal};
-use crate::sql::Sql;
+use crate::polling::eventually;
+use crate::sql::SqlClient;
 
 /// The ID of the row that [`make_errant`] inserts. No test writer reaches this ID.
 pub const ERRANT_ID: u64 = 999_000_000;
@@ -17,7 +17,7 @@ pub const ERRANT_ID: u64 = 999_000_000;
 /// # Panics
 /// If a statement fails.
 pub async fn make_errant(node: &NodeProcess) {
-    make_errant_unseen(node).await;
+    make_errant_while_paused(node).await;
     node.signal(Signal::CONT);
 }
 
@@ -25,16 +25,19 @@ pub async fn make_errant(node: &NodeProcess) {
 ///
 /// # Panics
 /// If a statement fails.
-pub async fn make_errant_unseen(node: &NodeProcess) {
-    let mut sql = Sql::socket(&node.socket())
+pub async fn make_errant_while_paused(node: &NodeProcess) {
+    let mut sql = SqlClient::connect_root(&node.socket())
         .await
         .expect("failed to connect as root");
     // Commits do not wait for replicas to apply them, so the table may not exist here yet.
-    let table = "SELECT COUNT(*) FROM app.written";
-    let there = eventually(Duration::from_secs(10), async || {
-        sql.value(table).await.is_ok()
+    let query = "SELECT COUNT(*) FROM app.written";
+    let table_exists = eventually(Duration::from_secs(10), async || {
+        sql.value(query).await.is_ok()
     });
-    assert!(there.await, "timed out waiting for app.written to reach the replica");
+    assert!(
+        table_exists.await,
+        "timed out waiting for app.written to reach the replica"
+    );
     // The sidecar polls its server ten times a second, and stops it as soon as it finds an errant
     // write.
     node.signal(Signal::STOP);
@@ -54,9 +57,12 @@ pub async fn make_errant_unseen(node: &NodeProcess) {
 ///
 /// # Panics
 /// If one remains.
-pub fn assert_nothing_beside(node: &NodeProcess) {
-    for folder in ["mysql.scratch", "mysql.cloned", "mysql.replaced"] {
-        assert!(!node.dir.join(folder).exists(), "the temporary directory {folder} was not removed");
+pub fn assert_no_clone_leftovers(node: &NodeProcess) {
+    for name in ["mysql.scratch", "mysql.cloned", "mysql.replaced"] {
+        assert!(
+            !node.dir.join(name).exists(),
+            "the temporary directory {name} was not removed"
+        );
     }
 }
 
@@ -64,23 +70,23 @@ pub fn assert_nothing_beside(node: &NodeProcess) {
 ///
 /// # Panics
 /// If removing or copying fails.
-pub fn replace_folder(from: &Path, to: &Path) {
+pub fn replace_dir(from: &Path, to: &Path) {
     std::fs::remove_dir_all(to).expect("failed to remove the directory");
-    copy_folder(from, to);
+    copy_dir(from, to);
 }
 
 /// Recursively copies the directory `from` to `to`. Both must belong to the calling test.
 ///
 /// # Panics
 /// If copying fails.
-pub fn copy_folder(from: &Path, to: &Path) {
+pub fn copy_dir(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).expect("failed to create the directory");
     for entry in std::fs::read_dir(from).expect("failed to list the directory") {
         let entry = entry.expect("failed to read a directory entry");
         let target = to.join(entry.file_name());
         let kind = entry.file_type().expect("failed to read the file type");
         if kind.is_dir() {
-            copy_folder(&entry.path(), &target);
+            copy_dir(&entry.path(), &target);
         } else if kind.is_file() {
             std::fs::copy(entry.path(), target).expect("failed to copy a file");
         }

@@ -2,28 +2,34 @@
 
 use std::time::Duration;
 
-use quorate_net::{BoxIo, Endpoint, Net, Tls, TokioNet, node_server_name};
+use quorate_net::{BoxIo, ClusterTls, Endpoint, Net, TokioNet, node_server_name};
 use quorate_types::NodeId;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-const ANSWER_MAX: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Sends a GET request to a loopback port and returns the response body, or `None` if there is no
 /// response within a second. With `tls`, the server must present the certificate of the given node.
-pub(crate) async fn http_get(port: u16, path: &str, tls: Option<(&Tls, NodeId)>) -> Option<String> {
+pub(crate) async fn http_get(
+    port: u16,
+    path: &str,
+    tls: Option<(&ClusterTls, NodeId)>,
+) -> Option<String> {
     let exchange = async {
         let mut io = connect(port, tls).await?;
         let request =
             format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
         io.write_all(request.as_bytes()).await.ok()?;
-        let mut answer = String::new();
-        io.read_to_string(&mut answer).await.ok()?;
-        body(&answer)
+        let mut response = String::new();
+        io.read_to_string(&mut response).await.ok()?;
+        parse_body(&response)
     };
-    tokio::time::timeout(ANSWER_MAX, exchange).await.ok()?
+    tokio::time::timeout(RESPONSE_TIMEOUT, exchange)
+        .await
+        .ok()?
 }
 
-async fn connect(port: u16, tls: Option<(&Tls, NodeId)>) -> Option<BoxIo> {
+async fn connect(port: u16, tls: Option<(&ClusterTls, NodeId)>) -> Option<BoxIo> {
     let endpoint = Endpoint::Tcp(format!("127.0.0.1:{port}"));
     let io = TokioNet.connect(&endpoint).await.ok()?;
     match tls {
@@ -34,19 +40,19 @@ async fn connect(port: u16, tls: Option<(&Tls, NodeId)>) -> Option<BoxIo> {
 
 /// Extracts the body from a response. Small responses have a `Content-Length`, and larger ones use
 /// chunked encoding.
-fn body(answer: &str) -> Option<String> {
-    let (head, mut rest) = answer.split_once("\r\n\r\n")?;
+fn parse_body(response: &str) -> Option<String> {
+    let (head, mut rest) = response.split_once("\r\n\r\n")?;
     let head = head.to_ascii_lowercase();
     if !head.contains("transfer-encoding: chunked") {
         return Some(rest.to_owned());
     }
-    let mut whole = String::new();
+    let mut decoded = String::new();
     while let Some((size, after)) = rest.split_once("\r\n") {
         let size = usize::from_str_radix(size.trim(), 16).ok()?;
-        whole.push_str(after.get(..size)?);
+        decoded.push_str(after.get(..size)?);
         rest = after.get(size + 2..).unwrap_or("");
     }
-    Some(whole)
+    Some(decoded)
 }
 
 #[cfg(test)]
@@ -54,12 +60,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_body_is_read_with_a_length_and_in_chunks() {
-        let whole = "HTTP/1.1 200 OK\r\nContent-Length: 4\r\n\r\nbody";
-        assert_eq!(body(whole).as_deref(), Some("body"));
+    fn parses_plain_and_chunked_bodies() {
+        let with_length = "HTTP/1.1 200 OK\r\nContent-Length: 4\r\n\r\nbody";
+        assert_eq!(parse_body(with_length).as_deref(), Some("body"));
         let chunked =
             "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nbo\r\n2\r\ndy\r\n0\r\n\r\n";
-        assert_eq!(body(chunked).as_deref(), Some("body"));
-        assert_eq!(body("HTTP/1.1 200 OK\r\n"), None);
+        assert_eq!(parse_body(chunked).as_deref(), Some("body"));
+        assert_eq!(parse_body("HTTP/1.1 200 OK\r\n"), None);
     }
 }

@@ -6,89 +6,93 @@ use std::path::{Path, PathBuf};
 use quorate_node::config::Secrets;
 use quorate_types::NodeId;
 
-use crate::certificates::{make_certs, member_tls};
-use crate::node_process::{NodeProcess, Ports};
-use crate::options::Options;
-use crate::relay::Links;
+use crate::certificates::{generate_certs, load_node_tls};
+use crate::node_process::{NodePorts, NodeProcess};
+use crate::options::ClusterOptions;
+use crate::relay::PeerLinks;
 
 /// A spelling of the loopback address that Quorate treats as a non-loopback address.
-const AS_IF_BEYOND: &str = "127.1";
+const DISGUISED_LOOPBACK: &str = "127.1";
 
 /// The inputs that all nodes of a cluster share when their directories and config files are
 /// created.
 #[derive(Clone, Copy)]
-pub(crate) struct Layout<'a> {
+pub(crate) struct ClusterLayout<'a> {
     pub(crate) dir: &'a Path,
-    pub(crate) program: &'a str,
-    pub(crate) options: &'a Options,
+    pub(crate) binary: &'a str,
+    pub(crate) options: &'a ClusterOptions,
 }
 
-impl Layout<'_> {
+impl ClusterLayout<'_> {
     /// Generates the secrets file with the account passwords, and certificates next to it if the
     /// test uses TLS.
-    pub(crate) fn make_secrets(self) {
+    pub(crate) fn generate_secrets(self) {
         if self.options.certs {
-            return make_certs(&self.certs(), self.program, self.options.nodes);
+            return generate_certs(&self.certs_dir(), self.binary, self.options.nodes);
         }
-        let drawn = Secrets::generate().expect("failed to generate secrets");
-        drawn.save(&self.secrets()).expect("failed to write the secrets file");
+        let secrets = Secrets::generate().expect("failed to generate secrets");
+        secrets
+            .save(&self.secrets_path())
+            .expect("failed to write the secrets file");
     }
 
-    fn certs(self) -> PathBuf {
+    fn certs_dir(self) -> PathBuf {
         self.dir.join("certs")
     }
 
-    fn secrets(self) -> PathBuf {
-        let folder = match self.options.certs {
-            true => self.certs(),
+    fn secrets_path(self) -> PathBuf {
+        let dir = match self.options.certs {
+            true => self.certs_dir(),
             false => self.dir.to_owned(),
         };
-        folder.join("secrets.toml")
+        dir.join("secrets.toml")
     }
 
     /// Creates a node's directory and config file. The config lists all other nodes in `ports` as
     /// peers.
-    pub(crate) fn make_node(
+    pub(crate) fn create_node(
         self,
         id: NodeId,
-        ports: &BTreeMap<NodeId, Ports>,
-        links: &Links,
+        ports: &BTreeMap<NodeId, NodePorts>,
+        links: &PeerLinks,
     ) -> NodeProcess {
         let dir = self.dir.join(format!("n{id}"));
         std::fs::create_dir_all(&dir).expect("failed to create the node's directory");
-        let mut node = NodeProcess::new(id, dir, ports[&id], PathBuf::from(self.program));
+        let mut node = NodeProcess::new(id, dir, ports[&id], PathBuf::from(self.binary));
         node.environment.clone_from(&self.options.environment);
         if self.options.certs {
-            node.tls = Some(member_tls(&self.certs(), id));
+            node.tls = Some(load_node_tls(&self.certs_dir(), id));
         }
-        self.configure(&node, ports, links);
+        self.write_config(&node, ports, links);
         node
     }
 
     /// Writes a node's config file, replacing any existing one.
-    pub(crate) fn configure(
+    pub(crate) fn write_config(
         self,
         node: &NodeProcess,
-        ports: &BTreeMap<NodeId, Ports>,
-        links: &Links,
+        ports: &BTreeMap<NodeId, NodePorts>,
+        links: &PeerLinks,
     ) {
-        let text = self.configuration(node, ports, links);
+        let text = self.render_config(node, ports, links);
         std::fs::write(node.config(), text).expect("failed to write the config file");
     }
 
-    fn configuration(
+    fn render_config(
         self,
         node: &NodeProcess,
-        ports: &BTreeMap<NodeId, Ports>,
-        links: &Links,
+        ports: &BTreeMap<NodeId, NodePorts>,
+        links: &PeerLinks,
     ) -> String {
         let peers = ports.iter().filter(|(peer, _)| **peer != node.id);
         let peers: String = peers
-            .map(|(peer, theirs)| peer_section(*peer, theirs, links.dialled(node.id, *peer)))
+            .map(|(peer, peer_ports)| {
+                peer_section(*peer, peer_ports, links.relay_ports(node.id, *peer))
+            })
             .collect();
         let timing = format!("[timing]\n{}\n", self.options.timing);
         [
-            self.head(node),
+            self.top_level_keys(node),
             self.listen_section(&node.ports),
             self.mysqld_section(node),
             peers,
@@ -103,7 +107,7 @@ impl Layout<'_> {
         self.options.witness == Some(id.0)
     }
 
-    fn head(self, node: &NodeProcess) -> String {
+    fn top_level_keys(self, node: &NodeProcess) -> String {
         let witness = match self.is_witness(node.id) {
             true => "witness = true\n",
             false => "",
@@ -112,20 +116,20 @@ impl Layout<'_> {
             "node = {}\ndir = {:?}\nsecrets = {:?}\n{witness}",
             node.id,
             node.dir,
-            self.secrets()
+            self.secrets_path()
         )
     }
 
-    fn listen_section(self, own: &Ports) -> String {
+    fn listen_section(self, ports: &NodePorts) -> String {
         let host = match self.options.certs {
-            true => AS_IF_BEYOND,
+            true => DISGUISED_LOOPBACK,
             false => "127.0.0.1",
         };
         format!(
             "[listen]\nread_write = \"127.0.0.1:{}\"\nread_only = \"127.0.0.1:{}\"\n\
              feed = \"{host}:{}\"\ngrpc = \"127.0.0.1:{}\"\nhttp = \"{host}:{}\"\n\
              gate = \"127.0.0.1:{}\"\n",
-            own.read_write, own.read_only, own.feed, own.grpc, own.http, own.gate,
+            ports.read_write, ports.read_only, ports.feed, ports.grpc, ports.http, ports.gate,
         )
     }
 
@@ -133,16 +137,16 @@ impl Layout<'_> {
         if self.is_witness(node.id) {
             return String::new();
         }
-        let Options {
+        let ClusterOptions {
             buffer_pool,
             mysqld_extra,
-            mysqld_lines,
+            mysqld_config,
             ..
         } = self.options;
         let port = node.ports.mysql;
         format!(
             "[mysqld]\nport = {port}\nbuffer_pool = {buffer_pool:?}\nextra = {mysqld_extra:?}\n\
-             {mysqld_lines}"
+             {mysqld_config}"
         )
     }
 
@@ -150,7 +154,7 @@ impl Layout<'_> {
         if !self.options.certs {
             return String::new();
         }
-        let file = |name: String| self.certs().join(name);
+        let file = |name: String| self.certs_dir().join(name);
         format!(
             "[tls]\nca = {:?}\ncert = {:?}\nkey = {:?}\n",
             file("ca.pem".to_owned()),
@@ -162,7 +166,7 @@ impl Layout<'_> {
 
 /// Returns the `[peers.N]` config section. If `relays` is set, the node dials those ports instead
 /// of the peer's.
-fn peer_section(peer: NodeId, ports: &Ports, relays: Option<[u16; 2]>) -> String {
+fn peer_section(peer: NodeId, ports: &NodePorts, relays: Option<[u16; 2]>) -> String {
     let dial = relays.map_or_else(String::new, |[grpc, gate]| {
         format!("dial = {{ grpc = \"127.0.0.1:{grpc}\", gate = \"127.0.0.1:{gate}\" }}\n")
     });
@@ -180,32 +184,32 @@ mod tests {
 
     /// Generates the config of node `id` in a three-node cluster, and parses it with Quorate's
     /// parser.
-    async fn read_back(options: &Options, id: u64) -> Config {
-        let layout = Layout {
+    async fn parsed_config(options: &ClusterOptions, id: u64) -> Config {
+        let layout = ClusterLayout {
             dir: Path::new("story"),
-            program: "quorate",
+            binary: "quorate",
             options,
         };
-        let ports: BTreeMap<_, _> = (1..=3).map(|id| (NodeId(id), Ports::free())).collect();
-        let links = Links::start(&ports).await;
+        let ports: BTreeMap<_, _> = (1..=3).map(|id| (NodeId(id), NodePorts::free())).collect();
+        let links = PeerLinks::start(&ports).await;
         let dir = PathBuf::from("story/n");
         let node = NodeProcess::new(NodeId(id), dir, ports[&NodeId(id)], PathBuf::new());
-        let text = layout.configuration(&node, &ports, &links);
+        let text = layout.render_config(&node, &ports, &links);
         let config = Config::parse(&text, Path::new("/"));
-        config.unwrap_or_else(|findings| panic!("invalid config: {findings:?}\n{text}"))
+        config.unwrap_or_else(|errors| panic!("invalid config: {errors:?}\n{text}"))
     }
 
     #[tokio::test]
-    async fn every_kind_of_node_is_configured_as_the_program_reads_it() {
-        let plain = read_back(&Options::default(), 1).await;
+    async fn generates_valid_config_for_all_node_kinds() {
+        let plain = parsed_config(&ClusterOptions::default(), 1).await;
         assert_eq!(plain.node, NodeId(1));
         assert_eq!(plain.peers.len(), 2);
-        let options = Options {
+        let options = ClusterOptions {
             witness: Some(3),
             certs: true,
-            ..Options::with_slow_clones()
+            ..ClusterOptions::with_slow_clones()
         };
-        assert!(read_back(&options, 2).await.tls.is_some());
-        assert!(read_back(&options, 3).await.witness);
+        assert!(parsed_config(&options, 2).await.tls.is_some());
+        assert!(parsed_config(&options, 3).await.witness);
     }
 }

@@ -10,27 +10,26 @@
 //! - Everything listens on loopback only, on ports that were free.
 //! - A failed test keeps its directory (logs, config files and data) and prints the path.
 
-mod alone;
-mod audit;
 mod backup;
 mod certificates;
 mod client_script;
 mod cluster;
 mod commands;
 mod containers;
-mod data_folder;
+mod datadir;
 mod equality;
 mod errant;
+mod external_tools;
+mod follow_command;
 mod http;
-mod identity;
 mod layout;
 mod logs;
-mod machine;
 pub mod messages;
 mod mock_node;
 mod node_process;
 mod options;
 mod packet_filter;
+mod polling;
 mod ports;
 mod preload;
 mod proxy;
@@ -39,49 +38,50 @@ mod relay;
 mod released;
 mod released_lists;
 mod rolling_restart;
-mod side;
+mod row_audit;
+mod server_uuid;
 mod small_disk;
 mod sql;
+mod standalone_server;
 mod status;
+mod steal_retry;
 mod sysbench;
-mod tools;
-mod undisturbed;
 mod writer;
 
-pub use alone::Alone;
-pub use audit::{assert_rows_survived, written_rows};
 pub use backup::{Archiver, RestorePoint, assert_restores, cluster_backup_dir};
-pub use certificates::{make_certs, member_tls, port_certificate};
+pub use certificates::{client_port_tls_config, generate_certs, load_node_tls};
 pub use client_script::ClientScript;
 pub use cluster::Cluster;
 pub use commands::run_quorate;
-pub use containers::{Network, checked_output};
-pub use data_folder::{binlog_comes_to_hold, wait_until_server_ended};
+pub use containers::{ContainerNetwork, checked_output};
+pub use datadir::{wait_for_binlog_text, wait_for_server_exit};
 pub use equality::{assert_servers_equal, fingerprint};
 pub use errant::{
-    ERRANT_ID, assert_nothing_beside, change_without_logging, copy_folder, make_errant,
-    make_errant_unseen, replace_folder,
+    ERRANT_ID, assert_no_clone_leftovers, change_without_logging, copy_dir, make_errant,
+    make_errant_while_paused, replace_dir,
 };
+pub use external_tools::{
+    debian_packages, mysql, mysql_test_suite, npm_install, older_mysql, python_mysql_replication,
+    python_with, run_as_root,
+};
+pub use follow_command::{CREATE_ADMIN_SQL, run_follow, write_follow_config};
 pub use logs::PEER_LOST;
-pub use machine::{eventually, wait_for};
 pub use mock_node::{healthy_view, status_output};
 pub use node_process::{NodeProcess, Signal};
-pub use options::Options;
+pub use options::ClusterOptions;
 pub use packet_filter::PacketFilter;
+pub use polling::{eventually, wait_for};
 pub use ports::free_ports;
 pub use preload::build_preload;
 pub use proxy::can_log_in;
-pub use relay::{Flow, Links, Relay};
-pub use released::{Release, released_program};
+pub use relay::{PeerLinks, TcpRelay, TrafficMode};
+pub use released::{Release, released_binary};
 pub use released_lists::{JsonDocuments, ReleasedList, path_exists};
-pub use side::{ADMIN, follow, write_side};
+pub use row_audit::{assert_rows_survived, written_rows};
 pub use small_disk::SmallDisk;
-pub use sql::{Sql, SqlError};
-pub use status::Status;
-pub use sysbench::{Running, Sysbench, SysbenchReport};
-pub use tools::{
-    debian_packages, mysql, mysql_tests, node_with, older_mysql, python_mysql_replication,
-    python_with, run_as_root,
-};
-pub use undisturbed::undisturbed;
-pub use writer::{Outcomes, Reader, Writer};
+pub use sql::{SqlClient, SqlError};
+pub use standalone_server::StandaloneServer;
+pub use status::ClusterStatus;
+pub use steal_retry::retry_on_cpu_steal;
+pub use sysbench::{Sysbench, SysbenchProcess, SysbenchReport};
+pub use writer::{RowReader, RowWriter, WriteOutcomes};

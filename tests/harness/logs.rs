@@ -17,7 +17,7 @@ pub const PEER_LOST: &[&str] = &[
 ];
 
 /// Messages that a sidecar logs when its mysqld is starved of CPU time.
-const STARVED: &[&str] = &[
+const CPU_STARVATION: &[&str] = &[
     messages::MYSQLD_UNRESPONSIVE,
     messages::DATA_DISK_UNRESPONSIVE,
     messages::RECOVERY_LOGIN_TIMEOUT,
@@ -25,7 +25,7 @@ const STARVED: &[&str] = &[
 ];
 
 /// Messages that the sidecar of a primary may log after losing leadership, whatever the cause.
-const CHANGE_OF_PRIMARY: &[&str] = &[
+const PRIMARY_CHANGE: &[&str] = &[
     // The new leader took over before the transfer request arrived.
     messages::LEADER_TRANSFER_FAILED,
     // Only these two reasons for stopping capture are expected. A GTID that reappears with
@@ -44,21 +44,21 @@ const CHANGE_OF_PRIMARY: &[&str] = &[
     // A second election interrupted a promotion.
     messages::PROMOTION_EPOCH_ENDED,
     // The demotion started before the node noticed that mysqld had exited.
-    messages::SET_LOCK_TIMEOUT,
+    messages::SET_LOCK_TIMEOUT_FAILED,
     messages::BINLOG_TRUNCATED,
 ];
 
 /// The lease expiry warning. It is always tolerated, because the lease can expire briefly on a busy
 /// machine.
-const LEASE_ENDED: &str = messages::LEASE_EXPIRED;
+const LEASE_WARNING: &str = messages::LEASE_EXPIRED;
 /// The message of a completed promotion. It occurs once across all logs, unless the primary changed
 /// or its epoch ended.
-const NEW_PRIMARY: &str = messages::BECAME_PRIMARY;
+const PROMOTION_MESSAGE: &str = messages::BECAME_PRIMARY;
 
 /// The logs of all nodes.
-struct Logs(Vec<(NodeId, String)>);
+struct NodeLogs(Vec<(NodeId, String)>);
 
-impl Logs {
+impl NodeLogs {
     fn read(cluster: &Cluster) -> Self {
         let nodes = cluster.nodes.values().map(|node| {
             let log = std::fs::read(node.log()).expect("failed to read the node's log");
@@ -68,23 +68,25 @@ impl Logs {
     }
 
     /// Returns how many times any node became the primary.
-    fn primaries(&self) -> usize {
+    fn promotion_count(&self) -> usize {
         let lines = self.0.iter().flat_map(|(_, log)| log.lines());
-        lines.filter(|line| line.contains(NEW_PRIMARY)).count()
+        lines
+            .filter(|line| line.contains(PROMOTION_MESSAGE))
+            .count()
     }
 
     /// Returns the WARN and ERROR lines, except for lease expiries and lines that contain a
     /// fragment in `expected`.
     fn unexpected(&self, expected: &[&str]) -> Vec<String> {
-        let is_loud = |line: &str| line.contains(" ERROR ") || line.contains(" WARN ");
+        let is_warn_or_error = |line: &str| line.contains(" ERROR ") || line.contains(" WARN ");
         let is_expected =
-            |line: &str| line.contains(LEASE_ENDED) || expected.iter().any(|e| line.contains(e));
+            |line: &str| line.contains(LEASE_WARNING) || expected.iter().any(|e| line.contains(e));
         let lines = self
             .0
             .iter()
             .flat_map(|(id, log)| log.lines().map(move |line| (id, line)));
         lines
-            .filter(|(_, line)| is_loud(line) && !is_expected(line))
+            .filter(|(_, line)| is_warn_or_error(line) && !is_expected(line))
             .map(|(id, line)| format!("node {id}: {line}"))
             .collect()
     }
@@ -100,13 +102,13 @@ impl Cluster {
     /// If a log cannot be read.
     #[must_use]
     pub fn unexpected_log_lines(&self, expected: &[&str]) -> Vec<String> {
-        let logs = Logs::read(self);
+        let logs = NodeLogs::read(self);
         let mut expected = [PEER_LOST, expected].concat();
-        if logs.primaries() > 1 {
-            expected.extend(CHANGE_OF_PRIMARY);
+        if logs.promotion_count() > 1 {
+            expected.extend(PRIMARY_CHANGE);
         }
-        if self.stolen.is_much() {
-            expected.extend(STARVED);
+        if self.cpu_steal.is_high() {
+            expected.extend(CPU_STARVATION);
         }
         logs.unexpected(&expected)
     }
@@ -118,8 +120,8 @@ impl Cluster {
     /// # Panics
     /// If a log cannot be read.
     #[must_use]
-    pub fn unexpected_log_lines_in_good_order(&self, expected: &[&str]) -> Vec<String> {
-        Logs::read(self).unexpected(expected)
+    pub fn unexpected_log_lines_strict(&self, expected: &[&str]) -> Vec<String> {
+        NodeLogs::read(self).unexpected(expected)
     }
 }
 
@@ -128,12 +130,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_warnings_and_errors_that_are_expected_are_passed_over() {
+    fn reports_only_unexpected_warnings_and_errors() {
         let log = format!(
-            " INFO {NEW_PRIMARY}\n WARN {LEASE_ENDED}\n WARN a disk is slow\n ERROR mysqld exited\n"
+            " INFO {PROMOTION_MESSAGE}\n WARN {LEASE_WARNING}\n WARN a disk is slow\n ERROR mysqld exited\n"
         );
-        let logs = Logs(vec![(NodeId(1), log), (NodeId(2), String::new())]);
-        assert_eq!(logs.primaries(), 1);
+        let logs = NodeLogs(vec![(NodeId(1), log), (NodeId(2), String::new())]);
+        assert_eq!(logs.promotion_count(), 1);
         let slow = "node 1:  WARN a disk is slow";
         assert_eq!(logs.unexpected(&["mysqld exited"]), [slow]);
         assert_eq!(logs.unexpected(&["mysqld", "slow"]), [""; 0]);

@@ -5,8 +5,8 @@ use std::future::ready;
 use std::net::{Ipv4Addr, SocketAddr};
 
 use quorate_types::{
-    ClusterId, ClusterView, Epoch, GtidSet, LeaderId, LogId, LogIndex, LogState, NodeId, NodeView,
-    Role, Safety, Term,
+    ClusterId, ClusterView, Epoch, FaultTolerance, GtidSet, LeaderId, LogId, LogIndex, NodeId,
+    NodeView, RaftLogStats, Role, Term,
 };
 use quorate_wire::v1::StatusRequest;
 use tonic::body::Body;
@@ -27,7 +27,7 @@ pub fn healthy_view() -> ClusterView {
             mysql_address: format!("127.0.0.1:70{id}5"),
             executed: accepted.clone(),
             program_version: "0.2.0".to_owned(),
-            log: LogState {
+            log: RaftLogStats {
                 first: LogIndex(1),
                 last: LogIndex(1200),
                 bytes: 512 << 20,
@@ -55,10 +55,10 @@ pub fn healthy_view() -> ClusterView {
         applied: LogIndex(1200),
         nodes: roles.map(|(id, role)| node(id, role)).into(),
         accepted,
-        safety: Some(Safety {
+        safety: Some(FaultTolerance {
             survives: 1,
             survives_at_best: 1,
-            ..Safety::default()
+            ..FaultTolerance::default()
         }),
         backup_age_s: Some(5 * 3600),
         ..ClusterView::default()
@@ -66,7 +66,7 @@ pub fn healthy_view() -> ClusterView {
 }
 
 /// Runs `quorate status` with `flags` against a mock of node 1 that reports `view`. Returns the standard output.
-pub async fn status_output(program: &str, view: &ClusterView, flags: &[&str]) -> String {
+pub async fn status_output(binary: &str, view: &ClusterView, flags: &[&str]) -> String {
     let reply = quorate_wire::status_reply(NodeId(1), view);
     let status = service_fn(move |_: tonic::Request<StatusRequest>| {
         ready(Ok::<_, tonic::Status>(tonic::Response::new(reply.clone())))
@@ -84,7 +84,7 @@ pub async fn status_output(program: &str, view: &ClusterView, flags: &[&str]) ->
     let address = incoming.local_addr().expect("read the listen address");
     let server = Box::pin(Server::builder().serve_with_incoming(admin, incoming));
 
-    let mut command = tokio::process::Command::new(program);
+    let mut command = tokio::process::Command::new(binary);
     command.args(["status", "--addr", &address.to_string()]);
     let output = tokio::select! {
         output = command.args(flags).kill_on_drop(true).output() => output.expect("run quorate"),

@@ -5,41 +5,41 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use quorate_net::Tls;
+use quorate_net::ClusterTls;
 use quorate_types::NodeId;
 use rustix::process::{Pid, kill_process};
 
 pub use rustix::process::Signal;
 
 use crate::http::http_get;
-use crate::{Sql, Status, eventually, free_ports};
+use crate::{ClusterStatus, SqlClient, eventually, free_ports};
 
 /// A node of a test cluster: its directory, its ports and, while it runs, its sidecar process.
 #[derive(Debug)]
 pub struct NodeProcess {
     pub id: NodeId,
     pub dir: PathBuf,
-    pub ports: Ports,
+    pub ports: NodePorts,
     /// The client certificate for the node's HTTP port, if the cluster uses TLS.
-    pub tls: Option<Tls>,
+    pub tls: Option<ClusterTls>,
     /// Additional environment variables for the sidecar and the mysqld that it starts.
     pub environment: Vec<(String, String)>,
-    program: PathBuf,
+    binary: PathBuf,
     child: Option<Child>,
 }
 
 /// The number of log lines that a failure report shows for each sidecar.
-const LAST_LINES: usize = 8;
+const REPORT_LOG_LINES: usize = 8;
 /// The length at which those log lines are truncated.
-const LAST_CHARS: usize = 240;
+const REPORT_LINE_CHARS: usize = 240;
 /// The interval between checks for whether a killed mysqld has exited.
-const GONE_LOOK: Duration = Duration::from_millis(20);
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The maximum number of those checks.
-const GONE_LOOKS: usize = 500;
+const EXIT_POLL_ATTEMPTS: usize = 500;
 
 /// The ports of one node.
 #[derive(Clone, Copy, Debug)]
-pub struct Ports {
+pub struct NodePorts {
     pub read_write: u16,
     pub read_only: u16,
     pub feed: u16,
@@ -49,7 +49,7 @@ pub struct Ports {
     pub gate: u16,
 }
 
-impl Ports {
+impl NodePorts {
     /// Allocates ports that are currently free.
     ///
     /// # Panics
@@ -79,7 +79,8 @@ impl NodeProcess {
     #[must_use]
     pub fn memory_kib(&self, name: &str) -> u64 {
         let pid = self.pid().expect("the sidecar is not running");
-        let status = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("failed to read /proc/PID/status");
+        let status = std::fs::read_to_string(format!("/proc/{pid}/status"))
+            .expect("failed to read /proc/PID/status");
         let line = status.lines().find_map(|line| line.strip_prefix(name));
         let value = line.and_then(|line| line.trim_start_matches(':').split_whitespace().next());
         value
@@ -88,14 +89,14 @@ impl NodeProcess {
     }
 
     #[must_use]
-    pub fn new(id: NodeId, dir: PathBuf, ports: Ports, program: PathBuf) -> Self {
+    pub fn new(id: NodeId, dir: PathBuf, ports: NodePorts, binary: PathBuf) -> Self {
         Self {
             id,
             dir,
             ports,
             tls: None,
             environment: Vec::new(),
-            program,
+            binary,
             child: None,
         }
     }
@@ -122,8 +123,8 @@ impl NodeProcess {
     ///
     /// # Panics
     /// If the connection fails or takes more than ten seconds.
-    pub async fn root(&self) -> Sql {
-        let session = Sql::socket(&self.socket()).await;
+    pub async fn root(&self) -> SqlClient {
+        let session = SqlClient::connect_root(&self.socket()).await;
         session.expect("failed to connect as root")
     }
 
@@ -131,12 +132,16 @@ impl NodeProcess {
     ///
     /// # Panics
     /// If the wait times out.
-    pub async fn says(&self, text: &str) {
-        let said = eventually(Duration::from_secs(20), async || {
+    pub async fn wait_for_log(&self, text: &str) {
+        let logged = eventually(Duration::from_secs(20), async || {
             let log = std::fs::read(self.log()).unwrap_or_default();
             String::from_utf8_lossy(&log).contains(text)
         });
-        assert!(said.await, "timed out waiting for node {} to log `{text}`", self.id);
+        assert!(
+            logged.await,
+            "timed out waiting for node {} to log `{text}`",
+            self.id
+        );
     }
 
     #[must_use]
@@ -155,14 +160,15 @@ impl NodeProcess {
             .append(true)
             .open(self.log())
             .expect("failed to open the node's log");
-        let mut command = Command::new(&self.program);
+        let mut command = Command::new(&self.binary);
         command.arg("node").arg("--config").arg(self.config());
         command.envs(self.environment.iter().map(|(name, value)| (name, value)));
         if bootstrap {
             command.arg("--bootstrap");
         }
         command.arg("--own-session");
-        let output = |log: &File| Stdio::from(log.try_clone().expect("failed to clone the file handle"));
+        let output =
+            |log: &File| Stdio::from(log.try_clone().expect("failed to clone the file handle"));
         command
             .stdin(Stdio::null())
             .stdout(output(&log))
@@ -174,9 +180,9 @@ impl NodeProcess {
     ///
     /// # Panics
     /// If the sidecar is running.
-    pub fn replace_program(&mut self, program: &Path) {
+    pub fn replace_binary(&mut self, binary: &Path) {
         assert!(self.child.is_none(), "node {} is still running", self.id);
-        self.program = program.to_owned();
+        self.binary = binary.to_owned();
     }
 
     /// Returns the sidecar's PID if it has been started and not yet reaped.
@@ -188,7 +194,7 @@ impl NodeProcess {
     /// Returns the PID from mysqld's PID file, if that process is still running.
     #[must_use]
     pub fn mysqld_pid(&self) -> Option<u32> {
-        self.pid_in("mysqld.pid")
+        self.read_pid_file("mysqld.pid")
     }
 
     /// Returns the PID of the temporary mysqld that performs a clone or verifies its result, if one
@@ -196,10 +202,10 @@ impl NodeProcess {
     #[must_use]
     pub fn cloning_mysqld_pid(&self) -> Option<u32> {
         let files = ["mysql.scratch.pid", "mysql.cloned.pid"];
-        files.into_iter().find_map(|file| self.pid_in(file))
+        files.into_iter().find_map(|file| self.read_pid_file(file))
     }
 
-    fn pid_in(&self, file: &str) -> Option<u32> {
+    fn read_pid_file(&self, file: &str) -> Option<u32> {
         let pid = std::fs::read_to_string(self.dir.join(file))
             .ok()?
             .trim()
@@ -247,26 +253,30 @@ impl NodeProcess {
     /// Returns the diagnostics for a failed test: the state of the sidecar's threads and its last
     /// log lines.
     #[must_use]
-    pub fn last_words(&self) -> String {
+    pub fn failure_report(&self) -> String {
         let mut text = match self.pid() {
             None => format!("node {} is not running\n", self.id),
-            Some(pid) => format!("node {}: {}\n", self.id, threads(pid).join(", ")),
+            Some(pid) => format!("node {}: {}\n", self.id, describe_threads(pid).join(", ")),
         };
         let log = std::fs::read_to_string(self.log()).unwrap_or_default();
         let lines: Vec<&str> = log.lines().collect();
-        for line in &lines[lines.len().saturating_sub(LAST_LINES)..] {
-            let cut: String = line.chars().take(LAST_CHARS).collect();
-            text += &format!("  {cut}\n");
+        for line in &lines[lines.len().saturating_sub(REPORT_LOG_LINES)..] {
+            let truncated: String = line.chars().take(REPORT_LINE_CHARS).collect();
+            text += &format!("  {truncated}\n");
         }
         text
     }
 
     /// Waits for the sidecar to exit and returns whether it succeeded. Returns `None` on timeout,
     /// or if the sidecar was not running.
-    pub async fn exited(&mut self, bound: Duration) -> Option<bool> {
-        let deadline = tokio::time::Instant::now() + bound;
+    pub async fn wait_for_exit(&mut self, timeout: Duration) -> Option<bool> {
+        let deadline = tokio::time::Instant::now() + timeout;
         loop {
-            let status = self.child.as_mut()?.try_wait().expect("failed to poll the sidecar");
+            let status = self
+                .child
+                .as_mut()?
+                .try_wait()
+                .expect("failed to poll the sidecar");
             if let Some(status) = status {
                 self.child = None;
                 return Some(status.success());
@@ -284,13 +294,13 @@ impl NodeProcess {
         let text = self.http_get("/metrics").await?;
         text.lines()
             .filter_map(|line| line.split_once(' '))
-            .find(|(found, _)| *found == name)
+            .find(|(metric_name, _)| *metric_name == name)
             .and_then(|(_, value)| value.trim().parse().ok())
     }
 
     /// Returns the cluster status that this node reports, or `None` if the node is unreachable.
-    pub async fn status(&self) -> Option<Status> {
-        Status::parse(&self.http_get("/api/status").await?)
+    pub async fn status(&self) -> Option<ClusterStatus> {
+        ClusterStatus::parse(&self.http_get("/api/status").await?)
     }
 
     /// Returns the body of a GET request to the node's HTTP port, or `None` if there is no response
@@ -302,7 +312,7 @@ impl NodeProcess {
 
     /// Sends a GET request like [`Self::http_get`], but with the given client certificate or
     /// without TLS.
-    pub async fn http_get_as(&self, tls: Option<&Tls>, path: &str) -> Option<String> {
+    pub async fn http_get_as(&self, tls: Option<&ClusterTls>, path: &str) -> Option<String> {
         let tls = tls.map(|tls| (tls, self.id));
         http_get(self.ports.http, path, tls).await
     }
@@ -316,7 +326,7 @@ impl NodeProcess {
 }
 
 /// Returns the name, state (`Z` after exit) and current system call of each thread of a process.
-fn threads(pid: u32) -> Vec<String> {
+fn describe_threads(pid: u32) -> Vec<String> {
     let Ok(tasks) = std::fs::read_dir(format!("/proc/{pid}/task")) else {
         return vec!["the process no longer exists".to_owned()];
     };
@@ -349,7 +359,7 @@ impl Drop for NodeProcess {
         // SIGKILL also terminates a process that is paused with SIGSTOP.
         self.kill();
         // Wait for the servers to exit, because they use the node's directory until then.
-        for _ in 0..GONE_LOOKS {
+        for _ in 0..EXIT_POLL_ATTEMPTS {
             let servers = [self.mysqld_pid(), self.cloning_mysqld_pid()];
             if servers == [None, None] {
                 break;
@@ -357,7 +367,7 @@ impl Drop for NodeProcess {
             for pid in servers.into_iter().flatten() {
                 signal_pid(pid, Signal::KILL);
             }
-            std::thread::sleep(GONE_LOOK);
+            std::thread::sleep(EXIT_POLL_INTERVAL);
         }
     }
 }

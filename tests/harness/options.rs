@@ -4,7 +4,7 @@ use std::time::Duration;
 
 /// The size and configuration of a test cluster.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub struct ClusterOptions {
     pub nodes: u64,
     /// Complete TOML tables to append to every node's config file.
     pub config: String,
@@ -12,7 +12,7 @@ pub struct Options {
     /// Additional command-line options for every mysqld.
     pub mysqld_extra: Vec<String>,
     /// Additional lines for the `[mysqld]` section of every node's config file.
-    pub mysqld_lines: String,
+    pub mysqld_config: String,
     /// Whether the nodes use TLS, with certificates that `quorate certs` generates in `certs/`.
     /// Their feed and HTTP ports then listen on an address that Quorate treats as non-loopback.
     pub certs: bool,
@@ -24,39 +24,39 @@ pub struct Options {
     /// benchmarks disable this. Network faults cannot be injected without relays.
     pub relays: bool,
     /// The timeout for the cluster to become healthy after its first start.
-    pub patience: Duration,
+    pub startup_timeout: Duration,
     /// The lines of the `[timing]` section of every node's config file. The default has longer
     /// election timeouts than production, so that a 250 ms pause of the virtual machine does not
     /// trigger an election.
     pub timing: String,
 }
 
-const PATIENT: &str =
+const RELAXED_TIMING: &str =
     "election_min_ms = 500\nelection_max_ms = 1000\nquorum_loss_probe_ms = 2000\n";
 
-impl Default for Options {
+impl Default for ClusterOptions {
     fn default() -> Self {
         Self {
             nodes: 3,
             config: String::new(),
             buffer_pool: "64M".to_owned(),
             mysqld_extra: Vec::new(),
-            mysqld_lines: String::new(),
+            mysqld_config: String::new(),
             certs: false,
             environment: Vec::new(),
             witness: None,
             relays: true,
-            patience: Duration::from_secs(90),
-            timing: PATIENT.to_owned(),
+            startup_timeout: Duration::from_secs(90),
+            timing: RELAXED_TIMING.to_owned(),
         }
     }
 }
 
-impl Options {
+impl ClusterOptions {
     /// Returns options with Quorate's production election timeouts, for tests that measure failover
     /// time.
     #[must_use]
-    pub fn with_shipped_timing() -> Self {
+    pub fn with_production_timing() -> Self {
         Self {
             timing: String::new(),
             ..Self::default()

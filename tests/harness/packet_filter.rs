@@ -7,27 +7,27 @@ use std::time::Duration;
 
 use quorate_mysqld::PackageTree;
 
-use crate::tools::{debian_tool, run_as_root};
+use crate::external_tools::{debian_tool, run_as_root};
 
 const TABLE: &str = "inet quorate_tests";
 
 /// The direction of the packets to drop, relative to a listening port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Way {
+pub(crate) enum PacketDirection {
     Both,
     /// Packets sent to the port.
-    Forth,
+    ToPort,
     /// Packets sent from the port.
-    Back,
+    FromPort,
 }
 
-impl Way {
+impl PacketDirection {
     /// Returns the name of the nftables set that holds the ports for this direction.
-    fn set(self) -> &'static str {
+    fn set_name(self) -> &'static str {
         match self {
             Self::Both => "both",
-            Self::Forth => "forth",
-            Self::Back => "back",
+            Self::ToPort => "forth",
+            Self::FromPort => "back",
         }
     }
 }
@@ -42,9 +42,9 @@ pub struct PacketFilter {
 impl PacketFilter {
     /// Returns true if the current user may create network namespaces.
     #[must_use]
-    pub fn is_possible() -> bool {
-        let made = Command::new("unshare").args(["--net", "true"]).output();
-        made.is_ok_and(|output| output.status.success())
+    pub fn is_supported() -> bool {
+        let result = Command::new("unshare").args(["--net", "true"]).output();
+        result.is_ok_and(|output| output.status.success())
     }
 
     /// Re-executes this binary in a new network namespace, unless it is already in one, and
@@ -55,11 +55,11 @@ impl PacketFilter {
     /// If the namespace cannot be set up. This requires Linux and root.
     pub async fn enter() -> Self {
         let (nft, ip) = (debian_tool("nftables").await, debian_tool("iproute2").await);
-        if !is_in_own_network() {
-            let program = std::env::current_exe().expect("failed to get the path of this binary");
+        if !is_in_private_namespace() {
+            let binary = std::env::current_exe().expect("failed to get the path of this binary");
             let error = Command::new("unshare")
                 .args(["--net", "--"])
-                .arg(program)
+                .arg(binary)
                 .args(std::env::args_os().skip(1))
                 .exec();
             panic!("failed to execute unshare: {error}");
@@ -77,39 +77,58 @@ impl PacketFilter {
              add rule {TABLE} input tcp dport @forth drop
              add rule {TABLE} input tcp sport @back drop"
         ));
-        filter.prove();
+        filter.self_test();
         filter
     }
 
     /// Checks that the filter really drops packets. Otherwise tests would pass without any fault.
-    fn prove(&self) {
+    fn self_test(&self) {
         let listener = TcpListener::bind("127.0.0.1:0").expect("failed to listen on loopback");
-        let at = listener.local_addr().expect("failed to get the listen address");
-        for way in [Way::Both, Way::Forth, Way::Back] {
-            assert!(connects(at), "failed to connect over loopback with no filter active");
-            self.lose([(way, at.port())], true);
-            assert!(!connects(at), "the filter does not drop packets in direction {way:?}");
-            self.lose([(way, at.port())], false);
+        let address = listener
+            .local_addr()
+            .expect("failed to get the listen address");
+        for direction in [
+            PacketDirection::Both,
+            PacketDirection::ToPort,
+            PacketDirection::FromPort,
+        ] {
+            assert!(
+                can_connect(address),
+                "failed to connect over loopback with no filter active"
+            );
+            self.set_dropped([(direction, address.port())], true);
+            assert!(
+                !can_connect(address),
+                "the filter does not drop packets in direction {direction:?}"
+            );
+            self.set_dropped([(direction, address.port())], false);
         }
-        assert!(connects(at), "the filter still drops packets after it was cleared");
+        assert!(
+            can_connect(address),
+            "the filter still drops packets after it was cleared"
+        );
     }
 
-    /// Atomically starts dropping the given packets if `lost` is true, and stops dropping them
+    /// Atomically starts dropping the given packets if `dropped` is true, and stops dropping them
     /// otherwise.
-    pub(crate) fn lose(&self, packets: impl IntoIterator<Item = (Way, u16)>, lost: bool) {
+    pub(crate) fn set_dropped(
+        &self,
+        packets: impl IntoIterator<Item = (PacketDirection, u16)>,
+        dropped: bool,
+    ) {
         let mut script = String::new();
-        for (way, port) in packets {
+        for (direction, port) in packets {
             // nftables fails to delete a missing element, so always add it first.
-            let element = format!("element {TABLE} {} {{ {port} }}\n", way.set());
+            let element = format!("element {TABLE} {} {{ {port} }}\n", direction.set_name());
             script.push_str(&format!("add {element}"));
-            if !lost {
+            if !dropped {
                 script.push_str(&format!("delete {element}"));
             }
         }
         self.nft(&script);
     }
 
-    pub(crate) fn lose_nothing(&self) {
+    pub(crate) fn clear(&self) {
         self.nft(&format!(
             "flush set {TABLE} both\nflush set {TABLE} forth\nflush set {TABLE} back"
         ));
@@ -120,13 +139,14 @@ impl PacketFilter {
     }
 }
 
-fn connects(at: SocketAddr) -> bool {
-    TcpStream::connect_timeout(&at, Duration::from_millis(200)).is_ok()
+fn can_connect(address: SocketAddr) -> bool {
+    TcpStream::connect_timeout(&address, Duration::from_millis(200)).is_ok()
 }
 
 /// Returns true if loopback is the only network device, as in a newly created namespace.
-fn is_in_own_network() -> bool {
-    let devices = std::fs::read_to_string("/proc/self/net/dev").expect("failed to list the network devices");
+fn is_in_private_namespace() -> bool {
+    let devices =
+        std::fs::read_to_string("/proc/self/net/dev").expect("failed to list the network devices");
     let mut names = devices.lines().filter_map(|line| line.split_once(':'));
     names.all(|(name, _)| name.trim() == "lo")
 }

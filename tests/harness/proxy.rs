@@ -4,9 +4,9 @@ use quorate_mysqld::Installation;
 use quorate_types::NodeId;
 use tempfile::TempDir;
 
-use crate::certificates::port_certificate;
+use crate::certificates::client_port_tls_config;
 use crate::cluster::Cluster;
-use crate::options::Options;
+use crate::options::ClusterOptions;
 use crate::ports::free_ports;
 
 /// Raises the connection limit to fit a pool of 1,000 connections plus those of the sidecars.
@@ -21,34 +21,34 @@ impl Cluster {
     /// The certificate and its CA are in `certs/` below the returned directory.
     pub async fn start_with_session_migration(
         name: &str,
-        program: &str,
+        binary: &str,
         config: &str,
     ) -> (Self, TempDir) {
         let dir = tempfile::tempdir().expect("create a directory");
-        let options = Options {
-            config: config.to_owned() + &port_certificate(&dir.path().join("certs"), program),
+        let options = ClusterOptions {
+            config: config.to_owned() + &client_port_tls_config(&dir.path().join("certs"), binary),
             mysqld_extra: vec![MAX_CONNECTIONS.to_owned()],
-            timing: Options::default().timing + LONG_DRAIN,
+            timing: ClusterOptions::default().timing + LONG_DRAIN,
             relays: false,
-            ..Options::default()
+            ..ClusterOptions::default()
         };
-        (Self::start(name, program, options).await, dir)
+        (Self::start(name, binary, options).await, dir)
     }
 
     /// Starts a cluster with a read/write split port on each node. Returns the ports in the order of the nodes.
-    pub async fn start_with_split_ports(name: &str, program: &str) -> (Self, Vec<u16>, TempDir) {
+    pub async fn start_with_split_ports(name: &str, binary: &str) -> (Self, Vec<u16>, TempDir) {
         let dir = tempfile::tempdir().expect("create a directory");
-        let options = Options {
-            config: port_certificate(&dir.path().join("certs"), program),
-            ..Options::default()
+        let options = ClusterOptions {
+            config: client_port_tls_config(&dir.path().join("certs"), binary),
+            ..ClusterOptions::default()
         };
-        let mut cluster = Self::lay_out(name, program, options).await;
+        let mut cluster = Self::prepare(name, binary, options).await;
         let ports = free_ports(cluster.nodes.len());
         for (node, port) in cluster.nodes.values().zip(&ports) {
             node.add_listener("read_write_split", *port);
         }
         cluster.start_all().await;
-        cluster.make_app().await;
+        cluster.create_app_account().await;
         (cluster, ports, dir)
     }
 

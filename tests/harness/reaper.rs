@@ -12,7 +12,7 @@ use quorate_mysqld::FileLock;
 ///
 /// grep exits with an error if any process disappears during the search, so the script checks only
 /// its output.
-const WATCH: &str = r#"
+const REAPER_SCRIPT: &str = r#"
 read -r _ && exit
 while files=$(grep -zls -e "^--datadir=$1/" -e "^$1/n[0-9]*/node.toml$" /proc/[0-9]*/cmdline); [ "$files" ]; do
   for file in $files; do
@@ -26,38 +26,40 @@ done
 /// A shell process that kills a cluster's processes if the test is killed before its destructors
 /// run. Otherwise they would keep running and disturb later tests.
 #[derive(Debug)]
-pub(crate) struct Reaper {
+pub(crate) struct OrphanReaper {
     shell: Child,
-    _machine: FileLock,
+    _machine_lock: FileLock,
 }
 
-impl Reaper {
+impl OrphanReaper {
     /// Starts a reaper for the nodes whose directories are, or will be, under `dir`. The
     /// machine-wide lock is held until the reaper is dropped.
     ///
     /// # Panics
     /// If the shell cannot be started.
-    pub(crate) fn watch(dir: &Path, machine: FileLock) -> Self {
-        Self::watch_by(WATCH, dir, machine)
+    pub(crate) fn start(dir: &Path, lock: FileLock) -> Self {
+        Self::start_with_script(REAPER_SCRIPT, dir, lock)
     }
 
-    fn watch_by(script: &str, dir: &Path, machine: FileLock) -> Self {
+    fn start_with_script(script: &str, dir: &Path, lock: FileLock) -> Self {
         // Ctrl-C signals the entire process group, so the reaper runs in its own session.
         let mut command = Command::new("setsid");
         command.args(["sh", "-c", script, "reaper"]).arg(dir);
         command.stdin(Stdio::piped());
-        let shell = command.spawn().expect("failed to start the reaper shell with setsid");
+        let shell = command
+            .spawn()
+            .expect("failed to start the reaper shell with setsid");
         Self {
             shell,
-            _machine: machine,
+            _machine_lock: lock,
         }
     }
 }
 
-impl Drop for Reaper {
+impl Drop for OrphanReaper {
     fn drop(&mut self) {
-        if let Some(mut story) = self.shell.stdin.take() {
-            let _ = story.write_all(b"\n");
+        if let Some(mut stdin) = self.shell.stdin.take() {
+            let _ = stdin.write_all(b"\n");
         }
         let _ = self.shell.wait();
     }
@@ -72,12 +74,13 @@ mod tests {
 
     /// A grep wrapper that exits with status 2, as grep does when a process disappears during the
     /// search.
-    const UNLUCKY: &str = r#"grep() { command grep "$@"; return 2; }"#;
+    const FAILING_GREP: &str = r#"grep() { command grep "$@"; return 2; }"#;
 
     /// Starts a reaper, and a shell whose command line resembles that of a mysqld under `dir`.
-    async fn watched(script: &str, dir: &Path) -> (Reaper, Child) {
+    async fn start_with_fake_server(script: &str, dir: &Path) -> (OrphanReaper, Child) {
         let lock = FileLock::acquire(&dir.join("lock")).await;
-        let reaper = Reaper::watch_by(script, dir, lock.expect("failed to acquire the lock"));
+        let reaper =
+            OrphanReaper::start_with_script(script, dir, lock.expect("failed to acquire the lock"));
         let mut server = Command::new("sh");
         server.args(["-c", "read -r _", "mysqld"]);
         server.arg(format!("--datadir={}/n1/mysql", dir.display()));
@@ -85,8 +88,8 @@ mod tests {
         (reaper, server.expect("failed to start the fake server"))
     }
 
-    async fn end(server: &mut Child) -> ExitStatus {
-        let ended = async {
+    async fn wait_for_exit(server: &mut Child) -> ExitStatus {
+        let exit = async {
             loop {
                 if let Some(status) = server.try_wait().expect("failed to poll the fake server") {
                     return status;
@@ -94,30 +97,36 @@ mod tests {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
-        let ended = tokio::time::timeout(Duration::from_secs(60), ended).await;
-        ended.expect("timed out waiting for the fake server to exit")
+        let exit = tokio::time::timeout(Duration::from_secs(60), exit).await;
+        exit.expect("timed out waiting for the fake server to exit")
     }
 
     #[tokio::test]
-    async fn the_servers_of_a_killed_story_end() {
-        for script in [WATCH.to_owned(), format!("{UNLUCKY}\n{WATCH}")] {
+    async fn kills_servers_of_killed_test() {
+        for script in [
+            REAPER_SCRIPT.to_owned(),
+            format!("{FAILING_GREP}\n{REAPER_SCRIPT}"),
+        ] {
             let dir = tempfile::tempdir().expect("failed to create a temporary directory");
-            let (mut reaper, mut server) = watched(&script, dir.path()).await;
+            let (mut reaper, mut server) = start_with_fake_server(&script, dir.path()).await;
             // Keep the fake server's input open, so that it exits only if it is killed.
             let _input = server.stdin.take();
             drop(reaper.shell.stdin.take());
-            let status = end(&mut server).await;
-            assert!(!status.success(), "expected the fake server to be killed: {status}");
+            let status = wait_for_exit(&mut server).await;
+            assert!(
+                !status.success(),
+                "expected the fake server to be killed: {status}"
+            );
         }
     }
 
     #[tokio::test]
-    async fn a_story_that_ends_by_itself_has_nothing_killed() {
+    async fn kills_nothing_after_normal_exit() {
         let dir = tempfile::tempdir().expect("failed to create a temporary directory");
-        let (reaper, mut server) = watched(WATCH, dir.path()).await;
+        let (reaper, mut server) = start_with_fake_server(REAPER_SCRIPT, dir.path()).await;
         drop(reaper);
         drop(server.stdin.take());
         // `read` exits with status 1 at end of input, which shows that the server was not killed.
-        assert_eq!(end(&mut server).await.code(), Some(1));
+        assert_eq!(wait_for_exit(&mut server).await.code(), Some(1));
     }
 }

@@ -14,13 +14,13 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
-use crate::node_process::Ports;
-use crate::packet_filter::{PacketFilter, Way};
+use crate::node_process::NodePorts;
+use crate::packet_filter::{PacketDirection, PacketFilter};
 use crate::ports::free_ports;
 
 /// How a relay treats the traffic in one direction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Flow {
+pub enum TrafficMode {
     #[default]
     Pass,
     /// Traffic stalls but the connection stays open, as if a router were dropping packets.
@@ -29,23 +29,23 @@ pub enum Flow {
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Mode {
+struct RelayState {
     /// If true, existing and new connections are reset.
     cut: bool,
     /// The mode for traffic from the connecting side to the target.
-    forth: Flow,
+    forward: TrafficMode,
     /// The mode for traffic from the target to the connecting side.
-    back: Flow,
+    backward: TrafficMode,
 }
 
 /// A TCP relay that forwards connections from its own port to a target port, and can inject faults.
 #[derive(Clone, Debug)]
-pub struct Relay {
+pub struct TcpRelay {
     pub port: u16,
-    mode: watch::Sender<Mode>,
+    state: watch::Sender<RelayState>,
 }
 
-impl Relay {
+impl TcpRelay {
     /// Starts a relay on a free loopback port that forwards to the loopback port `target`.
     pub async fn start(target: u16) -> Self {
         let (port, listener) = loop {
@@ -55,83 +55,83 @@ impl Relay {
                 break (port, listener);
             }
         };
-        let mode = watch::Sender::new(Mode::default());
-        let modes = mode.clone();
+        let state = watch::Sender::new(RelayState::default());
+        let state_tx = state.clone();
         tokio::spawn(async move {
-            while let Ok((dialler, _)) = listener.accept().await {
-                tokio::spawn(serve(dialler, target, modes.subscribe()));
+            while let Ok((client, _)) = listener.accept().await {
+                tokio::spawn(serve(client, target, state_tx.subscribe()));
             }
         });
-        Self { port, mode }
+        Self { port, state }
     }
 
     /// Starts or stops resetting all connections.
     pub fn cut(&self, cut: bool) {
-        self.mode.send_modify(|mode| mode.cut = cut);
+        self.state.send_modify(|state| state.cut = cut);
     }
 
     /// Sets the traffic modes towards the target and back from it.
-    pub fn flow(&self, forth: Flow, back: Flow) {
-        self.mode
-            .send_modify(|mode| (mode.forth, mode.back) = (forth, back));
+    pub fn set_traffic(&self, forward: TrafficMode, backward: TrafficMode) {
+        self.state
+            .send_modify(|state| (state.forward, state.backward) = (forward, backward));
     }
 }
 
-async fn serve(dialler: TcpStream, target: u16, mut modes: watch::Receiver<Mode>) {
+async fn serve(client: TcpStream, target: u16, mut state_rx: watch::Receiver<RelayState>) {
     let reset = |stream: &TcpStream| {
         // Close with RST instead of FIN, as if the peer's host had disappeared.
         let _ = stream.set_zero_linger();
     };
-    if modes.borrow().cut {
-        reset(&dialler);
+    if state_rx.borrow().cut {
+        reset(&client);
         return;
     }
     let Ok(target) = TcpStream::connect(("127.0.0.1", target)).await else {
-        reset(&dialler);
+        reset(&client);
         return;
     };
-    let _ = (dialler.set_nodelay(true), target.set_nodelay(true));
-    let mut cut = modes.clone();
-    let (mut dialler, mut target) = (dialler, target);
+    let _ = (client.set_nodelay(true), target.set_nodelay(true));
+    let mut cut_rx = state_rx.clone();
+    let (mut client, mut target) = (client, target);
     {
-        let (dialler_read, dialler_write) = dialler.split();
+        let (client_read, client_write) = client.split();
         let (target_read, target_write) = target.split();
-        let mut back_modes = modes.clone();
+        let mut backward_rx = state_rx.clone();
         tokio::select! {
-            () = pump(dialler_read, target_write, &mut modes, |mode| mode.forth) => {}
-            () = pump(target_read, dialler_write, &mut back_modes, |mode| mode.back) => {}
-            _ = cut.wait_for(|mode| mode.cut) => {}
+            () = forward_bytes(client_read, target_write, &mut state_rx, |state| state.forward) => {}
+            () = forward_bytes(target_read, client_write, &mut backward_rx, |state| state.backward) => {}
+            _ = cut_rx.wait_for(|state| state.cut) => {}
         }
     }
-    if cut.borrow().cut {
-        reset(&dialler);
+    if cut_rx.borrow().cut {
+        reset(&client);
         reset(&target);
     }
 }
 
-/// Copies one direction of a connection, applying the traffic mode that `flow` selects.
-async fn pump(
+/// Copies one direction of a connection, applying the traffic mode that `select_mode` selects.
+async fn forward_bytes(
     mut from: impl tokio::io::AsyncRead + Unpin,
     mut to: impl tokio::io::AsyncWrite + Unpin,
-    modes: &mut watch::Receiver<Mode>,
-    flow: impl Fn(&Mode) -> Flow,
+    state_rx: &mut watch::Receiver<RelayState>,
+    select_mode: impl Fn(&RelayState) -> TrafficMode,
 ) {
     let mut buffer = vec![0; 64 * 1024];
     while let Ok(count @ 1..) = from.read(&mut buffer).await {
         // Bytes that were already in flight when the link was stalled are held back too.
-        let Ok(mode) = modes
-            .wait_for(|mode| flow(mode) != Flow::Hold)
+        let Ok(state) = state_rx
+            .wait_for(|state| select_mode(state) != TrafficMode::Hold)
             .await
-            .map(|mode| *mode)
+            .map(|state| *state)
         else {
             break;
         };
-        if let Flow::Delay(delay) = flow(&mode) {
+        if let TrafficMode::Delay(delay) = select_mode(&state) {
             tokio::time::sleep(delay).await;
         }
         // Drop all bytes that arrive after a cut, even if this task has not been notified yet.
         // Tests that cut a link and then write rely on this.
-        if modes.borrow().cut {
+        if state_rx.borrow().cut {
             return;
         }
         if to.write_all(&buffer[..count]).await.is_err() {
@@ -144,19 +144,19 @@ async fn pump(
 /// The network links between all nodes. Each ordered pair of nodes has two relays, through which
 /// the first node connects to the second node's gRPC port and gate.
 #[derive(Clone, Debug, Default)]
-pub struct Links {
-    relays: Arc<BTreeMap<(NodeId, NodeId), [Relay; 2]>>,
+pub struct PeerLinks {
+    relays: Arc<BTreeMap<(NodeId, NodeId), [TcpRelay; 2]>>,
     filter: Option<PacketFilter>,
 }
 
-impl Links {
+impl PeerLinks {
     /// Starts the relays between all nodes in `ports`.
-    pub(crate) async fn start(ports: &BTreeMap<NodeId, Ports>) -> Self {
+    pub(crate) async fn start(ports: &BTreeMap<NodeId, NodePorts>) -> Self {
         let mut relays = BTreeMap::new();
         for from in ports.keys() {
-            for (to, theirs) in ports.iter().filter(|(to, _)| *to != from) {
-                let grpc = Relay::start(theirs.grpc).await;
-                let gate = Relay::start(theirs.gate).await;
+            for (to, target_ports) in ports.iter().filter(|(to, _)| *to != from) {
+                let grpc = TcpRelay::start(target_ports.grpc).await;
+                let gate = TcpRelay::start(target_ports.gate).await;
                 relays.insert((*from, *to), [grpc, gate]);
             }
         }
@@ -168,20 +168,20 @@ impl Links {
 
     /// Returns the gRPC and gate relay ports through which `from` reaches `to`, or `None` if it
     /// connects directly.
-    pub(crate) fn dialled(&self, from: NodeId, to: NodeId) -> Option<[u16; 2]> {
+    pub(crate) fn relay_ports(&self, from: NodeId, to: NodeId) -> Option<[u16; 2]> {
         let relays = self.relays.get(&(from, to))?;
         Some(relays.each_ref().map(|relay| relay.port))
     }
 
     /// Makes cut and stalled links drop packets with `filter` from now on. Neither side then sees a
     /// reset, and no data is buffered in a relay.
-    pub fn lose_packets(&mut self, filter: PacketFilter) {
+    pub fn use_packet_filter(&mut self, filter: PacketFilter) {
         self.filter = Some(filter);
     }
 
     /// Returns all relays between two nodes, each with a flag that is true if `a` is the connecting
     /// side.
-    fn between(&self, a: NodeId, b: NodeId) -> impl Iterator<Item = (bool, &Relay)> {
+    fn between(&self, a: NodeId, b: NodeId) -> impl Iterator<Item = (bool, &TcpRelay)> {
         let pair = move |from, to| self.relays.get(&(from, to)).into_iter().flatten();
         pair(a, b)
             .map(|relay| (true, relay))
@@ -195,41 +195,43 @@ impl Links {
 
     /// Cuts a node off from all other nodes, or reconnects it if `cut` is false.
     pub fn isolate(&self, node: NodeId, cut: bool) {
-        let ends_there = |(from, to): &(NodeId, NodeId)| *from == node || *to == node;
-        let pairs = self.relays.iter().filter(|(pair, _)| ends_there(pair));
+        let involves_node = |(from, to): &(NodeId, NodeId)| *from == node || *to == node;
+        let pairs = self.relays.iter().filter(|(pair, _)| involves_node(pair));
         self.cut_each(pairs.flat_map(|(_, relays)| relays), cut);
     }
 
-    fn cut_each<'a>(&self, relays: impl Iterator<Item = &'a Relay>, cut: bool) {
+    fn cut_each<'a>(&self, relays: impl Iterator<Item = &'a TcpRelay>, cut: bool) {
         match &self.filter {
-            Some(filter) => filter.lose(relays.map(|relay| (Way::Both, relay.port)), cut),
+            Some(filter) => {
+                filter.set_dropped(relays.map(|relay| (PacketDirection::Both, relay.port)), cut)
+            }
             None => relays.for_each(|relay| relay.cut(cut)),
         }
     }
 
     /// Sets the mode for traffic from `from` to `to`, regardless of which node opened the
     /// connection.
-    pub fn flow(&self, from: NodeId, to: NodeId, flow: Flow) {
-        let is_lost = flow == Flow::Hold;
-        let in_relay = if is_lost && self.filter.is_some() {
-            Flow::Pass
+    pub fn set_traffic(&self, from: NodeId, to: NodeId, mode: TrafficMode) {
+        let is_stalled = mode == TrafficMode::Hold;
+        let relay_mode = if is_stalled && self.filter.is_some() {
+            TrafficMode::Pass
         } else {
-            flow
+            mode
         };
         let mut packets = Vec::new();
-        for (dialled_by_from, relay) in self.between(from, to) {
-            relay.mode.send_modify(|mode| match dialled_by_from {
-                true => mode.forth = in_relay,
-                false => mode.back = in_relay,
+        for (from_is_client, relay) in self.between(from, to) {
+            relay.state.send_modify(|state| match from_is_client {
+                true => state.forward = relay_mode,
+                false => state.backward = relay_mode,
             });
-            let way = match dialled_by_from {
-                true => Way::Forth,
-                false => Way::Back,
+            let direction = match from_is_client {
+                true => PacketDirection::ToPort,
+                false => PacketDirection::FromPort,
             };
-            packets.push((way, relay.port));
+            packets.push((direction, relay.port));
         }
         if let Some(filter) = &self.filter {
-            filter.lose(packets, is_lost);
+            filter.set_dropped(packets, is_stalled);
         }
     }
 
@@ -237,10 +239,10 @@ impl Links {
     pub fn heal(&self) {
         for relay in self.relays.values().flatten() {
             relay.cut(false);
-            relay.flow(Flow::Pass, Flow::Pass);
+            relay.set_traffic(TrafficMode::Pass, TrafficMode::Pass);
         }
         if let Some(filter) = &self.filter {
-            filter.lose_nothing();
+            filter.clear();
         }
     }
 }
@@ -253,15 +255,18 @@ mod tests {
 
     /// Sends data over a link and returns what arrives. If `cut` is true, the link is cut first,
     /// without notifying the forwarding task.
-    async fn arrives(cut: bool) -> Vec<u8> {
-        let (mut dialler, from) = duplex(64);
+    async fn forwarded_bytes(cut: bool) -> Vec<u8> {
+        let (mut client, from) = duplex(64);
         let (to, mut target) = duplex(64);
-        let mode = watch::Sender::new(Mode::default());
-        let mut modes = mode.subscribe();
-        mode.send_modify(|mode| mode.cut = cut);
-        dialler.write_all(b"a row").await.expect("failed to write to the in-memory pipe");
-        drop(dialler);
-        pump(from, to, &mut modes, |mode| mode.forth).await;
+        let state = watch::Sender::new(RelayState::default());
+        let mut state_rx = state.subscribe();
+        state.send_modify(|state| state.cut = cut);
+        client
+            .write_all(b"a row")
+            .await
+            .expect("failed to write to the in-memory pipe");
+        drop(client);
+        forward_bytes(from, to, &mut state_rx, |state| state.forward).await;
         let mut arrived = Vec::new();
         let read = target.read_to_end(&mut arrived).await;
         read.expect("failed to read the forwarded data");
@@ -269,8 +274,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nothing_passes_a_link_once_it_is_cut() {
-        assert_eq!(arrives(false).await, b"a row");
-        assert_eq!(arrives(true).await, b"");
+    async fn forwards_nothing_after_cut() {
+        assert_eq!(forwarded_bytes(false).await, b"a row");
+        assert_eq!(forwarded_bytes(true).await, b"");
     }
 }

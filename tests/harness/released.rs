@@ -35,37 +35,37 @@ impl Release {
 ///
 /// # Panics
 /// If the build fails.
-pub async fn released_program(release: Release) -> String {
+pub async fn released_binary(release: Release) -> String {
     let name = format!("quorate-{}", release.commit);
     let prebuilt = std::env::var_os(PREBUILT_DIR_VARIABLE).map(|dir| Path::new(&dir).join(&name));
     // Some commands run in another working directory, so the path must be absolute.
-    if let Some(program) = prebuilt.and_then(|path| path.canonicalize().ok()) {
-        return program.display().to_string();
+    if let Some(binary) = prebuilt.and_then(|path| path.canonicalize().ok()) {
+        return binary.display().to_string();
     }
     let cache = default_cache().join("released");
     std::fs::create_dir_all(&cache).expect("create the cache directory");
-    let program = cache.join(&name);
+    let binary = cache.join(&name);
     let _lock = FileLock::acquire(&cache.join("lock"))
         .await
         .expect("lock the cache directory");
-    if !program.exists() {
+    if !binary.exists() {
         println!("building {name} from git history, which takes several minutes");
-        if let Err(error) = build(release.commit, &cache.join("build"), &program) {
+        if let Err(error) = build(release.commit, &cache.join("build"), &binary) {
             panic!(
                 "failed to build {name}: {error}\nFetch the full history (`git fetch --unshallow`), or set \
                  {PREBUILT_DIR_VARIABLE} to a directory that contains {name}"
             );
         }
     }
-    program.display().to_string()
+    binary.display().to_string()
 }
 
-fn build(commit: &str, folder: &Path, program: &Path) -> Result<(), String> {
+fn build(commit: &str, build_dir: &Path, binary: &Path) -> Result<(), String> {
     // Remove the leftovers of an interrupted build.
-    let _ = std::fs::remove_dir_all(folder);
-    let source = folder.join("source");
+    let _ = std::fs::remove_dir_all(build_dir);
+    let source = build_dir.join("source");
     std::fs::create_dir_all(&source).map_err(|error| error.to_string())?;
-    let archive = folder.join("source.tar");
+    let archive = build_dir.join("source.tar");
     let repository = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     run(Command::new("git")
         .arg("-C")
@@ -78,7 +78,7 @@ fn build(commit: &str, folder: &Path, program: &Path) -> Result<(), String> {
         .arg(&archive)
         .arg("-C")
         .arg(&source))?;
-    let target = folder.join("target");
+    let target = build_dir.join("target");
     // The dev profile is optimised enough, and builds in a third of the time of the release
     // profile.
     run(Command::new("cargo")
@@ -86,8 +86,8 @@ fn build(commit: &str, folder: &Path, program: &Path) -> Result<(), String> {
         .arg(&target)
         .current_dir(&source)
         .env_remove("CARGO_TARGET_DIR"))?;
-    std::fs::rename(target.join("debug/quorate"), program).map_err(|error| error.to_string())?;
-    std::fs::remove_dir_all(folder).map_err(|error| error.to_string())
+    std::fs::rename(target.join("debug/quorate"), binary).map_err(|error| error.to_string())?;
+    std::fs::remove_dir_all(build_dir).map_err(|error| error.to_string())
 }
 
 fn run(command: &mut Command) -> Result<(), String> {
@@ -97,8 +97,8 @@ fn run(command: &mut Command) -> Result<(), String> {
     if output.status.success() {
         return Ok(());
     }
-    let said = String::from_utf8_lossy(&output.stderr);
-    let last: Vec<&str> = said.lines().rev().take(10).collect();
-    let last: Vec<&str> = last.into_iter().rev().collect();
-    Err(format!("{command:?}:\n{}", last.join("\n")))
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    let last_lines: Vec<&str> = stderr.lines().rev().take(10).collect();
+    let last_lines: Vec<&str> = last_lines.into_iter().rev().collect();
+    Err(format!("{command:?}:\n{}", last_lines.join("\n")))
 }

@@ -63,8 +63,8 @@ impl JsonDocuments {
     /// `string`, `boolean`, or a JSON value.
     #[must_use]
     pub fn contains(&self, entry: &str) -> bool {
-        let words: Vec<&str> = entry.split(' ').collect();
-        let [source, path, expected] = words[..] else {
+        let parts: Vec<&str> = entry.split(' ').collect();
+        let [source, path, expected] = parts[..] else {
             panic!("expected SOURCE PATH EXPECTED, found `{entry}`");
         };
         let mut values: Vec<&Value> = self.0.get(source).into_iter().flatten().collect();

@@ -19,13 +19,13 @@ impl Cluster {
     }
 
     /// Stops a node cleanly, starts it with another binary, and waits until all nodes are healthy.
-    pub async fn restart_with(&mut self, id: NodeId, program: &str) {
+    pub async fn restart_with(&mut self, id: NodeId, binary: &str) {
         let node = self.node_mut(id);
         node.signal(Signal::TERM);
-        let exit = node.exited(TIMEOUT).await;
+        let exit = node.wait_for_exit(TIMEOUT).await;
         assert_eq!(exit, Some(true), "node {id} did not stop cleanly");
-        node.replace_program(Path::new(program));
+        node.replace_binary(Path::new(binary));
         node.start(false);
-        self.wait_until_whole(TIMEOUT).await;
+        self.wait_until_healthy(TIMEOUT).await;
     }
 }

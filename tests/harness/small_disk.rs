@@ -3,36 +3,41 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::tools::run_as_root;
+use crate::external_tools::run_as_root;
 
 /// A size-limited tmpfs that is mounted over a directory and starts with a copy of its contents.
 /// Requires root.
 #[derive(Debug)]
 pub struct SmallDisk {
-    folder: PathBuf,
+    dir: PathBuf,
 }
 
 impl SmallDisk {
-    /// Mounts a tmpfs of `mib` MiB at `folder` and copies the directory's contents into it. No
+    /// Mounts a tmpfs of `mib` MiB at `dir` and copies the directory's contents into it. No
     /// process may have files open in the directory.
     ///
     /// # Panics
     /// If mounting fails.
     #[must_use]
-    pub fn put_under(folder: &Path, mib: u32) -> Self {
-        let kept = folder.with_extension("kept");
-        std::fs::rename(folder, &kept).expect("failed to move the directory aside");
-        std::fs::create_dir(folder).expect("failed to create the mount point");
+    pub fn mount(dir: &Path, mib: u32) -> Self {
+        let original = dir.with_extension("kept");
+        std::fs::rename(dir, &original).expect("failed to move the directory aside");
+        std::fs::create_dir(dir).expect("failed to create the mount point");
         run_as_root(
             Command::new("mount")
                 .args(["-t", "tmpfs", "-o"])
                 .arg(format!("size={mib}m"))
                 .arg("quorate-story")
-                .arg(folder),
+                .arg(dir),
         );
-        run_as_root(Command::new("cp").arg("-a").arg(kept.join(".")).arg(folder));
+        run_as_root(
+            Command::new("cp")
+                .arg("-a")
+                .arg(original.join("."))
+                .arg(dir),
+        );
         Self {
-            folder: folder.to_owned(),
+            dir: dir.to_owned(),
         }
     }
 
@@ -50,8 +55,9 @@ impl SmallDisk {
     /// If remounting keeps failing.
     pub fn fill(&self) {
         for _ in 0..100 {
-            let now = rustix::fs::statvfs(&self.folder).expect("failed to read the file system usage");
-            let used = (now.f_blocks - now.f_bfree) * now.f_frsize;
+            let stats =
+                rustix::fs::statvfs(&self.dir).expect("failed to read the file system usage");
+            let used = (stats.f_blocks - stats.f_bfree) * stats.f_frsize;
             // The remount fails if usage has grown in the meantime, so retry.
             let status = self
                 .remount(used)
@@ -63,7 +69,7 @@ impl SmallDisk {
         }
         panic!(
             "failed to shrink the file system at {}: this test must run as root",
-            self.folder.display()
+            self.dir.display()
         );
     }
 
@@ -72,7 +78,7 @@ impl SmallDisk {
         command
             .arg("-o")
             .arg(format!("remount,size={bytes}"))
-            .arg(&self.folder);
+            .arg(&self.dir);
         command
     }
 }
@@ -80,6 +86,6 @@ impl SmallDisk {
 impl Drop for SmallDisk {
     fn drop(&mut self) {
         // Unmount lazily, because a node may still have files open after a test failure.
-        let _ = Command::new("umount").arg("-l").arg(&self.folder).status();
+        let _ = Command::new("umount").arg("-l").arg(&self.dir).status();
     }
 }

@@ -25,7 +25,7 @@ impl std::fmt::Display for SqlError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Server { code, message } => write!(f, "error {code}: {message}"),
-            Self::Unknown(why) => write!(f, "unknown outcome: {why}"),
+            Self::Unknown(reason) => write!(f, "unknown outcome: {reason}"),
         }
     }
 }
@@ -53,24 +53,24 @@ impl From<mysql_async::Error> for SqlError {
 
 /// A MySQL client session. It uses `mysql_async`, so tests do not depend on Quorate's own protocol
 /// code.
-pub struct Sql {
+pub struct SqlClient {
     connection: Conn,
 }
 
-impl Sql {
+impl SqlClient {
     /// Connects to a loopback port as the `app` user, with `app` as the default database.
     ///
     /// # Errors
     /// If the connection fails or takes more than ten seconds.
-    pub async fn port(port: u16) -> Result<Self, SqlError> {
-        Self::port_as(port, "app", Some("app"), Some("app")).await
+    pub async fn connect(port: u16) -> Result<Self, SqlError> {
+        Self::connect_as(port, "app", Some("app"), Some("app")).await
     }
 
     /// Connects to a loopback port with the given credentials.
     ///
     /// # Errors
     /// If the connection fails or takes more than ten seconds.
-    pub async fn port_as(
+    pub async fn connect_as(
         port: u16,
         user: &str,
         password: Option<&str>,
@@ -90,7 +90,7 @@ impl Sql {
     ///
     /// # Errors
     /// If the connection fails or takes more than ten seconds.
-    pub async fn socket(path: &Path) -> Result<Self, SqlError> {
+    pub async fn connect_root(path: &Path) -> Result<Self, SqlError> {
         let options = OptsBuilder::default()
             .socket(Some(path.display().to_string()))
             .user(Some("root"));
@@ -99,12 +99,14 @@ impl Sql {
 
     async fn open(options: OptsBuilder) -> Result<Self, SqlError> {
         let options = options.stmt_cache_size(0).wait_timeout(Some(600));
-        let connect = Conn::new(Opts::from(options));
-        match tokio::time::timeout(Duration::from_secs(10), connect).await {
+        let connecting = Conn::new(Opts::from(options));
+        match tokio::time::timeout(Duration::from_secs(10), connecting).await {
             Ok(connection) => Ok(Self {
                 connection: connection?,
             }),
-            Err(_) => Err(SqlError::Unknown("failed to connect within 10 s".to_owned())),
+            Err(_) => Err(SqlError::Unknown(
+                "failed to connect within 10 s".to_owned(),
+            )),
         }
     }
 
@@ -143,10 +145,10 @@ impl Sql {
     ///
     /// # Errors
     /// If the server returns an error or the outcome is unknown.
-    pub async fn run_within(&mut self, sql: &str, bound: Duration) -> Result<(), SqlError> {
-        match tokio::time::timeout(bound, self.run(sql)).await {
+    pub async fn run_within(&mut self, sql: &str, timeout: Duration) -> Result<(), SqlError> {
+        match tokio::time::timeout(timeout, self.run(sql)).await {
             Ok(result) => result,
-            Err(_) => Err(SqlError::Unknown(format!("no response within {bound:?}"))),
+            Err(_) => Err(SqlError::Unknown(format!("no response within {timeout:?}"))),
         }
     }
 
@@ -168,16 +170,16 @@ impl Sql {
         id.ok_or_else(|| SqlError::Unknown(format!("no last insert ID returned by {sql}")))
     }
 
-    /// Executes a `LOAD DATA LOCAL INFILE` statement, sending `pieces` as the file's contents.
+    /// Executes a `LOAD DATA LOCAL INFILE` statement, sending `chunks` as the file's contents.
     ///
     /// # Errors
     /// If the server returns an error or the outcome is unknown.
-    pub async fn load(
+    pub async fn load_data(
         &mut self,
         sql: &str,
-        pieces: impl Stream<Item = Bytes> + Send + 'static,
+        chunks: impl Stream<Item = Bytes> + Send + 'static,
     ) -> Result<(), SqlError> {
-        let file: InfileData = pieces.map(Ok).boxed();
+        let file: InfileData = chunks.map(Ok).boxed();
         // `mysql_async` requires a `Sync` future, but the stream is only `Send`.
         let file = Mutex::new(file);
         self.connection.set_infile_handler(async move {
@@ -195,7 +197,7 @@ impl Sql {
         let rows: Vec<Row> = self.connection.query(sql).await?;
         Ok(rows
             .into_iter()
-            .map(|row| row.unwrap().iter().map(text).collect())
+            .map(|row| row.unwrap().iter().map(value_to_string).collect())
             .collect())
     }
 
@@ -213,7 +215,7 @@ impl Sql {
     }
 }
 
-fn text(value: &mysql_async::Value) -> String {
+fn value_to_string(value: &mysql_async::Value) -> String {
     match value {
         mysql_async::Value::Bytes(bytes) => String::from_utf8_lossy(bytes).into_owned(),
         other => other.as_sql(true).trim_matches('\'').to_owned(),

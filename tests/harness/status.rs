@@ -9,13 +9,13 @@ use quorate_types::NodeId;
 use serde_json::Value;
 
 use crate::cluster::Cluster;
-use crate::machine::eventually;
+use crate::polling::eventually;
 
 /// The JSON response of a node's `/api/status` endpoint. Indexing a missing field yields null.
 #[derive(Clone, Debug)]
-pub struct Status(Value);
+pub struct ClusterStatus(Value);
 
-impl Status {
+impl ClusterStatus {
     pub(crate) fn parse(text: &str) -> Option<Self> {
         serde_json::from_str(text).ok().map(Self)
     }
@@ -35,7 +35,7 @@ impl Status {
 
     /// Returns true if the cluster has exactly `nodes` nodes, all healthy, including one primary
     /// and `learners` learners.
-    fn is_whole(&self, nodes: usize, learners: usize) -> bool {
+    fn is_healthy(&self, nodes: usize, learners: usize) -> bool {
         let count = |key: &str, value: &str| {
             let entries = self.nodes().iter();
             entries.filter(|node| node[key] == value).count()
@@ -49,7 +49,7 @@ impl Status {
     }
 }
 
-impl Index<&str> for Status {
+impl Index<&str> for ClusterStatus {
     type Output = Value;
 
     fn index(&self, field: &str) -> &Value {
@@ -57,7 +57,7 @@ impl Index<&str> for Status {
     }
 }
 
-impl fmt::Display for Status {
+impl fmt::Display for ClusterStatus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)
     }
@@ -65,7 +65,7 @@ impl fmt::Display for Status {
 
 impl Cluster {
     /// Returns the status that each reachable node reports.
-    pub async fn statuses(&self) -> BTreeMap<NodeId, Status> {
+    pub async fn statuses(&self) -> BTreeMap<NodeId, ClusterStatus> {
         let mut statuses = BTreeMap::new();
         for (id, node) in &self.nodes {
             if let Some(status) = node.status().await {
@@ -80,11 +80,11 @@ impl Cluster {
     ///
     /// # Errors
     /// If the cluster is not healthy. The error lists the status of each reachable node.
-    pub async fn look_whole(&self) -> Result<(), String> {
+    pub async fn check_healthy(&self) -> Result<(), String> {
         let statuses = self.statuses().await;
         let (nodes, learners) = (self.nodes.len(), self.learners.len());
         let mut all = statuses.values();
-        if statuses.len() == nodes && all.all(|status| status.is_whole(nodes, learners)) {
+        if statuses.len() == nodes && all.all(|status| status.is_healthy(nodes, learners)) {
             return Ok(());
         }
         let lines = statuses
@@ -98,17 +98,20 @@ impl Cluster {
     ///
     /// # Panics
     /// If the wait times out.
-    pub async fn wait_until_whole(&self, bound: Duration) {
+    pub async fn wait_until_healthy(&self, timeout: Duration) {
         let mut lines = String::new();
-        let whole = eventually(bound, async || match self.look_whole().await {
+        let healthy = eventually(timeout, async || match self.check_healthy().await {
             Ok(()) => true,
-            Err(said) => {
-                lines = said;
+            Err(report) => {
+                lines = report;
                 false
             }
         });
-        let whole = whole.await;
-        assert!(whole, "the cluster is not healthy after {bound:?}: {lines}");
+        let healthy = healthy.await;
+        assert!(
+            healthy,
+            "the cluster is not healthy after {timeout:?}: {lines}"
+        );
     }
 
     /// Waits until a node reports `role` with a status message that contains `text`, and returns
@@ -121,22 +124,22 @@ impl Cluster {
         id: NodeId,
         role: &str,
         text: &str,
-        bound: Duration,
+        timeout: Duration,
     ) -> String {
         let mut message = String::new();
         let mut last = None;
-        let there = eventually(bound, async || {
+        let reached = eventually(timeout, async || {
             last = self.node(id).status().await;
             let Some(status) = &last else { return false };
-            let own = status.node(id);
-            message = own["message"].as_str().unwrap_or_default().to_owned();
-            own["role"] == role && message.contains(text)
+            let entry = status.node(id);
+            message = entry["message"].as_str().unwrap_or_default().to_owned();
+            entry["role"] == role && message.contains(text)
         })
         .await;
-        let own = last.as_ref().map(|status| status.node(id));
+        let entry = last.as_ref().map(|status| status.node(id));
         assert!(
-            there,
-            "node {id} did not report role {role} with message `{text}` within {bound:?}: {own:?}"
+            reached,
+            "node {id} did not report role {role} with message `{text}` within {timeout:?}: {entry:?}"
         );
         message
     }
@@ -160,8 +163,8 @@ impl Cluster {
     ///
     /// # Panics
     /// If the wait times out.
-    pub async fn wait_for_primary(&self, bound: Duration) -> NodeId {
-        self.wait_for_primary_among(&self.ids(), bound).await
+    pub async fn wait_for_primary(&self, timeout: Duration) -> NodeId {
+        self.wait_for_primary_among(&self.ids(), timeout).await
     }
 
     /// Waits until one of `nodes` reports itself as the primary, and returns it.
@@ -172,9 +175,9 @@ impl Cluster {
     ///
     /// # Panics
     /// If the wait times out.
-    pub async fn wait_for_primary_among(&self, nodes: &[NodeId], bound: Duration) -> NodeId {
+    pub async fn wait_for_primary_among(&self, nodes: &[NodeId], timeout: Duration) -> NodeId {
         let mut primary = None;
-        eventually(bound, async || {
+        eventually(timeout, async || {
             primary = self.primary_among(nodes).await;
             primary.is_some()
         })
@@ -188,19 +191,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cluster_is_whole_with_one_primary_and_healthy_replicas() {
+    fn healthy_requires_one_primary_and_healthy_replicas() {
         let status = |second: &str| {
             let text = format!(
                 r#"{{"primary": 1, "nodes": [{{"id": 1, "role": "primary", "healthy": true}}, {second}]}}"#
             );
-            Status::parse(&text).expect("failed to parse the status JSON")
+            ClusterStatus::parse(&text).expect("failed to parse the status JSON")
         };
-        let whole = status(r#"{"id": 2, "role": "replica", "raft": "learner", "healthy": true}"#);
-        assert!(whole.is_whole(2, 1));
-        assert!(!whole.is_whole(2, 0) && !whole.is_whole(3, 1));
-        assert_eq!(whole.node(NodeId(2))["role"], "replica");
-        assert_eq!(whole.node(NodeId(3))["role"], Value::Null);
-        let ill = status(r#"{"id": 2, "role": "replica", "healthy": false}"#);
-        assert!(!ill.is_whole(2, 0));
+        let healthy = status(r#"{"id": 2, "role": "replica", "raft": "learner", "healthy": true}"#);
+        assert!(healthy.is_healthy(2, 1));
+        assert!(!healthy.is_healthy(2, 0) && !healthy.is_healthy(3, 1));
+        assert_eq!(healthy.node(NodeId(2))["role"], "replica");
+        assert_eq!(healthy.node(NodeId(3))["role"], Value::Null);
+        let unhealthy = status(r#"{"id": 2, "role": "replica", "healthy": false}"#);
+        assert!(!unhealthy.is_healthy(2, 0));
     }
 }

@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use quorate_mysqld::PackageTree;
 
-use crate::tools;
+use crate::external_tools;
 
 /// The connection options and workload size for sysbench runs.
 #[derive(Clone, Debug)]
 pub struct Sysbench {
-    tree: PackageTree,
+    package: PackageTree,
     /// The `--mysql-…` connection options.
-    connect: Vec<String>,
+    connection_args: Vec<String>,
     pub tables: u32,
     pub table_size: u32,
     pub threads: u32,
@@ -39,11 +39,11 @@ impl SysbenchReport {
     #[must_use]
     pub fn percentile_ms(&self, percent: f64) -> f64 {
         let total: u64 = self.latencies.iter().map(|(_, count)| count).sum();
-        let wanted = total as f64 * percent / 100.0;
-        let mut seen = 0;
+        let threshold = total as f64 * percent / 100.0;
+        let mut cumulative = 0;
         for (milliseconds, count) in &self.latencies {
-            seen += count;
-            if seen as f64 >= wanted {
+            cumulative += count;
+            if cumulative as f64 >= threshold {
                 return *milliseconds;
             }
         }
@@ -86,10 +86,10 @@ impl SysbenchReport {
 }
 
 impl Sysbench {
-    async fn new(connect: Vec<String>) -> Self {
+    async fn new(connection_args: Vec<String>) -> Self {
         Self {
-            tree: tools::debian_tool("sysbench").await,
-            connect,
+            package: external_tools::debian_tool("sysbench").await,
+            connection_args,
             tables: 4,
             table_size: 1000,
             threads: 8,
@@ -98,7 +98,7 @@ impl Sysbench {
 
     /// Configures sysbench to connect to a loopback port as the `app` user, with the `app`
     /// database.
-    pub async fn port(port: u16) -> Self {
+    pub async fn for_port(port: u16) -> Self {
         Self::new(vec![
             "--mysql-host=127.0.0.1".to_owned(),
             format!("--mysql-port={port}"),
@@ -114,34 +114,42 @@ impl Sysbench {
     ///
     /// # Panics
     /// If sysbench cannot be started.
-    pub fn start(&self, script: &str, step: &str, more: &[String], log: &Path) -> Running {
+    pub fn start(
+        &self,
+        script: &str,
+        step: &str,
+        extra_args: &[String],
+        log: &Path,
+    ) -> SysbenchProcess {
         let file = File::create(log).expect("failed to create the sysbench log");
-        let mut command: Command = self.tree.tool("sysbench");
+        let mut command: Command = self.package.tool("sysbench");
         command
             // Pass the full path, because sysbench resolves a bare name in the system-wide
             // installation directory.
             .arg(
-                self.tree
+                self.package
                     .root()
                     .join("usr/share/sysbench")
                     .join(format!("{script}.lua")),
             )
-            .args(&self.connect)
+            .args(&self.connection_args)
             .args([
                 format!("--tables={}", self.tables),
                 format!("--table-size={}", self.table_size),
                 format!("--threads={}", self.threads),
             ])
-            .args(more)
+            .args(extra_args)
             .arg(step)
             .stdin(Stdio::null())
-            .stdout(Stdio::from(file.try_clone().expect("failed to clone the file handle")))
+            .stdout(Stdio::from(
+                file.try_clone().expect("failed to clone the file handle"),
+            ))
             .stderr(Stdio::from(file));
         let child = tokio::process::Command::from(command)
             .kill_on_drop(true)
             .spawn()
             .expect("failed to start sysbench");
-        Running {
+        SysbenchProcess {
             child,
             log: log.to_owned(),
         }
@@ -159,33 +167,33 @@ impl Sysbench {
         let running = one_per_table.start(script, "prepare", &[], log);
         let (status, text) = running.finish(Duration::from_secs(60)).await;
         // sysbench exits successfully even if one of its threads failed.
-        let fine = status.success() && !text.contains("FATAL");
-        assert!(fine, "sysbench prepare failed: {text}");
+        let succeeded = status.success() && !text.contains("FATAL");
+        assert!(succeeded, "sysbench prepare failed: {text}");
     }
 
-    /// Starts a benchmark run that lasts for `length`. sysbench exits early if it loses a
+    /// Starts a benchmark run that lasts for `duration`. sysbench exits early if it loses a
     /// connection.
     #[must_use]
-    pub fn run(&self, script: &str, length: Duration, log: &Path) -> Running {
-        let more = [
-            format!("--time={}", length.as_secs()),
+    pub fn run(&self, script: &str, duration: Duration, log: &Path) -> SysbenchProcess {
+        let extra_args = [
+            format!("--time={}", duration.as_secs()),
             "--events=0".to_owned(),
             "--histogram=on".to_owned(),
             "--report-interval=1".to_owned(),
         ];
-        self.start(script, "run", &more, log)
+        self.start(script, "run", &extra_args, log)
     }
 }
 
 /// A running sysbench process.
 #[derive(Debug)]
-pub struct Running {
+pub struct SysbenchProcess {
     child: tokio::process::Child,
     log: PathBuf,
 }
 
-impl Running {
-    pub fn has_ended(&mut self) -> bool {
+impl SysbenchProcess {
+    pub fn has_exited(&mut self) -> bool {
         !matches!(self.child.try_wait(), Ok(None))
     }
 
@@ -193,13 +201,13 @@ impl Running {
     ///
     /// # Panics
     /// If the wait times out.
-    pub async fn finish(mut self, bound: Duration) -> (ExitStatus, String) {
-        let waited = tokio::time::timeout(bound, self.child.wait()).await;
+    pub async fn finish(mut self, timeout: Duration) -> (ExitStatus, String) {
+        let result = tokio::time::timeout(timeout, self.child.wait()).await;
         let text = std::fs::read(&self.log).unwrap_or_default();
         let text = String::from_utf8_lossy(&text).into_owned();
-        match waited {
+        match result {
             Ok(status) => (status.expect("failed to wait for sysbench"), text),
-            Err(_) => panic!("sysbench did not exit within {bound:?}: {text}"),
+            Err(_) => panic!("sysbench did not exit within {timeout:?}: {text}"),
         }
     }
 
@@ -207,8 +215,8 @@ impl Running {
     ///
     /// # Panics
     /// If sysbench fails or the wait times out.
-    pub async fn report(self, bound: Duration) -> SysbenchReport {
-        let (status, text) = self.finish(bound).await;
+    pub async fn report(self, timeout: Duration) -> SysbenchReport {
+        let (status, text) = self.finish(timeout).await;
         assert!(status.success(), "sysbench failed with {status}: {text}");
         SysbenchReport::parse(&text)
     }
@@ -219,7 +227,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_report_is_read() {
+    fn parses_report() {
         let text = "\
        value  ------------- distribution ------------- count
        2.482 |**                                       20
@@ -232,14 +240,14 @@ SQL statistics:
     reconnects:                          16     (15.92 per sec.)
 ";
         let report = SysbenchReport::parse(text);
-        let wanted = SysbenchReport {
+        let expected = SysbenchReport {
             transactions: 100,
             transactions_per_second: 99.51,
             errors_ignored: 8,
             reconnects: 16,
             latencies: vec![(2.482, 20), (4.910, 79), (11.0, 1)],
         };
-        assert_eq!(report, wanted);
+        assert_eq!(report, expected);
         assert_eq!(report.percentile_ms(50.0), 4.910);
         assert_eq!(report.percentile_ms(99.9), 11.0);
     }

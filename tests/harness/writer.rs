@@ -9,18 +9,18 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use crate::machine::eventually;
-use crate::sql::{Sql, SqlError};
+use crate::polling::eventually;
+use crate::sql::{SqlClient, SqlError};
 
 /// The outcome of each row that the writers tried to insert, by row ID, and the timing of the
 /// successful inserts.
 #[derive(Clone, Debug, Default)]
-pub struct Outcomes {
+pub struct WriteOutcomes {
     pub acknowledged: BTreeSet<u64>,
     /// Rows for which the client received neither OK nor a server error. They may or may not exist.
     pub unknown: BTreeSet<u64>,
     /// Rows for which the server returned an error.
-    pub refused: BTreeSet<u64>,
+    pub rejected: BTreeSet<u64>,
     /// The arrival time of each acknowledgement, in order.
     pub acknowledged_at: Vec<Instant>,
     /// The time at which each acknowledged statement was sent, in the same order as
@@ -30,7 +30,7 @@ pub struct Outcomes {
     pub reconnects: u64,
 }
 
-impl Outcomes {
+impl WriteOutcomes {
     /// Returns the longest interval between two consecutive acknowledgements.
     #[must_use]
     pub fn longest_gap(&self) -> Duration {
@@ -41,13 +41,13 @@ impl Outcomes {
             .unwrap_or_default()
     }
 
-    /// Returns the time from `moment` to the first acknowledgement of a statement that was sent
-    /// after `moment`.
+    /// Returns the time from `since` to the first acknowledgement of a statement that was sent
+    /// after `since`.
     #[must_use]
-    pub fn first_after(&self, moment: Instant) -> Option<Duration> {
+    pub fn first_commit_after(&self, since: Instant) -> Option<Duration> {
         let mut commits = self.sent_at.iter().zip(&self.acknowledged_at);
-        let (_, acknowledged) = commits.find(|(sent, _)| **sent > moment)?;
-        Some(*acknowledged - moment)
+        let (_, acknowledged) = commits.find(|(sent, _)| **sent > since)?;
+        Some(*acknowledged - since)
     }
 }
 
@@ -56,23 +56,23 @@ impl Outcomes {
 const IDS_PER_CLIENT: u64 = 1_000_000;
 /// The number of IDs below a client's highest seen ID that a reader queries again. A row with an
 /// unknown outcome may commit late.
-const LOOK_BACK_IDS: u64 = 20;
-const READ_ONLY: u16 = 1290;
+const REREAD_IDS: u64 = 20;
+const ER_READ_ONLY: u16 = 1290;
 /// The pause between the statements of a throttled client, which leaves CPU and disk capacity for
 /// other work.
-const PAUSE: Duration = Duration::from_millis(20);
+const THROTTLE_PAUSE: Duration = Duration::from_millis(20);
 
 /// A group of clients that each insert rows with known IDs, one at a time, and reconnect after
 /// errors.
-pub struct Writer {
-    outcomes: Arc<Mutex<Outcomes>>,
+pub struct RowWriter {
+    outcomes: Arc<Mutex<WriteOutcomes>>,
     stop: tokio::sync::watch::Sender<bool>,
     tasks: Vec<JoinHandle<()>>,
 }
 
-impl Writer {
+impl RowWriter {
     /// The statement that creates the table for the rows. Run it before starting the writers.
-    pub const TABLE: &str =
+    pub const CREATE_TABLE: &str =
         "CREATE TABLE IF NOT EXISTS app.written (id BIGINT UNSIGNED PRIMARY KEY, note VARCHAR(64))";
 
     /// Starts `clients` writers. Client n connects to the n-th port and moves on to the next ports
@@ -80,25 +80,25 @@ impl Writer {
     /// separate range of row IDs.
     #[must_use]
     pub fn start(ports: Vec<u16>, clients: u64) -> Self {
-        Self::with_pauses(ports, clients, None)
+        Self::start_with_pause(ports, clients, None)
     }
 
     /// Starts writers that pause between statements, for tests that mainly wait for the servers. A
     /// test with three clones took 45 s with the pause and 69 s without.
     #[must_use]
-    pub fn steady(ports: Vec<u16>, clients: u64) -> Self {
-        Self::with_pauses(ports, clients, Some(PAUSE))
+    pub fn start_throttled(ports: Vec<u16>, clients: u64) -> Self {
+        Self::start_with_pause(ports, clients, Some(THROTTLE_PAUSE))
     }
 
-    fn with_pauses(ports: Vec<u16>, clients: u64, pause: Option<Duration>) -> Self {
-        let outcomes = Arc::new(Mutex::new(Outcomes::default()));
+    fn start_with_pause(ports: Vec<u16>, clients: u64, pause: Option<Duration>) -> Self {
+        let outcomes = Arc::new(Mutex::new(WriteOutcomes::default()));
         let (stop, stopped) = tokio::sync::watch::channel(false);
         let tasks = (0..clients)
             .map(|client| {
                 let (ports, outcomes, stopped) = (ports.clone(), outcomes.clone(), stopped.clone());
                 tokio::spawn(async move {
                     let ids = client * IDS_PER_CLIENT..(client + 1) * IDS_PER_CLIENT;
-                    write(ports, client as usize, ids, pause, &outcomes, &stopped).await;
+                    write_rows(ports, client as usize, ids, pause, &outcomes, &stopped).await;
                 })
             })
             .collect();
@@ -111,7 +111,7 @@ impl Writer {
 
     /// Returns a copy of the outcomes recorded so far.
     #[must_use]
-    pub fn so_far(&self) -> Outcomes {
+    pub fn snapshot(&self) -> WriteOutcomes {
         self.outcomes
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
@@ -122,16 +122,19 @@ impl Writer {
     ///
     /// # Panics
     /// If the wait times out.
-    pub async fn wait_for_more_than(&self, rows: usize, bound: Duration) {
-        let wrote = eventually(bound, async || self.so_far().acknowledged.len() > rows);
-        assert!(wrote.await, "timed out waiting for more than {rows} acknowledged rows");
+    pub async fn wait_for_more_than(&self, rows: usize, timeout: Duration) {
+        let reached = eventually(timeout, async || self.snapshot().acknowledged.len() > rows);
+        assert!(
+            reached.await,
+            "timed out waiting for more than {rows} acknowledged rows"
+        );
     }
 
     /// Stops the clients after their current statements, and returns all outcomes.
     ///
     /// # Panics
     /// If a client panicked.
-    pub async fn finish(self) -> Outcomes {
+    pub async fn finish(self) -> WriteOutcomes {
         self.stop.send_replace(true);
         for task in self.tasks {
             task.await.expect("a writer task panicked");
@@ -143,19 +146,19 @@ impl Writer {
     }
 }
 
-async fn write(
+async fn write_rows(
     ports: Vec<u16>,
-    home: usize,
+    preferred_index: usize,
     ids: impl Iterator<Item = u64>,
     pause: Option<Duration>,
-    outcomes: &Mutex<Outcomes>,
+    outcomes: &Mutex<WriteOutcomes>,
     stopped: &tokio::sync::watch::Receiver<bool>,
 ) {
-    let note = |change: &dyn Fn(&mut Outcomes)| {
+    let record = |change: &dyn Fn(&mut WriteOutcomes)| {
         change(&mut outcomes.lock().unwrap_or_else(PoisonError::into_inner))
     };
     let mut session = None;
-    let mut at = home;
+    let mut port_index = preferred_index;
     for id in ids {
         let mut sql = loop {
             if *stopped.borrow() {
@@ -164,12 +167,12 @@ async fn write(
             if let Some(sql) = session.take() {
                 break sql;
             }
-            match Sql::port(ports[at % ports.len()]).await {
+            match SqlClient::connect(ports[port_index % ports.len()]).await {
                 Ok(sql) => {
-                    note(&|outcomes| outcomes.reconnects += 1);
+                    record(&|outcomes| outcomes.reconnects += 1);
                     break sql;
                 }
-                Err(_) => at += 1,
+                Err(_) => port_index += 1,
             }
             tokio::time::sleep(Duration::from_millis(5)).await;
         };
@@ -177,7 +180,7 @@ async fn write(
         let sent = Instant::now();
         match sql.run_within(&insert, Duration::from_secs(20)).await {
             Ok(()) => {
-                note(&|outcomes| {
+                record(&|outcomes| {
                     outcomes.acknowledged.insert(id);
                     outcomes.sent_at.push(sent);
                     outcomes.acknowledged_at.push(Instant::now());
@@ -185,17 +188,21 @@ async fn write(
                 session = Some(sql);
             }
             Err(SqlError::Server { code, .. }) => {
-                note(&|outcomes| {
-                    outcomes.refused.insert(id);
+                record(&|outcomes| {
+                    outcomes.rejected.insert(id);
                 });
                 // Like a multi-host connector, move on to the next port if this one is read-only.
-                at = if code == READ_ONLY { at + 1 } else { home };
+                port_index = if code == ER_READ_ONLY {
+                    port_index + 1
+                } else {
+                    preferred_index
+                };
             }
             Err(SqlError::Unknown(_)) => {
-                note(&|outcomes| {
+                record(&|outcomes| {
                     outcomes.unknown.insert(id);
                 });
-                at = home;
+                port_index = preferred_index;
             }
         }
         if let Some(pause) = pause {
@@ -206,31 +213,31 @@ async fn write(
 
 /// An endpoint that a reader polls: a TCP port on loopback, or a server's Unix socket.
 #[derive(Clone, Debug)]
-enum Place {
+enum ReadTarget {
     Port(u16),
     Socket(PathBuf),
 }
 
 /// A group of clients that poll ports and server sockets, and record the ID of every row that they
 /// ever read.
-pub struct Reader {
+pub struct RowReader {
     seen: Arc<Mutex<BTreeSet<u64>>>,
     stop: tokio::sync::watch::Sender<bool>,
     tasks: Vec<JoinHandle<()>>,
 }
 
-impl Reader {
+impl RowReader {
     #[must_use]
     pub fn start(ports: &[u16], sockets: &[PathBuf]) -> Self {
         let seen = Arc::new(Mutex::new(BTreeSet::new()));
         let (stop, stopped) = tokio::sync::watch::channel(false);
-        let places = ports
+        let targets = ports
             .iter()
             .copied()
-            .map(Place::Port)
-            .chain(sockets.iter().cloned().map(Place::Socket));
-        let tasks = places
-            .map(|place| tokio::spawn(read(place, seen.clone(), stopped.clone())))
+            .map(ReadTarget::Port)
+            .chain(sockets.iter().cloned().map(ReadTarget::Socket));
+        let tasks = targets
+            .map(|target| tokio::spawn(poll_rows(target, seen.clone(), stopped.clone())))
             .collect();
         Self { seen, stop, tasks }
     }
@@ -251,21 +258,21 @@ impl Reader {
     }
 }
 
-async fn read(
-    place: Place,
+async fn poll_rows(
+    target: ReadTarget,
     seen: Arc<Mutex<BTreeSet<u64>>>,
     stopped: tokio::sync::watch::Receiver<bool>,
 ) {
-    let mut session: Option<Sql> = None;
+    let mut session: Option<SqlClient> = None;
     // The highest ID seen for each client, so that a poll fetches only recent rows.
     let mut highest: Vec<u64> = Vec::new();
     while !*stopped.borrow() {
         let mut sql = match session.take() {
             Some(sql) => sql,
             None => {
-                let opened = match &place {
-                    Place::Port(port) => Sql::port(*port).await,
-                    Place::Socket(path) => Sql::socket(path).await,
+                let opened = match &target {
+                    ReadTarget::Port(port) => SqlClient::connect(*port).await,
+                    ReadTarget::Socket(path) => SqlClient::connect_root(path).await,
                 };
                 let Ok(sql) = opened else {
                     tokio::time::sleep(Duration::from_millis(20)).await;
@@ -274,9 +281,9 @@ async fn read(
                 sql
             }
         };
-        let select = new_rows(&highest);
-        let answer = tokio::time::timeout(Duration::from_secs(5), sql.rows(&select)).await;
-        if let Ok(Ok(rows)) = answer {
+        let select = new_rows_query(&highest);
+        let result = tokio::time::timeout(Duration::from_secs(5), sql.rows(&select)).await;
+        if let Ok(Ok(rows)) = result {
             let ids: Vec<u64> = rows.iter().filter_map(|row| row[0].parse().ok()).collect();
             for id in &ids {
                 let client = (id / IDS_PER_CLIENT) as usize;
@@ -296,13 +303,13 @@ async fn read(
 
 /// Returns a query for the recent rows of each client in `highest`, and for all rows of the other
 /// clients.
-fn new_rows(highest: &[u64]) -> String {
+fn new_rows_query(highest: &[u64]) -> String {
     use std::fmt::Write as _;
-    let unknown = highest.len() as u64 * IDS_PER_CLIENT;
-    let mut select = format!("SELECT id FROM app.written WHERE id >= {unknown}");
+    let first_unseen_id = highest.len() as u64 * IDS_PER_CLIENT;
+    let mut select = format!("SELECT id FROM app.written WHERE id >= {first_unseen_id}");
     for (client, highest) in (0u64..).zip(highest) {
         let first = client * IDS_PER_CLIENT;
-        let from = first.max(highest.saturating_sub(LOOK_BACK_IDS));
+        let from = first.max(highest.saturating_sub(REREAD_IDS));
         let end = first + IDS_PER_CLIENT;
         write!(select, " OR id >= {from} AND id < {end}").expect("writing to a String cannot fail");
     }

@@ -10,21 +10,21 @@ mod verify_command;
 
 use std::time::Duration;
 
-use quorate_tests::{Cluster, Options};
+use quorate_tests::{Cluster, ClusterOptions};
 use quorate_types::NodeId;
 
-use crate::PROGRAM;
+use crate::BINARY;
 
 const TIMEOUT: Duration = Duration::from_secs(90);
 const CHECK_DISABLED: &str = "[verify]\nevery_s = 0\n";
 
 async fn start(name: &str, nodes: u64, config: &str) -> (Cluster, NodeId) {
-    let options = Options {
+    let options = ClusterOptions {
         nodes,
         config: config.to_owned(),
-        ..Options::default()
+        ..ClusterOptions::default()
     };
-    let cluster = Cluster::start(name, PROGRAM, options).await;
+    let cluster = Cluster::start(name, BINARY, options).await;
     let primary = cluster.wait_for_primary(TIMEOUT).await;
     (cluster, primary)
 }

@@ -7,23 +7,30 @@ mod unreplayable;
 
 use std::time::Duration;
 
-use quorate_tests::{Cluster, Signal, Sql, eventually};
+use quorate_tests::{Cluster, Signal, SqlClient, eventually};
 use quorate_types::{GtidSet, NodeId};
 
 const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Returns the set of accepted GTIDs according to `node`.
-async fn accepted(cluster: &Cluster, node: NodeId) -> Option<GtidSet> {
+async fn accepted_gtids(cluster: &Cluster, node: NodeId) -> Option<GtidSet> {
     let status = cluster.node(node).status().await?;
     status["committed"]["gtid_set"].as_str()?.parse().ok()
 }
 
 /// Commits the open transaction of `session`, and kills the primary after the Raft log has accepted
 /// the transaction but before the storage engine commits it.
-async fn kill_primary_during_commit(cluster: &mut Cluster, primary: NodeId, mut session: Sql) {
+async fn kill_primary_during_commit(
+    cluster: &mut Cluster,
+    primary: NodeId,
+    mut session: SqlClient,
+) {
     const CAPTURED: &str = "quorate_captured_transactions_total";
     let node = cluster.node(primary);
-    let accepted_before = accepted(cluster, primary).await.expect("status").count();
+    let accepted_before = accepted_gtids(cluster, primary)
+        .await
+        .expect("status")
+        .count();
     let captured_before = node.metric(CAPTURED).await.expect("metric");
     let signal_followers = |signal| {
         for id in cluster.others(primary) {
@@ -40,7 +47,7 @@ async fn kill_primary_during_commit(cluster: &mut Cluster, primary: NodeId, mut 
     node.signal_mysqld(Signal::STOP);
     signal_followers(Signal::CONT);
     let is_accepted = eventually(TIMEOUT, async || {
-        accepted(cluster, primary)
+        accepted_gtids(cluster, primary)
             .await
             .is_some_and(|set| set.count() > accepted_before)
     });
@@ -74,7 +81,7 @@ async fn kill_primary_with_unaccepted(cluster: &mut Cluster, primary: NodeId, st
 /// Waits until a statement succeeds through the read-write port of `node`.
 async fn assert_writes_resume(cluster: &Cluster, node: NodeId) {
     let resumed = eventually(TIMEOUT, async || {
-        let Ok(mut sql) = Sql::port(cluster.node(node).ports.read_write).await else {
+        let Ok(mut sql) = SqlClient::connect(cluster.node(node).ports.read_write).await else {
             return false;
         };
         let statement = "CREATE TABLE IF NOT EXISTS app.resumed (id INT PRIMARY KEY)";
@@ -82,5 +89,9 @@ async fn assert_writes_resume(cluster: &Cluster, node: NodeId) {
             .await
             .is_ok()
     });
-    assert!(resumed.await, "writes did not resume: {:?}", cluster.look_whole().await);
+    assert!(
+        resumed.await,
+        "writes did not resume: {:?}",
+        cluster.check_healthy().await
+    );
 }

@@ -8,7 +8,7 @@ mod schema_change;
 
 use std::time::Duration;
 
-use quorate_tests::Writer;
+use quorate_tests::RowWriter;
 
 /// Fragments of the warnings and errors that an upgrade may log.
 ///
@@ -24,7 +24,7 @@ const EXPECTED_WARNINGS: &[&str] = &[
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Waits until the writer has committed some more rows.
-async fn wait_for_commits(writer: &Writer) {
-    let rows = writer.so_far().acknowledged.len();
+async fn wait_for_commits(writer: &RowWriter) {
+    let rows = writer.snapshot().acknowledged.len();
     writer.wait_for_more_than(rows + 20, TIMEOUT).await;
 }

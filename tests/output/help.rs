@@ -5,7 +5,7 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 
-use crate::{PROGRAM, assert_snapshot};
+use crate::{BINARY, assert_snapshot};
 
 /// The top-level command, and the hidden commands that its help does not list.
 const ROOTS: [&str; 3] = ["quorate", "quorate exec-server", "quorate manual"];
@@ -13,7 +13,7 @@ const ROOTS: [&str; 3] = ["quorate", "quorate exec-server", "quorate manual"];
 /// Returns the `--help` output of a command. The environment is cleared because it affects the line
 /// width, the colours and the values shown for variables.
 fn help(command: &str) -> String {
-    let output = Command::new(PROGRAM)
+    let output = Command::new(BINARY)
         .arg0("quorate")
         .args(command.split(' ').skip(1))
         .arg("--help")

@@ -7,7 +7,7 @@ mod help;
 mod status;
 
 /// The `quorate` binary under test.
-const PROGRAM: &str = env!("CARGO_BIN_EXE_quorate-under-test");
+const BINARY: &str = env!("CARGO_BIN_EXE_quorate-under-test");
 
 /// Compares `text` with `snapshots/<group>/<name>.snap`.
 fn assert_snapshot(group: &str, name: &str, text: &str) {

@@ -4,14 +4,14 @@
 
 use quorate_tests::{healthy_view, status_output};
 use quorate_types::{
-    ClusterView, FollowingView, HeldUp, KeptCut, LogIndex, NodeId, NodeView, Role, Safety,
-    TableChange,
+    ClusterView, DiscardedTransactions, FaultTolerance, FollowStatus, LogIndex, NodeId, NodeView,
+    OutdatedNode, Role, SchemaChangeProgress,
 };
 
-use crate::{PROGRAM, assert_snapshot};
+use crate::{BINARY, assert_snapshot};
 
 async fn assert_status(name: &str, view: &ClusterView) {
-    assert_snapshot("status", name, &status_output(PROGRAM, view, &[]).await);
+    assert_snapshot("status", name, &status_output(BINARY, view, &[]).await);
 }
 
 fn node(view: &mut ClusterView, id: u64) -> &mut NodeView {
@@ -32,7 +32,7 @@ fn set_role(view: &mut ClusterView, id: u64, role: Role) {
 
 /// Marks the cluster as unable to survive another failure. `no_writes` is empty if it still accepts writes.
 fn set_at_risk(view: &mut ClusterView, no_writes: &str, reason: &str) {
-    view.safety = Some(Safety {
+    view.safety = Some(FaultTolerance {
         survives: 0,
         survives_at_best: 1,
         reasons: vec![reason.to_owned()],
@@ -94,11 +94,11 @@ async fn slow_failover() {
 #[tokio::test]
 async fn following() {
     let mut view = healthy_view();
-    node(&mut view, 1).following = Some(FollowingView {
+    node(&mut view, 1).following = Some(FollowStatus {
         source: "old-primary:3306".to_owned(),
         lag_transactions: 12,
         lag_ms: 2500,
-        ..FollowingView::default()
+        ..FollowStatus::default()
     });
     assert_status("following", &view).await;
 }
@@ -110,7 +110,7 @@ async fn repair() {
     set_at_risk(&mut view, "", "node 3 is being cloned");
     node(&mut view, 2).differs = vec!["app.orders".to_owned(), "app.users".to_owned()];
     node(&mut view, 3).message = "cloning from node 1".to_owned();
-    node(&mut view, 3).kept_cuts.push(KeptCut {
+    node(&mut view, 3).kept_cuts.push(DiscardedTransactions {
         at_ms: 1_700_000_000_000,
         name: "1700000000000".to_owned(),
         bytes: 4096,
@@ -122,13 +122,13 @@ async fn repair() {
 async fn online_schema_change() {
     let mut view = healthy_view();
     let primary = node(&mut view, 1);
-    primary.table_change = Some(TableChange {
+    primary.table_change = Some(SchemaChangeProgress {
         table: "app.orders".to_owned(),
         change: "ADD note TEXT".to_owned(),
         rows: 250_000,
         rows_in_all: 1_000_000,
         doing: "copies rows".to_owned(),
-        ..TableChange::default()
+        ..SchemaChangeProgress::default()
     });
     let pinned_sessions = [("named lock", 1), ("temporary table", 2)];
     let pinned_sessions = pinned_sessions.map(|(reason, count)| (reason.to_owned(), count));
@@ -163,7 +163,7 @@ async fn rolling_upgrade_with_witness_and_learner() {
     node(&mut view, 3).role = Role::Witness;
     node(&mut view, 3).mysql_address.clear();
     node(&mut view, 2).program_version = NodeView::OLDEST_PROGRAM.to_owned();
-    let outdated = HeldUp {
+    let outdated = OutdatedNode {
         features: vec!["backups".to_owned()],
         why: "node 2 must be upgraded to enable backups".to_owned(),
     };

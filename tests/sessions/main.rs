@@ -4,25 +4,25 @@
 //! them on a standalone reference server. Each session must get the same responses from both, or an
 //! error that reports the loss of its connection or transaction. See docs/develop/testing.md.
 
-mod answer;
-mod bare;
 mod client;
-mod hunt;
-mod judge;
-mod play;
+mod compare;
+mod fixtures;
+mod lock_waits;
+mod minimize;
+mod mysql_suite;
+mod reference_server;
+mod response;
+mod runner;
 mod script;
-mod shorten;
-mod stage;
+mod script_format;
 mod statements;
-mod suite;
-mod waits;
-mod written;
+mod testbed;
 
 fn main() -> std::process::ExitCode {
     // This binary also acts as `quorate` for the nodes of the cluster, so that one build is enough.
     let first = std::env::args().nth(1);
     match first.is_some_and(|first| !first.starts_with('-')) {
         true => quorate::main(),
-        false => hunt::main(),
+        false => runner::main(),
     }
 }

@@ -4,16 +4,16 @@ use std::fmt;
 
 /// Placeholder in SQL text for the session's slot number. It gives concurrent sessions separate
 /// schemas and lock names.
-pub(crate) const PLACE: char = '~';
+pub(crate) const SLOT_PLACEHOLDER: char = '~';
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Value {
+pub(crate) enum ParameterValue {
     Null,
     Integer(i64),
     Text(String),
 }
 
-impl fmt::Display for Value {
+impl fmt::Display for ParameterValue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Null => write!(f, "NULL"),
@@ -26,7 +26,7 @@ impl fmt::Display for Value {
 /// One command of a script. Prepared statements are identified by a script-local number instead of
 /// the server's id.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Step {
+pub(crate) enum ScriptStep {
     Query(String),
     Use(String),
     Ping,
@@ -34,27 +34,29 @@ pub(crate) enum Step {
     /// `COM_CHANGE_USER` with a user name and a default database. The user must have no password.
     ChangeUser(String, String),
     Prepare(u8, String),
-    Execute(u8, Vec<Value>),
+    Execute(u8, Vec<ParameterValue>),
     ResetStatement(u8),
     Close(u8),
 }
 
-impl Step {
+impl ScriptStep {
     /// Returns this step with the slot placeholder replaced by `slot`.
-    pub(crate) fn at(&self, place: usize) -> Self {
-        let put = |text: &String| text.replace(PLACE, &place.to_string());
+    pub(crate) fn for_slot(&self, slot: usize) -> Self {
+        let substitute = |text: &String| text.replace(SLOT_PLACEHOLDER, &slot.to_string());
         match self {
-            Self::Query(text) => Self::Query(put(text)),
-            Self::Use(database) => Self::Use(put(database)),
-            Self::ChangeUser(user, database) => Self::ChangeUser(user.clone(), put(database)),
-            Self::Prepare(name, text) => Self::Prepare(*name, put(text)),
+            Self::Query(text) => Self::Query(substitute(text)),
+            Self::Use(database) => Self::Use(substitute(database)),
+            Self::ChangeUser(user, database) => {
+                Self::ChangeUser(user.clone(), substitute(database))
+            }
+            Self::Prepare(name, text) => Self::Prepare(*name, substitute(text)),
             other => other.clone(),
         }
     }
 
     /// Returns whether this step reads the diagnostics or row counts of the previous command.
-    pub(crate) fn looks_back(&self) -> bool {
-        const WORDS: [&str; 6] = [
+    pub(crate) fn reads_diagnostics(&self) -> bool {
+        const KEYWORDS: [&str; 6] = [
             "WARNINGS",
             "ERRORS",
             "DIAGNOSTICS",
@@ -64,11 +66,11 @@ impl Step {
         ];
         self.to_string()
             .split_once(' ')
-            .is_some_and(|(_, text)| WORDS.iter().any(|word| text.contains(word)))
+            .is_some_and(|(_, text)| KEYWORDS.iter().any(|keyword| text.contains(keyword)))
     }
 }
 
-impl fmt::Display for Step {
+impl fmt::Display for ScriptStep {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Query(text) => write!(f, "query: {text}"),
@@ -91,36 +93,36 @@ impl fmt::Display for Step {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Script {
     /// Additional MySQL capability flags that the client sets.
-    pub(crate) abilities: u32,
+    pub(crate) capabilities: u32,
     /// Whether the session connects to the read/write split port instead of the read-write port.
-    pub(crate) is_split: bool,
-    pub(crate) steps: Vec<Step>,
+    pub(crate) uses_split_port: bool,
+    pub(crate) steps: Vec<ScriptStep>,
     /// Whether the session keeps sending commands during a primary change, instead of waiting for
     /// it to finish.
-    pub(crate) is_restless: bool,
+    pub(crate) runs_during_change: bool,
     /// Indexes of the steps before which the primary changes, in ascending order.
-    pub(crate) changes: Vec<usize>,
+    pub(crate) primary_changes: Vec<usize>,
 }
 
 impl Script {
     /// Returns a copy without the `count` steps that start at `from`, with the primary changes
     /// moved accordingly.
-    pub(crate) fn without(&self, from: usize, count: usize) -> Self {
-        let mut less = self.clone();
-        less.steps.drain(from..from + count);
-        for change in &mut less.changes {
+    pub(crate) fn without_steps(&self, from: usize, count: usize) -> Self {
+        let mut shorter = self.clone();
+        shorter.steps.drain(from..from + count);
+        for change in &mut shorter.primary_changes {
             *change -= (*change).saturating_sub(from).min(count);
         }
-        less
+        shorter
     }
 }
 
 impl Script {
     /// Returns a signature that is equal for scripts that differ only in their numbers.
-    pub(crate) fn kind(&self) -> String {
+    pub(crate) fn signature(&self) -> String {
         let steps = self.steps.iter().map(ToString::to_string);
-        let words = steps.map(|step| step.chars().filter(|c| !c.is_ascii_digit()).collect());
-        words.collect::<Vec<String>>().join("; ")
+        let texts = steps.map(|step| step.chars().filter(|c| !c.is_ascii_digit()).collect());
+        texts.collect::<Vec<String>>().join("; ")
     }
 }
 
@@ -129,14 +131,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_change_stays_before_its_step() {
+    fn removing_steps_shifts_primary_changes() {
         let script = Script {
-            steps: vec![Step::Ping; 5],
-            changes: vec![1, 3],
+            steps: vec![ScriptStep::Ping; 5],
+            primary_changes: vec![1, 3],
             ..Script::default()
         };
-        assert_eq!(script.without(0, 1).changes, [0, 2]);
-        assert_eq!(script.without(2, 2).changes, [1, 2]);
-        assert_eq!(script.without(4, 1).changes, [1, 3]);
+        assert_eq!(script.without_steps(0, 1).primary_changes, [0, 2]);
+        assert_eq!(script.without_steps(2, 2).primary_changes, [1, 2]);
+        assert_eq!(script.without_steps(4, 1).primary_changes, [1, 3]);
     }
 }

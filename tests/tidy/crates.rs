@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 
 use serde_json::Value;
 
-use super::{nothing, root};
+use super::{assert_no_violations, repo_root};
 
 /// The layer of each workspace crate, named without the `quorate-` prefix. A crate may depend only
 /// on crates in lower layers.
@@ -30,7 +30,7 @@ const LAYERS: &[(&str, u8)] = &[
 ];
 
 /// Third-party packages that only the listed crates may depend on.
-const OWNED: &[(&str, &[&str])] = &[
+const RESTRICTED_PACKAGES: &[(&str, &[&str])] = &[
     ("sled", &["storage"]),
     ("openraft", &["consensus"]),
     ("openraft-rt", &["consensus"]),
@@ -44,10 +44,10 @@ const OWNED: &[(&str, &[&str])] = &[
 ];
 
 /// Restricted packages that any crate may still use as a dev-dependency.
-const FREE_IN_TESTS: &[&str] = &["criterion", "rcgen", "turmoil"];
+const ALLOWED_DEV_DEPENDENCIES: &[&str] = &["criterion", "rcgen", "turmoil"];
 
 /// The permissive licences that third-party packages may use.
-const LICENCES: &[&str] = &[
+const ALLOWED_LICENCES: &[&str] = &[
     "0BSD",
     "Apache-2.0",
     "Apache-2.0 WITH LLVM-exception",
@@ -69,11 +69,11 @@ const LICENCES: &[&str] = &[
 static METADATA: LazyLock<Value> = LazyLock::new(|| {
     let output = Command::new(env!("CARGO"))
         .args(["metadata", "--format-version=1", "--locked"])
-        .current_dir(root())
+        .current_dir(repo_root())
         .output()
         .expect("failed to run cargo metadata");
-    let errors = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "cargo metadata failed: {errors}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "cargo metadata failed: {stderr}");
     serde_json::from_slice(&output.stdout).expect("failed to parse the output of cargo metadata")
 });
 
@@ -81,18 +81,18 @@ fn packages() -> impl Iterator<Item = &'static Value> {
     METADATA["packages"].as_array().into_iter().flatten()
 }
 
-fn text(value: &'static Value) -> &'static str {
+fn as_text(value: &'static Value) -> &'static str {
     value.as_str().unwrap_or_default()
 }
 
 /// Returns the workspace's own packages, each with its name without the `quorate-` prefix.
-fn ours() -> impl Iterator<Item = (&'static str, &'static Value)> {
+fn workspace_packages() -> impl Iterator<Item = (&'static str, &'static Value)> {
     packages()
         .filter(|package| package["source"].is_null())
-        .map(|package| (short(text(&package["name"])), package))
+        .map(|package| (short_name(as_text(&package["name"])), package))
 }
 
-fn short(name: &str) -> &str {
+fn short_name(name: &str) -> &str {
     name.strip_prefix("quorate-").unwrap_or(name)
 }
 
@@ -109,108 +109,121 @@ fn dependencies(package: &'static Value) -> impl Iterator<Item = &'static Value>
 
 #[test]
 fn crates_use_lower_layers_only() {
-    let mut findings = Vec::new();
-    assert!(ours().count() > 10, "found too few workspace crates");
-    for (name, package) in ours() {
-        let Some(own) = layer(name) else {
-            findings.push(format!(
+    let mut violations = Vec::new();
+    assert!(
+        workspace_packages().count() > 10,
+        "found too few workspace crates"
+    );
+    for (name, package) in workspace_packages() {
+        let Some(own_layer) = layer(name) else {
+            violations.push(format!(
                 "{name}: the crate has no layer; assign one in this test and in the architecture guide"
             ));
             continue;
         };
         for dependency in dependencies(package).filter(|one| !one["path"].is_null()) {
-            let used = short(text(&dependency["name"]));
-            if layer(used).is_none_or(|used| used >= own) {
-                findings.push(format!(
-                    "{name} (layer {own}) depends on {used}, which is not in a lower layer"
+            let used = short_name(as_text(&dependency["name"]));
+            if layer(used).is_none_or(|used| used >= own_layer) {
+                violations.push(format!(
+                    "{name} (layer {own_layer}) depends on {used}, which is not in a lower layer"
                 ));
             }
         }
     }
-    nothing(&findings);
+    assert_no_violations(&violations);
 }
 
 #[test]
-fn packages_with_an_owner_are_named_by_it_only() {
-    let mut findings = Vec::new();
-    for (name, package) in ours() {
+fn restricted_packages_stay_in_their_crates() {
+    let mut violations = Vec::new();
+    for (name, package) in workspace_packages() {
         for dependency in dependencies(package) {
-            let used = text(&dependency["name"]);
-            if dependency["kind"] == "dev" && FREE_IN_TESTS.contains(&used) {
+            let used = as_text(&dependency["name"]);
+            if dependency["kind"] == "dev" && ALLOWED_DEV_DEPENDENCIES.contains(&used) {
                 continue;
             }
-            let owners = OWNED.iter().find(|(known, _)| *known == used);
+            let owners = RESTRICTED_PACKAGES.iter().find(|(known, _)| *known == used);
             if owners.is_some_and(|(_, owners)| !owners.contains(&name)) {
-                findings.push(format!("{name} depends on {used}, which is restricted to other crates"));
+                violations.push(format!(
+                    "{name} depends on {used}, which is restricted to other crates"
+                ));
             }
         }
     }
-    nothing(&findings);
+    assert_no_violations(&violations);
 }
 
 #[test]
-fn every_program_of_tests_is_in_a_tier() {
+fn every_test_target_is_in_one_tier() {
     let nightly = include_str!("../../.ci/stages");
-    let mut findings = Vec::new();
-    for (name, package) in ours() {
+    let mut violations = Vec::new();
+    for (name, package) in workspace_packages() {
         let targets = package["targets"].as_array().into_iter().flatten();
         for target in targets.filter(|target| target["kind"][0] == "test") {
-            let program = text(&target["name"]);
-            let is_named = nightly.contains(&format!("--test {program} --profile long"));
-            if target["test"] == is_named {
-                findings.push(format!("{name}: test target `{program}` must run in exactly one of \
-                     `cargo test` and the long tests"));
+            let target_name = as_text(&target["name"]);
+            let is_long_test = nightly.contains(&format!("--test {target_name} --profile long"));
+            if target["test"] == is_long_test {
+                violations.push(format!(
+                    "{name}: test target `{target_name}` must run in exactly one of \
+                     `cargo test` and the long tests"
+                ));
             }
         }
     }
-    nothing(&findings);
+    assert_no_violations(&violations);
 }
 
 #[test]
-fn every_dependency_has_a_permissive_licence() {
-    let mut findings = Vec::new();
+fn dependencies_have_permissive_licences() {
+    let mut violations = Vec::new();
     for package in packages().filter(|package| !package["source"].is_null()) {
-        let licence = text(&package["license"]);
-        if !permits(licence) {
-            findings.push(format!("{}: licence `{licence}` is not allowed", text(&package["name"])));
+        let licence = as_text(&package["license"]);
+        if !is_licence_allowed(licence) {
+            violations.push(format!(
+                "{}: licence `{licence}` is not allowed",
+                as_text(&package["name"])
+            ));
         }
     }
-    nothing(&findings);
+    assert_no_violations(&violations);
 }
 
 /// Returns true if an SPDX licence expression is allowed: one alternative of each `OR`, and every
 /// operand of each `AND`. Parentheses are supported only around the alternatives of an `AND`
 /// operand.
-fn permits(expression: &str) -> bool {
-    let flat = expression.replace('/', " OR ");
+fn is_licence_allowed(expression: &str) -> bool {
+    let normalized = expression.replace('/', " OR ");
     // "(A OR B) AND C" requires C and either A or B, so split at `AND` first if there are
     // parentheses.
-    let any = |part: &str| {
+    let any_allowed = |part: &str| {
         let part = part.trim().trim_start_matches('(').trim_end_matches(')');
-        part.split(" OR ").any(|one| LICENCES.contains(&one.trim()))
+        part.split(" OR ")
+            .any(|operand| ALLOWED_LICENCES.contains(&operand.trim()))
     };
-    if flat.contains('(') {
-        return flat.split(" AND ").all(any);
+    if normalized.contains('(') {
+        return normalized.split(" AND ").all(any_allowed);
     }
-    flat.split(" OR ").any(|one| one.split(" AND ").all(any))
+    normalized
+        .split(" OR ")
+        .any(|operand| operand.split(" AND ").all(any_allowed))
 }
 
 #[test]
-fn licences_are_judged_by_their_expression() {
-    for good in [
+fn evaluates_licence_expressions() {
+    for allowed in [
         "MIT",
         "MIT/Apache-2.0",
         "GPL-3.0 OR MIT",
         "(MIT OR GPL-2.0) AND Unicode-3.0",
     ] {
-        assert!(permits(good), "{good}");
+        assert!(is_licence_allowed(allowed), "{allowed}");
     }
-    for bad in [
+    for disallowed in [
         "",
         "GPL-3.0",
         "MIT AND GPL-3.0",
         "(MIT OR ISC) AND LGPL-2.1",
     ] {
-        assert!(!permits(bad), "{bad}");
+        assert!(!is_licence_allowed(disallowed), "{disallowed}");
     }
 }

@@ -5,15 +5,15 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::LazyLock;
 
-use super::{nothing, root};
+use super::{assert_no_violations, repo_root};
 
-const LINES_MAX: usize = 800;
-const MAIN_LINES_MAX: usize = 40;
-const README_LINES_MAX: usize = 150;
+const MAX_FILE_LINES: usize = 800;
+const MAX_MAIN_LINES: usize = 40;
+const MAX_README_LINES: usize = 150;
 
 /// The files and directories allowed in the repository root. Names that start with a dot are also
 /// allowed.
-const TOP: &[&str] = &[
+const ROOT_ENTRIES: &[&str] = &[
     "Cargo.lock",
     "Cargo.toml",
     "LICENSE",
@@ -27,11 +27,11 @@ const TOP: &[&str] = &[
 ];
 
 /// File and module names that are banned because they do not describe their contents.
-const EMPTY_NAMES: &[&str] = &["common", "helper", "helpers", "manager", "util", "utils"];
+const GENERIC_NAMES: &[&str] = &["common", "helper", "helpers", "manager", "util", "utils"];
 
 /// Markers of unfinished work and debugging code. They are split up so that this file does not
 /// match them.
-const LEFTOVERS: &[&str] = &[
+const LEFTOVER_MARKERS: &[&str] = &[
     concat!("TO", "DO"),
     concat!("FIX", "ME"),
     concat!("todo", "!("),
@@ -40,7 +40,7 @@ const LEFTOVERS: &[&str] = &[
 ];
 
 /// Prefixes of absolute paths that are specific to one developer's machine.
-const FOREIGN_PATHS: &[&str] = &[
+const MACHINE_SPECIFIC_PATHS: &[&str] = &[
     concat!("/wo", "rk/"),
     concat!("/ro", "ot/"),
     concat!("/ho", "me/"),
@@ -57,7 +57,7 @@ static FILES: LazyLock<Vec<(String, Option<String>)>> = LazyLock::new(|| {
             "--others",
             "--exclude-standard",
         ])
-        .current_dir(root())
+        .current_dir(repo_root())
         .output()
         .expect("failed to run git ls-files");
     assert!(output.status.success(), "git ls-files failed: {output:?}");
@@ -66,11 +66,11 @@ static FILES: LazyLock<Vec<(String, Option<String>)>> = LazyLock::new(|| {
         .split(|byte| *byte == 0)
         .filter(|name| !name.is_empty())
         .map(|name| String::from_utf8_lossy(name).into_owned())
-        .filter(|name| root().join(name).is_file())
+        .filter(|name| repo_root().join(name).is_file())
         .collect();
     names.sort();
     assert!(names.len() > 20, "found too few files in the repository");
-    let read = |name: &String| std::fs::read_to_string(root().join(name)).ok();
+    let read = |name: &String| std::fs::read_to_string(repo_root().join(name)).ok();
     names
         .into_iter()
         .map(|name| (name.clone(), read(&name)))
@@ -78,140 +78,151 @@ static FILES: LazyLock<Vec<(String, Option<String>)>> = LazyLock::new(|| {
 });
 
 /// Returns the path and contents of every text file in the repository.
-pub(super) fn texts() -> impl Iterator<Item = (&'static str, &'static str)> {
+pub(super) fn text_files() -> impl Iterator<Item = (&'static str, &'static str)> {
     FILES
         .iter()
         .filter_map(|(name, text)| Some((name.as_str(), text.as_deref()?)))
 }
 
 fn sources() -> impl Iterator<Item = (&'static str, &'static str)> {
-    texts().filter(|(name, _)| {
+    text_files().filter(|(name, _)| {
         [".rs", ".proto", ".toml", ".html", ".ci/run"]
             .iter()
-            .any(|end| name.ends_with(end))
+            .any(|suffix| name.ends_with(suffix))
             && !name.contains("/generated/")
     })
 }
 
 fn documents() -> impl Iterator<Item = (&'static str, &'static str)> {
-    texts().filter(|(name, _)| {
+    text_files().filter(|(name, _)| {
         *name == "README.md" || (name.starts_with("docs/") && name.ends_with(".md"))
     })
 }
 
 #[test]
-fn files_are_short_enough_to_read() {
-    let mut findings = Vec::new();
+fn files_are_within_line_limits() {
+    let mut violations = Vec::new();
     for (name, text) in sources() {
         let lines = text.lines().count();
-        let most = if name.ends_with("/src/main.rs") {
-            MAIN_LINES_MAX
+        let limit = if name.ends_with("/src/main.rs") {
+            MAX_MAIN_LINES
         } else {
-            LINES_MAX
+            MAX_FILE_LINES
         };
-        if lines > most {
-            findings.push(format!("{name}: {lines} lines exceed the limit of {most}"));
+        if lines > limit {
+            violations.push(format!("{name}: {lines} lines exceed the limit of {limit}"));
         }
     }
-    for (name, text) in texts().filter(|(name, _)| *name == "README.md") {
+    for (name, text) in text_files().filter(|(name, _)| *name == "README.md") {
         let lines = text.lines().count();
-        if lines > README_LINES_MAX {
-            findings.push(format!("{name}: {lines} lines exceed the limit of {README_LINES_MAX}"));
+        if lines > MAX_README_LINES {
+            violations.push(format!(
+                "{name}: {lines} lines exceed the limit of {MAX_README_LINES}"
+            ));
         }
     }
-    nothing(&findings);
+    assert_no_violations(&violations);
 }
 
 #[test]
-fn nothing_has_an_empty_name() {
-    let mut findings = Vec::new();
+fn files_and_modules_have_specific_names() {
+    let mut violations = Vec::new();
     for (name, _) in FILES.iter() {
         let parts = Path::new(name).iter().filter_map(|part| part.to_str());
         for part in parts.map(|part| part.split('.').next().unwrap_or_default()) {
-            if EMPTY_NAMES.contains(&part) {
-                findings.push(format!("{name}: `{part}` is too generic; name it after its contents"));
+            if GENERIC_NAMES.contains(&part) {
+                violations.push(format!(
+                    "{name}: `{part}` is too generic; name it after its contents"
+                ));
             }
         }
     }
     for (name, text) in sources().filter(|(name, _)| name.ends_with(".rs")) {
         for (number, line) in (1..).zip(text.lines()) {
-            let words = line
+            let item = line
                 .trim()
                 .trim_start_matches("pub(crate) ")
                 .trim_start_matches("pub ");
-            let module = words
+            let module = item
                 .strip_prefix("mod ")
                 .map(|rest| rest.trim_end_matches([';', '{', ' ']));
-            if module.is_some_and(|module| EMPTY_NAMES.contains(&module)) {
-                findings.push(format!("{name}:{number}: {}", line.trim()));
+            if module.is_some_and(|module| GENERIC_NAMES.contains(&module)) {
+                violations.push(format!("{name}:{number}: {}", line.trim()));
             }
         }
     }
-    nothing(&findings);
+    assert_no_violations(&violations);
 }
 
 #[test]
-fn nothing_is_left_over_in_code() {
-    nothing(&lines_with(sources(), LEFTOVERS));
+fn code_has_no_leftover_markers() {
+    assert_no_violations(&find_banned_text(sources(), LEFTOVER_MARKERS));
 }
 
 #[test]
-fn no_path_of_one_machine_is_in_the_tree() {
-    nothing(&lines_with(texts(), FOREIGN_PATHS));
+fn no_machine_specific_paths() {
+    assert_no_violations(&find_banned_text(text_files(), MACHINE_SPECIFIC_PATHS));
 }
 
-fn lines_with<'a>(files: impl Iterator<Item = (&'a str, &'a str)>, banned: &[&str]) -> Vec<String> {
-    let mut findings = Vec::new();
+fn find_banned_text<'a>(
+    files: impl Iterator<Item = (&'a str, &'a str)>,
+    banned: &[&str],
+) -> Vec<String> {
+    let mut violations = Vec::new();
     for (name, text) in files {
         for (number, line) in (1..).zip(text.lines()) {
-            for word in banned.iter().filter(|word| line.contains(**word)) {
-                findings.push(format!("{name}:{number}: contains the banned text `{word}`"));
+            for pattern in banned.iter().filter(|pattern| line.contains(**pattern)) {
+                violations.push(format!(
+                    "{name}:{number}: contains the banned text `{pattern}`"
+                ));
             }
         }
     }
-    findings
+    violations
 }
 
 #[test]
-fn the_top_has_only_what_belongs_there() {
-    let mut findings = Vec::new();
+fn root_has_only_allowed_entries() {
+    let mut violations = Vec::new();
     for (name, _) in FILES.iter() {
         let top = name.split('/').next().unwrap_or_default();
-        if !top.starts_with('.') && !TOP.contains(&top) {
-            findings.push(format!("{name}: `{top}` is not allowed in the repository root; expected \
-                 one of {TOP:?}"));
+        if !top.starts_with('.') && !ROOT_ENTRIES.contains(&top) {
+            violations.push(format!(
+                "{name}: `{top}` is not allowed in the repository root; expected \
+                 one of {ROOT_ENTRIES:?}"
+            ));
         }
     }
-    nothing(&findings);
+    assert_no_violations(&violations);
 }
 
 #[test]
-fn documents_name_paths_that_exist() {
-    let mut findings = Vec::new();
+fn documented_paths_and_links_exist() {
+    let mut violations = Vec::new();
     for (name, text) in documents() {
         for (number, line) in (1..).zip(text.lines()) {
             for quoted in line.split('`').skip(1).step_by(2) {
-                if is_repository_path(quoted) && !root().join(quoted).exists() {
-                    findings.push(format!("{name}:{number}: `{quoted}` does not exist"));
+                if is_repository_path(quoted) && !repo_root().join(quoted).exists() {
+                    violations.push(format!("{name}:{number}: `{quoted}` does not exist"));
                 }
             }
             for link in links(line) {
-                if !leads_somewhere(name, link) {
-                    findings.push(format!("{name}:{number}: broken link `{link}`"));
+                if !link_resolves(name, link) {
+                    violations.push(format!("{name}:{number}: broken link `{link}`"));
                 }
             }
         }
     }
-    nothing(&findings);
+    assert_no_violations(&violations);
 }
 
 /// Returns true if backticked text is a path in this repository: it starts with a top-level
 /// directory and contains no wildcard or placeholder.
 fn is_repository_path(quoted: &str) -> bool {
-    let pattern = [' ', '*', '<', '{', '…', '$', ':'];
-    let folder = quoted.split_once('/').map(|(folder, _)| folder);
-    folder.is_some_and(|folder| TOP.contains(&folder) || folder == ".ci")
-        && !quoted.contains(pattern)
+    let pattern_chars = [' ', '*', '<', '{', '…', '$', ':'];
+    let dir = quoted.split_once('/').map(|(dir, _)| dir);
+    dir.is_some_and(|dir| ROOT_ENTRIES.contains(&dir) || dir == ".ci")
+        && !quoted.contains(pattern_chars)
 }
 
 /// Returns the targets of the relative Markdown links in a line.
@@ -225,38 +236,38 @@ fn links(line: &str) -> impl Iterator<Item = &str> {
 
 /// Returns true if a link on `page` points to an existing file and, if it has an anchor, to a
 /// heading in that file.
-pub(super) fn leads_somewhere(page: &str, link: &str) -> bool {
-    let (file, wanted) = link.split_once('#').unwrap_or((link, ""));
+pub(super) fn link_resolves(page: &str, link: &str) -> bool {
+    let (file, fragment) = link.split_once('#').unwrap_or((link, ""));
     let path = match file {
-        "" => root().join(page),
-        file => root().join(page).with_file_name(file),
+        "" => repo_root().join(page),
+        file => repo_root().join(page).with_file_name(file),
     };
-    if wanted.is_empty() {
+    if fragment.is_empty() {
         return path.exists();
     }
     let text = std::fs::read_to_string(path).unwrap_or_default();
     let mut headings = text.lines().filter(|line| line.starts_with('#'));
-    headings.any(|heading| anchor(heading) == wanted)
+    headings.any(|heading| anchor(heading) == fragment)
 }
 
 /// Returns the anchor that GitHub generates for a heading.
 fn anchor(heading: &str) -> String {
-    let words = heading.trim_start_matches('#').trim().to_lowercase();
-    let words = words.replace(' ', "-");
-    words.replace(
-        |letter: char| !letter.is_alphanumeric() && !"-_".contains(letter),
+    let title = heading.trim_start_matches('#').trim().to_lowercase();
+    let title = title.replace(' ', "-");
+    title.replace(
+        |character: char| !character.is_alphanumeric() && !"-_".contains(character),
         "",
     )
 }
 
 #[test]
-fn paths_and_links_are_recognised() {
+fn recognises_paths_and_links() {
     assert!(is_repository_path("crates/node/src/lib.rs"));
     assert!(!is_repository_path("crates/<name>/src/"));
     assert!(!is_repository_path("DIR/n1/mysql.sock"));
     let found: Vec<&str> = links("see [a](b.md#c), [d](https://e.example/) and [f](#g)").collect();
     assert_eq!(found, ["b.md#c", "#g"]);
     assert_eq!(anchor("### 4.3 The node's gate"), "43-the-nodes-gate");
-    assert!(leads_somewhere("README.md", "#how-it-works"));
-    assert!(!leads_somewhere("README.md", "docs/use/limits.md#nothing"));
+    assert!(link_resolves("README.md", "#how-it-works"));
+    assert!(!link_resolves("README.md", "docs/use/limits.md#nothing"));
 }

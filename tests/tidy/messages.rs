@@ -1,8 +1,8 @@
 //! Checks that the message fragments that cluster tests depend on still occur in the product's
 //! source code.
 
-use super::files::texts;
-use super::nothing;
+use super::assert_no_violations;
+use super::files::text_files;
 
 const FRAGMENTS_DIR: &str = "tests/harness/messages/";
 /// The file with the messages of third-party libraries, which do not occur in Quorate's sources.
@@ -36,23 +36,23 @@ fn product_code(source: &str) -> String {
 
 #[test]
 fn message_fragments_occur_in_the_product() {
-    let sources = texts().filter(|(path, _)| is_product_source(path));
+    let sources = text_files().filter(|(path, _)| is_product_source(path));
     let product: String = sources.map(|(_, text)| product_code(text)).collect();
     let files =
-        texts().filter(|(path, _)| path.starts_with(FRAGMENTS_DIR) && *path != UNCHECKED_FILE);
-    let mut findings = Vec::new();
+        text_files().filter(|(path, _)| path.starts_with(FRAGMENTS_DIR) && *path != UNCHECKED_FILE);
+    let mut violations = Vec::new();
     let mut checked = 0;
     for (path, text) in files {
         // Fragments contain no quotation marks, so every second piece is a literal.
         for fragment in product_code(text).split('"').skip(1).step_by(2) {
             checked += 1;
             if !product.contains(fragment) {
-                findings.push(format!("{path}: no message contains {fragment:?}"));
+                violations.push(format!("{path}: no message contains {fragment:?}"));
             }
         }
     }
     assert!(checked > 0, "no fragments found in {FRAGMENTS_DIR}");
-    nothing(&findings);
+    assert_no_violations(&violations);
 }
 
 #[test]

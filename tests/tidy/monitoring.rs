@@ -3,63 +3,69 @@
 
 use std::collections::BTreeSet;
 
-use super::files::{leads_somewhere, texts};
-use super::{nothing, root};
+use super::files::{link_resolves, text_files};
+use super::{assert_no_violations, repo_root};
 
-const RULES: &str = "docs/use/monitoring/alerts.yml";
+const ALERT_RULES: &str = "docs/use/monitoring/alerts.yml";
 const DASHBOARD: &str = "docs/use/monitoring/grafana.json";
 
 /// The suffixes that the metrics library appends to a registered name: first the unit, then the
 /// sample type.
-const ENDINGS: [&str; 6] = ["_bucket", "_sum", "_count", "_total", "_seconds", "_bytes"];
+const SUFFIXES: [&str; 6] = ["_bucket", "_sum", "_count", "_total", "_seconds", "_bytes"];
 
-fn text(name: &str) -> String {
-    std::fs::read_to_string(root().join(name)).unwrap_or_else(|error| panic!("failed to read {name}: {error}"))
+fn read_file(name: &str) -> String {
+    std::fs::read_to_string(repo_root().join(name))
+        .unwrap_or_else(|error| panic!("failed to read {name}: {error}"))
 }
 
 /// Returns the identifiers in `text` that start with `quorate_`, without their unit and type
 /// suffixes.
-fn metrics(text: &str) -> BTreeSet<&str> {
-    let words = text.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
+fn metric_names(text: &str) -> BTreeSet<&str> {
+    let words =
+        text.split(|character: char| !character.is_ascii_alphanumeric() && character != '_');
     let metrics = words.filter(|word| word.starts_with("quorate_"));
-    let bare = |word| {
-        let endings = ENDINGS.iter();
-        endings.fold(word, |word: &str, end| {
-            word.strip_suffix(end).unwrap_or(word)
+    let strip_suffixes = |word| {
+        let suffixes = SUFFIXES.iter();
+        suffixes.fold(word, |word: &str, suffix| {
+            word.strip_suffix(suffix).unwrap_or(word)
         })
     };
-    metrics.map(bare).collect()
+    metrics.map(strip_suffixes).collect()
 }
 
 #[test]
-fn each_alert_names_the_page_with_its_remedy() {
-    let file = text(RULES);
+fn alerts_link_to_existing_manual_pages() {
+    let file = read_file(ALERT_RULES);
     let rules: Vec<&str> = file.split("- alert: ").skip(1).collect();
     assert!(rules.len() > 10, "found too few alert rules: {rules:?}");
-    let mut findings = Vec::new();
+    let mut violations = Vec::new();
     for rule in rules {
         let mut lines = rule.lines().map(str::trim);
         let name = lines.next().unwrap_or_default();
         let page = lines.find_map(|line| line.strip_prefix("manual: "));
-        if !page.is_some_and(|page| leads_somewhere("README.md", page)) {
-            findings.push(format!("{RULES}: alert {name} has a missing or broken manual link: {page:?}"));
+        if !page.is_some_and(|page| link_resolves("README.md", page)) {
+            violations.push(format!(
+                "{ALERT_RULES}: alert {name} has a missing or broken manual link: {page:?}"
+            ));
         }
     }
-    nothing(&findings);
+    assert_no_violations(&violations);
 }
 
 #[test]
-fn each_metric_that_is_looked_at_is_registered() {
-    let registers =
-        texts().filter(|(name, _)| name.starts_with("crates/") && name.ends_with(".rs"));
-    let known: BTreeSet<&str> = registers.flat_map(|(_, text)| metrics(text)).collect();
-    let mut findings = Vec::new();
-    for name in [RULES, DASHBOARD] {
-        let text = text(name);
-        let used = metrics(&text);
+fn referenced_metrics_are_registered() {
+    let sources =
+        text_files().filter(|(name, _)| name.starts_with("crates/") && name.ends_with(".rs"));
+    let known: BTreeSet<&str> = sources.flat_map(|(_, text)| metric_names(text)).collect();
+    let mut violations = Vec::new();
+    for name in [ALERT_RULES, DASHBOARD] {
+        let text = read_file(name);
+        let used = metric_names(&text);
         assert!(used.len() > 10, "{name}: found too few metrics: {used:?}");
         let unknown = used.difference(&known);
-        findings.extend(unknown.map(|metric| format!("{name}: no crate registers the metric `{metric}`")));
+        violations.extend(
+            unknown.map(|metric| format!("{name}: no crate registers the metric `{metric}`")),
+        );
     }
-    nothing(&findings);
+    assert_no_violations(&violations);
 }

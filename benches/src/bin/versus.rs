@@ -8,7 +8,7 @@ fn main() -> ExitCode {
     // measures the current build. Quorate's command lines start with a subcommand, whereas the
     // benchmark takes only options.
     let command = std::env::args_os().nth(1);
-    if command.is_some_and(|word| !word.as_encoded_bytes().starts_with(b"-")) {
+    if command.is_some_and(|arg| !arg.as_encoded_bytes().starts_with(b"-")) {
         return quorate::main();
     }
     quorate_benches::versus()

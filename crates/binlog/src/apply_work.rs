@@ -5,14 +5,14 @@ mod event_heads;
 
 use zstd::stream::raw::{DParameter, Decoder, Operation};
 
-use self::event_heads::{EventHeads, Piece};
-use crate::body::Query;
+use self::event_heads::{EventPart, EventSplitter};
+use crate::body::QueryEvent;
 use crate::event::cursor::Cursor;
 use crate::event::{ChecksumAlgorithm, EventError, EventType};
 use crate::gtid_event::GtidEvent;
-use crate::payload::{Payload, WINDOW_LOG_MAX};
-use crate::row_image::{RowsHead, TableMap};
-use crate::tokens::{Token, Tokens};
+use crate::payload::{TransactionPayload, WINDOW_LOG_MAX};
+use crate::row_image::{RowEventHeader, TableMap};
+use crate::tokens::{SqlToken, SqlTokenizer};
 
 /// Number of rows decoded per row event. The event's row count is extrapolated from their size.
 const SAMPLED_ROWS: u64 = 64;
@@ -59,18 +59,18 @@ pub struct RowChanges {
 
 /// Computes the [`ApplyWork`] of one transaction from chunks of any size, using bounded memory.
 pub struct ApplyWorkScanner {
-    events: EventHeads,
-    payload: Option<CompressedEvents>,
-    tally: Tally,
+    events: EventSplitter,
+    payload: Option<PayloadDecoder>,
+    accumulator: WorkAccumulator,
 }
 
 impl ApplyWorkScanner {
     #[must_use]
     pub fn new(algorithm: ChecksumAlgorithm) -> Self {
         Self {
-            events: EventHeads::new(algorithm),
+            events: EventSplitter::new(algorithm),
             payload: None,
-            tally: Tally::default(),
+            accumulator: WorkAccumulator::default(),
         }
     }
 
@@ -81,26 +81,28 @@ impl ApplyWorkScanner {
     pub fn push(&mut self, mut bytes: &[u8]) -> Result<(), EventError> {
         while let Some(piece) = self.events.next(&mut bytes)? {
             match piece {
-                Piece::Head {
+                EventPart::Head {
                     event_type: EventType::TRANSACTION_PAYLOAD,
                     body,
                     ..
                 } => {
-                    let data = Payload::parse(body)?.zstd_data().ok_or(UNREADABLE)?;
-                    let payload = self.payload.insert(CompressedEvents::new()?);
-                    payload.push(data, &mut self.tally)?;
+                    let data = TransactionPayload::parse(body)?
+                        .zstd_data()
+                        .ok_or(MALFORMED_PAYLOAD)?;
+                    let payload = self.payload.insert(PayloadDecoder::new()?);
+                    payload.push(data, &mut self.accumulator)?;
                 }
-                Piece::Head {
+                EventPart::Head {
                     event_type,
                     body,
                     body_len,
                 } => {
                     self.payload = None;
-                    self.tally.add_event(event_type, body, body_len)?;
+                    self.accumulator.add_event(event_type, body, body_len)?;
                 }
-                Piece::Rest(data) => {
+                EventPart::Continuation(data) => {
                     if let Some(payload) = &mut self.payload {
-                        payload.push(data, &mut self.tally)?;
+                        payload.push(data, &mut self.accumulator)?;
                     }
                 }
             }
@@ -110,45 +112,51 @@ impl ApplyWorkScanner {
 
     #[must_use]
     pub fn finish(self) -> ApplyWork {
-        self.tally.work
+        self.accumulator.work
     }
 }
 
-const UNREADABLE: EventError = EventError::Malformed("compressed transaction");
+const MALFORMED_PAYLOAD: EventError = EventError::Malformed("compressed transaction");
 
 /// Streaming decompressor for the events inside a `Transaction_payload` event.
-struct CompressedEvents {
+struct PayloadDecoder {
     decoder: Decoder<'static>,
     chunk: Vec<u8>,
-    events: EventHeads,
+    events: EventSplitter,
 }
 
-impl CompressedEvents {
+impl PayloadDecoder {
     fn new() -> Result<Self, EventError> {
-        let mut decoder = Decoder::new().map_err(|_| UNREADABLE)?;
+        let mut decoder = Decoder::new().map_err(|_| MALFORMED_PAYLOAD)?;
         let window = DParameter::WindowLogMax(WINDOW_LOG_MAX);
-        decoder.set_parameter(window).map_err(|_| UNREADABLE)?;
+        decoder
+            .set_parameter(window)
+            .map_err(|_| MALFORMED_PAYLOAD)?;
         Ok(Self {
             decoder,
             chunk: vec![0; DECOMPRESSED_CHUNK_BYTES],
-            events: EventHeads::new(ChecksumAlgorithm::Off),
+            events: EventSplitter::new(ChecksumAlgorithm::Off),
         })
     }
 
-    fn push(&mut self, mut data: &[u8], tally: &mut Tally) -> Result<(), EventError> {
+    fn push(
+        &mut self,
+        mut data: &[u8],
+        accumulator: &mut WorkAccumulator,
+    ) -> Result<(), EventError> {
         loop {
             let step = self.decoder.run_on_buffers(data, &mut self.chunk);
-            let step = step.map_err(|_| UNREADABLE)?;
+            let step = step.map_err(|_| MALFORMED_PAYLOAD)?;
             data = &data[step.bytes_read..];
             let mut bytes = &self.chunk[..step.bytes_written];
             while let Some(piece) = self.events.next(&mut bytes)? {
-                if let Piece::Head {
+                if let EventPart::Head {
                     event_type,
                     body,
                     body_len,
                 } = piece
                 {
-                    tally.add_event(event_type, body, body_len)?;
+                    accumulator.add_event(event_type, body, body_len)?;
                 }
             }
             if data.is_empty() && step.bytes_written < self.chunk.len() {
@@ -160,7 +168,7 @@ impl CompressedEvents {
 
 /// Accumulates the [`ApplyWork`] of a transaction, event by event.
 #[derive(Default)]
-struct Tally {
+struct WorkAccumulator {
     work: ApplyWork,
     is_original: bool,
     has_begun: bool,
@@ -168,7 +176,7 @@ struct Tally {
     maps: Vec<TableMap>,
 }
 
-impl Tally {
+impl WorkAccumulator {
     /// Adds one event to the totals. `body` is a prefix of the event body, whose full length is
     /// `body_len`.
     fn add_event(
@@ -184,7 +192,7 @@ impl Tally {
             EventType::QUERY => self.add_statement(body)?,
             EventType::TABLE_MAP => {
                 let map = TableMap::parse(body)?;
-                self.maps.retain(|known| known.id != map.id);
+                self.maps.retain(|existing| existing.id != map.id);
                 self.maps.push(map);
             }
             EventType::WRITE_ROWS
@@ -197,7 +205,7 @@ impl Tally {
     }
 
     fn add_statement(&mut self, body: &[u8]) -> Result<(), EventError> {
-        let query = Query::parse_body(body)?;
+        let query = QueryEvent::parse_body(body)?;
         // Statements that only open or close a transaction record the duration of the statement
         // that triggered them, not their own.
         let is_framing = matches!(query.text, b"BEGIN" | b"COMMIT")
@@ -209,8 +217,8 @@ impl Tally {
             work.connection = Some(Cursor::new(body).u32()?).filter(|_| self.is_original);
             work.is_standalone_statement = !is_framing;
         }
-        if !is_framing && (LONG_STATEMENT_S..PLAUSIBLE_STATEMENT_S).contains(&query.took_s) {
-            work.long_statements_s = work.long_statements_s.saturating_add(query.took_s);
+        if !is_framing && (LONG_STATEMENT_S..PLAUSIBLE_STATEMENT_S).contains(&query.exec_time_s) {
+            work.long_statements_s = work.long_statements_s.saturating_add(query.exec_time_s);
             work.long_statement_table = ddl_table(&query);
         }
         Ok(())
@@ -223,7 +231,7 @@ impl Tally {
         body_len: usize,
     ) -> Result<(), EventError> {
         let mut cursor = Cursor::new(body);
-        let head = RowsHead::parse(event_type, &mut cursor)?;
+        let head = RowEventHeader::parse(event_type, &mut cursor)?;
         let map = self.maps.iter().rev().find(|map| map.id == head.table_id);
         let map = map.ok_or(EventError::Malformed("table id"))?;
         let bytes = cursor.rest().len() + (body_len - body.len());
@@ -233,10 +241,12 @@ impl Tally {
         let table = String::from_utf8_lossy(&map.name);
         let needs_lookup = event_type != EventType::WRITE_ROWS;
         let changes = &mut self.work.changes;
-        let known = changes.iter().rposition(|known| {
-            known.needs_lookup == needs_lookup && known.table == table && known.schema == schema
+        let existing = changes.iter().rposition(|existing| {
+            existing.needs_lookup == needs_lookup
+                && existing.table == table
+                && existing.schema == schema
         });
-        let index = known.unwrap_or_else(|| {
+        let index = existing.unwrap_or_else(|| {
             changes.push(RowChanges {
                 schema: schema.into_owned(),
                 table: table.into_owned(),
@@ -257,17 +267,17 @@ impl Tally {
 fn estimate_rows(
     event_type: EventType,
     map: &TableMap,
-    head: &RowsHead<'_>,
+    head: &RowEventHeader<'_>,
     mut cursor: Cursor<'_>,
     bytes: u64,
 ) -> u64 {
     let skip_row = |cursor: &mut Cursor<'_>| -> Result<(), EventError> {
-        map.pass_row(cursor, head.present, None)?;
+        map.skip_row(cursor, head.present, None)?;
         let Some(present) = head.present_after else {
             return Ok(());
         };
         map.skip_partial_json_bits(event_type, cursor)?;
-        map.pass_row(cursor, present, None)
+        map.skip_row(cursor, present, None)
     };
     let available = cursor.rest().len();
     let (mut rows, mut sampled_bytes) = (0, 0);
@@ -280,16 +290,16 @@ fn estimate_rows(
 
 /// Returns the schema and table named in `ALTER TABLE t`, `OPTIMIZE TABLE t`, `CREATE INDEX i ON t`
 /// and similar DDL.
-fn ddl_table(query: &Query<'_>) -> Option<(String, String)> {
+fn ddl_table(query: &QueryEvent<'_>) -> Option<(String, String)> {
     /// Number of leading tokens that are searched for the keyword before the table name.
     const TOKENS_MAX: usize = 16;
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    let mut tokens = Tokens::new(query.text, true).take(TOKENS_MAX);
+    let mut tokens = SqlTokenizer::new(query.text, true).take(TOKENS_MAX);
     tokens.find(|token| token.is_any(&["TABLE", "ON"]))?;
     let first = tokens.find(|token| !token.is_any(&["IF", "NOT", "EXISTS"]))?;
-    let first = text(&first.name()?);
+    let first = text(&first.identifier()?);
     match tokens.next() {
-        Some(Token::Symbol(b'.')) => Some((first, text(&tokens.next()?.name()?))),
+        Some(SqlToken::Symbol(b'.')) => Some((first, text(&tokens.next()?.identifier()?))),
         _ => Some((text(query.schema), first)),
     }
 }

@@ -7,12 +7,12 @@ use crate::event::{Event, EventError, EventType};
 
 /// A `ROTATE` event: the binlog file and position at which the event stream continues.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Rotate {
+pub struct RotateEvent {
     pub position: u64,
     pub file: String,
 }
 
-impl Rotate {
+impl RotateEvent {
     /// Parses a `ROTATE` event.
     ///
     /// # Errors
@@ -22,18 +22,18 @@ impl Rotate {
         let mut cursor = Cursor::new(event.body());
         Ok(Self {
             position: cursor.u64()?,
-            file: file_name(cursor.rest())?,
+            file: parse_file_name(cursor.rest())?,
         })
     }
 }
 
 /// A `QUERY` event: an SQL statement with the session context that it ran in.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Query<'a> {
+pub struct QueryEvent<'a> {
     pub schema: &'a [u8],
     pub text: &'a [u8],
     /// Execution time of the statement on the server that wrote the event, in seconds.
-    pub took_s: u32,
+    pub exec_time_s: u32,
     /// Transaction id of an atomic DDL statement, which the storage engine commits or rolls back as
     /// a unit. `None` for other statements.
     pub ddl_xid: Option<u64>,
@@ -41,13 +41,13 @@ pub struct Query<'a> {
     pub sql_mode: Option<u64>,
     /// The bytes of the event that hold `sql_mode`.
     pub(crate) sql_mode_bytes: Option<&'a [u8]>,
-    /// NUL-terminated schema names, decoded by [`Query::written_schemas`].
-    written: Option<&'a [u8]>,
+    /// NUL-terminated schema names, decoded by [`QueryEvent::written_schemas`].
+    written_schema_names: Option<&'a [u8]>,
     /// Collation ids of the client, the connection and the server, two bytes each.
     pub(crate) charset: Option<&'a [u8]>,
 }
 
-impl<'a> Query<'a> {
+impl<'a> QueryEvent<'a> {
     /// Parses a `QUERY` event.
     ///
     /// # Errors
@@ -62,7 +62,7 @@ impl<'a> Query<'a> {
     pub(crate) fn parse_body(body: &'a [u8]) -> Result<Self, EventError> {
         let mut cursor = Cursor::new(body);
         let _thread = cursor.u32()?;
-        let took_s = cursor.u32()?;
+        let exec_time_s = cursor.u32()?;
         let schema_len = usize::from(cursor.u8()?);
         let _error_code = cursor.u16()?;
         let variables_len = usize::from(cursor.u16()?);
@@ -74,12 +74,12 @@ impl<'a> Query<'a> {
         let mut query = Self {
             schema,
             text: cursor.rest(),
-            took_s,
+            exec_time_s,
             ..Self::default()
         };
         // Status variables that cannot be parsed count as absent. This is the safe default: an
         // unaccepted statement without an xid generally makes the repair clone the server.
-        let _ = query.read_variables(variables);
+        let _ = query.parse_status_variables(variables);
         Ok(query)
     }
 
@@ -91,17 +91,17 @@ impl<'a> Query<'a> {
     /// many.
     #[must_use]
     pub fn written_schemas(&self) -> Option<Vec<&'a str>> {
-        let names = self.written?.split(|byte| *byte == 0);
+        let names = self.written_schema_names?.split(|byte| *byte == 0);
         let names = names.filter(|name| !name.is_empty());
         names.map(|name| std::str::from_utf8(name).ok()).collect()
     }
 
     /// Parses the status variables that this crate needs. Each variable is a code followed by a
     /// value whose length depends on the code.
-    fn read_variables(&mut self, variables: &'a [u8]) -> Result<(), EventError> {
+    fn parse_status_variables(&mut self, variables: &'a [u8]) -> Result<(), EventError> {
         const SQL_MODE: u8 = 1;
         const DDL_LOGGED_WITH_XID: u8 = 17;
-        const NAMES_LEFT_OUT: u8 = 254;
+        const SCHEMAS_OMITTED: u8 = 254;
         let mut cursor = Cursor::new(variables);
         while !cursor.is_empty() {
             match cursor.u8()? {
@@ -122,22 +122,22 @@ impl<'a> Query<'a> {
                 }
                 4 => self.charset = Some(cursor.take(6)?),
                 // Time zone, catalog.
-                5 | 6 => skip_text(&mut cursor)?,
+                5 | 6 => skip_string(&mut cursor)?,
                 // Locale for time names, database collation, default utf8mb4 collation.
                 7 | 8 | 18 => drop(cursor.take(2)?),
                 // Invoker: user and host.
                 11 => {
-                    skip_text(&mut cursor)?;
-                    skip_text(&mut cursor)?;
+                    skip_string(&mut cursor)?;
+                    skip_string(&mut cursor)?;
                 }
                 12 => {
                     let count = cursor.u8()?;
-                    if count != NAMES_LEFT_OUT {
+                    if count != SCHEMAS_OMITTED {
                         let names = cursor.rest();
                         for _ in 0..count {
                             while cursor.u8()? != 0 {}
                         }
-                        self.written = names.get(..names.len() - cursor.rest().len());
+                        self.written_schema_names = names.get(..names.len() - cursor.rest().len());
                     }
                 }
                 // Microseconds.
@@ -152,7 +152,7 @@ impl<'a> Query<'a> {
     }
 }
 
-fn skip_text(cursor: &mut Cursor<'_>) -> Result<(), EventError> {
+fn skip_string(cursor: &mut Cursor<'_>) -> Result<(), EventError> {
     let len = cursor.u8()?;
     cursor.take(usize::from(len)).map(drop)
 }
@@ -161,19 +161,19 @@ fn skip_text(cursor: &mut Cursor<'_>) -> Result<(), EventError> {
 ///
 /// # Errors
 /// If the event has another type or does not contain a valid GTID set.
-pub fn previous_gtids(event: &Event) -> Result<GtidSet, EventError> {
+pub fn parse_previous_gtids(event: &Event) -> Result<GtidSet, EventError> {
     event.expect_type(EventType::PREVIOUS_GTIDS)?;
     GtidSet::try_from_wire(event.body()).map_err(|_| EventError::Malformed("GTID set"))
 }
 
 /// A heartbeat event, with which an idle source reports its current binlog position.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Heartbeat {
+pub struct HeartbeatEvent {
     pub file: String,
     pub position: u64,
 }
 
-impl Heartbeat {
+impl HeartbeatEvent {
     /// Parses a heartbeat event of version 1 or 2. Version 1 has a 32-bit position, stored in the
     /// event header.
     ///
@@ -182,7 +182,7 @@ impl Heartbeat {
     pub fn parse(event: &Event) -> Result<Self, EventError> {
         if event.event_type() == EventType::HEARTBEAT {
             return Ok(Self {
-                file: file_name(event.body())?,
+                file: parse_file_name(event.body())?,
                 position: u64::from(event.header().log_pos),
             });
         }
@@ -196,7 +196,7 @@ impl Heartbeat {
             }
             let value = cursor.lenenc_bytes()?;
             match field {
-                1 => heartbeat.file = file_name(value)?,
+                1 => heartbeat.file = parse_file_name(value)?,
                 2 => heartbeat.position = Cursor::new(value).lenenc()?,
                 _ => {}
             }
@@ -204,7 +204,7 @@ impl Heartbeat {
     }
 }
 
-fn file_name(bytes: &[u8]) -> Result<String, EventError> {
+fn parse_file_name(bytes: &[u8]) -> Result<String, EventError> {
     std::str::from_utf8(bytes)
         .map(str::to_owned)
         .map_err(|_| EventError::Malformed("file name"))

@@ -1,30 +1,30 @@
 //! Finds transaction boundaries in a stream of binlog events.
 
-use crate::body::Query;
+use crate::body::QueryEvent;
 use crate::event::{Event, EventError, EventHeader, EventType, FLAG_IGNORABLE};
 use crate::gtid_event::GtidEvent;
-use crate::statement::behind;
+use crate::statement::strip_prefix_ignore_case;
 
 /// Reason why a stream of binlog events is not a valid sequence of GTID transactions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum AssembleError {
+pub enum BoundaryError {
     #[error(transparent)]
     Event(#[from] EventError),
     #[error("transaction has no GTID: set gtid_mode=ON")]
-    Anonymous,
+    MissingGtid,
     #[error("unexpected {0:?} event outside a transaction")]
-    Outside(EventType),
+    OutsideTransaction(EventType),
     #[error("unexpected {0:?} event inside a transaction")]
-    Inside(EventType),
+    InsideTransaction(EventType),
     #[error("binlog event has unknown type {0} and is not marked as ignorable")]
-    Unknown(u8),
+    UnknownEventType(u8),
     #[error("cannot parse further binlog events after an earlier error in the stream")]
-    Broken,
+    Poisoned,
 }
 
 /// The position of an event relative to transaction boundaries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum TransactionStep {
     /// The event is not part of a transaction, such as a heartbeat or a `ROTATE` event.
     Outside,
     /// The event is the GTID event that starts a transaction.
@@ -32,12 +32,12 @@ pub enum Step {
     /// The event is inside a transaction, and is neither its first nor its last event.
     Within,
     /// The event is the last one of its transaction.
-    End(Ending),
+    End(TransactionEnd),
 }
 
 /// The kind of event that ended a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ending {
+pub enum TransactionEnd {
     /// An `Xid` event: a transactional storage engine committed row changes.
     Xid,
     /// `COMMIT` without an xid: the transaction used a non-transactional engine, or is empty.
@@ -57,15 +57,15 @@ pub enum Ending {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum State {
+enum ParserState {
     #[default]
     Outside,
     /// After the GTID event and any context events (such as `Intvar`) that precede the first
     /// statement.
-    Begun,
+    AfterGtid,
     /// After `BEGIN` or `XA START`.
-    Open,
-    Broken,
+    AfterBegin,
+    Poisoned,
 }
 
 /// State machine that finds transaction boundaries in the events of a binlog dump or file.
@@ -73,11 +73,11 @@ enum State {
 /// The parser keeps one byte of state and no events, so the caller decides what to buffer. After an
 /// error it rejects all further events, because the boundaries are no longer known.
 #[derive(Clone, Debug, Default)]
-pub struct Assembler {
-    state: State,
+pub struct TransactionBoundaryParser {
+    state: ParserState,
 }
 
-impl Assembler {
+impl TransactionBoundaryParser {
     #[must_use]
     pub fn new() -> Self {
         Self::default()
@@ -86,7 +86,7 @@ impl Assembler {
     /// Returns whether a transaction has started and not yet ended.
     #[must_use]
     pub fn in_transaction(&self) -> bool {
-        matches!(self.state, State::Begun | State::Open)
+        matches!(self.state, ParserState::AfterGtid | ParserState::AfterBegin)
     }
 
     /// Processes the next event and returns its position in the transaction.
@@ -94,7 +94,7 @@ impl Assembler {
     /// # Errors
     /// If the event is not valid after the preceding events, or starts a transaction without a
     /// GTID.
-    pub fn push(&mut self, event: &Event) -> Result<Step, AssembleError> {
+    pub fn push(&mut self, event: &Event) -> Result<TransactionStep, BoundaryError> {
         self.push_head(event.header(), event.body())
     }
 
@@ -104,33 +104,43 @@ impl Assembler {
     /// # Errors
     /// If the event is not valid after the preceding events, or starts a transaction without a
     /// GTID.
-    pub fn push_head(&mut self, header: &EventHeader, body: &[u8]) -> Result<Step, AssembleError> {
-        let step = self.judge(header, body);
+    pub fn push_head(
+        &mut self,
+        header: &EventHeader,
+        body: &[u8],
+    ) -> Result<TransactionStep, BoundaryError> {
+        let step = self.transition(header, body);
         self.state = match &step {
             Ok((_, next)) => *next,
-            Err(_) => State::Broken,
+            Err(_) => ParserState::Poisoned,
         };
         step.map(|(step, _)| step)
     }
 
-    fn judge(&self, header: &EventHeader, body: &[u8]) -> Result<(Step, State), AssembleError> {
+    fn transition(
+        &self,
+        header: &EventHeader,
+        body: &[u8],
+    ) -> Result<(TransactionStep, ParserState), BoundaryError> {
         let state = self.state;
         let event_type = header.event_type;
-        let end = |ending| Ok((Step::End(ending), State::Outside));
-        let outside = Err(AssembleError::Outside(event_type));
-        let inside = Err(AssembleError::Inside(event_type));
+        let end = |ending| Ok((TransactionStep::End(ending), ParserState::Outside));
+        let outside = Err(BoundaryError::OutsideTransaction(event_type));
+        let inside = Err(BoundaryError::InsideTransaction(event_type));
         match (event_type, state) {
-            (_, State::Broken) => Err(AssembleError::Broken),
+            (_, ParserState::Poisoned) => Err(BoundaryError::Poisoned),
             // A heartbeat may arrive at any point and is not part of the binlog.
-            (EventType::HEARTBEAT | EventType::HEARTBEAT_V2, _) => Ok((Step::Outside, state)),
-            (EventType::ANONYMOUS_GTID, _) => Err(AssembleError::Anonymous),
-            (EventType::GTID | EventType::GTID_TAGGED, State::Outside) => {
+            (EventType::HEARTBEAT | EventType::HEARTBEAT_V2, _) => {
+                Ok((TransactionStep::Outside, state))
+            }
+            (EventType::ANONYMOUS_GTID, _) => Err(BoundaryError::MissingGtid),
+            (EventType::GTID | EventType::GTID_TAGGED, ParserState::Outside) => {
                 let gtid = GtidEvent::parse_body(event_type, body)?;
-                Ok((Step::Begin(gtid), State::Begun))
+                Ok((TransactionStep::Begin(gtid), ParserState::AfterGtid))
             }
             (EventType::GTID | EventType::GTID_TAGGED, _) => inside,
-            (EventType::INCIDENT, State::Outside) => outside,
-            (EventType::INCIDENT, _) => end(Ending::Incident),
+            (EventType::INCIDENT, ParserState::Outside) => outside,
+            (EventType::INCIDENT, _) => end(TransactionEnd::Incident),
             (
                 EventType::ROTATE
                 | EventType::FORMAT_DESCRIPTION
@@ -138,16 +148,20 @@ impl Assembler {
                 | EventType::STOP,
                 _,
             ) => match state {
-                State::Outside => Ok((Step::Outside, state)),
+                ParserState::Outside => Ok((TransactionStep::Outside, state)),
                 _ => inside,
             },
-            (EventType::QUERY, State::Outside) => outside,
-            (EventType::QUERY, _) => statement(Query::parse_body(body)?.text, state),
-            (EventType::XID, State::Open) => end(Ending::Xid),
-            (EventType::XA_PREPARE, State::Open) => end(Ending::XaPrepare),
-            (EventType::TRANSACTION_PAYLOAD, State::Begun) => end(Ending::Payload),
+            (EventType::QUERY, ParserState::Outside) => outside,
+            (EventType::QUERY, _) => {
+                statement_transition(QueryEvent::parse_body(body)?.text, state)
+            }
+            (EventType::XID, ParserState::AfterBegin) => end(TransactionEnd::Xid),
+            (EventType::XA_PREPARE, ParserState::AfterBegin) => end(TransactionEnd::XaPrepare),
+            (EventType::TRANSACTION_PAYLOAD, ParserState::AfterGtid) => {
+                end(TransactionEnd::Payload)
+            }
             (EventType::XID | EventType::XA_PREPARE | EventType::TRANSACTION_PAYLOAD, _) => {
-                if state == State::Outside {
+                if state == ParserState::Outside {
                     outside
                 } else {
                     inside
@@ -160,34 +174,41 @@ impl Assembler {
                 | EventType::BEGIN_LOAD_QUERY
                 | EventType::EXECUTE_LOAD_QUERY
                 | EventType::VIEW_CHANGE,
-                State::Outside | State::Begun,
+                ParserState::Outside | ParserState::AfterGtid,
             ) => outside,
-            (rows, State::Outside | State::Begun) if rows.is_rows() => outside,
-            (EventType::INTVAR | EventType::RAND | EventType::USER_VAR, State::Outside) => outside,
-            (unknown, _) if unknown.name().is_none() && header.flags & FLAG_IGNORABLE == 0 => {
-                Err(AssembleError::Unknown(unknown.0))
+            (rows, ParserState::Outside | ParserState::AfterGtid) if rows.is_rows() => outside,
+            (EventType::INTVAR | EventType::RAND | EventType::USER_VAR, ParserState::Outside) => {
+                outside
             }
-            (_, State::Outside) => Ok((Step::Outside, state)),
-            _ => Ok((Step::Within, state)),
+            (unknown, _) if unknown.name().is_none() && header.flags & FLAG_IGNORABLE == 0 => {
+                Err(BoundaryError::UnknownEventType(unknown.0))
+            }
+            (_, ParserState::Outside) => Ok((TransactionStep::Outside, state)),
+            _ => Ok((TransactionStep::Within, state)),
         }
     }
 }
 
-fn statement(text: &[u8], state: State) -> Result<(Step, State), AssembleError> {
-    let end = |ending| Ok((Step::End(ending), State::Outside));
-    let starts_with = |head| behind(text, head).is_some();
+fn statement_transition(
+    text: &[u8],
+    state: ParserState,
+) -> Result<(TransactionStep, ParserState), BoundaryError> {
+    let end = |ending| Ok((TransactionStep::End(ending), ParserState::Outside));
+    let starts_with = |head| strip_prefix_ignore_case(text, head).is_some();
     let begins = text == b"BEGIN" || starts_with("XA START");
     match state {
-        State::Begun if begins => Ok((Step::Within, State::Open)),
-        State::Open if begins => Err(AssembleError::Inside(EventType::QUERY)),
+        ParserState::AfterGtid if begins => Ok((TransactionStep::Within, ParserState::AfterBegin)),
+        ParserState::AfterBegin if begins => {
+            Err(BoundaryError::InsideTransaction(EventType::QUERY))
+        }
         // `COMMIT` or a rollback ends the open transaction. An XA transaction that was never
         // prepared ends with `XA ROLLBACK`.
-        State::Open if text == b"COMMIT" => end(Ending::Commit),
-        State::Open if starts_with("XA ROLLBACK") => end(Ending::Rollback),
-        State::Open if starts_with("ROLLBACK") && !starts_with("ROLLBACK TO ") => {
-            end(Ending::Rollback)
+        ParserState::AfterBegin if text == b"COMMIT" => end(TransactionEnd::Commit),
+        ParserState::AfterBegin if starts_with("XA ROLLBACK") => end(TransactionEnd::Rollback),
+        ParserState::AfterBegin if starts_with("ROLLBACK") && !starts_with("ROLLBACK TO ") => {
+            end(TransactionEnd::Rollback)
         }
-        State::Open => Ok((Step::Within, State::Open)),
-        _ => end(Ending::Statement),
+        ParserState::AfterBegin => Ok((TransactionStep::Within, ParserState::AfterBegin)),
+        _ => end(TransactionEnd::Statement),
     }
 }

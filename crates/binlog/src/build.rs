@@ -6,11 +6,11 @@ use quorate_types::{Gtid, GtidSet};
 
 use crate::event::{ChecksumAlgorithm, EventHeader, EventType};
 use crate::file::MAGIC;
-use crate::frame::{frame, put_lenenc};
+use crate::frame::{encode_event, put_lenenc};
 
 /// Type and metadata of a column in a `Table_map` event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Column {
+pub enum ColumnType {
     Int,
     BigInt,
     /// `VARCHAR` with the given maximum length in bytes.
@@ -59,7 +59,7 @@ impl EventBuilder {
             log_pos: 0,
             flags,
         };
-        frame(header, body, self.algorithm)
+        encode_event(header, body, self.algorithm)
     }
 
     /// Builds the format description event that starts a binlog file. `version` is truncated to 50
@@ -103,13 +103,13 @@ impl EventBuilder {
     #[must_use]
     pub fn gtid(&self, gtid: Gtid, last_committed: i64, sequence_number: i64) -> Bytes {
         if gtid.source.tag.is_empty() {
-            self.plain_gtid(gtid, last_committed, sequence_number)
+            self.untagged_gtid(gtid, last_committed, sequence_number)
         } else {
             self.tagged_gtid(gtid, last_committed, sequence_number)
         }
     }
 
-    fn plain_gtid(&self, gtid: Gtid, last_committed: i64, sequence_number: i64) -> Bytes {
+    fn untagged_gtid(&self, gtid: Gtid, last_committed: i64, sequence_number: i64) -> Bytes {
         let mut body = vec![0];
         body.extend_from_slice(&gtid.source.uuid.0);
         body.extend_from_slice(&gtid.sequence.to_le_bytes());
@@ -170,11 +170,16 @@ impl EventBuilder {
             variables.push(17);
             variables.extend_from_slice(&xid.to_le_bytes());
         }
-        self.query_with(&variables, schema, text.as_bytes())
+        self.query_with_variables(&variables, schema, text.as_bytes())
     }
 
     /// Builds a `QUERY` event with the given encoded status variables.
-    pub(crate) fn query_with(&self, variables: &[u8], schema: &str, text: &[u8]) -> Bytes {
+    pub(crate) fn query_with_variables(
+        &self,
+        variables: &[u8],
+        schema: &str,
+        text: &[u8],
+    ) -> Bytes {
         let mut body = self.connection.to_le_bytes().to_vec();
         // Execution time in seconds.
         body.extend_from_slice(&[0; 4]);
@@ -193,12 +198,18 @@ impl EventBuilder {
     pub fn begin(&self, schema: &str) -> Bytes {
         const DEFAULT_SQL_MODE: u64 = 0x45a0_0020;
         let variables = [&[1][..], &DEFAULT_SQL_MODE.to_le_bytes()].concat();
-        self.query_with(&variables, schema, b"BEGIN")
+        self.query_with_variables(&variables, schema, b"BEGIN")
     }
 
     /// Builds a `Table_map` event, which defines the table that row events refer to by `table_id`.
     #[must_use]
-    pub fn table_map(&self, table_id: u64, schema: &str, table: &str, columns: &[Column]) -> Bytes {
+    pub fn table_map(
+        &self,
+        table_id: u64,
+        schema: &str,
+        table: &str,
+        columns: &[ColumnType],
+    ) -> Bytes {
         let mut body = table_id.to_le_bytes()[..6].to_vec();
         body.extend_from_slice(&[1, 0]);
         for name in [schema, table] {
@@ -210,15 +221,15 @@ impl EventBuilder {
         let mut metadata = vec![];
         for column in columns {
             body.push(match column {
-                Column::Int => 3,
-                Column::BigInt => 8,
-                Column::Varchar(_) => 15,
-                Column::TinyBlob => 252,
+                ColumnType::Int => 3,
+                ColumnType::BigInt => 8,
+                ColumnType::Varchar(_) => 15,
+                ColumnType::TinyBlob => 252,
             });
             match column {
-                Column::Varchar(bytes) => metadata.extend_from_slice(&bytes.to_le_bytes()),
-                Column::TinyBlob => metadata.push(1),
-                Column::Int | Column::BigInt => {}
+                ColumnType::Varchar(bytes) => metadata.extend_from_slice(&bytes.to_le_bytes()),
+                ColumnType::TinyBlob => metadata.push(1),
+                ColumnType::Int | ColumnType::BigInt => {}
             }
         }
         put_lenenc(&mut body, metadata.len() as u64);
@@ -273,7 +284,12 @@ impl EventBuilder {
         vec![
             self.gtid(gtid, clock - 1, clock),
             self.query("", "BEGIN", None),
-            self.table_map(100, "app", "t", &[Column::Int, Column::Varchar(255)]),
+            self.table_map(
+                100,
+                "app",
+                "t",
+                &[ColumnType::Int, ColumnType::Varchar(255)],
+            ),
             self.write_rows(100, 2, row, true),
             self.xid(xid),
         ]
@@ -314,10 +330,10 @@ impl FileBuilder {
         let start = self.bytes.len();
         let mut header = EventHeader::parse(event).expect("event should have a complete header");
         header.log_pos = (start + event.len()) as u32;
-        let checksum = self.events.algorithm.reserved(header.event_type);
+        let checksum = self.events.algorithm.trailer_len(header.event_type);
         let body = &event[EventHeader::LEN..event.len() - checksum];
         self.bytes
-            .extend_from_slice(&frame(header, body, self.events.algorithm));
+            .extend_from_slice(&encode_event(header, body, self.events.algorithm));
         start as u64
     }
 

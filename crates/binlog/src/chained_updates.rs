@@ -13,7 +13,7 @@ use bytes::{Bytes, BytesMut};
 
 use crate::event::cursor::Cursor;
 use crate::event::{ChecksumAlgorithm, Event, EventError, EventHeader, EventType};
-use crate::row_image::{RowsHead, TableMap};
+use crate::row_image::{RowEventHeader, TableMap};
 use crate::split_rows::{for_each_compressed_event, take_event, with_checksum, write_row_groups};
 
 /// Maximum size of a row event that is buffered for inspection. A larger event holds a single row,
@@ -157,11 +157,11 @@ impl ChainedUpdateSplitter {
 /// another row that is updated to the first one's old values.
 fn find_chain_breaks(event: &Event, map: &TableMap) -> Result<BTreeSet<usize>, EventError> {
     let mut cursor = Cursor::new(event.body());
-    let head = RowsHead::parse(event.event_type(), &mut cursor)?;
+    let head = RowEventHeader::parse(event.event_type(), &mut cursor)?;
     let (mut before_blob_change, mut after) = (BTreeSet::new(), BTreeSet::new());
     let (mut breaks, mut index) = (BTreeSet::new(), 0);
     while !cursor.is_empty() {
-        let row = RowChange::read(event.event_type(), map, &head, &mut cursor)?;
+        let row = RowUpdateDigest::read(event.event_type(), map, &head, &mut cursor)?;
         if before_blob_change.contains(&row.after)
             || row.changes_blob && after.contains(&row.before)
         {
@@ -179,13 +179,13 @@ fn find_chain_breaks(event: &Event, map: &TableMap) -> Result<BTreeSet<usize>, E
 }
 
 /// Checksums of a row before and after an update. A collision only causes an unnecessary split.
-struct RowChange {
+struct RowUpdateDigest {
     before: u32,
     after: u32,
     changes_blob: bool,
 }
 
-impl RowChange {
+impl RowUpdateDigest {
     /// Reads the before and after images of one updated row.
     ///
     /// Both checksums cover the columns of the before image. With `binlog_row_image=MINIMAL` or
@@ -194,13 +194,13 @@ impl RowChange {
     fn read(
         event_type: EventType,
         map: &TableMap,
-        head: &RowsHead<'_>,
+        head: &RowEventHeader<'_>,
         cursor: &mut Cursor<'_>,
     ) -> Result<Self, EventError> {
         let is_partial = event_type == EventType::PARTIAL_UPDATE_ROWS;
         // Column index and value, in column order. `None` is NULL.
         let mut values: Vec<(usize, Option<&[u8]>)> = Vec::new();
-        map.each_value(cursor, head.present, |index, column, value| {
+        map.for_each_value(cursor, head.present, |index, column, value| {
             if !(is_partial && column.is_blob()) {
                 values.push((index, value));
             }
@@ -208,8 +208,8 @@ impl RowChange {
         let before = checksum(&values);
         let mut changes_blob = is_partial;
         map.skip_partial_json_bits(event_type, cursor)?;
-        let present_after = head.present_after.ok_or(EventError::Short)?;
-        map.each_value(cursor, present_after, |index, column, value| {
+        let present_after = head.present_after.ok_or(EventError::Truncated)?;
+        map.for_each_value(cursor, present_after, |index, column, value| {
             if let Ok(at) = values.binary_search_by_key(&index, |(index, _)| *index) {
                 let old = std::mem::replace(&mut values[at].1, value);
                 changes_blob |= column.is_blob() && old != value;
@@ -234,7 +234,7 @@ fn checksum(values: &[(usize, Option<&[u8]>)]) -> u32 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::build::{Column, EventBuilder};
+    use crate::build::{ColumnType, EventBuilder};
 
     /// An update of a row `(number, one-byte blob)`: the values before and after.
     type Update = [(i32, u8); 2];
@@ -243,7 +243,7 @@ mod tests {
 
     fn statement(builder: &EventBuilder, events: &[&[Update]]) -> Bytes {
         let mut bytes = builder
-            .table_map(1, "app", "t", &[Column::Int, Column::TinyBlob])
+            .table_map(1, "app", "t", &[ColumnType::Int, ColumnType::TinyBlob])
             .to_vec();
         for (number, updates) in (1..).zip(events) {
             let image = |(n, blob): &(i32, u8)| [&[0][..], &n.to_le_bytes(), &[1, *blob]].concat();
@@ -264,21 +264,21 @@ mod tests {
         statement(&EventBuilder::new(1), events)
     }
 
-    fn split_in_pieces(bytes: &Bytes, piece_len: usize) -> Bytes {
+    fn split_in_chunks(bytes: &Bytes, chunk_len: usize) -> Bytes {
         let mut splitter = ChainedUpdateSplitter::default();
-        let pieces = bytes.chunks(piece_len).map(Bytes::copy_from_slice);
-        let output: Vec<Bytes> = pieces
-            .flat_map(|piece| splitter.push(piece).unwrap())
+        let chunks = bytes.chunks(chunk_len).map(Bytes::copy_from_slice);
+        let output: Vec<Bytes> = chunks
+            .flat_map(|chunk| splitter.push(chunk).unwrap())
             .collect();
         assert!(!splitter.is_inside_event());
         output.concat().into()
     }
 
     #[test]
-    fn chained_blob_change_is_split_wherever_the_pieces_end() {
+    fn splits_chained_blob_change_for_any_chunk_size() {
         let (logged, expected) = (plain(&[CHAIN]), plain(&[&CHAIN[..1], &CHAIN[1..]]));
-        for piece_len in 1..=logged.len() {
-            assert_eq!(split_in_pieces(&logged, piece_len), expected, "{piece_len}");
+        for chunk_len in 1..=logged.len() {
+            assert_eq!(split_in_chunks(&logged, chunk_len), expected, "{chunk_len}");
         }
     }
 
@@ -287,7 +287,7 @@ mod tests {
         let rows: &[Update] = &[[(8, 8), (9, 9)], CHAIN[0], CHAIN[1], [(5, 5), (6, 6)]];
         let logged = plain(&[rows]);
         let expected = plain(&[&rows[..2], &rows[2..]]);
-        assert_eq!(split_in_pieces(&logged, logged.len()), expected);
+        assert_eq!(split_in_chunks(&logged, logged.len()), expected);
     }
 
     #[test]
@@ -295,12 +295,12 @@ mod tests {
         let no_chain: &[Update] = &[[(2, 2), (3, 3)], [(1, 1), (2, 9)]];
         let same_blob: &[Update] = &[[(2, 7), (3, 7)], [(1, 7), (2, 7)]];
         for logged in [no_chain, same_blob].map(|updates| plain(&[updates])) {
-            assert_eq!(split_in_pieces(&logged, logged.len()), logged);
+            assert_eq!(split_in_chunks(&logged, logged.len()), logged);
         }
     }
 
     #[test]
-    fn compressed_transaction_is_decompressed_only_for_a_split() {
+    fn decompresses_only_when_split_is_needed() {
         let builder = EventBuilder::new(1);
         let inner = EventBuilder {
             algorithm: ChecksumAlgorithm::Off,
@@ -309,10 +309,10 @@ mod tests {
         let compressed =
             |events: &[&[Update]]| builder.compressed(&statement(&inner, events)).unwrap();
         assert_eq!(
-            split_in_pieces(&compressed(&[CHAIN]), 7),
+            split_in_chunks(&compressed(&[CHAIN]), 7),
             plain(&[&CHAIN[..1], &CHAIN[1..]])
         );
         let harmless = compressed(&[&CHAIN[..1]]);
-        assert_eq!(split_in_pieces(&harmless, 7), harmless);
+        assert_eq!(split_in_chunks(&harmless, 7), harmless);
     }
 }

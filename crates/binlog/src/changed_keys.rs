@@ -4,29 +4,30 @@
 use std::collections::BTreeSet;
 use std::io::Read;
 
-use crate::body::Query;
+use crate::body::QueryEvent;
 use crate::event::cursor::Cursor;
 use crate::event::{ChecksumAlgorithm, EventError, EventHeader, EventType};
 use crate::origin::next_event;
-use crate::payload::Payload;
-use crate::row_image::{Column, RowsHead, TableMap};
+use crate::payload::TransactionPayload;
+use crate::row_image::{ColumnInfo, RowEventHeader, TableMap};
 use crate::statement::{
-    Statement, Words, behind, definition, is_one_of, judge, without_lead, writes,
+    LoggedStatementKind, SqlWords, classify_statement, ddl_effects, is_one_of, may_write_rows,
+    skip_leading_comments, strip_prefix_ignore_case,
 };
-use crate::tokens::{Token, Tokens};
+use crate::tokens::{SqlToken, SqlTokenizer};
 
 /// Number of bytes of a compressed transaction that are decompressed at a time.
-const STEP: usize = 1 << 16;
+const DECOMPRESS_CHUNK_BYTES: usize = 1 << 16;
 
 /// A table whose row changes are tracked in the binlog.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FollowedTable {
+pub struct TrackedTable {
     pub schema: String,
     pub name: String,
     /// Number of columns in the table.
-    pub columns: usize,
+    pub column_count: usize,
     /// Zero-based indexes of the columns that form the row key.
-    pub key: Vec<usize>,
+    pub key_columns: Vec<usize>,
 }
 
 /// The value of one key column, decoded from a row image.
@@ -42,22 +43,22 @@ pub enum KeyValue {
 }
 
 /// The values of a row's key columns, in the order of [`TrackedTable::key_columns`].
-pub type Key = Vec<KeyValue>;
+pub type RowKeyValues = Vec<KeyValue>;
 
 /// An effect of a transaction that changed row keys cannot express: an XA state change, or an
 /// untracked change of the table.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Beyond {
+pub enum TransactionSideEffect {
     /// The transaction prepares the XA transaction with this id. Its row changes take effect only
     /// when that XA transaction commits.
-    Prepared(String),
+    XaPrepare(String),
     /// The transaction commits the prepared XA transaction with this id.
-    Commits(String),
+    XaCommit(String),
     /// The transaction rolls back the prepared XA transaction with this id.
-    RollsBack(String),
+    XaRollback(String),
     /// Text of a statement that may have redefined the table, or changed rows in its schema without
     /// logging row events.
-    Unfollowed(String),
+    UntrackedStatement(String),
 }
 
 /// Collects the keys of the rows that one transaction changed in a table. The transaction may
@@ -65,33 +66,33 @@ pub enum Beyond {
 ///
 /// Use a new scanner for each transaction. A key may be reported more than once, and its row may
 /// have been changed back to its old values.
-pub struct ChangedKeys<'t> {
-    table: &'t FollowedTable,
+pub struct ChangedKeyScanner<'t> {
+    table: &'t TrackedTable,
     algorithm: ChecksumAlgorithm,
     /// Buffered start of an incomplete event.
-    rest: Vec<u8>,
+    pending: Vec<u8>,
     /// Table map of the tracked table, once the transaction has logged one.
-    map: Option<TableMap>,
+    table_map: Option<TableMap>,
     /// Whether `BEGIN` or `XA START` has been read.
-    is_open: bool,
+    in_transaction: bool,
     /// Id of the XA transaction, as written in its `XA START` statement.
-    xa: String,
-    keys: BTreeSet<Key>,
-    beyond: Option<Beyond>,
+    xa_id: String,
+    keys: BTreeSet<RowKeyValues>,
+    side_effect: Option<TransactionSideEffect>,
 }
 
-impl<'t> ChangedKeys<'t> {
+impl<'t> ChangedKeyScanner<'t> {
     #[must_use]
-    pub fn new(table: &'t FollowedTable, algorithm: ChecksumAlgorithm) -> Self {
+    pub fn new(table: &'t TrackedTable, algorithm: ChecksumAlgorithm) -> Self {
         Self {
             table,
             algorithm,
-            rest: Vec::new(),
-            map: None,
-            is_open: false,
-            xa: String::new(),
+            pending: Vec::new(),
+            table_map: None,
+            in_transaction: false,
+            xa_id: String::new(),
             keys: BTreeSet::new(),
-            beyond: None,
+            side_effect: None,
         }
     }
 
@@ -100,130 +101,147 @@ impl<'t> ChangedKeys<'t> {
     /// # Errors
     /// If an event is malformed, or the key cannot be decoded from its rows.
     pub fn push(&mut self, bytes: &[u8]) -> Result<(), EventError> {
-        let mut all = std::mem::take(&mut self.rest);
+        let mut all = std::mem::take(&mut self.pending);
         all.extend_from_slice(bytes);
-        let read = self.events(&all, self.algorithm)?;
+        let read = self.scan_events(&all, self.algorithm)?;
         all.drain(..read);
-        self.rest = all;
+        self.pending = all;
         Ok(())
     }
 
     /// Returns the keys found since the last call.
-    pub fn take(&mut self) -> BTreeSet<Key> {
+    pub fn take_keys(&mut self) -> BTreeSet<RowKeyValues> {
         std::mem::take(&mut self.keys)
     }
 
     /// Returns the transaction's XA state change or untracked statement, if any. Call this after
     /// the last chunk.
     #[must_use]
-    pub fn beyond(self) -> Option<Beyond> {
-        self.beyond
+    pub fn into_side_effect(self) -> Option<TransactionSideEffect> {
+        self.side_effect
     }
 
     /// Scans the complete events at the start of `bytes`, and returns their total length.
-    fn events(&mut self, bytes: &[u8], algorithm: ChecksumAlgorithm) -> Result<usize, EventError> {
+    fn scan_events(
+        &mut self,
+        bytes: &[u8],
+        algorithm: ChecksumAlgorithm,
+    ) -> Result<usize, EventError> {
         let mut rest = bytes;
         while let Ok(header) = EventHeader::parse(rest) {
             if header.event_size as usize > rest.len() {
                 break;
             }
             let (event_type, body) = next_event(&mut rest, algorithm)?;
-            self.event(event_type, body)?;
+            self.scan_event(event_type, body)?;
         }
         Ok(bytes.len() - rest.len())
     }
 
-    fn event(&mut self, event_type: EventType, body: &[u8]) -> Result<(), EventError> {
+    fn scan_event(&mut self, event_type: EventType, body: &[u8]) -> Result<(), EventError> {
         match event_type {
-            EventType::QUERY => self.statement(&Query::parse_body(body)?),
-            EventType::EXECUTE_LOAD_QUERY => self.unfollowed(b"LOAD DATA"),
+            EventType::QUERY => self.scan_statement(&QueryEvent::parse_body(body)?),
+            EventType::EXECUTE_LOAD_QUERY => self.record_untracked(b"LOAD DATA"),
             EventType::TABLE_MAP => {
                 let map = TableMap::parse(body)?;
-                let is_ours = map.schema == self.table.schema.as_bytes()
+                let is_tracked = map.schema == self.table.schema.as_bytes()
                     && map.name == self.table.name.as_bytes();
-                if is_ours && map.columns() != self.table.columns {
+                if is_tracked && map.column_count() != self.table.column_count {
                     return Err(EventError::Malformed("column count"));
                 }
-                if is_ours || self.map.as_ref().is_some_and(|ours| ours.id == map.id) {
-                    self.map = is_ours.then_some(map);
+                if is_tracked
+                    || self
+                        .table_map
+                        .as_ref()
+                        .is_some_and(|tracked| tracked.id == map.id)
+                {
+                    self.table_map = is_tracked.then_some(map);
                 }
             }
             // A nonzero first byte means a one-phase commit, which takes effect immediately.
             EventType::XA_PREPARE if body.first() == Some(&0) => {
-                self.beyond = Some(Beyond::Prepared(std::mem::take(&mut self.xa)));
+                self.side_effect = Some(TransactionSideEffect::XaPrepare(std::mem::take(
+                    &mut self.xa_id,
+                )));
             }
-            EventType::TRANSACTION_PAYLOAD => self.payload(body)?,
-            rows if rows.is_rows() => self.rows(rows, body)?,
+            EventType::TRANSACTION_PAYLOAD => self.scan_payload(body)?,
+            rows if rows.is_rows() => self.scan_rows(rows, body)?,
             _ => {}
         }
         Ok(())
     }
 
-    fn payload(&mut self, body: &[u8]) -> Result<(), EventError> {
+    fn scan_payload(&mut self, body: &[u8]) -> Result<(), EventError> {
         let unreadable = |_| EventError::Malformed("compressed transaction");
-        let mut unpacked = Payload::parse(body)?.unpack().map_err(unreadable)?;
+        let mut decompressed = TransactionPayload::parse(body)?
+            .decompress()
+            .map_err(unreadable)?;
         let mut bytes = Vec::new();
         loop {
-            let step = (&mut unpacked).take(STEP as u64).read_to_end(&mut bytes);
+            let step = (&mut decompressed)
+                .take(DECOMPRESS_CHUNK_BYTES as u64)
+                .read_to_end(&mut bytes);
             if step.map_err(unreadable)? == 0 {
                 break;
             }
-            let read = self.events(&bytes, ChecksumAlgorithm::Off)?;
+            let read = self.scan_events(&bytes, ChecksumAlgorithm::Off)?;
             bytes.drain(..read);
         }
         match bytes.is_empty() {
             true => Ok(()),
-            false => Err(EventError::Short),
+            false => Err(EventError::Truncated),
         }
     }
 
-    fn statement(&mut self, query: &Query<'_>) {
+    fn scan_statement(&mut self, query: &QueryEvent<'_>) {
         let text = query.text;
-        if let Some(id) = behind(text, "XA START ") {
-            (self.is_open, self.xa) = (true, text_of(id));
+        if let Some(id) = strip_prefix_ignore_case(text, "XA START ") {
+            (self.in_transaction, self.xa_id) = (true, lossy_string(id));
         } else if text == b"BEGIN" {
-            self.is_open = true;
-        } else if let Some(id) = behind(text, "XA COMMIT ") {
-            self.beyond = Some(Beyond::Commits(text_of(id)));
-        } else if let Some(id) = behind(text, "XA ROLLBACK ") {
-            self.beyond = Some(Beyond::RollsBack(text_of(id)));
-        } else if self.touches(query) {
-            self.unfollowed(text);
+            self.in_transaction = true;
+        } else if let Some(id) = strip_prefix_ignore_case(text, "XA COMMIT ") {
+            self.side_effect = Some(TransactionSideEffect::XaCommit(lossy_string(id)));
+        } else if let Some(id) = strip_prefix_ignore_case(text, "XA ROLLBACK ") {
+            self.side_effect = Some(TransactionSideEffect::XaRollback(lossy_string(id)));
+        } else if self.may_change_table(query) {
+            self.record_untracked(text);
         }
     }
 
-    fn unfollowed(&mut self, text: &[u8]) {
-        self.beyond = Some(Beyond::Unfollowed(text_of(text)));
+    fn record_untracked(&mut self, text: &[u8]) {
+        self.side_effect = Some(TransactionSideEffect::UntrackedStatement(lossy_string(
+            text,
+        )));
     }
 
     /// Returns whether the statement may change the tracked table. Returns true if in doubt.
-    fn touches(&self, query: &Query<'_>) -> bool {
+    fn may_change_table(&self, query: &QueryEvent<'_>) -> bool {
         let schemas = query.written_schemas();
         if schemas.is_some_and(|names| !names.contains(&&*self.table.schema)) {
             return false;
         }
-        if self.is_open {
-            return writes(query.text);
+        if self.in_transaction {
+            return may_write_rows(query.text);
         }
-        if judge(query.text) == Statement::Inert {
+        if classify_statement(query.text) == LoggedStatementKind::Inert {
             return false;
         }
-        let mut words = Words::new(without_lead(query.text));
+        let mut words = SqlWords::new(skip_leading_comments(query.text));
         let first = words.next().unwrap_or_default();
         let is_schema = |word| is_one_of(word, &["DATABASE", "SCHEMA"]);
         if is_one_of(first, &["DROP"]) && words.next().is_some_and(is_schema) {
             return true;
         }
-        let definition = definition(query.text);
-        (is_one_of(first, &["TRUNCATE"]) || definition.defines || definition.renames)
-            && may_name(query.text, &self.table.name)
-            && may_be_about(query, self.table)
+        let definition = ddl_effects(query.text);
+        (is_one_of(first, &["TRUNCATE"]) || definition.defines_tables || definition.renames_tables)
+            && may_contain_name(query.text, &self.table.name)
+            && may_refer_to_table(query, self.table)
     }
 
-    fn rows(&mut self, event_type: EventType, body: &[u8]) -> Result<(), EventError> {
+    fn scan_rows(&mut self, event_type: EventType, body: &[u8]) -> Result<(), EventError> {
         let mut cursor = Cursor::new(body);
-        let is_ours = |map: &&TableMap| Cursor::new(body).uint(6) == Ok(map.id);
-        let Some(map) = self.map.as_ref().filter(is_ours) else {
+        let is_tracked = |map: &&TableMap| Cursor::new(body).uint(6) == Ok(map.id);
+        let Some(map) = self.table_map.as_ref().filter(is_tracked) else {
             return Ok(());
         };
         if !matches!(
@@ -235,21 +253,27 @@ impl<'t> ChangedKeys<'t> {
         ) {
             let expected = EventType::UPDATE_ROWS;
             let found = event_type;
-            return Err(EventError::Type { expected, found });
+            return Err(EventError::UnexpectedType { expected, found });
         }
-        let head = RowsHead::parse(event_type, &mut cursor)?;
-        if head.columns != map.columns() {
+        let head = RowEventHeader::parse(event_type, &mut cursor)?;
+        if head.column_count != map.column_count() {
             return Err(EventError::Malformed("column count"));
         }
         while !cursor.is_empty() {
-            let mut key = vec![None; self.table.key.len()];
-            read_key(&self.table.key, map, &mut cursor, head.present, &mut key)?;
-            self.keys.insert(whole(&key)?);
+            let mut key = vec![None; self.table.key_columns.len()];
+            read_key(
+                &self.table.key_columns,
+                map,
+                &mut cursor,
+                head.present,
+                &mut key,
+            )?;
+            self.keys.insert(complete_key(&key)?);
             if let Some(present) = head.present_after {
                 map.skip_partial_json_bits(event_type, &mut cursor)?;
                 // A column that is absent from the after image keeps its value.
-                read_key(&self.table.key, map, &mut cursor, present, &mut key)?;
-                self.keys.insert(whole(&key)?);
+                read_key(&self.table.key_columns, map, &mut cursor, present, &mut key)?;
+                self.keys.insert(complete_key(&key)?);
             }
         }
         Ok(())
@@ -257,32 +281,32 @@ impl<'t> ChangedKeys<'t> {
 }
 
 fn read_key(
-    places: &[usize],
+    key_columns: &[usize],
     map: &TableMap,
     cursor: &mut Cursor<'_>,
     present: &[u8],
     key: &mut [Option<KeyValue>],
 ) -> Result<(), EventError> {
-    map.each_value(cursor, present, |at, column, value| {
-        if let Some(place) = places.iter().position(|place| *place == at) {
+    map.for_each_value(cursor, present, |at, column, value| {
+        if let Some(place) = key_columns.iter().position(|place| *place == at) {
             key[place] = value.and_then(|value| column.key_value(value));
         }
     })
 }
 
-fn whole(key: &[Option<KeyValue>]) -> Result<Key, EventError> {
-    let key: Option<Key> = key.iter().cloned().collect();
+fn complete_key(key: &[Option<KeyValue>]) -> Result<RowKeyValues, EventError> {
+    let key: Option<RowKeyValues> = key.iter().cloned().collect();
     key.ok_or(EventError::Malformed("row key"))
 }
 
-fn text_of(bytes: &[u8]) -> String {
+fn lossy_string(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
 /// Returns whether the statement text may contain the table name. The text is in the client's
 /// character set, so a name with characters other than ASCII letters, digits and `_` always counts
 /// as a match.
-fn may_name(text: &[u8], name: &str) -> bool {
+fn may_contain_name(text: &[u8], name: &str) -> bool {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
     !name.bytes().all(is_plain)
         || text
@@ -292,19 +316,23 @@ fn may_name(text: &[u8], name: &str) -> bool {
 
 /// Returns whether the statement uses the name to refer to this table, rather than to a table in
 /// another schema, a column or the template of `CREATE TABLE … LIKE`. Returns true if in doubt.
-fn may_be_about(query: &Query<'_>, table: &FollowedTable) -> bool {
-    const BEFORE_A_TABLE: [&str; 3] = ["TABLE", "ON", "EXISTS"];
-    let (text, tokens) = (query.text, Tokens::new(query.text, true));
+fn may_refer_to_table(query: &QueryEvent<'_>, table: &TrackedTable) -> bool {
+    const TABLE_NAME_KEYWORDS: [&str; 3] = ["TABLE", "ON", "EXISTS"];
+    let (text, tokens) = (query.text, SqlTokenizer::new(query.text, true));
     if !text.is_ascii()
         || !table.schema.is_ascii()
         || !table.name.is_ascii()
         || text.contains(&b'\\')
-        || !tokens.clone().are_certain()
+        || !tokens.clone().is_unambiguous()
     {
         return true;
     }
     let tokens: Vec<_> = tokens.collect();
-    let is = |token: &Token<'_>, name| token.name().is_some_and(|own| is_one_of(&own, &[name]));
+    let is = |token: &SqlToken<'_>, name| {
+        token
+            .identifier()
+            .is_some_and(|identifier| is_one_of(&identifier, &[name]))
+    };
     // `ALTER` and `CREATE` also contain column names and other identifiers. The other statements
     // contain only table names.
     let defines = tokens
@@ -314,7 +342,9 @@ fn may_be_about(query: &Query<'_>, table: &FollowedTable) -> bool {
         .filter(|at| is(&tokens[*at], &table.name))
         .any(|at| {
             let (is_in_schema, before) = match &tokens[..at] {
-                [before @ .., schema, Token::Symbol(b'.')] => (is(schema, &table.schema), before),
+                [before @ .., schema, SqlToken::Symbol(b'.')] => {
+                    (is(schema, &table.schema), before)
+                }
                 before => (
                     query.schema.eq_ignore_ascii_case(table.schema.as_bytes()),
                     before,
@@ -322,12 +352,12 @@ fn may_be_about(query: &Query<'_>, table: &FollowedTable) -> bool {
             };
             let is_table = before
                 .last()
-                .is_some_and(|word| word.is_any(&BEFORE_A_TABLE));
+                .is_some_and(|word| word.is_any(&TABLE_NAME_KEYWORDS));
             is_in_schema && (!defines || is_table)
         })
 }
 
-impl Column {
+impl ColumnInfo {
     /// Decodes a key column's value. Returns `None` if the column type is not supported in keys.
     fn key_value(self, value: &[u8]) -> Option<KeyValue> {
         const DATE: [u8; 2] = [10, 14];
@@ -343,7 +373,7 @@ impl Column {
             return Some(KeyValue::Time(format!("{year:04}-{month:02}-{day:02}")));
         }
         match self.kind {
-            DATETIME => datetime(value, self.metadata).map(KeyValue::Time),
+            DATETIME => format_datetime(value, self.metadata).map(KeyValue::Time),
             // `ENUM` and `SET` are logged as type 254 (`CHAR`), with the real type in the metadata.
             254 if matches!(self.metadata >> 8, 247 | 248) => None,
             kind if STRINGS.contains(&kind) => Some(KeyValue::Bytes(value.to_vec())),
@@ -354,15 +384,15 @@ impl Column {
 
 /// Formats a binary `DATETIME2` value: five big-endian bytes, followed by the fractional seconds
 /// with `digits` digits.
-fn datetime(value: &[u8], digits: u16) -> Option<String> {
+fn format_datetime(value: &[u8], digits: u16) -> Option<String> {
     const SIGN: u64 = 1 << 39;
-    let (whole, fraction) = value.split_at_checked(5)?;
+    let (integer_part, fraction) = value.split_at_checked(5)?;
     let number = |bytes: &[u8]| {
         bytes
             .iter()
             .fold(0_u64, |all, byte| all << 8 | u64::from(*byte))
     };
-    let packed = number(whole).checked_sub(SIGN)?;
+    let packed = number(integer_part).checked_sub(SIGN)?;
     let (date, time) = (packed >> 17, packed & 0x1_ffff);
     let (months, day) = (date >> 5, date & 31);
     let (hour, minute, second) = (time >> 12, time >> 6 & 63, time & 63);
@@ -384,17 +414,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_statement_is_about_a_table_where_that_stands_as_a_table() {
-        let table = FollowedTable {
+    fn matches_name_only_where_it_denotes_table() {
+        let table = TrackedTable {
             schema: "app".to_owned(),
             name: "t".to_owned(),
-            columns: 1,
-            key: vec![0],
+            column_count: 1,
+            key_columns: vec![0],
         };
-        let is_about = |schema: &str, text: &str| {
+        let refers_to_table = |schema: &str, text: &str| {
             let head = [&[0; 8][..], &[schema.len() as u8], &[0; 4]].concat();
             let body = [&head, schema.as_bytes(), &[0], text.as_bytes()].concat();
-            may_be_about(&Query::parse_body(&body).unwrap(), &table)
+            may_refer_to_table(&QueryEvent::parse_body(&body).unwrap(), &table)
         };
         for (schema, text) in [
             ("app", "TRUNCATE t"),
@@ -412,7 +442,7 @@ mod tests {
             ("app", "CREATE INDEX i ON t (a)"),
             ("app", "ALTER TABLE a COMMENT 'may hide \\' t'"),
         ] {
-            assert!(is_about(schema, text), "{text}");
+            assert!(refers_to_table(schema, text), "{text}");
         }
         for (schema, text) in [
             ("app", "TRUNCATE other.t"),
@@ -421,7 +451,7 @@ mod tests {
             ("app", "CREATE TABLE a (t INT) COMMENT 'don''t'"),
             ("app", "ALTER TABLE tt ADD t INT"),
         ] {
-            assert!(!is_about(schema, text), "{text}");
+            assert!(!refers_to_table(schema, text), "{text}");
         }
     }
 }

@@ -20,13 +20,13 @@ pub const HEAD_BYTES: usize = 128 << 10;
 
 /// Computes the content checksums of consecutive transactions, event by event.
 #[derive(Clone, Debug, Default)]
-pub struct Checksummer {
+pub struct ContentChecksummer {
     hasher: Hasher,
     /// Whether an event of the current transaction has been added.
-    inside: bool,
+    in_transaction: bool,
 }
 
-impl Checksummer {
+impl ContentChecksummer {
     #[must_use]
     pub fn new() -> Self {
         Self::default()
@@ -34,19 +34,19 @@ impl Checksummer {
 
     /// Adds a complete event. Pass every event of the transaction, starting with the GTID event.
     pub fn update(&mut self, event: &Event) {
-        self.start(event.event_type(), event.body());
+        self.start_event(event.event_type(), event.body());
     }
 
     /// Starts an event with its body, or with a prefix of its body.
-    pub fn start(&mut self, event_type: EventType, head: &[u8]) {
-        self.inside = true;
+    pub fn start_event(&mut self, event_type: EventType, head: &[u8]) {
+        self.in_transaction = true;
         self.hasher.update(&[event_type.0]);
         self.hasher.update(head);
     }
 
     /// Adds further bytes of the current event's body. Does nothing outside a transaction.
-    pub fn go_on(&mut self, bytes: &[u8]) {
-        if self.inside {
+    pub fn append_body(&mut self, bytes: &[u8]) {
+        if self.in_transaction {
             self.hasher.update(bytes);
         }
     }
@@ -54,7 +54,7 @@ impl Checksummer {
     /// Returns the checksum of the events added since the last call, and resets for the next
     /// transaction.
     pub fn finish(&mut self) -> u32 {
-        self.inside = false;
+        self.in_transaction = false;
         std::mem::take(&mut self.hasher).finalize()
     }
 }

@@ -3,61 +3,62 @@
 
 use std::fmt;
 
-use crate::body::Query;
-use crate::boundary::{Ending, Step};
+use crate::body::QueryEvent;
+use crate::boundary::{TransactionEnd, TransactionStep};
 use crate::event::EventType;
 use crate::statement::{
-    Statement, behind, head_rules_out_tablespace_move, is_no_op_without_xid, judge,
+    LoggedStatementKind, classify_statement, head_rules_out_tablespace_move, is_no_op_without_xid,
+    strip_prefix_ignore_case,
 };
 
 /// Classification of a transaction by whether it is undone when its events are removed from the
 /// binlog before mysqld restarts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Class {
+pub enum RollbackClass {
     /// Crash recovery rolls the transaction back.
-    Rollbackable(Form),
+    Rollbackable(RollbackKind),
     /// The transaction changes no rows: `FLUSH`, `ANALYZE`, `OPTIMIZE`, `REPAIR`, or an empty
     /// `BEGIN` … `COMMIT`.
     Inert,
     /// The transaction's effect remains, so the server must be cloned.
-    NotRollbackable(Obstacle),
+    NotRollbackable(RollbackBlocker),
 }
 
 /// The kinds of transaction that crash recovery rolls back completely.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Form {
+pub enum RollbackKind {
     /// Row events that end with an `Xid` event.
     Rows,
     /// Compressed row events. MySQL never compresses changes to non-transactional tables.
-    Payload,
+    CompressedRows,
     /// DDL or an account statement, with an xid.
     Ddl,
     /// `XA COMMIT`, `XA ROLLBACK`, or the first phase of an XA transaction.
     Xa,
     /// DDL that had no effect, such as `DROP TABLE IF EXISTS` on a missing table. Its GTID is
     /// recorded only in the binlog.
-    Nothing,
+    NoOpDdl,
 }
 
-impl fmt::Display for Class {
+impl fmt::Display for RollbackClass {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Rollbackable(Form::Rows) => f.write_str("rows"),
-            Self::Rollbackable(Form::Payload) => f.write_str("rows, compressed"),
-            Self::Rollbackable(Form::Ddl) => f.write_str("DDL or account statement"),
-            Self::Rollbackable(Form::Xa) => f.write_str("XA"),
-            Self::Rollbackable(Form::Nothing) => f.write_str("DDL without effect"),
+            Self::Rollbackable(RollbackKind::Rows) => f.write_str("rows"),
+            Self::Rollbackable(RollbackKind::CompressedRows) => f.write_str("rows, compressed"),
+            Self::Rollbackable(RollbackKind::Ddl) => f.write_str("DDL or account statement"),
+            Self::Rollbackable(RollbackKind::Xa) => f.write_str("XA"),
+            Self::Rollbackable(RollbackKind::NoOpDdl) => f.write_str("DDL without effect"),
             Self::Inert => f.write_str("no row changes"),
-            Self::NotRollbackable(obstacle) => write!(f, "cannot be rolled back: {obstacle}"),
+            Self::NotRollbackable(blocker) => write!(f, "cannot be rolled back: {blocker}"),
         }
     }
 }
 
 /// Reason why crash recovery cannot roll back a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Obstacle {
+pub enum RollbackBlocker {
     #[error("the transaction changed rows in a non-transactional storage engine")]
-    NoXid,
+    NonTransactional,
     #[error("the transaction was logged in statement format")]
     StatementFormat,
     #[error("the statement is not atomic DDL (it has no xid)")]
@@ -70,49 +71,65 @@ pub enum Obstacle {
     Incident,
 }
 
-/// Determines the [`Class`] of a transaction from its events.
+/// Determines the [`RollbackClass`] of a transaction from its events.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Classifier {
+pub(crate) struct RollbackClassifier {
     has_rows: bool,
-    obstacle: Option<Obstacle>,
+    blocker: Option<RollbackBlocker>,
     /// Class of the transaction's only statement, if it is a standalone statement.
-    alone: Option<Class>,
+    standalone_class: Option<RollbackClass>,
 }
 
-impl Classifier {
+impl RollbackClassifier {
     /// Inspects the next event, and returns the class if the event ends the transaction.
     /// `is_complete` is false if `body` is truncated.
     pub(crate) fn push(
         &mut self,
         event_type: EventType,
         body: &[u8],
-        whole: bool,
-        step: &Step,
-    ) -> Option<Class> {
-        self.look(event_type, body, whole, step);
-        let Step::End(ending) = step else {
+        is_complete: bool,
+        step: &TransactionStep,
+    ) -> Option<RollbackClass> {
+        self.inspect_event(event_type, body, is_complete, step);
+        let TransactionStep::End(ending) = step else {
             return None;
         };
         let Self {
             has_rows,
-            obstacle,
-            alone,
+            blocker,
+            standalone_class,
         } = std::mem::take(self);
-        let obstructed = obstacle.map(Class::NotRollbackable);
+        let blocked = blocker.map(RollbackClass::NotRollbackable);
         Some(match ending {
-            Ending::Xid => obstructed.unwrap_or(Class::Rollbackable(Form::Rows)),
-            Ending::Commit if !has_rows && obstacle.is_none() => Class::Inert,
-            Ending::Commit | Ending::Rollback => Class::NotRollbackable(Obstacle::NoXid),
-            Ending::Statement => alone
-                .or(obstructed)
-                .unwrap_or(Class::NotRollbackable(Obstacle::StatementWithoutXid)),
-            Ending::XaPrepare => obstructed.unwrap_or(Class::Rollbackable(Form::Xa)),
-            Ending::Payload => Class::Rollbackable(Form::Payload),
-            Ending::Incident => Class::NotRollbackable(Obstacle::Incident),
+            TransactionEnd::Xid => {
+                blocked.unwrap_or(RollbackClass::Rollbackable(RollbackKind::Rows))
+            }
+            TransactionEnd::Commit if !has_rows && blocker.is_none() => RollbackClass::Inert,
+            TransactionEnd::Commit | TransactionEnd::Rollback => {
+                RollbackClass::NotRollbackable(RollbackBlocker::NonTransactional)
+            }
+            TransactionEnd::Statement => {
+                standalone_class
+                    .or(blocked)
+                    .unwrap_or(RollbackClass::NotRollbackable(
+                        RollbackBlocker::StatementWithoutXid,
+                    ))
+            }
+            TransactionEnd::XaPrepare => {
+                blocked.unwrap_or(RollbackClass::Rollbackable(RollbackKind::Xa))
+            }
+            TransactionEnd::Payload => RollbackClass::Rollbackable(RollbackKind::CompressedRows),
+            TransactionEnd::Incident => RollbackClass::NotRollbackable(RollbackBlocker::Incident),
         })
     }
 
-    fn look(&mut self, event_type: EventType, body: &[u8], whole: bool, step: &Step) {
+    fn inspect_event(
+        &mut self,
+        event_type: EventType,
+        body: &[u8],
+        is_complete: bool,
+        step: &TransactionStep,
+    ) {
         if event_type.is_rows() {
             self.has_rows = true;
         }
@@ -120,44 +137,50 @@ impl Classifier {
             event_type,
             EventType::INTVAR | EventType::RAND | EventType::EXECUTE_LOAD_QUERY
         ) {
-            self.obstacle = Some(Obstacle::StatementFormat);
+            self.blocker = Some(RollbackBlocker::StatementFormat);
         }
         if event_type != EventType::QUERY {
             return;
         }
-        let Ok(query) = Query::parse_body(body) else {
-            self.obstacle = Some(Obstacle::StatementFormat);
+        let Ok(query) = QueryEvent::parse_body(body) else {
+            self.blocker = Some(RollbackBlocker::StatementFormat);
             return;
         };
-        if let Step::End(Ending::Statement) = step {
-            self.alone = Some(alone(&query, whole));
-        } else if !matches!(step, Step::End(_)) && !is_bracket(query.text) {
-            self.obstacle = Some(match judge(query.text) {
-                Statement::CreateSelect if whole => return,
-                _ => Obstacle::StatementFormat,
+        if let TransactionStep::End(TransactionEnd::Statement) = step {
+            self.standalone_class = Some(classify_standalone(&query, is_complete));
+        } else if !matches!(step, TransactionStep::End(_)) && !is_transaction_control(query.text) {
+            self.blocker = Some(match classify_statement(query.text) {
+                LoggedStatementKind::CreateSelect if is_complete => return,
+                _ => RollbackBlocker::StatementFormat,
             });
         }
     }
 }
 
-fn is_bracket(text: &[u8]) -> bool {
-    text == b"BEGIN" || behind(text, "XA START").is_some() || judge(text) == Statement::Bracket
+fn is_transaction_control(text: &[u8]) -> bool {
+    text == b"BEGIN"
+        || strip_prefix_ignore_case(text, "XA START").is_some()
+        || classify_statement(text) == LoggedStatementKind::TransactionControl
 }
 
 /// Classifies a transaction that consists of one standalone statement.
-fn alone(query: &Query<'_>, whole: bool) -> Class {
-    let obstacle = match judge(query.text) {
-        Statement::Inert => return Class::Inert,
-        Statement::Xa => return Class::Rollbackable(Form::Xa),
-        Statement::Tablespace => Obstacle::Tablespace,
+fn classify_standalone(query: &QueryEvent<'_>, is_complete: bool) -> RollbackClass {
+    let blocker = match classify_statement(query.text) {
+        LoggedStatementKind::Inert => return RollbackClass::Inert,
+        LoggedStatementKind::Xa => return RollbackClass::Rollbackable(RollbackKind::Xa),
+        LoggedStatementKind::Tablespace => RollbackBlocker::Tablespace,
         _ if query.ddl_xid.is_none() && is_no_op_without_xid(query.text) => {
-            return Class::Rollbackable(Form::Nothing);
+            return RollbackClass::Rollbackable(RollbackKind::NoOpDdl);
         }
-        _ if query.ddl_xid.is_none() => Obstacle::StatementWithoutXid,
-        _ if !whole && !head_rules_out_tablespace_move(query.text) => Obstacle::LongStatement,
-        Statement::Bracket | Statement::CreateSelect | Statement::Other => {
-            return Class::Rollbackable(Form::Ddl);
+        _ if query.ddl_xid.is_none() => RollbackBlocker::StatementWithoutXid,
+        _ if !is_complete && !head_rules_out_tablespace_move(query.text) => {
+            RollbackBlocker::LongStatement
+        }
+        LoggedStatementKind::TransactionControl
+        | LoggedStatementKind::CreateSelect
+        | LoggedStatementKind::Other => {
+            return RollbackClass::Rollbackable(RollbackKind::Ddl);
         }
     };
-    Class::NotRollbackable(obstacle)
+    RollbackClass::NotRollbackable(blocker)
 }

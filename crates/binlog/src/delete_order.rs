@@ -14,13 +14,13 @@ use bytes::Bytes;
 
 use crate::event::cursor::Cursor;
 use crate::event::{ChecksumAlgorithm, Event, EventType};
-use crate::frame::frame;
+use crate::frame::encode_event;
 use crate::row_image::TableMap;
 use crate::split_rows::take_event;
 
 /// Flag on the last row event of a statement. The flags follow the table id.
-const STATEMENT_ENDS: u8 = 1;
-const TABLE_ID: usize = 6;
+const STATEMENT_END_FLAG: u8 = 1;
+const TABLE_ID_LEN: usize = 6;
 
 /// Reorders the row events of each multi-table `DELETE` in a transaction so that the tables in
 /// `first` come first, in reverse list order. Returns `None` if the order does not change or the
@@ -29,43 +29,43 @@ const TABLE_ID: usize = 6;
 /// `events` is a complete transaction with checksums. Table names have the form `SCHEMA.TABLE`, as
 /// in a replica's error message.
 #[must_use]
-pub fn delete_first(events: &Bytes, first: &[String]) -> Option<Bytes> {
+pub fn reorder_deletes(events: &Bytes, first: &[String]) -> Option<Bytes> {
     let mut rest = events.clone();
-    let mut tables = Tables {
+    let mut tables = TableOrder {
         first,
-        places: BTreeMap::new(),
+        ranks: BTreeMap::new(),
     };
-    let (mut ordered, mut is_other) = (Vec::with_capacity(events.len()), false);
+    let (mut ordered, mut changed) = (Vec::with_capacity(events.len()), false);
     let mut statement: Vec<Event> = Vec::new();
     while !rest.is_empty() {
         let event = take_event(&mut rest, ChecksumAlgorithm::Crc32).ok()?;
         if has_rows(&event) {
-            let ends = event.body()[TABLE_ID] & STATEMENT_ENDS != 0;
+            let ends = event.body()[TABLE_ID_LEN] & STATEMENT_END_FLAG != 0;
             statement.push(event);
             if !ends {
                 continue;
             }
-            is_other |= tables.order(&mut statement);
+            changed |= tables.sort_events(&mut statement);
         } else {
-            tables.note(&event);
+            tables.record_table_map(&event);
             statement.push(event);
         }
         for event in statement.drain(..) {
             ordered.extend_from_slice(event.bytes());
         }
     }
-    (is_other && statement.is_empty()).then(|| ordered.into())
+    (changed && statement.is_empty()).then(|| ordered.into())
 }
 
 /// The requested order of tables, resolved to the table ids that one transaction uses.
-struct Tables<'a> {
+struct TableOrder<'a> {
     first: &'a [String],
     /// Rank of each table to move to the front, by table id. Lower ranks come first.
-    places: BTreeMap<u64, usize>,
+    ranks: BTreeMap<u64, usize>,
 }
 
-impl Tables<'_> {
-    fn note(&mut self, event: &Event) {
+impl TableOrder<'_> {
+    fn record_table_map(&mut self, event: &Event) {
         if event.event_type() != EventType::TABLE_MAP {
             return;
         }
@@ -73,46 +73,47 @@ impl Tables<'_> {
             return;
         };
         let name = [&map.schema[..], b".", &map.name].concat();
-        let place = self
+        let rank = self
             .first
             .iter()
             .rev()
-            .position(|one| one.as_bytes() == name);
-        if let Some(place) = place {
-            self.places.insert(map.id, place);
+            .position(|candidate| candidate.as_bytes() == name);
+        if let Some(rank) = rank {
+            self.ranks.insert(map.id, rank);
         }
     }
 
-    fn place(&self, event: &Event) -> Option<usize> {
-        let id = Cursor::new(event.body()).uint(TABLE_ID).ok()?;
-        self.places.get(&id).copied()
+    fn rank(&self, event: &Event) -> Option<usize> {
+        let id = Cursor::new(event.body()).uint(TABLE_ID_LEN).ok()?;
+        self.ranks.get(&id).copied()
     }
 
     /// Sorts the row events of one statement by table rank, and returns whether their order
     /// changed.
-    fn order(&self, rows: &mut [Event]) -> bool {
-        let place = |event: &Event| self.place(event).unwrap_or(usize::MAX);
-        let only_deleted = |event: &Event| is_delete(event) || self.place(event).is_none();
-        if rows.is_sorted_by_key(place) || !rows.iter().all(only_deleted) {
+    fn sort_events(&self, rows: &mut [Event]) -> bool {
+        let rank = |event: &Event| self.rank(event).unwrap_or(usize::MAX);
+        let only_deleted = |event: &Event| is_delete(event) || self.rank(event).is_none();
+        if rows.is_sorted_by_key(rank) || !rows.iter().all(only_deleted) {
             return false;
         }
-        rows.sort_by_key(place);
+        rows.sort_by_key(rank);
         let last = rows.len() - 1;
         for (at, event) in rows.iter_mut().enumerate() {
             let mut body = event.body().to_vec();
-            body[TABLE_ID] &= !STATEMENT_ENDS;
+            body[TABLE_ID_LEN] &= !STATEMENT_END_FLAG;
             if at == last {
-                body[TABLE_ID] |= STATEMENT_ENDS;
+                body[TABLE_ID_LEN] |= STATEMENT_END_FLAG;
             }
-            let bytes = frame(*event.header(), &body, ChecksumAlgorithm::Crc32);
-            *event = Event::parse(bytes, ChecksumAlgorithm::Crc32).expect("newly encoded event should parse");
+            let bytes = encode_event(*event.header(), &body, ChecksumAlgorithm::Crc32);
+            *event = Event::parse(bytes, ChecksumAlgorithm::Crc32)
+                .expect("newly encoded event should parse");
         }
         true
     }
 }
 
 fn has_rows(event: &Event) -> bool {
-    event.event_type().is_rows() && event.body().len() > TABLE_ID
+    event.event_type().is_rows() && event.body().len() > TABLE_ID_LEN
 }
 
 fn is_delete(event: &Event) -> bool {
@@ -125,7 +126,7 @@ fn is_delete(event: &Event) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::build::{Column, EventBuilder};
+    use crate::build::{ColumnType, EventBuilder};
 
     fn transaction(deletes: &[(u64, u8, bool)]) -> Bytes {
         let rows = deletes
@@ -138,7 +139,12 @@ mod tests {
         let builder = EventBuilder::new(1);
         let mut events = builder.begin("app").to_vec();
         for table in 1..=3 {
-            events.extend(builder.table_map(table, "app", &format!("t{table}"), &[Column::Int]));
+            events.extend(builder.table_map(
+                table,
+                "app",
+                &format!("t{table}"),
+                &[ColumnType::Int],
+            ));
         }
         for (kind, table, row, ends) in rows {
             events.extend(builder.rows(*kind, *table, 1, &[0, *row], *ends));
@@ -148,10 +154,10 @@ mod tests {
     }
 
     #[test]
-    fn a_delete_begins_with_the_tables_that_it_is_told_and_nothing_else_changes() {
+    fn moves_only_listed_tables_to_front() {
         let order = |deletes: &[(u64, u8, bool)], first: &[&str]| {
             let first: Vec<_> = first.iter().map(|name| (*name).to_owned()).collect();
-            delete_first(&transaction(deletes), &first)
+            reorder_deletes(&transaction(deletes), &first)
         };
         let logged = [(1, 1, false), (1, 2, false), (2, 3, false), (3, 4, true)];
         let second_first = [(2, 3, false), (1, 1, false), (1, 2, false), (3, 4, true)];
@@ -171,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn what_triggers_change_stays_behind_the_rows_that_fired_them() {
+    fn trigger_changes_stay_after_firing_rows() {
         const DELETE: EventType = EventType::DELETE_ROWS;
         const WRITE: EventType = EventType::WRITE_ROWS;
         let first = ["app.t2".to_owned()];
@@ -188,7 +194,7 @@ mod tests {
             (WRITE, 3, 4, true),
         ];
         assert_eq!(
-            delete_first(&with_rows(&logged), &first),
+            reorder_deletes(&with_rows(&logged), &first),
             Some(with_rows(&ordered))
         );
         // Deletes cannot move ahead of inserts that the same statement made into that table.
@@ -197,18 +203,18 @@ mod tests {
             (WRITE, 2, 2, false),
             (DELETE, 2, 2, true),
         ];
-        assert_eq!(delete_first(&with_rows(&written), &first), None);
+        assert_eq!(reorder_deletes(&with_rows(&written), &first), None);
     }
 
     #[test]
-    fn damaged_events_stay_as_they_are_or_change() {
-        let whole = transaction(&[(1, 1, false), (2, 2, true)]);
+    fn damaged_events_do_not_panic() {
+        let intact = transaction(&[(1, 1, false), (2, 2, true)]);
         let first = ["app.t2".to_owned()];
-        for at in 0..whole.len() {
-            let mut damaged = whole.to_vec();
+        for at in 0..intact.len() {
+            let mut damaged = intact.to_vec();
             damaged[at] ^= 0xff;
-            let _ = delete_first(&damaged.into(), &first);
-            let _ = delete_first(&whole.slice(..at), &first);
+            let _ = reorder_deletes(&damaged.into(), &first);
+            let _ = reorder_deletes(&intact.slice(..at), &first);
         }
     }
 }

@@ -3,26 +3,26 @@
 
 use std::io::Read;
 
-use crate::body::Query;
+use crate::body::QueryEvent;
 use crate::event::cursor::Cursor;
 use crate::event::{ChecksumAlgorithm, EventError, EventHeader, EventType};
 use crate::origin::next_event;
-use crate::payload::Payload;
-use crate::row_image::{RowsHead, TableMap};
+use crate::payload::TransactionPayload;
+use crate::row_image::{RowEventHeader, TableMap};
 
 /// Maximum decompressed size of a compressed transaction, which is held in memory.
-const UNPACKED_BYTES_MAX: u64 = 16 << 20;
+const DECOMPRESSED_BYTES_MAX: u64 = 16 << 20;
 /// The `sql_mode` bits of `STRICT_TRANS_TABLES` and `STRICT_ALL_TABLES`.
-const STRICT: u64 = 1 << 21 | 1 << 22;
+const STRICT_MODE_BITS: u64 = 1 << 21 | 1 << 22;
 
 /// The effects of a transaction that determine the server's response to its statement.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Effects {
+pub struct TransactionEffects {
     /// Default schema, which applies to unqualified table names in the statement.
     pub schema: Vec<u8>,
     /// Whether the transaction is a standalone statement without row events, such as DDL or an
     /// account statement.
-    pub is_definition: bool,
+    pub is_ddl: bool,
     /// Whether strict SQL mode was on, in which a value that does not fit its column is an error
     /// instead of a warning.
     pub is_strict: bool,
@@ -41,18 +41,18 @@ pub struct TableEffects {
     /// report as affected rows.
     pub may_cascade: bool,
     /// Integer values of the first inserted row, indexed by column.
-    first: Vec<Option<i64>>,
+    first_row_integers: Vec<Option<i64>>,
 }
 
 impl TableEffects {
     #[must_use]
-    pub fn is(&self, schema: &[u8], name: &[u8]) -> bool {
+    pub fn is_table(&self, schema: &[u8], name: &[u8]) -> bool {
         (&*self.map.schema, &*self.map.name) == (schema, name)
     }
 
     #[must_use]
-    pub fn columns(&self) -> usize {
-        self.map.columns()
+    pub fn column_count(&self) -> usize {
+        self.map.column_count()
     }
 
     #[must_use]
@@ -68,92 +68,108 @@ impl TableEffects {
     /// Returns an integer column of the first inserted row, encoded like the last insert id of an
     /// OK packet. `column` is zero-based.
     #[must_use]
-    pub fn first_id(&self, column: usize, is_unsigned: bool) -> Option<u64> {
-        let value = self.first.get(column).copied().flatten()?;
-        self.map.id(column, value, is_unsigned)
+    pub fn first_insert_id(&self, column: usize, is_unsigned: bool) -> Option<u64> {
+        let value = self.first_row_integers.get(column).copied().flatten()?;
+        self.map.to_insert_id(column, value, is_unsigned)
     }
 }
 
-impl Effects {
+impl TransactionEffects {
     /// Parses a complete transaction in binlog format.
     ///
     /// # Errors
     /// If an event is malformed or does not record its row changes, as with
     /// `binlog_format=STATEMENT`.
-    pub fn read(events: &[u8], algorithm: ChecksumAlgorithm) -> Result<Self, EventError> {
-        let mut reading = Reading::default();
-        reading.events(events, algorithm)?;
-        match reading.is_over {
-            true => Ok(reading.effects),
-            false => Err(EventError::Short),
+    pub fn parse(events: &[u8], algorithm: ChecksumAlgorithm) -> Result<Self, EventError> {
+        let mut parser = EffectsParser::default();
+        parser.parse_events(events, algorithm)?;
+        match parser.is_complete {
+            true => Ok(parser.effects),
+            false => Err(EventError::Truncated),
         }
     }
 }
 
 #[derive(Default)]
-struct Reading {
-    effects: Effects,
+struct EffectsParser {
+    effects: TransactionEffects,
     has_begun: bool,
-    is_unpacked: bool,
-    is_over: bool,
+    is_decompressed: bool,
+    is_complete: bool,
 }
 
-impl Reading {
-    fn events(&mut self, mut rest: &[u8], algorithm: ChecksumAlgorithm) -> Result<(), EventError> {
+impl EffectsParser {
+    fn parse_events(
+        &mut self,
+        mut rest: &[u8],
+        algorithm: ChecksumAlgorithm,
+    ) -> Result<(), EventError> {
         while !rest.is_empty() {
             let (len, size) = (rest.len(), EventHeader::parse(rest)?.event_size);
             if size as usize > len {
-                return Err(EventError::Size { len, size });
+                return Err(EventError::SizeMismatch { len, size });
             }
             let (event_type, body) = next_event(&mut rest, algorithm)?;
             match event_type {
-                _ if self.is_over => return Err(EventError::Malformed("event after the end of the transaction")),
+                _ if self.is_complete => {
+                    return Err(EventError::Malformed(
+                        "event after the end of the transaction",
+                    ));
+                }
                 EventType::GTID | EventType::GTID_TAGGED | EventType::ROWS_QUERY => {}
                 // MySQL may log these context events before an account statement, which does not
                 // use them.
                 EventType::INTVAR | EventType::RAND | EventType::USER_VAR if !self.has_begun => {}
-                EventType::QUERY => self.query(&Query::parse_body(body)?)?,
-                EventType::TABLE_MAP => self.map(body)?,
+                EventType::QUERY => self.parse_query(&QueryEvent::parse_body(body)?)?,
+                EventType::TABLE_MAP => self.parse_table_map(body)?,
                 EventType::WRITE_ROWS | EventType::UPDATE_ROWS | EventType::DELETE_ROWS => {
-                    self.rows(event_type, body)?;
+                    self.parse_rows(event_type, body)?;
                 }
-                EventType::XID => self.is_over = true,
-                EventType::TRANSACTION_PAYLOAD if !self.is_unpacked => self.payload(body)?,
+                EventType::XID => self.is_complete = true,
+                EventType::TRANSACTION_PAYLOAD if !self.is_decompressed => {
+                    self.parse_payload(body)?
+                }
                 found => {
                     let expected = EventType::XID;
-                    return Err(EventError::Type { expected, found });
+                    return Err(EventError::UnexpectedType { expected, found });
                 }
             }
         }
         Ok(())
     }
 
-    fn query(&mut self, query: &Query<'_>) -> Result<(), EventError> {
+    fn parse_query(&mut self, query: &QueryEvent<'_>) -> Result<(), EventError> {
         if self.has_begun {
-            return Err(EventError::Malformed("statement inside a row-based transaction"));
+            return Err(EventError::Malformed(
+                "statement inside a row-based transaction",
+            ));
         }
         self.has_begun = true;
         self.effects.schema = query.schema.to_vec();
-        self.effects.is_strict = query.sql_mode.is_some_and(|mode| mode & STRICT != 0);
-        self.effects.is_definition = query.text != b"BEGIN";
-        self.is_over = self.effects.is_definition;
+        self.effects.is_strict = query
+            .sql_mode
+            .is_some_and(|mode| mode & STRICT_MODE_BITS != 0);
+        self.effects.is_ddl = query.text != b"BEGIN";
+        self.is_complete = self.effects.is_ddl;
         Ok(())
     }
 
-    fn payload(&mut self, body: &[u8]) -> Result<(), EventError> {
+    fn parse_payload(&mut self, body: &[u8]) -> Result<(), EventError> {
         let unreadable = |_| EventError::Malformed("compressed transaction");
-        let unpacked = Payload::parse(body)?.unpack().map_err(unreadable)?;
+        let decompressed = TransactionPayload::parse(body)?
+            .decompress()
+            .map_err(unreadable)?;
         let mut events = Vec::new();
-        let bound = UNPACKED_BYTES_MAX + 1;
-        let len = unpacked.take(bound).read_to_end(&mut events);
+        let bound = DECOMPRESSED_BYTES_MAX + 1;
+        let len = decompressed.take(bound).read_to_end(&mut events);
         if len.map_err(unreadable)? as u64 == bound {
             return Err(EventError::Malformed("decompressed size (too large)"));
         }
-        self.is_unpacked = true;
-        self.events(&events, ChecksumAlgorithm::Off)
+        self.is_decompressed = true;
+        self.parse_events(&events, ChecksumAlgorithm::Off)
     }
 
-    fn map(&mut self, body: &[u8]) -> Result<(), EventError> {
+    fn parse_table_map(&mut self, body: &[u8]) -> Result<(), EventError> {
         let map = TableMap::parse(body)?;
         let tables = &mut self.effects.tables;
         // Each statement of a transaction logs the table map again.
@@ -164,29 +180,29 @@ impl Reading {
                 updated: 0,
                 deleted: 0,
                 may_cascade: false,
-                first: Vec::new(),
+                first_row_integers: Vec::new(),
             });
         }
         Ok(())
     }
 
-    fn rows(&mut self, event_type: EventType, body: &[u8]) -> Result<(), EventError> {
+    fn parse_rows(&mut self, event_type: EventType, body: &[u8]) -> Result<(), EventError> {
         const NO_FOREIGN_KEY_CHECKS: u16 = 2;
         let mut cursor = Cursor::new(body);
-        let head = RowsHead::parse(event_type, &mut cursor)?;
+        let head = RowEventHeader::parse(event_type, &mut cursor)?;
         let mut tables = self.effects.tables.iter_mut().rev();
         let table = tables.find(|table| table.map.id == head.table_id);
         let table = table.ok_or(EventError::Malformed("table id"))?;
-        if head.columns != table.columns() {
+        if head.column_count != table.column_count() {
             return Err(EventError::Malformed("column count"));
         }
         table.may_cascade |= head.flags & NO_FOREIGN_KEY_CHECKS != 0;
         while !cursor.is_empty() {
             let is_first = event_type == EventType::WRITE_ROWS && table.inserted == 0;
-            let integers = is_first.then_some(&mut table.first);
-            table.map.pass_row(&mut cursor, head.present, integers)?;
+            let integers = is_first.then_some(&mut table.first_row_integers);
+            table.map.skip_row(&mut cursor, head.present, integers)?;
             if let Some(present) = head.present_after {
-                table.map.pass_row(&mut cursor, present, None)?;
+                table.map.skip_row(&mut cursor, present, None)?;
             }
             *match event_type {
                 EventType::WRITE_ROWS => &mut table.inserted,

@@ -12,15 +12,15 @@ use crate::event::cursor::Cursor;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EventError {
     #[error("binlog event is truncated")]
-    Short,
+    Truncated,
     #[error("invalid binlog event size: the header specifies {size} bytes, got {len}")]
-    Size { len: usize, size: u32 },
+    SizeMismatch { len: usize, size: u32 },
     #[error("binlog event checksum mismatch: stored {found:08x}, computed {expected:08x}")]
-    Checksum { found: u32, expected: u32 },
+    ChecksumMismatch { found: u32, expected: u32 },
     #[error("malformed binlog event: invalid {0}")]
     Malformed(&'static str),
     #[error("unexpected binlog event type: expected {expected:?}, found {found:?}")]
-    Type {
+    UnexpectedType {
         expected: EventType,
         found: EventType,
     },
@@ -99,7 +99,7 @@ impl ChecksumAlgorithm {
     /// Returns the number of bytes after the body of an event of this type. A format description
     /// event has a checksum field even when checksums are off.
     #[inline]
-    pub(crate) fn reserved(self, event_type: EventType) -> usize {
+    pub(crate) fn trailer_len(self, event_type: EventType) -> usize {
         match event_type {
             EventType::FORMAT_DESCRIPTION => CHECKSUM_LEN,
             _ => self.len(),
@@ -154,7 +154,7 @@ impl EventHeader {
             flags: cursor.u16()?,
         };
         if (header.event_size as usize) < Self::LEN {
-            return Err(EventError::Size {
+            return Err(EventError::SizeMismatch {
                 len: bytes.len(),
                 size: header.event_size,
             });
@@ -192,10 +192,10 @@ impl Event {
     /// checksum.
     pub fn parse(bytes: Bytes, algorithm: ChecksumAlgorithm) -> Result<Self, EventError> {
         let header = EventHeader::parse(&bytes)?;
-        let reserved = algorithm.reserved(header.event_type);
+        let trailer_len = algorithm.trailer_len(header.event_type);
         let size = header.event_size as usize;
-        if size != bytes.len() || size < EventHeader::LEN + reserved {
-            return Err(EventError::Size {
+        if size != bytes.len() || size < EventHeader::LEN + trailer_len {
+            return Err(EventError::SizeMismatch {
                 len: bytes.len(),
                 size: header.event_size,
             });
@@ -226,8 +226,8 @@ impl Event {
     /// Returns the bytes between the header and the checksum.
     #[must_use]
     pub fn body(&self) -> &[u8] {
-        let reserved = self.algorithm.reserved(self.header.event_type);
-        &self.bytes[EventHeader::LEN..self.bytes.len() - reserved]
+        let trailer_len = self.algorithm.trailer_len(self.header.event_type);
+        &self.bytes[EventHeader::LEN..self.bytes.len() - trailer_len]
     }
 
     /// Verifies the event's checksum, if it has one.
@@ -241,20 +241,20 @@ impl Event {
         let (content, found) = self
             .bytes
             .split_last_chunk::<CHECKSUM_LEN>()
-            .ok_or(EventError::Short)?;
+            .ok_or(EventError::Truncated)?;
         let found = u32::from_le_bytes(*found);
-        let expected = file_crc(self.header.event_type, self.header.flags, content);
+        let expected = event_crc(self.header.event_type, self.header.flags, content);
         if found == expected {
             Ok(())
         } else {
-            Err(EventError::Checksum { found, expected })
+            Err(EventError::ChecksumMismatch { found, expected })
         }
     }
 
     pub(crate) fn expect_type(&self, expected: EventType) -> Result<(), EventError> {
         match self.event_type() {
             found if found == expected => Ok(()),
-            found => Err(EventError::Type { expected, found }),
+            found => Err(EventError::UnexpectedType { expected, found }),
         }
     }
 }
@@ -272,18 +272,18 @@ impl fmt::Debug for Event {
 ///
 /// MySQL sets and clears the in-use flag of a format description event in place, without updating
 /// the checksum. The checksum is therefore computed with that flag cleared.
-pub(crate) fn file_crc(event_type: EventType, flags: u16, content: &[u8]) -> u32 {
+pub(crate) fn event_crc(event_type: EventType, flags: u16, content: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     let (head, body) = content.split_at(content.len().min(EventHeader::LEN));
-    let plain = plain_head(event_type, flags, head);
-    hasher.update(plain.as_ref().map_or(head, |plain| plain));
+    let cleared = header_for_checksum(event_type, flags, head);
+    hasher.update(cleared.as_ref().map_or(head, |cleared| cleared));
     hasher.update(body);
     hasher.finalize()
 }
 
 /// Returns the header with the in-use flag cleared for checksumming, or `None` if the header is
 /// checksummed unchanged.
-pub(crate) fn plain_head(
+pub(crate) fn header_for_checksum(
     event_type: EventType,
     flags: u16,
     head: &[u8],
@@ -291,7 +291,7 @@ pub(crate) fn plain_head(
     if event_type != EventType::FORMAT_DESCRIPTION || flags & FLAG_BINLOG_IN_USE == 0 {
         return None;
     }
-    let mut plain: [u8; EventHeader::LEN] = head.try_into().ok()?;
-    plain[17..].copy_from_slice(&(flags & !FLAG_BINLOG_IN_USE).to_le_bytes());
-    Some(plain)
+    let mut cleared: [u8; EventHeader::LEN] = head.try_into().ok()?;
+    cleared[17..].copy_from_slice(&(flags & !FLAG_BINLOG_IN_USE).to_le_bytes());
+    Some(cleared)
 }

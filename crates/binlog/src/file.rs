@@ -6,11 +6,11 @@ use bytes::Bytes;
 use crc32fast::Hasher;
 use quorate_types::{Gtid, GtidSet};
 
-use crate::boundary::{AssembleError, Assembler, Step};
-use crate::checksum::{Checksummer, HEAD_BYTES};
-use crate::classify::{Class, Classifier};
+use crate::boundary::{BoundaryError, TransactionBoundaryParser, TransactionStep};
+use crate::checksum::{ContentChecksummer, HEAD_BYTES};
+use crate::classify::{RollbackClass, RollbackClassifier};
 use crate::event::{
-    CHECKSUM_LEN, ChecksumAlgorithm, EventError, EventHeader, EventType, plain_head,
+    CHECKSUM_LEN, ChecksumAlgorithm, EventError, EventHeader, EventType, header_for_checksum,
 };
 use crate::format::FormatDescription;
 use crate::gtid_event::GtidEvent;
@@ -42,15 +42,15 @@ pub enum ScanError {
 
 /// The kind of corruption found at one position in a binlog file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Damage {
+pub enum FileCorruption {
     #[error("binlog file ends in the middle of an event or transaction")]
-    Torn,
+    Truncated,
     #[error("file does not start with the binlog magic number")]
-    Magic,
+    BadMagic,
     #[error(transparent)]
     Event(#[from] EventError),
     #[error(transparent)]
-    Order(#[from] AssembleError),
+    EventOrder(#[from] BoundaryError),
 }
 
 /// A complete, intact transaction found in a binlog file.
@@ -61,26 +61,26 @@ pub struct ScannedTransaction {
     pub start: u64,
     /// File offset at which the transaction's last event ends.
     pub end: u64,
-    /// Content checksum of the transaction; see [`Checksummer`].
+    /// Content checksum of the transaction; see [`ContentChecksummer`].
     pub checksum: u32,
     /// Whether the server that wrote the file was the first to commit the transaction. A
     /// transaction that it applied as a replica has a different checksum than on the original
     /// server.
     pub is_original: bool,
-    pub class: Class,
+    pub class: RollbackClass,
 }
 
-/// An item that [`FileScanner`] finds in a binlog file. Items are returned in file order.
+/// An item that [`BinlogFileScanner`] finds in a binlog file. Items are returned in file order.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Found {
+pub enum ScanItem {
     PreviousGtids(GtidSet),
     Transaction(ScannedTransaction),
     /// The file is corrupt from `offset` on, and intact before it. If event boundaries can still be
     /// followed, the scan resumes at the next GTID event, so later items show whether anything was
     /// lost.
-    Damage {
+    Corruption {
         offset: u64,
-        damage: Damage,
+        corruption: FileCorruption,
     },
 }
 
@@ -89,24 +89,24 @@ pub enum Found {
 /// The scanner buffers at most [`HEAD_BYTES`] of an event, except for the GTID set of a
 /// `Previous_gtids` event. It counts offsets itself, because the positions in event headers have
 /// only 32 bits.
-pub struct FileScanner<R> {
+pub struct BinlogFileScanner<R> {
     reader: R,
     offset: u64,
     algorithm: ChecksumAlgorithm,
     server_version: String,
-    phase: Phase,
+    phase: ScanPhase,
     /// Whether the scanner is skipping events from a corruption to the next GTID event.
     resyncing: bool,
-    assembler: Assembler,
-    checksummer: Checksummer,
-    classifier: Classifier,
+    boundary_parser: TransactionBoundaryParser,
+    checksummer: ContentChecksummer,
+    classifier: RollbackClassifier,
     /// Start offset and GTID event of the current transaction.
-    open: Option<(u64, GtidEvent)>,
+    current_transaction: Option<(u64, GtidEvent)>,
     buffer: Vec<u8>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Phase {
+enum ScanPhase {
     Magic,
     Format,
     Events,
@@ -115,21 +115,21 @@ enum Phase {
 
 /// Result of scanning one event: its position in the transaction and, if it ends one, that
 /// transaction's class.
-type Passed = Result<(Step, Option<Class>), Damage>;
+type EventOutcome = Result<(TransactionStep, Option<RollbackClass>), FileCorruption>;
 
-impl<R: Read> FileScanner<R> {
+impl<R: Read> BinlogFileScanner<R> {
     pub fn new(reader: R) -> Self {
         Self {
             reader,
             offset: 0,
             algorithm: ChecksumAlgorithm::Off,
             server_version: String::new(),
-            phase: Phase::Magic,
+            phase: ScanPhase::Magic,
             resyncing: false,
-            assembler: Assembler::new(),
-            checksummer: Checksummer::new(),
-            classifier: Classifier::default(),
-            open: None,
+            boundary_parser: TransactionBoundaryParser::new(),
+            checksummer: ContentChecksummer::new(),
+            classifier: RollbackClassifier::default(),
+            current_transaction: None,
             buffer: Vec::new(),
         }
     }
@@ -143,7 +143,7 @@ impl<R: Read> FileScanner<R> {
     /// Returns the server version and checksum algorithm from the last format description event.
     /// Before one has been read, the version is empty.
     #[must_use]
-    pub fn written_by(&self) -> (&str, ChecksumAlgorithm) {
+    pub fn format_info(&self) -> (&str, ChecksumAlgorithm) {
         (&self.server_version, self.algorithm)
     }
 
@@ -151,82 +151,97 @@ impl<R: Read> FileScanner<R> {
     ///
     /// # Errors
     /// If the reader fails or the file is encrypted.
-    pub fn next_found(&mut self) -> Result<Option<Found>, ScanError> {
+    pub fn next_item(&mut self) -> Result<Option<ScanItem>, ScanError> {
         loop {
-            let found = match self.phase {
-                Phase::Done => return Ok(None),
-                Phase::Magic => self.magic()?,
-                Phase::Format | Phase::Events => self.event()?,
+            let item = match self.phase {
+                ScanPhase::Done => return Ok(None),
+                ScanPhase::Magic => self.read_magic()?,
+                ScanPhase::Format | ScanPhase::Events => self.read_event()?,
             };
-            if found.is_some() {
-                return Ok(found);
+            if item.is_some() {
+                return Ok(item);
             }
         }
     }
 
-    fn magic(&mut self) -> Result<Option<Found>, ScanError> {
+    fn read_magic(&mut self) -> Result<Option<ScanItem>, ScanError> {
         let mut magic = [0; MAGIC.len()];
         let len = self.fill(&mut magic)?;
         if magic == MAGIC_ENCRYPTED {
             return Err(ScanError::Encrypted);
         }
         if magic == MAGIC {
-            self.phase = Phase::Format;
+            self.phase = ScanPhase::Format;
             return Ok(None);
         }
-        let damage = if len < MAGIC.len() {
-            Damage::Torn
+        let corruption = if len < MAGIC.len() {
+            FileCorruption::Truncated
         } else {
-            Damage::Magic
+            FileCorruption::BadMagic
         };
         self.offset = 0;
-        self.phase = Phase::Done;
-        Ok(Some(Found::Damage { offset: 0, damage }))
+        self.phase = ScanPhase::Done;
+        Ok(Some(ScanItem::Corruption {
+            offset: 0,
+            corruption,
+        }))
     }
 
-    fn event(&mut self) -> Result<Option<Found>, ScanError> {
+    fn read_event(&mut self) -> Result<Option<ScanItem>, ScanError> {
         let start = self.offset;
         let mut head = [0; EventHeader::LEN];
         let len = self.fill(&mut head)?;
         if len == 0 {
             // A file with only the magic number was being created when the server stopped.
-            let torn = self.open.is_some() || self.phase == Phase::Format;
-            self.phase = Phase::Done;
-            return Ok(torn.then(|| self.damaged(start, Damage::Torn)).flatten());
+            let is_truncated =
+                self.current_transaction.is_some() || self.phase == ScanPhase::Format;
+            self.phase = ScanPhase::Done;
+            return Ok(is_truncated
+                .then(|| self.report_corruption(start, FileCorruption::Truncated))
+                .flatten());
         }
         let header = match EventHeader::parse(&head[..len]) {
             Ok(header) => header,
             Err(error) => {
-                self.phase = Phase::Done;
-                let torn = len < head.len();
-                let damage = if torn { Damage::Torn } else { error.into() };
-                return Ok(self.damaged(start, damage));
+                self.phase = ScanPhase::Done;
+                let is_truncated = len < head.len();
+                let corruption = if is_truncated {
+                    FileCorruption::Truncated
+                } else {
+                    error.into()
+                };
+                return Ok(self.report_corruption(start, corruption));
             }
         };
-        let Some(passed) = self.pass(header, &head)? else {
-            self.phase = Phase::Done;
-            return Ok(self.damaged(start, Damage::Torn));
+        let Some(outcome) = self.read_event_body(header, &head)? else {
+            self.phase = ScanPhase::Done;
+            return Ok(self.report_corruption(start, FileCorruption::Truncated));
         };
-        Ok(self.conclude(start, header.event_type, passed))
+        Ok(self.finish_event(start, header.event_type, outcome))
     }
 
-    fn conclude(&mut self, start: u64, event_type: EventType, passed: Passed) -> Option<Found> {
-        match passed {
-            Err(damage) => {
-                if self.phase == Phase::Format {
+    fn finish_event(
+        &mut self,
+        start: u64,
+        event_type: EventType,
+        outcome: EventOutcome,
+    ) -> Option<ScanItem> {
+        match outcome {
+            Err(corruption) => {
+                if self.phase == ScanPhase::Format {
                     // Without a valid format description event, no later event can be parsed.
-                    self.phase = Phase::Done;
+                    self.phase = ScanPhase::Done;
                 }
-                self.damaged(start, damage)
+                self.report_corruption(start, corruption)
             }
-            Ok((Step::Begin(event), _)) => {
-                self.open = Some((start, event));
+            Ok((TransactionStep::Begin(event), _)) => {
+                self.current_transaction = Some((start, event));
                 self.resyncing = false;
                 None
             }
-            Ok((Step::End(_), class)) => {
-                let (start, event) = self.open.take()?;
-                Some(Found::Transaction(ScannedTransaction {
+            Ok((TransactionStep::End(_), class)) => {
+                let (start, event) = self.current_transaction.take()?;
+                Some(ScanItem::Transaction(ScannedTransaction {
                     gtid: event.gtid,
                     start,
                     end: self.offset,
@@ -235,110 +250,119 @@ impl<R: Read> FileScanner<R> {
                     class: class?,
                 }))
             }
-            Ok((Step::Outside, _)) if event_type == EventType::PREVIOUS_GTIDS => {
+            Ok((TransactionStep::Outside, _)) if event_type == EventType::PREVIOUS_GTIDS => {
                 let set = GtidSet::try_from_wire(&self.buffer).ok()?;
-                Some(Found::PreviousGtids(set))
+                Some(ScanItem::PreviousGtids(set))
             }
-            Ok((Step::Outside | Step::Within, _)) => None,
+            Ok((TransactionStep::Outside | TransactionStep::Within, _)) => None,
         }
     }
 
     /// Discards the current transaction and starts resynchronizing. Only the first corruption
     /// before the next valid GTID event is reported.
-    fn damaged(&mut self, offset: u64, damage: Damage) -> Option<Found> {
-        let offset = self.open.take().map_or(offset, |(start, _)| start);
-        self.assembler = Assembler::new();
-        self.classifier = Classifier::default();
+    fn report_corruption(&mut self, offset: u64, corruption: FileCorruption) -> Option<ScanItem> {
+        let offset = self
+            .current_transaction
+            .take()
+            .map_or(offset, |(start, _)| start);
+        self.boundary_parser = TransactionBoundaryParser::new();
+        self.classifier = RollbackClassifier::default();
         self.checksummer.finish();
         let first = !std::mem::replace(&mut self.resyncing, true);
-        first.then_some(Found::Damage { offset, damage })
+        first.then_some(ScanItem::Corruption { offset, corruption })
     }
 
     /// Reads and checks the rest of an event after its header. Returns `None` if the file ends
     /// inside the event.
-    fn pass(
+    fn read_event_body(
         &mut self,
         header: EventHeader,
         head: &[u8; EventHeader::LEN],
-    ) -> Result<Option<Passed>, ScanError> {
+    ) -> Result<Option<EventOutcome>, ScanError> {
         let is_format = header.event_type == EventType::FORMAT_DESCRIPTION;
-        let reserved = self.algorithm.reserved(header.event_type);
+        let trailer_len = self.algorithm.trailer_len(header.event_type);
         let size = header.event_size as usize;
-        let Some(body_len) = size.checked_sub(EventHeader::LEN + reserved) else {
+        let Some(body_len) = size.checked_sub(EventHeader::LEN + trailer_len) else {
             let len = EventHeader::LEN;
             let size = header.event_size;
-            self.phase = Phase::Done;
-            return Ok(Some(Err(EventError::Size { len, size }.into())));
+            self.phase = ScanPhase::Done;
+            return Ok(Some(Err(EventError::SizeMismatch { len, size }.into())));
         };
         let mut crc = Hasher::new();
-        let plain = plain_head(header.event_type, header.flags, head);
-        crc.update(plain.as_ref().unwrap_or(head));
+        let cleared = header_for_checksum(header.event_type, header.flags, head);
+        crc.update(cleared.as_ref().unwrap_or(head));
         // A GTID set is parsed in full. For other events, the start of the body is enough.
-        let held = match header.event_type {
+        let buffered_len = match header.event_type {
             EventType::PREVIOUS_GTIDS => body_len.min(GTID_SET_BYTES_MAX),
             _ => body_len.min(HEAD_BYTES),
         };
-        if !self.fill_buffer(held)? {
+        if !self.fill_buffer(buffered_len)? {
             return Ok(None);
         }
         crc.update(&self.buffer);
-        let judged = self.judge(&header, body_len == held);
-        let mut left = body_len - held;
-        while left > 0 {
-            let chunk = left.min(HEAD_BYTES);
+        let outcome = self.classify_event(&header, body_len == buffered_len);
+        let mut remaining = body_len - buffered_len;
+        while remaining > 0 {
+            let chunk = remaining.min(HEAD_BYTES);
             if !self.fill_buffer(chunk)? {
                 return Ok(None);
             }
             crc.update(&self.buffer);
-            self.checksummer.go_on(&self.buffer);
-            left -= chunk;
+            self.checksummer.append_body(&self.buffer);
+            remaining -= chunk;
         }
         let mut found = [0; CHECKSUM_LEN];
-        if self.fill(&mut found[..reserved])? < reserved {
+        if self.fill(&mut found[..trailer_len])? < trailer_len {
             return Ok(None);
         }
         let checksum = found;
         let (found, expected) = (u32::from_le_bytes(found), crc.finalize());
-        Ok(Some(if reserved > 0 && found != expected {
+        Ok(Some(if trailer_len > 0 && found != expected {
             // A checksum mismatch takes precedence, because it makes any parse result meaningless.
-            Err(EventError::Checksum { found, expected }.into())
+            Err(EventError::ChecksumMismatch { found, expected }.into())
         } else if is_format {
             // In a file, the format description event has a valid checksum even if other events
             // have none.
-            self.format(head, checksum)
+            self.apply_format_description(head, checksum)
         } else {
-            judged
+            outcome
         }))
     }
 
-    fn judge(&mut self, header: &EventHeader, whole: bool) -> Passed {
+    fn classify_event(&mut self, header: &EventHeader, is_complete: bool) -> EventOutcome {
         let event_type = header.event_type;
         let begins = matches!(event_type, EventType::GTID | EventType::GTID_TAGGED);
         if event_type == EventType::FORMAT_DESCRIPTION || self.resyncing && !begins {
-            return Ok((Step::Outside, None));
+            return Ok((TransactionStep::Outside, None));
         }
-        if self.phase == Phase::Format {
-            return Err(AssembleError::Outside(event_type).into());
+        if self.phase == ScanPhase::Format {
+            return Err(BoundaryError::OutsideTransaction(event_type).into());
         }
-        let step = self.assembler.push_head(header, &self.buffer)?;
-        if step == Step::Outside {
+        let step = self.boundary_parser.push_head(header, &self.buffer)?;
+        if step == TransactionStep::Outside {
             return Ok((step, None));
         }
-        self.checksummer.start(event_type, &self.buffer);
-        let class = self.classifier.push(event_type, &self.buffer, whole, &step);
+        self.checksummer.start_event(event_type, &self.buffer);
+        let class = self
+            .classifier
+            .push(event_type, &self.buffer, is_complete, &step);
         Ok((step, class))
     }
 
-    fn format(&mut self, head: &[u8; EventHeader::LEN], checksum: [u8; CHECKSUM_LEN]) -> Passed {
+    fn apply_format_description(
+        &mut self,
+        head: &[u8; EventHeader::LEN],
+        checksum: [u8; CHECKSUM_LEN],
+    ) -> EventOutcome {
         let raw: Bytes = [&head[..], &self.buffer, &checksum].concat().into();
         let format = FormatDescription::parse(raw)?;
-        if self.assembler.in_transaction() {
-            return Err(AssembleError::Inside(EventType::FORMAT_DESCRIPTION).into());
+        if self.boundary_parser.in_transaction() {
+            return Err(BoundaryError::InsideTransaction(EventType::FORMAT_DESCRIPTION).into());
         }
         self.algorithm = format.algorithm;
         self.server_version = format.server_version;
-        self.phase = Phase::Events;
-        Ok((Step::Outside, None))
+        self.phase = ScanPhase::Events;
+        Ok((TransactionStep::Outside, None))
     }
 
     /// Reads `len` bytes into the buffer, and returns false if the file ends first. The buffer

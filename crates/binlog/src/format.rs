@@ -18,7 +18,7 @@ pub struct FormatDescription {
 const VERSION_LEN: usize = 50;
 /// Offset of the creation timestamp in the event, after the header, the binlog version and the
 /// server version.
-pub(crate) const CREATED_AT: usize = EventHeader::LEN + 2 + VERSION_LEN;
+pub(crate) const CREATED_OFFSET: usize = EventHeader::LEN + 2 + VERSION_LEN;
 
 impl FormatDescription {
     /// Parses a format description event and verifies its checksum.
@@ -43,7 +43,7 @@ impl FormatDescription {
         if usize::from(cursor.u8()?) != EventHeader::LEN {
             return Err(EventError::Malformed("header length"));
         }
-        let algorithm = match cursor.rest().last().ok_or(EventError::Short)? {
+        let algorithm = match cursor.rest().last().ok_or(EventError::Truncated)? {
             0 => ChecksumAlgorithm::Off,
             1 => ChecksumAlgorithm::Crc32,
             _ => return Err(EventError::Malformed("checksum algorithm")),

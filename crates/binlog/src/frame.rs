@@ -2,18 +2,22 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use crate::event::{ChecksumAlgorithm, EventHeader, file_crc};
+use crate::event::{ChecksumAlgorithm, EventHeader, event_crc};
 
 /// Encodes an event, setting the size in its header and appending the checksum.
-pub(crate) fn frame(mut header: EventHeader, body: &[u8], algorithm: ChecksumAlgorithm) -> Bytes {
-    let reserved = algorithm.reserved(header.event_type);
-    let size = EventHeader::LEN + body.len() + reserved;
+pub(crate) fn encode_event(
+    mut header: EventHeader,
+    body: &[u8],
+    algorithm: ChecksumAlgorithm,
+) -> Bytes {
+    let trailer_len = algorithm.trailer_len(header.event_type);
+    let size = EventHeader::LEN + body.len() + trailer_len;
     header.event_size = u32::try_from(size).expect("event size should fit in 32 bits");
     let mut bytes = BytesMut::with_capacity(size);
     bytes.put_slice(&header.to_bytes());
     bytes.put_slice(body);
-    if reserved > 0 {
-        let crc = file_crc(header.event_type, header.flags, &bytes);
+    if trailer_len > 0 {
+        let crc = event_crc(header.event_type, header.flags, &bytes);
         bytes.put_u32_le(crc);
     }
     bytes.freeze()

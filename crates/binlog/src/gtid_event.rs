@@ -1,7 +1,7 @@
 //! Parses the GTID event that starts each transaction, and adjusts its logical clock for the
 //! parallel applier.
 
-use quorate_types::{Gtid, SourceId, Tag, Uuid};
+use quorate_types::{Gtid, GtidSource, Tag, Uuid};
 
 use crate::event::cursor::Cursor;
 use crate::event::{Event, EventError, EventType};
@@ -25,11 +25,11 @@ pub struct GtidEvent {
 }
 
 const LOGICAL_CLOCK: u8 = 2;
-const CLOCK_TYPE_AT: usize = 25;
-const LAST_COMMITTED_AT: usize = 26;
-const SEQUENCE_NUMBER_AT: usize = 34;
+const CLOCK_TYPE_OFFSET: usize = 25;
+const LAST_COMMITTED_OFFSET: usize = 26;
+const SEQUENCE_NUMBER_OFFSET: usize = 34;
 /// Offset in the body of a [`EventType::GTID`] event at which the logical clock fields end.
-pub const CLOCKS_END: usize = 42;
+pub const LOGICAL_CLOCK_END: usize = 42;
 const SERIALIZATION_VERSION: u64 = 1;
 
 /// Raises `last_committed` in the start of a GTID event's body so that a parallel applier runs at
@@ -40,15 +40,19 @@ const SERIALIZATION_VERSION: u64 = 1;
 /// (`Mts_submode_logical_clock::get_least_occupied_worker`), for minutes if the replica lags. It
 /// sleeps when a transaction waits for a dependency. So `max_parallel` should be the number of
 /// applier workers.
-pub fn limit_parallel(front: &mut [u8; CLOCKS_END], most: u32) {
+pub fn limit_parallelism(body_prefix: &mut [u8; LOGICAL_CLOCK_END], max_parallel: u32) {
     let clock = |at: usize| {
-        let bytes = front[at..at + 8].try_into().expect("slice should have eight bytes");
+        let bytes = body_prefix[at..at + 8]
+            .try_into()
+            .expect("slice should have eight bytes");
         i64::from_le_bytes(bytes)
     };
-    let (last_committed, sequence_number) = (clock(LAST_COMMITTED_AT), clock(SEQUENCE_NUMBER_AT));
-    let least = sequence_number.saturating_sub(most.into());
-    if front[CLOCK_TYPE_AT] == LOGICAL_CLOCK && last_committed < least {
-        front[LAST_COMMITTED_AT..SEQUENCE_NUMBER_AT].copy_from_slice(&least.to_le_bytes());
+    let (last_committed, sequence_number) =
+        (clock(LAST_COMMITTED_OFFSET), clock(SEQUENCE_NUMBER_OFFSET));
+    let min_last_committed = sequence_number.saturating_sub(max_parallel.into());
+    if body_prefix[CLOCK_TYPE_OFFSET] == LOGICAL_CLOCK && last_committed < min_last_committed {
+        body_prefix[LAST_COMMITTED_OFFSET..SEQUENCE_NUMBER_OFFSET]
+            .copy_from_slice(&min_last_committed.to_le_bytes());
     }
 }
 
@@ -74,16 +78,16 @@ impl GtidEvent {
     /// Same as [`GtidEvent::parse`].
     pub fn parse_body(event_type: EventType, body: &[u8]) -> Result<Self, EventError> {
         match event_type {
-            EventType::GTID => Self::parse_plain(body),
+            EventType::GTID => Self::parse_untagged(body),
             EventType::GTID_TAGGED => Self::parse_tagged(body),
-            found => Err(EventError::Type {
+            found => Err(EventError::UnexpectedType {
                 expected: EventType::GTID,
                 found,
             }),
         }
     }
 
-    fn parse_plain(body: &[u8]) -> Result<Self, EventError> {
+    fn parse_untagged(body: &[u8]) -> Result<Self, EventError> {
         let mut cursor = Cursor::new(body);
         let _flags = cursor.u8()?;
         let uuid = Uuid(cursor.array()?);
@@ -136,7 +140,7 @@ impl GtidEvent {
         if usize::try_from(size).ok() != Some(body.len()) {
             return Err(EventError::Malformed("message size"));
         }
-        let last_known = cursor.varlen()?;
+        let last_mandatory = cursor.varlen()?;
         let (mut uuid, mut tag, mut sequence) = (None, Tag::EMPTY, None);
         let (mut last_committed, mut sequence_number) = (0, 0);
         let (mut immediate, mut original, mut length) = (0, None, 0);
@@ -158,7 +162,7 @@ impl GtidEvent {
                 8 => length = cursor.varlen()?,
                 // Flags, server versions, group commit ticket.
                 0 | 9..=11 => drop(cursor.varlen()?),
-                unknown if unknown <= last_known => {
+                unknown if unknown <= last_mandatory => {
                     return Err(EventError::Malformed("field (unknown but mandatory)"));
                 }
                 // Fields do not encode their length, so nothing after an unknown field can be
@@ -169,7 +173,7 @@ impl GtidEvent {
         let missing = EventError::Malformed("tagged GTID");
         Ok(Self {
             gtid: Gtid {
-                source: SourceId {
+                source: GtidSource {
                     uuid: uuid.ok_or(missing)?,
                     tag,
                 },
@@ -217,17 +221,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_would_run_beside_too_many_depends_on_more() {
+    fn adds_dependency_only_above_parallelism_limit() {
         let limited = |kind: u8, last_committed: i64, sequence_number: i64| {
-            let mut front = [7; CLOCKS_END];
-            front[CLOCK_TYPE_AT] = kind;
-            front[LAST_COMMITTED_AT..][..8].copy_from_slice(&last_committed.to_le_bytes());
-            front[SEQUENCE_NUMBER_AT..].copy_from_slice(&sequence_number.to_le_bytes());
-            let before = front;
-            limit_parallel(&mut front, 4);
-            assert_eq!(front[..LAST_COMMITTED_AT], before[..LAST_COMMITTED_AT]);
-            assert_eq!(front[SEQUENCE_NUMBER_AT..], before[SEQUENCE_NUMBER_AT..]);
-            i64::from_le_bytes(front[LAST_COMMITTED_AT..][..8].try_into().unwrap())
+            let mut body_prefix = [7; LOGICAL_CLOCK_END];
+            body_prefix[CLOCK_TYPE_OFFSET] = kind;
+            body_prefix[LAST_COMMITTED_OFFSET..][..8]
+                .copy_from_slice(&last_committed.to_le_bytes());
+            body_prefix[SEQUENCE_NUMBER_OFFSET..].copy_from_slice(&sequence_number.to_le_bytes());
+            let before = body_prefix;
+            limit_parallelism(&mut body_prefix, 4);
+            assert_eq!(
+                body_prefix[..LAST_COMMITTED_OFFSET],
+                before[..LAST_COMMITTED_OFFSET]
+            );
+            assert_eq!(
+                body_prefix[SEQUENCE_NUMBER_OFFSET..],
+                before[SEQUENCE_NUMBER_OFFSET..]
+            );
+            i64::from_le_bytes(
+                body_prefix[LAST_COMMITTED_OFFSET..][..8]
+                    .try_into()
+                    .unwrap(),
+            )
         };
         assert_eq!(limited(LOGICAL_CLOCK, 0, 100), 96);
         assert_eq!(limited(LOGICAL_CLOCK, 97, 100), 97);

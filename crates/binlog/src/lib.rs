@@ -16,6 +16,7 @@
 //! - The content checksum of a transaction does not depend on event headers or event checksums, so
 //!   it is the same in the original server's binlog, in its dump stream and in the Raft log.
 
+mod annotation;
 mod apply_work;
 mod body;
 mod boundary;
@@ -24,16 +25,14 @@ mod chained_updates;
 mod changed_keys;
 mod checksum;
 mod classify;
-mod cut;
 mod delete_order;
 mod effects;
+mod engine_trace;
 mod event;
 mod file;
 mod format;
 mod frame;
 mod gtid_event;
-mod new_view;
-mod note;
 mod origin;
 mod payload;
 mod recomputed;
@@ -43,36 +42,39 @@ mod server_text;
 mod split_rows;
 mod statement;
 mod table_ddl;
+mod tail;
 mod tokens;
-mod trace;
+mod view_ddl;
 
+pub use annotation::{annotation_event, read_annotations};
 pub use apply_work::{ApplyWork, ApplyWorkScanner, RowChanges};
-pub use body::{Heartbeat, Query, Rotate, previous_gtids};
-pub use boundary::{AssembleError, Assembler, Ending, Step};
+pub use body::{HeartbeatEvent, QueryEvent, RotateEvent, parse_previous_gtids};
+pub use boundary::{BoundaryError, TransactionBoundaryParser, TransactionEnd, TransactionStep};
 pub use chained_updates::ChainedUpdateSplitter;
-pub use changed_keys::{Beyond, ChangedKeys, FollowedTable, Key, KeyValue};
-pub use checksum::{Checksummer, HEAD_BYTES};
-pub use classify::{Class, Form, Obstacle};
-pub use cut::{CloneReason, Cut, CutPlan, CutTransaction, Planner, plan};
-pub use delete_order::delete_first;
-pub use effects::{Effects, TableEffects};
+pub use changed_keys::{
+    ChangedKeyScanner, KeyValue, RowKeyValues, TrackedTable, TransactionSideEffect,
+};
+pub use checksum::{ContentChecksummer, HEAD_BYTES};
+pub use classify::{RollbackBlocker, RollbackClass, RollbackKind};
+pub use delete_order::reorder_deletes;
+pub use effects::{TableEffects, TransactionEffects};
+pub use engine_trace::{EngineTrace, commits_in_binlog_order};
 pub use event::{
     ChecksumAlgorithm, Event, EventError, EventHeader, EventType, FLAG_ARTIFICIAL,
     FLAG_BINLOG_IN_USE, FLAG_IGNORABLE,
 };
-pub use file::{Damage, FileScanner, Found, MAGIC, ScanError, ScannedTransaction};
+pub use file::{BinlogFileScanner, FileCorruption, MAGIC, ScanError, ScanItem, ScannedTransaction};
 pub use format::FormatDescription;
-pub use gtid_event::{CLOCKS_END, GtidEvent, limit_parallel};
-pub use new_view::{new_program, new_view, origin_of_statement};
-pub use note::{note_event, notes};
-pub use origin::Origin;
-pub use recomputed::Recomputed;
+pub use gtid_event::{GtidEvent, LOGICAL_CLOCK_END, limit_parallelism};
+pub use origin::TransactionOrigin;
+pub use recomputed::RecomputedData;
 pub use rewrite::{
-    empty_checksum, empty_transaction, fake_rotate, heartbeat_v1, heartbeat_v2, is_accepted_inert,
-    previous_gtids_event, rewrite, stream_format,
+    empty_transaction, empty_transaction_checksum, fake_rotate, heartbeat_v1, heartbeat_v2,
+    is_accepted_inert, previous_gtids_event, rewrite_event, stream_format_description,
 };
 pub use server_text::correct_server_text;
 pub use split_rows::{decompress_transaction, split_row_events};
 pub use table_ddl::TableDdl;
-pub use tokens::{Token, Tokens};
-pub use trace::{Trace, is_committed_in_turn};
+pub use tail::{CloneReason, TailPlan, TailPlanner, TailTransaction, UnacceptedTail, plan_tail};
+pub use tokens::{SqlToken, SqlTokenizer};
+pub use view_ddl::{origin_of_statement, stored_program_ddl_text, view_ddl_text};

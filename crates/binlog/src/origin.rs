@@ -3,11 +3,11 @@
 use crate::event::cursor::Cursor;
 use crate::event::{ChecksumAlgorithm, EventError, EventHeader, EventType};
 use crate::gtid_event::GtidEvent;
-use crate::payload::Payload;
+use crate::payload::TransactionPayload;
 
 /// The commit time of a transaction and the client connection that committed it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Origin {
+pub struct TransactionOrigin {
     /// Commit time on the server that wrote these events, in microseconds since the Unix epoch.
     pub commit_us: u64,
     /// `CONNECTION_ID()` of the session that committed the transaction, or `None` if the events do
@@ -15,13 +15,13 @@ pub struct Origin {
     pub connection: Option<u32>,
 }
 
-impl Origin {
+impl TransactionOrigin {
     /// Parses the start of a transaction in binlog format. `events` may be truncated after the
     /// fixed fields of the first statement.
     ///
     /// # Errors
     /// If the transaction does not start with a GTID event, or an event is malformed.
-    pub fn read(events: &[u8], algorithm: ChecksumAlgorithm) -> Result<Self, EventError> {
+    pub fn parse(events: &[u8], algorithm: ChecksumAlgorithm) -> Result<Self, EventError> {
         let mut rest = events;
         let (first, body) = next_event(&mut rest, algorithm)?;
         let commit_us = GtidEvent::parse_body(first, body)?.immediate_commit_us;
@@ -29,7 +29,7 @@ impl Origin {
         while !rest.is_empty() {
             connection = match next_event(&mut rest, algorithm)? {
                 (EventType::QUERY, body) => Some(Cursor::new(body).u32()?),
-                (EventType::TRANSACTION_PAYLOAD, body) => of_compressed(body)?,
+                (EventType::TRANSACTION_PAYLOAD, body) => payload_connection_id(body)?,
                 // Context events precede the statement that uses them.
                 (EventType::INTVAR | EventType::RAND | EventType::USER_VAR, _) => continue,
                 _ => None,
@@ -51,19 +51,19 @@ pub(crate) fn next_event<'a>(
 ) -> Result<(EventType, &'a [u8]), EventError> {
     let header = EventHeader::parse(rest)?;
     let size = header.event_size as usize;
-    let wrong = || EventError::Size {
+    let size_error = || EventError::SizeMismatch {
         len: rest.len(),
         size: header.event_size,
     };
-    let end = size.checked_sub(algorithm.len()).ok_or_else(wrong)?;
+    let end = size.checked_sub(algorithm.len()).ok_or_else(size_error)?;
     let body = rest.get(EventHeader::LEN..end.min(rest.len()));
-    let body = body.ok_or_else(wrong)?;
+    let body = body.ok_or_else(size_error)?;
     *rest = rest.get(size..).unwrap_or_default();
     Ok((header.event_type, body))
 }
 
-fn of_compressed(body: &[u8]) -> Result<Option<u32>, EventError> {
-    match Payload::parse(body)?.first_event() {
+fn payload_connection_id(body: &[u8]) -> Result<Option<u32>, EventError> {
+    match TransactionPayload::parse(body)?.first_event() {
         Ok((EventType::QUERY, statement)) => Cursor::new(&statement).u32().map(Some),
         _ => Ok(None),
     }
@@ -102,26 +102,29 @@ mod tests {
     }
 
     fn read(events: &[&[u8]]) -> Result<Option<u32>, EventError> {
-        let origin = Origin::read(&events.concat(), ChecksumAlgorithm::Crc32)?;
+        let origin = TransactionOrigin::parse(&events.concat(), ChecksumAlgorithm::Crc32)?;
         assert_eq!(origin.commit_us, builder().commit_us);
         Ok(origin.connection)
     }
 
     #[test]
-    fn a_transaction_names_its_connection_by_its_first_statement() {
+    fn reads_connection_from_first_statement() {
         let variable = builder().event(EventType::INTVAR, 0, &[2; 9]);
         let rows = builder().event(EventType::WRITE_ROWS, 0, &[0; 40]);
-        let known = Ok(Some(CONNECTION));
-        assert_eq!(read(&[&gtid(), &query("BEGIN"), &rows]), known);
-        assert_eq!(read(&[&gtid(), &variable, &query("CREATE TABLE t")]), known);
-        assert_eq!(read(&[&gtid(), &compressed(0, &query("BEGIN"))]), known);
+        let expected = Ok(Some(CONNECTION));
+        assert_eq!(read(&[&gtid(), &query("BEGIN"), &rows]), expected);
+        assert_eq!(
+            read(&[&gtid(), &variable, &query("CREATE TABLE t")]),
+            expected
+        );
+        assert_eq!(read(&[&gtid(), &compressed(0, &query("BEGIN"))]), expected);
         // The first fragment of a large transaction.
         let long = query(&"x".repeat(400));
-        assert_eq!(read(&[&gtid(), &long[..100]]), known);
+        assert_eq!(read(&[&gtid(), &long[..100]]), expected);
     }
 
     #[test]
-    fn what_names_no_connection_is_of_nobody() {
+    fn connection_is_none_without_readable_statement() {
         let unknown_algorithm = compressed(9, &query("BEGIN"));
         assert_eq!(read(&[&gtid(), &unknown_algorithm]), Ok(None));
         let incident = builder().event(EventType::INCIDENT, 0, &[1, 0, 0]);
@@ -130,15 +133,15 @@ mod tests {
     }
 
     #[test]
-    fn damaged_events_are_an_error_or_of_nobody() {
-        let whole = [&gtid()[..], &compressed(0, &query("BEGIN"))].concat();
-        for at in 0..whole.len() {
-            let mut damaged = whole.clone();
+    fn damaged_events_do_not_panic() {
+        let intact = [&gtid()[..], &compressed(0, &query("BEGIN"))].concat();
+        for at in 0..intact.len() {
+            let mut damaged = intact.clone();
             damaged[at] ^= 0xff;
-            let _ = Origin::read(&damaged, ChecksumAlgorithm::Crc32);
-            let _ = Origin::read(&whole[..at], ChecksumAlgorithm::Crc32);
+            let _ = TransactionOrigin::parse(&damaged, ChecksumAlgorithm::Crc32);
+            let _ = TransactionOrigin::parse(&intact[..at], ChecksumAlgorithm::Crc32);
         }
-        assert!(Origin::read(&query("BEGIN"), ChecksumAlgorithm::Crc32).is_err());
-        assert!(Origin::read(&[], ChecksumAlgorithm::Off).is_err());
+        assert!(TransactionOrigin::parse(&query("BEGIN"), ChecksumAlgorithm::Crc32).is_err());
+        assert!(TransactionOrigin::parse(&[], ChecksumAlgorithm::Off).is_err());
     }
 }

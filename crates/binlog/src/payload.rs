@@ -5,7 +5,7 @@ use std::io::{Error, ErrorKind, Read, Result};
 
 use bytes::Bytes;
 
-use crate::body::Query;
+use crate::body::QueryEvent;
 use crate::build::EventBuilder;
 use crate::checksum::HEAD_BYTES;
 use crate::event::cursor::Cursor;
@@ -17,12 +17,12 @@ pub(crate) const WINDOW_LOG_MAX: u32 = 23;
 
 /// The body of a `Transaction_payload` event: header fields, each with a number and a length,
 /// followed by the compressed data.
-pub(crate) struct Payload<'a> {
+pub(crate) struct TransactionPayload<'a> {
     is_zstd: bool,
     data: &'a [u8],
 }
 
-impl<'a> Payload<'a> {
+impl<'a> TransactionPayload<'a> {
     pub(crate) fn parse(body: &'a [u8]) -> std::result::Result<Self, EventError> {
         const END: u64 = 0;
         const ALGORITHM: u64 = 2;
@@ -52,7 +52,7 @@ impl<'a> Payload<'a> {
 
     /// Returns a reader of the decompressed events, which have no checksums. Their total size is
     /// not known in advance.
-    pub(crate) fn unpack(&self) -> Result<impl Read + 'a> {
+    pub(crate) fn decompress(&self) -> Result<impl Read + 'a> {
         if !self.is_zstd {
             return Err(Error::from(ErrorKind::Unsupported));
         }
@@ -63,7 +63,7 @@ impl<'a> Payload<'a> {
 
     /// Decompresses the first event, and returns its type and at most [`HEAD_BYTES`] of its body.
     pub(crate) fn first_event(&self) -> Result<(EventType, Vec<u8>)> {
-        let mut events = self.unpack()?;
+        let mut events = self.decompress()?;
         let mut head = [0; EventHeader::LEN];
         events.read_exact(&mut head)?;
         let header = EventHeader::parse(&head).map_err(Error::other)?;
@@ -90,12 +90,12 @@ impl EventBuilder {
 /// Returns whether a compressed transaction may end with `XA PREPARE`, which is not visible without
 /// decompressing all of it. An XA transaction starts with `XA START`, and any other with `BEGIN`.
 /// Returns true if the payload cannot be read.
-pub(crate) fn may_be_prepared(payload: &[u8]) -> bool {
-    let first = Payload::parse(payload).map(|payload| payload.first_event());
+pub(crate) fn may_end_with_xa_prepare(payload: &[u8]) -> bool {
+    let first = TransactionPayload::parse(payload).map(|payload| payload.first_event());
     let Ok(Ok((EventType::QUERY, statement))) = first else {
         return true;
     };
-    Query::parse_body(&statement).map_or(true, |query| query.text != b"BEGIN")
+    QueryEvent::parse_body(&statement).map_or(true, |query| query.text != b"BEGIN")
 }
 
 #[cfg(test)]
@@ -107,17 +107,17 @@ mod tests {
     use crate::event::ChecksumAlgorithm;
     use crate::origin::next_event;
 
-    fn hides(parts: &[&[u8]]) -> bool {
+    fn may_hide_prepare(parts: &[&[u8]]) -> bool {
         let events = parts.concat();
         let mut rest = events.as_slice();
         let algorithm = ChecksumAlgorithm::Off;
         next_event(&mut rest, algorithm).unwrap();
         let second = next_event(&mut rest, algorithm);
-        matches!(second, Ok((EventType::TRANSACTION_PAYLOAD, body)) if may_be_prepared(body))
+        matches!(second, Ok((EventType::TRANSACTION_PAYLOAD, body)) if may_end_with_xa_prepare(body))
     }
 
     #[test]
-    fn only_a_compressed_xa_transaction_may_hide_its_end() {
+    fn only_compressed_xa_may_hide_prepare() {
         let builder = EventBuilder {
             algorithm: ChecksumAlgorithm::Off,
             ..EventBuilder::new(1)
@@ -138,16 +138,19 @@ mod tests {
         let rows = builder.event(EventType::WRITE_ROWS, 0, &rows);
         let compressed = |events: &[&[u8]]| builder.compressed(&events.concat()).unwrap();
 
-        assert!(!hides(&[&gtid, &compressed(&[&begin])]));
+        assert!(!may_hide_prepare(&[&gtid, &compressed(&[&begin])]));
         let long = compressed(&[&begin, &rows]);
-        assert!(!hides(&[&gtid, &long[..400_000]]));
-        assert!(hides(&[&gtid, &compressed(&[&xa])]));
-        assert!(hides(&[&gtid, &compressed(&[&xa, &rows])[..400_000]]));
-        assert!(!hides(&[&gtid, &begin, &rows]));
-        assert!(!hides(&[&gtid]));
+        assert!(!may_hide_prepare(&[&gtid, &long[..400_000]]));
+        assert!(may_hide_prepare(&[&gtid, &compressed(&[&xa])]));
+        assert!(may_hide_prepare(&[
+            &gtid,
+            &compressed(&[&xa, &rows])[..400_000]
+        ]));
+        assert!(!may_hide_prepare(&[&gtid, &begin, &rows]));
+        assert!(!may_hide_prepare(&[&gtid]));
         // A truncated or unreadable payload counts as possibly prepared.
-        assert!(hides(&[&gtid, &long[..60]]));
+        assert!(may_hide_prepare(&[&gtid, &long[..60]]));
         let other = builder.event(EventType::TRANSACTION_PAYLOAD, 0, b"body");
-        assert!(hides(&[&gtid, &other]));
+        assert!(may_hide_prepare(&[&gtid, &other]));
     }
 }

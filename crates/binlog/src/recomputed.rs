@@ -3,10 +3,10 @@
 
 use std::collections::BTreeSet;
 
-use crate::body::Query;
+use crate::body::QueryEvent;
 use crate::event::{CHECKSUM_LEN, ChecksumAlgorithm, EventHeader, EventType};
 use crate::origin::next_event;
-use crate::statement::{definition, writes};
+use crate::statement::{ddl_effects, may_write_rows};
 
 /// The data that may differ between servers after a transaction, because each server computes it
 /// independently.
@@ -19,73 +19,73 @@ use crate::statement::{definition, writes};
 /// Tables are not identified by name, because the statement text may not reveal them and they can
 /// be renamed at any time.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Recomputed {
+pub struct RecomputedData {
     /// Time at which the transaction created or altered tables, in seconds since the Unix epoch.
     /// Every server stores this same time with the table definition until the table is next
     /// altered.
-    pub defined_s: Option<u32>,
+    pub ddl_time_s: Option<u32>,
     /// Whether any row value in those tables may differ, not only values derived from the
     /// definition, such as generated columns.
-    pub rows: bool,
+    pub rows_may_differ: bool,
     /// Schemas in which statement-format events wrote rows. An empty name means all schemas.
-    pub written: BTreeSet<String>,
+    pub written_schemas: BTreeSet<String>,
     /// Schemas in which tables were renamed, moved or exchanged with a partition.
-    pub moved: BTreeSet<String>,
+    pub moved_schemas: BTreeSet<String>,
     /// Whether `EXCHANGE PARTITION` moved rows into a table with an older definition time.
-    pub exchanged: bool,
+    pub partition_exchanged: bool,
 }
 
-impl Recomputed {
+impl RecomputedData {
     /// Analyzes a transaction with checksums, or the start of a large one. Events that cannot be
     /// parsed are ignored.
     #[must_use]
-    pub fn of(events: &[u8]) -> Self {
-        let mut found = Self::default();
+    pub fn from_events(events: &[u8]) -> Self {
+        let mut result = Self::default();
         let mut rest = events;
         // Skip the GTID event.
         let _ = next_event(&mut rest, ChecksumAlgorithm::Crc32);
-        let second = EventHeader::parse(rest).map_or(0, |header| header.timestamp);
-        let mut stands_alone = true;
+        let timestamp_s = EventHeader::parse(rest).map_or(0, |header| header.timestamp);
+        let mut is_standalone = true;
         while let Ok((event_type, body)) = next_event(&mut rest, ChecksumAlgorithm::Crc32) {
             match event_type {
                 // Fast path: most transactions start with `BEGIN`, followed by row events.
-                EventType::QUERY if body.ends_with(b"BEGIN") => stands_alone = false,
+                EventType::QUERY if body.ends_with(b"BEGIN") => is_standalone = false,
                 EventType::QUERY => {
-                    let Ok(query) = Query::parse_body(body) else {
+                    let Ok(query) = QueryEvent::parse_body(body) else {
                         continue;
                     };
-                    if stands_alone {
-                        found.add_definition(&query, second);
-                        stands_alone = false;
-                    } else if writes(query.text) {
-                        found.written.extend(schemas(&query));
+                    if is_standalone {
+                        result.add_ddl(&query, timestamp_s);
+                        is_standalone = false;
+                    } else if may_write_rows(query.text) {
+                        result.written_schemas.extend(schemas(&query));
                     }
                 }
                 // `LOAD DATA`.
-                EventType::EXECUTE_LOAD_QUERY => found.written.extend([String::new()]),
+                EventType::EXECUTE_LOAD_QUERY => result.written_schemas.extend([String::new()]),
                 _ => {}
             }
         }
-        found
+        result
     }
 
-    fn add_definition(&mut self, query: &Query<'_>, second: u32) {
-        let definition = definition(query.text);
-        self.defined_s = definition.defines.then_some(second);
-        self.rows = definition.makes_values;
-        self.exchanged = definition.exchanges;
-        if definition.renames || definition.exchanges {
-            self.moved.extend(schemas(query));
+    fn add_ddl(&mut self, query: &QueryEvent<'_>, timestamp_s: u32) {
+        let ddl = ddl_effects(query.text);
+        self.ddl_time_s = ddl.defines_tables.then_some(timestamp_s);
+        self.rows_may_differ = ddl.generates_values;
+        self.partition_exchanged = ddl.exchanges_partition;
+        if ddl.renames_tables || ddl.exchanges_partition {
+            self.moved_schemas.extend(schemas(query));
         }
     }
 
     #[must_use]
-    pub fn is_nothing(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 }
 
-fn schemas(query: &Query<'_>) -> Vec<String> {
+fn schemas(query: &QueryEvent<'_>) -> Vec<String> {
     match query.written_schemas() {
         Some(names) => names.into_iter().map(str::to_owned).collect(),
         None => vec![String::new()],
@@ -94,9 +94,9 @@ fn schemas(query: &Query<'_>) -> Vec<String> {
 
 /// Iterator over the types and bodies of consecutive events with checksums. It stops at the first
 /// malformed or truncated event.
-pub(crate) struct Events<'a>(pub(crate) &'a [u8]);
+pub(crate) struct EventBodies<'a>(pub(crate) &'a [u8]);
 
-impl<'a> Iterator for Events<'a> {
+impl<'a> Iterator for EventBodies<'a> {
     type Item = (EventType, &'a [u8]);
 
     fn next(&mut self) -> Option<Self::Item> {
@@ -116,11 +116,11 @@ mod tests {
     use super::*;
     use crate::build::{EventBuilder, any_gtid};
 
-    const SECOND: u32 = 1_766_000_000;
+    const TIMESTAMP_S: u32 = 1_766_000_000;
 
     fn builder() -> EventBuilder {
         EventBuilder {
-            timestamp: SECOND,
+            timestamp: TIMESTAMP_S,
             ..EventBuilder::new(1)
         }
     }
@@ -137,13 +137,13 @@ mod tests {
                     variables.extend(name.bytes().chain([0]));
                 }
             }
-            events.extend(builder().query_with(&variables, "", text));
+            events.extend(builder().query_with_variables(&variables, "", text));
         }
         events
     }
 
-    fn alone(text: &[u8]) -> Recomputed {
-        Recomputed::of(&events(&[(text, Some(&["app", "größe"]))]))
+    fn analyze_standalone(text: &[u8]) -> RecomputedData {
+        RecomputedData::from_events(&events(&[(text, Some(&["app", "größe"]))]))
     }
 
     fn names(names: &[&str]) -> BTreeSet<String> {
@@ -151,9 +151,10 @@ mod tests {
     }
 
     #[test]
-    fn schemas_that_logged_statements_write_are_as_the_server_names_them() {
-        let wrote =
-            |statements: &[(&[u8], Option<&[&str]>)]| Recomputed::of(&events(statements)).written;
+    fn takes_written_schemas_from_status_variables() {
+        let written_schemas = |statements: &[(&[u8], Option<&[&str]>)]| {
+            RecomputedData::from_events(&events(statements)).written_schemas
+        };
         let begin: (&[u8], _) = (b"BEGIN", None);
         // With views, triggers and functions, the statement text does not reveal the modified
         // schemas.
@@ -162,28 +163,36 @@ mod tests {
             b"SELECT f()",
             b"/* a */ DELETE t FROM t",
         ] {
-            let found = wrote(&[begin, (text, Some(&["audit", "app"]))]);
-            assert_eq!(found, names(&["app", "audit"]));
+            let result = written_schemas(&[begin, (text, Some(&["audit", "app"]))]);
+            assert_eq!(result, names(&["app", "audit"]));
         }
         // The server omits the list if there are too many schemas.
-        assert_eq!(wrote(&[begin, (b"UPDATE t SET a = 1", None)]), names(&[""]));
+        assert_eq!(
+            written_schemas(&[begin, (b"UPDATE t SET a = 1", None)]),
+            names(&[""])
+        );
         // Rows and statements in one transaction (`binlog_format=MIXED`).
         let mut mixed = events(&[begin]);
         mixed.extend(builder().event(EventType::TABLE_MAP, 0, b"t"));
         let later = events(&[(b"UPDATE t SET a = 1", Some(&["app"]))]);
-        let gtid = EventHeader::parse(&later).expect("GTID event should parse").event_size as usize;
+        let gtid = EventHeader::parse(&later)
+            .expect("GTID event should parse")
+            .event_size as usize;
         mixed.extend(&later[gtid..]);
-        assert_eq!(Recomputed::of(&mixed).written, names(&["app"]));
+        assert_eq!(
+            RecomputedData::from_events(&mixed).written_schemas,
+            names(&["app"])
+        );
         // The rows of `CREATE TABLE … SELECT` follow as row events.
         let created = b"CREATE TABLE `t` (`id` int) START TRANSACTION";
-        let brackets: [&[u8]; 4] = [b"SAVEPOINT s", b"ROLLBACK TO s", b"COMMIT", created];
-        for text in brackets {
-            assert!(Recomputed::of(&events(&[begin, (text, None)])).is_nothing());
+        let control_statements: [&[u8]; 4] = [b"SAVEPOINT s", b"ROLLBACK TO s", b"COMMIT", created];
+        for text in control_statements {
+            assert!(RecomputedData::from_events(&events(&[begin, (text, None)])).is_empty());
         }
     }
 
     #[test]
-    fn statements_after_which_each_server_has_values_of_its_own_are_known_by_their_time() {
+    fn detects_ddl_that_generates_row_values() {
         for text in [
             &b"ALTER TABLE t ADD id INT AUTO_INCREMENT PRIMARY KEY, RENAME TO u"[..],
             // The statement as sent by a latin1 client.
@@ -193,14 +202,14 @@ mod tests {
             b"ALTER TABLE t ADD r DOUBLE GENERATED ALWAYS AS (a / 3) STORED",
             b"CREATE TABLE u SELECT UUID() FROM t",
         ] {
-            let found = alone(text);
-            assert_eq!(found.defined_s, Some(SECOND), "{text:?}");
-            assert!(found.rows, "{text:?}");
+            let result = analyze_standalone(text);
+            assert_eq!(result.ddl_time_s, Some(TIMESTAMP_S), "{text:?}");
+            assert!(result.rows_may_differ, "{text:?}");
         }
     }
 
     #[test]
-    fn other_definitions_compute_only_what_they_hold() {
+    fn other_ddl_does_not_flag_rows() {
         for text in [
             &b"ALTER TABLE t AUTO_INCREMENT = 100"[..],
             b"ALTER TABLE t AUTO_INCREMENT 100",
@@ -211,9 +220,9 @@ mod tests {
             b"CREATE FULLTEXT INDEX i ON t (a)",
             b"OPTIMIZE TABLE t",
         ] {
-            let found = alone(text);
-            assert_eq!(found.defined_s, Some(SECOND), "{text:?}");
-            assert!(!found.rows, "{text:?}");
+            let result = analyze_standalone(text);
+            assert_eq!(result.ddl_time_s, Some(TIMESTAMP_S), "{text:?}");
+            assert!(!result.rows_may_differ, "{text:?}");
         }
         for text in [
             &b"BEGIN"[..],
@@ -222,32 +231,35 @@ mod tests {
             b"TRUNCATE t",
             b"GRANT SELECT ON t TO u",
         ] {
-            assert!(alone(text).is_nothing(), "{text:?}");
+            assert!(analyze_standalone(text).is_empty(), "{text:?}");
         }
-        assert!(Recomputed::of(b"ALTER TABLE").is_nothing());
+        assert!(RecomputedData::from_events(b"ALTER TABLE").is_empty());
     }
 
     #[test]
-    fn tables_that_move_are_followed_by_their_schemas() {
+    fn records_schemas_of_moved_tables() {
         let moved = names(&["app", "größe"]);
         for (text, exchanged) in [
             (&b"RENAME TABLE t TO x.u"[..], false),
             (b"ALTER TABLE t RENAME x.u", false),
             (b"ALTER TABLE p EXCHANGE PARTITION a WITH TABLE t", true),
         ] {
-            let found = alone(text);
-            assert_eq!((found.moved, found.exchanged), (moved.clone(), exchanged));
+            let result = analyze_standalone(text);
+            assert_eq!(
+                (result.moved_schemas, result.partition_exchanged),
+                (moved.clone(), exchanged)
+            );
         }
     }
 
     #[test]
-    fn damaged_events_compute_nothing_or_something() {
-        let whole = events(&[(b"BEGIN", None), (b"UPDATE t SET a = 1", Some(&["app"]))]);
-        for at in 0..whole.len() {
-            let mut damaged = whole.clone();
+    fn damaged_events_do_not_panic() {
+        let intact = events(&[(b"BEGIN", None), (b"UPDATE t SET a = 1", Some(&["app"]))]);
+        for at in 0..intact.len() {
+            let mut damaged = intact.clone();
             damaged[at] ^= 0xff;
-            let _ = Recomputed::of(&damaged);
-            let _ = Recomputed::of(&whole[..at]);
+            let _ = RecomputedData::from_events(&damaged);
+            let _ = RecomputedData::from_events(&intact[..at]);
         }
     }
 }

@@ -15,23 +15,23 @@ const SET: u16 = 248;
 
 /// Type code and type-specific metadata of a column, as stored in a `Table_map` event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Column {
+pub(crate) struct ColumnInfo {
     pub(crate) kind: u8,
     pub(crate) metadata: u16,
 }
 
 /// The fields of a row event that precede its row images.
-pub(crate) struct RowsHead<'a> {
+pub(crate) struct RowEventHeader<'a> {
     pub(crate) table_id: u64,
     pub(crate) flags: u16,
-    pub(crate) columns: usize,
+    pub(crate) column_count: usize,
     /// Bitmap of the columns that are present in each row image (the before image, for an update).
     pub(crate) present: &'a [u8],
     /// Bitmap of the columns that are present in the after image. Only updates have one.
     pub(crate) present_after: Option<&'a [u8]>,
 }
 
-impl<'a> RowsHead<'a> {
+impl<'a> RowEventHeader<'a> {
     pub(crate) fn parse(
         event_type: EventType,
         cursor: &mut Cursor<'a>,
@@ -39,13 +39,13 @@ impl<'a> RowsHead<'a> {
         let table_id = cursor.uint(6)?;
         let flags = cursor.u16()?;
         let extra = usize::from(cursor.u16()?).checked_sub(2);
-        cursor.take(extra.ok_or(EventError::Short)?)?;
-        let columns = cursor.length()?;
+        cursor.take(extra.ok_or(EventError::Truncated)?)?;
+        let columns = cursor.lenenc_usize()?;
         let bits = columns.div_ceil(8);
         Ok(Self {
             table_id,
             flags,
-            columns,
+            column_count: columns,
             present: cursor.take(bits)?,
             present_after: match event_type {
                 EventType::UPDATE_ROWS | EventType::PARTIAL_UPDATE_ROWS => Some(cursor.take(bits)?),
@@ -61,7 +61,7 @@ pub(crate) struct TableMap {
     pub(crate) id: u64,
     pub(crate) schema: Vec<u8>,
     pub(crate) name: Vec<u8>,
-    columns: Vec<Column>,
+    columns: Vec<ColumnInfo>,
 }
 
 impl TableMap {
@@ -78,7 +78,9 @@ impl TableMap {
         let (schema, name) = (name()?, name()?);
         let kinds = cursor.lenenc_bytes()?;
         let mut metadata = Cursor::new(cursor.lenenc_bytes()?);
-        let columns = kinds.iter().map(|kind| Column::parse(*kind, &mut metadata));
+        let columns = kinds
+            .iter()
+            .map(|kind| ColumnInfo::parse(*kind, &mut metadata));
         Ok(Self {
             id,
             schema,
@@ -87,7 +89,7 @@ impl TableMap {
         })
     }
 
-    pub(crate) fn columns(&self) -> usize {
+    pub(crate) fn column_count(&self) -> usize {
         self.columns.len()
     }
 
@@ -111,28 +113,28 @@ impl TableMap {
 
     /// Advances the cursor past one row image, whose columns are given by the bitmap `present`. If
     /// `integers` is given, stores the row's integer values in it, indexed by column.
-    pub(crate) fn pass_row(
+    pub(crate) fn skip_row(
         &self,
         cursor: &mut Cursor<'_>,
         present: &[u8],
         integers: Option<&mut Vec<Option<i64>>>,
     ) -> Result<(), EventError> {
         let Some(integers) = integers else {
-            return self.each_value(cursor, present, |_, _, _| {});
+            return self.for_each_value(cursor, present, |_, _, _| {});
         };
         integers.resize(self.columns.len(), None);
-        self.each_value(cursor, present, |at, column, value| {
+        self.for_each_value(cursor, present, |at, column, value| {
             integers[at] = value.and_then(|value| column.integer(value));
         })
     }
 
     /// Advances the cursor past one row image, and calls `on_value` with the index, type and bytes
     /// of each present column. `None` represents NULL.
-    pub(crate) fn each_value<'a>(
+    pub(crate) fn for_each_value<'a>(
         &self,
         cursor: &mut Cursor<'a>,
         present: &[u8],
-        mut on_value: impl FnMut(usize, Column, Option<&'a [u8]>),
+        mut on_value: impl FnMut(usize, ColumnInfo, Option<&'a [u8]>),
     ) -> Result<(), EventError> {
         let is_set = |bits: &[u8], at: usize| {
             bits.get(at / 8)
@@ -145,23 +147,23 @@ impl TableMap {
             return Err(EventError::Malformed("row image (no columns)"));
         }
         let nulls = cursor.take(count.div_ceil(8))?;
-        let mut place = 0;
+        let mut null_index = 0;
         for (at, column) in self.columns.iter().enumerate() {
             if !is_set(present, at) {
                 continue;
             }
-            let value = match is_set(nulls, place) {
+            let value = match is_set(nulls, null_index) {
                 true => None,
-                false => Some(column.value(cursor)?),
+                false => Some(column.read_value(cursor)?),
             };
             on_value(at, *column, value);
-            place += 1;
+            null_index += 1;
         }
         Ok(())
     }
 }
 
-impl Column {
+impl ColumnInfo {
     fn parse(kind: u8, metadata: &mut Cursor<'_>) -> Result<Self, EventError> {
         let metadata = match kind {
             // FLOAT, DOUBLE, times with fractions, VECTOR, JSON, all BLOBs, GEOMETRY.
@@ -182,7 +184,7 @@ impl Column {
     }
 
     /// Reads the bytes of one non-NULL value of this column.
-    fn value<'a>(self, cursor: &mut Cursor<'a>) -> Result<&'a [u8], EventError> {
+    fn read_value<'a>(self, cursor: &mut Cursor<'a>) -> Result<&'a [u8], EventError> {
         let metadata = usize::from(self.metadata);
         let (kind, low) = (self.metadata >> 8, usize::from(self.metadata & 0xff));
         let fraction = metadata.div_ceil(2);
@@ -203,13 +205,13 @@ impl Column {
             19 => 3 + fraction,
             16 => usize::from(kind) + usize::from(low > 0),
             246 => decimal_bytes(kind.into(), low)?,
-            15 | 253 => length(cursor, prefix(metadata))?,
-            242 | 245 | 249..=252 | 255 => length(cursor, metadata)?,
+            15 | 253 => read_length_prefix(cursor, prefix(metadata))?,
+            242 | 245 | 249..=252 | 255 => read_length_prefix(cursor, metadata)?,
             247 | 248 => low,
             254 if matches!(kind, ENUM | SET) => low,
             // For a long `CHAR` column, the two high bits of the maximum length are stored inverted
             // in the type byte.
-            254 => length(cursor, prefix((metadata >> 4 & 0x300 ^ 0x300) + low))?,
+            254 => read_length_prefix(cursor, prefix((metadata >> 4 & 0x300 ^ 0x300) + low))?,
             _ => return Err(EventError::Malformed("column type")),
         };
         cursor.take(len)
@@ -237,7 +239,7 @@ impl Column {
 impl TableMap {
     /// Converts an integer value of `column` to a last insert id as the client protocol encodes it:
     /// 64 bits, with negative values in two's complement.
-    pub(crate) fn id(&self, column: usize, value: i64, is_unsigned: bool) -> Option<u64> {
+    pub(crate) fn to_insert_id(&self, column: usize, value: i64, is_unsigned: bool) -> Option<u64> {
         let bits = self.columns.get(column)?.integer_bits()?;
         Some(match is_unsigned {
             true => value as u64 & u64::MAX >> (64 - bits),
@@ -247,9 +249,9 @@ impl TableMap {
 }
 
 /// Reads a length prefix of `bytes` bytes.
-fn length(cursor: &mut Cursor<'_>, bytes: usize) -> Result<usize, EventError> {
+fn read_length_prefix(cursor: &mut Cursor<'_>, bytes: usize) -> Result<usize, EventError> {
     match bytes {
-        1..=4 => usize::try_from(cursor.uint(bytes)?).map_err(|_| EventError::Short),
+        1..=4 => usize::try_from(cursor.uint(bytes)?).map_err(|_| EventError::Truncated),
         _ => Err(EventError::Malformed("value length")),
     }
 }
@@ -257,10 +259,10 @@ fn length(cursor: &mut Cursor<'_>, bytes: usize) -> Result<usize, EventError> {
 /// Returns the storage size of a `DECIMAL` with `digits` digits, of which `scale` follow the
 /// decimal point. On each side of the point, nine digits take four bytes, and a remainder takes
 /// fewer.
-fn decimal_bytes(digits: usize, behind: usize) -> Result<usize, EventError> {
-    let before = digits
-        .checked_sub(behind)
+fn decimal_bytes(digits: usize, scale: usize) -> Result<usize, EventError> {
+    let integer_digits = digits
+        .checked_sub(scale)
         .ok_or(EventError::Malformed("decimal precision"))?;
     let bytes = |digits: usize| digits / 9 * 4 + (digits % 9).div_ceil(2);
-    Ok(bytes(before) + bytes(behind))
+    Ok(bytes(integer_digits) + bytes(scale))
 }

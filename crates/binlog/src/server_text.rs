@@ -6,13 +6,13 @@
 
 use bytes::Bytes;
 
-use crate::body::Query;
+use crate::body::QueryEvent;
 use crate::event::{ChecksumAlgorithm, Event, EventHeader, EventType};
-use crate::frame::frame;
+use crate::frame::encode_event;
 
 /// Ids of the collations of single-byte character sets. Non-ASCII text in these character sets is
 /// practically never valid UTF-8, apart from unlikely sequences such as `Ã¼`.
-const SINGLE_BYTE: [u16; 50] = [
+const SINGLE_BYTE_COLLATIONS: [u16; 50] = [
     2, 4, 5, 7, 8, 9, 14, 15, 16, 20, 21, 22, 23, 25, 26, 27, 29, 30, 31, 34, 36, 40, 41, 42, 44,
     47, 48, 49, 50, 51, 52, 57, 58, 59, 66, 67, 68, 70, 71, 74, 75, 77, 78, 79, 80, 81, 94, 99, 32,
     64,
@@ -45,23 +45,23 @@ pub fn correct_server_text(events: &Bytes) -> Option<Bytes> {
 
 /// Returns whether the server, not the client, generated the non-ASCII parts of the statement. Many
 /// clients declare latin1 but send UTF-8, and their statements must stay unchanged.
-fn is_of_the_server(text: &[u8]) -> bool {
-    let place = |part: &str| {
+fn is_server_generated(text: &[u8]) -> bool {
+    let find = |part: &str| {
         let mut parts = text.windows(part.len());
         parts.position(|found| found == part.as_bytes())
     };
     let begins = |start: &str| text.starts_with(start.as_bytes());
-    let is_ascii_behind = |part| place(part).is_some_and(|at| text[at..].is_ascii());
+    let is_ascii_after = |part| find(part).is_some_and(|at| text[at..].is_ascii());
     begins("CREATE USER ")
         || begins("ALTER USER ")
         // A `GRANT` of a role has no `ON`, and is logged as the client sent it.
-        || begins("GRANT ") && place(" ON ").is_some()
+        || begins("GRANT ") && find(" ON ").is_some()
         || is_create_select(text)
         // After its name, a view or routine definition is the client's original text.
-        || begins("CREATE ALGORITHM=") && is_ascii_behind(" AS ")
+        || begins("CREATE ALGORITHM=") && is_ascii_after(" AS ")
         || begins("CREATE DEFINER=")
-            && (place(" PROCEDURE `").is_some() || place(" FUNCTION `").is_some())
-            && is_ascii_behind("(")
+            && (find(" PROCEDURE `").is_some() || find(" FUNCTION `").is_some())
+            && is_ascii_after("(")
 }
 
 fn is_create_select(text: &[u8]) -> bool {
@@ -69,7 +69,7 @@ fn is_create_select(text: &[u8]) -> bool {
 }
 
 fn correct_event(event: &Event) -> Option<Bytes> {
-    let query = Query::parse(event).ok()?;
+    let query = QueryEvent::parse(event).ok()?;
     let (charset, sql_mode) = (wrong_charset(&query), wrong_sql_mode(&query));
     charset.or(sql_mode)?;
     let mut body = event.body().to_vec();
@@ -83,19 +83,24 @@ fn correct_event(event: &Event) -> Option<Bytes> {
     if let Some((field, mode)) = sql_mode.zip(query.sql_mode) {
         overwrite(field, &(mode & !NO_BACKSLASH_ESCAPES).to_le_bytes());
     }
-    Some(frame(*event.header(), &body, ChecksumAlgorithm::Crc32))
+    Some(encode_event(
+        *event.header(),
+        &body,
+        ChecksumAlgorithm::Crc32,
+    ))
 }
 
 /// Returns the event's character set field if it does not match the text.
-fn wrong_charset<'a>(query: &Query<'a>) -> Option<&'a [u8]> {
+fn wrong_charset<'a>(query: &QueryEvent<'a>) -> Option<&'a [u8]> {
     let is_utf8 = !query.text.is_ascii() && std::str::from_utf8(query.text).is_ok();
     let charset = query.charset?;
     let client = u16::from_le_bytes(*charset.first_chunk()?);
-    (is_utf8 && SINGLE_BYTE.contains(&client) && is_of_the_server(query.text)).then_some(charset)
+    (is_utf8 && SINGLE_BYTE_COLLATIONS.contains(&client) && is_server_generated(query.text))
+        .then_some(charset)
 }
 
 /// Returns the event's `sql_mode` field if it does not match the text.
-fn wrong_sql_mode<'a>(query: &Query<'a>) -> Option<&'a [u8]> {
+fn wrong_sql_mode<'a>(query: &QueryEvent<'a>) -> Option<&'a [u8]> {
     let is_wrong = query.sql_mode? & NO_BACKSLASH_ESCAPES != 0 && is_create_select(query.text);
     query.sql_mode_bytes.filter(|_| is_wrong)
 }
@@ -112,18 +117,18 @@ mod tests {
     fn statement(text: &[u8], client: u16) -> Bytes {
         let builder = EventBuilder::new(1);
         let variables = [&[4][..], &client.to_le_bytes(), &[8, 0, 8, 0]].concat();
-        let query = builder.query_with(&variables, "app", text);
+        let query = builder.query_with_variables(&variables, "app", text);
         let events = [builder.gtid(any_gtid(), 1, 2), builder.begin("app"), query];
         events.concat().into()
     }
 
     #[test]
-    fn a_text_of_the_server_is_read_as_it_was_written() {
+    fn corrects_charset_of_server_generated_text() {
         let text = "CREATE TABLE `t` (\n  `v` enum('für','nein')\n) START TRANSACTION";
         let logged = statement(text.as_bytes(), LATIN1);
-        let right = statement(text.as_bytes(), UTF8MB4);
-        assert_eq!(correct_server_text(&logged), Some(right.clone()));
-        assert_eq!(correct_server_text(&right), None);
+        let expected = statement(text.as_bytes(), UTF8MB4);
+        assert_eq!(correct_server_text(&logged), Some(expected.clone()));
+        assert_eq!(correct_server_text(&expected), None);
     }
 
     #[test]
@@ -131,7 +136,7 @@ mod tests {
         let transaction = |text: &str, mode: u64| -> Bytes {
             let builder = EventBuilder::new(1);
             let variables = [&[1][..], &mode.to_le_bytes()].concat();
-            let query = builder.query_with(&variables, "app", text.as_bytes());
+            let query = builder.query_with_variables(&variables, "app", text.as_bytes());
             [builder.gtid(any_gtid(), 1, 2), query].concat().into()
         };
         let create = r"CREATE TABLE `t` (`e` enum('a\\b'))";
@@ -143,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn a_text_of_the_client_stays_correct_server_text() {
+    fn leaves_client_text_unchanged() {
         for text in [
             &b"CREATE TABLE gr\xf6\xdfe (a INT)"[..],
             b"CREATE TABLE t (a INT)",
@@ -154,10 +159,10 @@ mod tests {
         ] {
             assert_eq!(correct_server_text(&statement(text, LATIN1)), None);
         }
-        let whole = statement("CREATE USER `ü`".as_bytes(), LATIN1);
-        assert!(correct_server_text(&whole).is_some());
-        for len in 0..whole.len() {
-            let _ = correct_server_text(&whole.slice(..len));
+        let intact = statement("CREATE USER `ü`".as_bytes(), LATIN1);
+        assert!(correct_server_text(&intact).is_some());
+        for len in 0..intact.len() {
+            let _ = correct_server_text(&intact.slice(..len));
         }
     }
 }

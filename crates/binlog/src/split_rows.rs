@@ -12,9 +12,9 @@ use bytes::Bytes;
 
 use crate::event::cursor::Cursor;
 use crate::event::{ChecksumAlgorithm, Event, EventError, EventHeader, EventType};
-use crate::frame::frame;
-use crate::payload::Payload;
-use crate::row_image::{RowsHead, TableMap};
+use crate::frame::encode_event;
+use crate::payload::TransactionPayload;
+use crate::row_image::{RowEventHeader, TableMap};
 
 /// Offset of the flags in the body of a row event.
 const FLAGS_OFFSET: usize = 6;
@@ -89,7 +89,7 @@ pub(crate) fn for_each_compressed_event(
 ) -> Result<(), EventError> {
     const MALFORMED: EventError = EventError::Malformed("compressed transaction");
     payload.verify_checksum()?;
-    let reader = Payload::parse(payload.body())?.unpack();
+    let reader = TransactionPayload::parse(payload.body())?.decompress();
     let mut reader = reader.map_err(|_| MALFORMED)?;
     let mut fill_to = |bytes: &mut Vec<u8>, len: usize| {
         let missing = len.saturating_sub(bytes.len()) as u64;
@@ -116,7 +116,7 @@ pub(crate) fn for_each_compressed_event(
 }
 
 pub(crate) fn with_checksum(event: &Event) -> Bytes {
-    frame(*event.header(), event.body(), ChecksumAlgorithm::Crc32)
+    encode_event(*event.header(), event.body(), ChecksumAlgorithm::Crc32)
 }
 
 /// Removes the first event from `rest` and returns it.
@@ -126,7 +126,7 @@ pub(crate) fn take_event(
 ) -> Result<Event, EventError> {
     let (len, size) = (rest.len(), EventHeader::parse(rest)?.event_size);
     if size as usize > len {
-        return Err(EventError::Size { len, size });
+        return Err(EventError::SizeMismatch { len, size });
     }
     Event::parse(rest.split_to(size as usize), algorithm)
 }
@@ -142,7 +142,7 @@ pub(crate) fn write_row_groups(
     // Verify first, because the new checksums would hide any corruption.
     event.verify_checksum()?;
     let mut cursor = Cursor::new(event.body());
-    let head = RowsHead::parse(event.event_type(), &mut cursor)?;
+    let head = RowEventHeader::parse(event.event_type(), &mut cursor)?;
     if cursor.is_empty() {
         output.extend_from_slice(event.bytes());
         return Ok(1);
@@ -153,10 +153,10 @@ pub(crate) fn write_row_groups(
     let (mut rows, mut events) = (0, 0);
     while !cursor.is_empty() {
         let row = cursor.rest();
-        map.pass_row(&mut cursor, head.present, None)?;
+        map.skip_row(&mut cursor, head.present, None)?;
         if let Some(present) = head.present_after {
             map.skip_partial_json_bits(event.event_type(), &mut cursor)?;
-            map.pass_row(&mut cursor, present, None)?;
+            map.skip_row(&mut cursor, present, None)?;
         }
         body.extend_from_slice(&row[..row.len() - cursor.rest().len()]);
         rows += 1;
@@ -165,7 +165,11 @@ pub(crate) fn write_row_groups(
                 true => flags,
                 false => flags & !STATEMENT_END,
             };
-            output.extend_from_slice(&frame(*event.header(), &body, ChecksumAlgorithm::Crc32));
+            output.extend_from_slice(&encode_event(
+                *event.header(),
+                &body,
+                ChecksumAlgorithm::Crc32,
+            ));
             body.truncate(head_len);
             events += 1;
         }
@@ -178,15 +182,15 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::build::{Column, EventBuilder};
+    use crate::build::{ColumnType, EventBuilder};
 
     /// A row event: type, table id, row images, and whether it ends the statement.
-    type Rows = (EventType, u64, &'static [i32], bool);
+    type RowEventSpec = (EventType, u64, &'static [i32], bool);
 
-    fn statement(builder: &EventBuilder, events: &[Rows]) -> Vec<u8> {
+    fn statement(builder: &EventBuilder, events: &[RowEventSpec]) -> Vec<u8> {
         let mut bytes = builder.begin("app").to_vec();
         for table in 1..=2 {
-            bytes.extend(builder.table_map(table, "app", &format!("t{table}"), &[Column::Int]));
+            bytes.extend(builder.table_map(table, "app", &format!("t{table}"), &[ColumnType::Int]));
         }
         for (kind, table, images, last) in events {
             let image = |value: &i32| [&[0][..], &value.to_le_bytes()].concat();
@@ -202,7 +206,7 @@ mod tests {
         EventBuilder::new(1).gtid(gtid, 0, 1)
     }
 
-    fn transaction(events: &[Rows]) -> Bytes {
+    fn transaction(events: &[RowEventSpec]) -> Bytes {
         [
             gtid_event().to_vec(),
             statement(&EventBuilder::new(1), events),
@@ -211,7 +215,7 @@ mod tests {
         .into()
     }
 
-    const MIXED: &[Rows] = &[
+    const MIXED: &[RowEventSpec] = &[
         (EventType::WRITE_ROWS, 1, &[1, 2], true),
         (EventType::UPDATE_ROWS, 2, &[1, 2, 3, 4], false),
         (EventType::UPDATE_ROWS, 1, &[2, 3, 1, 2], true),
@@ -237,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn compressed_transaction_becomes_the_plain_one() {
+    fn decompression_restores_plain_transaction() {
         let builder = EventBuilder::new(1);
         let inner = EventBuilder {
             algorithm: ChecksumAlgorithm::Off,
@@ -251,13 +255,13 @@ mod tests {
     }
 
     #[test]
-    fn damaged_rows_get_no_new_checksum() {
+    fn rejects_rows_with_bad_checksum() {
         let mut bytes = transaction(&MIXED[2..3]).to_vec();
         let in_last_row = bytes.len() - EventBuilder::new(1).xid(5).len() - 6;
         bytes[in_last_row] ^= 1;
         let split = split_row_events(&bytes.into(), |_| true);
         assert!(
-            matches!(split, Err(EventError::Checksum { .. })),
+            matches!(split, Err(EventError::ChecksumMismatch { .. })),
             "{split:?}"
         );
     }
@@ -269,7 +273,7 @@ mod tests {
         })]
 
         #[test]
-        fn truncated_transaction_is_an_error_or_a_prefix(len in 0..transaction(MIXED).len()) {
+        fn truncated_transaction_yields_error_or_prefix(len in 0..transaction(MIXED).len()) {
             let complete = split_row_events(&transaction(MIXED), |_| true).unwrap().unwrap();
             if let Ok(Some(split)) = split_row_events(&transaction(MIXED).slice(..len), |_| true) {
                 prop_assert!(complete.starts_with(&split));

@@ -1,11 +1,11 @@
 //! Keyword-based classification of the SQL statements in a binlog: whether a statement can be
 //! rolled back, and how it affects tables.
 
-use crate::tokens::{Token, Tokens};
+use crate::tokens::{SqlToken, SqlTokenizer};
 
 /// The kind of a logged statement, as far as it matters for rolling the statement back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Statement {
+pub(crate) enum LoggedStatementKind {
     /// `FLUSH`, `ANALYZE`, `OPTIMIZE` or `REPAIR`, which change no rows.
     Inert,
     /// An XA statement other than `XA END`, such as `XA COMMIT` or `XA ROLLBACK`.
@@ -16,30 +16,31 @@ pub(crate) enum Statement {
     /// events follow it.
     CreateSelect,
     /// `SAVEPOINT`, `ROLLBACK TO`, `RELEASE` or `XA END`, which change no data themselves.
-    Bracket,
+    TransactionControl,
     Other,
 }
 
 /// Classifies a statement by its keywords. If in doubt, it chooses a kind that cannot be rolled
 /// back.
-pub(crate) fn judge(text: &[u8]) -> Statement {
-    let text = without_lead(text);
-    let first = Words::new(text).next().unwrap_or_default();
+pub(crate) fn classify_statement(text: &[u8]) -> LoggedStatementKind {
+    let text = skip_leading_comments(text);
+    let first = SqlWords::new(text).next().unwrap_or_default();
     let is = |word: &str| first.eq_ignore_ascii_case(word.as_bytes());
-    if maintains(first) || is("FLUSH") || is("ALTER") && maintains_partitions(text) {
-        return Statement::Inert;
+    if is_maintenance_keyword(first) || is("FLUSH") || is("ALTER") && is_partition_maintenance(text)
+    {
+        return LoggedStatementKind::Inert;
     }
     if is("SAVEPOINT") || is("ROLLBACK") || is("RELEASE") {
-        return Statement::Bracket;
+        return LoggedStatementKind::TransactionControl;
     }
     if is("XA") {
-        let second = Words::new(text).nth(1).unwrap_or_default();
+        let second = SqlWords::new(text).nth(1).unwrap_or_default();
         return match second.eq_ignore_ascii_case(b"END") {
-            true => Statement::Bracket,
-            false => Statement::Xa,
+            true => LoggedStatementKind::TransactionControl,
+            false => LoggedStatementKind::Xa,
         };
     }
-    scan(text)
+    classify_other(text)
 }
 
 /// Returns whether a statement that was logged without an xid changed no replicated data.
@@ -48,8 +49,8 @@ pub(crate) fn judge(text: &[u8]) -> Statement {
 /// xid in two cases: the statement had nothing to do, or it involved another storage engine. Cluster servers have
 /// other engines disabled, so only their log tables, whose rows are local to each server, can be the second case.
 pub(crate) fn is_no_op_without_xid(text: &[u8]) -> bool {
-    let text = without_lead(text);
-    let mut words = Words::new(text);
+    let text = skip_leading_comments(text);
+    let mut words = SqlWords::new(text);
     let first = words.next().unwrap_or_default();
     if is_one_of(first, &["CREATE", "DROP"]) {
         return words.any(|word| is_one_of(word, &["EXISTS"]));
@@ -60,11 +61,11 @@ pub(crate) fn is_no_op_without_xid(text: &[u8]) -> bool {
 /// Returns whether the start of a truncated statement rules out `DISCARD TABLESPACE` and
 /// `IMPORT TABLESPACE`.
 pub(crate) fn head_rules_out_tablespace_move(head: &[u8]) -> bool {
-    let head = without_lead(head);
-    match Words::new(head).next() {
+    let head = skip_leading_comments(head);
+    match SqlWords::new(head).next() {
         // Neither statement contains a parenthesis.
         Some(first) if is_one_of(first, &["ALTER"]) => {
-            Tokens::new(head, true).any(|token| token == Token::Symbol(b'('))
+            SqlTokenizer::new(head, true).any(|token| token == SqlToken::Symbol(b'('))
                 && !mentions_move(head)
         }
         first => first.is_some(),
@@ -73,12 +74,15 @@ pub(crate) fn head_rules_out_tablespace_move(head: &[u8]) -> bool {
 
 /// Returns whether the statement may be `ALTER TABLE … DISCARD TABLESPACE` or `IMPORT TABLESPACE`.
 fn may_move_tablespace(text: &[u8]) -> bool {
-    if behind(text, "CREATE").is_some() || !mentions_move(text) || !mentions(text, "TABLESPACE") {
+    if strip_prefix_ignore_case(text, "CREATE").is_some()
+        || !mentions_move(text)
+        || !mentions(text, "TABLESPACE")
+    {
         return false;
     }
     // The character set and the SQL mode can change where a quoted name ends.
-    let tokens = || Tokens::new(text, true);
-    if !text.is_ascii() || text.contains(&b'\\') || !tokens().are_certain() {
+    let tokens = || SqlTokenizer::new(text, true);
+    if !text.is_ascii() || text.contains(&b'\\') || !tokens().is_unambiguous() {
         return true;
     }
     let mut pairs = tokens().zip(tokens().skip(1));
@@ -99,13 +103,13 @@ fn mentions(text: &[u8], word: &str) -> bool {
 }
 
 fn is_alter_table(text: &[u8]) -> bool {
-    let mut tokens = Tokens::new(text, true);
+    let mut tokens = SqlTokenizer::new(text, true);
     let mut next_is = |word| tokens.next().is_some_and(|token| token.is_word(word));
     next_is("ALTER") && next_is("TABLE")
 }
 
 /// Returns the rest of `text` if it starts with `head`, ignoring ASCII case.
-pub(crate) fn behind<'a>(text: &'a [u8], head: &str) -> Option<&'a [u8]> {
+pub(crate) fn strip_prefix_ignore_case<'a>(text: &'a [u8], head: &str) -> Option<&'a [u8]> {
     let (found, rest) = text.split_at_checked(head.len())?;
     found.eq_ignore_ascii_case(head.as_bytes()).then_some(rest)
 }
@@ -115,20 +119,20 @@ pub(crate) fn is_one_of(word: &[u8], names: &[&str]) -> bool {
     names.any(|name| word.eq_ignore_ascii_case(name.as_bytes()))
 }
 
-fn maintains(word: &[u8]) -> bool {
+fn is_maintenance_keyword(word: &[u8]) -> bool {
     is_one_of(word, &["ANALYZE", "OPTIMIZE", "REPAIR"])
 }
 
 /// Returns whether the statement is `ALTER TABLE … ANALYZE PARTITION …`, or the same with
 /// `OPTIMIZE` or `REPAIR`.
-fn maintains_partitions(text: &[u8]) -> bool {
-    let mut words = Words::new(text);
+fn is_partition_maintenance(text: &[u8]) -> bool {
+    let mut words = SqlWords::new(text);
     let is = |word: Option<&[u8]>, name| word.is_some_and(|word| is_one_of(word, &[name]));
     if !is(words.nth(1), "TABLE") {
         return false;
     }
-    words.skip_table();
-    words.next().is_some_and(maintains) && is(words.next(), "PARTITION")
+    words.skip_table_name();
+    words.next().is_some_and(is_maintenance_keyword) && is(words.next(), "PARTITION")
 }
 
 /// Strips leading whitespace and comments from a statement, including the opening of a conditional
@@ -136,7 +140,7 @@ fn maintains_partitions(text: &[u8]) -> bool {
 ///
 /// A conditional comment in the binlog was executed by the server that wrote it, because MySQL logs
 /// the others as plain comments.
-pub(crate) fn without_lead(mut text: &[u8]) -> &[u8] {
+pub(crate) fn skip_leading_comments(mut text: &[u8]) -> &[u8] {
     loop {
         text = text.trim_ascii_start();
         let dashes = text.strip_prefix(b"--");
@@ -167,16 +171,16 @@ pub(crate) fn without_lead(mut text: &[u8]) -> &[u8] {
 
 /// The effects that a standalone statement may have on tables.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Definition {
+pub(crate) struct DdlEffects {
     /// The statement creates, alters, rebuilds or drops tables or their indexes.
-    pub(crate) defines: bool,
+    pub(crate) defines_tables: bool,
     /// The statement generates row values that are not in any row event: `AUTO_INCREMENT` values,
     /// or the results of an expression or a query.
-    pub(crate) makes_values: bool,
+    pub(crate) generates_values: bool,
     /// The statement renames tables.
-    pub(crate) renames: bool,
+    pub(crate) renames_tables: bool,
     /// The statement swaps rows between a table and a partition (`EXCHANGE PARTITION`).
-    pub(crate) exchanges: bool,
+    pub(crate) exchanges_partition: bool,
 }
 
 /// Determines from its keywords what a statement may do to tables. If in doubt, it reports an
@@ -184,37 +188,39 @@ pub(crate) struct Definition {
 ///
 /// Keywords are recognized in every character set that clients may use, because all of them encode
 /// letters as ASCII does.
-pub(crate) fn definition(text: &[u8]) -> Definition {
-    const DEFINED: [&str; 5] = ["TABLE", "INDEX", "UNIQUE", "FULLTEXT", "SPATIAL"];
-    let mut words = Words::new(without_lead(text));
+pub(crate) fn ddl_effects(text: &[u8]) -> DdlEffects {
+    const TABLE_KEYWORDS: [&str; 5] = ["TABLE", "INDEX", "UNIQUE", "FULLTEXT", "SPATIAL"];
+    let mut words = SqlWords::new(skip_leading_comments(text));
     let first = words.next().unwrap_or_default();
     let is = |word: &str| first.eq_ignore_ascii_case(word.as_bytes());
-    let mut ahead = Words::new(words.rest);
+    let mut ahead = SqlWords::new(words.rest);
     let second = ahead.next().unwrap_or_default();
     // Punctuation in place of the second keyword may start a conditional comment, so assume a table
     // statement.
-    let of_table = is_one_of(second, &DEFINED) || !second.first().is_some_and(is_word);
-    let defines = is("OPTIMIZE") || of_table && (is("ALTER") || is("CREATE") || is("DROP"));
-    if !defines && !is("RENAME") {
-        return Definition::default();
+    let targets_table =
+        is_one_of(second, &TABLE_KEYWORDS) || !second.first().is_some_and(is_word_byte);
+    let defines_tables =
+        is("OPTIMIZE") || targets_table && (is("ALTER") || is("CREATE") || is("DROP"));
+    if !defines_tables && !is("RENAME") {
+        return DdlEffects::default();
     }
-    let has = |name| Words::new(ahead.rest).any(|word| is_one_of(word, &[name]));
+    let has = |name| SqlWords::new(ahead.rest).any(|word| is_one_of(word, &[name]));
     // Detects `CREATE TABLE … SELECT` with `binlog_format=STATEMENT`. `TABLE` and `VALUES` also
     // start a query.
     let selects = || ["SELECT", "TABLE", "VALUES"].into_iter().any(has);
-    Definition {
-        defines,
-        makes_values: is("ALTER") && makes_values(Words::new(ahead.rest))
+    DdlEffects {
+        defines_tables,
+        generates_values: is("ALTER") && alter_generates_values(SqlWords::new(ahead.rest))
             || is("CREATE") && selects(),
-        renames: is("RENAME") || is("ALTER") && has("RENAME"),
-        exchanges: is("ALTER") && has("EXCHANGE"),
+        renames_tables: is("RENAME") || is("ALTER") && has("RENAME"),
+        exchanges_partition: is("ALTER") && has("EXCHANGE"),
     }
 }
 
 /// Returns whether a statement inside a transaction may write rows that are not logged as row
 /// events.
-pub(crate) fn writes(text: &[u8]) -> bool {
-    const OTHERS: [&str; 8] = [
+pub(crate) fn may_write_rows(text: &[u8]) -> bool {
+    const OTHER_ENGINES: [&str; 8] = [
         "BEGIN",
         "COMMIT",
         "ROLLBACK",
@@ -225,14 +231,16 @@ pub(crate) fn writes(text: &[u8]) -> bool {
         "CREATE",
         "DROP",
     ];
-    let first = Words::new(without_lead(text)).next().unwrap_or_default();
-    !is_one_of(first, &OTHERS)
+    let first = SqlWords::new(skip_leading_comments(text))
+        .next()
+        .unwrap_or_default();
+    !is_one_of(first, &OTHER_ENGINES)
 }
 
-fn makes_values(mut words: Words<'_>) -> bool {
+fn alter_generates_values(mut words: SqlWords<'_>) -> bool {
     while let Some(word) = words.next() {
         let is = |other: &str| word.eq_ignore_ascii_case(other.as_bytes());
-        let next = || Words::new(words.rest).next().unwrap_or_default();
+        let next = || SqlWords::new(words.rest).next().unwrap_or_default();
         let found = if is("AUTO_INCREMENT") {
             // Followed by `=` or a number, this is the table option that sets the next value.
             !matches!(next().first(), Some(b'=' | b'0'..=b'9'))
@@ -248,23 +256,23 @@ fn makes_values(mut words: Words<'_>) -> bool {
     false
 }
 
-fn scan(text: &[u8]) -> Statement {
-    let mut pairs = Words::new(text).zip(Words::new(text).skip(1));
+fn classify_other(text: &[u8]) -> LoggedStatementKind {
+    let mut pairs = SqlWords::new(text).zip(SqlWords::new(text).skip(1));
     if may_move_tablespace(text) {
-        Statement::Tablespace
+        LoggedStatementKind::Tablespace
     } else if pairs
         .any(|(word, next)| is_one_of(word, &["START"]) && is_one_of(next, &["TRANSACTION"]))
     {
-        Statement::CreateSelect
+        LoggedStatementKind::CreateSelect
     } else {
-        Statement::Other
+        LoggedStatementKind::Other
     }
 }
 
 /// Returns whether the keyword `ENGINE` is followed by the name of a storage engine other than
 /// InnoDB.
 fn names_other_engine(text: &[u8]) -> bool {
-    const OTHERS: [&str; 12] = [
+    const OTHER_ENGINES: [&str; 12] = [
         "MYISAM",
         "MEMORY",
         "HEAP",
@@ -279,29 +287,29 @@ fn names_other_engine(text: &[u8]) -> bool {
         "EXAMPLE",
     ];
     let is_punctuation = |word: &&[u8]| matches!(word, [b'=' | b'\'' | b'"' | b'`']);
-    let words = || Words::new(text).filter(|word| !is_punctuation(word));
+    let words = || SqlWords::new(text).filter(|word| !is_punctuation(word));
     let mut pairs = words().zip(words().skip(1));
-    pairs.any(|(word, next)| is_one_of(word, &["ENGINE"]) && is_one_of(next, &OTHERS))
+    pairs.any(|(word, next)| is_one_of(word, &["ENGINE"]) && is_one_of(next, &OTHER_ENGINES))
 }
 
-fn is_word(byte: &u8) -> bool {
+fn is_word_byte(byte: &u8) -> bool {
     byte.is_ascii_alphanumeric() || *byte == b'_' || *byte >= 0x80
 }
 
 /// Iterator over the words and punctuation characters of a statement. It skips plain `/* */`
 /// comments and gives quotes no special treatment.
-pub(crate) struct Words<'a> {
+pub(crate) struct SqlWords<'a> {
     rest: &'a [u8],
 }
 
-impl<'a> Words<'a> {
+impl<'a> SqlWords<'a> {
     pub(crate) fn new(text: &'a [u8]) -> Self {
         Self { rest: text }
     }
 
     /// Skips an identifier. A quoted identifier may contain any character.
-    fn skip_name(&mut self) {
-        self.skip_blanks();
+    fn skip_identifier(&mut self) {
+        self.skip_space_and_comments();
         match self.rest.split_first() {
             Some((quote @ (b'`' | b'"'), rest)) => {
                 // A quote inside an identifier is doubled, so it can be skipped like two adjacent
@@ -309,11 +317,11 @@ impl<'a> Words<'a> {
                 let end = rest.iter().position(|byte| byte == quote);
                 self.rest = end.map_or(&[], |end| &rest[end + 1..]);
                 if self.rest.first() == Some(quote) {
-                    self.skip_name();
+                    self.skip_identifier();
                 }
             }
             _ => {
-                let is_name = |byte: &u8| is_word(byte) || *byte == b'$';
+                let is_name = |byte: &u8| is_word_byte(byte) || *byte == b'$';
                 let len = self.rest.iter().take_while(|byte| is_name(byte)).count();
                 self.rest = &self.rest[len..];
             }
@@ -321,16 +329,16 @@ impl<'a> Words<'a> {
     }
 
     /// Skips a table name, which may be qualified with a schema.
-    fn skip_table(&mut self) {
-        self.skip_name();
-        self.skip_blanks();
+    fn skip_table_name(&mut self) {
+        self.skip_identifier();
+        self.skip_space_and_comments();
         if let Some(rest) = self.rest.strip_prefix(b".") {
             self.rest = rest;
-            self.skip_name();
+            self.skip_identifier();
         }
     }
 
-    fn skip_blanks(&mut self) {
+    fn skip_space_and_comments(&mut self) {
         loop {
             self.rest = self.rest.trim_ascii_start();
             let plain_comment = self.rest.starts_with(b"/*")
@@ -344,12 +352,16 @@ impl<'a> Words<'a> {
     }
 }
 
-impl<'a> Iterator for Words<'a> {
+impl<'a> Iterator for SqlWords<'a> {
     type Item = &'a [u8];
 
     fn next(&mut self) -> Option<&'a [u8]> {
-        self.skip_blanks();
-        let len = self.rest.iter().take_while(|byte| is_word(byte)).count();
+        self.skip_space_and_comments();
+        let len = self
+            .rest
+            .iter()
+            .take_while(|byte| is_word_byte(byte))
+            .count();
         if self.rest.is_empty() {
             return None;
         }

@@ -1,10 +1,10 @@
 //! Detects the properties of a table DDL statement that need special handling on a replica's
 //! applier.
 
-use crate::body::Query;
+use crate::body::QueryEvent;
 use crate::event::{ChecksumAlgorithm, EventHeader, EventType};
 use crate::origin::next_event;
-use crate::statement::{Words, definition, is_one_of, without_lead};
+use crate::statement::{SqlWords, ddl_effects, is_one_of, skip_leading_comments};
 
 /// A statement that creates, alters, rebuilds or truncates a table.
 ///
@@ -23,7 +23,7 @@ pub struct TableDdl {
 impl TableDdl {
     /// Parses a transaction with checksums. Returns `None` for any other kind of transaction, and for malformed events.
     #[must_use]
-    pub fn of(events: &[u8]) -> Option<Self> {
+    pub fn from_events(events: &[u8]) -> Option<Self> {
         let mut rest = events;
         // Skip the GTID event.
         next_event(&mut rest, ChecksumAlgorithm::Crc32).ok()?;
@@ -32,19 +32,19 @@ impl TableDdl {
         if event_type != EventType::QUERY || body.ends_with(b"BEGIN") {
             return None;
         }
-        let text = Query::parse_body(body).ok()?.text;
-        let verb = Words::new(without_lead(text)).next()?;
+        let text = QueryEvent::parse_body(body).ok()?.text;
+        let verb = SqlWords::new(skip_leading_comments(text)).next()?;
         // Search the raw text, because a version number may directly precede the keyword, as in
         // `/*!50000REFERENCES`.
         let contains = |word: &[u8]| {
             let mut parts = text.windows(word.len());
             parts.any(|part| part.eq_ignore_ascii_case(word))
         };
-        (definition(text).defines || is_one_of(verb, &["TRUNCATE"])).then(|| Self {
+        (ddl_effects(text).defines_tables || is_one_of(verb, &["TRUNCATE"])).then(|| Self {
             started_s,
             adds_foreign_key: contains(b"REFERENCES"),
             reads_connection_id: is_one_of(verb, &["ALTER"]) && contains(b"CONNECTION_ID") && {
-                let mut pairs = Words::new(text).zip(Words::new(text).skip(1));
+                let mut pairs = SqlWords::new(text).zip(SqlWords::new(text).skip(1));
                 // A column that is merely named `connection_id` is not followed by `(`.
                 pairs.any(|(word, next)| is_one_of(word, &["CONNECTION_ID"]) && next == b"(")
             },
@@ -59,12 +59,12 @@ mod tests {
 
     fn events(text: &str) -> Vec<u8> {
         let builder = EventBuilder::new(1);
-        let query = builder.query_with(&[], "", text.as_bytes());
+        let query = builder.query_with_variables(&[], "", text.as_bytes());
         [&builder.gtid(any_gtid(), 0, 1)[..], &query].concat()
     }
 
     #[test]
-    fn flags_follow_the_statement() {
+    fn derives_flags_from_statement_text() {
         for (text, expected) in [
             (
                 "create table c (k int, foreign key (k) references p (id))",
@@ -87,16 +87,16 @@ mod tests {
             ("GRANT REFERENCES ON t TO u", None),
             ("BEGIN", None),
         ] {
-            let ddl = TableDdl::of(&events(text));
+            let ddl = TableDdl::from_events(&events(text));
             let flags = ddl.map(|ddl| (ddl.adds_foreign_key, ddl.reads_connection_id));
             assert_eq!(flags, expected, "{text}");
         }
     }
 
     #[test]
-    fn events_cut_before_the_text_are_no_ddl() {
+    fn ignores_events_truncated_before_text() {
         let events = events("ALTER TABLE t ADD w INT");
         let text_at = events.windows(5).position(|part| part == b"ALTER").unwrap();
-        assert!((0..=text_at).all(|len| TableDdl::of(&events[..len]).is_none()));
+        assert!((0..=text_at).all(|len| TableDdl::from_events(&events[..len]).is_none()));
     }
 }

@@ -3,7 +3,7 @@
 
 /// A token of an SQL statement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Token<'t> {
+pub enum SqlToken<'t> {
     /// A keyword, an unquoted identifier or a number.
     Word(&'t [u8]),
     /// The text after the first `@` of a variable: a user variable's name, or a second `@` and a
@@ -15,15 +15,15 @@ pub enum Token<'t> {
     Assign,
     /// A conditional comment (`/*!NNNNN … */`) that is not known to be executed by every supported
     /// server version.
-    Executed,
+    ConditionalComment,
     Symbol(u8),
 }
 
-impl Token<'_> {
+impl SqlToken<'_> {
     #[inline]
     #[must_use]
     pub fn is_word(&self, word: &str) -> bool {
-        matches!(self, Self::Word(own) if own.eq_ignore_ascii_case(word.as_bytes()))
+        matches!(self, Self::Word(text) if text.eq_ignore_ascii_case(word.as_bytes()))
     }
 
     #[inline]
@@ -34,17 +34,17 @@ impl Token<'_> {
 
     /// Returns the token as an unquoted identifier, or `None` if it cannot be an identifier.
     #[must_use]
-    pub fn name(&self) -> Option<Vec<u8>> {
+    pub fn identifier(&self) -> Option<Vec<u8>> {
         match self {
             Self::Word(name) => Some(name.to_vec()),
             Self::Quoted([quote @ (b'`' | b'"'), inner @ .., _]) => {
                 let mut is_second = false;
                 // A quote inside an identifier is doubled.
-                let once = inner.iter().filter(|byte| {
+                let unescaped = inner.iter().filter(|byte| {
                     is_second = *byte == quote && !is_second;
                     !is_second
                 });
-                Some(once.copied().collect())
+                Some(unescaped.copied().collect())
             }
             _ => None,
         }
@@ -52,7 +52,7 @@ impl Token<'_> {
 
     /// Returns whether the token is one of the named system variables, in any scope.
     #[must_use]
-    pub fn is_of_server(&self, names: &[&str]) -> bool {
+    pub fn is_system_variable(&self, names: &[&str]) -> bool {
         let Self::Variable([b'@', name @ ..]) = self else {
             return false;
         };
@@ -63,28 +63,28 @@ impl Token<'_> {
 
 /// Iterator over the tokens of an SQL statement. It skips whitespace and plain comments.
 #[derive(Clone, Debug)]
-pub struct Tokens<'t> {
+pub struct SqlTokenizer<'t> {
     rest: &'t [u8],
     /// Whether a backslash escapes the next character in a string (`NO_BACKSLASH_ESCAPES` is off).
-    escapes: bool,
+    backslash_escapes: bool,
     /// Whether the tokenizer is inside a conditional comment that every supported server executes.
-    in_executed: bool,
+    in_conditional_comment: bool,
 }
 
-impl<'t> Tokens<'t> {
+impl<'t> SqlTokenizer<'t> {
     #[must_use]
-    pub fn new(text: &'t [u8], escapes: bool) -> Self {
+    pub fn new(text: &'t [u8], backslash_escapes: bool) -> Self {
         Self {
             rest: text,
-            escapes,
-            in_executed: false,
+            backslash_escapes,
+            in_conditional_comment: false,
         }
     }
 
     /// Returns whether every supported server splits the UTF-8 text into the same tokens, with or
     /// without `ANSI_QUOTES`.
     #[must_use]
-    pub fn are_certain(mut self) -> bool {
+    pub fn is_unambiguous(mut self) -> bool {
         let text = self.rest;
         // Optimizer hints are parsed by a different lexer. With `ANSI_QUOTES`, a backslash between
         // double quotes is not an escape.
@@ -93,12 +93,12 @@ impl<'t> Tokens<'t> {
             .any(|byte| byte.is_ascii_control() && !byte.is_ascii_whitespace())
             && !text.windows(3).any(|begin| begin == b"/*+")
             && self.all(|token| match token {
-                Token::Quoted([b'"', rest @ ..]) | Token::Variable([b'"', rest @ ..]) => {
+                SqlToken::Quoted([b'"', rest @ ..]) | SqlToken::Variable([b'"', rest @ ..]) => {
                     !rest.contains(&b'\\')
                 }
-                token => token != Token::Executed,
+                token => token != SqlToken::ConditionalComment,
             })
-            && !self.in_executed
+            && !self.in_conditional_comment
     }
 
     /// Returns the text after the last token returned.
@@ -109,7 +109,7 @@ impl<'t> Tokens<'t> {
 
     /// Returns the number of bytes after the last token returned.
     #[must_use]
-    pub fn left(&self) -> usize {
+    pub fn remaining_len(&self) -> usize {
         self.rest.len()
     }
 
@@ -125,10 +125,10 @@ impl<'t> Tokens<'t> {
         self.take(found.map_or(self.rest.len(), |at| at + end.len()));
     }
 
-    fn quoted(&mut self, quote: u8) -> &'t [u8] {
+    fn take_quoted(&mut self, quote: u8) -> &'t [u8] {
         let mut at = 1;
         while let Some(byte) = self.rest.get(at) {
-            if *byte == b'\\' && self.escapes && quote != b'`' {
+            if *byte == b'\\' && self.backslash_escapes && quote != b'`' {
                 at += 1;
             } else if *byte == quote {
                 // A doubled quote is a literal quote character.
@@ -142,24 +142,24 @@ impl<'t> Tokens<'t> {
         self.take(at + 1)
     }
 
-    fn word(&mut self, also: &[u8]) -> &'t [u8] {
-        let is_part = |byte: &u8| is_letter(*byte) || also.contains(byte);
+    fn take_word(&mut self, extra_chars: &[u8]) -> &'t [u8] {
+        let is_part = |byte: &u8| is_identifier_byte(*byte) || extra_chars.contains(byte);
         self.take(self.rest.iter().take_while(|byte| is_part(byte)).count())
     }
 
-    fn variable(&mut self) -> &'t [u8] {
+    fn take_variable(&mut self) -> &'t [u8] {
         self.take(1);
         match self.rest.first() {
-            Some(quote @ (b'\'' | b'"' | b'`')) => self.quoted(*quote),
-            _ => self.word(b"@."),
+            Some(quote @ (b'\'' | b'"' | b'`')) => self.take_quoted(*quote),
+            _ => self.take_word(b"@."),
         }
     }
 }
 
-impl<'t> Iterator for Tokens<'t> {
-    type Item = Token<'t>;
+impl<'t> Iterator for SqlTokenizer<'t> {
+    type Item = SqlToken<'t>;
 
-    fn next(&mut self) -> Option<Token<'t>> {
+    fn next(&mut self) -> Option<SqlToken<'t>> {
         loop {
             let (first, rest) = self.rest.split_first()?;
             return Some(match (*first, rest.first()) {
@@ -167,15 +167,15 @@ impl<'t> Iterator for Tokens<'t> {
                     self.take(1);
                     continue;
                 }
-                (b'#', _) | (b'-', Some(b'-')) if *first == b'#' || begins_comment(rest) => {
+                (b'#', _) | (b'-', Some(b'-')) if *first == b'#' || starts_dash_comment(rest) => {
                     self.skip_past(b"\n");
                     continue;
                 }
                 (b'/', Some(b'*')) => {
-                    let version = rest.strip_prefix(b"*!").map(version_of);
-                    if let Some((digits, Some(0..=OLDEST_SERVER))) = version {
+                    let version = rest.strip_prefix(b"*!").map(parse_comment_version);
+                    if let Some((digits, Some(0..=OLDEST_SERVER_VERSION))) = version {
                         self.take(3 + digits);
-                        self.in_executed = true;
+                        self.in_conditional_comment = true;
                         continue;
                     }
                     self.take(2);
@@ -183,23 +183,23 @@ impl<'t> Iterator for Tokens<'t> {
                     if version.is_none() {
                         continue;
                     }
-                    Token::Executed
+                    SqlToken::ConditionalComment
                 }
-                (b'*', Some(b'/')) if self.in_executed => {
+                (b'*', Some(b'/')) if self.in_conditional_comment => {
                     self.take(2);
-                    self.in_executed = false;
+                    self.in_conditional_comment = false;
                     continue;
                 }
-                (quote @ (b'\'' | b'"' | b'`'), _) => Token::Quoted(self.quoted(quote)),
-                (b'@', _) => Token::Variable(self.variable()),
+                (quote @ (b'\'' | b'"' | b'`'), _) => SqlToken::Quoted(self.take_quoted(quote)),
+                (b'@', _) => SqlToken::Variable(self.take_variable()),
                 (b':', Some(b'=')) => {
                     self.take(2);
-                    Token::Assign
+                    SqlToken::Assign
                 }
-                (letter, _) if is_letter(letter) => Token::Word(self.word(b"")),
+                (letter, _) if is_identifier_byte(letter) => SqlToken::Word(self.take_word(b"")),
                 (symbol, _) => {
                     self.take(1);
-                    Token::Symbol(symbol)
+                    SqlToken::Symbol(symbol)
                 }
             });
         }
@@ -208,11 +208,11 @@ impl<'t> Iterator for Tokens<'t> {
 
 /// The oldest supported MySQL version, as written in a conditional comment. Every supported server
 /// executes comments up to this version.
-const OLDEST_SERVER: u32 = 80030;
+const OLDEST_SERVER_VERSION: u32 = 80030;
 
 /// Parses the version after `/*!`. Returns the number of digits and the version: 0 without digits,
 /// and `None` unless there are zero or five digits.
-fn version_of(text: &[u8]) -> (usize, Option<u32>) {
+fn parse_comment_version(text: &[u8]) -> (usize, Option<u32>) {
     let digits = text.iter().take_while(|byte| byte.is_ascii_digit()).count();
     let version = match digits {
         0 => Some(0),
@@ -224,13 +224,13 @@ fn version_of(text: &[u8]) -> (usize, Option<u32>) {
     (digits, version)
 }
 
-fn is_letter(byte: u8) -> bool {
+fn is_identifier_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'$' | 0x80..)
 }
 
 /// Returns whether `--` starts a comment, which requires a space, a control character or the end of
 /// the text after it. `rest` starts at the second dash.
-fn begins_comment(rest: &[u8]) -> bool {
+fn starts_dash_comment(rest: &[u8]) -> bool {
     rest.get(1)
         .is_none_or(|byte| *byte == b' ' || byte.is_ascii_control())
 }
@@ -239,15 +239,15 @@ fn begins_comment(rest: &[u8]) -> bool {
 mod tests {
     use super::*;
 
-    fn of(text: &str) -> Vec<Token<'_>> {
-        Tokens::new(text.as_bytes(), true).collect()
+    fn tokenize(text: &str) -> Vec<SqlToken<'_>> {
+        SqlTokenizer::new(text.as_bytes(), true).collect()
     }
 
     #[test]
-    fn words_are_found_outside_of_strings_and_comments() {
-        use Token::{Assign, Executed, Quoted, Symbol, Variable, Word};
+    fn finds_words_outside_strings_and_comments() {
+        use SqlToken::{Assign, ConditionalComment, Quoted, Symbol, Variable, Word};
         assert_eq!(
-            of(
+            tokenize(
                 "/* a */ SELECT-- b\n'c\\' ''d', `e``f`#g\n, @h := @@session.i, @'j k' /*!40001 l */ m /*!99999 n */"
             ),
             [
@@ -263,26 +263,26 @@ mod tests {
                 Variable(b"'j k'"),
                 Word(b"l"),
                 Word(b"m"),
-                Executed,
+                ConditionalComment,
             ]
         );
         assert_eq!(
-            of("1--1"),
+            tokenize("1--1"),
             [Word(b"1"), Symbol(b'-'), Symbol(b'-'), Word(b"1")]
         );
     }
 
     #[test]
-    fn a_backslash_is_a_letter_where_the_session_says_so() {
+    fn backslash_is_literal_without_escapes() {
         let text = br"'a\' b";
-        assert_eq!(Tokens::new(text, false).count(), 2);
-        assert_eq!(Tokens::new(text, true).count(), 1);
+        assert_eq!(SqlTokenizer::new(text, false).count(), 2);
+        assert_eq!(SqlTokenizer::new(text, true).count(), 1);
     }
 
     #[test]
-    fn a_text_that_a_server_may_cut_otherwise_is_not_certain() {
-        let is_certain = |text: &str| Tokens::new(text.as_bytes(), true).are_certain();
-        assert!(is_certain("a 'b\\'' \"c\" /*!50100 d */ -- e\r\n\tf"));
+    fn detects_ambiguous_tokenization() {
+        let is_unambiguous = |text: &str| SqlTokenizer::new(text.as_bytes(), true).is_unambiguous();
+        assert!(is_unambiguous("a 'b\\'' \"c\" /*!50100 d */ -- e\r\n\tf"));
         for text in [
             r#""a\" b""#,
             r#"@"a\" b""#,
@@ -291,14 +291,14 @@ mod tests {
             "/*!99999 a */",
             "/*!50100 a",
         ] {
-            assert!(!is_certain(text), "{text}");
+            assert!(!is_unambiguous(text), "{text}");
         }
     }
 
     proptest::proptest! {
         #[test]
-        fn any_bytes_have_an_end(text in proptest::collection::vec(proptest::prelude::any::<u8>(), 0..64)) {
-            let tokens = Tokens::new(&text, true).count();
+        fn terminates_on_arbitrary_bytes(text in proptest::collection::vec(proptest::prelude::any::<u8>(), 0..64)) {
+            let tokens = SqlTokenizer::new(&text, true).count();
             proptest::prop_assert!(tokens <= text.len());
         }
     }

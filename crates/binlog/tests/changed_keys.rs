@@ -5,7 +5,8 @@
 use std::collections::BTreeSet;
 
 use quorate_binlog::{
-    Beyond, ChangedKeys, ChecksumAlgorithm, EventError, FollowedTable, Key, KeyValue,
+    ChangedKeyScanner, ChecksumAlgorithm, EventError, KeyValue, RowKeyValues, TrackedTable,
+    TransactionSideEffect,
 };
 
 const KEYS: &str = include_str!("../testdata/keys-9.7.hex");
@@ -23,44 +24,44 @@ fn transaction(title: &str) -> Vec<u8> {
 }
 
 /// Returns a table whose key has a column of each supported type.
-fn keyed() -> FollowedTable {
-    FollowedTable {
+fn keyed() -> TrackedTable {
+    TrackedTable {
         schema: "app".to_owned(),
         name: "keyed".to_owned(),
-        columns: 10,
-        key: (1..8).collect(),
+        column_count: 10,
+        key_columns: (1..8).collect(),
     }
 }
 
-fn plain() -> FollowedTable {
-    FollowedTable {
+fn plain() -> TrackedTable {
+    TrackedTable {
         schema: "app".to_owned(),
         name: "plain".to_owned(),
-        columns: 2,
-        key: vec![0],
+        column_count: 2,
+        key_columns: vec![0],
     }
 }
 
-type Read = Result<(BTreeSet<Key>, Option<Beyond>), EventError>;
+type ScanResult = Result<(BTreeSet<RowKeyValues>, Option<TransactionSideEffect>), EventError>;
 
-fn read(table: &FollowedTable, pieces: &[&[u8]]) -> Read {
-    let mut keys = ChangedKeys::new(table, ChecksumAlgorithm::Crc32);
-    for piece in pieces {
-        keys.push(piece)?;
+fn scan(table: &TrackedTable, chunks: &[&[u8]]) -> ScanResult {
+    let mut keys = ChangedKeyScanner::new(table, ChecksumAlgorithm::Crc32);
+    for chunk in chunks {
+        keys.push(chunk)?;
     }
-    Ok((keys.take(), keys.beyond()))
+    Ok((keys.take_keys(), keys.into_side_effect()))
 }
 
-fn ids(title: &str) -> (Vec<i64>, Option<Beyond>) {
-    let (keys, beyond) = read(&plain(), &[&transaction(title)]).unwrap();
-    let id = |key: &Key| match key[..] {
+fn ids(title: &str) -> (Vec<i64>, Option<TransactionSideEffect>) {
+    let (keys, side_effect) = scan(&plain(), &[&transaction(title)]).unwrap();
+    let id = |key: &RowKeyValues| match key[..] {
         [KeyValue::Integer { value, bits: 64 }] => value,
         _ => panic!("{key:?}"),
     };
-    (keys.iter().map(id).collect(), beyond)
+    (keys.iter().map(id).collect(), side_effect)
 }
 
-fn key(number: i64) -> Key {
+fn key(number: i64) -> RowKeyValues {
     let bytes = |bytes: &[u8]| KeyValue::Bytes(bytes.to_vec());
     let time = |text: &str| KeyValue::Time(text.to_owned());
     vec![
@@ -79,7 +80,7 @@ fn key(number: i64) -> Key {
 }
 
 #[test]
-fn the_keys_of_rows_are_found_before_and_after_a_change() {
+fn finds_keys_in_before_and_after_images() {
     for (title, numbers) in [
         // -1 is the sign-extended form of 65535 in an unsigned column.
         ("INSERT INTO keyed", &[-1][..]),
@@ -88,26 +89,35 @@ fn the_keys_of_rows_are_found_before_and_after_a_change() {
         ("UPDATE keyed, minimal, other column", &[2]),
         ("SAVEPOINT", &[2]),
     ] {
-        let found = read(&keyed(), &[&transaction(title)]).unwrap();
-        let wanted = numbers.iter().map(|number| key(*number)).collect();
-        assert_eq!(found, (wanted, None), "{title}");
+        let found = scan(&keyed(), &[&transaction(title)]).unwrap();
+        let expected = numbers.iter().map(|number| key(*number)).collect();
+        assert_eq!(found, (expected, None), "{title}");
     }
 }
 
 #[test]
-fn only_what_a_transaction_keeps_counts_and_when_it_does() {
+fn reports_committed_keys_and_xa_state() {
     let xa = || "X'78',X'',1".to_owned();
     assert_eq!(ids("SAVEPOINT"), (vec![1, 9], None));
     assert_eq!(ids("COMPRESSED"), (vec![2, 3, 9], None));
-    assert_eq!(ids("XA PREPARE"), (vec![3], Some(Beyond::Prepared(xa()))));
-    assert_eq!(ids("XA COMMIT"), (vec![], Some(Beyond::Commits(xa()))));
+    assert_eq!(
+        ids("XA PREPARE"),
+        (vec![3], Some(TransactionSideEffect::XaPrepare(xa())))
+    );
+    assert_eq!(
+        ids("XA COMMIT"),
+        (vec![], Some(TransactionSideEffect::XaCommit(xa())))
+    );
     assert_eq!(ids("XA ONE PHASE"), (vec![3], None));
     let other = "X'79',X'',1".to_owned();
-    assert_eq!(ids("XA ROLLBACK"), (vec![], Some(Beyond::RollsBack(other))));
+    assert_eq!(
+        ids("XA ROLLBACK"),
+        (vec![], Some(TransactionSideEffect::XaRollback(other)))
+    );
 }
 
 #[test]
-fn statements_that_change_the_table_without_rows_are_told() {
+fn reports_ddl_on_tracked_table() {
     for title in [
         "ALTER TABLE plain ADD INDEX (a)",
         "TRUNCATE plain",
@@ -115,8 +125,14 @@ fn statements_that_change_the_table_without_rows_are_told() {
         "CREATE TABLE plain (id BIGINT PRIMARY KEY, a INT)",
         "DROP DATABASE app",
     ] {
-        let beyond = ids(title).1;
-        assert!(matches!(beyond, Some(Beyond::Unfollowed(_))), "{title}");
+        let side_effect = ids(title).1;
+        assert!(
+            matches!(
+                side_effect,
+                Some(TransactionSideEffect::UntrackedStatement(_))
+            ),
+            "{title}"
+        );
     }
     for title in [
         "CREATE VIEW pv AS SELECT * FROM plain",
@@ -131,7 +147,7 @@ fn statements_that_change_the_table_without_rows_are_told() {
 }
 
 #[test]
-fn a_transaction_may_come_in_any_pieces() {
+fn accepts_any_chunk_boundary() {
     for title in ["UPDATE keyed", "COMPRESSED"] {
         let table = if title == "COMPRESSED" {
             plain()
@@ -139,35 +155,35 @@ fn a_transaction_may_come_in_any_pieces() {
             keyed()
         };
         let events = transaction(title);
-        let whole = read(&table, &[&events]).unwrap();
-        assert!(!whole.0.is_empty());
+        let expected = scan(&table, &[&events]).unwrap();
+        assert!(!expected.0.is_empty());
         for at in 0..events.len() {
             let (first, second) = events.split_at(at);
-            assert_eq!(read(&table, &[first, second]).as_ref(), Ok(&whole));
+            assert_eq!(scan(&table, &[first, second]).as_ref(), Ok(&expected));
         }
     }
 }
 
 #[test]
-fn what_cannot_be_followed_is_an_error_and_never_left_out() {
-    let other_columns = FollowedTable {
-        columns: 3,
+fn rejects_untrackable_rows_without_panic() {
+    let other_columns = TrackedTable {
+        column_count: 3,
         ..plain()
     };
-    assert!(read(&other_columns, &[&transaction("COMPRESSED")]).is_err());
-    let by_an_enum = FollowedTable {
-        key: vec![9],
+    assert!(scan(&other_columns, &[&transaction("COMPRESSED")]).is_err());
+    let enum_key = TrackedTable {
+        key_columns: vec![9],
         ..keyed()
     };
-    assert!(read(&by_an_enum, &[&transaction("UPDATE keyed")]).is_err());
+    assert!(scan(&enum_key, &[&transaction("UPDATE keyed")]).is_err());
     for title in ["UPDATE keyed", "COMPRESSED", "XA PREPARE"] {
         let events = transaction(title);
         for at in 0..events.len() {
             let mut damaged = events.clone();
             for byte in [0, 0xff] {
                 damaged[at] = byte;
-                let _ = read(&plain(), &[&damaged]);
-                let _ = read(&keyed(), &[&damaged]);
+                let _ = scan(&plain(), &[&damaged]);
+                let _ = scan(&keyed(), &[&damaged]);
             }
         }
     }

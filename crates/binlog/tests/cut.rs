@@ -8,8 +8,9 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use quorate_binlog::build::{EventBuilder, FileBuilder};
 use quorate_binlog::{
-    Class, CloneReason, Cut, CutPlan, EventType, FileScanner, Form, Found, Obstacle, ScanError,
-    ScannedTransaction, empty_checksum, empty_transaction, plan,
+    BinlogFileScanner, CloneReason, EventType, RollbackBlocker, RollbackClass, RollbackKind,
+    ScanError, ScanItem, ScannedTransaction, TailPlan, UnacceptedTail, empty_transaction,
+    empty_transaction_checksum, plan_tail,
 };
 use quorate_types::{Gtid, GtidSet};
 
@@ -44,84 +45,84 @@ fn file(transactions: &[Vec<Bytes>]) -> Vec<u8> {
 }
 
 fn transactions(file: &[u8]) -> impl Iterator<Item = ScannedTransaction> {
-    found(file).into_iter().filter_map(|found| match found {
-        Found::Transaction(transaction) => Some(transaction),
+    scan(file).into_iter().filter_map(|found| match found {
+        ScanItem::Transaction(transaction) => Some(transaction),
         _ => None,
     })
 }
 
 fn offsets(file: &[u8]) -> Vec<u64> {
-    transactions(file).map(|one| one.start).collect()
+    transactions(file).map(|item| item.start).collect()
 }
 
-fn found(file: &[u8]) -> Vec<Found> {
-    let mut scanner = FileScanner::new(file);
-    std::iter::from_fn(|| scanner.next_found().unwrap()).collect()
+fn scan(file: &[u8]) -> Vec<ScanItem> {
+    let mut scanner = BinlogFileScanner::new(file);
+    std::iter::from_fn(|| scanner.next_item().unwrap()).collect()
 }
 
-fn class(transaction: Vec<Bytes>) -> Class {
-    match found(&file(&[transaction])).last() {
-        Some(Found::Transaction(transaction)) => transaction.class,
+fn class(transaction: Vec<Bytes>) -> RollbackClass {
+    match scan(&file(&[transaction])).last() {
+        Some(ScanItem::Transaction(transaction)) => transaction.class,
         other => panic!("expected a transaction, got {other:?}"),
     }
 }
 
 fn checksums(file: &[u8]) -> BTreeMap<Gtid, u32> {
-    let checksums = transactions(file).map(|one| (one.gtid, one.checksum));
+    let checksums = transactions(file).map(|item| (item.gtid, item.checksum));
     checksums.collect()
 }
 
-fn plan_of(files: &[&[u8]], accepted: &[u64]) -> CutPlan {
+fn plan_of(files: &[&[u8]], accepted: &[u64]) -> TailPlan {
     let files = files
         .iter()
         .enumerate()
         .map(|(at, file)| (format!("binlog.{}", at + 1), *file));
     let accepted = |gtid: &Gtid| accepted.contains(&gtid.sequence);
-    plan(files, &accepted, &|_| None).unwrap()
+    plan_tail(files, &accepted, &|_| None).unwrap()
 }
 
-fn cut(plan: CutPlan) -> Cut {
+fn expect_tail(plan: TailPlan) -> UnacceptedTail {
     match plan {
-        CutPlan::Cut(cut) => cut,
+        TailPlan::Discard(cut) => cut,
         other => panic!("expected a tail to discard, got {other:?}"),
     }
 }
 
-fn sequences(cut: &Cut) -> Vec<u64> {
-    let tail = cut.tail.iter();
-    tail.map(|one| one.transaction.gtid.sequence).collect()
+fn sequences(cut: &UnacceptedTail) -> Vec<u64> {
+    let tail = cut.transactions.iter();
+    tail.map(|item| item.transaction.gtid.sequence).collect()
 }
 
-fn reason(plan: CutPlan) -> CloneReason {
+fn expect_clone_reason(plan: TailPlan) -> CloneReason {
     match plan {
-        CutPlan::Clone { reason } => reason,
+        TailPlan::Clone { reason } => reason,
         other => panic!("expected a clone, got {other:?}"),
     }
 }
 
 #[test]
-fn a_binlog_of_accepted_transactions_is_left_alone() {
+fn accepted_binlog_has_no_tail() {
     assert_eq!(
         plan_of(&[&file(&[insert(1), insert(2)])], &[1, 2]),
-        CutPlan::Nothing
+        TailPlan::NoTail
     );
 }
 
 #[test]
-fn the_tail_starts_at_the_first_transaction_that_is_not_accepted_and_spans_files() {
+fn tail_starts_at_first_unaccepted_and_spans_files() {
     let first = file(&[insert(1), insert(2)]);
     let second = file(&[insert(3)]);
-    let cut = cut(plan_of(&[&first, &second], &[1]));
+    let cut = expect_tail(plan_of(&[&first, &second], &[1]));
     assert_eq!(cut.file, "binlog.1");
     assert_eq!(cut.offset, offsets(&first)[1]);
-    assert_eq!(cut.drop_files, ["binlog.2"]);
+    assert_eq!(cut.later_files, ["binlog.2"]);
     assert_eq!(sequences(&cut), [2, 3]);
 }
 
 #[test]
-fn a_tail_has_what_is_not_accepted_whatever_is_between() {
+fn tail_lists_only_unaccepted_transactions() {
     let file = file(&[insert(1), insert(2), insert(3), insert(4)]);
-    let cut = cut(plan_of(&[&file], &[1, 3]));
+    let cut = expect_tail(plan_of(&[&file], &[1, 3]));
     assert_eq!(
         (cut.offset, sequences(&cut)),
         (offsets(&file)[1], vec![2, 4])
@@ -129,46 +130,46 @@ fn a_tail_has_what_is_not_accepted_whatever_is_between() {
 }
 
 #[test]
-fn inert_errant_transactions_neither_start_a_tail_nor_count_as_a_hole() {
+fn inert_transaction_does_not_start_tail() {
     let flush = || statement(9, "FLUSH PRIVILEGES", None);
-    let holed = file(&[insert(1), flush(), insert(2)]);
-    assert_eq!(plan_of(&[&holed], &[1, 2]), CutPlan::Nothing);
+    let with_flush = file(&[insert(1), flush(), insert(2)]);
+    assert_eq!(plan_of(&[&with_flush], &[1, 2]), TailPlan::NoTail);
 
     let with_tail = file(&[insert(1), flush(), insert(2)]);
-    let cut = cut(plan_of(&[&with_tail], &[1]));
+    let cut = expect_tail(plan_of(&[&with_tail], &[1]));
     assert_eq!(cut.offset, offsets(&with_tail)[2]);
 }
 
 /// Covers threat A7: a GTID that was reused for a different transaction.
 #[test]
-fn another_transaction_under_an_accepted_gtid_means_clone() {
+fn reused_gtid_requires_clone() {
     let file = file(&[insert(1), statement(2, "FLUSH TABLES", None)]);
     let mut index = checksums(&file);
-    let go = |index: &BTreeMap<Gtid, u32>| {
+    let plan_with = |index: &BTreeMap<Gtid, u32>| {
         let name = "binlog.1".to_owned();
-        plan([(name, &file[..])], &|_| true, &|gtid| {
+        plan_tail([(name, &file[..])], &|_| true, &|gtid| {
             index.get(gtid).copied()
         })
         .unwrap()
     };
-    assert_eq!(go(&index), CutPlan::Nothing);
+    assert_eq!(plan_with(&index), TailPlan::NoTail);
     // The cluster accepted the FLUSH as an empty transaction, which is equivalent.
-    index.insert(gtid(2), empty_checksum(gtid(2)));
-    assert_eq!(go(&index), CutPlan::Nothing);
+    index.insert(gtid(2), empty_transaction_checksum(gtid(2)));
+    assert_eq!(plan_with(&index), TailPlan::NoTail);
     index.insert(gtid(2), 1);
     assert!(matches!(
-        reason(go(&index)),
-        CloneReason::ChecksumDiffers { .. }
+        expect_clone_reason(plan_with(&index)),
+        CloneReason::ChecksumMismatch { .. }
     ));
 }
 
 /// A replica may log an applied transaction in a different form, for example with a full JSON
 /// document where the source logged a partial update.
 #[test]
-fn what_a_server_applied_as_a_replica_is_known_by_its_gtid() {
+fn replicated_transaction_is_matched_by_gtid_only() {
     for text in ["1", "tag:1"] {
         let id = format!("2afd0cd9-e529-11f1-a6e9-02fc00000001:{text}");
-        let judged = |original_commit_us| {
+        let plan_with = |original_commit_us| {
             let events = EventBuilder {
                 original_commit_us,
                 ..builder()
@@ -176,67 +177,74 @@ fn what_a_server_applied_as_a_replica_is_known_by_its_gtid() {
             let mut file = FileBuilder::new(events, &GtidSet::new());
             file.extend(&events.insert(id.parse().unwrap(), 1, 1, &[0, 1, 0, 0, 0, 1, b'x']));
             let name = "binlog.1".to_owned();
-            plan([(name, file.bytes())], &|_| true, &|_| Some(1)).unwrap()
+            plan_tail([(name, file.bytes())], &|_| true, &|_| Some(1)).unwrap()
         };
-        assert_eq!(judged(Some(builder().commit_us - 1)), CutPlan::Nothing);
-        for own in [None, Some(builder().commit_us)] {
-            let why = reason(judged(own));
-            assert!(matches!(why, CloneReason::ChecksumDiffers { .. }), "{why}");
+        assert_eq!(plan_with(Some(builder().commit_us - 1)), TailPlan::NoTail);
+        for original_commit_us in [None, Some(builder().commit_us)] {
+            let clone_reason = expect_clone_reason(plan_with(original_commit_us));
+            assert!(
+                matches!(clone_reason, CloneReason::ChecksumMismatch { .. }),
+                "{clone_reason}"
+            );
         }
     }
 }
 
 #[test]
-fn a_tail_that_would_not_be_rolled_back_means_clone() {
+fn irreversible_tail_requires_clone() {
     let file = file(&[insert(1), statement(2, "CREATE SERVER s", None)]);
     assert!(matches!(
-        reason(plan_of(&[&file], &[1])),
+        expect_clone_reason(plan_of(&[&file], &[1])),
         CloneReason::NotRollbackable {
-            obstacle: Obstacle::StatementWithoutXid,
+            blocker: RollbackBlocker::StatementWithoutXid,
             ..
         }
     ));
 }
 
 #[test]
-fn a_torn_end_is_cut_at_the_last_good_transaction() {
-    let whole = file(&[insert(1), insert(2)]);
-    let start = offsets(&whole)[1];
-    for len in start as usize + 1..whole.len() {
-        let cut = cut(plan_of(&[&whole[..len]], &[1, 2]));
-        assert_eq!((cut.offset, cut.tail.len()), (start, 0), "truncated at {len}");
+fn truncated_tail_starts_after_last_intact_transaction() {
+    let intact = file(&[insert(1), insert(2)]);
+    let start = offsets(&intact)[1];
+    for len in start as usize + 1..intact.len() {
+        let cut = expect_tail(plan_of(&[&intact[..len]], &[1, 2]));
+        assert_eq!(
+            (cut.offset, cut.transactions.len()),
+            (start, 0),
+            "truncated at {len}"
+        );
     }
     assert_eq!(
-        plan_of(&[&whole[..start as usize]], &[1, 2]),
-        CutPlan::Nothing
+        plan_of(&[&intact[..start as usize]], &[1, 2]),
+        TailPlan::NoTail
     );
 }
 
 /// Covers threat A26: a server that does not sync its binlog can lose any part of it in a power
 /// failure.
 #[test]
-fn damage_anywhere_keeps_no_server_from_starting() {
+fn corruption_anywhere_does_not_require_clone() {
     let first = file(&[insert(1)]);
     let second = file(&[]);
     // A file that ends right after its format description event is valid and empty.
     let format_end = 4 + builder().format_description("9.7.4", 0).len();
     for len in (0..second.len()).filter(|len| *len != format_end) {
-        let torn = cut(plan_of(&[&first, &second[..len]], &[1]));
-        assert_eq!(torn.file, "binlog.2", "truncated at {len}");
-        let alone = cut(plan_of(&[&second[..len]], &[]));
-        assert_eq!(alone.file, "binlog.1", "truncated at {len}");
+        let truncated = expect_tail(plan_of(&[&first, &second[..len]], &[1]));
+        assert_eq!(truncated.file, "binlog.2", "truncated at {len}");
+        let only_file = expect_tail(plan_of(&[&second[..len]], &[]));
+        assert_eq!(only_file.file, "binlog.1", "truncated at {len}");
     }
     let mut bytes = file(&[insert(1), insert(2), insert(3)]);
     let start = offsets(&bytes)[1];
     bytes[start as usize + 30] ^= 1;
     for (accepted, tail) in [(&[1, 2, 3][..], vec![]), (&[1], vec![3])] {
-        let cut = cut(plan_of(&[&bytes], accepted));
+        let cut = expect_tail(plan_of(&[&bytes], accepted));
         assert_eq!((cut.offset, sequences(&cut)), (start, tail));
     }
 }
 
 #[test]
-fn a_harmless_statement_is_one_in_any_spelling() {
+fn recognizes_inert_statements_in_any_spelling() {
     let plain = |text: &str| class(statement(1, text, None));
     for inert in [
         "FLUSH TABLES",
@@ -253,9 +261,9 @@ fn a_harmless_statement_is_one_in_any_spelling() {
         "# x\nalter table `s```.`drop x` /* */ optimize partition p0",
         "ALTER TABLE s . t$1 REPAIR PARTITION p0, p1",
     ] {
-        assert_eq!(plain(inert), Class::Inert, "{inert}");
+        assert_eq!(plain(inert), RollbackClass::Inert, "{inert}");
     }
-    let other_class = Class::NotRollbackable(Obstacle::StatementWithoutXid);
+    let other_class = RollbackClass::NotRollbackable(RollbackBlocker::StatementWithoutXid);
     // MySQL removes the `!` from a conditional comment that it did not execute before logging the
     // statement.
     for other in [
@@ -274,17 +282,21 @@ fn a_harmless_statement_is_one_in_any_spelling() {
         "ALTER TABLE t REBUILD PARTITION p0",
     ] {
         let class = class(statement(1, alter, Some(7)));
-        assert_eq!(class, Class::Rollbackable(Form::Ddl), "{alter}");
+        assert_eq!(
+            class,
+            RollbackClass::Rollbackable(RollbackKind::Ddl),
+            "{alter}"
+        );
     }
 }
 
 #[test]
-fn classes_follow_what_the_server_rolls_back() {
-    use Obstacle::Tablespace;
+fn classes_match_crash_recovery() {
+    use RollbackBlocker::Tablespace;
     let plain = |text: &str| class(statement(1, text, None));
-    let (yes, no) = (Class::Rollbackable, Class::NotRollbackable);
-    assert_eq!(class(insert(1)), yes(Form::Rows));
-    let ddl = yes(Form::Ddl);
+    let (yes, no) = (RollbackClass::Rollbackable, RollbackClass::NotRollbackable);
+    assert_eq!(class(insert(1)), yes(RollbackKind::Rows));
+    let ddl = yes(RollbackKind::Ddl);
     for (text, expected) in [
         ("CREATE TABLE t (i INT)", ddl),
         ("create table t (engine int) engine = 'InnoDB'", ddl),
@@ -305,7 +317,10 @@ fn classes_follow_what_the_server_rolls_back() {
     ] {
         assert_eq!(class(statement(1, text, Some(7))), expected, "{text}");
     }
-    let (nothing, no_xid) = (yes(Form::Nothing), no(Obstacle::StatementWithoutXid));
+    let (nothing, no_xid) = (
+        yes(RollbackKind::NoOpDdl),
+        no(RollbackBlocker::StatementWithoutXid),
+    );
     for (text, expected) in [
         ("DROP VIEW IF EXISTS v", nothing),
         ("/* x */ create database if not exists d", nothing),
@@ -326,27 +341,27 @@ fn classes_follow_what_the_server_rolls_back() {
     ] {
         assert_eq!(plain(text), expected, "{text}");
     }
-    assert_eq!(plain("XA COMMIT X'61',X'',1"), yes(Form::Xa));
+    assert_eq!(plain("XA COMMIT X'61',X'',1"), yes(RollbackKind::Xa));
     let empty = empty_transaction(gtid(1), 1, &builder());
-    assert_eq!(class(empty), Class::Inert);
+    assert_eq!(class(empty), RollbackClass::Inert);
     let mut no_xid = insert(1);
     no_xid[4] = builder().query("", "COMMIT", None);
-    assert_eq!(class(no_xid), no(Obstacle::NoXid));
+    assert_eq!(class(no_xid), no(RollbackBlocker::NonTransactional));
     let mut by_statement = insert(1);
     by_statement[2] = builder().query("app", "UPDATE t SET i = 1", None);
     by_statement.remove(3);
-    assert_eq!(class(by_statement), no(Obstacle::StatementFormat));
+    assert_eq!(class(by_statement), no(RollbackBlocker::StatementFormat));
     let payload = builder().event(EventType::TRANSACTION_PAYLOAD, 0, &[1, 1, 2, 0, 9, 9]);
     let compressed = vec![insert(1)[0].clone(), payload];
-    assert_eq!(class(compressed), yes(Form::Payload));
+    assert_eq!(class(compressed), yes(RollbackKind::CompressedRows));
 }
 
 #[test]
-fn long_ddl_is_rolled_back_unless_it_may_move_a_tablespace() {
+fn long_ddl_rolls_back_unless_it_may_move_tablespace() {
     let padding = " ".repeat(2 * quorate_binlog::HEAD_BYTES);
     let long =
         |head: &str, end: &str| class(statement(1, &format!("{head}{padding}{end}"), Some(7)));
-    let ddl = Class::Rollbackable(Form::Ddl);
+    let ddl = RollbackClass::Rollbackable(RollbackKind::Ddl);
     assert_eq!(long("CREATE TABLE t (i INT", ")"), ddl);
     assert_eq!(long("ALTER TABLE t ADD PARTITION (", "PARTITION p)"), ddl);
     for (head, end) in [
@@ -355,46 +370,49 @@ fn long_ddl_is_rolled_back_unless_it_may_move_a_tablespace() {
         ("ALTER TABLE `t(` DISCARD PARTITION p", "TABLESPACE"),
     ] {
         assert!(
-            matches!(long(head, end), Class::NotRollbackable(_)),
+            matches!(long(head, end), RollbackClass::NotRollbackable(_)),
             "{head}"
         );
     }
 }
 
 #[test]
-fn an_event_larger_than_the_buffer_is_checked_like_any_other() {
+fn verifies_event_larger_than_buffer() {
     let mut row = vec![0; 3 << 20];
     row[2 << 20] = 7;
     let transaction = builder().insert(gtid(1), 1, 1, &row);
-    let mut whole = quorate_binlog::Checksummer::new();
+    let mut checksummer = quorate_binlog::ContentChecksummer::new();
     for event in &transaction {
         let event = quorate_binlog::Event::parse(event.clone(), builder().algorithm).unwrap();
-        whole.update(&event);
+        checksummer.update(&event);
     }
     let mut bytes = file(&[transaction]);
-    assert_eq!(checksums(&bytes)[&gtid(1)], whole.finish());
+    assert_eq!(checksums(&bytes)[&gtid(1)], checksummer.finish());
     let at = bytes.len() - (1 << 20);
     bytes[at] ^= 1;
-    assert!(matches!(found(&bytes).last(), Some(Found::Damage { .. })));
+    assert!(matches!(
+        scan(&bytes).last(),
+        Some(ScanItem::Corruption { .. })
+    ));
 }
 
 #[test]
-fn an_encrypted_binlog_is_named_as_such() {
-    let mut scanner = FileScanner::new(&b"\xfdbin and more"[..]);
-    assert!(matches!(scanner.next_found(), Err(ScanError::Encrypted)));
+fn reports_encrypted_binlog() {
+    let mut scanner = BinlogFileScanner::new(&b"\xfdbin and more"[..]);
+    assert!(matches!(scanner.next_item(), Err(ScanError::Encrypted)));
 }
 
 #[test]
-fn a_flipped_checksum_algorithm_does_not_switch_checking_off() {
+fn detects_corrupt_checksum_algorithm() {
     let mut bytes = file(&[insert(1)]);
     let end = 4 + builder().format_description("9.7.4", 0).len();
     assert_eq!(bytes[end - 5], 1, "CRC32");
     bytes[end - 5] = 0;
-    assert!(matches!(found(&bytes)[..], [Found::Damage { .. }]));
+    assert!(matches!(scan(&bytes)[..], [ScanItem::Corruption { .. }]));
 }
 
 #[test]
-fn a_binlog_without_checksums_is_read_too() {
+fn scans_binlog_without_checksums() {
     let events = EventBuilder {
         algorithm: quorate_binlog::ChecksumAlgorithm::Off,
         ..builder()
@@ -407,7 +425,7 @@ fn a_binlog_without_checksums_is_read_too() {
 
 proptest! {
     #[test]
-    fn damage_is_never_overlooked_and_never_panics(
+    fn detects_all_corruption_without_panic(
         flips in proptest::collection::vec((4_usize..2000, 1_u8..), 1..4),
         len in 0_usize..2000,
     ) {
@@ -418,16 +436,16 @@ proptest! {
             bytes[at] ^= bits;
         }
         bytes.truncate(4 + len % (whole.len() - 4));
-        let good = found(&whole);
-        let seen = found(&bytes);
-        for one in &seen {
+        let good = scan(&whole);
+        let seen = scan(&bytes);
+        for item in &seen {
             // Every reported item other than corruption must match an item of the intact file,
             // including its offsets.
-            let known = good.contains(one) || matches!(one, Found::Damage { .. });
-            prop_assert!(known, "{:?}", one);
+            let known = good.contains(item) || matches!(item, ScanItem::Corruption { .. });
+            prop_assert!(known, "{:?}", item);
         }
         let changed = bytes.iter().zip(&whole).any(|(now, then)| now != then);
-        let noticed = seen.iter().any(|one| matches!(one, Found::Damage { .. }));
+        let noticed = seen.iter().any(|item| matches!(item, ScanItem::Corruption { .. }));
         // MySQL changes the in-use flag of the format description event without updating the
         // checksum.
         let only_flag = bytes.iter().zip(&whole).enumerate().all(|(at, (now, then))| {

@@ -6,8 +6,10 @@
 
 use bytes::Bytes;
 use proptest::prelude::*;
-use quorate_binlog::build::{Column, EventBuilder, FileBuilder};
-use quorate_binlog::{ChecksumAlgorithm, CutPlan, EventType, FileScanner, Found, plan};
+use quorate_binlog::build::{ColumnType, EventBuilder, FileBuilder};
+use quorate_binlog::{
+    BinlogFileScanner, ChecksumAlgorithm, EventType, ScanItem, TailPlan, plan_tail,
+};
 use quorate_types::{Gtid, GtidSet};
 
 const UUID: &str = "2afd0cd9-e529-11f1-a6e9-02fc00000001";
@@ -15,7 +17,7 @@ const ROW: [u8; 7] = [0, 1, 0, 0, 0, 1, b'x'];
 
 /// The binlog format properties of a MySQL release series.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Series {
+struct ReleaseSeries {
     version: &'static str,
     event_types: usize,
     number: u32,
@@ -23,20 +25,20 @@ struct Series {
     tags: bool,
 }
 
-const SERIES: [Series; 3] = [
-    Series {
+const SERIES: [ReleaseSeries; 3] = [
+    ReleaseSeries {
         version: "8.0.42",
         event_types: 41,
         number: 80_042,
         tags: false,
     },
-    Series {
+    ReleaseSeries {
         version: "8.4.5",
         event_types: 42,
         number: 80_405,
         tags: true,
     },
-    Series {
+    ReleaseSeries {
         version: "9.7.4",
         event_types: 42,
         number: 90_704,
@@ -45,7 +47,7 @@ const SERIES: [Series; 3] = [
 ];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
+enum TransactionKind {
     Rows,
     Ddl,
     Compressed,
@@ -54,44 +56,44 @@ enum Kind {
     Tagged,
 }
 
-const KINDS: [Kind; 6] = [
-    Kind::Rows,
-    Kind::Ddl,
-    Kind::Compressed,
-    Kind::XaPrepare,
-    Kind::XaCommit,
-    Kind::Tagged,
+const KINDS: [TransactionKind; 6] = [
+    TransactionKind::Rows,
+    TransactionKind::Ddl,
+    TransactionKind::Compressed,
+    TransactionKind::XaPrepare,
+    TransactionKind::XaCommit,
+    TransactionKind::Tagged,
 ];
 
 /// One generated transaction. If `new_file` is set, it starts a new binlog file with that checksum
 /// algorithm.
 #[derive(Clone, Copy, Debug)]
-struct Step {
-    kind: Kind,
+struct HistoryStep {
+    kind: TransactionKind,
     new_file: Option<ChecksumAlgorithm>,
 }
 
 #[derive(Clone, Debug)]
-struct History {
-    series: Series,
-    steps: Vec<Step>,
+struct BinlogHistory {
+    series: ReleaseSeries,
+    steps: Vec<HistoryStep>,
     accepted: usize,
     /// Fraction of the last file that remains after truncation, in thousandths. `None` leaves the
     /// file intact.
-    left: Option<usize>,
+    kept_permille: Option<usize>,
 }
 
 fn algorithms() -> impl Strategy<Value = ChecksumAlgorithm> {
     prop::sample::select(vec![ChecksumAlgorithm::Crc32, ChecksumAlgorithm::Off])
 }
 
-fn steps() -> impl Strategy<Value = Step> {
+fn steps() -> impl Strategy<Value = HistoryStep> {
     let kinds = prop::sample::select(KINDS.to_vec());
     (kinds, prop::option::weighted(0.3, algorithms()))
-        .prop_map(|(kind, new_file)| Step { kind, new_file })
+        .prop_map(|(kind, new_file)| HistoryStep { kind, new_file })
 }
 
-fn histories() -> impl Strategy<Value = History> {
+fn histories() -> impl Strategy<Value = BinlogHistory> {
     let series = prop::sample::select(SERIES.to_vec());
     let left = prop::option::of(0_usize..1000);
     let all = (
@@ -102,22 +104,22 @@ fn histories() -> impl Strategy<Value = History> {
     );
     all.prop_map(|(series, mut steps, accepted, left)| {
         for step in &mut steps {
-            if step.kind == Kind::Tagged && !series.tags {
-                step.kind = Kind::Rows;
+            if step.kind == TransactionKind::Tagged && !series.tags {
+                step.kind = TransactionKind::Rows;
             }
         }
-        History {
+        BinlogHistory {
             series,
             steps,
             accepted,
-            left,
+            kept_permille: left,
         }
     })
 }
 
 /// Builds a GTID event as documented for the release series: 7-byte commit times (the original time
 /// only if it differs), transaction length, server versions and, since 8.3, a commit group ticket.
-fn gtid_event(series: Series, events: EventBuilder, gtid: Gtid, clock: i64) -> Bytes {
+fn gtid_event(series: ReleaseSeries, events: EventBuilder, gtid: Gtid, clock: i64) -> Bytes {
     if !gtid.source.tag.is_empty() {
         return events.gtid(gtid, clock - 1, clock);
     }
@@ -145,75 +147,91 @@ fn gtid_event(series: Series, events: EventBuilder, gtid: Gtid, clock: i64) -> B
     events.event(EventType::GTID, 0, &body)
 }
 
-fn gtid(kind: Kind, number: u64) -> Gtid {
-    let tag = if kind == Kind::Tagged { "tag:" } else { "" };
+fn gtid(kind: TransactionKind, number: u64) -> Gtid {
+    let tag = if kind == TransactionKind::Tagged {
+        "tag:"
+    } else {
+        ""
+    };
     format!("{UUID}:{tag}{number}").parse().unwrap()
 }
 
-fn transaction(series: Series, events: EventBuilder, kind: Kind, number: u64) -> Vec<Bytes> {
+fn transaction(
+    series: ReleaseSeries,
+    events: EventBuilder,
+    kind: TransactionKind,
+    number: u64,
+) -> Vec<Bytes> {
     let gtid = gtid(kind, number);
     let clock = i64::try_from(number).unwrap();
     let rows = [
-        events.table_map(100, "app", "t", &[Column::Int, Column::Varchar(255)]),
+        events.table_map(
+            100,
+            "app",
+            "t",
+            &[ColumnType::Int, ColumnType::Varchar(255)],
+        ),
         events.write_rows(100, 2, &ROW, true),
     ];
     let query = |text: &str| events.query("app", text, None);
     let mut transaction = vec![gtid_event(series, events, gtid, clock)];
     match kind {
-        Kind::Rows | Kind::Tagged => {
+        TransactionKind::Rows | TransactionKind::Tagged => {
             transaction.push(query("BEGIN"));
             transaction.extend(rows);
             transaction.push(events.xid(number));
         }
-        Kind::Ddl => transaction.push(events.query("app", "CREATE TABLE u (a INT)", Some(number))),
-        Kind::Compressed => {
+        TransactionKind::Ddl => {
+            transaction.push(events.query("app", "CREATE TABLE u (a INT)", Some(number)))
+        }
+        TransactionKind::Compressed => {
             let body = [1, 1, 2, 0, 9, 9];
             transaction.push(events.event(EventType::TRANSACTION_PAYLOAD, 0, &body));
         }
-        Kind::XaPrepare => {
+        TransactionKind::XaPrepare => {
             transaction.push(query("XA START X'61',X'',1"));
             transaction.extend(rows);
             transaction.push(query("XA END X'61',X'',1"));
             let body = [0, 1, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, b'a'];
             transaction.push(events.event(EventType::XA_PREPARE, 0, &body));
         }
-        Kind::XaCommit => transaction.push(query("XA COMMIT X'61',X'',1")),
+        TransactionKind::XaCommit => transaction.push(query("XA COMMIT X'61',X'',1")),
     }
     transaction
 }
 
 /// The location of a transaction in the generated files.
 #[derive(Clone, Copy, Debug)]
-struct Placed {
+struct TransactionLocation {
     file: usize,
     start: usize,
     end: usize,
     gtid: Gtid,
 }
 
-struct LaidOut {
+struct BinlogLayout {
     files: Vec<Vec<u8>>,
-    transactions: Vec<Placed>,
+    transactions: Vec<TransactionLocation>,
     /// End offsets, in the last file, of the format description event and of the `Previous_gtids`
     /// event.
     format_end: usize,
     head_end: usize,
 }
 
-impl LaidOut {
+impl BinlogLayout {
     fn first_gtids(&self, count: usize) -> Vec<Gtid> {
         let transactions = self.transactions.iter().take(count);
         transactions.map(|transaction| transaction.gtid).collect()
     }
 }
 
-fn lay_out(history: &History) -> LaidOut {
+fn build_layout(history: &BinlogHistory) -> BinlogLayout {
     let begin = |algorithm, previous: &GtidSet| {
         let events = EventBuilder {
             algorithm,
             ..EventBuilder::new(1)
         };
-        let Series {
+        let ReleaseSeries {
             version,
             event_types,
             ..
@@ -241,7 +259,7 @@ fn lay_out(history: &History) -> LaidOut {
         file.extend(&transaction(history.series, events, step.kind, number));
         let gtid = gtid(step.kind, number);
         executed.insert(gtid);
-        transactions.push(Placed {
+        transactions.push(TransactionLocation {
             file: files.len(),
             start,
             end: file.bytes().len(),
@@ -249,7 +267,7 @@ fn lay_out(history: &History) -> LaidOut {
         });
     }
     files.push(file.into_bytes());
-    LaidOut {
+    BinlogLayout {
         files,
         transactions,
         format_end,
@@ -260,25 +278,26 @@ fn lay_out(history: &History) -> LaidOut {
 /// A comparable summary of a plan: no tail, or the tail's start and its number of transactions. The
 /// offset is not compared if the file is truncated within its header events.
 #[derive(Debug, PartialEq, Eq)]
-enum Expected {
-    Nothing,
-    Cut {
+enum PlanSummary {
+    NoTail,
+    Tail {
         file: usize,
         offset: Option<usize>,
         tail: usize,
     },
 }
 
-fn expected(history: &History, laid_out: &LaidOut) -> Expected {
+fn expected(history: &BinlogHistory, laid_out: &BinlogLayout) -> PlanSummary {
     let last = laid_out.files.len() - 1;
     let len = laid_out.files[last].len();
-    let is_whole = |transaction: &&Placed| transaction.file < last || transaction.end <= len;
-    let whole = laid_out.transactions.iter().filter(is_whole).count();
-    if let Some(first) = laid_out.transactions[..whole].get(history.accepted) {
-        return Expected::Cut {
+    let is_complete =
+        |transaction: &&TransactionLocation| transaction.file < last || transaction.end <= len;
+    let complete_count = laid_out.transactions.iter().filter(is_complete).count();
+    if let Some(first) = laid_out.transactions[..complete_count].get(history.accepted) {
+        return PlanSummary::Tail {
             file: first.file,
             offset: Some(first.start),
-            tail: whole - history.accepted,
+            tail: complete_count - history.accepted,
         };
     }
     let boundaries = laid_out
@@ -288,64 +307,64 @@ fn expected(history: &History, laid_out: &LaidOut) -> Expected {
     let mut ends = boundaries.map(|transaction| transaction.end);
     let good_end = [laid_out.format_end, laid_out.head_end].contains(&len);
     if good_end || ends.any(|end| end == len) {
-        return Expected::Nothing;
+        return PlanSummary::NoTail;
     }
     let has_head = len >= laid_out.head_end;
-    Expected::Cut {
+    PlanSummary::Tail {
         file: last,
-        offset: has_head.then(|| laid_out.transactions[whole].start),
+        offset: has_head.then(|| laid_out.transactions[complete_count].start),
         tail: 0,
     }
 }
 
-fn outcome(plan: CutPlan, wanted: &Expected) -> Expected {
-    let is_told = !matches!(wanted, Expected::Cut { offset: None, .. });
+fn summarize(plan: TailPlan, wanted: &PlanSummary) -> PlanSummary {
+    let compares_offset = !matches!(wanted, PlanSummary::Tail { offset: None, .. });
     match plan {
-        CutPlan::Nothing => Expected::Nothing,
-        CutPlan::Cut(cut) => Expected::Cut {
+        TailPlan::NoTail => PlanSummary::NoTail,
+        TailPlan::Discard(cut) => PlanSummary::Tail {
             file: cut.file.parse().unwrap(),
-            offset: is_told.then(|| usize::try_from(cut.offset).unwrap()),
-            tail: cut.tail.len(),
+            offset: compares_offset.then(|| usize::try_from(cut.offset).unwrap()),
+            tail: cut.transactions.len(),
         },
-        CutPlan::Clone { reason } => panic!("{reason}"),
+        TailPlan::Clone { reason } => panic!("{reason}"),
     }
 }
 
-fn judge(files: &[Vec<u8>], accepted: &[Gtid]) -> CutPlan {
+fn plan_files(files: &[Vec<u8>], accepted: &[Gtid]) -> TailPlan {
     let named = files.iter().enumerate();
     let named = named.map(|(at, file)| (at.to_string(), &file[..]));
-    plan(named, &|gtid| accepted.contains(gtid), &|_| None).unwrap()
+    plan_tail(named, &|gtid| accepted.contains(gtid), &|_| None).unwrap()
 }
 
 proptest! {
     #[test]
-    fn the_cut_is_where_the_accepted_end_or_the_file_is_torn_in_every_format(
+    fn finds_tail_start_in_every_format(
         history in histories(),
     ) {
-        let mut laid_out = lay_out(&history);
-        if let Some(left) = history.left {
+        let mut laid_out = build_layout(&history);
+        if let Some(left) = history.kept_permille {
             let last = laid_out.files.last_mut().unwrap();
             last.truncate(last.len() * left / 1000);
         }
         let accepted = laid_out.first_gtids(history.accepted);
         let wanted = expected(&history, &laid_out);
-        let found = judge(&laid_out.files, &accepted);
-        if let CutPlan::Cut(cut) = &found {
+        let found = plan_files(&laid_out.files, &accepted);
+        if let TailPlan::Discard(cut) = &found {
             // The tail includes exactly the files after the one in which it starts.
             let file: usize = cut.file.parse().unwrap();
             let later: Vec<String> = (file + 1..laid_out.files.len()).map(|at| at.to_string()).collect();
-            prop_assert_eq!(&cut.drop_files, &later);
+            prop_assert_eq!(&cut.later_files, &later);
         }
-        prop_assert_eq!(outcome(found, &wanted), wanted);
+        prop_assert_eq!(summarize(found, &wanted), wanted);
     }
 }
 
 #[test]
-fn every_kind_of_group_is_read_in_every_format_with_or_without_checksums() {
+fn scans_every_transaction_kind_in_every_format() {
     for kind in KINDS {
         for series in SERIES
             .into_iter()
-            .filter(|one| one.tags || kind != Kind::Tagged)
+            .filter(|one| one.tags || kind != TransactionKind::Tagged)
         {
             let algorithms = [ChecksumAlgorithm::Crc32, ChecksumAlgorithm::Off];
             let [with, without] = algorithms.map(|algorithm| {
@@ -356,15 +375,16 @@ fn every_kind_of_group_is_read_in_every_format_with_or_without_checksums() {
                 let format = events.format_with_types(series.version, 0, series.event_types);
                 let mut file = FileBuilder::with_format(events, &format, &GtidSet::new());
                 file.extend(&transaction(series, events, kind, 5));
-                let mut scanner = FileScanner::new(file.bytes());
-                let mut found = std::iter::from_fn(|| scanner.next_found().unwrap());
+                let mut scanner = BinlogFileScanner::new(file.bytes());
+                let mut found = std::iter::from_fn(|| scanner.next_item().unwrap());
                 let transaction = found.find_map(|found| match found {
-                    Found::Transaction(transaction) => Some(transaction),
+                    ScanItem::Transaction(transaction) => Some(transaction),
                     _ => None,
                 });
-                let read = transaction.unwrap_or_else(|| panic!("no transaction found for {kind:?} in {series:?}"));
+                let read = transaction
+                    .unwrap_or_else(|| panic!("no transaction found for {kind:?} in {series:?}"));
                 assert_eq!(read.gtid, gtid(kind, 5));
-                assert_eq!(scanner.written_by(), (series.version, algorithm));
+                assert_eq!(scanner.format_info(), (series.version, algorithm));
                 read.checksum
             });
             assert_eq!(with, without, "{kind:?} in {series:?}");

@@ -4,7 +4,7 @@
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use quorate_binlog::build::EventBuilder;
-use quorate_binlog::{ChecksumAlgorithm, Effects, EventError, EventType, TableEffects};
+use quorate_binlog::{ChecksumAlgorithm, EventError, EventType, TableEffects, TransactionEffects};
 
 const ROWS: &str = include_str!("../testdata/rows-9.7.hex");
 
@@ -31,8 +31,8 @@ fn transaction(statement: &str) -> (Vec<u8>, [u64; 2]) {
     (bytes.collect(), numbers.try_into().unwrap())
 }
 
-fn read(events: &[u8]) -> Result<Effects, EventError> {
-    Effects::read(events, ChecksumAlgorithm::Crc32)
+fn read(events: &[u8]) -> Result<TransactionEffects, EventError> {
+    TransactionEffects::parse(events, ChecksumAlgorithm::Crc32)
 }
 
 fn counts(table: &TableEffects) -> [u64; 3] {
@@ -40,7 +40,7 @@ fn counts(table: &TableEffects) -> [u64; 3] {
 }
 
 #[test]
-fn rows_are_counted_whatever_their_columns_hold() {
+fn counts_rows_with_any_column_type() {
     for (statement, expected) in [
         ("INSERT INTO kinds (a,b,c,id", [1, 0, 0]),
         ("INSERT INTO kinds (a,e)", [2, 0, 0]),
@@ -54,29 +54,33 @@ fn rows_are_counted_whatever_their_columns_hold() {
         };
         assert_eq!(counts(table), expected, "{statement}");
         assert_eq!(expected.iter().sum::<u64>(), rows, "{statement}");
-        assert!(table.is(b"app", b"kinds") && effects.schema == b"app");
-        assert!(effects.is_strict && !effects.is_definition && !table.may_cascade);
+        assert!(table.is_table(b"app", b"kinds") && effects.schema == b"app");
+        assert!(effects.is_strict && !effects.is_ddl && !table.may_cascade);
         // The `id` column is the table's fourth.
-        assert_eq!(table.first_id(3, true).unwrap_or(0), id, "{statement}");
+        assert_eq!(
+            table.first_insert_id(3, true).unwrap_or(0),
+            id,
+            "{statement}"
+        );
     }
     let (events, _) = transaction("INSERT INTO kinds (a,b,c,id");
     let table = &read(&events).unwrap().tables[0];
-    assert_eq!(table.first_id(0, false), Some(u64::MAX));
-    assert_eq!(table.first_id(0, true), Some(255));
-    assert_eq!(table.first_id(4, false), Some(-5_i64 as u64));
-    assert_eq!(table.first_id(5, false), None, "FLOAT");
-    assert_eq!(table.first_id(99, false), None);
+    assert_eq!(table.first_insert_id(0, false), Some(u64::MAX));
+    assert_eq!(table.first_insert_id(0, true), Some(255));
+    assert_eq!(table.first_insert_id(4, false), Some(-5_i64 as u64));
+    assert_eq!(table.first_insert_id(5, false), None, "FLOAT");
+    assert_eq!(table.first_insert_id(99, false), None);
 }
 
 #[test]
-fn rows_of_triggers_and_of_foreign_keys_are_told_apart() {
+fn distinguishes_trigger_and_cascade_rows() {
     let (events, [rows, id]) = transaction("INSERT INTO audited");
     let effects = read(&events).unwrap();
     let [audited, notes] = &effects.tables[..] else {
         panic!("{effects:?}");
     };
     assert_eq!((audited.inserted, notes.inserted), (rows, 2));
-    assert_eq!(audited.first_id(0, false), Some(id));
+    assert_eq!(audited.first_insert_id(0, false), Some(id));
 
     let (events, [rows, _]) = transaction("DELETE FROM tree");
     let tree = &read(&events).unwrap().tables[0];
@@ -84,29 +88,32 @@ fn rows_of_triggers_and_of_foreign_keys_are_told_apart() {
 }
 
 #[test]
-fn a_compressed_transaction_is_counted_too() {
+fn counts_rows_of_compressed_transaction() {
     let (events, [rows, id]) = transaction("INSERT INTO notes (v) SELECT");
     let table = &read(&events).unwrap().tables[0];
-    assert_eq!((table.inserted, table.first_id(0, false)), (rows, Some(id)));
+    assert_eq!(
+        (table.inserted, table.first_insert_id(0, false)),
+        (rows, Some(id))
+    );
 }
 
 #[test]
-fn modes_and_definitions_are_known() {
+fn detects_strict_mode_and_ddl() {
     let (events, _) = transaction("INSERT INTO notes (v) VALUES");
     assert!(!read(&events).unwrap().is_strict);
     let (events, _) = transaction("CREATE TABLE late ");
     let effects = read(&events).unwrap();
-    assert!(effects.is_definition && effects.tables.is_empty());
+    assert!(effects.is_ddl && effects.tables.is_empty());
     // MySQL may log an `Intvar` event before a `GRANT`.
     let builder = EventBuilder::new(1);
     let gtid = "30b06607-e52b-11f1-b1db-02fc00000001:1".parse().unwrap();
     let variable = builder.event(EventType::INTVAR, 0, &[1, 5, 0, 0, 0, 0, 0, 0, 0]);
     let grant = builder.query("app", "GRANT SELECT ON app.* TO u", Some(7));
-    let whole = [builder.gtid(gtid, 0, 1), variable.clone(), grant].concat();
-    assert!(read(&whole).unwrap().is_definition);
+    let transaction_bytes = [builder.gtid(gtid, 0, 1), variable.clone(), grant].concat();
+    assert!(read(&transaction_bytes).unwrap().is_ddl);
     // Row changes logged in statement format cannot be counted.
     let (begin, insert) = (builder.begin("app"), builder.query("app", "INSERT", None));
-    let whole = [
+    let transaction_bytes = [
         builder.gtid(gtid, 0, 1),
         begin,
         variable,
@@ -114,14 +121,14 @@ fn modes_and_definitions_are_known() {
         builder.xid(1),
     ]
     .concat();
-    assert!(read(&whole).is_err());
+    assert!(read(&transaction_bytes).is_err());
     // `CREATE TABLE … SELECT` logs both DDL and rows, which is not supported.
     let (events, _) = transaction("CREATE TABLE later ");
     assert!(read(&events).is_err());
 }
 
 #[test]
-fn damaged_transactions_are_no_harm() {
+fn damaged_transactions_do_not_panic() {
     for statement in ["INSERT INTO kinds", "UPDATE kinds", "INSERT INTO notes"] {
         let (events, _) = transaction(statement);
         for at in 0..events.len() {

@@ -4,8 +4,9 @@
 
 use bytes::Bytes;
 use quorate_binlog::{
-    Assembler, ChecksumAlgorithm, Checksummer, Ending, Event, EventType, FormatDescription,
-    GtidEvent, Heartbeat, Query, Rotate, Step, previous_gtids,
+    ChecksumAlgorithm, ContentChecksummer, Event, EventType, FormatDescription, GtidEvent,
+    HeartbeatEvent, QueryEvent, RotateEvent, TransactionBoundaryParser, TransactionEnd,
+    TransactionStep, parse_previous_gtids,
 };
 
 const DUMP: &str = include_str!("../testdata/dump-9.7.hex");
@@ -25,36 +26,38 @@ fn events() -> Vec<Event> {
         .collect()
 }
 
-fn of(event_type: EventType) -> Vec<Event> {
+fn events_of_type(event_type: EventType) -> Vec<Event> {
     let mut events = events();
     events.retain(|event| event.event_type() == event_type);
     events
 }
 
 #[test]
-fn every_event_of_a_real_dump_has_a_right_checksum() {
+fn verifies_checksums_of_real_dump() {
     for event in events() {
         assert_eq!(event.verify_checksum(), Ok(()), "{event:?}");
     }
 }
 
 #[test]
-fn bodies_of_a_real_dump_say_what_the_server_did() {
-    let description = of(EventType::FORMAT_DESCRIPTION)[0].bytes().clone();
+fn parses_event_bodies_of_real_dump() {
+    let description = events_of_type(EventType::FORMAT_DESCRIPTION)[0]
+        .bytes()
+        .clone();
     let description = FormatDescription::parse(description).unwrap();
     assert_eq!(description.server_version, "9.7.4-2");
     assert_eq!(description.algorithm, ChecksumAlgorithm::Crc32);
 
-    let rotate = Rotate::parse(&of(EventType::ROTATE)[1]).unwrap();
+    let rotate = RotateEvent::parse(&events_of_type(EventType::ROTATE)[1]).unwrap();
     assert_eq!(
         (rotate.position, rotate.file.as_str()),
         (4, "binlog.000002")
     );
 
-    let set = previous_gtids(&of(EventType::PREVIOUS_GTIDS)[1]).unwrap();
+    let set = parse_previous_gtids(&events_of_type(EventType::PREVIOUS_GTIDS)[1]).unwrap();
     assert_eq!(set.to_string(), "2afd0cd9-e529-11f1-a6e9-02fc00000001:1-3");
 
-    let gtids = of(EventType::GTID);
+    let gtids = events_of_type(EventType::GTID);
     let third = GtidEvent::parse(&gtids[2]).unwrap();
     assert_eq!(
         third.gtid.to_string(),
@@ -64,7 +67,7 @@ fn bodies_of_a_real_dump_say_what_the_server_did() {
     assert_eq!(third.transaction_length, 278);
     assert!(third.is_original());
 
-    let heartbeat = Heartbeat::parse(&of(EventType::HEARTBEAT_V2)[0]).unwrap();
+    let heartbeat = HeartbeatEvent::parse(&events_of_type(EventType::HEARTBEAT_V2)[0]).unwrap();
     assert_eq!(
         (heartbeat.position, heartbeat.file.as_str()),
         (745, "binlog.000002")
@@ -72,14 +75,14 @@ fn bodies_of_a_real_dump_say_what_the_server_did() {
 }
 
 #[test]
-fn atomic_ddl_and_account_statements_show_their_xid() {
-    let events = of(EventType::QUERY);
+fn parses_xid_of_ddl_and_account_statements() {
+    let events = events_of_type(EventType::QUERY);
     let xids: Vec<_> = events
         .iter()
-        .map(|event| Query::parse(event).unwrap().ddl_xid)
+        .map(|event| QueryEvent::parse(event).unwrap().ddl_xid)
         .collect();
     assert_eq!(xids, [Some(0x11), Some(0x17), None, Some(0x0b), Some(0x0c)]);
-    let query = Query::parse(&events[0]).unwrap();
+    let query = QueryEvent::parse(&events[0]).unwrap();
     assert_eq!(
         (query.schema, query.text),
         (&b"t"[..], &b"create database if not exists t"[..])
@@ -87,25 +90,30 @@ fn atomic_ddl_and_account_statements_show_their_xid() {
 }
 
 #[test]
-fn transactions_of_a_real_dump_are_told_apart() {
-    let (mut assembler, mut checksummer) = (Assembler::new(), Checksummer::new());
+fn finds_transaction_boundaries_in_real_dump() {
+    let (mut parser, mut checksummer) =
+        (TransactionBoundaryParser::new(), ContentChecksummer::new());
     let mut endings = Vec::new();
     for event in events() {
-        match assembler.push(&event).unwrap() {
-            Step::Outside => continue,
-            Step::Begin(_) | Step::Within => checksummer.update(&event),
-            Step::End(ending) => {
+        match parser.push(&event).unwrap() {
+            TransactionStep::Outside => continue,
+            TransactionStep::Begin(_) | TransactionStep::Within => checksummer.update(&event),
+            TransactionStep::End(ending) => {
                 checksummer.update(&event);
                 endings.push((ending, checksummer.finish()));
             }
         }
     }
     let kinds: Vec<_> = endings.iter().map(|(ending, _)| *ending).collect();
-    use Ending::{Statement, Xid};
+    use TransactionEnd::{Statement, Xid};
     assert_eq!(kinds, [Statement, Statement, Xid, Statement, Statement]);
-    assert!(!assembler.in_transaction());
+    assert!(!parser.in_transaction());
     let mut sums: Vec<_> = endings.iter().map(|(_, sum)| *sum).collect();
     sums.sort_unstable();
     sums.dedup();
-    assert_eq!(sums.len(), 5, "each transaction should have a distinct checksum");
+    assert_eq!(
+        sums.len(),
+        5,
+        "each transaction should have a distinct checksum"
+    );
 }

@@ -4,12 +4,13 @@
 
 use bytes::Bytes;
 use proptest::prelude::*;
-use quorate_binlog::build::{Column, EventBuilder};
+use quorate_binlog::build::{ColumnType, EventBuilder};
 use quorate_binlog::{
-    AssembleError, Assembler, ChecksumAlgorithm, Checksummer, Ending, Event, EventError, EventType,
-    FormatDescription, GtidEvent, Heartbeat, Query, Rotate, Step, empty_checksum,
-    empty_transaction, fake_rotate, heartbeat_v1, heartbeat_v2, previous_gtids,
-    previous_gtids_event, rewrite, stream_format,
+    BoundaryError, ChecksumAlgorithm, ContentChecksummer, Event, EventError, EventType,
+    FormatDescription, GtidEvent, HeartbeatEvent, QueryEvent, RotateEvent,
+    TransactionBoundaryParser, TransactionEnd, TransactionStep, empty_transaction,
+    empty_transaction_checksum, fake_rotate, heartbeat_v1, heartbeat_v2, parse_previous_gtids,
+    previous_gtids_event, rewrite_event, stream_format_description,
 };
 use quorate_types::{Gtid, GtidSet};
 
@@ -36,7 +37,7 @@ fn parse(bytes: &Bytes) -> Event {
 }
 
 fn checksum(events: &[Bytes]) -> u32 {
-    let mut checksummer = Checksummer::new();
+    let mut checksummer = ContentChecksummer::new();
     for event in events {
         checksummer.update(&parse(event));
     }
@@ -45,29 +46,29 @@ fn checksum(events: &[Bytes]) -> u32 {
 
 /// Parses one transaction, asserts that it ends exactly at its last event, and returns how it
 /// ended.
-fn ending(events: &[Bytes]) -> Result<Ending, AssembleError> {
-    let mut assembler = Assembler::new();
+fn ending(events: &[Bytes]) -> Result<TransactionEnd, BoundaryError> {
+    let mut parser = TransactionBoundaryParser::new();
     let (last, others) = events.split_last().unwrap();
     for event in others {
-        let step = assembler.push(&parse(event))?;
+        let step = parser.push(&parse(event))?;
         assert!(
-            matches!(step, Step::Begin(_) | Step::Within),
+            matches!(step, TransactionStep::Begin(_) | TransactionStep::Within),
             "unexpected {step:?} before the last event"
         );
-        assert!(assembler.in_transaction());
+        assert!(parser.in_transaction());
     }
-    match assembler.push(&parse(last))? {
-        Step::End(ending) => Ok(ending),
+    match parser.push(&parse(last))? {
+        TransactionStep::End(ending) => Ok(ending),
         step => panic!("expected the last event to end the transaction, got {step:?}"),
     }
 }
 
 #[test]
-fn every_form_of_transaction_ends_at_its_last_event() {
+fn every_transaction_kind_ends_at_last_event() {
     let b = builder();
     let q = |text: &str| b.query("app", text, None);
     let rows = [
-        b.table_map(7, "a", "t", &[Column::Int]),
+        b.table_map(7, "a", "t", &[ColumnType::Int]),
         b.write_rows(7, 1, &[0, 1, 0, 0, 0], true),
     ];
     let dml = [&[q("BEGIN")][..], &rows].concat();
@@ -79,17 +80,21 @@ fn every_form_of_transaction_ends_at_its_last_event() {
     let payload = b.event(EventType::TRANSACTION_PAYLOAD, 0, &[1, 1, 1, 0, 9]);
     let incident = b.event(EventType::INCIDENT, 0, &[1, 0, 0]);
     for (middle, last, expected) in [
-        (&dml[..], b.xid(1), Ending::Xid),
-        (&dml, q("COMMIT"), Ending::Commit),
-        (&dml, q("ROLLBACK"), Ending::Rollback),
-        (&savepoint, b.xid(1), Ending::Xid),
-        (&[], q("CREATE TABLE t (i INT)"), Ending::Statement),
-        (&intvar, q("INSERT INTO t VALUES (NULL)"), Ending::Statement),
-        (&xa, prepare, Ending::XaPrepare),
-        (&[], q("XA COMMIT X'61',X'',1"), Ending::Statement),
-        (&[], q("XA ROLLBACK X'61',X'',1"), Ending::Statement),
-        (&[], payload, Ending::Payload),
-        (&[], incident, Ending::Incident),
+        (&dml[..], b.xid(1), TransactionEnd::Xid),
+        (&dml, q("COMMIT"), TransactionEnd::Commit),
+        (&dml, q("ROLLBACK"), TransactionEnd::Rollback),
+        (&savepoint, b.xid(1), TransactionEnd::Xid),
+        (&[], q("CREATE TABLE t (i INT)"), TransactionEnd::Statement),
+        (
+            &intvar,
+            q("INSERT INTO t VALUES (NULL)"),
+            TransactionEnd::Statement,
+        ),
+        (&xa, prepare, TransactionEnd::XaPrepare),
+        (&[], q("XA COMMIT X'61',X'',1"), TransactionEnd::Statement),
+        (&[], q("XA ROLLBACK X'61',X'',1"), TransactionEnd::Statement),
+        (&[], payload, TransactionEnd::Payload),
+        (&[], incident, TransactionEnd::Incident),
     ] {
         let events = [&[b.gtid(gtid("1"), 0, 1)], middle, &[last]].concat();
         assert_eq!(ending(&events), Ok(expected), "{events:?}");
@@ -97,57 +102,68 @@ fn every_form_of_transaction_ends_at_its_last_event() {
 }
 
 #[test]
-fn what_cannot_be_a_transaction_is_an_error_and_stays_one() {
-    use AssembleError::{Anonymous, Broken, Inside, Outside, Unknown};
+fn invalid_event_order_is_permanent_error() {
+    use BoundaryError::{
+        InsideTransaction, MissingGtid, OutsideTransaction, Poisoned, UnknownEventType,
+    };
     let b = builder();
     let head = b.gtid(gtid("1"), 0, 1);
     let begin = b.query("", "BEGIN", None);
     let rows = b.write_rows(7, 1, &[0], true);
     let anonymous = b.event(EventType::ANONYMOUS_GTID, 0, &[0; 42]);
     for (events, expected) in [
-        (&[&anonymous][..], Anonymous),
-        (&[&rows], Outside(EventType::WRITE_ROWS)),
-        (&[&head, &rows], Outside(EventType::WRITE_ROWS)),
-        (&[&begin], Outside(EventType::QUERY)),
-        (&[&head, &begin, &begin], Inside(EventType::QUERY)),
-        (&[&head, &head], Inside(EventType::GTID)),
-        (&[&head, &b.rotate("b")], Inside(EventType::ROTATE)),
-        (&[&b.event(EventType(200), 0, &[])], Unknown(200)),
+        (&[&anonymous][..], MissingGtid),
+        (&[&rows], OutsideTransaction(EventType::WRITE_ROWS)),
+        (&[&head, &rows], OutsideTransaction(EventType::WRITE_ROWS)),
+        (&[&begin], OutsideTransaction(EventType::QUERY)),
+        (
+            &[&head, &begin, &begin],
+            InsideTransaction(EventType::QUERY),
+        ),
+        (&[&head, &head], InsideTransaction(EventType::GTID)),
+        (
+            &[&head, &b.rotate("b")],
+            InsideTransaction(EventType::ROTATE),
+        ),
+        (&[&b.event(EventType(200), 0, &[])], UnknownEventType(200)),
     ] {
-        let mut assembler = Assembler::new();
+        let mut parser = TransactionBoundaryParser::new();
         let (last, others) = events.split_last().unwrap();
         for event in others {
-            assembler.push(&parse(event)).unwrap();
+            parser.push(&parse(event)).unwrap();
         }
-        assert_eq!(assembler.push(&parse(last)), Err(expected));
-        assert_eq!(assembler.push(&parse(&head)), Err(Broken));
+        assert_eq!(parser.push(&parse(last)), Err(expected));
+        assert_eq!(parser.push(&parse(&head)), Err(Poisoned));
     }
-    let mut assembler = Assembler::new();
+    let mut parser = TransactionBoundaryParser::new();
     let ignorable = b.event(EventType(200), 0x80, &[]);
-    assert_eq!(assembler.push(&parse(&ignorable)), Ok(Step::Outside));
+    assert_eq!(
+        parser.push(&parse(&ignorable)),
+        Ok(TransactionStep::Outside)
+    );
 }
 
 #[test]
-fn a_checksum_is_of_all_that_a_transaction_is_made_of_and_of_nothing_else() {
+fn checksum_covers_content_but_not_positions() {
     let rows = [[0, 1, 0, 0, 0], [0, 2, 0, 0, 0]].concat();
     let b = builder();
     let events = [
         b.gtid(gtid("1"), 4, 5),
         b.query("", "BEGIN", None),
-        b.table_map(7, "a", "t", &[Column::Int]),
+        b.table_map(7, "a", "t", &[ColumnType::Int]),
         b.write_rows(7, 1, &rows, true),
         b.xid(11),
     ];
     let moved: Vec<Bytes> = events
         .iter()
-        .map(|bytes| rewrite(&parse(bytes), 77, CRC))
+        .map(|bytes| rewrite_event(&parse(bytes), 77, CRC))
         .collect();
     assert_ne!(moved, events);
     assert_eq!(checksum(&moved), checksum(&events));
     let changed = [
         b.gtid(gtid("2"), 4, 5),
         b.query("a", "BEGIN", None),
-        b.table_map(7, "a", "t", &[Column::BigInt]),
+        b.table_map(7, "a", "t", &[ColumnType::BigInt]),
         b.rows(EventType::DELETE_ROWS, 7, 1, &rows, true),
         b.xid(12),
     ];
@@ -159,16 +175,16 @@ fn a_checksum_is_of_all_that_a_transaction_is_made_of_and_of_nothing_else() {
 }
 
 #[test]
-fn the_checksum_of_an_empty_transaction_is_known_by_its_gtid() {
+fn empty_transaction_checksum_depends_only_on_gtid() {
     for text in ["5", "tag:5"] {
         let events = empty_transaction(gtid(text), 1, &builder());
-        assert_eq!(checksum(&events), empty_checksum(gtid(text)));
-        assert_eq!(ending(&events), Ok(Ending::Commit));
+        assert_eq!(checksum(&events), empty_transaction_checksum(gtid(text)));
+        assert_eq!(ending(&events), Ok(TransactionEnd::Commit));
     }
 }
 
 #[test]
-fn events_made_for_a_stream_are_read_as_they_were_meant() {
+fn generated_stream_events_round_trip() {
     for algorithm in [CRC, OFF] {
         let read = |bytes: Bytes| {
             let event = Event::parse(bytes, algorithm).unwrap();
@@ -177,12 +193,12 @@ fn events_made_for_a_stream_are_read_as_they_were_meant() {
         };
         let rotate = read(fake_rotate("binlog.9", 4, 1, algorithm));
         assert_eq!(rotate.header().flags, 0x20);
-        assert_eq!(Rotate::parse(&rotate).unwrap().file, "binlog.9");
+        assert_eq!(RotateEvent::parse(&rotate).unwrap().file, "binlog.9");
         let previous = read(previous_gtids_event(&set(), 9, 1, algorithm));
-        assert_eq!(previous_gtids(&previous), Ok(set()));
-        let beat = Heartbeat::parse(&read(heartbeat_v1("b", 77, 1, algorithm))).unwrap();
+        assert_eq!(parse_previous_gtids(&previous), Ok(set()));
+        let beat = HeartbeatEvent::parse(&read(heartbeat_v1("b", 77, 1, algorithm))).unwrap();
         assert_eq!((beat.file.as_str(), beat.position), ("b", 77));
-        let beat = Heartbeat::parse(&read(heartbeat_v2("b", 5 << 32, 1, algorithm))).unwrap();
+        let beat = HeartbeatEvent::parse(&read(heartbeat_v2("b", 5 << 32, 1, algorithm))).unwrap();
         assert_eq!((beat.file.as_str(), beat.position), ("b", 5 << 32));
         let made = EventBuilder {
             timestamp: 3,
@@ -190,17 +206,21 @@ fn events_made_for_a_stream_are_read_as_they_were_meant() {
         }
         .format_description("9.7.4", 1);
         let format = FormatDescription::parse(made).unwrap();
-        for place in [None, Some(126)] {
-            let sent = stream_format(&format, place, algorithm);
+        for log_pos in [None, Some(126)] {
+            let sent = stream_format_description(&format, log_pos, algorithm);
             assert_eq!(sent[17], 0, "in-use flag should be cleared");
-            assert_eq!(sent[71..75] == [0; 4], place.is_none(), "creation time should be zero only in the middle of a file");
+            assert_eq!(
+                sent[71..75] == [0; 4],
+                log_pos.is_none(),
+                "creation time should be zero only in the middle of a file"
+            );
             assert_eq!(FormatDescription::parse(sent).unwrap().algorithm, algorithm);
         }
     }
 }
 
 #[test]
-fn heartbeats_and_rotates_are_byte_for_byte_what_a_server_sends() {
+fn heartbeat_and_rotate_match_real_server() {
     let dump = include_str!("../testdata/dump-9.7.hex");
     let has = |bytes: Bytes| {
         let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
@@ -218,15 +238,15 @@ fn parse_everything(bytes: Bytes, algorithm: ChecksumAlgorithm) {
     };
     let _ = event.verify_checksum();
     let _ = GtidEvent::parse(&event);
-    let _ = Rotate::parse(&event);
-    let _ = Query::parse(&event);
-    let _ = Heartbeat::parse(&event);
-    let _ = previous_gtids(&event);
-    let _ = Assembler::new().push(&event);
-    let mut checksummer = Checksummer::new();
+    let _ = RotateEvent::parse(&event);
+    let _ = QueryEvent::parse(&event);
+    let _ = HeartbeatEvent::parse(&event);
+    let _ = parse_previous_gtids(&event);
+    let _ = TransactionBoundaryParser::new().push(&event);
+    let mut checksummer = ContentChecksummer::new();
     checksummer.update(&event);
     let _ = checksummer.finish();
-    let _ = rewrite(&event, 5 << 32, OFF);
+    let _ = rewrite_event(&event, 5 << 32, OFF);
 }
 
 fn samples() -> Vec<Bytes> {
@@ -276,7 +296,7 @@ proptest! {
     }
 
     #[test]
-    fn gtid_events_give_back_what_they_were_made_of(
+    fn gtid_events_round_trip(
         uuid in any::<[u8; 16]>(),
         sequence in 1..=Gtid::SEQUENCE_LAST,
         tag in "([a-z_][a-z0-9_]{0,31})?",
@@ -302,23 +322,23 @@ proptest! {
     #[test]
     fn rewriting_changes_position_and_checksum_only(which in 0_usize..14, position in any::<u64>()) {
         let event = parse(&samples()[which]);
-        let without = Event::parse(rewrite(&event, position, OFF), OFF).unwrap();
+        let without = Event::parse(rewrite_event(&event, position, OFF), OFF).unwrap();
         prop_assert_eq!(without.body(), event.body());
         prop_assert_eq!(without.header().log_pos, position as u32);
-        let back = rewrite(&without, u64::from(event.header().log_pos), CRC);
+        let back = rewrite_event(&without, u64::from(event.header().log_pos), CRC);
         prop_assert_eq!(&back, event.bytes());
         let mut damaged = back.to_vec();
         let last = damaged.len() - 5;
         damaged[last] ^= 1;
         let damaged = Event::parse(damaged.into(), CRC).unwrap();
         let verdict = damaged.verify_checksum();
-        let noticed = matches!(verdict, Err(EventError::Checksum { .. }));
+        let noticed = matches!(verdict, Err(EventError::ChecksumMismatch { .. }));
         prop_assert!(noticed);
     }
 }
 
 #[test]
-fn tagged_gtids_are_read_as_another_writer_made_them() {
+fn parses_tagged_gtid_from_mysql_common() {
     use mysql_common::binlog::events::GtidEvent as Theirs;
     use mysql_common::packets::Tag;
     use mysql_common::proto::MySerialize;
@@ -347,7 +367,7 @@ fn tagged_gtids_are_read_as_another_writer_made_them() {
 /// Prints a rough throughput figure: `cargo test -p quorate-binlog -- --ignored --nocapture`.
 #[test]
 #[ignore = "benchmark without assertions"]
-fn speed_of_verifying_assembling_and_hashing() {
+fn bench_verify_parse_and_checksum() {
     #[expect(
         clippy::disallowed_types,
         reason = "this benchmark measures real time and never runs in the simulation"
@@ -355,14 +375,15 @@ fn speed_of_verifying_assembling_and_hashing() {
     type Clock = std::time::Instant;
     let events = builder().insert(gtid("1"), 1, 1, &[7; 60]);
     let bytes: usize = events.iter().map(Bytes::len).sum();
-    let (mut assembler, mut checksummer) = (Assembler::new(), Checksummer::new());
+    let (mut parser, mut checksummer) =
+        (TransactionBoundaryParser::new(), ContentChecksummer::new());
     let start = Clock::now();
     let rounds = 200_000;
     for _ in 0..rounds {
         for event in &events {
             let event = parse(event);
             event.verify_checksum().unwrap();
-            assembler.push(&event).unwrap();
+            parser.push(&event).unwrap();
             checksummer.update(&event);
         }
         checksummer.finish();

@@ -7,15 +7,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use openraft::EntryPayload;
 use quorate_types::{
-    AcceptedEntry, AcceptedTransaction, Checksums, Command, Gtid, GtidSet, LogIndex, ReadBatch,
-    ReadError, UnreadParts,
+    AcceptedEntry, AcceptedTransaction, Command, Gtid, GtidChecksums, GtidSet, LogIndex,
+    LogReadError, ReadBatch, UnreadFragments,
 };
 
 use crate::accepted::AcceptedIndex;
-use crate::apply::{IndexRecord, Place};
-use crate::codec::invalid;
+use crate::apply::{EventLocation, IndexRecord};
+use crate::codec::invalid_data;
 use crate::log::LogReader;
-use crate::machine::Published;
+use crate::state_machine::AppliedWatches;
 use crate::types::RaftEntry;
 
 /// Maximum bytes of log entries per read.
@@ -25,16 +25,16 @@ const READ_BYTES: usize = 1 << 20;
 ///
 /// The index identifies the accepted transactions, and the log holds their binlog events. Both keep
 /// their newest part in memory and the rest on disk. Both can be purged concurrently with a read:
-/// see [`Self::unless_purged`].
+/// see [`Self::check_not_purged`].
 #[derive(Clone)]
 pub struct AcceptedLog {
     log: LogReader,
     index: AcceptedIndex,
-    published: Published,
+    published: AppliedWatches,
 }
 
 impl AcceptedLog {
-    pub(crate) fn new(log: LogReader, index: AcceptedIndex, published: Published) -> Self {
+    pub(crate) fn new(log: LogReader, index: AcceptedIndex, published: AppliedWatches) -> Self {
         Self {
             log,
             index,
@@ -42,21 +42,21 @@ impl AcceptedLog {
         }
     }
 
-    fn applied(&self) -> LogIndex {
+    fn last_applied(&self) -> LogIndex {
         *self.published.index.borrow()
     }
 
     /// Returns the first readable log index. Earlier entries are purged, or about to be.
-    fn first(&self) -> LogIndex {
-        self.log.first().max(self.index.floor())
+    fn first_readable(&self) -> LogIndex {
+        self.log.first().max(self.index.first_readable())
     }
 
     /// Returns the log index at which a consumer with the GTID set `executed` should start reading.
     /// Every accepted transaction before that index is in `executed`.
     ///
     /// # Errors
-    /// [`ReadError::Purged`] if a transaction outside `executed` can no longer be read.
-    pub async fn seek(&self, executed: &GtidSet) -> Result<LogIndex, ReadError> {
+    /// [`LogReadError::Purged`] if a transaction outside `executed` can no longer be read.
+    pub async fn seek(&self, executed: &GtidSet) -> Result<LogIndex, LogReadError> {
         Ok(self.find_missing(executed).await?.0)
     }
 
@@ -67,7 +67,7 @@ impl AcceptedLog {
     ///
     /// # Errors
     /// See [`Self::seek`].
-    pub async fn first_needed(&self, executed: &GtidSet) -> Result<LogIndex, ReadError> {
+    pub async fn first_needed(&self, executed: &GtidSet) -> Result<LogIndex, LogReadError> {
         Ok(self.find_missing(executed).await?.1)
     }
 
@@ -80,43 +80,47 @@ impl AcceptedLog {
 
     /// Finds the first accepted transaction that is not in `executed`, and returns the indexes of
     /// its last and its first log entry, in that order.
-    async fn find_missing(&self, executed: &GtidSet) -> Result<(LogIndex, LogIndex), ReadError> {
+    async fn find_missing(&self, executed: &GtidSet) -> Result<(LogIndex, LogIndex), LogReadError> {
         loop {
-            let first = self.first();
+            let first = self.first_readable();
             if !self.can_serve(executed) {
-                return Err(ReadError::Purged { first });
+                return Err(LogReadError::Purged { first });
             }
-            match self.walk(first, executed).await {
+            match self.scan_for_missing(first, executed).await {
                 // A concurrent purge may have hidden entries from the scan, so retry.
-                Err(ReadError::Purged { .. }) if self.first() > first => {}
+                Err(LogReadError::Purged { .. }) if self.first_readable() > first => {}
                 found => return found,
             }
         }
     }
 
-    async fn walk(
+    async fn scan_for_missing(
         &self,
         first: LogIndex,
         executed: &GtidSet,
-    ) -> Result<(LogIndex, LogIndex), ReadError> {
-        let mut at = self.index.checkpoint(executed).unwrap_or(first).max(first);
-        let last = self.applied();
+    ) -> Result<(LogIndex, LogIndex), LogReadError> {
+        let mut at = self
+            .index
+            .find_checkpoint(executed)
+            .unwrap_or(first)
+            .max(first);
+        let last = self.last_applied();
         // Scan forward from the checkpoint, skipping the transactions that are in `executed`.
         while at <= last {
-            let records = self.records(at, last).await?;
+            let records = self.read_records(at, last).await?;
             let missing = |record: &Arc<IndexRecord>| {
                 let mut transactions = record.transactions.iter();
-                let missing = transactions.find(|one| !executed.contains(one.gtid))?;
-                let begin = match missing.place {
-                    Place::Parts { first, .. } => first,
-                    Place::Entry { .. } | Place::Nowhere => record.index,
+                let missing = transactions.find(|txn| !executed.contains(txn.gtid))?;
+                let begin = match missing.location {
+                    EventLocation::Fragments { first, .. } => first,
+                    EventLocation::Entry { .. } | EventLocation::Unavailable => record.index,
                 };
                 Some((record.index, begin))
             };
             if let Some(found) = records.iter().find_map(missing) {
                 return Ok(found);
             }
-            at = end(&records, last).next();
+            at = last_covered(&records, last).next();
         }
         Ok((at, at))
     }
@@ -125,83 +129,90 @@ impl AcceptedLog {
     /// its GTID set `executed` (protocol 4.6).
     ///
     /// A missing transaction qualifies if it is in `known`, or if a later transaction is in
-    /// `executed`, is not in `known`, and satisfies `proves`. Returns the qualifying GTIDs, and the
+    /// `executed`, is not in `known`, and satisfies `proves_order`. Returns the qualifying GTIDs, and the
     /// log indexes of those that can still be read.
     ///
     /// # Errors
-    /// [`ReadError::Purged`] if the log was purged during the scan.
-    pub async fn passed_over(
+    /// [`LogReadError::Purged`] if the log was purged during the scan.
+    pub async fn find_unrecorded(
         &self,
         executed: &GtidSet,
         known: &GtidSet,
-        proves: impl Fn(&AcceptedTransaction) -> bool + Copy,
-    ) -> Result<(GtidSet, Vec<LogIndex>), ReadError> {
+        proves_order: impl Fn(&AcceptedTransaction) -> bool + Copy,
+    ) -> Result<(GtidSet, Vec<LogIndex>), LogReadError> {
         loop {
-            let first = self.first();
-            match self.walk_passed_over(first, executed, known, proves).await {
+            let first = self.first_readable();
+            match self
+                .scan_for_unrecorded(first, executed, known, proves_order)
+                .await
+            {
                 // A concurrent purge may have hidden entries from the scan, so retry.
-                Err(ReadError::Purged { .. }) if self.first() > first => {}
+                Err(LogReadError::Purged { .. }) if self.first_readable() > first => {}
                 found => return found,
             }
         }
     }
 
-    async fn walk_passed_over(
+    async fn scan_for_unrecorded(
         &self,
         first: LogIndex,
         executed: &GtidSet,
         known: &GtidSet,
-        proves: impl Fn(&AcceptedTransaction) -> bool,
-    ) -> Result<(GtidSet, Vec<LogIndex>), ReadError> {
+        proves_order: impl Fn(&AcceptedTransaction) -> bool,
+    ) -> Result<(GtidSet, Vec<LogIndex>), LogReadError> {
         let mut entries = Vec::new();
         let unreadable = self.index.unreadable().difference(executed);
-        let mut passed = unreadable.intersection(known);
+        let mut unrecorded = unreadable.intersection(known);
         // GTIDs that are missing from `executed`, and not yet followed by a transaction that
         // satisfies `proves`.
-        let mut lacking = unreadable.difference(known);
-        let mut at_entries = Vec::new();
-        let last = self.applied();
-        let mut at = match lacking.is_empty() {
-            true => self.index.checkpoint(executed).unwrap_or(first).max(first),
+        let mut unproven = unreadable.difference(known);
+        let mut unproven_entries = Vec::new();
+        let last = self.last_applied();
+        let mut at = match unproven.is_empty() {
+            true => self
+                .index
+                .find_checkpoint(executed)
+                .unwrap_or(first)
+                .max(first),
             false => first,
         };
         while at <= last {
-            let records = self.records(at, last).await?;
+            let records = self.read_records(at, last).await?;
             for record in &records {
                 for transaction in &record.transactions {
                     let gtid = transaction.gtid;
                     if !executed.contains(gtid) {
                         if known.contains(gtid) {
-                            passed.insert(gtid);
+                            unrecorded.insert(gtid);
                             entries.push(record.index);
                         } else {
-                            lacking.insert(gtid);
-                            at_entries.push(record.index);
+                            unproven.insert(gtid);
+                            unproven_entries.push(record.index);
                         }
-                    } else if !lacking.is_empty()
+                    } else if !unproven.is_empty()
                         && !known.contains(gtid)
-                        && let Some(read) = self.transaction(record.index, gtid).await?
-                        && proves(&read)
+                        && let Some(read) = self.read_transaction(record.index, gtid).await?
+                        && proves_order(&read)
                     {
-                        passed.union(&std::mem::take(&mut lacking));
-                        entries.append(&mut at_entries);
+                        unrecorded.union(&std::mem::take(&mut unproven));
+                        entries.append(&mut unproven_entries);
                     }
                 }
             }
-            at = end(&records, last).next();
+            at = last_covered(&records, last).next();
         }
         entries.sort_unstable();
         entries.dedup();
-        Ok((passed, entries))
+        Ok((unrecorded, entries))
     }
 
-    async fn transaction(
+    async fn read_transaction(
         &self,
         entry: LogIndex,
         gtid: Gtid,
-    ) -> Result<Option<AcceptedTransaction>, ReadError> {
+    ) -> Result<Option<AcceptedTransaction>, LogReadError> {
         let transactions = self.read_entry(entry).await?;
-        Ok(transactions.into_iter().find(|one| one.gtid() == gtid))
+        Ok(transactions.into_iter().find(|txn| txn.gtid() == gtid))
     }
 
     /// Returns the accepted transactions of a single log entry. This is cheap, because no other
@@ -209,8 +220,8 @@ impl AcceptedLog {
     ///
     /// # Errors
     /// See [`Self::read`].
-    pub async fn read_entry(&self, at: LogIndex) -> Result<Vec<AcceptedTransaction>, ReadError> {
-        let batch = self.read_upto(at, at.min(self.applied()), 1).await?;
+    pub async fn read_entry(&self, at: LogIndex) -> Result<Vec<AcceptedTransaction>, LogReadError> {
+        let batch = self.read_upto(at, at.min(self.last_applied()), 1).await?;
         let entries = batch.entries.into_iter();
         Ok(entries.flat_map(|entry| entry.transactions).collect())
     }
@@ -221,9 +232,9 @@ impl AcceptedLog {
     /// Never waits for more entries to be applied.
     ///
     /// # Errors
-    /// [`ReadError::Purged`] if `from` is before the first readable entry.
-    pub async fn read(&self, from: LogIndex, bytes_max: usize) -> Result<ReadBatch, ReadError> {
-        self.read_upto(from, self.applied(), bytes_max).await
+    /// [`LogReadError::Purged`] if `from` is before the first readable entry.
+    pub async fn read(&self, from: LogIndex, bytes_max: usize) -> Result<ReadBatch, LogReadError> {
+        self.read_upto(from, self.last_applied(), bytes_max).await
     }
 
     async fn read_upto(
@@ -231,35 +242,36 @@ impl AcceptedLog {
         from: LogIndex,
         last: LogIndex,
         bytes_max: usize,
-    ) -> Result<ReadBatch, ReadError> {
+    ) -> Result<ReadBatch, LogReadError> {
         let mut batch = ReadBatch {
             entries: Vec::new(),
             next: from,
         };
-        let mut left = bytes_max;
+        let mut bytes_left = bytes_max;
         // Buffer of log entries, so that adjacent entries need only one read.
         let mut entries = Vec::new().into_iter();
         while batch.next <= last {
-            let records = self.records(batch.next, last).await?;
-            let end = end(&records, last);
+            let records = self.read_records(batch.next, last).await?;
+            let end = last_covered(&records, last);
             for record in records {
-                let is_its = |entry: &RaftEntry| entry.log_id.index == record.index.0;
-                let mut entry = entries.find(is_its);
+                let is_match = |entry: &RaftEntry| entry.log_id.index == record.index.0;
+                let mut entry = entries.find(is_match);
                 if entry.is_none() {
-                    let read = self.entries(record.index, last, left.min(READ_BYTES));
+                    let read =
+                        self.read_log_entries(record.index, last, bytes_left.min(READ_BYTES));
                     entries = read.await?.into_iter();
                     entry = entries.next();
                 }
                 let accepted = entry.and_then(|entry| accepted_entry(&record, &entry));
-                let accepted = accepted.ok_or_else(|| damaged(record.index))?;
+                let accepted = accepted.ok_or_else(|| corruption_error(record.index))?;
                 let bytes = accepted.bytes();
-                if bytes > left && !batch.entries.is_empty() {
+                if bytes > bytes_left && !batch.entries.is_empty() {
                     return Ok(batch);
                 }
-                left = left.saturating_sub(bytes);
+                bytes_left = bytes_left.saturating_sub(bytes);
                 batch.next = record.index.next();
                 batch.entries.push(accepted);
-                if left == 0 {
+                if bytes_left == 0 {
                     return Ok(batch);
                 }
             }
@@ -272,13 +284,18 @@ impl AcceptedLog {
     /// remain), and advances `unread` past them.
     ///
     /// # Errors
-    /// [`ReadError::Purged`] if the fragments can no longer be read.
-    pub async fn read_parts(&self, unread: &mut UnreadParts) -> Result<Vec<Bytes>, ReadError> {
+    /// [`LogReadError::Purged`] if the fragments can no longer be read.
+    pub async fn read_parts(
+        &self,
+        unread: &mut UnreadFragments,
+    ) -> Result<Vec<Bytes>, LogReadError> {
         let mut parts = Vec::new();
         while parts.is_empty() && !unread.is_empty() {
-            let entries = self.entries(unread.next, unread.last, READ_BYTES).await?;
+            let entries = self
+                .read_log_entries(unread.next, unread.last, READ_BYTES)
+                .await?;
             if entries.is_empty() {
-                return Err(damaged(unread.next));
+                return Err(corruption_error(unread.next));
             }
             for entry in &entries {
                 unread.next = LogIndex(entry.log_id.index).next();
@@ -297,46 +314,54 @@ impl AcceptedLog {
     /// `known`. The result may also include transactions that are in `known`.
     ///
     /// # Errors
-    /// [`ReadError::Disk`] if the index cannot be read.
-    pub async fn checksums(&self, known: &GtidSet, from: LogIndex) -> Result<Checksums, ReadError> {
-        let last = self.applied();
-        let mut checksums = Checksums::default();
-        let mut at = self.index.checkpoint(known).unwrap_or_default().max(from);
+    /// [`LogReadError::Disk`] if the index cannot be read.
+    pub async fn checksums(
+        &self,
+        known: &GtidSet,
+        from: LogIndex,
+    ) -> Result<GtidChecksums, LogReadError> {
+        let last = self.last_applied();
+        let mut checksums = GtidChecksums::default();
+        let mut at = self
+            .index
+            .find_checkpoint(known)
+            .unwrap_or_default()
+            .max(from);
         while at <= last {
-            let records = self.all_records(at, last).await?;
+            let records = self.read_records_unchecked(at, last).await?;
             for transaction in records.iter().flat_map(|record| &record.transactions) {
                 checksums.insert(transaction.gtid, transaction.checksum);
             }
-            at = end(&records, last).next();
+            at = last_covered(&records, last).next();
         }
         Ok(checksums)
     }
 
     /// Returns consecutive log entries starting at `from`, or no entries if `from` is missing.
-    async fn entries(
+    async fn read_log_entries(
         &self,
         from: LogIndex,
         last: LogIndex,
         bytes_max: usize,
-    ) -> Result<Vec<RaftEntry>, ReadError> {
+    ) -> Result<Vec<RaftEntry>, LogReadError> {
         let read = self.log.read(from.0..last.0 + 1, bytes_max).await;
-        self.unless_purged(from, read)
+        self.check_not_purged(from, read)
     }
 
     /// Returns a prefix of the index records in `from..=last`, which is empty only if the range has
     /// no records.
-    async fn records(
+    async fn read_records(
         &self,
         from: LogIndex,
         last: LogIndex,
-    ) -> Result<Vec<Arc<IndexRecord>>, ReadError> {
-        let read = self.all_records(from, last).await;
-        self.unless_purged(from, read)
+    ) -> Result<Vec<Arc<IndexRecord>>, LogReadError> {
+        let read = self.read_records_unchecked(from, last).await;
+        self.check_not_purged(from, read)
     }
 
-    /// Like [`Self::records`], but also returns records of transactions whose events can no longer
+    /// Like [`Self::read_records`], but also returns records of transactions whose events can no longer
     /// be read.
-    async fn all_records(
+    async fn read_records_unchecked(
         &self,
         from: LogIndex,
         last: LogIndex,
@@ -345,33 +370,35 @@ impl AcceptedLog {
             return Ok(records);
         }
         let index = self.index.clone();
-        let read = self.log.on_disk(move |disk| index.read(disk, from, last));
+        let read = self.log.with_disk(move |disk| index.read(disk, from, last));
         read.await?
     }
 
-    /// Returns the result of a read that started at `from`, or `ReadError::Purged` if that entry is
+    /// Returns the result of a read that started at `from`, or `LogReadError::Purged` if that entry is
     /// no longer readable.
     ///
     /// This check must come after the read. Purged entries disappear immediately, and their absence
     /// must not be mistaken for a range without transactions.
-    fn unless_purged<T>(&self, from: LogIndex, read: io::Result<T>) -> Result<T, ReadError> {
-        let first = self.first();
+    fn check_not_purged<T>(&self, from: LogIndex, read: io::Result<T>) -> Result<T, LogReadError> {
+        let first = self.first_readable();
         if from < first {
-            return Err(ReadError::Purged { first });
+            return Err(LogReadError::Purged { first });
         }
         Ok(read?)
     }
 }
 
 /// Returns the last log index that a read of `records` covered, which is `last` if it found none.
-fn end(records: &[Arc<IndexRecord>], last: LogIndex) -> LogIndex {
+fn last_covered(records: &[Arc<IndexRecord>], last: LogIndex) -> LogIndex {
     records.last().map_or(last, |record| record.index)
 }
 
-fn damaged(index: LogIndex) -> ReadError {
-    let what = format!("the Raft log is corrupt: entry {index} does not match the index of \
-         accepted transactions");
-    invalid(what).into()
+fn corruption_error(index: LogIndex) -> LogReadError {
+    let message = format!(
+        "the Raft log is corrupt: entry {index} does not match the index of \
+         accepted transactions"
+    );
+    invalid_data(message).into()
 }
 
 fn command(entry: &RaftEntry) -> Option<&Command> {
@@ -387,23 +414,27 @@ fn accepted_entry(record: &IndexRecord, entry: &RaftEntry) -> Option<AcceptedEnt
     let indexed = record.transactions.iter();
     let (epoch, source, transactions) = match command(entry)? {
         Command::Transactions(batch) => {
-            let whole = indexed.map(|one| {
-                let Place::Entry { position } = one.place else {
+            let unfragmented = indexed.map(|txn| {
+                let EventLocation::Entry { position } = txn.location else {
                     return None;
                 };
                 let transaction = batch.transactions.get(usize::try_from(position).ok()?)?;
-                let is_its = transaction.gtid == one.gtid;
-                is_its.then(|| AcceptedTransaction::Whole(transaction.clone()))
+                let is_match = transaction.gtid == txn.gtid;
+                is_match.then(|| AcceptedTransaction::Complete(transaction.clone()))
             });
-            (batch.epoch, &batch.source, whole.collect::<Option<_>>()?)
+            (
+                batch.epoch,
+                &batch.source,
+                unfragmented.collect::<Option<_>>()?,
+            )
         }
         Command::Fragment(last) => {
-            let parts = indexed.map(|one| {
-                let Place::Parts { first, .. } = one.place else {
+            let parts = indexed.map(|txn| {
+                let EventLocation::Fragments { first, .. } = txn.location else {
                     return None;
                 };
-                let parts = UnreadParts::new(one.gtid, last.epoch, first..=record.index);
-                Some(AcceptedTransaction::Parts(parts))
+                let parts = UnreadFragments::new(txn.gtid, last.epoch, first..=record.index);
+                Some(AcceptedTransaction::Fragmented(parts))
             });
             (last.epoch, &last.source, parts.collect::<Option<_>>()?)
         }

@@ -16,22 +16,26 @@ use crate::types::{
 
 /// Error from decoding Raft data that came from a peer or from disk.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum CodecError {
+pub(crate) enum RaftCodecError {
     #[error("invalid protobuf message")]
     Message(#[from] prost::DecodeError),
     #[error("required field is missing: {0}")]
     Missing(&'static str),
     #[error("invalid Raft membership: {0}")]
     Membership(String),
-    #[error("append request mixes entries from different logs, or has entries of a later leader \
-         than its sender")]
-    Entries,
+    #[error(
+        "append request mixes entries from different logs, or has entries of a later leader \
+         than its sender"
+    )]
+    InconsistentEntries,
     #[error("invalid log entry payload")]
     Payload(#[source] Box<dyn std::error::Error + Send + Sync>),
 }
 
 /// Wraps `error` in an I/O error of kind `InvalidData`.
-pub(crate) fn invalid(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Error {
+pub(crate) fn invalid_data(
+    error: impl Into<Box<dyn std::error::Error + Send + Sync>>,
+) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error)
 }
 
@@ -52,9 +56,9 @@ impl EncodedCommand {
         }
     }
 
-    pub(crate) fn decode(encoded: Bytes) -> Result<Self, CodecError> {
+    pub(crate) fn decode(encoded: Bytes) -> Result<Self, RaftCodecError> {
         let command = quorate_wire::decode_command(encoded.clone())
-            .map_err(|error| CodecError::Payload(Box::new(error)))?;
+            .map_err(|error| RaftCodecError::Payload(Box::new(error)))?;
         Ok(Self {
             command: Arc::new(command),
             encoded,
@@ -70,8 +74,8 @@ pub(crate) fn vote_to_wire(vote: &RaftVote) -> pb::Vote {
     }
 }
 
-pub(crate) fn vote_from_wire(vote: Option<pb::Vote>) -> Result<RaftVote, CodecError> {
-    let vote = vote.ok_or(CodecError::Missing("vote"))?;
+pub(crate) fn vote_from_wire(vote: Option<pb::Vote>) -> Result<RaftVote, RaftCodecError> {
+    let vote = vote.ok_or(RaftCodecError::Missing("vote"))?;
     Ok(RaftVote {
         leader_id: RaftLeaderId {
             term: vote.term,
@@ -121,7 +125,7 @@ pub(crate) fn membership_to_wire(membership: &RaftMembership) -> pb::Membership 
 
 pub(crate) fn membership_from_wire(
     membership: pb::Membership,
-) -> Result<RaftMembership, CodecError> {
+) -> Result<RaftMembership, RaftCodecError> {
     let configs: Vec<BTreeSet<u64>> = membership
         .configs
         .into_iter()
@@ -141,7 +145,8 @@ pub(crate) fn membership_from_wire(
     if configs.is_empty() && nodes.is_empty() {
         return Ok(RaftMembership::default());
     }
-    RaftMembership::new(configs, nodes).map_err(|error| CodecError::Membership(error.to_string()))
+    RaftMembership::new(configs, nodes)
+        .map_err(|error| RaftCodecError::Membership(error.to_string()))
 }
 
 pub(crate) fn entry_to_wire(entry: &RaftEntry) -> pb::Entry {
@@ -156,9 +161,9 @@ pub(crate) fn entry_to_wire(entry: &RaftEntry) -> pb::Entry {
     }
 }
 
-pub(crate) fn entry_from_wire(entry: pb::Entry) -> Result<RaftEntry, CodecError> {
-    let log_id = entry.log_id.ok_or(CodecError::Missing("log id"))?;
-    let payload = match entry.body.ok_or(CodecError::Missing("entry body"))? {
+pub(crate) fn entry_from_wire(entry: pb::Entry) -> Result<RaftEntry, RaftCodecError> {
+    let log_id = entry.log_id.ok_or(RaftCodecError::Missing("log id"))?;
+    let payload = match entry.body.ok_or(RaftCodecError::Missing("entry body"))? {
         Body::Blank(_) => EntryPayload::Blank,
         Body::Payload(encoded) => EntryPayload::Normal(EncodedCommand::decode(encoded)?),
         Body::Membership(membership) => EntryPayload::Membership(membership_from_wire(membership)?),
@@ -173,7 +178,7 @@ pub(crate) fn entry_to_bytes(entry: &RaftEntry) -> Bytes {
     entry_to_wire(entry).encode_to_vec().into()
 }
 
-pub(crate) fn entry_from_bytes(bytes: Bytes) -> Result<RaftEntry, CodecError> {
+pub(crate) fn entry_from_bytes(bytes: Bytes) -> Result<RaftEntry, RaftCodecError> {
     entry_from_wire(pb::Entry::decode(bytes)?)
 }
 
@@ -181,7 +186,7 @@ pub(crate) fn vote_to_bytes(vote: &RaftVote) -> Bytes {
     vote_to_wire(vote).encode_to_vec().into()
 }
 
-pub(crate) fn vote_from_bytes(bytes: Bytes) -> Result<RaftVote, CodecError> {
+pub(crate) fn vote_from_bytes(bytes: Bytes) -> Result<RaftVote, RaftCodecError> {
     vote_from_wire(Some(pb::Vote::decode(bytes)?))
 }
 
@@ -189,6 +194,6 @@ pub(crate) fn log_id_to_bytes(id: RaftLogId) -> Bytes {
     log_id_to_wire(id).encode_to_vec().into()
 }
 
-pub(crate) fn log_id_from_bytes(bytes: Bytes) -> Result<RaftLogId, CodecError> {
+pub(crate) fn log_id_from_bytes(bytes: Bytes) -> Result<RaftLogId, RaftCodecError> {
     Ok(log_id_from_wire(pb::LogId::decode(bytes)?))
 }

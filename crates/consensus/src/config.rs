@@ -7,13 +7,13 @@ use std::time::Duration;
 use openraft::{Config, SnapshotPolicy};
 use quorate_types::NodeId;
 
-use crate::log::Exec;
-use crate::metrics::Metrics;
-use crate::peer::{Dial, Identity, SecureConnect, StartIds};
+use crate::log::WriterMode;
+use crate::metrics::ConsensusMetrics;
+use crate::peer::{EndpointOverride, RaftIdentity, SecureConnector, StartIds};
 
 /// Number of applied entries between two snapshots. Snapshots are small, and limit how many entries
 /// must be applied again after a restart.
-const SNAPSHOT_ENTRIES: u64 = 20_000;
+const SNAPSHOT_INTERVAL_ENTRIES: u64 = 20_000;
 
 /// Maximum number of entries in one append request. The log reader limits their size in bytes.
 const MESSAGE_ENTRIES_MAX: u64 = 300;
@@ -21,7 +21,7 @@ const MESSAGE_ENTRIES_MAX: u64 = 300;
 /// Raft heartbeat and election timing. The leader lease is derived from the maximum election
 /// timeout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Timings {
+pub struct RaftTimings {
     pub heartbeat: Duration,
     pub election_min: Duration,
     pub election_max: Duration,
@@ -30,7 +30,7 @@ pub struct Timings {
     pub quorum_loss_probe: Duration,
 }
 
-impl Default for Timings {
+impl Default for RaftTimings {
     fn default() -> Self {
         Self {
             heartbeat: Duration::from_millis(50),
@@ -44,42 +44,42 @@ impl Default for Timings {
 /// Configuration of one node's Raft instance.
 #[derive(Clone)]
 pub struct ConsensusConfig {
-    pub identity: Identity,
+    pub identity: RaftIdentity,
     /// Random ids of the most recent process starts with this Raft directory.
     pub start_ids: StartIds,
-    pub timings: Timings,
+    pub timings: RaftTimings,
     /// The other configured nodes. If the log lists this node as the only voter, it checks with
     /// these nodes that its log is not stale before it leads again.
     pub peers: BTreeSet<NodeId>,
     /// Overrides the address from the Raft membership when connecting to a peer.
-    pub dial: Dial,
-    pub secure: Option<SecureConnect>,
-    pub exec: Exec,
+    pub endpoint_override: EndpointOverride,
+    pub secure_connector: Option<SecureConnector>,
+    pub writer_mode: WriterMode,
     /// How long after startup the node neither votes nor campaigns. Must be one lease duration if
     /// the Raft directory was used before, and `None` on the directory's first start.
-    pub sit_out: Option<Duration>,
-    pub metrics: Metrics,
+    pub startup_vote_delay: Option<Duration>,
+    pub metrics: ConsensusMetrics,
 }
 
 impl ConsensusConfig {
     /// Creates a configuration with production defaults: addresses from the membership, no TLS, and
     /// a dedicated log writer thread.
     #[must_use]
-    pub fn new(identity: Identity) -> Self {
+    pub fn new(identity: RaftIdentity) -> Self {
         Self {
             identity,
             start_ids: StartIds::default(),
-            timings: Timings::default(),
+            timings: RaftTimings::default(),
             peers: BTreeSet::new(),
-            dial: Arc::new(|_| None),
-            secure: None,
-            exec: Exec::WriterThread,
-            sit_out: Some(Timings::default().election_max),
-            metrics: Metrics::default(),
+            endpoint_override: Arc::new(|_| None),
+            secure_connector: None,
+            writer_mode: WriterMode::WriterThread,
+            startup_vote_delay: Some(RaftTimings::default().election_max),
+            metrics: ConsensusMetrics::default(),
         }
     }
 
-    pub(crate) fn raft(&self) -> Result<Config, openraft::ConfigError> {
+    pub(crate) fn to_openraft_config(&self) -> Result<Config, openraft::ConfigError> {
         let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         let timings = &self.timings;
         Config {
@@ -98,7 +98,7 @@ impl ConsensusConfig {
             // entries.
             enable_leader_restore: Some(false),
             max_payload_entries: MESSAGE_ENTRIES_MAX,
-            snapshot_policy: SnapshotPolicy::LogsSinceLast(SNAPSHOT_ENTRIES),
+            snapshot_policy: SnapshotPolicy::LogsSinceLast(SNAPSHOT_INTERVAL_ENTRIES),
             // The log is the only store of transactions. Only log retention decides what is purged,
             // never a snapshot.
             max_in_snapshot_log_to_keep: u64::MAX,

@@ -15,66 +15,69 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::errors::RaftError;
 use quorate_net::Net;
 use quorate_storage::LogDisk;
-use quorate_types::{BarrierError, Command, LeaderId, LogId, LogIndex, NodeId, ProposalFate, Rule};
+use quorate_types::{
+    BarrierError, Command, LeaderId, LogId, LogIndex, NodeId, ProposalOutcome, Rule,
+};
 use quorate_wire::v1::raft_server::RaftServer;
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
 use crate::accepted::AcceptedIndex;
 use crate::accepted_log::AcceptedLog;
-use crate::candidacy::Candidacy;
-use crate::config::{ConsensusConfig, Timings};
-use crate::elections::Elections;
-use crate::error::{ChangeError, StartError};
+use crate::candidacy::CandidateIdentity;
+use crate::config::{ConsensusConfig, RaftTimings};
+use crate::elections::ElectionController;
+use crate::error::{RaftRequestError, RaftStartError};
 use crate::fatal::FatalError;
-use crate::folder::Folder;
-use crate::folder_state::FolderState;
-use crate::lease::Lease;
-use crate::log::{LogReader, LogStore, Writer};
-use crate::machine::{AppliedState, Machine, Published, Raft};
-use crate::metrics::Metrics;
+use crate::lease::LeaderLease;
+use crate::log::{LogReader, LogStore, LogWriter};
+use crate::metrics::ConsensusMetrics;
 use crate::observer;
-use crate::panics::fatal_in_tasks;
+use crate::panics::with_fatal_panics;
 use crate::peer::{
-    Dialer, Line, MESSAGE_BYTES_MAX, Memory, Network, Patience, Peers, ReadIndexAnswer, Service,
+    AdaptiveTimeouts, ConnectionKind, MESSAGE_BYTES_MAX, PeerDialer, PeerVerifier, RaftNetwork,
+    RaftPeerService, ReadIndexResult, StartHistory,
 };
-use crate::propose::answer;
-use crate::runtime::CALL_MAX;
+use crate::propose::new_responder;
+use crate::raft_dir_monitor::RaftDirMonitor;
+use crate::raft_dir_state::RaftDirState;
+use crate::runtime::CONTROL_TIMEOUT_MAX;
+use crate::state_machine::{AppliedState, AppliedWatches, Raft, StateMachine};
 use crate::types::{EncodedCommand, raft_leader_id};
 use crate::view::RaftView;
 
-pub use retention::DiskUse;
+pub use retention::LogDiskUsage;
 
-type FolderWatch = Arc<watch::Sender<FolderState>>;
+type RaftDirStateSender = Arc<watch::Sender<RaftDirState>>;
 
 /// The gRPC service for Raft messages from peers. The node serves it on the same listener as its
 /// other gRPC services.
-pub type RaftService = RaftServer<Service>;
+pub type RaftService = RaftServer<RaftPeerService>;
 
 /// Handle to one node's Raft instance. Clones share the same instance.
 #[derive(Clone)]
 pub struct Consensus {
-    inner: Arc<Inner>,
+    inner: Arc<ConsensusInner>,
 }
 
-struct Inner {
+struct ConsensusInner {
     raft: Raft,
-    candidacy: Candidacy,
-    timings: Timings,
-    lease: Arc<Lease>,
-    network: Network,
+    candidacy: CandidateIdentity,
+    timings: RaftTimings,
+    lease: Arc<LeaderLease>,
+    network: RaftNetwork,
     log: LogReader,
-    writer: Writer,
-    published: Published,
+    writer: LogWriter,
+    published: AppliedWatches,
     accepted: AcceptedLog,
     view: watch::Receiver<Arc<RaftView>>,
-    folder: FolderWatch,
+    raft_dir_state: RaftDirStateSender,
     fatal: watch::Receiver<Option<FatalError>>,
-    to_fatal: watch::Sender<Option<FatalError>>,
-    metrics: Metrics,
+    fatal_tx: watch::Sender<Option<FatalError>>,
+    metrics: ConsensusMetrics,
     /// Whether the node is allowed to campaign once its startup vote delay has passed.
-    elect: Arc<watch::Sender<bool>>,
-    sits_out_until: Option<Instant>,
+    campaign_allowed: Arc<watch::Sender<bool>>,
+    vote_delay_until: Option<Instant>,
     /// Set once a shutdown was requested, so that openraft's exit is not reported as fatal.
     stopping: Arc<AtomicBool>,
 }
@@ -89,25 +92,25 @@ impl Consensus {
         config: ConsensusConfig,
         net: N,
         mut disk: D,
-    ) -> Result<(Self, RaftService), StartError> {
+    ) -> Result<(Self, RaftService), RaftStartError> {
         let raft_config = config
-            .raft()
-            .map_err(|error| StartError::Config(Box::new(error)))?;
-        let memory = Memory::open(&mut disk, &config.identity);
-        let memory = memory.map_err(|error| StartError::Log(std::io::Error::other(error)))?;
-        let folder = memory.state();
+            .to_openraft_config()
+            .map_err(|error| RaftStartError::Config(Box::new(error)))?;
+        let history = StartHistory::open(&mut disk, &config.identity);
+        let history = history.map_err(|error| RaftStartError::Log(std::io::Error::other(error)))?;
+        let raft_dir_state = history.state();
         let index = AcceptedIndex::default();
         let indexed = index.clone();
-        let on_indexed = Box::new(move |last| indexed.on_indexed(last));
-        let store = LogStore::open(disk, config.exec, on_indexed, config.metrics.clone())
-            .map_err(StartError::Log)?;
-        let machine = Machine::open(store.reader(), store.writer(), index.clone())
-            .map_err(StartError::Log)?;
-        let network = network(&config, net, &store, memory);
-        let folder = Arc::new(watch::Sender::new(folder));
+        let on_indexed = Box::new(move |last| indexed.on_records_written(last));
+        let store = LogStore::open(disk, config.writer_mode, on_indexed, config.metrics.clone())
+            .map_err(RaftStartError::Log)?;
+        let machine = StateMachine::open(store.reader(), store.writer(), index.clone())
+            .map_err(RaftStartError::Log)?;
+        let network = build_network(&config, net, &store, history);
+        let raft_dir_state = Arc::new(watch::Sender::new(raft_dir_state));
         Self::boxed_start(
             (config, raft_config),
-            (network, folder),
+            (network, raft_dir_state),
             store,
             (machine, index),
         )
@@ -118,24 +121,26 @@ impl Consensus {
     /// crate, instead of in every crate that supplies a disk and a network type.
     fn boxed_start(
         config: (ConsensusConfig, openraft::Config),
-        network: (Network, FolderWatch),
+        network: (RaftNetwork, RaftDirStateSender),
         store: LogStore,
-        machine: ((Machine, Published), AcceptedIndex),
-    ) -> BoxFuture<'static, Result<(Self, RaftService), StartError>> {
+        machine: ((StateMachine, AppliedWatches), AcceptedIndex),
+    ) -> BoxFuture<'static, Result<(Self, RaftService), RaftStartError>> {
         Box::pin(Self::start_raft(config, network, store, machine))
     }
 
     async fn start_raft(
         (config, raft_config): (ConsensusConfig, openraft::Config),
-        (network, folder): (Network, FolderWatch),
+        (network, raft_dir_state): (RaftNetwork, RaftDirStateSender),
         store: LogStore,
-        ((machine, published), index): ((Machine, Published), AcceptedIndex),
-    ) -> Result<(Self, RaftService), StartError> {
+        ((machine, published), index): ((StateMachine, AppliedWatches), AcceptedIndex),
+    ) -> Result<(Self, RaftService), RaftStartError> {
         let (reader, writer) = (store.reader(), store.writer());
         let timings = config.timings;
         let lease = network.lease.clone();
-        let sits_out_until = config.sit_out.map(|sit_out| Instant::now() + sit_out);
-        let (to_fatal, fatal) = watch::channel(None);
+        let vote_delay_until = config
+            .startup_vote_delay
+            .map(|delay| Instant::now() + delay);
+        let (fatal_tx, fatal) = watch::channel(None);
         let raft = Raft::new(
             config.identity.node.0,
             Arc::new(raft_config),
@@ -143,31 +148,31 @@ impl Consensus {
             store,
             machine,
         );
-        let raft = fatal_in_tasks(raft, to_fatal.clone())
+        let raft = with_fatal_panics(raft, fatal_tx.clone())
             .await
-            .map_err(|error| StartError::Raft(Box::new(error)))?;
-        let candidacy = Candidacy {
+            .map_err(|error| RaftStartError::Raft(Box::new(error)))?;
+        let candidacy = CandidateIdentity {
             node: config.identity.node,
             incarnation: config.identity.incarnation,
         };
-        let of_folder = Folder {
+        let monitor = RaftDirMonitor {
             raft: raft.clone(),
             network: network.clone(),
             peers: config.peers,
-            state: folder.clone(),
-            to_fatal: to_fatal.clone(),
+            state: raft_dir_state.clone(),
+            fatal_tx: fatal_tx.clone(),
         };
-        let elect = start_elections(candidacy, sits_out_until, of_folder);
+        let campaign_allowed = start_elections(candidacy, vote_delay_until, monitor);
         let stopping = Arc::new(AtomicBool::new(false));
-        let failed = writer.failed();
+        let failed = writer.failure();
         let view = observer::spawn(
             &raft,
             lease.clone(),
             failed,
-            to_fatal.clone(),
+            fatal_tx.clone(),
             stopping.clone(),
         );
-        let inner = Inner {
+        let inner = ConsensusInner {
             raft,
             candidacy,
             timings,
@@ -178,12 +183,12 @@ impl Consensus {
             log: reader,
             published,
             view,
-            folder,
+            raft_dir_state,
             fatal,
-            to_fatal,
+            fatal_tx,
             metrics: config.metrics,
-            elect,
-            sits_out_until,
+            campaign_allowed,
+            vote_delay_until,
             stopping,
         };
         let inner = Arc::new(inner);
@@ -194,18 +199,18 @@ impl Consensus {
         Ok((consensus, service))
     }
 
-    pub(crate) fn service(&self) -> Service {
-        Service {
+    pub(crate) fn service(&self) -> RaftPeerService {
+        RaftPeerService {
             raft: self.inner.raft.clone(),
             peers: self.inner.network.peers.clone(),
             log: self.inner.log.clone(),
             writer: self.inner.writer.clone(),
-            sits_out_until: self.inner.sits_out_until,
+            vote_delay_until: self.inner.vote_delay_until,
             candidacy: self.inner.candidacy,
             lease: self.inner.lease.clone(),
             boot_time: self.inner.network.boot_time.clone(),
-            folder: self.inner.folder.subscribe(),
-            to_fatal: self.inner.to_fatal.clone(),
+            raft_dir_state: self.inner.raft_dir_state.subscribe(),
+            fatal_tx: self.inner.fatal_tx.clone(),
         }
     }
 
@@ -225,8 +230,8 @@ impl Consensus {
     /// Subscribes to the log id of the last `SetPrimary` that took effect. The channel changes only
     /// when that id changes, and only after [`Self::applied_state`] reflects it.
     #[must_use]
-    pub fn set_primary(&self) -> watch::Receiver<Option<LogId>> {
-        self.inner.published.set_primary.clone()
+    pub fn last_set_primary(&self) -> watch::Receiver<Option<LogId>> {
+        self.inner.published.last_set_primary.clone()
     }
 
     #[must_use]
@@ -240,22 +245,22 @@ impl Consensus {
     }
 
     #[must_use]
-    pub fn lease(&self) -> Arc<Lease> {
+    pub fn lease(&self) -> Arc<LeaderLease> {
         self.inner.lease.clone()
     }
 
     /// Returns whether this node's Raft directory is intact or may be a stale copy. The node takes
     /// part in Raft only while it is intact.
     #[must_use]
-    pub fn folder(&self) -> FolderState {
-        *self.inner.folder.borrow()
+    pub fn raft_dir_state(&self) -> RaftDirState {
+        *self.inner.raft_dir_state.borrow()
     }
 
     /// Returns whether this node rejects the Raft messages of `node`, or vice versa, because of a
     /// failed identity check such as a stale Raft directory.
     #[must_use]
-    pub fn is_refused(&self, node: NodeId) -> bool {
-        self.inner.network.peers.is_refused(node)
+    pub fn is_peer_rejected(&self, node: NodeId) -> bool {
+        self.inner.network.peers.is_rejected(node)
     }
 
     /// Subscribes to fatal errors. Once the channel holds an error, the process must stop.
@@ -268,23 +273,23 @@ impl Consensus {
     /// its outcome.
     ///
     /// Proposals are appended in the order in which these futures complete. If the sender of the
-    /// outcome is dropped, the caller must treat that as [`ProposalFate::Unknown`].
+    /// outcome is dropped, the caller must treat that as [`ProposalOutcome::Unknown`].
     pub async fn propose(
         &self,
         leader: LeaderId,
         command: Command,
-    ) -> oneshot::Receiver<ProposalFate> {
-        let (answer, fate) = answer(&self.inner.metrics);
+    ) -> oneshot::Receiver<ProposalOutcome> {
+        let (responder, outcome) = new_responder(&self.inner.metrics);
         let write = self
             .inner
             .raft
             .write(EncodedCommand::new(command))
-            .responder(answer)
+            .responder(responder)
             .with_leader(raft_leader_id(leader));
         if let Err(error) = write.await {
             tracing::debug!(%error, "Raft has stopped; the outcome of the proposal is unknown");
         }
-        fate
+        outcome
     }
 
     /// Obtains a read index from the Raft leader: a log index that covers every entry committed
@@ -306,12 +311,19 @@ impl Consensus {
             metrics.membership_config.get_node(&leader.0).cloned()
         };
         let address = address.ok_or(BarrierError::NoLeader)?;
-        let link = self.inner.network.link(leader, &address, Line::Control);
+        let link = self
+            .inner
+            .network
+            .client_for(leader, &address, ConnectionKind::Control);
         match link.read_index(self.inner.timings.election_max * 2).await {
-            Ok(ReadIndexAnswer::At(index)) => Ok(index),
-            Ok(ReadIndexAnswer::NotLeader) => Err(BarrierError::NoLeader),
+            Ok(ReadIndexResult::Index(index)) => Ok(index),
+            Ok(ReadIndexResult::NotLeader) => Err(BarrierError::NoLeader),
             Err(status) => {
-                tracing::debug!(peer = %leader, %status, "failed to get a read index from the Raft leader");
+                tracing::debug!(
+                    peer = %leader,
+                    %status,
+                    "failed to get a read index from the Raft leader"
+                );
                 Err(BarrierError::NoLeader)
             }
         }
@@ -335,24 +347,24 @@ impl Consensus {
     ///
     /// # Errors
     /// Fails if Raft has stopped, or if this node is not the leader.
-    pub async fn transfer_leader(&self, to: NodeId) -> Result<(), ChangeError> {
+    pub async fn transfer_leader(&self, to: NodeId) -> Result<(), RaftRequestError> {
         let view = self.inner.view.borrow().clone();
         let Some(leader) = view.leader.filter(|_| view.is_leader) else {
             let leader = view.leader.map(|leader| leader.node);
-            return Err(ChangeError::NotLeader { leader });
+            return Err(RaftRequestError::NotLeader { leader });
         };
         if Rule::GateClosesBeforeTransfer.holds() {
-            self.inner.lease.close(leader);
+            self.inner.lease.revoke(leader);
         }
-        let asked = self.inner.raft.trigger().transfer_leader(to.0).await;
-        asked.map_err(|_| ChangeError::Stopped)
+        let result = self.inner.raft.trigger().transfer_leader(to.0).await;
+        result.map_err(|_| RaftRequestError::Stopped)
     }
 
     /// Returns whether this node is still in its startup vote delay, during which it neither votes
     /// nor accepts a leadership transfer.
     #[must_use]
-    pub fn sits_out(&self) -> bool {
-        let until = self.inner.sits_out_until;
+    pub fn is_in_vote_delay(&self) -> bool {
+        let until = self.inner.vote_delay_until;
         until.is_some_and(|until| Instant::now() < until)
     }
 
@@ -364,8 +376,8 @@ impl Consensus {
 
     /// Sets whether the node may campaign for leadership. The startup vote delay applies
     /// regardless.
-    pub fn set_elect(&self, enabled: bool) {
-        self.inner.elect.send_replace(enabled);
+    pub fn set_campaign_allowed(&self, enabled: bool) {
+        self.inner.campaign_allowed.send_replace(enabled);
     }
 
     /// Stops Raft, syncs the writes that were already requested, and releases the disk.
@@ -373,7 +385,7 @@ impl Consensus {
         self.inner.stopping.store(true, Ordering::Release);
         if let Err(error) = self.inner.raft.shutdown().await {
             tracing::warn!(%error, "failed to shut down Raft cleanly");
-        } else if let Err(error) = self.inner.network.peers.close().await {
+        } else if let Err(error) = self.inner.network.peers.persist_clean_shutdown().await {
             tracing::debug!(%error, "failed to record a clean shutdown in the Raft log");
         }
         self.inner.writer.close().await;
@@ -383,35 +395,40 @@ impl Consensus {
 /// Spawns the Raft directory monitor and the task that enables elections. Returns the switch that
 /// allows or forbids campaigning.
 fn start_elections(
-    candidacy: Candidacy,
-    sits_out_until: Option<Instant>,
-    folder: Folder,
+    candidacy: CandidateIdentity,
+    vote_delay_until: Option<Instant>,
+    monitor: RaftDirMonitor,
 ) -> Arc<watch::Sender<bool>> {
-    let elections = Elections {
+    let elections = ElectionController {
         candidacy,
-        raft: folder.raft.clone(),
-        network: folder.network.clone(),
-        peers: folder.peers.clone(),
-        sits_out_until,
-        folder: folder.state.subscribe(),
+        raft: monitor.raft.clone(),
+        network: monitor.network.clone(),
+        peers: monitor.peers.clone(),
+        vote_delay_until,
+        raft_dir_state: monitor.state.subscribe(),
     };
-    folder.spawn();
+    monitor.spawn();
     elections.spawn()
 }
 
-fn network<N: Net>(config: &ConsensusConfig, net: N, store: &LogStore, memory: Memory) -> Network {
-    let peers = Peers::new(config.identity, config.start_ids, store.writer(), memory);
+fn build_network<N: Net>(
+    config: &ConsensusConfig,
+    net: N,
+    store: &LogStore,
+    history: StartHistory,
+) -> RaftNetwork {
+    let peers = PeerVerifier::new(config.identity, config.start_ids, store.writer(), history);
     let lease_length = config.timings.election_max;
-    Network {
-        dialer: Arc::new(Dialer::new(
+    RaftNetwork {
+        dialer: Arc::new(PeerDialer::new(
             net.clone(),
-            config.dial.clone(),
-            config.secure.clone(),
+            config.endpoint_override.clone(),
+            config.secure_connector.clone(),
             lease_length,
         )),
         peers: Arc::new(peers),
-        lease: Arc::new(Lease::new(config.identity.node, lease_length)),
+        lease: Arc::new(LeaderLease::new(config.identity.node, lease_length)),
         boot_time: Arc::new(move || net.boot_time()),
-        patience: Arc::new(Patience::new(lease_length, CALL_MAX)),
+        timeouts: Arc::new(AdaptiveTimeouts::new(lease_length, CONTROL_TIMEOUT_MAX)),
     }
 }

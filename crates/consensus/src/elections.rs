@@ -12,63 +12,64 @@ use quorate_types::NodeId;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::candidacy::{Candidacy, OLD_COPY};
-use crate::folder_state::FolderState;
-use crate::machine::Raft;
-use crate::peer::Network;
+use crate::candidacy::{CandidateIdentity, STALE_SOLE_VOTER};
+use crate::peer::RaftNetwork;
+use crate::raft_dir_state::RaftDirState;
+use crate::state_machine::Raft;
 use crate::types::{RaftServerMetrics, TypeConfig};
 
 /// How long to wait for peers to report their last applied entry. A sole voter waits for this once,
 /// at startup.
-const ANSWER_MAX: Duration = Duration::from_secs(1);
+const PEER_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Task that enables openraft's elections only while this node may campaign.
-pub(crate) struct Elections {
-    pub(crate) candidacy: Candidacy,
+pub(crate) struct ElectionController {
+    pub(crate) candidacy: CandidateIdentity,
     pub(crate) raft: Raft,
-    pub(crate) network: Network,
+    pub(crate) network: RaftNetwork,
     pub(crate) peers: BTreeSet<NodeId>,
-    pub(crate) sits_out_until: Option<Instant>,
-    pub(crate) folder: watch::Receiver<FolderState>,
+    pub(crate) vote_delay_until: Option<Instant>,
+    pub(crate) raft_dir_state: watch::Receiver<RaftDirState>,
 }
 
-impl Elections {
+impl ElectionController {
     /// Spawns the task, and returns the switch with which the caller allows or forbids campaigning.
     ///
     /// Elections are enabled while the switch is on and the node is eligible, but never before the
     /// startup vote delay has passed. They start out disabled (see
     /// `ConsensusConfig::to_openraft_config`).
     pub(crate) fn spawn(self) -> Arc<watch::Sender<bool>> {
-        let (sender, wanted) = watch::channel(true);
+        let (sender, allowed) = watch::channel(true);
         tokio::spawn(async move {
             // An error only means that openraft has stopped.
-            let _ = self.run(wanted).await;
+            let _ = self.run(allowed).await;
         });
         Arc::new(sender)
     }
 
-    async fn run(self, mut wanted: watch::Receiver<bool>) -> Result<(), Fatal<TypeConfig>> {
-        let mut left_behind = false;
+    async fn run(self, mut allowed: watch::Receiver<bool>) -> Result<(), Fatal<TypeConfig>> {
+        let mut is_stale = false;
         // There is no delay on the first start of a Raft directory, which cannot be a stale copy.
-        if let Some(until) = self.sits_out_until {
+        if let Some(until) = self.vote_delay_until {
             tokio::time::sleep_until(until).await;
-            left_behind = self.is_left_behind().await?;
+            is_stale = self.is_stale_sole_voter().await?;
         }
         let (candidacy, mut server) = (self.candidacy, self.raft.server_metrics());
-        let mut folder = self.folder;
+        let mut raft_dir_state = self.raft_dir_state;
         loop {
-            let is_whole = *folder.borrow_and_update() == FolderState::Whole;
-            let is_wanted = *wanted.borrow_and_update() && is_whole;
+            let is_intact = *raft_dir_state.borrow_and_update() == RaftDirState::Intact;
+            let is_allowed = *allowed.borrow_and_update() && is_intact;
             // Runs inside openraft's core task, so no entry can be appended between the check and
             // the switch.
-            let switch = self.raft.clone();
-            let set = self.raft.external_request(move |state| {
-                let alone = candidacy.votes_alone(state.membership_state.effective());
-                let elects = is_wanted && candidacy.may_stand(state) && !(left_behind && alone);
-                switch.runtime_config().elect(elects);
+            let raft = self.raft.clone();
+            let request = self.raft.external_request(move |state| {
+                let is_sole_voter = candidacy.is_sole_voter(state.membership_state.effective());
+                let enable =
+                    is_allowed && candidacy.may_campaign(state) && !(is_stale && is_sole_voter);
+                raft.runtime_config().elect(enable);
             });
-            set.await?;
-            if !changed(&mut wanted, &mut server, &mut folder).await {
+            request.await?;
+            if !wait_for_change(&mut allowed, &mut server, &mut raft_dir_state).await {
                 return Ok(());
             }
         }
@@ -79,34 +80,37 @@ impl Elections {
     ///
     /// A sole voter can elect itself without contacting anyone. It would never learn that its Raft
     /// directory is a stale copy from before other voters were added, so it has to ask its peers.
-    async fn is_left_behind(&self) -> Result<bool, Fatal<TypeConfig>> {
+    async fn is_stale_sole_voter(&self) -> Result<bool, Fatal<TypeConfig>> {
         let candidacy = self.candidacy;
-        let look = self.raft.with_raft_state(move |state| {
-            let alone = candidacy.votes_alone(state.membership_state.effective());
-            alone.then(|| state.log_ids.last().map_or(0, |last| last.index))
+        let query = self.raft.with_raft_state(move |state| {
+            let is_sole_voter = candidacy.is_sole_voter(state.membership_state.effective());
+            is_sole_voter.then(|| state.log_ids.last().map_or(0, |last| last.index))
         });
-        let Some(last) = look.await? else {
+        let Some(last) = query.await? else {
             return Ok(false);
         };
-        let applied = self.network.applied_by(&self.peers, ANSWER_MAX).await;
-        let left_behind = applied.is_some_and(|applied| applied.index > last);
-        if left_behind {
-            tracing::error!("{OLD_COPY}");
+        let applied = self
+            .network
+            .max_applied(&self.peers, PEER_QUERY_TIMEOUT)
+            .await;
+        let is_stale = applied.is_some_and(|applied| applied.index > last);
+        if is_stale {
+            tracing::error!("{STALE_SOLE_VOTER}");
         }
-        Ok(left_behind)
+        Ok(is_stale)
     }
 }
 
 /// Waits until any input of the decision changes. Returns `false` if a sender was dropped.
-async fn changed(
-    wanted: &mut watch::Receiver<bool>,
+async fn wait_for_change(
+    allowed: &mut watch::Receiver<bool>,
     server: &mut WatchReceiverOf<TypeConfig, RaftServerMetrics>,
-    folder: &mut watch::Receiver<FolderState>,
+    raft_dir_state: &mut watch::Receiver<RaftDirState>,
 ) -> bool {
     tokio::select! {
         biased;
-        alive = wanted.changed() => alive.is_ok(),
+        alive = allowed.changed() => alive.is_ok(),
         alive = server.changed() => alive.is_ok(),
-        alive = folder.changed() => alive.is_ok(),
+        alive = raft_dir_state.changed() => alive.is_ok(),
     }
 }

@@ -6,7 +6,7 @@ use crate::types::TypeConfig;
 
 /// Error from starting a node's Raft instance.
 #[derive(Debug, thiserror::Error)]
-pub enum StartError {
+pub enum RaftStartError {
     #[error("invalid Raft timing configuration")]
     Config(#[source] Box<openraft::ConfigError>),
     #[error("failed to open the Raft log")]
@@ -17,7 +17,7 @@ pub enum StartError {
 
 /// Error from a request to Raft, such as a membership change or a leadership transfer.
 #[derive(Debug, thiserror::Error)]
-pub enum ChangeError {
+pub enum RaftRequestError {
     #[error("this node is not the Raft leader; {}", match leader {
         Some(leader) => format!("the leader is node {leader}"),
         None => "no leader is known".to_owned(),
@@ -28,7 +28,7 @@ pub enum ChangeError {
     #[error("another membership change is in progress")]
     InProgress,
     #[error("Raft rejected the request: {0}")]
-    Refused(String),
+    Rejected(String),
     #[error("Raft has stopped")]
     Stopped,
 }

@@ -5,15 +5,15 @@ use std::sync::Arc;
 /// The reason why the Raft log can no longer be written. The process must stop, because it is
 /// unknown which writes are durable.
 #[derive(Clone, Debug, thiserror::Error)]
-pub enum WriteError {
+pub enum LogWriteError {
     #[error("failed to write the Raft log")]
     Disk(#[source] Arc<quorate_storage::Error>),
     #[error("the Raft log is closed")]
     Closed,
 }
 
-impl From<WriteError> for std::io::Error {
-    fn from(error: WriteError) -> Self {
+impl From<LogWriteError> for std::io::Error {
+    fn from(error: LogWriteError) -> Self {
         Self::other(error)
     }
 }
@@ -22,7 +22,7 @@ impl From<WriteError> for std::io::Error {
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum FatalError {
     #[error(transparent)]
-    Log(#[from] WriteError),
+    Log(#[from] LogWriteError),
     #[error("Raft has stopped: {0}")]
     Raft(String),
     /// The Raft directory is, or may be, a stale copy. The cluster continues without this node,
@@ -31,5 +31,5 @@ pub enum FatalError {
         "the Raft directory is, or may be, a stale copy and cannot be used; the cluster continues \
          without this node until it rejoins with a new directory"
     )]
-    OldFolder,
+    StaleRaftDir,
 }

@@ -12,37 +12,37 @@ use quorate_types::{LeaderId, NodeId};
 
 /// The fraction (numerator, denominator) of the maximum election timeout that the leader uses as
 /// its lease. The rest is a margin for clock drift.
-const LEASE_PARTS: (u32, u32) = (4, 5);
+const LEASE_FRACTION: (u32, u32) = (4, 5);
 
 /// The Raft leader's lease. By responding to a heartbeat, a follower promises not to elect another
 /// leader for a while; the lease is valid while a quorum is bound by that promise.
 #[derive(Debug)]
-pub struct Lease {
-    own: NodeId,
-    length: Duration,
-    state: Mutex<State>,
+pub struct LeaderLease {
+    own_id: NodeId,
+    duration: Duration,
+    state: Mutex<LeaseState>,
 }
 
 #[derive(Debug, Default)]
-struct State {
-    /// The leader id (term and node) that `stamps` belongs to, or `None` while this node is not the
+struct LeaseState {
+    /// The leader id (term and node) that `send_times` belongs to, or `None` while this node is not the
     /// leader.
     leader: Option<LeaderId>,
     /// The newest leader id whose lease was revoked. Neither it nor an older one ever gets a lease
     /// again.
-    closed: Option<LeaderId>,
+    revoked: Option<LeaderId>,
     /// For each follower, the send time of the newest heartbeat that it acknowledged. The time is
     /// taken just before sending.
-    stamps: BTreeMap<NodeId, Duration>,
+    send_times: BTreeMap<NodeId, Duration>,
     /// The voter sets: one, or two during a membership change. The lease needs a quorum of each.
-    configs: Vec<BTreeSet<NodeId>>,
+    voter_sets: Vec<BTreeSet<NodeId>>,
 }
 
-impl Lease {
-    pub(crate) fn new(own: NodeId, election_timeout_max: Duration) -> Self {
+impl LeaderLease {
+    pub(crate) fn new(own_id: NodeId, election_timeout_max: Duration) -> Self {
         Self {
-            own,
-            length: election_timeout_max * LEASE_PARTS.0 / LEASE_PARTS.1,
+            own_id,
+            duration: election_timeout_max * LEASE_FRACTION.0 / LEASE_FRACTION.1,
             state: Mutex::default(),
         }
     }
@@ -65,31 +65,33 @@ impl Lease {
     #[must_use]
     pub fn valid_until(&self, leader: LeaderId, now: Duration) -> Option<Duration> {
         let state = self.state();
-        if state.leader != Some(leader) || state.closed >= Some(leader) || state.configs.is_empty()
+        if state.leader != Some(leader)
+            || state.revoked >= Some(leader)
+            || state.voter_sets.is_empty()
         {
             return None;
         }
         state
-            .configs
+            .voter_sets
             .iter()
-            .map(|voters| state.quorum_stamp(voters, self.own, now))
+            .map(|voters| state.quorum_send_time(voters, self.own_id, now))
             .min()
             .flatten()
-            .map(|stamp| stamp + self.length)
+            .map(|sent_at| sent_at + self.duration)
     }
 
     /// Returns, for each follower, the send time of the newest heartbeat that it acknowledged in
     /// this leader's term.
     #[must_use]
-    pub fn answered(&self) -> BTreeMap<NodeId, Duration> {
-        self.state().stamps.clone()
+    pub fn acked_heartbeats(&self) -> BTreeMap<NodeId, Duration> {
+        self.state().send_times.clone()
     }
 
     /// Permanently revokes the lease of `leader`. This must precede a leadership transfer, which
     /// lets followers vote immediately.
-    pub(crate) fn close(&self, leader: LeaderId) {
+    pub(crate) fn revoke(&self, leader: LeaderId) {
         let mut state = self.state();
-        state.closed = state.closed.max(Some(leader));
+        state.revoked = state.revoked.max(Some(leader));
     }
 
     /// Sets the leader id under which this node leads, or `None` if it is not the leader. A change
@@ -98,48 +100,48 @@ impl Lease {
         let mut state = self.state();
         if state.leader != leader {
             state.leader = leader;
-            state.stamps.clear();
+            state.send_times.clear();
         }
     }
 
-    pub(crate) fn set_voters(&self, configs: Vec<BTreeSet<NodeId>>) {
-        self.state().configs = configs;
+    pub(crate) fn set_voters(&self, voter_sets: Vec<BTreeSet<NodeId>>) {
+        self.state().voter_sets = voter_sets;
     }
 
     /// Records that `peer` acknowledged a heartbeat of `leader` that was sent no earlier than
-    /// `stamp`.
-    pub(crate) fn record(&self, leader: LeaderId, peer: NodeId, stamp: Duration) {
+    /// `sent_at`.
+    pub(crate) fn record_ack(&self, leader: LeaderId, peer: NodeId, sent_at: Duration) {
         let mut state = self.state();
         if state.leader == Some(leader) {
-            let newest = state.stamps.entry(peer).or_default();
-            *newest = stamp.max(*newest);
+            let newest = state.send_times.entry(peer).or_default();
+            *newest = sent_at.max(*newest);
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, LeaseState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl State {
+impl LeaseState {
     /// Returns the latest time such that a quorum of `voters` has acknowledged a heartbeat sent at
     /// or after it. This node, if it is a voter, counts as `now`.
-    fn quorum_stamp(
+    fn quorum_send_time(
         &self,
         voters: &BTreeSet<NodeId>,
-        own: NodeId,
+        own_id: NodeId,
         now: Duration,
     ) -> Option<Duration> {
-        let mut stamps: Vec<Duration> = voters
+        let mut send_times: Vec<Duration> = voters
             .iter()
-            .filter_map(|voter| match *voter == own {
+            .filter_map(|voter| match *voter == own_id {
                 true => Some(now),
                 // A send time in the future means that the clock jumped, so it proves nothing.
-                false => self.stamps.get(voter).copied().filter(|at| *at <= now),
+                false => self.send_times.get(voter).copied().filter(|at| *at <= now),
             })
             .collect();
-        stamps.sort_unstable_by(|a, b| b.cmp(a));
-        stamps.get(voters.len() / 2).copied()
+        send_times.sort_unstable_by(|a, b| b.cmp(a));
+        send_times.get(voters.len() / 2).copied()
     }
 }
 
@@ -161,56 +163,56 @@ mod tests {
         ids.into_iter().map(NodeId).collect()
     }
 
-    fn lease(configs: Vec<BTreeSet<NodeId>>) -> Lease {
-        let lease = Lease::new(NodeId(1), ms(300));
+    fn lease(voter_sets: Vec<BTreeSet<NodeId>>) -> LeaderLease {
+        let lease = LeaderLease::new(NodeId(1), ms(300));
         lease.set_leader(Some(LEADER));
-        lease.set_voters(configs);
+        lease.set_voters(voter_sets);
         lease
     }
 
     /// Covers threat R21: the lease must count from when a heartbeat was sent, not from its
     /// response.
     #[test]
-    fn the_lease_ends_four_fifths_after_the_request_that_a_quorum_answered_was_sent() {
+    fn lease_counts_from_heartbeat_send_time() {
         let lease = lease(vec![voters(1..=3)]);
         assert!(!lease.is_valid(LEADER, ms(1000)));
-        lease.record(LEADER, NodeId(2), ms(1000));
+        lease.record_ack(LEADER, NodeId(2), ms(1000));
         assert!(lease.is_valid(LEADER, ms(1239)));
         assert!(!lease.is_valid(LEADER, ms(1240)));
-        lease.record(LEADER, NodeId(3), ms(1100));
+        lease.record_ack(LEADER, NodeId(3), ms(1100));
         assert_eq!(lease.valid_until(LEADER, ms(1110)), Some(ms(1340)));
     }
 
     #[test]
-    fn five_voters_need_two_followers_and_the_older_stamp_of_them_counts() {
+    fn five_voters_use_older_of_two_follower_acks() {
         let lease = lease(vec![voters(1..=5)]);
-        lease.record(LEADER, NodeId(2), ms(1000));
+        lease.record_ack(LEADER, NodeId(2), ms(1000));
         assert!(!lease.is_valid(LEADER, ms(1001)));
-        lease.record(LEADER, NodeId(3), ms(900));
+        lease.record_ack(LEADER, NodeId(3), ms(900));
         assert_eq!(lease.valid_until(LEADER, ms(1001)), Some(ms(1140)));
     }
 
     #[test]
-    fn while_voters_change_a_quorum_of_both_sets_is_needed() {
+    fn joint_config_needs_quorum_of_both_sets() {
         let lease = lease(vec![voters(1..=3), voters([1, 4, 5])]);
-        lease.record(LEADER, NodeId(2), ms(1000));
-        lease.record(LEADER, NodeId(3), ms(1000));
+        lease.record_ack(LEADER, NodeId(2), ms(1000));
+        lease.record_ack(LEADER, NodeId(3), ms(1000));
         assert!(!lease.is_valid(LEADER, ms(1001)));
-        lease.record(LEADER, NodeId(5), ms(950));
+        lease.record_ack(LEADER, NodeId(5), ms(950));
         assert_eq!(lease.valid_until(LEADER, ms(1001)), Some(ms(1190)));
     }
 
     #[test]
-    fn stamps_of_another_leadership_and_of_the_future_count_nothing() {
+    fn ignores_acks_from_other_term_or_future() {
         let lease = lease(vec![voters(1..=3)]);
-        lease.record(LEADER, NodeId(2), ms(2000));
+        lease.record_ack(LEADER, NodeId(2), ms(2000));
         assert!(!lease.is_valid(LEADER, ms(1000)));
         let next = LeaderId {
             term: Term(4),
             ..LEADER
         };
         lease.set_leader(Some(next));
-        lease.record(LEADER, NodeId(2), ms(2000));
+        lease.record_ack(LEADER, NodeId(2), ms(2000));
         assert!(!lease.is_valid(LEADER, ms(2000)));
         assert!(!lease.is_valid(next, ms(2000)));
     }
@@ -218,10 +220,10 @@ mod tests {
     /// Covers threat A18: a leadership transfer must not elect a new leader within the old leader's
     /// lease.
     #[test]
-    fn a_closed_leadership_never_gets_a_lease_again() {
+    fn revoked_lease_is_never_renewed() {
         let lease = lease(vec![voters([1])]);
         assert!(lease.is_valid(LEADER, ms(1)));
-        lease.close(LEADER);
+        lease.revoke(LEADER);
         lease.set_leader(None);
         lease.set_leader(Some(LEADER));
         assert!(!lease.is_valid(LEADER, ms(2)));
@@ -234,10 +236,10 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_that_is_no_voter_does_not_count_itself() {
+    fn non_voting_leader_does_not_count_itself() {
         let lease = lease(vec![voters([2])]);
         assert!(!lease.is_valid(LEADER, ms(5)));
-        lease.record(LEADER, NodeId(2), ms(4));
+        lease.record_ack(LEADER, NodeId(2), ms(4));
         assert!(lease.is_valid(LEADER, ms(5)));
     }
 }

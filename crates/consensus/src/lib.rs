@@ -33,36 +33,39 @@ mod consensus;
 mod elections;
 mod error;
 mod fatal;
-mod folder;
-mod folder_state;
 mod lease;
 mod log;
-#[cfg(test)]
-mod lone;
-mod machine;
 mod metrics;
 mod observer;
 mod panics;
 mod peer;
 mod propose;
+mod raft_dir_monitor;
+mod raft_dir_state;
 mod recover;
 mod runtime;
+#[cfg(test)]
+mod single_node;
 mod snapshot;
+mod state_machine;
 mod types;
 mod view;
 
 pub use accepted_log::AcceptedLog;
-pub use config::{ConsensusConfig, Timings};
-pub use consensus::{Consensus, DiskUse, RaftService};
-pub use error::{ChangeError, StartError};
-pub use fatal::{FatalError, WriteError};
-pub use folder_state::FolderState;
-pub use lease::Lease;
-pub use log::{Exec, LogMarks, MarkSpacing};
-pub use machine::AppliedState;
-pub use metrics::{LOG_APPLIED, LOG_COMMITTED, LOG_GROUP, LOG_SYNC, LOG_SYNCED, Metrics};
-pub use peer::{Dial, Identity, START_IDS, SecureConnect, Service, StartIds, grpc_server};
-pub use quorate_types::{ProposalFate, ReadError};
-pub use recover::{RecoverError, SoleVoter, sole_voter};
-pub use runtime::{seed_thread, write_aside};
+pub use config::{ConsensusConfig, RaftTimings};
+pub use consensus::{Consensus, LogDiskUsage, RaftService};
+pub use error::{RaftRequestError, RaftStartError};
+pub use fatal::{FatalError, LogWriteError};
+pub use lease::LeaderLease;
+pub use log::{LogSizeHistory, SampleSpacing, WriterMode};
+pub use metrics::{ConsensusMetrics, LOG_APPLIED, LOG_COMMITTED, LOG_GROUP, LOG_SYNC, LOG_SYNCED};
+pub use peer::{
+    EndpointOverride, RaftIdentity, RaftPeerService, START_HISTORY_LEN, SecureConnector, StartIds,
+    grpc_server,
+};
+pub use quorate_types::{LogReadError, ProposalOutcome};
+pub use raft_dir_state::RaftDirState;
+pub use recover::{RecoverError, SoleVoterPlan, plan_sole_voter};
+pub use runtime::{seed_thread, write_in_background};
+pub use state_machine::AppliedState;
 pub use view::{RaftState, RaftView};

@@ -4,8 +4,8 @@
 //! machine can read them immediately. A single writer then writes and syncs them to disk in
 //! batches.
 
-mod marks;
 mod reader;
+mod size_history;
 mod store;
 mod tail;
 mod writer;
@@ -14,11 +14,11 @@ use std::sync::Arc;
 
 use quorate_storage::LogRead;
 
-pub use marks::{LogMarks, MarkSpacing};
 pub(crate) use reader::LogReader;
+pub use size_history::{LogSizeHistory, SampleSpacing};
 pub(crate) use store::LogStore;
-pub use writer::Exec;
-pub(crate) use writer::{Done, Writer};
+pub use writer::WriterMode;
+pub(crate) use writer::{LogWriter, WriteCompletion};
 
 /// Type-erased reader of the log's disk, so that code above the log is not generic over the disk
 /// type.

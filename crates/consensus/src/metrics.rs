@@ -21,10 +21,10 @@ pub const LOG_GROUP: &str = "quorate_log_group_requests";
 
 /// The histograms of one node's Raft log. Clones share the same histograms.
 #[derive(Clone, Debug)]
-pub struct Metrics(Arc<Histograms>);
+pub struct ConsensusMetrics(Arc<LogHistograms>);
 
 #[derive(Debug)]
-struct Histograms {
+struct LogHistograms {
     synced: Histogram,
     committed: Histogram,
     applied: Histogram,
@@ -32,12 +32,12 @@ struct Histograms {
     group: Histogram,
 }
 
-impl Default for Metrics {
+impl Default for ConsensusMetrics {
     fn default() -> Self {
         // Buckets from 50 us (a sync on a fast disk) to 0.8 s (an outage, from a client's point of
         // view).
         let seconds = || Histogram::new(exponential_buckets(50e-6, 2.0, 15));
-        Self(Arc::new(Histograms {
+        Self(Arc::new(LogHistograms {
             synced: seconds(),
             committed: seconds(),
             applied: seconds(),
@@ -47,7 +47,7 @@ impl Default for Metrics {
     }
 }
 
-impl Metrics {
+impl ConsensusMetrics {
     /// Adds the histograms to `registry`, which appends the unit to the names of the latency
     /// metrics.
     pub fn register(&self, registry: &mut Registry) {
@@ -57,32 +57,48 @@ impl Metrics {
                 "Time from appending a Raft log entry until it is synced to this node's disk",
                 &self.0.synced,
             ),
-            (LOG_COMMITTED, "Time from proposing a Raft log entry on this node until a quorum has \
-                 committed it", &self.0.committed),
-            (LOG_APPLIED, "Time from proposing a Raft log entry on this node until this node has \
-                 applied it", &self.0.applied),
-            (LOG_SYNC, "Duration of one batched write and sync of the Raft log", &self.0.sync),
+            (
+                LOG_COMMITTED,
+                "Time from proposing a Raft log entry on this node until a quorum has \
+                 committed it",
+                &self.0.committed,
+            ),
+            (
+                LOG_APPLIED,
+                "Time from proposing a Raft log entry on this node until this node has \
+                 applied it",
+                &self.0.applied,
+            ),
+            (
+                LOG_SYNC,
+                "Duration of one batched write and sync of the Raft log",
+                &self.0.sync,
+            ),
         ];
         for (name, help, histogram) in timings {
             registry.register_with_unit(name, help, Unit::Seconds, histogram.clone());
         }
-        registry.register(LOG_GROUP, "Number of Raft log write requests made durable by one sync", self.0.group.clone());
+        registry.register(
+            LOG_GROUP,
+            "Number of Raft log write requests made durable by one sync",
+            self.0.group.clone(),
+        );
     }
 
-    pub(crate) fn on_synced(&self, after: Duration) {
-        self.0.synced.observe(after.as_secs_f64());
+    pub(crate) fn on_synced(&self, latency: Duration) {
+        self.0.synced.observe(latency.as_secs_f64());
     }
 
-    pub(crate) fn on_committed(&self, after: Duration) {
-        self.0.committed.observe(after.as_secs_f64());
+    pub(crate) fn on_committed(&self, latency: Duration) {
+        self.0.committed.observe(latency.as_secs_f64());
     }
 
-    pub(crate) fn on_applied(&self, after: Duration) {
-        self.0.applied.observe(after.as_secs_f64());
+    pub(crate) fn on_applied(&self, latency: Duration) {
+        self.0.applied.observe(latency.as_secs_f64());
     }
 
-    pub(crate) fn on_group(&self, requests: usize, took: Duration) {
-        self.0.sync.observe(took.as_secs_f64());
+    pub(crate) fn on_group(&self, requests: usize, duration: Duration) {
+        self.0.sync.observe(duration.as_secs_f64());
         self.0.group.observe(requests as f64);
     }
 }

@@ -10,35 +10,35 @@ use tokio::sync::watch;
 
 use crate::fatal::FatalError;
 
-type ToFatal = watch::Sender<Option<FatalError>>;
+type FatalErrorSender = watch::Sender<Option<FatalError>>;
 
 tokio::task_local! {
     /// The fatal error channel of the node that the current task belongs to.
-    static TO_FATAL: ToFatal;
+    static FATAL_TX: FatalErrorSender;
 }
 
 /// Wraps `future` so that a panic is fatal in every openraft task that it spawns, directly or
 /// indirectly.
-pub(crate) fn fatal_in_tasks<F: Future>(
+pub(crate) fn with_fatal_panics<F: Future>(
     future: F,
-    to_fatal: ToFatal,
+    fatal_tx: FatalErrorSender,
 ) -> impl Future<Output = F::Output> + use<F> {
-    TO_FATAL.scope(to_fatal, future)
+    FATAL_TX.scope(fatal_tx, future)
 }
 
 /// Wraps a task that is about to be spawned, so that its panic is reported on the spawning task's
 /// fatal error channel, if it has one.
-pub(crate) fn guarded<F: Future>(task: F) -> impl Future<Output = F::Output> + use<F> {
-    let to_fatal = TO_FATAL.try_with(Clone::clone);
+pub(crate) fn report_panics<F: Future>(task: F) -> impl Future<Output = F::Output> + use<F> {
+    let fatal_tx = FATAL_TX.try_with(Clone::clone);
     async move {
-        let Ok(to_fatal) = to_fatal else {
+        let Ok(fatal_tx) = fatal_tx else {
             return task.await;
         };
-        let task = fatal_in_tasks(task, to_fatal.clone());
-        let ended = AssertUnwindSafe(task).catch_unwind().await;
-        ended.unwrap_or_else(|panic| {
-            let why = "an openraft task panicked".to_owned();
-            tell(&to_fatal, FatalError::Raft(why));
+        let task = with_fatal_panics(task, fatal_tx.clone());
+        let result = AssertUnwindSafe(task).catch_unwind().await;
+        result.unwrap_or_else(|panic| {
+            let reason = "an openraft task panicked".to_owned();
+            report_fatal(&fatal_tx, FatalError::Raft(reason));
             resume_unwind(panic)
         })
     }
@@ -46,10 +46,10 @@ pub(crate) fn guarded<F: Future>(task: F) -> impl Future<Output = F::Output> + u
 
 /// Reports a fatal error. Only the first one is kept, because later errors are usually its
 /// consequences.
-pub(crate) fn tell(to_fatal: &ToFatal, why: FatalError) {
-    to_fatal.send_if_modified(|told| {
-        let is_first = told.is_none();
-        told.get_or_insert(why);
+pub(crate) fn report_fatal(fatal_tx: &FatalErrorSender, error: FatalError) {
+    fatal_tx.send_if_modified(|reported| {
+        let is_first = reported.is_none();
+        reported.get_or_insert(error);
         is_first
     });
 }
@@ -60,16 +60,18 @@ mod tests {
 
     use tokio::time::timeout;
 
-    use crate::lone::lone_leader;
+    use crate::single_node::start_single_node;
 
     #[tokio::test]
-    async fn a_panic_of_the_state_machine_is_fatal_though_nothing_is_written() {
-        let consensus = lone_leader().await;
+    async fn state_machine_panic_is_fatal_when_idle() {
+        let consensus = start_single_node().await;
         let raft = consensus.service().raft;
-        let panics = raft.external_state_machine_request(|_| Box::pin(async { panic!("panic injected by the test") }));
+        let panics = raft.external_state_machine_request(|_| {
+            Box::pin(async { panic!("panic injected by the test") })
+        });
         panics.await.unwrap();
         let mut fatal = consensus.fatal();
-        let told = timeout(Duration::from_secs(5), fatal.wait_for(Option::is_some)).await;
-        assert!(told.expect("the panic is reported as fatal").is_ok());
+        let reported = timeout(Duration::from_secs(5), fatal.wait_for(Option::is_some)).await;
+        assert!(reported.expect("the panic is reported as fatal").is_ok());
     }
 }

@@ -4,24 +4,24 @@
 //! openraft. Both sides first verify the peer's identity, so that a node of another cluster, or one
 //! with a wiped or restored Raft directory, never counts toward a quorum (protocol 3.7).
 
+mod adaptive_timeout;
 mod client;
 mod dialer;
 mod identity;
-mod own_folder;
-mod patience;
 mod piggyback;
+mod raft_dir_checks;
 mod server;
-mod starts;
+mod start_history;
 
-pub(crate) use client::{Network, ReadIndexAnswer};
-pub use dialer::{Dial, SecureConnect, grpc_server};
-pub(crate) use dialer::{Dialer, Line, MESSAGE_BYTES_MAX};
-pub use identity::Identity;
-pub(crate) use identity::Peers;
-pub(crate) use patience::Patience;
-pub use server::Service;
-pub(crate) use starts::Memory;
-pub use starts::{START_IDS, StartIds};
+pub(crate) use adaptive_timeout::AdaptiveTimeouts;
+pub(crate) use client::{RaftNetwork, ReadIndexResult};
+pub(crate) use dialer::{ConnectionKind, MESSAGE_BYTES_MAX, PeerDialer};
+pub use dialer::{EndpointOverride, SecureConnector, grpc_server};
+pub(crate) use identity::PeerVerifier;
+pub use identity::RaftIdentity;
+pub use server::RaftPeerService;
+pub(crate) use start_history::StartHistory;
+pub use start_history::{START_HISTORY_LEN, StartIds};
 
 use openraft::raft::AppendEntriesRequest;
 
@@ -34,7 +34,7 @@ use crate::types::{RaftLeaderId, RaftLogId, TypeConfig};
 /// more if its backoff after an error is interrupted. If a new leader has replaced the end of the
 /// log by then, the new leader's entries would be sent under the old leader's vote, after an entry
 /// that they do not follow. A follower that only knows the old leader would append them.
-fn is_of_one_log(request: &AppendEntriesRequest<TypeConfig>) -> bool {
+fn is_consistent_append(request: &AppendEntriesRequest<TypeConfig>) -> bool {
     let leader: RaftLeaderId = *request.vote.leader_id();
     let ids = request.entries.iter().map(|entry| entry.log_id);
     let mut before: Option<RaftLogId> = request.prev_log_id;
@@ -80,15 +80,15 @@ mod tests {
     }
 
     #[test]
-    fn entries_of_another_leader_do_not_go_out_in_the_name_of_an_old_one() {
-        let one_log = [
+    fn detects_entries_mixed_from_two_leaders() {
+        let consistent = [
             request(3, None, &[]),
             request(3, None, &[(0, 0), (1, 1), (3, 2)]),
             request(3, Some((1, 171)), &[]),
             request(3, Some((1, 171)), &[(1, 172), (3, 173)]),
         ];
-        assert!(one_log.iter().all(is_of_one_log));
-        let of_two = [
+        assert!(consistent.iter().all(is_consistent_append));
+        let mixed = [
             // Entries from a new leader's log, with a later term than the sender's.
             request(1, Some((1, 172)), &[(2, 173)]),
             request(1, Some((1, 172)), &[(1, 173), (2, 174)]),
@@ -99,8 +99,8 @@ mod tests {
             request(2, Some((2, 172)), &[(2, 174)]),
             request(2, Some((2, 172)), &[(2, 172)]),
         ];
-        for request in &of_two {
-            assert!(!is_of_one_log(request), "{request}");
+        for request in &mixed {
+            assert!(!is_consistent_append(request), "{request}");
         }
     }
 }

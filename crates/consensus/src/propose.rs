@@ -2,58 +2,58 @@
 //! 3.5).
 
 use openraft::alias;
-use quorate_types::{LogIndex, ProposalFate};
+use quorate_types::{LogIndex, ProposalOutcome};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use crate::metrics::Metrics;
-use crate::types::{Answer, TypeConfig};
+use crate::metrics::ConsensusMetrics;
+use crate::types::{ProposalResponder, TypeConfig};
 
 type WriteResult = openraft::raft::ClientWriteResult<TypeConfig>;
 
 /// Creates the openraft responder for one proposal, and the channel on which its outcome arrives.
-pub(crate) fn answer(
-    metrics: &Metrics,
+pub(crate) fn new_responder(
+    metrics: &ConsensusMetrics,
 ) -> (
     alias::WriteResponderOf<TypeConfig>,
-    oneshot::Receiver<ProposalFate>,
+    oneshot::Receiver<ProposalOutcome>,
 ) {
     let (sender, receiver) = oneshot::channel();
     let start = Instant::now();
     let on_applied = metrics.clone();
     let complete = move |result: WriteResult| {
-        let fate = fate(result);
-        if matches!(fate, ProposalFate::Applied { .. }) {
+        let outcome = to_proposal_outcome(result);
+        if matches!(outcome, ProposalOutcome::Applied { .. }) {
             on_applied.on_applied(start.elapsed());
         }
         // Ignore a proposer that has stopped waiting: it has already ended its epoch.
-        let _ = sender.send(fate);
+        let _ = sender.send(outcome);
     };
-    let answer = Answer {
+    let responder = ProposalResponder {
         complete: Box::new(complete),
         metrics: metrics.clone(),
         start,
     };
-    (answer, receiver)
+    (responder, receiver)
 }
 
-fn fate(result: WriteResult) -> ProposalFate {
+fn to_proposal_outcome(result: WriteResult) -> ProposalOutcome {
     use openraft::errors::ClientWriteError as Error;
     match result {
         Ok(response) => match response.data.0 {
-            Some(outcome) => ProposalFate::Applied {
+            Some(outcome) => ProposalOutcome::Applied {
                 index: LogIndex(response.log_id.index),
                 outcome,
             },
-            None => ProposalFate::Unknown,
+            None => ProposalOutcome::Unknown,
         },
         // openraft returns this error only before appending (no leader, a different leader, or no
         // lease), so the entry is certainly not in any log.
-        Err(Error::ForwardToLeader(_)) => ProposalFate::Refused,
+        Err(Error::ForwardToLeader(_)) => ProposalOutcome::Refused,
         Err(
             Error::LogEntryDiscarded(_)
             | Error::ChangeMembershipError(_)
             | Error::PreconditionFailed(_),
-        ) => ProposalFate::Unknown,
+        ) => ProposalOutcome::Unknown,
     }
 }

@@ -7,7 +7,7 @@ use quorate_storage::{LogRead, MetaKey, Record, Write};
 use quorate_types::{Command, LogId, LogIndex, Member, Members, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::apply::{Snapshot, State};
+use crate::apply::{ReplicatedState, Snapshot};
 use crate::codec;
 use crate::snapshot;
 use crate::types::{
@@ -24,7 +24,7 @@ pub enum RecoverError {
     #[error("failed to read the Raft log")]
     Disk(#[from] quorate_storage::Error),
     #[error("the Raft log is corrupt")]
-    Damaged(#[source] Box<dyn std::error::Error + Send + Sync>),
+    Corrupt(#[source] Box<dyn std::error::Error + Send + Sync>),
     #[error("the Raft directory contains no log, so there is nothing to recover")]
     Empty,
 }
@@ -32,7 +32,7 @@ pub enum RecoverError {
 /// A summary of a surviving node's log, and the disk writes that make the node the only voter of a
 /// new cluster.
 #[derive(Debug)]
-pub struct SoleVoter {
+pub struct SoleVoterPlan {
     /// The last entry in the surviving node's log.
     pub last: LogId,
     /// The last entry that the node knew to be committed. Later entries may never have been
@@ -44,8 +44,8 @@ pub struct SoleVoter {
     pub writes: Vec<Write>,
 }
 
-fn damaged(error: impl std::error::Error + Send + Sync + 'static) -> RecoverError {
-    RecoverError::Damaged(Box::new(error))
+fn corrupt(error: impl std::error::Error + Send + Sync + 'static) -> RecoverError {
+    RecoverError::Corrupt(Box::new(error))
 }
 
 /// Computes the writes that make `node`, described by `member`, the only voter and the only member.
@@ -58,26 +58,26 @@ fn damaged(error: impl std::error::Error + Send + Sync + 'static) -> RecoverErro
 ///
 /// # Errors
 /// Fails if there is no log, or if it cannot be read.
-pub fn sole_voter(
+pub fn plan_sole_voter(
     disk: &impl LogRead,
     node: NodeId,
     member: &Member,
-) -> Result<SoleVoter, RecoverError> {
+) -> Result<SoleVoterPlan, RecoverError> {
     let id = |key| -> Result<Option<RaftLogId>, RecoverError> {
         let bytes = disk.meta(key)?;
         bytes
             .map(codec::log_id_from_bytes)
             .transpose()
-            .map_err(damaged)
+            .map_err(corrupt)
     };
     let vote = disk.meta(MetaKey::Vote)?;
     let vote = vote.map(codec::vote_from_bytes).transpose();
-    let voted = vote.map_err(damaged)?.map_or(0, |vote| vote.leader_id.term);
+    let voted_term = vote.map_err(corrupt)?.map_or(0, |vote| vote.leader_id.term);
     let last = last_entry(disk)?
         .max(id(MetaKey::Purged)?)
         .ok_or(RecoverError::Empty)?;
     let leader_id = RaftLeaderId {
-        term: voted.max(last.leader_id.term) + 1,
+        term: voted_term.max(last.leader_id.term) + 1,
         node_id: node.0,
     };
     let address = NodeAddress {
@@ -86,7 +86,7 @@ pub fn sole_voter(
     };
     let voters = vec![BTreeSet::from([node.0])];
     let nodes = BTreeMap::from([(node.0, address)]);
-    let membership = RaftMembership::new(voters, nodes).map_err(damaged)?;
+    let membership = RaftMembership::new(voters, nodes).map_err(corrupt)?;
     let members = Members::from([(node, member.clone())]);
     let payloads = [
         EntryPayload::Membership(membership),
@@ -103,7 +103,7 @@ pub fn sole_voter(
         leader_id,
         committed: true,
     };
-    let (accepted, applied) = accepted(disk, LogIndex(last.index))?;
+    let (accepted, applied) = count_accepted(disk, LogIndex(last.index))?;
     // The commit position is only written lazily, so the snapshot may be ahead of it.
     let committed = id(MetaKey::Committed)?
         .into_iter()
@@ -121,7 +121,7 @@ pub fn sole_voter(
         let write = Write::SetMeta(MetaKey::Committed, codec::log_id_to_bytes(last));
         writes.push(write);
     }
-    Ok(SoleVoter {
+    Ok(SoleVoterPlan {
         last: log_id(last),
         committed: committed.map(log_id),
         accepted,
@@ -131,12 +131,15 @@ pub fn sole_voter(
 
 /// Returns the number of accepted transactions up to entry `last`, and the last log id in the
 /// snapshot. Entries after the snapshot are applied by the same rules as when the node starts.
-fn accepted(disk: &impl LogRead, last: LogIndex) -> Result<(u64, Option<RaftLogId>), RecoverError> {
-    let mut state = State::default();
+fn count_accepted(
+    disk: &impl LogRead,
+    last: LogIndex,
+) -> Result<(u64, Option<RaftLogId>), RecoverError> {
+    let mut state = ReplicatedState::default();
     let mut applied = None;
     if let Some(bytes) = disk.meta(MetaKey::Snapshot)? {
-        let (meta, bytes) = snapshot::from_disk(bytes).map_err(damaged)?;
-        state = Snapshot::decode(&bytes).map_err(damaged)?.state;
+        let (meta, bytes) = snapshot::from_disk(bytes).map_err(corrupt)?;
+        state = Snapshot::decode(&bytes).map_err(corrupt)?.state;
         applied = meta.last_log_id;
     }
     let mut next = applied.map_or(LogIndex::ZERO, |id| LogIndex(id.index + 1));
@@ -146,7 +149,7 @@ fn accepted(disk: &impl LogRead, last: LogIndex) -> Result<(u64, Option<RaftLogI
             break;
         };
         for record in records {
-            let entry = codec::entry_from_bytes(record.bytes).map_err(damaged)?;
+            let entry = codec::entry_from_bytes(record.bytes).map_err(corrupt)?;
             if let EntryPayload::Normal(command) = entry.payload {
                 state.apply(log_id(entry.log_id), &command.command);
             }
@@ -161,7 +164,8 @@ fn last_entry(disk: &impl LogRead) -> Result<Option<RaftLogId>, RecoverError> {
         return Ok(None);
     };
     let record = disk.read(last..last.next(), 1)?.pop();
-    let record = record.ok_or_else(|| damaged(std::io::Error::other("the last log entry is missing")))?;
-    let entry = codec::entry_from_bytes(record.bytes).map_err(damaged)?;
+    let record =
+        record.ok_or_else(|| corrupt(std::io::Error::other("the last log entry is missing")))?;
+    let entry = codec::entry_from_bytes(record.bytes).map_err(corrupt)?;
     Ok(Some(entry.log_id))
 }

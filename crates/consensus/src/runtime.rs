@@ -12,29 +12,29 @@ use quorate_types::SplitMix64;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
-use crate::panics::guarded;
+use crate::panics::report_panics;
 
 /// Upper limit for the timeout of a heartbeat or control request to a peer.
-pub(crate) const CALL_MAX: Duration = Duration::from_secs(1);
+pub(crate) const CONTROL_TIMEOUT_MAX: Duration = Duration::from_secs(1);
 
 thread_local! {
     // The seeded generator of this thread. If it is `None`, randomness comes from the system.
-    static SEEDED: Cell<Option<SplitMix64>> = const { Cell::new(None) };
+    static SEEDED_RNG: Cell<Option<SplitMix64>> = const { Cell::new(None) };
 }
 
 /// Derives the election timeouts of all nodes on this thread deterministically from `seed`.
 ///
 /// Only the simulation calls this, before it runs a whole cluster on one thread.
 pub fn seed_thread(seed: u64) {
-    SEEDED.set(Some(SplitMix64::new(seed)));
+    SEEDED_RNG.set(Some(SplitMix64::new(seed)));
 }
 
 /// Returns the next number from this thread's seeded generator, or `None` if the thread is not
 /// seeded.
 pub(crate) fn next_seeded() -> Option<u64> {
-    let mut numbers = SEEDED.get()?;
-    let next = numbers.next_u64();
-    SEEDED.set(Some(numbers));
+    let mut rng = SEEDED_RNG.get()?;
+    let next = rng.next_u64();
+    SEEDED_RNG.set(Some(rng));
     Some(next)
 }
 
@@ -43,9 +43,9 @@ pub(crate) fn next_seeded() -> Option<u64> {
 /// openraft ships a deterministic runtime, but its generator lives in task-local storage and
 /// panics when openraft spawns from a task that it did not create, such as a gRPC handler.
 #[derive(Debug)]
-pub struct Runtime(TokioRuntime);
+pub struct SeedableRuntime(TokioRuntime);
 
-impl AsyncRuntime for Runtime {
+impl AsyncRuntime for SeedableRuntime {
     type JoinError = <TokioRuntime as AsyncRuntime>::JoinError;
     type JoinHandle<T: OptionalSend + 'static> = <TokioRuntime as AsyncRuntime>::JoinHandle<T>;
     type Sleep = <TokioRuntime as AsyncRuntime>::Sleep;
@@ -65,7 +65,7 @@ impl AsyncRuntime for Runtime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        TokioRuntime::spawn(guarded(future))
+        TokioRuntime::spawn(report_panics(future))
     }
 
     #[track_caller]
@@ -78,7 +78,7 @@ impl AsyncRuntime for Runtime {
         TokioRuntime::sleep_until(deadline)
     }
 
-    /// Extends openraft's timeouts to at least `CALL_MAX`.
+    /// Extends openraft's timeouts to at least `CONTROL_TIMEOUT_MAX`.
     ///
     /// openraft times out a heartbeat when the next one is due, which is too soon for a distant
     /// peer. The effective limit is set by [`PeerClient`](crate::peer::client::PeerClient) instead,
@@ -88,7 +88,7 @@ impl AsyncRuntime for Runtime {
         duration: Duration,
         future: F,
     ) -> Self::Timeout<R, F> {
-        TokioRuntime::timeout(duration.max(CALL_MAX), future)
+        TokioRuntime::timeout(duration.max(CONTROL_TIMEOUT_MAX), future)
     }
 
     #[track_caller]
@@ -128,7 +128,7 @@ impl AsyncRuntime for Runtime {
     {
         // A pool thread would break the simulation's determinism, so run inline. Nothing does
         // blocking I/O there.
-        let seeded = SEEDED.get().is_some();
+        let seeded = SEEDED_RNG.get().is_some();
         async move {
             if seeded {
                 return Ok(function());
@@ -144,8 +144,8 @@ impl AsyncRuntime for Runtime {
 /// block the caller.
 ///
 /// In the simulation the write runs inline, because a pool thread would break determinism.
-pub fn write_aside(write: impl FnOnce() + Send + 'static) {
-    match SEEDED.get().is_some() {
+pub fn write_in_background(write: impl FnOnce() + Send + 'static) {
+    match SEEDED_RNG.get().is_some() {
         true => write(),
         false => drop(tokio::task::spawn_blocking(write)),
     }
@@ -156,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_seeded_thread_repeats_its_numbers_and_another_thread_does_not_share_them() {
+    fn seeded_sequence_is_repeatable_and_thread_local() {
         seed_thread(7);
         let first = [next_seeded(), next_seeded()];
         seed_thread(7);

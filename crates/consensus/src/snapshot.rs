@@ -10,8 +10,8 @@ use quorate_types::LogIndex;
 use quorate_wire::v1;
 
 use crate::accepted::for_each_record;
-use crate::apply::{EncodedRecords, Snapshot, SnapshotRecord, State};
-use crate::codec::{self, CodecError, invalid};
+use crate::apply::{ReplicatedState, Snapshot, SnapshotEncoder, SnapshotRecord};
+use crate::codec::{self, RaftCodecError, invalid_data};
 use crate::log::{DiskReader, LogReader};
 use crate::types::{RaftSnapshotMeta, RaftStoredMembership};
 
@@ -20,8 +20,8 @@ use crate::types::{RaftSnapshotMeta, RaftStoredMembership};
 pub(crate) enum SnapshotData {
     /// A snapshot of this node. Its index records are read from disk only when it is sent, because
     /// that is slow, and openraft applies no entries while it waits for a snapshot.
-    Own {
-        state: Box<State>,
+    Local {
+        state: Box<ReplicatedState>,
         last: LogIndex,
         log: LogReader,
     },
@@ -34,15 +34,15 @@ impl SnapshotData {
     /// purged concurrently may be missing, as they would be in a snapshot with a later purge point.
     pub(crate) async fn encode(self) -> io::Result<Bytes> {
         let (state, last, log) = match self {
-            Self::Own { state, last, log } => (state, last, log),
+            Self::Local { state, last, log } => (state, last, log),
             Self::Received(bytes) => return Ok(bytes),
         };
-        let encoded = log.on_disk(move |disk| {
-            let mut records = EncodedRecords::default();
-            for_each_record(disk, state.purged().next(), last, |record| {
+        let encoded = log.with_disk(move |disk| {
+            let mut records = SnapshotEncoder::default();
+            for_each_record(disk, state.last_purged().next(), last, |record| {
                 records.push(&SnapshotRecord::from(&record));
             })?;
-            Ok(records.with_state(&state))
+            Ok(records.finish(&state))
         });
         encoded.await?
     }
@@ -50,32 +50,35 @@ impl SnapshotData {
 
 /// Loads the newest snapshot from disk. It has no index records, because the index is stored
 /// separately.
-pub(crate) fn stored(disk: &DiskReader) -> io::Result<Option<(RaftSnapshotMeta, State)>> {
+pub(crate) fn load_stored(
+    disk: &DiskReader,
+) -> io::Result<Option<(RaftSnapshotMeta, ReplicatedState)>> {
     let Some(bytes) = disk.meta(MetaKey::Snapshot).map_err(io::Error::other)? else {
         return Ok(None);
     };
-    let (meta, bytes) = from_disk(bytes).map_err(invalid)?;
-    let snapshot = Snapshot::decode(&bytes).map_err(invalid)?;
+    let (meta, bytes) = from_disk(bytes).map_err(invalid_data)?;
+    let snapshot = Snapshot::decode(&bytes).map_err(invalid_data)?;
     Ok(Some((meta, snapshot.state)))
 }
 
 /// Encodes a snapshot for storage on disk: a header with its log position and membership, followed
 /// by its bytes.
 pub(crate) fn to_disk(meta: &RaftSnapshotMeta, snapshot: &Bytes) -> Bytes {
-    let head = head(meta, snapshot.len());
+    let header = to_header(meta, snapshot.len());
     let mut out = BytesMut::with_capacity(snapshot.len() + 1024);
-    head.encode_length_delimited(&mut out)
+    header
+        .encode_length_delimited(&mut out)
         .expect("encoding into a growable buffer cannot fail");
     out.extend_from_slice(snapshot);
     out.freeze()
 }
 
-pub(crate) fn from_disk(mut bytes: Bytes) -> Result<(RaftSnapshotMeta, Bytes), CodecError> {
-    let head = v1::SnapshotHead::decode_length_delimited(&mut bytes)?;
-    Ok((meta(head)?, bytes))
+pub(crate) fn from_disk(mut bytes: Bytes) -> Result<(RaftSnapshotMeta, Bytes), RaftCodecError> {
+    let header = v1::SnapshotHead::decode_length_delimited(&mut bytes)?;
+    Ok((meta_from_header(header)?, bytes))
 }
 
-pub(crate) fn head(meta: &RaftSnapshotMeta, length: usize) -> v1::SnapshotHead {
+pub(crate) fn to_header(meta: &RaftSnapshotMeta, length: usize) -> v1::SnapshotHead {
     let membership = &meta.last_membership;
     v1::SnapshotHead {
         peer: None,
@@ -87,11 +90,13 @@ pub(crate) fn head(meta: &RaftSnapshotMeta, length: usize) -> v1::SnapshotHead {
     }
 }
 
-pub(crate) fn meta(head: v1::SnapshotHead) -> Result<RaftSnapshotMeta, CodecError> {
-    let membership = codec::membership_from_wire(head.membership.unwrap_or_default())?;
-    let appended_at = head.membership_log_id.map(codec::log_id_from_wire);
+pub(crate) fn meta_from_header(
+    header: v1::SnapshotHead,
+) -> Result<RaftSnapshotMeta, RaftCodecError> {
+    let membership = codec::membership_from_wire(header.membership.unwrap_or_default())?;
+    let appended_at = header.membership_log_id.map(codec::log_id_from_wire);
     Ok(RaftSnapshotMeta {
-        last_log_id: head.last.map(codec::log_id_from_wire),
+        last_log_id: header.last.map(codec::log_id_from_wire),
         last_membership: RaftStoredMembership::new(appended_at, membership),
     })
 }

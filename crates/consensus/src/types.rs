@@ -7,11 +7,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use openraft::raft::responder::Responder;
 use openraft::{OptionalSend, alias};
-use quorate_types::{Command, Incarnation, LeaderId, LogId, LogIndex, NodeId, Outcome, Term};
+use quorate_types::{ApplyOutcome, Command, Incarnation, LeaderId, LogId, LogIndex, NodeId, Term};
 use tokio::time::Instant;
 
-use crate::metrics::Metrics;
-use crate::runtime::Runtime;
+use crate::metrics::ConsensusMetrics;
+use crate::runtime::SeedableRuntime;
 
 /// A log command together with its encoding. The proposer encodes it once, and the same bytes go to
 /// every disk and every follower.
@@ -36,9 +36,9 @@ impl fmt::Display for EncodedCommand {
 /// The outcome of applying a log entry. It is `None` for entries without a command (blank and
 /// membership entries).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Applied(pub Option<Outcome>);
+pub struct ApplyResponse(pub Option<ApplyOutcome>);
 
-impl fmt::Display for Applied {
+impl fmt::Display for ApplyResponse {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Debug::fmt(&self.0, f)
     }
@@ -69,7 +69,7 @@ pub struct TypeConfig {}
 // Implemented manually, because openraft's macro cannot set a custom responder.
 impl openraft::RaftTypeConfig for TypeConfig {
     type D = EncodedCommand;
-    type R = Applied;
+    type R = ApplyResponse;
     type NodeId = u64;
     type Node = NodeAddress;
     type Term = u64;
@@ -77,9 +77,9 @@ impl openraft::RaftTypeConfig for TypeConfig {
     type Vote = openraft::impls::Vote<Self::LeaderId>;
     type Payload = openraft::EntryPayload<EncodedCommand, u64, NodeAddress>;
     type Entry = openraft::Entry<Self::LeaderId, Self::Payload>;
-    type AsyncRuntime = Runtime;
+    type AsyncRuntime = SeedableRuntime;
     type Responder<T>
-        = Answer<T>
+        = ProposalResponder<T>
     where
         T: openraft::OptionalSend + 'static;
     type Batch<T>
@@ -91,13 +91,13 @@ impl openraft::RaftTypeConfig for TypeConfig {
 
 /// Delivers the result of a proposal to its proposer. If it is dropped without a result, the
 /// proposer's channel closes, which means that the outcome is unknown.
-pub struct Answer<T> {
+pub struct ProposalResponder<T> {
     pub(crate) complete: Box<dyn FnOnce(T) + Send>,
-    pub(crate) metrics: Metrics,
+    pub(crate) metrics: ConsensusMetrics,
     pub(crate) start: Instant,
 }
 
-impl<T> Responder<TypeConfig, T> for Answer<T>
+impl<T> Responder<TypeConfig, T> for ProposalResponder<T>
 where
     T: OptionalSend + 'static,
 {

@@ -57,14 +57,14 @@ impl RaftView {
             ServerState::Leader => RaftState::Leader,
             ServerState::Shutdown => RaftState::Stopped,
         };
-        let own = NodeId(metrics.id);
+        let own_id = NodeId(metrics.id);
         let replication = metrics.replication.iter().flatten();
         Self {
             state,
             term: Term(metrics.current_term),
             leader,
             is_leader: state == RaftState::Leader
-                && leader.is_some_and(|leader| leader.node == own),
+                && leader.is_some_and(|leader| leader.node == own_id),
             last_log: metrics.last_log_index.map(LogIndex),
             committed: metrics.cluster_committed.map(log_id),
             applied: metrics.last_applied.map(log_id),
@@ -74,7 +74,7 @@ impl RaftView {
             learners: membership.membership().learner_ids().map(NodeId).collect(),
             joint: membership.get_joint_config().len() > 1,
             matched: replication
-                .filter(|(node, _)| NodeId(**node) != own)
+                .filter(|(node, _)| NodeId(**node) != own_id)
                 .map(|(node, matched)| (NodeId(*node), matched.map(|id| LogIndex(id.index))))
                 .collect(),
         }

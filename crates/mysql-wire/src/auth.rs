@@ -6,20 +6,20 @@ use mysql_common::auth::plugins::caching_sha2_password::scramble_sha256;
 use mysql_common::auth::plugins::mysql_native_password::scramble_native;
 use quorate_types::Secret;
 
-use crate::handshake::{CACHING_SHA2, NATIVE, Scramble};
+use crate::handshake::{CACHING_SHA2, NATIVE_PASSWORD, Scramble};
 
 /// A supported MySQL authentication plugin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Plugin {
+pub(crate) enum AuthPlugin {
     CachingSha2,
     Native,
 }
 
-impl Plugin {
+impl AuthPlugin {
     pub(crate) fn from_name(name: &str) -> Option<Self> {
         match name {
             CACHING_SHA2 => Some(Self::CachingSha2),
-            NATIVE => Some(Self::Native),
+            NATIVE_PASSWORD => Some(Self::Native),
             _ => None,
         }
     }
@@ -27,7 +27,7 @@ impl Plugin {
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::CachingSha2 => CACHING_SHA2,
-            Self::Native => NATIVE,
+            Self::Native => NATIVE_PASSWORD,
         }
     }
 
@@ -46,8 +46,8 @@ impl Plugin {
 /// Returns whether `response` is the `caching_sha2_password` hash of the password and the scramble.
 /// The comparison takes the same time regardless of where the hashes differ.
 #[must_use]
-pub fn verify(scramble: &Scramble, password: &Secret, response: &[u8]) -> bool {
-    let expected = Plugin::CachingSha2.response(scramble, password);
+pub fn verify_auth_response(scramble: &Scramble, password: &Secret, response: &[u8]) -> bool {
+    let expected = AuthPlugin::CachingSha2.response(scramble, password);
     if expected.is_empty() {
         return response.is_empty() || response == [0];
     }
@@ -64,15 +64,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_password_itself_is_verified() {
+    fn accepts_only_correct_password_and_scramble() {
         let (scramble, secret) = ([9; 20], Secret::new("p4ss word".into()));
-        let response = Plugin::CachingSha2.response(&scramble, &secret);
-        assert!(verify(&scramble, &secret, &response));
-        assert!(!verify(&[8; 20], &secret, &response));
-        assert!(!verify(&scramble, &Secret::new("other".into()), &response));
-        assert!(!verify(&scramble, &secret, &response[..31]));
-        assert!(!verify(&scramble, &secret, b""));
-        assert!(verify(&scramble, &Secret::default(), b""));
-        assert!(!verify(&scramble, &Secret::default(), &response));
+        let response = AuthPlugin::CachingSha2.response(&scramble, &secret);
+        assert!(verify_auth_response(&scramble, &secret, &response));
+        assert!(!verify_auth_response(&[8; 20], &secret, &response));
+        assert!(!verify_auth_response(
+            &scramble,
+            &Secret::new("other".into()),
+            &response
+        ));
+        assert!(!verify_auth_response(&scramble, &secret, &response[..31]));
+        assert!(!verify_auth_response(&scramble, &secret, b""));
+        assert!(verify_auth_response(&scramble, &Secret::default(), b""));
+        assert!(!verify_auth_response(
+            &scramble,
+            &Secret::default(),
+            &response
+        ));
     }
 }

@@ -6,13 +6,14 @@ use bytes::Bytes;
 use quorate_net::BoxIo;
 use quorate_types::Secret;
 
-use crate::auth::Plugin;
+use crate::auth::AuthPlugin;
 use crate::command::{COM_PING, COM_QUERY, COM_QUIT};
 use crate::cursor::{Cursor, ParseError};
 use crate::error::ServerError;
 use crate::handshake::{
-    AuthSwitch, CHARSET, CONNECT_ATTRS, CONNECT_WITH_DB, Greeting, HandshakeResponse, KNOWN,
-    PLUGIN_AUTH, PLUGIN_AUTH_LENENC, PROTOCOL_41, SSL, Scramble, ssl_request,
+    AuthSwitchRequest, CONNECT_ATTRS, CONNECT_WITH_DB, DEFAULT_COLLATION, HandshakeResponse,
+    PLUGIN_AUTH, PLUGIN_AUTH_LENENC, PROTOCOL_41, SSL, SUPPORTED_CAPABILITIES, Scramble,
+    ServerGreeting, ssl_request,
 };
 use crate::packet::{PacketError, PacketStream};
 use crate::password_key::encrypt_password;
@@ -23,7 +24,7 @@ use crate::tls;
 use crate::tls::ClientTls;
 
 /// Maximum size of one response packet, and of all rows of a buffered result set together.
-pub const ANSWER_BYTES_MAX: usize = 64 << 20;
+pub const RESPONSE_BYTES_MAX: usize = 64 << 20;
 /// Maximum size of a packet that the server may send before the login completes.
 const LOGIN_BYTES_MAX: usize = 64 << 10;
 /// MySQL's limit on the number of columns in a table, applied here to result sets.
@@ -53,20 +54,24 @@ pub enum ConnectError {
     Packet(#[from] PacketError),
     #[error("invalid handshake packet from the server")]
     Parse(#[from] ParseError),
-    #[error("the server's protocol version is too old: it does not support protocol 4.1 with \
-         authentication plugins")]
-    TooOld,
+    #[error(
+        "the server's protocol version is too old: it does not support protocol 4.1 with \
+         authentication plugins"
+    )]
+    ProtocolTooOld,
     #[error("TLS is required, but the server does not support it")]
-    NoTls,
+    TlsUnsupported,
     #[error("TLS handshake with the server failed")]
     Tls(#[source] io::Error),
     #[error("the server requested the unsupported authentication plugin `{0}`")]
-    Plugin(String),
-    #[error("failed to encrypt the password: the server's RSA public key is invalid or too small \
-         for the password")]
-    PublicKey,
+    UnsupportedPlugin(String),
+    #[error(
+        "failed to encrypt the password: the server's RSA public key is invalid or too small \
+         for the password"
+    )]
+    InvalidPublicKey,
     #[error("the server sent an unexpected packet during authentication")]
-    Unexpected,
+    UnexpectedPacket,
 }
 
 impl ConnectError {
@@ -77,11 +82,11 @@ impl ConnectError {
             Self::Server(error) => error.code != ServerError::ACCESS_DENIED,
             Self::Packet(_) | Self::Tls(_) => true,
             Self::Parse(_)
-            | Self::TooOld
-            | Self::NoTls
-            | Self::Plugin(_)
-            | Self::PublicKey
-            | Self::Unexpected => false,
+            | Self::ProtocolTooOld
+            | Self::TlsUnsupported
+            | Self::UnsupportedPlugin(_)
+            | Self::InvalidPublicKey
+            | Self::UnexpectedPacket => false,
         }
     }
 }
@@ -95,18 +100,20 @@ pub enum QueryError {
     Packet(#[from] PacketError),
     #[error("invalid response from the server")]
     Parse(#[from] ParseError),
-    #[error("the result set exceeds the limit of {ANSWER_BYTES_MAX} bytes")]
+    #[error("the result set exceeds the limit of {RESPONSE_BYTES_MAX} bytes")]
     TooLarge,
     #[error("the server sent an unexpected kind of response to the statement")]
-    Unexpected,
-    #[error("the connection is unusable: the response to an earlier statement was not read completely")]
+    UnexpectedResponse,
+    #[error(
+        "the connection is unusable: the response to an earlier statement was not read completely"
+    )]
     Interrupted,
 }
 
 impl QueryError {
     /// Returns the error that the server sent, if the statement failed on the server.
     #[must_use]
-    pub fn server(&self) -> Option<&ServerError> {
+    pub fn server_error(&self) -> Option<&ServerError> {
         match self {
             Self::Server(error) => Some(error),
             _ => None,
@@ -116,7 +123,7 @@ impl QueryError {
     /// Returns whether the connection can still be used for further statements.
     #[must_use]
     pub fn connection_is_usable(&self) -> bool {
-        self.server().is_some()
+        self.server_error().is_some()
     }
 }
 
@@ -128,7 +135,7 @@ impl QueryError {
 #[derive(Debug)]
 pub struct Connection {
     pub(crate) stream: PacketStream,
-    greeting: Greeting,
+    greeting: ServerGreeting,
     busy: bool,
     /// Number of columns of the result set that is being streamed row by row, if any.
     streamed_columns: Option<usize>,
@@ -142,7 +149,7 @@ impl Connection {
     /// on loopback; use TLS across a network.
     pub async fn connect(io: BoxIo, options: &ConnectOptions) -> Result<Self, ConnectError> {
         let (mut stream, greeting) = log_in(io, options, None).await?;
-        stream.login_is_done(ANSWER_BYTES_MAX);
+        stream.set_read_limit(RESPONSE_BYTES_MAX);
         Ok(Self {
             stream,
             greeting,
@@ -171,43 +178,45 @@ impl Connection {
     /// Executes a statement given as raw bytes, which must be in the session's client character
     /// set.
     pub async fn query_encoded(&mut self, sql: &[u8]) -> Result<QueryResult, QueryError> {
-        self.command(&[&[COM_QUERY], sql]).await
+        self.query_command(&[&[COM_QUERY], sql]).await
     }
 
     /// Executes one statement that must not return a result set.
     pub async fn execute(&mut self, sql: &str) -> Result<QueryResult, QueryError> {
-        self.run(&[&[COM_QUERY], sql.as_bytes()]).await
+        self.execute_command(&[&[COM_QUERY], sql.as_bytes()]).await
     }
 
     /// Sends a query whose rows are then read one at a time with [`Self::next_row`].
     ///
     /// The total size of the rows is unlimited, and each row may be as large as MySQL allows. The
     /// connection rejects other statements until the last row has been read.
-    pub async fn begin_rows(&mut self, sql: &[u8]) -> Result<(), QueryError> {
-        self.send(&[&[COM_QUERY], sql]).await?;
-        let columns = self.columns().await;
+    pub async fn start_streaming_query(&mut self, sql: &[u8]) -> Result<(), QueryError> {
+        self.send_command(&[&[COM_QUERY], sql]).await?;
+        let columns = self.read_columns().await;
         self.busy = !matches!(columns, Err(QueryError::Server(_)));
         match columns?.len() {
-            0 => return Err(QueryError::Unexpected),
+            0 => return Err(QueryError::UnexpectedResponse),
             count => self.streamed_columns = Some(count),
         }
         // Raise the packet size limit until the last row has been read.
-        self.stream.login_is_done(PACKET_BYTES_MAX as usize);
+        self.stream.set_read_limit(PACKET_BYTES_MAX as usize);
         Ok(())
     }
 
-    /// Returns the next row of the query started by [`Self::begin_rows`], or `None` after the last
+    /// Returns the next row of the query started by [`Self::start_streaming_query`], or `None` after the last
     /// row. This method is cancel safe.
     pub async fn next_row(&mut self) -> Result<Option<Row>, QueryError> {
-        let count = self.streamed_columns.ok_or(QueryError::Unexpected)?;
-        let packet = self.row_packet().await;
+        let count = self
+            .streamed_columns
+            .ok_or(QueryError::UnexpectedResponse)?;
+        let packet = self.read_row_packet().await;
         let row = packet.and_then(|packet| match packet {
             Some(packet) => Ok(Some(Row::parse(&packet, count)?)),
             None => Ok(None),
         });
         if !matches!(row, Ok(Some(_))) {
             self.streamed_columns = None;
-            self.stream.login_is_done(ANSWER_BYTES_MAX);
+            self.stream.set_read_limit(RESPONSE_BYTES_MAX);
             self.busy = !matches!(row, Ok(None) | Err(QueryError::Server(_)));
         }
         row
@@ -215,15 +224,18 @@ impl Connection {
 
     /// Checks that the server responds, using `COM_PING`.
     pub async fn ping(&mut self) -> Result<(), QueryError> {
-        self.run(&[&[COM_PING]]).await.map(drop)
+        self.execute_command(&[&[COM_PING]]).await.map(drop)
     }
 
     /// Executes a raw command that must not return a result set.
-    pub(crate) async fn run(&mut self, parts: &[&[u8]]) -> Result<QueryResult, QueryError> {
-        let result = self.command(parts).await?;
+    pub(crate) async fn execute_command(
+        &mut self,
+        parts: &[&[u8]],
+    ) -> Result<QueryResult, QueryError> {
+        let result = self.query_command(parts).await?;
         match result.columns.is_empty() {
             true => Ok(result),
-            false => Err(QueryError::Unexpected),
+            false => Err(QueryError::UnexpectedResponse),
         }
     }
 
@@ -233,16 +245,16 @@ impl Connection {
         self.stream.write(&[COM_QUIT]).await
     }
 
-    async fn send(&mut self, parts: &[&[u8]]) -> Result<(), QueryError> {
-        self.begin()?;
+    async fn send_command(&mut self, parts: &[&[u8]]) -> Result<(), QueryError> {
+        self.mark_busy()?;
         self.stream.start_command();
         self.stream.queue(parts).await?;
         Ok(self.stream.flush().await?)
     }
 
-    async fn command(&mut self, parts: &[&[u8]]) -> Result<QueryResult, QueryError> {
-        self.send(parts).await?;
-        let result = self.answer().await;
+    async fn query_command(&mut self, parts: &[&[u8]]) -> Result<QueryResult, QueryError> {
+        self.send_command(parts).await?;
+        let result = self.read_response().await;
         // Only a complete result or a server error leaves the stream at a known position.
         self.busy = !matches!(result, Ok(_) | Err(QueryError::Server(_)));
         result
@@ -250,14 +262,14 @@ impl Connection {
 
     /// Marks the connection as busy until a response has been read completely. Fails if it is
     /// already busy.
-    pub(crate) fn begin(&mut self) -> Result<(), QueryError> {
+    pub(crate) fn mark_busy(&mut self) -> Result<(), QueryError> {
         if std::mem::replace(&mut self.busy, true) {
             return Err(QueryError::Interrupted);
         }
         Ok(())
     }
 
-    async fn packet(&mut self) -> Result<Bytes, QueryError> {
+    async fn read_packet(&mut self) -> Result<Bytes, QueryError> {
         let packet = self.stream.read().await?;
         if packet.first() == Some(&0xff) {
             return Err(QueryError::Server(ServerError::parse(&packet)?));
@@ -265,9 +277,9 @@ impl Connection {
         Ok(packet)
     }
 
-    async fn answer(&mut self) -> Result<QueryResult, QueryError> {
+    async fn read_response(&mut self) -> Result<QueryResult, QueryError> {
         let mut result = QueryResult {
-            columns: self.columns().await?,
+            columns: self.read_columns().await?,
             rows: Vec::new(),
         };
         let count = result.columns.len();
@@ -275,10 +287,10 @@ impl Connection {
             return Ok(result);
         }
         let mut bytes = 0;
-        while let Some(packet) = self.row_packet().await? {
+        while let Some(packet) = self.read_row_packet().await? {
             // A row costs memory even if its values are empty.
             bytes += packet.len() + count * size_of::<Option<Bytes>>();
-            if bytes > ANSWER_BYTES_MAX {
+            if bytes > RESPONSE_BYTES_MAX {
                 return Err(QueryError::TooLarge);
             }
             result.rows.push(Row::parse(&packet, count)?);
@@ -288,17 +300,17 @@ impl Connection {
 
     /// Reads a response up to its first row, and returns the column names. A response without
     /// columns is then complete.
-    async fn columns(&mut self) -> Result<Vec<String>, QueryError> {
-        let first = self.packet().await?;
+    async fn read_columns(&mut self) -> Result<Vec<String>, QueryError> {
+        let first = self.read_packet().await?;
         match first.first() {
             Some(0) => {
                 return match ok_status(&first)? & STATUS_MORE_RESULTS {
                     0 => Ok(Vec::new()),
-                    _ => Err(QueryError::Unexpected),
+                    _ => Err(QueryError::UnexpectedResponse),
                 };
             }
             // 0xfb requests a local file (`LOAD DATA LOCAL`), which this client never sends.
-            Some(0xfb) | None => return Err(QueryError::Unexpected),
+            Some(0xfb) | None => return Err(QueryError::UnexpectedResponse),
             Some(_) => {}
         }
         let mut cursor = Cursor::new(&first, "column count");
@@ -308,24 +320,24 @@ impl Connection {
         }
         let mut columns = Vec::new();
         for _ in 0..count {
-            let packet = self.packet().await?;
+            let packet = self.read_packet().await?;
             columns.push(column_name(&packet)?);
         }
-        match is_eof(&self.packet().await?) {
+        match is_eof(&self.read_packet().await?) {
             true => Ok(columns),
-            false => Err(QueryError::Unexpected),
+            false => Err(QueryError::UnexpectedResponse),
         }
     }
 
     /// Reads the next row packet. Returns `None` at the end of the result set.
-    async fn row_packet(&mut self) -> Result<Option<Bytes>, QueryError> {
-        let packet = self.packet().await?;
+    async fn read_row_packet(&mut self) -> Result<Option<Bytes>, QueryError> {
+        let packet = self.read_packet().await?;
         if !is_eof(&packet) {
             return Ok(Some(packet));
         }
         match eof_status(&packet)? & STATUS_MORE_RESULTS {
             0 => Ok(None),
-            _ => Err(QueryError::Unexpected),
+            _ => Err(QueryError::UnexpectedResponse),
         }
     }
 }
@@ -338,12 +350,12 @@ impl Connection {
 ///
 /// # Errors
 /// Same as [`Connection::connect`].
-pub async fn log_in_again(
+pub async fn log_in_as_client(
     io: BoxIo,
     client: &HandshakeResponse,
     password: Secret,
     tls: Option<ClientTls>,
-) -> Result<(PacketStream, Greeting), ConnectError> {
+) -> Result<(PacketStream, ServerGreeting), ConnectError> {
     let options = ConnectOptions {
         user: client.user.clone(),
         password,
@@ -361,30 +373,32 @@ async fn log_in(
     io: BoxIo,
     options: &ConnectOptions,
     client: Option<&HandshakeResponse>,
-) -> Result<(PacketStream, Greeting), ConnectError> {
+) -> Result<(PacketStream, ServerGreeting), ConnectError> {
     let mut stream = PacketStream::for_login(io, LOGIN_BYTES_MAX);
     let packet = stream.read().await?;
     if packet.first() == Some(&0xff) {
         return Err(ConnectError::Server(ServerError::parse(&packet)?));
     }
-    let greeting = Greeting::parse(&packet)?;
-    let needed = PROTOCOL_41 | PLUGIN_AUTH;
-    if greeting.capabilities & needed != needed {
-        return Err(ConnectError::TooOld);
+    let greeting = ServerGreeting::parse(&packet)?;
+    let required = PROTOCOL_41 | PLUGIN_AUTH;
+    if greeting.capabilities & required != required {
+        return Err(ConnectError::ProtocolTooOld);
     }
-    let known = client.map_or(KNOWN, |client| client.capabilities | PLUGIN_AUTH_LENENC);
+    let supported = client.map_or(SUPPORTED_CAPABILITIES, |client| {
+        client.capabilities | PLUGIN_AUTH_LENENC
+    });
     let mut capabilities =
-        known & (greeting.capabilities | CONNECT_ATTRS) & !(CONNECT_WITH_DB | SSL);
+        supported & (greeting.capabilities | CONNECT_ATTRS) & !(CONNECT_WITH_DB | SSL);
     if options.database.is_some() {
         capabilities |= CONNECT_WITH_DB;
     }
     if greeting.capabilities & CONNECT_ATTRS == 0 || options.attributes.is_empty() {
         capabilities &= !CONNECT_ATTRS;
     }
-    let collation = client.map_or(CHARSET, |client| client.collation);
+    let collation = client.map_or(DEFAULT_COLLATION, |client| client.collation);
     if let Some(tls) = &options.tls {
         if greeting.capabilities & SSL == 0 {
-            return Err(ConnectError::NoTls);
+            return Err(ConnectError::TlsUnsupported);
         }
         capabilities |= SSL;
         stream
@@ -397,7 +411,7 @@ async fn log_in(
     }
     // If the server's default plugin is unsupported, try ours: the server requests a switch if the
     // account needs another one.
-    let plugin = Plugin::from_name(&greeting.plugin).unwrap_or(Plugin::CachingSha2);
+    let plugin = AuthPlugin::from_name(&greeting.plugin).unwrap_or(AuthPlugin::CachingSha2);
     let response = HandshakeResponse {
         capabilities,
         collation,
@@ -420,31 +434,31 @@ const PACKET_BYTES_MAX: u32 = 1 << 30;
 async fn authenticate(
     stream: &mut PacketStream,
     options: &ConnectOptions,
-    mut plugin: Plugin,
+    mut plugin: AuthPlugin,
     mut scramble: Scramble,
 ) -> Result<(), ConnectError> {
     let mut switched = false;
-    let mut sent = false;
+    let mut password_sent = false;
     loop {
         let packet = stream.read().await?;
         match (packet.first(), packet.get(1)) {
             (Some(0x00), _) => return Ok(()),
             (Some(0xff), _) => return Err(ConnectError::Server(ServerError::parse(&packet)?)),
-            (Some(0xfe), _) if !switched && !sent => {
+            (Some(0xfe), _) if !switched && !password_sent => {
                 switched = true;
-                let switch = AuthSwitch::parse(&packet)?;
-                plugin =
-                    Plugin::from_name(&switch.plugin).ok_or(ConnectError::Plugin(switch.plugin))?;
+                let switch = AuthSwitchRequest::parse(&packet)?;
+                plugin = AuthPlugin::from_name(&switch.plugin)
+                    .ok_or(ConnectError::UnsupportedPlugin(switch.plugin))?;
                 scramble = switch.scramble;
                 let response = plugin.response(&scramble, &options.password);
                 stream.write(&response).await?;
             }
-            (Some(0x01), Some(0x03)) if plugin == Plugin::CachingSha2 && packet.len() == 2 => {}
-            (Some(0x01), Some(0x04)) if plugin == Plugin::CachingSha2 && !sent => {
-                sent = true;
+            (Some(0x01), Some(0x03)) if plugin == AuthPlugin::CachingSha2 && packet.len() == 2 => {}
+            (Some(0x01), Some(0x04)) if plugin == AuthPlugin::CachingSha2 && !password_sent => {
+                password_sent = true;
                 send_password(stream, options, &scramble).await?;
             }
-            _ => return Err(ConnectError::Unexpected),
+            _ => return Err(ConnectError::UnexpectedPacket),
         }
     }
 }
@@ -467,11 +481,11 @@ async fn send_password(
     match packet.split_first() {
         Some((0x01, pem)) => {
             let secret = encrypt_password(password, scramble, pem);
-            let secret = secret.ok_or(ConnectError::PublicKey)?;
+            let secret = secret.ok_or(ConnectError::InvalidPublicKey)?;
             Ok(stream.write(&secret).await?)
         }
         Some((0xff, _)) => Err(ConnectError::Server(ServerError::parse(&packet)?)),
-        _ => Err(ConnectError::Unexpected),
+        _ => Err(ConnectError::UnexpectedPacket),
     }
 }
 

@@ -4,7 +4,7 @@
 use bytes::{BufMut, Bytes};
 use quorate_types::{GtidSet, GtidWireError};
 
-use crate::cursor::{Cursor, ParseError, text};
+use crate::cursor::{Cursor, ParseError, lossy_string};
 
 pub(crate) const COM_QUIT: u8 = 0x01;
 const COM_INIT_DB: u8 = 0x02;
@@ -21,7 +21,7 @@ pub const DUMP_HEARTBEAT_V2: u16 = 2;
 
 /// A command packet sent by a MySQL client.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Command {
+pub enum ClientCommand {
     Query(String),
     InitDb(String),
     Ping,
@@ -72,7 +72,7 @@ pub enum CommandParseError {
     Gtids(#[from] GtidWireError),
 }
 
-impl Command {
+impl ClientCommand {
     /// Parses the payload of a command packet.
     ///
     /// # Errors
@@ -81,15 +81,15 @@ impl Command {
         let mut cursor = Cursor::new(packet, "command");
         Ok(match cursor.u8()? {
             COM_QUIT => Self::Quit,
-            COM_INIT_DB => Self::InitDb(text(&cursor.rest())),
-            COM_QUERY => Self::Query(text(&cursor.rest())),
+            COM_INIT_DB => Self::InitDb(lossy_string(&cursor.rest())),
+            COM_QUERY => Self::Query(lossy_string(&cursor.rest())),
             COM_PING => Self::Ping,
             COM_REGISTER_SLAVE => Self::RegisterReplica(RegisterReplica::parse(&mut cursor)?),
             COM_BINLOG_DUMP => Self::BinlogDump(BinlogDump {
                 position: cursor.u32()?,
                 flags: cursor.u16()?,
                 server_id: cursor.u32()?,
-                file: text(&cursor.rest()),
+                file: lossy_string(&cursor.rest()),
             }),
             COM_BINLOG_DUMP_GTID => Self::BinlogDumpGtid(BinlogDumpGtid::parse(&mut cursor)?),
             other => Self::Other(other),
@@ -100,12 +100,12 @@ impl Command {
 impl RegisterReplica {
     fn parse(cursor: &mut Cursor<'_>) -> Result<Self, ParseError> {
         let server_id = cursor.u32()?;
-        let mut texts = [const { String::new() }; 3];
-        for one in &mut texts {
+        let mut fields = [const { String::new() }; 3];
+        for field in &mut fields {
             let len = cursor.u8()?;
-            *one = text(&cursor.bytes(usize::from(len))?);
+            *field = lossy_string(&cursor.bytes(usize::from(len))?);
         }
-        let [host, ..] = texts;
+        let [host, ..] = fields;
         let port = cursor.u16()?;
         Ok(Self {
             server_id,
@@ -135,7 +135,7 @@ impl BinlogDumpGtid {
         let flags = cursor.u16()?;
         let server_id = cursor.u32()?;
         let len = cursor.u32()? as usize;
-        let file = text(&cursor.bytes(len)?);
+        let file = lossy_string(&cursor.bytes(len)?);
         let position = cursor.u64()?;
         // A request without a GTID set requests all transactions.
         let executed = if cursor.is_empty() {

@@ -6,64 +6,64 @@ use bytes::{BufMut, Bytes};
 /// A malformed MySQL protocol packet: what was being parsed, and the offset at which parsing
 /// failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("malformed {what} at byte {at}")]
+#[error("malformed {packet_kind} at byte {offset}")]
 pub struct ParseError {
-    pub what: &'static str,
-    pub at: usize,
+    pub packet_kind: &'static str,
+    pub offset: usize,
 }
 
 /// Reads the fields of a packet in order. A length from the wire is only checked against the
 /// available bytes, and never used to allocate memory.
 pub(crate) struct Cursor<'a> {
     packet: &'a Bytes,
-    at: usize,
-    what: &'static str,
+    offset: usize,
+    packet_kind: &'static str,
 }
 
 impl<'a> Cursor<'a> {
-    pub(crate) fn new(packet: &'a Bytes, what: &'static str) -> Self {
+    pub(crate) fn new(packet: &'a Bytes, packet_kind: &'static str) -> Self {
         Self {
             packet,
-            at: 0,
-            what,
+            offset: 0,
+            packet_kind,
         }
     }
 
     pub(crate) fn error(&self) -> ParseError {
         ParseError {
-            what: self.what,
-            at: self.at,
+            packet_kind: self.packet_kind,
+            offset: self.offset,
         }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.at == self.packet.len()
+        self.offset == self.packet.len()
     }
 
     pub(crate) fn peek(&self) -> Option<u8> {
-        self.packet.get(self.at).copied()
+        self.packet.get(self.offset).copied()
     }
 
     pub(crate) fn rest(&mut self) -> Bytes {
-        let rest = self.packet.slice(self.at..);
-        self.at = self.packet.len();
+        let rest = self.packet.slice(self.offset..);
+        self.offset = self.packet.len();
         rest
     }
 
     pub(crate) fn bytes(&mut self, len: usize) -> Result<Bytes, ParseError> {
-        if self.packet.len() - self.at < len {
+        if self.packet.len() - self.offset < len {
             return Err(self.error());
         }
-        let bytes = self.packet.slice(self.at..self.at + len);
-        self.at += len;
+        let bytes = self.packet.slice(self.offset..self.offset + len);
+        self.offset += len;
         Ok(bytes)
     }
 
     pub(crate) fn array<const N: usize>(&mut self) -> Result<[u8; N], ParseError> {
-        let array = *self.packet[self.at..]
+        let array = *self.packet[self.offset..]
             .first_chunk()
             .ok_or_else(|| self.error())?;
-        self.at += N;
+        self.offset += N;
         Ok(array)
     }
 
@@ -104,17 +104,17 @@ impl<'a> Cursor<'a> {
 
     /// Reads a NUL-terminated string. The NUL is consumed but not returned.
     pub(crate) fn nul_bytes(&mut self) -> Result<Bytes, ParseError> {
-        let len = self.packet[self.at..]
+        let len = self.packet[self.offset..]
             .iter()
             .position(|byte| *byte == 0)
             .ok_or_else(|| self.error())?;
         let bytes = self.bytes(len)?;
-        self.at += 1;
+        self.offset += 1;
         Ok(bytes)
     }
 }
 
-pub(crate) fn text(bytes: &[u8]) -> String {
+pub(crate) fn lossy_string(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 

@@ -2,7 +2,7 @@
 
 use bytes::{BufMut, Bytes};
 
-use crate::cursor::{Cursor, ParseError, text};
+use crate::cursor::{Cursor, ParseError, lossy_string};
 
 /// Maximum length of an error message. MySQL clients use a 512-byte buffer, which includes the
 /// terminator.
@@ -80,14 +80,14 @@ impl ServerError {
         let code = cursor.u16()?;
         let state = if cursor.peek() == Some(b'#') {
             cursor.u8()?;
-            text(&cursor.bytes(5)?)
+            lossy_string(&cursor.bytes(5)?)
         } else {
             "HY000".to_owned()
         };
         Ok(Self {
             code,
             state,
-            message: text(&cursor.rest()),
+            message: lossy_string(&cursor.rest()),
         })
     }
 }

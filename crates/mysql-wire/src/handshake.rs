@@ -3,7 +3,7 @@
 
 use bytes::{BufMut, Bytes};
 
-use crate::cursor::{Cursor, ParseError, put_lenenc_bytes, put_nul_bytes, text};
+use crate::cursor::{Cursor, ParseError, lossy_string, put_lenenc_bytes, put_nul_bytes};
 
 pub(crate) const CONNECT_WITH_DB: u32 = 1 << 3;
 pub(crate) const SSL: u32 = 1 << 11;
@@ -20,7 +20,7 @@ const TRANSACTIONS: u32 = 1 << 13;
 /// The capability flags that both our client and our server support. `CLIENT_DEPRECATE_EOF` and
 /// `CLIENT_QUERY_ATTRIBUTES` are deliberately omitted: every client works without them, and each
 /// would add a second format of responses or queries.
-pub(crate) const KNOWN: u32 = LONG_PASSWORD
+pub(crate) const SUPPORTED_CAPABILITIES: u32 = LONG_PASSWORD
     | LONG_FLAG
     | CONNECT_WITH_DB
     | PROTOCOL_41
@@ -31,18 +31,18 @@ pub(crate) const KNOWN: u32 = LONG_PASSWORD
     | PLUGIN_AUTH_LENENC;
 
 /// Id of the collation `utf8mb4_general_ci`, which all versions of MySQL and MariaDB support.
-pub(crate) const CHARSET: u8 = 45;
+pub(crate) const DEFAULT_COLLATION: u8 = 45;
 pub(crate) const STATUS_AUTOCOMMIT: u16 = 2;
 /// Name of MySQL's default authentication plugin for new accounts.
 pub const CACHING_SHA2: &str = "caching_sha2_password";
-pub(crate) const NATIVE: &str = "mysql_native_password";
+pub(crate) const NATIVE_PASSWORD: &str = "mysql_native_password";
 
 /// The random challenge from the server with which the client hashes its password.
 pub type Scramble = [u8; 20];
 
 /// The first packet that a MySQL server sends on a new connection (`HandshakeV10`).
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Greeting {
+pub struct ServerGreeting {
     pub version: String,
     pub connection_id: u32,
     pub capabilities: u32,
@@ -52,7 +52,7 @@ pub struct Greeting {
     pub plugin: String,
 }
 
-impl Greeting {
+impl ServerGreeting {
     /// Parses the payload of a greeting packet.
     ///
     /// # Errors
@@ -63,7 +63,7 @@ impl Greeting {
             return Err(cursor.error());
         }
         cursor.u8()?;
-        let version = text(&cursor.nul_bytes()?);
+        let version = lossy_string(&cursor.nul_bytes()?);
         let connection_id = cursor.u32()?;
         let first = cursor.bytes(8)?;
         cursor.u8()?;
@@ -80,7 +80,7 @@ impl Greeting {
             cursor.u8()?;
             // Some old servers omit the final NUL.
             let name = cursor.rest();
-            text(name.split(|byte| *byte == 0).next().unwrap_or_default())
+            lossy_string(name.split(|byte| *byte == 0).next().unwrap_or_default())
         } else {
             String::new()
         };
@@ -101,7 +101,7 @@ impl Greeting {
         out.put_slice(&self.scramble[..8]);
         out.put_u8(0);
         out.put_u16_le(self.capabilities as u16);
-        out.put_u8(CHARSET);
+        out.put_u8(DEFAULT_COLLATION);
         out.put_u16_le(STATUS_AUTOCOMMIT);
         out.put_u16_le((self.capabilities >> 16) as u16);
         out.put_u8(21);
@@ -187,7 +187,7 @@ impl HandshakeResponse {
         collation: u8,
         cursor: &mut Cursor<'_>,
     ) -> Result<Self, ParseError> {
-        let user = text(&cursor.nul_bytes()?);
+        let user = lossy_string(&cursor.nul_bytes()?);
         let auth = if capabilities & PLUGIN_AUTH_LENENC != 0 {
             cursor.lenenc_bytes()?
         } else if capabilities & SECURE_CONNECTION != 0 {
@@ -197,12 +197,12 @@ impl HandshakeResponse {
             cursor.nul_bytes()?
         };
         let database = if capabilities & CONNECT_WITH_DB != 0 && !cursor.is_empty() {
-            Some(text(&cursor.nul_bytes()?)).filter(|name| !name.is_empty())
+            Some(lossy_string(&cursor.nul_bytes()?)).filter(|name| !name.is_empty())
         } else {
             None
         };
         let plugin = if capabilities & PLUGIN_AUTH != 0 && !cursor.is_empty() {
-            text(&cursor.nul_bytes()?)
+            lossy_string(&cursor.nul_bytes()?)
         } else {
             String::new()
         };
@@ -245,8 +245,8 @@ fn parse_attributes(list: &Bytes) -> Result<Vec<(String, String)>, ParseError> {
     let mut cursor = Cursor::new(list, "connection attributes");
     let mut attributes = Vec::new();
     while !cursor.is_empty() {
-        let name = text(&cursor.lenenc_bytes()?);
-        let value = text(&cursor.lenenc_bytes()?);
+        let name = lossy_string(&cursor.lenenc_bytes()?);
+        let value = lossy_string(&cursor.lenenc_bytes()?);
         attributes.push((name, value));
     }
     Ok(attributes)
@@ -254,12 +254,12 @@ fn parse_attributes(list: &Bytes) -> Result<Vec<(String, String)>, ParseError> {
 
 /// A server's request that the client authenticate again with a different plugin.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct AuthSwitch {
+pub struct AuthSwitchRequest {
     pub plugin: String,
     pub scramble: Scramble,
 }
 
-impl AuthSwitch {
+impl AuthSwitchRequest {
     /// Parses the payload of an authentication switch request.
     ///
     /// # Errors
@@ -269,7 +269,7 @@ impl AuthSwitch {
         if cursor.u8()? != 0xfe {
             return Err(cursor.error());
         }
-        let plugin = text(&cursor.nul_bytes()?);
+        let plugin = lossy_string(&cursor.nul_bytes()?);
         let scramble = cursor.array()?;
         Ok(Self { plugin, scramble })
     }

@@ -30,22 +30,24 @@ mod server;
 mod tls;
 
 pub use crate::tls::ClientTls;
-pub use auth::verify;
+pub use auth::verify_auth_response;
 pub use client::{
-    ANSWER_BYTES_MAX, ConnectError, ConnectOptions, Connection, QueryError, log_in_again,
+    ConnectError, ConnectOptions, Connection, QueryError, RESPONSE_BYTES_MAX, log_in_as_client,
 };
 pub use command::{
-    BinlogDump, BinlogDumpGtid, Command, CommandParseError, DUMP_HEARTBEAT_V2, DUMP_NON_BLOCK,
-    RegisterReplica,
+    BinlogDump, BinlogDumpGtid, ClientCommand, CommandParseError, DUMP_HEARTBEAT_V2,
+    DUMP_NON_BLOCK, RegisterReplica,
 };
 pub use cursor::ParseError;
 pub use error::ServerError;
-pub use handshake::{AuthSwitch, CACHING_SHA2, Greeting, HandshakeResponse, Scramble};
+pub use handshake::{AuthSwitchRequest, CACHING_SHA2, HandshakeResponse, Scramble, ServerGreeting};
 pub use packet::{CHUNK_BYTES_MAX, PacketError, PacketReader, PacketStream, PacketWriter};
-pub use password_key::{PasswordKey, encrypt_password};
+pub use password_key::{RsaPasswordKey, encrypt_password};
 pub use replica::{
-    AckWriter, ChecksumRequest, DumpError, DumpPacket, DumpReader, EventChunk, PrepareError,
-    ReplicaConnection, ReplicaOptions, SourceIdentity,
+    AckWriter, ChecksumRequest, DumpError, DumpPacket, DumpReader, EventChunk, ReplicaConnection,
+    ReplicaOptions, ReplicaSetupError, SourceSettings,
 };
 pub use resultset::{ColumnKind, QueryResult, Row};
-pub use server::{AcceptError, CommandError, ServerConnection, ServerOptions, clean_scramble};
+pub use server::{
+    AcceptError, ReadCommandError, ServerConnection, ServerOptions, sanitize_scramble,
+};

@@ -20,9 +20,9 @@ const HEADER_BYTES: usize = 4;
 /// Maximum size of one chunk of a large packet, which bounds the memory used for reading it.
 pub const CHUNK_BYTES_MAX: usize = 1 << 20;
 /// Minimum amount by which the read buffer grows, so that one read can fetch many small packets.
-const READ_BYTES: usize = 64 << 10;
+const READ_BUFFER_BYTES: usize = 64 << 10;
 /// Number of queued bytes at which packets are written without waiting for a flush.
-const WRITE_BYTES: usize = 256 << 10;
+const WRITE_QUEUE_BYTES: usize = 256 << 10;
 
 /// An error that makes a MySQL connection unusable for reading or writing packets.
 #[derive(Debug, thiserror::Error)]
@@ -44,7 +44,7 @@ pub enum PacketError {
 /// A part of a packet's payload. A packet of at most [`CHUNK_BYTES_MAX`] is a single chunk. A
 /// larger packet has several chunks, of which the last may be empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Chunk {
+pub(crate) struct PacketChunk {
     pub(crate) first: bool,
     pub(crate) last: bool,
     /// A slice of the read buffer. Holding it keeps up to 64 KiB (or the chunk's size) of adjacent
@@ -54,48 +54,48 @@ pub(crate) struct Chunk {
 
 /// Buffer and framing state for incoming packets, independent of the underlying stream.
 #[derive(Debug)]
-struct Input {
+struct PacketDecoder {
     buffer: BytesMut,
     sequence: u8,
     /// Whether sequence ids are checked. The check is off during a binlog dump, because a semi-sync
     /// source restarts the sequence after each transaction that waits for an ACK.
-    in_sequence: bool,
+    checks_sequence: bool,
     packet_bytes_max: usize,
     /// Whether read-ahead is disabled. This is needed during login, because the bytes after a TLS
     /// request belong to the TLS handshake.
-    exact: bool,
+    no_read_ahead: bool,
     /// Number of bytes of the current frame that have not been returned yet, or `None` between
     /// frames.
-    frame_left: Option<usize>,
+    frame_remaining: Option<usize>,
     frame_is_last: bool,
     /// Whether at least one chunk of the current packet has been returned.
     in_packet: bool,
     /// Chunks of the packet that is being reassembled. They are stored here so that a cancelled
     /// read loses no data.
-    joined: BytesMut,
+    reassembled: BytesMut,
 }
 
-impl Input {
+impl PacketDecoder {
     /// Reads until the buffer holds at least `min_len` bytes. This method is cancel safe.
     async fn fill(
         &mut self,
         io: &mut (impl AsyncRead + Unpin),
-        need: usize,
+        min_len: usize,
     ) -> Result<(), PacketError> {
-        while self.buffer.len() < need {
-            let missing = need - self.buffer.len();
+        while self.buffer.len() < min_len {
+            let missing = min_len - self.buffer.len();
             if self.buffer.capacity() - self.buffer.len() < missing {
-                self.buffer.reserve(missing.max(READ_BYTES));
+                self.buffer.reserve(missing.max(READ_BUFFER_BYTES));
             }
-            let read = if self.exact {
+            let read = if self.no_read_ahead {
                 io.read_buf(&mut (&mut self.buffer).limit(missing)).await?
             } else {
                 io.read_buf(&mut self.buffer).await?
             };
             if read == 0 {
-                let between =
-                    self.buffer.is_empty() && self.frame_left.is_none() && !self.in_packet;
-                return Err(if between {
+                let between_packets =
+                    self.buffer.is_empty() && self.frame_remaining.is_none() && !self.in_packet;
+                return Err(if between_packets {
                     PacketError::Closed
                 } else {
                     PacketError::Truncated
@@ -108,32 +108,32 @@ impl Input {
     async fn next_chunk(
         &mut self,
         io: &mut (impl AsyncRead + Unpin),
-    ) -> Result<Chunk, PacketError> {
-        let left = match self.frame_left {
-            Some(left) => left,
+    ) -> Result<PacketChunk, PacketError> {
+        let remaining = match self.frame_remaining {
+            Some(remaining) => remaining,
             None => {
                 self.fill(io, HEADER_BYTES).await?;
-                let left = self.buffer.get_uint_le(3) as usize;
+                let remaining = self.buffer.get_uint_le(3) as usize;
                 let found = self.buffer.get_u8();
-                if self.in_sequence && found != self.sequence {
+                if self.checks_sequence && found != self.sequence {
                     return Err(PacketError::OutOfSequence {
                         expected: self.sequence,
                         found,
                     });
                 }
                 self.sequence = found.wrapping_add(1);
-                self.frame_is_last = left < FRAME_BYTES_MAX;
-                self.frame_left = Some(left);
-                left
+                self.frame_is_last = remaining < FRAME_BYTES_MAX;
+                self.frame_remaining = Some(remaining);
+                remaining
             }
         };
-        let take = left.min(CHUNK_BYTES_MAX);
+        let take = remaining.min(CHUNK_BYTES_MAX);
         self.fill(io, take).await?;
         let bytes = self.buffer.split_to(take).freeze();
-        self.frame_left = Some(left - take).filter(|left| *left > 0);
-        let last = self.frame_is_last && self.frame_left.is_none();
+        self.frame_remaining = Some(remaining - take).filter(|remaining| *remaining > 0);
+        let last = self.frame_is_last && self.frame_remaining.is_none();
         let first = !std::mem::replace(&mut self.in_packet, !last);
-        Ok(Chunk { first, last, bytes })
+        Ok(PacketChunk { first, last, bytes })
     }
 
     async fn next_packet(
@@ -142,7 +142,7 @@ impl Input {
     ) -> Result<Bytes, PacketError> {
         loop {
             let chunk = self.next_chunk(io).await?;
-            if self.joined.len() + chunk.bytes.len() > self.packet_bytes_max {
+            if self.reassembled.len() + chunk.bytes.len() > self.packet_bytes_max {
                 return Err(PacketError::TooLarge {
                     bytes_max: self.packet_bytes_max,
                 });
@@ -150,9 +150,9 @@ impl Input {
             if chunk.first && chunk.last {
                 return Ok(chunk.bytes);
             }
-            self.joined.extend_from_slice(&chunk.bytes);
+            self.reassembled.extend_from_slice(&chunk.bytes);
             if chunk.last {
-                return Ok(std::mem::take(&mut self.joined).freeze());
+                return Ok(std::mem::take(&mut self.reassembled).freeze());
             }
         }
     }
@@ -160,19 +160,19 @@ impl Input {
 
 /// Buffer and framing state for outgoing packets that have not been written yet.
 #[derive(Debug, Default)]
-struct Output {
+struct PacketEncoder {
     buffer: BytesMut,
     sequence: u8,
     /// Number of bytes of the current packet that remain to be appended, or `None` between packets.
-    left: Option<usize>,
-    frame_left: usize,
+    remaining: Option<usize>,
+    frame_remaining: usize,
     frame_was_full: bool,
     /// Set while bytes are being appended. If that is cancelled, the flag stays set and the stream
     /// is unusable.
-    torn: bool,
+    is_appending: bool,
 }
 
-impl Output {
+impl PacketEncoder {
     /// Writes all queued bytes. This method is cancel safe: unwritten bytes stay queued.
     async fn drain(&mut self, io: &mut (impl AsyncWrite + Unpin)) -> Result<(), PacketError> {
         while !self.buffer.is_empty() {
@@ -184,7 +184,7 @@ impl Output {
     }
 
     async fn flush(&mut self, io: &mut (impl AsyncWrite + Unpin)) -> Result<(), PacketError> {
-        if self.torn {
+        if self.is_appending {
             return Err(PacketError::Interrupted);
         }
         self.drain(io).await?;
@@ -198,7 +198,7 @@ impl Output {
         io: &mut (impl AsyncWrite + Unpin),
         parts: &[&[u8]],
     ) -> Result<(), PacketError> {
-        self.begin(parts.iter().map(|part| part.len()).sum())?;
+        self.begin_packet(parts.iter().map(|part| part.len()).sum())?;
         for part in parts {
             self.append(io, part).await?;
         }
@@ -207,25 +207,27 @@ impl Output {
 
     /// Starts a packet with a payload of `bytes` bytes, which the caller then passes to
     /// [`Self::append`].
-    fn begin(&mut self, bytes: usize) -> Result<(), PacketError> {
-        if self.torn || self.left.is_some() {
+    fn begin_packet(&mut self, bytes: usize) -> Result<(), PacketError> {
+        if self.is_appending || self.remaining.is_some() {
             return Err(PacketError::Interrupted);
         }
-        self.left = Some(bytes);
+        self.remaining = Some(bytes);
         self.begin_frame();
         Ok(())
     }
 
     fn begin_frame(&mut self) {
-        let left = self.left.expect("a frame should start only inside a packet");
-        let frame = left.min(FRAME_BYTES_MAX);
+        let remaining = self
+            .remaining
+            .expect("a frame should start only inside a packet");
+        let frame = remaining.min(FRAME_BYTES_MAX);
         self.buffer.put_uint_le(frame as u64, 3);
         self.buffer.put_u8(self.sequence);
         self.sequence = self.sequence.wrapping_add(1);
-        self.frame_left = frame;
+        self.frame_remaining = frame;
         self.frame_was_full = frame == FRAME_BYTES_MAX;
         if frame == 0 {
-            self.left = None;
+            self.remaining = None;
         }
     }
 
@@ -234,19 +236,23 @@ impl Output {
         io: &mut (impl AsyncWrite + Unpin),
         mut bytes: &[u8],
     ) -> Result<(), PacketError> {
-        if std::mem::replace(&mut self.torn, true) {
+        if std::mem::replace(&mut self.is_appending, true) {
             return Err(PacketError::Interrupted);
         }
         while !bytes.is_empty() {
-            let (now, later) = bytes.split_at(bytes.len().min(self.frame_left).min(WRITE_BYTES));
-            assert!(!now.is_empty(), "payload exceeds the declared packet length");
+            let (now, later) =
+                bytes.split_at(bytes.len().min(self.frame_remaining).min(WRITE_QUEUE_BYTES));
+            assert!(
+                !now.is_empty(),
+                "payload exceeds the declared packet length"
+            );
             self.put(now);
             bytes = later;
-            if self.buffer.len() >= WRITE_BYTES {
+            if self.buffer.len() >= WRITE_QUEUE_BYTES {
                 self.drain(io).await?;
             }
         }
-        self.torn = false;
+        self.is_appending = false;
         Ok(())
     }
 
@@ -254,17 +260,17 @@ impl Output {
     /// ends the packet.
     fn put(&mut self, bytes: &[u8]) {
         self.buffer.put_slice(bytes);
-        self.frame_left -= bytes.len();
-        let left = self.left.expect("a packet should be in progress") - bytes.len();
-        self.left = Some(left);
-        if self.frame_left > 0 {
+        self.frame_remaining -= bytes.len();
+        let remaining = self.remaining.expect("a packet should be in progress") - bytes.len();
+        self.remaining = Some(remaining);
+        if self.frame_remaining > 0 {
             return;
         }
         // If the last frame of a packet has the maximum size, an empty frame must follow.
-        if left > 0 || self.frame_was_full {
+        if remaining > 0 || self.frame_was_full {
             self.begin_frame();
         } else {
-            self.left = None;
+            self.remaining = None;
         }
     }
 }
@@ -277,28 +283,28 @@ impl Output {
 #[derive(Debug)]
 pub struct PacketStream {
     io: BoxIo,
-    input: Input,
-    output: Output,
+    input: PacketDecoder,
+    output: PacketEncoder,
 }
 
 impl PacketStream {
     #[must_use]
     pub fn new(io: BoxIo, packet_bytes_max: usize) -> Self {
-        let input = Input {
+        let input = PacketDecoder {
             buffer: BytesMut::new(),
             sequence: 0,
-            in_sequence: true,
+            checks_sequence: true,
             packet_bytes_max,
-            exact: false,
-            frame_left: None,
+            no_read_ahead: false,
+            frame_remaining: None,
             frame_is_last: true,
             in_packet: false,
-            joined: BytesMut::new(),
+            reassembled: BytesMut::new(),
         };
         Self {
             io,
             input,
-            output: Output::default(),
+            output: PacketEncoder::default(),
         }
     }
 
@@ -334,14 +340,14 @@ impl PacketStream {
     /// any packet.
     pub(crate) fn for_login(io: BoxIo, packet_bytes_max: usize) -> Self {
         let mut stream = Self::new(io, packet_bytes_max);
-        stream.input.exact = true;
+        stream.input.no_read_ahead = true;
         stream
     }
 
     /// Sets the maximum size of incoming packets, and enables read-ahead, which is off during
     /// login.
-    pub(crate) fn login_is_done(&mut self, packet_bytes_max: usize) {
-        self.input.exact = false;
+    pub(crate) fn set_read_limit(&mut self, packet_bytes_max: usize) {
+        self.input.no_read_ahead = false;
         self.input.packet_bytes_max = packet_bytes_max;
     }
 
@@ -356,7 +362,9 @@ impl PacketStream {
         Fut: Future<Output = io::Result<BoxIo>>,
     {
         assert!(
-            self.input.exact && self.input.buffer.is_empty() && self.output.buffer.is_empty(),
+            self.input.no_read_ahead
+                && self.input.buffer.is_empty()
+                && self.output.buffer.is_empty(),
             "a TLS upgrade requires empty buffers and disabled read-ahead"
         );
         self.io = upgrade(self.io).await?;
@@ -374,7 +382,7 @@ impl PacketStream {
     /// sequence ids, and the reader does not check them.
     #[must_use]
     pub fn split(mut self) -> (PacketReader, PacketWriter) {
-        self.input.in_sequence = false;
+        self.input.checks_sequence = false;
         let (read, write) = split(self.io);
         (
             PacketReader {
@@ -393,11 +401,11 @@ impl PacketStream {
 #[derive(Debug)]
 pub struct PacketReader {
     io: ReadHalf<BoxIo>,
-    input: Input,
+    input: PacketDecoder,
 }
 
 impl PacketReader {
-    pub(crate) async fn next_chunk(&mut self) -> Result<Chunk, PacketError> {
+    pub(crate) async fn next_chunk(&mut self) -> Result<PacketChunk, PacketError> {
         self.input.next_chunk(&mut self.io).await
     }
 
@@ -415,7 +423,7 @@ impl PacketReader {
 #[derive(Debug)]
 pub struct PacketWriter {
     io: WriteHalf<BoxIo>,
-    output: Output,
+    output: PacketEncoder,
 }
 
 impl PacketWriter {
@@ -430,7 +438,7 @@ impl PacketWriter {
     /// Starts the packet for a binlog event of `bytes` bytes that is too large to buffer. Pass the
     /// event's bytes to [`Self::append`] afterwards.
     pub async fn begin_event(&mut self, bytes: usize) -> Result<(), PacketError> {
-        self.output.begin(1 + bytes)?;
+        self.output.begin_packet(1 + bytes)?;
         self.append(&[0]).await
     }
 
@@ -447,20 +455,20 @@ impl PacketWriter {
     }
 
     /// Queues one binlog event, given as the concatenation of `parts`.
-    pub async fn event(&mut self, parts: &[Bytes]) -> Result<(), PacketError> {
+    pub async fn queue_event(&mut self, parts: &[Bytes]) -> Result<(), PacketError> {
         let mut slices: Vec<&[u8]> = vec![&[0]];
         slices.extend(parts.iter().map(|part| &part[..]));
         self.queue(&slices).await
     }
 
     /// Ends the binlog dump with an EOF packet, as MySQL does for a non-blocking dump.
-    pub async fn eof(&mut self) -> Result<(), PacketError> {
+    pub async fn write_eof(&mut self) -> Result<(), PacketError> {
         self.queue(&[&EOF]).await?;
         self.flush().await
     }
 
     /// Ends the binlog dump with an error packet.
-    pub async fn err(&mut self, error: &ServerError) -> Result<(), PacketError> {
+    pub async fn write_error(&mut self, error: &ServerError) -> Result<(), PacketError> {
         self.queue(&[&error.to_payload()]).await?;
         self.flush().await
     }

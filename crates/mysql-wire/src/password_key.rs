@@ -11,31 +11,31 @@ use zeroize::Zeroizing;
 use crate::handshake::Scramble;
 
 /// RSA key size in bits, the same as for the keys that mysqld generates.
-const BITS: usize = 2048;
+const KEY_BITS: usize = 2048;
 
 /// A server's RSA key pair, which decrypts passwords encrypted by [`encrypt_password`].
-pub struct PasswordKey {
+pub struct RsaPasswordKey {
     private: PrivateKey,
-    public: String,
+    public_pem: String,
 }
 
-impl PasswordKey {
+impl RsaPasswordKey {
     /// Generates a new key pair, which is slow. Returns `None` if the system's random number
     /// generator fails.
     #[must_use]
-    pub fn draw() -> Option<Self> {
-        let private = PrivateKey::new(&mut SysRng, BITS).ok()?;
-        let public = private.to_public_key().to_public_key_pem(LineEnding::LF);
+    pub fn generate() -> Option<Self> {
+        let private = PrivateKey::new(&mut SysRng, KEY_BITS).ok()?;
+        let public_pem = private.to_public_key().to_public_key_pem(LineEnding::LF);
         Some(Self {
             private,
-            public: public.ok()?,
+            public_pem: public_pem.ok()?,
         })
     }
 
     /// Returns the public key in PEM format, as it is sent to clients.
     #[must_use]
-    pub fn public(&self) -> &str {
-        &self.public
+    pub fn public_pem(&self) -> &str {
+        &self.public_pem
     }
 
     /// Decrypts a password that a client encrypted with the public key, which takes milliseconds.
@@ -43,7 +43,7 @@ impl PasswordKey {
     #[must_use]
     pub fn decrypt(&self, encrypted: &[u8], scramble: &Scramble) -> Option<Secret> {
         let mut text = Zeroizing::new(self.private.oaep_decrypt::<Sha1>(encrypted).ok()?);
-        hide(&mut text, scramble);
+        xor_with_scramble(&mut text, scramble);
         let password = text.strip_suffix(&[0])?;
         Some(Secret::new(str::from_utf8(password).ok()?.to_owned()))
     }
@@ -57,12 +57,12 @@ pub fn encrypt_password(password: &Secret, scramble: &Scramble, key: &[u8]) -> O
     let key = PublicKey::from_public_key_pem(key).ok()?;
     let password = password.expose().as_bytes();
     let mut text = Zeroizing::new([password, &[0]].concat());
-    hide(&mut text, scramble);
+    xor_with_scramble(&mut text, scramble);
     key.oaep_encrypt::<Sha1>(&text).ok()
 }
 
 /// XORs `text` with the repeated scramble. Applying this twice restores the text.
-fn hide(text: &mut [u8], scramble: &Scramble) {
+fn xor_with_scramble(text: &mut [u8], scramble: &Scramble) {
     for (byte, mask) in text.iter_mut().zip(scramble.iter().cycle()) {
         *byte ^= mask;
     }
@@ -77,23 +77,24 @@ mod tests {
     /// A 2048-bit public key generated for these tests.
     const KEY: &str = include_str!("password_key/test-key.pem");
     const SCRAMBLE: Scramble = [7; 20];
-    const DIGITS: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
+    const BASE64_ALPHABET: &[u8] =
+        b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
 
     #[test]
-    fn a_password_is_read_by_the_key_that_it_was_encrypted_with() {
-        let key = PasswordKey::draw().unwrap();
+    fn password_encryption_round_trips() {
+        let key = RsaPasswordKey::generate().unwrap();
         let password = Secret::new("long enough to need more than a scramble".to_owned());
         // mysqld sends its public key with a trailing NUL.
-        let shown = format!("{}\0", key.public());
-        let encrypted = encrypt_password(&password, &SCRAMBLE, shown.as_bytes()).unwrap();
-        let read = key.decrypt(&encrypted, &SCRAMBLE).unwrap();
-        assert_eq!(read.expose(), password.expose());
+        let pem = format!("{}\0", key.public_pem());
+        let encrypted = encrypt_password(&password, &SCRAMBLE, pem.as_bytes()).unwrap();
+        let decrypted = key.decrypt(&encrypted, &SCRAMBLE).unwrap();
+        assert_eq!(decrypted.expose(), password.expose());
         assert!(key.decrypt(&encrypted[1..], &SCRAMBLE).is_none());
         assert!(key.decrypt(&[], &SCRAMBLE).is_none());
     }
 
     #[test]
-    fn a_password_is_encrypted_for_a_real_key_only() {
+    fn rejects_invalid_key_and_oversized_password() {
         let encrypt = |password: String, key: &[u8]| {
             let encrypted = encrypt_password(&Secret::new(password), &SCRAMBLE, key);
             encrypted.map(|bytes| bytes.len())
@@ -105,14 +106,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_mutated_key_never_panics(
+        fn mutated_key_never_panics(
             changes in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..4),
         ) {
             let mut key = KEY.as_bytes().to_vec();
             let begin = KEY.find('\n').unwrap() + 1;
             for (at, byte) in changes {
                 // Mutate the start of the key, which holds the DER lengths, not only the modulus.
-                key[begin + at.index(64)] = DIGITS[usize::from(byte) % DIGITS.len()];
+                key[begin + at.index(64)] = BASE64_ALPHABET[usize::from(byte) % BASE64_ALPHABET.len()];
             }
             let _ = encrypt_password(&Secret::new("secret".to_owned()), &SCRAMBLE, &key);
         }

@@ -15,9 +15,9 @@ use crate::resultset::is_eof;
 
 /// Value for the session's `net_write_timeout` and `wait_timeout`: one year, MySQL's maximum. The
 /// consumer stops reading while its buffer is full, and a connection is idle until its dump starts.
-const PATIENCE_SECONDS: u32 = 31_536_000;
+const SESSION_TIMEOUT_SECONDS: u32 = 31_536_000;
 const SEMI_SYNC_MAGIC: u8 = 0xef;
-const ACK_WANTED: u8 = 1;
+const ACK_REQUESTED_FLAG: u8 = 1;
 /// Position sent in a GTID-based dump request, with an empty file name: the offset of the first
 /// event in any binlog file.
 const DUMP_POSITION: u64 = 4;
@@ -42,13 +42,13 @@ pub struct ReplicaOptions {
 pub enum ChecksumRequest {
     /// Use the source's `binlog_checksum` setting.
     #[default]
-    AsSource,
+    SameAsSource,
     None,
 }
 
 /// Replication settings that the source reported during replica registration.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SourceIdentity {
+pub struct SourceSettings {
     pub gtid_mode: String,
     /// Value of `@@rpl_semi_sync_source_enabled`, or `None` if the semi-sync plugin is not
     /// installed.
@@ -57,7 +57,7 @@ pub struct SourceIdentity {
 
 /// An error while registering as a replica at a source.
 #[derive(Debug, thiserror::Error)]
-pub enum PrepareError {
+pub enum ReplicaSetupError {
     #[error("failed to execute `{statement}` on the replication source")]
     Query {
         statement: String,
@@ -65,7 +65,7 @@ pub enum PrepareError {
         source: QueryError,
     },
     #[error("the semi-sync plugin is not installed on the replication source")]
-    NoSemiSync,
+    SemiSyncUnavailable,
 }
 
 /// A connection that is registered as a replica but has not started its binlog dump. It can stay
@@ -75,7 +75,7 @@ pub struct ReplicaConnection {
     connection: Connection,
     server_id: u32,
     semi_sync: bool,
-    source: SourceIdentity,
+    source: SourceSettings,
 }
 
 impl ReplicaConnection {
@@ -84,46 +84,46 @@ impl ReplicaConnection {
     pub async fn prepare(
         connection: Connection,
         options: &ReplicaOptions,
-    ) -> Result<Self, PrepareError> {
-        let mut steps = Steps(connection);
-        steps.run(&format!(
-            "SET SESSION net_write_timeout = {PATIENCE_SECONDS}, SESSION wait_timeout = {PATIENCE_SECONDS}"
+    ) -> Result<Self, ReplicaSetupError> {
+        let mut setup = ReplicaSetup(connection);
+        setup.run(&format!(
+            "SET SESSION net_write_timeout = {SESSION_TIMEOUT_SECONDS}, SESSION wait_timeout = {SESSION_TIMEOUT_SECONDS}"
         )).await?;
-        steps.run("SELECT UNIX_TIMESTAMP()").await?;
-        steps.run("SELECT @@GLOBAL.SERVER_ID").await?;
+        setup.run("SELECT UNIX_TIMESTAMP()").await?;
+        setup.run("SELECT @@GLOBAL.SERVER_ID").await?;
         let period = options.heartbeat_period.as_nanos();
         let sql =
             format!("SET @master_heartbeat_period = {period}, @source_heartbeat_period = {period}");
-        steps.run(&sql).await?;
+        setup.run(&sql).await?;
         let checksum = match options.checksum {
-            ChecksumRequest::AsSource => "@@global.binlog_checksum",
+            ChecksumRequest::SameAsSource => "@@global.binlog_checksum",
             ChecksumRequest::None => "'NONE'",
         };
         let sql = format!(
             "SET @master_binlog_checksum = {checksum}, @source_binlog_checksum = {checksum}"
         );
-        steps.run(&sql).await?;
-        steps.run("SELECT @source_binlog_checksum").await?;
-        let gtid_mode = steps.run("SELECT @@GLOBAL.GTID_MODE").await?;
-        steps.run("SELECT @@GLOBAL.SERVER_UUID").await?;
+        setup.run(&sql).await?;
+        setup.run("SELECT @source_binlog_checksum").await?;
+        let gtid_mode = setup.run("SELECT @@GLOBAL.GTID_MODE").await?;
+        setup.run("SELECT @@GLOBAL.SERVER_UUID").await?;
         let uuid = options.server_uuid;
         let sql = format!("SET @slave_uuid = '{uuid}', @replica_uuid = '{uuid}'");
-        steps.run(&sql).await?;
-        let semi_sync_enabled = steps.semi_sync().await?;
+        setup.run(&sql).await?;
+        let semi_sync_enabled = setup.query_semi_sync_enabled().await?;
         if options.semi_sync {
             if semi_sync_enabled.is_none() {
-                return Err(PrepareError::NoSemiSync);
+                return Err(ReplicaSetupError::SemiSyncUnavailable);
             }
-            steps
+            setup
                 .run("SET @rpl_semi_sync_replica = 1, @rpl_semi_sync_slave = 1")
                 .await?;
         }
-        steps.register(options.server_id).await?;
+        setup.register(options.server_id).await?;
         Ok(Self {
-            connection: steps.0,
+            connection: setup.0,
             server_id: options.server_id,
             semi_sync: options.semi_sync,
-            source: SourceIdentity {
+            source: SourceSettings {
                 gtid_mode,
                 semi_sync_enabled,
             },
@@ -131,7 +131,7 @@ impl ReplicaConnection {
     }
 
     #[must_use]
-    pub fn source(&self) -> &SourceIdentity {
+    pub fn source(&self) -> &SourceSettings {
         &self.source
     }
 
@@ -151,7 +151,7 @@ impl ReplicaConnection {
 
     /// Works like [`Self::dump_gtid`], but the dump ends at the current end of the binlog instead
     /// of waiting for new events.
-    pub async fn dump_gtid_to_the_end(
+    pub async fn dump_gtid_non_blocking(
         self,
         executed: &GtidSet,
     ) -> Result<(DumpReader, AckWriter), QueryError> {
@@ -171,7 +171,7 @@ impl ReplicaConnection {
             position: DUMP_POSITION,
             executed: executed.clone(),
         };
-        self.connection.begin()?;
+        self.connection.mark_busy()?;
         let mut stream = self.connection.stream;
         stream.start_command();
         stream.write(&request.to_payload()).await?;
@@ -179,21 +179,21 @@ impl ReplicaConnection {
         let reader = DumpReader {
             packets,
             semi_sync: self.semi_sync,
-            ack_wanted: false,
+            ack_requested: false,
         };
         Ok((reader, AckWriter { packets: writer }))
     }
 }
 
 /// Runs the statements of replica registration, and attaches the failed statement to any error.
-struct Steps(Connection);
+struct ReplicaSetup(Connection);
 
-impl Steps {
+impl ReplicaSetup {
     /// Executes a statement and returns the first value of its result, or an empty string if there
     /// is none.
-    async fn run(&mut self, statement: &str) -> Result<String, PrepareError> {
+    async fn run(&mut self, statement: &str) -> Result<String, ReplicaSetupError> {
         let result = self.0.query(statement).await;
-        let result = result.map_err(|source| PrepareError::Query {
+        let result = result.map_err(|source| ReplicaSetupError::Query {
             statement: statement.to_owned(),
             source,
         })?;
@@ -202,12 +202,12 @@ impl Steps {
 
     /// Returns whether semi-sync is enabled on the source, or `None` if the plugin is not
     /// installed. Tries both the current and the legacy variable name.
-    async fn semi_sync(&mut self) -> Result<Option<bool>, PrepareError> {
+    async fn query_semi_sync_enabled(&mut self) -> Result<Option<bool>, ReplicaSetupError> {
         for name in ["source", "master"] {
             let sql = format!("SELECT @@global.rpl_semi_sync_{name}_enabled");
             match self.run(&sql).await {
                 Ok(value) => return Ok(Some(value == "1")),
-                Err(PrepareError::Query {
+                Err(ReplicaSetupError::Query {
                     source: QueryError::Server(error),
                     ..
                 }) if error.code == ServerError::UNKNOWN_SYSTEM_VARIABLE => {}
@@ -217,14 +217,14 @@ impl Steps {
         Ok(None)
     }
 
-    async fn register(&mut self, server_id: u32) -> Result<(), PrepareError> {
+    async fn register(&mut self, server_id: u32) -> Result<(), ReplicaSetupError> {
         let payload = RegisterReplica {
             server_id,
             ..RegisterReplica::default()
         }
         .to_payload();
-        let answer = self.0.run(&[&payload]).await;
-        answer.map(drop).map_err(|source| PrepareError::Query {
+        let result = self.0.execute_command(&[&payload]).await;
+        result.map(drop).map_err(|source| ReplicaSetupError::Query {
             statement: "COM_REGISTER_SLAVE".to_owned(),
             source,
         })
@@ -247,7 +247,7 @@ pub enum DumpPacket {
 pub struct EventChunk {
     /// Whether the source blocks a commit until the replica acknowledges this event's end position.
     /// The flag is the same in every chunk of the event.
-    pub ack_wanted: bool,
+    pub ack_requested: bool,
     pub first: bool,
     pub last: bool,
     /// The event's bytes, without the packet's status byte and semi-sync header.
@@ -270,7 +270,7 @@ pub enum DumpError {
 pub struct DumpReader {
     packets: PacketReader,
     semi_sync: bool,
-    ack_wanted: bool,
+    ack_requested: bool,
 }
 
 impl DumpReader {
@@ -278,30 +278,30 @@ impl DumpReader {
     pub async fn next(&mut self) -> Result<DumpPacket, DumpError> {
         let chunk = self.packets.next_chunk().await?;
         if !chunk.first {
-            return Ok(self.event(chunk.first, chunk.last, chunk.bytes));
+            return Ok(self.event_chunk(chunk.first, chunk.last, chunk.bytes));
         }
         match chunk.bytes.first() {
             Some(0x00) if self.semi_sync => match (chunk.bytes.get(1), chunk.bytes.get(2)) {
                 (Some(&SEMI_SYNC_MAGIC), Some(flag)) => {
-                    self.ack_wanted = flag & ACK_WANTED != 0;
-                    Ok(self.event(true, chunk.last, chunk.bytes.slice(3..)))
+                    self.ack_requested = flag & ACK_REQUESTED_FLAG != 0;
+                    Ok(self.event_chunk(true, chunk.last, chunk.bytes.slice(3..)))
                 }
                 _ => Err(DumpError::NoSemiSyncHeader),
             },
-            Some(0x00) => Ok(self.event(true, chunk.last, chunk.bytes.slice(1..))),
+            Some(0x00) => Ok(self.event_chunk(true, chunk.last, chunk.bytes.slice(1..))),
             Some(0xff) => Ok(DumpPacket::Error(ServerError::parse(&chunk.bytes)?)),
             Some(0xfe) if is_eof(&chunk.bytes) => Ok(DumpPacket::Eof),
             _ => Err(ParseError {
-                what: "binlog dump packet",
-                at: 0,
+                packet_kind: "binlog dump packet",
+                offset: 0,
             }
             .into()),
         }
     }
 
-    fn event(&self, first: bool, last: bool, bytes: Bytes) -> DumpPacket {
+    fn event_chunk(&self, first: bool, last: bool, bytes: Bytes) -> DumpPacket {
         DumpPacket::Event(EventChunk {
-            ack_wanted: self.ack_wanted,
+            ack_requested: self.ack_requested,
             first,
             last,
             bytes,

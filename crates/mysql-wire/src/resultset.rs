@@ -3,8 +3,8 @@
 
 use bytes::{BufMut, Bytes};
 
-use crate::cursor::{Cursor, ParseError, put_lenenc_bytes, text};
-use crate::handshake::{CHARSET, STATUS_AUTOCOMMIT};
+use crate::cursor::{Cursor, ParseError, lossy_string, put_lenenc_bytes};
+use crate::handshake::{DEFAULT_COLLATION, STATUS_AUTOCOMMIT};
 
 const NULL: u8 = 0xfb;
 const TYPE_VAR_STRING: u8 = 0xfd;
@@ -12,7 +12,7 @@ const TYPE_LONGLONG: u8 = 0x08;
 const FLAG_UNSIGNED: u16 = 32;
 const FLAG_BINARY: u16 = 128;
 /// Id of the `binary` character set, which is used for non-text columns.
-const BINARY: u8 = 63;
+const BINARY_CHARSET: u8 = 63;
 pub(crate) const STATUS_MORE_RESULTS: u16 = 8;
 
 /// The result of a statement. `columns` is empty if the statement returned no result set.
@@ -33,7 +33,7 @@ impl QueryResult {
     /// Returns a value of the first row by column name, ignoring case. Useful for
     /// `SHOW ... STATUS`. Returns `None` if the column or row is missing, or the value is NULL.
     #[must_use]
-    pub fn named(&self, column: &str) -> Option<String> {
+    pub fn value_by_name(&self, column: &str) -> Option<String> {
         let index = self
             .columns
             .iter()
@@ -54,7 +54,7 @@ impl Row {
 
     #[must_use]
     pub fn text(&self, index: usize) -> Option<String> {
-        self.get(index).map(|value| text(value))
+        self.get(index).map(|value| lossy_string(value))
     }
 
     /// Returns the first `N` values as text. NULL values and missing columns become empty strings.
@@ -103,7 +103,7 @@ impl<T: Into<Bytes>> FromIterator<Option<T>> for Row {
 /// Payload of an OK packet with no affected rows and no last insert id.
 pub(crate) const OK: [u8; 7] = [0, 0, 0, STATUS_AUTOCOMMIT as u8, 0, 0, 0];
 /// Payload of the OK packet that ends a result set when `CLIENT_DEPRECATE_EOF` is on.
-pub(crate) const END: [u8; 7] = [0xfe, 0, 0, STATUS_AUTOCOMMIT as u8, 0, 0, 0];
+pub(crate) const OK_END_OF_ROWS: [u8; 7] = [0xfe, 0, 0, STATUS_AUTOCOMMIT as u8, 0, 0, 0];
 /// Payload of the EOF packet that ends the column definitions, the rows, or a binlog dump.
 pub(crate) const EOF: [u8; 5] = [0xfe, 0, 0, STATUS_AUTOCOMMIT as u8, 0];
 
@@ -147,8 +147,14 @@ pub(crate) fn column_payload(name: &str, kind: ColumnKind) -> Vec<u8> {
     }
     out.put_u8(0x0c);
     let (charset, length, type_, flags, decimals) = match kind {
-        ColumnKind::Text => (CHARSET, u32::MAX, TYPE_VAR_STRING, 0, 31),
-        ColumnKind::Integer => (BINARY, 21, TYPE_LONGLONG, FLAG_UNSIGNED | FLAG_BINARY, 0),
+        ColumnKind::Text => (DEFAULT_COLLATION, u32::MAX, TYPE_VAR_STRING, 0, 31),
+        ColumnKind::Integer => (
+            BINARY_CHARSET,
+            21,
+            TYPE_LONGLONG,
+            FLAG_UNSIGNED | FLAG_BINARY,
+            0,
+        ),
     };
     out.put_u16_le(u16::from(charset));
     out.put_u32_le(length);
@@ -164,7 +170,7 @@ pub(crate) fn column_name(packet: &Bytes) -> Result<String, ParseError> {
     for _ in 0..4 {
         cursor.lenenc_bytes()?;
     }
-    Ok(text(&cursor.lenenc_bytes()?))
+    Ok(lossy_string(&cursor.lenenc_bytes()?))
 }
 
 #[cfg(test)]

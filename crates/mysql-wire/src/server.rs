@@ -11,15 +11,15 @@ use tokio::io::{AsyncWriteExt, copy, split};
 
 use crate::auth;
 use crate::client::Connection;
-use crate::command::{Command, CommandParseError};
+use crate::command::{ClientCommand, CommandParseError};
 use crate::cursor::ParseError;
 use crate::error::ServerError;
 use crate::handshake::{
-    AuthSwitch, CACHING_SHA2, ClientHello, DEPRECATE_EOF, Greeting, HandshakeResponse, KNOWN, SSL,
-    Scramble,
+    AuthSwitchRequest, CACHING_SHA2, ClientHello, DEPRECATE_EOF, HandshakeResponse, SSL,
+    SUPPORTED_CAPABILITIES, Scramble, ServerGreeting,
 };
 use crate::packet::{PacketError, PacketReader, PacketStream, PacketWriter};
-use crate::resultset::{ColumnKind, END, EOF, OK, Row, column_payload};
+use crate::resultset::{ColumnKind, EOF, OK, OK_END_OF_ROWS, Row, column_payload};
 use crate::tls;
 
 /// Maximum size of a command packet. The largest expected command is a binlog dump request with its
@@ -35,7 +35,7 @@ pub struct ServerOptions<'a> {
     pub version: String,
     pub connection_id: u32,
     /// Authentication challenge. It must be random for each connection, and contain neither NUL nor
-    /// `$`: see [`clean_scramble`].
+    /// `$`: see [`sanitize_scramble`].
     pub scramble: Scramble,
     /// Whether to offer `CLIENT_DEPRECATE_EOF`, with which a result set ends with an OK packet and
     /// has no EOF packets.
@@ -51,7 +51,7 @@ pub struct ServerOptions<'a> {
 /// Converts random bytes to a valid scramble: 7-bit characters other than NUL and `$`. Clients
 /// treat the scramble as a NUL-terminated string.
 #[must_use]
-pub fn clean_scramble(random: [u8; 20]) -> Scramble {
+pub fn sanitize_scramble(random: [u8; 20]) -> Scramble {
     random.map(|byte| match byte & 0x7f {
         0 | b'$' => 1,
         other => other,
@@ -68,14 +68,14 @@ pub enum AcceptError {
     #[error("TLS handshake with the client failed")]
     Tls(#[source] io::Error),
     #[error("TLS is required, but the client did not request it")]
-    NoTls,
+    TlsRequired,
     #[error("access denied for user `{user}`: unknown user or wrong password")]
-    Denied { user: String },
+    AccessDenied { user: String },
 }
 
 /// An error while reading a client's next command.
 #[derive(Debug, thiserror::Error)]
-pub enum CommandError {
+pub enum ReadCommandError {
     #[error("failed to read the client's command")]
     Packet(#[from] PacketError),
     /// The command is malformed. The connection remains usable after an error response.
@@ -94,7 +94,7 @@ pub struct ServerConnection {
     database: Option<String>,
     attributes: Vec<(String, String)>,
     /// Raw payload of the last command received.
-    command: Bytes,
+    last_command: Bytes,
     /// Whether the client negotiated `CLIENT_DEPRECATE_EOF`: no EOF packet after the column
     /// definitions, and an OK packet after the rows.
     deprecates_eof: bool,
@@ -106,8 +106,8 @@ impl ServerConnection {
         let mut stream = PacketStream::for_login(io, LOGIN_BYTES_MAX);
         let offer = |capability, is_offered| if is_offered { capability } else { 0 };
         let deprecated = offer(DEPRECATE_EOF, options.deprecates_eof);
-        let capabilities = KNOWN | deprecated | offer(SSL, options.tls.is_some());
-        let greeting = Greeting {
+        let capabilities = SUPPORTED_CAPABILITIES | deprecated | offer(SSL, options.tls.is_some());
+        let greeting = ServerGreeting {
             version: options.version.clone(),
             connection_id: options.connection_id,
             capabilities,
@@ -128,28 +128,34 @@ impl ServerConnection {
         }
         let response = match hello {
             Ok(ClientHello::Response(response)) => response,
-            wrong => {
+            unexpected => {
                 let error = ServerError::new(1043, "08S01", "Bad handshake");
-                refuse(&mut stream, error).await?;
+                reject_login(&mut stream, error).await?;
                 // A TLS request that is repeated, or was not offered, counts as a malformed
                 // response.
                 let (what, at) = ("handshake response", 0);
-                return Err(wrong.err().unwrap_or(ParseError { what, at }).into());
+                return Err(unexpected
+                    .err()
+                    .unwrap_or(ParseError {
+                        packet_kind: what,
+                        offset: at,
+                    })
+                    .into());
             }
         };
         if options.tls_required && !over_tls {
             let text = "Connections using insecure transport are prohibited";
-            refuse(&mut stream, ServerError::new(3159, "HY000", text)).await?;
-            return Err(AcceptError::NoTls);
+            reject_login(&mut stream, ServerError::new(3159, "HY000", text)).await?;
+            return Err(AcceptError::TlsRequired);
         }
         authenticate(&mut stream, &response, options).await?;
-        stream.login_is_done(COMMAND_BYTES_MAX);
+        stream.set_read_limit(COMMAND_BYTES_MAX);
         Ok(Self {
             stream,
             user: response.user,
             database: response.database,
             attributes: response.attributes,
-            command: Bytes::new(),
+            last_command: Bytes::new(),
             deprecates_eof: response.capabilities & deprecated != 0,
         })
     }
@@ -172,10 +178,10 @@ impl ServerConnection {
     }
 
     /// Waits for the next command.
-    pub async fn next_command(&mut self) -> Result<Command, CommandError> {
+    pub async fn next_command(&mut self) -> Result<ClientCommand, ReadCommandError> {
         self.stream.start_command();
-        self.command = self.stream.read().await?;
-        Ok(Command::parse(&self.command)?)
+        self.last_command = self.stream.read().await?;
+        Ok(ClientCommand::parse(&self.last_command)?)
     }
 
     /// Forwards the client's last command to `server`, then relays all traffic between them until
@@ -184,49 +190,50 @@ impl ServerConnection {
     /// This is transparent to both sides, provided that both logins negotiated the same response
     /// formats. MySQL peers never half-close a connection, so the relay stops as soon as one
     /// direction ends.
-    pub async fn hand_over(self, mut server: Connection) -> Result<(), PacketError> {
+    pub async fn relay_to(self, mut server: Connection) -> Result<(), PacketError> {
         server.stream.start_command();
-        server.stream.write(&self.command).await?;
-        let (client, said) = self.stream.into_io();
-        let (server, answered) = server.stream.into_io();
+        server.stream.write(&self.last_command).await?;
+        let (client, client_buffered) = self.stream.into_io();
+        let (server, server_buffered) = server.stream.into_io();
         let (mut from_client, mut to_client) = split(client);
         let (mut from_server, mut to_server) = split(server);
-        to_server.write_all(&said).await?;
-        to_client.write_all(&answered).await?;
+        to_server.write_all(&client_buffered).await?;
+        to_client.write_all(&server_buffered).await?;
         tokio::select! {
-            ended = copy(&mut from_server, &mut to_client) => {
-                ended?;
+            result = copy(&mut from_server, &mut to_client) => {
+                result?;
                 to_client.shutdown().await?;
             }
-            ended = copy(&mut from_client, &mut to_server) => {
-                ended?;
+            result = copy(&mut from_client, &mut to_server) => {
+                result?;
                 to_server.shutdown().await?;
             }
         }
         Ok(())
     }
 
-    pub async fn ok(&mut self) -> Result<(), PacketError> {
+    pub async fn send_ok(&mut self) -> Result<(), PacketError> {
         self.stream.write(&OK).await
     }
 
     /// Sends an OK packet with a custom, already encoded payload.
-    pub async fn ok_as(&mut self, payload: &[u8]) -> Result<(), PacketError> {
+    pub async fn send_ok_payload(&mut self, payload: &[u8]) -> Result<(), PacketError> {
         self.stream.write(payload).await
     }
 
-    pub async fn err(&mut self, error: &ServerError) -> Result<(), PacketError> {
+    pub async fn send_error(&mut self, error: &ServerError) -> Result<(), PacketError> {
         self.stream.write(&error.to_payload()).await
     }
 
     /// Sends a complete result set in which all columns are text.
-    pub async fn rows(&mut self, columns: &[&str], rows: &[Row]) -> Result<(), PacketError> {
+    pub async fn send_rows(&mut self, columns: &[&str], rows: &[Row]) -> Result<(), PacketError> {
         let columns = columns.iter().map(|name| (*name, ColumnKind::Text));
-        self.typed_rows(&columns.collect::<Vec<_>>(), rows).await
+        self.send_typed_rows(&columns.collect::<Vec<_>>(), rows)
+            .await
     }
 
     /// Sends a complete result set with the given column names and types.
-    pub async fn typed_rows(
+    pub async fn send_typed_rows(
         &mut self,
         columns: &[(&str, ColumnKind)],
         rows: &[Row],
@@ -243,7 +250,11 @@ impl ServerConnection {
         for row in rows {
             self.stream.queue(&[&row.to_payload()]).await?;
         }
-        let end: &[u8] = if self.deprecates_eof { &END } else { &EOF };
+        let end: &[u8] = if self.deprecates_eof {
+            &OK_END_OF_ROWS
+        } else {
+            &EOF
+        };
         self.stream.write(end).await
     }
 
@@ -255,7 +266,7 @@ impl ServerConnection {
     }
 }
 
-async fn refuse(stream: &mut PacketStream, error: ServerError) -> Result<(), PacketError> {
+async fn reject_login(stream: &mut PacketStream, error: ServerError) -> Result<(), PacketError> {
     stream.write(&error.to_payload()).await
 }
 
@@ -264,10 +275,10 @@ async fn authenticate(
     response: &HandshakeResponse,
     options: &ServerOptions<'_>,
 ) -> Result<(), AcceptError> {
-    let proof = if response.plugin == CACHING_SHA2 {
+    let auth_response = if response.plugin == CACHING_SHA2 {
         response.auth.clone()
     } else {
-        let switch = AuthSwitch {
+        let switch = AuthSwitchRequest {
             plugin: CACHING_SHA2.to_owned(),
             scramble: options.scramble,
         };
@@ -276,15 +287,21 @@ async fn authenticate(
     };
     let user = &response.user;
     let password = (options.authenticate)(user);
-    let known = password.is_some_and(|password| auth::verify(&options.scramble, &password, &proof));
-    if !known {
-        let using = if proof.is_empty() { "NO" } else { "YES" };
+    let is_authenticated = password.is_some_and(|password| {
+        auth::verify_auth_response(&options.scramble, &password, &auth_response)
+    });
+    if !is_authenticated {
+        let using = if auth_response.is_empty() {
+            "NO"
+        } else {
+            "YES"
+        };
         let text = format!("Access denied for user '{user}' (using password: {using})");
         let error = ServerError::new(ServerError::ACCESS_DENIED, "28000", text);
-        refuse(stream, error).await?;
-        return Err(AcceptError::Denied { user: user.clone() });
+        reject_login(stream, error).await?;
+        return Err(AcceptError::AccessDenied { user: user.clone() });
     }
-    if !proof.is_empty() && proof != [0].as_slice() {
+    if !auth_response.is_empty() && auth_response != [0].as_slice() {
         stream.queue(&[&FAST_AUTH_SUCCESS]).await?;
     }
     stream.write(&OK).await?;

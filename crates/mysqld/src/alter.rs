@@ -6,33 +6,33 @@
 //! module of the node crate drives the process on the primary.
 
 mod clauses;
-mod company;
 mod conversion;
 mod copy;
+mod cutover;
 mod definition;
-mod ending;
-mod found;
+mod dependents;
+mod dry_run;
+mod existing_table;
 mod lossy;
-mod own_schema;
 mod plan;
+mod session_settings;
 mod statistics;
-mod terms;
-mod trial;
+mod work_schemas;
 
 pub use self::clauses::ClauseError;
-pub use self::copy::{Chunk, TableCopy};
-pub use self::found::FoundTable;
-pub use self::own_schema::{Leftovers, OwnSchema};
+pub use self::copy::{CopiedChunk, ShadowTableCopy};
+pub use self::dry_run::AlterDryRun;
+pub use self::existing_table::ExistingTable;
 pub use self::plan::KeyText;
-pub use self::terms::CLIENT_SETTINGS;
-pub use self::trial::Trial;
+pub use self::session_settings::CLIENT_SETTINGS;
+pub use self::work_schemas::{AlterLeftovers, AlterWorkSchemas};
 
 use quorate_mysql_wire::ServerError;
 
-use crate::session::control::ControlError;
+use crate::session::admin::AdminSessionError;
 
 /// MySQL error codes for a duplicate entry in a unique key.
-const DUPLICATE: [u16; 2] = [1062, 1586];
+const DUPLICATE_KEY_CODES: [u16; 2] = [1062, 1586];
 
 /// An error that rejects or stops an online schema change.
 #[derive(Debug, thiserror::Error)]
@@ -44,7 +44,7 @@ pub enum AlterError {
     #[error(transparent)]
     Clause(#[from] ClauseError),
     #[error(transparent)]
-    Server(#[from] ControlError),
+    Server(#[from] AdminSessionError),
 }
 
 impl AlterError {
@@ -52,10 +52,10 @@ impl AlterError {
     /// in `schema` would have returned. Returns `None` for errors that did not come from the
     /// server.
     #[must_use]
-    pub fn as_of_table(&self, schema: &str) -> Option<ServerError> {
+    pub fn to_plain_alter_error(&self, schema: &str) -> Option<ServerError> {
         /// MySQL's "Column cannot be null", which `INSERT` returns where `ALTER TABLE` returns
         /// error 1138.
-        const NULL: u16 = 1048;
+        const ER_BAD_NULL_ERROR: u16 = 1048;
         let Self::Server(error) = self else {
             return None;
         };
@@ -64,10 +64,14 @@ impl AlterError {
         let message = error
             .message
             .rsplit_once(" at row ")
-            .map_or(&*error.message, |(front, _)| front);
+            .map_or(&*error.message, |(prefix, _)| prefix);
         Some(match error.code {
-            NULL => ServerError::new(1138, "22004", "Invalid use of NULL value"),
-            code => ServerError::new(code, &error.state, message.replace(own_schema::NEW, schema)),
+            ER_BAD_NULL_ERROR => ServerError::new(1138, "22004", "Invalid use of NULL value"),
+            code => ServerError::new(
+                code,
+                &error.state,
+                message.replace(work_schemas::SHADOW_SCHEMA, schema),
+            ),
         })
     }
 
@@ -75,11 +79,11 @@ impl AlterError {
     /// because one of the two rows in the shadow table may be outdated.
     #[must_use]
     pub fn is_duplicate(&self) -> bool {
-        matches!(self, Self::Server(error) if error.has_code(&DUPLICATE))
+        matches!(self, Self::Server(error) if error.has_code(&DUPLICATE_KEY_CODES))
     }
 }
 
 /// Returns [`AlterError::Refused`] with the given reason.
-fn refuse<T>(why: impl Into<String>) -> Result<T, AlterError> {
-    Err(AlterError::Refused(why.into()))
+fn refuse<T>(reason: impl Into<String>) -> Result<T, AlterError> {
+    Err(AlterError::Refused(reason.into()))
 }

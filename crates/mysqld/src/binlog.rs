@@ -7,12 +7,12 @@
 //! transactions through crash recovery (`resume`). A summary of the files that were already scanned
 //! keeps repairs fast.
 
+pub(crate) mod discarded;
 pub(crate) mod files;
 pub(crate) mod inert;
 pub(crate) mod inspect;
-pub(crate) mod judged;
-pub(crate) mod kept_cuts;
 pub(crate) mod names;
 pub(crate) mod repair;
 pub(crate) mod resume;
 pub(crate) mod scan;
+pub(crate) mod scan_summary;

@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 /// service manager. If mysqld inherited them, the service manager would mistake its notifications
 /// for the node's.
 #[must_use]
-pub fn child(program: impl AsRef<OsStr>) -> Command {
+pub fn child_command(program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new(program);
     command
         .env_remove("NOTIFY_SOCKET")
@@ -18,9 +18,9 @@ pub fn child(program: impl AsRef<OsStr>) -> Command {
 
 /// Creates a command from `argv` for a caller that waits for its output. Dropping the waiting
 /// future kills the process.
-pub(crate) fn short_lived(argv: &[OsString]) -> tokio::process::Command {
+pub(crate) fn short_lived_command(argv: &[OsString]) -> tokio::process::Command {
     let (program, arguments) = argv.split_first().expect("argv must not be empty");
-    let mut command = tokio::process::Command::from(child(program));
+    let mut command = tokio::process::Command::from(child_command(program));
     command
         .args(arguments)
         .stdin(Stdio::null())

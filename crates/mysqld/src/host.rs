@@ -13,19 +13,19 @@ use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 use std::time::Duration;
 
-use quorate_types::{KeptCut, Uuid};
+use quorate_types::{DiscardedTransactions, Uuid};
 
-use crate::host::marker::{Marker, MarkerParseError};
+use crate::host::marker::{DatadirMarker, MarkerParseError};
 use crate::install::seed::SeedError;
 use crate::install::version::Version;
-use crate::settings::Settings;
+use crate::settings::MysqldSettings;
 
 /// The maximum length of a Unix socket path on Linux.
 pub(crate) const SOCKET_PATH_BYTES_MAX: usize = 107;
 
 /// How long a service manager command may take to create the mysqld process, or to finish stopping
 /// it. The startup time of mysqld itself is not included.
-pub(crate) const MANAGER_MAX: Duration = Duration::from_secs(60);
+pub(crate) const SERVICE_MANAGER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A signal that the node may send to mysqld.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,7 +40,7 @@ pub enum Signal {
 /// A temporary directory that a clone uses. It is next to the data directory, on the same file
 /// system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Beside {
+pub enum SiblingDir {
     /// The data directory of the empty, temporary server that executes `CLONE INSTANCE`.
     Scratch,
     /// The destination of the clone, which later replaces the data directory.
@@ -72,9 +72,9 @@ impl StateFile {
 /// An error in an operation on the data directory or the mysqld process.
 #[derive(Debug, thiserror::Error)]
 pub enum HostError {
-    #[error("failed to {what} {}", path.display())]
-    Files {
-        what: &'static str,
+    #[error("failed to {action} {}", path.display())]
+    Io {
+        action: &'static str,
         path: PathBuf,
         source: io::Error,
     },
@@ -88,9 +88,9 @@ pub enum HostError {
     #[error("failed to create a new data directory from the seed")]
     Seed(#[from] SeedError),
     #[error(transparent)]
-    Manager(#[from] ServiceManagerError),
+    ServiceManager(#[from] ServiceManagerError),
     #[error("the data directory is owned by another process")]
-    NotOurs,
+    NotOwned,
     #[error("the data directory is still in use by a process")]
     InUse,
     #[error("this node has no MySQL server")]
@@ -100,7 +100,7 @@ pub enum HostError {
          with a shorter path",
         .0.display()
     )]
-    SocketPath(PathBuf),
+    SocketPathTooLong(PathBuf),
     #[error(
         "refusing to start MySQL {new} on data that MySQL {old} did not shut down cleanly: start \
          MySQL {old} here once (set `mysqld.binary`), or remove the data directory to have it \
@@ -117,17 +117,17 @@ pub enum ServiceManagerError {
     #[error("`{command}` failed ({status}); see its output for the cause")]
     Failed { command: String, status: ExitStatus },
     #[error(
-        "`{command}` did not start mysqld within {MANAGER_MAX:?}: the service must run `quorate \
+        "`{command}` did not start mysqld within {SERVICE_MANAGER_TIMEOUT:?}: the service must run `quorate \
          mysqld --config FILE` with this node's config file, as the same user as the node"
     )]
-    Late { command: String },
+    StartTimeout { command: String },
     #[error("`{command}` is still running and could stop the next mysqld: terminate that command")]
-    Endless { command: String },
+    StillRunning { command: String },
     #[error(
         "mysqld exited immediately after `{command}` started it; see the service manager's log for \
          the cause"
     )]
-    Ended { command: String },
+    ServerExited { command: String },
 }
 
 /// Access to the process and the files of one mysqld.
@@ -150,7 +150,7 @@ pub trait Host: Clone + Send + Sync + 'static {
     /// before the server accepts connections. Fails if the data directory is in use.
     fn start(
         &self,
-        settings: &Settings,
+        settings: &MysqldSettings,
     ) -> impl Future<Output = Result<Self::Process, HostError>> + Send;
 
     /// Returns the mysqld that is already running on this data directory, if any. Verifies the
@@ -162,7 +162,7 @@ pub trait Host: Clone + Send + Sync + 'static {
 
     /// Waits until all threads of the process have exited, and reaps it if it is a child. May be
     /// called repeatedly.
-    fn exited(&self, process: &Self::Process) -> impl Future<Output = ()> + Send;
+    fn wait_for_exit(&self, process: &Self::Process) -> impl Future<Output = ()> + Send;
 
     /// Returns the logged error that kept the most recently started mysqld from becoming ready.
     /// Returns `None` if it became ready or logged no error.
@@ -170,27 +170,27 @@ pub trait Host: Clone + Send + Sync + 'static {
         None
     }
 
-    fn data_folder_exists(&self) -> bool;
+    fn datadir_exists(&self) -> bool;
 
     /// Returns whether no mysqld is using the data directory. Checks the locks that a server holds
     /// from before it opens its first file until it exits.
-    fn data_folder_is_free(&self) -> Result<bool, HostError>;
+    fn is_datadir_free(&self) -> Result<bool, HostError>;
 
     /// Locks the data directory for this node process. Returns `false` if another process holds the
     /// lock.
     fn claim(&self) -> Result<bool, HostError>;
 
     /// Creates the data directory as a complete, synced copy of the seed, and claims it.
-    fn plant(&self) -> impl Future<Output = Result<(), HostError>> + Send;
+    fn create_datadir(&self) -> impl Future<Output = Result<(), HostError>> + Send;
 
     /// Removes the data directory. Fails if it is in use.
-    fn wipe(&self) -> impl Future<Output = Result<(), HostError>> + Send;
+    fn remove_datadir(&self) -> impl Future<Output = Result<(), HostError>> + Send;
 
-    fn data_folder(&self) -> &Path;
+    fn datadir(&self) -> &Path;
 
     /// Returns a host on the same machine whose data directory is the given sibling directory. That
     /// directory is claimed separately.
-    fn beside(&self, which: Beside) -> Self;
+    fn sibling(&self, which: SiblingDir) -> Self;
 
     /// Replaces the data directory with that of `cloned`, and takes over its claim. The cloned
     /// directory must be claimed, have a marker, and not be in use. It is synced completely before
@@ -198,7 +198,7 @@ pub trait Host: Clone + Send + Sync + 'static {
     ///
     /// **Crash safety.** After a crash, [`Host::finish_replacement`] leaves either the old or the
     /// new directory in place.
-    fn replace_by(&self, cloned: &Self) -> impl Future<Output = Result<(), HostError>> + Send;
+    fn replace_datadir(&self, cloned: &Self) -> impl Future<Output = Result<(), HostError>> + Send;
 
     /// Completes a replacement of the data directory that a crash interrupted. Must be called at
     /// node startup, before anything accesses the data directory.
@@ -223,10 +223,10 @@ pub trait Host: Clone + Send + Sync + 'static {
     fn remove_init_file(&self) -> Result<(), HostError>;
 
     /// Reads the marker file of the data directory. Returns `None` if there is none.
-    fn read_marker(&self) -> Result<Option<Marker>, HostError>;
+    fn read_marker(&self) -> Result<Option<DatadirMarker>, HostError>;
 
     /// Replaces the marker file. The change is atomic, and synced on return.
-    fn write_marker(&self, marker: &Marker) -> Result<(), HostError>;
+    fn write_marker(&self, marker: &DatadirMarker) -> Result<(), HostError>;
 
     /// Reads a state file. Returns `None` if the file does not exist.
     fn read_state_file(&self, file: StateFile) -> Result<Option<String>, HostError>;
@@ -241,7 +241,7 @@ pub trait Host: Clone + Send + Sync + 'static {
     }
 
     /// Lists the empty subdirectories of the data directory.
-    fn empty_folders(&self) -> Result<Vec<PathBuf>, HostError> {
+    fn empty_subdirs(&self) -> Result<Vec<PathBuf>, HostError> {
         Ok(Vec::new())
     }
 
@@ -251,11 +251,11 @@ pub trait Host: Clone + Send + Sync + 'static {
     }
 
     /// Sets the system time zone (`TZ`) for all later starts of mysqld.
-    fn use_time_zone(&self, _zone: &str) {}
+    fn set_time_zone(&self, _zone: &str) {}
 
     /// Waits until no background work is modifying the data directory or its siblings. Such work
     /// can outlive the call that started it, because a blocking thread cannot be cancelled.
-    fn settled(&self) -> impl Future<Output = ()> + Send {
+    fn wait_for_file_changes(&self) -> impl Future<Output = ()> + Send {
         std::future::ready(())
     }
 
@@ -289,14 +289,14 @@ pub trait BinlogFiles: Send + Sync + 'static {
 
     /// Returns a binlog file that mysqld did not close cleanly, or `None` if there is no such file.
     /// Also checks binlogs with other base names in the data directory.
-    fn left_open(&self) -> io::Result<Option<String>> {
+    fn find_unclosed(&self) -> io::Result<Option<String>> {
         Ok(None)
     }
 
     fn length(&self, file: &str) -> io::Result<u64>;
 
     /// Returns the text that was last saved by [`BinlogFiles::write_scan_summary`], if any.
-    fn judged(&self) -> io::Result<Option<String>> {
+    fn read_scan_summary(&self) -> io::Result<Option<String>> {
         Ok(None)
     }
 
@@ -305,28 +305,28 @@ pub trait BinlogFiles: Send + Sync + 'static {
     ///
     /// Syncs `last` first if it still exists, so that a power loss cannot leave the summary of a
     /// file whose end was lost. A crash leaves either the old or the new summary.
-    fn note_judged(&self, _last: &str, _text: &str) -> io::Result<()> {
+    fn write_scan_summary(&self, _last: &str, _text: &str) -> io::Result<()> {
         Ok(())
     }
 
     /// Saves a byte range of `file` in the directory `label` of the archive of discarded
     /// transactions. The copy is named after the file and the start of the range. Saving the same
     /// range again overwrites it.
-    fn keep_aside(&self, label: &str, file: &str, range: Range<u64>) -> io::Result<()>;
+    fn save_discarded(&self, label: &str, file: &str, range: Range<u64>) -> io::Result<()>;
 
     /// Writes a human-readable description next to the discarded transactions that are saved under
     /// `label`.
-    fn describe_kept(&self, _label: &str, _text: &str) -> io::Result<()> {
+    fn describe_discarded(&self, _label: &str, _text: &str) -> io::Result<()> {
         Ok(())
     }
 
     /// Lists the saved sets of discarded transactions, in no particular order.
-    fn kept(&self) -> io::Result<Vec<KeptCut>> {
+    fn list_discarded(&self) -> io::Result<Vec<DiscardedTransactions>> {
         Ok(Vec::new())
     }
 
     /// Deletes a saved set of discarded transactions. Succeeds if it does not exist.
-    fn forget_kept(&self, _name: &str) -> io::Result<()> {
+    fn remove_discarded(&self, _name: &str) -> io::Result<()> {
         Ok(())
     }
 
@@ -334,7 +334,7 @@ pub trait BinlogFiles: Send + Sync + 'static {
     /// header, including the in-use flag, is copied from the current last file. So a server that
     /// starts with the new file rolls back its prepared transactions, unless the previous server
     /// shut down cleanly.
-    fn make_empty(&self, file: &str) -> io::Result<()>;
+    fn create_empty(&self, file: &str) -> io::Result<()>;
 
     /// Rewrites the index to list only `file`, and then deletes all other binlog files.
     fn keep_only(&self, file: &str) -> io::Result<()>;

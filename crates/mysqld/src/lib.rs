@@ -20,78 +20,89 @@ mod alter;
 mod binlog;
 mod child;
 mod files;
-mod first_copy;
 mod host;
+mod initial_copy;
 mod install;
 mod run;
 mod session;
 mod settings;
 
 pub use alter::{
-    AlterError, CLIENT_SETTINGS, Chunk, ClauseError, FoundTable, KeyText, Leftovers, OwnSchema,
-    TableCopy, Trial,
+    AlterDryRun, AlterError, AlterLeftovers, AlterWorkSchemas, CLIENT_SETTINGS, ClauseError,
+    CopiedChunk, ExistingTable, KeyText, ShadowTableCopy,
 };
+pub use binlog::discarded::prune_discarded;
 pub use binlog::files::LocalBinlogs;
-pub use binlog::inert::{inert_groups, local_statements};
-pub use binlog::inspect::{FileReport, Inspection, inspect};
-pub use binlog::judged::{
-    Judged, closed_files, forget_lost_inert, judge_closed, keep_inert, known_to_agree,
-};
-pub use binlog::kept_cuts::prune_kept_cuts;
+pub use binlog::inert::{find_inert_gtids, find_local_statements};
+pub use binlog::inspect::{BinlogFileReport, BinlogInspection, inspect};
 pub use binlog::names::must_renumber;
 pub use binlog::repair::{
-    AcceptedIndex, Judgement, RepairError, RepairReport, Repaired, ensure_stopped, give_up_binlog,
-    judge, kill_server, wait_until_free,
+    AcceptedIndex, BinlogAnalysis, RepairError, RepairOutcome, RepairReport, analyze_binlog,
+    ensure_stopped, kill_server, reset_binlog, wait_until_free,
 };
 pub use binlog::resume::{
-    Resumable, begin_resume, continue_resume, find_resumable, finish_resume, forbid_resume,
+    ResumableRecovery, begin_resume, continue_resume, find_resumable, finish_resume, forbid_resume,
     record_boot,
 };
-pub use child::child;
+pub use binlog::scan_summary::{
+    ScanSummary, forget_lost_inert, load_scan_summary, remember_inert, scan_closed_files,
+    unscanned_closed_files,
+};
+pub use child::child_command;
 pub use files::lock::{FileLock, machine_lock};
-pub use files::replace::{replace_file, sync_folder};
-pub use first_copy::{Copied, CopyError, CopyProgress, FirstCopy, OpenSession};
-pub use host::marker::{Marker, MarkerParseError};
-pub use host::{Beside, BinlogFiles, Host, HostError, ServiceManagerError, Signal, StateFile};
+pub use files::replace::{replace_file, sync_dir};
+pub use host::marker::{DatadirMarker, MarkerParseError};
+pub use host::{BinlogFiles, Host, HostError, ServiceManagerError, SiblingDir, Signal, StateFile};
+pub use initial_copy::{
+    CopyProgress, InitialCopy, InitialCopyError, InitialCopyReport, SessionFactory,
+};
 pub use install::debian::{
     FetchError, PackageTree, fetch_debian_packages, fetch_debian_tool, fetch_mysql_packages,
 };
 pub use install::installation::{
     FindError, FindOptions, Installation, default_cache, find_installed, find_or_fetch,
 };
-pub use install::seed::{Seed, SeedError, prepare_seed, prepare_seed_with};
+pub use install::seed::{SeedDatadir, SeedError, prepare_seed, prepare_seed_with};
 pub use install::version::{Version, VersionError};
-pub use run::confinement::confinement;
+pub use run::apparmor::check_apparmor;
 pub use run::exec_server::{EXEC_SERVER, exec_server};
-pub use run::first_session::{FirstSessionError, first_session};
+pub use run::first_session::{FirstSessionError, open_first_session};
 pub use run::local_host::{LocalHost, LocalHostOptions};
-pub use run::process::ServerProcess;
 pub use run::replacement::retained::{RemovalReason, RetainError, RetainedDatadir};
-pub use run::service_manager::{ServiceManager, exec_ordered_server};
+pub use run::server_process::ServerProcess;
+pub use run::service_manager::{ServiceManager, exec_requested_server};
 pub use session::accounts::{
-    Accounts, CAPTURE_USER, CLONE_USER, CONTROL_USER, FEED_USER, FOLLOWER_USER,
+    CAPTURE_USER, CLONE_USER, CONTROL_USER, FEED_USER, FOLLOWER_USER, NodeAccounts,
 };
+pub use session::admin::{AdminSession, AdminSessionError, MysqldIdentity};
 pub use session::applier_activity::{ApplierActivity, ApplierState};
 pub use session::apply_cost::RowLookup;
-pub use session::channels::Channel;
+pub use session::channels::ReplicationChannel;
 pub use session::client_accounts::ClientAccount;
 pub use session::clone::{
-    CloneProgress, LostSchemaError, remove_lost_schemas, unreachable_settings,
+    CloneProgress, OrphanedSchemaError, isolated_settings, remove_orphaned_schema_dirs,
 };
-pub use session::control::{ControlError, Identity, Session};
-pub use session::following::{ChannelStatus, SOURCE_CHANNEL, SourceChannel, TlsFiles};
+pub use session::external_source::{SourceAddress, SourceConnectError};
 pub use session::new_account::NewAccount;
 pub use session::open_transactions::OpenTransaction;
-pub use session::preflight::{CheckFinding, Facts, Severity, compare_facts};
-pub use session::recomputed::Suspects;
-pub use session::replication::{ReplicationSource, ReplicationStatus, Stream};
-pub use session::source::{SourceAddress, SourceError};
-pub use session::unnamed_settings::is_unnamed;
+pub use session::preflight::{PreflightFinding, ServerFacts, Severity, compare_facts};
+pub use session::replication::{ReplicationFormat, ReplicationSource, ReplicationStatus};
+pub use session::source_channel::{
+    SOURCE_CHANNEL, SourceChannel, SourceChannelStatus, SourceTlsFiles,
+};
+pub use session::suspect_tables::SuspectTables;
+pub use session::unlogged_settings::is_unlogged_setting;
 pub use session::verify::{BaseTable, KeyRange, TableName};
 pub use session::xa_deadlock::XaDeadlock;
 pub use settings::history::{
-    ChangePlace, RESTORED_SETTINGS, SettingChange, SettingsHistory, ZONE, decides_results,
-    given_at_start, is_at_start, is_kept,
+    ChangePosition, RESTORED_SETTINGS_FILE, SettingChange, SettingsHistory, TIME_ZONE_KEY,
+    affects_apply, is_recorded_setting, is_startup_only, startup_options,
 };
-pub use settings::shared::{SharedSettings, explaining, is_of_appliers, is_shared, on_a_replica};
-pub use settings::{Finding, Settings, default_parallel_workers, is_owned, judge_variables};
+pub use settings::shared::{
+    SharedSettings, is_replica_override, is_shared_setting, setting_for_apply_error,
+    with_replica_overrides,
+};
+pub use settings::{
+    MysqldSettings, SettingViolation, default_parallel_workers, is_reserved_option,
+    validate_variables,
+};

@@ -4,12 +4,12 @@
 //! process or through a service manager, finds a mysqld that is already running, and replaces the
 //! data directory after a clone.
 
-pub(crate) mod confinement;
+pub(crate) mod apparmor;
 pub(crate) mod exec_server;
 pub(crate) mod first_session;
 pub(crate) mod local_host;
-pub(crate) mod process;
 pub(crate) mod replacement;
+pub(crate) mod server_process;
 pub(crate) mod service_manager;
 pub(crate) mod start_error;
 pub(crate) mod time_zone;

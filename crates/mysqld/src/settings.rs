@@ -15,7 +15,7 @@ use std::path::PathBuf;
 
 use crate::child::path_option;
 use crate::install::version::Version;
-use crate::settings::rules::{RULES, Rule};
+use crate::settings::rules::{RULES, SettingRule};
 
 /// The default for `binlog_row_event_max_size`, instead of MySQL's 8 KiB. A replica scans a table without a usable key
 /// once per row event, so larger events mean fewer scans. The price is paid by identical rows in such a table, whose
@@ -34,7 +34,7 @@ pub fn default_parallel_workers() -> u32 {
 /// The node-specific startup options of mysqld. They are passed in addition to the required
 /// settings that all servers have.
 #[derive(Clone, Debug)]
-pub struct Settings {
+pub struct MysqldSettings {
     /// The `server_id`, which must be unique in the cluster.
     pub server_id: u32,
     /// The TCP port, on which mysqld listens on loopback only.
@@ -45,11 +45,11 @@ pub struct Settings {
     pub performance_schema: bool,
     pub replica_parallel_workers: u32,
     /// Additional `name=value` options from the user, which are passed last.
-    /// [`Settings::refused_extra`] detects options that Quorate must control.
+    /// [`MysqldSettings::first_reserved_option`] detects options that Quorate must control.
     pub extra: Vec<String>,
 }
 
-impl Settings {
+impl MysqldSettings {
     #[must_use]
     pub fn new(server_id: u32, port: u16, socket: PathBuf) -> Self {
         Self {
@@ -66,42 +66,46 @@ impl Settings {
 
     /// Returns the first option in `extra` that is reserved for Quorate, if any.
     #[must_use]
-    pub fn refused_extra(&self) -> Option<&str> {
+    pub fn first_reserved_option(&self) -> Option<&str> {
         let mut extra = self.extra.iter().map(String::as_str);
-        extra.find(|option| is_owned(option))
+        extra.find(|option| is_reserved_option(option))
     }
 
     /// The variables that are fixed when a data directory is initialized. mysqld does not start on
     /// it with other values.
-    pub const FIXED_IN_DATA: [&str; 3] = [
+    pub const FIXED_AT_INIT: [&str; 3] = [
         "innodb_data_file_path",
         "innodb_page_size",
         "lower_case_table_names",
     ];
 
-    /// Returns the options in `extra` that set one of [`Self::FIXED_IN_DATA`], as command line
+    /// Returns the options in `extra` that set one of [`Self::FIXED_AT_INIT`], as command line
     /// arguments.
     #[must_use]
-    pub fn fixed_in_data(&self) -> Vec<String> {
-        let names = Self::FIXED_IN_DATA;
-        let is_fixed = |option: &&String| names.iter().any(|name| OptionName::of(option).is(name));
+    pub fn options_fixed_at_init(&self) -> Vec<String> {
+        let names = Self::FIXED_AT_INIT;
+        let is_fixed = |option: &&String| {
+            names
+                .iter()
+                .any(|name| OptionName::parse(option).matches(name))
+        };
         let fixed = self.extra.iter().filter(is_fixed);
         fixed
             .map(|option| format!("--{}", option.trim_start_matches('-')))
             .collect()
     }
 
-    /// Returns the command line options of mysqld for the data directory `data_folder`. Later
+    /// Returns the command line options of mysqld for the data directory `datadir`. Later
     /// options override earlier ones.
     #[must_use]
-    pub fn argv(&self, version: Version, data_folder: &std::path::Path) -> Vec<OsString> {
+    pub fn argv(&self, version: Version, datadir: &std::path::Path) -> Vec<OsString> {
         let mut argv: Vec<OsString> = Vec::new();
         // Load the plugins first, so that mysqld recognizes their variables.
         for plugin in ["semisync_source.so", "mysql_clone.so"] {
             argv.push(format!("--plugin-load-add={plugin}").into());
         }
         for rule in RULES {
-            if rule.is_for(version) && !rule.value.is_empty() {
+            if rule.applies_to(version) && !rule.value.is_empty() {
                 argv.push(format!("--{}={}", rule.name.replace('_', "-"), rule.value).into());
             }
         }
@@ -128,11 +132,11 @@ impl Settings {
             // Safe with row-based logging, which records the effects of triggers and functions.
             "--log-bin-trust-function-creators=ON".into(),
             path_option("socket", &self.socket),
-            path_option("datadir", data_folder),
-            path_option("pid-file", &data_folder.join("mysqld.pid")),
+            path_option("datadir", datadir),
+            path_option("pid-file", &datadir.join("mysqld.pid")),
         ]);
         let extra = self.extra.iter();
-        for option in extra.filter(|option| !OptionName::of(option).has_no_effect()) {
+        for option in extra.filter(|option| !OptionName::parse(option).is_ignored()) {
             argv.push(format!("--{}", option.trim_start_matches('-')).into());
         }
         argv
@@ -141,41 +145,41 @@ impl Settings {
 
 /// The normalized name of a mysqld option that was given as `--name=value`.
 struct OptionName {
-    whole: String,
+    full: String,
     /// The name without a modifier prefix such as `loose_` or `skip_`.
     bare: String,
 }
 
 impl OptionName {
-    fn of(option: &str) -> Self {
+    fn parse(option: &str) -> Self {
         let name = option.split('=').next().unwrap_or_default();
         let name = name.trim().trim_start_matches('-').replace('-', "_");
-        let whole = name.to_ascii_lowercase();
+        let full = name.to_ascii_lowercase();
         // MySQL accepts these modifier prefixes before an option name.
         let prefixes = ["loose_", "skip_", "disable_", "enable_", "maximum_"];
-        let bare = prefixes.iter().find_map(|p| whole.strip_prefix(p));
-        let bare = bare.unwrap_or(&whole).to_owned();
-        Self { whole, bare }
+        let bare = prefixes.iter().find_map(|p| full.strip_prefix(p));
+        let bare = bare.unwrap_or(&full).to_owned();
+        Self { full, bare }
     }
 
-    fn is(&self, known: &str) -> bool {
-        known == self.bare || known == self.whole
+    fn matches(&self, known: &str) -> bool {
+        known == self.bare || known == self.full
     }
 
     /// Returns whether this option is accepted but ignored. Earlier Quorate versions let users set
     /// it, and their config files must remain valid.
-    fn has_no_effect(&self) -> bool {
-        self.is("binlog_order_commits") || self.is("innodb_native_foreign_keys")
+    fn is_ignored(&self) -> bool {
+        self.matches("binlog_order_commits") || self.matches("innodb_native_foreign_keys")
     }
 }
 
 /// Returns whether the mysqld option `--name=value` is reserved for Quorate, because replication,
 /// durability or the node's access to the server depends on it.
 #[must_use]
-pub fn is_owned(option: &str) -> bool {
+pub fn is_reserved_option(option: &str) -> bool {
     /// Settings that users may change to make each server sync its own commits too.
-    const SYNCS: &[&str] = &["sync_binlog", "innodb_flush_log_at_trx_commit"];
-    const PLACES: &[&str] = &[
+    const SYNC_SETTINGS: &[&str] = &["sync_binlog", "innodb_flush_log_at_trx_commit"];
+    const NODE_MANAGED: &[&str] = &[
         "datadir",
         "socket",
         "port",
@@ -193,12 +197,13 @@ pub fn is_owned(option: &str) -> bool {
         "pid_file",
         "mysqlx",
     ];
-    let name = OptionName::of(option);
+    let name = OptionName::parse(option);
     let value = option.split_once('=').map_or("", |(_, value)| value.trim());
-    let is_free = |rule: &Rule| SYNCS.contains(&rule.name) && rule.accepts(value);
-    let rule = RULES.iter().find(|rule| name.is(rule.name));
-    rule.is_some_and(|rule| !is_free(rule) && !name.has_no_effect())
-        || PLACES.iter().any(|place| name.is(place))
+    let is_user_settable =
+        |rule: &SettingRule| SYNC_SETTINGS.contains(&rule.name) && rule.accepts(value);
+    let rule = RULES.iter().find(|rule| name.matches(rule.name));
+    rule.is_some_and(|rule| !is_user_settable(rule) && !name.is_ignored())
+        || NODE_MANAGED.iter().any(|managed| name.matches(managed))
         || [
             "rpl_semi_sync",
             "binlog_do_db",
@@ -206,12 +211,12 @@ pub fn is_owned(option: &str) -> bool {
             "replicate_",
         ]
         .iter()
-        .any(|start| name.bare.starts_with(start))
+        .any(|prefix| name.bare.starts_with(prefix))
 }
 
 /// A setting of a running server that violates Quorate's requirements.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Finding {
+pub struct SettingViolation {
     pub variable: &'static str,
     /// The current value, or `None` if the server does not have the variable.
     pub value: Option<String>,
@@ -219,7 +224,7 @@ pub struct Finding {
     pub advice: String,
 }
 
-impl std::fmt::Display for Finding {
+impl std::fmt::Display for SettingViolation {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match &self.value {
             Some(value) => write!(f, "{}={value} ({})", self.variable, self.advice),
@@ -231,22 +236,25 @@ impl std::fmt::Display for Finding {
 /// Checks the variables of a running server (`SHOW GLOBAL VARIABLES`) against the required
 /// settings, and returns all violations.
 #[must_use]
-pub fn judge_variables(variables: &BTreeMap<String, String>, version: Version) -> Vec<Finding> {
+pub fn validate_variables(
+    variables: &BTreeMap<String, String>,
+    version: Version,
+) -> Vec<SettingViolation> {
     // Some supported versions do not have these variables, and behave as if they had the required
     // value.
     const MAY_BE_ABSENT: &[&str] = &["binlog_format"];
     let mut findings = Vec::new();
-    for rule in RULES.iter().filter(|rule| rule.is_for(version)) {
+    for rule in RULES.iter().filter(|rule| rule.applies_to(version)) {
         let value = variables.get(rule.name);
-        let right = match value {
+        let is_valid = match value {
             Some(value) => rule.accepts(value),
             None => MAY_BE_ABSENT.contains(&rule.name),
         };
-        if !right {
-            findings.push(Finding {
+        if !is_valid {
+            findings.push(SettingViolation {
                 variable: rule.name,
                 value: value.cloned(),
-                advice: format!("set {}: {}", rule.advice(), rule.why),
+                advice: format!("set {}: {}", rule.requirement(), rule.reason),
             });
         }
     }
@@ -257,10 +265,10 @@ pub fn judge_variables(variables: &BTreeMap<String, String>, version: Version) -
 mod tests {
     use super::*;
 
-    fn good() -> BTreeMap<String, String> {
+    fn valid_variables() -> BTreeMap<String, String> {
         let mut variables = BTreeMap::new();
         for rule in RULES {
-            let advice = rule.advice();
+            let advice = rule.requirement();
             let value = match advice.split_once('=') {
                 Some((_, value)) => value.to_owned(),
                 None => rule.value.to_owned(),
@@ -272,9 +280,9 @@ mod tests {
 
     /// Covers threat A34.
     #[test]
-    fn a_server_started_by_us_has_no_findings_and_each_wrong_value_is_one() {
+    fn defaults_pass_and_each_wrong_value_is_reported() {
         let version = Version::new(9, 7, 4);
-        assert_eq!(judge_variables(&good(), version), []);
+        assert_eq!(validate_variables(&valid_variables(), version), []);
         for (name, value) in [
             ("innodb_flush_log_at_trx_commit", "0"),
             ("binlog_error_action", "IGNORE_ERROR"),
@@ -282,20 +290,20 @@ mod tests {
             ("disabled_storage_engines", "MyISAM"),
             ("rpl_semi_sync_source_timeout", "10000"),
         ] {
-            let mut variables = good();
+            let mut variables = valid_variables();
             variables.insert(name.to_owned(), value.to_owned());
-            let findings = judge_variables(&variables, version);
+            let findings = validate_variables(&variables, version);
             assert_eq!(findings.len(), 1, "{name}");
             assert_eq!(findings[0].variable, name);
         }
-        let mut variables = good();
+        let mut variables = valid_variables();
         variables.remove("gtid_mode");
-        assert_eq!(judge_variables(&variables, version).len(), 1);
+        assert_eq!(validate_variables(&variables, version).len(), 1);
     }
 
     #[test]
-    fn wishes_that_would_break_a_rule_are_refused_in_every_spelling() {
-        let mut settings = Settings::new(1, 1, "/s".into());
+    fn rejects_reserved_options_in_any_spelling() {
+        let mut settings = MysqldSettings::new(1, 1, "/s".into());
         for option in [
             "--innodb-flush-log-at-trx-commit=0",
             "skip-log-bin",
@@ -306,20 +314,20 @@ mod tests {
             "port=1",
         ] {
             settings.extra = vec!["long_query_time=1".into(), option.into()];
-            assert_eq!(settings.refused_extra(), Some(option));
+            assert_eq!(settings.first_reserved_option(), Some(option));
         }
         settings.extra.truncate(1);
-        assert_eq!(settings.refused_extra(), None);
+        assert_eq!(settings.first_reserved_option(), None);
         // Users may make each server sync its commits. Options that earlier versions allowed, for
         // unordered commits and logged cascades, are accepted but ignored.
-        let wishes = [
+        let options = [
             "sync_binlog=1",
             "--innodb-flush-log-at-trx-commit=1",
             "binlog-order-commits=OFF",
             "innodb-native-foreign-keys=OFF",
         ];
-        settings.extra = wishes.map(str::to_owned).to_vec();
-        assert_eq!(settings.refused_extra(), None);
+        settings.extra = options.map(str::to_owned).to_vec();
+        assert_eq!(settings.first_reserved_option(), None);
         let argv = settings.argv(Version::new(9, 7, 4), std::path::Path::new("/d"));
         let given = |option: &str| argv.iter().rposition(|one| one == option);
         assert!(given("--sync_binlog=1") > given("--sync-binlog=0"));
@@ -330,9 +338,9 @@ mod tests {
 
     #[test]
     fn row_event_size_can_be_overridden() {
-        let mut settings = Settings::new(1, 1, "/s".into());
+        let mut settings = MysqldSettings::new(1, 1, "/s".into());
         settings.extra = vec!["binlog_row_event_max_size=8192".into()];
-        assert_eq!(settings.refused_extra(), None);
+        assert_eq!(settings.first_reserved_option(), None);
         let argv = settings.argv(Version::new(9, 7, 4), "/d".as_ref());
         let position = |option: &str| argv.iter().position(|one| one == option).unwrap();
         let default = position("--binlog-row-event-max-size=262144");
@@ -340,8 +348,8 @@ mod tests {
     }
 
     #[test]
-    fn a_server_is_given_only_what_its_version_knows() {
-        let settings = Settings::new(1, 1, "/s".into());
+    fn passes_only_options_that_version_supports() {
+        let settings = MysqldSettings::new(1, 1, "/s".into());
         for (version, known) in [((9, 7, 4), true), ((9, 6, 0), true), ((8, 4, 9), false)] {
             let (major, minor, patch) = version;
             let argv = settings.argv(Version::new(major, minor, patch), "/d".as_ref());

@@ -1,12 +1,12 @@
 //! The preflight check warns about accounts whose host part behaves unexpectedly at the application ports.
 
-mod story;
+mod fixture;
 
+use fixture::{ServerFixture, run};
 use quorate_mysql_wire::{ConnectOptions, Connection};
-use quorate_mysqld::{Accounts, CheckFinding, Session, Severity};
+use quorate_mysqld::{AdminSession, NodeAccounts, PreflightFinding, Severity};
 use quorate_net::{Endpoint, Net, TokioNet};
 use quorate_types::Secret;
-use story::{Story, run};
 
 const LOOPBACK_HOSTS: [&str; 6] = [
     "127.0.0.1",
@@ -18,18 +18,22 @@ const LOOPBACK_HOSTS: [&str; 6] = [
 ];
 const OTHER_HOSTS: [&str; 5] = ["127.0.0.9", "10.0.%", "10.0.0.0/8", "::1", "db.example"];
 
-async fn warnings(root: &mut Session) -> Vec<CheckFinding> {
+async fn warnings(root: &mut AdminSession) -> Vec<PreflightFinding> {
     let mut findings = root.preflight().await.expect("check the server");
-    findings.retain(|finding| finding.severity == Severity::Warns);
+    findings.retain(|finding| finding.severity == Severity::Warning);
     findings
 }
 
 /// Creates an account and drops it again. Returns whether a client on loopback could log in, as the gate does, and the
 /// advice of the warning that named the account.
-async fn try_host(story: &Story, root: &mut Session, host: &str) -> (bool, Option<String>) {
+async fn try_host(
+    fixture: &ServerFixture,
+    root: &mut AdminSession,
+    host: &str,
+) -> (bool, Option<String>) {
     let account = format!("'maint'@'{host}'");
     run(root, &format!("CREATE USER {account}")).await;
-    let endpoint = Endpoint::Tcp(format!("127.0.0.1:{}", story.settings.port));
+    let endpoint = Endpoint::Tcp(format!("127.0.0.1:{}", fixture.settings.port));
     let io = TokioNet.connect(&endpoint).await.expect("connect");
     let options = ConnectOptions {
         user: "maint".into(),
@@ -37,41 +41,44 @@ async fn try_host(story: &Story, root: &mut Session, host: &str) -> (bool, Optio
     };
     let logged_in = Connection::connect(io, &options).await.is_ok();
     let mut warnings = warnings(root).await.into_iter();
-    let warning = warnings.find(|warning| warning.what.contains(&account));
+    let warning = warnings.find(|warning| warning.problem.contains(&account));
     run(root, &format!("DROP USER {account}")).await;
     (logged_in, warning.map(|warning| warning.advice))
 }
 
 #[tokio::test]
 async fn preflight_warns_about_host_restricted_accounts() {
-    let story = Story::begin().await;
+    let fixture = ServerFixture::new().await;
     let locked = "CREATE USER locked@'127.0.0.1' ACCOUNT LOCK";
-    let (process, mut root) = story.writable(&[locked]).await;
+    let (process, mut root) = fixture.start_writable(&[locked]).await;
     let password = || Secret::new("password".into());
-    let own = Accounts {
+    let accounts = NodeAccounts {
         control: password(),
         capture: password(),
         clone: password(),
         feed: password(),
     };
-    own.restore(&mut root).await.expect("create our accounts");
+    accounts
+        .restore(&mut root)
+        .await
+        .expect("create our accounts");
     assert_eq!(warnings(&mut root).await, []);
 
-    assert_eq!(try_host(&story, &mut root, "%").await, (true, None));
+    assert_eq!(try_host(&fixture, &mut root, "%").await, (true, None));
     assert_eq!(
-        try_host(&story, &mut root, "localhost").await,
+        try_host(&fixture, &mut root, "localhost").await,
         (false, None)
     );
-    let (_, open) = try_host(&story, &mut root, LOOPBACK_HOSTS[0]).await;
-    let (_, unreachable) = try_host(&story, &mut root, OTHER_HOSTS[0]).await;
+    let (_, open) = try_host(&fixture, &mut root, LOOPBACK_HOSTS[0]).await;
+    let (_, unreachable) = try_host(&fixture, &mut root, OTHER_HOSTS[0]).await;
     assert!(open.is_some() && unreachable.is_some() && open != unreachable);
     for host in LOOPBACK_HOSTS {
-        let found = try_host(&story, &mut root, host).await;
-        assert_eq!(found, (true, open.clone()), "{host}");
+        let result = try_host(&fixture, &mut root, host).await;
+        assert_eq!(result, (true, open.clone()), "{host}");
     }
     for host in OTHER_HOSTS {
-        let found = try_host(&story, &mut root, host).await;
-        assert_eq!(found, (false, unreachable.clone()), "{host}");
+        let result = try_host(&fixture, &mut root, host).await;
+        assert_eq!(result, (false, unreachable.clone()), "{host}");
     }
-    story.kill(&process).await;
+    fixture.kill(&process).await;
 }

@@ -1,11 +1,11 @@
 //! Converts columns between all pairs of types, both by an online schema change and by a plain
 //! `ALTER TABLE`. Either the values must match, or the online change must be refused.
 
-mod story;
+mod fixture;
 
-use quorate_mysqld::{AlterError, OwnSchema, Session, TableCopy};
-use quorate_types::Alteration;
-use story::{Story, run};
+use fixture::{ServerFixture, run};
+use quorate_mysqld::{AdminSession, AlterError, AlterWorkSchemas, ShadowTableCopy};
+use quorate_types::SchemaChangeSpec;
 
 const INTEGERS: &str = "0, 1, 3, -1, 69, 255, 2026, 20260102, 9223372036854775807";
 const FRACTIONS: &str = "0, 1, 3, -0.5, 0.1, 2.5, 3.5, 1234.5678, 1e15, 1e-7, 16777217";
@@ -50,17 +50,17 @@ const TYPES: [(&str, &str); 28] = [
 
 /// Creates two identical tables, each with one column of the given type for every entry of
 /// [`TYPES`].
-async fn make(root: &mut Session, (kind, values): (&str, &str)) {
-    let columns = (0..TYPES.len()).map(|at| format!(", c{at} {kind}"));
+async fn create_tables(root: &mut AdminSession, (column_type, values): (&str, &str)) {
+    let columns = (0..TYPES.len()).map(|index| format!(", c{index} {column_type}"));
     let columns: String = columns.collect();
-    let rows = values.split(", ").scan(String::new(), |open, part| {
+    let rows = values.split(", ").scan(String::new(), |pending, part| {
         // A quoted value may contain a comma.
-        *open += part;
-        let is_whole = open.matches('\'').count() % 2 == 0;
-        Some(if is_whole {
-            Some(std::mem::take(open))
+        *pending += part;
+        let is_complete = pending.matches('\'').count() % 2 == 0;
+        Some(if is_complete {
+            Some(std::mem::take(pending))
         } else {
-            *open += ", ";
+            *pending += ", ";
             None
         })
     });
@@ -78,12 +78,12 @@ async fn make(root: &mut Session, (kind, values): (&str, &str)) {
 
 /// Copies the table with these columns converted, and removes from `columns` those whose conversion
 /// is refused. Returns the `ALTER TABLE` clauses that were used.
-async fn copy(copier: &mut Session, columns: &mut Vec<usize>) -> String {
+async fn copy_convertible(copier: &mut AdminSession, columns: &mut Vec<usize>) -> String {
     loop {
         let clauses = columns
             .iter()
-            .map(|at| format!("MODIFY c{at} {}", TYPES[*at].0));
-        let alteration = Alteration {
+            .map(|index| format!("MODIFY c{index} {}", TYPES[*index].0));
+        let alteration = SchemaChangeSpec {
             schema: "app".to_owned(),
             table: "t".to_owned(),
             change: clauses.collect::<Vec<_>>().join(", "),
@@ -91,15 +91,17 @@ async fn copy(copier: &mut Session, columns: &mut Vec<usize>) -> String {
             settings: [("sql_mode".to_owned(), String::new())].into(),
         };
         let before = columns.len();
-        match TableCopy::begin(copier, &alteration, 0, "").await {
+        match ShadowTableCopy::begin(copier, &alteration, 0, "").await {
             Ok(copy) => {
-                copy.copy(copier, None, 100).await.expect("copy the rows");
+                copy.copy_chunk(copier, None, 100)
+                    .await
+                    .expect("copy the rows");
                 run(copier, "COMMIT").await;
                 return alteration.change;
             }
-            Err(AlterError::Refused(why)) => {
-                columns.retain(|at| !why.contains(&format!("`c{at}`")));
-                assert!(columns.len() < before, "{why}");
+            Err(AlterError::Refused(reason)) => {
+                columns.retain(|index| !reason.contains(&format!("`c{index}`")));
+                assert!(columns.len() < before, "{reason}");
             }
             Err(error) => panic!("{error:?}"),
         }
@@ -107,33 +109,38 @@ async fn copy(copier: &mut Session, columns: &mut Vec<usize>) -> String {
 }
 
 #[tokio::test]
-async fn a_copy_converts_values_as_alter_table_does() {
-    let story = Story::begin().await;
-    let (process, mut root) = story.writable(&["CREATE DATABASE app"]).await;
-    let mut copier = story.root(&process).await;
-    TableCopy::prepare(&mut copier).await.expect("prepare the copy session");
-    let (mut compared, mut wrong) = (0, Vec::new());
+async fn online_change_converts_values_like_plain_alter() {
+    let fixture = ServerFixture::new().await;
+    let (process, mut root) = fixture.start_writable(&["CREATE DATABASE app"]).await;
+    let mut copier = fixture.wait_for_root(&process).await;
+    ShadowTableCopy::prepare_session(&mut copier)
+        .await
+        .expect("prepare the copy session");
+    let (mut compared, mut mismatches) = (0, Vec::new());
     for (from, values) in TYPES {
-        make(&mut root, (from, values)).await;
+        create_tables(&mut root, (from, values)).await;
         // No `sql_mode` allows converting text that is not valid JSON to a JSON column.
-        let may_be = |at: &usize| TYPES[*at].0 != "JSON" || values != TEXTS;
-        let mut columns: Vec<_> = (0..TYPES.len()).filter(may_be).collect();
-        let change = copy(&mut copier, &mut columns).await;
+        let is_convertible = |index: &usize| TYPES[*index].0 != "JSON" || values != TEXTS;
+        let mut columns: Vec<_> = (0..TYPES.len()).filter(is_convertible).collect();
+        let change = copy_convertible(&mut copier, &mut columns).await;
         run(&mut root, &format!("ALTER TABLE app.twin {change}")).await;
-        for at in columns {
+        for index in columns {
             let sql = format!(
-                "SELECT GROUP_CONCAT(id, ': ', HEX(CONCAT(t.c{at})), ' for ', HEX(CONCAT(twin.c{at})) SEPARATOR ', '), \
+                "SELECT GROUP_CONCAT(id, ': ', HEX(CONCAT(t.c{index})), ' for ', HEX(CONCAT(twin.c{index})) SEPARATOR ', '), \
                  COUNT(*) FROM quorate_alter.t RIGHT JOIN app.twin USING (id) \
-                 WHERE NOT HEX(CONCAT(t.c{at})) <=> HEX(CONCAT(twin.c{at})) HAVING COUNT(*) > 0"
+                 WHERE NOT HEX(CONCAT(t.c{index})) <=> HEX(CONCAT(twin.c{index})) HAVING COUNT(*) > 0"
             );
-            let other = run(&mut root, &sql).await.rows;
-            let other = other.first().map(|row| row.text(0).unwrap_or_default());
-            wrong.extend(other.map(|rows| format!("{from} to {}: {rows}", TYPES[at].0)));
+            let differing = run(&mut root, &sql).await.rows;
+            let differing = differing.first().map(|row| row.text(0).unwrap_or_default());
+            mismatches
+                .extend(differing.map(|rows| format!("{from} to {}: {rows}", TYPES[index].0)));
             compared += 1;
         }
-        OwnSchema::remove(&mut copier).await.expect("clean up");
+        AlterWorkSchemas::drop_all(&mut copier)
+            .await
+            .expect("clean up");
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(mismatches.is_empty(), "{}", mismatches.join("\n"));
     assert!(compared > 400, "only {compared} type pairs were compared");
-    story.kill(&process).await;
+    fixture.kill(&process).await;
 }

@@ -1,11 +1,11 @@
 //! Runs random deletes and updates on random tables whose foreign keys cascade along several paths
 //! and in cycles. A replica must end up with the same rows.
 
-mod story;
+mod fixture;
 
-use quorate_mysqld::{Host, Session, Stream, TableName};
+use fixture::{ServerFixture, loopback_source};
+use quorate_mysqld::{AdminSession, Host, ReplicationFormat, TableName};
 use quorate_types::SplitMix64;
-use story::{Story, feed};
 
 const SCHEMAS: u64 = 8;
 const STATEMENTS: u64 = 15;
@@ -18,32 +18,32 @@ const ACTIONS: [&str; 6] = [
     "NO ACTION",
 ];
 
-struct Tables {
+struct RandomTables {
     random: SplitMix64,
     count: u64,
     /// All statements that succeeded so far, printed if the test fails.
-    done: Vec<String>,
+    history: Vec<String>,
 }
 
-impl Tables {
+impl RandomTables {
     fn below(&mut self, bound: u64) -> u64 {
         self.random.below(bound)
     }
 
-    fn action(&mut self) -> &'static str {
+    fn random_action(&mut self) -> &'static str {
         ACTIONS[self.below(ACTIONS.len() as u64) as usize]
     }
 
     /// Runs a statement and ignores a rejection by the server, which is expected for random
     /// statements and changes nothing.
-    async fn run(&mut self, source: &mut Session, sql: String) {
+    async fn run(&mut self, source: &mut AdminSession, sql: String) {
         match source.run("change rows", &sql).await {
-            Ok(_) => self.done.push(sql),
+            Ok(_) => self.history.push(sql),
             Err(error) => assert!(error.session_is_usable(), "{error:?}: {sql}"),
         }
     }
 
-    async fn make(&mut self, source: &mut Session) {
+    async fn create(&mut self, source: &mut AdminSession) {
         for sql in ["DROP DATABASE IF EXISTS app", "CREATE DATABASE app"] {
             self.run(source, sql.to_owned()).await;
         }
@@ -58,12 +58,12 @@ impl Tables {
             }
         }
         for table in 0..self.count {
-            for (column, of_ten) in [("id", 1), ("u", 1), ("a", 8), ("b", 8)] {
-                if self.below(10) >= of_ten {
+            for (column, chance_in_ten) in [("id", 1), ("u", 1), ("a", 8), ("b", 8)] {
+                if self.below(10) >= chance_in_ten {
                     continue;
                 }
                 let (parent, key) = (self.below(self.count), ["id", "u"][self.below(2) as usize]);
-                let (delete, update) = (self.action(), self.action());
+                let (delete, update) = (self.random_action(), self.random_action());
                 let sql = format!(
                     "ALTER TABLE app.t{table} ADD FOREIGN KEY ({column}) REFERENCES app.t{parent} ({key}) \
                      ON DELETE {delete} ON UPDATE {update}"
@@ -73,7 +73,7 @@ impl Tables {
         }
     }
 
-    fn statement(&mut self) -> String {
+    fn random_statement(&mut self) -> String {
         let (table, id, value) = (self.below(self.count), self.below(6), self.below(20));
         let table = format!("app.t{table}");
         match self.below(6) {
@@ -86,48 +86,72 @@ impl Tables {
         }
     }
 
-    async fn content(&self, session: &mut Session) -> Vec<String> {
-        let mut content = Vec::new();
+    async fn checksums(&self, session: &mut AdminSession) -> Vec<String> {
+        let mut checksums = Vec::new();
         for table in 0..self.count {
             let table = TableName::new("app", &format!("t{table}"));
-            content.push(session.checksum_table(&table).await.expect("checksum the table"));
+            checksums.push(
+                session
+                    .checksum_table(&table)
+                    .await
+                    .expect("checksum the table"),
+            );
         }
-        content
+        checksums
     }
 }
 
 #[tokio::test]
-async fn a_replica_has_the_rows_that_cascades_leave() {
-    let story = Story::begin().await;
-    let other = story.another(8).await;
+async fn replica_matches_source_after_random_cascades() {
+    let fixture = ServerFixture::new().await;
+    let other = fixture.second_server(8).await;
     let account = "CREATE USER feed IDENTIFIED BY 'feed'";
     let grant = "GRANT REPLICATION SLAVE ON *.* TO feed";
-    let (process, mut source) = story.writable(&[account, grant]).await;
-    other.host.plant().await.expect("create the data directory");
-    let (follower, mut replica) = other.start().await;
-    let feed = feed(story.settings.port, "feed");
-    let following = replica.start_replication(&feed, Stream::Rows).await;
-    following.expect("start replication");
+    let (process, mut source) = fixture.start_writable(&[account, grant]).await;
+    other
+        .host
+        .create_datadir()
+        .await
+        .expect("create the data directory");
+    let (replica_process, mut replica) = other.start().await;
+    let feed = loopback_source(fixture.settings.port, "feed");
+    let started = replica
+        .start_replication(&feed, ReplicationFormat::RowsOnly)
+        .await;
+    started.expect("start replication");
 
     for seed in 0..SCHEMAS {
-        let mut tables = Tables {
+        let mut tables = RandomTables {
             random: SplitMix64::new(seed),
             count: 2 + seed % 3,
-            done: Vec::new(),
+            history: Vec::new(),
         };
-        tables.make(&mut source).await;
+        tables.create(&mut source).await;
         for _ in 0..STATEMENTS {
-            let statement = tables.statement();
+            let statement = tables.random_statement();
             tables.run(&mut source, statement).await;
-            let executed = source.gtid_executed().await.expect("read the source's GTIDs");
-            let has_all = replica.executes(&executed, 20.0).await.expect("wait for the replica");
-            let said = replica.replication_status().await.expect("read the replication status");
-            assert!(has_all, "{}: {:#?}", said.apply_error, tables.done);
-            let own = tables.content(&mut source).await;
-            let theirs = tables.content(&mut replica).await;
-            assert_eq!(own, theirs, "seed {seed}: {:#?}", tables.done);
+            let executed = source
+                .gtid_executed()
+                .await
+                .expect("read the source's GTIDs");
+            let caught_up = replica
+                .wait_for_gtids(&executed, 20.0)
+                .await
+                .expect("wait for the replica");
+            let status = replica
+                .replication_status()
+                .await
+                .expect("read the replication status");
+            assert!(caught_up, "{}: {:#?}", status.apply_error, tables.history);
+            let source_checksums = tables.checksums(&mut source).await;
+            let replica_checksums = tables.checksums(&mut replica).await;
+            assert_eq!(
+                source_checksums, replica_checksums,
+                "seed {seed}: {:#?}",
+                tables.history
+            );
         }
     }
-    other.kill(&follower).await;
-    story.kill(&process).await;
+    other.kill(&replica_process).await;
+    fixture.kill(&process).await;
 }

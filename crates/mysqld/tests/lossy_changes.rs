@@ -1,11 +1,11 @@
 //! An online schema change gives the same table as a plain `ALTER TABLE`, or is refused, also where the definition has
 //! non-ASCII text and where rows hold invalid dates.
 
-mod story;
+mod fixture;
 
-use quorate_mysqld::{AlterError, OwnSchema, Session, TableCopy};
-use quorate_types::Alteration;
-use story::{Story, run, run_all};
+use fixture::{ServerFixture, run, run_all};
+use quorate_mysqld::{AdminSession, AlterError, AlterWorkSchemas, ShadowTableCopy};
+use quorate_types::SchemaChangeSpec;
 
 const ADD_INDEX: &str = "ADD INDEX (k)";
 const INVALID_DATES: &str = "ALLOW_INVALID_DATES";
@@ -112,7 +112,7 @@ fn cases() -> Vec<Case> {
 }
 
 /// Creates `app.t` and `plain.t` with one row each.
-async fn create_tables(root: &mut Session, case: &Case) {
+async fn create_tables(root: &mut AdminSession, case: &Case) {
     // A unique key must contain the partitioning column.
     let key = match case.definition.contains("PARTITION BY") {
         true => "id, c",
@@ -132,7 +132,7 @@ async fn create_tables(root: &mut Session, case: &Case) {
 }
 
 /// Inserts a row of defaults, and returns the table's definition and rows as raw bytes.
-async fn snapshot(root: &mut Session, table: &str) -> String {
+async fn snapshot(root: &mut AdminSession, table: &str) -> String {
     run(root, &format!("INSERT INTO {table} (id) VALUES (2)")).await;
     run(root, "SET character_set_results = binary").await;
     let definition = run(root, &format!("SHOW CREATE TABLE {table}")).await;
@@ -142,22 +142,30 @@ async fn snapshot(root: &mut Session, table: &str) -> String {
 }
 
 /// Returns the outcome of the online change, or how its result differs from that of the plain one.
-async fn compare(root: &mut Session, copier: &mut Session, case: &Case) -> Result<Outcome, String> {
-    let alteration = Alteration {
+async fn compare(
+    root: &mut AdminSession,
+    copier: &mut AdminSession,
+    case: &Case,
+) -> Result<Outcome, String> {
+    let alteration = SchemaChangeSpec {
         schema: "app".to_owned(),
         table: "t".to_owned(),
         change: case.change.to_owned(),
         settings: [("sql_mode".to_owned(), case.sql_mode.to_owned())].into(),
     };
-    let copy = match TableCopy::begin(copier, &alteration, 0, "").await {
+    let copy = match ShadowTableCopy::begin(copier, &alteration, 0, "").await {
         Ok(copy) => copy,
         Err(AlterError::Refused(_)) => return Ok(Outcome::Refused),
         Err(error) => return Err(format!("{error:?}")),
     };
-    copy.copy(copier, None, 100).await.expect("copy the rows");
-    copy.get_ready(copier).await.expect("prepare the cut-over");
-    copy.rename(copier).await.expect("cut over");
-    OwnSchema::remove(copier).await.expect("clean up");
+    copy.copy_chunk(copier, None, 100)
+        .await
+        .expect("copy the rows");
+    copy.prepare_cutover(copier)
+        .await
+        .expect("prepare the cut-over");
+    copy.cut_over(copier).await.expect("cut over");
+    AlterWorkSchemas::drop_all(copier).await.expect("clean up");
     run(root, &format!("SET sql_mode = '{}'", case.sql_mode)).await;
     run(root, &format!("ALTER TABLE plain.t {}", case.change)).await;
     let online = snapshot(root, "app.t").await;
@@ -170,15 +178,17 @@ async fn compare(root: &mut Session, copier: &mut Session, case: &Case) -> Resul
 
 #[tokio::test]
 async fn online_change_matches_plain_alter_or_is_refused() {
-    let story = Story::begin().await;
+    let fixture = ServerFixture::new().await;
     let setup = [
         "SET NAMES utf8mb4",
         "CREATE DATABASE app CHARSET utf8mb4",
         "CREATE DATABASE plain CHARSET utf8mb4",
     ];
-    let (process, mut root) = story.writable(&setup).await;
-    let mut copier = story.root(&process).await;
-    TableCopy::prepare(&mut copier).await.expect("prepare the copy session");
+    let (process, mut root) = fixture.start_writable(&setup).await;
+    let mut copier = fixture.wait_for_root(&process).await;
+    ShadowTableCopy::prepare_session(&mut copier)
+        .await
+        .expect("prepare the copy session");
     let mut failures = Vec::new();
     for case in cases() {
         create_tables(&mut root, &case).await;
@@ -186,9 +196,9 @@ async fn online_change_matches_plain_alter_or_is_refused() {
         if outcome != Ok(case.expected) {
             failures.push(format!("{case:?}\n  {outcome:?}"));
         }
-        let leftovers = OwnSchema::leftovers(&mut copier).await;
+        let leftovers = AlterWorkSchemas::read_leftovers(&mut copier).await;
         assert_eq!(leftovers.expect("list leftovers"), None, "{case:?}");
     }
     assert!(failures.is_empty(), "{}", failures.join("\n"));
-    story.kill(&process).await;
+    fixture.kill(&process).await;
 }

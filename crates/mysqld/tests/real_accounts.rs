@@ -1,12 +1,12 @@
 //! Checks that the node predicts which of several matching accounts, and thus which password, a
 //! real mysqld chooses for a client of the gate.
 
-mod story;
+mod fixture;
 
+use fixture::ServerFixture;
 use quorate_mysql_wire::{ConnectOptions, Connection};
 use quorate_net::{Endpoint, Net, TokioNet};
 use quorate_types::Secret;
-use story::Story;
 
 const USER: &str = "a_b";
 /// The host patterns of the test accounts, deliberately unsorted.
@@ -34,7 +34,7 @@ const HOSTS: [&str; 19] = [
 
 /// The host patterns that must never match a loopback client. The server does not resolve host
 /// names.
-const FOR_OTHERS: [&str; 6] = [
+const UNMATCHED_HOSTS: [&str; 6] = [
     "0.0.0.0/0",
     "10.0.%",
     "10.0.0.0/8",
@@ -48,9 +48,9 @@ fn password(user: &str, host: &str) -> Secret {
 }
 
 #[tokio::test]
-async fn a_clients_account_is_the_one_that_the_server_takes() {
-    let story = Story::begin().await;
-    let (_process, mut root) = story.writable(&[]).await;
+async fn predicts_account_that_mysqld_chooses() {
+    let fixture = ServerFixture::new().await;
+    let (_process, mut root) = fixture.start_writable(&[]).await;
     let mut accounts = Vec::new();
     for (number, host) in HOSTS.iter().enumerate() {
         // Every other host also gets an anonymous account, which matches any user name.
@@ -65,17 +65,24 @@ async fn a_clients_account_is_the_one_that_the_server_takes() {
             accounts.push((user, *host));
         }
     }
-    let endpoint = Endpoint::Tcp(format!("127.0.0.1:{}", story.settings.port));
+    let endpoint = Endpoint::Tcp(format!("127.0.0.1:{}", fixture.settings.port));
     let mut order = Vec::new();
     loop {
-        let account = root.client_account(USER).await.expect("look up the client's account");
+        let account = root
+            .client_account(USER)
+            .await
+            .expect("look up the client's account");
         if account.plugin.is_empty() {
             break;
         }
-        assert_eq!(account.obstacle, None);
-        let is_its = |(user, host): &(&str, &str)| account.has(&password(user, host));
-        let at = accounts.iter().position(is_its).expect("the password must match a test account");
-        let (user, host) = accounts.remove(at);
+        assert_eq!(account.denial_reason, None);
+        let has_password =
+            |(user, host): &(&str, &str)| account.matches_password(&password(user, host));
+        let index = accounts
+            .iter()
+            .position(has_password)
+            .expect("the password must match a test account");
+        let (user, host) = accounts.remove(index);
         let options = ConnectOptions {
             user: USER.to_owned(),
             password: password(user, host),
@@ -84,15 +91,18 @@ async fn a_clients_account_is_the_one_that_the_server_takes() {
         let io = TokioNet.connect(&endpoint).await.expect("connect");
         let session = Connection::connect(io, &options).await;
         let mut session = session.unwrap_or_else(|error| panic!("{user}@{host}: {error}"));
-        let taken = session.query("SELECT CURRENT_USER()").await.expect("query the current user");
-        assert_eq!(taken.scalar(), Some(format!("{user}@{host}")));
+        let current_user = session
+            .query("SELECT CURRENT_USER()")
+            .await
+            .expect("query the current user");
+        assert_eq!(current_user.scalar(), Some(format!("{user}@{host}")));
         order.push(format!("{user}@{host}"));
         let sql = format!("DROP USER '{user}'@'{host}'");
         root.run("drop the account", &sql).await.expect(&sql);
     }
     println!("{}", order.join("\n"));
-    let mut for_others: Vec<_> = accounts.iter().map(|(_, host)| *host).collect();
-    for_others.sort_unstable();
-    for_others.dedup();
-    assert_eq!(for_others, FOR_OTHERS);
+    let mut unmatched: Vec<_> = accounts.iter().map(|(_, host)| *host).collect();
+    unmatched.sort_unstable();
+    unmatched.dedup();
+    assert_eq!(unmatched, UNMATCHED_HOSTS);
 }

@@ -4,15 +4,15 @@ use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, Server
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{DigitallySignedStruct, Error, SignatureScheme};
 
-use crate::tls::provider;
+use crate::tls::crypto_provider;
 
 /// A verifier that accepts any server certificate, for MySQL servers with auto-generated
 /// certificates. Handshake signatures are not checked either, because they prove nothing if any
 /// certificate is accepted.
 #[derive(Debug)]
-pub(crate) struct AnyCertificate;
+pub(crate) struct AcceptAnyCertificate;
 
-impl ServerCertVerifier for AnyCertificate {
+impl ServerCertVerifier for AcceptAnyCertificate {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,
@@ -43,7 +43,7 @@ impl ServerCertVerifier for AnyCertificate {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        provider()
+        crypto_provider()
             .signature_verification_algorithms
             .supported_schemes()
     }

@@ -10,16 +10,16 @@ use crate::certificate::PeerCertificate;
 /// The identity of the client that opened a connection, taken from its TLS certificate. A listener
 /// without TLS accepts only local connections and requests no certificate.
 #[derive(Clone, Debug, Default)]
-pub struct Caller {
+pub struct CallerIdentity {
     pub(crate) certificate: Option<PeerCertificate>,
     pub(crate) address: Option<IpAddr>,
-    pub(crate) is_command: bool,
+    pub(crate) is_cli: bool,
 }
 
-impl Caller {
+impl CallerIdentity {
     /// Returns the identity of the client that sent a gRPC request.
     #[must_use]
-    pub fn of<T>(request: &Request<T>) -> Self {
+    pub fn from_request<T>(request: &Request<T>) -> Self {
         let caller = request.extensions().get::<Self>();
         caller.cloned().unwrap_or_default()
     }
@@ -39,7 +39,7 @@ impl Caller {
     /// Returns whether the client may act as `node`: either its certificate was issued to that
     /// node, or the connection does not use TLS.
     #[must_use]
-    pub fn speaks_for(&self, node: NodeId) -> bool {
+    pub fn may_act_as(&self, node: NodeId) -> bool {
         let certificate = self.certificate.as_ref();
         certificate.is_none_or(|certificate| certificate.is_node(node))
     }
@@ -47,18 +47,18 @@ impl Caller {
     /// Returns whether the client is known to be the `quorate` CLI and not a node. The CLI is
     /// recognized by its ALPN protocol name, or by a certificate that belongs to no node.
     #[must_use]
-    pub fn is_command(&self) -> bool {
+    pub fn is_cli(&self) -> bool {
         // Administrator certificates are issued to node 0.
-        let is_somebodys = |certificate: &PeerCertificate| {
+        let is_user_certificate = |certificate: &PeerCertificate| {
             certificate.is_node(NodeId::ZERO) || !certificate.is_any_node()
         };
-        self.is_command || self.certificate.as_ref().is_some_and(is_somebodys)
+        self.is_cli || self.certificate.as_ref().is_some_and(is_user_certificate)
     }
 
     /// Returns whether the client has a node certificate, as opposed to a monitoring or feed
     /// consumer certificate from the same CA. Always true without TLS.
     #[must_use]
-    pub fn is_a_node(&self) -> bool {
+    pub fn is_any_node(&self) -> bool {
         let certificate = self.certificate.as_ref();
         certificate.is_none_or(PeerCertificate::is_any_node)
     }

@@ -41,13 +41,13 @@ impl PeerCertificate {
     /// Returns whether the certificate was issued to any node, that is, whether it is valid for a
     /// name of the form `node-N.quorate`.
     pub(crate) fn is_any_node(&self) -> bool {
-        const BEFORE: &[u8] = b"node-";
+        const NAME_PREFIX: &[u8] = b"node-";
         let bytes: &[u8] = &self.0;
-        let names = bytes.windows(BEFORE.len()).enumerate();
+        let names = bytes.windows(NAME_PREFIX.len()).enumerate();
         let mut numbers = names
-            .filter(|(_, window)| *window == BEFORE)
-            .filter_map(|(at, _)| {
-                let digits = bytes[at + BEFORE.len()..].iter();
+            .filter(|(_, window)| *window == NAME_PREFIX)
+            .filter_map(|(offset, _)| {
+                let digits = bytes[offset + NAME_PREFIX.len()..].iter();
                 let digits: String = digits
                     .take_while(|byte| byte.is_ascii_digit())
                     .map(|byte| char::from(*byte))

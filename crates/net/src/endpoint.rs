@@ -50,7 +50,7 @@ impl Endpoint {
     /// Returns whether this listen address can be advertised to peers: it is a TCP address with
     /// neither a wildcard host (such as `0.0.0.0`) nor port 0.
     #[must_use]
-    pub fn is_reachable(&self) -> bool {
+    pub fn is_advertisable(&self) -> bool {
         let (Some(host), Some(port)) = (self.host(), self.port()) else {
             return false;
         };
@@ -91,7 +91,7 @@ mod tests {
 
     /// `CHANGE REPLICATION SOURCE` takes the host and the port as separate options.
     #[test]
-    fn a_host_is_named_without_brackets_and_port() {
+    fn splits_host_and_port() {
         let parts = |text: &str| {
             let endpoint: Endpoint = text.parse().unwrap();
             let host = endpoint.host().map(str::to_owned);
@@ -111,10 +111,10 @@ mod tests {
     }
 
     #[test]
-    fn what_others_can_dial_names_an_interface_and_a_port() {
-        let is_reachable = |text: &str| text.parse::<Endpoint>().unwrap().is_reachable();
-        assert!(["10.0.0.6:7013", "[::1]:7013", "db1:7013"].map(is_reachable) == [true; 3]);
-        let none = ["0.0.0.0:7013", "[::]:7013", "10.0.0.6:0", "unix:/run/feed"];
-        assert!(none.map(is_reachable) == [false; 4]);
+    fn advertised_address_needs_specific_host_and_port() {
+        let is_advertisable = |text: &str| text.parse::<Endpoint>().unwrap().is_advertisable();
+        assert!(["10.0.0.6:7013", "[::1]:7013", "db1:7013"].map(is_advertisable) == [true; 3]);
+        let invalid = ["0.0.0.0:7013", "[::]:7013", "10.0.0.6:0", "unix:/run/feed"];
+        assert!(invalid.map(is_advertisable) == [false; 4]);
     }
 }

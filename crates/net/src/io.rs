@@ -7,28 +7,28 @@ use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use crate::caller::Caller;
+use crate::caller::CallerIdentity;
 
 /// An asynchronous, bidirectional byte stream that can be moved between threads.
-pub trait Io: AsyncRead + AsyncWrite + Send + Sync + Unpin + 'static {}
-impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin + 'static> Io for T {}
+pub trait AsyncStream: AsyncRead + AsyncWrite + Send + Sync + Unpin + 'static {}
+impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin + 'static> AsyncStream for T {}
 
 /// A boxed byte stream that hides its transport (TCP, Unix socket, TLS or simulated).
 pub struct BoxIo {
-    io: Box<dyn Io>,
-    pub(crate) caller: Caller,
+    io: Box<dyn AsyncStream>,
+    pub(crate) caller: CallerIdentity,
 }
 
 impl BoxIo {
-    pub fn new(io: impl Io) -> Self {
+    pub fn new(io: impl AsyncStream) -> Self {
         Self {
             io: Box::new(io),
-            caller: Caller::default(),
+            caller: CallerIdentity::default(),
         }
     }
 
     /// Boxes a stream and records the IP address of its remote peer.
-    pub fn from_peer(io: impl Io, peer: IpAddr) -> Self {
+    pub fn from_peer(io: impl AsyncStream, peer: IpAddr) -> Self {
         let mut boxed = Self::new(io);
         boxed.caller.address = Some(peer);
         boxed
@@ -89,9 +89,9 @@ impl AsyncWrite for BoxIo {
 }
 
 impl tonic::transport::server::Connected for BoxIo {
-    type ConnectInfo = Caller;
+    type ConnectInfo = CallerIdentity;
 
-    fn connect_info(&self) -> Caller {
+    fn connect_info(&self) -> CallerIdentity {
         self.caller.clone()
     }
 }

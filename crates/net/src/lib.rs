@@ -2,12 +2,12 @@
 //!
 //! Code opens sockets and reads the lease clock only through the [`Net`] trait. Production uses
 //! [`TokioNet`], and the simulation supplies its own implementation. The crate also provides mutual
-//! TLS between nodes ([`Tls`]), TLS for the application ports ([`PortTls`]) and TLS for connections
+//! TLS between nodes ([`ClusterTls`]), TLS for the application ports ([`PortTls`]) and TLS for connections
 //! to an external MySQL source.
 //!
 //! # Invariants
 //! - No other crate uses `tokio::net` or reads an operating system clock.
-//! - With [`Tls`], both peers prove that they hold a certificate signed by the cluster CA before
+//! - With [`ClusterTls`], both peers prove that they hold a certificate signed by the cluster CA before
 //!   any application data is read.
 //! - Every TCP connection of [`TokioNet`] has `TCP_NODELAY` set, so a semi-sync ACK is sent
 //!   immediately, in one write.
@@ -19,22 +19,22 @@ mod endpoint;
 mod io;
 mod port_tls;
 mod source_tls;
-mod stand_in;
 mod tls;
+mod tls_interceptor;
 mod tokio_net;
 mod unix_io;
 
-pub use caller::Caller;
+pub use caller::CallerIdentity;
 pub use certificate::{PeerCertificate, node_server_name};
 pub use endpoint::Endpoint;
-pub use io::{BoxIo, Io};
+pub use io::{AsyncStream, BoxIo};
 pub use port_tls::PortTls;
-pub use source_tls::{SourceTlsError, source_tls};
-pub use stand_in::StandIn;
+pub use source_tls::{SourceTlsError, source_tls_config};
 pub use tls::{
-    ExposedListener, Tls, TlsError, certificate_end, certificate_faults, is_certificate_of,
-    port_certificate_faults, require_tls_or_loopback,
+    ClusterTls, ExposedListenerError, TlsError, certificate_expiry, certificate_has_key,
+    certificate_problems, port_certificate_problems, require_tls_or_loopback,
 };
+pub use tls_interceptor::TlsInterceptor;
 pub use tokio_net::TokioNet;
 
 use std::future::Future;
@@ -45,13 +45,13 @@ use futures_util::Stream;
 
 /// A stream of accepted connections. An error either concerns a single connection or is returned
 /// after a delay, so the caller may poll again immediately without spinning.
-pub type Incoming = Pin<Box<dyn Stream<Item = std::io::Result<BoxIo>> + Send>>;
+pub type IncomingConnections = Pin<Box<dyn Stream<Item = std::io::Result<BoxIo>> + Send>>;
 
 /// A bound listening socket. Dropping `incoming` releases the port.
 pub struct Listener {
     /// The bound address. If port 0 was requested, this contains the port that the system chose.
     pub local: Endpoint,
-    pub incoming: Incoming,
+    pub incoming: IncomingConnections,
 }
 
 /// Access to a machine's network and boot clock, either real or simulated.

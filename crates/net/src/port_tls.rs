@@ -10,9 +10,10 @@ use tokio::sync::watch;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use crate::BoxIo;
-use crate::any_certificate::AnyCertificate;
+use crate::any_certificate::AcceptAnyCertificate;
 use crate::tls::{
-    TlsError, any_name, client_builder, not_a_pair, read_certificates, read_key, server_builder,
+    TlsError, client_builder, key_mismatch_error, placeholder_server_name, read_certificates,
+    read_key, server_builder,
 };
 
 /// TLS configuration of the application ports. Clients see one certificate that is shared by all
@@ -41,12 +42,12 @@ impl PortTls {
     /// Fails if a file is missing or is not valid PEM, or if the key does not match the
     /// certificate. The error names the file.
     pub fn load(certificate: &Path, key: &Path) -> std::result::Result<Self, TlsError> {
-        let acceptor = read(certificate, key)?;
+        let acceptor = load_acceptor(certificate, key)?;
         // The backend node is already authenticated, so the certificate of its mysqld needs no
         // verification.
         let client = client_builder()
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(AnyCertificate))
+            .with_custom_certificate_verifier(Arc::new(AcceptAnyCertificate))
             .with_no_client_auth();
         Ok(Self {
             certificate: certificate.into(),
@@ -63,7 +64,7 @@ impl PortTls {
     /// The same as for [`Self::load`].
     pub fn reload(&self) -> std::result::Result<(), TlsError> {
         self.acceptor
-            .send_replace(read(&self.certificate, &self.key)?);
+            .send_replace(load_acceptor(&self.certificate, &self.key)?);
         Ok(())
     }
 
@@ -82,8 +83,11 @@ impl PortTls {
     /// Returns the TLS client configuration and a placeholder server name for a backend connection,
     /// for callers that start the handshake themselves within the MySQL protocol.
     #[must_use]
-    pub fn towards_servers(&self) -> (Arc<ClientConfig>, ServerName<'static>) {
-        (Arc::clone(self.connector.config()), any_name())
+    pub fn backend_client_config(&self) -> (Arc<ClientConfig>, ServerName<'static>) {
+        (
+            Arc::clone(self.connector.config()),
+            placeholder_server_name(),
+        )
     }
 
     /// Performs the client side of a TLS handshake with mysqld, over a route to an already
@@ -93,17 +97,19 @@ impl PortTls {
     /// Fails if the server does not speak TLS.
     pub async fn connect(&self, server: BoxIo) -> Result<BoxIo> {
         Ok(BoxIo::new(
-            self.connector.connect(any_name(), server).await?,
+            self.connector
+                .connect(placeholder_server_name(), server)
+                .await?,
         ))
     }
 }
 
-fn read(certificate: &Path, key: &Path) -> std::result::Result<TlsAcceptor, TlsError> {
+fn load_acceptor(certificate: &Path, key: &Path) -> std::result::Result<TlsAcceptor, TlsError> {
     let chain = read_certificates(certificate)?;
-    let private = read_key(key)?;
+    let private_key = read_key(key)?;
     let server = server_builder()
         .with_no_client_auth()
-        .with_single_cert(chain, private)
-        .map_err(not_a_pair(certificate, key))?;
+        .with_single_cert(chain, private_key)
+        .map_err(key_mismatch_error(certificate, key))?;
     Ok(Arc::new(server).into())
 }

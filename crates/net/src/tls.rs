@@ -1,10 +1,12 @@
 //! Mutual TLS between nodes, and between the CLI and nodes, based on the cluster CA.
 
-mod own;
 #[cfg(test)]
 mod tests;
+mod validation;
 
-pub use own::{certificate_end, certificate_faults, is_certificate_of, port_certificate_faults};
+pub use validation::{
+    certificate_expiry, certificate_has_key, certificate_problems, port_certificate_problems,
+};
 
 use std::io::{Error, ErrorKind, Result};
 use std::path::{Path, PathBuf};
@@ -19,13 +21,13 @@ use rustls::{ClientConfig, ConfigBuilder, RootCertStore, ServerConfig, WantsVeri
 use tokio::sync::watch;
 use tokio_rustls::{LazyConfigAcceptor, TlsAcceptor, TlsConnector};
 
-use crate::caller::Caller;
+use crate::caller::CallerIdentity;
 use crate::certificate::PeerCertificate;
 use crate::{BoxIo, Endpoint};
 
 /// The ALPN protocol name by which the CLI identifies itself. Nodes and older CLI versions send no
 /// ALPN name.
-const COMMAND: &[u8] = b"quorate-command";
+const CLI_ALPN_PROTOCOL: &[u8] = b"quorate-command";
 
 /// An error in loading the configured TLS certificates and keys.
 #[derive(Debug, thiserror::Error)]
@@ -45,7 +47,7 @@ pub enum TlsError {
         source: rustls::pki_types::pem::Error,
     },
     #[error("{} contains a certificate that cannot be used as a CA", path.display())]
-    Authority {
+    InvalidCa {
         path: PathBuf,
         #[source]
         source: rustls::Error,
@@ -57,14 +59,14 @@ pub enum TlsError {
         source: rustls::server::VerifierBuilderError,
     },
     #[error("certificate {} does not match private key {}", certificate.display(), key.display())]
-    Pair {
+    KeyMismatch {
         certificate: PathBuf,
         key: PathBuf,
         #[source]
         source: rustls::Error,
     },
-    #[error("other nodes would reject this node's certificate: {}", faults.join("; "))]
-    Refused { faults: Vec<String> },
+    #[error("other nodes would reject this node's certificate: {}", problems.join("; "))]
+    InvalidCertificate { problems: Vec<String> },
 }
 
 /// Mutual TLS configuration of a node: its own certificate and the cluster CA.
@@ -74,30 +76,30 @@ pub enum TlsError {
 ///
 /// Clones share their state: after [`Self::reload`], all of them use the new files.
 #[derive(Clone)]
-pub struct Tls {
+pub struct ClusterTls {
     /// Path of the PEM file with the CA certificates. The next two fields are the paths of this
     /// node's certificate chain and private key.
     ca: Arc<Path>,
     certificate: Arc<Path>,
     key: Arc<Path>,
-    ends: watch::Sender<Ends>,
-    certificate_end: watch::Sender<Option<u64>>,
+    handshakers: watch::Sender<TlsHandshakers>,
+    certificate_expiry: watch::Sender<Option<u64>>,
 }
 
 /// The TLS acceptor and connector built from the most recently loaded PEM files.
 #[derive(Clone)]
-struct Ends {
+struct TlsHandshakers {
     acceptor: TlsAcceptor,
     connector: TlsConnector,
 }
 
-impl std::fmt::Debug for Tls {
+impl std::fmt::Debug for ClusterTls {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Tls")
     }
 }
 
-impl Tls {
+impl ClusterTls {
     /// Loads one or more CA certificates, this node's certificate chain and its private key from
     /// PEM files.
     ///
@@ -105,13 +107,13 @@ impl Tls {
     /// Fails if a file is missing, is not valid PEM or does not match the others. The error names
     /// the file.
     pub fn load(ca: &Path, certificate: &Path, key: &Path) -> std::result::Result<Self, TlsError> {
-        let ends = Ends::read(ca, certificate, key)?;
+        let handshakers = TlsHandshakers::load(ca, certificate, key)?;
         Ok(Self {
-            certificate_end: watch::Sender::new(certificate_end(ca, certificate)),
+            certificate_expiry: watch::Sender::new(certificate_expiry(ca, certificate)),
             ca: ca.into(),
             certificate: certificate.into(),
             key: key.into(),
-            ends: watch::Sender::new(ends),
+            handshakers: watch::Sender::new(handshakers),
         })
     }
 
@@ -123,29 +125,29 @@ impl Tls {
     /// certificate as that of `node`.
     pub fn reload(&self, node: NodeId) -> std::result::Result<(), TlsError> {
         let (ca, certificate, key) = (&*self.ca, &*self.certificate, &*self.key);
-        let ends = Ends::read(ca, certificate, key)?;
-        let faults = certificate_faults(ca, certificate, key, node);
-        if !faults.is_empty() {
-            return Err(TlsError::Refused { faults });
+        let handshakers = TlsHandshakers::load(ca, certificate, key)?;
+        let problems = certificate_problems(ca, certificate, key, node);
+        if !problems.is_empty() {
+            return Err(TlsError::InvalidCertificate { problems });
         }
-        self.ends.send_replace(ends);
-        self.certificate_end
-            .send_replace(certificate_end(ca, certificate));
+        self.handshakers.send_replace(handshakers);
+        self.certificate_expiry
+            .send_replace(certificate_expiry(ca, certificate));
         Ok(())
     }
 
     /// Subscribes to the expiry time of the current certificate, as a Unix timestamp in seconds.
     /// The value is `None` if the expiry time is unknown.
     #[must_use]
-    pub fn certificate_end(&self) -> watch::Receiver<Option<u64>> {
-        self.certificate_end.subscribe()
+    pub fn certificate_expiry(&self) -> watch::Receiver<Option<u64>> {
+        self.certificate_expiry.subscribe()
     }
 
     /// Returns the current TLS server configuration, for protocols such as MySQL's that upgrade to
     /// TLS in the middle of a connection.
     #[must_use]
     pub fn server_config(&self) -> Arc<ServerConfig> {
-        Arc::clone(self.ends.borrow().acceptor.config())
+        Arc::clone(self.handshakers.borrow().acceptor.config())
     }
 
     /// Returns the current TLS client configuration and the parsed `server_name` (see
@@ -159,7 +161,10 @@ impl Tls {
     ) -> Result<(Arc<ClientConfig>, ServerName<'static>)> {
         let name = ServerName::try_from(server_name.to_owned())
             .map_err(|error| Error::new(ErrorKind::InvalidInput, error))?;
-        Ok((Arc::clone(self.ends.borrow().connector.config()), name))
+        Ok((
+            Arc::clone(self.handshakers.borrow().connector.config()),
+            name,
+        ))
     }
 
     /// Performs the server side of a mutual TLS handshake, and returns the stream and the client's
@@ -169,22 +174,27 @@ impl Tls {
     /// Fails if the peer presents no certificate signed by the CA, or does not speak TLS.
     pub async fn accept(&self, io: BoxIo) -> Result<(BoxIo, PeerCertificate)> {
         let address = io.peer();
-        let begun = LazyConfigAcceptor::new(Acceptor::default(), io).await?;
-        let protocols = begun.client_hello().alpn();
-        let is_command = protocols.is_some_and(|mut each| each.any(|name| name == COMMAND));
-        let stream = begun.into_stream(self.server_config()).await?;
+        let handshake = LazyConfigAcceptor::new(Acceptor::default(), io).await?;
+        let protocols = handshake.client_hello().alpn();
+        let is_cli = protocols.is_some_and(|mut names| names.any(|name| name == CLI_ALPN_PROTOCOL));
+        let stream = handshake.into_stream(self.server_config()).await?;
         let certificate = stream
             .get_ref()
             .1
             .peer_certificates()
             .and_then(<[_]>::first)
-            .ok_or_else(|| Error::new(ErrorKind::PermissionDenied, "TLS peer presented no certificate"))?;
+            .ok_or_else(|| {
+                Error::new(
+                    ErrorKind::PermissionDenied,
+                    "TLS peer presented no certificate",
+                )
+            })?;
         let certificate = PeerCertificate(certificate.clone().into_owned());
         let mut io = BoxIo::new(stream);
-        io.caller = Caller {
+        io.caller = CallerIdentity {
             certificate: Some(certificate.clone()),
             address,
-            is_command,
+            is_cli,
         };
         Ok((io, certificate))
     }
@@ -208,41 +218,44 @@ impl Tls {
     ///
     /// # Errors
     /// The same as for [`Self::connect`].
-    pub async fn connect_as_command(&self, io: BoxIo, server_name: &str) -> Result<BoxIo> {
+    pub async fn connect_as_cli(&self, io: BoxIo, server_name: &str) -> Result<BoxIo> {
         let (mut config, name) = self.client_config(server_name)?;
-        Arc::make_mut(&mut config).alpn_protocols = vec![COMMAND.to_vec()];
+        Arc::make_mut(&mut config).alpn_protocols = vec![CLI_ALPN_PROTOCOL.to_vec()];
         Ok(BoxIo::new(
             TlsConnector::from(config).connect(name, io).await?,
         ))
     }
 }
 
-impl Ends {
-    fn read(ca: &Path, certificate: &Path, key: &Path) -> std::result::Result<Self, TlsError> {
+impl TlsHandshakers {
+    fn load(ca: &Path, certificate: &Path, key: &Path) -> std::result::Result<Self, TlsError> {
         let mut roots = RootCertStore::empty();
-        for authority in read_certificates(ca)? {
-            roots.add(authority).map_err(|source| TlsError::Authority {
-                path: ca.to_owned(),
-                source,
-            })?;
+        for ca_certificate in read_certificates(ca)? {
+            roots
+                .add(ca_certificate)
+                .map_err(|source| TlsError::InvalidCa {
+                    path: ca.to_owned(),
+                    source,
+                })?;
         }
         let roots = Arc::new(roots);
         let chain = read_certificates(certificate)?;
-        let private = read_key(key)?;
-        let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), provider())
-            .build()
-            .map_err(|source| TlsError::Verifier {
-                path: ca.to_owned(),
-                source,
-            })?;
+        let private_key = read_key(key)?;
+        let verifier =
+            WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), crypto_provider())
+                .build()
+                .map_err(|source| TlsError::Verifier {
+                    path: ca.to_owned(),
+                    source,
+                })?;
         let server = server_builder()
             .with_client_cert_verifier(verifier)
-            .with_single_cert(chain.clone(), private.clone_key())
-            .map_err(not_a_pair(certificate, key))?;
+            .with_single_cert(chain.clone(), private_key.clone_key())
+            .map_err(key_mismatch_error(certificate, key))?;
         let client = client_builder()
             .with_root_certificates(roots)
-            .with_client_auth_cert(chain, private)
-            .map_err(not_a_pair(certificate, key))?;
+            .with_client_auth_cert(chain, private_key)
+            .map_err(key_mismatch_error(certificate, key))?;
         Ok(Self {
             acceptor: Arc::new(server).into(),
             connector: Arc::new(client).into(),
@@ -252,29 +265,32 @@ impl Ends {
 
 /// Returns the `ring` crypto provider. The process default is not used, because a dependency may
 /// have installed a different one.
-pub(crate) fn provider() -> Arc<CryptoProvider> {
+pub(crate) fn crypto_provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 
 pub(crate) fn server_builder() -> ConfigBuilder<ServerConfig, WantsVerifier> {
-    ServerConfig::builder_with_provider(provider())
+    ServerConfig::builder_with_provider(crypto_provider())
         .with_safe_default_protocol_versions()
         .expect("ring supports the TLS 1.2 and 1.3 cipher suites")
 }
 
 pub(crate) fn client_builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {
-    ClientConfig::builder_with_provider(provider())
+    ClientConfig::builder_with_provider(crypto_provider())
         .with_safe_default_protocol_versions()
         .expect("ring supports the TLS 1.2 and 1.3 cipher suites")
 }
 
 /// Returns a placeholder server name for TLS handshakes in which the name is not verified.
-pub(crate) fn any_name() -> ServerName<'static> {
+pub(crate) fn placeholder_server_name() -> ServerName<'static> {
     ServerName::try_from("localhost").expect("localhost is a valid server name")
 }
 
-pub(crate) fn not_a_pair(certificate: &Path, key: &Path) -> impl FnOnce(rustls::Error) -> TlsError {
-    |source| TlsError::Pair {
+pub(crate) fn key_mismatch_error(
+    certificate: &Path,
+    key: &Path,
+) -> impl FnOnce(rustls::Error) -> TlsError {
+    |source| TlsError::KeyMismatch {
         certificate: certificate.to_owned(),
         key: key.to_owned(),
         source,
@@ -291,14 +307,14 @@ pub(crate) fn read_key(path: &Path) -> std::result::Result<PrivateKeyDer<'static
 pub(crate) fn read_certificates(
     path: &Path,
 ) -> std::result::Result<Vec<CertificateDer<'static>>, TlsError> {
-    let failed = |source| TlsError::ReadCertificates {
+    let read_error = |source| TlsError::ReadCertificates {
         path: path.to_owned(),
         source,
     };
     let certificates = CertificateDer::pem_file_iter(path)
-        .map_err(failed)?
+        .map_err(read_error)?
         .collect::<std::result::Result<Vec<_>, _>>()
-        .map_err(failed)?;
+        .map_err(read_error)?;
     if certificates.is_empty() {
         return Err(TlsError::NoCertificate {
             path: path.to_owned(),
@@ -315,7 +331,7 @@ pub(crate) fn read_certificates(
      section of the config file",
     exposed.join(", ")
 )]
-pub struct ExposedListener {
+pub struct ExposedListenerError {
     /// The exposed listeners, each formatted as `NAME on ADDRESS`.
     pub exposed: Vec<String>,
 }
@@ -326,8 +342,8 @@ pub struct ExposedListener {
 /// Fails with a list of all exposed listeners.
 pub fn require_tls_or_loopback(
     listeners: &[(&str, &Endpoint)],
-    tls: Option<&Tls>,
-) -> std::result::Result<(), ExposedListener> {
+    tls: Option<&ClusterTls>,
+) -> std::result::Result<(), ExposedListenerError> {
     if tls.is_some() {
         return Ok(());
     }
@@ -339,6 +355,6 @@ pub fn require_tls_or_loopback(
     if exposed.is_empty() {
         Ok(())
     } else {
-        Err(ExposedListener { exposed })
+        Err(ExposedListenerError { exposed })
     }
 }

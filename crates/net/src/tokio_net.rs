@@ -12,7 +12,7 @@ use futures_util::stream;
 use rustix::net::sockopt;
 use tokio::net::{TcpListener, TcpStream, UnixListener};
 
-use crate::unix_io::UnixIo;
+use crate::unix_io::UnixSocketIo;
 use crate::{BoxIo, Endpoint, Listener, Net};
 
 /// Idle time before the first TCP keepalive probe. With the interval and count below, a dead peer
@@ -24,44 +24,46 @@ const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const KEEP_ALIVE_PROBES: u32 = 4;
 /// Length of the queue of connections that wait to be accepted. Connection pools can open a
 /// thousand at once, and the library default is only 128.
-const BACKLOG: i32 = 4096;
+const LISTEN_BACKLOG: i32 = 4096;
 /// Delay after a failed `accept`. If the process is out of file descriptors, an immediate retry
 /// would fail too.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The [`Net`] implementation that uses the operating system's sockets and boot clock.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct TokioNet;
 
 impl Net for TokioNet {
-    async fn connect(&self, to: &Endpoint) -> Result<BoxIo> {
-        match to {
+    async fn connect(&self, endpoint: &Endpoint) -> Result<BoxIo> {
+        match endpoint {
             Endpoint::Tcp(address) => {
                 let stream = TcpStream::connect(address.as_str()).await?;
-                set_options(&stream)?;
+                set_tcp_options(&stream)?;
                 Ok(BoxIo::new(stream))
             }
-            Endpoint::Unix(path) => Ok(BoxIo::new(UnixIo::connect(path).await?)),
+            Endpoint::Unix(path) => Ok(BoxIo::new(UnixSocketIo::connect(path).await?)),
         }
     }
 
-    async fn listen(&self, at: &Endpoint) -> Result<Listener> {
-        let in_use = |error: Error| match error.kind() {
+    async fn listen(&self, endpoint: &Endpoint) -> Result<Listener> {
+        let bind_error = |error: Error| match error.kind() {
             ErrorKind::AddrInUse => Error::new(
                 ErrorKind::AddrInUse,
-                format!("failed to listen on {at}: the address is in use by another process"),
+                format!("failed to listen on {endpoint}: the address is in use by another process"),
             ),
-            kind => Error::new(kind, format!("failed to listen on {at}: {error}")),
+            kind => Error::new(kind, format!("failed to listen on {endpoint}: {error}")),
         };
-        match at {
+        match endpoint {
             Endpoint::Tcp(address) => {
-                let listener = TcpListener::bind(address.as_str()).await.map_err(in_use)?;
-                rustix::net::listen(&listener, BACKLOG)?;
+                let listener = TcpListener::bind(address.as_str())
+                    .await
+                    .map_err(bind_error)?;
+                rustix::net::listen(&listener, LISTEN_BACKLOG)?;
                 let local = Endpoint::Tcp(listener.local_addr()?.to_string());
                 let incoming = stream::unfold(listener, |listener| async move {
-                    let accepted = paced(listener.accept()).await;
+                    let accepted = accept_with_backoff(listener.accept()).await;
                     let next = accepted.and_then(|(stream, peer)| {
-                        set_options(&stream)?;
+                        set_tcp_options(&stream)?;
                         Ok(BoxIo::from_peer(stream, peer.ip().to_canonical()))
                     });
                     Some((next, listener))
@@ -72,13 +74,13 @@ impl Net for TokioNet {
                 })
             }
             Endpoint::Unix(path) => {
-                let listener = UnixListener::bind(path).map_err(in_use)?;
+                let listener = UnixListener::bind(path).map_err(bind_error)?;
                 let incoming = stream::unfold(listener, |listener| async move {
-                    let accepted = paced(listener.accept()).await;
+                    let accepted = accept_with_backoff(listener.accept()).await;
                     Some((accepted.map(|(stream, _)| BoxIo::new(stream)), listener))
                 });
                 Ok(Listener {
-                    local: at.clone(),
+                    local: endpoint.clone(),
                     incoming: Box::pin(incoming),
                 })
             }
@@ -93,16 +95,16 @@ impl Net for TokioNet {
 
 /// Awaits `accept` and delays any error, so that an accept loop that retries immediately does not
 /// spin.
-async fn paced<T>(accept: impl Future<Output = Result<T>>) -> Result<T> {
+async fn accept_with_backoff<T>(accept: impl Future<Output = Result<T>>) -> Result<T> {
     let accepted = accept.await;
     if accepted.is_err() {
-        tokio::time::sleep(ACCEPT_PAUSE).await;
+        tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
     }
     accepted
 }
 
 /// Enables `TCP_NODELAY` and TCP keepalive on a connection.
-fn set_options(stream: &TcpStream) -> Result<()> {
+fn set_tcp_options(stream: &TcpStream) -> Result<()> {
     stream.set_nodelay(true)?;
     sockopt::set_socket_keepalive(stream, true)?;
     sockopt::set_tcp_keepidle(stream, KEEP_ALIVE_IDLE)?;

@@ -24,70 +24,70 @@ use tokio::net::unix::pipe;
 ///
 /// This type polls for writability only while a write is blocked. It wraps the socket in tokio's
 /// pipe types, which poll in one direction only and use system calls that also work on sockets.
-pub(crate) struct UnixIo {
+pub(crate) struct UnixSocketIo {
     socket: UnixStream,
-    reads: pipe::Receiver,
+    reader: pipe::Receiver,
     /// The handle that polls for writability. Present only while a write is blocked.
-    writes: Option<pipe::Sender>,
+    writer: Option<pipe::Sender>,
 }
 
-impl UnixIo {
+impl UnixSocketIo {
     pub(crate) async fn connect(path: &Path) -> Result<Self> {
         // tokio sets non-blocking mode, which also applies to duplicates of the descriptor.
         let socket = tokio::net::UnixStream::connect(path).await?.into_std()?;
-        let reads = pipe::Receiver::from_owned_fd_unchecked(socket.try_clone()?.into())?;
+        let reader = pipe::Receiver::from_owned_fd_unchecked(socket.try_clone()?.into())?;
         Ok(Self {
             socket,
-            reads,
-            writes: None,
+            reader,
+            writer: None,
         })
     }
 
     /// Tries to write immediately with `now`. If the socket buffer is full, waits for space and
     /// writes with `later`.
-    fn poll_write_by(
+    fn poll_write_with(
         &mut self,
         now: impl FnOnce(&UnixStream) -> Result<usize>,
         later: impl FnOnce(Pin<&mut pipe::Sender>) -> Poll<Result<usize>>,
     ) -> Poll<Result<usize>> {
-        let writes = match &mut self.writes {
-            Some(writes) => writes,
+        let writer = match &mut self.writer {
+            Some(writer) => writer,
             None => match now(&self.socket) {
                 Err(error)
                     if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) =>
                 {
-                    let again = self.socket.try_clone()?.into();
-                    self.writes
-                        .insert(pipe::Sender::from_owned_fd_unchecked(again)?)
+                    let duplicate_fd = self.socket.try_clone()?.into();
+                    self.writer
+                        .insert(pipe::Sender::from_owned_fd_unchecked(duplicate_fd)?)
                 }
                 result => return Poll::Ready(result),
             },
         };
-        let result = ready!(later(Pin::new(writes)));
-        self.writes = None;
+        let result = ready!(later(Pin::new(writer)));
+        self.writer = None;
         Poll::Ready(result)
     }
 }
 
-impl AsyncRead for UnixIo {
+impl AsyncRead for UnixSocketIo {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<Result<()>> {
-        Pin::new(&mut self.reads).poll_read(cx, buffer)
+        Pin::new(&mut self.reader).poll_read(cx, buffer)
     }
 }
 
-impl AsyncWrite for UnixIo {
+impl AsyncWrite for UnixSocketIo {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<Result<usize>> {
-        self.poll_write_by(
+        self.poll_write_with(
             |mut socket| socket.write(bytes),
-            |writes| writes.poll_write(cx, bytes),
+            |writer| writer.poll_write(cx, bytes),
         )
     }
 
@@ -96,9 +96,9 @@ impl AsyncWrite for UnixIo {
         cx: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<Result<usize>> {
-        self.poll_write_by(
+        self.poll_write_with(
             |mut socket| socket.write_vectored(slices),
-            |writes| writes.poll_write_vectored(cx, slices),
+            |writer| writer.poll_write_vectored(cx, slices),
         )
     }
 
@@ -124,17 +124,17 @@ mod tests {
 
     use super::*;
 
-    /// Returns a connected `UnixIo` and the blocking socket of its peer.
-    async fn pair() -> (UnixIo, UnixStream) {
+    /// Returns a connected `UnixSocketIo` and the blocking socket of its peer.
+    async fn pair() -> (UnixSocketIo, UnixStream) {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("s");
         let listener = std::os::unix::net::UnixListener::bind(&path).unwrap();
-        let io = UnixIo::connect(&path).await.unwrap();
+        let io = UnixSocketIo::connect(&path).await.unwrap();
         (io, listener.accept().unwrap().0)
     }
 
     /// Returns the number of voluntary context switches of the calling thread.
-    fn sleeps() -> u64 {
+    fn context_switches() -> u64 {
         let status = std::fs::read_to_string("/proc/thread-self/status").unwrap();
         let line = status
             .lines()
@@ -143,60 +143,60 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_larger_than_its_buffers_passes_both_ways_and_then_the_end() {
-        let (mut io, mut other) = pair().await;
+    async fn echoes_data_larger_than_socket_buffer() {
+        let (mut io, mut peer) = pair().await;
         let content: Vec<u8> = (0..3_000_000_u32).map(|n| (n >> 5) as u8).collect();
         let expected = content.clone();
         let echo = tokio::task::spawn_blocking(move || {
-            let mut got = Vec::new();
-            other.read_to_end(&mut got).unwrap();
-            other.write_all(&got).unwrap();
+            let mut received = Vec::new();
+            peer.read_to_end(&mut received).unwrap();
+            peer.write_all(&received).unwrap();
         });
         io.write_all(&content[..10]).await.unwrap();
         // This write fills the socket buffer and must wait while the peer reads.
         io.write_all(&content[10..]).await.unwrap();
         io.shutdown().await.unwrap();
-        let mut back = Vec::new();
-        io.read_to_end(&mut back).await.unwrap();
-        assert!(back == expected);
+        let mut echoed = Vec::new();
+        io.read_to_end(&mut echoed).await.unwrap();
+        assert!(echoed == expected);
         echo.await.unwrap();
     }
 
     #[tokio::test]
-    async fn a_reader_is_told_of_what_comes_later_and_of_the_end() {
-        let (mut io, mut other) = pair().await;
-        let late = tokio::task::spawn_blocking(move || {
+    async fn reads_delayed_data_until_eof() {
+        let (mut io, mut peer) = pair().await;
+        let delayed_writer = tokio::task::spawn_blocking(move || {
             for _ in 0..3 {
                 std::thread::sleep(Duration::from_millis(10));
-                other.write_all(b"word").unwrap();
+                peer.write_all(b"word").unwrap();
             }
         });
         let mut all = Vec::new();
         io.read_to_end(&mut all).await.unwrap();
         assert_eq!(all, b"wordwordword");
-        late.await.unwrap();
+        delayed_writer.await.unwrap();
         assert!(io.write_all(b"nobody").await.is_err());
     }
 
     #[tokio::test]
-    async fn a_thread_sleeps_on_while_the_other_side_reads() {
+    async fn peer_reads_do_not_wake_thread() {
         const MESSAGES: u64 = 100;
-        let (mut io, mut other) = pair().await;
+        let (mut io, mut peer) = pair().await;
         for _ in 0..MESSAGES {
             io.write_all(b"ack").await.unwrap();
         }
-        let before = sleeps();
+        let before = context_switches();
         let reading = tokio::task::spawn_blocking(move || {
             for _ in 0..MESSAGES {
-                other.read_exact(&mut [0; 3]).unwrap();
+                peer.read_exact(&mut [0; 3]).unwrap();
                 std::thread::sleep(Duration::from_millis(1));
             }
-            other.write_all(b"!").unwrap();
+            peer.write_all(b"!").unwrap();
         });
         io.read_exact(&mut [0]).await.unwrap();
-        let times = sleeps() - before;
+        let wakeups = context_switches() - before;
         // With tokio's `UnixStream`, the thread would wake once per message.
-        assert!(times < MESSAGES / 4, "the thread woke up {times} times");
+        assert!(wakeups < MESSAGES / 4, "the thread woke up {wakeups} times");
         reading.await.unwrap();
     }
 }

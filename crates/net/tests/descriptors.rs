@@ -11,24 +11,30 @@ use rustix::process::{Resource, getrlimit, setrlimit};
 use tokio::time::{Instant, timeout, timeout_at};
 
 #[tokio::test]
-async fn a_listener_without_file_descriptors_pauses_and_then_accepts() {
-    const WATCHED: Duration = Duration::from_millis(500);
+async fn listener_backs_off_without_file_descriptors() {
+    const OBSERVATION_TIME: Duration = Duration::from_millis(500);
     let local = Endpoint::Tcp("127.0.0.1:0".into());
     let mut listener = TokioNet.listen(&local).await.unwrap();
     let _client = TokioNet.connect(&listener.local).await.unwrap();
-    let before = getrlimit(Resource::Nofile);
+    let original_limit = getrlimit(Resource::Nofile);
     let lowest_free = File::open("/dev/null").unwrap().as_raw_fd();
-    let mut none = before;
-    none.current = u64::try_from(lowest_free).ok();
-    setrlimit(Resource::Nofile, none).unwrap();
+    let mut exhausted_limit = original_limit;
+    exhausted_limit.current = u64::try_from(lowest_free).ok();
+    setrlimit(Resource::Nofile, exhausted_limit).unwrap();
 
-    let (mut errors, end) = (0, Instant::now() + WATCHED);
-    while let Ok(next) = timeout_at(end, listener.incoming.next()).await {
-        assert!(next.unwrap().is_err(), "accept must fail without free file descriptors");
+    let (mut errors, deadline) = (0, Instant::now() + OBSERVATION_TIME);
+    while let Ok(next) = timeout_at(deadline, listener.incoming.next()).await {
+        assert!(
+            next.unwrap().is_err(),
+            "accept must fail without free file descriptors"
+        );
         errors += 1;
     }
-    setrlimit(Resource::Nofile, before).unwrap();
-    assert!((1..20).contains(&errors), "{errors} failed accepts in {WATCHED:?}");
+    setrlimit(Resource::Nofile, original_limit).unwrap();
+    assert!(
+        (1..20).contains(&errors),
+        "{errors} failed accepts in {OBSERVATION_TIME:?}"
+    );
 
     let accepted = async {
         // The last failure may still be pending because of the retry delay.

@@ -10,19 +10,19 @@
 //! # Invariants
 //! - Everything that the next primary needs in order to resume is written to the progress row in
 //!   the transaction of each step, and nowhere else.
-//! - No client is blocked on the table for longer than [`LOCK_WAIT`] plus [`HOLD_MAX`], unless
+//! - No client is blocked on the table for longer than [`LOCK_TIMEOUT`] plus [`LOCK_HOLD_MAX`], unless
 //!   overlapping transactions never leave the table free (see the `lock_retry` module).
 
 mod begin;
-mod change;
-mod changed;
-mod clients;
-mod finish;
-mod orders;
-mod pace;
-mod steps;
-mod tries;
-mod work;
+mod changed_rows;
+mod client_requests;
+mod job;
+mod lock_retry;
+mod requests;
+mod row_copier;
+mod state;
+mod table_lock;
+mod throttle;
 mod worker;
 
 use std::sync::Arc;
@@ -32,35 +32,35 @@ use quorate_mysqld::Host;
 use quorate_net::Net;
 use tokio::sync::mpsc;
 
-pub(crate) use self::clients::PortChanges;
-use self::orders::ChangeTable;
-use self::worker::Worker;
-use crate::context::Context;
-use crate::server::Server;
-use crate::server::statement_settings::AnswerPort;
-use crate::tasks::Tasks;
+pub(crate) use self::client_requests::SchemaChangeClient;
+use self::requests::AlterTableHandler;
+use self::worker::SchemaChangeWorker;
+use crate::context::NodeContext;
+use crate::server::ManagedServer;
+use crate::server::statement_settings::AlterRequestHandler;
+use crate::tasks::BackgroundTasks;
 
 /// The capacity of the worker's request queue. Each operator and each waiting client has at most
 /// one request in flight.
-const ORDERS: usize = 8;
+const REQUEST_QUEUE_CAPACITY: usize = 8;
 /// The interval between polls while there is nothing to copy.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The initial timeout for acquiring the table lock. Later statements on the table queue behind the
 /// pending lock request.
-const LOCK_WAIT: Duration = Duration::from_millis(200);
+const LOCK_TIMEOUT: Duration = Duration::from_millis(200);
 /// The maximum time for which the table lock may be held.
-const HOLD_MAX: Duration = Duration::from_millis(700);
+const LOCK_HOLD_MAX: Duration = Duration::from_millis(700);
 
 /// Spawns the online schema change worker. Returns the handlers for admin requests and for requests
 /// from the proxy.
 pub(crate) fn start<N: Net, H: Host>(
-    context: &Arc<Context>,
-    server: &Server<N, H>,
-    tasks: &mut Tasks,
-) -> (ChangeTable, AnswerPort) {
-    let (to_worker, orders) = mpsc::channel(ORDERS);
-    let worker = Arc::new(Worker::new(context, server));
-    tasks.spawn(worker.clone().run(orders));
-    let operators = orders::service(context, to_worker.clone());
-    (operators, clients::service(worker, to_worker))
+    context: &Arc<NodeContext>,
+    server: &ManagedServer<N, H>,
+    tasks: &mut BackgroundTasks,
+) -> (AlterTableHandler, AlterRequestHandler) {
+    let (to_worker, receiver) = mpsc::channel(REQUEST_QUEUE_CAPACITY);
+    let worker = Arc::new(SchemaChangeWorker::new(context, server));
+    tasks.spawn(worker.clone().run(receiver));
+    let admin_handler = requests::service(context, to_worker.clone());
+    (admin_handler, client_requests::service(worker, to_worker))
 }

@@ -5,21 +5,21 @@
 
 mod health;
 mod hooks;
-mod question;
+mod probe;
 
 use std::sync::Arc;
 
 use quorate_net::{Listener, Net};
 
-use crate::context::Context;
-use crate::tasks::Tasks;
+use crate::context::NodeContext;
+use crate::tasks::BackgroundTasks;
 
 /// Starts the hooks, and the health endpoints if they have a listener.
 pub(crate) fn start<N: Net>(
-    context: &Arc<Context>,
+    context: &Arc<NodeContext>,
     net: &N,
     health: Option<Listener>,
-    tasks: &mut Tasks,
+    tasks: &mut BackgroundTasks,
 ) {
     if let Some(listener) = health {
         health::start(context, listener, tasks);

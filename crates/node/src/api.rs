@@ -6,11 +6,11 @@
 //! metrics, and gives the simulation a view of a running node.
 
 pub(crate) mod admin;
+mod audit;
 pub(crate) mod backup;
 pub(crate) mod export;
 pub(crate) mod grpc;
 pub(crate) mod member_changes;
 pub(crate) mod metrics;
-mod orders;
 pub(crate) mod probe;
 pub(crate) mod server_check;

@@ -10,23 +10,25 @@ mod reader;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use quorate_mysqld::{Host, Session};
+use quorate_mysqld::{AdminSession, Host};
 use quorate_net::Net;
 use quorate_replication::CommittedLog;
-use quorate_role::Candidate;
-use quorate_types::{ClusterView, GtidSet, LogIndex, NodeId, NodeView, ReadError, Role, chain};
+use quorate_role::FailoverCandidate;
+use quorate_types::{
+    ClusterView, GtidSet, LogIndex, LogReadError, NodeId, NodeView, Role, error_chain,
+};
 use tokio::time::{Instant, sleep, timeout};
 
-use self::queue::Backlog;
-use crate::context::Context;
-use crate::control::flow::{Flow, ReplicaLag};
-use crate::findings::backlog::OwnBacklog;
-use crate::findings::set_if_changed;
-use crate::leader::candidates::candidate;
+use self::queue::ApplyBacklog;
+use crate::context::NodeContext;
+use crate::control::flow::{FlowController, ReplicaLag};
+use crate::leader::candidates::to_candidate;
 use crate::lock::lock;
-use crate::log::Log;
-use crate::server::logins::ServerError;
-use crate::server::{ANSWER_MAX, Server};
+use crate::log::FeedLog;
+use crate::server::connector::ServerAccessError;
+use crate::server::{ManagedServer, SERVER_RESPONSE_TIMEOUT};
+use crate::shared_state::backlog::LocalBacklog;
+use crate::shared_state::set_if_changed;
 
 /// The interval at which the log is read and the estimate updated.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -46,16 +48,19 @@ const IDLE_LAG_MS: u64 = 200;
 
 /// Tracks the apply backlog and drives flow control until the node stops. Returns immediately on a
 /// witness.
-pub(crate) async fn track<N: Net, H: Host>(context: Arc<Context>, server: Arc<Server<N, H>>) {
+pub(crate) async fn track<N: Net, H: Host>(
+    context: Arc<NodeContext>,
+    server: Arc<ManagedServer<N, H>>,
+) {
     if context.config.witness {
         return;
     }
-    let flow = Flow::new(
+    let flow = FlowController::new(
         context.config.flow_control,
         context.ack_delay.clone(),
         context.throttle.clone(),
     );
-    let tracker = Tracker {
+    let tracker = BacklogTracker {
         context,
         backlog: Mutex::default(),
         flow: Mutex::new(flow),
@@ -67,10 +72,10 @@ pub(crate) async fn track<N: Net, H: Host>(context: Arc<Context>, server: Arc<Se
     );
 }
 
-struct Tracker {
-    context: Arc<Context>,
-    backlog: Mutex<Backlog>,
-    flow: Mutex<Flow>,
+struct BacklogTracker {
+    context: Arc<NodeContext>,
+    backlog: Mutex<ApplyBacklog>,
+    flow: Mutex<FlowController>,
 }
 
 /// The server whose backlog is tracked.
@@ -85,7 +90,7 @@ struct TrackedServer {
     reports_idle: bool,
 }
 
-impl Tracker {
+impl BacklogTracker {
     /// Returns the server whose backlog this node tracks, or `None` until the local mysqld has been
     /// polled once.
     fn tracked_server(&self) -> Option<TrackedServer> {
@@ -99,10 +104,10 @@ impl Tracker {
                 reports_idle: successor.lag_ms < IDLE_LAG_MS,
             });
         }
-        let health = self.context.latest.health.borrow();
+        let health = self.context.shared.health.borrow();
         health.uuid.map(|_| TrackedServer {
             executed: health.executed.clone(),
-            is_applying: health.fit && matches!(role, Role::Replica | Role::Promoting),
+            is_applying: health.is_healthy && matches!(role, Role::Replica | Role::Promoting),
             successor_lag: None,
             reports_idle: false,
         })
@@ -110,7 +115,7 @@ impl Tracker {
 
     /// Appends newly accepted transactions to the backlog.
     async fn read_log(&self) {
-        let log = Log::new(self.context.consensus.clone());
+        let log = FeedLog::new(self.context.consensus.clone());
         let (mut next, mut first_unread) = (None, LogIndex::ZERO);
         loop {
             sleep(POLL_INTERVAL).await;
@@ -127,11 +132,11 @@ impl Tracker {
     /// Reads from `resume_at`, or rebuilds the backlog for `executed`. Returns where to resume.
     async fn read_new(
         &self,
-        log: &Log,
+        log: &FeedLog,
         resume_at: Option<LogIndex>,
         executed: &GtidSet,
         first_unread: &mut LogIndex,
-    ) -> Result<LogIndex, ReadError> {
+    ) -> Result<LogIndex, LogReadError> {
         let last = *log.applied().borrow();
         let mut next = match resume_at {
             Some(next) => next,
@@ -173,7 +178,7 @@ impl Tracker {
             let estimate = {
                 let mut backlog = lock(&self.backlog);
                 if server.reports_idle {
-                    backlog.note_idle();
+                    backlog.record_idle();
                 }
                 backlog.advance(&server.executed, server.is_applying && is_same, now);
                 backlog.estimate(now)
@@ -183,7 +188,7 @@ impl Tracker {
                 apply_time: estimate.reducible,
             });
             lock(&self.flow).update(lag, now);
-            let mut own = OwnBacklog::default();
+            let mut own = LocalBacklog::default();
             if !is_successor && estimate.remaining >= REPORTED_MIN {
                 own.remaining = estimate.remaining;
                 own.table = estimate
@@ -191,13 +196,13 @@ impl Tracker {
                     .map(|name| name.to_string())
                     .unwrap_or_default();
             }
-            set_if_changed(&self.context.latest.backlog, own);
+            set_if_changed(&self.context.shared.backlog, own);
         }
     }
 
     /// Queries the local server for information that the log does not contain: table keys and
     /// sizes, and progress within a transaction.
-    async fn inspect<N: Net, H: Host>(&self, server: &Server<N, H>) {
+    async fn inspect<N: Net, H: Host>(&self, server: &ManagedServer<N, H>) {
         let mut session = None;
         loop {
             sleep(INSPECT_INTERVAL).await;
@@ -206,10 +211,15 @@ impl Tracker {
                 continue;
             };
             let is_own = tracked.successor_lag.is_none();
-            match timeout(ANSWER_MAX, self.query(server, session.take(), is_own)).await {
+            match timeout(
+                SERVER_RESPONSE_TIMEOUT,
+                self.query(server, session.take(), is_own),
+            )
+            .await
+            {
                 Ok(Ok(used)) => session = used,
                 Ok(Err(error)) => {
-                    let error = chain(&error);
+                    let error = error_chain(&error);
                     tracing::debug!(error, "failed to inspect the apply backlog");
                 }
                 Err(_) => tracing::debug!("timed out inspecting the apply backlog"),
@@ -221,17 +231,17 @@ impl Tracker {
     /// was nothing to query.
     async fn query<N: Net, H: Host>(
         &self,
-        server: &Server<N, H>,
-        session: Option<Session>,
+        server: &ManagedServer<N, H>,
+        session: Option<AdminSession>,
         is_own: bool,
-    ) -> Result<Option<Session>, ServerError> {
+    ) -> Result<Option<AdminSession>, ServerAccessError> {
         let now = Instant::now();
         let head = lock(&self.backlog).slow_head(now).filter(|_| is_own);
         let tables = lock(&self.backlog).tables_to_inspect(TABLES_PER_INSPECTION, now);
         if head.is_none() && tables.is_empty() {
             return Ok(None);
         }
-        let mut session = server.session_or(session).await?;
+        let mut session = server.reuse_or_connect(session).await?;
         if let Some(gtid) = head
             && let Some(rows) = session.rows_applied().await?
         {
@@ -251,13 +261,13 @@ impl Tracker {
 /// Returns the replica that would become the primary if the current primary failed now.
 fn successor(view: &ClusterView) -> Option<&NodeView> {
     let voters = view.nodes.iter().filter(|(_, node)| !node.learner);
-    let as_candidate = |(id, node): (&NodeId, &NodeView)| Candidate {
+    let as_candidate = |(id, node): (&NodeId, &NodeView)| FailoverCandidate {
         // Unlike the reported lag, this never ranks an older report above a newer one.
-        behind: u64::MAX - node.executed.count(),
-        ..candidate(*id, node, Default::default())
+        lag: u64::MAX - node.executed.count(),
+        ..to_candidate(*id, node, Default::default())
     };
     let candidates: Vec<_> = voters.map(as_candidate).collect();
-    view.nodes.get(&Candidate::nearest(&candidates)?.node)
+    view.nodes.get(&FailoverCandidate::best(&candidates)?.node)
 }
 
 #[cfg(test)]

@@ -6,20 +6,20 @@
 
 mod applications;
 mod check;
-mod finding;
 mod flow_control;
 mod hooks;
+mod problem;
 mod read;
 mod retention;
 mod secrets;
 #[cfg(test)]
 pub(crate) mod tests;
 
-pub use applications::{AlterTable, Applications};
-pub use finding::{Finding, LoadError};
-pub use flow_control::FlowControl;
-pub use hooks::Hooks;
-pub use retention::Retention;
+pub use applications::{AlterTablePolicy, ApplicationsConfig};
+pub use flow_control::FlowControlConfig;
+pub use hooks::HooksConfig;
+pub use problem::{ConfigLoadError, ConfigProblem};
+pub use retention::RetentionConfig;
 pub use secrets::{Secrets, SecretsError};
 
 use std::collections::BTreeMap;
@@ -28,7 +28,7 @@ use std::time::Duration;
 
 use quorate_mysqld::ServiceManager;
 use quorate_net::Endpoint;
-use quorate_proxy::Freshness;
+use quorate_proxy::ReadFreshness;
 use quorate_types::{NodeId, parse_size};
 use serde::Deserialize;
 use tracing_subscriber::EnvFilter;
@@ -54,32 +54,32 @@ pub struct Config {
     /// Whether this node joins as a non-voting learner until it is promoted. Only used when the
     /// node first joins; afterwards the Raft log records whether it votes. Default: false.
     pub learner: bool,
-    pub listen: Listen,
-    pub mysqld: Mysqld,
+    pub listen: ListenConfig,
+    pub mysqld: MysqldConfig,
     /// The addresses of the other nodes, by node id. An entry for this node itself is excluded.
-    pub peers: BTreeMap<NodeId, Peer>,
+    pub peers: BTreeMap<NodeId, PeerConfig>,
     /// The addresses that this node advertises to the others: its listen addresses or, if those are
     /// wildcard addresses, its own entry in `[peers]`.
-    pub reached_at: Peer,
+    pub advertised: PeerConfig,
     /// Certificates for TLS between nodes. Without them, all listeners except the application ports
     /// and the health port must be on loopback.
-    pub tls: Option<Tls>,
-    pub applications: Applications,
-    pub timing: Timing,
-    pub read_only: ReadOnly,
-    pub flow_control: FlowControl,
-    pub repair: Repair,
-    pub retention: Retention,
-    pub verify: Verify,
-    pub hooks: Hooks,
-    pub log: Log,
+    pub tls: Option<TlsConfig>,
+    pub applications: ApplicationsConfig,
+    pub timing: TimingConfig,
+    pub read_only: ReadOnlyConfig,
+    pub flow_control: FlowControlConfig,
+    pub repair: RepairConfig,
+    pub retention: RetentionConfig,
+    pub verify: VerifyConfig,
+    pub hooks: HooksConfig,
+    pub log: LogConfig,
 }
 
 /// The `[listen]` section: the addresses on which this node listens. `A` is `String` until the file
 /// has been validated.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Listen<A = Endpoint> {
+pub struct ListenConfig<A = Endpoint> {
     /// The read-write port for applications, which forwards connections to the current primary.
     pub read_write: A,
     /// The read-only port for applications, which forwards connections to a replica.
@@ -102,10 +102,10 @@ pub struct Listen<A = Endpoint> {
     pub health: Option<A>,
 }
 
-impl<A> Listen<A> {
+impl<A> ListenConfig<A> {
     /// Returns every configured listen address with its key in the config file.
-    pub fn each(&self) -> Vec<(&'static str, &A)> {
-        let mut each = vec![
+    pub fn addresses(&self) -> Vec<(&'static str, &A)> {
+        let mut addresses = vec![
             ("read_write", &self.read_write),
             ("read_only", &self.read_only),
             ("feed", &self.feed),
@@ -114,16 +114,16 @@ impl<A> Listen<A> {
             ("gate", &self.gate),
         ];
         let split = self.read_write_split.as_ref();
-        each.extend(split.map(|split| ("read_write_split", split)));
-        each.extend(self.health.as_ref().map(|health| ("health", health)));
-        each
+        addresses.extend(split.map(|split| ("read_write_split", split)));
+        addresses.extend(self.health.as_ref().map(|health| ("health", health)));
+        addresses
     }
 }
 
 /// The `[mysqld]` section: settings of the MySQL server that this node manages.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Mysqld {
+pub struct MysqldConfig {
     /// Path of the mysqld binary. Default: the first one found in `QUORATE_MYSQLD`, `PATH` or the
     /// cache directory.
     #[serde(alias = "program")]
@@ -162,7 +162,7 @@ pub struct Mysqld {
     pub kill: Option<Vec<String>>,
 }
 
-impl Mysqld {
+impl MysqldConfig {
     /// Returns the number of parallel applier threads that mysqld uses as a replica.
     #[must_use]
     pub fn parallel_workers(&self) -> u32 {
@@ -178,8 +178,9 @@ fn default_buffer_pool() -> u64 {
 /// Deserializes a size in MySQL's notation, such as `128M`, into bytes.
 fn size<'de, D: serde::Deserializer<'de>>(input: D) -> Result<u64, D::Error> {
     let text = String::deserialize(input)?;
-    let refused = || format!("invalid size `{text}`: expected a number with K, M or G, such as 128M");
-    parse_size(&text, 1024).ok_or_else(|| serde::de::Error::custom(refused()))
+    let invalid =
+        || format!("invalid size `{text}`: expected a number with K, M or G, such as 128M");
+    parse_size(&text, 1024).ok_or_else(|| serde::de::Error::custom(invalid()))
 }
 
 fn default_enable_events() -> bool {
@@ -189,25 +190,25 @@ fn default_enable_events() -> bool {
 /// A `[peers.N]` section: the addresses of another node.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Peer<A = Endpoint> {
+pub struct PeerConfig<A = Endpoint> {
     /// The peer's `listen.grpc` address, as reachable from this node.
     pub grpc: A,
     /// The peer's `listen.gate` address, as reachable from this node.
     pub gate: A,
     /// Alternative addresses to connect to, for example those of a relay. Default: `grpc` and
     /// `gate`.
-    pub dial: Option<Dial<A>>,
+    pub dial: Option<DialOverride<A>>,
 }
 
 /// Addresses to connect to instead of a peer's own addresses.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Dial<A = Endpoint> {
+pub struct DialOverride<A = Endpoint> {
     pub grpc: Option<A>,
     pub gate: Option<A>,
 }
 
-impl Peer {
+impl PeerConfig {
     /// Returns the address to connect to for Raft traffic and admin requests.
     #[must_use]
     pub fn dial_grpc(&self) -> &Endpoint {
@@ -226,7 +227,7 @@ impl Peer {
 /// The `[tls]` section: the PEM files for TLS between nodes. `quorate certs` generates them.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Tls {
+pub struct TlsConfig {
     /// The certificate of the CA that signed the nodes' certificates. A peer without a certificate
     /// from this CA is rejected.
     pub ca: PathBuf,
@@ -240,7 +241,7 @@ pub struct Tls {
 /// value in milliseconds.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Timing {
+pub struct TimingConfig {
     /// Interval between the Raft leader's heartbeats. Default: 50.
     #[serde(rename = "heartbeat_ms", deserialize_with = "milliseconds")]
     pub heartbeat: Duration,
@@ -276,7 +277,7 @@ pub struct Timing {
     pub switchover_drain: Duration,
 }
 
-impl Default for Timing {
+impl Default for TimingConfig {
     fn default() -> Self {
         let ms = Duration::from_millis;
         Self {
@@ -301,7 +302,7 @@ fn milliseconds<'de, D: serde::Deserializer<'de>>(input: D) -> Result<Duration, 
 /// The `[read_only]` section: lag limits and read consistency of the read-only port.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct ReadOnly {
+pub struct ReadOnlyConfig {
     /// Maximum replication lag in transactions. A replica that is further behind serves no reads.
     /// Default: 1000.
     pub max_lag_transactions: u64,
@@ -314,15 +315,17 @@ pub struct ReadOnly {
     /// The consistency level of reads on a replica: `none`, `session`, `node`, `linearizable`, or a
     /// maximum staleness such as `500ms`. Default: see [`Config::freshness`].
     #[serde(deserialize_with = "freshness")]
-    pub freshness: Option<Freshness>,
+    pub freshness: Option<ReadFreshness>,
 }
 
-fn freshness<'de, D: serde::Deserializer<'de>>(input: D) -> Result<Option<Freshness>, D::Error> {
+fn freshness<'de, D: serde::Deserializer<'de>>(
+    input: D,
+) -> Result<Option<ReadFreshness>, D::Error> {
     let text = String::deserialize(input)?;
     text.parse().map(Some).map_err(serde::de::Error::custom)
 }
 
-impl Default for ReadOnly {
+impl Default for ReadOnlyConfig {
     fn default() -> Self {
         Self {
             max_lag_transactions: 1000,
@@ -337,20 +340,20 @@ impl Default for ReadOnly {
 /// how long to keep discarded transactions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Repair {
+pub struct RepairConfig {
     /// The action to take when a server's data contains changes that the cluster never accepted.
     /// Default: `clone`.
-    pub errant: Errant,
+    pub errant: ErrantPolicy,
     /// How many days to keep copies of the transactions that a repair discarded from the binlog.
     /// Default: 30.
     #[serde(alias = "keep_cuts_days")]
     pub keep_discarded_days: u32,
 }
 
-impl Default for Repair {
+impl Default for RepairConfig {
     fn default() -> Self {
         Self {
-            errant: Errant::default(),
+            errant: ErrantPolicy::default(),
             keep_discarded_days: 30,
         }
     }
@@ -359,7 +362,7 @@ impl Default for Repair {
 /// The action to take when a server has errant transactions, which the cluster never accepted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Errant {
+pub enum ErrantPolicy {
     /// Replace the server's data with a clone of another server.
     #[default]
     Clone,
@@ -371,7 +374,7 @@ pub enum Errant {
 /// between servers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Verify {
+pub struct VerifyConfig {
     /// The minimum time between the starts of two passes over all tables, in seconds. 0 disables
     /// the check. Default: 60.
     #[serde(rename = "every_s", deserialize_with = "retention::seconds")]
@@ -388,7 +391,7 @@ pub struct Verify {
     pub keep_data_days: u32,
 }
 
-impl Default for Verify {
+impl Default for VerifyConfig {
     fn default() -> Self {
         Self {
             every: Duration::from_secs(60),
@@ -403,7 +406,7 @@ impl Default for Verify {
 /// The `[log]` section: settings for the node's log messages and for the Raft log's memory cache.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Log {
+pub struct LogConfig {
     /// The filter for log messages, as `level` or `target=level,…`. Default: `info`.
     pub filter: String,
     /// The file for log messages. Default: none, which means standard error.
@@ -413,13 +416,13 @@ pub struct Log {
     pub cache_bytes: u64,
 }
 
-impl Log {
+impl LogConfig {
     pub(crate) fn parsed_filter(&self) -> Result<EnvFilter, ParseError> {
         EnvFilter::builder().parse(&self.filter)
     }
 }
 
-impl Default for Log {
+impl Default for LogConfig {
     fn default() -> Self {
         Self {
             filter: "info,openraft=error,rustls=error".to_owned(),
@@ -434,32 +437,32 @@ impl Config {
     /// Unless configured, it is `node` if the application ports have a certificate, and `none`
     /// otherwise.
     #[must_use]
-    pub fn freshness(&self) -> Freshness {
-        let by_default = match self.applications.cert {
-            Some(_) => Freshness::Node,
-            None => Freshness::None,
+    pub fn freshness(&self) -> ReadFreshness {
+        let fallback = match self.applications.cert {
+            Some(_) => ReadFreshness::Node,
+            None => ReadFreshness::None,
         };
-        self.read_only.freshness.unwrap_or(by_default)
+        self.read_only.freshness.unwrap_or(fallback)
     }
 
     /// Reads and validates a config file. A validation error lists all problems in the file.
-    pub fn load(file: &Path) -> Result<Self, LoadError> {
-        let unread = |source| LoadError::Read {
+    pub fn load(file: &Path) -> Result<Self, ConfigLoadError> {
+        let read_error = |source| ConfigLoadError::Read {
             file: file.to_owned(),
             source,
         };
-        let text = std::fs::read_to_string(file).map_err(unread)?;
-        let folder = folder_of(file).map_err(unread)?;
-        Self::parse(&text, &folder).map_err(|findings| LoadError::Findings {
+        let text = std::fs::read_to_string(file).map_err(read_error)?;
+        let base_dir = absolute_parent_dir(file).map_err(read_error)?;
+        Self::parse(&text, &base_dir).map_err(|problems| ConfigLoadError::Invalid {
             file: file.to_owned(),
-            findings,
+            findings: problems,
         })
     }
 
     /// Parses and validates the text of a config file. Relative paths are resolved against
-    /// `folder`, which must be absolute.
-    pub fn parse(text: &str, folder: &Path) -> Result<Self, Vec<Finding>> {
-        check::parse(text, folder)
+    /// `base_dir`, which must be absolute.
+    pub fn parse(text: &str, base_dir: &Path) -> Result<Self, Vec<ConfigProblem>> {
+        check::parse(text, base_dir)
     }
 
     #[must_use]
@@ -490,7 +493,7 @@ impl Config {
     /// Returns the path of the file in which the node passes mysqld's command line to a service
     /// manager. See [`quorate_mysqld::ServiceManager`].
     #[must_use]
-    pub fn mysqld_order_file(&self) -> PathBuf {
+    pub fn mysqld_start_request_file(&self) -> PathBuf {
         self.dir.join("mysqld.order")
     }
 
@@ -502,7 +505,7 @@ impl Config {
             start: self.mysqld.start.clone()?,
             stop: self.mysqld.stop.clone(),
             kill: self.mysqld.kill.clone(),
-            order_file: self.mysqld_order_file(),
+            request_file: self.mysqld_start_request_file(),
         })
     }
 
@@ -514,10 +517,10 @@ impl Config {
 
 /// Returns the absolute path of the directory that contains `file`. Paths must be absolute because
 /// mysqld has a different working directory, its data directory.
-fn folder_of(file: &Path) -> std::io::Result<PathBuf> {
+fn absolute_parent_dir(file: &Path) -> std::io::Result<PathBuf> {
     match file.parent() {
-        Some(folder) if folder.is_absolute() => Ok(folder.to_owned()),
-        Some(folder) => Path::new(".").join(folder).canonicalize(),
+        Some(parent) if parent.is_absolute() => Ok(parent.to_owned()),
+        Some(parent) => Path::new(".").join(parent).canonicalize(),
         None => Err(std::io::ErrorKind::IsADirectory.into()),
     }
 }

@@ -4,11 +4,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use quorate_consensus::{AppliedState, Consensus, RaftView};
-use quorate_mysqld::{Marker, replace_file};
-use quorate_net::Tls;
-use quorate_proxy::{Reception, RoleWatch, Throttle};
+use quorate_mysqld::{DatadirMarker, replace_file};
+use quorate_net::ClusterTls;
+use quorate_proxy::{FrontendConfig, RoleWatch, Throttle};
 use quorate_replication::{AckDelay, CaptureOptions};
-use quorate_role::{Input, Phase};
+use quorate_role::{RoleInput, ServerPhase};
 use quorate_types::{ClusterId, ClusterView, GtidSet, Members, NodeId, SplitMix64};
 use serde::Serialize;
 use tokio::runtime::Handle;
@@ -16,24 +16,24 @@ use tokio::sync::mpsc;
 
 use crate::clock::Clock;
 use crate::config::{Config, Secrets};
-use crate::findings::Latest;
-use crate::history::memory::Memory;
-use crate::history::recent::Recent;
-use crate::identity::Identity;
+use crate::history::facts::ClusterFacts;
+use crate::history::recent::EventRecorder;
+use crate::identity::RaftDirIdentity;
 use crate::lock::lock;
-use crate::metrics::Metrics;
+use crate::metrics::NodeMetrics;
 use crate::peers::addresses::AddressBook;
 use crate::peers::clients::PeerClients;
-use crate::peers::participation::Participation;
-use crate::roles::Roles;
+use crate::peers::participation::MembershipStatus;
+use crate::serving_state::ServingState;
+use crate::shared_state::SharedState;
 
 /// The configuration, handles and state of a running node. Every component holds an `Arc` of it.
-pub(crate) struct Context {
+pub(crate) struct NodeContext {
     pub(crate) config: Arc<Config>,
     pub(crate) secrets: Secrets,
-    pub(crate) tls: Option<Tls>,
-    pub(crate) reception: Reception,
-    pub(crate) identity: Identity,
+    pub(crate) tls: Option<ClusterTls>,
+    pub(crate) reception: FrontendConfig,
+    pub(crate) identity: RaftDirIdentity,
     pub(crate) cluster: ClusterId,
     /// The MySQL version of this node's mysqld.
     pub(crate) server_version: String,
@@ -50,22 +50,22 @@ pub(crate) struct Context {
     pub(crate) host_name: String,
 
     pub(crate) consensus: Consensus,
-    pub(crate) book: Arc<AddressBook>,
+    pub(crate) address_book: Arc<AddressBook>,
     pub(crate) clients: PeerClients,
-    pub(crate) participation: Participation,
-    pub(crate) roles: Roles,
+    pub(crate) participation: MembershipStatus,
+    pub(crate) serving: ServingState,
     /// The input channel of role control, the state machine that decides the role of mysqld.
-    pub(crate) inputs: mpsc::Sender<Input>,
+    pub(crate) control_inputs: mpsc::Sender<RoleInput>,
     pub(crate) ack_delay: AckDelay,
     pub(crate) throttle: Throttle,
 
-    pub(crate) latest: Latest,
-    pub(crate) recent: Arc<Recent>,
-    pub(crate) memory: Arc<Memory>,
-    pub(crate) metrics: Metrics,
+    pub(crate) shared: SharedState,
+    pub(crate) recent: Arc<EventRecorder>,
+    pub(crate) memory: Arc<ClusterFacts>,
+    pub(crate) metrics: NodeMetrics,
 }
 
-impl Context {
+impl NodeContext {
     pub(crate) fn node(&self) -> NodeId {
         self.config.node
     }
@@ -86,45 +86,46 @@ impl Context {
         self.consensus.view().borrow().clone()
     }
 
-    pub(crate) fn phase(&self) -> Phase {
-        self.latest.control.borrow().phase.clone()
+    pub(crate) fn phase(&self) -> ServerPhase {
+        self.shared.control.borrow().phase.clone()
     }
 
     pub(crate) fn cluster_view(&self) -> Arc<ClusterView> {
-        self.roles.view().borrow().clone()
+        self.serving.view().borrow().clone()
     }
 
     /// Returns the marker for a new data directory that this process takes ownership of.
-    pub(crate) fn new_marker(&self) -> Marker {
-        Marker {
+    pub(crate) fn new_marker(&self) -> DatadirMarker {
+        DatadirMarker {
             cluster: self.cluster,
             node: self.node(),
             incarnation: self.identity.incarnation,
             start_counter: self.identity.start_counter,
             last_epoch: None,
             executed: None,
-            owed: GtidSet::new(),
+            missing_own_gtids: GtidSet::new(),
         }
     }
 
     /// Writes a value of the shared state as JSON to `file` in the node's directory. The value is
     /// read under a lock, so the last writer always stores the newest value.
-    pub(crate) fn keep<T: Serialize>(
+    pub(crate) fn persist_state<T: Serialize>(
         &self,
         file: &str,
-        what: &str,
-        newest: impl FnOnce(&Latest) -> T,
+        description: &str,
+        read_latest: impl FnOnce(&SharedState) -> T,
     ) {
-        let _turn = lock(&self.latest.files);
-        let text = serde_json::to_vec_pretty(&newest(&self.latest)).expect("the state is serializable as JSON");
-        let written = replace_file(&self.config.dir, file, &format!("{file}.new"), &text);
+        let _write_guard = lock(&self.shared.state_file_lock);
+        let json = serde_json::to_vec_pretty(&read_latest(&self.shared))
+            .expect("the state is serializable as JSON");
+        let written = replace_file(&self.config.dir, file, &format!("{file}.new"), &json);
         if let Err(error) = written {
-            tracing::warn!(%error, file, content = what, "failed to write state file");
+            tracing::warn!(%error, file, content = description, "failed to write state file");
         }
     }
 
     /// Sends an input to role control. The input is dropped only if the node has stopped.
-    pub(crate) async fn tell_control(&self, input: Input) {
-        let _ = self.inputs.send(input).await;
+    pub(crate) async fn notify_control(&self, input: RoleInput) {
+        let _ = self.control_inputs.send(input).await;
     }
 }

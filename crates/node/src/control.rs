@@ -9,19 +9,19 @@ pub(crate) mod driver;
 pub(crate) mod flow;
 pub(crate) mod ports;
 
-use quorate_role::{Machine, Timing};
+use quorate_role::{RoleMachine, RoleTiming};
 
-use crate::config::{Config, Errant};
+use crate::config::{Config, ErrantPolicy};
 
 /// Builds the role state machine from the node's configuration.
-pub(crate) fn machine(config: &Config) -> Machine {
-    let timing = Timing {
+pub(crate) fn new_role_machine(config: &Config) -> RoleMachine {
+    let timing = RoleTiming {
         lease: config.timing.election_max,
-        ..Timing::default()
+        ..RoleTiming::default()
     };
-    let mut machine = Machine::new(config.node, timing, config.witness);
-    if config.repair.errant == Errant::Stop {
-        machine.stop_instead_of_cloning();
+    let mut machine = RoleMachine::new(config.node, timing, config.witness);
+    if config.repair.errant == ErrantPolicy::Stop {
+        machine.disable_auto_clone();
     }
     machine
 }

@@ -12,9 +12,9 @@
 //! - The channel runs only while commits wait for the Raft log. It is started only while no job is
 //!   changing the server, and only in the current epoch.
 
-mod keeper;
-mod orders;
-mod setter;
+mod configurator;
+mod controller;
+mod requests;
 mod source;
 
 use std::sync::Arc;
@@ -23,32 +23,32 @@ use quorate_mysqld::Host;
 use quorate_net::Net;
 use tokio::sync::{Mutex, mpsc, watch};
 
-use self::keeper::Keeper;
-use self::orders::Follow;
-use crate::context::Context;
-use crate::server::Server;
+use self::controller::FollowController;
+use self::requests::FollowHandler;
+use crate::context::NodeContext;
+use crate::server::ManagedServer;
 use crate::server::state::ServerState;
-use crate::tasks::Tasks;
+use crate::tasks::BackgroundTasks;
 
 /// Capacity of the queue of writer change requests. A command sends one request at a time, and
 /// retries if it gets no response.
-const ORDERS: usize = 4;
+const REQUEST_QUEUE_CAPACITY: usize = 4;
 
 /// Spawns the task that controls replication from an external source, and returns the handler for
 /// `quorate follow` requests.
 pub(crate) fn start<N: Net, H: Host>(
-    context: &Arc<Context>,
-    server: &Arc<Server<N, H>>,
+    context: &Arc<NodeContext>,
+    server: &Arc<ManagedServer<N, H>>,
     state: Arc<Mutex<ServerState<N, H>>>,
-    tasks: &mut Tasks,
-) -> Follow {
-    let (to_keeper, orders) = mpsc::channel(ORDERS);
-    let (to_service, seen) = watch::channel(None);
-    tasks.spawn(Keeper::run(
+    tasks: &mut BackgroundTasks,
+) -> FollowHandler {
+    let (request_tx, request_rx) = mpsc::channel(REQUEST_QUEUE_CAPACITY);
+    let (observation_tx, observation_rx) = watch::channel(None);
+    tasks.spawn(FollowController::run(
         context.clone(),
         server.clone(),
         state,
-        (orders, to_service),
+        (request_rx, observation_tx),
     ));
-    orders::service(context, server, to_keeper, seen)
+    requests::handler(context, server, request_tx, observation_rx)
 }

@@ -12,11 +12,11 @@ mod status;
 #[cfg(test)]
 mod tests;
 
-pub use client::{FetchError, fetch_status};
-pub use history::{EventKind, HistoryEvent, HistoryJson, LiveJson, Sample};
-pub(crate) use serve::serve_on;
+pub use client::{FetchStatusError, fetch_status};
+pub use history::{ChartSample, HistoryEvent, HistoryEventKind, HistoryJson, LiveSamplesJson};
+pub(crate) use serve::serve_incoming;
 pub use serve::{METRICS_CONTENT_TYPE, StatusSource, router, serve};
 pub use status::{
-    Committed, FollowingJson, HeldUpJson, HolderJson, LogJson, NodeJson, RaftJson, RecentEvent,
-    RetentionJson, StatusJson, TableChangeJson,
+    CommittedPositionJson, ExternalSourceJson, NodeJson, OutdatedNodeJson, PurgeBlockerJson,
+    RaftLogJson, RaftRoleJson, RecentEvent, RetentionJson, SchemaChangeJson, StatusJson,
 };

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_consensus::StartIds;
-use quorate_mysqld::{Host, HostError, Marker};
+use quorate_mysqld::{DatadirMarker, Host, HostError};
 use quorate_storage::{LogDisk, LogRead, MetaKey, Write};
 use quorate_types::{ClusterId, Incarnation, NodeId};
 use tokio::time::Instant;
@@ -18,7 +18,7 @@ use tokio::time::Instant;
 /// The persistent identity of a Raft directory, used to detect wiped, copied and restored
 /// directories (protocol 3.7).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Identity {
+pub struct RaftDirIdentity {
     pub node: NodeId,
     /// The id of the cluster, or `None` until the node has joined or bootstrapped one.
     pub cluster: Option<ClusterId>,
@@ -28,10 +28,10 @@ pub struct Identity {
     /// The latest start counter that is known to be in the data directory's marker file too. A
     /// marker with a lower counter was restored from a disk image. A marker with a counter above
     /// `start_counter` belongs to a different Raft directory.
-    pub marked: u64,
+    pub marker_start_counter: u64,
     /// Whether this node bootstrapped its cluster from existing data. Until the data directory has
     /// a marker, the baseline entry for that data may still be missing from the Raft log.
-    pub brings_data: bool,
+    pub has_existing_data: bool,
     /// Random ids of the most recent starts, newest first. Peers use them to distinguish two
     /// directories that have the same start counter.
     pub start_ids: StartIds,
@@ -45,42 +45,42 @@ pub enum IdentityError {
     #[error("failed to access the data directory")]
     Host(#[from] HostError),
     #[error("the identity record in the Raft directory is corrupt or from a newer version")]
-    Damaged,
+    Corrupt,
     #[error("the Raft directory belongs to node {found}, but the config specifies node {expected}")]
-    OtherNode { expected: NodeId, found: NodeId },
+    NodeMismatch { expected: NodeId, found: NodeId },
     #[error("the data directory is locked by another process: is this node already running?")]
-    FolderInUse,
+    DataDirInUse,
 }
 
 /// How long to wait for the previous node process to release its lock on the data directory.
-const CLAIM_MAX: Duration = Duration::from_secs(2);
-const CLAIM_LOOK: Duration = Duration::from_millis(20);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
+const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-const HEAD: &str = "quorate-raft 1";
+const FORMAT_HEADER: &str = "quorate-raft 1";
 
-impl Identity {
+impl RaftDirIdentity {
     fn to_text(self) -> String {
         let mut text = format!(
-            "{HEAD}\nnode {}\nincarnation {}\nstart_counter {}\nmarked {}\n",
-            self.node, self.incarnation, self.start_counter, self.marked
+            "{FORMAT_HEADER}\nnode {}\nincarnation {}\nstart_counter {}\nmarked {}\n",
+            self.node, self.incarnation, self.start_counter, self.marker_start_counter
         );
         if let Some(cluster) = self.cluster {
             let _ = writeln!(text, "cluster {cluster}");
         }
-        if self.brings_data {
+        if self.has_existing_data {
             text.push_str("brings_data yes\n");
         }
-        let known = self.start_ids.iter().take_while(|id| **id != 0);
-        let known: Vec<String> = known.map(|id| format!("{id:016x}")).collect();
-        if !known.is_empty() {
-            let _ = writeln!(text, "start_ids {}", known.join(" "));
+        let ids = self.start_ids.iter().take_while(|id| **id != 0);
+        let ids: Vec<String> = ids.map(|id| format!("{id:016x}")).collect();
+        if !ids.is_empty() {
+            let _ = writeln!(text, "start_ids {}", ids.join(" "));
         }
         text
     }
 
     fn parse(text: &str) -> Option<Self> {
         let mut lines = text.lines();
-        if lines.next() != Some(HEAD) {
+        if lines.next() != Some(FORMAT_HEADER) {
             return None;
         }
         let mut identity = Self::default();
@@ -90,10 +90,10 @@ impl Identity {
                 "node" => identity.node = NodeId(value.parse().ok()?),
                 "incarnation" => identity.incarnation = value.parse().ok()?,
                 "start_counter" => identity.start_counter = value.parse().ok()?,
-                "marked" => identity.marked = value.parse().ok()?,
-                "brings_data" => identity.brings_data = value == "yes",
+                "marked" => identity.marker_start_counter = value.parse().ok()?,
+                "brings_data" => identity.has_existing_data = value == "yes",
                 "cluster" => identity.cluster = Some(value.parse().ok()?),
-                "start_ids" => identity.start_ids = start_ids(value)?,
+                "start_ids" => identity.start_ids = parse_start_ids(value)?,
                 _ => return None,
             }
         }
@@ -108,10 +108,10 @@ impl Identity {
         let Some(bytes) = disk.reader().meta(MetaKey::Identity)? else {
             return Ok(None);
         };
-        let text = std::str::from_utf8(&bytes).map_err(|_| IdentityError::Damaged)?;
-        let identity = Self::parse(text).ok_or(IdentityError::Damaged)?;
+        let text = std::str::from_utf8(&bytes).map_err(|_| IdentityError::Corrupt)?;
+        let identity = Self::parse(text).ok_or(IdentityError::Corrupt)?;
         if identity.node != node {
-            return Err(IdentityError::OtherNode {
+            return Err(IdentityError::NodeMismatch {
                 expected: node,
                 found: identity.node,
             });
@@ -124,7 +124,7 @@ impl Identity {
     ///
     /// # Errors
     /// Fails if the directory belongs to another node, or cannot be read or written.
-    pub fn start(
+    pub fn record_start(
         disk: &mut impl LogDisk,
         node: NodeId,
         new_incarnation: Incarnation,
@@ -148,37 +148,39 @@ impl Identity {
     ///
     /// # Errors
     /// Fails if the data directory is locked, or if it or the Raft log cannot be accessed.
-    pub(crate) async fn mark(
+    pub(crate) async fn update_marker(
         &mut self,
         disk: &mut impl LogDisk,
         host: &impl Host,
     ) -> Result<(), IdentityError> {
         // A clone that was interrupted in its final step leaves no data directory at all.
         host.finish_replacement()?;
-        if !host.data_folder_exists() {
+        if !host.datadir_exists() {
             return Ok(());
         }
         // A killed process releases its locks after a short delay, so wait for them. If this start
         // were not counted in the marker, the directory would appear to have been restored.
-        let until = Instant::now() + CLAIM_MAX;
+        let deadline = Instant::now() + LOCK_TIMEOUT;
         while !host.claim()? {
-            if Instant::now() >= until {
-                return Err(IdentityError::FolderInUse);
+            if Instant::now() >= deadline {
+                return Err(IdentityError::DataDirInUse);
             }
-            tokio::time::sleep(CLAIM_LOOK).await;
+            tokio::time::sleep(LOCK_POLL_INTERVAL).await;
         }
         let Some(marker) = host.read_marker()? else {
             return Ok(());
         };
-        let ours = (Some(marker.cluster), marker.node, marker.incarnation)
+        let is_ours = (Some(marker.cluster), marker.node, marker.incarnation)
             == (self.cluster, self.node, self.incarnation);
-        if ours && (self.marked..=self.start_counter).contains(&marker.start_counter) {
-            host.write_marker(&Marker {
+        if is_ours
+            && (self.marker_start_counter..=self.start_counter).contains(&marker.start_counter)
+        {
+            host.write_marker(&DatadirMarker {
                 start_counter: self.start_counter,
                 ..marker
             })?;
-            self.marked = self.start_counter;
-            self.brings_data = false;
+            self.marker_start_counter = self.start_counter;
+            self.has_existing_data = false;
             self.save(disk)?;
         }
         Ok(())
@@ -198,7 +200,7 @@ impl Identity {
     }
 }
 
-fn start_ids(text: &str) -> Option<StartIds> {
+fn parse_start_ids(text: &str) -> Option<StartIds> {
     let mut ids = StartIds::default();
     for (position, id) in text.split(' ').enumerate() {
         *ids.get_mut(position)? = u64::from_str_radix(id, 16).ok()?;
@@ -213,46 +215,49 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_start_counts_and_keeps_the_incarnation() {
+    fn counts_starts_and_keeps_incarnation() {
         let mut disk = MemoryDisk::new();
-        let first = Identity::start(&mut disk, NodeId(2), Incarnation(7), 71).unwrap();
+        let first =
+            RaftDirIdentity::record_start(&mut disk, NodeId(2), Incarnation(7), 71).unwrap();
         assert_eq!((first.start_counter, first.cluster), (1, None));
-        Identity {
+        RaftDirIdentity {
             cluster: Some(ClusterId(9)),
             ..first
         }
         .save(&mut disk)
         .unwrap();
-        let second = Identity::start(&mut disk, NodeId(2), Incarnation(8), 72).unwrap();
+        let second =
+            RaftDirIdentity::record_start(&mut disk, NodeId(2), Incarnation(8), 72).unwrap();
         let mut start_ids = StartIds::default();
         start_ids[..2].copy_from_slice(&[72, 71]);
-        let expected = Identity {
+        let expected = RaftDirIdentity {
             node: NodeId(2),
             cluster: Some(ClusterId(9)),
             incarnation: Incarnation(7),
             start_counter: 2,
-            marked: 0,
-            brings_data: false,
+            marker_start_counter: 0,
+            has_existing_data: false,
             start_ids,
         };
         assert_eq!(second, expected);
         for start in 3..40 {
-            let next = Identity::start(&mut disk, NodeId(2), Incarnation(8), start).unwrap();
+            let next =
+                RaftDirIdentity::record_start(&mut disk, NodeId(2), Incarnation(8), start).unwrap();
             assert_eq!((next.start_counter, next.start_ids[0]), (start, start));
         }
-        let other = Identity::start(&mut disk, NodeId(3), Incarnation(8), 1);
-        assert!(matches!(other, Err(IdentityError::OtherNode { .. })));
+        let other = RaftDirIdentity::record_start(&mut disk, NodeId(3), Incarnation(8), 1);
+        assert!(matches!(other, Err(IdentityError::NodeMismatch { .. })));
     }
 
     #[test]
-    fn a_damaged_identity_is_refused() {
+    fn rejects_corrupt_identity() {
         for text in [
             "",
             "quorate-raft 2\nnode 1\n",
             "quorate-raft 1\nnode x\n",
             "quorate-raft 1\n",
         ] {
-            assert_eq!(Identity::parse(text), None, "{text}");
+            assert_eq!(RaftDirIdentity::parse(text), None, "{text}");
         }
     }
 }

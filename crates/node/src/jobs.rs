@@ -6,81 +6,81 @@
 
 mod catch_up;
 mod clone;
-mod closed_start;
+pub(crate) mod connection_hold;
 mod demote;
 mod drain;
-mod events;
 mod force_recovery;
 mod limit_writes;
-pub(crate) mod new_connections;
-mod passed_over;
+mod preflight;
 mod promote;
 mod proposer;
+mod read_only_start;
 mod repair;
 mod resume;
+mod scheduled_events;
 mod share_inert;
 mod stop;
-mod suitability;
+mod unrecorded_gtids;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use quorate_mysqld::{CheckFinding, ControlError, Host};
+use quorate_mysqld::{AdminSessionError, Host, PreflightFinding};
 use quorate_net::Net;
-use quorate_role::{Defect, Job, JobId, JobResult};
-use quorate_types::chain;
+use quorate_role::{Job, JobId, JobResult, ServerDefect};
+use quorate_types::error_chain;
 use tokio::sync::Mutex;
 
-use self::clone::Recipient;
-use crate::context::Context;
-use crate::jobs::new_connections::NewConnections;
+use self::clone::CloneRecipient;
+use crate::context::NodeContext;
+use crate::jobs::connection_hold::ConnectionHold;
 use crate::leader::clone_permits::ClonePermits;
-use crate::server::Server;
-use crate::server::logins::ServerError;
+use crate::server::ManagedServer;
+use crate::server::connector::ServerAccessError;
 use crate::server::state::ServerState;
 
 /// Runs the jobs that change the state of mysqld, and holds the handles that they need.
-pub(crate) struct Jobs<N, H: Host> {
-    context: Arc<Context>,
-    server: Arc<Server<N, H>>,
+pub(crate) struct JobRunner<N, H: Host> {
+    context: Arc<NodeContext>,
+    server: Arc<ManagedServer<N, H>>,
     /// The mysqld process and its sessions. The running job holds this lock.
     state: Arc<Mutex<ServerState<N, H>>>,
-    recipient: Recipient,
+    recipient: CloneRecipient,
     resume_failures: resume::ResumeFailures,
-    pub(crate) connections: NewConnections,
+    pub(crate) connections: ConnectionHold,
     /// Set while mysqld, started by this node, is left running with a problem that only an operator
     /// can fix.
-    waits_for_person: AtomicBool,
+    awaits_operator: AtomicBool,
     /// The preflight findings that were already logged, so that each is logged only once.
-    told: std::sync::Mutex<Vec<CheckFinding>>,
+    logged_findings: std::sync::Mutex<Vec<PreflightFinding>>,
 }
 
 /// The reason why a job did not succeed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum JobError {
     #[error(transparent)]
-    Server(#[from] ServerError),
+    Server(#[from] ServerAccessError),
     #[error("failed to repair the binlog")]
     Repair(#[from] quorate_mysqld::RepairError),
     #[error("mysqld is misconfigured: {0}")]
-    Settings(String),
+    WrongSettings(String),
     /// A preflight check found a problem that an operator must fix.
     #[error("{0}")]
     Unsuitable(String),
     #[error("this node's epoch as primary has ended")]
-    EpochOver,
+    EpochEnded,
     #[error("{0}")]
     Failed(String),
     /// The job ran correctly, but found a defect that only a clone can fix.
     #[error("{1}")]
-    MustClone(Defect, String),
+    MustClone(ServerDefect, String),
     /// The job cannot finish for now, and left the server's data intact.
     #[error("{0}")]
     Abandoned(String),
 }
 
-impl From<ControlError> for JobError {
-    fn from(error: ControlError) -> Self {
+impl From<AdminSessionError> for JobError {
+    fn from(error: AdminSessionError) -> Self {
         Self::Server(error.into())
     }
 }
@@ -91,23 +91,23 @@ impl From<quorate_mysqld::HostError> for JobError {
     }
 }
 
-impl<N: Net, H: Host> Jobs<N, H> {
+impl<N: Net, H: Host> JobRunner<N, H> {
     pub(crate) fn new(
-        context: &Arc<Context>,
-        server: &Arc<Server<N, H>>,
+        context: &Arc<NodeContext>,
+        server: &Arc<ManagedServer<N, H>>,
         state: Arc<Mutex<ServerState<N, H>>>,
         permits: Arc<ClonePermits>,
-        connections: NewConnections,
+        connections: ConnectionHold,
     ) -> Arc<Self> {
         Arc::new(Self {
-            recipient: Recipient::new(context, permits),
+            recipient: CloneRecipient::new(context, permits),
             context: context.clone(),
             server: server.clone(),
             state,
             resume_failures: resume::ResumeFailures::default(),
             connections,
-            waits_for_person: AtomicBool::new(false),
-            told: std::sync::Mutex::default(),
+            awaits_operator: AtomicBool::new(false),
+            logged_findings: std::sync::Mutex::default(),
         })
     }
 
@@ -119,7 +119,7 @@ impl<N: Net, H: Host> Jobs<N, H> {
         if matches!(job, Job::Repair { .. } | Job::Clone | Job::ForceRecovery) {
             // The previous job may have been cancelled while a blocking copy, rename or truncation
             // was still running.
-            state.host.settled().await;
+            state.host.wait_for_file_changes().await;
         }
         let result = match job {
             Job::Repair { adopt } => Box::pin(self.repair(state, adopt)).await,
@@ -140,20 +140,23 @@ impl<N: Net, H: Host> Jobs<N, H> {
         };
         match result {
             Ok(()) => JobResult::Done,
-            Err(JobError::MustClone(defect, why)) => JobResult::MustClone(defect, why),
-            Err(JobError::Abandoned(why)) => JobResult::Abandoned(why),
+            Err(JobError::MustClone(defect, reason)) => JobResult::MustClone(defect, reason),
+            Err(JobError::Abandoned(reason)) => JobResult::Abandoned(reason),
             Err(error) => JobResult::Failed(match state.host.start_error() {
-                Some(why) => format!("failed to start mysqld: {why}"),
-                None => chain(&error),
+                Some(reason) => format!("failed to start mysqld: {reason}"),
+                None => error_chain(&error),
             }),
         }
     }
 
     /// Publishes the current step of the running job in the status. An empty string clears it.
-    fn doing(&self, what: &str) {
-        if !what.is_empty() {
-            tracing::info!(step = %what, "job progress");
+    fn set_progress(&self, step: &str) {
+        if !step.is_empty() {
+            tracing::info!(step = %step, "job progress");
         }
-        self.context.latest.doing.send_replace(what.to_owned());
+        self.context
+            .shared
+            .job_progress
+            .send_replace(step.to_owned());
     }
 }

@@ -4,48 +4,50 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use quorate_consensus::{Consensus, ProposalFate};
-use quorate_types::{Command, Incarnation, LeaderId, Members, NodeId, Outcome, Standing};
+use quorate_consensus::{Consensus, ProposalOutcome};
+use quorate_types::{ApplyOutcome, Command, Incarnation, LeaderId, Members, NodeId, Standing};
 use tokio::time::timeout;
 
 /// The default timeout for one step of a leader's operation. Each step needs a quorum, which may be
 /// lost.
-pub(crate) const STEP_MAX: Duration = Duration::from_secs(10);
+pub(crate) const LEADER_STEP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The reason why this node cannot act as the Raft leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum LeadError {
+pub(crate) enum LeadershipError {
     #[error("this node is not the Raft leader")]
     NotLeader,
     #[error("failed to confirm the Raft leader with a quorum")]
     Unconfirmed,
     #[error("timed out waiting for a quorum")]
-    Late,
+    Timeout,
 }
 
 /// The reason why a proposed command is not known to have taken effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum CommitError {
     /// The command had no effect, and never will.
-    #[error("the command was rejected: another node is the Raft leader, or the current cluster \
-         state does not allow it")]
+    #[error(
+        "the command was rejected: another node is the Raft leader, or the current cluster \
+         state does not allow it"
+    )]
     Refused,
     #[error("this node lost Raft leadership before the outcome of the command was known")]
     Unknown,
     /// The command may still take effect.
     #[error("timed out waiting for a quorum")]
-    Late,
+    Timeout,
 }
 
 /// A handle for one term in which this node is the Raft leader. A command proposed through it is
 /// appended in that term or not at all.
 #[derive(Clone)]
-pub(crate) struct Leadership {
+pub(crate) struct LeaderHandle {
     consensus: Consensus,
     id: LeaderId,
 }
 
-impl Leadership {
+impl LeaderHandle {
     pub(crate) fn new(consensus: &Consensus, id: LeaderId) -> Self {
         Self {
             consensus: consensus.clone(),
@@ -63,9 +65,12 @@ impl Leadership {
 
     /// Returns the handle for the current term, after this node has applied everything that earlier
     /// leaders committed. A decision based on older state could undo theirs.
-    pub(crate) async fn obtain(consensus: &Consensus, bound: Duration) -> Result<Self, LeadError> {
-        let leadership = Self::current(consensus).ok_or(LeadError::NotLeader)?;
-        catch_up(consensus, bound).await?;
+    pub(crate) async fn obtain(
+        consensus: &Consensus,
+        time_limit: Duration,
+    ) -> Result<Self, LeadershipError> {
+        let leadership = Self::current(consensus).ok_or(LeadershipError::NotLeader)?;
+        apply_committed(consensus, time_limit).await?;
         Ok(leadership)
     }
 
@@ -75,34 +80,37 @@ impl Leadership {
 
     /// Proposes `command`, and returns a future for its outcome, which has no timeout. Commands are
     /// appended in the order in which these calls return.
-    pub(crate) async fn propose(&self, command: Command) -> BoxFuture<'static, ProposalFate> {
-        let fate = self.consensus.propose(self.id, command).await;
-        fate.map(|fate| fate.unwrap_or(ProposalFate::Unknown))
+    pub(crate) async fn propose(&self, command: Command) -> BoxFuture<'static, ProposalOutcome> {
+        let outcome = self.consensus.propose(self.id, command).await;
+        outcome
+            .map(|outcome| outcome.unwrap_or(ProposalOutcome::Unknown))
             .boxed()
     }
 
-    /// Proposes `command`, and waits at most `bound` for it to take effect.
+    /// Proposes `command`, and waits at most `time_limit` for it to take effect.
     pub(crate) async fn commit(
         &self,
         command: Command,
-        bound: Duration,
+        time_limit: Duration,
     ) -> Result<(), CommitError> {
-        let fate = async { self.propose(command).await.await };
-        match timeout(bound, fate).await {
-            Ok(ProposalFate::Applied {
-                outcome: Outcome::Done,
+        let outcome = async { self.propose(command).await.await };
+        match timeout(time_limit, outcome).await {
+            Ok(ProposalOutcome::Applied {
+                outcome: ApplyOutcome::Done,
                 ..
             }) => Ok(()),
-            Ok(ProposalFate::Applied { .. } | ProposalFate::Refused) => Err(CommitError::Refused),
-            Ok(ProposalFate::Unknown) => Err(CommitError::Unknown),
-            Err(_) => Err(CommitError::Late),
+            Ok(ProposalOutcome::Applied { .. } | ProposalOutcome::Refused) => {
+                Err(CommitError::Refused)
+            }
+            Ok(ProposalOutcome::Unknown) => Err(CommitError::Unknown),
+            Err(_) => Err(CommitError::Timeout),
         }
     }
 }
 
 /// Checks that every member supports apply level `level`. A member with an older binary would stop
 /// at the first entry of that level. Members that have not joined yet are ignored.
-pub(crate) fn all_know(members: &Members, level: u32) -> Result<(), String> {
+pub(crate) fn require_apply_level(members: &Members, level: u32) -> Result<(), String> {
     let older = members.iter().find(|(_, member)| {
         member.standing != Standing::Removed
             && member.incarnation != Incarnation::default()
@@ -118,17 +126,20 @@ pub(crate) fn all_know(members: &Members, level: u32) -> Result<(), String> {
 }
 
 /// Returns the Raft leader as known to this node.
-pub(crate) fn leader(consensus: &Consensus) -> Option<NodeId> {
+pub(crate) fn current_leader(consensus: &Consensus) -> Option<NodeId> {
     let leader = consensus.view().borrow().leader;
     leader.map(|leader| leader.node)
 }
 
-/// Waits at most `bound` until this node has applied everything that any node committed before the
+/// Waits at most `time_limit` until this node has applied everything that any node committed before the
 /// call.
-pub(crate) async fn catch_up(consensus: &Consensus, bound: Duration) -> Result<(), LeadError> {
-    match timeout(bound, consensus.barrier()).await {
+pub(crate) async fn apply_committed(
+    consensus: &Consensus,
+    time_limit: Duration,
+) -> Result<(), LeadershipError> {
+    match timeout(time_limit, consensus.barrier()).await {
         Ok(Ok(_)) => Ok(()),
-        Ok(Err(_)) => Err(LeadError::Unconfirmed),
-        Err(_) => Err(LeadError::Late),
+        Ok(Err(_)) => Err(LeadershipError::Unconfirmed),
+        Err(_) => Err(LeadershipError::Timeout),
     }
 }

@@ -5,61 +5,62 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_consensus::{AcceptedLog, Consensus};
-use quorate_mysqld::{AcceptedIndex, Judged};
+use quorate_mysqld::{AcceptedIndex, ScanSummary};
 use quorate_replication::CommittedLog;
 use quorate_types::{
-    AcceptedTransaction, BarrierError, Checksums, FRAGMENT_FIRST, Gtid, GtidSet, LogIndex,
-    ReadBatch, ReadError, UnreadParts,
+    AcceptedTransaction, BarrierError, FRAGMENT_FIRST, Gtid, GtidChecksums, GtidSet, LogIndex,
+    LogReadError, ReadBatch, UnreadFragments,
 };
 use tokio::sync::watch;
 
-use crate::findings::views::ServerViews;
+use crate::shared_state::views::SqlViewCache;
 
-const READ_BYTES: usize = 4 << 20;
+const READ_BATCH_BYTES: usize = 4 << 20;
 
 /// The accepted transactions in the Raft log, exposed to the feed through `CommittedLog`.
 #[derive(Clone)]
-pub(crate) struct Log {
+pub(crate) struct FeedLog {
     consensus: Consensus,
     accepted: AcceptedLog,
-    applies: Option<Applies>,
+    observer: Option<ReadObserver>,
 }
 
 /// Inspects transactions as they are read from the log. Only readers that feed this node's mysqld
 /// have one.
 #[derive(Clone)]
-pub(crate) struct Applies {
+pub(crate) struct ReadObserver {
     /// Receives the definitions of views before mysqld creates them.
-    pub(crate) views: Arc<ServerViews>,
+    pub(crate) views: Arc<SqlViewCache>,
 }
 
-impl Log {
+impl FeedLog {
     pub(crate) fn new(consensus: Consensus) -> Self {
         Self {
             accepted: consensus.accepted_log(),
             consensus,
-            applies: None,
+            observer: None,
         }
     }
 
-    pub(crate) fn for_server(mut self, applies: Applies) -> Self {
-        self.applies = Some(applies);
+    pub(crate) fn with_observer(mut self, observer: ReadObserver) -> Self {
+        self.observer = Some(observer);
         self
     }
 }
 
-impl Applies {
-    fn note(&self, batch: &ReadBatch) {
+impl ReadObserver {
+    fn observe(&self, batch: &ReadBatch) {
         let entries = batch.entries.iter();
         for transaction in entries.flat_map(|entry| &entry.transactions) {
-            if let AcceptedTransaction::Whole(whole) = transaction {
-                self.views.note(whole.gtid, &whole.events);
+            if let AcceptedTransaction::Complete(complete) = transaction {
+                self.views
+                    .record_transaction(complete.gtid, &complete.events);
             }
         }
     }
 }
 
-impl CommittedLog for Log {
+impl CommittedLog for FeedLog {
     fn applied(&self) -> watch::Receiver<LogIndex> {
         self.consensus.applied()
     }
@@ -72,23 +73,26 @@ impl CommittedLog for Log {
         self.consensus.barrier().await.map(drop)
     }
 
-    async fn seek(&self, executed: &GtidSet) -> Result<LogIndex, ReadError> {
+    async fn seek(&self, executed: &GtidSet) -> Result<LogIndex, LogReadError> {
         self.accepted.seek(executed).await
     }
 
-    async fn read(&self, from: LogIndex, bytes_max: usize) -> Result<ReadBatch, ReadError> {
+    async fn read(&self, from: LogIndex, bytes_max: usize) -> Result<ReadBatch, LogReadError> {
         let batch = self.accepted.read(from, bytes_max).await?;
-        if let Some(applies) = &self.applies {
-            applies.note(&batch);
+        if let Some(observer) = &self.observer {
+            observer.observe(&batch);
         }
         Ok(batch)
     }
 
-    async fn read_parts(&self, unread: &mut UnreadParts) -> Result<Vec<Bytes>, ReadError> {
+    async fn read_fragments(
+        &self,
+        unread: &mut UnreadFragments,
+    ) -> Result<Vec<Bytes>, LogReadError> {
         let (gtid, is_first) = (unread.gtid, unread.part == FRAGMENT_FIRST);
         let parts = self.accepted.read_parts(unread).await?;
-        if let (true, Some(applies), Some(first)) = (is_first, &self.applies, parts.first()) {
-            applies.views.note(gtid, first);
+        if let (true, Some(observer), Some(first)) = (is_first, &self.observer, parts.first()) {
+            observer.views.record_transaction(gtid, first);
         }
         Ok(parts)
     }
@@ -97,21 +101,21 @@ impl CommittedLog for Log {
 /// Calls `on_transaction` with the events of each accepted transaction in the entries
 /// `next..=last`. For a fragmented transaction it passes only the first fragment, which contains
 /// any DDL statement and the start of the transaction.
-pub(crate) async fn first_events(
+pub(crate) async fn scan_transactions(
     consensus: &Consensus,
     mut next: LogIndex,
     last: LogIndex,
     mut on_transaction: impl FnMut(Gtid, &[u8]),
-) -> Result<(), ReadError> {
+) -> Result<(), LogReadError> {
     let log = consensus.accepted_log();
     while next <= last {
-        let batch = log.read(next, READ_BYTES).await?;
+        let batch = log.read(next, READ_BATCH_BYTES).await?;
         let entries = batch.entries.into_iter();
         for transaction in entries.flat_map(|entry| entry.transactions) {
             let gtid = transaction.gtid();
             match transaction {
-                AcceptedTransaction::Whole(whole) => on_transaction(gtid, &whole.events),
-                AcceptedTransaction::Parts(mut parts) => {
+                AcceptedTransaction::Complete(complete) => on_transaction(gtid, &complete.events),
+                AcceptedTransaction::Fragmented(mut parts) => {
                     if let Some(first) = log.read_parts(&mut parts).await?.first() {
                         on_transaction(gtid, first);
                     }
@@ -128,33 +132,39 @@ pub(crate) async fn first_events(
 
 /// A snapshot of the accepted set and its checksums, against which a repair validates the binlog.
 #[derive(Clone)]
-pub(crate) struct Index {
+pub(crate) struct AcceptedSnapshot {
     pub(crate) allows_irreversible: bool,
     accepted: Arc<GtidSet>,
-    checksums: Arc<Checksums>,
+    checksums: Arc<GtidChecksums>,
     as_of: LogIndex,
 }
 
-impl Index {
+impl AcceptedSnapshot {
     pub(crate) fn accepted(&self) -> &GtidSet {
         &self.accepted
     }
 
-    /// Takes a snapshot now. It contains only the checksums of transactions that `known` has not
+    /// Takes a snapshot now. It contains only the checksums of transactions that `verified` has not
     /// verified yet.
-    pub(crate) async fn beyond(known: &Judged, consensus: &Consensus) -> Result<Self, ReadError> {
+    pub(crate) async fn excluding(
+        verified: &ScanSummary,
+        consensus: &Consensus,
+    ) -> Result<Self, LogReadError> {
         let state = consensus.applied_state().borrow().clone();
         let log = consensus.accepted_log();
         Ok(Self {
             accepted: state.accepted.clone(),
             allows_irreversible: false,
-            checksums: Arc::new(log.checksums(known.gtids(), known.from()).await?),
+            checksums: Arc::new(
+                log.checksums(verified.gtids(), verified.start_index())
+                    .await?,
+            ),
             as_of: state.index(),
         })
     }
 }
 
-impl AcceptedIndex for Index {
+impl AcceptedIndex for AcceptedSnapshot {
     fn is_accepted(&self, gtid: &Gtid) -> bool {
         self.accepted.contains(*gtid)
     }

@@ -11,7 +11,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use quorate_replication::{AckDelay, CaptureMetrics, FeedMetrics};
 
-use self::log::LogMetrics;
+use self::log::RaftLogMetrics;
 
 /// Number of primary changes, both failovers and switchovers, since this process started.
 const PRIMARY_CHANGES: &str = "quorate_primary_changes";
@@ -19,11 +19,11 @@ const PRIMARY_CHANGES: &str = "quorate_primary_changes";
 const FAILOVERS: &str = "quorate_failovers";
 
 /// Handles to the metrics of all components of a node.
-pub(crate) struct Metrics {
+pub(crate) struct NodeMetrics {
     pub(crate) feed: Arc<FeedMetrics>,
-    pub(crate) ports: quorate_proxy::Metrics,
+    pub(crate) ports: quorate_proxy::ProxyMetrics,
     pub(crate) capture: Arc<CaptureMetrics>,
-    pub(crate) log: LogMetrics,
+    pub(crate) log: RaftLogMetrics,
     pub(crate) primary_changes: Counter,
     pub(crate) failovers: Counter,
     pub(crate) consistency: ConsistencyMetrics,
@@ -59,21 +59,23 @@ impl ConsistencyMetrics {
     }
 }
 
-impl Metrics {
+impl NodeMetrics {
     pub(crate) fn register(registry: &mut Registry, ack_delay: &AckDelay) -> Self {
         let feed = Arc::<FeedMetrics>::default();
         feed.register(registry);
-        let ports = quorate_proxy::Metrics::new(registry);
+        let ports = quorate_proxy::ProxyMetrics::new(registry);
         let capture = Arc::<CaptureMetrics>::default();
         capture.register(registry);
         ack_delay.register(registry);
-        let log = LogMetrics::default();
+        let log = RaftLogMetrics::default();
         log.register(registry);
         let primary_changes = Counter::default();
-        let help = "Number of primary changes (failovers and switchovers) since this process started";
+        let help =
+            "Number of primary changes (failovers and switchovers) since this process started";
         registry.register(PRIMARY_CHANGES, help, primary_changes.clone());
         let failovers = Counter::default();
-        let help = "Number of failovers since this process started, excluding requested switchovers";
+        let help =
+            "Number of failovers since this process started, excluding requested switchovers";
         registry.register(FAILOVERS, help, failovers.clone());
         Self {
             feed,

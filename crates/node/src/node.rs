@@ -6,11 +6,11 @@ use std::sync::Arc;
 use prometheus_client::registry::Registry;
 use quorate_consensus::FatalError;
 use quorate_mysqld::Host;
-use quorate_net::{Net, PortTls, Tls, TlsError};
+use quorate_net::{ClusterTls, Net, PortTls, TlsError};
 use quorate_proxy::RoleWatch;
 use quorate_proxy::Throttle;
 use quorate_replication::AckDelay;
-use quorate_role::Input;
+use quorate_role::RoleInput;
 use quorate_storage::LogDisk;
 use quorate_types::{ClusterView, NodeId, SplitMix64};
 use tokio::sync::{mpsc, watch};
@@ -19,29 +19,29 @@ use tokio::task::JoinSet;
 use crate::api::probe::Probe;
 use crate::clock::Clock;
 use crate::config::{Config, Secrets};
-use crate::context::Context;
+use crate::context::NodeContext;
 use crate::control;
-use crate::findings::{Control, Latest};
-use crate::history::memory::Memory;
-use crate::history::recent::Recent;
-use crate::identity::{Identity, IdentityError};
-use crate::metrics::Metrics;
+use crate::history::facts::ClusterFacts;
+use crate::history::recent::EventRecorder;
+use crate::identity::{IdentityError, RaftDirIdentity};
+use crate::metrics::NodeMetrics;
 use crate::peers::addresses::AddressBook;
 use crate::peers::clients::PeerClients;
-use crate::peers::participation::Participation;
-use crate::roles::Roles;
+use crate::peers::participation::MembershipStatus;
+use crate::serving_state::ServingState;
+use crate::shared_state::{ControlSnapshot, SharedState};
+use crate::start::bootstrap::{find_cluster, finish_bootstrap};
 use crate::start::cluster_id::ClusterFinder;
 use crate::start::error::StartError;
 use crate::start::existing_data::ExistingData;
-use crate::start::founding::{find_cluster, found};
-use crate::start::listeners::{bind, own_tls, reception};
-use crate::start::parts::Parts;
+use crate::start::listeners::{bind, client_port_settings, load_node_tls};
+use crate::start::parts::NodeDependencies;
 use crate::start::raft;
-use crate::wiring::{Wired, wire};
+use crate::wiring::{RunningComponents, start_components};
 
 /// The capacity of role control's input channel. Role control handles inputs as fast as they
 /// arrive.
-const INPUTS: usize = 256;
+const CONTROL_INPUT_CAPACITY: usize = 256;
 
 /// A failure after which the process must exit without touching mysqld. The next start resolves any
 /// commits that are waiting there.
@@ -59,34 +59,34 @@ impl NodeFailure {
     /// Returns whether the node's Raft directory is an outdated copy and the other nodes continue
     /// without it. With a new directory the node can rejoin the cluster.
     #[must_use]
-    pub fn is_old_folder(&self) -> bool {
-        matches!(self, Self::Consensus(FatalError::OldFolder))
+    pub fn is_stale_raft_dir(&self) -> bool {
+        matches!(self, Self::Consensus(FatalError::StaleRaftDir))
     }
 }
 
 /// A running Quorate node.
 pub struct Node {
-    inputs: mpsc::Sender<Input>,
+    inputs: mpsc::Sender<RoleInput>,
     fatal: watch::Receiver<Option<FatalError>>,
     probe: Probe,
-    wired: Wired,
+    components: RunningComponents,
     raft: tokio::runtime::Handle,
     pid_file: PathBuf,
     id: NodeId,
-    tls: Option<Tls>,
+    tls: Option<ClusterTls>,
     port_tls: Option<PortTls>,
 }
 
 impl Node {
-    fn new(context: &Context, wired: Wired, pid_file: PathBuf) -> Self {
+    fn new(context: &NodeContext, components: RunningComponents, pid_file: PathBuf) -> Self {
         Self {
-            inputs: context.inputs.clone(),
+            inputs: context.control_inputs.clone(),
             fatal: context.consensus.fatal(),
             probe: Probe {
                 consensus: context.consensus.clone(),
-                roles: context.roles.clone(),
+                roles: context.serving.clone(),
             },
-            wired,
+            components,
             raft: context.raft_runtime.clone(),
             pid_file,
             id: context.node(),
@@ -103,10 +103,10 @@ impl Node {
     pub async fn start<N: Net, H: Host, D: LogDisk>(
         config: Config,
         secrets: Secrets,
-        parts: Parts<N, H, D>,
+        parts: NodeDependencies<N, H, D>,
         bootstrap: bool,
     ) -> Result<Self, StartError> {
-        let (tls, reception) = (own_tls(&config)?, reception(&config)?);
+        let (tls, reception) = (load_node_tls(&config)?, client_port_settings(&config)?);
         let mut random = SplitMix64::new(parts.seed);
         let mut disk = (parts.open_log)().map_err(StartError::Log)?;
         let mut identity = count_start(&config, &mut disk, &mut random)?;
@@ -121,29 +121,33 @@ impl Node {
         };
         let mut baseline = None;
         if identity.cluster.is_none() {
-            let find = ClusterFinder::new(&parts.net, &config, tls.as_ref());
+            let finder = ClusterFinder::new(&parts.net, &config, tls.as_ref());
             let node = (&mut identity, &mut random, &mut listeners);
-            baseline = Box::pin(find_cluster(find, &data, bootstrap, node)).await?;
+            baseline = Box::pin(find_cluster(finder, &data, bootstrap, node)).await?;
             identity.save(&mut disk).map_err(StartError::Log)?;
         }
-        identity.mark(&mut disk, &parts.host).await?;
+        identity.update_marker(&mut disk, &parts.host).await?;
         let (config, mut registry) = (Arc::new(config), Registry::default());
-        let book = AddressBook::new(config.clone());
-        let raft = raft::settings(&config, &identity, tls.as_ref(), &book, parts.exec);
+        let address_book = AddressBook::new(config.clone());
+        let raft =
+            raft::consensus_config(&config, &identity, tls.as_ref(), &address_book, parts.exec);
         let started = raft::start(raft, &parts.net, disk, &parts.raft, &mut registry);
         let (consensus, raft_service) = started.await?;
-        book.follow(consensus.applied_state());
-        let (inputs, control_inputs) = mpsc::channel(INPUTS);
+        address_book.track_members(consensus.applied_state());
+        let (inputs, input_receiver) = mpsc::channel(CONTROL_INPUT_CAPACITY);
         let clock = Clock::new(parts.wall_clock, parts.net.clone());
         let (ack_delay, throttle) = (AckDelay::default(), Throttle::registered(&mut registry));
-        let context = Arc::new(Context {
-            clients: PeerClients::new(&parts.net, tls.as_ref(), &book),
-            metrics: Metrics::register(&mut registry, &ack_delay),
-            roles: Roles::new(consensus.clone()),
-            memory: Memory::open(parts.history.as_deref()).into(),
-            recent: Recent::new(config.node, clock.clone(), parts.history).into(),
-            latest: Latest::new(Control::of(&control::machine(&config), false)),
-            participation: Participation::default(),
+        let context = Arc::new(NodeContext {
+            clients: PeerClients::new(&parts.net, tls.as_ref(), &address_book),
+            metrics: NodeMetrics::register(&mut registry, &ack_delay),
+            serving: ServingState::new(consensus.clone()),
+            memory: ClusterFacts::open(parts.history.as_deref()).into(),
+            recent: EventRecorder::new(config.node, clock.clone(), parts.history).into(),
+            shared: SharedState::new(ControlSnapshot::from_machine(
+                &control::new_role_machine(&config),
+                false,
+            )),
+            participation: MembershipStatus::default(),
             secrets: secrets.clone(),
             server_version: parts.server_version.clone(),
             raft_runtime: parts.raft,
@@ -153,27 +157,29 @@ impl Node {
             config,
             tls,
             reception,
-            cluster: identity.cluster.expect("the cluster id was determined above"),
+            cluster: identity
+                .cluster
+                .expect("the cluster id was determined above"),
             identity,
             clock,
             random,
             consensus,
-            book,
-            inputs,
+            address_book,
+            control_inputs: inputs,
             ack_delay,
             throttle,
         });
-        Box::pin(found(&context, &data, bootstrap, baseline)).await?;
+        Box::pin(finish_bootstrap(&context, &data, bootstrap, baseline)).await?;
         let server = (parts.net, parts.host, parts.settings);
-        let wired = wire(
+        let components = start_components(
             &context,
             server,
             listeners,
             raft_service,
             registry,
-            control_inputs,
+            input_receiver,
         );
-        Ok(Self::new(&context, wired, pid_file))
+        Ok(Self::new(&context, components, pid_file))
     }
 
     #[must_use]
@@ -193,23 +199,23 @@ impl Node {
     /// Fails if a file is unusable, or if other nodes would reject it. The error names each such
     /// file.
     pub fn reload_certificates(&self) -> Result<bool, TlsError> {
-        let reload = |tls: &Tls| tls.reload(self.id);
+        let reload = |tls: &ClusterTls| tls.reload(self.id);
         self.tls.as_ref().map(reload).transpose()?;
-        let of_ports = self.port_tls.as_ref();
-        of_ports.map(PortTls::reload).transpose()?;
-        Ok(self.tls.is_some() || of_ports.is_some())
+        let port_tls = self.port_tls.as_ref();
+        port_tls.map(PortTls::reload).transpose()?;
+        Ok(self.tls.is_some() || port_tls.is_some())
     }
 
     /// Shuts the node down gracefully: transfers leadership if it is the leader, stops mysqld, and
     /// then stops Raft.
     pub async fn stop(mut self) {
-        if self.inputs.send(Input::Stop).await.is_ok() {
-            let _ = self.wired.stopped.wait_for(|stopped| *stopped).await;
+        if self.inputs.send(RoleInput::Stop).await.is_ok() {
+            let _ = self.components.stopped.wait_for(|stopped| *stopped).await;
         }
         // Stop gRPC first, because a request that arrives while Raft shuts down would be logged as
         // an error.
-        self.wired.grpc.stop().await;
-        self.wired.tasks.0.shutdown().await;
+        self.components.grpc.stop().await;
+        self.components.tasks.0.shutdown().await;
         let consensus = self.probe.consensus.clone();
         let shutdown = self.raft.spawn(async move { consensus.shutdown().await });
         let _ = shutdown.await;
@@ -219,7 +225,7 @@ impl Node {
     /// Waits for a failure after which the node cannot uphold its guarantees. The process must then
     /// exit.
     pub async fn failed(&mut self) -> NodeFailure {
-        first_failure(&mut self.fatal, &mut self.wired.tasks.0).await
+        first_failure(&mut self.fatal, &mut self.components.tasks.0).await
     }
 }
 
@@ -227,16 +233,16 @@ async fn first_failure(
     fatal: &mut watch::Receiver<Option<FatalError>>,
     tasks: &mut JoinSet<()>,
 ) -> NodeFailure {
-    let of_consensus = async {
+    let consensus_failure = async {
         let fatal = fatal.wait_for(Option::is_some).await;
         match fatal.ok().and_then(|fatal| fatal.clone()) {
             Some(fatal) => fatal.into(),
             None => std::future::pending().await,
         }
     };
-    let of_a_part = async {
-        while let Some(end) = tasks.join_next().await {
-            if let Err(error) = end
+    let task_panic = async {
+        while let Some(result) = tasks.join_next().await {
+            if let Err(error) = result
                 && error.is_panic()
             {
                 return NodeFailure::Panicked(error.to_string());
@@ -246,8 +252,8 @@ async fn first_failure(
     };
     tokio::select! {
         biased;
-        failure = of_consensus => failure,
-        failure = of_a_part => failure,
+        failure = consensus_failure => failure,
+        failure = task_panic => failure,
     }
 }
 
@@ -256,10 +262,10 @@ fn count_start(
     config: &Config,
     disk: &mut impl LogDisk,
     random: &mut SplitMix64,
-) -> Result<Identity, IdentityError> {
+) -> Result<RaftDirIdentity, IdentityError> {
     let incarnation = quorate_types::Incarnation(random.next_u64());
     let start_id = random.next_u64();
-    Identity::start(disk, config.node, incarnation, start_id)
+    RaftDirIdentity::record_start(disk, config.node, incarnation, start_id)
 }
 
 fn write_pid_file(file: PathBuf) -> Result<PathBuf, StartError> {
@@ -276,8 +282,8 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_part_that_panics_is_a_failure_and_one_that_ends_is_none() {
-        let (to_fatal, mut fatal) = watch::channel(None);
+    async fn task_panic_is_fatal_but_task_exit_is_not() {
+        let (fatal_sender, mut fatal) = watch::channel(None);
         let mut tasks = JoinSet::new();
         tasks.spawn(async {});
         tasks.spawn(std::future::pending());
@@ -289,7 +295,7 @@ mod tests {
         let failure = first_failure(&mut fatal, &mut tasks).await;
         assert!(matches!(failure, NodeFailure::Panicked(_)), "{failure:?}");
 
-        to_fatal.send_replace(Some(FatalError::Raft("by a test".to_owned())));
+        fatal_sender.send_replace(Some(FatalError::Raft("by a test".to_owned())));
         let failure = first_failure(&mut fatal, &mut tasks).await;
         assert!(matches!(failure, NodeFailure::Consensus(_)), "{failure:?}");
     }

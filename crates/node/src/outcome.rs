@@ -5,37 +5,37 @@
 //! succeeded. `quorate outcome` and `/api/outcome` offer the same search to operators and
 //! applications.
 
+mod cursor;
 mod effects;
 mod search;
 pub(crate) mod service;
 #[cfg(test)]
 mod tests;
-mod walk;
 
 use quorate_binlog::EventError;
 use quorate_consensus::Consensus;
 use quorate_replication::CommittedLog;
-use quorate_types::{Epoch, Gtid, LogId, LogIndex, ReadError};
+use quorate_types::{Epoch, Gtid, LogId, LogIndex, LogReadError};
 
+use self::cursor::TransactionCursor;
 pub use self::effects::effects_of;
-use self::walk::Walk;
 
 /// An error that prevents determining from the Raft log whether a transaction was committed.
 #[derive(Debug, thiserror::Error)]
 pub enum OutcomeError {
     #[error(transparent)]
-    Read(#[from] ReadError),
+    Read(#[from] LogReadError),
     #[error("failed to parse the binlog events of transaction {gtid}")]
     Event { gtid: Gtid, source: EventError },
     #[error("transaction {0} does not record a connection id")]
-    Unnamed(Gtid),
+    NoConnectionId(Gtid),
 }
 
 /// Returns whether this node has applied the end of `epoch`. After that, no node will ever accept
-/// another transaction of the epoch (protocol 3.3), so the result of [`accepted_by`] is final.
+/// another transaction of the epoch (protocol 3.3), so the result of [`accepted_by_connection`] is final.
 #[must_use]
-pub fn is_over(epoch: Epoch, consensus: &Consensus) -> bool {
-    let last = *consensus.set_primary().borrow();
+pub fn is_epoch_over(epoch: Epoch, consensus: &Consensus) -> bool {
+    let last = *consensus.last_set_primary().borrow();
     has_ended(epoch, last, *consensus.applied().borrow())
 }
 
@@ -46,7 +46,7 @@ fn has_ended(epoch: Epoch, set_primary: Option<LogId>, applied: LogIndex) -> boo
 }
 
 /// Returns the accepted transactions that `connection` committed on the primary of `epoch`,
-/// starting at log index `after`. More may be accepted later, unless [`is_over`] returned true
+/// starting at log index `after`. More may be accepted later, unless [`is_epoch_over`] returned true
 /// before this call.
 ///
 /// A transaction belongs to the connection of its first statement, so an `XA COMMIT` belongs to the
@@ -55,23 +55,23 @@ fn has_ended(epoch: Epoch, set_primary: Option<LogId>, applied: LogIndex) -> boo
 /// # Errors
 /// Fails if the log cannot be read, or if a transaction in the range has no connection id and so
 /// might belong to `connection`.
-pub async fn accepted_by<L: CommittedLog>(
+pub async fn accepted_by_connection<L: CommittedLog>(
     log: &L,
     epoch: Epoch,
     connection: u32,
     after: LogIndex,
 ) -> Result<Vec<(LogIndex, Gtid)>, OutcomeError> {
     let last = *log.applied().borrow();
-    let mut walk = Walk::new(log, after.max(epoch.0.index), last);
+    let mut cursor = TransactionCursor::new(log, after.max(epoch.0.index), last);
     let mut found = Vec::new();
-    while let Some(one) = walk.next().await? {
+    while let Some(transaction) = cursor.next().await? {
         // The accepted transactions of an epoch are contiguous in the log.
-        if one.epoch != epoch {
+        if transaction.epoch != epoch {
             break;
         }
-        match one.origin.connection {
-            None => return Err(OutcomeError::Unnamed(one.gtid)),
-            Some(of) if of == connection => found.push((one.index, one.gtid)),
+        match transaction.origin.connection {
+            None => return Err(OutcomeError::NoConnectionId(transaction.gtid)),
+            Some(id) if id == connection => found.push((transaction.index, transaction.gtid)),
             Some(_) => {}
         }
     }

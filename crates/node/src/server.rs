@@ -8,113 +8,120 @@ pub(crate) mod applier;
 pub(crate) mod bypass;
 pub(crate) mod client_sessions;
 pub(crate) mod closed_binlogs;
+pub(crate) mod connection_limit;
+pub(crate) mod connector;
 pub(crate) mod ddl_barriers;
+pub(crate) mod discarded_transactions;
 pub(crate) mod disk;
-pub(crate) mod door;
-pub(crate) mod durable;
-pub(crate) mod entrance;
+pub(crate) mod engine_sync;
 pub(crate) mod errant;
 pub(crate) mod feed;
 pub(crate) mod health;
-pub(crate) mod kept_cuts;
-pub(crate) mod logins;
-pub(crate) mod observer;
-pub(crate) mod own_accounts;
-pub(crate) mod own_transactions;
-pub(crate) mod pulse;
+pub(crate) mod health_monitor;
+pub(crate) mod local_transactions;
+pub(crate) mod login_probe;
+pub(crate) mod node_accounts;
 pub(crate) mod replica_mode;
+pub(crate) mod reused_gtids;
 pub(crate) mod settings_history;
 pub(crate) mod shared_settings;
 pub(crate) mod state;
 pub(crate) mod statement_settings;
 pub(crate) mod successor;
-pub(crate) mod taken_gtids;
 pub(crate) mod unlogged_sessions;
 pub(crate) mod variables;
 pub(crate) mod views;
+pub(crate) mod watchdog;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_mysqld::{ControlError, Host, ReplicationSource, ReplicationStatus, Session, Settings};
+use quorate_mysqld::{
+    AdminSession, AdminSessionError, Host, MysqldSettings, ReplicationSource, ReplicationStatus,
+};
 use quorate_net::{Endpoint, Net};
 use quorate_replication::ApplierWorkarounds;
 use quorate_types::Epoch;
 use tokio::sync::{Mutex, watch};
 
 use self::client_sessions::ClientSessions;
-use self::door::Door;
-use self::entrance::Entrance;
-use self::logins::{Logins, ServerError};
-use self::own_transactions::OwnTransactions;
+use self::connection_limit::ConnectionLimiter;
+use self::connector::{ServerAccessError, ServerConnector};
+use self::local_transactions::LocalTransactions;
+use self::login_probe::LoginProbe;
 use self::replica_mode::ReplicaMode;
-use self::state::{Running, ServerState};
-use self::taken_gtids::TakenGtids;
+use self::reused_gtids::GtidReuseCheck;
+use self::state::{RunningServer, ServerState};
 use self::variables::ServerVariables;
-use crate::context::Context;
+use crate::context::NodeContext;
 
 /// The timeout for a request that returns almost immediately unless something is wrong.
-pub(crate) const ANSWER_MAX: Duration = Duration::from_secs(2);
+pub(crate) const SERVER_RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The connection ids of the sessions that detect commits bypassing the log. A promotion must not
 /// close them.
 pub(crate) type GuardSessions = [Option<u64>; 2];
 
 /// The handles and state for this node's mysqld, shared by the monitoring tasks and the jobs.
-pub(crate) struct Server<N, H: Host> {
+pub(crate) struct ManagedServer<N, H: Host> {
     pub(crate) net: N,
     pub(crate) host: H,
-    pub(crate) logins: Logins,
+    pub(crate) connector: ServerConnector,
     /// The node's feed, from which the server replicates.
     pub(crate) feed: ReplicationSource,
-    pub(crate) running: watch::Sender<Option<Running<H>>>,
+    pub(crate) running: watch::Sender<Option<RunningServer<H>>>,
     pub(crate) replica_mode: ReplicaMode,
     pub(crate) workarounds: ApplierWorkarounds,
-    pub(crate) own_transactions: OwnTransactions,
-    pub(crate) taken_gtids: TakenGtids<H::Process>,
+    pub(crate) local_transactions: LocalTransactions,
+    pub(crate) gtid_reuse_check: GtidReuseCheck<H::Process>,
     pub(crate) variables: ServerVariables,
     pub(crate) client_sessions: Arc<ClientSessions<N>>,
     pub(crate) guard_sessions: watch::Sender<GuardSessions>,
     /// The epoch in which the primary is read-only because the Raft log is near its disk budget.
-    pub(crate) writes_stopped: watch::Sender<Option<Epoch>>,
+    pub(crate) log_full_epoch: watch::Sender<Option<Epoch>>,
     /// The epoch in which clients may not write, because the cluster's settings name another
     /// writer. The primary may then have a replication channel from an external source.
-    pub(crate) closed: watch::Sender<Option<Epoch>>,
+    pub(crate) no_client_writes_epoch: watch::Sender<Option<Epoch>>,
 }
 
-impl<N: Net, H: Host> Server<N, H> {
-    pub(crate) fn new(context: &Context, net: N, host: H, at: &Endpoint) -> Arc<Self> {
-        let logins = Logins::new(&context.config, &context.secrets);
+impl<N: Net, H: Host> ManagedServer<N, H> {
+    pub(crate) fn new(
+        context: &NodeContext,
+        net: N,
+        host: H,
+        feed_endpoint: &Endpoint,
+    ) -> Arc<Self> {
+        let connector = ServerConnector::new(&context.config, &context.secrets);
         let variables = ServerVariables::default();
-        let door = Door::new(net.clone(), variables.clone());
-        let entrance = Entrance::new(door, logins.clone(), context.secrets.feed.clone());
+        let limiter = ConnectionLimiter::new(net.clone(), variables.clone());
+        let probe = LoginProbe::new(limiter, connector.clone(), context.secrets.feed.clone());
         let sessions =
-            ClientSessions::new(net.clone(), logins.clone(), variables.clone(), entrance);
+            ClientSessions::new(net.clone(), connector.clone(), variables.clone(), probe);
         Arc::new(Self {
             net,
             host,
-            logins,
-            feed: feed::source(at, &context.secrets),
+            connector,
+            feed: feed::source(feed_endpoint, &context.secrets),
             running: watch::Sender::new(None),
             replica_mode: ReplicaMode::default(),
             workarounds: ApplierWorkarounds::default(),
-            own_transactions: OwnTransactions::default(),
-            taken_gtids: TakenGtids::default(),
+            local_transactions: LocalTransactions::default(),
+            gtid_reuse_check: GtidReuseCheck::default(),
             variables,
             client_sessions: Arc::new(sessions),
             guard_sessions: watch::Sender::default(),
-            writes_stopped: watch::Sender::default(),
-            closed: watch::Sender::default(),
+            log_full_epoch: watch::Sender::default(),
+            no_client_writes_epoch: watch::Sender::default(),
         })
     }
 
     /// Creates the initial state that the jobs work on.
-    pub(crate) fn state(&self, settings: Settings) -> Arc<Mutex<ServerState<N, H>>> {
+    pub(crate) fn new_state(&self, settings: MysqldSettings) -> Arc<Mutex<ServerState<N, H>>> {
         Arc::new(Mutex::new(ServerState {
             net: self.net.clone(),
             host: self.host.clone(),
             settings,
-            logins: self.logins.clone(),
+            connector: self.connector.clone(),
             running: self.running.clone(),
             control: None,
             spare: None,
@@ -124,15 +131,18 @@ impl<N: Net, H: Host> Server<N, H> {
     }
 
     /// Opens a new session with the control account.
-    pub(crate) async fn session(&self) -> Result<Session, ServerError> {
-        self.logins.control(&self.net).await
+    pub(crate) async fn session(&self) -> Result<AdminSession, ServerAccessError> {
+        self.connector.control_session(&self.net).await
     }
 
-    /// Returns `kept`, or opens a new session. Callers take their cached session out for a query
+    /// Returns `cached`, or opens a new session. Callers take their cached session out for a query
     /// and put it back only after the response, so a session whose query was cancelled is never
     /// reused.
-    pub(crate) async fn session_or(&self, kept: Option<Session>) -> Result<Session, ServerError> {
-        match kept {
+    pub(crate) async fn reuse_or_connect(
+        &self,
+        cached: Option<AdminSession>,
+    ) -> Result<AdminSession, ServerAccessError> {
+        match cached {
             Some(session) => Ok(session),
             None => self.session().await,
         }
@@ -141,9 +151,9 @@ impl<N: Net, H: Host> Server<N, H> {
     /// Restarts replication with the next workaround for the applier's error. Returns false if there is none.
     pub(crate) async fn retry_with_workaround(
         &self,
-        session: &mut Session,
+        session: &mut AdminSession,
         status: &ReplicationStatus,
-    ) -> Result<bool, ControlError> {
+    ) -> Result<bool, AdminSessionError> {
         let error = &status.apply_error;
         let Some(workaround) = self.workarounds.enable_next(status.apply_error_code, error) else {
             return Ok(false);
@@ -155,14 +165,16 @@ impl<N: Net, H: Host> Server<N, H> {
         Ok(true)
     }
 
-    pub(crate) fn is_closed_in(&self, epoch: Epoch) -> bool {
-        *self.closed.borrow() == Some(epoch)
+    pub(crate) fn forbids_client_writes(&self, epoch: Epoch) -> bool {
+        *self.no_client_writes_epoch.borrow() == Some(epoch)
     }
 
     /// Returns the running mysqld process, once a job has validated it.
     pub(crate) fn ready_process(&self) -> Option<Arc<H::Process>> {
         let running = self.running.borrow();
-        let ready = running.as_ref().filter(|one| one.identity.is_some());
+        let ready = running
+            .as_ref()
+            .filter(|running| running.identity.is_some());
         ready.map(|running| running.process.clone())
     }
 }

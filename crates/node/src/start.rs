@@ -5,10 +5,10 @@
 //! implemented here: the preflight checks of `quorate check`, and the forced recovery of
 //! `quorate recover`.
 
+pub(crate) mod bootstrap;
 pub(crate) mod cluster_id;
 pub(crate) mod error;
 pub(crate) mod existing_data;
-pub(crate) mod founding;
 pub(crate) mod joining;
 pub(crate) mod listeners;
 pub(crate) mod parts;

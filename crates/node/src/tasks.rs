@@ -7,11 +7,11 @@ use tokio::task::JoinSet;
 /// The background tasks of a node, which are all aborted when this is dropped. Each future is
 /// boxed, because tokio's task code is large and would otherwise be compiled once per future type.
 #[derive(Debug, Default)]
-pub(crate) struct Tasks(pub(crate) JoinSet<()>);
+pub(crate) struct BackgroundTasks(pub(crate) JoinSet<()>);
 
-impl Tasks {
-    pub(crate) fn spawn(&mut self, part: impl Future<Output = ()> + Send + 'static) {
-        let part: BoxFuture<'static, ()> = part.boxed();
-        self.0.spawn(part);
+impl BackgroundTasks {
+    pub(crate) fn spawn(&mut self, task: impl Future<Output = ()> + Send + 'static) {
+        let task: BoxFuture<'static, ()> = task.boxed();
+        self.0.spawn(task);
     }
 }

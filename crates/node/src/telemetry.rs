@@ -13,11 +13,11 @@ use std::time::Duration;
 
 use tracing_subscriber::filter::ParseError;
 
-pub(crate) use queue::lost;
-use queue::{Pen, Queue};
+pub(crate) use queue::dropped_messages;
+use queue::{LogQueue, LogQueueWriter};
 
 /// How long the exiting process waits for its remaining log messages to be written.
-const LAST_WAIT: Duration = Duration::from_secs(1);
+const EXIT_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// An error from initializing logging or opening the log file.
 #[derive(Debug, thiserror::Error)]
@@ -30,7 +30,7 @@ pub enum TelemetryError {
     #[error("failed to parse log filter `{filter}`")]
     Filter { filter: String, source: ParseError },
     #[error("logging is already initialized in this process")]
-    AlreadySet,
+    AlreadyInitialized,
     #[error("failed to start the log writer thread")]
     Thread(#[source] std::io::Error),
 }
@@ -38,9 +38,9 @@ pub enum TelemetryError {
 /// A handle to the log writer thread. Dropping it at process exit waits briefly for the queued
 /// messages to be written.
 #[must_use]
-pub struct Messages(Arc<Queue>);
+pub struct LogWriterGuard(Arc<LogQueue>);
 
-impl Messages {
+impl LogWriterGuard {
     /// Asks the writer thread to reopen the log file after log rotation, and returns immediately.
     /// If the file cannot be opened, logging continues to the old one.
     pub fn reopen(&self) {
@@ -48,32 +48,32 @@ impl Messages {
     }
 }
 
-impl Drop for Messages {
+impl Drop for LogWriterGuard {
     fn drop(&mut self) {
-        self.0.flush(LAST_WAIT);
+        self.0.flush(EXIT_FLUSH_TIMEOUT);
     }
 }
 
 /// Initializes plain-text logging to the configured file, or else to standard error. Colours are
 /// used only on a terminal. Panics are logged to the same place. Call this once per process.
-pub fn init(log: &crate::config::Log) -> Result<Messages, TelemetryError> {
+pub fn init(log: &crate::config::LogConfig) -> Result<LogWriterGuard, TelemetryError> {
     let filter = log
         .parsed_filter()
         .map_err(|source| TelemetryError::Filter {
             filter: log.filter.clone(),
             source,
         })?;
-    let out = open(log.file.as_deref())?;
-    let queue = Arc::new(Queue::default());
+    let out = open_output(log.file.as_deref())?;
+    let queue = Arc::new(LogQueue::default());
     let to_queue = queue.clone();
     tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_ansi(log.file.is_none() && std::io::stderr().is_terminal())
-        .with_writer(move || Pen(to_queue.clone()))
+        .with_writer(move || LogQueueWriter(to_queue.clone()))
         .try_init()
-        .map_err(|_| TelemetryError::AlreadySet)?;
-    let (written, file) = (queue.clone(), log.file.clone());
-    let reopen = move || match open(file.as_deref()) {
+        .map_err(|_| TelemetryError::AlreadyInitialized)?;
+    let (writer_queue, file) = (queue.clone(), log.file.clone());
+    let reopen = move || match open_output(file.as_deref()) {
         Ok(out) => Some(out),
         Err(error) => {
             tracing::error!(
@@ -83,7 +83,7 @@ pub fn init(log: &crate::config::Log) -> Result<Messages, TelemetryError> {
             None
         }
     };
-    let say_lost = |lost| {
+    let report_dropped = |lost| {
         tracing::warn!(
             lost,
             "dropped log messages because the log output was too slow or failed"
@@ -91,13 +91,13 @@ pub fn init(log: &crate::config::Log) -> Result<Messages, TelemetryError> {
     };
     std::thread::Builder::new()
         .name("messages".to_owned())
-        .spawn(move || written.write_to(out, reopen, say_lost))
+        .spawn(move || writer_queue.write_to(out, reopen, report_dropped))
         .map_err(TelemetryError::Thread)?;
-    say_panics(queue.clone());
-    Ok(Messages(queue))
+    install_panic_hook(queue.clone());
+    Ok(LogWriterGuard(queue))
 }
 
-fn open(file: Option<&Path>) -> Result<Box<dyn Write + Send>, TelemetryError> {
+fn open_output(file: Option<&Path>) -> Result<Box<dyn Write + Send>, TelemetryError> {
     let Some(file) = file else {
         return Ok(Box::new(std::io::stderr()));
     };
@@ -111,7 +111,7 @@ fn open(file: Option<&Path>) -> Result<Box<dyn Write + Send>, TelemetryError> {
 
 /// Installs a panic hook that writes to the log queue. The default hook writes directly to standard
 /// error, and if that blocks, the panicking thread never gets to stop the node.
-fn say_panics(queue: Arc<Queue>) {
+fn install_panic_hook(queue: Arc<LogQueue>) {
     std::panic::set_hook(Box::new(move |panic| {
         let thread = std::thread::current();
         let name = thread.name().unwrap_or("<unnamed>");

@@ -8,21 +8,21 @@ use quorate_binlog::build::EventBuilder;
 use quorate_replication::CommittedLog;
 use quorate_types::{
     AcceptedEntry, AcceptedTransaction, BarrierError, BinlogSource, ClusterView, Epoch, Gtid,
-    GtidSet, LeaderId, LogId, LogIndex, NodeId, NodeView, ReadBatch, ReadError, Role, Term,
-    Transaction, UnreadParts,
+    GtidSet, LeaderId, LogId, LogIndex, LogReadError, NodeId, NodeView, ReadBatch, Role, Term,
+    Transaction, UnreadFragments,
 };
 use tokio::sync::watch;
 
 /// The server UUID of all GTIDs in these fixtures.
-const SERVER: &str = "3e11fa47-71ca-11e1-9e33-c80aa9429562";
+const SERVER_UUID: &str = "3e11fa47-71ca-11e1-9e33-c80aa9429562";
 
 pub(crate) fn gtid(sequence: u64) -> Gtid {
-    format!("{SERVER}:{sequence}").parse().unwrap()
+    format!("{SERVER_UUID}:{sequence}").parse().unwrap()
 }
 
 /// Returns a GTID set from `intervals` in MySQL's notation, such as `1-5:7`.
 pub(crate) fn set(intervals: &str) -> GtidSet {
-    format!("{SERVER}:{intervals}").parse().unwrap()
+    format!("{SERVER_UUID}:{intervals}").parse().unwrap()
 }
 
 pub(crate) fn up_to(last: u64) -> GtidSet {
@@ -70,9 +70,9 @@ impl MemoryLog {
             true => {
                 self.parts.lock().unwrap().insert(gtid, events);
                 let entries = LogIndex(index - 1)..=LogIndex(index);
-                AcceptedTransaction::Parts(UnreadParts::new(gtid, epoch, entries))
+                AcceptedTransaction::Fragmented(UnreadFragments::new(gtid, epoch, entries))
             }
-            false => AcceptedTransaction::Whole(Transaction {
+            false => AcceptedTransaction::Complete(Transaction {
                 gtid,
                 checksum: 0,
                 events,
@@ -91,10 +91,10 @@ impl MemoryLog {
         self.applied.send_replace(LogIndex(index));
     }
 
-    fn check(&self, from: LogIndex) -> Result<(), ReadError> {
+    fn check(&self, from: LogIndex) -> Result<(), LogReadError> {
         let first = *self.first.lock().unwrap();
         match from < first {
-            true => Err(ReadError::Purged { first }),
+            true => Err(LogReadError::Purged { first }),
             false => Ok(()),
         }
     }
@@ -113,12 +113,12 @@ impl CommittedLog for MemoryLog {
         Ok(())
     }
 
-    async fn seek(&self, _: &GtidSet) -> Result<LogIndex, ReadError> {
+    async fn seek(&self, _: &GtidSet) -> Result<LogIndex, LogReadError> {
         self.check(LogIndex(1)).map(|()| LogIndex(1))
     }
 
     /// Returns one entry per call, so that callers must handle multiple batches.
-    async fn read(&self, from: LogIndex, _: usize) -> Result<ReadBatch, ReadError> {
+    async fn read(&self, from: LogIndex, _: usize) -> Result<ReadBatch, LogReadError> {
         self.check(from)?;
         let entries = self.entries.lock().unwrap();
         let entry = entries.range(from..).next().map(|(_, entry)| entry.clone());
@@ -131,7 +131,10 @@ impl CommittedLog for MemoryLog {
         })
     }
 
-    async fn read_parts(&self, unread: &mut UnreadParts) -> Result<Vec<Bytes>, ReadError> {
+    async fn read_fragments(
+        &self,
+        unread: &mut UnreadFragments,
+    ) -> Result<Vec<Bytes>, LogReadError> {
         self.check(unread.next)?;
         unread.next = unread.last.next();
         Ok(vec![self.parts.lock().unwrap()[&unread.gtid].clone()])

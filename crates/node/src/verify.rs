@@ -11,7 +11,7 @@
 //! however busy it is.
 //!
 //! # Invariants
-//! - Writes to a table are blocked for at most [`HOLD_MAX`], and not after the gate closes. If this
+//! - Writes to a table are blocked for at most [`WRITE_BLOCK_MAX`], and not after the gate closes. If this
 //!   process hangs, mysqld closes the locking session after a timeout.
 //! - A mismatch is reported only if the snapshots were certainly taken at the same position in the
 //!   log.
@@ -20,25 +20,25 @@
 
 mod after_ddl;
 mod background;
-mod freeze;
-pub(crate) mod late;
+pub(crate) mod late_values;
+mod pending_checks;
 mod range_check;
-mod remembered;
 mod repair;
 mod replica;
+mod results;
 mod snapshot;
+mod table_compare;
 mod throttle;
-mod verdicts;
 mod vote;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_mysqld::{BaseTable, Session};
+use quorate_mysqld::{AdminSession, BaseTable};
 use quorate_net::Net;
 use quorate_proxy::RoleWatch;
-use quorate_types::{Epoch, NodeId, Role, chain};
+use quorate_types::{Epoch, NodeId, Role, error_chain};
 use quorate_wire::v1::{
     ChecksumTableReply, ChecksumTableRequest, VerdictRequest, VerifyReply, VerifyRequest,
 };
@@ -47,165 +47,169 @@ use tokio::time::{Instant, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use self::snapshot::Access;
-pub(crate) use self::verdicts::forget_replaced;
-use self::verdicts::{Outcome, Verdict, keep};
-use crate::context::Context;
-use crate::server::logins::Logins;
-use crate::tasks::Tasks;
+pub(crate) use self::results::clear_obsolete_mismatches;
+use self::results::{ComparisonResult, TableComparison, update_differing};
+use self::snapshot::CheckSessions;
+use crate::context::NodeContext;
+use crate::server::connector::ServerConnector;
+use crate::tasks::BackgroundTasks;
 
 /// The maximum total time for which writes to a table are blocked, both while the lock is pending
 /// and while it is held. `SET super_read_only=ON` queues behind those writers, and waits for at
 /// least a second (`timing.demote_bound_ms`).
-const HOLD_MAX: Duration = Duration::from_millis(900);
+const WRITE_BLOCK_MAX: Duration = Duration::from_millis(900);
 /// The timeout for operations that are fast unless something is wrong.
-const STEP_MAX: Duration = Duration::from_secs(5);
+const OPERATION_TIMEOUT: Duration = Duration::from_secs(5);
 /// After each comparison, the check after DDL pauses for this multiple of the time that the
 /// comparison took.
-const REST: u32 = 4;
+const COOLDOWN_FACTOR: u32 = 4;
 /// The maximum number of attempts to compare a table.
-const TRIES: u32 = 3;
+const TABLE_ATTEMPTS: u32 = 3;
 /// `quorate verify` retries a table only if the failed attempt took less than this, so that large
 /// tables are not read repeatedly.
-const TRY_AGAIN_MAX: Duration = Duration::from_secs(10);
-const BEFORE_NEXT_TRY: Duration = Duration::from_millis(500);
-const REPLIES: usize = 16;
+const RETRYABLE_DURATION_MAX: Duration = Duration::from_secs(10);
+const TABLE_RETRY_DELAY: Duration = Duration::from_millis(500);
+const REPLY_QUEUE_CAPACITY: usize = 16;
 /// The maximum number of concurrent snapshots that other nodes may hold on this node's mysqld: one
 /// for the background check, one for another comparison, and one of each kind that is still being
 /// released.
-const PLACES: usize = 4;
+const REMOTE_SNAPSHOTS_MAX: usize = 4;
 
-pub(crate) type Verified = Result<VerifyReply, Status>;
-pub(crate) type Checksummed = Result<ChecksumTableReply, Status>;
+pub(crate) type VerifyResult = Result<VerifyReply, Status>;
+pub(crate) type ChecksumResult = Result<ChecksumTableReply, Status>;
 
 /// The consistency check operations that operators and other nodes can request from a node.
-pub(crate) trait CompareTables: Send + Sync {
+pub(crate) trait ConsistencyService: Send + Sync {
     /// Compares all tables now, forwarding the request to the primary if necessary. Dropping the
     /// returned stream cancels the comparison.
-    fn compare_all(&self) -> ReceiverStream<Verified>;
+    fn compare_all(&self) -> ReceiverStream<VerifyResult>;
 
     /// Runs a replica's side of a comparison: takes a snapshot once mysqld has executed the
     /// requested GTID set, then computes the table's checksum.
-    fn checksum(&self, request: ChecksumTableRequest) -> ReceiverStream<Checksummed>;
+    fn checksum(&self, request: ChecksumTableRequest) -> ReceiverStream<ChecksumResult>;
 
     /// Handles the primary's comparison result for a table of this node, and starts a clone if the
     /// primary requests one.
-    fn on_verdict(&self, verdict: VerdictRequest);
+    fn on_comparison_result(&self, verdict: VerdictRequest);
 }
 
 /// Runs the consistency checks of a node, both as the primary and as a replica.
 #[derive(Clone)]
-pub(crate) struct Verifier<N> {
-    context: Arc<Context>,
-    server: Access<N>,
-    turns: Arc<Turns>,
-    places: Arc<Semaphore>,
+pub(crate) struct ConsistencyChecker<N> {
+    context: Arc<NodeContext>,
+    server: CheckSessions<N>,
+    locks: Arc<ComparisonLocks>,
+    snapshot_slots: Arc<Semaphore>,
 }
 
 /// Locks that serialize requested comparisons and those after DDL. The background check takes neither.
 #[derive(Default)]
-struct Turns {
-    asked: Mutex<()>,
+struct ComparisonLocks {
+    verify_command: Mutex<()>,
     table: Mutex<()>,
 }
 
 /// A table, and the replicas on which it still has to be compared.
-type Open = (BaseTable, Vec<NodeId>);
+type PendingTable = (BaseTable, Vec<NodeId>);
 
-impl<N: Net> CompareTables for Verifier<N> {
-    fn compare_all(&self) -> ReceiverStream<Verified> {
-        let (replies, receiver) = mpsc::channel(REPLIES);
-        let verifier = self.clone();
+impl<N: Net> ConsistencyService for ConsistencyChecker<N> {
+    fn compare_all(&self) -> ReceiverStream<VerifyResult> {
+        let (replies, receiver) = mpsc::channel(REPLY_QUEUE_CAPACITY);
+        let checker = self.clone();
         tokio::spawn(async move {
             let work = async {
-                match verifier.primary() {
-                    Some(primary) if primary == verifier.context.node() => {
-                        verifier.verify(&replies).await
+                match checker.primary() {
+                    Some(primary) if primary == checker.context.node() => {
+                        checker.verify_all_tables(&replies).await
                     }
-                    Some(primary) => verifier.pass_on(primary, &replies).await,
+                    Some(primary) => checker.forward_to_primary(primary, &replies).await,
                     None => Err(Status::unavailable("the cluster currently has no primary")),
                 }
             };
-            let ran = tokio::select! {
+            let result = tokio::select! {
                 biased;
                 () = replies.closed() => return,
-                ran = work => ran,
+                result = work => result,
             };
-            if let Err(status) = ran {
+            if let Err(status) = result {
                 let _ = replies.send(Err(status)).await;
             }
         });
         ReceiverStream::new(receiver)
     }
 
-    fn checksum(&self, request: ChecksumTableRequest) -> ReceiverStream<Checksummed> {
-        let (replies, receiver) = mpsc::channel(REPLIES);
-        let verifier = self.clone();
+    fn checksum(&self, request: ChecksumTableRequest) -> ReceiverStream<ChecksumResult> {
+        let (replies, receiver) = mpsc::channel(REPLY_QUEUE_CAPACITY);
+        let checker = self.clone();
         tokio::spawn(async move {
-            let ran = tokio::select! {
+            let result = tokio::select! {
                 biased;
                 () = replies.closed() => return,
-                ran = verifier.answer(request, &replies) => ran,
+                result = checker.serve_checksum(request, &replies) => result,
             };
-            if let Err(why) = ran {
-                let _ = replies.send(Err(Status::unavailable(why))).await;
+            if let Err(reason) = result {
+                let _ = replies.send(Err(Status::unavailable(reason))).await;
             }
         });
         ReceiverStream::new(receiver)
     }
 
-    fn on_verdict(&self, verdict: VerdictRequest) {
-        let (table, wrong) = (verdict.table, verdict.wrong);
+    fn on_comparison_result(&self, verdict: VerdictRequest) {
+        let (table, difference) = (verdict.table, verdict.wrong);
         if verdict.must_clone {
-            let why = format!("{table} differs from the primary's: {wrong}");
-            repair::replace_own_data(&self.context, why);
+            let reason = format!("{table} differs from the primary's: {difference}");
+            repair::replace_own_data(&self.context, reason);
         }
-        if !wrong.is_empty() {
-            tracing::error!(table, difference = %wrong, "on this server, a table differs from the primary's");
+        if !difference.is_empty() {
+            tracing::error!(
+                table,
+                difference = %difference,
+                "on this server, a table differs from the primary's"
+            );
         }
-        self.note_differs(&table, !wrong.is_empty());
+        self.set_table_differs(&table, !difference.is_empty());
     }
 }
 
-impl<N: Net> Verifier<N> {
+impl<N: Net> ConsistencyChecker<N> {
     pub(crate) fn start(
-        context: &Arc<Context>,
+        context: &Arc<NodeContext>,
         net: &N,
-        tasks: &mut Tasks,
-    ) -> Arc<dyn CompareTables> {
-        let verifier = Self {
+        tasks: &mut BackgroundTasks,
+    ) -> Arc<dyn ConsistencyService> {
+        let checker = Self {
             context: context.clone(),
-            server: Access {
+            server: CheckSessions {
                 net: net.clone(),
-                logins: Logins::new(&context.config, &context.secrets),
-                note: context.config.dir.join("comparing"),
+                logins: ServerConnector::new(&context.config, &context.secrets),
+                flag_file: context.config.dir.join("comparing"),
                 stop_words_lock: Arc::default(),
             },
-            turns: Arc::default(),
-            places: Arc::new(Semaphore::new(PLACES)),
+            locks: Arc::default(),
+            snapshot_slots: Arc::new(Semaphore::new(REMOTE_SNAPSHOTS_MAX)),
         };
-        if verifier.server.may_have_some_left() {
-            tasks.spawn(verifier.server.clone().end_what_is_left());
+        if checker.server.may_have_orphans() {
+            tasks.spawn(checker.server.clone().kill_orphans());
         }
         // Load this before mysqld starts replicating, which may add pending checks.
-        let kept = verifier.load_due();
-        tasks.spawn(verifier.clone().compare_after_ddl(kept));
+        let saved = checker.load_pending_checks();
+        tasks.spawn(checker.clone().compare_after_ddl(saved));
         tasks.spawn(repair::expire_retained_datadir(context.clone()));
         if !context.config.verify.every.is_zero() {
-            tasks.spawn(verifier.clone().check_in_background());
+            tasks.spawn(checker.clone().check_in_background());
             tasks.spawn(background::report_pass_age(context.clone()));
         }
-        Arc::new(verifier)
+        Arc::new(checker)
     }
 
     /// Returns the time limit for reading one table.
-    fn table_max(&self) -> Duration {
+    fn table_timeout(&self) -> Duration {
         self.context.config.verify.table_max
     }
 
-    fn note_differs(&self, table: &str, differs: bool) {
-        let known = &self.context.latest.differs;
-        known.send_if_modified(|known| keep(known, table, differs));
+    fn set_table_differs(&self, table: &str, differs: bool) {
+        let differing = &self.context.shared.mismatched_tables;
+        differing.send_if_modified(|differing| update_differing(differing, table, differs));
     }
 
     fn primary(&self) -> Option<NodeId> {
@@ -213,104 +217,119 @@ impl<N: Net> Verifier<N> {
     }
 
     /// Returns the epoch in which this node is serving as the primary, or an error if it is not.
-    fn serves(&self) -> Result<Epoch, String> {
-        let serving = *self.context.roles.serving().borrow();
+    fn serving_epoch(&self) -> Result<Epoch, String> {
+        let serving = *self.context.serving.serving_epoch().borrow();
         serving.ok_or_else(|| "this node is no longer the primary".to_owned())
     }
 
-    async fn pass_on(
+    async fn forward_to_primary(
         &self,
         primary: NodeId,
-        replies: &mpsc::Sender<Verified>,
+        replies: &mpsc::Sender<VerifyResult>,
     ) -> Result<(), Status> {
-        let client = self.context.clients.of(primary);
-        let mut client = client.ok_or_else(|| Status::unavailable("this node does not know the primary's address"))?;
-        let mut answers = client.verify(VerifyRequest {}).await?.into_inner();
-        while let Some(answer) = answers.message().await? {
-            if replies.send(Ok(answer)).await.is_err() {
+        let client = self.context.clients.admin(primary);
+        let mut client = client
+            .ok_or_else(|| Status::unavailable("this node does not know the primary's address"))?;
+        let mut stream = client.verify(VerifyRequest {}).await?.into_inner();
+        while let Some(reply) = stream.message().await? {
+            if replies.send(Ok(reply)).await.is_err() {
                 return Ok(());
             }
         }
         Ok(())
     }
 
-    async fn verify(&self, replies: &mpsc::Sender<Verified>) -> Result<(), Status> {
-        let under_way = |_| Status::failed_precondition("another `quorate verify` is already running");
-        let _turn = self.turns.asked.try_lock().map_err(under_way)?;
-        self.serves().map_err(Status::unavailable)?;
+    async fn verify_all_tables(&self, replies: &mpsc::Sender<VerifyResult>) -> Result<(), Status> {
+        let already_running =
+            |_| Status::failed_precondition("another `quorate verify` is already running");
+        let _guard = self
+            .locks
+            .verify_command
+            .try_lock()
+            .map_err(already_running)?;
+        self.serving_epoch().map_err(Status::unavailable)?;
         let mut session = self.session().await.map_err(Status::unavailable)?;
-        let tables = within(STEP_MAX, session.base_tables()).await;
+        let tables = with_timeout(OPERATION_TIMEOUT, session.base_tables()).await;
         let tables = tables.map_err(Status::unavailable)?;
         drop(session);
-        self.forget_what_is_gone(&tables).await;
-        let (replicas, left_out) = self.replicas();
-        self.report(left_out, Some(replies)).await;
-        let mut open: Vec<Open> = tables
+        self.clear_dropped_tables(&tables).await;
+        let (replicas, skipped) = self.select_replicas();
+        self.report(skipped, Some(replies)).await;
+        let mut pending: Vec<PendingTable> = tables
             .into_iter()
             .map(|table| (table, replicas.clone()))
             .collect();
-        for tries_left in (0..TRIES).rev() {
-            let mut again = Vec::new();
-            for (table, nodes) in open {
-                self.serves().map_err(Status::unavailable)?;
-                let turn = self.turns.table.lock().await;
-                let began = Instant::now();
-                let mut outcomes = self.table(&table, &nodes).await;
-                let took = began.elapsed();
-                drop(turn);
-                if tries_left > 0 && took < TRY_AGAIN_MAX && table.has_snapshots() {
-                    let failed = outcomes.extract_if(.., |outcome| !outcome.verdict.is_compared());
+        for attempts_left in (0..TABLE_ATTEMPTS).rev() {
+            let mut retries = Vec::new();
+            for (table, nodes) in pending {
+                self.serving_epoch().map_err(Status::unavailable)?;
+                let guard = self.locks.table.lock().await;
+                let started = Instant::now();
+                let mut outcomes = self.compare_table(&table, &nodes).await;
+                let elapsed = started.elapsed();
+                drop(guard);
+                if attempts_left > 0
+                    && elapsed < RETRYABLE_DURATION_MAX
+                    && table.supports_snapshots()
+                {
+                    let failed = outcomes.extract_if(.., |outcome| !outcome.result.is_compared());
                     let nodes: Vec<_> = failed.map(|outcome| outcome.node).collect();
                     if !nodes.is_empty() {
-                        again.push((table, nodes));
+                        retries.push((table, nodes));
                     }
                 }
                 self.report(outcomes, Some(replies)).await;
             }
-            if again.is_empty() {
+            if retries.is_empty() {
                 break;
             }
-            open = again;
-            tokio::time::sleep(BEFORE_NEXT_TRY).await;
+            pending = retries;
+            tokio::time::sleep(TABLE_RETRY_DELAY).await;
         }
         Ok(())
     }
 
-    async fn session(&self) -> Result<Session, String> {
-        within(STEP_MAX, self.server.session()).await
+    async fn session(&self) -> Result<AdminSession, String> {
+        with_timeout(OPERATION_TIMEOUT, self.server.session()).await
     }
 
     /// Returns the replicas that can be compared, and a "not compared" result for every other node
     /// that has a mysqld.
-    fn replicas(&self) -> (Vec<NodeId>, Vec<Outcome>) {
+    fn select_replicas(&self) -> (Vec<NodeId>, Vec<TableComparison>) {
         let view = self.context.cluster_view();
-        let (mut replicas, mut left_out) = (Vec::new(), Vec::new());
+        let (mut replicas, mut skipped) = (Vec::new(), Vec::new());
         for (id, node) in &view.nodes {
             match node.role {
                 _ if *id == self.context.node() => {}
                 Role::Witness => {}
                 Role::Replica if node.healthy => replicas.push(*id),
-                role => left_out.push(Outcome {
+                role => skipped.push(TableComparison {
                     node: *id,
                     table: String::new(),
-                    verdict: Verdict::NotCompared(match role {
+                    result: ComparisonResult::NotCompared(match role {
                         Role::Replica => format!("the replica is not healthy: {}", node.message),
-                        role => format!("the node is not serving as a replica (its role is {role})"),
+                        role => {
+                            format!("the node is not serving as a replica (its role is {role})")
+                        }
                     }),
                 }),
             }
         }
-        (replicas, left_out)
+        (replicas, skipped)
     }
 
     /// Logs the results, and sends them to the affected replicas and to the requester, if there is
     /// one.
-    async fn report(&self, outcomes: Vec<Outcome>, replies: Option<&mpsc::Sender<Verified>>) {
+    async fn report(
+        &self,
+        outcomes: Vec<TableComparison>,
+        replies: Option<&mpsc::Sender<VerifyResult>>,
+    ) {
         let mut equal: BTreeMap<String, bool> = BTreeMap::new();
         for outcome in outcomes {
             let all = equal.entry(outcome.table.clone()).or_insert(true);
-            *all &= outcome.verdict == Verdict::Equal;
-            self.tell(&outcome).await;
+            *all &= outcome.result == ComparisonResult::Equal;
+            self.publish_result(&outcome).await;
             if let Some(replies) = replies {
                 // If the requester has gone away, the comparison is cancelled at its next await
                 // point.
@@ -320,48 +339,57 @@ impl<N: Net> Verifier<N> {
         for (table, equal) in equal {
             // This node may have been marked as differing from the previous primary.
             if equal {
-                self.note_differs(&table, false);
+                self.set_table_differs(&table, false);
             }
         }
     }
 
-    async fn tell(&self, outcome: &Outcome) {
+    async fn publish_result(&self, outcome: &TableComparison) {
         let (node, table) = (outcome.node, &outcome.table);
-        let wrong = match &outcome.verdict {
-            Verdict::Equal => "",
-            Verdict::Differs(how) => {
-                tracing::error!(%node, %table, difference = %how, "a replica's table differs from the primary's");
-                how
+        let difference = match &outcome.result {
+            ComparisonResult::Equal => "",
+            ComparisonResult::Differs(difference) => {
+                tracing::error!(
+                    %node,
+                    %table,
+                    difference = %difference,
+                    "a replica's table differs from the primary's"
+                );
+                difference
             }
-            Verdict::NotCompared(_) => return,
+            ComparisonResult::NotCompared(_) => return,
         };
-        self.tell_verdict(node, table, wrong, false).await;
+        self.send_result(node, table, difference, false).await;
     }
 
-    /// Sends a comparison result to a replica, ignoring failures. An empty `wrong` means that the
+    /// Sends a comparison result to a replica, ignoring failures. An empty `difference` means that the
     /// table matches.
-    async fn tell_verdict(&self, node: NodeId, table: &str, wrong: &str, must_clone: bool) {
+    async fn send_result(&self, node: NodeId, table: &str, difference: &str, must_clone: bool) {
         let request = VerdictRequest {
             table: table.to_owned(),
-            wrong: wrong.to_owned(),
+            wrong: difference.to_owned(),
             must_clone,
         };
-        if let Some(mut client) = self.context.clients.of(node) {
-            let _ = timeout(STEP_MAX, client.tell_verdict(request)).await;
+        if let Some(mut client) = self.context.clients.admin(node) {
+            let _ = timeout(OPERATION_TIMEOUT, client.tell_verdict(request)).await;
         }
     }
 
     /// Clears the mismatch marks of tables that were dropped, because no later comparison would
     /// clear them.
-    async fn forget_what_is_gone(&self, tables: &[BaseTable]) {
-        let there: BTreeSet<_> = tables.iter().map(|table| table.name.to_string()).collect();
+    async fn clear_dropped_tables(&self, tables: &[BaseTable]) {
+        let existing: BTreeSet<_> = tables.iter().map(|table| table.name.to_string()).collect();
         let view = self.context.cluster_view();
         for (id, node) in &view.nodes {
-            for table in node.differs.iter().filter(|table| !there.contains(*table)) {
+            for table in node
+                .differs
+                .iter()
+                .filter(|table| !existing.contains(*table))
+            {
                 if *id == self.context.node() {
-                    self.note_differs(table, false);
+                    self.set_table_differs(table, false);
                 } else {
-                    self.tell_verdict(*id, table, "", false).await;
+                    self.send_result(*id, table, "", false).await;
                 }
             }
         }
@@ -370,12 +398,12 @@ impl<N: Net> Verifier<N> {
 
 /// Awaits a mysqld operation with a timeout, and converts its error or the timeout into a message
 /// for the user.
-async fn within<T, E: std::error::Error>(
-    longest: Duration,
-    step: impl Future<Output = Result<T, E>>,
+async fn with_timeout<T, E: std::error::Error>(
+    limit: Duration,
+    operation: impl Future<Output = Result<T, E>>,
 ) -> Result<T, String> {
-    match timeout(longest, step).await {
-        Ok(done) => done.map_err(|error| chain(&error)),
+    match timeout(limit, operation).await {
+        Ok(result) => result.map_err(|error| error_chain(&error)),
         Err(_) => Err("timed out waiting for mysqld to respond".to_owned()),
     }
 }

@@ -5,12 +5,12 @@
 //! combines both with the Raft state and publishes the result. `safety` computes how many node
 //! failures the cluster survives.
 
+pub(crate) mod arrival_times;
+pub(crate) mod blocked_features;
 pub(crate) mod cluster;
 pub(crate) mod commit_latency;
 pub(crate) mod followers;
-pub(crate) mod held_up;
 pub(crate) mod lag;
 pub(crate) mod own;
-pub(crate) mod reached;
 pub(crate) mod reports;
 pub(crate) mod safety;

@@ -4,133 +4,144 @@ use std::sync::Arc;
 
 use prometheus_client::registry::Registry;
 use quorate_consensus::RaftService;
-use quorate_mysqld::{Host, Settings};
+use quorate_mysqld::{Host, MysqldSettings};
 use quorate_net::{Listener, Net};
-use quorate_role::Input;
+use quorate_role::RoleInput;
 use tokio::sync::{Mutex, mpsc, watch};
 
-use crate::alter::{self, PortChanges};
+use crate::alter::{self, SchemaChangeClient};
 use crate::announce;
-use crate::api::admin::{AdminService, Questions};
+use crate::api::admin::{AdminService, LocalHandlers};
 use crate::api::backup::BackupService;
-use crate::api::export::exporter;
+use crate::api::export::export_handlers;
 use crate::api::grpc::GrpcServer;
 use crate::api::metrics::register_status;
-use crate::api::server_check::checker;
+use crate::api::server_check::check_handler;
 use crate::backlog;
-use crate::context::Context;
-use crate::control::driver::Driver;
+use crate::context::NodeContext;
+use crate::control::driver::RoleDriver;
 use crate::control::ports::{start_gate, start_proxy};
 use crate::follow;
-use crate::fresh;
+use crate::fresh_reads;
 use crate::http;
-use crate::jobs::Jobs;
-use crate::jobs::new_connections::NewConnections;
-use crate::known_passwords::{outdated_secrets, own_accounts};
+use crate::jobs::JobRunner;
+use crate::jobs::connection_hold::ConnectionHold;
 use crate::leader::clone_permits::ClonePermits;
-use crate::leader::membership::Membership;
-use crate::leader::retention::Retainer;
+use crate::leader::membership::MembershipController;
+use crate::leader::retention::LogRetentionTask;
 use crate::outcome::service::{OutcomeService, router as outcome_router};
-use crate::peers::handshakes::secure;
-use crate::server::errant::{JudgeOwn, OwnErrant};
-use crate::server::observer::Observer;
-use crate::server::shared_settings::{ExecuteWith, SettingsKeeper};
+use crate::password_cache::{local_account_lookup, outdated_secrets};
+use crate::peers::handshakes::accept_tls;
+use crate::server::errant::{ErrantServerHandler, ServerConditionFn};
+use crate::server::health_monitor::HealthMonitor;
+use crate::server::shared_settings::{OverrideSettingsFn, SettingsSynchronizer};
 use crate::server::state::ServerState;
 use crate::server::statement_settings::StatementsService;
 use crate::server::{
-    Server, bypass, closed_binlogs, disk, durable, feed, kept_cuts, own_accounts, pulse,
-    taken_gtids, unlogged_sessions, views,
+    ManagedServer, bypass, closed_binlogs, discarded_transactions, disk, engine_sync, feed,
+    node_accounts, reused_gtids, unlogged_sessions, views, watchdog,
 };
-use crate::start::joining::Joining;
+use crate::start::joining::JoinTask;
 use crate::start::listeners::Listeners;
-use crate::tasks::Tasks;
-use crate::verify::{self, Verifier};
-use crate::view::cluster::ViewMaker;
-use crate::view::own::OwnView;
+use crate::tasks::BackgroundTasks;
+use crate::verify::{self, ConsistencyChecker};
+use crate::view::cluster::ClusterViewBuilder;
+use crate::view::own::SelfReporter;
 use crate::view::reports;
 
 /// The handles that keep a node's components running, and are needed to stop them.
-pub(crate) struct Wired {
+pub(crate) struct RunningComponents {
     pub(crate) stopped: watch::Receiver<bool>,
-    pub(crate) tasks: Tasks,
+    pub(crate) tasks: BackgroundTasks,
     pub(crate) grpc: GrpcServer,
 }
 
 /// Starts all components of a node whose Raft instance is already running.
-pub(crate) fn wire<N: Net, H: Host>(
-    context: &Arc<Context>,
-    (net, host, settings): (N, H, Settings),
+pub(crate) fn start_components<N: Net, H: Host>(
+    context: &Arc<NodeContext>,
+    (net, host, settings): (N, H, MysqldSettings),
     listeners: Listeners,
     raft_service: RaftService,
     registry: Registry,
-    inputs: mpsc::Receiver<Input>,
-) -> Wired {
-    let own_feed = listeners.where_own_server_follows();
-    let server = Server::new(context, net, host, &own_feed);
+    inputs: mpsc::Receiver<RoleInput>,
+) -> RunningComponents {
+    let local_feed = listeners.local_feed_endpoint();
+    let server = ManagedServer::new(context, net, host, &local_feed);
     // Only the jobs and the monitoring tasks may hold this, because capture runs until it is
     // dropped.
-    let state = server.state(settings);
-    let mut tasks = Tasks::default();
+    let state = server.new_state(settings);
+    let mut tasks = BackgroundTasks::default();
 
     // The client ports, the gate and the feed.
-    tasks.spawn(context.roles.clone().watch_lease(context.clock.clone()));
+    tasks.spawn(context.serving.clone().watch_lease(context.clock.clone()));
     let permits = ClonePermits::start(context, &mut tasks);
     let gate = start_gate(context, &server, listeners.gate, &mut tasks);
     let split = listeners.read_write_split;
     let ports = (listeners.read_write, listeners.read_only, split);
-    fresh::start(context, &server);
-    let accounts = own_accounts(&server);
-    let (alter, answer_port) = alter::start(context, &server, &mut tasks);
-    let asks = (&accounts, PortChanges::of(context, &answer_port));
-    let proxy = start_proxy(context, &server.net, asks, &gate, ports, &mut tasks);
+    fresh_reads::start(context, &server);
+    let accounts = local_account_lookup(&server);
+    let (alter, alter_handler) = alter::start(context, &server, &mut tasks);
+    let proxy_handlers = (
+        &accounts,
+        SchemaChangeClient::if_enabled(context, &alter_handler),
+    );
+    let proxy = start_proxy(
+        context,
+        &server.net,
+        proxy_handlers,
+        &gate,
+        ports,
+        &mut tasks,
+    );
     feed::start(
         context,
         &server,
-        (listeners.feed, listeners.own_feed),
+        (listeners.feed, listeners.local_feed),
         &mut tasks,
     );
 
     // Role control, its jobs, and the monitoring of mysqld.
-    let tables = Verifier::start(context, &server.net, &mut tasks);
-    let connections = NewConnections::new(context, &gate, &proxy);
-    let jobs = Jobs::new(
+    let verifier = ConsistencyChecker::start(context, &server.net, &mut tasks);
+    let connections = ConnectionHold::new(context, &gate, &proxy);
+    let jobs = JobRunner::new(
         context,
         &server,
         state.clone(),
         permits.clone(),
         connections,
     );
-    let stopped = Driver::start(context, jobs, inputs, &mut tasks);
+    let stopped = RoleDriver::start(context, jobs, inputs, &mut tasks);
     let follow = follow::start(context, &server, state.clone(), &mut tasks);
-    let (judge, execute_with) = watch_server(context, &server, state, &mut tasks);
-    tasks.spawn(verify::forget_replaced(context.clone()));
+    let (server_condition, execute_with) =
+        start_server_monitoring(context, &server, state, &mut tasks);
+    tasks.spawn(verify::clear_obsolete_mismatches(context.clone()));
 
     // Peer status reports, log retention and cluster membership.
     let reports = reports::start(context, &mut tasks);
-    Retainer::start(context, &mut tasks);
-    let own = OwnView::new(context, gate, proxy.clone());
-    let status = ViewMaker::start(own.clone(), reports, context, &mut tasks);
-    let membership = Membership::start(context, &mut tasks);
-    Joining::start(context, &membership, &mut tasks);
+    LogRetentionTask::start(context, &mut tasks);
+    let local_view = SelfReporter::new(context, gate, proxy.clone());
+    let status = ClusterViewBuilder::start(local_view.clone(), reports, context, &mut tasks);
+    let membership = MembershipController::start(context, &mut tasks);
+    JoinTask::start(context, &membership, &mut tasks);
 
     // The gRPC, health check and HTTP endpoints.
-    let (export, archive) = exporter(context, &server.net, own_feed);
+    let (export, archive) = export_handlers(context, &server.net, local_feed);
     let admin = AdminService {
         context: context.clone(),
-        own,
+        own_view: local_view,
         membership,
         permits,
         proxy,
-        questions: Questions {
+        handlers: LocalHandlers {
             backup: BackupService::new(context, &server, archive),
             export,
-            check: checker(&server),
+            check: check_handler(&server),
             accounts,
-            tables,
-            judge,
+            tables: verifier,
+            server_validator: server_condition,
             statements: StatementsService {
                 execute_with,
-                answer_port,
+                alter_handler,
             },
             alter,
             follow,
@@ -140,7 +151,7 @@ pub(crate) fn wire<N: Net, H: Host>(
     let grpc = GrpcServer::start((raft_service, admin), listeners.grpc, tls, runtime);
     announce::start(context, &server.net, listeners.health, &mut tasks);
     serve_http(context, listeners.http, status, registry, &mut tasks);
-    Wired {
+    RunningComponents {
         stopped,
         tasks,
         grpc,
@@ -148,17 +159,17 @@ pub(crate) fn wire<N: Net, H: Host>(
 }
 
 fn serve_http(
-    context: &Arc<Context>,
+    context: &Arc<NodeContext>,
     mut listener: Listener,
-    status: ViewMaker,
+    status: ClusterViewBuilder,
     mut registry: Registry,
-    tasks: &mut Tasks,
+    tasks: &mut BackgroundTasks,
 ) {
     register_status(context, &mut registry);
     // Choose TLS by the configured address, as the feed does, because a host name may resolve
     // differently later.
     if !context.config.listen.http.is_local() {
-        listener.incoming = Box::pin(secure(listener.incoming, context.tls.clone()));
+        listener.incoming = Box::pin(accept_tls(listener.incoming, context.tls.clone()));
     }
     let router = http::router(Arc::new(status), Arc::new(registry))
         .merge(outcome_router(OutcomeService::new(context)));
@@ -167,29 +178,47 @@ fn serve_http(
 
 /// Starts the tasks that monitor mysqld. Returns the handlers for two kinds of peer requests:
 /// reporting the server's condition for a recovery, and overriding its applier's settings.
-fn watch_server<N: Net, H: Host>(
-    context: &Arc<Context>,
-    server: &Arc<Server<N, H>>,
+fn start_server_monitoring<N: Net, H: Host>(
+    context: &Arc<NodeContext>,
+    server: &Arc<ManagedServer<N, H>>,
     state: Arc<Mutex<ServerState<N, H>>>,
-    tasks: &mut Tasks,
-) -> (JudgeOwn, ExecuteWith) {
-    tasks.spawn(pulse::watch(context.clone(), server.clone()));
+    tasks: &mut BackgroundTasks,
+) -> (ServerConditionFn, OverrideSettingsFn) {
+    tasks.spawn(watchdog::watch(context.clone(), server.clone()));
     tasks.spawn(disk::probe(context.clone()));
     bypass::start(context, server, tasks);
-    tasks.spawn(closed_binlogs::judge_them(context.clone(), server.clone()));
-    tasks.spawn(unlogged_sessions::end_them(context.clone(), server.clone()));
-    tasks.spawn(own_accounts::keep(context.clone(), server.clone()));
+    tasks.spawn(closed_binlogs::verify_periodically(
+        context.clone(),
+        server.clone(),
+    ));
+    tasks.spawn(unlogged_sessions::kill_periodically(
+        context.clone(),
+        server.clone(),
+    ));
+    tasks.spawn(node_accounts::restore_periodically(
+        context.clone(),
+        server.clone(),
+    ));
     tasks.spawn(outdated_secrets::watch(context.clone(), server.clone()));
-    Observer::start(context, server, state.clone(), tasks);
-    tasks.spawn(durable::keep(context.clone(), server.clone()));
-    tasks.spawn(taken_gtids::watch(
+    HealthMonitor::start(context, server, state.clone(), tasks);
+    tasks.spawn(engine_sync::sync_periodically(
+        context.clone(),
+        server.clone(),
+    ));
+    tasks.spawn(reused_gtids::watch(
         context.clone(),
         server.clone(),
         state.clone(),
     ));
-    tasks.spawn(kept_cuts::prune(context.clone(), server.clone()));
+    tasks.spawn(discarded_transactions::prune(
+        context.clone(),
+        server.clone(),
+    ));
     tasks.spawn(views::watch(context.clone(), server.clone()));
     tasks.spawn(backlog::track(context.clone(), server.clone()));
-    let execute_with = SettingsKeeper::start(context, server, state, tasks);
-    (OwnErrant::start(context, server, tasks), execute_with)
+    let execute_with = SettingsSynchronizer::start(context, server, state, tasks);
+    (
+        ErrantServerHandler::start(context, server, tasks),
+        execute_with,
+    )
 }

@@ -5,7 +5,7 @@
 //! every transaction accepted up to that index. This module defines the freshness levels, and lets
 //! concurrent reads share both requests.
 
-pub(crate) mod answers;
+pub(crate) mod commit_tracker;
 pub(crate) mod session;
 
 use std::collections::BTreeMap;
@@ -18,22 +18,22 @@ use futures_util::future::{BoxFuture, ready};
 use quorate_types::{LogIndex, NodeId, parse_duration};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::LocalNames;
-use crate::fresh::answers::Answers;
+use crate::ServerLocalViews;
+use crate::fresh::commit_tracker::ClientCommitTracker;
 use crate::locked::locked;
 
 /// How long a read may wait for a replica to catch up. After that, the session migrates to another
 /// server or is closed.
-pub(crate) const READ_WAIT_MAX: Duration = Duration::from_secs(1);
+pub(crate) const FRESH_READ_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a new session waits for each replica that it tries. With three servers, it reaches the
 /// last one within a second.
-pub(crate) const NEW_SESSION_WAIT_MAX: Duration = Duration::from_millis(500);
+pub(crate) const NEW_SESSION_READ_TIMEOUT: Duration = Duration::from_millis(500);
 /// Delay before retrying a failed freshness check, for example while there is no Raft leader.
-const RETRY: Duration = Duration::from_millis(25);
+const RETRY_DELAY: Duration = Duration::from_millis(25);
 
 /// How recent the data that a read sees on a replica must be.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Freshness {
+pub enum ReadFreshness {
     /// No guarantee: a read sees whatever the replica has applied.
     #[default]
     None,
@@ -47,16 +47,18 @@ pub enum Freshness {
     Within(Duration),
 }
 
-/// The error returned when a string is not a valid [`Freshness`].
+/// The error returned when a string is not a valid [`ReadFreshness`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("invalid read freshness `{0}`: expected none, session, node, linearizable, or a duration \
-     such as 500ms")]
-pub struct FreshnessError(String);
+#[error(
+    "invalid read freshness `{0}`: expected none, session, node, linearizable, or a duration \
+     such as 500ms"
+)]
+pub struct ParseFreshnessError(String);
 
-impl FromStr for Freshness {
-    type Err = FreshnessError;
+impl FromStr for ReadFreshness {
+    type Err = ParseFreshnessError;
 
-    fn from_str(text: &str) -> Result<Self, FreshnessError> {
+    fn from_str(text: &str) -> Result<Self, ParseFreshnessError> {
         match text.trim().to_ascii_lowercase().as_str() {
             "none" => Ok(Self::None),
             "session" => Ok(Self::Session),
@@ -66,120 +68,127 @@ impl FromStr for Freshness {
             other => parse_duration(other)
                 .filter(|_| !other.ends_with(|c: char| c.is_ascii_digit()))
                 .map(Self::Within)
-                .ok_or_else(|| FreshnessError(text.chars().take(64).collect())),
+                .ok_or_else(|| ParseFreshnessError(text.chars().take(64).collect())),
         }
     }
 }
 
-impl Freshness {
+impl ReadFreshness {
     /// Returns whether reads at this level need a read index.
-    pub(crate) fn waits(self) -> bool {
+    pub(crate) fn needs_read_index(self) -> bool {
         !matches!(self, Self::None | Self::Session)
     }
 }
 
 /// Provides read indexes and replica progress to reads that wait for fresh data. Errors are
 /// human-readable messages.
-pub trait FreshReads: Send + Sync + 'static {
+pub trait FreshReadSource: Send + Sync + 'static {
     /// Returns the freshness level of sessions that do not request one.
-    fn by_default(&self) -> Freshness;
+    fn default_freshness(&self) -> ReadFreshness;
 
     /// Returns a Raft log index that covers every transaction accepted anywhere in the cluster
     /// before this call. Fails if no Raft leader can confirm its leadership.
-    fn accepted(&self) -> BoxFuture<'_, Result<LogIndex, String>>;
+    fn read_index(&self) -> BoxFuture<'_, Result<LogIndex, String>>;
 
     /// Waits until every transaction accepted up to the given log index is visible on the node's
     /// mysqld. Returns the highest index for which that is known to hold.
-    fn shown(&self, node: NodeId, upto: LogIndex) -> BoxFuture<'_, Result<LogIndex, String>>;
+    fn wait_until_visible(
+        &self,
+        node: NodeId,
+        index: LogIndex,
+    ) -> BoxFuture<'_, Result<LogIndex, String>>;
 
     /// Returns the current version and the names of the node's views whose rows depend on the
     /// server or the session. The names are omitted if the caller already has that version.
     ///
     /// The list stays valid for sessions that are already open, because the node's gate closes them
     /// before the list grows.
-    fn local_names(
+    fn local_views(
         &self,
         node: NodeId,
-        _known: u64,
-    ) -> BoxFuture<'_, Result<(u64, Option<LocalNames>), String>> {
+        _known_version: u64,
+    ) -> BoxFuture<'_, Result<(u64, Option<ServerLocalViews>), String>> {
         ready(Err(format!("node {node} does not report its views"))).boxed()
     }
 }
 
 /// Performs the freshness waits of all sessions of one proxy, and coalesces their requests.
-pub(crate) struct FreshPort {
-    source: Arc<dyn FreshReads>,
+pub(crate) struct FreshReadCoordinator {
+    source: Arc<dyn FreshReadSource>,
     /// The commits acknowledged to the clients of this proxy.
-    answers: Arc<Answers>,
+    commit_tracker: Arc<ClientCommitTracker>,
     /// The shared request for a read index.
-    accepted: Shared,
+    read_index: CoalescedRequest,
     /// The shared request for each replica's progress.
-    shown: Mutex<BTreeMap<NodeId, Arc<Shared>>>,
+    visible_index: Mutex<BTreeMap<NodeId, Arc<CoalescedRequest>>>,
     /// The cached list of server-local views of each node, with its version.
-    names: Mutex<BTreeMap<NodeId, (u64, Arc<LocalNames>)>>,
+    local_views: Mutex<BTreeMap<NodeId, (u64, Arc<ServerLocalViews>)>>,
 }
 
 /// A request for a log index that is sent once on behalf of all concurrent callers. The last result
 /// is cached.
 #[derive(Default)]
-struct Shared {
-    last: Mutex<Option<Answer>>,
+struct CoalescedRequest {
+    last: Mutex<Option<CachedLogIndex>>,
     /// Held by the caller that is sending the request.
-    turn: tokio::sync::Mutex<()>,
+    request_lock: tokio::sync::Mutex<()>,
 }
 
 /// A log index returned by a shared request, with the data needed to decide whether it can be
 /// reused.
 #[derive(Clone, Copy, Debug)]
-struct Answer {
-    asked_at: Instant,
-    upto: LogIndex,
+struct CachedLogIndex {
+    requested_at: Instant,
+    index: LogIndex,
     /// The number of commits that had been acknowledged to clients when the request was sent.
     commits: u64,
 }
 
-impl Shared {
+impl CoalescedRequest {
     /// Returns the cached index if it satisfies the predicate. Otherwise sends the request and
     /// caches its result.
     async fn get(
         &self,
-        will_do: impl Fn(&Answer) -> bool,
+        is_reusable: impl Fn(&CachedLogIndex) -> bool,
         commits: impl Fn() -> u64,
-        ask: impl Future<Output = Result<LogIndex, String>>,
+        request: impl Future<Output = Result<LogIndex, String>>,
     ) -> Result<LogIndex, String> {
-        if let Some(last) = locked(&self.last).filter(&will_do) {
-            return Ok(last.upto);
+        if let Some(last) = locked(&self.last).filter(&is_reusable) {
+            return Ok(last.index);
         }
         // If a caller is cancelled during its request, the next one takes the lock and retries.
-        let _turn = self.turn.lock().await;
-        if let Some(last) = locked(&self.last).filter(&will_do) {
-            return Ok(last.upto);
+        let _guard = self.request_lock.lock().await;
+        if let Some(last) = locked(&self.last).filter(&is_reusable) {
+            return Ok(last.index);
         }
-        let (asked_at, commits) = (Instant::now(), commits());
-        let upto = ask.await?;
-        let answer = Answer {
-            asked_at,
-            upto,
+        let (requested_at, commits) = (Instant::now(), commits());
+        let index = request.await?;
+        let cached = CachedLogIndex {
+            requested_at,
+            index,
             commits,
         };
-        *locked(&self.last) = Some(answer);
-        Ok(upto)
+        *locked(&self.last) = Some(cached);
+        Ok(index)
     }
 }
 
-impl FreshPort {
-    pub(crate) fn new(source: Arc<dyn FreshReads>, answers: Arc<Answers>) -> Self {
+impl FreshReadCoordinator {
+    pub(crate) fn new(
+        source: Arc<dyn FreshReadSource>,
+        commit_tracker: Arc<ClientCommitTracker>,
+    ) -> Self {
         Self {
             source,
-            answers,
-            accepted: Shared::default(),
-            shown: Mutex::default(),
-            names: Mutex::default(),
+            commit_tracker,
+            read_index: CoalescedRequest::default(),
+            visible_index: Mutex::default(),
+            local_views: Mutex::default(),
         }
     }
 
-    pub(crate) fn by_default(&self) -> Freshness {
-        self.source.by_default()
+    pub(crate) fn default_freshness(&self) -> ReadFreshness {
+        self.source.default_freshness()
     }
 
     /// Waits until `node`'s mysqld is recent enough for a read that arrives now. `connected_at` is
@@ -187,64 +196,72 @@ impl FreshPort {
     pub(crate) async fn wait(
         &self,
         node: NodeId,
-        since: Instant,
-        freshness: Freshness,
-        longest: Duration,
+        connected_at: Instant,
+        freshness: ReadFreshness,
+        max_wait: Duration,
     ) -> Result<(), String> {
-        let came_at = Instant::now();
-        let deadline = came_at + longest;
-        let mut why = format!("no majority is reachable, or node {node} is lagging");
+        let arrived_at = Instant::now();
+        let deadline = arrived_at + max_wait;
+        let mut last_error = format!("no majority is reachable, or node {node} is lagging");
         let reached = async {
             loop {
-                match self.reach(node, since, freshness, came_at).await {
+                match self
+                    .try_wait(node, connected_at, freshness, arrived_at)
+                    .await
+                {
                     Ok(()) => return,
-                    Err(error) => why = error,
+                    Err(error) => last_error = error,
                 }
-                sleep(RETRY).await;
+                sleep(RETRY_DELAY).await;
             }
         };
         let reached = timeout_at(deadline, reached).await;
         reached.map_err(|_| {
-            format!("replica did not reach the requested read freshness within {longest:?}: {why}")
+            format!("replica did not reach the requested read freshness within {max_wait:?}: {last_error}")
         })
     }
 
     /// Makes one attempt to obtain a read index and to wait for the replica to reach it.
-    async fn reach(
+    async fn try_wait(
         &self,
         node: NodeId,
-        since: Instant,
-        freshness: Freshness,
-        came_at: Instant,
+        connected_at: Instant,
+        freshness: ReadFreshness,
+        arrived_at: Instant,
     ) -> Result<(), String> {
-        let will_do = |last: &Answer| match freshness {
-            Freshness::None | Freshness::Session => true,
-            Freshness::Node => {
-                last.asked_at >= came_at || self.answers.are_quiet_since(last.commits)
+        let is_reusable = |last: &CachedLogIndex| match freshness {
+            ReadFreshness::None | ReadFreshness::Session => true,
+            ReadFreshness::Node => {
+                last.requested_at >= arrived_at
+                    || self.commit_tracker.has_no_commit_since(last.commits)
             }
-            Freshness::Within(age) => last.asked_at + age >= came_at,
+            ReadFreshness::Within(age) => last.requested_at + age >= arrived_at,
         };
-        let commits = || self.answers.commits();
-        let ask = async { self.source.accepted().await };
-        let upto = self.accepted.get(will_do, commits, ask).await?;
+        let commits = || self.commit_tracker.commits();
+        let request = async { self.source.read_index().await };
+        let index = self.read_index.get(is_reusable, commits, request).await?;
         // A restarted or replaced server may have less data than its predecessor. All of its
         // sessions are new, so only reuse a result that was requested after this session connected.
-        let will_do = |last: &Answer| last.upto >= upto && last.asked_at >= since;
-        let ask = async { self.source.shown(node, upto).await };
-        let server = locked(&self.shown).entry(node).or_default().clone();
-        server.get(will_do, || 0, ask).await.map(drop)
+        let is_reusable =
+            |last: &CachedLogIndex| last.index >= index && last.requested_at >= connected_at;
+        let request = async { self.source.wait_until_visible(node, index).await };
+        let server = locked(&self.visible_index).entry(node).or_default().clone();
+        server.get(is_reusable, || 0, request).await.map(drop)
     }
 
     /// Returns the node's server-local views. Every call asks the node whether the cached list is
     /// current.
-    pub(crate) async fn local_names(&self, node: NodeId) -> Result<Arc<LocalNames>, String> {
-        let known = locked(&self.names).get(&node).cloned().unwrap_or_default();
-        match self.source.local_names(node, known.0).await? {
-            (_, None) => Ok(known.1),
-            (version, Some(names)) => {
-                let names = Arc::new(names);
-                locked(&self.names).insert(node, (version, names.clone()));
-                Ok(names)
+    pub(crate) async fn local_views(&self, node: NodeId) -> Result<Arc<ServerLocalViews>, String> {
+        let cached = locked(&self.local_views)
+            .get(&node)
+            .cloned()
+            .unwrap_or_default();
+        match self.source.local_views(node, cached.0).await? {
+            (_, None) => Ok(cached.1),
+            (version, Some(views)) => {
+                let views = Arc::new(views);
+                locked(&self.local_views).insert(node, (version, views.clone()));
+                Ok(views)
             }
         }
     }

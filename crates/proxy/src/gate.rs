@@ -5,62 +5,62 @@
 //! 4.3).
 //!
 //! The gate closes in three steps: [`RoleWatch::serving`] stops reporting the epoch, all sessions
-//! of that epoch are closed, and [`GateHandle::closed`] returns.
+//! of that epoch are closed, and [`GateHandle::wait_until_closed`] returns.
 
 pub(crate) mod protocol;
 pub(crate) mod read_guard;
 pub(crate) mod throttle;
 
 mod admission;
-mod lost;
+mod orphans;
 mod service;
-mod sessions;
+mod session_counts;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
-use quorate_net::{BoxIo, Endpoint, Listener, Tls};
+use quorate_net::{BoxIo, ClusterTls, Endpoint, Listener};
 use quorate_types::{Epoch, NodeId};
 use tokio::sync::{mpsc, watch};
 
-use crate::accept::serve_each;
-use crate::metrics::Metrics;
-use crate::{Connect, RoleWatch, ServerSessions};
-use admission::{Admission, Grant};
-use service::Service;
-use sessions::Sessions;
+use crate::accept::accept_loop;
+use crate::metrics::ProxyMetrics;
+use crate::{MysqldSessionControl, RoleWatch, StreamConnector};
+use admission::{AdmissionControl, SessionGrant};
+use service::GateService;
+use session_counts::SessionCounts;
 use throttle::Throttle;
 
 /// Buffer size, per direction, of an in-process connection between this node's proxy and its gate.
-const IN_PROCESS_BYTES: usize = 16 * 1024;
+const IN_PROCESS_BUFFER_BYTES: usize = 16 * 1024;
 /// Maximum number of in-process connections waiting for the gate to accept them.
-const CONNECTING_MAX: usize = 64;
+const IN_PROCESS_BACKLOG: usize = 64;
 /// Polling interval for conditions that have no change notification.
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A predicate that returns whether a node is a cluster member, including learners.
-pub type IsMember = Arc<dyn Fn(NodeId) -> bool + Send + Sync>;
+pub type MembershipCheck = Arc<dyn Fn(NodeId) -> bool + Send + Sync>;
 
 /// A predicate that returns whether a node holds an open permit to clone this node's mysqld.
-pub type MayClone = Arc<dyn Fn(NodeId) -> bool + Send + Sync>;
+pub type ClonePermitCheck = Arc<dyn Fn(NodeId) -> bool + Send + Sync>;
 
 /// The dependencies and settings needed to construct a [`Gate`].
-pub struct GateParts {
-    pub net: Arc<dyn Connect>,
+pub struct GateDependencies {
+    pub net: Arc<dyn StreamConnector>,
     pub role: Arc<dyn RoleWatch>,
-    pub tls: Option<Tls>,
+    pub tls: Option<ClusterTls>,
     /// This node's ID. The cluster ID is read from the view instead, because a node may learn it
     /// after startup.
     pub node: NodeId,
-    pub is_member: IsMember,
-    pub may_clone: MayClone,
+    pub is_member: MembershipCheck,
+    pub may_clone: ClonePermitCheck,
     /// The address of this node's mysqld: a Unix socket or a loopback port.
     pub server: Endpoint,
-    pub server_sessions: Arc<dyn ServerSessions>,
+    pub server_sessions: Arc<dyn MysqldSessionControl>,
     pub throttle: Throttle,
-    pub metrics: Metrics,
+    pub metrics: ProxyMetrics,
 }
 
 /// The listener through which cluster members reach this node's mysqld.
@@ -69,54 +69,60 @@ pub struct GateParts {
 /// received, allows it. When the node stops serving the epoch, forwarding stops in both directions
 /// at once.
 pub struct Gate {
-    service: Service,
-    from_here: mpsc::Receiver<BoxIo>,
+    service: GateService,
+    in_process: mpsc::Receiver<BoxIo>,
 }
 
 impl Gate {
     #[must_use]
-    pub fn new(parts: GateParts) -> (Self, GateHandle) {
-        let (to_gate, from_here) = mpsc::channel(CONNECTING_MAX);
+    pub fn new(parts: GateDependencies) -> (Self, GateHandle) {
+        let (to_gate, in_process) = mpsc::channel(IN_PROCESS_BACKLOG);
         let parts = Arc::new(parts);
-        let admission = Admission::new(Arc::clone(&parts));
+        let admission = AdmissionControl::new(Arc::clone(&parts));
         let handle = GateHandle {
             open: admission.open.clone(),
-            held: admission.held.clone(),
-            serving: parts.role.serving(),
+            paused_epoch: admission.paused_epoch.clone(),
+            serving: parts.role.serving_epoch(),
             to_gate,
         };
-        let service = Service {
+        let service = GateService {
             metrics: parts.metrics.port("gate"),
             parts,
             admission,
         };
-        (Self { service, from_here }, handle)
+        (
+            Self {
+                service,
+                in_process,
+            },
+            handle,
+        )
     }
 
     /// Serves connections until the future is dropped, which closes every session.
     pub async fn run(self, listener: Listener) {
         let Self {
             service,
-            mut from_here,
+            mut in_process,
         } = self;
-        let from_here = stream::poll_fn(move |cx| from_here.poll_recv(cx).map(|io| io.map(Ok)));
+        let in_process = stream::poll_fn(move |cx| in_process.poll_recv(cx).map(|io| io.map(Ok)));
         // If all handles are dropped, no more in-process connections arrive, but the gate keeps
         // serving.
-        let from_here = Box::pin(from_here.chain(stream::pending()));
+        let in_process = Box::pin(in_process.chain(stream::pending()));
         let service = Arc::new(service);
-        let serve = |incoming, tls: Option<Tls>| {
+        let serve = |incoming, tls: Option<ClusterTls>| {
             let service = &service;
-            serve_each(incoming, "gate", move |io| {
+            accept_loop(incoming, "gate", move |io| {
                 let (service, tls) = (Arc::clone(service), tls.clone());
-                async move { service.session(io, tls).await }
+                async move { service.handle_connection(io, tls).await }
             })
         };
         let sessions = serve(listener.incoming, service.parts.tls.clone());
-        let sessions_from_here = serve(from_here, None);
+        let in_process_sessions = serve(in_process, None);
         tokio::select! {
             () = sessions => {}
-            () = sessions_from_here => {}
-            () = service.admission.watch_reads() => {}
+            () = in_process_sessions => {}
+            () = service.admission.poll_read_health() => {}
         }
     }
 }
@@ -124,8 +130,8 @@ impl Gate {
 /// A handle for pausing new sessions at a [`Gate`] and for waiting until the gate has closed.
 #[derive(Clone)]
 pub struct GateHandle {
-    open: Sessions<Grant>,
-    held: watch::Sender<Option<Epoch>>,
+    open: SessionCounts<SessionGrant>,
+    paused_epoch: watch::Sender<Option<Epoch>>,
     serving: watch::Receiver<Option<Epoch>>,
     to_gate: mpsc::Sender<BoxIo>,
 }
@@ -136,27 +142,27 @@ impl GateHandle {
     /// The caller must first set [`RoleWatch::serving`] to `None`. After this returns, nothing that
     /// mysqld writes reaches the clients of those sessions, so mysqld can be killed safely
     /// (protocol 4.5, A2).
-    pub async fn closed(&self) {
-        let over = |open: &BTreeMap<Grant, u64>| {
+    pub async fn wait_until_closed(&self) {
+        let is_drained = |open: &BTreeMap<SessionGrant, u64>| {
             let served = *self.serving.borrow();
-            let mut epochs = open.keys().filter_map(Grant::epoch);
+            let mut epochs = open.keys().filter_map(SessionGrant::epoch);
             epochs.all(|epoch| Some(epoch) == served)
         };
         // This handle owns a sender, so the wait cannot fail.
-        let _ = self.open.numbers().wait_for(over).await;
+        let _ = self.open.subscribe().wait_for(is_drained).await;
     }
 
     /// Stops admitting new sessions in this epoch, or resumes admission if `None`.
     ///
     /// Open sessions continue. A new connection waits for as long as its handshake request allows.
-    pub fn hold(&self, epoch: Option<Epoch>) {
-        self.held.send_replace(epoch);
+    pub fn pause_new_sessions(&self, epoch: Option<Epoch>) {
+        self.paused_epoch.send_replace(epoch);
     }
 
     /// Returns the number of open sessions that read from this node as a replica.
     #[must_use]
     pub fn read_only_sessions(&self) -> u64 {
-        self.open.count(|grant| *grant == Grant::Replica)
+        self.open.count(|grant| *grant == SessionGrant::Replica)
     }
 
     #[cfg(test)]
@@ -169,9 +175,9 @@ impl GateHandle {
     /// # Errors
     /// Fails if the gate has been dropped.
     pub(crate) async fn connect(&self) -> std::io::Result<BoxIo> {
-        let (ours, theirs) = tokio::io::duplex(IN_PROCESS_BYTES);
-        match self.to_gate.send(BoxIo::new(theirs)).await {
-            Ok(()) => Ok(BoxIo::new(ours)),
+        let (proxy_end, gate_end) = tokio::io::duplex(IN_PROCESS_BUFFER_BYTES);
+        match self.to_gate.send(BoxIo::new(gate_end)).await {
+            Ok(()) => Ok(BoxIo::new(proxy_end)),
             Err(_) => Err(std::io::ErrorKind::ConnectionRefused.into()),
         }
     }

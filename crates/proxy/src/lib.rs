@@ -17,7 +17,7 @@
 //! - If the proxy has a certificate, it terminates the client's TLS and opens a second TLS
 //!   connection to mysqld.
 //! - The proxy never logs in on behalf of a client without first checking that the server would
-//!   accept the password ([`Accounts`]).
+//!   accept the password ([`AccountVerifier`]).
 //! - The gate calls [`RoleWatch::may_serve`] for every chunk, after receiving it from the client
 //!   and before writing it to mysqld (protocol 4.3, A17, A19).
 //! - A session that [`GateHandle::closed`] no longer waits for writes nothing more to its client
@@ -28,7 +28,7 @@
 //!   gate.
 
 mod accept;
-mod contract;
+mod backend;
 mod fresh;
 mod gate;
 mod locked;
@@ -39,23 +39,23 @@ mod port;
 mod pump;
 mod session;
 mod sql;
-mod way;
+mod traits;
 
-pub use crate::way::proxy::{Proxy, ProxyHandle, ProxyParts, ProxySettings};
-pub use contract::{
-    Accounts, AlterAnswer, AlterStep, Connect, NoLogin, Outcomes, RoleWatch, ServerSessions,
-    TableChanges, Writing,
-};
-pub use fresh::{FreshReads, Freshness, FreshnessError};
+pub use crate::backend::proxy::{Proxy, ProxyDependencies, ProxyHandle, ProxySettings};
+pub use backend::clone_tunnel::CloneTunnel;
+pub use backend::dial::GateAddressResolver;
+pub use fresh::{FreshReadSource, ParseFreshnessError, ReadFreshness};
 pub use gate::throttle::Throttle;
-pub use gate::{Gate, GateHandle, GateParts, IsMember, MayClone};
-pub use login::Reception;
-pub use login::proxy_header::{Network, NetworkError};
-pub use metrics::Metrics;
-pub use sql::programs::Programs;
-pub use sql::split::names::{LocalNames, View};
-pub use way::clone_way::CloneWay;
-pub use way::dial::GateDialer;
+pub use gate::{ClonePermitCheck, Gate, GateDependencies, GateHandle, MembershipCheck};
+pub use login::FrontendConfig;
+pub use login::proxy_header::{IpNetwork, ParseIpNetworkError};
+pub use metrics::ProxyMetrics;
+pub use sql::split::local_views::{ServerLocalViews, ViewDefinition};
+pub use sql::stored_programs::StoredPrograms;
+pub use traits::{
+    AccountVerifier, AlterStep, AlterStepResult, CommitOutcomes, LoginCheckError,
+    MysqldSessionControl, OnlineSchemaChanges, RoleWatch, StreamConnector, WritingRoutineKind,
+};
 
 #[cfg(test)]
 mod testing;

@@ -6,9 +6,9 @@
 
 pub(crate) mod attributes;
 pub(crate) mod authenticate;
-pub(crate) mod key;
 pub(crate) mod passwords;
 pub(crate) mod proxy_header;
+pub(crate) mod rsa_key;
 
 use std::future::poll_fn;
 use std::io::Result;
@@ -18,29 +18,31 @@ use quorate_net::{BoxIo, PortTls};
 use tokio::io::empty;
 use tokio::time::timeout;
 
-use crate::ServerSessions;
+use crate::MysqldSessionControl;
 use crate::login::attributes::{CLIENT_IP, with_attribute};
-use crate::login::proxy_header::Network;
-use crate::packets::frames::{HEADER_BYTES, STEP_MAX, capabilities, read_frame, read_login, write};
-use crate::packets::greeting::{offer_no_compression, set_session_id};
-use crate::packets::protocol::{ASKED_BY_PORT, CLIENT_SSL};
-use crate::pump::{End, Watch};
+use crate::login::proxy_header::IpNetwork;
+use crate::packets::frames::{
+    HEADER_BYTES, LOGIN_STEP_TIMEOUT, capabilities, read_frame, read_login_frame, write,
+};
+use crate::packets::greeting::{clear_compression_flags, set_session_id};
+use crate::packets::protocol::{CLIENT_SSL, MIGRATION_CAPABILITIES};
+use crate::pump::{PumpExit, PumpHooks};
 
 /// How the proxy handles new client connections. By default it forwards all bytes without
 /// inspecting them.
 #[derive(Clone, Debug, Default)]
-pub struct Reception {
+pub struct FrontendConfig {
     /// The certificate with which the proxy terminates client TLS. If `None`, each mysqld
     /// terminates TLS with its own certificate.
     pub tls: Option<PortTls>,
     /// The networks of load balancers, whose connections start with a PROXY header.
-    pub balancers: Vec<Network>,
+    pub balancers: Vec<IpNetwork>,
     /// Whether sessions migrate to another server when the primary changes. Requires [`Self::tls`].
     pub keeps_sessions: bool,
 }
 
 /// A client's handshake response that has been read but not yet forwarded to mysqld.
-pub(crate) struct Greeted {
+pub(crate) struct ClientHandshake {
     /// mysqld's original greeting packet, before it was modified for the client.
     pub(crate) greeting: Vec<u8>,
     /// The client's handshake response packet, with the client's IP address added as a connection
@@ -48,66 +50,66 @@ pub(crate) struct Greeted {
     pub(crate) login: Vec<u8>,
     /// Whether the client's TLS was terminated here.
     pub(crate) has_tls: bool,
-    /// The capabilities that the client itself requested. Only set by [`Self::ask_for`].
-    pub(crate) asked: u32,
+    /// The capabilities that the client itself requested. Only set by [`Self::add_capabilities`].
+    pub(crate) client_capabilities: u32,
 }
 
-impl Greeted {
+impl ClientHandshake {
     /// Adds capability flags to those that the client requested from the server.
-    pub(crate) fn ask_for(&mut self, more: u32) -> Result<()> {
-        self.asked = capabilities(&self.login)?;
-        let asked = (self.asked | more).to_le_bytes();
-        self.login[HEADER_BYTES..][..4].copy_from_slice(&asked);
+    pub(crate) fn add_capabilities(&mut self, extra: u32) -> Result<()> {
+        self.client_capabilities = capabilities(&self.login)?;
+        let requested = (self.client_capabilities | extra).to_le_bytes();
+        self.login[HEADER_BYTES..][..4].copy_from_slice(&requested);
         Ok(())
     }
 
     /// Returns the handshake response as protocol trackers must see it: without `CLIENT_SSL` if TLS
     /// was terminated here, because the packets that follow are then readable.
-    pub(crate) fn in_the_open(&self) -> Vec<u8> {
+    pub(crate) fn plaintext_login(&self) -> Vec<u8> {
         let mut login = self.login.clone();
-        if let (true, Ok(asked)) = (self.has_tls, capabilities(&login)) {
-            login[HEADER_BYTES..][..4].copy_from_slice(&(asked & !CLIENT_SSL).to_le_bytes());
+        if let (true, Ok(requested)) = (self.has_tls, capabilities(&login)) {
+            login[HEADER_BYTES..][..4].copy_from_slice(&(requested & !CLIENT_SSL).to_le_bytes());
         }
         login
     }
 }
 
-impl Reception {
+impl FrontendConfig {
     /// Returns whether this client's handshake has to be inspected.
-    fn concerns(&self, client: &BoxIo) -> bool {
+    fn must_inspect(&self, client: &BoxIo) -> bool {
         self.tls.is_some() || is_within(&self.balancers, client.peer())
     }
 
     /// Relays the greeting and the handshake response. Afterwards both streams yield plaintext,
     /// unless mysqld terminates the client's TLS. Returns an exit reason if the session closed
     /// during the handshake.
-    pub(crate) async fn log_in(
+    pub(crate) async fn relay_handshake(
         &self,
         client: &mut BoxIo,
         server: &mut BoxIo,
-        watch: &mut impl Watch,
-    ) -> Result<Option<End>> {
-        if !self.concerns(client) {
+        hooks: &mut impl PumpHooks,
+    ) -> Result<Option<PumpExit>> {
+        if !self.must_inspect(client) {
             return Ok(None);
         }
-        let Some(greeting) = greeting_of(server).await else {
-            return Ok(Some(End::ServerClosed));
+        let Some(greeting) = read_greeting(server).await else {
+            return Ok(Some(PumpExit::ServerClosed));
         };
-        let between = self.between();
-        let greeted = between.greet(client, server, watch, greeting, None);
-        let greeted = match greeted.await? {
-            Ok(greeted) => greeted,
-            Err(end) => return Ok(Some(end)),
+        let relay = self.login_relay();
+        let handshake = relay.exchange_greeting(client, server, hooks, greeting, None);
+        let handshake = match handshake.await? {
+            Ok(handshake) => handshake,
+            Err(exit) => return Ok(Some(exit)),
         };
-        write(server, &greeted.login).await?;
-        watch.passed_to_server(&greeted.in_the_open());
+        write(server, &handshake.login).await?;
+        hooks.on_sent_to_server(&handshake.plaintext_login());
         Ok(None)
     }
 
     /// Returns a login relay with the proxy's certificate and load balancer networks.
-    pub(crate) fn between(&self) -> Between<'_> {
-        Between {
-            tls: self.tls.as_ref().map(Certificate::Port),
+    pub(crate) fn login_relay(&self) -> LoginRelay<'_> {
+        LoginRelay {
+            tls: self.tls.as_ref().map(TlsCertificateSource::Proxy),
             balancers: Some(&self.balancers),
         }
     }
@@ -115,34 +117,40 @@ impl Reception {
 
 /// The certificate used to terminate a client's TLS before it reaches mysqld.
 #[derive(Clone, Copy)]
-pub(crate) enum Certificate<'b> {
+pub(crate) enum TlsCertificateSource<'b> {
     /// The certificate configured for the application ports.
-    Port(&'b PortTls),
+    Proxy(&'b PortTls),
     /// mysqld's own certificate, which the gate uses for read-only sessions on the primary.
-    Mysqld(&'b dyn ServerSessions),
+    Mysqld(&'b dyn MysqldSessionControl),
 }
 
-impl Certificate<'_> {
+impl TlsCertificateSource<'_> {
     /// Terminates the client's TLS and opens a second TLS connection to mysqld, which accepts a
     /// cleartext password only over TLS.
     ///
     /// If the handshake with mysqld fails, `server` is left as an empty stream, so the next read
     /// reports the server as lost.
-    async fn take_over(self, client: &mut BoxIo, server: &mut BoxIo) -> Result<()> {
+    async fn terminate_tls(self, client: &mut BoxIo, server: &mut BoxIo) -> Result<()> {
         match self {
-            Self::Port(tls) => {
-                *client = timeout(STEP_MAX, tls.accept(take(client))).await??;
-                if let Ok(Ok(io)) = timeout(STEP_MAX, tls.connect(take(server))).await {
+            Self::Proxy(tls) => {
+                *client = timeout(LOGIN_STEP_TIMEOUT, tls.accept(take_stream(client))).await??;
+                if let Ok(Ok(io)) =
+                    timeout(LOGIN_STEP_TIMEOUT, tls.connect(take_stream(server))).await
+                {
                     *server = io;
                 }
             }
             Self::Mysqld(sessions) => {
-                let tls = sessions.stand_in().inspect_err(|error| {
+                let tls = sessions.load_server_tls().inspect_err(|error| {
                     tracing::warn!(%error, "failed to load mysqld's certificate; TLS clients \
                          cannot open read-only sessions on the primary");
                 })?;
-                *client = BoxIo::new(timeout(STEP_MAX, tls.accept(take(client))).await??);
-                if let Ok(Ok(io)) = timeout(STEP_MAX, tls.connect(take(server))).await {
+                *client = BoxIo::new(
+                    timeout(LOGIN_STEP_TIMEOUT, tls.accept(take_stream(client))).await??,
+                );
+                if let Ok(Ok(io)) =
+                    timeout(LOGIN_STEP_TIMEOUT, tls.connect(take_stream(server))).await
+                {
                     *server = BoxIo::new(io);
                 }
             }
@@ -153,41 +161,41 @@ impl Certificate<'_> {
 
 /// Relays and inspects the handshake between a client and mysqld. Used by both the proxy and the
 /// gate.
-pub(crate) struct Between<'b> {
+pub(crate) struct LoginRelay<'b> {
     /// The certificate for terminating the client's TLS. If `None`, mysqld terminates it.
-    pub(crate) tls: Option<Certificate<'b>>,
+    pub(crate) tls: Option<TlsCertificateSource<'b>>,
     /// The networks of load balancers. `None` at the gate, where a proxy has already handled the
     /// client's address.
-    pub(crate) balancers: Option<&'b [Network]>,
+    pub(crate) balancers: Option<&'b [IpNetwork]>,
 }
 
-impl Between<'_> {
+impl LoginRelay<'_> {
     /// Forwards the server's greeting and reads the client's handshake response. Returns an exit
     /// reason if the session closes first.
     ///
     /// `proxy_session_id` is set for sessions that can migrate. The client sees it instead of the
-    /// server's connection ID, and [`ASKED_BY_PORT`] is added to its TLS request. The server only
+    /// server's connection ID, and [`MIGRATION_CAPABILITIES`] is added to its TLS request. The server only
     /// enables those capabilities if the handshake response requests them too.
-    pub(crate) async fn greet(
+    pub(crate) async fn exchange_greeting(
         &self,
         client: &mut BoxIo,
         server: &mut BoxIo,
-        watch: &mut impl Watch,
+        hooks: &mut impl PumpHooks,
         greeting: Vec<u8>,
-        own_id: Option<u32>,
-    ) -> Result<std::result::Result<Greeted, End>> {
-        let mut shown = greeting.clone();
+        proxy_session_id: Option<u32>,
+    ) -> Result<std::result::Result<ClientHandshake, PumpExit>> {
+        let mut client_greeting = greeting.clone();
         if self.tls.is_some() {
-            offer_no_compression(&mut shown);
+            clear_compression_flags(&mut client_greeting);
         }
-        if let Some(id) = own_id {
-            set_session_id(&mut shown, id);
+        if let Some(id) = proxy_session_id {
+            set_session_id(&mut client_greeting, id);
         }
-        write(client, &shown).await?;
-        watch.passed_to_client(&shown);
-        let address = self.address_of(client).await?;
-        let Some(mut login) = timeout(STEP_MAX, read_login(client)).await?? else {
-            return Ok(Err(End::ClientClosed));
+        write(client, &client_greeting).await?;
+        hooks.on_sent_to_client(&client_greeting);
+        let address = self.client_address(client).await?;
+        let Some(mut login) = timeout(LOGIN_STEP_TIMEOUT, read_login_frame(client)).await?? else {
+            return Ok(Err(PumpExit::ClientClosed));
         };
         let mut has_tls = false;
         if let Some(tls) = self.tls
@@ -195,60 +203,66 @@ impl Between<'_> {
         {
             // This packet is only the TLS request. The full handshake response follows inside TLS,
             // but mysqld uses the capabilities given here.
-            let asked = capabilities(&login)? | own_id.map_or(0, |_| ASKED_BY_PORT);
-            login[HEADER_BYTES..][..4].copy_from_slice(&asked.to_le_bytes());
-            if !poll_fn(|cx| watch.poll_pass(cx)).await {
-                return Ok(Err(End::Barred));
+            let requested =
+                capabilities(&login)? | proxy_session_id.map_or(0, |_| MIGRATION_CAPABILITIES);
+            login[HEADER_BYTES..][..4].copy_from_slice(&requested.to_le_bytes());
+            if !poll_fn(|cx| hooks.poll_may_forward(cx)).await {
+                return Ok(Err(PumpExit::Denied));
             }
             // If the write fails, the server is lost, which the next step detects.
             let _ = write(server, &login).await;
-            tls.take_over(client, server).await?;
-            let Some(answer) = timeout(STEP_MAX, read_login(client)).await?? else {
-                return Ok(Err(End::ClientClosed));
+            tls.terminate_tls(client, server).await?;
+            let Some(response) = timeout(LOGIN_STEP_TIMEOUT, read_login_frame(client)).await??
+            else {
+                return Ok(Err(PumpExit::ClientClosed));
             };
-            login = answer;
+            login = response;
             has_tls = true;
         }
-        watch.logs_in(&login);
+        hooks.on_client_login(&login);
         if let Some(address) = address {
             login = with_attribute(login, CLIENT_IP, &address.to_string());
         }
-        Ok(Ok(Greeted {
+        Ok(Ok(ClientHandshake {
             greeting,
             login,
             has_tls,
-            asked: 0,
+            client_capabilities: 0,
         }))
     }
 
     /// Returns the client's IP address. For a connection from a load balancer, reads it from the
     /// PROXY header.
-    async fn address_of(&self, client: &mut BoxIo) -> Result<Option<IpAddr>> {
+    async fn client_address(&self, client: &mut BoxIo) -> Result<Option<IpAddr>> {
         let (peer, Some(balancers)) = (client.peer(), self.balancers) else {
             return Ok(None);
         };
         if !is_within(balancers, peer) {
             return Ok(peer);
         }
-        let header = timeout(STEP_MAX, proxy_header::read(client)).await?;
+        let header = timeout(LOGIN_STEP_TIMEOUT, proxy_header::read(client)).await?;
         header.inspect_err(|error| {
-            tracing::warn!(%error, balancer = ?peer, "failed to read PROXY header from load balancer");
+            tracing::warn!(
+                %error,
+                balancer = ?peer,
+                "failed to read PROXY header from load balancer"
+            );
         })
     }
 }
 
 /// Reads the server's greeting packet. Returns `None` if the connection fails or times out first.
-pub(crate) async fn greeting_of(server: &mut BoxIo) -> Option<Vec<u8>> {
-    let greeting = timeout(STEP_MAX, read_frame(server)).await;
+pub(crate) async fn read_greeting(server: &mut BoxIo) -> Option<Vec<u8>> {
+    let greeting = timeout(LOGIN_STEP_TIMEOUT, read_frame(server)).await;
     greeting.ok()?.ok()?
 }
 
-fn is_within(networks: &[Network], peer: Option<IpAddr>) -> bool {
+fn is_within(networks: &[IpNetwork], peer: Option<IpAddr>) -> bool {
     peer.is_some_and(|peer| networks.iter().any(|network| network.contains(peer)))
 }
 
 /// Moves a stream out of its place, leaving an empty stream behind.
-fn take(io: &mut BoxIo) -> BoxIo {
+fn take_stream(io: &mut BoxIo) -> BoxIo {
     std::mem::replace(io, BoxIo::new(empty()))
 }
 

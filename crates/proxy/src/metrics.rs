@@ -21,7 +21,7 @@ const REFUSALS: &str = "quorate_proxy_refusals";
 const CLOSES: &str = "quorate_proxy_closes";
 
 /// The counter of sessions that migrated to another server, labelled by `port`.
-const MOVES: &str = "quorate_proxy_moves";
+const MIGRATIONS: &str = "quorate_proxy_moves";
 /// The counter of statements on the split port that were eligible to run on a replica. Its `server`
 /// label is `replica`, or `primary` if no replica was healthy, recent enough and able to run the
 /// statement.
@@ -30,42 +30,50 @@ const READS: &str = "quorate_proxy_reads";
 /// The `port` label of the read/write split port.
 pub(crate) const SPLIT_PORT: &str = "read_write_split";
 
-type ByPort = [(&'static str, &'static str); 1];
-type ByReason = [(&'static str, &'static str); 2];
+type SingleLabel = [(&'static str, &'static str); 1];
+type PortAndReasonLabels = [(&'static str, &'static str); 2];
 
 /// The Prometheus metrics of a node's application ports and gate.
 #[derive(Clone, Debug, Default)]
-pub struct Metrics {
-    sessions: Family<ByPort, Gauge>,
-    to_server: Family<ByPort, Counter>,
-    to_client: Family<ByPort, Counter>,
-    refusals: Family<ByReason, Counter>,
-    closes: Family<ByReason, Counter>,
-    moves: Family<ByPort, Counter>,
-    reads: Family<ByPort, Counter>,
+pub struct ProxyMetrics {
+    sessions: Family<SingleLabel, Gauge>,
+    to_server: Family<SingleLabel, Counter>,
+    to_client: Family<SingleLabel, Counter>,
+    refusals: Family<PortAndReasonLabels, Counter>,
+    closes: Family<PortAndReasonLabels, Counter>,
+    migrations: Family<SingleLabel, Counter>,
+    reads: Family<SingleLabel, Counter>,
 }
 
-impl Metrics {
+impl ProxyMetrics {
     #[must_use]
     pub fn new(registry: &mut Registry) -> Self {
         let metrics = Self::default();
-        registry.register(SESSIONS, "Number of open client sessions", metrics.sessions.clone());
+        registry.register(
+            SESSIONS,
+            "Number of open client sessions",
+            metrics.sessions.clone(),
+        );
         let help = "Bytes forwarded from clients to MySQL servers";
         registry.register(BYTES_TO_SERVER, help, metrics.to_server.clone());
         let help = "Bytes forwarded from MySQL servers to clients";
         registry.register(BYTES_TO_CLIENT, help, metrics.to_client.clone());
         let help = "Connections rejected by the proxy or the gate, by reason";
         registry.register(REFUSALS, help, metrics.refusals.clone());
-        registry.register(CLOSES, "Client sessions closed, by reason", metrics.closes.clone());
+        registry.register(
+            CLOSES,
+            "Client sessions closed, by reason",
+            metrics.closes.clone(),
+        );
         let help = "Client sessions migrated to another MySQL server";
-        registry.register(MOVES, help, metrics.moves.clone());
+        registry.register(MIGRATIONS, help, metrics.migrations.clone());
         let help = "Statements on the read/write split port that were eligible for a replica, by \
              the server that ran them";
         registry.register(READS, help, metrics.reads.clone());
         metrics
     }
 
-    pub(crate) fn read_by(&self, server: &'static str) {
+    pub(crate) fn record_read(&self, server: &'static str) {
         self.reads.get_or_create(&[("server", server)]).inc();
     }
 
@@ -73,8 +81,8 @@ impl Metrics {
         let by_port = [("port", name)];
         // Export this counter from the start: monitoring cannot detect the first increase of a
         // series that did not exist.
-        let lost = [("port", name), ("reason", "fenced")];
-        drop(self.closes.get_or_create(&lost));
+        let fenced = [("port", name), ("reason", "fenced")];
+        drop(self.closes.get_or_create(&fenced));
         PortMetrics {
             name,
             sessions: self.sessions.get_or_create_owned(&by_port),
@@ -92,14 +100,14 @@ pub(crate) struct PortMetrics {
     sessions: Gauge,
     pub(crate) to_server: Counter,
     pub(crate) to_client: Counter,
-    all: Metrics,
+    all: ProxyMetrics,
 }
 
 impl PortMetrics {
     /// Counts a session as open until the returned guard is dropped.
-    pub(crate) fn open(&self) -> OpenSession {
+    pub(crate) fn track_session(&self) -> OpenSessionGuard {
         self.sessions.inc();
-        OpenSession(self.sessions.clone())
+        OpenSessionGuard(self.sessions.clone())
     }
 
     #[cfg(test)]
@@ -107,18 +115,21 @@ impl PortMetrics {
         u64::try_from(self.sessions.get()).unwrap_or(0)
     }
 
-    pub(crate) fn refused(&self, reason: &'static str) {
+    pub(crate) fn record_refusal(&self, reason: &'static str) {
         let labels = [("port", self.name), ("reason", reason)];
         self.all.refusals.get_or_create(&labels).inc();
     }
 
-    pub(crate) fn closed(&self, reason: &'static str) {
+    pub(crate) fn record_close(&self, reason: &'static str) {
         let labels = [("port", self.name), ("reason", reason)];
         self.all.closes.get_or_create(&labels).inc();
     }
 
-    pub(crate) fn moved(&self) {
-        self.all.moves.get_or_create(&[("port", self.name)]).inc();
+    pub(crate) fn record_migration(&self) {
+        self.all
+            .migrations
+            .get_or_create(&[("port", self.name)])
+            .inc();
     }
 
     #[cfg(test)]
@@ -129,9 +140,9 @@ impl PortMetrics {
 }
 
 /// A guard that decrements the gauge of open sessions when dropped.
-pub(crate) struct OpenSession(Gauge);
+pub(crate) struct OpenSessionGuard(Gauge);
 
-impl Drop for OpenSession {
+impl Drop for OpenSessionGuard {
     fn drop(&mut self) {
         self.0.dec();
     }

@@ -3,5 +3,5 @@
 //! `serve` accepts clients on the read-write, read-only and split ports, and connects each one to a
 //! backend. `auth_warmup` prepares the replicas' authentication caches for those clients.
 
+pub(crate) mod auth_warmup;
 pub(crate) mod serve;
-pub(crate) mod warm;

@@ -17,47 +17,47 @@ use crate::packets::frames::read_frame;
 const BUFFER_BYTES: usize = 16 * 1024;
 
 /// Callbacks that observe the bytes of a session and decide whether the pump may forward them.
-pub(crate) trait Watch {
+pub(crate) trait PumpHooks {
     /// Decides whether bytes received from the client may be forwarded. Called immediately before
     /// each write to the server. `false` ends the session and discards the bytes; `Pending` delays
     /// them.
-    fn poll_pass(&mut self, _cx: &mut Context<'_>) -> Poll<bool> {
+    fn poll_may_forward(&mut self, _cx: &mut Context<'_>) -> Poll<bool> {
         Poll::Ready(true)
     }
     /// Returns whether the caller of the pump wants to handle these client bytes itself. If so, the
     /// pump stops and leaves them in the buffer. Called before [`Self::poll_may_forward`].
-    fn takes_over(&mut self, _bytes: &[u8]) -> bool {
+    fn should_intercept(&mut self, _bytes: &[u8]) -> bool {
         false
     }
     /// Returns how many of these client bytes may be forwarded now. The rest wait until the server
     /// has sent more.
-    fn may_pass(&self, bytes: &[u8]) -> usize {
+    fn forwardable_len(&self, bytes: &[u8]) -> usize {
         bytes.len()
     }
     /// Receives the client's login packet, if that is readable.
-    fn logs_in(&mut self, _login: &[u8]) {}
+    fn on_client_login(&mut self, _login: &[u8]) {}
     /// Called after `bytes` were written to the server.
-    fn passed_to_server(&mut self, _bytes: &[u8]) {}
+    fn on_sent_to_server(&mut self, _bytes: &[u8]) {}
     /// Decides whether bytes received from the server may be forwarded. Called immediately before
     /// each write to the client. `false` ends the session and discards the bytes.
-    fn may_answer(&mut self) -> bool {
+    fn may_respond(&mut self) -> bool {
         true
     }
     /// Called immediately before each write to the client.
-    fn passes_to_client(&mut self) {}
+    fn before_send_to_client(&mut self) {}
     /// Called after `bytes` were written to the client.
-    fn passed_to_client(&mut self, _bytes: &[u8]) {}
+    fn on_sent_to_client(&mut self, _bytes: &[u8]) {}
 }
 
 /// The reason why the pump stopped.
 #[derive(Debug)]
-pub(crate) enum End {
+pub(crate) enum PumpExit {
     ClientClosed,
     ServerClosed,
     /// [`PumpHooks::poll_may_forward`] or [`PumpHooks::may_respond`] returned `false`.
-    Barred,
+    Denied,
     /// [`PumpHooks::should_intercept`] returned `true`.
-    TakenOver,
+    Intercepted,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -67,14 +67,14 @@ enum Direction {
 }
 
 /// Bytes that were read from one side of a session and not yet written to the other.
-pub(crate) struct Buffer {
+pub(crate) struct PumpBuffer {
     bytes: Box<[u8]>,
     start: usize,
     end: usize,
     unflushed: bool,
 }
 
-impl Buffer {
+impl PumpBuffer {
     pub(crate) fn new() -> Self {
         Self {
             bytes: vec![0; BUFFER_BYTES].into(),
@@ -108,13 +108,13 @@ impl Buffer {
 
     /// Reads the next MySQL packet, starting with any buffered bytes. Returns `None` at the end of
     /// the stream.
-    pub(crate) async fn packet(
+    pub(crate) async fn read_packet(
         &mut self,
         from: &mut (impl AsyncRead + Unpin),
     ) -> std::io::Result<Option<Vec<u8>>> {
-        let mut known = &self.bytes[self.start..self.end];
-        let packet = read_frame(&mut AsyncReadExt::chain(&mut known, from)).await;
-        self.start = self.end - known.len();
+        let mut buffered = &self.bytes[self.start..self.end];
+        let packet = read_frame(&mut AsyncReadExt::chain(&mut buffered, from)).await;
+        self.start = self.end - buffered.len();
         packet
     }
 }
@@ -125,40 +125,51 @@ impl Buffer {
 /// A client that has shut down its sending side may still be waiting for a response, so the pump
 /// passes the shutdown on and runs until the server closes. Dropping the future stops the pump
 /// immediately, and nothing more is written.
-pub(crate) async fn pump(client: &mut BoxIo, server: &mut BoxIo, watch: &mut impl Watch) -> End {
-    let (mut up, mut down) = (Buffer::new(), Buffer::new());
-    pump_from(&mut up, &mut down, client, server, watch).await
+pub(crate) async fn pump(
+    client: &mut BoxIo,
+    server: &mut BoxIo,
+    hooks: &mut impl PumpHooks,
+) -> PumpExit {
+    let (mut client_buf, mut server_buf) = (PumpBuffer::new(), PumpBuffer::new());
+    pump_buffered(&mut client_buf, &mut server_buf, client, server, hooks).await
 }
 
 /// Works like [`pump`], but with the caller's buffers, which may already hold bytes from the client
 /// and the server. Unwritten bytes stay in the buffers, even if the future is dropped.
-pub(crate) async fn pump_from(
-    up: &mut Buffer,
-    down: &mut Buffer,
+pub(crate) async fn pump_buffered(
+    client_buf: &mut PumpBuffer,
+    server_buf: &mut PumpBuffer,
     client: &mut BoxIo,
     server: &mut BoxIo,
-    watch: &mut impl Watch,
-) -> End {
-    let (mut client_is_done, mut server_knows) = (false, false);
+    hooks: &mut impl PumpHooks,
+) -> PumpExit {
+    let (mut client_is_done, mut shutdown_sent) = (false, false);
     poll_fn(|cx| {
         // Poll the server first, so that its final packets are delivered even if forwarding the
         // client's bytes fails.
-        match poll_one(cx, Direction::ToClient, server, client, down, watch) {
-            Poll::Ready(None) if client_is_done => return Poll::Ready(End::ClientClosed),
-            Poll::Ready(end) => return Poll::Ready(end.unwrap_or(End::ServerClosed)),
+        match poll_direction(cx, Direction::ToClient, server, client, server_buf, hooks) {
+            Poll::Ready(None) if client_is_done => return Poll::Ready(PumpExit::ClientClosed),
+            Poll::Ready(end) => return Poll::Ready(end.unwrap_or(PumpExit::ServerClosed)),
             Poll::Pending => {}
         }
         if !client_is_done {
-            match ready!(poll_one(cx, Direction::ToServer, client, server, up, watch)) {
+            match ready!(poll_direction(
+                cx,
+                Direction::ToServer,
+                client,
+                server,
+                client_buf,
+                hooks
+            )) {
                 Some(end) => return Poll::Ready(end),
                 None => client_is_done = true,
             }
         }
-        if !server_knows {
+        if !shutdown_sent {
             if ready!(Pin::new(&mut *server).poll_shutdown(cx)).is_err() {
-                return Poll::Ready(End::ClientClosed);
+                return Poll::Ready(PumpExit::ClientClosed);
             }
-            server_knows = true;
+            shutdown_sent = true;
         }
         Poll::Pending
     })
@@ -167,44 +178,44 @@ pub(crate) async fn pump_from(
 
 /// Forwards bytes in one direction. Returns `Ready(None)` once the source has reached the end of
 /// its stream and all its bytes were forwarded.
-fn poll_one(
+fn poll_direction(
     cx: &mut Context<'_>,
     direction: Direction,
     from: &mut BoxIo,
     to: &mut BoxIo,
-    buffer: &mut Buffer,
-    watch: &mut impl Watch,
-) -> Poll<Option<End>> {
-    let (from_ended, to_ended) = match direction {
-        Direction::ToServer => (End::ClientClosed, End::ServerClosed),
-        Direction::ToClient => (End::ServerClosed, End::ClientClosed),
+    buffer: &mut PumpBuffer,
+    hooks: &mut impl PumpHooks,
+) -> Poll<Option<PumpExit>> {
+    let (source_closed, sink_closed) = match direction {
+        Direction::ToServer => (PumpExit::ClientClosed, PumpExit::ServerClosed),
+        Direction::ToClient => (PumpExit::ServerClosed, PumpExit::ClientClosed),
     };
     loop {
         while buffer.start < buffer.end {
             let mut rest = &buffer.bytes[buffer.start..buffer.end];
             if direction == Direction::ToServer {
-                if watch.takes_over(rest) {
-                    return Poll::Ready(Some(End::TakenOver));
+                if hooks.should_intercept(rest) {
+                    return Poll::Ready(Some(PumpExit::Intercepted));
                 }
-                rest = &rest[..watch.may_pass(rest)];
+                rest = &rest[..hooks.forwardable_len(rest)];
                 if rest.is_empty() {
                     break;
                 }
-                if !ready!(watch.poll_pass(cx)) {
-                    return Poll::Ready(Some(End::Barred));
+                if !ready!(hooks.poll_may_forward(cx)) {
+                    return Poll::Ready(Some(PumpExit::Denied));
                 }
             } else {
-                if !watch.may_answer() {
-                    return Poll::Ready(Some(End::Barred));
+                if !hooks.may_respond() {
+                    return Poll::Ready(Some(PumpExit::Denied));
                 }
-                watch.passes_to_client();
+                hooks.before_send_to_client();
             }
             let Ok(count @ 1..) = ready!(Pin::new(&mut *to).poll_write(cx, rest)) else {
-                return Poll::Ready(Some(to_ended));
+                return Poll::Ready(Some(sink_closed));
             };
             match direction {
-                Direction::ToServer => watch.passed_to_server(&rest[..count]),
-                Direction::ToClient => watch.passed_to_client(&rest[..count]),
+                Direction::ToServer => hooks.on_sent_to_server(&rest[..count]),
+                Direction::ToClient => hooks.on_sent_to_client(&rest[..count]),
             }
             buffer.start += count;
             buffer.unflushed = true;
@@ -224,7 +235,7 @@ fn poll_one(
         if buffer.unflushed {
             match Pin::new(&mut *to).poll_flush(cx) {
                 Poll::Ready(Ok(())) => buffer.unflushed = false,
-                Poll::Ready(Err(_)) => return Poll::Ready(Some(to_ended)),
+                Poll::Ready(Err(_)) => return Poll::Ready(Some(sink_closed)),
                 // Report the end of the stream only after the flush. The next read will return it
                 // again.
                 Poll::Pending => return Poll::Pending,
@@ -233,7 +244,7 @@ fn poll_one(
         return match result {
             Poll::Pending => Poll::Pending,
             Poll::Ready(Ok(())) => Poll::Ready(None),
-            Poll::Ready(Err(_)) => Poll::Ready(Some(from_ended)),
+            Poll::Ready(Err(_)) => Poll::Ready(Some(source_closed)),
         };
     }
 }

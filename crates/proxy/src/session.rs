@@ -5,5 +5,5 @@
 //! statements. `migration` runs the session, and recreates that state on the next server when the
 //! current one is lost.
 
-pub(crate) mod carry;
+pub(crate) mod migration;
 pub(crate) mod state;

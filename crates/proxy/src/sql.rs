@@ -6,16 +6,16 @@
 //! harmless.
 
 pub(crate) mod alter;
-pub(crate) mod held;
+pub(crate) mod analysis;
+pub(crate) mod autocommit;
 pub(crate) mod kill;
 pub(crate) mod names;
-pub(crate) mod own_commit;
-pub(crate) mod phrases;
 pub(crate) mod pin_reason;
-pub(crate) mod programs;
-pub(crate) mod reading;
+pub(crate) mod read_only_check;
+pub(crate) mod resources;
 pub(crate) mod session_setting;
 pub(crate) mod split;
-pub(crate) mod statement;
+pub(crate) mod stored_programs;
+pub(crate) mod syntax;
 
-pub(crate) use quorate_binlog::{Token, Tokens};
+pub(crate) use quorate_binlog::{SqlToken, SqlTokenizer};

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, FutureExt, ready};
 use quorate_mysql_wire::HandshakeResponse;
-use quorate_net::{BoxIo, Endpoint, Listener, Net, PortTls, StandIn};
+use quorate_net::{BoxIo, Endpoint, Listener, Net, PortTls, TlsInterceptor};
 use quorate_types::{
     ClusterId, ClusterView, Epoch, Gtid, LeaderId, LogId, LogIndex, NodeId, NodeView, Role, Secret,
     Term,
@@ -19,15 +19,16 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
-use crate::accept::serve_each;
-use crate::login::authenticate::Account;
-use crate::login::passwords::Proof;
-use crate::metrics::Metrics;
+use crate::accept::accept_loop;
+use crate::login::authenticate::ClientAccount;
+use crate::login::passwords::PasswordProof;
+use crate::metrics::ProxyMetrics;
 use crate::packets::frames::HEADER_BYTES;
 pub(crate) use crate::packets::frames::packet;
 use crate::{
-    Accounts, Gate, GateHandle, GateParts, NoLogin, Outcomes, Proxy, ProxyHandle, ProxyParts,
-    ProxySettings, Reception, RoleWatch, ServerSessions, Writing,
+    AccountVerifier, CommitOutcomes, FrontendConfig, Gate, GateDependencies, GateHandle,
+    LoginCheckError, MysqldSessionControl, Proxy, ProxyDependencies, ProxyHandle, ProxySettings,
+    RoleWatch, WritingRoutineKind,
 };
 
 pub(crate) const CLUSTER: ClusterId = ClusterId(0xc1);
@@ -52,7 +53,7 @@ pub(crate) fn greeting() -> Vec<u8> {
 }
 
 /// Returns the capabilities offered by a packet from [`greeting`], after the proxy has modified it.
-pub(crate) fn offered(greeting: &[u8]) -> u32 {
+pub(crate) fn offered_capabilities(greeting: &[u8]) -> u32 {
     let offered = &greeting[HEADER_BYTES + 7 + 4 + 8 + 1..];
     u32::from_le_bytes([offered[0], offered[1], offered[5], offered[6]])
 }
@@ -68,7 +69,7 @@ pub(crate) fn login_packet(sequence: u8, capabilities: u32, rest: &[u8]) -> Vec<
 
 /// Returns an account for the user `web` and the database `shop`, whose challenge response has
 /// `proof_bytes` bytes.
-pub(crate) fn account(capabilities: u32, proof_bytes: usize) -> Account {
+pub(crate) fn account(capabilities: u32, proof_bytes: usize) -> ClientAccount {
     let login = HandshakeResponse {
         capabilities,
         collation: 45,
@@ -78,33 +79,33 @@ pub(crate) fn account(capabilities: u32, proof_bytes: usize) -> Account {
         plugin: String::new(),
         attributes: Vec::new(),
     };
-    Account {
+    ClientAccount {
         login,
-        proof: Proof {
+        proof: PasswordProof {
             scramble: [0; 20],
             response: vec![0; proof_bytes],
         },
         has_tls: false,
-        connection: 1,
+        connection_id: 1,
     }
 }
 
 /// Generates a self-signed certificate. Returns it as the proxy's TLS configuration, and as one for
 /// a test server or for a client that trusts only this certificate.
-pub(crate) fn certificate() -> (PortTls, StandIn) {
-    let folder = tempfile::tempdir().unwrap();
-    let own = rcgen::generate_simple_self_signed(["db.example".to_owned()]).unwrap();
-    let (cert, key) = (folder.path().join("cert"), folder.path().join("key"));
-    std::fs::write(&cert, own.cert.pem()).unwrap();
-    std::fs::write(&key, own.signing_key.serialize_pem()).unwrap();
-    let at_port = PortTls::load(&cert, &key).unwrap();
-    (at_port, StandIn::load(&cert, &key).unwrap())
+pub(crate) fn certificate() -> (PortTls, TlsInterceptor) {
+    let dir = tempfile::tempdir().unwrap();
+    let generated = rcgen::generate_simple_self_signed(["db.example".to_owned()]).unwrap();
+    let (cert, key) = (dir.path().join("cert"), dir.path().join("key"));
+    std::fs::write(&cert, generated.cert.pem()).unwrap();
+    std::fs::write(&key, generated.signing_key.serialize_pem()).unwrap();
+    let proxy_tls = PortTls::load(&cert, &key).unwrap();
+    (proxy_tls, TlsInterceptor::load(&cert, &key).unwrap())
 }
 
-type View = watch::Sender<Arc<ClusterView>>;
+type ViewSender = watch::Sender<Arc<ClusterView>>;
 
 /// Creates the view of a cluster that has no primary.
-pub(crate) fn new_view() -> View {
+pub(crate) fn new_view() -> ViewSender {
     watch::Sender::new(Arc::new(ClusterView {
         cluster: Some(CLUSTER),
         ..ClusterView::default()
@@ -135,7 +136,7 @@ impl MemoryNet {
         F: Future<Output = ()> + Send + 'static,
     {
         let listener = self.listen(at).await.unwrap();
-        tokio::spawn(serve_each(listener.incoming, "server", session));
+        tokio::spawn(accept_loop(listener.incoming, "server", session));
     }
 
     fn dial(&self, to: &Endpoint, from: Option<IpAddr>) -> Result<BoxIo> {
@@ -176,36 +177,36 @@ impl Net for MemoryNet {
 /// One node's role and lease, controlled by the test. All nodes of a test share the cluster view.
 #[derive(Clone)]
 pub(crate) struct FakeRole {
-    view: View,
+    view: ViewSender,
     opened: watch::Sender<Option<Epoch>>,
     pub(crate) serving: watch::Sender<Option<Epoch>>,
     /// When the lease expires. The first check after this time notifies all subscribers.
     pub(crate) lease_until: Arc<Mutex<Duration>>,
     pub(crate) reads: Arc<AtomicBool>,
-    pub(crate) asked: Arc<AtomicU64>,
+    pub(crate) lease_checks: Arc<AtomicU64>,
 }
 
 impl FakeRole {
-    pub(crate) fn new(view: &View) -> Self {
+    pub(crate) fn new(view: &ViewSender) -> Self {
         Self {
             view: view.clone(),
             opened: watch::Sender::new(None),
             serving: watch::Sender::new(None),
             lease_until: Arc::new(Mutex::new(Duration::MAX)),
             reads: Arc::default(),
-            asked: Arc::default(),
+            lease_checks: Arc::default(),
         }
     }
 
     /// Opens the gate for an epoch, or closes it if `None`.
-    pub(crate) fn order(&self, epoch: Option<Epoch>) {
+    pub(crate) fn set_open_epoch(&self, epoch: Option<Epoch>) {
         self.opened.send_replace(epoch);
         self.serving.send_replace(epoch);
     }
 
     /// Makes this node the primary of the epoch, and publishes that in the shared view.
     pub(crate) fn make_primary(&self, node: NodeId, epoch: Epoch) {
-        self.order(Some(epoch));
+        self.set_open_epoch(Some(epoch));
         self.view.send_modify(|view| {
             let view = Arc::make_mut(view);
             (view.primary, view.epoch) = (Some(node), Some(epoch));
@@ -213,7 +214,7 @@ impl FakeRole {
     }
 
     /// Expires the lease and notifies the subscribers.
-    pub(crate) fn end_lease(&self) {
+    pub(crate) fn expire_lease(&self) {
         *self.lease_until.lock().unwrap() = Duration::ZERO;
         // Notify only on a change: the caller is a subscriber too, and checks again whenever it is
         // notified.
@@ -226,8 +227,8 @@ impl FakeRole {
         self.serving.send_replace(*self.opened.borrow());
     }
 
-    pub(crate) fn set_reads(&self, fit: bool) {
-        self.reads.store(fit, Ordering::SeqCst);
+    pub(crate) fn set_serves_reads(&self, is_healthy: bool) {
+        self.reads.store(is_healthy, Ordering::SeqCst);
     }
 }
 
@@ -236,18 +237,18 @@ impl RoleWatch for FakeRole {
         self.view.subscribe()
     }
 
-    fn opened(&self) -> watch::Receiver<Option<Epoch>> {
+    fn opened_epoch(&self) -> watch::Receiver<Option<Epoch>> {
         self.opened.subscribe()
     }
 
-    fn serving(&self) -> watch::Receiver<Option<Epoch>> {
+    fn serving_epoch(&self) -> watch::Receiver<Option<Epoch>> {
         self.serving.subscribe()
     }
 
     fn may_serve(&self, epoch: Epoch, now: Duration) -> bool {
-        self.asked.fetch_add(1, Ordering::SeqCst);
+        self.lease_checks.fetch_add(1, Ordering::SeqCst);
         if now >= *self.lease_until.lock().unwrap() {
-            self.end_lease();
+            self.expire_lease();
         }
         *self.serving.borrow() == Some(epoch)
     }
@@ -280,7 +281,7 @@ pub(crate) struct TestNode {
 
 pub(crate) struct TestCluster {
     pub(crate) net: MemoryNet,
-    view: View,
+    view: ViewSender,
     pub(crate) nodes: Vec<TestNode>,
 }
 
@@ -307,7 +308,7 @@ impl TestCluster {
     }
 
     pub(crate) fn make_replica(&self, id: u64, lag_transactions: u64, sessions: u64) {
-        self.node(id).role.set_reads(true);
+        self.node(id).role.set_serves_reads(true);
         let node = NodeView {
             role: Role::Replica,
             healthy: true,
@@ -320,52 +321,52 @@ impl TestCluster {
         });
     }
 
-    pub(crate) async fn read_write(&self, id: u64) -> Client {
-        Client(self.net.connect(&port(NodeId(id), 0)).await.unwrap())
+    pub(crate) async fn read_write(&self, id: u64) -> TestClient {
+        TestClient(self.net.connect(&port(NodeId(id), 0)).await.unwrap())
     }
 
-    pub(crate) async fn read_only(&self, id: u64) -> Client {
-        Client(self.net.connect(&port(NodeId(id), 1)).await.unwrap())
+    pub(crate) async fn read_only(&self, id: u64) -> TestClient {
+        TestClient(self.net.connect(&port(NodeId(id), 1)).await.unwrap())
     }
 
     /// Connects to the read-only port from the address `192.0.2.<machine>`.
-    pub(crate) async fn read_only_from(&self, id: u64, machine: u8) -> Client {
+    pub(crate) async fn read_only_from(&self, id: u64, machine: u8) -> TestClient {
         let from = IpAddr::from([192, 0, 2, machine]);
-        Client(self.net.dial(&port(NodeId(id), 1), Some(from)).unwrap())
+        TestClient(self.net.dial(&port(NodeId(id), 1), Some(from)).unwrap())
     }
 }
 
 /// A fake Raft log that never knows the outcome of a commit.
-struct NoLog;
+struct NoOutcomes;
 
-impl Outcomes for NoLog {
-    fn applied(&self) -> LogIndex {
+impl CommitOutcomes for NoOutcomes {
+    fn applied_index(&self) -> LogIndex {
         LogIndex(0)
     }
 
-    fn accepted(&self, _: Epoch, _: u32, _: LogIndex) -> BoxFuture<'_, Option<Vec<Gtid>>> {
+    fn accepted_gtids(&self, _: Epoch, _: u32, _: LogIndex) -> BoxFuture<'_, Option<Vec<Gtid>>> {
         ready(None).boxed()
     }
 }
 
-/// Accepts the password [`RIGHT`] for every user and rejects all others. Checks for the user
-/// [`UNKNOWN`] are inconclusive.
+/// Accepts the password [`VALID_PASSWORD`] for every user and rejects all others. Checks for the user
+/// [`UNCHECKABLE_USER`] are inconclusive.
 struct FakeAccounts;
 
-pub(crate) const RIGHT: &str = "right";
-pub(crate) const UNKNOWN: &str = "unknown";
+pub(crate) const VALID_PASSWORD: &str = "right";
+pub(crate) const UNCHECKABLE_USER: &str = "unknown";
 
-impl Accounts for FakeAccounts {
-    fn lets_in<'a>(
+impl AccountVerifier for FakeAccounts {
+    fn verify_login<'a>(
         &'a self,
         _: NodeId,
         user: &'a str,
         password: &'a Secret,
-    ) -> BoxFuture<'a, std::result::Result<(), NoLogin>> {
+    ) -> BoxFuture<'a, std::result::Result<(), LoginCheckError>> {
         ready(match (user, password.expose()) {
-            (UNKNOWN, _) => Err(NoLogin::Unclear("no answer".to_owned())),
-            (_, RIGHT) => Ok(()),
-            _ => Err(NoLogin::Refused("another password".to_owned())),
+            (UNCHECKABLE_USER, _) => Err(LoginCheckError::Inconclusive("no answer".to_owned())),
+            (_, VALID_PASSWORD) => Ok(()),
+            _ => Err(LoginCheckError::Refused("another password".to_owned())),
         })
         .boxed()
     }
@@ -380,25 +381,25 @@ pub(crate) struct FakeSessions {
     /// for an ACK.
     pub(crate) commit_until: Mutex<Option<Instant>>,
     /// How long killing all statements takes. If `None`, it completes immediately.
-    pub(crate) stop_takes: Option<Duration>,
+    pub(crate) stop_duration: Option<Duration>,
     /// The number of open sessions. The next field records its value each time that all statements
     /// have been killed.
     pub(crate) open: AtomicU64,
     pub(crate) open_when_stopped: Mutex<Vec<u64>>,
     /// The kind of writing routines that the server has, if any.
-    pub(crate) writing: Option<Writing>,
-    pub(crate) tls: Option<StandIn>,
+    pub(crate) writing: Option<WritingRoutineKind>,
+    pub(crate) tls: Option<TlsInterceptor>,
 }
 
-impl ServerSessions for FakeSessions {
+impl MysqldSessionControl for FakeSessions {
     fn stop_statement(&self, id: u32) -> BoxFuture<'_, ()> {
         self.stopped.lock().unwrap().insert(id);
         ready(()).boxed()
     }
 
-    fn stop_statements(&self) -> BoxFuture<'_, ()> {
+    fn stop_all_statements(&self) -> BoxFuture<'_, ()> {
         async {
-            if let Some(time) = self.stop_takes {
+            if let Some(time) = self.stop_duration {
                 tokio::time::sleep(time).await;
                 let open = self.open.load(Ordering::SeqCst);
                 self.open_when_stopped.lock().unwrap().push(open);
@@ -412,11 +413,11 @@ impl ServerSessions for FakeSessions {
         ready(until.is_some_and(|until| Instant::now() < until)).boxed()
     }
 
-    fn has_routines(&self, kind: Writing) -> BoxFuture<'_, bool> {
+    fn has_writing_routines(&self, kind: WritingRoutineKind) -> BoxFuture<'_, bool> {
         ready(self.writing == Some(kind)).boxed()
     }
 
-    fn stand_in(&self) -> Result<StandIn> {
+    fn load_server_tls(&self) -> Result<TlsInterceptor> {
         self.tls.clone().ok_or(ErrorKind::Unsupported.into())
     }
 }
@@ -427,8 +428,8 @@ pub(crate) fn gate_parts(
     role: &FakeRole,
     node: NodeId,
     server: Endpoint,
-) -> GateParts {
-    GateParts {
+) -> GateDependencies {
+    GateDependencies {
         net: Arc::new(net.clone()),
         role: Arc::new(role.clone()),
         tls: None,
@@ -438,36 +439,41 @@ pub(crate) fn gate_parts(
         server,
         server_sessions: Arc::new(FakeSessions::default()),
         throttle: crate::Throttle::default(),
-        metrics: Metrics::default(),
+        metrics: ProxyMetrics::default(),
     }
 }
 
-pub(crate) fn proxy_parts(net: &impl Net, role: &FakeRole, node: NodeId) -> ProxyParts {
-    ProxyParts {
+pub(crate) fn proxy_parts(net: &impl Net, role: &FakeRole, node: NodeId) -> ProxyDependencies {
+    ProxyDependencies {
         net: Arc::new(net.clone()),
         role: Arc::new(role.clone()),
-        dialer: Arc::new(|node| Some(gate_port(node))),
+        gate_resolver: Arc::new(|node| Some(gate_port(node))),
         tls: None,
         node,
-        own_gate: None,
+        local_gate: None,
         settings: ProxySettings::default(),
-        reception: Reception::default(),
-        outcomes: Arc::new(NoLog),
+        frontend: FrontendConfig::default(),
+        outcomes: Arc::new(NoOutcomes),
         accounts: Arc::new(FakeAccounts),
         table_changes: None,
-        metrics: Metrics::default(),
+        metrics: ProxyMetrics::default(),
     }
 }
 
 /// Starts a gate, replacing any earlier gate of the same node.
-pub(crate) async fn start_gate(net: &MemoryNet, parts: GateParts) -> GateHandle {
+pub(crate) async fn start_gate(net: &MemoryNet, parts: GateDependencies) -> GateHandle {
     let listener = net.listen(&gate_port(parts.node)).await.unwrap();
     let (gate, handle) = Gate::new(parts);
     tokio::spawn(gate.run(listener));
     handle
 }
 
-async fn start_node(net: &MemoryNet, view: &View, id: NodeId, settings: ProxySettings) -> TestNode {
+async fn start_node(
+    net: &MemoryNet,
+    view: &ViewSender,
+    id: NodeId,
+    settings: ProxySettings,
+) -> TestNode {
     let role = FakeRole::new(view);
     let received = Arc::<Mutex<Vec<u8>>>::default();
     let permit = Arc::<Mutex<Option<NodeId>>>::default();
@@ -477,8 +483,8 @@ async fn start_node(net: &MemoryNet, view: &View, id: NodeId, settings: ProxySet
     let mut parts = gate_parts(net, &role, id, port(id, 5));
     parts.may_clone = Arc::new(move |node| *permitted.lock().unwrap() == Some(node));
     let gate = start_gate(net, parts).await;
-    let (proxy, handle) = Proxy::new(ProxyParts {
-        own_gate: Some(gate.clone()),
+    let (proxy, handle) = Proxy::new(ProxyDependencies {
+        local_gate: Some(gate.clone()),
         settings,
         ..proxy_parts(net, &role, id)
     });
@@ -507,11 +513,11 @@ async fn echo(mut io: BoxIo, id: NodeId, received: Arc<Mutex<Vec<u8>>>) {
 }
 
 /// A raw test client, connected to an application port or a gate.
-pub(crate) struct Client(pub(crate) BoxIo);
+pub(crate) struct TestClient(pub(crate) BoxIo);
 
-impl Client {
+impl TestClient {
     /// Reads the greeting and returns the ID of the node whose server sent it.
-    pub(crate) async fn greeted_by(&mut self) -> u64 {
+    pub(crate) async fn read_greeting_node(&mut self) -> u64 {
         let greeting = self.read(6).await;
         assert_eq!(greeting[..5], [2, 0, 0, 0, 10]);
         greeting[5].into()
@@ -534,7 +540,7 @@ impl Client {
     }
 
     /// Reads all remaining bytes until the connection closes.
-    pub(crate) async fn rest(&mut self) -> Vec<u8> {
+    pub(crate) async fn read_to_end(&mut self) -> Vec<u8> {
         let mut bytes = Vec::new();
         self.0.read_to_end(&mut bytes).await.unwrap();
         bytes

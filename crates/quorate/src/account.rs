@@ -9,8 +9,8 @@ use quorate_mysqld::NewAccount;
 use quorate_node::config::Config;
 use quorate_types::Secret;
 
-use crate::cluster::root::{DONE_MAX, must_be_primary, root};
-use crate::files::password::{first_line, password as password_in};
+use crate::cluster::local_mysqld::{STATEMENT_TIMEOUT, connect_as_root, ensure_primary};
+use crate::files::password::{read_password_file as password_in, read_password_line};
 
 /// Create a MySQL account and a database for an application.
 ///
@@ -45,24 +45,26 @@ pub(crate) async fn run(args: &AccountArgs) -> anyhow::Result<()> {
         !config.witness,
         "this node is a witness and has no MySQL server; run the command on another node"
     );
-    let refused = "the MySQL root account has a password; connect to the read-write port as an \
+    let denied_hint = "the MySQL root account has a password; connect to the read-write port as an \
          administrator and run CREATE USER instead";
-    let mut root = root(&config, Secret::default(), refused).await?;
-    must_be_primary(&config, &mut root).await?;
+    let mut root = connect_as_root(&config, Secret::default(), denied_hint).await?;
+    ensure_primary(&config, &mut root).await?;
     let account = NewAccount {
         name: args.name.clone(),
         password: match &args.password_file {
             Some(file) => password_in(file)?,
-            None => password()?,
+            None => read_password()?,
         },
         database: args.database.clone(),
     };
-    tokio::time::timeout(DONE_MAX, root.create_account(&account))
+    tokio::time::timeout(STATEMENT_TIMEOUT, root.create_account(&account))
         .await
         .with_context(|| {
-            let limit = DONE_MAX.as_secs();
-            format!("timed out after {limit} s waiting for a majority to commit the account; it \
-                 may still be created later")
+            let limit = STATEMENT_TIMEOUT.as_secs();
+            format!(
+                "timed out after {limit} s waiting for a majority to commit the account; it \
+                 may still be created later"
+            )
         })??;
     let port = config.listen.read_write.port();
     println!(
@@ -79,46 +81,49 @@ pub(crate) async fn run(args: &AccountArgs) -> anyhow::Result<()> {
 
 /// Reads the password from the terminal with echo disabled, or from the first line of piped input.
 /// It is never taken from the command line, which every user of the machine can read.
-fn password() -> anyhow::Result<Secret> {
-    const FROM: &str = "standard input";
+fn read_password() -> anyhow::Result<Secret> {
+    const SOURCE: &str = "standard input";
     let stdin = std::io::stdin();
     if !stdin.is_terminal() {
-        return first_line(stdin.lock(), FROM);
+        return read_password_line(stdin.lock(), SOURCE);
     }
-    let _unseen = Unseen::begin()?;
-    let ask = |what: &str| {
-        eprint!("{what}: ");
+    let _echo_guard = EchoGuard::disable_echo()?;
+    let prompt = |label: &str| {
+        eprint!("{label}: ");
         std::io::stderr().flush()?;
-        let line = first_line(stdin.lock(), FROM);
+        let line = read_password_line(stdin.lock(), SOURCE);
         eprintln!();
         let line = line?;
         // With terminal signals disabled, Ctrl-C arrives as an ordinary character.
         ensure!(!line.expose().contains('\u{3}'), "interrupted");
         Ok(line)
     };
-    let first = ask("Password")?;
-    ensure!(ask("Confirm password")? == first, "the passwords do not match");
+    let first = prompt("Password")?;
+    ensure!(
+        prompt("Confirm password")? == first,
+        "the passwords do not match"
+    );
     Ok(first)
 }
 
 /// Guard that disables terminal echo, and restores the previous terminal settings when dropped.
-struct Unseen {
-    before: String,
+struct EchoGuard {
+    saved_settings: String,
 }
 
-impl Unseen {
-    fn begin() -> anyhow::Result<Self> {
-        let before = stty(&["-g"])?;
-        let unseen = Self { before };
+impl EchoGuard {
+    fn disable_echo() -> anyhow::Result<Self> {
+        let saved_settings = stty(&["-g"])?;
+        let guard = Self { saved_settings };
         // Also disable signal keys, so that Ctrl-C cannot kill the process before echo is restored.
         stty(&["-echo", "-isig"])?;
-        Ok(unseen)
+        Ok(guard)
     }
 }
 
-impl Drop for Unseen {
+impl Drop for EchoGuard {
     fn drop(&mut self) {
-        if let Err(error) = stty(&[self.before.trim()]) {
+        if let Err(error) = stty(&[self.saved_settings.trim()]) {
             eprintln!("quorate: failed to restore terminal echo: {error:#}. Run `stty sane`");
         }
     }
@@ -127,8 +132,13 @@ impl Drop for Unseen {
 fn stty(arguments: &[&str]) -> anyhow::Result<String> {
     let mut command = Command::new("stty");
     let output = command.args(arguments).stdin(Stdio::inherit()).output();
-    let output = output.context("failed to run stty for the password prompt (pipe the password to \
-         standard input instead)")?;
-    ensure!(output.status.success(), "stty failed; pipe the password to standard input instead");
+    let output = output.context(
+        "failed to run stty for the password prompt (pipe the password to \
+         standard input instead)",
+    )?;
+    ensure!(
+        output.status.success(),
+        "stty failed; pipe the password to standard input instead"
+    );
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }

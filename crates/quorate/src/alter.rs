@@ -4,24 +4,24 @@
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
-use quorate_node::http::{StatusJson, TableChangeJson};
+use quorate_node::http::{SchemaChangeJson, StatusJson};
 use quorate_wire::v1::AlterTableRequest;
 use quorate_wire::v1::alter_table_request::Order;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::cluster::address::Address;
+use crate::cluster::address::NodeAddressArgs;
 use crate::cluster::admin;
+use crate::cluster::schema_change::format_schema_change;
 use crate::cluster::status::fetch;
-use crate::cluster::table_change::line;
-use crate::say::progress::Progress;
+use crate::output::progress::ProgressReporter;
 
 /// Timeout for the `AlterTable` request. It is long because the node alters a small table before it
 /// responds.
-const ANSWER_WAIT: Duration = Duration::from_secs(130);
-const LOOK: Duration = Duration::from_millis(500);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(130);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long to keep polling while the status does not show the change, because the queried node or
 /// the primary is unavailable.
-const AWAY_MAX: Duration = Duration::from_secs(60);
+const STATUS_OUTAGE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Run an online schema change on a large table.
 ///
@@ -43,15 +43,15 @@ pub(crate) struct AlterArgs {
     )]
     pub(crate) change: Option<String>,
     #[command(flatten)]
-    pub(crate) order: OrderArgs,
+    pub(crate) order: AlterControlArgs,
     #[command(flatten)]
-    pub(crate) at: Address,
+    pub(crate) at: NodeAddressArgs,
 }
 
 /// Flags that control the running online schema change.
 #[derive(Debug, clap::Args)]
 #[group(id = "order", multiple = false, conflicts_with = "table")]
-pub(crate) struct OrderArgs {
+pub(crate) struct AlterControlArgs {
     /// Pause copying rows until `--resume`. The change stays paused after a failover.
     #[arg(long)]
     pub(crate) pause: bool,
@@ -63,8 +63,8 @@ pub(crate) struct OrderArgs {
     pub(crate) stop: bool,
 }
 
-impl OrderArgs {
-    fn order(&self) -> Order {
+impl AlterControlArgs {
+    fn requested_action(&self) -> Order {
         match self {
             Self { pause: true, .. } => Order::Pause,
             Self { resume: true, .. } => Order::Resume,
@@ -75,7 +75,7 @@ impl OrderArgs {
 }
 
 pub(crate) async fn run(args: &AlterArgs) -> anyhow::Result<()> {
-    let at = &args.at;
+    let address = &args.at;
     let (schema, table) = match &args.table {
         Some(name) => name
             .split_once('.')
@@ -83,61 +83,66 @@ pub(crate) async fn run(args: &AlterArgs) -> anyhow::Result<()> {
         None => ("", ""),
     };
     let request = AlterTableRequest {
-        order: args.order.order().into(),
+        order: args.order.requested_action().into(),
         schema: schema.to_owned(),
         table: table.to_owned(),
         change: args.change.clone().unwrap_or_default(),
-        by: Some(admin::ordered_by()),
+        by: Some(admin::requester()),
     };
-    let ask = admin::ask(at, async |client| client.alter_table(request).await);
-    let reply = timeout(ANSWER_WAIT, ask)
-        .await
-        .context("timed out waiting for the node to respond: run `quorate status` to check the \
-             state of the schema change")??;
+    let response = admin::call(address, async |client| client.alter_table(request).await);
+    let reply = timeout(RESPONSE_TIMEOUT, response).await.context(
+        "timed out waiting for the node to respond: run `quorate status` to check the \
+             state of the schema change",
+    )??;
     if !reply.accepted {
         bail!("request rejected: {}", reply.text);
     }
     println!("{}.", reply.text);
     match reply.id {
-        Some(id) => follow(at, id).await,
+        Some(id) => wait_for_completion(address, id).await,
         None => Ok(()),
     }
 }
 
 /// Polls the cluster status and prints progress until the schema change `id` completes or fails.
-async fn follow(at: &Address, id: u64) -> anyhow::Result<()> {
-    let mut progress = Progress::new();
-    let mut seen = Instant::now();
+async fn wait_for_completion(address: &NodeAddressArgs, id: u64) -> anyhow::Result<()> {
+    let mut progress = ProgressReporter::new();
+    let mut last_seen = Instant::now();
     loop {
-        sleep(LOOK).await;
-        let found = fetch(at).await.map(|status| find(&status, id));
-        let why = match found {
+        sleep(POLL_INTERVAL).await;
+        let found = fetch(address).await.map(|status| find_change(&status, id));
+        let reason = match found {
             Ok(Some(change)) => {
-                seen = Instant::now();
+                last_seen = Instant::now();
                 match &change.ended {
                     None => {
-                        progress.say(|| line(&change));
+                        progress.report(|| format_schema_change(&change));
                         continue;
                     }
-                    Some(why) if why.is_empty() => {
+                    Some(reason) if reason.is_empty() => {
                         println!("Schema change of {} completed.", change.table);
                         return Ok(());
                     }
-                    Some(why) => bail!("schema change of {} did not complete, and the table is \
-                         unchanged: {why}", change.table),
+                    Some(reason) => bail!(
+                        "schema change of {} did not complete, and the table is \
+                         unchanged: {reason}",
+                        change.table
+                    ),
                 }
             }
             Ok(None) => anyhow!("no primary reports this schema change"),
             Err(error) => error,
         };
-        if seen.elapsed() > AWAY_MAX {
-            return Err(why.context("failed to get the progress of the schema change, which may \
-                 still be running (check `quorate status`)"));
+        if last_seen.elapsed() > STATUS_OUTAGE_TIMEOUT {
+            return Err(reason.context(
+                "failed to get the progress of the schema change, which may \
+                 still be running (check `quorate status`)",
+            ));
         }
     }
 }
 
-fn find(status: &StatusJson, id: u64) -> Option<TableChangeJson> {
+fn find_change(status: &StatusJson, id: u64) -> Option<SchemaChangeJson> {
     let mut changes = status
         .nodes
         .iter()

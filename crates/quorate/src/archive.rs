@@ -11,14 +11,14 @@ use std::time::Duration;
 use anyhow::ensure;
 use quorate_types::ClusterId;
 
-use self::follow::{Followed, follow, skip_to_backup};
-use self::writer::Writer;
-use crate::cluster::nodes::Nodes;
-use crate::say::interrupt::interrupted;
-use crate::store::archive_folder;
+use self::follow::{StreamOutcome, skip_to_backup, stream_from_node};
+use self::writer::ArchiveWriter;
+use crate::cluster::nodes::NodeListArgs;
+use crate::output::interrupt::wait_for_interrupt;
+use crate::store::archive_dir;
 
 /// Delay before trying the next node after a failure.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Continuously archive the cluster's binlog for point-in-time recovery.
 ///
@@ -30,7 +30,7 @@ const RETRY: Duration = Duration::from_secs(1);
 #[derive(Debug, clap::Args)]
 pub(crate) struct ArchiveArgs {
     #[command(flatten)]
-    pub(crate) nodes: Nodes,
+    pub(crate) nodes: NodeListArgs,
     /// Root directory for the backups and archives of all clusters, as for `quorate backup`.
     #[arg(long, value_name = "DIR", requires = "addr")]
     pub(crate) out: PathBuf,
@@ -40,68 +40,73 @@ pub(crate) async fn run(args: &ArchiveArgs) -> anyhow::Result<()> {
     tokio::select! {
         biased;
         // The archive is crash-safe, so no cleanup is needed on a signal.
-        stopped = interrupted() => stopped,
-        ended = keep_all(args) => ended,
+        stopped = wait_for_interrupt() => stopped,
+        ended = archive_forever(args) => ended,
     }
 }
 
-async fn keep_all(args: &ArchiveArgs) -> anyhow::Result<()> {
+async fn archive_forever(args: &ArchiveArgs) -> anyhow::Result<()> {
     loop {
-        keep(args).await?;
+        archive_cluster(args).await?;
     }
 }
 
 /// Archives the cluster that the nodes currently belong to. Returns when they report a different
 /// cluster ID, as happens after `quorate recover` creates a new cluster from a surviving node.
-async fn keep(args: &ArchiveArgs) -> anyhow::Result<()> {
+async fn archive_cluster(args: &ArchiveArgs) -> anyhow::Result<()> {
     ensure!(!args.nodes.addr.is_empty(), "--addr HOST:PORT is required");
-    let mut troubles = Troubles::default();
+    let mut errors = ErrorDeduplicator::default();
     let cluster = loop {
-        match args.nodes.look().await {
-            Ok(seen) => break seen.status.cluster,
-            Err(error) => troubles.say("", &format!("{error:#}")),
+        match args.nodes.fetch_status().await {
+            Ok(snapshot) => break snapshot.status.cluster,
+            Err(error) => errors.report("", &format!("{error:#}")),
         }
-        tokio::time::sleep(RETRY).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     };
-    let folder = archive_folder(&args.out, &cluster);
-    let mut writer = Writer::open(&folder)?;
+    let dir = archive_dir(&args.out, &cluster);
+    let mut writer = ArchiveWriter::open(&dir)?;
     let id: ClusterId = cluster.parse()?;
-    eprintln!("archiving cluster {cluster} into {}", folder.display());
+    eprintln!("archiving cluster {cluster} into {}", dir.display());
     loop {
-        let (mut purged, mut silent) = (0, Vec::new());
-        for at in args.nodes.addresses() {
-            let name = at.addr.to_string();
-            let ended = loop {
-                match follow(&at, id, &mut writer, || troubles.over(&name)).await {
-                    Ok(Followed::FileIsFull) => {}
-                    ended => break ended,
+        let (mut purged, mut failed_nodes) = (0, Vec::new());
+        for address in args.nodes.addresses() {
+            let name = address.addr.to_string();
+            let outcome = loop {
+                match stream_from_node(&address, id, &mut writer, || errors.report_recovered(&name))
+                    .await
+                {
+                    Ok(StreamOutcome::FileFull) => {}
+                    outcome => break outcome,
                 }
             };
-            match ended {
-                Ok(Followed::NoFeed | Followed::FileIsFull) => {}
-                Ok(Followed::Purged) => purged += 1,
+            match outcome {
+                Ok(StreamOutcome::Witness | StreamOutcome::FileFull) => {}
+                Ok(StreamOutcome::Purged) => purged += 1,
                 Err(error) => {
-                    troubles.say(&name, &format!("{error:#}"));
-                    silent.push(name);
+                    errors.report(&name, &format!("{error:#}"));
+                    failed_nodes.push(name);
                 }
             }
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
-        match (purged, silent.is_empty()) {
+        match (purged, failed_nodes.is_empty()) {
             (0, false) => {}
-            (0, true) => troubles.say("", "--addr lists only witnesses, which have no transactions \
-                 to archive: add other nodes"),
+            (0, true) => errors.report(
+                "",
+                "--addr lists only witnesses, which have no transactions \
+                 to archive: add other nodes",
+            ),
             (_, true) => match skip_to_backup(&mut writer) {
-                Ok(what) => eprintln!("quorate: {what}"),
-                Err(error) => troubles.say("", &format!("{error:#}")),
+                Ok(message) => eprintln!("quorate: {message}"),
+                Err(error) => errors.report("", &format!("{error:#}")),
             },
-            (_, false) => troubles.say("", &may_still_have(&silent)),
+            (_, false) => errors.report("", &unreachable_nodes_message(&failed_nodes)),
         }
         if args
             .nodes
-            .look()
+            .fetch_status()
             .await
-            .is_ok_and(|seen| seen.status.cluster != cluster)
+            .is_ok_and(|snapshot| snapshot.status.cluster != cluster)
         {
             return Ok(());
         }
@@ -110,32 +115,36 @@ async fn keep(args: &ArchiveArgs) -> anyhow::Result<()> {
 
 /// Returns the message for when the reachable nodes have purged the next transactions. The archiver
 /// does not skip them while an unreachable node may still have them.
-fn may_still_have(silent: &[String]) -> String {
+fn unreachable_nodes_message(failed_nodes: &[String]) -> String {
     format!(
         "the reachable nodes have purged the transactions that the archive needs next, but {} may \
          still have them: start that node, or remove it from --addr and take a backup",
-        silent.join(" or ")
+        failed_nodes.join(" or ")
     )
 }
 
 /// Prints each error once instead of on every retry. Maps a node address (empty for general errors)
 /// to the last message printed for it.
 #[derive(Default)]
-struct Troubles(BTreeMap<String, String>);
+struct ErrorDeduplicator(BTreeMap<String, String>);
 
-impl Troubles {
-    fn say(&mut self, of: &str, what: &str) {
-        if self.0.get(of).is_none_or(|said| said != what) {
-            eprintln!("quorate: {what}");
-            self.0.insert(of.to_owned(), what.to_owned());
+impl ErrorDeduplicator {
+    fn report(&mut self, source: &str, message: &str) {
+        if self
+            .0
+            .get(source)
+            .is_none_or(|previous| previous != message)
+        {
+            eprintln!("quorate: {message}");
+            self.0.insert(source.to_owned(), message.to_owned());
         }
     }
 
-    /// Reports that the archive has caught up again through node `by`, and clears the recorded
+    /// Reports that the archive has caught up again through node `node`, and clears the recorded
     /// errors.
-    fn over(&mut self, by: &str) {
+    fn report_recovered(&mut self, node: &str) {
         if !self.0.is_empty() {
-            eprintln!("archiving resumed from {by}");
+            eprintln!("archiving resumed from {node}");
             self.0.clear();
         }
     }

@@ -11,7 +11,7 @@ use crate::backup::BackupArgs;
 use crate::binlog::BinlogCommand;
 use crate::certs::CertsArgs;
 use crate::check::CheckArgs;
-use crate::cluster::address::Address;
+use crate::cluster::address::NodeAddressArgs;
 use crate::compact::LogCommand;
 use crate::demo::DemoArgs;
 use crate::drill::DrillArgs;
@@ -74,7 +74,7 @@ pub(crate) enum Command {
     /// Tables are compared one at a time, each at a single position in the log. Writes to a table
     /// are blocked for at most one second, until every server has taken a snapshot. The exit code
     /// is 1 if a table differs or could not be compared.
-    Verify(Address),
+    Verify(NodeAddressArgs),
     /// Inspect and export binlogs.
     #[command(subcommand)]
     Binlog(BinlogCommand),
@@ -105,8 +105,8 @@ mod tests {
     use clap::{CommandFactory, Parser};
 
     #[test]
-    fn an_address_is_needed_only_where_a_node_must_be_asked() {
-        for (line, is_right) in [
+    fn addr_is_required_only_to_contact_node() {
+        for (line, is_valid) in [
             ("quorate binlog inspect n1", true),
             ("quorate binlog inspect n1 --addr db1:7013", true),
             ("quorate recover --force-new-cluster --config n1.toml", true),
@@ -114,14 +114,14 @@ mod tests {
             ("quorate status", false),
         ] {
             let parsed = super::Args::try_parse_from(line.split(' '));
-            assert_eq!(parsed.is_ok(), is_right, "{line}");
+            assert_eq!(parsed.is_ok(), is_valid, "{line}");
         }
     }
 
     #[test]
-    fn a_dry_run_is_refused_where_it_would_be_ignored() {
-        let parses = |what| {
-            let line = format!("quorate backup --addr db1:7013 --keep 1 --dry-run {what} backups");
+    fn rejects_dry_run_where_it_has_no_effect() {
+        let parses = |mode| {
+            let line = format!("quorate backup --addr db1:7013 --keep 1 --dry-run {mode} backups");
             super::Args::try_parse_from(line.split(' ')).is_ok()
         };
         assert_eq!(
@@ -131,18 +131,18 @@ mod tests {
     }
 
     #[test]
-    fn the_command_line_is_consistent_and_every_option_is_explained() {
+    fn cli_is_valid_and_every_option_has_help() {
         let mut command = super::Args::command();
         command.build();
         command.clone().debug_assert();
-        let mut open = vec![command];
-        while let Some(command) = open.pop() {
+        let mut pending = vec![command];
+        while let Some(command) = pending.pop() {
             assert!(command.get_about().is_some(), "{}", command.get_name());
             for argument in command.get_arguments() {
-                let explained = argument.get_help().is_some();
-                assert!(explained, "{} {}", command.get_name(), argument.get_id());
+                let has_help = argument.get_help().is_some();
+                assert!(has_help, "{} {}", command.get_name(), argument.get_id());
             }
-            open.extend(command.get_subcommands().cloned());
+            pending.extend(command.get_subcommands().cloned());
         }
     }
 }

@@ -1,11 +1,11 @@
 //! The `quorate backup` command: takes a physical backup from a node, and lists, prunes or verifies
 //! existing backups. The on-disk layout is defined in `crate::store`.
 
-mod keep;
 mod list;
-mod note;
+mod notify;
 mod prune;
 mod rate;
+mod retention;
 mod sink;
 mod take;
 mod verify;
@@ -14,10 +14,10 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 
-use self::keep::Keep;
-use self::rate::Rate;
-use crate::cluster::nodes::Nodes;
-use crate::store::cluster_folder;
+use self::rate::TransferRate;
+use self::retention::RetentionPolicy;
+use crate::cluster::nodes::NodeListArgs;
+use crate::store::cluster_dir;
 
 /// Take a consistent backup of all data without locking the primary.
 ///
@@ -29,7 +29,7 @@ use crate::store::cluster_folder;
 #[command(group = clap::ArgGroup::new("what").required(true).args(["out", "list", "prune", "verify"]))]
 pub(crate) struct BackupArgs {
     #[command(flatten)]
-    pub(crate) nodes: Nodes,
+    pub(crate) nodes: NodeListArgs,
     /// Root directory for the backups and archives of all clusters; `-` writes a tar archive to
     /// standard output.
     #[arg(long, value_name = "DIR", requires = "addr")]
@@ -40,12 +40,12 @@ pub(crate) struct BackupArgs {
     pub(crate) node: Option<u64>,
     /// Limit the transfer to this many bytes per second, such as 100MB [default: unlimited].
     #[arg(long, value_name = "BYTES", requires = "out")]
-    pub(crate) rate: Option<Rate>,
+    pub(crate) rate: Option<TransferRate>,
     /// Retention policy: afterwards, delete the backups and archive files that it does not need.
     /// `14d` keeps every point in time from 14 days before the newest backup; `7` keeps the newest
     /// 7 backups and every point in time since [default: all].
     #[arg(long, value_name = "TIME|NUMBER", conflicts_with = "list")]
-    pub(crate) keep: Option<Keep>,
+    pub(crate) keep: Option<RetentionPolicy>,
     /// List the backups in this directory and the time ranges that can be restored.
     #[arg(long, value_name = "DIR")]
     pub(crate) list: Option<PathBuf>,
@@ -71,14 +71,14 @@ pub(crate) struct BackupArgs {
 }
 
 pub(crate) async fn run(args: &BackupArgs) -> anyhow::Result<()> {
-    if let Some(folder) = &args.list {
-        return list::print(folder);
+    if let Some(dir) = &args.list {
+        return list::print(dir);
     }
-    if let (Some(folder), Some(keep)) = (&args.prune, args.keep) {
-        return prune::run(folder, keep, args.dry_run).await;
+    if let (Some(dir), Some(keep)) = (&args.prune, args.keep) {
+        return prune::run(dir, keep, args.dry_run).await;
     }
-    if let Some(folder) = &args.verify {
-        return verify::run(args, folder).await;
+    if let Some(dir) = &args.verify {
+        return verify::run(args, dir).await;
     }
     let out = args.out.as_deref().context("--out DIR is required")?;
     ensure!(
@@ -87,7 +87,7 @@ pub(crate) async fn run(args: &BackupArgs) -> anyhow::Result<()> {
     );
     let cluster = take::run(args, out).await?;
     match args.keep {
-        Some(keep) => prune::after_backup(cluster_folder(out, &cluster), keep).await,
+        Some(keep) => prune::after_backup(cluster_dir(out, &cluster), keep).await,
         None => Ok(()),
     }
 }

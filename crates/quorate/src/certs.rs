@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail};
 use quorate_node::config::Secrets;
 
-use crate::files::authority::{APPLICATIONS, Authority, File, write};
+use crate::files::ca::{APPLICATIONS_CERT_NAME, CertificateAuthority, GeneratedFile, write_files};
 
 /// Generate TLS certificates and passwords for a new cluster, or issue more certificates.
 ///
@@ -44,7 +44,7 @@ pub(crate) fn run(args: &CertsArgs) -> anyhow::Result<()> {
         println!("Wrote {} to {}.", names.join(", "), args.out.display());
         return Ok(());
     }
-    make(&args.out, &args.nodes)?;
+    generate(&args.out, &args.nodes)?;
     println!(
         "Wrote the files for {} nodes to {}.",
         args.nodes.len(),
@@ -56,27 +56,32 @@ pub(crate) fn run(args: &CertsArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn make(out: &Path, hosts: &[String]) -> anyhow::Result<()> {
+fn generate(out: &Path, hosts: &[String]) -> anyhow::Result<()> {
     if hosts.iter().any(|host| host.trim().is_empty()) {
         bail!("--nodes contains an empty host name");
     }
-    std::fs::create_dir_all(out).with_context(|| format!("failed to create directory {}", out.display()))?;
+    std::fs::create_dir_all(out)
+        .with_context(|| format!("failed to create directory {}", out.display()))?;
     // Generate all certificates before writing any, so that a failure does not leave a partial set.
-    let (authority, mut files) = Authority::draw()?;
+    let (authority, mut files) = CertificateAuthority::generate()?;
     for (id, host) in (1..).zip(hosts) {
-        files.extend(authority.node(id, host.trim())?);
+        files.extend(authority.issue_node(id, host.trim())?);
     }
     let hosts = hosts.iter().map(|host| host.trim().to_owned());
-    files.extend(authority.applications(hosts.collect())?);
-    replace_nothing(out, &files, &["secrets.toml"])?;
-    write(out, &files)?;
+    files.extend(authority.issue_applications(hosts.collect())?);
+    ensure_no_overwrite(out, &files, &["secrets.toml"])?;
+    write_files(out, &files)?;
     Secrets::generate()?.save(&out.join("secrets.toml"))?;
     Ok(())
 }
 
-fn replace_nothing(out: &Path, files: &[File], more: &[&str]) -> anyhow::Result<()> {
+fn ensure_no_overwrite(
+    out: &Path,
+    files: &[GeneratedFile],
+    other_names: &[&str],
+) -> anyhow::Result<()> {
     let names = files.iter().map(|(name, ..)| name.as_str());
-    let mut names = names.chain(more.iter().copied());
+    let mut names = names.chain(other_names.iter().copied());
     if let Some(name) = names.find(|name| out.join(name).exists()) {
         bail!(
             "{} already exists; refusing to overwrite it, because nodes may be using it",
@@ -87,35 +92,36 @@ fn replace_nothing(out: &Path, files: &[File], more: &[&str]) -> anyhow::Result<
 }
 
 /// Issues more certificates, signed by the CA in `out`. Returns the names of the written files.
-fn add(out: &Path, whom: &[String]) -> anyhow::Result<Vec<String>> {
-    let authority = Authority::open(out)?;
+fn add(out: &Path, subjects: &[String]) -> anyhow::Result<Vec<String>> {
+    let authority = CertificateAuthority::load(out)?;
     let mut files = Vec::new();
-    for who in whom {
-        files.extend(match who.split_once('=') {
-            Some(("admin", name)) => authority.administrator(name)?,
-            Some((APPLICATIONS, hosts)) => {
+    for subject in subjects {
+        files.extend(match subject.split_once('=') {
+            Some(("admin", name)) => authority.issue_admin(name)?,
+            Some((APPLICATIONS_CERT_NAME, hosts)) => {
                 let hosts: Vec<_> = hosts
                     .split(',')
                     .map(|host| host.trim().to_owned())
                     .collect();
                 if hosts.contains(&String::new()) {
-                    bail!("`{who}` contains an empty host name");
+                    bail!("`{subject}` contains an empty host name");
                 }
-                authority.applications(hosts)?
+                authority.issue_applications(hosts)?
             }
-            None if who == APPLICATIONS => {
-                bail!("specify the hosts that applications connect to: {who}=HOST,HOST")
+            None if subject == APPLICATIONS_CERT_NAME => {
+                bail!("specify the hosts that applications connect to: {subject}=HOST,HOST")
             }
             Some((id, host)) => {
                 let id = id.trim().parse::<u64>().ok().filter(|id| *id > 0);
-                let id = id.with_context(|| format!("invalid value `{who}`: expected NUMBER=HOST"))?;
-                authority.node(id, host.trim())?
+                let id =
+                    id.with_context(|| format!("invalid value `{subject}`: expected NUMBER=HOST"))?;
+                authority.issue_node(id, host.trim())?
             }
-            None => authority.guest(who)?,
+            None => authority.issue_read_only(subject)?,
         });
     }
-    replace_nothing(out, &files, &[])?;
-    write(out, &files)?;
+    ensure_no_overwrite(out, &files, &[])?;
+    write_files(out, &files)?;
     Ok(files.into_iter().map(|(name, ..)| name).collect())
 }
 
@@ -123,24 +129,24 @@ fn add(out: &Path, whom: &[String]) -> anyhow::Result<Vec<String>> {
 mod tests {
     use std::os::unix::fs::PermissionsExt;
 
-    use quorate_net::{certificate_faults, port_certificate_faults};
+    use quorate_net::{certificate_problems, port_certificate_problems};
     use quorate_types::NodeId;
 
-    use super::{Secrets, add, make};
+    use super::{Secrets, add, generate};
 
     #[test]
-    fn more_certificates_are_signed_by_the_same_authority() {
-        let folder = tempfile::tempdir().unwrap();
-        make(folder.path(), &["db1.example".to_owned()]).unwrap();
-        std::fs::remove_file(folder.path().join("applications.pem")).unwrap();
-        std::fs::remove_file(folder.path().join("applications-key.pem")).unwrap();
-        let whom = [
+    fn added_certificates_are_signed_by_same_ca() {
+        let dir = tempfile::tempdir().unwrap();
+        generate(dir.path(), &["db1.example".to_owned()]).unwrap();
+        std::fs::remove_file(dir.path().join("applications.pem")).unwrap();
+        std::fs::remove_file(dir.path().join("applications-key.pem")).unwrap();
+        let subjects = [
             "4=db4.example",
             "monitoring",
             "applications=db1.example,10.0.0.4",
         ];
-        let whom = whom.map(str::to_owned);
-        let names = add(folder.path(), &whom).unwrap();
+        let subjects = subjects.map(str::to_owned);
+        let names = add(dir.path(), &subjects).unwrap();
         let expected = [
             "node-4.pem",
             "node-4-key.pem",
@@ -150,10 +156,10 @@ mod tests {
             "applications-key.pem",
         ];
         assert_eq!(names, expected);
-        let file = |name: &str| folder.path().join(name);
+        let file = |name: &str| dir.path().join(name);
         let faults = |name: &str, node| {
             let (certificate, key) = (format!("{name}.pem"), format!("{name}-key.pem"));
-            certificate_faults(&file("ca.pem"), &file(&certificate), &file(&key), node)
+            certificate_problems(&file("ca.pem"), &file(&certificate), &file(&key), node)
         };
         assert_eq!(faults("node-4", NodeId(4)), [] as [String; 0]);
         let faults = faults("monitoring", NodeId(1));
@@ -162,15 +168,15 @@ mod tests {
             "{faults:?}"
         );
 
-        let shown = |name| port_certificate_faults(&file(name));
-        assert_eq!(shown("applications.pem"), [] as [String; 0]);
-        let not_for_ports = shown("monitoring.pem").join("; ");
+        let port_faults = |name| port_certificate_problems(&file(name));
+        assert_eq!(port_faults("applications.pem"), [] as [String; 0]);
+        let not_for_ports = port_faults("monitoring.pem").join("; ");
         assert!(
             not_for_ports.contains("names no host") && not_for_ports.contains("not for servers"),
             "{not_for_ports}"
         );
 
-        for (wrong, why) in [
+        for (invalid, expected_error) in [
             ("4=db4.example", "exists"),
             ("x=db4.example", "NUMBER=HOST"),
             ("../x", "neither"),
@@ -178,22 +184,25 @@ mod tests {
             ("applications", "applications=HOST,HOST"),
             ("applications=db1,", "empty host"),
         ] {
-            let error = add(folder.path(), &[wrong.to_owned()]).unwrap_err();
-            assert!(error.to_string().contains(why), "{wrong}: {error}");
+            let error = add(dir.path(), &[invalid.to_owned()]).unwrap_err();
+            assert!(
+                error.to_string().contains(expected_error),
+                "{invalid}: {error}"
+            );
         }
         let other = tempfile::tempdir().unwrap();
-        make(other.path(), &["db1.example".to_owned()]).unwrap();
+        generate(other.path(), &["db1.example".to_owned()]).unwrap();
         std::fs::copy(other.path().join("ca-key.pem"), file("ca-key.pem")).unwrap();
-        let error = add(folder.path(), &["backup".to_owned()]).unwrap_err();
+        let error = add(dir.path(), &["backup".to_owned()]).unwrap_err();
         assert!(error.to_string().contains("do not go together"), "{error}");
     }
 
     #[test]
-    fn keys_and_passwords_are_for_the_owner_only_and_are_not_replaced() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = |name: &str| folder.path().join(name);
+    fn secrets_are_owner_only_and_never_overwritten() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = |name: &str| dir.path().join(name);
         let hosts = ["db1.example".to_owned(), "10.0.0.2".to_owned()];
-        make(folder.path(), &hosts).unwrap();
+        generate(dir.path(), &hosts).unwrap();
         for name in [
             "ca-key.pem",
             "node-1-key.pem",
@@ -205,7 +214,7 @@ mod tests {
         }
         Secrets::load(&file("secrets.toml")).unwrap();
         let before = std::fs::read(file("node-1.pem")).unwrap();
-        assert!(make(folder.path(), &hosts).is_err());
+        assert!(generate(dir.path(), &hosts).is_err());
         assert_eq!(std::fs::read(file("node-1.pem")).unwrap(), before);
     }
 }

@@ -3,15 +3,17 @@
 use std::path::PathBuf;
 
 use anyhow::bail;
-use quorate_mysqld::{CheckFinding, Facts, LocalHost, Seed, Severity, Version, find_installed};
+use quorate_mysqld::{
+    LocalHost, PreflightFinding, SeedDatadir, ServerFacts, Severity, Version, find_installed,
+};
 use quorate_net::TokioNet;
 use quorate_node::config::{Config, Secrets};
-use quorate_storage::{folder_bytes, free_bytes};
-use quorate_types::chain;
+use quorate_storage::{dir_bytes, free_bytes};
+use quorate_types::error_chain;
 
 use crate::files::access;
 use crate::machine::parts;
-use crate::say::size::size;
+use crate::output::size::format_size;
 
 /// Check a node's configuration, host and MySQL settings, and suggest fixes.
 ///
@@ -31,15 +33,19 @@ pub(crate) async fn run(args: &CheckArgs) -> anyhow::Result<()> {
     let secrets = Secrets::load(&config.secrets);
     if let Err(error) = &secrets {
         let advice = "fix the file that `secrets` points to; it must be identical on all nodes";
-        findings.push(CheckFinding::new(Severity::Forbids, chain(error), advice));
+        findings.push(PreflightFinding::new(
+            Severity::Blocking,
+            error_chain(error),
+            advice,
+        ));
     }
-    let mut facts = Facts::new();
+    let mut facts = ServerFacts::new();
     let host = match config.witness {
         true => None,
-        false => server(&config, &mut facts, &mut findings).await?,
+        false => check_mysqld(&config, &mut facts, &mut findings).await?,
     };
-    findings.extend(room(&config));
-    findings.extend(access::findings(&config));
+    findings.extend(check_disk_space(&config));
+    findings.extend(access::check_permissions(&config));
     facts.insert(
         "server_id".to_owned(),
         parts::server_id(&config).to_string(),
@@ -48,32 +54,33 @@ pub(crate) async fn run(args: &CheckArgs) -> anyhow::Result<()> {
         facts.insert("server_uuid".to_owned(), uuid);
     }
     let secrets = secrets.as_ref().ok();
-    let found = quorate_node::preflight(&TokioNet, &config, secrets, host.as_ref(), facts).await;
-    findings.extend(found);
+    let node_findings =
+        quorate_node::preflight(&TokioNet, &config, secrets, host.as_ref(), facts).await;
+    findings.extend(node_findings);
     findings.sort();
-    report(&findings)
+    print_findings(&findings)
 }
 
 /// Checks the mysqld binary that the node would use, without starting a server.
-async fn server(
+async fn check_mysqld(
     config: &Config,
-    facts: &mut Facts,
-    findings: &mut Vec<CheckFinding>,
+    facts: &mut ServerFacts,
+    findings: &mut Vec<PreflightFinding>,
 ) -> anyhow::Result<Option<LocalHost>> {
     let options = parts::find_options(config);
     let installation = match find_installed(&options).await {
         Ok(Some(installation)) => installation,
         Ok(None) => {
-            findings.push(CheckFinding::new(
-                Severity::Notes,
+            findings.push(PreflightFinding::new(
+                Severity::Info,
                 "no mysqld found on PATH or in the cache directory",
                 "set mysqld.binary, or let the node download MySQL when it starts",
             ));
             return Ok(None);
         }
         Err(error) => {
-            findings.push(CheckFinding::new(
-                Severity::Forbids,
+            findings.push(PreflightFinding::new(
+                Severity::Blocking,
                 error.to_string(),
                 format!("set mysqld.binary to MySQL {} or later", Version::OLDEST),
             ));
@@ -81,32 +88,32 @@ async fn server(
         }
     };
     let version = installation.version;
-    println!("mysqld {version}: {}", installation.program().display());
+    println!("mysqld {version}: {}", installation.mysqld_path().display());
     facts.insert("release series".to_owned(), version.series_name());
-    findings.extend(parts::confined(config, &installation));
+    findings.extend(parts::check_confinement(config, &installation));
     // The check never initializes a data directory, so the seed does not have to exist.
-    let seed = Seed::at(options.cache.join(format!("seed-{version}")));
+    let seed = SeedDatadir::from_dir(options.cache.join(format!("seed-{version}")));
     let host = parts::host(config, installation, seed)?;
     if options.explicit.is_none()
-        && let Some(why) = parts::unasked_upgrade(&host)?
+        && let Some(reason) = parts::check_implicit_upgrade(&host)?
     {
         let advice = "install a later release of the same MySQL series";
-        findings.push(CheckFinding::new(Severity::Forbids, why, advice));
+        findings.push(PreflightFinding::new(Severity::Blocking, reason, advice));
     }
-    findings.extend(refused_options(config, &host).await?);
+    findings.extend(check_mysqld_options(config, &host).await?);
     Ok(Some(host))
 }
 
 /// Returns a finding if mysqld rejects the options that the node would start it with.
-async fn refused_options(
+async fn check_mysqld_options(
     config: &Config,
     host: &LocalHost,
-) -> anyhow::Result<Option<CheckFinding>> {
-    let refused = host.refused_options(&parts::settings(config)?).await?;
-    Ok(refused.map(|refused| {
-        CheckFinding::new(
-            Severity::Forbids,
-            format!("mysqld rejects the configured options: {refused}"),
+) -> anyhow::Result<Option<PreflightFinding>> {
+    let rejection = host.validate_options(&parts::settings(config)?).await?;
+    Ok(rejection.map(|rejection| {
+        PreflightFinding::new(
+            Severity::Blocking,
+            format!("mysqld rejects the configured options: {rejection}"),
             "fix mysqld.extra. Write options of an installed plugin or component as \
              --loose-NAME=VALUE, because the empty server that is initialized for a clone does not \
              have that plugin",
@@ -115,28 +122,28 @@ async fn refused_options(
 }
 
 /// Upper bound on the disk usage of the Raft log, as a multiple of `retention.budget_bytes`.
-const FILES_PER_BUDGET: u64 = 3;
+const DISK_USAGE_FACTOR: u64 = 3;
 
 /// Returns a finding if the Raft log could outgrow its file system.
-fn room(config: &Config) -> Option<CheckFinding> {
-    let raft = config.raft_dir();
-    let there = raft.ancestors().find(|dir| dir.exists())?;
-    let free = free_bytes(there).ok()?;
+fn check_disk_space(config: &Config) -> Option<PreflightFinding> {
+    let raft_dir = config.raft_dir();
+    let existing_dir = raft_dir.ancestors().find(|dir| dir.exists())?;
+    let free = free_bytes(existing_dir).ok()?;
     // Zero if the log does not exist yet.
-    let taken = folder_bytes(&raft).unwrap_or(0);
-    short_of_room(config.retention.budget_bytes, taken, free)
+    let used = dir_bytes(&raft_dir).unwrap_or(0);
+    disk_space_finding(config.retention.budget_bytes, used, free)
 }
 
-fn short_of_room(budget: u64, taken: u64, free: u64) -> Option<CheckFinding> {
-    let needed = budget.saturating_mul(FILES_PER_BUDGET);
-    let room = taken.saturating_add(free);
-    (room < needed).then(|| {
-        CheckFinding::new(
-            Severity::Notes,
+fn disk_space_finding(budget: u64, used: u64, free: u64) -> Option<PreflightFinding> {
+    let needed = budget.saturating_mul(DISK_USAGE_FACTOR);
+    let available = used.saturating_add(free);
+    (available < needed).then(|| {
+        PreflightFinding::new(
+            Severity::Info,
             format!(
                 "the Raft log may grow to {}, but only {} of disk space is available",
-                size(needed),
-                size(room)
+                format_size(needed),
+                format_size(available)
             ),
             "free up disk space, or lower retention.budget_bytes on all nodes; a node exits when \
              its disk is full",
@@ -153,25 +160,28 @@ fn server_uuid(config: &Config) -> Option<String> {
     uuid.map(|uuid| uuid.trim().to_owned())
 }
 
-fn report(findings: &[CheckFinding]) -> anyhow::Result<()> {
+fn print_findings(findings: &[PreflightFinding]) -> anyhow::Result<()> {
     for finding in findings {
-        let what = match finding.severity {
-            Severity::Forbids => "ERROR",
-            Severity::Warns => "WARNING",
-            Severity::Notes => "NOTE",
+        let label = match finding.severity {
+            Severity::Blocking => "ERROR",
+            Severity::Warning => "WARNING",
+            Severity::Info => "NOTE",
         };
-        println!("{what}: {}\n    {}", finding.what, finding.advice);
+        println!("{label}: {}\n    {}", finding.problem, finding.advice);
     }
-    let forbidding = findings
+    let error_count = findings
         .iter()
-        .filter(|finding| finding.severity == Severity::Forbids)
+        .filter(|finding| finding.severity == Severity::Blocking)
         .count();
-    match forbidding {
+    match error_count {
         0 => {
             println!("no errors found; the node can start");
             Ok(())
         }
-        count => bail!("{count} of {} findings prevent the node from starting", findings.len()),
+        count => bail!(
+            "{count} of {} findings prevent the node from starting",
+            findings.len()
+        ),
     }
 }
 
@@ -180,16 +190,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_disk_that_the_budget_may_fill_is_named() {
+    fn reports_disk_too_small_for_retention_budget() {
         const GIB: u64 = 1 << 30;
         // Space that the log already occupies counts as available.
-        assert_eq!(short_of_room(16 * GIB, 8 * GIB, 40 * GIB), None);
-        let found = short_of_room(16 * GIB, 8 * GIB, 40 * GIB - 1).expect("one byte short");
-        assert_eq!(found.severity, Severity::Notes);
+        assert_eq!(disk_space_finding(16 * GIB, 8 * GIB, 40 * GIB), None);
+        let finding = disk_space_finding(16 * GIB, 8 * GIB, 40 * GIB - 1).expect("one byte short");
+        assert_eq!(finding.severity, Severity::Info);
         assert_eq!(
-            found.what,
+            finding.problem,
             "the Raft log may grow to 48.0 GiB, but only 47.9 GiB of disk space is available"
         );
-        assert!(short_of_room(u64::MAX, 0, u64::MAX - 1).is_some());
+        assert!(disk_space_finding(u64::MAX, 0, u64::MAX - 1).is_some());
     }
 }

@@ -5,10 +5,10 @@
 
 pub(crate) mod address;
 pub(crate) mod admin;
+pub(crate) mod local_mysqld;
+pub(crate) mod local_node;
 pub(crate) mod nodes;
-pub(crate) mod own;
 pub(crate) mod peer_port;
-pub(crate) mod root;
+pub(crate) mod protocol_probe;
+pub(crate) mod schema_change;
 pub(crate) mod status;
-pub(crate) mod stranger;
-pub(crate) mod table_change;

@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use clap::Subcommand;
-use quorate_mysqld::sync_folder;
+use quorate_mysqld::sync_dir;
 use quorate_node::config::Config;
-use quorate_storage::{Options, SledDisk};
+use quorate_storage::{SledDisk, SledOptions};
 use rustix::fs::{CWD, FlockOperation, RenameFlags, flock, renameat_with};
 
 /// How many times to check whether sled has released a directory before giving up.
-const FREE_LOOKS: u32 = 250;
-const FREE_LOOK: Duration = Duration::from_millis(20);
+const UNLOCK_POLL_ATTEMPTS: u32 = 250;
+const UNLOCK_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum LogCommand {
@@ -52,53 +52,59 @@ fn compact(log: &Path, cache_bytes: u64) -> anyhow::Result<(u64, u64)> {
     if !log.is_dir() {
         bail!("Raft directory {} does not exist", log.display());
     }
-    let beside = beside(log);
+    let scratch = scratch_path(log);
     // Remove the leftover of an interrupted run. The valid log is always at `log`.
-    remove(&beside)?;
-    let options = Options {
+    remove_dir_if_exists(&scratch)?;
+    let options = SledOptions {
         cache_bytes,
-        ..Options::default()
+        ..SledOptions::default()
     };
-    let copied = match SledDisk::copy(log, &beside, &options) {
+    let copied = match SledDisk::copy_compacted(log, &scratch, &options) {
         Ok(copied) => copied,
         Err(error) => {
-            remove(&beside)?;
+            remove_dir_if_exists(&scratch)?;
             return Err(error).context("failed to copy the Raft log (the original is unchanged)");
         }
     };
     // sled releases its directory only some time after it is closed, and until then may still write
     // to it by path.
-    for folder in [log, &beside] {
-        wait_until_free(folder)?;
+    for dir in [log, &scratch] {
+        wait_until_unlocked(dir)?;
     }
-    renameat_with(CWD, log, CWD, &beside, RenameFlags::EXCHANGE)
-        .with_context(|| format!("failed to replace {} with the compacted copy", log.display()))?;
-    let parent = log.parent().context("the Raft directory has no parent directory")?;
-    sync_folder(parent)?;
-    remove(&beside)?;
-    sync_folder(parent)?;
+    renameat_with(CWD, log, CWD, &scratch, RenameFlags::EXCHANGE).with_context(|| {
+        format!(
+            "failed to replace {} with the compacted copy",
+            log.display()
+        )
+    })?;
+    let parent = log
+        .parent()
+        .context("the Raft directory has no parent directory")?;
+    sync_dir(parent)?;
+    remove_dir_if_exists(&scratch)?;
+    sync_dir(parent)?;
     Ok((copied.before, copied.after))
 }
 
-fn beside(log: &Path) -> PathBuf {
+fn scratch_path(log: &Path) -> PathBuf {
     log.with_extension("compact")
 }
 
-fn wait_until_free(folder: &Path) -> anyhow::Result<()> {
-    let file = std::fs::File::open(folder.join("db"))?;
-    for _ in 0..FREE_LOOKS {
+fn wait_until_unlocked(dir: &Path) -> anyhow::Result<()> {
+    let file = std::fs::File::open(dir.join("db"))?;
+    for _ in 0..UNLOCK_POLL_ATTEMPTS {
         if flock(&file, FlockOperation::NonBlockingLockExclusive).is_ok() {
             return Ok(());
         }
-        std::thread::sleep(FREE_LOOK);
+        std::thread::sleep(UNLOCK_POLL_INTERVAL);
     }
-    bail!("{} is still in use; nothing was changed", folder.display())
+    bail!("{} is still in use; nothing was changed", dir.display())
 }
 
-fn remove(folder: &Path) -> anyhow::Result<()> {
-    match std::fs::remove_dir_all(folder) {
+fn remove_dir_if_exists(dir: &Path) -> anyhow::Result<()> {
+    match std::fs::remove_dir_all(dir) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            Err(error).with_context(|| format!("failed to remove {}", folder.display()))
+            Err(error).with_context(|| format!("failed to remove {}", dir.display()))
         }
         _ => Ok(()),
     }
@@ -112,11 +118,11 @@ mod tests {
     use super::*;
 
     fn open(log: &Path) -> SledDisk {
-        SledDisk::open(log, &Options::default()).unwrap()
+        SledDisk::open(log, &SledOptions::default()).unwrap()
     }
 
     /// Creates a Raft log to which 64 MiB were written, of which all but the last 2 MiB are purged.
-    fn filled() -> (tempfile::TempDir, PathBuf) {
+    fn mostly_purged_log() -> (tempfile::TempDir, PathBuf) {
         let dir = tempfile::tempdir().unwrap();
         let log = dir.path().join("raft");
         std::fs::create_dir(&log).unwrap();
@@ -148,23 +154,23 @@ mod tests {
     }
 
     #[test]
-    fn compaction_gives_room_back_and_keeps_everything() {
-        let (_dir, log) = filled();
+    fn reclaims_space_and_preserves_contents() {
+        let (_dir, log) = mostly_purged_log();
         let expected = contents(&log);
         assert_eq!(expected.0.len(), 32);
         // The leftover of a run that was killed before it finished.
-        std::fs::create_dir(beside(&log)).unwrap();
-        std::fs::write(beside(&log).join("db"), b"half a copy").unwrap();
+        std::fs::create_dir(scratch_path(&log)).unwrap();
+        std::fs::write(scratch_path(&log).join("db"), b"half a copy").unwrap();
         let (before, after) = compact(&log, 16 << 20).unwrap();
         println!("{before} bytes before, {after} after");
         assert!(after * 2 < before, "{before} bytes before, {after} after");
         assert_eq!(contents(&log), expected);
-        assert!(!beside(&log).exists());
+        assert!(!scratch_path(&log).exists());
     }
 
     #[test]
-    fn the_log_of_a_node_that_runs_is_left_alone() {
-        let (dir, log) = filled();
+    fn rejects_log_of_running_node() {
+        let (dir, log) = mostly_purged_log();
         let disk = open(&log);
         let error = compact(&log, 16 << 20).unwrap_err();
         assert!(format!("{error:#}").contains("in use"), "{error:#}");

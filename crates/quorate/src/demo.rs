@@ -3,10 +3,10 @@
 //! The demo writes a config file for each node and starts the nodes as child processes on loopback
 //! ports. It then polls their HTTP status and reports changes until it is interrupted.
 
-mod folder;
+mod dir;
 mod nodes;
 mod report;
-mod tools;
+mod scripts;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -16,38 +16,38 @@ use quorate_mysql_wire::{ConnectOptions, Connection};
 use quorate_mysqld::{FindOptions, default_cache, find_or_fetch};
 use quorate_net::{Endpoint, Net, TokioNet};
 
-use crate::say::interrupt::interrupted;
-use folder::Folder;
-use nodes::Nodes;
-use report::Progress;
+use crate::output::interrupt::wait_for_interrupt;
+use dir::DemoDir;
+use nodes::DemoNodes;
+use report::StartupProgress;
 
 /// How long the cluster may take to start. Initializing the data directories takes a while on a
 /// slow machine.
-const START_WAIT: Duration = Duration::from_secs(180);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(180);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The block of consecutive ports of one demo node, stored as its first port. Scripts rely on this
 /// layout.
 #[derive(Clone, Copy, Debug)]
-struct Ports(u16);
+struct NodePorts(u16);
 
-impl Ports {
-    fn of(base: u16, id: u16) -> Self {
+impl NodePorts {
+    fn for_node(base: u16, id: u16) -> Self {
         Self(base + 10 * id)
     }
 
-    fn at(self, purpose: Port) -> String {
+    fn address(self, purpose: PortKind) -> String {
         format!("127.0.0.1:{}", self.number(purpose))
     }
 
-    fn number(self, purpose: Port) -> u16 {
+    fn number(self, purpose: PortKind) -> u16 {
         self.0 + purpose as u16
     }
 }
 
 /// The purpose of a port. The discriminant is its offset within the node's block of ports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Port {
+enum PortKind {
     ReadWrite = 0,
     ReadOnly = 1,
     Feed = 2,
@@ -57,7 +57,7 @@ enum Port {
     Gate = 6,
 }
 
-impl Port {
+impl PortKind {
     /// All ports, with their names in the config file.
     const ALL: [(Self, &str); 7] = [
         (Self::ReadWrite, "read_write"),
@@ -99,10 +99,10 @@ pub(crate) struct DemoArgs {
 
 pub(crate) async fn run(args: DemoArgs) -> anyhow::Result<()> {
     let ids: Vec<u16> = (1..=args.nodes).collect();
-    let folder = Folder::open(args.dir.as_deref(), args.fresh)?;
-    let new = folder.is_new();
-    ports_are_free(args.base_port, &ids, &folder).await?;
-    let mut progress = Progress::new();
+    let demo_dir = DemoDir::open(args.dir.as_deref(), args.fresh)?;
+    let is_new = demo_dir.is_new();
+    ensure_ports_free(args.base_port, &ids, &demo_dir).await?;
+    let mut progress = StartupProgress::new();
 
     let options = FindOptions {
         explicit: args.mysqld.clone(),
@@ -114,90 +114,92 @@ pub(crate) async fn run(args: DemoArgs) -> anyhow::Result<()> {
     println!(
         "MySQL {} in {}",
         installation.version,
-        installation.program().display()
+        installation.mysqld_path().display()
     );
-    folder.write_configs(args.base_port, &ids, args.mysqld.as_deref())?;
-    let has_client = tools::write(folder.path(), args.base_port, &installation)?;
+    demo_dir.write_configs(args.base_port, &ids, args.mysqld.as_deref())?;
+    let has_client = scripts::write(demo_dir.path(), args.base_port, &installation)?;
 
     println!(
         "Starting {} nodes in {}",
         ids.len(),
-        folder.path().display()
+        demo_dir.path().display()
     );
-    let mut nodes = Nodes::start(&folder, &ids, new)?;
-    let ended = tokio::select! {
+    let mut nodes = DemoNodes::start(&demo_dir, &ids, is_new)?;
+    let result = tokio::select! {
         biased;
-        stopped = interrupted() => stopped,
-        ended = bring_up_and_watch(&args, &folder, &mut nodes, &mut progress, has_client) => ended,
+        stopped = wait_for_interrupt() => stopped,
+        result = await_startup_and_monitor(&args, &demo_dir, &mut nodes, &mut progress, has_client) => result,
     };
     println!("\nStopping the cluster …");
     nodes.stop().await;
     // Kills the nodes that did not stop in time.
     drop(nodes);
     for id in &ids {
-        if let Some(process) = folder.node_runs(*id) {
+        if let Some(pid) = demo_dir.running_node_pid(*id) {
             println!(
                 "  node {id} is still running, because the demo did not start it. To stop it: kill \
-                 {process}"
+                 {pid}"
             );
-        } else if let Some(process) = folder.server_runs(*id) {
+        } else if let Some(pid) = demo_dir.running_mysqld_pid(*id) {
             println!(
                 "  mysqld of node {id} is still running, because its node was killed. The next \
-                 start will handle it. To stop it now: kill -9 {process}"
+                 start will handle it. To stop it now: kill -9 {pid}"
             );
         }
     }
-    ended
+    result
 }
 
-async fn bring_up_and_watch(
+async fn await_startup_and_monitor(
     args: &DemoArgs,
-    folder: &Folder,
-    nodes: &mut Nodes,
-    progress: &mut Progress,
+    demo_dir: &DemoDir,
+    nodes: &mut DemoNodes,
+    progress: &mut StartupProgress,
     has_client: bool,
 ) -> anyhow::Result<()> {
-    let deadline = tokio::time::Instant::now() + START_WAIT;
+    let deadline = tokio::time::Instant::now() + STARTUP_TIMEOUT;
     let primary = loop {
-        if let Some((id, status)) = nodes.newly_ended().first().copied() {
-            let log = folder.node(id).join("quorate.log");
+        if let Some((id, status)) = nodes.poll_exited().first().copied() {
+            let log = demo_dir.node_dir(id).join("quorate.log");
             bail!(
                 "node {id} exited ({status}) during cluster startup; see {}",
                 log.display()
             );
         }
-        let views = report::ask_all(args.base_port, args.nodes).await;
-        progress.show(&views);
-        if let Some(primary) = report::all_up(&views) {
+        let statuses = report::fetch_all(args.base_port, args.nodes).await;
+        progress.show(&statuses);
+        if let Some(primary) = report::primary_if_all_healthy(&statuses) {
             break primary;
         }
         if tokio::time::Instant::now() > deadline {
-            let wait = START_WAIT.as_secs();
+            let timeout_secs = STARTUP_TIMEOUT.as_secs();
             bail!(
-                "the cluster did not start within {wait} s; see the logs in {}",
-                folder.path().display()
+                "the cluster did not start within {timeout_secs} s; see the logs in {}",
+                demo_dir.path().display()
             );
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     };
-    progress.done();
-    create_app(&folder.node(primary).join("mysql.sock")).await?;
+    progress.finish();
+    create_demo_accounts(&demo_dir.node_dir(primary).join("mysql.sock")).await?;
     let ports = (args.base_port, args.nodes);
-    report::print_endpoints(ports, primary, folder.path(), has_client);
+    report::print_endpoints(ports, primary, demo_dir.path(), has_client);
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        for (id, status) in nodes.newly_ended() {
-            println!("Node {id} exited ({status}). The demo does not restart nodes. To restart it:");
+        for (id, status) in nodes.poll_exited() {
+            println!(
+                "Node {id} exited ({status}). The demo does not restart nodes. To restart it:"
+            );
             println!("  ./quorate node --config n{id}/node.toml");
         }
-        progress.show_changes(&report::ask_all(args.base_port, args.nodes).await);
+        progress.show_changes(&report::fetch_all(args.base_port, args.nodes).await);
     }
 }
 
 /// Creates the demo's databases and users on the primary, from where they are replicated. They
 /// already exist if the demo has run before.
-async fn create_app(socket: &std::path::Path) -> anyhow::Result<()> {
-    let work = async {
+async fn create_demo_accounts(socket: &std::path::Path) -> anyhow::Result<()> {
+    let create = async {
         let io = TokioNet.connect(&Endpoint::Unix(socket.to_owned())).await?;
         let options = ConnectOptions {
             user: "root".to_owned(),
@@ -205,7 +207,7 @@ async fn create_app(socket: &std::path::Path) -> anyhow::Result<()> {
             ..ConnectOptions::default()
         };
         let mut connection = Connection::connect(io, &options).await?;
-        for (name, password) in [("app", "app"), ("drill", tools::DRILL_PASSWORD)] {
+        for (name, password) in [("app", "app"), ("drill", scripts::DRILL_PASSWORD)] {
             for statement in [
                 format!("CREATE DATABASE IF NOT EXISTS {name}"),
                 format!("CREATE USER IF NOT EXISTS {name}@'%' IDENTIFIED BY '{password}'"),
@@ -217,7 +219,7 @@ async fn create_app(socket: &std::path::Path) -> anyhow::Result<()> {
         connection.close().await?;
         anyhow::Ok(())
     };
-    tokio::time::timeout(Duration::from_secs(30), work)
+    tokio::time::timeout(Duration::from_secs(30), create)
         .await
         .context("timed out after 30 s waiting for a majority to commit the demo users")?
         .context("failed to create the `app` and `drill` databases and users")
@@ -225,26 +227,26 @@ async fn create_app(socket: &std::path::Path) -> anyhow::Result<()> {
 
 /// Checks that every port is free before any node is started, to avoid starting only part of a
 /// cluster.
-async fn ports_are_free(base: u16, ids: &[u16], folder: &Folder) -> anyhow::Result<()> {
-    let mut taken = Vec::new();
+async fn ensure_ports_free(base: u16, ids: &[u16], demo_dir: &DemoDir) -> anyhow::Result<()> {
+    let mut unavailable = Vec::new();
     for id in ids {
-        for (purpose, name) in Port::ALL {
+        for (purpose, name) in PortKind::ALL {
             // mysqld outlives a killed node and keeps its port. The restarted node adopts or kills
             // it.
-            if purpose == Port::Mysqld && folder.server_runs(*id).is_some() {
+            if purpose == PortKind::Mysqld && demo_dir.running_mysqld_pid(*id).is_some() {
                 continue;
             }
-            let address = Ports::of(base, *id).at(purpose);
+            let address = NodePorts::for_node(base, *id).address(purpose);
             if let Err(error) = TokioNet.listen(&Endpoint::Tcp(address)).await {
-                taken.push(format!("  node {id}, {name}: {error}"));
+                unavailable.push(format!("  node {id}, {name}: {error}"));
             }
         }
     }
-    if !taken.is_empty() {
+    if !unavailable.is_empty() {
         bail!(
             "failed to listen on these ports:\n{}\nIs another demo running? If not, choose other \
              ports with --base-port.",
-            taken.join("\n")
+            unavailable.join("\n")
         );
     }
     Ok(())
@@ -254,26 +256,26 @@ async fn ports_are_free(base: u16, ids: &[u16], folder: &Folder) -> anyhow::Resu
 mod tests {
     use quorate_net::{Net, TokioNet};
 
-    use super::{Folder, Port, Ports, ports_are_free};
+    use super::{DemoDir, NodePorts, PortKind, ensure_ports_free};
 
     #[test]
-    fn ports_are_where_scripts_expect_them() {
-        let node_2 = Ports::of(7000, 2);
-        let numbers = Port::ALL.map(|(purpose, _)| node_2.number(purpose));
+    fn port_layout_is_stable() {
+        let node_2 = NodePorts::for_node(7000, 2);
+        let numbers = PortKind::ALL.map(|(purpose, _)| node_2.number(purpose));
         assert_eq!(numbers, [7020, 7021, 7022, 7023, 7024, 7025, 7026]);
     }
 
     #[tokio::test]
-    async fn a_taken_port_is_named() {
-        let held = TokioNet
+    async fn reports_port_in_use() {
+        let listener = TokioNet
             .listen(&"127.0.0.1:0".parse().unwrap())
             .await
             .unwrap();
-        let port = held.local.port().unwrap();
+        let port = listener.local.port().unwrap();
         // With this base port, the occupied port is node 1's read-write port.
         let home = tempfile::tempdir().unwrap();
-        let folder = Folder::open(Some(home.path()), false).unwrap();
-        let error = ports_are_free(port - 10, &[1], &folder)
+        let demo_dir = DemoDir::open(Some(home.path()), false).unwrap();
+        let error = ensure_ports_free(port - 10, &[1], &demo_dir)
             .await
             .unwrap_err()
             .to_string();

@@ -3,9 +3,9 @@
 //! A heartbeat client commits rows through another node while this node is killed, frozen or
 //! partitioned. Afterwards the drill checks that every acknowledged commit is present.
 
-mod cut;
 mod fault;
 mod heartbeat;
+mod partition;
 mod process;
 
 use std::path::PathBuf;
@@ -17,21 +17,21 @@ use quorate_net::Endpoint;
 use quorate_node::config::Config;
 use tokio::time::Instant;
 
-use crate::cluster::own::Cluster;
-use crate::cluster::peer_port::peer_port;
-use crate::files::password::PASSWORD_FILE;
-use crate::say::interrupt::Interrupt;
-use crate::say::time::duration;
-use fault::Fault;
-use heartbeat::{Database, Record, beat};
+use crate::cluster::local_node::LocalNodeClient;
+use crate::cluster::peer_port::infer_peer_endpoint;
+use crate::files::password::DRILL_PASSWORD_FILE;
+use crate::output::interrupt::InterruptListener;
+use crate::output::time::parse_duration_arg;
+use fault::PreparedFault;
+use heartbeat::{HeartbeatDatabase, HeartbeatRecorder, run_heartbeat};
 
 /// Number of heartbeat commits required before the fault is injected, to show that the primary is
 /// reachable.
-const COMMITS_BEFORE: usize = 20;
-const COMMITS_WAIT: Duration = Duration::from_secs(10);
+const WARMUP_COMMITS: usize = 20;
+const WARMUP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to wait for the node to become healthy again. A server that must be cloned may take
 /// longer; the drill does not wait for that.
-const HEALTHY_WAIT: Duration = Duration::from_secs(600);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Run a failover drill: fail a node on purpose and report the impact.
 ///
@@ -44,13 +44,13 @@ const HEALTHY_WAIT: Duration = Duration::from_secs(600);
 pub(crate) struct DrillArgs {
     /// Type of failure to inject.
     #[arg(value_enum)]
-    how: How,
+    how: FaultKind,
     /// Path to the node's config file.
     #[arg(long, value_name = "FILE")]
     config: PathBuf,
     /// Duration of the failure, such as 10s, 500ms or 2m. A killed node returns as soon as its
     /// service manager restarts it.
-    #[arg(long = "for", value_name = "TIME", default_value = "10s", value_parser = duration)]
+    #[arg(long = "for", value_name = "TIME", default_value = "10s", value_parser = parse_duration_arg)]
     lasts: Duration,
     /// Address to write heartbeats to: the read-write port of another node, or a load balancer
     /// [default: the first peer in the config file, assuming that it uses the same ports as this
@@ -76,7 +76,7 @@ impl DrillArgs {
         if let Some(file) = &self.password_file {
             return Ok(file.clone());
         }
-        let file = self.config.with_file_name(PASSWORD_FILE);
+        let file = self.config.with_file_name(DRILL_PASSWORD_FILE);
         ensure!(
             file.exists(),
             "{} does not exist; create the account with `quorate account --name drill --database \
@@ -88,28 +88,31 @@ impl DrillArgs {
 
     /// Returns the address to write heartbeats to, which must not be this node's own read-write
     /// port.
-    fn write(&self, config: &Config) -> anyhow::Result<Endpoint> {
+    fn write_endpoint(&self, config: &Config) -> anyhow::Result<Endpoint> {
         let port = config.listen.read_write.port();
-        let write = match &self.write {
-            Some(write) => write.clone(),
+        let endpoint = match &self.write {
+            Some(endpoint) => endpoint.clone(),
             None => {
                 let peer = config.peers.values().next();
-                let at =
-                    peer.and_then(|peer| peer_port(config, &peer.grpc, &config.listen.read_write));
-                at.context("failed to determine another node's read-write port; specify it with --write")?
+                let endpoint = peer.and_then(|peer| {
+                    infer_peer_endpoint(config, &peer.grpc, &config.listen.read_write)
+                });
+                endpoint.context(
+                    "failed to determine another node's read-write port; specify it with --write",
+                )?
             }
         };
         ensure!(
-            !write.is_local() || write.port() != port,
-            "--write {write} is this node's own port, which goes down during the drill; specify \
+            !endpoint.is_local() || endpoint.port() != port,
+            "--write {endpoint} is this node's own port, which goes down during the drill; specify \
              another node's port"
         );
-        Ok(write)
+        Ok(endpoint)
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum How {
+enum FaultKind {
     /// Kill the node and its mysqld, to simulate a power loss.
     Kill,
     /// Freeze the node and its mysqld with SIGSTOP, to simulate a hung machine.
@@ -121,55 +124,60 @@ enum How {
 
 pub(crate) async fn run(args: &DrillArgs) -> anyhow::Result<()> {
     let config = Config::load(&args.config)?;
-    let database = Database::new(args, args.write(&config)?)?;
-    let cluster = Cluster::new(&config)?;
-    let fault = Fault::prepare(args.how, &config, args.lasts)?;
-    let lasts = match fault.ends_by_itself() {
+    let database = HeartbeatDatabase::new(args, args.write_endpoint(&config)?)?;
+    let cluster = LocalNodeClient::new(&config)?;
+    let fault = PreparedFault::prepare(args.how, &config, args.lasts)?;
+    let fault_duration = match fault.is_restarted_by_service() {
         true => Duration::ZERO,
         false => args.lasts,
     };
     // From here on, signals are caught, so that the node is restored before the command exits.
-    let mut interrupt = Interrupt::new()?;
-    cluster.survives_a_failure().await?;
-    database.begin().await?;
-    let record = Record::default();
+    let mut interrupt = InterruptListener::new()?;
+    cluster.ensure_failure_is_safe().await?;
+    database.set_up_table().await?;
+    let recorder = HeartbeatRecorder::default();
     let result = async {
         // Check again: before this drill claimed the table, another drill may have failed a node.
-        let role = cluster.survives_a_failure().await?;
+        let role = cluster.ensure_failure_is_safe().await?;
         tokio::select! {
             biased;
-            never = beat(&database, &record) => match never {},
-            healed = fail(lasts, &cluster, fault, (&database, &record), &mut interrupt) => {
+            never = run_heartbeat(&database, &recorder) => match never {},
+            healed = inject_and_restore(fault_duration, &cluster, fault, (&database, &recorder), &mut interrupt) => {
                 Ok((role, healed?))
             }
         }
     };
     let result: anyhow::Result<(String, Outage)> = result.await;
     let lost = match &result {
-        Ok(_) => database.lost(&record).await,
+        Ok(_) => database.count_lost(&recorder).await,
         Err(_) => Ok(0),
     };
-    let ended = database.end().await;
+    let cleanup = database.drop_table().await;
     let (role, outage) = result?;
     let lost = lost.context("failed to verify the heartbeat commits")?;
-    let (node, done) = (config.node, args.how.done());
-    println!("Node {node}, a {role}, was {done} {}.", outage.how_long());
-    print!("{}", record.report(lost));
-    if let Err(error) = ended {
+    let (node, verb) = (config.node, args.how.past_participle());
+    println!(
+        "Node {node}, a {role}, was {verb} {}.",
+        outage.describe_duration()
+    );
+    print!("{}", recorder.report(lost));
+    if let Err(error) = cleanup {
         eprintln!("quorate: {error:#}");
     }
-    let healthy = outage.healthy?;
-    println!("Time until healthy    {:.1} s", healthy.as_secs_f64());
+    let recovery_time = outage.recovery_time?;
+    println!("Time until healthy    {:.1} s", recovery_time.as_secs_f64());
     match lost {
         0 => Ok(()),
         lost => {
-            bail!("{lost} acknowledged commits were lost; keep all logs and data directories unchanged")
+            bail!(
+                "{lost} acknowledged commits were lost; keep all logs and data directories unchanged"
+            )
         }
     }
 }
 
-impl How {
-    fn done(self) -> &'static str {
+impl FaultKind {
+    fn past_participle(self) -> &'static str {
         match self {
             Self::Kill => "killed",
             Self::Hang => "frozen",
@@ -180,53 +188,55 @@ impl How {
 
 /// The duration of the injected failure, and how the node recovered from it.
 struct Outage {
-    lasted: Duration,
+    duration: Duration,
     /// Whether something other than the drill, such as a service manager, ended the outage.
-    ended_by_itself: bool,
+    ended_externally: bool,
     /// Time from the end of the outage until the node was healthy.
-    healthy: anyhow::Result<Duration>,
+    recovery_time: anyhow::Result<Duration>,
 }
 
 impl Outage {
-    fn how_long(&self) -> String {
-        match self.ended_by_itself {
+    fn describe_duration(&self) -> String {
+        match self.ended_externally {
             true => "and restarted by its service manager".to_owned(),
-            false => format!("for {:.1} s", self.lasted.as_secs_f64()),
+            false => format!("for {:.1} s", self.duration.as_secs_f64()),
         }
     }
 }
 
 /// Injects the fault and then restores the node, even if interrupted. Returns an error only if the
 /// fault could not be injected; later errors are reported in the [`Outage`].
-async fn fail(
-    lasts: Duration,
-    cluster: &Cluster<'_>,
-    fault: Fault,
-    (database, record): (&Database, &Record),
-    interrupt: &mut Interrupt,
+async fn inject_and_restore(
+    fault_duration: Duration,
+    cluster: &LocalNodeClient<'_>,
+    fault: PreparedFault,
+    (database, recorder): (&HeartbeatDatabase, &HeartbeatRecorder),
+    interrupt: &mut InterruptListener,
 ) -> anyhow::Result<Outage> {
-    let ready = tokio::time::timeout(COMMITS_WAIT, record.has(COMMITS_BEFORE));
+    let warmup = tokio::time::timeout(WARMUP_TIMEOUT, recorder.wait_for_commits(WARMUP_COMMITS));
     tokio::select! {
         biased;
-        () = interrupt.came() => bail!("interrupted before the failure was injected; the node was \
+        () = interrupt.recv() => bail!("interrupted before the failure was injected; the node was \
              not touched"),
-        ready = ready => ready.map_err(|_| record.explain(database))?,
+        warmup = warmup => warmup.map_err(|_| recorder.no_progress_error(database))?,
     }
     eprintln!("Injecting the failure into node {}.", cluster.node());
-    let is_service = fault.ends_by_itself();
-    let failed = fault.begin()?;
+    let is_service = fault.is_restarted_by_service();
+    let active_fault = fault.inject()?;
     let failed_at = Instant::now();
-    let (mut is_interrupted, mut ended_by_itself) = (false, is_service);
+    let (mut is_interrupted, mut ended_externally) = (false, is_service);
     tokio::select! {
         biased;
-        () = interrupt.came() => is_interrupted = true,
-        () = failed.ended() => ended_by_itself = true,
-        () = tokio::time::sleep(lasts) => {}
+        () = interrupt.recv() => is_interrupted = true,
+        () = active_fault.wait_for_restart() => ended_externally = true,
+        () = tokio::time::sleep(fault_duration) => {}
     }
-    let healed = failed.heal().await;
+    let healed = active_fault.heal().await;
     let healed_at = Instant::now();
-    let healthy = match healed {
-        Err(error) => Err(error.context("failed to restore the node (manual intervention is required)")),
+    let recovery_time = match healed {
+        Err(error) => {
+            Err(error.context("failed to restore the node (manual intervention is required)"))
+        }
         Ok(()) if is_interrupted => Err(anyhow!(
             "interrupted; the node was restored. Run `quorate status` to see when it is healthy"
         )),
@@ -234,14 +244,14 @@ async fn fail(
             eprintln!("Node restored. Waiting for it to become healthy.");
             tokio::select! {
                 biased;
-                () = interrupt.came() => Err(anyhow!("interrupted: the node is not healthy yet")),
-                since = cluster.is_whole(HEALTHY_WAIT) => since.map(|since| since - healed_at),
+                () = interrupt.recv() => Err(anyhow!("interrupted: the node is not healthy yet")),
+                since = cluster.wait_until_healthy(RECOVERY_TIMEOUT) => since.map(|since| since - healed_at),
             }
         }
     };
     Ok(Outage {
-        lasted: healed_at - failed_at,
-        ended_by_itself,
-        healthy,
+        duration: healed_at - failed_at,
+        ended_externally,
+        recovery_time,
     })
 }

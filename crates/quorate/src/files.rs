@@ -4,8 +4,8 @@
 //! `quorate init` generates, password files and atomic file replacement.
 
 pub(crate) mod access;
-pub(crate) mod authority;
+pub(crate) mod ca;
 pub(crate) mod hosts;
-pub(crate) mod known;
+pub(crate) mod init_dir;
 pub(crate) mod password;
 pub(crate) mod replace;

@@ -10,19 +10,19 @@
 //!   writes, nothing re-enables writes on the source.
 //! - Every command can safely be run again after being interrupted at any point.
 
-mod brake;
 mod cluster;
 mod copy;
-mod file;
-mod scratch;
 mod server;
 mod side;
+mod side_config;
 mod skip;
-mod standing;
 mod start;
+mod state;
 mod status;
 mod switch;
 mod take_over;
+mod temp_server;
+mod throttle;
 
 use self::copy::CopyArgs;
 use self::skip::SkipArgs;

@@ -5,9 +5,9 @@
 //! command contacts no other machine; it prints the shell commands that install the files.
 
 mod add;
-mod commands;
-mod node_file;
-mod others;
+mod instructions;
+mod node_config;
+mod operations;
 
 use std::io::{ErrorKind, IsTerminal, Write};
 use std::path::{Path, PathBuf};
@@ -15,10 +15,10 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, ensure};
 use quorate_node::config::Secrets;
 
-use crate::files::access::make_folder;
-use crate::files::authority::{self, Authority, File};
-use crate::files::hosts::{self, Machine};
-use crate::files::password::PASSWORD_FILE;
+use crate::files::access::create_private_dir;
+use crate::files::ca::{self, CertificateAuthority, GeneratedFile};
+use crate::files::hosts::{self, PlannedNode};
+use crate::files::password::DRILL_PASSWORD_FILE;
 
 /// Generate the config files, certificates and passwords for a new cluster, and print the setup
 /// steps.
@@ -62,37 +62,42 @@ pub(crate) fn run(args: &InitArgs) -> anyhow::Result<()> {
     if !args.add.is_empty() || args.add_witness.is_some() {
         return add::run(args);
     }
-    is_free(&args.out)?;
+    ensure_empty(&args.out)?;
     let (hosts, witness) = match std::io::stdin().is_terminal() {
-        true => ask_for_missing(args, ask)?,
+        true => prompt_for_missing(args, prompt)?,
         false => (args.hosts.clone(), args.witness.clone()),
     };
-    let machines = hosts::machines(&hosts, witness.as_deref())?;
-    make(&args.out, &machines, args.prometheus)?;
-    print!("{}", commands::text(&args.out, &machines, args.prometheus));
+    let machines = hosts::parse_new_cluster(&hosts, witness.as_deref())?;
+    generate(&args.out, &machines, args.prometheus)?;
+    print!(
+        "{}",
+        instructions::render(&args.out, &machines, args.prometheus)
+    );
     Ok(())
 }
 
-fn ask_for_missing(
+fn prompt_for_missing(
     args: &InitArgs,
-    ask: impl Fn(&str) -> anyhow::Result<String>,
+    prompt: impl Fn(&str) -> anyhow::Result<String>,
 ) -> anyhow::Result<(Vec<String>, Option<String>)> {
     let (mut hosts, mut witness) = (args.hosts.clone(), args.witness.clone());
     if hosts.is_empty() {
-        let answer = ask("Host names or IP addresses of the nodes, separated by commas")?;
-        let words = answer.split([',', ' ']).filter(|word| !word.is_empty());
-        hosts = words.map(str::to_owned).collect();
+        let answer = prompt("Host names or IP addresses of the nodes, separated by commas")?;
+        let names = answer.split([',', ' ']).filter(|name| !name.is_empty());
+        hosts = names.map(str::to_owned).collect();
     }
     if hosts.len() == 2 && witness.is_none() {
-        let answer = ask("Two nodes cannot survive a failure. Host for a witness (a small third \
-             machine that only votes)")?;
+        let answer = prompt(
+            "Two nodes cannot survive a failure. Host for a witness (a small third \
+             machine that only votes)",
+        )?;
         witness = Some(answer).filter(|answer| !answer.is_empty());
     }
     Ok((hosts, witness))
 }
 
-fn ask(what: &str) -> anyhow::Result<String> {
-    eprint!("{what}: ");
+fn prompt(question: &str) -> anyhow::Result<String> {
+    eprint!("{question}: ");
     std::io::stderr().flush()?;
     let mut line = String::new();
     std::io::stdin().read_line(&mut line)?;
@@ -101,7 +106,7 @@ fn ask(what: &str) -> anyhow::Result<String> {
 
 /// Fails if `out` is not empty: files could be overwritten, or mixed up with the keys of another
 /// cluster.
-fn is_free(out: &Path) -> anyhow::Result<()> {
+fn ensure_empty(out: &Path) -> anyhow::Result<()> {
     match out.read_dir() {
         Ok(mut entries) => ensure!(
             entries.next().is_none(),
@@ -122,31 +127,34 @@ fn is_free(out: &Path) -> anyhow::Result<()> {
 }
 
 /// The name of a subdirectory to generate, and its files.
-type Folder = (String, Vec<File>);
+type GeneratedDir = (String, Vec<GeneratedFile>);
 
-fn make(out: &Path, machines: &[Machine], prometheus: bool) -> anyhow::Result<()> {
+fn generate(out: &Path, machines: &[PlannedNode], prometheus: bool) -> anyhow::Result<()> {
     // Generate all keys and certificates before writing anything.
-    let (authority, mut shared) = Authority::draw()?;
-    let guest = authority.guest("monitoring")?;
-    let mut folders = nodes(&authority, &shared[0], machines, prometheus)?;
-    let mut others = vec![("backup".to_owned(), others::backup(&authority, machines)?)];
+    let (authority, mut shared) = CertificateAuthority::generate()?;
+    let monitoring_cert = authority.issue_read_only("monitoring")?;
+    let mut dirs = node_dirs(&authority, &shared[0], machines, prometheus)?;
+    let mut extra_dirs = vec![(
+        "backup".to_owned(),
+        operations::backup_files(&authority, machines)?,
+    )];
     if prometheus {
-        let mut files = others::prometheus(machines);
-        files.extend(guest.clone());
-        others.push(("prometheus".to_owned(), files));
+        let mut files = operations::prometheus_files(machines);
+        files.extend(monitoring_cert.clone());
+        extra_dirs.push(("prometheus".to_owned(), files));
     }
-    for (_, files) in &mut others {
+    for (_, files) in &mut extra_dirs {
         files.push(shared[0].clone());
     }
-    folders.append(&mut others);
-    shared.extend(authority.administrator("admin")?);
-    shared.extend(guest);
+    dirs.append(&mut extra_dirs);
+    shared.extend(authority.issue_admin("admin")?);
+    shared.extend(monitoring_cert);
     let secrets = Secrets::generate()?;
 
     let is_new = !out.exists();
-    let written = write(out, &shared, &folders).and_then(|()| {
+    let written = write(out, &shared, &dirs).and_then(|()| {
         for machine in machines {
-            secrets.save(&out.join(machine.folder()).join("secrets.toml"))?;
+            secrets.save(&out.join(machine.dir_name()).join("secrets.toml"))?;
         }
         Ok(())
     });
@@ -155,7 +163,7 @@ fn make(out: &Path, machines: &[Machine], prometheus: bool) -> anyhow::Result<()
         for (name, ..) in &shared {
             let _ = std::fs::remove_file(out.join(name));
         }
-        for (name, _) in &folders {
+        for (name, _) in &dirs {
             let _ = std::fs::remove_dir_all(out.join(name));
         }
         if is_new {
@@ -165,38 +173,42 @@ fn make(out: &Path, machines: &[Machine], prometheus: bool) -> anyhow::Result<()
     written
 }
 
-fn nodes(
-    authority: &Authority,
-    ca: &File,
-    machines: &[Machine],
+fn node_dirs(
+    authority: &CertificateAuthority,
+    ca: &GeneratedFile,
+    machines: &[PlannedNode],
     prometheus: bool,
-) -> anyhow::Result<Vec<Folder>> {
+) -> anyhow::Result<Vec<GeneratedDir>> {
     let hosts = machines.iter().map(|machine| machine.host.to_string());
-    let ports = authority.applications(hosts.collect())?;
+    let app_cert = authority.issue_applications(hosts.collect())?;
     // Reuse the secrets generator to get a strong password for the drill account.
-    let drill = Secrets::generate()?.control.expose().to_owned() + "\n";
-    let mut folders = Vec::new();
+    let drill_password = Secrets::generate()?.control.expose().to_owned() + "\n";
+    let mut dirs = Vec::new();
     for machine in machines {
-        let config = node_file::text(machine, machines, prometheus);
+        let config = node_config::render(machine, machines, prometheus);
         let mut files = vec![
             ("node.toml".to_owned(), config, 0o644),
-            (PASSWORD_FILE.to_owned(), drill.clone(), 0o600),
+            (
+                DRILL_PASSWORD_FILE.to_owned(),
+                drill_password.clone(),
+                0o600,
+            ),
             ca.clone(),
         ];
-        files.extend(authority.node(machine.id, &machine.host.to_string())?);
-        files.extend(ports.clone());
-        folders.push((machine.folder(), files));
+        files.extend(authority.issue_node(machine.id, &machine.host.to_string())?);
+        files.extend(app_cert.clone());
+        dirs.push((machine.dir_name(), files));
     }
-    Ok(folders)
+    Ok(dirs)
 }
 
-fn write(out: &Path, shared: &[File], folders: &[Folder]) -> anyhow::Result<()> {
-    make_folder(out)?;
-    authority::write(out, shared)?;
-    for (name, files) in folders {
-        let folder = out.join(name);
-        make_folder(&folder)?;
-        authority::write(&folder, files)?;
+fn write(out: &Path, shared: &[GeneratedFile], dirs: &[GeneratedDir]) -> anyhow::Result<()> {
+    create_private_dir(out)?;
+    ca::write_files(out, shared)?;
+    for (name, files) in dirs {
+        let dir = out.join(name);
+        create_private_dir(&dir)?;
+        ca::write_files(&dir, files)?;
     }
     Ok(())
 }
@@ -205,7 +217,7 @@ fn write(out: &Path, shared: &[File], folders: &[Folder]) -> anyhow::Result<()> 
 #[cfg(test)]
 pub(crate) fn test_cluster(out: &Path, hosts: &[&str]) {
     let hosts: Vec<String> = hosts.iter().map(|host| (*host).to_owned()).collect();
-    make(out, &hosts::machines(&hosts, None).unwrap(), false).unwrap();
+    generate(out, &hosts::parse_new_cluster(&hosts, None).unwrap(), false).unwrap();
 }
 
 #[cfg(test)]

@@ -35,11 +35,11 @@ mod members;
 mod mysqld;
 mod node;
 mod outcome;
+mod output;
 mod passwords;
 mod recover;
 mod replay;
 mod restore;
-mod say;
 mod status;
 mod store;
 mod switchover;
@@ -70,25 +70,25 @@ pub fn main() -> ExitCode {
     match execute(args.command) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            say_last(format!("quorate: {error:#}\n"));
+            print_exit_message(format!("quorate: {error:#}\n"));
             ExitCode::FAILURE
         }
     }
 }
 
 /// How long an exiting process waits for its final error message to be written to standard error.
-const LAST_WAIT: Duration = Duration::from_secs(1);
+const EXIT_MESSAGE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Writes a message to standard error, with a timeout: it may be a pipe that is never read, and a
 /// node must still be able to exit.
-fn say_last(text: String) {
-    let (said, is_said) = std::sync::mpsc::channel();
-    let say = move || {
+fn print_exit_message(text: String) {
+    let (done_tx, done_rx) = std::sync::mpsc::channel();
+    let write_message = move || {
         let _ = std::io::stderr().write_all(text.as_bytes());
-        let _ = said.send(());
+        let _ = done_tx.send(());
     };
-    if std::thread::Builder::new().spawn(say).is_ok() {
-        let _ = is_said.recv_timeout(LAST_WAIT);
+    if std::thread::Builder::new().spawn(write_message).is_ok() {
+        let _ = done_rx.recv_timeout(EXIT_MESSAGE_TIMEOUT);
     }
 }
 
@@ -128,10 +128,10 @@ fn execute(command: Command) -> anyhow::Result<()> {
 /// Runs an async command to completion (`quorate node` builds its own runtimes instead).
 /// Connections are driven by a separate worker thread, so they stay alive while the command blocks
 /// on a disk or a pipe.
-fn block_on(work: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
+fn block_on(future: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
     tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
         .enable_all()
         .build()?
-        .block_on(work)
+        .block_on(future)
 }

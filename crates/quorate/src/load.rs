@@ -13,10 +13,10 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, bail};
 use quorate_mysqld::{FindOptions, default_cache, find_or_fetch};
 
-const READ_BYTES: usize = 1 << 20;
+const READ_BUFFER_BYTES: usize = 1 << 20;
 
 /// Uppercase prefixes of dump statements that apply only to the source server and are skipped.
-const OTHERS: &[&str] = &[
+const SOURCE_ONLY_PREFIXES: &[&str] = &[
     "SET @@GLOBAL.",
     "SET GLOBAL ",
     "SET @@SESSION.SQL_LOG_BIN",
@@ -41,35 +41,40 @@ pub(crate) struct LoadArgs {
 }
 
 pub(crate) async fn run(args: &LoadArgs) -> anyhow::Result<()> {
-    password::hide(&args.client)?;
+    password::hide_from_process_list(&args.client)?;
     let dump: Box<dyn BufRead> = match args.dump == Path::new("-") {
         true => Box::new(io::stdin().lock()),
         false => {
             let file = File::open(&args.dump);
-            let file = file.with_context(|| format!("failed to open dump file {}", args.dump.display()))?;
-            Box::new(BufReader::with_capacity(READ_BYTES, file))
+            let file =
+                file.with_context(|| format!("failed to open dump file {}", args.dump.display()))?;
+            Box::new(BufReader::with_capacity(READ_BUFFER_BYTES, file))
         }
     };
-    let dump = encoding::as_utf8(dump).context("failed to read the dump")?;
-    let mut client = client().await?;
+    let dump = encoding::decode_to_utf8(dump).context("failed to read the dump")?;
+    let mut client = mysql_client_command().await?;
     client.args(&args.client).stdin(Stdio::piped());
     let mut child = client.spawn().context("failed to start the mysql client")?;
     let mut sink = child
         .stdin
         .take()
         .context("failed to open the standard input of the mysql client")?;
-    let filtered = filter(dump, &mut sink);
+    let filtered = filter_dump(dump, &mut sink);
     drop(sink);
-    let status = child.wait().context("failed to wait for the mysql client to exit")?;
+    let status = child
+        .wait()
+        .context("failed to wait for the mysql client to exit")?;
     if !status.success() {
-        bail!("the mysql client failed: statements that it executed before the error remain in the \
-             cluster");
+        bail!(
+            "the mysql client failed: statements that it executed before the error remain in the \
+             cluster"
+        );
     }
-    let found = filtered.context("failed to pipe the dump to the mysql client")?;
-    if let Some(what) = found.lacks() {
-        bail!("{}: {what}", args.dump.display());
+    let summary = filtered.context("failed to pipe the dump to the mysql client")?;
+    if let Some(message) = summary.problem() {
+        bail!("{}: {message}", args.dump.display());
     }
-    if found.accounts {
+    if summary.has_accounts {
         eprintln!(
             "the dump's `mysql` schema was skipped: create the accounts that you need in the cluster"
         );
@@ -80,7 +85,7 @@ pub(crate) async fn run(args: &LoadArgs) -> anyhow::Result<()> {
 
 /// Returns a command for the `mysql` client in `PATH`, or else for the one in the MySQL
 /// installation that Quorate finds or downloads.
-async fn client() -> anyhow::Result<Command> {
+async fn mysql_client_command() -> anyhow::Result<Command> {
     let runs = Command::new("mysql")
         .arg("--version")
         .stdout(Stdio::null())
@@ -92,36 +97,36 @@ async fn client() -> anyhow::Result<Command> {
         explicit: None,
         cache: default_cache(),
     };
-    let found = find_or_fetch(&find, &|what| eprintln!("{what}")).await?;
-    Ok(found.tool("mysql"))
+    let installation = find_or_fetch(&find, &|message| eprintln!("{message}")).await?;
+    Ok(installation.tool("mysql"))
 }
 
 /// Facts collected while reading a dump, used for warnings and to detect truncation.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Found {
+struct DumpSummary {
     /// The dump contains the `mysql` schema with its accounts, which was skipped.
-    accounts: bool,
+    has_accounts: bool,
     has_lines: bool,
     /// The dump starts with a `mysqldump` header, so it should end with `-- Dump completed`.
-    has_an_end: bool,
-    ended: bool,
+    expects_footer: bool,
+    has_footer: bool,
 }
 
-impl Found {
-    fn look(&mut self, line: &[u8]) {
+impl DumpSummary {
+    fn observe_line(&mut self, line: &[u8]) {
         let begins = |text: &[&[u8]]| text.iter().any(|text| line.starts_with(text));
-        self.has_an_end |= !self.has_lines && begins(&[b"-- MySQL dump", b"-- MariaDB dump"]);
-        self.ended |= begins(&[b"-- Dump completed"]);
+        self.expects_footer |= !self.has_lines && begins(&[b"-- MySQL dump", b"-- MariaDB dump"]);
+        self.has_footer |= begins(&[b"-- Dump completed"]);
         self.has_lines = true;
     }
 
     /// Returns an error message if the fully read dump was empty or truncated.
-    fn lacks(&self) -> Option<&'static str> {
+    fn problem(&self) -> Option<&'static str> {
         if !self.has_lines {
             return Some("the dump is empty");
         }
-        let is_cut = self.has_an_end && !self.ended;
-        is_cut.then_some(
+        let is_truncated = self.expects_footer && !self.has_footer;
+        is_truncated.then_some(
             "the dump is truncated: it does not end with `-- Dump completed`. The statements that \
              it contains were loaded",
         )
@@ -130,76 +135,78 @@ impl Found {
 
 /// Line-by-line filter for a dump. It assumes that every statement starts on a new line.
 #[derive(Default)]
-struct Filter {
+struct DumpFilter {
     /// Inside a skipped statement that spans several lines.
     skipping: bool,
     /// Inside the part of the dump for the `mysql` schema.
-    in_mysql: bool,
+    in_mysql_schema: bool,
     /// Inside the body of a stored routine, trigger or event, whose lines are not top-level
     /// statements.
-    in_body: bool,
-    found: Found,
+    in_routine_body: bool,
+    summary: DumpSummary,
 }
 
 /// Copies `dump` to `out`, replacing skipped lines with empty ones.
-fn filter(mut dump: impl BufRead, out: &mut impl Write) -> io::Result<Found> {
-    let mut filter = Filter::default();
+fn filter_dump(mut dump: impl BufRead, out: &mut impl Write) -> io::Result<DumpSummary> {
+    let mut filter = DumpFilter::default();
     let mut line = Vec::new();
     while dump.read_until(b'\n', &mut line)? > 0 {
-        if filter.passes(&line) {
+        if filter.keeps_line(&line) {
             out.write_all(&line)?;
         } else {
             // Keep the line count, so that line numbers in the client's errors match the dump.
             out.write_all(b"\n")?;
         }
-        filter.found.look(&line);
+        filter.summary.observe_line(&line);
         line.clear();
     }
     out.flush()?;
-    Ok(filter.found)
+    Ok(filter.summary)
 }
 
-impl Filter {
-    fn passes(&mut self, line: &[u8]) -> bool {
+impl DumpFilter {
+    fn keeps_line(&mut self, line: &[u8]) -> bool {
         // The start of a line identifies the statement, and lines with rows can be very long.
         let head = String::from_utf8_lossy(&line[..line.len().min(200)]).to_ascii_uppercase();
-        let ends = line.trim_ascii_end().ends_with(b";");
+        let ends_statement = line.trim_ascii_end().ends_with(b";");
         if self.skipping {
-            self.skipping = !ends;
+            self.skipping = !ends_statement;
             return false;
         }
         if let Some(delimiter) = head.strip_prefix("DELIMITER ") {
-            self.in_body = delimiter.trim() != ";";
-            return !self.in_mysql;
+            self.in_routine_body = delimiter.trim() != ";";
+            return !self.in_mysql_schema;
         }
-        if self.in_body {
-            return !self.in_mysql;
+        if self.in_routine_body {
+            return !self.in_mysql_schema;
         }
         // Look inside versioned comments, such as `/*!50606 SET GLOBAL … */;`.
-        let versions = |c: char| c.is_ascii_digit() || c == ' ';
+        let is_version_char = |c: char| c.is_ascii_digit() || c == ' ';
         let statement = head.strip_prefix("/*!").unwrap_or(&head);
-        let statement = statement.trim_start_matches(versions);
+        let statement = statement.trim_start_matches(is_version_char);
         // Dumps made without comments omit the first marker, so statements that name a schema count
         // too.
-        let names_schema = [
+        let schema_markers = [
             "-- CURRENT DATABASE: ",
             "DROP DATABASE ",
             "CREATE DATABASE ",
             "USE `",
         ];
-        if names_schema
+        if schema_markers
             .iter()
             .any(|start| statement.starts_with(start))
         {
-            self.in_mysql = statement.contains("`MYSQL`");
-            self.found.accounts |= self.in_mysql;
+            self.in_mysql_schema = statement.contains("`MYSQL`");
+            self.summary.has_accounts |= self.in_mysql_schema;
         }
-        if self.in_mysql {
+        if self.in_mysql_schema {
             return false;
         }
-        let concerns_the_other = OTHERS.iter().any(|start| statement.starts_with(start));
-        self.skipping = concerns_the_other && !ends;
-        !concerns_the_other
+        let is_source_only = SOURCE_ONLY_PREFIXES
+            .iter()
+            .any(|start| statement.starts_with(start));
+        self.skipping = is_source_only && !ends_statement;
+        !is_source_only
     }
 }
 
@@ -208,7 +215,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_schema_of_accounts_is_not_dropped_either() {
+    fn skips_drop_of_mysql_schema() {
         let dump = "\
 /*!40000 DROP DATABASE IF EXISTS `mysql`*/;
 CREATE DATABASE /*!32312 IF NOT EXISTS*/ `mysql`;
@@ -217,7 +224,7 @@ USE `mysql`;
 CREATE DATABASE /*!32312 IF NOT EXISTS*/ `shop`;
 ";
         let mut out = Vec::new();
-        filter(dump.as_bytes(), &mut out).unwrap();
+        filter_dump(dump.as_bytes(), &mut out).unwrap();
         let passed: String = dump.split_inclusive('\n').skip(3).collect();
         assert_eq!(
             String::from_utf8(out).unwrap(),
@@ -226,7 +233,7 @@ CREATE DATABASE /*!32312 IF NOT EXISTS*/ `shop`;
     }
 
     #[test]
-    fn only_what_concerns_the_other_server_is_left_out() {
+    fn skips_only_source_specific_statements() {
         let dump = "\
 /*!50503 SET NAMES utf8mb4 */;
 /*!50606 SET GLOBAL INNODB_STATS_AUTO_RECALC=OFF */;
@@ -259,14 +266,14 @@ SET @@SESSION.SQL_LOG_BIN = @MYSQLDUMP_TEMP_LOG_BIN;
         });
         let expected: String = expected.collect();
         let mut out = Vec::new();
-        let found = filter(dump.as_bytes(), &mut out).unwrap();
+        let summary = filter_dump(dump.as_bytes(), &mut out).unwrap();
         assert_eq!(String::from_utf8(out).unwrap(), expected);
-        assert!(found.accounts);
+        assert!(summary.has_accounts);
     }
 
     #[test]
-    fn a_dump_that_was_cut_off_is_named() {
-        for (dump, is_whole) in [
+    fn detects_empty_or_truncated_dump() {
+        for (dump, is_complete) in [
             ("", false),
             ("-- MySQL dump 10.13\nCREATE TABLE t (a INT);\n", false),
             (
@@ -275,8 +282,9 @@ SET @@SESSION.SQL_LOG_BIN = @MYSQLDUMP_TEMP_LOG_BIN;
             ),
             ("CREATE TABLE t (a INT);\n", true),
         ] {
-            let found = filter(dump.as_bytes(), &mut Vec::new()).expect("failed to filter the dump");
-            assert_eq!(found.lacks().is_none(), is_whole, "{dump}");
+            let summary =
+                filter_dump(dump.as_bytes(), &mut Vec::new()).expect("failed to filter the dump");
+            assert_eq!(summary.problem().is_none(), is_complete, "{dump}");
         }
     }
 }

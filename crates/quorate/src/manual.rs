@@ -25,25 +25,28 @@ const COMPLETIONS: [(Shell, &str); 3] = [
 ];
 
 /// Writes the man pages and completions for the given top-level command and its subcommands.
-pub(crate) fn run(args: &ManualArgs, all: &Command) -> anyhow::Result<()> {
-    let command = shown(all);
-    let pages = folder(args.out.join("man/man1"))?;
+pub(crate) fn run(args: &ManualArgs, root: &Command) -> anyhow::Result<()> {
+    let command = without_hidden(root);
+    let pages = create_dir(args.out.join("man/man1"))?;
     clap_mangen::generate_to(command.clone(), &pages)
         .with_context(|| format!("failed to write man pages to {}", pages.display()))?;
     for (shell, name) in COMPLETIONS {
         let path = args.out.join(name);
-        folder(path.parent().unwrap_or(Path::new("")).to_owned())?;
+        create_dir(path.parent().unwrap_or(Path::new("")).to_owned())?;
         let mut text = Vec::new();
         generate(shell, &mut command.clone(), "quorate", &mut text);
-        std::fs::write(&path, text).with_context(|| format!("failed to write {}", path.display()))?;
+        std::fs::write(&path, text)
+            .with_context(|| format!("failed to write {}", path.display()))?;
     }
     Ok(())
 }
 
 /// Returns a copy of `command` without its hidden subcommands, which completions would otherwise
 /// offer.
-fn shown(command: &Command) -> Command {
-    let commands = command.get_subcommands().filter(|one| !one.is_hide_set());
+fn without_hidden(command: &Command) -> Command {
+    let commands = command
+        .get_subcommands()
+        .filter(|subcommand| !subcommand.is_hide_set());
     let about = |about: Option<&clap::builder::StyledStr>| about.cloned().unwrap_or_default();
     Command::new("quorate")
         .version(env!("CARGO_PKG_VERSION"))
@@ -52,8 +55,9 @@ fn shown(command: &Command) -> Command {
         .subcommands(commands.cloned())
 }
 
-fn folder(path: PathBuf) -> anyhow::Result<PathBuf> {
-    std::fs::create_dir_all(&path).with_context(|| format!("failed to create directory {}", path.display()))?;
+fn create_dir(path: PathBuf) -> anyhow::Result<PathBuf> {
+    std::fs::create_dir_all(&path)
+        .with_context(|| format!("failed to create directory {}", path.display()))?;
     Ok(path)
 }
 
@@ -64,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_command_has_a_page_and_is_completed_unless_it_is_hidden() {
+    fn documents_visible_commands_only() {
         let out = tempfile::tempdir().unwrap();
         let out = out.path().to_owned();
         run(

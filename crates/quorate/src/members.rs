@@ -10,19 +10,19 @@ use quorate_types::{Incarnation, Member, NodeId, Standing};
 use quorate_wire::v1::change_member_request::Change;
 use quorate_wire::v1::{AddMember, ChangeMemberRequest, MembersRequest};
 
-use crate::cluster::address::Address;
+use crate::cluster::address::NodeAddressArgs;
 use crate::cluster::admin;
 use crate::cluster::status::fetch;
-use crate::say::table::columns;
+use crate::output::table::format_table;
 
 /// Timeout of a membership change. A change takes several Raft commits, and removing the primary
 /// also takes a switchover.
-const CHANGE_MAX: Duration = Duration::from_secs(60);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum MembersCommand {
     /// List the members with their configured membership and their current Raft role.
-    List(Address),
+    List(NodeAddressArgs),
     Add(AddArgs),
     Promote(MemberArgs),
     Remove(RemoveArgs),
@@ -46,7 +46,7 @@ pub(crate) struct AddArgs {
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) gate: Endpoint,
     #[command(flatten)]
-    pub(crate) at: Address,
+    pub(crate) at: NodeAddressArgs,
 }
 
 /// Promote a learner to a voter.
@@ -60,7 +60,7 @@ pub(crate) struct MemberArgs {
     #[arg(long, value_name = "ID")]
     pub(crate) id: u64,
     #[command(flatten)]
-    pub(crate) at: Address,
+    pub(crate) at: NodeAddressArgs,
 }
 
 /// Remove a node from the cluster.
@@ -88,17 +88,17 @@ pub(crate) async fn run(command: MembersCommand) -> anyhow::Result<()> {
                 address: args.grpc.to_string(),
                 gate_address: args.gate.to_string(),
             };
-            change(&args.at, Change::Add(add)).await
+            request_change(&args.at, Change::Add(add)).await
         }
-        MembersCommand::Promote(args) => change(&args.at, Change::Promote(args.id)).await,
+        MembersCommand::Promote(args) => request_change(&args.at, Change::Promote(args.id)).await,
         MembersCommand::Remove(args) => remove(&args).await,
     }
 }
 
 async fn remove(args: &RemoveArgs) -> anyhow::Result<()> {
     let MemberArgs { id, at } = &args.member;
-    let left = voters_without(&members(at).await?, NodeId(*id));
-    match left {
+    let remaining_voters = voters_without(&fetch_members(at).await?, NodeId(*id));
+    match remaining_voters {
         Some(1) if !args.yes => bail!(
             "nothing was changed: only one voter would remain, and losing its machine would lose \
              the cluster. Pass --yes to proceed"
@@ -108,39 +108,39 @@ async fn remove(args: &RemoveArgs) -> anyhow::Result<()> {
         ),
         _ => {}
     }
-    change(at, Change::Remove(*id)).await
+    request_change(at, Change::Remove(*id)).await
 }
 
 /// Returns the number of voters that remain after removing `node`, or `None` if it is not a voter.
 fn voters_without(members: &BTreeMap<NodeId, Member>, node: NodeId) -> Option<usize> {
-    let votes = |member: &Member| member.standing == Standing::Voter;
+    let is_voter = |member: &Member| member.standing == Standing::Voter;
     let others = members
         .iter()
-        .filter(|(id, member)| **id != node && votes(member));
+        .filter(|(id, member)| **id != node && is_voter(member));
     members
         .get(&node)
-        .is_some_and(votes)
+        .is_some_and(is_voter)
         .then(|| others.count())
 }
 
-async fn members(at: &Address) -> anyhow::Result<BTreeMap<NodeId, Member>> {
-    let reply = admin::ask(at, async |client| client.members(MembersRequest {}).await).await?;
+async fn fetch_members(at: &NodeAddressArgs) -> anyhow::Result<BTreeMap<NodeId, Member>> {
+    let reply = admin::call(at, async |client| client.members(MembersRequest {}).await).await?;
     let members: Result<_, _> = reply.members.into_iter().map(TryInto::try_into).collect();
     members.with_context(|| format!("failed to parse the response from {}", at.addr))
 }
 
-async fn change(at: &Address, change: Change) -> anyhow::Result<()> {
+async fn request_change(at: &NodeAddressArgs, change: Change) -> anyhow::Result<()> {
     let request = ChangeMemberRequest {
         change: Some(change),
-        by: Some(admin::ordered_by()),
+        by: Some(admin::requester()),
     };
-    let ask = admin::ask(at, async |client| client.change_member(request).await);
-    let limit = CHANGE_MAX.as_secs();
-    let reply = tokio::time::timeout(CHANGE_MAX, ask)
+    let call = admin::call(at, async |client| client.change_member(request).await);
+    let timeout_secs = CHANGE_TIMEOUT.as_secs();
+    let reply = tokio::time::timeout(CHANGE_TIMEOUT, call)
         .await
         .with_context(|| {
             format!(
-                "{} did not respond within {limit} s; the change may have been applied, so check \
+                "{} did not respond within {timeout_secs} s; the change may have been applied, so check \
                  `quorate members list`",
                 at.addr
             )
@@ -152,14 +152,14 @@ async fn change(at: &Address, change: Change) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn list(at: &Address) -> anyhow::Result<()> {
+async fn list(at: &NodeAddressArgs) -> anyhow::Result<()> {
     let status = fetch(at).await?;
-    let members = members(at).await?;
+    let members = fetch_members(at).await?;
     let rows = members.iter().map(|(id, member)| {
         let node = status.nodes.iter().find(|node| node.id == id.0);
         [
             id.to_string(),
-            meant(member),
+            describe_membership(member),
             node.map_or("-".to_owned(), |node| node.raft.to_string()),
             node.map_or("-".to_owned(), |node| node.role.clone()),
             member.address.clone(),
@@ -170,7 +170,7 @@ async fn list(at: &Address) -> anyhow::Result<()> {
                 .map_or("-".to_owned(), |uuid| uuid.to_string()),
         ]
     });
-    let head = [
+    let header = [
         "NODE",
         "MEMBERSHIP",
         "RAFT",
@@ -180,12 +180,12 @@ async fn list(at: &Address) -> anyhow::Result<()> {
         "MYSQL",
         "SERVER UUID",
     ];
-    print!("{}", columns(head, rows));
+    print!("{}", format_table(header, rows));
     Ok(())
 }
 
 /// Describes a member's configured status for the `MEMBERSHIP` column, such as voter or learner.
-fn meant(member: &Member) -> String {
+fn describe_membership(member: &Member) -> String {
     let kind = if member.witness { " (witness)" } else { "" };
     match member.incarnation == Incarnation::default() {
         true => format!("{}, not joined yet", member.standing),
@@ -198,7 +198,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_voters_that_a_removal_leaves_are_counted() {
+    fn counts_voters_remaining_after_removal() {
         let standings = [
             Standing::Voter,
             Standing::Voter,
@@ -210,7 +210,7 @@ mod tests {
             ..Member::default()
         };
         let members = (1..).map(NodeId).zip(standings.map(member)).collect();
-        let left = [1, 2, 3, 4, 5].map(|id| voters_without(&members, NodeId(id)));
-        assert_eq!(left, [Some(1), Some(1), None, None, None]);
+        let remaining_voters = [1, 2, 3, 4, 5].map(|id| voters_without(&members, NodeId(id)));
+        assert_eq!(remaining_voters, [Some(1), Some(1), None, None, None]);
     }
 }

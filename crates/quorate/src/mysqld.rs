@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use anyhow::Context;
-use quorate_mysqld::exec_ordered_server;
+use quorate_mysqld::exec_requested_server;
 use quorate_node::config::Config;
 
 /// Start mysqld at the request of a running node. For use in a service manager's unit.
@@ -27,6 +27,6 @@ pub(crate) fn run(args: &MysqldArgs) -> anyhow::Result<()> {
         "{} does not set mysqld.start, so the node starts mysqld itself",
         args.config.display()
     );
-    let error = exec_ordered_server(&config.mysqld_order_file(), &config.mysql_dir());
+    let error = exec_requested_server(&config.mysqld_start_request_file(), &config.mysql_dir());
     Err(error).context("failed to execute mysqld")
 }

@@ -4,8 +4,8 @@
 //! the async runtimes, signals and systemd readiness. The node itself is implemented in
 //! `quorate_node`.
 
-mod put_back;
 mod readiness;
+mod stale_raft_dir;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use std::time::Duration;
 use anyhow::Context;
 use quorate_node::Node;
 use quorate_node::config::{Config, Secrets};
-use quorate_node::telemetry::Messages;
+use quorate_node::telemetry::LogWriterGuard;
 use quorate_types::NodeId;
 use tokio::runtime::{Builder, Handle};
 use tokio::signal::unix::{SignalKind, signal};
@@ -29,7 +29,7 @@ const NICE: i32 = -10;
 
 /// How long each runtime waits for its remaining tasks, such as client sessions, when the process
 /// exits.
-const DRAIN: Duration = Duration::from_secs(1);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Run a node: the sidecar process that manages one MySQL server.
 ///
@@ -53,27 +53,31 @@ pub(crate) struct NodeArgs {
 pub(crate) fn run(args: &NodeArgs) -> anyhow::Result<()> {
     let config = Config::load(&args.config)?;
     let secrets = Secrets::load(&config.secrets)?;
-    let copy = crate::machine::parts::first_copy_dir(&config);
+    let copy_dir = crate::machine::parts::initial_copy_dir(&config);
     // Starting without the finished copy would create an empty cluster that accepts writes.
     anyhow::ensure!(
-        !copy.exists() || config.mysql_dir().exists(),
+        !copy_dir.exists() || config.mysql_dir().exists(),
         "an initial copy is running or was interrupted; let `quorate follow copy` finish, or remove {}",
-        copy.display()
+        copy_dir.display()
     );
-    let closed = access::close(&config.dir)?;
+    let was_restricted = access::restrict_dir(&config.dir)?;
     let messages = quorate_node::telemetry::init(&config.log)?;
-    if closed {
+    if was_restricted {
         tracing::info!(dir = %config.dir.display(), "restricted the node directory to its owner");
     }
-    if let Some(finding) = access::open_socket(&config) {
-        tracing::warn!(problem = %finding.what, advice = %finding.advice, "mysqld socket is accessible to other users");
+    if let Some(finding) = access::check_socket_exposure(&config) {
+        tracing::warn!(
+            problem = %finding.what,
+            advice = %finding.advice,
+            "mysqld socket is accessible to other users"
+        );
     }
-    open_files::allow_many();
-    if let Some((what, advice)) = open_files::too_few() {
-        tracing::warn!(problem = %what, advice = %advice, "open file limit is low");
+    open_files::raise_limit();
+    if let Some((problem, advice)) = open_files::low_limit_warning() {
+        tracing::warn!(problem = %problem, advice = %advice, "open file limit is low");
     }
     let main = Builder::new_multi_thread()
-        .worker_threads(workers())
+        .worker_threads(worker_threads())
         .enable_all()
         .thread_name("quorate")
         .build()?;
@@ -82,25 +86,25 @@ pub(crate) fn run(args: &NodeArgs) -> anyhow::Result<()> {
         // manager or a shell has already isolated it.
         let _ = rustix::process::setsid();
     }
-    prefer_session();
+    raise_session_priority();
     let raft = RaftThread::start()?;
-    let reload = Reload {
+    let reload = ReloadState {
         messages,
-        file: config.secrets.clone(),
+        secrets_file: config.secrets.clone(),
         secrets: secrets.clone(),
     };
-    let (id, log) = (config.node, config.raft_dir());
+    let (id, raft_dir) = (config.node, config.raft_dir());
     let start = start(config, secrets, args.bootstrap, &raft.handle);
-    let ended = main.block_on(serve(id, start, &reload));
+    let exit = main.block_on(serve(id, start, &reload));
     raft.stop();
-    main.shutdown_timeout(DRAIN);
-    match ended? {
-        Ended::Asked => Ok(()),
-        Ended::OldFolder => {
-            put_back::set_aside(&log)?;
+    main.shutdown_timeout(SHUTDOWN_TIMEOUT);
+    match exit? {
+        ExitReason::Requested => Ok(()),
+        ExitReason::StaleRaftDir => {
+            stale_raft_dir::move_aside(&raft_dir)?;
             // Dropping the logger flushes the remaining log lines before the `exec`.
             drop(reload);
-            Err(put_back::start_again())
+            Err(stale_raft_dir::reexec())
         }
     }
 }
@@ -108,7 +112,7 @@ pub(crate) fn run(args: &NodeArgs) -> anyhow::Result<()> {
 /// Returns the number of worker threads that serve clients and replicas: half of the CPUs. The rest
 /// are left to mysqld, and more workers would add overhead, because each woken worker wakes another
 /// to look for work.
-fn workers() -> usize {
+fn worker_threads() -> usize {
     let processors = std::thread::available_parallelism().map_or(1, usize::from);
     processors.div_ceil(2)
 }
@@ -116,8 +120,8 @@ fn workers() -> usize {
 /// Raises the scheduling priority of this process's session. With `sched_autogroup_enabled`, Linux
 /// divides CPU time between sessions first, and only then between their threads. Does nothing
 /// unless this process is the session leader, because the session may contain other processes.
-fn prefer_session() {
-    if std::fs::read_to_string("/proc/self/stat").is_ok_and(|stat| leads_session(&stat)) {
+fn raise_session_priority() {
+    if std::fs::read_to_string("/proc/self/stat").is_ok_and(|stat| is_session_leader(&stat)) {
         // Ignore errors (no permission, or no autogroup support): only latency depends on this.
         let _ = std::fs::write("/proc/self/autogroup", NICE.to_string());
     }
@@ -126,10 +130,10 @@ fn prefer_session() {
 /// Returns whether a process is a session leader, given its `proc_pid_stat(5)` line. `getsid` is
 /// not used, because `rustix` panics on the session ID 0 of a session that started outside the
 /// container.
-fn leads_session(stat: &str) -> bool {
+fn is_session_leader(stat: &str) -> bool {
     // The command name in parentheses may itself contain parentheses and spaces.
-    let ends = (stat.split_once(" ("), stat.rsplit_once(") "));
-    let (Some((id, _)), Some((_, rest))) = ends else {
+    let splits = (stat.split_once(" ("), stat.rsplit_once(") "));
+    let (Some((id, _)), Some((_, rest))) = splits else {
         return false;
     };
     rest.split(' ').nth(3) == Some(id)
@@ -140,7 +144,7 @@ fn leads_session(stat: &str) -> bool {
 struct RaftThread {
     handle: Handle,
     stop: tokio::sync::oneshot::Sender<()>,
-    ended: std::thread::JoinHandle<()>,
+    thread: std::thread::JoinHandle<()>,
 }
 
 impl RaftThread {
@@ -151,7 +155,7 @@ impl RaftThread {
             .build()?;
         let handle = runtime.handle().clone();
         let (stop, stopped) = tokio::sync::oneshot::channel();
-        let ended = std::thread::Builder::new()
+        let thread = std::thread::Builder::new()
             .name("raft".to_owned())
             .spawn(move || {
                 // Applies to this thread and the threads that it spawns. Ignore errors: only
@@ -159,18 +163,18 @@ impl RaftThread {
                 let _ = rustix::process::setpriority_process(None, NICE);
                 // Dropping the sender also stops the runtime.
                 let _ = runtime.block_on(stopped);
-                runtime.shutdown_timeout(DRAIN);
+                runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
             })?;
         Ok(Self {
             handle,
             stop,
-            ended,
+            thread,
         })
     }
 
     fn stop(self) {
         drop(self.stop);
-        if self.ended.join().is_err() {
+        if self.thread.join().is_err() {
             tracing::error!("Raft thread panicked");
         }
     }
@@ -178,16 +182,16 @@ impl RaftThread {
 
 /// The state needed to handle SIGHUP, which reopens the log file, reloads the certificates and
 /// checks the secrets file.
-struct Reload {
-    messages: Messages,
+struct ReloadState {
+    messages: LogWriterGuard,
     /// Path of the secrets file.
-    file: PathBuf,
+    secrets_file: PathBuf,
     /// The secrets that were loaded at startup.
     secrets: Secrets,
 }
 
-impl Reload {
-    fn all(&self, node: &Node) {
+impl ReloadState {
+    fn apply(&self, node: &Node) {
         self.messages.reopen();
         match node.reload_certificates() {
             Ok(true) => tracing::info!("reloaded TLS certificates; new connections will use them"),
@@ -200,10 +204,12 @@ impl Reload {
         }
         // The MySQL accounts must change together with the passwords, so new ones take effect only
         // on a restart.
-        match Secrets::load(&self.file) {
+        match Secrets::load(&self.secrets_file) {
             Ok(secrets) if secrets == self.secrets => {}
-            Ok(_) => tracing::info!("secrets file has changed; the new passwords take effect at \
-                 the next restart"),
+            Ok(_) => tracing::info!(
+                "secrets file has changed; the new passwords take effect at \
+                 the next restart"
+            ),
             Err(error) => tracing::error!(
                 error = &error as &dyn std::error::Error,
                 "failed to read the secrets file; the next start of the node would fail"
@@ -213,62 +219,62 @@ impl Reload {
 }
 
 /// The reason why a node stopped without a fatal error.
-enum Ended {
+enum ExitReason {
     /// SIGTERM or SIGINT was received.
-    Asked,
+    Requested,
     /// The Raft directory was restored from an older copy, so the node must restart with an empty
     /// one.
-    OldFolder,
+    StaleRaftDir,
 }
 
 /// Starts the node and handles signals until it is asked to stop or fails.
 async fn serve(
     id: NodeId,
     start: impl Future<Output = anyhow::Result<Node>>,
-    reload: &Reload,
-) -> anyhow::Result<Ended> {
+    reload: &ReloadState,
+) -> anyhow::Result<ExitReason> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut hangup = signal(SignalKind::hangup())?;
-    let runs = readiness::tell_when_ready(id);
+    let views_tx = readiness::notify_when_ready(id);
     let mut start = std::pin::pin!(start);
-    let mut is_old = false;
+    let mut reload_pending = false;
     let mut node = loop {
         tokio::select! {
             biased;
-            _ = terminate.recv() => return Ok(Ended::Asked),
-            _ = interrupt.recv() => return Ok(Ended::Asked),
+            _ = terminate.recv() => return Ok(ExitReason::Requested),
+            _ = interrupt.recv() => return Ok(ExitReason::Requested),
             _ = hangup.recv() => {
                 // Startup can take a long time. Reload afterwards, because it may already have read
                 // the old files.
                 reload.messages.reopen();
-                is_old = true;
+                reload_pending = true;
             }
             node = &mut start => break node?,
         }
     };
-    let _ = runs.send(node.view());
-    if is_old {
-        reload.all(&node);
+    let _ = views_tx.send(node.view());
+    if reload_pending {
+        reload.apply(&node);
     }
     loop {
         tokio::select! {
             biased;
             fatal = node.failed() => {
-                if fatal.is_old_folder() {
-                    return Ok(Ended::OldFolder);
+                if fatal.is_stale_raft_dir() {
+                    return Ok(ExitReason::StaleRaftDir);
                 }
                 return Err(fatal).context("node stopped because it can no longer operate safely");
             }
             _ = terminate.recv() => tracing::info!("received SIGTERM, shutting down"),
             _ = interrupt.recv() => tracing::info!("received SIGINT, shutting down"),
             _ = hangup.recv() => {
-                reload.all(&node);
+                reload.apply(&node);
                 continue;
             }
         }
         node.stop().await;
-        return Ok(Ended::Asked);
+        return Ok(ExitReason::Requested);
     }
 }
 
@@ -291,12 +297,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_leads_a_session_is_read_from_its_line() {
-        let own = [
+    fn detects_session_leader_from_stat_line() {
+        let leaders = [
             "12 (quorate) S 1 12 12 34816 12",
             "12 (a) S (b) S 1 12 12 0 -1",
         ];
-        let not = [
+        let others = [
             "12 (quorate) S 1 12 7 34816 12",
             "12 (of a session outside) S 0 0 0 0 -1",
             "12 (1 1 12 12) S 1 12 7 0 -1",
@@ -304,17 +310,17 @@ mod tests {
             "12",
             "",
         ];
-        assert!(own.iter().all(|stat| leads_session(stat)));
-        assert!(!not.iter().any(|stat| leads_session(stat)));
+        assert!(leaders.iter().all(|stat| is_session_leader(stat)));
+        assert!(!others.iter().any(|stat| is_session_leader(stat)));
     }
 
     #[test]
-    fn the_line_of_a_real_leader_is_understood() {
+    fn detects_real_session_leader() {
         let output = std::process::Command::new("setsid")
             .args(["--wait", "cat", "/proc/self/stat"])
             .output()
             .expect("run setsid");
         let stat = String::from_utf8_lossy(&output.stdout);
-        assert!(leads_session(&stat), "{stat}");
+        assert!(is_session_leader(&stat), "{stat}");
     }
 }

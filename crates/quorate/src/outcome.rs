@@ -10,14 +10,14 @@ use quorate_types::{Epoch, Gtid};
 use quorate_wire::v1::outcomes_client::OutcomesClient;
 use quorate_wire::v1::{FoundTransaction, OutcomeReply, OutcomeRequest};
 
-use crate::cluster::address::Address;
+use crate::cluster::address::NodeAddressArgs;
 use crate::cluster::admin;
-use crate::say::table::columns;
-use crate::say::time::{from_ms, show_ms, to_ms};
-use crate::store::moment::Moment;
+use crate::output::table::format_table;
+use crate::output::time::{format_time_ms, from_unix_ms, to_unix_ms};
+use crate::store::restore_target::RestoreTarget;
 
 /// Timeout for the lookup. The node may have to read gigabytes of its Raft log.
-const ANSWER_MAX: Duration = Duration::from_secs(600);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Check whether a transaction committed after its client lost the connection.
 ///
@@ -36,51 +36,63 @@ pub(crate) struct OutcomeArgs {
     #[arg(long, value_name = "TIME")]
     since: Option<String>,
     #[command(flatten)]
-    at: Address,
+    at: NodeAddressArgs,
 }
 
 pub(crate) async fn run(args: &OutcomeArgs) -> anyhow::Result<()> {
-    let since = args.since.as_deref().map(time).transpose()?;
+    let since = args.since.as_deref().map(parse_since).transpose()?;
     let request = OutcomeRequest {
         server: args.server.clone(),
         connection: args.connection,
-        since_ms: since.map_or(0, to_ms),
+        since_ms: since.map_or(0, to_unix_ms),
     };
-    let ask = async {
-        let mut client = OutcomesClient::new(admin::channel(&args.at).await?);
-        admin::answer(&args.at, client.outcome(request).await).await
+    let lookup = async {
+        let mut client = OutcomesClient::new(admin::open_channel(&args.at).await?);
+        admin::check_response(&args.at, client.outcome(request).await).await
     };
-    let reply = tokio::time::timeout(ANSWER_MAX, ask).await;
-    let reply = reply.context("the lookup timed out after 10 minutes: pass --since to search less \
-         of the log")??;
-    print!("{}", text(args.connection, &reply));
+    let reply = tokio::time::timeout(RESPONSE_TIMEOUT, lookup).await;
+    let reply = reply.context(
+        "the lookup timed out after 10 minutes: pass --since to search less \
+         of the log",
+    )??;
+    print!("{}", format_outcome(args.connection, &reply));
     Ok(())
 }
 
-fn time(text: &str) -> anyhow::Result<DateTime<Utc>> {
-    match Moment::parse(text)? {
-        (Moment::Time(at), _) => Ok(at),
+fn parse_since(text: &str) -> anyhow::Result<DateTime<Utc>> {
+    match RestoreTarget::parse(text)? {
+        (RestoreTarget::Time(at), _) => Ok(at),
         _ => bail!("--since takes a time, such as \"2026-12-21 10:30:00\""),
     }
 }
 
 /// Formats the lookup result, including whether it is final and which transactions it may miss.
-fn text(connection: u32, reply: &OutcomeReply) -> String {
+fn format_outcome(connection: u32, reply: &OutcomeReply) -> String {
     let OutcomeReply { node, accepted, .. } = reply;
     let mut text = String::new();
     if accepted.is_empty() {
-        let what = format!("No transaction of connection {connection} to node {node} was accepted");
+        let prefix =
+            format!("No transaction of connection {connection} to node {node} was accepted");
         text += &match reply.goes_on {
-            false => format!("{what}, and none will be: that server's epoch as primary has ended.\n"),
+            false => {
+                format!("{prefix}, and none will be: that server's epoch as primary has ended.\n")
+            }
             true => format!(
-                "{what} so far. Node {node} is the primary, so one may still be accepted: run this \
+                "{prefix} so far. Node {node} is the primary, so one may still be accepted: run this \
                  command again after the primary has changed.\n"
             ),
         };
     } else {
-        text += &columns(["ACCEPTED", "COMMITTED", "EPOCH"], accepted.iter().map(row));
+        text += &format_table(
+            ["ACCEPTED", "COMMITTED", "EPOCH"],
+            accepted.iter().map(transaction_row),
+        );
         if reply.left_out > 0 {
-            let _ = writeln!(text, "{} more accepted transactions precede these and are not shown.", reply.left_out);
+            let _ = writeln!(
+                text,
+                "{} more accepted transactions precede these and are not shown.",
+                reply.left_out
+            );
         }
         text += match reply.goes_on {
             false => "This list is final: that server's epoch as primary has ended.\n",
@@ -99,18 +111,23 @@ fn text(connection: u32, reply: &OutcomeReply) -> String {
         let _ = writeln!(
             text,
             "The Raft log only reaches back to {}: earlier commits were not checked.",
-            show_ms(from_ms(since))
+            format_time_ms(from_unix_ms(since))
         );
     }
     text
 }
 
-fn row(one: &FoundTransaction) -> [String; 3] {
-    let gtid = one.gtid.clone().and_then(|gtid| Gtid::try_from(gtid).ok());
-    let epoch = one.epoch.map(|epoch| Epoch::from(epoch).to_string());
+fn transaction_row(transaction: &FoundTransaction) -> [String; 3] {
+    let gtid = transaction
+        .gtid
+        .clone()
+        .and_then(|gtid| Gtid::try_from(gtid).ok());
+    let epoch = transaction
+        .epoch
+        .map(|epoch| Epoch::from(epoch).to_string());
     [
         gtid.map_or("?".to_owned(), |gtid| gtid.to_string()),
-        show_ms(from_ms(one.committed_ms)),
+        format_time_ms(from_unix_ms(transaction.committed_ms)),
         epoch.unwrap_or_default(),
     ]
 }
@@ -129,40 +146,40 @@ mod tests {
     }
 
     #[test]
-    fn nothing_found_is_final_only_when_the_epoch_is_over() {
-        let over = OutcomeReply {
+    fn empty_result_is_final_only_after_epoch_ends() {
+        let ended = OutcomeReply {
             node: 2,
             ..OutcomeReply::default()
         };
-        let says = "No transaction of connection 17 to node 2 was accepted, and none will be: that \
+        let expected = "No transaction of connection 17 to node 2 was accepted, and none will be: that \
              server's epoch as primary has ended.\n";
-        assert_eq!(text(17, &over), says);
-        let goes_on = OutcomeReply {
+        assert_eq!(format_outcome(17, &ended), expected);
+        let still_primary = OutcomeReply {
             goes_on: true,
             log_since_ms: Some(1_766_312_400_250),
-            ..over
+            ..ended
         };
-        let said = text(17, &goes_on);
+        let output = format_outcome(17, &still_primary);
         assert!(
-            said.contains("accepted so far. Node 2 is the primary"),
-            "{said}"
+            output.contains("accepted so far. Node 2 is the primary"),
+            "{output}"
         );
         assert!(
-            said.contains("only reaches back to 2025-12-21 10:20:00.250 UTC"),
-            "{said}"
+            output.contains("only reaches back to 2025-12-21 10:20:00.250 UTC"),
+            "{output}"
         );
-        assert!(!said.contains("none will be"), "{said}");
+        assert!(!output.contains("none will be"), "{output}");
     }
 
     #[test]
-    fn each_accepted_transaction_has_its_gtid_and_time() {
+    fn lists_gtid_and_commit_time() {
         let reply = OutcomeReply {
             accepted: vec![found(7), found(9)],
             left_out: 3,
             unnamed: 1,
             ..OutcomeReply::default()
         };
-        let said = text(17, &reply);
+        let output = format_outcome(17, &reply);
         for part in [
             "00000001:7 ",
             "00000001:9 ",
@@ -170,14 +187,14 @@ mod tests {
             "3 more",
             "may belong to this connection",
         ] {
-            assert!(said.contains(part), "{part}: {said}");
+            assert!(output.contains(part), "{part}: {output}");
         }
     }
 
     #[test]
-    fn since_is_a_time() {
-        assert!(time("2026-12-21 10:30:00").is_ok());
-        let refused = time("30b06607-e52b-11f1-b1db-02fc00000001:7").unwrap_err();
-        assert!(refused.to_string().contains("takes a time"), "{refused}");
+    fn since_rejects_gtid() {
+        assert!(parse_since("2026-12-21 10:30:00").is_ok());
+        let error = parse_since("30b06607-e52b-11f1-b1db-02fc00000001:7").unwrap_err();
+        assert!(error.to_string().contains("takes a time"), "{error}");
     }
 }

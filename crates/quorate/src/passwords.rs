@@ -5,21 +5,23 @@
 //! them on each node while the old ones stay valid, and discard the old ones after a rolling
 //! restart.
 
-mod feeds;
-mod steps;
+mod feed_check;
+mod instructions;
 
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
-use quorate_mysqld::{Accounts, CONTROL_USER, ControlError, Session};
+use quorate_mysqld::{AdminSession, AdminSessionError, CONTROL_USER, NodeAccounts};
 use quorate_net::Endpoint;
 use quorate_node::config::{Config, Secrets};
 use quorate_types::Secret;
 
-use crate::cluster::root::{DONE_MAX, log_in, must_be_primary, root};
-use crate::files::known::{Known, Node};
-use crate::files::password::password;
-use crate::files::replace::replace_by;
+use crate::cluster::local_mysqld::{
+    STATEMENT_TIMEOUT, connect_as_root, connect_local, ensure_primary,
+};
+use crate::files::init_dir::{InitDirectory, NodeDirectory};
+use crate::files::password::read_password_file;
+use crate::files::replace::replace_files_with;
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum PasswordsCommand {
@@ -48,7 +50,7 @@ pub(crate) struct UseArgs {
     #[arg(value_name = "FILE")]
     file: PathBuf,
     #[command(flatten)]
-    node: NodeArgs,
+    node: LocalNodeArgs,
 }
 
 /// Discard the old passwords, once all nodes are running with the new ones.
@@ -58,10 +60,10 @@ pub(crate) struct UseArgs {
 #[derive(Debug, clap::Args)]
 pub(crate) struct DropOldArgs {
     #[command(flatten)]
-    node: NodeArgs,
+    node: LocalNodeArgs,
     /// Feed address of another node, used to check which passwords that node has [default: the same
     /// port as this node's feed]. May be repeated.
-    #[arg(long, value_name = "ID=HOST:PORT", value_parser = feeds::named)]
+    #[arg(long, value_name = "ID=HOST:PORT", value_parser = feed_check::parse_feed_arg)]
     feed: Vec<(u64, Endpoint)>,
     /// Proceed even if a node is unreachable. That node must have the new passwords before it
     /// starts again.
@@ -70,7 +72,7 @@ pub(crate) struct DropOldArgs {
 }
 
 #[derive(Debug, clap::Args)]
-struct NodeArgs {
+struct LocalNodeArgs {
     /// Path to the node's config file.
     #[arg(long, value_name = "FILE")]
     config: PathBuf,
@@ -82,32 +84,36 @@ struct NodeArgs {
 
 pub(crate) async fn run(command: &PasswordsCommand) -> anyhow::Result<()> {
     match command {
-        PasswordsCommand::New(args) => new(&args.out),
-        PasswordsCommand::Use(args) => take(args).await,
+        PasswordsCommand::New(args) => write_new_secrets(&args.out),
+        PasswordsCommand::Use(args) => install_secrets(args).await,
         PasswordsCommand::DropOld(args) => drop_old(args).await,
     }
 }
 
-fn new(out: &Path) -> anyhow::Result<()> {
+fn write_new_secrets(out: &Path) -> anyhow::Result<()> {
     // `quorate certs` writes a single secrets file for all nodes.
-    let single = out.join("secrets.toml");
-    let known = match Known::read(out) {
-        Err(_) if single.exists() => None,
-        known => Some(known?),
+    let shared_file = out.join("secrets.toml");
+    let cluster = match InitDirectory::read(out) {
+        Err(_) if shared_file.exists() => None,
+        cluster => Some(cluster?),
     };
-    let files = match &known {
-        Some(known) => known.nodes.values().map(Node::secrets_file).collect(),
-        None => vec![single],
+    let files = match &cluster {
+        Some(cluster) => cluster
+            .nodes
+            .values()
+            .map(NodeDirectory::secrets_file)
+            .collect(),
+        None => vec![shared_file],
     };
-    let secrets = draw()?;
-    replace_by(&files, |new| Ok(secrets.save(new)?))?;
-    print!("{}", steps::text(out, known.as_ref()));
+    let secrets = generate_secrets()?;
+    replace_files_with(&files, |new| Ok(secrets.save(new)?))?;
+    print!("{}", instructions::render(out, cluster.as_ref()));
     Ok(())
 }
 
 /// Generates random passwords with a fixed prefix that satisfies MySQL's password policies. The
 /// random part is still too long to guess.
-fn draw() -> anyhow::Result<Secrets> {
+fn generate_secrets() -> anyhow::Result<Secrets> {
     let random = Secrets::generate()?;
     let strong = |secret: &Secret| Secret::new(format!("Qr1-{}", &secret.expose()[..28]));
     Ok(Secrets {
@@ -118,58 +124,71 @@ fn draw() -> anyhow::Result<Secrets> {
     })
 }
 
-async fn take(args: &UseArgs) -> anyhow::Result<()> {
+async fn install_secrets(args: &UseArgs) -> anyhow::Result<()> {
     let config = Config::load(&args.node.config)?;
     let new = Secrets::load(&args.file)?;
     let old = Secrets::load(&config.secrets)?;
-    let place = config.secrets.display();
+    let secrets_path = config.secrets.display();
     if new == old {
-        println!("{place} already contains these passwords.");
+        println!("{secrets_path} already contains these passwords.");
         return Ok(());
     }
     if !config.witness {
-        let accounts = Accounts::from(&new);
-        match control(&config, &new).await {
+        let accounts = NodeAccounts::from(&new);
+        match log_in_as_control(&config, &new).await {
             Ok(mut session) => ensure!(
-                session.has_newest_passwords(&accounts).await?,
+                session.has_current_passwords(&accounts).await?,
                 "{} is outdated: MySQL has been given newer passwords since",
                 args.file.display()
             ),
-            Err(ControlError::Login { .. }) => {
-                accept(&config, &old, &accounts, args.node.root_password()?).await?;
+            Err(AdminSessionError::Login { .. }) => {
+                add_new_passwords(&config, &old, &accounts, args.node.root_password()?).await?;
                 println!("MySQL now accepts both the old and the new passwords.");
             }
-            Err(error) => return Err(error).context("failed to connect to mysqld (is this node \
-                 running?)"),
+            Err(error) => {
+                return Err(error).context(
+                    "failed to connect to mysqld (is this node \
+                 running?)",
+                );
+            }
         }
     }
-    replace_by(std::slice::from_ref(&config.secrets), |file| {
+    replace_files_with(std::slice::from_ref(&config.secrets), |file| {
         Ok(new.save(file)?)
     })?;
-    println!("Wrote the new passwords to {place}. The node will use them from its next start.");
+    println!(
+        "Wrote the new passwords to {secrets_path}. The node will use them from its next start."
+    );
     Ok(())
 }
 
 /// Adds the new passwords to the accounts and retains the old ones as secondary passwords. Must run
 /// on the primary.
-async fn accept(
+async fn add_new_passwords(
     config: &Config,
     old: &Secrets,
-    new: &Accounts,
+    new: &NodeAccounts,
     root_password: Secret,
 ) -> anyhow::Result<()> {
-    let own = control(config, old).await;
-    let mut own = own.with_context(|| format!("failed to log in with the password from {}", config.secrets.display()))?;
-    let is_primary = must_be_primary(config, &mut own).await;
+    let session = log_in_as_control(config, old).await;
+    let mut session = session.with_context(|| {
+        format!(
+            "failed to log in with the password from {}",
+            config.secrets.display()
+        )
+    })?;
+    let is_primary = ensure_primary(config, &mut session).await;
     is_primary.context("MySQL does not have the new passwords yet")?;
     ensure!(
-        !own.keeps_old_passwords().await?,
+        !session.has_secondary_passwords().await?,
         "a previous password rotation is unfinished; once all nodes have been restarted with its \
          passwords, complete it with `quorate passwords drop-old`"
     );
-    let mut root = root(config, root_password, ROOT_REFUSED).await?;
-    let added = tokio::time::timeout(DONE_MAX, root.add_passwords(new)).await;
-    added.context("timed out waiting for a majority to commit the new passwords (run the command again)")??;
+    let mut root = connect_as_root(config, root_password, ROOT_DENIED_HINT).await?;
+    let added = tokio::time::timeout(STATEMENT_TIMEOUT, root.add_passwords(new)).await;
+    added.context(
+        "timed out waiting for a majority to commit the new passwords (run the command again)",
+    )??;
     Ok(())
 }
 
@@ -180,39 +199,46 @@ async fn drop_old(args: &DropOldArgs) -> anyhow::Result<()> {
         !config.witness,
         "this node is a witness and has no MySQL server; run the command on the primary's machine"
     );
-    let own = control(&config, &secrets).await;
-    let mut own = own.context("failed to log in to this node's mysqld (is the node running?)")?;
-    must_be_primary(&config, &mut own).await?;
-    if !own.keeps_old_passwords().await? {
+    let session = log_in_as_control(&config, &secrets).await;
+    let mut session =
+        session.context("failed to log in to this node's mysqld (is the node running?)")?;
+    ensure_primary(&config, &mut session).await?;
+    if !session.has_secondary_passwords().await? {
         println!("There are no old passwords.");
         return Ok(());
     }
     ensure!(
-        own.has_newest_passwords(&Accounts::from(&secrets)).await?,
+        session
+            .has_current_passwords(&NodeAccounts::from(&secrets))
+            .await?,
         "{} still contains the old passwords; run `quorate passwords use` on all nodes first",
         config.secrets.display()
     );
-    feeds::all_have(&config, &secrets, &args.feed, args.yes).await?;
-    let mut root = root(&config, args.node.root_password()?, ROOT_REFUSED).await?;
-    let dropped = tokio::time::timeout(DONE_MAX, root.drop_old_passwords()).await;
-    dropped.context("timed out waiting for a majority to commit the change (run the command again)")??;
+    feed_check::check_all_nodes(&config, &secrets, &args.feed, args.yes).await?;
+    let mut root = connect_as_root(&config, args.node.root_password()?, ROOT_DENIED_HINT).await?;
+    let dropped = tokio::time::timeout(STATEMENT_TIMEOUT, root.drop_old_passwords()).await;
+    dropped.context(
+        "timed out waiting for a majority to commit the change (run the command again)",
+    )??;
     println!("MySQL now accepts only the new passwords.");
     Ok(())
 }
 
-const ROOT_REFUSED: &str =
-    "MySQL rejected the password for root@localhost (pass the correct one with --root-password-file)";
+const ROOT_DENIED_HINT: &str = "MySQL rejected the password for root@localhost (pass the correct one with --root-password-file)";
 
-impl NodeArgs {
+impl LocalNodeArgs {
     fn root_password(&self) -> anyhow::Result<Secret> {
         let file = self.root_password_file.as_deref();
-        file.map_or_else(|| Ok(Secret::default()), password)
+        file.map_or_else(|| Ok(Secret::default()), read_password_file)
     }
 }
 
 /// Logs in to the local mysqld with the node's own control account.
-async fn control(config: &Config, secrets: &Secrets) -> Result<Session, ControlError> {
-    log_in(config, CONTROL_USER, secrets.control.clone()).await
+async fn log_in_as_control(
+    config: &Config,
+    secrets: &Secrets,
+) -> Result<AdminSession, AdminSessionError> {
+    connect_local(config, CONTROL_USER, secrets.control.clone()).await
 }
 
 #[cfg(test)]

@@ -11,21 +11,21 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use quorate_node::config::Config;
-use quorate_node::{Forced, force_new_cluster};
+use quorate_node::{ForcedRecoverySummary, force_new_cluster};
 use quorate_types::{GtidSet, NodeId};
 use quorate_wire::v1::{AcceptErrantReply, AcceptErrantRequest};
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 
-use crate::cluster::address::Address;
+use crate::cluster::address::NodeAddressArgs;
 use crate::cluster::admin;
 use crate::machine::parts::server_parts;
 
 /// Timeout of a request. It exceeds the time needed to query all servers and to commit two log
 /// entries.
-const ANSWER_WAIT: Duration = Duration::from_secs(60);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-const WARNING: &str = "\
+const NEW_CLUSTER_WARNING: &str = "\
 WARNING: this creates a new cluster from this one node. Acknowledged commits that this node does not
 have are LOST. If any other node of the old cluster is still running, or is ever started again, two
 databases will accept writes (split brain), and they cannot be merged. Do this only if the other nodes
@@ -71,7 +71,7 @@ pub(crate) struct RecoverArgs {
     #[arg(long, value_name = "ID", requires = "addr", conflicts_with = "config")]
     pub(crate) force_server: Option<u64>,
     #[command(flatten)]
-    pub(crate) at: Option<Address>,
+    pub(crate) at: Option<NodeAddressArgs>,
     /// Confirm --accept-errant or --force-server. The data of all other servers is replaced.
     #[arg(long, requires = "choose")]
     pub(crate) yes: bool,
@@ -92,7 +92,9 @@ pub(crate) async fn run(args: &RecoverArgs) -> anyhow::Result<()> {
         args.accept_errant,
         args.force_server,
     ) {
-        (Some(config), _, None, None) => force(config, args.confirm_others_lost).await,
+        (Some(config), _, None, None) => {
+            run_force_new_cluster(config, args.confirm_others_lost).await
+        }
         (None, Some(at), Some(node), None) => {
             eprintln!("{ERRANT_WARNING}\n");
             accept_errant(at, node, args).await
@@ -109,49 +111,65 @@ pub(crate) async fn run(args: &RecoverArgs) -> anyhow::Result<()> {
 
 /// Shows which transactions would be accepted. With `--yes`, then asks the leader to accept exactly
 /// that set.
-async fn accept_errant(at: &Address, node: u64, args: &RecoverArgs) -> anyhow::Result<()> {
+async fn accept_errant(at: &NodeAddressArgs, node: u64, args: &RecoverArgs) -> anyhow::Result<()> {
     let mut request = AcceptErrantRequest {
         node,
         do_not_wait: args.no_wait || args.force_server.is_some(),
         executed_gtid_set: None,
-        by: Some(admin::ordered_by()),
+        by: Some(admin::requester()),
     };
-    let plan = ask(at, request.clone()).await?;
+    let plan = send_accept_errant(at, request.clone()).await?;
     if !plan.accepted {
         bail!("refused: {}", plan.text);
     }
-    print!("{}", shown(node, &plan)?);
+    print!("{}", describe_plan(node, &plan)?);
     if !args.yes {
         bail!("nothing was changed. Pass --yes to proceed");
     }
     request.executed_gtid_set = Some(plan.executed_gtid_set);
-    let done = ask(at, request).await?;
-    if !done.accepted {
-        bail!("refused: {}", done.text);
+    let reply = send_accept_errant(at, request).await?;
+    if !reply.accepted {
+        bail!("refused: {}", reply.text);
     }
-    println!("{}", done.text);
+    println!("{}", reply.text);
     Ok(())
 }
 
-async fn ask(at: &Address, request: AcceptErrantRequest) -> anyhow::Result<AcceptErrantReply> {
-    let ask = admin::ask(at, async |client| client.accept_errant(request).await);
-    let limit = ANSWER_WAIT.as_secs();
-    let late = || format!("{} did not respond within {limit} s; check the state of the cluster \
-         before retrying", at.addr);
-    timeout(ANSWER_WAIT, ask).await.with_context(late)?
+async fn send_accept_errant(
+    at: &NodeAddressArgs,
+    request: AcceptErrantRequest,
+) -> anyhow::Result<AcceptErrantReply> {
+    let call = admin::call(at, async |client| client.accept_errant(request).await);
+    let timeout_secs = REQUEST_TIMEOUT.as_secs();
+    let timed_out = || {
+        format!(
+            "{} did not respond within {timeout_secs} s; check the state of the cluster \
+         before retrying",
+            at.addr
+        )
+    };
+    timeout(REQUEST_TIMEOUT, call)
+        .await
+        .with_context(timed_out)?
 }
 
 /// Describes which transactions become accepted, and which are discarded on each other server.
-fn shown(node: u64, plan: &AcceptErrantReply) -> anyhow::Result<String> {
-    let set = |bytes: &[u8]| GtidSet::try_from_wire(bytes).context("failed to parse the response");
-    let errant = set(&plan.errant_gtid_set)?;
+fn describe_plan(node: u64, plan: &AcceptErrantReply) -> anyhow::Result<String> {
+    let parse_gtids =
+        |bytes: &[u8]| GtidSet::try_from_wire(bytes).context("failed to parse the response");
+    let errant = parse_gtids(&plan.errant_gtid_set)?;
     let mut text = format!(
         "These {} transactions on node {node}'s server will be accepted:\n  {errant}\n\
          The data of all other servers will be replaced by a clone of it:\n",
         errant.count()
     );
     for other in &plan.replaced {
-        let lost = match other.lost_gtid_set.as_deref().map(set).transpose()? {
+        let lost = match other
+            .lost_gtid_set
+            .as_deref()
+            .map(parse_gtids)
+            .transpose()?
+        {
             None => "any unaccepted transactions are LOST; which ones is unknown".to_owned(),
             Some(lost) if lost.is_empty() => "no transactions are lost".to_owned(),
             Some(lost) => format!("LOST: {lost}"),
@@ -161,33 +179,33 @@ fn shown(node: u64, plan: &AcceptErrantReply) -> anyhow::Result<String> {
     Ok(text)
 }
 
-async fn force(config: &Path, confirm_others_lost: bool) -> anyhow::Result<()> {
+async fn run_force_new_cluster(config: &Path, confirm_others_lost: bool) -> anyhow::Result<()> {
     let config = Config::load(config)?;
-    eprintln!("{WARNING}\n");
+    eprintln!("{NEW_CLUSTER_WARNING}\n");
     let parts = server_parts(&config, &Handle::current()).await?;
     let forced = force_new_cluster(&config, parts, confirm_others_lost).await?;
-    println!("{}", figures(config.node, &forced));
+    println!("{}", describe_log(config.node, &forced));
     if !confirm_others_lost {
         bail!("nothing was changed. Pass --confirm-others-lost to proceed");
     }
     println!(
         "This node is now the only member of the new cluster {}. Start it as usual. Other nodes \
          must join with new, empty directories.",
-        forced.after
+        forced.new_cluster
     );
     Ok(())
 }
 
 /// Describes the state of a node's Raft log, so that the operator can choose the best survivor.
-fn figures(node: NodeId, forced: &Forced) -> String {
+fn describe_log(node: NodeId, forced: &ForcedRecoverySummary) -> String {
     let committed = forced.committed;
     let committed = committed.map_or("nothing".to_owned(), |committed| committed.to_string());
     let mut text = format!(
         "node {node} of cluster {}: its log has {} accepted transactions, is known to be committed \
          up to {committed}, and ends at {}",
-        forced.before, forced.accepted, forced.last,
+        forced.old_cluster, forced.accepted, forced.last,
     );
-    if forced.lacks_commits() {
+    if forced.is_missing_commits() {
         text += "\nThis node is MISSING committed entries; choose a node whose log extends at \
              least to the committed position";
     }
@@ -202,7 +220,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_survivor_s_figures_say_what_it_has_and_what_it_lacks() {
+    fn log_summary_reports_missing_commits() {
         let id = |term, index| LogId {
             leader: LeaderId {
                 term: Term(term),
@@ -210,28 +228,28 @@ mod tests {
             },
             index: LogIndex(index),
         };
-        let whole = Forced {
-            before: ClusterId(1),
-            after: ClusterId(2),
+        let complete = ForcedRecoverySummary {
+            old_cluster: ClusterId(1),
+            new_cluster: ClusterId(2),
             last: id(1, 5214),
             committed: Some(id(1, 5200)),
             accepted: 5190,
         };
-        let text = figures(NodeId(2), &whole);
-        let said = "5190 accepted transactions, is known to be committed up to 1-5200, and ends at \
+        let text = describe_log(NodeId(2), &complete);
+        let expected = "5190 accepted transactions, is known to be committed up to 1-5200, and ends at \
              1-5214";
-        assert!(text.ends_with(said), "{text}");
-        let cut = Forced {
+        assert!(text.ends_with(expected), "{text}");
+        let truncated = ForcedRecoverySummary {
             last: id(2, 12),
             accepted: 4,
-            ..whole
+            ..complete
         };
-        let text = figures(NodeId(2), &cut);
+        let text = describe_log(NodeId(2), &truncated);
         assert!(text.contains("MISSING"), "{text}");
     }
 
     #[test]
-    fn what_becomes_accepted_and_what_is_lost_is_shown() {
+    fn plan_lists_accepted_and_lost_transactions() {
         let uuid = "3e11fa47-71ca-11e1-9e33-c80aa9429562";
         let wire = |text: &str| {
             let set: GtidSet = format!("{uuid}:{text}").parse().unwrap();
@@ -251,7 +269,7 @@ mod tests {
             ],
             ..AcceptErrantReply::default()
         };
-        let text = shown(2, &plan).unwrap();
+        let text = describe_plan(2, &plan).unwrap();
         for line in [
             "These 2 transactions on node 2's server will be accepted:",
             &format!("  {uuid}:7-8"),

@@ -4,210 +4,251 @@
 //! settings changed. `server` starts a private mysqld on a copy of the backup and replicates the
 //! archive into it. Both `quorate restore` and `quorate backup --verify` use this module.
 
+pub(crate) mod archive_log;
 pub(crate) mod compare;
-pub(crate) mod log;
 pub(crate) mod plan;
 pub(crate) mod server;
 pub(crate) mod stages;
+pub(crate) mod time_zone;
 pub(crate) mod trial;
-pub(crate) mod zone;
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context, bail, ensure};
 use quorate_mysqld::{
-    FileLock, FindOptions, Installation, RESTORED_SETTINGS, Version, default_cache, find_or_fetch,
-    replace_file,
+    FileLock, FindOptions, Installation, RESTORED_SETTINGS_FILE, Version, default_cache,
+    find_or_fetch, replace_file,
 };
 use quorate_storage::free_bytes;
 
-use crate::files::access::make_folder;
-use crate::replay::plan::{Plan, Sources};
-use crate::replay::server::{Applied, Server};
-use crate::replay::stages::Stages;
-use crate::say::interrupt::{interruptible, unless_interrupted};
-use crate::say::progress::Progress;
-use crate::say::size::size;
-use crate::say::time::{show, show_ms};
-use crate::store::manifest::Manifest;
-use crate::store::moment::Moment;
+use crate::files::access::create_private_dir;
+use crate::output::interrupt::{run_interruptible, unless_interrupted};
+use crate::output::progress::ProgressReporter;
+use crate::output::size::format_size;
+use crate::output::time::{format_time, format_time_ms};
+use crate::replay::plan::{RestorePlan, RestoreSources};
+use crate::replay::server::{RestoreResult, RestoreServer};
+use crate::replay::stages::ReplayStages;
+use crate::store::manifest::BackupManifest;
+use crate::store::restore_target::RestoreTarget;
 
 /// Extra disk space that the restore's mysqld needs for its redo log and relay log.
-const OWN_BYTES: u64 = 256 << 20;
+const MYSQLD_OVERHEAD_BYTES: u64 = 256 << 20;
 /// Lock file that allows only one restore at a time in a work directory.
-const LOCK: &str = "restore.lock";
+const RESTORE_LOCK_FILE: &str = "restore.lock";
 
-/// Restores the data up to `moment` in a work directory next to `out`. Call [`Work::finish`] to
+/// Restores the data up to `target` in a work directory next to `out`. Call [`RestoreWorkDir::finish`] to
 /// move the result to `out`, or drop the work directory to discard it.
 pub(crate) async fn restore(
-    sources: Sources,
-    moment: Moment,
+    sources: RestoreSources,
+    target: RestoreTarget,
     mysqld: Option<PathBuf>,
     out: &Path,
-) -> anyhow::Result<(Work, Applied)> {
-    let plan = interruptible(move |ended| sources.plan(moment, ended)).await??;
-    say(&plan);
+) -> anyhow::Result<(RestoreWorkDir, RestoreResult)> {
+    let plan = run_interruptible(move |cancelled| sources.plan(target, cancelled)).await??;
+    print_plan(&plan);
     let installation = find_mysqld(mysqld, &plan.backup.manifest).await?;
-    let plan = interruptible(move |ended| check(plan, ended)).await??;
+    let plan = run_interruptible(move |cancelled| verify_files(plan, cancelled)).await??;
 
     // The path must be absolute, because mysqld runs in a different working directory.
-    let work = Work::new(&std::path::absolute(out)?)?;
-    let server = Server::new(&work.path, installation, &plan.backup.manifest)?;
+    let work = RestoreWorkDir::new(&std::path::absolute(out)?)?;
+    let server = RestoreServer::new(&work.path, installation, &plan.backup.manifest)?;
     // Stop a mysqld left behind by a restore that was killed.
-    server.end().await?;
-    work.clear()?;
-    let made = make(&work, &server, plan, moment).await;
+    server.stop_any().await?;
+    work.remove_datadir()?;
+    let result = build_datadir(&work, &server, plan, target).await;
     // Stop mysqld whether or not the restore succeeded.
-    server.end().await?;
-    Ok((work, made?))
+    server.stop_any().await?;
+    Ok((work, result?))
 }
 
-fn say(plan: &Plan) {
+fn print_plan(plan: &RestorePlan) {
     let manifest = &plan.backup.manifest;
-    let (folder, ended) = (plan.backup.folder.display(), show(manifest.ended));
+    let (dir, taken_at) = (plan.backup.dir.display(), format_time(manifest.ended));
     eprintln!(
-        "using backup {folder}, taken at {ended} ({})",
-        size(manifest.bytes())
+        "using backup {dir}, taken at {taken_at} ({})",
+        format_size(manifest.total_bytes())
     );
-    match plan.last {
+    match plan.last_transaction {
         Some((gtid, at)) => {
-            let (files, at) = (plan.files.len(), show_ms(at));
-            eprintln!("the last transaction to restore is {gtid}, committed at {at}; replaying \
-                 {files} archive files");
+            let (files, at) = (plan.files.len(), format_time_ms(at));
+            eprintln!(
+                "the last transaction to restore is {gtid}, committed at {at}; replaying \
+                 {files} archive files"
+            );
         }
         None => eprintln!("no archived transactions need to be applied to the backup"),
     }
 }
 
 /// Finds or downloads a mysqld that can run crash recovery on the cloned files of the backup.
-async fn find_mysqld(mysqld: Option<PathBuf>, manifest: &Manifest) -> anyhow::Result<Installation> {
+async fn find_mysqld(
+    mysqld: Option<PathBuf>,
+    manifest: &BackupManifest,
+) -> anyhow::Result<Installation> {
     let find = FindOptions {
         explicit: mysqld,
         cache: default_cache(),
     };
-    let found = find_or_fetch(&find, &|what| eprintln!("{what}")).await?;
-    let wanted = Version::parse(&manifest.server_version)?;
+    let installation = find_or_fetch(&find, &|message| eprintln!("{message}")).await?;
+    let required = Version::parse(&manifest.server_version)?;
     ensure!(
-        found.version.recovers(wanted) && found.version >= wanted,
-        "the backup was taken with MySQL {wanted}, but the mysqld found is version {}: use \
+        installation.version.can_recover_from(required) && installation.version >= required,
+        "the backup was taken with MySQL {required}, but the mysqld found is version {}: use \
          --mysqld to select one of series {} that is not older than the backup",
-        found.version,
-        wanted.series_name()
+        installation.version,
+        required.series_name()
     );
-    Ok(found)
+    Ok(installation)
 }
 
 /// Verifies the checksums of all backup files. The error lists every missing or corrupt file of the
 /// backup and the archive.
-fn check(plan: Plan, ended: &AtomicBool) -> anyhow::Result<Plan> {
-    let (mut progress, mut read) = (Progress::new(), 0);
+fn verify_files(plan: RestorePlan, cancelled: &AtomicBool) -> anyhow::Result<RestorePlan> {
+    let (mut progress, mut read) = (ProgressReporter::new(), 0);
     let manifest = &plan.backup.manifest;
-    let all = size(manifest.bytes());
-    let mut faults = plan.faults.clone();
-    faults.extend(manifest.faults(&plan.backup.folder, ended, |bytes| {
+    let total = format_size(manifest.total_bytes());
+    let mut problems = plan.problems.clone();
+    problems.extend(manifest.verify_files(&plan.backup.dir, cancelled, |bytes| {
         read += bytes;
-        progress.say(|| format!("checked {} of {all}", size(read)));
+        progress.report(|| format!("checked {} of {total}", format_size(read)));
     }));
-    if !faults.is_empty() {
-        let way_out = plan.way_out.iter().map(|way_out| format!("\n{way_out}"));
-        let way_out: String = way_out.collect();
-        bail!("cannot restore because files are missing or corrupt; nothing was written:\n  {}{way_out}", faults.join("\n  "));
+    if !problems.is_empty() {
+        let advice = plan.advice.iter().map(|advice| format!("\n{advice}"));
+        let advice: String = advice.collect();
+        bail!(
+            "cannot restore because files are missing or corrupt; nothing was written:\n  {}{advice}",
+            problems.join("\n  ")
+        );
     }
     Ok(plan)
 }
 
 /// Copies the backup into the work directory and applies the planned transactions to it.
-async fn make(work: &Work, server: &Server, plan: Plan, moment: Moment) -> anyhow::Result<Applied> {
+async fn build_datadir(
+    work: &RestoreWorkDir,
+    server: &RestoreServer,
+    plan: RestorePlan,
+    target: RestoreTarget,
+) -> anyhow::Result<RestoreResult> {
     let applied: u64 = plan.files.iter().map(|file| file.end).sum();
     // mysqld writes each applied transaction twice, to the tables and to its binlog, and needs
     // space for its own files.
-    let needed = plan.backup.manifest.bytes() + 2 * applied + OWN_BYTES;
-    let free = free_bytes(&work.path)
-        .with_context(|| format!("failed to determine the free space in {}", work.path.display()))?;
+    let needed = plan.backup.manifest.total_bytes() + 2 * applied + MYSQLD_OVERHEAD_BYTES;
+    let free = free_bytes(&work.path).with_context(|| {
+        format!(
+            "failed to determine the free space in {}",
+            work.path.display()
+        )
+    })?;
     ensure!(
         free > needed,
         "not enough disk space: {} has {} free, but the restore needs {}",
         work.path.display(),
-        size(free),
-        size(needed)
+        format_size(free),
+        format_size(needed)
     );
-    let (backup, data) = (plan.backup.clone(), work.data());
-    interruptible(move |ended| copy(&backup.folder, &backup.manifest, &data, ended)).await??;
-    let surely = plan.backup.manifest.surely_has()?;
+    let (backup, data) = (plan.backup.clone(), work.datadir());
+    run_interruptible(move |cancelled| {
+        copy_backup(&backup.dir, &backup.manifest, &data, cancelled)
+    })
+    .await??;
+    let in_backup = plan.backup.manifest.guaranteed_gtids()?;
     eprintln!(
         "applying {} transactions",
-        plan.wanted.difference(&surely).count()
+        plan.required_gtids.difference(&in_backup).count()
     );
-    let (plan, stages) = interruptible(move |_| {
-        let stages = Stages::of(&plan, moment);
+    let (plan, stages) = run_interruptible(move |_| {
+        let stages = ReplayStages::from_plan(&plan, target);
         (plan, stages)
     })
     .await?;
-    let why = format!("interrupted: the incomplete restore in {} is discarded", work.path.display());
+    let message = format!(
+        "interrupted: the incomplete restore in {} is discarded",
+        work.path.display()
+    );
     let apply = Box::pin(server.apply(&plan.backup.manifest, stages?));
-    let applied = unless_interrupted(&why, apply).await?;
+    let applied = unless_interrupted(&message, apply).await?;
     if !applied.settings.is_empty() {
         let text = serde_json::to_vec_pretty(&applied.settings)?;
-        let written = replace_file(&work.data(), RESTORED_SETTINGS, "settings.new", &text);
+        let written = replace_file(
+            &work.datadir(),
+            RESTORED_SETTINGS_FILE,
+            "settings.new",
+            &text,
+        );
         written.context("failed to write the cluster's settings to the restored data directory")?;
     }
-    say_applied(&plan, &applied);
+    print_result(&plan, &applied);
     Ok(applied)
 }
 
 /// Prints the restored GTID set, the last applied transaction and the result of the checksum
 /// comparison.
-fn say_applied(plan: &Plan, applied: &Applied) {
-    let ended = show(plan.backup.manifest.ended);
-    let up_to = match plan.last {
-        Some((gtid, at)) => format!("{gtid}, committed at {}", show_ms(at)),
-        None => format!("the end of the backup at {ended}"),
+fn print_result(plan: &RestorePlan, result: &RestoreResult) {
+    let taken_at = format_time(plan.backup.manifest.ended);
+    let up_to = match plan.last_transaction {
+        Some((gtid, at)) => format!("{gtid}, committed at {}", format_time_ms(at)),
+        None => format!("the end of the backup at {taken_at}"),
     };
-    eprintln!("restored GTID set: {}", applied.executed);
+    eprintln!("restored GTID set: {}", result.executed);
     eprintln!(
         "applied {} transactions, up to {up_to}",
-        applied.transactions
+        result.transactions
     );
-    eprintln!("{}", applied.compared);
+    eprintln!("{}", result.comparison);
 }
 
-fn copy(backup: &Path, manifest: &Manifest, data: &Path, ended: &AtomicBool) -> anyhow::Result<()> {
-    make_folder(data)?;
-    for folder in &manifest.folders {
-        make_folder(&data.join(folder))?;
+fn copy_backup(
+    backup: &Path,
+    manifest: &BackupManifest,
+    data: &Path,
+    cancelled: &AtomicBool,
+) -> anyhow::Result<()> {
+    create_private_dir(data)?;
+    for dir in &manifest.folders {
+        create_private_dir(&data.join(dir))?;
     }
-    let (mut progress, mut copied) = (Progress::new(), 0);
+    let (mut progress, mut copied) = (ProgressReporter::new(), 0);
     for file in &manifest.files {
-        if ended.load(Ordering::Relaxed) {
+        if cancelled.load(Ordering::Relaxed) {
             bail!("interrupted");
         }
         let (from, to) = (
-            Manifest::data(backup).join(&file.path),
+            BackupManifest::data_dir(backup).join(&file.path),
             data.join(&file.path),
         );
-        std::fs::copy(&from, &to).with_context(|| format!("failed to copy a backup file to {}", to.display()))?;
+        std::fs::copy(&from, &to)
+            .with_context(|| format!("failed to copy a backup file to {}", to.display()))?;
         copied += file.bytes;
-        progress.say(|| format!("copied {} of {}", size(copied), size(manifest.bytes())));
+        progress.report(|| {
+            format!(
+                "copied {} of {}",
+                format_size(copied),
+                format_size(manifest.total_bytes())
+            )
+        });
     }
     Ok(())
 }
 
 /// The temporary `<out>.partial` directory in which a restore builds the data directory. It is
 /// removed on drop.
-pub(crate) struct Work {
+pub(crate) struct RestoreWorkDir {
     path: PathBuf,
     _lock: FileLock,
 }
 
-impl Work {
+impl RestoreWorkDir {
     fn new(out: &Path) -> anyhow::Result<Self> {
         let mut path = out.as_os_str().to_owned();
         path.push(".partial");
         let path = PathBuf::from(path);
-        make_folder(&path)?;
-        let lock = FileLock::try_acquire(&path.join(LOCK));
-        let lock = lock.with_context(|| format!("failed to lock restore directory {}", path.display()))?;
+        create_private_dir(&path)?;
+        let lock = FileLock::try_acquire(&path.join(RESTORE_LOCK_FILE));
+        let lock =
+            lock.with_context(|| format!("failed to lock restore directory {}", path.display()))?;
         let busy = || format!("another restore is already running in {}", path.display());
         Ok(Self {
             _lock: lock.with_context(busy)?,
@@ -215,16 +256,15 @@ impl Work {
         })
     }
 
-    fn data(&self) -> PathBuf {
+    fn datadir(&self) -> PathBuf {
         self.path.join("mysql")
     }
 
-    fn clear(&self) -> anyhow::Result<()> {
-        let data = self.data();
+    fn remove_datadir(&self) -> anyhow::Result<()> {
+        let data = self.datadir();
         match data.exists() {
-            true => {
-                std::fs::remove_dir_all(&data).with_context(|| format!("failed to remove {}", data.display()))
-            }
+            true => std::fs::remove_dir_all(&data)
+                .with_context(|| format!("failed to remove {}", data.display())),
             false => Ok(()),
         }
     }
@@ -232,19 +272,23 @@ impl Work {
     /// Moves the restored data directory to `out`. Removes `auto.cnf` first, so that each copy of
     /// the data generates its own `server_uuid`.
     pub(crate) fn finish(&self, out: &Path) -> anyhow::Result<()> {
-        let identity = self.data().join("auto.cnf");
-        if identity.exists() {
-            std::fs::remove_file(identity)?;
+        let auto_cnf = self.datadir().join("auto.cnf");
+        if auto_cnf.exists() {
+            std::fs::remove_file(auto_cnf)?;
         }
         // `rename` replaces `out` if it is an empty directory.
-        std::fs::rename(self.data(), out).with_context(|| format!("failed to move the restored data to {}", out.display()))
+        std::fs::rename(self.datadir(), out)
+            .with_context(|| format!("failed to move the restored data to {}", out.display()))
     }
 }
 
-impl Drop for Work {
+impl Drop for RestoreWorkDir {
     fn drop(&mut self) {
         if let Err(error) = std::fs::remove_dir_all(&self.path) {
-            eprintln!("quorate: failed to remove temporary directory {}: {error}", self.path.display());
+            eprintln!(
+                "quorate: failed to remove temporary directory {}: {error}",
+                self.path.display()
+            );
         }
     }
 }

@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 
 use anyhow::ensure;
 
-use crate::replay::plan::Sources;
+use crate::replay::plan::RestoreSources;
 use crate::replay::restore;
-use crate::store::Store;
-use crate::store::moment::Moment;
+use crate::store::BackupStore;
+use crate::store::restore_target::RestoreTarget;
 
 /// Restore a data directory from a backup, optionally to a point in time.
 ///
@@ -39,16 +39,17 @@ pub(crate) struct RestoreArgs {
 }
 
 pub(crate) async fn run(args: &RestoreArgs) -> anyhow::Result<()> {
-    let moment = match &args.at {
-        None => Moment::Latest,
+    let target = match &args.at {
+        None => RestoreTarget::Latest,
         Some(text) => {
-            let (moment, said) = Moment::parse(text)?;
-            eprintln!("restoring {said}");
-            moment
+            let (target, description) = RestoreTarget::parse(text)?;
+            eprintln!("restoring {description}");
+            target
         }
     };
     let archive = args.archive.as_deref();
-    let (store, _reading) = Store::to_read(|| Store::find_one(&args.from), archive)?;
+    let (store, _read_lock) =
+        BackupStore::open_locked(|| BackupStore::find_one(&args.from), archive)?;
     let out = std::path::absolute(&args.out)?;
     let occupied = out.exists()
         && out
@@ -66,29 +67,35 @@ pub(crate) async fn run(args: &RestoreArgs) -> anyhow::Result<()> {
         out.display(),
         out.display()
     );
-    let (work, applied) = restore(sources(args, store)?, moment, args.mysqld.clone(), &out).await?;
+    let (work, result) = restore(
+        restore_sources(args, store)?,
+        target,
+        args.mysqld.clone(),
+        &out,
+    )
+    .await?;
     work.finish(&out)?;
     eprintln!(
         "Restored the data to {}. To bootstrap a cluster from it, move it to mysql/ in the `dir` \
          of the first node, and start that node with --bootstrap",
         out.display()
     );
-    if !applied.options.is_empty() {
+    if !result.options.is_empty() {
         eprintln!(
             "The original servers used options that full-text indexes depend on. Set them in the \
              config files of the new nodes: mysqld.extra = {:?}",
-            applied.options
+            result.options
         );
     }
-    applied.compared.judge()
+    result.comparison.ensure_no_mismatch()
 }
 
-fn sources(args: &RestoreArgs, store: Store) -> anyhow::Result<Sources> {
-    store.say_unread();
+fn restore_sources(args: &RestoreArgs, store: BackupStore) -> anyhow::Result<RestoreSources> {
+    store.warn_unreadable();
     ensure!(
         !store.backups.is_empty(),
         "no complete backup found in {}: an archive alone cannot be restored",
-        store.folder.display()
+        store.dir.display()
     );
     let archive = args.archive.clone().unwrap_or(store.archive);
     ensure!(
@@ -96,14 +103,16 @@ fn sources(args: &RestoreArgs, store: Store) -> anyhow::Result<Sources> {
         "--archive {} is not a directory",
         archive.display()
     );
-    Sources::new(store.backups, archive)
+    RestoreSources::new(store.backups, archive)
 }
 
-/// Returns true if `folder` is on a different file system than its parent.
-fn is_mount_point(folder: &Path) -> bool {
-    let device = |path: &Path| path.metadata().ok().map(|found| found.dev());
-    let around = folder.parent().and_then(device);
-    device(folder).is_some_and(|own| around.is_some_and(|around| own != around))
+/// Returns true if `dir` is on a different file system than its parent.
+fn is_mount_point(dir: &Path) -> bool {
+    let device = |path: &Path| path.metadata().ok().map(|metadata| metadata.dev());
+    let parent_device = dir.parent().and_then(device);
+    device(dir).is_some_and(|dir_device| {
+        parent_device.is_some_and(|parent_device| dir_device != parent_device)
+    })
 }
 
 #[cfg(test)]
@@ -111,10 +120,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_top_of_a_file_system_is_known() {
+    fn detects_mount_point() {
         assert!(is_mount_point(Path::new("/proc")));
-        let folder = tempfile::tempdir().expect("failed to create a temporary directory");
-        assert!(!is_mount_point(folder.path()));
-        assert!(!is_mount_point(&folder.path().join("missing")));
+        let dir = tempfile::tempdir().expect("failed to create a temporary directory");
+        assert!(!is_mount_point(dir.path()));
+        assert!(!is_mount_point(&dir.path().join("missing")));
     }
 }

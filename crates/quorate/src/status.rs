@@ -9,11 +9,11 @@ use std::time::Duration;
 use quorate_node::http::{NodeJson, StatusJson};
 use quorate_types::NodeView;
 
-use crate::cluster::address::Address;
+use crate::cluster::address::NodeAddressArgs;
+use crate::cluster::schema_change::format_schema_change;
 use crate::cluster::status::fetch;
-use crate::cluster::table_change::line;
-use crate::say::size::size;
-use crate::say::table::columns;
+use crate::output::size::format_size;
+use crate::output::table::format_table;
 
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -21,7 +21,7 @@ const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug, clap::Args)]
 pub(crate) struct StatusArgs {
     #[command(flatten)]
-    pub(crate) at: Address,
+    pub(crate) at: NodeAddressArgs,
     /// Print the status as one line of JSON. The fields are stable, so scripts can rely on them.
     #[arg(long)]
     pub(crate) json: bool,
@@ -30,18 +30,18 @@ pub(crate) struct StatusArgs {
     pub(crate) watch: bool,
     /// First wait up to this long, such as 10m, for all nodes to be healthy. The exit code is 1 on
     /// timeout. Useful during a rolling restart.
-    #[arg(long, value_name = "TIME", value_parser = crate::say::time::duration, conflicts_with = "watch")]
+    #[arg(long, value_name = "TIME", value_parser = crate::output::time::parse_duration_arg, conflicts_with = "watch")]
     pub(crate) wait: Option<Duration>,
 }
 
 pub(crate) async fn run(args: StatusArgs) -> anyhow::Result<()> {
-    if let Some(longest) = args.wait {
-        wait::until_whole(&args.at, longest).await?;
+    if let Some(timeout) = args.wait {
+        wait::until_healthy(&args.at, timeout).await?;
     }
     loop {
         let text = match fetch(&args.at).await {
             Ok(status) if args.json => serde_json::to_string(&status)? + "\n",
-            Ok(status) => table(&status),
+            Ok(status) => render_status(&status),
             // In watch mode, keep polling until the node is reachable again.
             Err(error) if args.watch => {
                 eprintln!("quorate: {error:#}");
@@ -64,14 +64,14 @@ pub(crate) async fn run(args: StatusArgs) -> anyhow::Result<()> {
     }
 }
 
-fn table(status: &StatusJson) -> String {
+fn render_status(status: &StatusJson) -> String {
     let mut text = String::new();
-    let with = |id: Option<u64>, serves: fn(&NodeJson) -> bool| {
+    let describe_holder = |id: Option<u64>, is_active: fn(&NodeJson) -> bool| {
         let Some(id) = id else {
             return "none".to_owned();
         };
         match status.nodes.iter().find(|node| node.id == id) {
-            Some(node) if serves(node) => format!("node {id}"),
+            Some(node) if is_active(node) => format!("node {id}"),
             Some(node) if node.role == "promoting" => format!("none (promoting node {id})"),
             _ => format!("none (last was node {id})"),
         }
@@ -86,8 +86,8 @@ fn table(status: &StatusJson) -> String {
     let _ = writeln!(
         text,
         "cluster {cluster}   primary: {}   leader: {}   term {}   epoch {epoch}   committed {}",
-        with(status.primary, |node| node.role == "primary"),
-        with(status.leader, |node| node.role != "down"),
+        describe_holder(status.primary, |node| node.role == "primary"),
+        describe_holder(status.leader, |node| node.role != "down"),
         status.term,
         status.committed.index
     );
@@ -101,7 +101,7 @@ fn table(status: &StatusJson) -> String {
             node.role.clone(),
             if node.healthy { "yes" } else { "no" }.to_owned(),
             node.raft.to_string(),
-            lag(node),
+            format_lag(node),
             node.mysql.clone(),
             match node.version.as_str() {
                 "" => "unknown".to_owned(),
@@ -110,34 +110,34 @@ fn table(status: &StatusJson) -> String {
             node.message.clone(),
         ]
     });
-    let head = [
+    let header = [
         "NODE", "ROLE", "HEALTHY", "RAFT", "LAG", "MYSQLD", "VERSION", "",
     ];
-    let mut text = text + &columns(head, rows);
-    what_is_to_know(status, &mut text);
-    what_is_missing(status, &mut text);
-    log_table(status, &mut text);
+    let mut text = text + &format_table(header, rows);
+    append_node_details(status, &mut text);
+    append_versions_and_backup(status, &mut text);
+    append_log_table(status, &mut text);
     text
 }
 
 /// Appends per-node details that do not fit in the table: mismatched tables, pinned sessions,
 /// online schema changes and discarded transactions.
-fn what_is_to_know(status: &StatusJson, text: &mut String) {
+fn append_node_details(status: &StatusJson, text: &mut String) {
     for node in &status.nodes {
         if !node.differs.is_empty() {
             let (id, tables) = (node.id, node.differs.join(", "));
             let _ = writeln!(text, "node {id} differs from the primary in {tables}");
         }
         for (reason, count) in &node.bound_sessions {
-            let of = if *count == 1 { "session" } else { "sessions" };
+            let noun = if *count == 1 { "session" } else { "sessions" };
             let _ = writeln!(
                 text,
-                "node {} has {count} pinned {of} that a switchover would close: {reason}",
+                "node {} has {count} pinned {noun} that a switchover would close: {reason}",
                 node.id
             );
         }
         if let Some(change) = &node.table_change {
-            let _ = writeln!(text, "{}", line(change));
+            let _ = writeln!(text, "{}", format_schema_change(change));
         }
         for cut in &node.kept_cuts {
             let (id, name, bytes) = (node.id, &cut.name, cut.bytes);
@@ -152,48 +152,64 @@ fn what_is_to_know(status: &StatusJson, text: &mut String) {
 
 /// Appends the features that are blocked by nodes with an older version, and the age of the last
 /// backup.
-fn what_is_missing(status: &StatusJson, text: &mut String) {
+fn append_versions_and_backup(status: &StatusJson, text: &mut String) {
     for held_up in &status.held_up {
         let _ = writeln!(text, "{}", held_up.why);
     }
-    let Some(by) = status.node else { return };
-    let own = status.nodes.iter().find(|node| node.id == by);
+    let Some(reporter) = status.node else { return };
+    let own = status.nodes.iter().find(|node| node.id == reporter);
     let is_oldest = own.is_some_and(|own| own.version == NodeView::OLDEST_PROGRAM);
     let _ = match status.backup_age_s {
         _ if is_oldest => writeln!(
             text,
-            "node {by} is too old to report the other nodes' versions or the last backup; query a \
+            "node {reporter} is too old to report the other nodes' versions or the last backup; query a \
              node with a newer version"
         ),
-        Some(seconds) => writeln!(text, "the last complete backup is {} old", age(seconds)),
-        None => writeln!(text, "no complete backup by `quorate backup` has been recorded"),
+        Some(seconds) => writeln!(
+            text,
+            "the last complete backup is {} old",
+            format_age(seconds)
+        ),
+        None => writeln!(
+            text,
+            "no complete backup by `quorate backup` has been recorded"
+        ),
     };
 }
 
 /// Formats a server's replication lag: in transactions, and also in time from one second up. The
 /// lag of an unreachable node is unknown.
-fn lag(node: &NodeJson) -> String {
+fn format_lag(node: &NodeJson) -> String {
     match node.role.as_str() {
         "down" => "unknown".to_owned(),
         _ if node.lag_ms < 1000 => node.lag_transactions.to_string(),
-        _ => format!("{}, {}", node.lag_transactions, age(node.lag_ms / 1000)),
+        _ => format!(
+            "{}, {}",
+            node.lag_transactions,
+            format_age(node.lag_ms / 1000)
+        ),
     }
 }
 
 /// Appends a table with the size of each node's Raft log, and the reasons why the log cannot be
 /// purged further.
-fn log_table(status: &StatusJson, text: &mut String) {
+fn append_log_table(status: &StatusJson, text: &mut String) {
     let logs = status.nodes.iter().filter_map(|node| {
         let log = node.log.as_ref()?;
         let percent = log.bytes / (log.budget_bytes / 100).max(1);
         Some([
             node.id.to_string(),
             format!("{}-{}", log.first, log.last),
-            size(log.bytes),
+            format_size(log.bytes),
             format!("{percent} %"),
-            size(log.disk_bytes),
-            age(log.age_s),
-            if log.full { "full, rejecting writes" } else { "" }.to_owned(),
+            format_size(log.disk_bytes),
+            format_age(log.age_s),
+            if log.full {
+                "full, rejecting writes"
+            } else {
+                ""
+            }
+            .to_owned(),
         ])
     });
     let rows: Vec<_> = logs.collect();
@@ -201,8 +217,8 @@ fn log_table(status: &StatusJson, text: &mut String) {
         return;
     }
     text.push('\n');
-    let head = ["LOG", "ENTRIES", "BYTES", "BUDGET", "FILES", "AGE", ""];
-    text.push_str(&columns(head, rows.into_iter()));
+    let header = ["LOG", "ENTRIES", "BYTES", "BUDGET", "FILES", "AGE", ""];
+    text.push_str(&format_table(header, rows.into_iter()));
     let retention = &status.retention;
     if retention.wanted > retention.purged {
         let _ = writeln!(
@@ -212,11 +228,15 @@ fn log_table(status: &StatusJson, text: &mut String) {
         );
     }
     for holder in &retention.held_by {
-        let _ = writeln!(text, "log retained for node {}, which {}", holder.id, holder.why);
+        let _ = writeln!(
+            text,
+            "log retained for node {}, which {}",
+            holder.id, holder.why
+        );
     }
 }
 
-fn age(seconds: u64) -> String {
+fn format_age(seconds: u64) -> String {
     match seconds {
         0..120 => format!("{seconds} s"),
         120..7200 => format!("{} min", seconds / 60),
@@ -228,14 +248,15 @@ fn age(seconds: u64) -> String {
 #[cfg(test)]
 mod tests {
     use quorate_node::http::{
-        HeldUpJson, HolderJson, LogJson, NodeJson, RaftJson, RetentionJson, StatusJson,
+        NodeJson, OutdatedNodeJson, PurgeBlockerJson, RaftLogJson, RaftRoleJson, RetentionJson,
+        StatusJson,
     };
     use quorate_types::NodeView;
 
-    use super::table;
+    use super::render_status;
 
     #[test]
-    fn the_table_names_the_primary_and_why_a_node_is_not_healthy() {
+    fn shows_primary_and_unhealthy_reason() {
         let status = StatusJson {
             primary: Some(2),
             leader: Some(1),
@@ -246,7 +267,7 @@ mod tests {
                     role: "repairing".to_owned(),
                     message: "waits for a donor".to_owned(),
                     mysql: "127.0.0.1:7015".to_owned(),
-                    raft: RaftJson::Learner,
+                    raft: RaftRoleJson::Learner,
                     version: "0.2.0".to_owned(),
                     lag_transactions: 7,
                     lag_ms: 4200,
@@ -260,7 +281,7 @@ mod tests {
             ],
             ..StatusJson::default()
         };
-        let text = table(&status);
+        let text = render_status(&status);
         assert!(
             text.contains("primary: none (last was node 2)   leader: node 1 "),
             "{text}"
@@ -275,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn what_waits_for_an_update_and_the_age_of_the_backup_are_said() {
+    fn shows_blocked_features_and_backup_age() {
         let node = |id, version: &str| NodeJson {
             id,
             version: version.to_owned(),
@@ -284,31 +305,34 @@ mod tests {
         let mut status = StatusJson {
             node: Some(1),
             nodes: vec![node(1, "0.2.0"), node(2, NodeView::OLDEST_PROGRAM)],
-            held_up: vec![HeldUpJson {
+            held_up: vec![OutdatedNodeJson {
                 id: 2,
                 features: Vec::new(),
                 why: "node 2 blocks: backups".to_owned(),
             }],
             ..StatusJson::default()
         };
-        let has = |status: &StatusJson, wanted: &str| {
-            let text = table(status);
+        let assert_has_line = |status: &StatusJson, wanted: &str| {
+            let text = render_status(status);
             assert!(text.lines().any(|line| line == wanted), "{wanted}: {text}");
         };
-        has(&status, "node 2 blocks: backups");
-        has(&status, "no complete backup by `quorate backup` has been recorded");
+        assert_has_line(&status, "node 2 blocks: backups");
+        assert_has_line(
+            &status,
+            "no complete backup by `quorate backup` has been recorded",
+        );
         status.backup_age_s = Some(3 * 3600);
-        has(&status, "the last complete backup is 3 h old");
+        assert_has_line(&status, "the last complete backup is 3 h old");
         status.node = Some(2);
-        assert!(table(&status).contains("query a node with a newer version"));
+        assert!(render_status(&status).contains("query a node with a newer version"));
     }
 
     #[test]
-    fn the_log_is_shown_with_who_holds_it() {
+    fn shows_log_size_and_retention_holders() {
         let status = StatusJson {
             nodes: vec![NodeJson {
                 id: 1,
-                log: Some(LogJson {
+                log: Some(RaftLogJson {
                     first: 5,
                     last: 900,
                     bytes: 85 << 20,
@@ -322,14 +346,14 @@ mod tests {
             retention: RetentionJson {
                 purged: 4,
                 wanted: 800,
-                held_by: vec![HolderJson {
+                held_by: vec![PurgeBlockerJson {
                     id: 3,
                     why: "is down".to_owned(),
                 }],
             },
             ..StatusJson::default()
         };
-        let text = table(&status);
+        let text = render_status(&status);
         for line in [
             "1    5-900    85 MiB  85 %    3.0 GiB  2 h  full, rejecting writes",
             "log purged up to entry 4, purge target is 800",

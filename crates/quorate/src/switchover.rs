@@ -5,12 +5,12 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use quorate_wire::v1::SwitchoverRequest;
 
-use crate::cluster::address::Address;
+use crate::cluster::address::NodeAddressArgs;
 use crate::cluster::admin;
 
 /// Timeout of the request, far longer than a switchover takes. After it, only `quorate status` can
 /// show the outcome.
-const ANSWER_WAIT: Duration = Duration::from_secs(90);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Switch the primary to another node without losing a commit.
 ///
@@ -25,16 +25,16 @@ pub(crate) struct SwitchoverArgs {
     #[arg(long, value_name = "ID")]
     pub(crate) to: Option<u64>,
     #[command(flatten)]
-    pub(crate) at: Address,
+    pub(crate) at: NodeAddressArgs,
 }
 
 pub(crate) async fn run(args: &SwitchoverArgs) -> anyhow::Result<()> {
     let request = SwitchoverRequest {
         to: args.to,
-        by: Some(admin::ordered_by()),
+        by: Some(admin::requester()),
     };
-    let ask = admin::ask(&args.at, async |client| client.switchover(request).await);
-    let reply = tokio::time::timeout(ANSWER_WAIT, ask)
+    let call = admin::call(&args.at, async |client| client.switchover(request).await);
+    let reply = tokio::time::timeout(REQUEST_TIMEOUT, call)
         .await
         .context("the switchover request timed out (run `quorate status` to see the outcome)")??;
     // Every node forwards the request to the leader, so retrying on another node would not change a

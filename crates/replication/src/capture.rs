@@ -8,15 +8,15 @@
 
 mod assemble;
 mod batch;
-mod deliveries;
 mod event_stream;
+mod pending_acks;
 mod position;
 mod propose;
 
 use std::sync::Arc;
 
 use quorate_mysql_wire::{QueryError, ReplicaConnection};
-use quorate_types::{Epoch, Gtid, GtidSet, chain};
+use quorate_types::{Epoch, Gtid, GtidSet, error_chain};
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::JoinSet;
 
@@ -54,18 +54,18 @@ impl Default for CaptureOptions {
 
 /// The reason why capture stopped. In every case, its epoch ends too.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum CaptureEnd {
+pub enum CaptureStopReason {
     /// The binlog dump connection ended or delivered invalid data.
     #[error("binlog dump from the primary ended: {0}")]
-    Dump(String),
+    DumpEnded(String),
     /// The epoch cannot continue: a proposal was rejected or has an unknown outcome, or the Raft
     /// log has moved to another epoch.
     #[error("epoch ended: {0}")]
-    EpochOver(String),
+    EpochEnded(String),
     /// The primary produced a GTID that is already accepted, so its history has diverged from the
     /// Raft log. The server must be killed and cloned.
     #[error("GTID {0} is already accepted for a different transaction")]
-    Collision(Gtid),
+    GtidCollision(Gtid),
 }
 
 /// A running capture of the primary's binlog, tied to one mysqld process and one epoch. Dropping it
@@ -73,7 +73,7 @@ pub enum CaptureEnd {
 #[derive(Debug)]
 pub struct Capture {
     attached: watch::Receiver<bool>,
-    ended: watch::Receiver<Option<CaptureEnd>>,
+    ended: watch::Receiver<Option<CaptureStopReason>>,
     released: watch::Sender<bool>,
     _tasks: JoinSet<()>,
 }
@@ -101,20 +101,23 @@ impl Capture {
         let (ended_tx, ended) = watch::channel(None);
         let (released, released_rx) = watch::channel(false);
         // The budget also bounds the channel, because every item in it holds at least one unit.
-        let units = options.memory_bytes_max / assemble::BUDGET_UNIT;
+        let units = options.memory_bytes_max / assemble::BUDGET_UNIT_BYTES;
         let budget = Arc::new(Semaphore::new(units));
-        let (to_proposer, delivered) = mpsc::channel(units + 1);
+        let (captured_tx, captured_rx) = mpsc::channel(units + 1);
         let mut tasks = JoinSet::new();
-        let assembler = assemble::Assembly::new(options.entry_bytes_max, metrics.clone());
+        let assembler =
+            assemble::TransactionAssembler::new(options.entry_bytes_max, metrics.clone());
         let reader_ended = ended_tx.clone();
         tasks.spawn(async move {
-            let end = assemble::read(reader, assembler, budget, to_proposer, attached_tx).await;
-            reader_ended.send_if_modified(|ended| ended.is_none().then(|| *ended = end).is_some());
+            let reason =
+                assemble::read_dump(reader, assembler, budget, captured_tx, attached_tx).await;
+            reader_ended
+                .send_if_modified(|ended| ended.is_none().then(|| *ended = reason).is_some());
         });
         let proposer = propose::Proposer::new(epoch, propose, acks, options, ack_delay, metrics);
         tasks.spawn(async move {
-            let end = proposer.run(delivered, released_rx).await;
-            ended_tx.send_if_modified(|ended| ended.is_none().then(|| *ended = end).is_some());
+            let reason = proposer.run(captured_rx, released_rx).await;
+            ended_tx.send_if_modified(|ended| ended.is_none().then(|| *ended = reason).is_some());
         });
         Ok(Self {
             attached,
@@ -126,7 +129,7 @@ impl Capture {
 
     /// Waits until the primary starts sending its binlog, which means that it counts this
     /// connection as a replica. Returns false if the dump ended first.
-    pub async fn attached(&mut self) -> bool {
+    pub async fn wait_attached(&mut self) -> bool {
         self.attached.wait_for(|attached| *attached).await.is_ok()
     }
 
@@ -137,7 +140,7 @@ impl Capture {
 
     /// Subscribes to the reason why capture stopped. The value is `None` while capture is running.
     #[must_use]
-    pub fn ended(&self) -> watch::Receiver<Option<CaptureEnd>> {
+    pub fn stop_reason(&self) -> watch::Receiver<Option<CaptureStopReason>> {
         self.ended.clone()
     }
 }

@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_types::{
-    BarrierError, Command, GtidSet, LogIndex, ProposalFate, ReadBatch, ReadError, UnreadParts,
+    BarrierError, Command, GtidSet, LogIndex, LogReadError, ProposalOutcome, ReadBatch,
+    UnreadFragments,
 };
 use tokio::sync::{oneshot, watch};
 
@@ -27,7 +28,7 @@ pub trait Propose: Clone + Send + Sync + 'static {
     fn propose(
         &self,
         command: Command,
-    ) -> impl Future<Output = oneshot::Receiver<ProposalFate>> + Send;
+    ) -> impl Future<Output = oneshot::Receiver<ProposalOutcome>> + Send;
 }
 
 /// Read access to the accepted transactions in the Raft log, up to this node's applied index.
@@ -52,29 +53,32 @@ pub trait CommittedLog: Clone + Send + Sync + 'static {
     /// latest such index.
     ///
     /// # Errors
-    /// Returns [`ReadError::Purged`] if a transaction that is not in `executed` can no longer be
+    /// Returns [`LogReadError::Purged`] if a transaction that is not in `executed` can no longer be
     /// read.
-    fn seek(&self, executed: &GtidSet) -> impl Future<Output = Result<LogIndex, ReadError>> + Send;
+    fn seek(
+        &self,
+        executed: &GtidSet,
+    ) -> impl Future<Output = Result<LogIndex, LogReadError>> + Send;
 
     /// Reads accepted transactions in log order, starting at index `from`. Returns at most
     /// `bytes_max` bytes, but at least one entry if any is available. Never waits for more entries
     /// to be applied.
     ///
     /// # Errors
-    /// Returns [`ReadError::Purged`] if the entry at `from` was purged.
+    /// Returns [`LogReadError::Purged`] if the entry at `from` was purged.
     fn read(
         &self,
         from: LogIndex,
         bytes_max: usize,
-    ) -> impl Future<Output = Result<ReadBatch, ReadError>> + Send;
+    ) -> impl Future<Output = Result<ReadBatch, LogReadError>> + Send;
 
     /// Reads one or more of the next fragments of a large accepted transaction, in order, and
     /// advances `unread` past them.
     ///
     /// # Errors
-    /// Returns [`ReadError::Purged`] if the fragments were purged.
-    fn read_parts(
+    /// Returns [`LogReadError::Purged`] if the fragments were purged.
+    fn read_fragments(
         &self,
-        unread: &mut UnreadParts,
-    ) -> impl Future<Output = Result<Vec<Bytes>, ReadError>> + Send;
+        unread: &mut UnreadFragments,
+    ) -> impl Future<Output = Result<Vec<Bytes>, LogReadError>> + Send;
 }

@@ -17,17 +17,17 @@ mod dump;
 mod query;
 mod session;
 mod sink;
-mod told;
 mod variables;
 mod virtual_file;
+mod visibility;
 mod workarounds;
 
 use std::sync::Arc;
 
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
-use quorate_mysql_wire::clean_scramble;
-use quorate_net::{Listener, Tls};
+use quorate_mysql_wire::sanitize_scramble;
+use quorate_net::{ClusterTls, Listener};
 use quorate_types::{ClusterId, Gtid, GtidSet, Secret, Uuid};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -36,19 +36,19 @@ use tokio::task::JoinSet;
 
 use crate::contract::CommittedLog;
 use crate::metrics::FeedMetrics;
-use told::Told;
+use visibility::VisibilityTracker;
 
-pub use dump::PURGED_STATE;
-pub use told::FeedServer;
+pub use dump::PURGED_SQLSTATE;
 pub use virtual_file::START_FILE;
-pub use workarounds::{ApplierWorkarounds, Workaround, failed_transaction};
+pub use visibility::FeedServer;
+pub use workarounds::{ApplierWorkarounds, Workaround, parse_failed_gtid};
 
 /// A callback that returns the password of a feed account, or `None` if the account does not exist.
-pub type Accounts = Arc<dyn Fn(&str) -> Option<Secret> + Send + Sync>;
+pub type PasswordLookup = Arc<dyn Fn(&str) -> Option<Secret> + Send + Sync>;
 
 /// A callback that returns the value of a global variable of the local mysqld, or `None` if it is
 /// unknown.
-pub type ServerVariable = Arc<dyn Fn(&str) -> Option<String> + Send + Sync>;
+pub type ServerVariableLookup = Arc<dyn Fn(&str) -> Option<String> + Send + Sync>;
 
 /// Configuration of the feed: the server identity that it presents to consumers, authentication and
 /// event rewriting.
@@ -58,21 +58,21 @@ pub struct FeedOptions {
     /// which features they may request.
     pub server_version: String,
     /// The `server_uuid` that the feed reports. It is the same on all nodes and differs from that
-    /// of every mysqld. See [`stable_identity`].
+    /// of every mysqld. See [`feed_identity`].
     pub server_uuid: Uuid,
     pub server_id: u32,
     /// If set, consumers must connect with TLS, because the client certificate may be what
     /// authenticates them.
-    pub tls: Option<Tls>,
-    pub accounts: Accounts,
+    pub tls: Option<ClusterTls>,
+    pub accounts: PasswordLookup,
     /// Returns the current Unix time in seconds, which replicas use to compute their replication
     /// lag.
     pub unix_seconds: Arc<dyn Fn() -> u64 + Send + Sync>,
     /// Returns the GTIDs of inert transactions, which change no data, such as a manual `FLUSH` on a
     /// replica. A consumer may have executed these although they are not accepted.
-    pub inert: Arc<dyn Fn() -> GtidSet + Send + Sync>,
+    pub inert_gtids: Arc<dyn Fn() -> GtidSet + Send + Sync>,
     /// Maximum number of transactions that a consumer may apply in parallel. It equals the number
-    /// of applier workers on the cluster's replicas (see [`quorate_binlog::limit_parallel`]).
+    /// of applier workers on the cluster's replicas (see [`quorate_binlog::limit_parallelism`]).
     pub parallel_max: u32,
     /// Seed for generating authentication salts. It is random, except in the simulation.
     pub seed: u64,
@@ -97,21 +97,21 @@ impl std::fmt::Debug for FeedOptions {
 /// Neither can collide with a real server: the UUID has version 8, which mysqld never generates,
 /// and the id has its highest bit set, which the configuration never assigns to a server.
 #[must_use]
-pub fn stable_identity(cluster: ClusterId) -> (Uuid, u32) {
+pub fn feed_identity(cluster: ClusterId) -> (Uuid, u32) {
     let mut uuid = [0; 16];
     // The hash is implemented here because the output of a library's generator may change between
     // releases.
-    let spread = |salt: u64| {
+    let mix = |salt: u64| {
         let mut x = cluster.0 ^ salt;
         x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         x ^ (x >> 31)
     };
-    uuid[..8].copy_from_slice(&spread(0x9e37_79b9_7f4a_7c15).to_be_bytes());
-    uuid[8..].copy_from_slice(&spread(0x3c6e_f372_fe94_f82a).to_be_bytes());
+    uuid[..8].copy_from_slice(&mix(0x9e37_79b9_7f4a_7c15).to_be_bytes());
+    uuid[8..].copy_from_slice(&mix(0x3c6e_f372_fe94_f82a).to_be_bytes());
     uuid[6] = uuid[6] & 0x0f | 0x80;
     uuid[8] = uuid[8] & 0x3f | 0x80;
-    let server_id = spread(0xdaa6_6d2c_7ddf_743f) as u32 | 1 << 31;
+    let server_id = mix(0xdaa6_6d2c_7ddf_743f) as u32 | 1 << 31;
     (Uuid(uuid), server_id)
 }
 
@@ -120,35 +120,35 @@ pub struct Feed<L> {
     log: L,
     options: Arc<FeedOptions>,
     metrics: Arc<FeedMetrics>,
-    server_variable: ServerVariable,
-    told: Option<Arc<Told>>,
-    own: Option<OwnReaders>,
+    server_variable: ServerVariableLookup,
+    visibility: Option<Arc<VisibilityTracker>>,
+    special_consumers: Option<SpecialConsumers>,
     removed: Option<watch::Receiver<bool>>,
 }
 
 /// The feed accounts that get special treatment. The local mysqld and binlog exports receive
 /// transactions without waiting for the local mysqld to execute them.
 #[derive(Clone)]
-pub struct OwnReaders {
+pub struct SpecialConsumers {
     /// The user name with which the local mysqld connects to the feed.
-    pub server: &'static str,
+    pub server_user: &'static str,
     /// The user name with which binlog exports connect to the feed.
-    pub export: &'static str,
-    pub before_transaction: BeforeTransaction,
+    pub export_user: &'static str,
+    pub before_transaction: BeforeTransactionFn,
     /// The user name of a following cluster, and a callback that lists this cluster's server UUIDs.
     /// Like a MySQL source, the feed allows this consumer to have extra GTIDs of other UUIDs, for
     /// example from a local `FLUSH`.
-    pub follower: (&'static str, Servers),
+    pub follower: (&'static str, ServerUuidsFn),
 }
 
 /// A callback that returns the `server_uuid` of every mysqld in the cluster.
-type Servers = Arc<dyn Fn() -> Vec<Uuid> + Send + Sync>;
+type ServerUuidsFn = Arc<dyn Fn() -> Vec<Uuid> + Send + Sync>;
 
 /// A callback that runs before the feed sends a transaction to the local mysqld. It may return a
 /// future that the feed awaits first. Its arguments are the transaction's GTID, all GTIDs that
 /// mysqld has already received, and the transaction's events, which are empty if the transaction is
 /// stored in fragments.
-pub type BeforeTransaction =
+pub type BeforeTransactionFn =
     Arc<dyn Fn(Gtid, &GtidSet, &[u8]) -> Option<BoxFuture<'static, ()>> + Send + Sync>;
 
 impl<L: CommittedLog> Feed<L> {
@@ -159,8 +159,8 @@ impl<L: CommittedLog> Feed<L> {
             options: Arc::new(options),
             metrics,
             server_variable: Arc::new(|_| None),
-            told: None,
-            own: None,
+            visibility: None,
+            special_consumers: None,
             removed: None,
         }
     }
@@ -168,7 +168,7 @@ impl<L: CommittedLog> Feed<L> {
     /// Sets the callback for variables of the local mysqld, such as `binlog_row_image`, that
     /// consumers query to interpret events.
     #[must_use]
-    pub fn with_server_variables(self, server_variable: ServerVariable) -> Self {
+    pub fn with_server_variables(self, server_variable: ServerVariableLookup) -> Self {
         Self {
             server_variable,
             ..self
@@ -179,10 +179,14 @@ impl<L: CommittedLog> Feed<L> {
     /// forwarded to it, and external consumers normally receive a transaction only after it has
     /// executed that transaction.
     #[must_use]
-    pub fn with_server(self, server: Arc<dyn FeedServer>, own: OwnReaders) -> Self {
+    pub fn with_server(
+        self,
+        server: Arc<dyn FeedServer>,
+        special_consumers: SpecialConsumers,
+    ) -> Self {
         Self {
-            told: Some(Told::new(server, &self.log.accepted())),
-            own: Some(own),
+            visibility: Some(VisibilityTracker::new(server, &self.log.accepted())),
+            special_consumers: Some(special_consumers),
             ..self
         }
     }
@@ -213,26 +217,26 @@ impl<L: CommittedLog> Feed<L> {
                         tracing::warn!(%error, "failed to accept a feed connection");
                     }
                     Some(Ok(io)) => {
-                        let session = session::Session {
+                        let session = session::FeedSession {
                             connection_id: next_id,
                             log: self.log.clone(),
                             options: Arc::clone(&self.options),
                             metrics: Arc::clone(&self.metrics),
                             server_variable: Arc::clone(&self.server_variable),
-                            told: self.told.clone(),
-                            own: self.own.clone(),
+                            visibility: self.visibility.clone(),
+                            special_consumers: self.special_consumers.clone(),
                             removed: self.removed.clone(),
                             before_transaction: None,
-                            servers: None,
+                            server_uuids: None,
                             // A feed without internal accounts serves a restore, whose only
                             // consumer is the restored server.
-                            is_own_server: self.own.is_none(),
+                            is_local_server: self.special_consumers.is_none(),
                         };
                         // Use a fresh salt for each login. An attacker who could predict it could
                         // prepare the response.
                         let mut salt = [0; 20];
                         random.fill_bytes(&mut salt);
-                        sessions.spawn(session.serve(io, clean_scramble(salt)));
+                        sessions.spawn(session.serve(io, sanitize_scramble(salt)));
                         next_id = next_id.wrapping_add(1).max(1);
                     }
                 }

@@ -17,16 +17,17 @@
 mod ack_delay;
 mod capture;
 mod contract;
+mod deadline;
 mod feed;
 mod metrics;
-mod reached;
 
 pub use ack_delay::AckDelay;
-pub use capture::{Capture, CaptureEnd, CaptureOptions};
+pub use capture::{Capture, CaptureOptions, CaptureStopReason};
 pub use contract::{CommittedLog, Propose};
 pub use feed::{
-    Accounts, ApplierWorkarounds, BeforeTransaction, Feed, FeedOptions, FeedServer, OwnReaders,
-    PURGED_STATE, START_FILE, ServerVariable, Workaround, failed_transaction, stable_identity,
+    ApplierWorkarounds, BeforeTransactionFn, Feed, FeedOptions, FeedServer, PURGED_SQLSTATE,
+    PasswordLookup, START_FILE, ServerVariableLookup, SpecialConsumers, Workaround, feed_identity,
+    parse_failed_gtid,
 };
 pub use metrics::{CaptureMetrics, FeedMetrics};
 

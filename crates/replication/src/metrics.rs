@@ -7,7 +7,7 @@ use prometheus_client::registry::{Registry, Unit};
 
 /// Creates the latency histogram for one stage of a commit. All stages are measured from the time
 /// at which capture read the transaction's last event.
-fn stage() -> Histogram {
+fn stage_histogram() -> Histogram {
     // 50 µs to 1.6 s.
     Histogram::new(exponential_buckets(50e-6, 2.0, 16))
 }
@@ -30,9 +30,9 @@ impl Default for CaptureMetrics {
             transactions: Counter::default(),
             bytes: Counter::default(),
             refused: Counter::default(),
-            proposed: stage(),
-            accepted: stage(),
-            acknowledged: stage(),
+            proposed: stage_histogram(),
+            accepted: stage_histogram(),
+            acknowledged: stage_histogram(),
         }
     }
 }
@@ -61,17 +61,27 @@ impl CaptureMetrics {
             "Number of times that the Raft leader refused transaction proposals and they were retried",
             self.refused.clone(),
         );
-        for (name, end, histogram) in [
-            ("quorate_commit_proposed", "proposed to Raft", &self.proposed),
-            ("quorate_commit_accepted", "accepted by the cluster", &self.accepted),
+        for (name, milestone, histogram) in [
+            (
+                "quorate_commit_proposed",
+                "proposed to Raft",
+                &self.proposed,
+            ),
+            (
+                "quorate_commit_accepted",
+                "accepted by the cluster",
+                &self.accepted,
+            ),
             (
                 "quorate_commit_acknowledged",
                 "acknowledged to the primary",
                 &self.acknowledged,
             ),
         ] {
-            let help = format!("Time from reading a transaction from the primary's binlog until it \
-                 is {end}");
+            let help = format!(
+                "Time from reading a transaction from the primary's binlog until it \
+                 is {milestone}"
+            );
             registry.register_with_unit(name, help, Unit::Seconds, histogram.clone());
         }
     }

@@ -2,10 +2,10 @@
 
 use quorate_types::{Epoch, Gtid, LeaderId, LogId, LogIndex, NodeId, Term};
 
-pub(crate) const SERVER: &str = "30b06607-e52b-11f1-b1db-02fc00000001";
+pub(crate) const SERVER_UUID: &str = "30b06607-e52b-11f1-b1db-02fc00000001";
 
 pub(crate) fn gtid(sequence: u64) -> Gtid {
-    format!("{SERVER}:{sequence}").parse().unwrap()
+    format!("{SERVER_UUID}:{sequence}").parse().unwrap()
 }
 
 pub(crate) fn epoch(term: u64, index: u64) -> Epoch {

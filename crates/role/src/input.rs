@@ -9,7 +9,7 @@ pub type Tick = Duration;
 
 /// The timeouts and retry delays of the role state machine.
 #[derive(Clone, Copy, Debug)]
-pub struct Timing {
+pub struct RoleTiming {
     /// The leader lease: the time for which followers do not elect another leader
     /// (`election_timeout_max`).
     pub lease: Duration,
@@ -27,18 +27,18 @@ pub struct Timing {
     /// leadership to a replica without lag.
     pub promotion_stall: Duration,
     /// The delay before a failed attempt to suspend or resume writes is retried.
-    pub limit_retry: Duration,
+    pub write_limit_retry: Duration,
     /// The delay before a `SetPrimary` proposal is retried after a refusal or an unknown outcome.
     pub proposal_retry: Duration,
     /// How long a node that is shutting down may take to transfer leadership and demote its server.
     /// After that, mysqld is killed.
-    pub stop_bound: Duration,
+    pub shutdown_timeout: Duration,
     /// How long a node that is shutting down, and whose server is already read-only, waits for the
     /// end of its epoch to be applied.
-    pub epoch_end_bound: Duration,
+    pub epoch_end_timeout: Duration,
 }
 
-impl Default for Timing {
+impl Default for RoleTiming {
     fn default() -> Self {
         Self {
             lease: Duration::from_millis(300),
@@ -47,17 +47,17 @@ impl Default for Timing {
             repair_retry: Duration::from_secs(1),
             clone_retry: Duration::from_secs(2),
             promotion_stall: Duration::from_secs(2),
-            limit_retry: Duration::from_secs(1),
+            write_limit_retry: Duration::from_secs(1),
             proposal_retry: Duration::from_millis(20),
-            stop_bound: Duration::from_secs(15),
-            epoch_end_bound: Duration::from_secs(2),
+            shutdown_timeout: Duration::from_secs(15),
+            epoch_end_timeout: Duration::from_secs(2),
         }
     }
 }
 
 /// The current primary according to the Raft log entries that this node has applied.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Applied {
+pub struct AppliedPrimary {
     /// The log id of the last `SetPrimary` entry that took effect, whether or not it named a node.
     pub set_primary: Option<LogId>,
     /// The current epoch and its primary node, or `None` if there is no primary.
@@ -67,30 +67,30 @@ pub struct Applied {
 /// A MySQL release series: the major and minor version, plus the patch version within 8.0, where
 /// releases before 8.0.37 are each a separate series. An older series may be unable to apply the
 /// binlog of a newer one.
-pub type Series = (u16, u16, u16);
+pub type ReleaseSeries = (u16, u16, u16);
 
 /// A peer that could take over as Raft leader and primary, according to its latest status report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Candidate {
+pub struct FailoverCandidate {
     pub node: NodeId,
     /// Whether the peer's mysqld responds, replicates, and has a version that can be promoted.
     pub healthy: bool,
     /// The number of accepted transactions that the peer's mysqld has not executed yet.
-    pub behind: u64,
+    pub lag: u64,
     /// Whether the peer's mysqld has, or may have, rows that differ from the primary's, so that it
     /// would have to be cloned.
-    pub differs: bool,
+    pub has_mismatch: bool,
     /// The release series of the peer's mysqld. Defaults to this node's series if it is unknown.
-    pub series: Series,
+    pub series: ReleaseSeries,
 }
 
-impl Candidate {
+impl FailoverCandidate {
     /// Returns the best healthy candidate. Prefers one without a data mismatch, then the oldest
     /// release series, then the least replication lag.
-    pub fn nearest<'c>(candidates: impl IntoIterator<Item = &'c Self>) -> Option<Self> {
+    pub fn best<'c>(candidates: impl IntoIterator<Item = &'c Self>) -> Option<Self> {
         let healthy = candidates.into_iter().filter(|peer| peer.healthy);
         healthy
-            .min_by_key(|peer| (peer.differs, peer.series, peer.behind, peer.node))
+            .min_by_key(|peer| (peer.has_mismatch, peer.series, peer.lag, peer.node))
             .copied()
     }
 }
@@ -100,15 +100,15 @@ impl Candidate {
 pub enum ServerEvent {
     Exited,
     /// mysqld or its disk did not respond within the timeout.
-    Hung,
+    Unresponsive,
     /// The replication applier makes no progress, and nothing short of a restart of mysqld has helped.
     ApplierStalled,
     /// The replica accepts only row events, and its applier stopped at a transaction in statement
     /// format.
-    MetStatements,
+    StatementFormatNeeded,
     /// The replica's system time zone differs from the cluster's, and changing it requires a
     /// restart.
-    OtherTimeZone,
+    TimeZoneMismatch,
     /// Whether the replica currently responds and replicates.
     ReplicaHealth(bool),
 }
@@ -159,14 +159,14 @@ pub enum JobResult {
     /// The job failed. It can be retried, usually after a repair.
     Failed(String),
     /// The server cannot be repaired and must be cloned.
-    MustClone(Defect, String),
+    MustClone(ServerDefect, String),
     /// A promotion or a clone cannot finish for now, and left the server's data intact.
     Abandoned(String),
 }
 
 /// The reason why a server cannot be repaired and must be cloned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Defect {
+pub enum ServerDefect {
     /// The server has executed transactions that were never accepted.
     Errant,
     /// The server's data is inconsistent with the Raft log in some other way, or belongs to another
@@ -174,7 +174,7 @@ pub enum Defect {
     Damaged,
     /// The server's data is correct, but the transactions that it is missing were purged from this
     /// node's Raft log.
-    Behind,
+    MissingPurged,
     /// The server cannot apply an accepted transaction, or its rows differ from those of the others. It is still
     /// better than no server.
     Suspect,
@@ -186,7 +186,7 @@ pub enum Defect {
     BeingForced,
 }
 
-impl Defect {
+impl ServerDefect {
     /// Returns whether the server goes back into service if there is no donor to clone from.
     #[must_use]
     pub fn is_usable_without_donor(self) -> bool {
@@ -196,7 +196,7 @@ impl Defect {
 
 /// The outcome of a `SetPrimary` proposal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Proposal {
+pub enum ProposalResult {
     /// The proposal was applied as the entry with this log id.
     Applied(LogId),
     /// The proposal is certainly not in the log.
@@ -207,7 +207,7 @@ pub enum Proposal {
 
 /// An observation or request that is fed into the role state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Input {
+pub enum RoleInput {
     /// Time has passed, so deadlines must be checked.
     Tick,
     /// Raft leadership changed. `leading` identifies this node's term as leader, or is `None` if it
@@ -215,10 +215,10 @@ pub enum Input {
     Raft {
         leading: Option<LeaderId>,
     },
-    Applied(Applied),
+    Applied(AppliedPrimary),
     Proposed {
         leader: LeaderId,
-        result: Proposal,
+        result: ProposalResult,
     },
     JobDone {
         id: JobId,
@@ -236,22 +236,22 @@ pub enum Input {
     Server(ServerEvent),
     /// A running replica was found to need a clone, with the same details as in
     /// [`JobResult::MustClone`].
-    Unmendable(Defect, String),
+    NeedsClone(ServerDefect, String),
     /// The server was to be cloned because of errant transactions, but all of them have since been
     /// accepted.
-    Absolved,
+    ErrantAccepted,
     /// During this epoch, the server acknowledged or may acknowledge commits without waiting for
     /// the Raft log.
     Bypassed {
         epoch: Epoch,
-        why: String,
+        reason: String,
     },
-    Peers(Vec<Candidate>),
+    Peers(Vec<FailoverCandidate>),
     /// The release series of this node's mysqld.
-    Series(Series),
+    Series(ReleaseSeries),
     /// Whether a consistency check indicates that this node's mysqld has rows that differ from the
     /// primary's.
-    Differs(bool),
+    DataMismatch(bool),
     /// Whether the best other candidate would finish applying its backlog clearly sooner than this
     /// node's mysqld.
     LagsBehindPeer(bool),
@@ -268,7 +268,7 @@ pub enum Input {
 
 /// An action that the role state machine asks its driver to carry out, in the order returned.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Effect {
+pub enum RoleEffect {
     OpenGate {
         epoch: Epoch,
     },
@@ -276,11 +276,11 @@ pub enum Effect {
     /// further byte reaches a client (A2).
     CloseGate,
     /// Pauses new connections on this node and on all others, because the epoch is about to end.
-    Hold {
+    PauseConnections {
         epoch: Epoch,
     },
     /// Resumes the paused connections, because the epoch continues after all.
-    Release {
+    ResumeConnections {
         epoch: Epoch,
     },
     Start {

@@ -2,11 +2,11 @@
 
 use quorate_types::Epoch;
 
-use crate::input::{Defect, Tick};
+use crate::input::{ServerDefect, Tick};
 
 /// The state of this node's mysqld, as established by the node's own jobs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Phase {
+pub enum ServerPhase {
     /// The server is in an unknown state, down, or being repaired.
     Repairing {
         /// The earliest time for the next repair attempt.
@@ -17,7 +17,7 @@ pub enum Phase {
     MustClone {
         /// The earliest time for the next clone attempt.
         retry_at: Tick,
-        defect: Defect,
+        defect: ServerDefect,
         message: String,
     },
     Replica,
@@ -37,7 +37,7 @@ pub enum Phase {
     /// executed transactions may still become accepted before the server is killed.
     Bypassed {
         epoch: Epoch,
-        why: String,
+        reason: String,
     },
     /// The node is waiting for `super_read_only=ON` to succeed.
     EndingWrites {
@@ -58,7 +58,7 @@ pub enum Phase {
     Witness,
 }
 
-impl Phase {
+impl ServerPhase {
     /// Returns the epoch of a server that is the primary, or is being promoted or demoted.
     pub(crate) fn epoch(&self) -> Option<Epoch> {
         match self {

@@ -13,7 +13,7 @@ mod series;
 
 const ME: NodeId = NodeId(1);
 const OTHER: NodeId = NodeId(2);
-const SERIES: Series = (8, 4, 0);
+const SERIES: ReleaseSeries = (8, 4, 0);
 
 fn leader(term: u64, node: NodeId) -> LeaderId {
     LeaderId {
@@ -34,15 +34,15 @@ fn ms(ms: u64) -> Tick {
 }
 
 /// A role state machine with a scripted environment, used by all scenario tests.
-struct Node {
-    machine: Machine,
+struct TestNode {
+    machine: RoleMachine,
     now: Tick,
     index: u64,
 }
 
-impl Node {
+impl TestNode {
     fn new() -> Self {
-        let machine = Machine::new(ME, Timing::default(), false);
+        let machine = RoleMachine::new(ME, RoleTiming::default(), false);
         Self {
             machine,
             now: ms(1000),
@@ -50,7 +50,7 @@ impl Node {
         }
     }
 
-    fn step(&mut self, input: Input) -> Vec<Effect> {
+    fn step(&mut self, input: RoleInput) -> Vec<RoleEffect> {
         self.now += ms(1);
         self.machine.step(self.now, input)
     }
@@ -59,30 +59,30 @@ impl Node {
         self.machine.job.expect("a job must be running")
     }
 
-    fn finish(&mut self, result: JobResult) -> Vec<Effect> {
+    fn finish(&mut self, result: JobResult) -> Vec<RoleEffect> {
         let (id, _) = self.job();
-        self.step(Input::JobDone { id, result })
+        self.step(RoleInput::JobDone { id, result })
     }
 
-    fn lead(&mut self, term: u64) -> Vec<Effect> {
+    fn lead(&mut self, term: u64) -> Vec<RoleEffect> {
         let own = leader(term, ME);
-        self.step(Input::Raft { leading: Some(own) })
+        self.step(RoleInput::Raft { leading: Some(own) })
     }
 
-    fn follow(&mut self) -> Vec<Effect> {
-        self.step(Input::Raft { leading: None })
+    fn follow(&mut self) -> Vec<RoleEffect> {
+        self.step(RoleInput::Raft { leading: None })
     }
 
     /// Applies a `SetPrimary` entry that the leader `by` proposed.
-    fn apply(&mut self, by: LeaderId, node: Option<NodeId>) -> (LogId, Vec<Effect>) {
+    fn apply(&mut self, by: LeaderId, node: Option<NodeId>) -> (LogId, Vec<RoleEffect>) {
         self.index += 1;
         let id = log_id(by, self.index);
         let epoch = node.map(|node| (Epoch(id), node));
-        let mut effects = self.step(Input::Proposed {
+        let mut effects = self.step(RoleInput::Proposed {
             leader: by,
-            result: Proposal::Applied(id),
+            result: ProposalResult::Applied(id),
         });
-        effects.extend(self.step(Input::Applied(Applied {
+        effects.extend(self.step(RoleInput::Applied(AppliedPrimary {
             set_primary: Some(id),
             epoch,
         })));
@@ -91,7 +91,7 @@ impl Node {
 
     fn replica() -> Self {
         let mut node = Self::new();
-        node.step(Input::Tick);
+        node.step(RoleInput::Tick);
         node.finish(JobResult::Done);
         node
     }
@@ -104,69 +104,78 @@ impl Node {
         let (id, effects) = node.apply(leader(3, ME), Some(ME));
         let epoch = Epoch(id);
         assert!(
-            matches!(effects[..], [Effect::Start { job: Job::Promote { epoch: e }, .. }] if e == epoch)
+            matches!(effects[..], [RoleEffect::Start { job: Job::Promote { epoch: e }, .. }] if e == epoch)
         );
-        assert_eq!(node.finish(JobResult::Done), [Effect::OpenGate { epoch }]);
+        assert_eq!(
+            node.finish(JobResult::Done),
+            [RoleEffect::OpenGate { epoch }]
+        );
         (node, epoch)
     }
 
     /// Returns a primary that has one healthy failover candidate.
     fn primary_with_candidate() -> (Self, Epoch) {
         let (mut node, epoch) = Self::primary();
-        node.step(Input::Peers(vec![candidate(OTHER, 0)]));
+        node.step(RoleInput::Peers(vec![candidate(OTHER, 0)]));
         (node, epoch)
     }
 
     /// Feeds an input to the machine, and returns the job that it starts, if any.
-    fn starts(&mut self, input: Input) -> Option<Job> {
-        starts(&self.step(input))
+    fn step_for_job(&mut self, input: RoleInput) -> Option<Job> {
+        started_job(&self.step(input))
     }
 }
 
-fn candidate(node: NodeId, behind: u64) -> Candidate {
-    Candidate {
+fn candidate(node: NodeId, lag: u64) -> FailoverCandidate {
+    FailoverCandidate {
         node,
         healthy: true,
-        behind,
-        differs: false,
+        lag,
+        has_mismatch: false,
         series: SERIES,
     }
 }
 
-fn propose(term: u64, node: Option<NodeId>) -> Effect {
-    Effect::Propose {
+fn propose(term: u64, node: Option<NodeId>) -> RoleEffect {
+    RoleEffect::Propose {
         leader: leader(term, ME),
         node,
     }
 }
 
-fn transfers(effects: &[Effect]) -> bool {
+fn has_transfer(effects: &[RoleEffect]) -> bool {
     effects
         .iter()
-        .any(|effect| matches!(effect, Effect::Transfer { .. }))
+        .any(|effect| matches!(effect, RoleEffect::Transfer { .. }))
 }
 
-fn starts(effects: &[Effect]) -> Option<Job> {
+fn started_job(effects: &[RoleEffect]) -> Option<Job> {
     effects.iter().find_map(|effect| match effect {
-        Effect::Start { job, .. } => Some(*job),
+        RoleEffect::Start { job, .. } => Some(*job),
         _ => None,
     })
 }
 
 #[test]
-fn the_first_job_may_adopt_and_a_later_repair_may_not() {
-    let mut node = Node::new();
-    assert_eq!(node.starts(Input::Tick), Some(Job::Repair { adopt: true }));
+fn only_first_repair_may_adopt_server() {
+    let mut node = TestNode::new();
+    assert_eq!(
+        node.step_for_job(RoleInput::Tick),
+        Some(Job::Repair { adopt: true })
+    );
     node.finish(JobResult::Failed("no leader".to_owned()));
     node.now += ms(2000);
-    assert_eq!(node.starts(Input::Tick), Some(Job::Repair { adopt: false }));
+    assert_eq!(
+        node.step_for_job(RoleInput::Tick),
+        Some(Job::Repair { adopt: false })
+    );
 }
 
 /// Covers threat R1.
 #[test]
-fn a_leader_ends_the_old_epoch_first_even_without_a_server() {
-    let mut node = Node::new();
-    node.step(Input::Tick);
+fn new_leader_ends_old_epoch_even_without_server() {
+    let mut node = TestNode::new();
+    node.step(RoleInput::Tick);
     assert_eq!(node.lead(3), [propose(3, None)]);
     let (_, effects) = node.apply(leader(3, ME), None);
     assert_eq!(
@@ -178,369 +187,398 @@ fn a_leader_ends_the_old_epoch_first_even_without_a_server() {
 }
 
 #[test]
-fn a_dead_server_moves_leadership_at_once_and_is_repaired() {
-    let (mut node, epoch) = Node::primary_with_candidate();
-    let effects = node.step(Input::Server(ServerEvent::Exited));
-    assert_eq!(effects[0], Effect::CloseGate);
-    assert!(transfers(&effects), "{effects:?}");
-    assert_eq!(starts(&effects), Some(Job::Repair { adopt: false }));
-    assert!(node.machine.is_over(epoch));
+fn server_exit_triggers_transfer_and_repair() {
+    let (mut node, epoch) = TestNode::primary_with_candidate();
+    let effects = node.step(RoleInput::Server(ServerEvent::Exited));
+    assert_eq!(effects[0], RoleEffect::CloseGate);
+    assert!(has_transfer(&effects), "{effects:?}");
+    assert_eq!(started_job(&effects), Some(Job::Repair { adopt: false }));
+    assert!(node.machine.has_ended(epoch));
 }
 
 #[test]
-fn a_replica_that_met_what_it_does_not_take_begins_anew() {
-    let mut node = Node::replica();
-    let effects = node.step(Input::Server(ServerEvent::MetStatements));
-    assert_eq!(starts(&effects), Some(Job::Repair { adopt: false }));
+fn statement_format_restarts_replica() {
+    let mut node = TestNode::replica();
+    let effects = node.step(RoleInput::Server(ServerEvent::StatementFormatNeeded));
+    assert_eq!(started_job(&effects), Some(Job::Repair { adopt: false }));
     node.finish(JobResult::Done);
-    assert_eq!(node.machine.phase(), &Phase::Replica);
+    assert_eq!(node.machine.phase(), &ServerPhase::Replica);
 }
 
 #[test]
-fn a_promotion_that_met_statements_ends_its_epoch_and_comes_again() {
-    let mut node = Node::replica();
+fn statement_format_restarts_promotion_in_new_epoch() {
+    let mut node = TestNode::replica();
     node.lead(3);
     node.apply(leader(3, ME), None);
     let (_, effects) = node.apply(leader(3, ME), Some(ME));
-    assert!(matches!(starts(&effects), Some(Job::Promote { .. })));
-    let effects = node.step(Input::Server(ServerEvent::MetStatements));
-    assert_eq!(starts(&effects), Some(Job::Repair { adopt: false }));
+    assert!(matches!(started_job(&effects), Some(Job::Promote { .. })));
+    let effects = node.step(RoleInput::Server(ServerEvent::StatementFormatNeeded));
+    assert_eq!(started_job(&effects), Some(Job::Repair { adopt: false }));
     assert!(effects.contains(&propose(3, None)), "{effects:?}");
     node.apply(leader(3, ME), None);
     assert_eq!(node.finish(JobResult::Done), [propose(3, Some(ME))]);
 }
 
 #[test]
-fn leadership_that_comes_back_to_a_dead_server_is_given_away_again_soon() {
-    let (mut node, _) = Node::primary_with_candidate();
-    assert!(transfers(&node.step(Input::Server(ServerEvent::Exited))));
+fn reelected_leader_without_server_transfers_again() {
+    let (mut node, _) = TestNode::primary_with_candidate();
+    assert!(has_transfer(
+        &node.step(RoleInput::Server(ServerEvent::Exited))
+    ));
     node.follow();
-    assert!(!transfers(&node.lead(5)), "transfers must be rate-limited");
+    assert!(
+        !has_transfer(&node.lead(5)),
+        "transfers must be rate-limited"
+    );
     node.now += node.machine.timing.serverless_transfer_interval;
-    assert!(transfers(&node.step(Input::Tick)));
+    assert!(has_transfer(&node.step(RoleInput::Tick)));
 }
 
 #[test]
-fn a_dead_server_without_a_candidate_ends_its_epoch_and_returns_by_way_of_a_repair() {
-    let (mut node, _) = Node::primary();
-    let effects = node.step(Input::Server(ServerEvent::Exited));
+fn server_exit_without_candidate_repairs_and_promotes() {
+    let (mut node, _) = TestNode::primary();
+    let effects = node.step(RoleInput::Server(ServerEvent::Exited));
     assert!(effects.contains(&propose(3, None)), "{effects:?}");
     node.apply(leader(3, ME), None);
     assert_eq!(node.finish(JobResult::Done), [propose(3, Some(ME))]);
 }
 
 #[test]
-fn a_deposed_primary_closes_its_gate_before_anything_else() {
-    let (mut node, epoch) = Node::primary();
+fn deposed_primary_closes_gate_first() {
+    let (mut node, epoch) = TestNode::primary();
     let effects = node.follow();
-    assert_eq!(effects[0], Effect::CloseGate);
-    assert_eq!(starts(&effects), Some(Job::EndWrites { epoch }));
+    assert_eq!(effects[0], RoleEffect::CloseGate);
+    assert_eq!(started_job(&effects), Some(Job::EndWrites { epoch }));
     assert_eq!(
         node.finish(JobResult::Done),
         [],
         "the end of the epoch is not applied yet"
     );
     let (_, effects) = node.apply(leader(4, OTHER), None);
-    assert_eq!(starts(&effects), Some(Job::Demote { epoch }));
+    assert_eq!(started_job(&effects), Some(Job::Demote { epoch }));
     node.finish(JobResult::Done);
-    assert_eq!(node.machine.phase(), &Phase::Replica);
+    assert_eq!(node.machine.phase(), &ServerPhase::Replica);
 }
 
 #[test]
-fn a_primary_that_cannot_end_its_writes_is_killed_and_repaired() {
-    let (mut node, _) = Node::primary();
+fn failure_to_end_writes_triggers_repair() {
+    let (mut node, _) = TestNode::primary();
     node.follow();
     let effects = node.finish(JobResult::Failed("commits wait".to_owned()));
-    assert_eq!(starts(&effects), Some(Job::Repair { adopt: false }));
+    assert_eq!(started_job(&effects), Some(Job::Repair { adopt: false }));
 }
 
 #[test]
-fn capture_lost_ends_the_epoch_though_the_node_goes_on_leading() {
-    let (mut node, epoch) = Node::primary();
-    let effects = node.step(Input::CaptureStopped { epoch });
-    assert_eq!(effects[0], Effect::CloseGate);
-    assert_eq!(starts(&effects), Some(Job::EndWrites { epoch }));
+fn capture_loss_ends_epoch_while_still_leader() {
+    let (mut node, epoch) = TestNode::primary();
+    let effects = node.step(RoleInput::CaptureStopped { epoch });
+    assert_eq!(effects[0], RoleEffect::CloseGate);
+    assert_eq!(started_job(&effects), Some(Job::EndWrites { epoch }));
     assert!(effects.contains(&propose(3, None)));
     node.apply(leader(3, ME), None);
     let effects = node.finish(JobResult::Done);
-    assert_eq!(starts(&effects), Some(Job::Demote { epoch }));
+    assert_eq!(started_job(&effects), Some(Job::Demote { epoch }));
     assert_eq!(node.finish(JobResult::Done), [propose(3, Some(ME))]);
 }
 
 #[test]
-fn a_switchover_ends_writes_and_the_epoch_before_leadership_goes() {
-    let (mut node, epoch) = Node::primary_with_candidate();
-    let effects = node.step(Input::Switchover { to: OTHER });
-    assert_eq!(effects[0], Effect::Hold { epoch });
-    assert_eq!(starts(&effects), Some(Job::Drain { epoch }));
+fn switchover_ends_writes_and_epoch_before_transfer() {
+    let (mut node, epoch) = TestNode::primary_with_candidate();
+    let effects = node.step(RoleInput::Switchover { to: OTHER });
+    assert_eq!(effects[0], RoleEffect::PauseConnections { epoch });
+    assert_eq!(started_job(&effects), Some(Job::Drain { epoch }));
     assert_eq!(effects.len(), 2, "the gate stays open: {effects:?}");
     assert_eq!(node.machine.role(true), Role::Primary);
     let effects = node.finish(JobResult::Done);
-    assert_eq!(effects[0], Effect::CloseGate);
-    assert_eq!(starts(&effects), Some(Job::EndWrites { epoch }));
+    assert_eq!(effects[0], RoleEffect::CloseGate);
+    assert_eq!(started_job(&effects), Some(Job::EndWrites { epoch }));
     assert!(
         !effects.contains(&propose(3, None)),
         "waiting commits may still be accepted"
     );
-    assert!(!transfers(&effects));
+    assert!(!has_transfer(&effects));
     let effects = node.finish(JobResult::Done);
     assert!(
-        effects.contains(&propose(3, None)) && !transfers(&effects),
+        effects.contains(&propose(3, None)) && !has_transfer(&effects),
         "{effects:?}"
     );
     let (_, effects) = node.apply(leader(3, ME), None);
-    assert!(transfers(&effects), "{effects:?}");
+    assert!(has_transfer(&effects), "{effects:?}");
 }
 
 #[test]
-fn a_switchover_whose_node_falls_ill_while_transactions_end_is_given_up() {
-    let (mut node, epoch) = Node::primary_with_candidate();
-    node.step(Input::Switchover { to: OTHER });
+fn cancels_switchover_if_target_fails_during_drain() {
+    let (mut node, epoch) = TestNode::primary_with_candidate();
+    node.step(RoleInput::Switchover { to: OTHER });
     let (id, _) = node.job();
-    let effects = node.step(Input::Peers(vec![candidate(NodeId(3), 0)]));
-    assert_eq!(effects, [Effect::Abort { id }, Effect::Release { epoch }]);
-    assert_eq!(node.machine.phase(), &Phase::Primary { epoch });
-    assert_eq!(node.step(Input::Tick), []);
+    let effects = node.step(RoleInput::Peers(vec![candidate(NodeId(3), 0)]));
+    assert_eq!(
+        effects,
+        [
+            RoleEffect::Abort { id },
+            RoleEffect::ResumeConnections { epoch }
+        ]
+    );
+    assert_eq!(node.machine.phase(), &ServerPhase::Primary { epoch });
+    assert_eq!(node.step(RoleInput::Tick), []);
 }
 
 #[test]
-fn a_primary_that_is_deposed_while_transactions_end_closes_its_gate_at_once() {
-    let (mut node, epoch) = Node::primary_with_candidate();
-    node.step(Input::Switchover { to: OTHER });
+fn losing_leadership_during_drain_closes_gate() {
+    let (mut node, epoch) = TestNode::primary_with_candidate();
+    node.step(RoleInput::Switchover { to: OTHER });
     let effects = node.follow();
-    assert_eq!(effects[0], Effect::CloseGate);
-    assert_eq!(starts(&effects), Some(Job::EndWrites { epoch }));
+    assert_eq!(effects[0], RoleEffect::CloseGate);
+    assert_eq!(started_job(&effects), Some(Job::EndWrites { epoch }));
 }
 
 #[test]
-fn commits_that_pass_the_log_end_the_epoch_once_the_gate_is_closed() {
-    let (mut node, epoch) = Node::primary_with_candidate();
-    let why = "rpl_semi_sync_source_enabled is OFF".to_owned();
-    let effects = node.step(Input::Bypassed {
+fn bypass_closes_gate_then_salvages_and_repairs() {
+    let (mut node, epoch) = TestNode::primary_with_candidate();
+    let reason = "rpl_semi_sync_source_enabled is OFF".to_owned();
+    let effects = node.step(RoleInput::Bypassed {
         epoch,
-        why: why.clone(),
+        reason: reason.clone(),
     });
-    assert_eq!(effects[0], Effect::CloseGate);
-    assert_eq!(starts(&effects), Some(Job::Salvage { epoch }));
+    assert_eq!(effects[0], RoleEffect::CloseGate);
+    assert_eq!(started_job(&effects), Some(Job::Salvage { epoch }));
     assert!(
-        !effects.contains(&propose(3, None)) && !transfers(&effects),
+        !effects.contains(&propose(3, None)) && !has_transfer(&effects),
         "acknowledged commits may still become accepted: {effects:?}"
     );
-    assert_eq!(node.machine.message(), why);
+    assert_eq!(node.machine.message(), reason);
     let effects = node.finish(JobResult::Done);
-    assert!(transfers(&effects), "{effects:?}");
-    assert_eq!(starts(&effects), Some(Job::Repair { adopt: false }));
-    assert!(node.machine.is_over(epoch));
+    assert!(has_transfer(&effects), "{effects:?}");
+    assert_eq!(started_job(&effects), Some(Job::Repair { adopt: false }));
+    assert!(node.machine.has_ended(epoch));
 }
 
 #[test]
-fn what_was_seen_of_another_epoch_says_nothing() {
-    let (mut node, _) = Node::primary();
+fn ignores_bypass_from_other_epoch() {
+    let (mut node, _) = TestNode::primary();
     let epoch = Epoch(log_id(leader(2, ME), 4));
-    let why = String::new();
-    assert_eq!(node.step(Input::Bypassed { epoch, why }), []);
+    let reason = String::new();
+    assert_eq!(node.step(RoleInput::Bypassed { epoch, reason }), []);
 }
 
 #[test]
-fn a_full_log_stops_writes_within_the_epoch_and_room_resumes_them() {
-    let (mut node, epoch) = Node::primary();
+fn full_log_suspends_and_resumes_writes_within_epoch() {
+    let (mut node, epoch) = TestNode::primary();
     let stop = |stop| Some(Job::LimitWrites { epoch, stop });
-    assert_eq!(node.starts(Input::LogFull(true)), stop(true));
-    assert!(starts(&node.finish(JobResult::Done)).is_none());
-    assert_eq!(node.step(Input::LogFull(true)), []);
+    assert_eq!(node.step_for_job(RoleInput::LogFull(true)), stop(true));
+    assert!(started_job(&node.finish(JobResult::Done)).is_none());
+    assert_eq!(node.step(RoleInput::LogFull(true)), []);
     assert_eq!(node.machine.role(true), Role::Primary);
     // A failed job is retried after a delay.
-    assert_eq!(node.starts(Input::LogFull(false)), stop(false));
+    assert_eq!(node.step_for_job(RoleInput::LogFull(false)), stop(false));
     node.finish(JobResult::Failed("no answer".to_owned()));
-    assert_eq!(node.step(Input::Tick), []);
+    assert_eq!(node.step(RoleInput::Tick), []);
     node.now += ms(1000);
-    assert_eq!(node.starts(Input::Tick), stop(false));
-    assert!(starts(&node.finish(JobResult::Done)).is_none());
-    assert_eq!(node.step(Input::Tick), []);
+    assert_eq!(node.step_for_job(RoleInput::Tick), stop(false));
+    assert!(started_job(&node.finish(JobResult::Done)).is_none());
+    assert_eq!(node.step(RoleInput::Tick), []);
 }
 
 #[test]
-fn what_an_interrupted_stop_of_writes_left_is_set_right() {
-    let (mut node, epoch) = Node::primary_with_candidate();
-    node.step(Input::LogFull(true));
-    let effects = node.step(Input::Switchover { to: OTHER });
-    assert_eq!(starts(&effects), Some(Job::Drain { epoch }));
-    node.step(Input::LogFull(false));
+fn resumes_writes_after_aborted_suspension() {
+    let (mut node, epoch) = TestNode::primary_with_candidate();
+    node.step(RoleInput::LogFull(true));
+    let effects = node.step(RoleInput::Switchover { to: OTHER });
+    assert_eq!(started_job(&effects), Some(Job::Drain { epoch }));
+    node.step(RoleInput::LogFull(false));
     // The switchover is cancelled, and it is unknown whether the server is writable.
-    let effects = node.step(Input::Peers(Vec::new()));
+    let effects = node.step(RoleInput::Peers(Vec::new()));
     let resume = Job::LimitWrites { epoch, stop: false };
-    assert_eq!(starts(&effects), Some(resume));
-    let effects = node.step(Input::CaptureStopped { epoch });
-    assert_eq!(starts(&effects), Some(Job::EndWrites { epoch }));
+    assert_eq!(started_job(&effects), Some(resume));
+    let effects = node.step(RoleInput::CaptureStopped { epoch });
+    assert_eq!(started_job(&effects), Some(Job::EndWrites { epoch }));
 }
 
 #[test]
-fn a_failed_transfer_is_tried_once_more_and_then_the_leader_falls_silent() {
-    let (mut node, _) = Node::primary_with_candidate();
+fn failed_transfer_retries_once_then_stops_heartbeats() {
+    let (mut node, _) = TestNode::primary_with_candidate();
     let peers = vec![candidate(OTHER, 0), candidate(NodeId(3), 1)];
-    node.step(Input::Peers(peers));
-    assert!(transfers(&node.step(Input::Server(ServerEvent::Exited))));
+    node.step(RoleInput::Peers(peers));
+    assert!(has_transfer(
+        &node.step(RoleInput::Server(ServerEvent::Exited))
+    ));
     node.now += ms(600);
-    assert!(node.step(Input::Tick).contains(&Effect::Transfer {
+    assert!(node.step(RoleInput::Tick).contains(&RoleEffect::Transfer {
         leader: leader(3, ME),
         to: NodeId(3)
     }));
     node.now += ms(600);
-    assert!(node.step(Input::Tick).contains(&Effect::Heartbeats(false)));
-    assert!(node.follow().contains(&Effect::Heartbeats(true)));
+    assert!(
+        node.step(RoleInput::Tick)
+            .contains(&RoleEffect::Heartbeats(false))
+    );
+    assert!(node.follow().contains(&RoleEffect::Heartbeats(true)));
 }
 
 #[test]
-fn a_stop_hands_over_then_stops_the_server_cleanly() {
-    let (mut node, _) = Node::primary_with_candidate();
-    assert!(matches!(node.starts(Input::Stop), Some(Job::Drain { .. })));
+fn shutdown_transfers_leadership_then_stops_cleanly() {
+    let (mut node, _) = TestNode::primary_with_candidate();
+    assert!(matches!(
+        node.step_for_job(RoleInput::Stop),
+        Some(Job::Drain { .. })
+    ));
     node.finish(JobResult::Done);
     node.finish(JobResult::Done);
     let (_, effects) = node.apply(leader(3, ME), None);
-    assert!(transfers(&effects) || starts(&effects).is_some());
+    assert!(has_transfer(&effects) || started_job(&effects).is_some());
     node.finish(JobResult::Done);
     let effects = node.follow();
-    assert_eq!(starts(&effects), Some(Job::StopServer { clean: true }));
-    assert_eq!(node.finish(JobResult::Done), [Effect::Stopped]);
+    assert_eq!(started_job(&effects), Some(Job::StopServer { clean: true }));
+    assert_eq!(node.finish(JobResult::Done), [RoleEffect::Stopped]);
 }
 
 #[test]
-fn the_last_primary_of_a_cluster_that_stops_waits_for_no_majority() {
-    let (mut node, _) = Node::primary();
-    assert!(matches!(node.starts(Input::Stop), Some(Job::Drain { .. })));
-    let none_leads = Input::Raft { leading: None };
+fn last_primary_shuts_down_without_majority() {
+    let (mut node, _) = TestNode::primary();
     assert!(matches!(
-        node.starts(none_leads),
+        node.step_for_job(RoleInput::Stop),
+        Some(Job::Drain { .. })
+    ));
+    let no_leader = RoleInput::Raft { leading: None };
+    assert!(matches!(
+        node.step_for_job(no_leader),
         Some(Job::EndWrites { .. })
     ));
     // The timeout does not apply while commits may still be in flight.
-    node.now += node.machine.timing.epoch_end_bound;
-    assert_eq!(node.step(Input::Tick), []);
+    node.now += node.machine.timing.epoch_end_timeout;
+    assert_eq!(node.step(RoleInput::Tick), []);
     assert_eq!(node.finish(JobResult::Done), []);
-    node.now += node.machine.timing.epoch_end_bound - ms(2);
-    assert_eq!(node.step(Input::Tick), []);
-    let effects = node.step(Input::Tick);
-    assert_eq!(starts(&effects), Some(Job::StopServer { clean: false }));
-    assert_eq!(node.finish(JobResult::Done), [Effect::Stopped]);
+    node.now += node.machine.timing.epoch_end_timeout - ms(2);
+    assert_eq!(node.step(RoleInput::Tick), []);
+    let effects = node.step(RoleInput::Tick);
+    assert_eq!(
+        started_job(&effects),
+        Some(Job::StopServer { clean: false })
+    );
+    assert_eq!(node.finish(JobResult::Done), [RoleEffect::Stopped]);
 }
 
 #[test]
-fn an_errant_replica_is_cloned_again_and_again_until_it_is_and_then_started() {
-    let mut node = Node::replica();
+fn retries_clone_until_success_then_repairs() {
+    let mut node = TestNode::replica();
     let message = || "errant transactions".to_owned();
-    let effects = node.step(Input::Unmendable(Defect::Damaged, message()));
-    assert_eq!(starts(&effects), Some(Job::Clone));
+    let effects = node.step(RoleInput::NeedsClone(ServerDefect::Damaged, message()));
+    assert_eq!(started_job(&effects), Some(Job::Clone));
     assert_eq!(node.machine.role(true), Role::Cloning);
-    assert_eq!(starts(&node.lead(3)), None);
+    assert_eq!(started_job(&node.lead(3)), None);
     let (_, effects) = node.apply(leader(3, ME), None);
-    assert_eq!(effects, [], "a server that needs a clone must not be promoted");
+    assert_eq!(
+        effects,
+        [],
+        "a server that needs a clone must not be promoted"
+    );
 
     assert_eq!(
-        starts(&node.finish(JobResult::Failed("no donor".to_owned()))),
+        started_job(&node.finish(JobResult::Failed("no donor".to_owned()))),
         None
     );
     assert_eq!(node.machine.message(), message());
     node.now += node.machine.timing.clone_retry;
-    assert_eq!(node.starts(Input::Tick), Some(Job::Clone));
+    assert_eq!(node.step_for_job(RoleInput::Tick), Some(Job::Clone));
     let effects = node.finish(JobResult::Done);
-    assert_eq!(starts(&effects), Some(Job::Repair { adopt: false }));
+    assert_eq!(started_job(&effects), Some(Job::Repair { adopt: false }));
 }
 
 #[test]
-fn a_server_that_must_be_cloned_waits_as_it_is_where_that_is_wanted() {
-    let mut node = Node::replica();
-    node.machine.stop_instead_of_cloning();
+fn errant_server_waits_if_auto_clone_is_disabled() {
+    let mut node = TestNode::replica();
+    node.machine.disable_auto_clone();
     let message = "errant transactions".to_owned();
-    let effects = node.step(Input::Unmendable(Defect::Errant, message));
-    assert_eq!(starts(&effects), None);
+    let effects = node.step(RoleInput::NeedsClone(ServerDefect::Errant, message));
+    assert_eq!(started_job(&effects), None);
     node.now += ms(60_000);
-    assert_eq!(node.step(Input::Tick), []);
+    assert_eq!(node.step(RoleInput::Tick), []);
     assert_eq!(node.machine.role(true), Role::Repairing);
 
-    let mut node = Node::replica();
-    node.machine.stop_instead_of_cloning();
-    let effects = node.step(Input::Unmendable(
-        Defect::Behind,
+    let mut node = TestNode::replica();
+    node.machine.disable_auto_clone();
+    let effects = node.step(RoleInput::NeedsClone(
+        ServerDefect::MissingPurged,
         "missing purged transactions".to_owned(),
     ));
     assert_eq!(
-        starts(&effects),
+        started_job(&effects),
         Some(Job::Clone),
         "a server that is only behind must still be cloned"
     );
 }
 
 #[test]
-fn a_server_whose_errant_transactions_are_accepted_is_repaired_and_not_cloned() {
-    for clones in [true, false] {
-        let mut node = Node::replica();
-        if !clones {
-            node.machine.stop_instead_of_cloning();
+fn accepting_errant_transactions_avoids_clone() {
+    for auto_clone in [true, false] {
+        let mut node = TestNode::replica();
+        if !auto_clone {
+            node.machine.disable_auto_clone();
         }
         assert_eq!(
-            node.step(Input::Absolved),
+            node.step(RoleInput::ErrantAccepted),
             [],
             "a server without errant transactions must ignore the input"
         );
         let message = "errant transactions".to_owned();
-        node.step(Input::Unmendable(Defect::Errant, message));
-        let effects = node.step(Input::Absolved);
-        assert_eq!(starts(&effects), Some(Job::Repair { adopt: false }));
+        node.step(RoleInput::NeedsClone(ServerDefect::Errant, message));
+        let effects = node.step(RoleInput::ErrantAccepted);
+        assert_eq!(started_job(&effects), Some(Job::Repair { adopt: false }));
         assert_eq!(
             effects
                 .iter()
-                .any(|effect| matches!(effect, Effect::Abort { .. })),
-            clones
+                .any(|effect| matches!(effect, RoleEffect::Abort { .. })),
+            auto_clone
         );
         node.finish(JobResult::Done);
         assert_eq!(node.machine.role(true), Role::Replica);
     }
-    for defect in [Defect::Damaged, Defect::Behind] {
-        let mut node = Node::replica();
-        node.step(Input::Unmendable(defect, "another fault".to_owned()));
-        assert_eq!(node.step(Input::Absolved), [], "{defect:?}");
+    for defect in [ServerDefect::Damaged, ServerDefect::MissingPurged] {
+        let mut node = TestNode::replica();
+        node.step(RoleInput::NeedsClone(defect, "another fault".to_owned()));
+        assert_eq!(node.step(RoleInput::ErrantAccepted), [], "{defect:?}");
     }
 }
 
 #[test]
-fn a_refused_proposal_is_made_again_but_not_in_a_hot_loop() {
-    let mut node = Node::replica();
+fn retries_refused_proposal_after_delay() {
+    let mut node = TestNode::replica();
     assert_eq!(node.lead(3), [propose(3, None)]);
     assert_eq!(
-        node.step(Input::Proposed {
+        node.step(RoleInput::Proposed {
             leader: leader(3, ME),
-            result: Proposal::Refused
+            result: ProposalResult::Refused
         }),
         []
     );
-    assert_eq!(node.step(Input::Tick), []);
+    assert_eq!(node.step(RoleInput::Tick), []);
     node.now += ms(20);
-    assert_eq!(node.step(Input::Tick), [propose(3, None)]);
+    assert_eq!(node.step(RoleInput::Tick), [propose(3, None)]);
 }
 
-fn input() -> impl Strategy<Value = Choice> {
+fn choice_strategy() -> impl Strategy<Value = RandomEvent> {
     prop_oneof![
-        4 => (0..400u64).prop_map(Choice::Wait),
-        2 => Just(Choice::Lead),
-        1 => Just(Choice::Follow),
-        1 => Just(Choice::NoLeader),
-        6 => any::<bool>().prop_map(Choice::Propose),
-        6 => Just(Choice::JobDone),
-        2 => Just(Choice::JobFailed),
-        1 => Just(Choice::CaptureStopped),
-        1 => Just(Choice::Exited),
-        1 => Just(Choice::Errant),
-        1 => Just(Choice::Bypassed),
-        1 => any::<bool>().prop_map(Choice::Health),
-        1 => any::<bool>().prop_map(Choice::Peers),
-        1 => Just(Choice::Switchover),
-        1 => Just(Choice::OtherLog),
-        1 => any::<bool>().prop_map(Choice::LogFull),
+        4 => (0..400u64).prop_map(RandomEvent::Wait),
+        2 => Just(RandomEvent::Lead),
+        1 => Just(RandomEvent::Follow),
+        1 => Just(RandomEvent::NoLeader),
+        6 => any::<bool>().prop_map(RandomEvent::Propose),
+        6 => Just(RandomEvent::JobDone),
+        2 => Just(RandomEvent::JobFailed),
+        1 => Just(RandomEvent::CaptureStopped),
+        1 => Just(RandomEvent::Exited),
+        1 => Just(RandomEvent::Errant),
+        1 => Just(RandomEvent::Bypassed),
+        1 => any::<bool>().prop_map(RandomEvent::Health),
+        1 => any::<bool>().prop_map(RandomEvent::Peers),
+        1 => Just(RandomEvent::Switchover),
+        1 => Just(RandomEvent::OtherLeaderEntry),
+        1 => any::<bool>().prop_map(RandomEvent::LogFull),
     ]
 }
 
 #[derive(Clone, Debug)]
-enum Choice {
+enum RandomEvent {
     Wait(u64),
     Lead,
     Follow,
@@ -555,54 +593,60 @@ enum Choice {
     Health(bool),
     Peers(bool),
     Switchover,
-    OtherLog,
+    OtherLeaderEntry,
     LogFull(bool),
 }
 
 /// Checks the machine's invariants against its effects, for any sequence of inputs.
 #[derive(Default)]
-struct Rules {
+struct InvariantChecker {
     gate: Option<Epoch>,
     job: Option<JobId>,
-    given_away: Option<LeaderId>,
+    transferred: Option<LeaderId>,
     proposal: Option<(LeaderId, Option<NodeId>)>,
 }
 
-impl Rules {
-    fn check(&mut self, machine: &Machine, effects: &[Effect]) {
+impl InvariantChecker {
+    fn check(&mut self, machine: &RoleMachine, effects: &[RoleEffect]) {
         for effect in effects {
             match effect {
-                Effect::OpenGate { epoch } => {
+                RoleEffect::OpenGate { epoch } => {
                     assert!(self.gate.is_none());
                     assert_eq!(machine.leading, Some(epoch.0.leader));
                     assert_eq!(machine.applied.epoch, Some((*epoch, ME)));
                     assert_ne!(
-                        self.given_away,
+                        self.transferred,
                         Some(epoch.0.leader),
                         "the gate opened after a leadership transfer"
                     );
                     self.gate = Some(*epoch);
                 }
-                Effect::CloseGate => assert!(self.gate.take().is_some()),
-                Effect::Start { id, job } => {
-                    assert!(self.job.replace(*id).is_none(), "two jobs are running at once");
+                RoleEffect::CloseGate => assert!(self.gate.take().is_some()),
+                RoleEffect::Start { id, job } => {
+                    assert!(
+                        self.job.replace(*id).is_none(),
+                        "two jobs are running at once"
+                    );
                     let harmless = matches!(
                         job,
                         Job::Promote { .. } | Job::Drain { .. } | Job::LimitWrites { .. }
                     );
-                    let touches = !harmless;
+                    let needs_closed_gate = !harmless;
                     assert!(
-                        !touches || self.gate.is_none(),
+                        !needs_closed_gate || self.gate.is_none(),
                         "{job:?} started while the gate is open"
                     );
                 }
-                Effect::Abort { id } => assert_eq!(self.job.take(), Some(*id)),
-                Effect::Transfer { leader, .. } => {
-                    assert!(self.gate.is_none(), "leadership transferred while the gate is open");
+                RoleEffect::Abort { id } => assert_eq!(self.job.take(), Some(*id)),
+                RoleEffect::Transfer { leader, .. } => {
+                    assert!(
+                        self.gate.is_none(),
+                        "leadership transferred while the gate is open"
+                    );
                     assert_eq!(machine.leading, Some(*leader));
-                    self.given_away = Some(*leader);
+                    self.transferred = Some(*leader);
                 }
-                Effect::Propose { leader, node } => {
+                RoleEffect::Propose { leader, node } => {
                     assert_eq!(machine.leading, Some(*leader));
                     let ended = machine
                         .applied
@@ -612,20 +656,23 @@ impl Rules {
                         node.is_none() || ended,
                         "began an epoch before ending the old one"
                     );
-                    assert!(node.is_none() || *machine.phase() == Phase::Replica);
+                    assert!(node.is_none() || *machine.phase() == ServerPhase::Replica);
                     self.proposal = Some((*leader, *node));
                 }
-                Effect::Hold { epoch } => assert_eq!(self.gate, Some(*epoch)),
-                Effect::Release { epoch } => {
-                    assert_eq!(machine.phase(), &Phase::Primary { epoch: *epoch });
+                RoleEffect::PauseConnections { epoch } => assert_eq!(self.gate, Some(*epoch)),
+                RoleEffect::ResumeConnections { epoch } => {
+                    assert_eq!(machine.phase(), &ServerPhase::Primary { epoch: *epoch });
                 }
-                Effect::Heartbeats(_) | Effect::Report(_) | Effect::Stopped => {}
+                RoleEffect::Heartbeats(_) | RoleEffect::Report(_) | RoleEffect::Stopped => {}
             }
         }
         if let Some(epoch) = self.gate {
-            let serving = [Phase::Primary { epoch }, Phase::Draining { epoch }];
+            let serving = [
+                ServerPhase::Primary { epoch },
+                ServerPhase::Draining { epoch },
+            ];
             assert!(serving.contains(machine.phase()), "{machine:?}");
-            assert!(!machine.is_over(epoch));
+            assert!(!machine.has_ended(epoch));
         }
     }
 }
@@ -635,96 +682,96 @@ proptest! {
 
     /// Covers threat R14.
     #[test]
-    fn no_sequence_of_events_breaks_the_rules(choices in proptest::collection::vec(input(), 1..120)) {
-        let mut node = Node::new();
-        let mut rules = Rules::default();
+    fn random_inputs_preserve_invariants(choices in proptest::collection::vec(choice_strategy(), 1..120)) {
+        let mut node = TestNode::new();
+        let mut checker = InvariantChecker::default();
         let mut term = 1;
         for choice in choices {
             let before = node.machine.job.map(|(id, _)| id);
             let input = match choice {
-                Choice::Wait(wait) => {
+                RandomEvent::Wait(wait) => {
                     node.now += ms(wait);
-                    Input::Tick
+                    RoleInput::Tick
                 }
-                Choice::Lead => {
+                RandomEvent::Lead => {
                     term += 1;
                     let own = leader(term, ME);
-                    Input::Raft { leading: Some(own) }
+                    RoleInput::Raft { leading: Some(own) }
                 }
-                Choice::Follow => {
+                RandomEvent::Follow => {
                     term += 1;
-                    Input::Raft { leading: None }
+                    RoleInput::Raft { leading: None }
                 }
-                Choice::NoLeader => Input::Raft { leading: None },
-                Choice::Propose(takes) => match rules.proposal.take() {
-                    Some((by, to)) if takes && node.machine.leading == Some(by) => {
+                RandomEvent::NoLeader => RoleInput::Raft { leading: None },
+                RandomEvent::Propose(succeeds) => match checker.proposal.take() {
+                    Some((by, to)) if succeeds && node.machine.leading == Some(by) => {
                         node.index += 1;
                         let id = log_id(by, node.index);
-                        rules.check(&node.machine, &[]);
-                        let applied = Applied { set_primary: Some(id), epoch: to.map(|to| (Epoch(id), to)) };
-                        let effects = node.step(Input::Applied(applied));
-                        if effects.iter().any(|effect| matches!(effect, Effect::Start { .. } | Effect::Abort { .. })) {
-                            rules.job = before;
+                        checker.check(&node.machine, &[]);
+                        let applied = AppliedPrimary { set_primary: Some(id), epoch: to.map(|to| (Epoch(id), to)) };
+                        let effects = node.step(RoleInput::Applied(applied));
+                        if effects.iter().any(|effect| matches!(effect, RoleEffect::Start { .. } | RoleEffect::Abort { .. })) {
+                            checker.job = before;
                         }
-                        rules.check(&node.machine, &effects);
-                        Input::Proposed { leader: by, result: Proposal::Applied(id) }
+                        checker.check(&node.machine, &effects);
+                        RoleInput::Proposed { leader: by, result: ProposalResult::Applied(id) }
                     }
-                    Some((by, _)) => Input::Proposed { leader: by, result: Proposal::Refused },
-                    None => Input::Tick,
+                    Some((by, _)) => RoleInput::Proposed { leader: by, result: ProposalResult::Refused },
+                    None => RoleInput::Tick,
                 },
-                Choice::JobDone | Choice::JobFailed => match before {
+                RandomEvent::JobDone | RandomEvent::JobFailed => match before {
                     Some(id) => {
-                        let failed = matches!(choice, Choice::JobFailed);
+                        let failed = matches!(choice, RandomEvent::JobFailed);
                         let result = if failed { JobResult::Failed("x".to_owned()) } else { JobResult::Done };
-                        rules.job = None;
-                        Input::JobDone { id, result }
+                        checker.job = None;
+                        RoleInput::JobDone { id, result }
                     }
-                    None => Input::Tick,
+                    None => RoleInput::Tick,
                 },
-                Choice::CaptureStopped => match node.machine.applied.epoch {
-                    Some((epoch, _)) => Input::CaptureStopped { epoch },
-                    None => Input::Tick,
+                RandomEvent::CaptureStopped => match node.machine.applied.epoch {
+                    Some((epoch, _)) => RoleInput::CaptureStopped { epoch },
+                    None => RoleInput::Tick,
                 },
-                Choice::Errant => Input::Unmendable(Defect::Errant, "x".to_owned()),
-                Choice::Bypassed => match node.machine.applied.epoch {
-                    Some((epoch, _)) => Input::Bypassed { epoch, why: "x".to_owned() },
-                    None => Input::Tick,
+                RandomEvent::Errant => RoleInput::NeedsClone(ServerDefect::Errant, "x".to_owned()),
+                RandomEvent::Bypassed => match node.machine.applied.epoch {
+                    Some((epoch, _)) => RoleInput::Bypassed { epoch, reason: "x".to_owned() },
+                    None => RoleInput::Tick,
                 },
-                Choice::Exited => Input::Server(ServerEvent::Exited),
-                Choice::Health(healthy) => Input::Server(ServerEvent::ReplicaHealth(healthy)),
-                Choice::Peers(healthy) => Input::Peers(vec![Candidate { healthy, ..candidate(OTHER, 0) }]),
-                Choice::Switchover => Input::Switchover { to: OTHER },
-                Choice::LogFull(full) => Input::LogFull(full),
-                Choice::OtherLog => {
+                RandomEvent::Exited => RoleInput::Server(ServerEvent::Exited),
+                RandomEvent::Health(healthy) => RoleInput::Server(ServerEvent::ReplicaHealth(healthy)),
+                RandomEvent::Peers(healthy) => RoleInput::Peers(vec![FailoverCandidate { healthy, ..candidate(OTHER, 0) }]),
+                RandomEvent::Switchover => RoleInput::Switchover { to: OTHER },
+                RandomEvent::LogFull(full) => RoleInput::LogFull(full),
+                RandomEvent::OtherLeaderEntry => {
                     node.index += 1;
                     term += 1;
                     let id = log_id(leader(term, OTHER), node.index);
-                    let effects = node.step(Input::Raft { leading: None });
-                    rules.check(&node.machine, &effects);
-                    Input::Applied(Applied { set_primary: Some(id), epoch: None })
+                    let effects = node.step(RoleInput::Raft { leading: None });
+                    checker.check(&node.machine, &effects);
+                    RoleInput::Applied(AppliedPrimary { set_primary: Some(id), epoch: None })
                 }
             };
             let effects = node.step(input);
-            rules.check(&node.machine, &effects);
+            checker.check(&node.machine, &effects);
         }
     }
 }
 
 #[test]
-fn a_witness_that_leads_ends_the_epoch_and_hands_over_again_and_again() {
-    let mut node = Node::new();
-    node.machine = Machine::new(ME, Timing::default(), true);
+fn witness_leader_ends_epoch_and_always_transfers() {
+    let mut node = TestNode::new();
+    node.machine = RoleMachine::new(ME, RoleTiming::default(), true);
     assert_eq!(node.machine.role(true), Role::Witness);
     // No candidate exists yet, but the old epoch must still end, because repairs wait for that.
     assert_eq!(node.lead(3), [propose(3, None)]);
     let (_, effects) = node.apply(leader(3, ME), None);
     assert_eq!(effects, []);
-    let transfer = |term, to| Effect::Transfer {
+    let transfer = |term, to| RoleEffect::Transfer {
         leader: leader(term, ME),
         to,
     };
     let peers = vec![candidate(NodeId(3), 5), candidate(OTHER, 0)];
-    let effects = node.step(Input::Peers(peers));
+    let effects = node.step(RoleInput::Peers(peers));
     assert_eq!(effects, [transfer(3, OTHER)]);
     node.follow();
     // Re-elected shortly afterwards: a node that cannot serve uses the short transfer interval.
@@ -732,10 +779,10 @@ fn a_witness_that_leads_ends_the_epoch_and_hands_over_again_and_again() {
     assert_eq!(node.lead(5), [transfer(5, OTHER), propose(5, None)]);
     // If the target does not take over, one other candidate is tried, and then heartbeats stop.
     node.now += ms(700);
-    assert_eq!(node.step(Input::Tick), [transfer(5, NodeId(3))]);
+    assert_eq!(node.step(RoleInput::Tick), [transfer(5, NodeId(3))]);
     node.now += ms(700);
-    assert_eq!(node.step(Input::Tick), [Effect::Heartbeats(false)]);
+    assert_eq!(node.step(RoleInput::Tick), [RoleEffect::Heartbeats(false)]);
     node.follow();
     // A witness has no mysqld to stop.
-    assert_eq!(node.step(Input::Stop), [Effect::Stopped]);
+    assert_eq!(node.step(RoleInput::Stop), [RoleEffect::Stopped]);
 }

@@ -12,13 +12,13 @@ use crate::{Error, MetaKey, Record, Write};
 /// The log entries, accepted-transaction index and metadata of a store, as in-memory maps. Clones
 /// share the record bytes.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Contents {
+pub(crate) struct DiskContents {
     log: BTreeMap<LogIndex, Bytes>,
     accepted: BTreeMap<LogIndex, Bytes>,
     meta: BTreeMap<MetaKey, Bytes>,
 }
 
-impl Contents {
+impl DiskContents {
     /// Applies a write that [`bounds_after`] has validated.
     pub(crate) fn apply(&mut self, write: &Write) {
         match write {
@@ -46,7 +46,7 @@ impl Contents {
         }
     }
 
-    pub(crate) fn bounds(&self) -> Bounds {
+    pub(crate) fn bounds(&self) -> LogBounds {
         Some((
             *self.log.first_key_value()?.0,
             *self.log.last_key_value()?.0,
@@ -58,11 +58,11 @@ impl Contents {
         if !self.log.contains_key(&range.start) {
             return Vec::new();
         }
-        take(&self.log, range, bytes_max)
+        read_range(&self.log, range, bytes_max)
     }
 
     pub(crate) fn read_accepted(&self, range: Range<LogIndex>, bytes_max: usize) -> Vec<Record> {
-        take(&self.accepted, range, bytes_max)
+        read_range(&self.accepted, range, bytes_max)
     }
 
     pub(crate) fn meta(&self, key: MetaKey) -> Option<Bytes> {
@@ -80,11 +80,11 @@ impl Contents {
 }
 
 /// The first and last index of the log's records, or `None` if the log is empty.
-pub(crate) type Bounds = Option<(LogIndex, LogIndex)>;
+pub(crate) type LogBounds = Option<(LogIndex, LogIndex)>;
 
 /// Returns the log's bounds after `write`. Fails for an append that does not directly follow the
 /// last record.
-pub(crate) fn bounds_after(bounds: Bounds, write: &Write) -> Result<Bounds, Error> {
+pub(crate) fn bounds_after(bounds: LogBounds, write: &Write) -> Result<LogBounds, Error> {
     match write {
         Write::Append(records) => records.iter().try_fold(bounds, |bounds, record| {
             let Some((first, last)) = bounds else {
@@ -112,15 +112,19 @@ pub(crate) fn bounds_after(bounds: Bounds, write: &Write) -> Result<Bounds, Erro
     }
 }
 
-fn take(map: &BTreeMap<LogIndex, Bytes>, range: Range<LogIndex>, bytes_max: usize) -> Vec<Record> {
+fn read_range(
+    map: &BTreeMap<LogIndex, Bytes>,
+    range: Range<LogIndex>,
+    bytes_max: usize,
+) -> Vec<Record> {
     let mut records = Vec::new();
     if range.is_empty() {
         return records;
     }
-    let mut bytes_sum = 0_usize;
+    let mut total_bytes = 0_usize;
     for (index, bytes) in map.range(range) {
-        bytes_sum = bytes_sum.saturating_add(bytes.len());
-        if !records.is_empty() && bytes_sum > bytes_max {
+        total_bytes = total_bytes.saturating_add(bytes.len());
+        if !records.is_empty() && total_bytes > bytes_max {
             break;
         }
         records.push(Record {

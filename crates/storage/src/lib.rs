@@ -25,4 +25,6 @@ mod tests;
 
 pub use contract::{Error, LogDisk, LogRead, MetaKey, Record, Write};
 pub use memory::{MemoryDisk, MemoryReader};
-pub use sled_disk::{Compacted, Options, SledDisk, SledReader, SyncMode, folder_bytes, free_bytes};
+pub use sled_disk::{
+    CompactionStats, SledDisk, SledOptions, SledReader, SyncMode, dir_bytes, free_bytes,
+};

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use quorate_types::{LogIndex, SplitMix64};
 
-use crate::contents::{Contents, bounds_after};
+use crate::contents::{DiskContents, bounds_after};
 use crate::{Error, LogDisk, LogRead, MetaKey, Record, Write};
 
 /// An in-memory Raft log store that loses unsynced writes in a simulated crash.
@@ -22,10 +22,10 @@ use crate::{Error, LogDisk, LogRead, MetaKey, Record, Write};
 /// All handles share one lock. It is held only for the duration of a call, and never while waiting.
 #[derive(Clone, Debug, Default)]
 pub struct MemoryDisk {
-    shared: Arc<Mutex<Shared>>,
+    shared: Arc<Mutex<MemoryDiskState>>,
     /// The generation of the disk for which this handle is valid. Every crash or reopen starts a
     /// new one.
-    opening: u64,
+    generation: u64,
 }
 
 /// A read handle for a [`MemoryDisk`].
@@ -33,11 +33,11 @@ pub struct MemoryDisk {
 pub struct MemoryReader(MemoryDisk);
 
 #[derive(Debug, Default)]
-struct Shared {
-    opening: u64,
-    durable: Contents,
+struct MemoryDiskState {
+    generation: u64,
+    durable: DiskContents,
     /// The contents that readers see: `durable` with `pending` applied.
-    visible: Contents,
+    visible: DiskContents,
     /// The writes since the last sync, in order.
     pending: Vec<Write>,
     fail_next_write: bool,
@@ -62,13 +62,13 @@ impl MemoryDisk {
     /// write. All existing handles and readers become invalid.
     pub fn crash(&self, seed: u64) {
         let mut shared = self.lock();
-        shared.opening += 1;
+        shared.generation += 1;
         let pending = std::mem::take(&mut shared.pending);
-        for write in survivors(pending, seed) {
+        for write in surviving_writes(pending, seed) {
             shared.durable.apply(&write);
         }
         shared.visible = shared.durable.clone();
-        shared.forget_faults();
+        shared.clear_faults();
     }
 
     /// Returns the handle for the next process, after a crash or a clean shutdown. Makes the
@@ -87,11 +87,11 @@ impl MemoryDisk {
     #[must_use]
     pub fn reopen_unsynced(&self) -> Self {
         let mut shared = self.lock();
-        shared.opening += 1;
-        shared.forget_faults();
+        shared.generation += 1;
+        shared.clear_faults();
         Self {
             shared: Arc::clone(&self.shared),
-            opening: shared.opening,
+            generation: shared.generation,
         }
     }
 
@@ -109,14 +109,14 @@ impl MemoryDisk {
     #[must_use]
     pub fn image(&self) -> Self {
         let durable = self.lock().durable.clone();
-        let shared = Shared {
+        let shared = MemoryDiskState {
             visible: durable.clone(),
             durable,
-            ..Shared::default()
+            ..MemoryDiskState::default()
         };
         Self {
             shared: Arc::new(Mutex::new(shared)),
-            opening: 0,
+            generation: 0,
         }
     }
 
@@ -152,25 +152,25 @@ impl MemoryDisk {
 
     /// Locks the shared state, ignoring poisoning. A panic under the lock has already stopped its
     /// own thread, and the other threads may continue in order to report it.
-    fn lock(&self) -> MutexGuard<'_, Shared> {
+    fn lock(&self) -> MutexGuard<'_, MemoryDiskState> {
         self.shared.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn open(&self) -> Result<MutexGuard<'_, Shared>, Error> {
+    fn lock_if_current(&self) -> Result<MutexGuard<'_, MemoryDiskState>, Error> {
         let shared = self.lock();
-        if shared.opening == self.opening {
+        if shared.generation == self.generation {
             return Ok(shared);
         }
-        Err(failed(
+        Err(io_error(
             "access the Raft log through a handle of a dead process",
             io::ErrorKind::BrokenPipe,
         ))
     }
 
-    fn readable(&self) -> Result<MutexGuard<'_, Shared>, Error> {
-        let shared = self.open()?;
+    fn lock_for_read(&self) -> Result<MutexGuard<'_, MemoryDiskState>, Error> {
+        let shared = self.lock_if_current()?;
         if shared.fail_reads {
-            return Err(failed("read the Raft log", io::ErrorKind::InvalidData));
+            return Err(io_error("read the Raft log", io::ErrorKind::InvalidData));
         }
         Ok(shared)
     }
@@ -180,9 +180,9 @@ impl LogDisk for MemoryDisk {
     type Reader = MemoryReader;
 
     fn write(&mut self, writes: Vec<Write>) -> Result<(), Error> {
-        let mut shared = self.open()?;
+        let mut shared = self.lock_if_current()?;
         if std::mem::take(&mut shared.fail_next_write) {
-            return Err(failed("write the Raft log", io::ErrorKind::Other));
+            return Err(io_error("write the Raft log", io::ErrorKind::Other));
         }
         writes
             .iter()
@@ -190,7 +190,7 @@ impl LogDisk for MemoryDisk {
         if let Some(max) = shared.bytes_max
             && shared.visible.bytes() + writes.iter().map(Write::bytes).sum::<u64>() > max
         {
-            return Err(failed("write the Raft log", io::ErrorKind::StorageFull));
+            return Err(io_error("write the Raft log", io::ErrorKind::StorageFull));
         }
         for write in &writes {
             shared.visible.apply(write);
@@ -200,12 +200,12 @@ impl LogDisk for MemoryDisk {
     }
 
     fn sync(&mut self) -> Result<(), Error> {
-        let mut shared = self.open()?;
+        let mut shared = self.lock_if_current()?;
         if std::mem::take(&mut shared.fail_next_sync) {
             shared.sync_failed = true;
         }
         if shared.sync_failed {
-            return Err(failed("sync the Raft log", io::ErrorKind::Other));
+            return Err(io_error("sync the Raft log", io::ErrorKind::Other));
         }
         for write in std::mem::take(&mut shared.pending) {
             shared.durable.apply(&write);
@@ -218,7 +218,7 @@ impl LogDisk for MemoryDisk {
     }
 
     fn make_original(&mut self) -> Result<(), Error> {
-        self.open()?.is_copy = false;
+        self.lock_if_current()?.is_copy = false;
         Ok(())
     }
 
@@ -229,11 +229,11 @@ impl LogDisk for MemoryDisk {
 
 impl LogRead for MemoryReader {
     fn bounds(&self) -> Result<Option<(LogIndex, LogIndex)>, Error> {
-        Ok(self.0.readable()?.visible.bounds())
+        Ok(self.0.lock_for_read()?.visible.bounds())
     }
 
     fn read(&self, range: Range<LogIndex>, bytes_max: usize) -> Result<Vec<Record>, Error> {
-        Ok(self.0.readable()?.visible.read(range, bytes_max))
+        Ok(self.0.lock_for_read()?.visible.read(range, bytes_max))
     }
 
     fn read_accepted(
@@ -241,20 +241,24 @@ impl LogRead for MemoryReader {
         range: Range<LogIndex>,
         bytes_max: usize,
     ) -> Result<Vec<Record>, Error> {
-        Ok(self.0.readable()?.visible.read_accepted(range, bytes_max))
+        Ok(self
+            .0
+            .lock_for_read()?
+            .visible
+            .read_accepted(range, bytes_max))
     }
 
     fn meta(&self, key: MetaKey) -> Result<Option<Bytes>, Error> {
-        Ok(self.0.readable()?.visible.meta(key))
+        Ok(self.0.lock_for_read()?.visible.meta(key))
     }
 
     fn disk_bytes(&self) -> Result<u64, Error> {
-        Ok(self.0.readable()?.visible.bytes())
+        Ok(self.0.lock_for_read()?.visible.bytes())
     }
 }
 
-impl Shared {
-    fn forget_faults(&mut self) {
+impl MemoryDiskState {
+    fn clear_faults(&mut self) {
         self.fail_next_write = false;
         self.fail_next_sync = false;
         self.fail_reads = false;
@@ -263,10 +267,12 @@ impl Shared {
 }
 
 /// Returns the prefix of `pending` that survives a crash.
-fn survivors(mut pending: Vec<Write>, seed: u64) -> Vec<Write> {
-    let mut numbers = SplitMix64::new(seed);
-    let mut draw =
-        |bound: usize| usize::try_from(numbers.below(bound as u64)).expect("a number below a usize bound fits in a usize");
+fn surviving_writes(mut pending: Vec<Write>, seed: u64) -> Vec<Write> {
+    let mut random = SplitMix64::new(seed);
+    let mut draw = |bound: usize| {
+        usize::try_from(random.below(bound as u64))
+            .expect("a number below a usize bound fits in a usize")
+    };
     let kept = match draw(4) {
         0 => 0,
         1 => pending.len(),
@@ -282,7 +288,7 @@ fn survivors(mut pending: Vec<Write>, seed: u64) -> Vec<Write> {
     pending
 }
 
-fn failed(action: &'static str, kind: io::ErrorKind) -> Error {
+fn io_error(action: &'static str, kind: io::ErrorKind) -> Error {
     Error::Io {
         action,
         dir: PathBuf::from("memory"),

@@ -5,51 +5,51 @@
 //! submodules implement these three layers, the checksummed value format, and the detection of lost
 //! data and of copied directories.
 
-mod base;
-mod birth;
 mod compact;
+mod copy_detection;
 mod failure;
 mod frame;
 mod journal;
+mod meta_tree;
 mod overlay;
 mod reader;
 mod records;
-mod values;
-mod witness;
+mod store;
+mod watermark;
 
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use self::base::Base;
 use self::frame::VALUE_BYTES_MAX;
 use self::journal::Journal;
 use self::overlay::Overlay;
-use crate::contents::{Bounds, bounds_after};
+use self::store::SledStore;
+use crate::contents::{LogBounds, bounds_after};
 use crate::{Error, LogDisk, Write};
 
-pub use self::compact::Compacted;
+pub use self::compact::CompactionStats;
 pub use self::overlay::SledReader;
-pub use self::reader::{folder_bytes, free_bytes};
+pub use self::reader::{dir_bytes, free_bytes};
 
 /// The amount of journaled data at which it is flushed to sled. Large enough for sled to receive
 /// fully packed values.
-const MOVE_BYTES: u64 = 256 << 10;
+const FLUSH_THRESHOLD_BYTES: u64 = 256 << 10;
 /// The size above which a group gains nothing from the journal, and is written directly to sled.
 const JOURNALED_BYTES_MAX: u64 = 1 << 20;
 /// The maximum amount of unsynced data to buffer in memory before it is written to sled.
-const FRESH_BYTES_MAX: u64 = 4 << 20;
+const BUFFERED_BYTES_MAX: u64 = 4 << 20;
 
 /// Options for opening a [`SledDisk`].
 #[derive(Clone, Debug)]
-pub struct Options {
+pub struct SledOptions {
     /// The maximum size of sled's page cache in bytes.
     pub cache_bytes: u64,
     #[doc(hidden)]
     pub sync: SyncMode,
 }
 
-impl Default for Options {
+impl Default for SledOptions {
     fn default() -> Self {
         Self {
             cache_bytes: 16 << 20,
@@ -78,18 +78,18 @@ pub enum SyncMode {
 /// to sled, after all earlier writes.
 #[derive(Debug)]
 pub struct SledDisk {
-    base: Base,
+    store: SledStore,
     journal: Journal,
     overlay: Arc<Overlay>,
-    bounds: Bounds,
+    bounds: LogBounds,
     /// Writes that are visible to readers, but not in any file yet.
-    fresh: Vec<Write>,
-    fresh_bytes: u64,
+    buffered: Vec<Write>,
+    buffered_bytes: u64,
     /// Writes that are durable in the journal, but not in sled yet.
     journaled: Vec<Write>,
     journaled_bytes: u64,
     /// Whether sled contains writes that are neither synced nor in the journal.
-    base_unsynced: bool,
+    store_unsynced: bool,
     copied: bool,
     /// Set after an error. The state on disk is then unknown, so all further writes and syncs fail.
     failed: bool,
@@ -101,119 +101,125 @@ impl SledDisk {
     /// # Errors
     /// [`Error::InUse`] if another process has the store open, [`Error::Corrupt`] if it is corrupt,
     /// or a disk error.
-    pub fn open(dir: &Path, options: &Options) -> Result<Self, Error> {
-        let mut base = Base::open(dir, options)?;
-        let mark = base.journal_mark()?;
-        let (mut journal, found) =
-            Journal::open(dir, options.sync, mark).map_err(|e| e.at("open the Raft log journal", dir))?;
-        if !found.is_empty() {
-            let writes = found.into_iter().filter_map(|write| {
+    pub fn open(dir: &Path, options: &SledOptions) -> Result<Self, Error> {
+        let mut store = SledStore::open(dir, options)?;
+        let mark = store.journal_mark()?;
+        let (mut journal, replayed) = Journal::open(dir, options.sync, mark)
+            .map_err(|e| e.into_error("open the Raft log journal", dir))?;
+        if !replayed.is_empty() {
+            let writes = replayed.into_iter().filter_map(|write| {
                 // sled may already have these records, if a crash happened before it stored the
                 // journal mark.
-                not_before(write, base.bounds())
+                skip_existing_records(write, store.bounds())
             });
-            base.write(writes.collect())?;
-            base.set_journal_mark(journal.last_frame())?;
-            base.sync()?;
+            store.write(writes.collect())?;
+            store.set_journal_mark(journal.last_frame())?;
+            store.sync()?;
         }
-        journal.restart();
-        let bounds = base.bounds();
-        let copied = birth::is_copy(dir).map_err(|error| error.at("read the Raft log's copy detection file", dir))?;
+        journal.rewind();
+        let bounds = store.bounds();
+        let copied = copy_detection::is_copy(dir)
+            .map_err(|error| error.into_error("read the Raft log's copy detection file", dir))?;
         Ok(Self {
             overlay: Arc::new(Overlay::new(bounds)),
-            base,
+            store,
             journal,
             bounds,
-            fresh: Vec::new(),
-            fresh_bytes: 0,
+            buffered: Vec::new(),
+            buffered_bytes: 0,
             journaled: Vec::new(),
             journaled_bytes: 0,
-            base_unsynced: false,
+            store_unsynced: false,
             copied,
             failed: false,
         })
     }
 
     /// Writes the journaled groups to sled, without syncing it.
-    fn move_on(&mut self) -> Result<(), Error> {
+    fn flush_journal(&mut self) -> Result<(), Error> {
         if self.journaled.is_empty() {
             return Ok(());
         }
-        let journaled = joined(std::mem::take(&mut self.journaled));
-        self.base.write(journaled)?;
+        let journaled = merge_writes(std::mem::take(&mut self.journaled));
+        self.store.write(journaled)?;
         self.journaled_bytes = 0;
-        self.base.set_journal_mark(self.journal.last_frame())?;
-        self.overlay.replace(&self.fresh, self.bounds);
+        self.store.set_journal_mark(self.journal.last_frame())?;
+        self.overlay.replace(&self.buffered, self.bounds);
         Ok(())
     }
 
     /// Writes all journaled and buffered writes to sled, so that the next write can bypass the
     /// journal without being reordered.
-    fn settle(&mut self) -> Result<(), Error> {
-        self.move_on()?;
-        if !self.fresh.is_empty() {
-            self.base.write(std::mem::take(&mut self.fresh))?;
-            self.fresh_bytes = 0;
-            self.base_unsynced = true;
+    fn flush_all(&mut self) -> Result<(), Error> {
+        self.flush_journal()?;
+        if !self.buffered.is_empty() {
+            self.store.write(std::mem::take(&mut self.buffered))?;
+            self.buffered_bytes = 0;
+            self.store_unsynced = true;
             self.overlay.replace(&[], self.bounds);
         }
         Ok(())
     }
 
-    fn take(&mut self, write: Write) -> Result<(), Error> {
+    fn apply_write(&mut self, write: Write) -> Result<(), Error> {
         let bounds = bounds_after(self.bounds, &write)?;
         if is_journaled(&write) {
             self.bounds = bounds;
             self.overlay.add(&write, bounds);
-            self.fresh_bytes += write.bytes();
-            self.fresh.push(write);
+            self.buffered_bytes += write.bytes();
+            self.buffered.push(write);
             return Ok(());
         }
-        self.settle()?;
-        self.base.write(vec![write])?;
-        self.base_unsynced = true;
+        self.flush_all()?;
+        self.store.write(vec![write])?;
+        self.store_unsynced = true;
         self.bounds = bounds;
-        self.overlay.cut(bounds);
+        self.overlay.record_removal(bounds);
         Ok(())
     }
 
     fn try_write(&mut self, writes: Vec<Write>) -> Result<(), Error> {
-        writes.into_iter().try_for_each(|write| self.take(write))?;
-        if self.fresh_bytes > FRESH_BYTES_MAX {
-            self.settle()?;
-            self.sync_base()?;
+        writes
+            .into_iter()
+            .try_for_each(|write| self.apply_write(write))?;
+        if self.buffered_bytes > BUFFERED_BYTES_MAX {
+            self.flush_all()?;
+            self.sync_store()?;
         }
         Ok(())
     }
 
     fn try_sync(&mut self) -> Result<(), Error> {
-        if self.base_unsynced || self.fresh_bytes > JOURNALED_BYTES_MAX {
-            self.settle()?;
-            return self.sync_base();
+        if self.store_unsynced || self.buffered_bytes > JOURNALED_BYTES_MAX {
+            self.flush_all()?;
+            return self.sync_store();
         }
-        if self.fresh.is_empty() {
+        if self.buffered.is_empty() {
             return Ok(());
         }
-        if !self.journal.prepare(&self.fresh) {
-            self.move_on()?;
-            self.sync_base()?;
+        if !self.journal.prepare(&self.buffered) {
+            self.flush_journal()?;
+            self.sync_store()?;
         }
-        if !self.journal.has_room() {
-            self.settle()?;
-            return self.sync_base();
+        if !self.journal.has_space() {
+            self.flush_all()?;
+            return self.sync_store();
         }
         self.journal.write()?;
-        self.journaled.append(&mut self.fresh);
-        self.journaled_bytes += std::mem::take(&mut self.fresh_bytes);
+        self.journaled.append(&mut self.buffered);
+        self.journaled_bytes += std::mem::take(&mut self.buffered_bytes);
         Ok(())
     }
 
     /// Runs one operation, unless an earlier one has failed.
-    fn step(&mut self, step: impl FnOnce(&mut Self) -> Result<(), Error>) -> Result<(), Error> {
+    fn run_operation(
+        &mut self,
+        operation: impl FnOnce(&mut Self) -> Result<(), Error>,
+    ) -> Result<(), Error> {
         if self.failed {
-            return Err(self.base.failed_before());
+            return Err(self.store.earlier_failure_error());
         }
-        let result = step(self);
+        let result = operation(self);
         self.failed = result.is_err();
         result
     }
@@ -222,10 +228,10 @@ impl SledDisk {
     ///
     /// Writes to sled must be synced soon. sled overwrites old data once it has relocated it, and
     /// assumes that the relocated copy is durable, which is true only after this sync.
-    fn sync_base(&mut self) -> Result<(), Error> {
-        self.base.sync()?;
-        self.base_unsynced = false;
-        self.journal.restart();
+    fn sync_store(&mut self) -> Result<(), Error> {
+        self.store.sync()?;
+        self.store_unsynced = false;
+        self.journal.rewind();
         Ok(())
     }
 }
@@ -248,7 +254,7 @@ fn is_journaled(write: &Write) -> bool {
 ///
 /// Valid only for writes that are still in the journal. They add independent data, so their order
 /// matters only in a crash, after which the journal replays all of them.
-fn joined(writes: Vec<Write>) -> Vec<Write> {
+fn merge_writes(writes: Vec<Write>) -> Vec<Write> {
     let (mut log, mut accepted, mut meta) = (Vec::new(), Vec::new(), BTreeMap::new());
     let mut others = Vec::new();
     for write in writes {
@@ -261,7 +267,10 @@ fn joined(writes: Vec<Write>) -> Vec<Write> {
             other => others.push(other),
         }
     }
-    debug_assert!(others.is_empty(), "these writes must not be journaled: {others:?}");
+    debug_assert!(
+        others.is_empty(),
+        "these writes must not be journaled: {others:?}"
+    );
     let metas = meta
         .into_iter()
         .map(|(key, value)| Write::SetMeta(key, value));
@@ -271,7 +280,7 @@ fn joined(writes: Vec<Write>) -> Vec<Write> {
 
 /// Removes from an append the records that a log with these bounds already contains. Returns `None`
 /// if none remain.
-fn not_before(write: Write, bounds: Bounds) -> Option<Write> {
+fn skip_existing_records(write: Write, bounds: LogBounds) -> Option<Write> {
     match (write, bounds) {
         (Write::Append(mut records), Some((_, last))) => {
             records.retain(|record| record.index > last);
@@ -286,20 +295,20 @@ impl LogDisk for SledDisk {
 
     fn write(&mut self, writes: Vec<Write>) -> Result<(), Error> {
         writes.iter().try_fold(self.bounds, bounds_after)?;
-        self.step(|disk| disk.try_write(writes))
+        self.run_operation(|disk| disk.try_write(writes))
     }
 
     fn sync(&mut self) -> Result<(), Error> {
-        self.step(Self::try_sync)
+        self.run_operation(Self::try_sync)
     }
 
     fn tidy(&mut self) -> Result<(), Error> {
-        if self.journaled_bytes < MOVE_BYTES {
+        if self.journaled_bytes < FLUSH_THRESHOLD_BYTES {
             return Ok(());
         }
-        self.step(|disk| {
-            disk.move_on()?;
-            disk.sync_base()
+        self.run_operation(|disk| {
+            disk.flush_journal()?;
+            disk.sync_store()
         })
     }
 
@@ -308,13 +317,14 @@ impl LogDisk for SledDisk {
     }
 
     fn make_original(&mut self) -> Result<(), Error> {
-        let dir = self.base.dir().to_path_buf();
-        birth::write(&dir).map_err(|error| error.at("write the Raft log's copy detection file", &dir))?;
+        let dir = self.store.dir().to_path_buf();
+        copy_detection::mark_original(&dir)
+            .map_err(|error| error.into_error("write the Raft log's copy detection file", &dir))?;
         self.copied = false;
         Ok(())
     }
 
     fn reader(&self) -> SledReader {
-        SledReader::new(self.base.reader(), Arc::clone(&self.overlay))
+        SledReader::new(self.store.reader(), Arc::clone(&self.overlay))
     }
 }

@@ -16,7 +16,7 @@ use crate::Write::{
 use crate::{Error, LogDisk, LogRead, MetaKey, Record, Write};
 
 /// The environment of a store under test, which determines what survives when its process dies.
-pub(crate) trait Machine {
+pub(crate) trait CrashEnvironment {
     type Disk: LogDisk;
 
     /// Opens the store with the data that survived so far. The first call opens an empty store.
@@ -27,24 +27,24 @@ pub(crate) trait Machine {
 }
 
 /// Runs every test, each in a new environment. `cases` is the number of random histories to try.
-pub(crate) fn run<M: Machine>(cases: u32, make: impl Fn() -> M) {
-    an_empty_store_has_nothing(make());
-    what_was_written_is_read_back(make());
-    reads_keep_their_budget(make());
-    a_gap_is_refused(make());
-    a_truncated_tail_is_gone_and_can_be_written_again(make());
-    a_purged_beginning_is_gone(make());
-    an_empty_log_begins_anywhere(make());
-    accepted_records_are_their_own_index(make());
-    meta_values_of_any_size_are_whole(make());
-    what_was_synced_survives_every_crash(make());
-    random::a_store_behaves_as_its_model(cases, make);
+pub(crate) fn run<M: CrashEnvironment>(cases: u32, new_env: impl Fn() -> M) {
+    new_store_is_empty(new_env());
+    reads_back_written_records(new_env());
+    reads_respect_byte_limit(new_env());
+    rejects_append_with_gap(new_env());
+    truncated_tail_can_be_rewritten(new_env());
+    purge_removes_prefix(new_env());
+    empty_log_may_start_at_any_index(new_env());
+    accepted_index_is_independent_of_log(new_env());
+    metadata_of_any_size_is_atomic(new_env());
+    synced_writes_survive_crashes(new_env());
+    random::store_matches_model(cases, new_env);
 }
 
-const ALL: Range<LogIndex> = LogIndex(0)..LogIndex(u64::MAX);
+const ALL_INDEXES: Range<LogIndex> = LogIndex(0)..LogIndex(u64::MAX);
 
 pub(crate) fn record(index: u64, bytes: usize) -> Record {
-    let content = (0..bytes).map(|at| (at as u64 ^ index.wrapping_mul(131)) as u8);
+    let content = (0..bytes).map(|offset| (offset as u64 ^ index.wrapping_mul(131)) as u8);
     Record {
         index: LogIndex(index),
         bytes: content.collect(),
@@ -69,7 +69,7 @@ fn log(disk: &impl LogDisk) -> Vec<Record> {
 
 fn accepted(disk: &impl LogDisk) -> Vec<Record> {
     disk.reader()
-        .read_accepted(ALL, usize::MAX)
+        .read_accepted(ALL_INDEXES, usize::MAX)
         .expect("read accepted")
 }
 
@@ -85,23 +85,26 @@ fn meta(disk: &impl LogDisk, key: MetaKey) -> Option<Bytes> {
 }
 
 /// Syncs the store, simulates a crash, and reopens it.
-fn reopened<M: Machine>(machine: &mut M, mut disk: M::Disk, seed: u64) -> M::Disk {
+fn sync_and_reopen<M: CrashEnvironment>(env: &mut M, mut disk: M::Disk, seed: u64) -> M::Disk {
     disk.sync().expect("sync");
-    machine.crash(disk, seed);
-    machine.open()
+    env.crash(disk, seed);
+    env.open()
 }
 
-fn an_empty_store_has_nothing<M: Machine>(mut machine: M) {
-    let disk = machine.open();
+fn new_store_is_empty<M: CrashEnvironment>(mut env: M) {
+    let disk = env.open();
     assert_eq!(bounds(&disk), None);
-    assert_eq!(disk.reader().read(ALL, usize::MAX).expect("read"), []);
+    assert_eq!(
+        disk.reader().read(ALL_INDEXES, usize::MAX).expect("read"),
+        []
+    );
     assert_eq!(accepted(&disk), []);
     assert_eq!(meta(&disk, MetaKey::Vote), None);
     disk.reader().disk_bytes().expect("disk bytes");
 }
 
-fn what_was_written_is_read_back<M: Machine>(mut machine: M) {
-    let mut disk = machine.open();
+fn reads_back_written_records<M: CrashEnvironment>(mut env: M) {
+    let mut disk = env.open();
     let mut written = Vec::new();
     let reader = disk.reader();
     for (from, bytes) in [
@@ -134,8 +137,8 @@ fn what_was_written_is_read_back<M: Machine>(mut machine: M) {
     );
 }
 
-fn reads_keep_their_budget<M: Machine>(mut machine: M) {
-    let mut disk = machine.open();
+fn reads_respect_byte_limit<M: CrashEnvironment>(mut env: M) {
+    let mut disk = env.open();
     write(&mut disk, [Append(records(5..25, 100))]);
     write(&mut disk, [PutAccepted(records(5..25, 100))]);
     let reader = disk.reader();
@@ -153,24 +156,26 @@ fn reads_keep_their_budget<M: Machine>(mut machine: M) {
     }
 }
 
-fn a_gap_is_refused<M: Machine>(mut machine: M) {
-    let mut disk = machine.open();
+fn rejects_append_with_gap<M: CrashEnvironment>(mut env: M) {
+    let mut disk = env.open();
     write(&mut disk, [Append(records(3..5, 10))]);
-    for wrong in [
+    for with_gap in [
         records(6..7, 10),
         records(4..6, 10),
         vec![record(5, 1), record(7, 1)],
     ] {
-        let group = vec![SetMeta(MetaKey::Vote, Bytes::new()), Append(wrong)];
-        let refused = disk.write(group).expect_err("an append with a gap must fail");
-        assert!(matches!(refused, Error::Gap { .. }), "{refused}");
+        let group = vec![SetMeta(MetaKey::Vote, Bytes::new()), Append(with_gap)];
+        let error = disk
+            .write(group)
+            .expect_err("an append with a gap must fail");
+        assert!(matches!(error, Error::Gap { .. }), "{error}");
     }
     assert_eq!(log(&disk), records(3..5, 10));
     assert_eq!(meta(&disk, MetaKey::Vote), None);
 }
 
-fn a_truncated_tail_is_gone_and_can_be_written_again<M: Machine>(mut machine: M) {
-    let mut disk = machine.open();
+fn truncated_tail_can_be_rewritten<M: CrashEnvironment>(mut env: M) {
+    let mut disk = env.open();
     let group = [Append(records(1..11, 100)), Append(records(11..14, 99_000))];
     write(&mut disk, group);
     let group = [TruncateFrom(LogIndex(13)), TruncateFrom(LogIndex(20))];
@@ -180,15 +185,15 @@ fn a_truncated_tail_is_gone_and_can_be_written_again<M: Machine>(mut machine: M)
     write(&mut disk, group);
     let expected = [records(1..6, 100), records(6..8, 7)].concat();
     assert_eq!(log(&disk), expected);
-    let mut disk = reopened(&mut machine, disk, 1);
+    let mut disk = sync_and_reopen(&mut env, disk, 1);
     assert_eq!(log(&disk), expected);
     let group = [TruncateFrom(LogIndex(0)), Append(records(4..6, 8))];
     write(&mut disk, group);
     assert_eq!(log(&disk), records(4..6, 8));
 }
 
-fn a_purged_beginning_is_gone<M: Machine>(mut machine: M) {
-    let mut disk = machine.open();
+fn purge_removes_prefix<M: CrashEnvironment>(mut env: M) {
+    let mut disk = env.open();
     let groups = (0..600).map(|group| Append(records(group * 4..group * 4 + 4, 20)));
     write(&mut disk, groups.collect::<Vec<_>>());
     for purged in [0, 1, 5, 7, 1200, 3] {
@@ -199,12 +204,12 @@ fn a_purged_beginning_is_gone<M: Machine>(mut machine: M) {
         let before = LogIndex(first - 1)..LogIndex(2400);
         assert_eq!(disk.reader().read(before, usize::MAX).expect("read"), []);
     }
-    let disk = reopened(&mut machine, disk, 2);
+    let disk = sync_and_reopen(&mut env, disk, 2);
     assert_eq!(log(&disk), records(1201..2400, 20));
 }
 
-fn an_empty_log_begins_anywhere<M: Machine>(mut machine: M) {
-    let mut disk = machine.open();
+fn empty_log_may_start_at_any_index<M: CrashEnvironment>(mut env: M) {
+    let mut disk = env.open();
     let groups = (0..400).map(|index| Append(vec![record(100 + index, 20)]));
     write(&mut disk, groups.collect::<Vec<_>>());
     write(&mut disk, [PurgeTo(LogIndex(1000))]);
@@ -214,12 +219,12 @@ fn an_empty_log_begins_anywhere<M: Machine>(mut machine: M) {
     let group = [PurgeTo(LogIndex(2002)), Append(records(50..52, 6))];
     write(&mut disk, group);
     assert_eq!(log(&disk), records(50..52, 6));
-    let disk = reopened(&mut machine, disk, 3);
+    let disk = sync_and_reopen(&mut env, disk, 3);
     assert_eq!(log(&disk), records(50..52, 6));
 }
 
-fn accepted_records_are_their_own_index<M: Machine>(mut machine: M) {
-    let mut disk = machine.open();
+fn accepted_index_is_independent_of_log<M: CrashEnvironment>(mut env: M) {
+    let mut disk = env.open();
     let sparse = vec![
         record(3, 10),
         record(9, 150_000),
@@ -244,11 +249,11 @@ fn accepted_records_are_their_own_index<M: Machine>(mut machine: M) {
     assert_eq!(accepted(&disk), []);
     write(&mut disk, [PutAccepted(sparse[..1].into())]);
     assert_eq!(accepted(&disk), sparse[..1]);
-    assert_eq!(accepted(&reopened(&mut machine, disk, 4)), sparse[..1]);
+    assert_eq!(accepted(&sync_and_reopen(&mut env, disk, 4)), sparse[..1]);
 }
 
-fn meta_values_of_any_size_are_whole<M: Machine>(mut machine: M) {
-    let mut disk = machine.open();
+fn metadata_of_any_size_is_atomic<M: CrashEnvironment>(mut env: M) {
+    let mut disk = env.open();
     for bytes in [0, 40, 65_000, 65_536, 5 << 20, 3 << 20, 10, 1 << 20] {
         let value = record(bytes as u64, bytes).bytes;
         write(&mut disk, [SetMeta(MetaKey::Snapshot, value.clone())]);
@@ -263,8 +268,8 @@ fn meta_values_of_any_size_are_whole<M: Machine>(mut machine: M) {
     let new = record(7, 2 << 20).bytes;
     for seed in 0..8 {
         write(&mut disk, [SetMeta(MetaKey::Snapshot, new.clone())]);
-        machine.crash(disk, seed);
-        disk = machine.open();
+        env.crash(disk, seed);
+        disk = env.open();
         let found = meta(&disk, MetaKey::Snapshot);
         assert!(
             found == old || found.as_ref() == Some(&new),
@@ -273,9 +278,9 @@ fn meta_values_of_any_size_are_whole<M: Machine>(mut machine: M) {
     }
 }
 
-fn what_was_synced_survives_every_crash<M: Machine>(mut machine: M) {
+fn synced_writes_survive_crashes<M: CrashEnvironment>(mut env: M) {
     let mut next = 1;
-    let mut disk = machine.open();
+    let mut disk = env.open();
     for seed in 0..12 {
         let synced = next + 3;
         let vote = Bytes::from(seed.to_string());
@@ -283,9 +288,9 @@ fn what_was_synced_survives_every_crash<M: Machine>(mut machine: M) {
         write(&mut disk, [SetMeta(MetaKey::Vote, vote.clone())]);
         disk.sync().expect("sync");
         write(&mut disk, [Append(records(synced..synced + 3, 100_000))]);
-        machine.crash(disk, seed);
+        env.crash(disk, seed);
 
-        disk = machine.open();
+        disk = env.open();
         let (first, last) = bounds(&disk).expect("synced records must survive");
         assert_eq!(first, 1);
         assert!((synced - 1..synced + 3).contains(&last), "last is {last}");

@@ -1,6 +1,6 @@
 //! Runs the conformance suite on both stores, and tests the behaviour that is specific to each.
 
-mod damage;
+mod corruption;
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,12 +8,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use quorate_types::LogIndex;
 use tempfile::TempDir;
 
-use crate::suite::{Machine, record, records, run, write};
-use crate::{Error, LogDisk, LogRead, MemoryDisk, MetaKey, Options, SledDisk, Write};
+use crate::suite::{CrashEnvironment, record, records, run, write};
+use crate::{Error, LogDisk, LogRead, MemoryDisk, MetaKey, SledDisk, SledOptions, Write};
 
-struct MemoryMachine(MemoryDisk);
+struct MemoryEnvironment(MemoryDisk);
 
-impl Machine for MemoryMachine {
+impl CrashEnvironment for MemoryEnvironment {
     type Disk = MemoryDisk;
 
     fn open(&mut self) -> MemoryDisk {
@@ -27,52 +27,52 @@ impl Machine for MemoryMachine {
 
 /// Simulates a process crash for sled: data written to the files survives, and data only in memory
 /// is lost.
-struct SledMachine(TempDir);
+struct SledEnvironment(TempDir);
 
-impl Machine for SledMachine {
+impl CrashEnvironment for SledEnvironment {
     type Disk = SledDisk;
 
     fn open(&mut self) -> SledDisk {
-        SledDisk::open(self.0.path(), &Options::default()).unwrap()
+        SledDisk::open(self.0.path(), &SledOptions::default()).unwrap()
     }
 
     fn crash(&mut self, disk: SledDisk, _seed: u64) {
-        let left = tempfile::tempdir().unwrap();
-        copy(self.0.path(), left.path());
+        let survivor = tempfile::tempdir().unwrap();
+        copy_dir(self.0.path(), survivor.path());
         drop(disk);
-        self.0 = left;
+        self.0 = survivor;
     }
 }
 
-fn copy(from: &Path, to: &Path) {
+fn copy_dir(from: &Path, to: &Path) {
     for entry in std::fs::read_dir(from).unwrap() {
         let entry = entry.unwrap();
         let to = to.join(entry.file_name());
         if entry.file_type().unwrap().is_dir() {
             std::fs::create_dir(&to).unwrap();
-            copy(&entry.path(), &to);
+            copy_dir(&entry.path(), &to);
         } else {
             std::fs::copy(entry.path(), to).unwrap();
         }
     }
 }
 
-fn sled_in(dir: &Path) -> Result<SledDisk, Error> {
-    SledDisk::open(dir, &Options::default())
+fn open_sled(dir: &Path) -> Result<SledDisk, Error> {
+    SledDisk::open(dir, &SledOptions::default())
 }
 
 #[test]
-fn memory_keeps_the_contract() {
-    run(256, || MemoryMachine(MemoryDisk::new()));
+fn memory_disk_passes_conformance_suite() {
+    run(256, || MemoryEnvironment(MemoryDisk::new()));
 }
 
 #[test]
-fn sled_keeps_the_contract() {
-    run(32, || SledMachine(tempfile::tempdir().unwrap()));
+fn sled_disk_passes_conformance_suite() {
+    run(32, || SledEnvironment(tempfile::tempdir().unwrap()));
 }
 
 #[test]
-fn a_crash_loses_nothing_everything_or_some_of_what_was_not_synced() {
+fn crash_loses_none_some_or_all_unsynced_writes() {
     let lengths = (0..64).map(|seed| {
         let mut disk = MemoryDisk::new();
         write(&mut disk, [Write::Append(records(1..3, 10))]);
@@ -98,7 +98,7 @@ fn a_crash_loses_nothing_everything_or_some_of_what_was_not_synced() {
 }
 
 #[test]
-fn a_failed_sync_is_final() {
+fn failed_sync_is_final() {
     let mut disk = MemoryDisk::new();
     write(&mut disk, [Write::Append(records(1..3, 10))]);
     disk.fail_next_sync();
@@ -109,7 +109,7 @@ fn a_failed_sync_is_final() {
 }
 
 #[test]
-fn a_write_that_is_to_fail_takes_nothing() {
+fn failed_write_changes_nothing() {
     let mut disk = MemoryDisk::new();
     disk.fail_next_write();
     disk.write(vec![Write::Append(records(1..3, 10))])
@@ -122,19 +122,19 @@ fn a_write_that_is_to_fail_takes_nothing() {
 }
 
 #[test]
-fn a_folder_in_use_is_refused() {
+fn rejects_directory_in_use() {
     let dir = tempfile::tempdir().unwrap();
-    let first = sled_in(dir.path()).unwrap();
-    let refused = sled_in(dir.path()).unwrap_err();
-    assert!(matches!(refused, Error::InUse { .. }), "{refused}");
+    let first = open_sled(dir.path()).unwrap();
+    let error = open_sled(dir.path()).unwrap_err();
+    assert!(matches!(error, Error::InUse { .. }), "{error}");
     drop(first);
-    sled_in(dir.path()).unwrap();
+    open_sled(dir.path()).unwrap();
 }
 
 #[test]
-fn no_size_makes_sled_keep_a_value_in_a_file_of_its_own() {
+fn sled_never_creates_blob_files() {
     let dir = tempfile::tempdir().unwrap();
-    let mut disk = sled_in(dir.path()).unwrap();
+    let mut disk = open_sled(dir.path()).unwrap();
     for index in 1..80 {
         let append = Write::Append(vec![record(index, 65_520 + (index as usize % 7) * 9_000)]);
         let put = Write::PutAccepted(vec![record(index, 65_000)]);
@@ -146,14 +146,14 @@ fn no_size_makes_sled_keep_a_value_in_a_file_of_its_own() {
     std::fs::create_dir_all(dir.path().join("blobs")).unwrap();
     drop(disk);
     std::fs::write(dir.path().join("blobs/1"), b"").unwrap();
-    let refused = sled_in(dir.path()).unwrap_err();
-    assert!(matches!(refused, Error::Corrupt { .. }), "{refused}");
+    let error = open_sled(dir.path()).unwrap_err();
+    assert!(matches!(error, Error::Corrupt { .. }), "{error}");
 }
 
 #[test]
-fn readers_never_see_a_hole_while_the_log_is_cut_at_both_ends() {
+fn readers_see_no_gap_during_truncate_and_purge() {
     let dir = tempfile::tempdir().unwrap();
-    let mut disk = sled_in(dir.path()).unwrap();
+    let mut disk = open_sled(dir.path()).unwrap();
     let reader = disk.reader();
     let done = AtomicBool::new(false);
     std::thread::scope(|scope| {
@@ -196,9 +196,9 @@ fn readers_never_see_a_hole_while_the_log_is_cut_at_both_ends() {
 }
 
 #[test]
-fn what_is_purged_makes_room_for_what_comes() {
+fn purged_space_is_reused() {
     let dir = tempfile::tempdir().unwrap();
-    let mut disk = sled_in(dir.path()).unwrap();
+    let mut disk = open_sled(dir.path()).unwrap();
     let mut largest = 0;
     for group in 0..600 {
         let from = 1 + group * 8;
@@ -219,12 +219,12 @@ fn what_is_purged_makes_room_for_what_comes() {
 /// Purges like the node's retention does: whenever the log exceeds its limit by 1/64, the excess is
 /// removed.
 #[test]
-fn the_files_take_at_most_three_times_what_is_retained() {
+fn disk_usage_stays_below_three_times_retained_size() {
     // Large enough to outweigh the few spare 8 MiB segments that sled always keeps.
     const RETAINED: u64 = 128 << 20;
     const BYTES: u64 = 20_000;
     let dir = tempfile::tempdir().unwrap();
-    let mut disk = sled_in(dir.path()).unwrap();
+    let mut disk = open_sled(dir.path()).unwrap();
     let (mut first, mut next, mut largest) = (1, 1, 0);
     while next * BYTES < 5 * RETAINED {
         let group = records(next..next + 8, BYTES as usize);
@@ -233,9 +233,9 @@ fn the_files_take_at_most_three_times_what_is_retained() {
         disk.sync().unwrap();
         disk.tidy().unwrap();
         next += 8;
-        let beyond = ((next - first) * BYTES).saturating_sub(RETAINED);
-        if beyond > RETAINED / 64 {
-            first += beyond / BYTES + 1;
+        let excess = ((next - first) * BYTES).saturating_sub(RETAINED);
+        if excess > RETAINED / 64 {
+            first += excess / BYTES + 1;
             let writes = vec![
                 Write::PurgeAcceptedTo(LogIndex(first - 1)),
                 Write::PurgeTo(LogIndex(first - 1)),
@@ -248,26 +248,29 @@ fn the_files_take_at_most_three_times_what_is_retained() {
     }
     let ratio = largest as f64 / RETAINED as f64;
     println!("{RETAINED} bytes retained, peak disk usage {largest} bytes, ratio {ratio:.2}");
-    assert!(ratio < 3.0, "disk usage is {ratio:.2} times the retained size");
+    assert!(
+        ratio < 3.0,
+        "disk usage is {ratio:.2} times the retained size"
+    );
 }
 
 #[test]
-fn a_folder_that_was_copied_can_tell_and_one_that_was_renamed_is_the_same() {
-    let home = tempfile::tempdir().unwrap();
-    let at = |name: &str| home.path().join(name);
-    assert!(!sled_in(&at("log")).unwrap().is_copy());
-    std::fs::create_dir(at("copy")).unwrap();
-    copy(&at("log"), &at("copy"));
-    std::fs::rename(at("log"), at("renamed")).unwrap();
-    assert!(!sled_in(&at("renamed")).unwrap().is_copy());
+fn detects_copied_but_not_renamed_directory() {
+    let root = tempfile::tempdir().unwrap();
+    let path = |name: &str| root.path().join(name);
+    assert!(!open_sled(&path("log")).unwrap().is_copy());
+    std::fs::create_dir(path("copy")).unwrap();
+    copy_dir(&path("log"), &path("copy"));
+    std::fs::rename(path("log"), path("renamed")).unwrap();
+    assert!(!open_sled(&path("renamed")).unwrap().is_copy());
 
-    assert!(sled_in(&at("copy")).unwrap().is_copy());
-    SledDisk::copy(&at("copy"), &at("compact"), &Options::default()).unwrap();
+    assert!(open_sled(&path("copy")).unwrap().is_copy());
+    SledDisk::copy_compacted(&path("copy"), &path("compact"), &SledOptions::default()).unwrap();
     for name in ["copy", "compact"] {
-        let mut disk = sled_in(&at(name)).unwrap();
+        let mut disk = open_sled(&path(name)).unwrap();
         assert!(disk.is_copy(), "{name}");
         disk.make_original().unwrap();
         drop(disk);
-        assert!(!sled_in(&at(name)).unwrap().is_copy(), "{name}");
+        assert!(!open_sled(&path(name)).unwrap().is_copy(), "{name}");
     }
 }

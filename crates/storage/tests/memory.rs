@@ -2,7 +2,7 @@
 //! the cache.
 
 use bytes::Bytes;
-use quorate_storage::{LogDisk, LogRead, Options, Record, SledDisk, Write};
+use quorate_storage::{LogDisk, LogRead, Record, SledDisk, SledOptions, Write};
 use quorate_types::LogIndex;
 
 /// The size of a test record, close to that of the largest Raft log entries.
@@ -12,7 +12,7 @@ const GROUP: u64 = 4;
 const GROWTH_MAX: u64 = 128 << 20;
 
 /// Returns this process's resident memory in bytes, excluding file-backed pages.
-fn memory() -> u64 {
+fn resident_bytes() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").expect("read the process status");
     let line = status.lines().find(|line| line.starts_with("RssAnon:"));
     let kib = line.and_then(|line| line.split_whitespace().nth(1)?.parse::<u64>().ok());
@@ -20,10 +20,10 @@ fn memory() -> u64 {
 }
 
 #[test]
-fn a_log_that_is_larger_than_the_cache_is_read_in_little_memory() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut disk = SledDisk::open(folder.path(), &Options::default()).unwrap();
-    let begun_with = memory();
+fn memory_stays_bounded_for_log_larger_than_cache() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut disk = SledDisk::open(dir.path(), &SledOptions::default()).unwrap();
+    let baseline = resident_bytes();
     for first in (1..=RECORDS).step_by(GROUP as usize) {
         let records = (first..first + GROUP).map(|index| Record {
             index: LogIndex(index),
@@ -33,20 +33,24 @@ fn a_log_that_is_larger_than_the_cache_is_read_in_little_memory() {
         disk.sync().unwrap();
         disk.tidy().unwrap();
     }
-    let written = memory();
+    let written = resident_bytes();
     let reader = disk.reader();
-    let (mut next, mut most) = (LogIndex(1), 0);
+    let (mut next, mut peak) = (LogIndex(1), 0);
     while next.0 <= RECORDS {
         let records = reader.read(next..LogIndex(RECORDS + 1), 1 << 20).unwrap();
-        next = records.last().expect("the read must return a record").index.next();
-        most = most.max(memory());
+        next = records
+            .last()
+            .expect("the read must return a record")
+            .index
+            .next();
+        peak = peak.max(resident_bytes());
     }
-    let grown = |now: u64| now.saturating_sub(begun_with) >> 20;
+    let growth_mib = |now: u64| now.saturating_sub(baseline) >> 20;
     println!(
         "wrote {} MiB; memory grew by {} MiB after writing, and by at most {} MiB while reading",
         (RECORDS as usize * RECORD_BYTES) >> 20,
-        grown(written),
-        grown(most)
+        growth_mib(written),
+        growth_mib(peak)
     );
-    assert!(written < begun_with + GROWTH_MAX && most < begun_with + GROWTH_MAX);
+    assert!(written < baseline + GROWTH_MAX && peak < baseline + GROWTH_MAX);
 }

@@ -29,14 +29,14 @@ impl AcceptedEntry {
     /// counted, because their events are read separately.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        let whole = self
+        let sizes = self
             .transactions
             .iter()
             .map(|transaction| match transaction {
-                AcceptedTransaction::Whole(transaction) => transaction.events.len(),
-                AcceptedTransaction::Parts(_) => 0,
+                AcceptedTransaction::Complete(transaction) => transaction.events.len(),
+                AcceptedTransaction::Fragmented(_) => 0,
             });
-        whole.sum()
+        sizes.sum()
     }
 }
 
@@ -44,17 +44,17 @@ impl AcceptedEntry {
 /// Raft log.
 #[derive(Clone, Debug)]
 pub enum AcceptedTransaction {
-    Whole(Transaction),
+    Complete(Transaction),
     /// A transaction that is too large for one log entry and is stored in fragments.
-    Parts(UnreadParts),
+    Fragmented(UnreadFragments),
 }
 
 impl AcceptedTransaction {
     #[must_use]
     pub fn gtid(&self) -> Gtid {
         match self {
-            Self::Whole(transaction) => transaction.gtid,
-            Self::Parts(parts) => parts.gtid,
+            Self::Complete(transaction) => transaction.gtid,
+            Self::Fragmented(fragments) => fragments.gtid,
         }
     }
 }
@@ -65,7 +65,7 @@ impl AcceptedTransaction {
 /// The log may contain rejected fragments with the same GTID in between. A fragment belongs to the
 /// transaction only if it has the transaction's epoch and the next fragment number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct UnreadParts {
+pub struct UnreadFragments {
     pub gtid: Gtid,
     pub epoch: Epoch,
     /// The number of the next fragment.
@@ -76,7 +76,7 @@ pub struct UnreadParts {
     pub last: LogIndex,
 }
 
-impl UnreadParts {
+impl UnreadFragments {
     /// Creates a cursor over all fragments of a transaction, which lie in the log index range
     /// `entries`.
     #[must_use]
@@ -105,7 +105,7 @@ impl UnreadParts {
 
 /// An error in reading accepted transactions from the Raft log.
 #[derive(Debug, thiserror::Error)]
-pub enum ReadError {
+pub enum LogReadError {
     #[error("transactions before log index {first} were purged from this node's Raft log")]
     Purged { first: LogIndex },
     #[error("failed to read the Raft log")]

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::gtid::{Gtid, SourceId};
+use crate::gtid::{Gtid, GtidSource};
 
 /// A compact map from GTID to the content checksum of that transaction.
 ///
@@ -10,23 +10,23 @@ use crate::gtid::{Gtid, SourceId};
 /// consecutive, so the map stores runs of checksums: an entry takes four bytes, and its GTID takes
 /// almost no space.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Checksums {
+pub struct GtidChecksums {
     /// For each GTID source, the runs of consecutive checksums, keyed by their first sequence
     /// number.
-    runs: BTreeMap<SourceId, BTreeMap<u64, Vec<u32>>>,
+    runs: BTreeMap<GtidSource, BTreeMap<u64, Vec<u32>>>,
 }
 
-impl Checksums {
+impl GtidChecksums {
     /// Inserts or replaces the checksum of a transaction.
     pub fn insert(&mut self, gtid: Gtid, checksum: u32) {
         let runs = self.runs.entry(gtid.source).or_default();
         if let Some((first, run)) = runs.range_mut(..=gtid.sequence).next_back() {
-            let at = (gtid.sequence - first) as usize;
-            if let Some(known) = run.get_mut(at) {
-                *known = checksum;
+            let offset = (gtid.sequence - first) as usize;
+            if let Some(existing) = run.get_mut(offset) {
+                *existing = checksum;
                 return;
             }
-            if at == run.len() {
+            if offset == run.len() {
                 run.push(checksum);
                 return;
             }
@@ -58,14 +58,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn they_are_what_a_map_would_have(
+        fn behaves_like_plain_map(
             all in prop::collection::vec((0..2_u8, 1..40_u64, any::<u32>()), 0..120)
         ) {
             let gtid = |source: u8, sequence| Gtid {
                 source: Uuid([source; 16]).into(),
                 sequence,
             };
-            let mut checksums = Checksums::default();
+            let mut checksums = GtidChecksums::default();
             let mut map = BTreeMap::new();
             for (source, sequence, checksum) in all {
                 checksums.insert(gtid(source, sequence), checksum);
@@ -82,8 +82,8 @@ mod tests {
     }
 
     #[test]
-    fn what_follows_each_other_is_one_run() {
-        let mut checksums = Checksums::default();
+    fn consecutive_gtids_form_one_run() {
+        let mut checksums = GtidChecksums::default();
         for sequence in 1..=1000 {
             let source = Uuid([7; 16]).into();
             checksums.insert(Gtid { source, sequence }, sequence as u32);

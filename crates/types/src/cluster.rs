@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use crate::following::{FollowingView, Writer};
+use crate::following::{ClusterWriter, FollowStatus};
 use crate::gtid::Uuid;
 use crate::gtid_set::GtidSet;
 use crate::ids::{ClusterId, Epoch, Incarnation, LogIndex, NodeId, Term};
@@ -64,31 +64,31 @@ pub struct Member {
 
 /// Cluster-wide settings, which change only through the Raft log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Settings {
+pub struct ClusterSettings {
     /// The version of the state machine rules in force. It is raised once all members support the
     /// new level.
     pub apply_level: u32,
     /// The party that may write to the cluster. Takes effect at apply level 3 and above.
-    pub writer: Writer,
+    pub writer: ClusterWriter,
     /// The number of times that `writer` has changed. A change request must quote this count, so a
     /// stale request has no effect.
     pub writer_changes: u64,
 }
 
-impl Settings {
+impl ClusterSettings {
     /// Returns the settings for `apply_level` of a cluster that has always accepted writes from
     /// clients.
     #[must_use]
     pub fn at_level(apply_level: u32) -> Self {
         Self {
             apply_level,
-            writer: Writer::Clients,
+            writer: ClusterWriter::Clients,
             writer_changes: 0,
         }
     }
 }
 
-impl Default for Settings {
+impl Default for ClusterSettings {
     fn default() -> Self {
         Self::at_level(1)
     }
@@ -158,12 +158,12 @@ pub struct ClusterView {
     pub applied: LogIndex,
     pub accepted: GtidSet,
     pub nodes: BTreeMap<NodeId, NodeView>,
-    pub retention: Retention,
+    pub retention: LogRetention,
     /// The cluster's current fault tolerance. `None` if the reporting node is not in a cluster yet
     /// or does not compute it.
-    pub safety: Option<Safety>,
+    pub safety: Option<FaultTolerance>,
     /// Nodes whose outdated binary keeps the cluster from using newer features.
-    pub held_up: BTreeMap<NodeId, HeldUp>,
+    pub held_up: BTreeMap<NodeId, OutdatedNode>,
     /// Seconds since the point in time up to which a binlog archive is complete. `None` if no node
     /// knows of an archive.
     pub archive_age_s: Option<u64>,
@@ -227,7 +227,7 @@ impl ClusterView {
     /// Returns the status of replication from an external source. `None` if the cluster accepts
     /// client writes or has no primary.
     #[must_use]
-    pub fn following(&self) -> Option<&FollowingView> {
+    pub fn following(&self) -> Option<&FollowStatus> {
         self.nodes.get(&self.primary?)?.following.as_ref()
     }
 
@@ -242,7 +242,7 @@ impl ClusterView {
 
 /// The features that the cluster cannot use because one node runs an outdated binary.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct HeldUp {
+pub struct OutdatedNode {
     pub features: Vec<String>,
     /// A human-readable explanation, including the remedy.
     pub why: String,
@@ -250,7 +250,7 @@ pub struct HeldUp {
 
 /// A record of an executed admin request, shared with all nodes for their event timelines.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Order {
+pub struct AdminEvent {
     /// The time of the request as a Unix timestamp in milliseconds, by the clock of the node that
     /// executed it.
     pub at_ms: u64,
@@ -263,7 +263,7 @@ pub struct Order {
 
 /// The cluster's current fault tolerance: how many node failures it can survive, and why not more.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Safety {
+pub struct FaultTolerance {
     /// How many arbitrary nodes can fail now without losing a commit and without operator
     /// intervention.
     pub survives: u32,
@@ -277,7 +277,7 @@ pub struct Safety {
 }
 
 /// Formats the fault tolerance as the one-line summary of the status output.
-impl fmt::Display for Safety {
+impl fmt::Display for FaultTolerance {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let reasons = self.reasons.join(", ");
         if !self.no_writes.is_empty() {
@@ -291,12 +291,12 @@ impl fmt::Display for Safety {
             (0, 0) => write!(f, "the cluster is not configured to survive a failure")?,
             (0, _) => write!(f, "the cluster would not survive a failure")?,
             (1, _) => write!(f, "the cluster survives the failure of any node")?,
-            (more, _) => write!(f, "the cluster survives the failure of any {more} nodes")?,
+            (count, _) => write!(f, "the cluster survives the failure of any {count} nodes")?,
         }
         match (reasons.as_str(), self.survives) {
             ("", _) => Ok(()),
             (_, 0) => write!(f, ": {reasons}"),
-            (_, some) => write!(f, ", but not of {} nodes: {reasons}", some + 1),
+            (_, count) => write!(f, ", but not of {} nodes: {reasons}", count + 1),
         }
     }
 }
@@ -304,7 +304,7 @@ impl fmt::Display for Safety {
 /// The purge state of the Raft log: how far it is purged, how far it should be, and which nodes
 /// prevent that.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Retention {
+pub struct LogRetention {
     /// The last log index that the cluster has agreed to purge.
     pub purged: LogIndex,
     /// The last log index that is beyond the retention limits. At most `purged` if there is nothing
@@ -316,7 +316,7 @@ pub struct Retention {
 
 /// Statistics about a node's Raft log on disk. All fields are zero if the node reported none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct LogState {
+pub struct RaftLogStats {
     /// The index of the first stored entry. `last` is the index of the last one.
     pub first: LogIndex,
     pub last: LogIndex,
@@ -360,10 +360,10 @@ pub struct NodeView {
     pub learner: bool,
     /// The number of open read-only sessions, used for load balancing.
     pub sessions: u64,
-    pub log: LogState,
+    pub log: RaftLogStats,
     /// Saved copies of the transactions that repairs discarded from the node's binlog, oldest
     /// first.
-    pub kept_cuts: Vec<KeptCut>,
+    pub kept_cuts: Vec<DiscardedTransactions>,
     /// Tables in which a consistency check found a mismatch with the primary.
     pub differs: Vec<String>,
     /// A JSON notice for the primary that this server computed DDL results only after the other
@@ -383,19 +383,19 @@ pub struct NodeView {
     /// would close these sessions.
     pub bound_sessions: BTreeMap<String, u64>,
     /// The online schema change that the primary is running or has recently finished.
-    pub table_change: Option<TableChange>,
+    pub table_change: Option<SchemaChangeProgress>,
     /// The estimated time that a replica needs to apply all accepted transactions, in milliseconds.
     pub busy_ms: u64,
     /// The table that causes most of that work, as `schema.table`. Empty if unknown.
     pub busy_table: String,
     /// The status of replication from an external source. Set only on a primary that refuses client
     /// writes.
-    pub following: Option<FollowingView>,
+    pub following: Option<FollowStatus>,
 }
 
 /// The progress of an online schema change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct TableChange {
+pub struct SchemaChangeProgress {
     /// The id of the schema change. Later changes have higher ids.
     pub id: u64,
     /// The name of the table, qualified with its schema.
@@ -443,7 +443,7 @@ impl NodeView {
 /// A saved copy of the transactions that a repair discarded from a server's binlog, kept for an
 /// operator to inspect.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct KeptCut {
+pub struct DiscardedTransactions {
     /// The time at which the copy was saved, as a Unix timestamp in milliseconds.
     pub at_ms: u64,
     /// The name of the copy's subdirectory in the node's directory of discarded transactions.
@@ -482,9 +482,9 @@ mod tests {
     }
 
     #[test]
-    fn safety_is_said_in_one_line() {
-        let said = |survives, survives_at_best, reasons: &[&str], no_writes: &str| {
-            let safety = Safety {
+    fn formats_fault_tolerance_in_one_line() {
+        let summary = |survives, survives_at_best, reasons: &[&str], no_writes: &str| {
+            let safety = FaultTolerance {
                 survives,
                 survives_at_best,
                 reasons: reasons.iter().map(|&reason| reason.to_owned()).collect(),
@@ -492,36 +492,36 @@ mod tests {
             };
             safety.to_string()
         };
-        let silent = ["node 2 does not answer", "node 3 does not answer"];
-        for (said, wanted) in [
+        let unreachable = ["node 2 does not answer", "node 3 does not answer"];
+        for (summary, expected) in [
             (
-                said(1, 1, &[], ""),
+                summary(1, 1, &[], ""),
                 "the cluster survives the failure of any node",
             ),
             (
-                said(2, 2, &[], ""),
+                summary(2, 2, &[], ""),
                 "the cluster survives the failure of any 2 nodes",
             ),
             (
-                said(1, 2, &silent[..1], ""),
+                summary(1, 2, &unreachable[..1], ""),
                 "the cluster survives the failure of any node, but not of 2 nodes: node 2 does not \
                  answer",
             ),
             (
-                said(0, 1, &silent[..1], ""),
+                summary(0, 1, &unreachable[..1], ""),
                 "the cluster would not survive a failure: node 2 does not answer",
             ),
             (
-                said(0, 0, &["there is one voter"], ""),
+                summary(0, 0, &["there is one voter"], ""),
                 "the cluster is not configured to survive a failure: there is one voter",
             ),
             (
-                said(0, 1, &silent, "no majority: writes wait"),
+                summary(0, 1, &unreachable, "no majority: writes wait"),
                 "no majority: writes wait; node 2 does not answer, node 3 does not answer",
             ),
-            (said(1, 1, &[], "writes wait"), "writes wait"),
+            (summary(1, 1, &[], "writes wait"), "writes wait"),
         ] {
-            assert_eq!(said, wanted);
+            assert_eq!(summary, expected);
         }
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::cluster::{Members, Settings};
+use crate::cluster::{ClusterSettings, Members};
 use crate::gtid::Gtid;
 use crate::gtid_set::GtidSet;
 use crate::ids::{Epoch, Incarnation, LogIndex, NodeId};
@@ -24,7 +24,7 @@ pub enum Command {
         checksum: u64,
     },
     /// Grants or ends the permit to clone a member's server.
-    Cloning(Cloning),
+    Cloning(ClonePermitChange),
     /// Accepts one server's errant transactions, as a last resort when no server is left to clone
     /// from.
     AcceptErrant(AcceptErrant),
@@ -35,7 +35,7 @@ pub enum Command {
     Transactions(TransactionBatch),
     Fragment(Fragment),
     Members(Members),
-    Settings(Settings),
+    Settings(ClusterSettings),
 }
 
 /// A command that adds one server's errant transactions to the accepted set. The Raft log does not
@@ -53,7 +53,7 @@ pub struct AcceptErrant {
 /// A command that grants or ends a clone permit (protocol 4.9). At most one permit is open at a
 /// time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Cloning {
+pub struct ClonePermitChange {
     /// The sequence number of the permit. It increases with each permit, so that a delayed request
     /// to end an old permit does not end its successor.
     pub sequence: u64,

@@ -7,7 +7,7 @@ use crate::secret::Secret;
 /// The write mode of the cluster: writes come from clients, come from an external replication
 /// source, or are stopped.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum Writer {
+pub enum ClusterWriter {
     /// Clients write to the cluster. This is the normal mode.
     #[default]
     Clients,
@@ -20,7 +20,7 @@ pub enum Writer {
     Source(Box<SourceLogin>),
 }
 
-impl Writer {
+impl ClusterWriter {
     #[must_use]
     pub fn source(&self) -> Option<&SourceLogin> {
         match self {
@@ -49,7 +49,7 @@ pub struct SourceLogin {
 /// The status of replication from an external source, reported by a primary that refuses client
 /// writes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct FollowingView {
+pub struct FollowStatus {
     /// The address of the external source that is in use. Empty if the cluster has no source.
     pub source: String,
     /// The number of transactions that the source had at its last response and that this cluster
@@ -67,7 +67,7 @@ pub struct FollowingView {
 }
 
 /// Formats the status as a clause that is appended to the cluster's summary line.
-impl fmt::Display for FollowingView {
+impl fmt::Display for FollowStatus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.source.is_empty() {
             write!(f, "the cluster is read-only and follows no external source")?;

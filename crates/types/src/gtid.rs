@@ -9,11 +9,15 @@ use std::str::FromStr;
 pub enum GtidParseError {
     #[error("`{0}` is not a valid UUID")]
     Uuid(String),
-    #[error("invalid GTID tag `{0}`: expected 1 to 32 characters from a-z, 0-9 and _, not starting \
-         with a digit")]
+    #[error(
+        "invalid GTID tag `{0}`: expected 1 to 32 characters from a-z, 0-9 and _, not starting \
+         with a digit"
+    )]
     Tag(String),
-    #[error("invalid GTID interval `{0}`: expected NUMBER or NUMBER-NUMBER with values from 1 to \
-         2^63 - 2")]
+    #[error(
+        "invalid GTID interval `{0}`: expected NUMBER or NUMBER-NUMBER with values from 1 to \
+         2^63 - 2"
+    )]
     Interval(String),
     #[error("invalid GTID `{0}`: expected UUID[:TAG]:NUMBER")]
     Gtid(String),
@@ -25,8 +29,8 @@ pub struct Uuid(pub [u8; 16]);
 
 impl fmt::Display for Uuid {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (at, byte) in self.0.iter().enumerate() {
-            if matches!(at, 4 | 6 | 8 | 10) {
+        for (index, byte) in self.0.iter().enumerate() {
+            if matches!(index, 4 | 6 | 8 | 10) {
                 f.write_str("-")?;
             }
             write!(f, "{byte:02x}")?;
@@ -98,12 +102,13 @@ impl FromStr for Tag {
 
     fn from_str(text: &str) -> Result<Self, GtidParseError> {
         let lower = text.to_ascii_lowercase();
-        let legal = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'_';
+        let is_valid_char =
+            |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'_';
         let first_is_digit = lower
             .bytes()
             .next()
             .is_none_or(|byte| byte.is_ascii_digit());
-        if lower.len() > Self::LEN_MAX || first_is_digit || !lower.bytes().all(legal) {
+        if lower.len() > Self::LEN_MAX || first_is_digit || !lower.bytes().all(is_valid_char) {
             return Err(GtidParseError::Tag(text.to_owned()));
         }
         let mut tag = Self::EMPTY;
@@ -120,12 +125,12 @@ impl fmt::Debug for Tag {
 
 /// The source part of a GTID: a server UUID and a tag. Each source numbers its transactions from 1.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct SourceId {
+pub struct GtidSource {
     pub uuid: Uuid,
     pub tag: Tag,
 }
 
-impl From<Uuid> for SourceId {
+impl From<Uuid> for GtidSource {
     fn from(uuid: Uuid) -> Self {
         Self {
             uuid,
@@ -134,7 +139,7 @@ impl From<Uuid> for SourceId {
     }
 }
 
-impl fmt::Display for SourceId {
+impl fmt::Display for GtidSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(&self.uuid, f)?;
         if !self.tag.is_empty() {
@@ -150,7 +155,7 @@ impl fmt::Display for SourceId {
 /// discarded, its sequence number can be reused for a different one (protocol 3.3).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Gtid {
-    pub source: SourceId,
+    pub source: GtidSource,
     /// The sequence number, from 1 to [`Gtid::SEQUENCE_LAST`].
     pub sequence: u64,
 }
@@ -182,7 +187,7 @@ impl FromStr for Gtid {
             return Err(error());
         }
         Ok(Self {
-            source: SourceId {
+            source: GtidSource {
                 uuid: uuid.parse()?,
                 tag,
             },

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
-use crate::gtid::{Gtid, GtidParseError, SourceId, Uuid};
+use crate::gtid::{Gtid, GtidParseError, GtidSource, Uuid};
 
 /// A half-open range of consecutive GTID sequence numbers of one source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Interval {
+pub struct GtidInterval {
     pub start: u64,
     pub end: u64,
 }
@@ -17,7 +17,7 @@ pub struct Interval {
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct GtidSet {
     // No source has an empty list, so two sets are equal exactly if their maps are equal.
-    intervals: BTreeMap<SourceId, Vec<Interval>>,
+    intervals: BTreeMap<GtidSource, Vec<GtidInterval>>,
 }
 
 impl GtidSet {
@@ -57,7 +57,7 @@ impl GtidSet {
                 return false;
             };
             theirs.iter().all(|interval| {
-                let after = ours.partition_point(|own| own.start <= interval.start);
+                let after = ours.partition_point(|candidate| candidate.start <= interval.start);
                 after > 0 && interval.end <= ours[after - 1].end
             })
         })
@@ -69,12 +69,12 @@ impl GtidSet {
             return false;
         }
         let (start, end) = (gtid.sequence, gtid.sequence + 1);
-        self.insert_interval(gtid.source, Interval { start, end });
+        self.insert_interval(gtid.source, GtidInterval { start, end });
         true
     }
 
     /// Adds an interval of sequence numbers for `source`. An empty interval is ignored.
-    pub fn insert_interval(&mut self, source: SourceId, new: Interval) {
+    pub fn insert_interval(&mut self, source: GtidSource, new: GtidInterval) {
         if new.start >= new.end {
             return;
         }
@@ -111,11 +111,11 @@ impl GtidSet {
                     break;
                 }
                 let end = theirs.start;
-                result.insert_interval(source, Interval { start, end });
+                result.insert_interval(source, GtidInterval { start, end });
                 start = theirs.end;
             }
             let end = interval.end;
-            result.insert_interval(source, Interval { start, end });
+            result.insert_interval(source, GtidInterval { start, end });
         }
         result
     }
@@ -127,14 +127,14 @@ impl GtidSet {
     }
 
     /// Iterates over all intervals, ordered by source and then by start.
-    pub fn iter(&self) -> impl Iterator<Item = (SourceId, Interval)> + '_ {
+    pub fn iter(&self) -> impl Iterator<Item = (GtidSource, GtidInterval)> + '_ {
         self.intervals
             .iter()
-            .flat_map(|(source, list)| list.iter().map(|one| (*source, *one)))
+            .flat_map(|(source, list)| list.iter().map(|interval| (*source, *interval)))
     }
 
     /// Iterates over the sources in order, each with its intervals.
-    pub fn sources(&self) -> impl Iterator<Item = (SourceId, &[Interval])> + '_ {
+    pub fn sources(&self) -> impl Iterator<Item = (GtidSource, &[GtidInterval])> + '_ {
         self.intervals
             .iter()
             .map(|(source, list)| (*source, list.as_slice()))
@@ -165,7 +165,7 @@ impl fmt::Display for GtidSet {
             if !source.tag.is_empty() {
                 write!(f, ":{}", source.tag.as_str())?;
             }
-            for Interval { start, end } in list {
+            for GtidInterval { start, end } in list {
                 write!(f, ":{start}")?;
                 if *end > start + 1 {
                     write!(f, "-{}", end - 1)?;
@@ -194,7 +194,7 @@ impl FromStr for GtidSet {
         {
             let mut pieces = part.split(':').map(str::trim);
             let uuid: Uuid = pieces.next().unwrap_or_default().parse()?;
-            let mut source = SourceId::from(uuid);
+            let mut source = GtidSource::from(uuid);
             for piece in pieces.filter(|piece| !piece.is_empty()) {
                 if piece.starts_with(|first: char| first.is_ascii_digit()) {
                     set.insert_interval(source, parse_interval(piece)?);
@@ -207,7 +207,7 @@ impl FromStr for GtidSet {
     }
 }
 
-fn parse_interval(text: &str) -> Result<Interval, GtidParseError> {
+fn parse_interval(text: &str) -> Result<GtidInterval, GtidParseError> {
     let error = || GtidParseError::Interval(text.to_owned());
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     let start: u64 = first.trim().parse().map_err(|_| error())?;
@@ -216,7 +216,7 @@ fn parse_interval(text: &str) -> Result<Interval, GtidParseError> {
         return Err(error());
     }
     // As in MySQL, an interval that ends before it starts is empty and not an error.
-    Ok(Interval {
+    Ok(GtidInterval {
         start,
         end: last.saturating_add(1).max(start),
     })

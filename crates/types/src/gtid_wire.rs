@@ -11,14 +11,14 @@
 //!
 //! Source: mysql-server `sql/rpl_gtid_set.cc`, `Gtid_set::encode` and `add_gtid_encoding`.
 
-use crate::gtid::{Gtid, SourceId, Tag, Uuid};
-use crate::gtid_set::{GtidSet, Interval};
+use crate::gtid::{Gtid, GtidSource, Tag, Uuid};
+use crate::gtid_set::{GtidInterval, GtidSet};
 
 /// An error in decoding a GTID set from MySQL's binary format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum GtidWireError {
     #[error("encoded GTID set is truncated after {0} bytes")]
-    Short(usize),
+    Truncated(usize),
     #[error("encoded GTID set has unknown format {0}")]
     Format(u8),
     #[error("encoded GTID set has an invalid tag at byte {0}")]
@@ -53,7 +53,7 @@ impl GtidSet {
                 out.extend_from_slice(tag.as_bytes());
             }
             out.extend_from_slice(&(intervals.len() as u64).to_le_bytes());
-            for Interval { start, end } in intervals {
+            for GtidInterval { start, end } in intervals {
                 out.extend_from_slice(&start.to_le_bytes());
                 out.extend_from_slice(&end.to_le_bytes());
             }
@@ -66,15 +66,15 @@ impl GtidSet {
     /// # Errors
     /// Fails unless the bytes are exactly one valid GTID set.
     pub fn try_from_wire(bytes: &[u8]) -> Result<Self, GtidWireError> {
-        let mut reader = Reader { bytes, at: 0 };
-        let head = reader.u64()?;
-        let format = (head >> 56) as u8;
+        let mut reader = GtidSetReader { bytes, offset: 0 };
+        let header = reader.u64()?;
+        let format = (header >> 56) as u8;
         let tagged = match format {
             0 => false,
             FORMAT_TAGGED => true,
             other => return Err(GtidWireError::Format(other)),
         };
-        let sources = if tagged { head << 8 >> 16 } else { head };
+        let sources = if tagged { header << 8 >> 16 } else { header };
         let mut set = Self::new();
         // The counts are untrusted input: each iteration consumes bytes or fails, and nothing is
         // preallocated.
@@ -82,32 +82,32 @@ impl GtidSet {
             let uuid = Uuid(reader.array()?);
             let tag = if tagged { reader.tag()? } else { Tag::EMPTY };
             for _ in 0..reader.u64()? {
-                let at = reader.at;
+                let offset = reader.offset;
                 let (start, end) = (reader.u64()?, reader.u64()?);
                 if start == 0 || end <= start || end > Gtid::SEQUENCE_LAST + 1 {
-                    return Err(GtidWireError::Interval(at));
+                    return Err(GtidWireError::Interval(offset));
                 }
-                set.insert_interval(SourceId { uuid, tag }, Interval { start, end });
+                set.insert_interval(GtidSource { uuid, tag }, GtidInterval { start, end });
             }
         }
-        match bytes.len() - reader.at {
+        match bytes.len() - reader.offset {
             0 => Ok(set),
-            more => Err(GtidWireError::Trailing(more)),
+            trailing => Err(GtidWireError::Trailing(trailing)),
         }
     }
 }
 
-struct Reader<'a> {
+struct GtidSetReader<'a> {
     bytes: &'a [u8],
-    at: usize,
+    offset: usize,
 }
 
-impl Reader<'_> {
+impl GtidSetReader<'_> {
     fn array<const N: usize>(&mut self) -> Result<[u8; N], GtidWireError> {
-        let array = self.bytes[self.at..]
+        let array = self.bytes[self.offset..]
             .first_chunk()
-            .ok_or(GtidWireError::Short(self.bytes.len()))?;
-        self.at += N;
+            .ok_or(GtidWireError::Truncated(self.bytes.len()))?;
+        self.offset += N;
         Ok(*array)
     }
 
@@ -116,18 +116,18 @@ impl Reader<'_> {
     }
 
     fn tag(&mut self) -> Result<Tag, GtidWireError> {
-        let at = self.at;
-        let [twice] = self.array()?;
-        let len = usize::from(twice >> 1);
-        let rest = &self.bytes[self.at..];
+        let offset = self.offset;
+        let [doubled_len] = self.array()?;
+        let len = usize::from(doubled_len >> 1);
+        let rest = &self.bytes[self.offset..];
         if len == 0 {
             return Ok(Tag::EMPTY);
         }
         let text = rest
             .get(..len)
-            .ok_or(GtidWireError::Short(self.bytes.len()))?;
-        self.at += len;
-        let text = std::str::from_utf8(text).map_err(|_| GtidWireError::Tag(at))?;
-        text.parse().map_err(|_| GtidWireError::Tag(at))
+            .ok_or(GtidWireError::Truncated(self.bytes.len()))?;
+        self.offset += len;
+        let text = std::str::from_utf8(text).map_err(|_| GtidWireError::Tag(offset))?;
+        text.parse().map_err(|_| GtidWireError::Tag(offset))
     }
 }

@@ -10,11 +10,10 @@
 //! - Collections iterate in the same order on every node (`BTreeMap`, never `HashMap`).
 
 mod accepted;
-mod alteration;
-mod chain;
 mod checksums;
 mod cluster;
 mod command;
+mod error_chain;
 mod following;
 mod gtid;
 mod gtid_set;
@@ -23,32 +22,33 @@ mod ids;
 mod outcome;
 mod position;
 mod rule;
+mod schema_change;
 mod secret;
 mod split_mix;
 mod units;
 
 pub use accepted::{
-    AcceptedEntry, AcceptedTransaction, BarrierError, ReadBatch, ReadError, UnreadParts,
+    AcceptedEntry, AcceptedTransaction, BarrierError, LogReadError, ReadBatch, UnreadFragments,
 };
-pub use alteration::Alteration;
-pub use chain::chain;
-pub use checksums::Checksums;
+pub use checksums::GtidChecksums;
 pub use cluster::{
-    ClusterView, HeldUp, KeptCut, LogState, Member, Members, NodeView, Order, Retention, Role,
-    Safety, Settings, Standing, TableChange,
+    AdminEvent, ClusterSettings, ClusterView, DiscardedTransactions, FaultTolerance, LogRetention,
+    Member, Members, NodeView, OutdatedNode, RaftLogStats, Role, SchemaChangeProgress, Standing,
 };
 pub use command::{
-    AcceptErrant, BinlogSource, ClonePermit, Cloning, Command, FRAGMENT_FIRST, Fragment,
+    AcceptErrant, BinlogSource, ClonePermit, ClonePermitChange, Command, FRAGMENT_FIRST, Fragment,
     FragmentEnd, Transaction, TransactionBatch,
 };
-pub use following::{FollowingView, SourceLogin, Writer};
-pub use gtid::{Gtid, GtidParseError, SourceId, Tag, Uuid};
-pub use gtid_set::{GtidSet, Interval};
+pub use error_chain::error_chain;
+pub use following::{ClusterWriter, FollowStatus, SourceLogin};
+pub use gtid::{Gtid, GtidParseError, GtidSource, Tag, Uuid};
+pub use gtid_set::{GtidInterval, GtidSet};
 pub use gtid_wire::GtidWireError;
 pub use ids::{ClusterId, Epoch, Incarnation, LeaderId, LogId, LogIndex, NodeId, Term};
-pub use outcome::{Outcome, ProposalFate, Rejection};
+pub use outcome::{ApplyOutcome, ProposalOutcome, RejectReason};
 pub use position::BinlogPosition;
-pub use rule::{LeftOut, Rule};
+pub use rule::{DisabledRuleGuard, Rule};
+pub use schema_change::SchemaChangeSpec;
 pub use secret::Secret;
 pub use split_mix::SplitMix64;
 pub use units::{parse_duration, parse_size};

@@ -5,10 +5,13 @@ use crate::ids::{Epoch, LogIndex};
 
 /// The result of proposing a command to the Raft leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ProposalFate {
+pub enum ProposalOutcome {
     /// The entry was committed and applied on this node. Its outcome is final and the same on every
     /// node.
-    Applied { index: LogIndex, outcome: Outcome },
+    Applied {
+        index: LogIndex,
+        outcome: ApplyOutcome,
+    },
     /// The entry was certainly never appended, because the node has no lease or is no longer that
     /// leader.
     Refused,
@@ -19,7 +22,7 @@ pub enum ProposalFate {
 /// The result of applying a Raft log entry in the state machine. It is final and the same on every
 /// node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum ApplyOutcome {
     /// The command took effect and has no more specific result.
     Done,
     /// The command had no effect. Examples are a `SetPrimary` for a node other than the leader that
@@ -33,13 +36,13 @@ pub enum Outcome {
     /// the reason in `rejected`. A fragmented transaction is counted with its last fragment.
     Transactions {
         accepted: u32,
-        rejected: Option<Rejection>,
+        rejected: Option<RejectReason>,
     },
 }
 
 /// The reason why the state machine rejected a transaction or one of its fragments (protocol 3.3).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Rejection {
+pub enum RejectReason {
     /// The transaction's epoch is not the current one, or a different leader appended its entry.
     WrongEpoch,
     /// The transaction's sequence number is not the next one, because an earlier proposal was not
@@ -50,5 +53,5 @@ pub enum Rejection {
     Collision { gtid: Gtid },
     /// A fragment does not follow the previous one, or the joined fragments have the wrong length
     /// or checksum.
-    BrokenFragment,
+    InvalidFragment,
 }

@@ -5,7 +5,7 @@ use std::cell::Cell;
 use std::marker::PhantomData;
 
 thread_local! {
-    static LEFT_OUT: Cell<Option<Rule>> = const { Cell::new(None) };
+    static DISABLED_RULE: Cell<Option<Rule>> = const { Cell::new(None) };
 }
 
 /// A safety rule of the protocol that the simulation can disable, to show that its checks detect
@@ -77,16 +77,16 @@ impl Rule {
     /// disabled it.
     #[must_use]
     pub fn holds(self) -> bool {
-        LEFT_OUT.get() != Some(self)
+        DISABLED_RULE.get() != Some(self)
     }
 
     /// Disables this rule, and only this one, on the current thread until the guard is dropped.
     /// That suffices because the simulation runs an entire cluster on one thread. Only the
     /// simulation and tests call this.
-    pub fn leave_out(self) -> LeftOut {
-        LeftOut {
-            before: LEFT_OUT.replace(Some(self)),
-            of_this_thread: PhantomData,
+    pub fn leave_out(self) -> DisabledRuleGuard {
+        DisabledRuleGuard {
+            previous: DISABLED_RULE.replace(Some(self)),
+            not_send: PhantomData,
         }
     }
 }
@@ -94,14 +94,14 @@ impl Rule {
 /// A guard that keeps a safety rule disabled on the current thread until it is dropped.
 #[derive(Debug)]
 #[must_use]
-pub struct LeftOut {
-    before: Option<Rule>,
-    of_this_thread: PhantomData<*const ()>,
+pub struct DisabledRuleGuard {
+    previous: Option<Rule>,
+    not_send: PhantomData<*const ()>,
 }
 
-impl Drop for LeftOut {
+impl Drop for DisabledRuleGuard {
     fn drop(&mut self) {
-        LEFT_OUT.set(self.before);
+        DISABLED_RULE.set(self.previous);
     }
 }
 
@@ -110,14 +110,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_rule_is_left_out_on_one_thread_until_the_guard_is_dropped() {
-        let left_out = Rule::GtidOnce.leave_out();
+    fn disables_rule_on_one_thread_until_guard_drops() {
+        let guard = Rule::GtidOnce.leave_out();
         assert!(!Rule::GtidOnce.holds());
         assert!(Rule::CommitsWait.holds());
         std::thread::scope(|scope| {
             scope.spawn(|| assert!(Rule::GtidOnce.holds()));
         });
-        drop(left_out);
+        drop(guard);
         assert!(Rule::GtidOnce.holds());
     }
 }

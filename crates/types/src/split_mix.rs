@@ -32,10 +32,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_numbers_are_those_of_the_algorithm() {
+    fn matches_reference_implementation() {
         // The expected values are those of Vigna's reference implementation for seed 1234567.
-        let mut numbers = SplitMix64::new(1_234_567);
-        let first = [numbers.next_u64(), numbers.next_u64(), numbers.next_u64()];
+        let mut rng = SplitMix64::new(1_234_567);
+        let first = [rng.next_u64(), rng.next_u64(), rng.next_u64()];
         assert_eq!(
             first,
             [

@@ -7,7 +7,7 @@ use std::time::Duration;
 /// without a unit means seconds.
 #[must_use]
 pub fn parse_duration(text: &str) -> Option<Duration> {
-    let (number, unit) = split(text);
+    let (number, unit) = split_number_and_unit(text);
     let unit_ms = match unit {
         "ms" => 1,
         "s" | "" => 1000,
@@ -26,7 +26,7 @@ pub fn parse_duration(text: &str) -> Option<Duration> {
 /// for MySQL settings.
 #[must_use]
 pub fn parse_size(text: &str, kilo: u64) -> Option<u64> {
-    let (number, unit) = split(text);
+    let (number, unit) = split_number_and_unit(text);
     let unit = match unit.to_ascii_uppercase().as_str() {
         "" => 1,
         "K" => kilo,
@@ -44,9 +44,11 @@ pub fn parse_size(text: &str, kilo: u64) -> Option<u64> {
     (bytes < u64::MAX as f64).then_some(bytes as u64)
 }
 
-fn split(text: &str) -> (&str, &str) {
-    let is_of_number = |c: char| c.is_ascii_digit() || c == '.' || c == '+';
-    let end = text.find(|c: char| !is_of_number(c)).unwrap_or(text.len());
+fn split_number_and_unit(text: &str) -> (&str, &str) {
+    let is_number_char = |c: char| c.is_ascii_digit() || c == '.' || c == '+';
+    let end = text
+        .find(|c: char| !is_number_char(c))
+        .unwrap_or(text.len());
     (&text[..end], text[end..].trim_start())
 }
 
@@ -55,9 +57,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_is_a_number_and_its_unit() {
+    fn parses_duration_with_unit() {
         let ms = |text| parse_duration(text).map(|time| time.as_millis());
-        for (text, wanted) in [
+        for (text, expected) in [
             ("0", 0),
             ("7", 7000),
             ("10s", 10_000),
@@ -71,7 +73,7 @@ mod tests {
             ("8w", 4_838_400_000),
             ("99999999999999999s", u64::MAX.into()),
         ] {
-            assert_eq!(ms(text), Some(wanted), "{text}");
+            assert_eq!(ms(text), Some(expected), "{text}");
         }
         for text in [
             "",
@@ -89,8 +91,8 @@ mod tests {
     }
 
     #[test]
-    fn a_size_is_a_number_and_its_unit() {
-        for (text, kilo, wanted) in [
+    fn parses_size_with_unit() {
+        for (text, kilo, expected) in [
             ("134217728", 1024, 128 << 20),
             ("128M", 1024, 128 << 20),
             ("1G", 1024, 1 << 30),
@@ -100,7 +102,7 @@ mod tests {
             ("100 mb", 1000, 100_000_000),
             ("64MiB", 1000, 64 << 20),
         ] {
-            assert_eq!(parse_size(text, kilo), Some(wanted), "{text}");
+            assert_eq!(parse_size(text, kilo), Some(expected), "{text}");
         }
         for text in [
             "",

@@ -32,7 +32,10 @@ pub(crate) fn generate(package: &Path) -> Result<String, Box<dyn Error>> {
     Ok(std::fs::read_to_string(out.path().join("quorate.v1.rs"))?)
 }
 
-#[allow(dead_code, reason = "a test includes this file and uses everything except `main`")]
+#[allow(
+    dead_code,
+    reason = "a test includes this file and uses everything except `main`"
+)]
 fn main() -> Result<(), Box<dyn Error>> {
     let package = Path::new(env!("CARGO_MANIFEST_DIR"));
     Ok(std::fs::write(package.join(GENERATED), generate(package)?)?)

@@ -1,13 +1,13 @@
 //! Conversions between the cluster and node status and their protobuf messages in the admin API.
 
-mod orders;
 mod retention;
+mod status_parts;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_types::{
-    ClusterId, ClusterView, GtidSet, Incarnation, KeptCut, LogIndex, NodeId, NodeView, Order, Role,
-    Safety, Term, Uuid,
+    AdminEvent, ClusterId, ClusterView, DiscardedTransactions, FaultTolerance, GtidSet,
+    Incarnation, LogIndex, NodeId, NodeView, Role, Term, Uuid,
 };
 
 use crate::{DecodeError, required, v1};
@@ -35,7 +35,7 @@ pub struct NodeReport {
     pub term: Term,
     pub leader: Option<NodeId>,
     /// The index of the last entry in the node's Raft log.
-    pub last: LogIndex,
+    pub last_index: LogIndex,
     pub applied: LogIndex,
     /// The highest apply level that the node's binary supports.
     pub apply_level: u32,
@@ -43,7 +43,7 @@ pub struct NodeReport {
     pub members: BTreeSet<NodeId>,
     /// The cluster's fault tolerance as computed by this node. `None` if the node does not compute
     /// it.
-    pub safety: Option<Safety>,
+    pub safety: Option<FaultTolerance>,
     /// The latest time up to which the node knows a binlog archive to be complete, as a Unix
     /// timestamp in milliseconds.
     pub last_archive_ms: Option<u64>,
@@ -52,21 +52,21 @@ pub struct NodeReport {
     pub last_backup_ms: Option<u64>,
     /// The time of the last trial restore that the node knows of, as a Unix timestamp in
     /// milliseconds.
-    pub last_proof_ms: Option<u64>,
+    pub last_trial_restore_ms: Option<u64>,
     /// The admin requests that the node has recently executed, oldest first.
-    pub orders: Vec<Order>,
+    pub admin_events: Vec<AdminEvent>,
 }
 
 /// Converts the cluster view of `node` into the reply to a `Status` request.
 #[must_use]
 pub fn status_reply(node: NodeId, view: &ClusterView) -> v1::StatusReply {
-    let nodes = view.nodes.iter().map(|(id, one)| {
-        let raft = match one {
+    let nodes = view.nodes.iter().map(|(id, node_view)| {
+        let raft = match node_view {
             _ if view.leader == Some(*id) => RaftRole::Leader,
-            one if one.learner => RaftRole::Learner,
+            node_view if node_view.learner => RaftRole::Learner,
             _ => RaftRole::Follower,
         };
-        node_message(*id, one, raft)
+        node_to_wire(*id, node_view, raft)
     });
     v1::StatusReply {
         node: node.0,
@@ -79,8 +79,8 @@ pub fn status_reply(node: NodeId, view: &ClusterView) -> v1::StatusReply {
         accepted_gtid_set: view.accepted.to_wire().into(),
         nodes: nodes.collect(),
         retention: Some(retention::to_wire(&view.retention)),
-        safety: view.safety.as_ref().map(safety_message),
-        held_up: orders::held_up_to_wire(&view.held_up),
+        safety: view.safety.as_ref().map(fault_tolerance_to_wire),
+        held_up: status_parts::outdated_nodes_to_wire(&view.held_up),
         archive_age_s: view.archive_age_s,
         backup_age_s: view.backup_age_s,
         backup_proof_age_s: view.backup_proof_age_s,
@@ -94,7 +94,7 @@ pub fn status_reply(node: NodeId, view: &ClusterView) -> v1::StatusReply {
 pub fn cluster_view(reply: v1::StatusReply) -> Result<ClusterView, DecodeError> {
     let mut nodes = BTreeMap::new();
     for node in reply.nodes {
-        let (id, view, _) = node_from_message(node)?;
+        let (id, view, _) = node_from_wire(node)?;
         if nodes.insert(id, view).is_some() {
             return Err(DecodeError::DuplicateNode(id));
         }
@@ -109,8 +109,8 @@ pub fn cluster_view(reply: v1::StatusReply) -> Result<ClusterView, DecodeError> 
         accepted: GtidSet::try_from_wire(&reply.accepted_gtid_set)?,
         nodes,
         retention: retention::from_wire(reply.retention.unwrap_or_default()),
-        safety: reply.safety.map(safety),
-        held_up: orders::held_up_from_wire(reply.held_up),
+        safety: reply.safety.map(fault_tolerance_from_wire),
+        held_up: status_parts::outdated_nodes_from_wire(reply.held_up),
         archive_age_s: reply.archive_age_s,
         backup_age_s: reply.backup_age_s,
         backup_proof_age_s: reply.backup_proof_age_s,
@@ -121,20 +121,24 @@ impl From<&NodeReport> for v1::NodeStatusReply {
     fn from(report: &NodeReport) -> Self {
         Self {
             cluster_id: report.cluster.map(|id| id.0),
-            node: Some(node_message(report.node, &report.view, report.raft)),
+            node: Some(node_to_wire(report.node, &report.view, report.raft)),
             incarnation: report.incarnation.0,
             server_uuid: report.server_uuid.map(Into::into),
             term: report.term.0,
             leader: report.leader.map(|id| id.0),
-            last_index: report.last.0,
+            last_index: report.last_index.0,
             applied_index: report.applied.0,
             apply_level: report.apply_level,
             members: report.members.iter().map(|node| node.0).collect(),
-            safety: report.safety.as_ref().map(safety_message),
+            safety: report.safety.as_ref().map(fault_tolerance_to_wire),
             last_archive_ms: report.last_archive_ms,
             last_backup_ms: report.last_backup_ms,
-            last_proof_ms: report.last_proof_ms,
-            orders: report.orders.iter().map(orders::to_wire).collect(),
+            last_proof_ms: report.last_trial_restore_ms,
+            orders: report
+                .admin_events
+                .iter()
+                .map(status_parts::admin_event_to_wire)
+                .collect(),
         }
     }
 }
@@ -143,7 +147,7 @@ impl TryFrom<v1::NodeStatusReply> for NodeReport {
     type Error = DecodeError;
 
     fn try_from(reply: v1::NodeStatusReply) -> Result<Self, DecodeError> {
-        let (node, view, raft) = node_from_message(required(reply.node, "node")?)?;
+        let (node, view, raft) = node_from_wire(required(reply.node, "node")?)?;
         Ok(Self {
             cluster: reply.cluster_id.map(ClusterId),
             node,
@@ -153,20 +157,24 @@ impl TryFrom<v1::NodeStatusReply> for NodeReport {
             server_uuid: reply.server_uuid.map(Into::into),
             term: Term(reply.term),
             leader: reply.leader.map(NodeId),
-            last: LogIndex(reply.last_index),
+            last_index: LogIndex(reply.last_index),
             applied: LogIndex(reply.applied_index),
             apply_level: reply.apply_level,
             members: reply.members.into_iter().map(NodeId).collect(),
-            safety: reply.safety.map(safety),
+            safety: reply.safety.map(fault_tolerance_from_wire),
             last_archive_ms: reply.last_archive_ms,
             last_backup_ms: reply.last_backup_ms,
-            last_proof_ms: reply.last_proof_ms,
-            orders: reply.orders.into_iter().map(orders::from_wire).collect(),
+            last_trial_restore_ms: reply.last_proof_ms,
+            admin_events: reply
+                .orders
+                .into_iter()
+                .map(status_parts::admin_event_from_wire)
+                .collect(),
         })
     }
 }
 
-fn node_message(id: NodeId, view: &NodeView, raft: RaftRole) -> v1::Node {
+fn node_to_wire(id: NodeId, view: &NodeView, raft: RaftRole) -> v1::Node {
     v1::Node {
         id: id.0,
         role: v1::Role::from(view.role).into(),
@@ -181,32 +189,39 @@ fn node_message(id: NodeId, view: &NodeView, raft: RaftRole) -> v1::Node {
         is_stale: view.is_stale,
         server_version: view.server_version.clone(),
         sessions: view.sessions,
-        kept_cuts: view.kept_cuts.iter().map(kept_cut_message).collect(),
+        kept_cuts: view.kept_cuts.iter().map(discarded_to_wire).collect(),
         differs: view.differs.clone(),
         computed_late: view.computed_late.clone(),
-        settings: view.settings.iter().map(fact_message).collect(),
+        settings: view.settings.iter().map(setting_to_wire).collect(),
         host: view.host.clone(),
         commit_us: view.commit_us,
         busy_ms: view.busy_ms,
         busy_table: view.busy_table.clone(),
         version: view.program_version.clone(),
-        bound_sessions: view.bound_sessions.iter().map(bound_message).collect(),
-        table_change: view.table_change.as_ref().map(orders::change_to_wire),
+        bound_sessions: view
+            .bound_sessions
+            .iter()
+            .map(pinned_sessions_to_wire)
+            .collect(),
+        table_change: view
+            .table_change
+            .as_ref()
+            .map(status_parts::schema_change_to_wire),
         following: view.following.clone().map(Into::into),
         raft: v1::RaftRole::from(raft).into(),
         log: retention::log_to_wire(&view.log),
     }
 }
 
-fn node_from_message(node: v1::Node) -> Result<(NodeId, NodeView, RaftRole), DecodeError> {
-    let raft = raft_role(node.raft)?;
+fn node_from_wire(node: v1::Node) -> Result<(NodeId, NodeView, RaftRole), DecodeError> {
+    let raft = raft_role_from_wire(node.raft)?;
     let durable = GtidSet::try_from_wire(&node.executed_gtid_set)?;
     let executed = match &node.visible_gtid_set {
         Some(visible) => GtidSet::try_from_wire(visible)?,
         None => durable.clone(),
     };
     let view = NodeView {
-        role: role(node.role)?,
+        role: role_from_wire(node.role)?,
         healthy: node.healthy,
         message: node.message,
         gate_address: node.gate_address,
@@ -219,7 +234,11 @@ fn node_from_message(node: v1::Node) -> Result<(NodeId, NodeView, RaftRole), Dec
         server_version: node.server_version,
         learner: raft == RaftRole::Learner,
         sessions: node.sessions,
-        kept_cuts: node.kept_cuts.into_iter().map(kept_cut).collect(),
+        kept_cuts: node
+            .kept_cuts
+            .into_iter()
+            .map(discarded_from_wire)
+            .collect(),
         log: node.log.map(retention::log_from_wire).unwrap_or_default(),
         differs: node.differs,
         computed_late: node.computed_late,
@@ -236,29 +255,29 @@ fn node_from_message(node: v1::Node) -> Result<(NodeId, NodeView, RaftRole), Dec
         bound_sessions: node
             .bound_sessions
             .into_iter()
-            .map(|bound| (bound.reason, bound.sessions))
+            .map(|pinned| (pinned.reason, pinned.sessions))
             .collect(),
-        table_change: node.table_change.map(orders::change_from_wire),
+        table_change: node.table_change.map(status_parts::schema_change_from_wire),
         following: node.following.map(Into::into),
     };
     Ok((NodeId(node.id), view, raft))
 }
 
-fn fact_message((name, value): (&String, &String)) -> v1::Fact {
+fn setting_to_wire((name, value): (&String, &String)) -> v1::Fact {
     v1::Fact {
         name: name.clone(),
         value: value.clone(),
     }
 }
 
-fn bound_message((reason, sessions): (&String, &u64)) -> v1::BoundSessions {
+fn pinned_sessions_to_wire((reason, sessions): (&String, &u64)) -> v1::BoundSessions {
     v1::BoundSessions {
         reason: reason.clone(),
         sessions: *sessions,
     }
 }
 
-fn safety_message(safety: &Safety) -> v1::Safety {
+fn fault_tolerance_to_wire(safety: &FaultTolerance) -> v1::Safety {
     v1::Safety {
         survives: safety.survives,
         survives_at_best: safety.survives_at_best,
@@ -267,8 +286,8 @@ fn safety_message(safety: &Safety) -> v1::Safety {
     }
 }
 
-fn safety(safety: v1::Safety) -> Safety {
-    Safety {
+fn fault_tolerance_from_wire(safety: v1::Safety) -> FaultTolerance {
+    FaultTolerance {
         survives: safety.survives,
         survives_at_best: safety.survives_at_best,
         reasons: safety.reasons,
@@ -276,19 +295,19 @@ fn safety(safety: v1::Safety) -> Safety {
     }
 }
 
-fn kept_cut_message(cut: &KeptCut) -> v1::KeptCut {
+fn discarded_to_wire(discarded: &DiscardedTransactions) -> v1::KeptCut {
     v1::KeptCut {
-        name: cut.name.clone(),
-        bytes: cut.bytes,
-        at_ms: cut.at_ms,
+        name: discarded.name.clone(),
+        bytes: discarded.bytes,
+        at_ms: discarded.at_ms,
     }
 }
 
-fn kept_cut(cut: v1::KeptCut) -> KeptCut {
-    KeptCut {
-        at_ms: cut.at_ms,
-        name: cut.name,
-        bytes: cut.bytes,
+fn discarded_from_wire(discarded: v1::KeptCut) -> DiscardedTransactions {
+    DiscardedTransactions {
+        at_ms: discarded.at_ms,
+        name: discarded.name,
+        bytes: discarded.bytes,
     }
 }
 
@@ -318,7 +337,7 @@ impl From<RaftRole> for v1::RaftRole {
     }
 }
 
-fn role(number: i32) -> Result<Role, DecodeError> {
+fn role_from_wire(number: i32) -> Result<Role, DecodeError> {
     Ok(match v1::Role::try_from(number) {
         Ok(v1::Role::Primary) => Role::Primary,
         Ok(v1::Role::Replica) => Role::Replica,
@@ -329,21 +348,21 @@ fn role(number: i32) -> Result<Role, DecodeError> {
         Ok(v1::Role::Cloning) => Role::Cloning,
         Ok(v1::Role::Witness) => Role::Witness,
         Ok(v1::Role::Down) => Role::Down,
-        Ok(v1::Role::Unspecified) | Err(_) => return Err(enum_error("role", number)),
+        Ok(v1::Role::Unspecified) | Err(_) => return Err(unknown_enum_error("role", number)),
     })
 }
 
-fn raft_role(number: i32) -> Result<RaftRole, DecodeError> {
+fn raft_role_from_wire(number: i32) -> Result<RaftRole, DecodeError> {
     Ok(match v1::RaftRole::try_from(number) {
         Ok(v1::RaftRole::Leader) => RaftRole::Leader,
         Ok(v1::RaftRole::Follower) => RaftRole::Follower,
         Ok(v1::RaftRole::Learner) => RaftRole::Learner,
-        Ok(v1::RaftRole::Unspecified) | Err(_) => return Err(enum_error("raft", number)),
+        Ok(v1::RaftRole::Unspecified) | Err(_) => return Err(unknown_enum_error("raft", number)),
     })
 }
 
-fn enum_error(field: &'static str, number: i32) -> DecodeError {
-    DecodeError::Value {
+fn unknown_enum_error(field: &'static str, number: i32) -> DecodeError {
+    DecodeError::InvalidValue {
         field,
         value: u64::from(number.cast_unsigned()),
     }

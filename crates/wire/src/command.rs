@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use prost::Message;
 use quorate_types::{
-    AcceptErrant, BinlogSource, ClonePermit, Cloning, Command, Fragment, FragmentEnd, GtidSet,
-    Incarnation, LogIndex, NodeId, Settings, Transaction, TransactionBatch,
+    AcceptErrant, BinlogSource, ClonePermit, ClonePermitChange, ClusterSettings, Command, Fragment,
+    FragmentEnd, GtidSet, Incarnation, LogIndex, NodeId, Transaction, TransactionBatch,
 };
 use v1::payload::Kind;
 
@@ -88,7 +88,7 @@ impl TryFrom<v1::Payload> for Command {
             Kind::Transactions(batch) => Self::Transactions(batch.try_into()?),
             Kind::Fragment(fragment) => Self::Fragment(fragment.try_into()?),
             Kind::Members(list) => Self::Members(list.try_into()?),
-            Kind::Settings(settings) => Self::Settings(Settings {
+            Kind::Settings(settings) => Self::Settings(ClusterSettings {
                 apply_level: settings.apply_level,
                 writer: writer_from_wire(settings.following),
                 writer_changes: settings.writer_changes,
@@ -97,8 +97,8 @@ impl TryFrom<v1::Payload> for Command {
     }
 }
 
-impl From<&Cloning> for v1::Cloning {
-    fn from(cloning: &Cloning) -> Self {
+impl From<&ClonePermitChange> for v1::Cloning {
+    fn from(cloning: &ClonePermitChange) -> Self {
         Self {
             sequence: cloning.sequence,
             permit: cloning.permit.map(|permit| v1::ClonePermit {
@@ -111,7 +111,7 @@ impl From<&Cloning> for v1::Cloning {
     }
 }
 
-impl From<v1::Cloning> for Cloning {
+impl From<v1::Cloning> for ClonePermitChange {
     fn from(cloning: v1::Cloning) -> Self {
         Self {
             sequence: cloning.sequence,

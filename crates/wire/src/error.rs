@@ -11,9 +11,9 @@ pub enum DecodeError {
     #[error("unknown kind of Raft log payload, probably written by a newer version")]
     UnknownPayload,
     #[error("required field `{0}` is missing")]
-    Missing(&'static str),
+    MissingField(&'static str),
     #[error("field `{field}` has invalid value {value}")]
-    Value { field: &'static str, value: u64 },
+    InvalidValue { field: &'static str, value: u64 },
     #[error("node {0} is listed twice")]
     DuplicateNode(NodeId),
     #[error("failed to decode GTID")]

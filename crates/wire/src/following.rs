@@ -1,13 +1,13 @@
 //! Protobuf conversions for the settings and the status of replication from an external source.
 
-use quorate_types::{FollowingView, Secret, SourceLogin, Writer};
+use quorate_types::{ClusterWriter, FollowStatus, Secret, SourceLogin};
 
 use crate::v1;
 
 /// Converts the cluster's writer to protobuf. Clients are encoded as `None`, which matches logs
 /// written before the setting existed.
 #[must_use]
-pub fn writer_to_wire(writer: &Writer) -> Option<v1::Following> {
+pub fn writer_to_wire(writer: &ClusterWriter) -> Option<v1::Following> {
     let source = writer.source().map(|source| v1::SourceLogin {
         addresses: source.addresses.clone(),
         user: source.user.clone(),
@@ -17,18 +17,18 @@ pub fn writer_to_wire(writer: &Writer) -> Option<v1::Following> {
         key: source.key.expose().to_owned(),
     });
     let halted = match writer {
-        Writer::Halted(why) => Some(why.clone()),
-        Writer::Clients | Writer::Nobody | Writer::Source(_) => None,
+        ClusterWriter::Halted(reason) => Some(reason.clone()),
+        ClusterWriter::Clients | ClusterWriter::Nobody | ClusterWriter::Source(_) => None,
     };
-    (*writer != Writer::Clients).then_some(v1::Following { source, halted })
+    (*writer != ClusterWriter::Clients).then_some(v1::Following { source, halted })
 }
 
 #[must_use]
-pub fn writer_from_wire(following: Option<v1::Following>) -> Writer {
+pub fn writer_from_wire(following: Option<v1::Following>) -> ClusterWriter {
     match following.map(|following| (following.source, following.halted)) {
-        None => Writer::Clients,
-        Some((None, why)) => why.map_or(Writer::Nobody, Writer::Halted),
-        Some((Some(source), _)) => Writer::Source(Box::new(SourceLogin {
+        None => ClusterWriter::Clients,
+        Some((None, reason)) => reason.map_or(ClusterWriter::Nobody, ClusterWriter::Halted),
+        Some((Some(source), _)) => ClusterWriter::Source(Box::new(SourceLogin {
             addresses: source.addresses,
             user: source.user,
             password: Secret::new(source.password),
@@ -39,8 +39,8 @@ pub fn writer_from_wire(following: Option<v1::Following>) -> Writer {
     }
 }
 
-impl From<FollowingView> for v1::FollowingView {
-    fn from(view: FollowingView) -> Self {
+impl From<FollowStatus> for v1::FollowingView {
+    fn from(view: FollowStatus) -> Self {
         Self {
             source: view.source,
             lag_transactions: view.lag_transactions,
@@ -51,7 +51,7 @@ impl From<FollowingView> for v1::FollowingView {
     }
 }
 
-impl From<v1::FollowingView> for FollowingView {
+impl From<v1::FollowingView> for FollowStatus {
     fn from(view: v1::FollowingView) -> Self {
         Self {
             source: view.source,

@@ -1,7 +1,7 @@
 //! Protobuf conversions for log ids, epochs, UUIDs and GTIDs.
 
 use quorate_types::{
-    Epoch, Gtid, GtidParseError, LeaderId, LogId, LogIndex, NodeId, SourceId, Tag, Term, Uuid,
+    Epoch, Gtid, GtidParseError, GtidSource, LeaderId, LogId, LogIndex, NodeId, Tag, Term, Uuid,
 };
 
 use crate::{DecodeError, required, v1};
@@ -72,7 +72,7 @@ impl TryFrom<v1::Gtid> for Gtid {
 
     fn try_from(gtid: v1::Gtid) -> Result<Self, DecodeError> {
         if !(1..=Self::SEQUENCE_LAST).contains(&gtid.sequence) {
-            return Err(DecodeError::Value {
+            return Err(DecodeError::InvalidValue {
                 field: "gtid.sequence",
                 value: gtid.sequence,
             });
@@ -89,7 +89,7 @@ impl TryFrom<v1::Gtid> for Gtid {
         }
         let uuid = required(gtid.uuid, "gtid.uuid")?.into();
         Ok(Self {
-            source: SourceId { uuid, tag },
+            source: GtidSource { uuid, tag },
             sequence: gtid.sequence,
         })
     }

@@ -33,7 +33,7 @@ pub use admin::{NodeReport, RaftRole, cluster_view, status_reply};
 pub use command::{decode_command, encode_command, encoded_len};
 pub use error::DecodeError;
 pub use following::{writer_from_wire, writer_to_wire};
-pub use no_binlog::NoBinlog;
+pub use no_binlog::NoBinlogReason;
 
 use bytes::Bytes;
 
@@ -52,5 +52,5 @@ pub fn decode_message<M: prost::Message + Default>(bytes: Bytes) -> Result<M, De
 
 /// Unwraps a field that is optional in protobuf but required by the protocol.
 fn required<T>(field: Option<T>, name: &'static str) -> Result<T, DecodeError> {
-    field.ok_or(DecodeError::Missing(name))
+    field.ok_or(DecodeError::MissingField(name))
 }

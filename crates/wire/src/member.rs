@@ -35,12 +35,12 @@ impl From<Standing> for v1::Standing {
 ///
 /// # Errors
 /// Fails for an unknown value, because this version cannot tell whether such a member votes.
-fn standing(number: i32) -> Result<Standing, DecodeError> {
+fn standing_from_wire(number: i32) -> Result<Standing, DecodeError> {
     match v1::Standing::try_from(number) {
         Ok(v1::Standing::Voter) => Ok(Standing::Voter),
         Ok(v1::Standing::Learner) => Ok(Standing::Learner),
         Ok(v1::Standing::Removed) => Ok(Standing::Removed),
-        Err(_) => Err(DecodeError::Value {
+        Err(_) => Err(DecodeError::InvalidValue {
             field: "member.standing",
             value: u64::from(number.cast_unsigned()),
         }),
@@ -59,7 +59,7 @@ impl TryFrom<v1::Member> for (NodeId, Member) {
             gate_address: member.gate_address,
             mysql_address: member.mysql_address,
             apply_level: member.apply_level,
-            standing: standing(member.standing)?,
+            standing: standing_from_wire(member.standing)?,
             witness: member.witness,
         };
         Ok((NodeId(member.node), value))

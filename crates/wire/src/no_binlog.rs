@@ -4,11 +4,11 @@ use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 
 /// The gRPC metadata key that carries the machine-readable reason.
-const HEADER: &str = "quorate-no-binlog";
+const REASON_METADATA_KEY: &str = "quorate-no-binlog";
 
 /// The reason why a node cannot serve binlog events to a client, such as the binlog archiver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NoBinlog {
+pub enum NoBinlogReason {
     /// The requested transactions were purged from this node's Raft log. Another node may still
     /// have them.
     Purged,
@@ -16,7 +16,7 @@ pub enum NoBinlog {
     Witness,
 }
 
-impl NoBinlog {
+impl NoBinlogReason {
     const ALL: [Self; 2] = [Self::Purged, Self::Witness];
 
     fn name(self) -> &'static str {
@@ -28,7 +28,7 @@ impl NoBinlog {
 
     /// Returns the status code and the message fragment that released versions send and search for
     /// instead of the metadata key. These fragments must never change.
-    fn in_older_programs(self) -> (Code, &'static str) {
+    fn legacy_encoding(self) -> (Code, &'static str) {
         match self {
             Self::Purged => (Code::FailedPrecondition, "no longer has"),
             Self::Witness => (Code::Unavailable, "it has no feed"),
@@ -39,26 +39,26 @@ impl NoBinlog {
     /// that older versions search for is appended if `text` does not contain it.
     #[must_use]
     pub fn to_status(self, text: &str) -> Status {
-        let (code, words) = self.in_older_programs();
-        let text = match text.contains(words) {
+        let (code, fragment) = self.legacy_encoding();
+        let text = match text.contains(fragment) {
             true => text.to_owned(),
-            false => format!("{text} ({words})"),
+            false => format!("{text} ({fragment})"),
         };
         let mut status = Status::new(code, text);
         let name = MetadataValue::from_static(self.name());
-        status.metadata_mut().insert(HEADER, name);
+        status.metadata_mut().insert(REASON_METADATA_KEY, name);
         status
     }
 
     /// Extracts the reason from a gRPC status, or returns `None` for any other error.
     #[must_use]
-    pub fn of(status: &Status) -> Option<Self> {
-        let named = status.metadata().get(HEADER);
-        Self::ALL.into_iter().find(|reason| match named {
+    pub fn from_status(status: &Status) -> Option<Self> {
+        let metadata_value = status.metadata().get(REASON_METADATA_KEY);
+        Self::ALL.into_iter().find(|reason| match metadata_value {
             Some(name) => name == reason.name(),
             None => {
-                let (code, words) = reason.in_older_programs();
-                status.code() == code && status.message().contains(words)
+                let (code, fragment) = reason.legacy_encoding();
+                status.code() == code && status.message().contains(fragment)
             }
         })
     }
@@ -69,33 +69,43 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reason_is_known_whatever_its_text_says() {
-        for reason in NoBinlog::ALL {
+    fn recognizes_reason_regardless_of_message() {
+        for reason in NoBinlogReason::ALL {
             let status = reason.to_status("find another one");
-            assert_eq!(NoBinlog::of(&status), Some(reason));
-            let mut unnamed = status.clone();
-            unnamed.metadata_mut().remove(HEADER);
-            assert_eq!(NoBinlog::of(&unnamed), Some(reason), "older versions must recognize the reason without the metadata key");
+            assert_eq!(NoBinlogReason::from_status(&status), Some(reason));
+            let mut legacy = status.clone();
+            legacy.metadata_mut().remove(REASON_METADATA_KEY);
+            assert_eq!(
+                NoBinlogReason::from_status(&legacy),
+                Some(reason),
+                "older versions must recognize the reason without the metadata key"
+            );
         }
-        let named = NoBinlog::Witness.to_status("the cluster no longer has it");
-        assert_eq!(NoBinlog::of(&named), Some(NoBinlog::Witness));
+        let conflicting = NoBinlogReason::Witness.to_status("the cluster no longer has it");
+        assert_eq!(
+            NoBinlogReason::from_status(&conflicting),
+            Some(NoBinlogReason::Witness)
+        );
         let other = Status::failed_precondition("another cluster");
-        assert_eq!(NoBinlog::of(&other), None);
+        assert_eq!(NoBinlogReason::from_status(&other), None);
     }
 
     #[test]
-    fn older_programs_are_understood_and_understand() {
+    fn interoperates_with_older_versions() {
         // These are the exact errors that older versions send.
         let purged = Status::failed_precondition(
             "The consumer needs transactions that the cluster no longer has: transactions before log index 7 are no \
              longer in this node's log. Provision it anew from a backup or a clone",
         );
         let witness = Status::unavailable("this node is a witness: it has no feed");
-        for (status, reason) in [(purged, NoBinlog::Purged), (witness, NoBinlog::Witness)] {
-            assert_eq!(NoBinlog::of(&status), Some(reason));
-            let again = reason.to_status(status.message());
+        for (status, reason) in [
+            (purged, NoBinlogReason::Purged),
+            (witness, NoBinlogReason::Witness),
+        ] {
+            assert_eq!(NoBinlogReason::from_status(&status), Some(reason));
+            let rebuilt = reason.to_status(status.message());
             assert_eq!(
-                (again.code(), again.message()),
+                (rebuilt.code(), rebuilt.message()),
                 (status.code(), status.message())
             );
         }

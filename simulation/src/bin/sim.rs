@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use clap::{Args, Parser, Subcommand};
 use quorate_simulation::Setup;
-use quorate_simulation::model::{self, Verdict};
+use quorate_simulation::model::{self, ModelOutcome};
 use quorate_simulation::mutation::{self, MUTATIONS};
 use quorate_simulation::report::{Summary, Total, failure, html};
 use quorate_simulation::run::{Report, run};
@@ -115,7 +115,7 @@ struct Options {
 
 impl Options {
     /// Returns the default options with `chaos` simulated seconds of faults.
-    const fn of_chaos(chaos: u64) -> Self {
+    const fn with_chaos(chaos: u64) -> Self {
         Self {
             chaos,
             nodes: 3,
@@ -144,13 +144,15 @@ impl Options {
         let Some(name) = &self.scenario else {
             return Ok(Summary::from(&run(&setup, self.chaos())));
         };
-        let story = scenarios::find(name).context("unknown scenario; `sim scenario list` prints \
-             the valid names")?;
-        let told = story.run(&setup);
+        let scenario = scenarios::find(name).context(
+            "unknown scenario; `sim scenario list` prints \
+             the valid names",
+        )?;
+        let result = scenario.run(&setup);
         Ok(Summary {
             seed,
-            violation: told.violation.map(|violation| violation.to_string()),
-            nodes: told.nodes,
+            violation: result.violation.map(|violation| violation.to_string()),
+            nodes: result.nodes,
             ..Summary::default()
         })
     }
@@ -174,7 +176,7 @@ impl Options {
     }
 
     fn jobs(&self) -> usize {
-        self.jobs.unwrap_or_else(cores).max(1)
+        self.jobs.unwrap_or_else(cpu_count).max(1)
     }
 }
 
@@ -185,7 +187,7 @@ fn main() -> ExitCode {
         .without_time()
         .with_writer(std::io::stderr)
         .init();
-    match carry_out(Cli::parse().command) {
+    match execute(Cli::parse().command) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
@@ -196,7 +198,7 @@ fn main() -> ExitCode {
 }
 
 /// Runs a subcommand, and returns whether all of its checks passed.
-fn carry_out(command: Command) -> anyhow::Result<bool> {
+fn execute(command: Command) -> anyhow::Result<bool> {
     match command {
         Command::Run {
             seeds,
@@ -208,18 +210,18 @@ fn carry_out(command: Command) -> anyhow::Result<bool> {
             from,
             options,
         } => {
-            let until = std::time::Duration::from_secs(minutes * 60);
+            let time_limit = std::time::Duration::from_secs(minutes * 60);
             let started = now()?;
             let from = from.unwrap_or(started.as_secs() / 86_400 * 1_000_000);
             run_seeds(&options, from, |_| {
-                now().is_ok_and(|now| now < started + until)
+                now().is_ok_and(|now| now < started + time_limit)
             })
         }
         Command::Replay {
             seed,
-            html: page,
+            html: html_path,
             options,
-        } => replay(seed, page, &options),
+        } => replay(seed, html_path, &options),
         Command::One { seed, options } => {
             let summary = options.run(seed)?;
             println!("{}", serde_json::to_string(&summary)?);
@@ -229,11 +231,11 @@ fn carry_out(command: Command) -> anyhow::Result<bool> {
             name,
             seed,
             mutation,
-        } => scenario(&name, seed, mutation),
-        Command::Mutations { name } => mutations(name.as_deref()),
-        Command::Model { large } => Ok(model(large)),
-        Command::Quick => check(2, false, &QUICK),
-        Command::Ci => check(4, true, &WHOLE),
+        } => run_scenario(&name, seed, mutation),
+        Command::Mutations { name } => check_mutations(name.as_deref()),
+        Command::Model { large } => Ok(check_model(large)),
+        Command::Quick => run_checks(2, false, &QUICK_BATCHES),
+        Command::Ci => run_checks(4, true, &CI_BATCHES),
     }
 }
 
@@ -246,15 +248,15 @@ fn now() -> anyhow::Result<Duration> {
     now.context("failed to read the system clock")
 }
 
-fn replay(seed: u64, page: Option<PathBuf>, options: &Options) -> anyhow::Result<bool> {
+fn replay(seed: u64, html_path: Option<PathBuf>, options: &Options) -> anyhow::Result<bool> {
     let report: Report = run(&options.setup(seed)?, options.chaos());
     for line in &report.trace {
         println!("{line}");
     }
     let summary = Summary::from(&report);
-    if let Some(page) = page {
-        std::fs::write(&page, html(&report))
-            .with_context(|| format!("failed to write HTML trace {}", page.display()))?;
+    if let Some(html_path) = html_path {
+        std::fs::write(&html_path, html(&report))
+            .with_context(|| format!("failed to write HTML trace {}", html_path.display()))?;
     }
     let mut total = Total::default();
     total.add(summary);
@@ -264,12 +266,12 @@ fn replay(seed: u64, page: Option<PathBuf>, options: &Options) -> anyhow::Result
 }
 
 /// Formats the options as flags to append to a replay command.
-fn extra(options: &Options) -> String {
+fn format_options(options: &Options) -> String {
     let args = options.to_args();
     args.iter().map(|arg| format!(" {arg}")).collect()
 }
 
-fn commit() -> String {
+fn git_commit() -> String {
     let output = Process::new("git")
         .args(["describe", "--always", "--dirty"])
         .output();
@@ -280,9 +282,9 @@ fn commit() -> String {
 }
 
 /// Runs one seed in a child process, and returns its summary.
-fn one(seed: u64, options: &Options) -> anyhow::Result<Summary> {
-    let program = std::env::current_exe().context("failed to find the path of the sim binary")?;
-    let output = Process::new(program)
+fn run_in_subprocess(seed: u64, options: &Options) -> anyhow::Result<Summary> {
+    let binary = std::env::current_exe().context("failed to find the path of the sim binary")?;
+    let output = Process::new(binary)
         .arg("one")
         .arg(seed.to_string())
         .args(options.to_args())
@@ -310,9 +312,9 @@ fn one(seed: u64, options: &Options) -> anyhow::Result<Summary> {
 fn run_seeds(
     options: &Options,
     from: u64,
-    more: impl Fn(u64) -> bool + Sync,
+    should_continue: impl Fn(u64) -> bool + Sync,
 ) -> anyhow::Result<bool> {
-    let total = each(options, from, &more, |_| false)?;
+    let total = run_batch(options, from, &should_continue, |_| false)?;
     print!("{}", total.to_text());
     Ok(print_failures(&total, options) == 0)
 }
@@ -322,25 +324,25 @@ fn print_failures(total: &Total, options: &Options) -> u64 {
     let mut failed = 0;
     for run in total.failed() {
         failed += 1;
-        print!("{}", failure(run, &commit(), &extra(options)));
+        print!("{}", failure(run, &git_commit(), &format_options(options)));
     }
     failed
 }
 
 /// Prints a result line in the format of `cargo test`, so that tools that count tests include these
 /// checks. Returns whether all passed.
-fn verdict(what: &str, passed: u64, failed: u64) -> bool {
-    let word = if failed == 0 { "ok" } else { "FAILED" };
-    println!("test result: {word}. {passed} passed; {failed} failed; {what}");
+fn print_test_result(label: &str, passed: u64, failed: u64) -> bool {
+    let status = if failed == 0 { "ok" } else { "FAILED" };
+    println!("test result: {status}. {passed} passed; {failed} failed; {label}");
     failed == 0
 }
 
-fn cores() -> usize {
+fn cpu_count() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
 /// Runs `work` on `jobs` threads, and waits for all of them to finish.
-fn beside_each_other(
+fn run_in_parallel(
     jobs: usize,
     work: impl Fn() -> anyhow::Result<()> + Sync,
 ) -> anyhow::Result<()> {
@@ -358,83 +360,83 @@ fn beside_each_other(
 
 /// Runs consecutive seeds in parallel child processes, until `should_continue` returns false or
 /// `should_stop` returns true for a finished run.
-fn each(
+fn run_batch(
     options: &Options,
     from: u64,
-    more: &(impl Fn(u64) -> bool + Sync),
-    enough: impl Fn(&Summary) -> bool + Sync,
+    should_continue: &(impl Fn(u64) -> bool + Sync),
+    should_stop: impl Fn(&Summary) -> bool + Sync,
 ) -> anyhow::Result<Total> {
-    let begun = AtomicU64::new(0);
+    let next_offset = AtomicU64::new(0);
     let stop = std::sync::atomic::AtomicBool::new(false);
     let total = Mutex::new(Total::default());
     let work = || -> anyhow::Result<()> {
         loop {
-            let number = begun.fetch_add(1, Ordering::Relaxed);
-            if !more(number) || stop.load(Ordering::Relaxed) {
+            let offset = next_offset.fetch_add(1, Ordering::Relaxed);
+            if !should_continue(offset) || stop.load(Ordering::Relaxed) {
                 return Ok(());
             }
-            let summary = one(from + number, options)?;
-            if enough(&summary) {
+            let summary = run_in_subprocess(from + offset, options)?;
+            if should_stop(&summary) {
                 stop.store(true, Ordering::Relaxed);
             }
-            total
-                .lock()
-                .expect("mutex is not poisoned")
-                .add(summary);
+            total.lock().expect("mutex is not poisoned").add(summary);
         }
     };
-    beside_each_other(options.jobs(), work)?;
+    run_in_parallel(options.jobs(), work)?;
     Ok(total.into_inner().expect("mutex is not poisoned"))
 }
 
-fn scenario(name: &str, seed: u64, mutation: Option<String>) -> anyhow::Result<bool> {
+fn run_scenario(name: &str, seed: u64, mutation: Option<String>) -> anyhow::Result<bool> {
     if name == "list" {
-        for story in SCENARIOS {
-            println!("{:<48} {}", story.name, story.answers);
+        for scenario in SCENARIOS {
+            println!("{:<48} {}", scenario.name, scenario.answers);
         }
         return Ok(true);
     }
     if name != "all" {
-        let story = scenarios::find(name)
-            .with_context(|| format!("unknown scenario `{name}`; `sim scenario list` prints the \
-                 valid names"))?;
+        let scenario = scenarios::find(name).with_context(|| {
+            format!(
+                "unknown scenario `{name}`; `sim scenario list` prints the \
+                 valid names"
+            )
+        })?;
         let options = Options {
             mutation,
-            ..Options::of_chaos(0)
+            ..Options::with_chaos(0)
         };
-        let told = story.run(&options.setup(seed)?);
-        for line in &told.trace {
+        let result = scenario.run(&options.setup(seed)?);
+        for line in &result.trace {
             println!("{line}");
         }
-        for line in &told.nodes {
+        for line in &result.nodes {
             println!("  {line}");
         }
-        match &told.violation {
+        match &result.violation {
             None => println!("{name}: passed"),
             Some(violation) => println!("{name}: {violation}"),
         }
-        return Ok(told.violation.is_none());
+        return Ok(result.violation.is_none());
     }
-    all_scenarios(seed)
+    run_all_scenarios(seed)
 }
 
 /// Runs every scenario in a separate process, and returns whether all passed.
-fn all_scenarios(seed: u64) -> anyhow::Result<bool> {
-    let program = std::env::current_exe().context("failed to find the path of the sim binary")?;
+fn run_all_scenarios(seed: u64) -> anyhow::Result<bool> {
+    let binary = std::env::current_exe().context("failed to find the path of the sim binary")?;
     let mut failed = 0;
-    for story in SCENARIOS {
-        let output = Process::new(&program)
-            .args(["scenario", story.name, "--seed", &seed.to_string()])
+    for scenario in SCENARIOS {
+        let output = Process::new(&binary)
+            .args(["scenario", scenario.name, "--seed", &seed.to_string()])
             .output()
             .context("failed to start a scenario process")?;
-        let well = output.status.success();
+        let ok = output.status.success();
         println!(
             "{} {} ({})",
-            if well { "ok    " } else { "FAILED" },
-            story.name,
-            story.answers
+            if ok { "ok    " } else { "FAILED" },
+            scenario.name,
+            scenario.answers
         );
-        if !well {
+        if !ok {
             failed += 1;
             let text = String::from_utf8_lossy(&output.stdout);
             let last: Vec<&str> = text.lines().rev().take(8).collect();
@@ -444,58 +446,65 @@ fn all_scenarios(seed: u64) -> anyhow::Result<bool> {
             println!(
                 "    replay with: cargo run --release -p quorate-simulation --bin sim -- scenario \
                  {} --seed {seed}",
-                story.name
+                scenario.name
             );
         }
     }
     let passed = SCENARIOS.len() as u64 - failed;
-    Ok(verdict("scenarios", passed, failed))
+    Ok(print_test_result("scenarios", passed, failed))
 }
 
 /// Checks the named mutation, or all of them, and returns whether each caused a violation.
-fn mutations(name: Option<&str>) -> anyhow::Result<bool> {
-    let chosen: Vec<_> = MUTATIONS
+fn check_mutations(name: Option<&str>) -> anyhow::Result<bool> {
+    let selected: Vec<_> = MUTATIONS
         .iter()
         .filter(|mutation| name.is_none_or(|name| mutation.name == name))
         .collect();
-    if chosen.is_empty() {
+    if selected.is_empty() {
         bail!("unknown mutation; omit the name to check all mutations");
     }
     let (next, missed) = (AtomicU64::new(0), AtomicU64::new(0));
     let work = || -> anyhow::Result<()> {
         loop {
-            let number = next.fetch_add(1, Ordering::Relaxed) as usize;
-            let Some(mutation) = chosen.get(number) else {
+            let index = next.fetch_add(1, Ordering::Relaxed) as usize;
+            let Some(mutation) = selected.get(index) else {
                 return Ok(());
             };
-            if !is_found(mutation)? {
+            if !is_detected(mutation)? {
                 missed.fetch_add(1, Ordering::Relaxed);
             }
         }
     };
     // Parallelize over mutations rather than seeds, because the first seed usually fails already.
-    beside_each_other(cores(), work)?;
+    run_in_parallel(cpu_count(), work)?;
     let missed = missed.into_inner();
-    Ok(verdict("mutations", chosen.len() as u64 - missed, missed))
+    Ok(print_test_result(
+        "mutations",
+        selected.len() as u64 - missed,
+        missed,
+    ))
 }
 
 /// Returns whether any of the mutation's seeds produces a violation, and prints the result.
-fn is_found(mutation: &mutation::Mutation) -> anyhow::Result<bool> {
+fn is_detected(mutation: &mutation::Mutation) -> anyhow::Result<bool> {
     let options = Options {
         mutation: Some(mutation.name.to_owned()),
         scenario: mutation.scenario.map(str::to_owned),
         jobs: Some(1),
-        ..Options::of_chaos(mutation.chaos_s)
+        ..Options::with_chaos(mutation.chaos_s)
     };
-    let enough = |run: &Summary| run.violation.is_some();
-    let more = |done| done < mutation.seeds;
-    let total = each(&options, mutation.from, &more, enough)?;
+    let should_stop = |run: &Summary| run.violation.is_some();
+    let should_continue = |done| done < mutation.seeds;
+    let total = run_batch(&options, mutation.from, &should_continue, should_stop)?;
     let found = total.failed().min_by_key(|run| run.seed);
     match found {
         Some(run) => {
-            let what = run.violation.as_deref().unwrap_or_default();
-            let what: String = what.chars().take(160).collect();
-            println!("detected {} with seed {}: {what}", mutation.name, run.seed);
+            let violation = run.violation.as_deref().unwrap_or_default();
+            let violation: String = violation.chars().take(160).collect();
+            println!(
+                "detected {} with seed {}: {violation}",
+                mutation.name, run.seed
+            );
         }
         None => println!(
             "MISSED   {} in {} seeds: {}",
@@ -506,12 +515,15 @@ fn is_found(mutation: &mutation::Mutation) -> anyhow::Result<bool> {
 }
 
 /// Runs each seed twice, in separate processes, and returns whether the traces always matched.
-fn determinism(seeds: std::ops::Range<u64>) -> anyhow::Result<bool> {
-    let options = Options::of_chaos(10);
+fn check_determinism(seeds: std::ops::Range<u64>) -> anyhow::Result<bool> {
+    let options = Options::with_chaos(10);
     let count = seeds.end - seeds.start;
     let (mut same, from) = (0, seeds.start);
     for seed in seeds {
-        let (first, second) = (one(seed, &options)?, one(seed, &options)?);
+        let (first, second) = (
+            run_in_subprocess(seed, &options)?,
+            run_in_subprocess(seed, &options)?,
+        );
         if (first.trace_hash, first.trace_lines) == (second.trace_hash, second.trace_lines)
             && first.trace_lines > 0
         {
@@ -523,61 +535,61 @@ fn determinism(seeds: std::ops::Range<u64>) -> anyhow::Result<bool> {
             );
         }
     }
-    let what = format!("determinism of seeds from {from}");
-    Ok(verdict(&what, same, count - same))
+    let label = format!("determinism of seeds from {from}");
+    Ok(print_test_result(&label, same, count - same))
 }
 
 /// Runs the model checker. Returns whether the complete protocol is correct, and each disabled rule
 /// produces a counterexample.
-fn model(large: bool) -> bool {
+fn check_model(large: bool) -> bool {
     let (mut passed, mut failed) = (0, 0);
-    let mut count = |well: bool| if well { passed += 1 } else { failed += 1 };
+    let mut count = |ok: bool| if ok { passed += 1 } else { failed += 1 };
     for bounds in if large { model::LARGE } else { model::SMALL } {
         let checked = model::check(bounds, None);
         println!("{bounds}: {checked:#}");
-        count(checked.verdict == Verdict::Holds);
+        count(checked.verdict == ModelOutcome::Holds);
     }
-    for (omission, bounds) in model::LEFT_OUT.iter().filter(|_| !large) {
+    for (omission, bounds) in model::DISABLED_RULE_CASES.iter().filter(|_| !large) {
         let checked = model::check(bounds, Some(*omission));
         println!("without {omission:?}, {bounds}: {checked:#}");
         count(checked.is_broken());
     }
-    verdict("model checks", passed, failed)
+    print_test_result("model checks", passed, failed)
 }
 
 /// A batch of random runs: first seed, number of seeds, cluster size and seconds of faults.
-type Seeds = (u64, u64, u64, u64);
+type SeedBatch = (u64, u64, u64, u64);
 
 /// The seeds that `sim ci` runs. Short runs cover every kind of fault, and longer runs find bugs
 /// that need several faults in a row.
-const WHOLE: [Seeds; 3] = [(1, 60, 3, 10), (1_001, 20, 3, 30), (2_001, 8, 5, 30)];
-const QUICK: [Seeds; 2] = [(1, 12, 3, 10), (1_001, 4, 3, 30)];
+const CI_BATCHES: [SeedBatch; 3] = [(1, 60, 3, 10), (1_001, 20, 3, 30), (2_001, 8, 5, 30)];
+const QUICK_BATCHES: [SeedBatch; 2] = [(1, 12, 3, 10), (1_001, 4, 3, 30)];
 
 /// Runs the checks of `sim quick` and `sim ci`. Determinism is checked for the seeds below
 /// `end_seed`.
-fn check(until: u64, with_mutations: bool, kinds: &[Seeds]) -> anyhow::Result<bool> {
-    let mut well = determinism(1..until)?;
-    well &= all_scenarios(1)?;
+fn run_checks(end_seed: u64, with_mutations: bool, batches: &[SeedBatch]) -> anyhow::Result<bool> {
+    let mut ok = check_determinism(1..end_seed)?;
+    ok &= run_all_scenarios(1)?;
     if with_mutations {
-        well &= mutations(None)?;
+        ok &= check_mutations(None)?;
     }
-    for (from, seeds, nodes, chaos) in kinds.iter().copied() {
+    for (from, seeds, nodes, chaos) in batches.iter().copied() {
         let options = Options {
             nodes,
-            ..Options::of_chaos(chaos)
+            ..Options::with_chaos(chaos)
         };
-        let total = each(&options, from, &|done| done < seeds, |_| false)?;
+        let total = run_batch(&options, from, &|done| done < seeds, |_| false)?;
         print!("{}", total.to_text());
         let failed = print_failures(&total, &options);
-        let what = format!("seeds of {nodes} nodes with {chaos} s of faults");
-        well &= verdict(&what, seeds - failed, failed);
+        let label = format!("seeds of {nodes} nodes with {chaos} s of faults");
+        ok &= print_test_result(&label, seeds - failed, failed);
         // Only `sim ci` has enough seeds to require that every kind of rare event occurs.
-        for (what, times, _) in total.rare().into_iter().filter(|_| with_mutations) {
-            if times == 0 {
-                println!("insufficient coverage: no {what} in {seeds} seeds");
-                well = false;
+        for (label, count, _) in total.rare().into_iter().filter(|_| with_mutations) {
+            if count == 0 {
+                println!("insufficient coverage: no {label} in {seeds} seeds");
+                ok = false;
             }
         }
     }
-    Ok(well)
+    Ok(ok)
 }

@@ -9,24 +9,24 @@ use crate::disk::SimulatedDisk;
 /// Extra time allowed for a stuck clone. The simulated network does not retransmit, so a clone that
 /// lost a message in a partition hangs until the leader revokes its permit, after 30 s without
 /// progress. The clone then restarts.
-const SILENT_CLONE_MAX: Duration = Duration::from_secs(45);
+const STUCK_CLONE_GRACE: Duration = Duration::from_secs(45);
 /// A clone that was running within this time before the deadline may have been a stuck one.
-const JUST_NOW: Duration = Duration::from_secs(5);
-const LOOK: Duration = Duration::from_millis(20);
+const RECENT_CLONE_WINDOW: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The simulated time by which the cluster must have converged.
-struct Until {
+struct ConvergenceDeadline {
     at: Duration,
-    may_be_later: bool,
+    can_extend: bool,
 }
 
-impl Until {
+impl ConvergenceDeadline {
     /// Extends the deadline for a stuck clone, at most once. Returns whether it was extended.
-    fn put_off(&mut self) -> bool {
-        if self.may_be_later {
-            self.at += SILENT_CLONE_MAX;
+    fn try_extend(&mut self) -> bool {
+        if self.can_extend {
+            self.at += STUCK_CLONE_GRACE;
         }
-        std::mem::take(&mut self.may_be_later)
+        std::mem::take(&mut self.can_extend)
     }
 }
 
@@ -37,80 +37,86 @@ impl Cluster {
     /// # Errors
     /// Fails if an invariant is violated, or if a step does not finish within `timeout`. The
     /// deadline is extended once by 45 s if a node is being cloned when it expires.
-    pub fn must_converge(&mut self, longest: Duration) -> Result<(), Violation> {
+    pub fn must_converge(&mut self, timeout: Duration) -> Result<(), Violation> {
         self.heal();
-        let mut until = Until {
-            at: self.elapsed() + longest,
-            may_be_later: true,
+        let mut deadline = ConvergenceDeadline {
+            at: self.elapsed() + timeout,
+            can_extend: true,
         };
         // Let pending admin requests, shutdowns and disk failures finish first, so that they cannot
         // disturb the later steps.
-        self.wait("all admin requests and restarts have finished", &mut until, |cluster| {
-            cluster.start_sidecars();
-            cluster.nothing_is_under_way()
-        })?;
+        self.wait_until(
+            "all admin requests and restarts have finished",
+            &mut deadline,
+            |cluster| {
+                cluster.start_sidecars();
+                cluster.is_quiescent()
+            },
+        )?;
         self.heal();
         // Restart the timeout, because an admin request can take 20 s just to be abandoned.
-        until.at = until.at.max(self.elapsed() + longest);
-        self.wait("every node is a voter", &mut until, |cluster| {
+        deadline.at = deadline.at.max(self.elapsed() + timeout);
+        self.wait_until("every node is a voter", &mut deadline, |cluster| {
             cluster.start_sidecars();
-            cluster.put_members_back()
+            cluster.restore_members()
         })?;
-        self.write_through_all(&mut until)?;
+        self.write_through_all(&mut deadline)?;
         self.set_load(false);
-        self.wait("all servers have the same data", &mut until, |cluster| {
-            cluster.is_equal()
+        self.wait_until("all servers have the same data", &mut deadline, |cluster| {
+            cluster.has_converged()
         })?;
-        self.oracle.judge(&self.world)
+        self.oracle.check_final(&self.world)
     }
 
     /// Advances simulated time until `condition` is true. Fails when the deadline passes and cannot
     /// be extended.
-    fn wait(
+    fn wait_until(
         &mut self,
-        what: &str,
-        until: &mut Until,
-        mut is_so: impl FnMut(&mut Self) -> bool,
+        description: &str,
+        deadline: &mut ConvergenceDeadline,
+        mut condition: impl FnMut(&mut Self) -> bool,
     ) -> Result<(), Violation> {
-        let mut cloning = None;
-        while !is_so(self) {
+        let mut last_clone_at = None;
+        while !condition(self) {
             if self.is_cloning() {
-                cloning = Some(self.elapsed());
+                last_clone_at = Some(self.elapsed());
             }
-            if self.elapsed() >= until.at {
-                let just_now = |at: Duration| self.elapsed() < at + JUST_NOW;
-                if !cloning.is_some_and(just_now) || !until.put_off() {
-                    return Err(Violation(format!("cluster did not converge: timed out waiting \
-                         until {what}")));
+            if self.elapsed() >= deadline.at {
+                let is_recent = |at: Duration| self.elapsed() < at + RECENT_CLONE_WINDOW;
+                if !last_clone_at.is_some_and(is_recent) || !deadline.try_extend() {
+                    return Err(Violation(format!(
+                        "cluster did not converge: timed out waiting \
+                         until {description}"
+                    )));
                 }
             }
-            self.run_for(LOOK)?;
+            self.run_for(POLL_INTERVAL)?;
         }
         Ok(())
     }
 
     /// Writes one row through the read-write port of each node.
-    fn write_through_all(&mut self, until: &mut Until) -> Result<(), Violation> {
+    fn write_through_all(&mut self, deadline: &mut ConvergenceDeadline) -> Result<(), Violation> {
         for node in self.nodes() {
-            let mut left = until.at.saturating_sub(self.elapsed());
-            while self.try_to_write(node, left)?.is_none() {
+            let mut remaining = deadline.at.saturating_sub(self.elapsed());
+            while self.try_to_write(node, remaining)?.is_none() {
                 // A clone pins the Raft log, and writes stop while the log is near its size limit.
-                if !self.is_cloning() || !until.put_off() {
+                if !self.is_cloning() || !deadline.try_extend() {
                     return Err(Violation(format!(
                         "cluster did not converge: timed out writing through node {node}"
                     )));
                 }
-                left = until.at.saturating_sub(self.elapsed());
+                remaining = deadline.at.saturating_sub(self.elapsed());
             }
         }
         Ok(())
     }
 
     /// Returns whether no shutdown, admin request or restart after a failed sync is pending.
-    fn nothing_is_under_way(&self) -> bool {
+    fn is_quiescent(&self) -> bool {
         self.world.with(|state| {
             let failed = state.disks.values().any(SimulatedDisk::has_failed);
-            state.stopping.is_empty() && state.orders == 0 && !failed
+            state.stopping.is_empty() && state.pending_requests == 0 && !failed
         })
     }
 
@@ -122,7 +128,7 @@ impl Cluster {
     }
 
     /// Returns whether the clients are idle, and all nodes have the same accepted set and data.
-    fn is_equal(&self) -> bool {
+    fn has_converged(&self) -> bool {
         let idle = self.world.with(|state| {
             let mut operations = state.history.operations.iter().rev().take(100);
             operations.all(|operation| operation.ended.is_some())
@@ -141,8 +147,8 @@ impl Cluster {
         // Compare the rows last, because `data` copies all of a server's rows.
         let engines = || nodes.iter().filter_map(|node| self.data(*node));
         agreed
-            && engines()
-                .zip(engines().skip(1))
-                .all(|(one, next)| one.inserted == next.inserted && one.registers == next.registers)
+            && engines().zip(engines().skip(1)).all(|(engine, next)| {
+                engine.inserted == next.inserted && engine.registers == next.registers
+            })
     }
 }

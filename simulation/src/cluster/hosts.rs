@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorate_types::NodeId;
 
-use super::links::{LATENCY_MAX, LATENCY_NEAR, pairs, set_distance, set_near};
+use super::links::{LATENCY_MAX, LOCAL_LATENCY, pairs, set_local_latency, set_node_latency};
 use super::{Cluster, Setup};
 use crate::disk::SimulatedDisk;
 use crate::mysqld::Machine;
@@ -14,19 +14,23 @@ use crate::mysqld::machine::run_servers;
 use crate::network::{Clock, MachineNet, server_host, sidecar_host};
 use crate::node::run_sidecar;
 use crate::random::Random;
-use crate::workload::{APPLICATIONS, Client, run_client, run_reader};
-use crate::world::World;
+use crate::workload::{CLIENTS_HOST, ClientKind, run_client, run_reader};
+use crate::world::SharedWorld;
 
 const TICK: Duration = Duration::from_millis(1);
 
 /// Builds the simulated network with all hosts that run for the entire simulation.
-pub(super) fn start(setup: &Setup, world: &World, random: &mut Random) -> turmoil::Sim<'static> {
+pub(super) fn start(
+    setup: &Setup,
+    world: &SharedWorld,
+    random: &mut Random,
+) -> turmoil::Sim<'static> {
     let mut sim = turmoil::Builder::new()
         .rng_seed(random.next_u64())
         .enable_random_order()
         .simulation_duration(Duration::from_secs(1 << 30))
         .tick_duration(TICK)
-        .min_message_latency(LATENCY_NEAR)
+        .min_message_latency(LOCAL_LATENCY)
         .max_message_latency(LATENCY_MAX)
         .tcp_capacity(65_536)
         .build();
@@ -36,12 +40,12 @@ pub(super) fn start(setup: &Setup, world: &World, random: &mut Random) -> turmoi
     }
     add_applications(&mut sim, world, setup, random);
     for node in &nodes {
-        set_near(&sim, &sidecar_host(*node), &server_host(*node));
-        set_near(&sim, &sidecar_host(*node), APPLICATIONS);
+        set_local_latency(&sim, &sidecar_host(*node), &server_host(*node));
+        set_local_latency(&sim, &sidecar_host(*node), CLIENTS_HOST);
     }
     if !setup.distance.is_zero() {
         for (a, b) in pairs(&nodes) {
-            set_distance(&sim, a, b, setup.distance);
+            set_node_latency(&sim, a, b, setup.distance);
         }
     }
     sim
@@ -51,7 +55,7 @@ pub(super) fn start(setup: &Setup, world: &World, random: &mut Random) -> turmoi
 /// other.
 fn add_node(
     sim: &mut turmoil::Sim<'static>,
-    world: &World,
+    world: &SharedWorld,
     node: NodeId,
     setup: &Setup,
     random: &mut Random,
@@ -84,20 +88,20 @@ fn add_node(
 
 fn add_applications(
     sim: &mut turmoil::Sim<'static>,
-    world: &World,
+    world: &SharedWorld,
     setup: &Setup,
     random: &mut Random,
 ) {
     let (clients, keeps_sessions) = (setup.clients, setup.keeps_sessions);
     let (world, random) = (world.clone(), random.fork());
-    sim.host(APPLICATIONS, move || {
+    sim.host(CLIENTS_HOST, move || {
         let (world, mut random) = (world.clone(), random.clone());
         async move {
             for client in 1..=clients {
                 let (world, random) = (world.clone(), random.fork());
                 let kind = match keeps_sessions && client % 2 == 0 {
-                    true => Client::Kept,
-                    false => Client::Plain,
+                    true => ClientKind::Migrating,
+                    false => ClientKind::Plain,
                 };
                 tokio::spawn(run_client(world, client, kind, random));
             }
@@ -113,12 +117,12 @@ impl Cluster {
         &mut self,
         node: NodeId,
         host: &str,
-        once: impl Future<Output = ()> + 'static,
+        task: impl Future<Output = ()> + 'static,
     ) {
         self.sim.client(host, async move {
-            once.await;
+            task.await;
             Ok(())
         });
-        set_near(&self.sim, host, &sidecar_host(node));
+        set_local_latency(&self.sim, host, &sidecar_host(node));
     }
 }

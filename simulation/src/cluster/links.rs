@@ -10,42 +10,42 @@ use crate::network::sidecar_host;
 /// Maximum latency of a healthy link between two nodes.
 pub(super) const LATENCY_MAX: Duration = Duration::from_millis(3);
 /// Latency within one machine, and between a client and a node.
-pub(super) const LATENCY_NEAR: Duration = Duration::from_micros(100);
+pub(super) const LOCAL_LATENCY: Duration = Duration::from_micros(100);
 
 /// Returns every unordered pair of nodes.
 pub(super) fn pairs(nodes: &[NodeId]) -> Vec<(NodeId, NodeId)> {
-    let after = |at: usize| nodes[at + 1..].iter().copied();
+    let after = |index: usize| nodes[index + 1..].iter().copied();
     let pairs = nodes.iter().enumerate();
     pairs
-        .flat_map(|(at, a)| after(at).map(move |b| (*a, b)))
+        .flat_map(|(index, a)| after(index).map(move |b| (*a, b)))
         .collect()
 }
 
 /// Sets a fixed one-way latency between two nodes. Zero selects a random latency as within one data
 /// center.
-pub(super) fn set_distance(sim: &turmoil::Sim<'_>, a: NodeId, b: NodeId, distance: Duration) {
+pub(super) fn set_node_latency(sim: &turmoil::Sim<'_>, a: NodeId, b: NodeId, latency: Duration) {
     let (a, b) = (sidecar_host(a), sidecar_host(b));
-    match distance.is_zero() {
+    match latency.is_zero() {
         true => sim.set_link_max_message_latency(a, b, LATENCY_MAX),
-        false => sim.set_link_latency(a, b, distance),
+        false => sim.set_link_latency(a, b, latency),
     }
 }
 
 /// Gives two hosts the latency of processes on the same machine.
-pub(super) fn set_near(sim: &turmoil::Sim<'_>, a: &str, b: &str) {
-    sim.set_link_latency(a, b, LATENCY_NEAR);
+pub(super) fn set_local_latency(sim: &turmoil::Sim<'_>, a: &str, b: &str) {
+    sim.set_link_latency(a, b, LOCAL_LATENCY);
 }
 
 impl Cluster {
     /// Partitions the sidecars of two nodes from each other, in both directions.
-    pub fn cut(&mut self, a: NodeId, b: NodeId) {
-        self.note(&format!("FAULT partition n{a} from n{b}"));
+    pub fn partition(&mut self, a: NodeId, b: NodeId) {
+        self.record(&format!("FAULT partition n{a} from n{b}"));
         self.sim.partition(sidecar_host(a), sidecar_host(b));
     }
 
     /// Drops all messages from node `from` to node `to`. The opposite direction is unaffected.
     pub fn cut_one_way(&mut self, from: NodeId, to: NodeId) {
-        self.note(&format!("FAULT drop messages from n{from} to n{to}"));
+        self.record(&format!("FAULT drop messages from n{from} to n{to}"));
         self.sim
             .partition_oneway(sidecar_host(from), sidecar_host(to));
     }
@@ -53,27 +53,29 @@ impl Cluster {
     /// Partitions a node from all other nodes.
     pub fn isolate(&mut self, node: NodeId) {
         for other in self.others(node) {
-            self.cut(node, other);
+            self.partition(node, other);
         }
     }
 
-    /// Withholds all messages between two nodes. [`Cluster::join`] delivers them.
-    pub fn hold(&mut self, a: NodeId, b: NodeId) {
-        self.note(&format!("FAULT withhold messages between n{a} and n{b}"));
+    /// Withholds all messages between two nodes. [`Cluster::heal_link`] delivers them.
+    pub fn withhold_messages(&mut self, a: NodeId, b: NodeId) {
+        self.record(&format!("FAULT withhold messages between n{a} and n{b}"));
         self.sim.hold(sidecar_host(a), sidecar_host(b));
     }
 
     /// Delays each message between two nodes by a random time of up to `max_latency`.
-    pub fn slow_link(&mut self, a: NodeId, b: NodeId, longest: Duration) {
-        self.note(&format!("FAULT latency of up to {longest:?} between n{a} and n{b}"));
+    pub fn slow_link(&mut self, a: NodeId, b: NodeId, max_latency: Duration) {
+        self.record(&format!(
+            "FAULT latency of up to {max_latency:?} between n{a} and n{b}"
+        ));
         self.sim
-            .set_link_max_message_latency(sidecar_host(a), sidecar_host(b), longest);
+            .set_link_max_message_latency(sidecar_host(a), sidecar_host(b), max_latency);
     }
 
     /// Drops one in `one_in` messages between two nodes, on average. There is no retransmission, so
     /// a loss makes its connection unusable.
     pub fn lossy_link(&mut self, a: NodeId, b: NodeId, one_in: u64) {
-        self.note(&format!(
+        self.record(&format!(
             "FAULT drop one message in {one_in} between n{a} and n{b}"
         ));
         self.sim
@@ -82,20 +84,20 @@ impl Cluster {
 
     /// Heals the link between two nodes: ends partitions, added latency and message loss, and
     /// delivers withheld messages.
-    pub fn join(&mut self, a: NodeId, b: NodeId) {
-        self.note(&format!("HEAL restore the link between n{a} and n{b}"));
-        let distance = self.world.with(|state| state.setup.distance);
-        set_distance(&self.sim, a, b, distance);
+    pub fn heal_link(&mut self, a: NodeId, b: NodeId) {
+        self.record(&format!("HEAL restore the link between n{a} and n{b}"));
+        let latency = self.world.with(|state| state.setup.distance);
+        set_node_latency(&self.sim, a, b, latency);
         let (a, b) = (sidecar_host(a), sidecar_host(b));
         self.sim.release(a.as_str(), b.as_str());
         self.sim.repair(a.as_str(), b.as_str());
         self.sim.set_link_fail_rate(a, b, 0.0);
     }
 
-    /// Heals the links between all nodes, as [`Cluster::join`] does for one link.
+    /// Heals the links between all nodes, as [`Cluster::heal_link`] does for one link.
     pub fn join_all(&mut self) {
         for (a, b) in pairs(&self.nodes()) {
-            self.join(a, b);
+            self.heal_link(a, b);
         }
     }
 }

@@ -6,7 +6,7 @@ use quorate_types::NodeId;
 
 use super::Cluster;
 use crate::disk::SimulatedDisk;
-use crate::mysqld::Pace;
+use crate::mysqld::ServerLatency;
 use crate::random::Random;
 
 /// State and statistics of the simulated power losses.
@@ -14,12 +14,15 @@ pub(super) struct PowerLosses {
     /// Random generator that decides how much unsynced Raft log data is lost.
     random: Random,
     /// Number of accepted transactions that power losses removed from a binlog.
-    taken: u64,
+    lost_transactions: u64,
 }
 
 impl PowerLosses {
     pub(super) const fn new(random: Random) -> Self {
-        Self { random, taken: 0 }
+        Self {
+            random,
+            lost_transactions: 0,
+        }
     }
 }
 
@@ -27,15 +30,16 @@ impl Cluster {
     /// Simulates a power loss on a node's machine: kills its processes, and discards some or all
     /// unsynced data. [`Cluster::start_sidecar`] restarts the node.
     pub fn power_off(&mut self, node: NodeId) {
-        self.note(&format!("FAULT power off n{node}"));
+        self.record(&format!("FAULT power off n{node}"));
         self.end_sidecar(node);
-        self.stand_still(node, false);
+        self.freeze(node, false);
         let machine = self.machine(node);
         machine.kill_servers();
-        let mut taken = machine.logged();
+        let mut lost = machine.binlog_gtids();
         machine.lose_unsynced();
-        taken = taken.difference(&machine.logged());
-        self.power_losses.taken += taken.count() - taken.difference(&self.accepted()).count();
+        lost = lost.difference(&machine.binlog_gtids());
+        self.power_losses.lost_transactions +=
+            lost.count() - lost.difference(&self.accepted()).count();
         let seed = self.power_losses.random.next_u64();
         self.log_disk(node).crash(seed);
     }
@@ -43,32 +47,32 @@ impl Cluster {
     /// Returns the number of accepted transactions that power losses have removed from a server's
     /// binlog.
     #[must_use]
-    pub fn taken(&self) -> u64 {
-        self.power_losses.taken
+    pub fn lost_binlog_transactions(&self) -> u64 {
+        self.power_losses.lost_transactions
     }
 
     /// Freezes or resumes a node's entire machine, both mysqld and sidecar, like a suspended
     /// virtual machine.
-    pub fn stand_still(&mut self, node: NodeId, still: bool) {
+    pub fn freeze(&mut self, node: NodeId, frozen: bool) {
         let net = self.world.with(|state| state.nets[&node].clone());
-        if still != net.is_running() {
+        if frozen != net.is_running() {
             return;
         }
-        let what = if still {
+        let action = if frozen {
             "FAULT freeze"
         } else {
             "HEAL resume"
         };
-        self.note(&format!("{what} the machine of n{node}"));
-        net.set_stall(still.then(|| self.elapsed()));
+        self.record(&format!("{action} the machine of n{node}"));
+        net.set_stall(frozen.then(|| self.elapsed()));
         if let Some(server) = self.machine(node).server() {
-            server.pause(still);
+            server.pause(frozen);
         }
     }
 
     /// Sets the disk sync and applier latencies of a node's mysqld.
-    pub fn set_pace(&mut self, node: NodeId, pace: Pace) {
-        self.note(&format!("SPEED of mysqld on n{node}: {pace:?}"));
+    pub fn set_pace(&mut self, node: NodeId, pace: ServerLatency) {
+        self.record(&format!("SPEED of mysqld on n{node}: {pace:?}"));
         self.machine(node).set_pace(pace);
     }
 
@@ -79,24 +83,26 @@ impl Cluster {
 
     /// Makes each sync of a node's Raft log take a random time of up to `sync_max`.
     pub fn slow_log_disk(&mut self, node: NodeId, sync_max: Duration) {
-        self.note(&format!("FAULT slow down the log disk of n{node}: {sync_max:?}"));
-        self.log_disk(node).slow(sync_max);
+        self.record(&format!(
+            "FAULT slow down the log disk of n{node}: {sync_max:?}"
+        ));
+        self.log_disk(node).set_sync_max(sync_max);
     }
 
-    /// Blocks all syncs of a node's Raft log until [`Cluster::mend_log_disk`] is called.
+    /// Blocks all syncs of a node's Raft log until [`Cluster::heal_log_disk`] is called.
     pub fn hang_log_disk(&mut self, node: NodeId) {
-        self.note(&format!("FAULT the log disk of n{node} hangs"));
+        self.record(&format!("FAULT the log disk of n{node} hangs"));
         self.log_disk(node).hang();
     }
 
     /// Makes the next sync of a node's Raft log fail.
     pub fn fail_log_disk(&mut self, node: NodeId) {
-        self.note(&format!("FAULT the log disk of n{node} fails"));
+        self.record(&format!("FAULT the log disk of n{node} fails"));
         self.log_disk(node).fail();
     }
 
     /// Heals the disk of a node's Raft log: syncs succeed again, at their normal speed.
-    pub fn mend_log_disk(&mut self, node: NodeId) {
-        self.log_disk(node).mend();
+    pub fn heal_log_disk(&mut self, node: NodeId) {
+        self.log_disk(node).heal();
     }
 }

@@ -9,12 +9,12 @@ use crate::mysqld::{Change, IRREVERSIBLE, UNREPLAYABLE};
 use crate::network::sidecar_host;
 
 /// Key of the register that `alter_table` changes. No workload client writes this key.
-const ALTERED: u64 = 1 << 40;
+const ALTERED_KEY: u64 = 1 << 40;
 
 impl Cluster {
     /// Kills a node's sidecar. Its mysqld keeps running.
     pub fn kill_sidecar(&mut self, node: NodeId) {
-        self.note(&format!("FAULT kill the sidecar of n{node}"));
+        self.record(&format!("FAULT kill the sidecar of n{node}"));
         self.end_sidecar(node);
     }
 
@@ -23,21 +23,21 @@ impl Cluster {
         self.world.with(|state| {
             state.probes.remove(&node);
             state.stopping.remove(&node);
-            state.ended.insert(node, "killed".to_owned());
+            state.exited.insert(node, "killed".to_owned());
         });
     }
 
     /// Requests a graceful shutdown of a node's sidecar, as SIGTERM does.
     pub fn stop_sidecar(&mut self, node: NodeId) {
-        self.note(&format!("FAULT stop the sidecar of n{node}"));
+        self.record(&format!("FAULT stop the sidecar of n{node}"));
         self.world.with(|state| state.stopping.insert(node));
     }
 
     /// Restarts a node's sidecar if it has exited.
     pub fn start_sidecar(&mut self, node: NodeId) {
-        if self.is_ended(node) {
-            self.note(&format!("HEAL start the sidecar of n{node}"));
-            self.world.with(|state| state.ended.remove(&node));
+        if self.has_exited(node) {
+            self.record(&format!("HEAL start the sidecar of n{node}"));
+            self.world.with(|state| state.exited.remove(&node));
             self.sim.crash(sidecar_host(node));
             self.sim.bounce(sidecar_host(node));
         }
@@ -45,17 +45,17 @@ impl Cluster {
 
     /// Restarts each sidecar that exited because its Raft directory was stale, with an empty Raft
     /// directory. A real node does this by itself.
-    pub(super) fn begin_anew(&mut self) {
+    pub(super) fn restart_stale_nodes(&mut self) {
         for node in self
             .world
-            .with(|state| std::mem::take(&mut state.begin_anew))
+            .with(|state| std::mem::take(&mut state.stale_nodes))
         {
             // Skip a node that was restarted in the meantime: it may have different disks now.
-            if self.is_ended(node) {
+            if self.has_exited(node) {
                 self.end_sidecar(node);
                 self.world.with(|state| {
                     let disk = state.disks.get_mut(&node).expect("every node has a disk");
-                    disk.put_back(&MemoryDisk::new());
+                    disk.restore(&MemoryDisk::new());
                 });
                 self.start_sidecar(node);
             }
@@ -64,13 +64,13 @@ impl Cluster {
 
     /// Returns whether a node's sidecar has exited, for any reason.
     #[must_use]
-    pub fn is_ended(&self, node: NodeId) -> bool {
-        self.world.with(|state| state.ended.contains_key(&node))
+    pub fn has_exited(&self, node: NodeId) -> bool {
+        self.world.with(|state| state.exited.contains_key(&node))
     }
 
     /// Kills a node's mysqld, as SIGKILL does.
     pub fn kill_server(&mut self, node: NodeId) {
-        self.note(&format!("FAULT kill the server of n{node}"));
+        self.record(&format!("FAULT kill the server of n{node}"));
         if let Some(server) = self.machine(node).server() {
             server.kill();
         }
@@ -78,8 +78,8 @@ impl Cluster {
 
     /// Pauses or resumes a node's mysqld, as SIGSTOP and SIGCONT do.
     pub fn pause_server(&mut self, node: NodeId, paused: bool) {
-        let what = if paused { "FAULT pause" } else { "HEAL resume" };
-        self.note(&format!("{what} the server of n{node}"));
+        let action = if paused { "FAULT pause" } else { "HEAL resume" };
+        self.record(&format!("{action} the server of n{node}"));
         if let Some(server) = self.machine(node).server() {
             server.pause(paused);
         }
@@ -87,7 +87,7 @@ impl Cluster {
 
     /// Kills every session on a node's mysqld, including that of capture, as a manual `KILL` does.
     pub fn kill_sessions(&mut self, node: NodeId) {
-        self.note(&format!("FAULT kill the sessions of n{node}'s server"));
+        self.record(&format!("FAULT kill the sessions of n{node}'s server"));
         if let Some(server) = self.machine(node).server() {
             server.volatile(|state| {
                 for session in state.sessions.values() {
@@ -100,26 +100,29 @@ impl Cluster {
     /// Simulates a MySQL upgrade or downgrade: kills a node's mysqld, which reports `version` after
     /// its restart.
     pub fn set_version(&mut self, node: NodeId, version: &'static str) {
-        self.note(&format!("install MySQL {version} on n{node}"));
+        self.record(&format!("install MySQL {version} on n{node}"));
         self.machine(node).with(|state| state.version = version);
         self.kill_server(node);
     }
 
     /// Blocks or unblocks the applier of a node's mysqld, as if a reader held a lock that the next
     /// data-changing transaction needs.
-    pub fn hold_applier(&mut self, node: NodeId, held: bool) {
-        self.note(&format!("FAULT applier of n{node} blocked by a reader: {held}"));
-        self.machine(node).with(|state| state.is_held = held);
+    pub fn hold_applier(&mut self, node: NodeId, blocked: bool) {
+        self.record(&format!(
+            "FAULT applier of n{node} blocked by a reader: {blocked}"
+        ));
+        self.machine(node)
+            .with(|state| state.applier_blocked = blocked);
     }
 
     /// Starts `OPTIMIZE TABLE` on a node's mysqld, without waiting for the result.
     pub fn optimize_table(&mut self, node: NodeId) {
-        self.say(node, "OPTIMIZE TABLE", Vec::new());
+        self.execute_directly(node, "OPTIMIZE TABLE", Vec::new());
     }
 
     /// Starts `ALTER TABLE` on a node's mysqld, without waiting for the result.
     pub fn alter_table(&mut self, node: NodeId) {
-        self.alter(node, "ALTER TABLE", ALTERED);
+        self.alter(node, "ALTER TABLE", ALTERED_KEY);
     }
 
     /// Starts a statement on a node's server that commits there, but that no applier can replay.
@@ -134,13 +137,13 @@ impl Cluster {
 
     fn alter(&mut self, node: NodeId, statement: &str, key: u64) {
         let value = self.world.with(|state| state.trace.len()) as u64;
-        self.say(node, statement, vec![Change::Alter { key, value }]);
+        self.execute_directly(node, statement, vec![Change::Alter { key, value }]);
     }
 
     /// Commits `changes` directly on a node's mysqld, in the background. `statement` only describes
     /// them in the trace.
-    fn say(&mut self, node: NodeId, statement: &str, changes: Vec<Change>) {
-        self.note(&format!("a client of n{node} executes {statement}"));
+    fn execute_directly(&mut self, node: NodeId, statement: &str, changes: Vec<Change>) {
+        self.record(&format!("a client of n{node} executes {statement}"));
         let Some(server) = self.machine(node).server() else {
             return;
         };
@@ -154,14 +157,14 @@ impl Cluster {
     /// Adds an errant GTID to a node's mysqld, as if someone had written to it directly. Only a
     /// clone can repair the server afterwards.
     pub fn make_errant(&mut self, node: NodeId) {
-        self.note(&format!("FAULT add an errant transaction on n{node}"));
+        self.record(&format!("FAULT add an errant transaction on n{node}"));
         let machine = self.machine(node);
-        let folder = machine.data_folder();
+        let dir = machine.datadir();
         machine.with(|state| {
             let sequence = 1_000_000 + state.random.below(1_000_000);
-            if let Some(folder) = state.folders.get_mut(&folder) {
-                let source = folder.uuid.into();
-                folder.engine.executed.insert(Gtid { source, sequence });
+            if let Some(dir) = state.datadirs.get_mut(&dir) {
+                let source = dir.uuid.into();
+                dir.engine.executed.insert(Gtid { source, sequence });
             }
         });
     }

@@ -5,23 +5,23 @@
 //! simulated millisecond. Rows and registers are checked against the client history at the end of a
 //! run, after all faults are healed.
 
-mod acknowledged_rows_stay;
-mod equal_logs_equal_states;
-mod histories_are_prefixes;
-mod one_gate_serves;
-mod only_accepted_is_visible;
-mod purged_is_executed;
-mod refused_rows_never_come;
-mod registers_are_linearizable;
-mod what_was_missing_stays_away;
+mod acknowledged_writes;
+mod applied_states;
+mod history_prefixes;
+mod linearizability;
+mod missing_rows;
+mod purge_safety;
+mod refused_writes;
+mod single_primary;
+mod visibility;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate_types::{LogIndex, NodeId};
 
-use crate::mysqld::{Machine, Visible};
-use crate::world::{State, World};
+use crate::mysqld::{Machine, VisibleTransaction};
+use crate::world::{SharedWorld, WorldState};
 
 /// A failed check of the simulation: a violated invariant, a timeout, or an unmet expectation of a
 /// scenario.
@@ -32,19 +32,23 @@ pub struct Violation(pub String);
 /// Checks the invariants of a simulated cluster, and collects statistics while doing so.
 #[derive(Default)]
 pub struct Oracle {
-    visible: only_accepted_is_visible::Watch,
-    states: equal_logs_equal_states::Watch,
-    gates: one_gate_serves::Watch,
-    prefixes: histories_are_prefixes::Watch,
-    purged: purged_is_executed::Watch,
+    visible: visibility::VisibilityChecker,
+    states: applied_states::AppliedStateChecker,
+    gates: single_primary::SinglePrimaryChecker,
+    prefixes: history_prefixes::HistoryPrefixChecker,
+    purged: purge_safety::PurgeChecker,
     /// Log index of the first fragment of each transaction that was observed partially applied.
-    in_parts: BTreeSet<LogIndex>,
+    fragmented: BTreeSet<LogIndex>,
 }
 
 impl Oracle {
     /// Checks the invariants that must hold at every instant.
-    pub(crate) fn look(&mut self, world: &World, now: Duration) -> Result<(), Violation> {
-        let changed = world.with(|state| self.look_at(state, now))?;
+    pub(crate) fn check_step(
+        &mut self,
+        world: &SharedWorld,
+        now: Duration,
+    ) -> Result<(), Violation> {
+        let changed = world.with(|state| self.check_state(state, now))?;
         if let Some(line) = changed {
             world.trace_at(now, &line);
         }
@@ -52,24 +56,31 @@ impl Oracle {
     }
 
     /// Runs the per-step checks. Returns a trace line if the serving gate changed.
-    fn look_at(&mut self, world: &State, now: Duration) -> Result<Option<String>, Violation> {
+    fn check_state(
+        &mut self,
+        world: &WorldState,
+        now: Duration,
+    ) -> Result<Option<String>, Violation> {
         let states: Vec<_> = world
             .probes
             .iter()
             .map(|(node, probe)| (*node, probe.applied_state()))
             .collect();
-        self.states.look(&states)?;
-        self.in_parts
-            .extend(states.iter().filter_map(|(_, state)| state.open_since));
-        let visible: Vec<Visible> = world
+        self.states.check(&states)?;
+        self.fragmented.extend(
+            states
+                .iter()
+                .filter_map(|(_, state)| state.first_open_fragment),
+        );
+        let visible: Vec<VisibleTransaction> = world
             .machines
             .values()
             .flat_map(Machine::take_visible)
             .collect();
-        self.visible.look(&states, &visible)?;
-        self.purged.look(world, &states)?;
+        self.visible.check(&states, &visible)?;
+        self.purged.check(world, &states)?;
         if !visible.is_empty() {
-            self.prefixes.look(&world.machines)?;
+            self.prefixes.check(&world.machines)?;
         }
         let serving: Vec<_> = world
             .probes
@@ -82,21 +93,21 @@ impl Oracle {
                 Some((*node, epoch))
             })
             .collect();
-        self.gates.look(&serving, now)
+        self.gates.check(&serving, now)
     }
 
     /// Checks the client history against the servers' data, after the cluster has converged. Also
     /// fails if a client wrote a `VIOLATION` line to the trace.
-    pub(crate) fn judge(&self, world: &World) -> Result<(), Violation> {
+    pub(crate) fn check_final(&self, world: &SharedWorld) -> Result<(), Violation> {
         world.with(|state| {
-            let seen = state.trace.iter().find(|line| line.contains("VIOLATION"));
-            if let Some(line) = seen {
+            let violation = state.trace.iter().find(|line| line.contains("VIOLATION"));
+            if let Some(line) = violation {
                 return Err(Violation(line.clone()));
             }
-            acknowledged_rows_stay::judge(&state.history, &state.machines)?;
-            refused_rows_never_come::judge(&state.history, &state.machines)?;
-            what_was_missing_stays_away::judge(&state.history, &state.machines)?;
-            registers_are_linearizable::judge(&state.history)
+            acknowledged_writes::check(&state.history, &state.machines)?;
+            refused_writes::check(&state.history, &state.machines)?;
+            missing_rows::check(&state.history, &state.machines)?;
+            linearizability::check(&state.history)
         })
     }
 
@@ -106,8 +117,8 @@ impl Oracle {
     }
 
     /// Returns the number of fragmented transactions that were observed partially applied.
-    pub(crate) fn in_parts(&self) -> u64 {
-        self.in_parts.len() as u64
+    pub(crate) fn fragmented_count(&self) -> u64 {
+        self.fragmented.len() as u64
     }
 
     /// Returns the number of purges of the Raft log.

@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use super::{Faults, Omission};
+use super::{DisabledRule, Faults};
 
 /// Limits of one model checker run. A two-node model has an implicit third node that only votes.
 #[derive(Clone, Copy, Debug)]
@@ -15,7 +15,7 @@ pub struct Bounds {
     pub states_max: usize,
 }
 
-const fn with(nodes: u8, faults: Faults) -> Bounds {
+const fn bounds(nodes: u8, faults: Faults) -> Bounds {
     Bounds {
         nodes,
         faults,
@@ -34,7 +34,7 @@ const WRITE: Faults = Faults {
     delays: 0,
     named: 0,
 };
-const WRITES: Faults = Faults { writes: 2, ..WRITE };
+const TWO_WRITES: Faults = Faults { writes: 2, ..WRITE };
 const CRASH: Faults = Faults {
     crashes: 1,
     ..WRITE
@@ -43,43 +43,43 @@ const ELECTION: Faults = Faults {
     elections: 1,
     ..WRITE
 };
-const CAPTURE: Faults = Faults {
+const CAPTURE_LOSS: Faults = Faults {
     captures: 1,
     ..WRITE
 };
 const REFUSAL: Faults = Faults {
     refusals: 1,
-    ..WRITES
+    ..TWO_WRITES
 };
-const ORDER: Faults = Faults { orders: 1, ..WRITE };
+const TRANSFER: Faults = Faults { orders: 1, ..WRITE };
 const ERRANT: Faults = Faults { errant: 1, ..WRITE };
 const DELAY: Faults = Faults { delays: 1, ..CRASH };
-const DELAY_OF_TWO: Faults = Faults { writes: 2, ..DELAY };
-const NAMED: Faults = Faults { named: 1, ..CRASH };
-const BOTH: Faults = Faults {
+const DELAY_TWO_WRITES: Faults = Faults { writes: 2, ..DELAY };
+const FOREIGN_GTID: Faults = Faults { named: 1, ..CRASH };
+const CRASH_AND_ELECTION: Faults = Faults {
     elections: 1,
     ..CRASH
 };
 
 /// Small state spaces that take seconds in total, and are checked for every change.
 pub const SMALL: &[Bounds] = &[
-    with(2, BOTH),
-    with(2, Faults { writes: 2, ..CRASH }),
-    with(
+    bounds(2, CRASH_AND_ELECTION),
+    bounds(2, Faults { writes: 2, ..CRASH }),
+    bounds(
         2,
         Faults {
             writes: 2,
             ..ELECTION
         },
     ),
-    with(
+    bounds(
         2,
         Faults {
             captures: 1,
             ..CRASH
         },
     ),
-    with(
+    bounds(
         2,
         Faults {
             refusals: 2,
@@ -87,84 +87,114 @@ pub const SMALL: &[Bounds] = &[
             ..WRITE
         },
     ),
-    with(2, ORDER),
-    with(2, Faults { errant: 1, ..CRASH }),
-    with(2, DELAY_OF_TWO),
-    with(2, Faults { delays: 1, ..NAMED }),
+    bounds(2, TRANSFER),
+    bounds(2, Faults { errant: 1, ..CRASH }),
+    bounds(2, DELAY_TWO_WRITES),
+    bounds(
+        2,
+        Faults {
+            delays: 1,
+            ..FOREIGN_GTID
+        },
+    ),
 ];
 
 /// Large state spaces that take minutes and gigabytes of memory.
 pub const LARGE: &[Bounds] = &[
-    with(
+    bounds(
         2,
         Faults {
             captures: 1,
-            ..BOTH
+            ..CRASH_AND_ELECTION
         },
     ),
-    with(2, Faults { writes: 2, ..BOTH }),
-    with(2, Faults { delays: 1, ..BOTH }),
-    with(
+    bounds(
+        2,
+        Faults {
+            writes: 2,
+            ..CRASH_AND_ELECTION
+        },
+    ),
+    bounds(
+        2,
+        Faults {
+            delays: 1,
+            ..CRASH_AND_ELECTION
+        },
+    ),
+    bounds(
         2,
         Faults {
             crashes: 2,
             ..WRITE
         },
     ),
-    with(
+    bounds(
         2,
         Faults {
             elections: 2,
             ..WRITE
         },
     ),
-    with(
+    bounds(
         2,
         Faults {
             elections: 1,
-            ..ORDER
+            ..TRANSFER
         },
     ),
-    with(3, CRASH),
-    with(3, ELECTION),
+    bounds(3, CRASH),
+    bounds(3, ELECTION),
 ];
 
 /// Each rule that can be disabled, with bounds within which the checker then finds a
 /// counterexample.
-pub const LEFT_OUT: &[(Omission, Bounds)] = &[
-    (Omission::AcceptsAnyEpoch, with(2, DELAY_OF_TWO)),
-    (Omission::AcceptsAnyOrder, with(2, REFUSAL)),
-    (Omission::AckAfterAcceptance, with(2, WRITE)),
-    (Omission::CommitsWait, with(2, WRITE)),
-    (Omission::CatchUpBeforePromotion, with(2, CRASH)),
-    (Omission::EqualBeforePromotion, with(2, ERRANT)),
-    (Omission::MarkerBeforeWrites, with(2, CRASH)),
-    (Omission::NewLeaderEndsTheEpoch, with(2, CRASH)),
-    (Omission::WritesEndBeforeTheEpoch, with(2, ELECTION)),
-    (Omission::ReplicasDoNotWait, with(2, ELECTION)),
-    (Omission::EpochEndsWithCapture, with(2, CAPTURE)),
-    (Omission::GateNeedsLease, with(2, ELECTION)),
-    (Omission::AdoptOnlyReplicas, with(2, CRASH)),
-    (Omission::Cut, with(2, CRASH)),
-    (Omission::ChecksumsAreCompared, with(2, NAMED)),
-    (Omission::RepairAsksForAReadIndex, with(2, CRASH)),
-    (Omission::RepairWaitsForTheEpochsEnd, with(2, CRASH)),
-    (Omission::KillNotTerminate, with(2, CRASH)),
-    (Omission::ErrantIsCloned, with(2, ERRANT)),
+pub const DISABLED_RULE_CASES: &[(DisabledRule, Bounds)] = &[
+    (DisabledRule::AcceptsAnyEpoch, bounds(2, DELAY_TWO_WRITES)),
+    (DisabledRule::AcceptsAnyOrder, bounds(2, REFUSAL)),
+    (DisabledRule::AckAfterAcceptance, bounds(2, WRITE)),
+    (DisabledRule::CommitsWait, bounds(2, WRITE)),
+    (DisabledRule::CatchUpBeforePromotion, bounds(2, CRASH)),
+    (DisabledRule::EqualBeforePromotion, bounds(2, ERRANT)),
+    (DisabledRule::MarkerBeforeWrites, bounds(2, CRASH)),
+    (DisabledRule::NewLeaderEndsTheEpoch, bounds(2, CRASH)),
+    (DisabledRule::WritesEndBeforeTheEpoch, bounds(2, ELECTION)),
+    (DisabledRule::ReplicasDoNotWait, bounds(2, ELECTION)),
+    (DisabledRule::EpochEndsWithCapture, bounds(2, CAPTURE_LOSS)),
+    (DisabledRule::GateNeedsLease, bounds(2, ELECTION)),
+    (DisabledRule::AdoptOnlyReplicas, bounds(2, CRASH)),
+    (DisabledRule::Cut, bounds(2, CRASH)),
+    (DisabledRule::ChecksumsAreCompared, bounds(2, FOREIGN_GTID)),
+    (DisabledRule::RepairAsksForAReadIndex, bounds(2, CRASH)),
+    (DisabledRule::RepairWaitsForTheEpochsEnd, bounds(2, CRASH)),
+    (DisabledRule::KillNotTerminate, bounds(2, CRASH)),
+    (DisabledRule::ErrantIsCloned, bounds(2, ERRANT)),
 ];
+
+// The released name.
+pub use self::DISABLED_RULE_CASES as LEFT_OUT;
 
 /// The one rule whose removal causes no violation within these bounds, because it is defense in
 /// depth. A promoted server has every accepted transaction, so it never reuses an accepted GTID.
-pub const NOT_MISSED: (Omission, Bounds) = (
-    Omission::AcceptsTwice,
-    with(2, Faults { delays: 1, ..NAMED }),
+pub const REDUNDANT_RULE: (DisabledRule, Bounds) = (
+    DisabledRule::AcceptsTwice,
+    bounds(
+        2,
+        Faults {
+            delays: 1,
+            ..FOREIGN_GTID
+        },
+    ),
 );
+
+// The released name.
+pub use self::REDUNDANT_RULE as NOT_MISSED;
 
 impl fmt::Display for Bounds {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let faults = &self.faults;
         write!(f, "{} nodes", self.nodes)?;
-        for (count, what) in [
+        for (count, label) in [
             (faults.writes, "writes"),
             (faults.crashes, "crashes"),
             (faults.elections, "elections"),
@@ -176,7 +206,7 @@ impl fmt::Display for Bounds {
             (faults.named, "foreign GTIDs"),
         ] {
             if count > 0 {
-                write!(f, ", {count} {what}")?;
+                write!(f, ", {count} {label}")?;
             }
         }
         Ok(())

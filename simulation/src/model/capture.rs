@@ -1,40 +1,47 @@
 //! Model of capture: proposes one transaction at a time, and handles the outcomes as `Proposer` in
 //! `quorate-replication` does.
 
-use super::cluster::{Cluster, Steps};
-use super::list::List;
+use super::cluster::{ClusterModel, Steps};
+use super::list::TxnList;
 use super::log::{self, Payload};
-use super::world::{Era, LATE, Late, OUT, REFUSED, World};
-use super::{Action, Omission};
+use super::world::{DELAYED, MUST_RETRY, ModelState, PackedEpoch, PendingProposal, REFUSED};
+use super::{Action, DisabledRule};
 
 /// Raft's immediate handling of a proposal.
 #[derive(Clone, Copy)]
-enum How {
+enum ProposalHandling {
     Appended,
     Refused,
-    Late,
+    Delayed,
 }
 
 /// The outcome of a proposal, as capture sees it.
-enum Fate {
+enum ProposalOutcome {
     Accepted,
     /// The proposal was refused, or was appended and rejected as out of order. It can be proposed
     /// again.
-    Out {
+    Retryable {
         refused: bool,
     },
     /// The proposal was rejected for another reason, or its outcome is unknown. Capture must stop.
-    Over,
+    Fatal,
 }
 
-impl<const N: usize> Cluster<N> {
+impl<const N: usize> ClusterModel<N> {
     /// Adds the possible steps of a node's capture: disconnect, propose, or receive an outcome.
-    pub(super) fn capture(&mut self, world: &World<N>, node: usize, steps: &mut Steps<N>) {
-        let own = world.nodes[node];
-        let capture = own.capture;
-        let Some(epoch) = capture.alive() else { return };
+    pub(super) fn add_capture_steps(
+        &mut self,
+        world: &ModelState<N>,
+        node: usize,
+        steps: &mut Steps<N>,
+    ) {
+        let node_state = world.nodes[node];
+        let capture = node_state.capture;
+        let Some(epoch) = capture.active_epoch() else {
+            return;
+        };
         let lost = Action::LoseCapture { node };
-        self.fault(
+        self.add_fault(
             world,
             lost,
             steps,
@@ -43,46 +50,53 @@ impl<const N: usize> Cluster<N> {
                 world.nodes[node].capture.end();
             },
         );
-        if let Some(content) = self.next_content(world, node)
-            && !capture.goes_back()
+        if let Some(txn) = self.next_txn(world, node)
+            && !capture.is_retrying()
         {
-            let leads = log::leader(own.leading, node) == epoch.leader();
-            let action = Action::Propose { node, content };
-            let how = if leads { How::Appended } else { How::Refused };
-            self.take(world, action, steps, |cluster, world| {
-                cluster.propose(world, node, content, how);
+            let leads = log::leader(node_state.leader_term, node) == epoch.leader();
+            let action = Action::Propose { node, txn };
+            let handling = if leads {
+                ProposalHandling::Appended
+            } else {
+                ProposalHandling::Refused
+            };
+            self.add_step(world, action, steps, |cluster, world| {
+                cluster.propose(world, node, txn, handling);
             });
             if leads {
-                let action = Action::Refuse { node, content };
-                self.fault(
+                let action = Action::Refuse { node, txn };
+                self.add_fault(
                     world,
                     action,
                     steps,
                     |left| &mut left.refusals,
-                    |cluster, world| cluster.propose(world, node, content, How::Refused),
+                    |cluster, world| cluster.propose(world, node, txn, ProposalHandling::Refused),
                 );
-                if own.late.is_none() {
-                    let action = Action::Delay { node, content };
-                    self.fault(
+                if node_state.delayed.is_none() {
+                    let action = Action::Delay { node, txn };
+                    self.add_fault(
                         world,
                         action,
                         steps,
                         |left| &mut left.delays,
-                        |cluster, world| cluster.propose(world, node, content, How::Late),
+                        |cluster, world| {
+                            cluster.propose(world, node, txn, ProposalHandling::Delayed)
+                        },
                     );
                 }
             }
         }
-        if let Some(oldest) = capture.oldest() {
-            let fate = self.fate(world, node, epoch, capture.at[usize::from(oldest)]);
-            if let Some(fate) = fate {
-                self.take(world, Action::Settle { node }, steps, |_, world| {
-                    settle(world, node, oldest, &fate);
+        if let Some(oldest) = capture.oldest_open() {
+            let outcome =
+                self.proposal_outcome(world, node, epoch, capture.entries[usize::from(oldest)]);
+            if let Some(outcome) = outcome {
+                self.add_step(world, Action::ReceiveOutcome { node }, steps, |_, world| {
+                    handle_outcome(world, node, oldest, &outcome);
                 });
             }
             // After the node loses leadership, the channel that delivers outcomes may close.
-            if log::leader(own.leading, node) != epoch.leader() {
-                self.take(world, Action::LoseFate { node }, steps, |_, world| {
+            if log::leader(node_state.leader_term, node) != epoch.leader() {
+                self.add_step(world, Action::LoseOutcome { node }, steps, |_, world| {
                     world.nodes[node].capture.end();
                 });
             }
@@ -91,144 +105,182 @@ impl<const N: usize> Cluster<N> {
 
     /// Returns the next transaction to propose: a retry after a refusal, or else the next unread
     /// one in the binlog.
-    fn next_content(&self, world: &World<N>, node: usize) -> Option<u8> {
-        let own = world.nodes[node];
-        let again = own.capture.read.get(own.capture.proposed);
-        let mut unread = own.server.tail.iter();
-        again.or_else(|| unread.find(|one| !own.capture.read.contains(*one)))
+    fn next_txn(&self, world: &ModelState<N>, node: usize) -> Option<u8> {
+        let node_state = world.nodes[node];
+        let retry = node_state.capture.read.get(node_state.capture.proposed);
+        let mut unread = node_state.server.tail.iter();
+        retry.or_else(|| unread.find(|txn| !node_state.capture.read.contains(*txn)))
     }
 
-    fn propose(&mut self, world: &mut World<N>, node: usize, content: u8, how: How) {
-        let own = &mut world.nodes[node];
-        let Some(epoch) = own.capture.epoch else {
+    fn propose(
+        &mut self,
+        world: &mut ModelState<N>,
+        node: usize,
+        txn: u8,
+        handling: ProposalHandling,
+    ) {
+        let node_state = &mut world.nodes[node];
+        let Some(epoch) = node_state.capture.epoch else {
             return;
         };
-        let at = usize::from(own.capture.proposed);
-        if own.capture.read.len() == own.capture.proposed {
-            own.capture.read = own.capture.read.with(content);
+        let slot = usize::from(node_state.capture.proposed);
+        if node_state.capture.read.len() == node_state.capture.proposed {
+            node_state.capture.read = node_state.capture.read.with(txn);
         }
-        own.capture.proposed += 1;
-        let late = Late {
+        node_state.capture.proposed += 1;
+        let proposal = PendingProposal {
             epoch,
-            number: own.capture.proposed,
-            content,
+            number: node_state.capture.proposed,
+            txn,
         };
-        let place = match how {
-            How::Appended => self.append_transaction(world, node, late),
-            How::Refused => REFUSED,
-            How::Late => {
-                own.late = Some(late);
-                LATE
+        let entry = match handling {
+            ProposalHandling::Appended => self.append_transaction(world, node, proposal),
+            ProposalHandling::Refused => REFUSED,
+            ProposalHandling::Delayed => {
+                node_state.delayed = Some(proposal);
+                DELAYED
             }
         };
-        world.nodes[node].capture.at[at] = place;
-        if self.omits(Omission::AckAfterAcceptance) {
-            release(world, node, content);
+        world.nodes[node].capture.entries[slot] = entry;
+        if self.omits(DisabledRule::AckAfterAcceptance) {
+            acknowledge(world, node, txn);
         }
     }
 
-    fn append_transaction(&mut self, world: &mut World<N>, node: usize, one: Late) -> u32 {
+    fn append_transaction(
+        &mut self,
+        world: &mut ModelState<N>,
+        node: usize,
+        proposal: PendingProposal,
+    ) -> u32 {
         let payload = Payload::Transaction {
-            epoch: one.epoch,
-            number: one.number,
-            name: world.names[usize::from(one.content)],
-            content: one.content,
+            epoch: proposal.epoch,
+            number: proposal.number,
+            gtid: world.gtids[usize::from(proposal.txn)],
+            txn: proposal.txn,
         };
-        let own = &mut world.nodes[node];
-        own.log = self.log.append(own.log, one.epoch.leader(), payload);
-        own.log
+        let node_state = &mut world.nodes[node];
+        node_state.log = self
+            .log
+            .append(node_state.log, proposal.epoch.leader(), payload);
+        node_state.log
     }
 
     /// Adds the step in which a delayed proposal reaches Raft. It is appended only if the node
     /// still leads in the same term.
-    pub(super) fn late(&mut self, world: &World<N>, node: usize, steps: &mut Steps<N>) {
-        let own = world.nodes[node];
-        let Some(late) = own.late else { return };
-        self.take(world, Action::Arrive { node }, steps, |cluster, world| {
-            let mut at = REFUSED;
-            if log::leader(own.leading, node) == late.epoch.leader() {
-                at = cluster.append_transaction(world, node, late);
-            }
-            let own = &mut world.nodes[node];
-            own.late = None;
-            let waits = &mut own.capture.at[usize::from(late.number) - 1];
-            if own.capture.epoch == Some(late.epoch) && *waits == LATE {
-                *waits = at;
-            }
-        });
+    pub(super) fn add_delayed_step(
+        &mut self,
+        world: &ModelState<N>,
+        node: usize,
+        steps: &mut Steps<N>,
+    ) {
+        let node_state = world.nodes[node];
+        let Some(proposal) = node_state.delayed else {
+            return;
+        };
+        self.add_step(
+            world,
+            Action::DeliverDelayed { node },
+            steps,
+            |cluster, world| {
+                let mut entry = REFUSED;
+                if log::leader(node_state.leader_term, node) == proposal.epoch.leader() {
+                    entry = cluster.append_transaction(world, node, proposal);
+                }
+                let node_state = &mut world.nodes[node];
+                node_state.delayed = None;
+                let slot = &mut node_state.capture.entries[usize::from(proposal.number) - 1];
+                if node_state.capture.epoch == Some(proposal.epoch) && *slot == DELAYED {
+                    *slot = entry;
+                }
+            },
+        );
     }
 
     /// Returns the outcome of the proposal at log entry `entry`, or `None` while it is undecided.
-    fn fate(&self, world: &World<N>, node: usize, epoch: Era, at: u32) -> Option<Fate> {
-        if at == REFUSED {
-            return Some(Fate::Out { refused: true });
+    fn proposal_outcome(
+        &self,
+        world: &ModelState<N>,
+        node: usize,
+        epoch: PackedEpoch,
+        entry: u32,
+    ) -> Option<ProposalOutcome> {
+        if entry == REFUSED {
+            return Some(ProposalOutcome::Retryable { refused: true });
         }
-        if at == LATE {
+        if entry == DELAYED {
             return None;
         }
-        let own = world.nodes[node];
-        let place = self.log.get(at);
-        if own.applied < place.index() {
+        let node_state = world.nodes[node];
+        let log_entry = self.log.get(entry);
+        if node_state.applied < log_entry.index() {
             return None;
         }
-        if self.log.at(world.committed, place.index()) != at {
+        if self.log.at(world.committed, log_entry.index()) != entry {
             // Another entry was committed at this index, which capture treats as an unknown
             // outcome.
-            return Some(Fate::Over);
+            return Some(ProposalOutcome::Fatal);
         }
         debug_assert_eq!(
-            place.id.leader,
+            log_entry.id.leader,
             epoch.leader(),
             "capture proposes only to the leader of its epoch"
         );
-        Some(if log::is_accepted(place.outcome) {
-            Fate::Accepted
-        } else if log::is_out_of_order(place.outcome) {
-            Fate::Out { refused: false }
+        Some(if log::is_accepted(log_entry.outcome) {
+            ProposalOutcome::Accepted
+        } else if log::is_out_of_order(log_entry.outcome) {
+            ProposalOutcome::Retryable { refused: false }
         } else {
-            Fate::Over
+            ProposalOutcome::Fatal
         })
     }
 }
 
 /// Handles the outcome of the oldest open proposal: acknowledges it, prepares a retry, or stops
 /// capture.
-fn settle<const N: usize>(world: &mut World<N>, node: usize, oldest: u8, fate: &Fate) {
+fn handle_outcome<const N: usize>(
+    world: &mut ModelState<N>,
+    node: usize,
+    oldest: u8,
+    outcome: &ProposalOutcome,
+) {
     let capture = &mut world.nodes[node].capture;
-    let back = capture.goes_back();
-    match fate {
-        Fate::Accepted if !back => {
-            let content = capture.read.get(oldest);
-            capture.at[usize::from(oldest)] = 0;
-            capture.settled += 1;
-            if let Some(content) = content {
-                release(world, node, content);
+    let is_retrying = capture.is_retrying();
+    match outcome {
+        ProposalOutcome::Accepted if !is_retrying => {
+            let txn = capture.read.get(oldest);
+            capture.entries[usize::from(oldest)] = 0;
+            capture.accepted += 1;
+            if let Some(txn) = txn {
+                acknowledge(world, node, txn);
             }
         }
-        Fate::Out { refused } if back || *refused => {
-            capture.at[usize::from(oldest)] = OUT;
-            if capture.oldest().is_none() {
+        ProposalOutcome::Retryable { refused } if is_retrying || *refused => {
+            capture.entries[usize::from(oldest)] = MUST_RETRY;
+            if capture.oldest_open().is_none() {
                 // Every proposal after the refused one has failed too, so propose them all again in
                 // order.
-                capture.at[usize::from(capture.settled)..].fill(0);
-                capture.proposed = capture.settled;
+                capture.entries[usize::from(capture.accepted)..].fill(0);
+                capture.proposed = capture.accepted;
             }
         }
-        Fate::Accepted | Fate::Out { .. } | Fate::Over => capture.end(),
+        ProposalOutcome::Accepted | ProposalOutcome::Retryable { .. } | ProposalOutcome::Fatal => {
+            capture.end()
+        }
     }
 }
 
 /// Acknowledges the binlog up to transaction `txn`. That transaction and all earlier ones commit,
 /// and their clients get an OK.
-fn release<const N: usize>(world: &mut World<N>, node: usize, content: u8) {
+fn acknowledge<const N: usize>(world: &mut ModelState<N>, node: usize, txn: u8) {
     let server = &mut world.nodes[node].server;
-    let Some(at) = server.tail.iter().position(|one| one == content) else {
+    let Some(position) = server.tail.iter().position(|other| other == txn) else {
         return;
     };
-    let count = at as u8 + 1;
-    let kept = server.tail.skip(count);
-    let released: List = server.tail.filter(|one| !kept.contains(one));
-    server.engine = server.engine.and(released);
-    server.tail = kept;
-    world.told |= released.set();
+    let count = position as u8 + 1;
+    let remaining = server.tail.skip(count);
+    let released: TxnList = server.tail.filter(|other| !remaining.contains(other));
+    server.engine = server.engine.concat(released);
+    server.tail = remaining;
+    world.acknowledged |= released.to_bit_set();
 }

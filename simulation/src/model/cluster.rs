@@ -1,83 +1,86 @@
 //! The model's transition function: generates every step that a component or a fault can take from
 //! a given state.
 
-use quorate_role::{Effect, Job, Phase};
+use quorate_role::{Job, RoleEffect, ServerPhase};
 use quorate_types::LeaderId;
 
-use super::log::{self, Log, Name, Payload};
-use super::roles::{In, Roles};
+use super::log::{self, LogTree, PackedGtid, Payload};
+use super::roles::{ModelInput, RoleStateCache};
 use super::search::Step;
-use super::world::{CONTENTS, Capture, Era, Faults, NOWHERE, Node, REFUSED, Server, Work, World};
-use super::{Action, Omission};
+use super::world::{
+    CaptureState, Faults, JobStep, ModelState, NO_ENTRY, NodeState, PackedEpoch, REFUSED,
+    ServerState, TXNS_MAX,
+};
+use super::{Action, DisabledRule};
 
 /// The model of an `N`-node cluster, with the interned logs and role states that all of its states
 /// refer to.
-pub(super) struct Cluster<const N: usize> {
-    pub(super) log: Log,
-    pub(super) roles: Roles,
-    pub(super) omission: Option<Omission>,
+pub(super) struct ClusterModel<const N: usize> {
+    pub(super) log: LogTree,
+    pub(super) roles: RoleStateCache,
+    pub(super) omission: Option<DisabledRule>,
     faults: Faults,
 }
 
-pub(super) type Steps<const N: usize> = Vec<Step<World<N>>>;
+pub(super) type Steps<const N: usize> = Vec<Step<ModelState<N>>>;
 
-impl<const N: usize> Cluster<N> {
-    pub(super) fn new(faults: Faults, omission: Option<Omission>) -> Self {
+impl<const N: usize> ClusterModel<N> {
+    pub(super) fn new(faults: Faults, omission: Option<DisabledRule>) -> Self {
         Self {
-            log: Log::new(omission),
-            roles: Roles::new(),
+            log: LogTree::new(omission),
+            roles: RoleStateCache::new(),
             omission,
             faults,
         }
     }
 
-    pub(super) fn omits(&self, omission: Omission) -> bool {
+    pub(super) fn omits(&self, omission: DisabledRule) -> bool {
         self.omission == Some(omission)
     }
 
     /// Returns the initial state: all nodes run healthy, empty replicas, and the first node has
     /// just been elected.
-    pub(super) fn first(&mut self) -> World<N> {
-        let mut world = World {
-            committed: NOWHERE,
+    pub(super) fn initial_state(&mut self) -> ModelState<N> {
+        let mut world = ModelState {
+            committed: NO_ENTRY,
             term: 1,
             leader: 0,
-            writes: 0,
-            names: [Name::default(); CONTENTS],
-            told: 0,
-            cut: 0,
+            next_txn: 0,
+            gtids: [PackedGtid::default(); TXNS_MAX],
+            acknowledged: 0,
+            discarded: 0,
             errant: 0,
-            thrown_away: false,
-            left: self.faults,
-            nodes: [Node::default(); N],
+            needless_clone: false,
+            budget: self.faults,
+            nodes: [NodeState::default(); N],
         };
         for node in 0..N {
             self.start(&mut world, node);
-            world.nodes[node].work = Work::None;
-            world.nodes[node].server = Server {
-                runs: true,
-                follows: true,
-                ..Server::default()
+            world.nodes[node].job_step = JobStep::None;
+            world.nodes[node].server = ServerState {
+                running: true,
+                replicating: true,
+                ..ServerState::default()
             };
-            self.tell(&mut world, node, In::JobDone);
+            self.send_input(&mut world, node, ModelInput::JobDone);
         }
         self.elect_first(&mut world);
         world
     }
 
-    pub(super) fn all_steps(&mut self, world: &World<N>, steps: &mut Steps<N>) {
+    pub(super) fn all_steps(&mut self, world: &ModelState<N>, steps: &mut Steps<N>) {
         for node in 0..N {
-            self.outside(world, node, steps);
-            self.raft(world, node, steps);
-            if world.nodes[node].runs {
-                self.crashes(world, node, steps);
-                self.news(world, node, steps);
-                self.capture(world, node, steps);
-                self.late(world, node, steps);
-                self.feed(world, node, steps);
-                self.work(world, node, steps);
+            self.add_write_steps(world, node, steps);
+            self.add_raft_steps(world, node, steps);
+            if world.nodes[node].running {
+                self.add_crash_steps(world, node, steps);
+                self.add_event_steps(world, node, steps);
+                self.add_capture_steps(world, node, steps);
+                self.add_delayed_step(world, node, steps);
+                self.add_feed_step(world, node, steps);
+                self.add_job_steps(world, node, steps);
             } else {
-                self.take(world, Action::Start { node }, steps, |cluster, world| {
+                self.add_step(world, Action::Start { node }, steps, |cluster, world| {
                     cluster.start(world, node);
                 });
             }
@@ -85,12 +88,12 @@ impl<const N: usize> Cluster<N> {
     }
 
     /// Adds a normal step, which the liveness check may rely on.
-    pub(super) fn take(
+    pub(super) fn add_step(
         &mut self,
-        world: &World<N>,
+        world: &ModelState<N>,
         action: Action,
         steps: &mut Steps<N>,
-        change: impl FnOnce(&mut Self, &mut World<N>),
+        change: impl FnOnce(&mut Self, &mut ModelState<N>),
     ) {
         let mut state = *world;
         change(self, &mut state);
@@ -103,20 +106,20 @@ impl<const N: usize> Cluster<N> {
 
     /// Adds a step that consumes one unit of the fault budget selected by `count`. Adds nothing if
     /// that budget is exhausted.
-    pub(super) fn fault(
+    pub(super) fn add_fault(
         &mut self,
-        world: &World<N>,
+        world: &ModelState<N>,
         action: Action,
         steps: &mut Steps<N>,
         count: fn(&mut Faults) -> &mut u8,
-        change: impl FnOnce(&mut Self, &mut World<N>),
+        change: impl FnOnce(&mut Self, &mut ModelState<N>),
     ) {
         let mut state = *world;
-        let left = count(&mut state.left);
-        if *left == 0 {
+        let remaining = count(&mut state.budget);
+        if *remaining == 0 {
             return;
         }
-        *left -= 1;
+        *remaining -= 1;
         change(self, &mut state);
         steps.push(Step {
             action,
@@ -126,52 +129,52 @@ impl<const N: usize> Cluster<N> {
     }
 
     /// Adds writes by clients, and errant writes by an operator.
-    fn outside(&mut self, world: &World<N>, node: usize, steps: &mut Steps<N>) {
+    fn add_write_steps(&mut self, world: &ModelState<N>, node: usize, steps: &mut Steps<N>) {
         let server = world.nodes[node].server;
-        if !server.runs {
+        if !server.running {
             return;
         }
         // A request that passed the gate while it was open can execute at any later time.
         if server.writable {
             let action = Action::Write { node };
-            self.fault(
+            self.add_fault(
                 world,
                 action,
                 steps,
-                |left| &mut left.writes,
+                |remaining| &mut remaining.writes,
                 |_, world| {
                     write(world, node, node);
                 },
             );
-            let action = Action::WriteNamed { node };
-            self.fault(
+            let action = Action::WriteForeignGtid { node };
+            self.add_fault(
                 world,
                 action,
                 steps,
-                |left| &mut left.named,
+                |remaining| &mut remaining.named,
                 |_, world| write(world, node, (node + 1) % N),
             );
-        } else if !server.waits {
-            let action = Action::Errant { node };
-            self.fault(
+        } else if !server.semi_sync {
+            let action = Action::WriteErrant { node };
+            self.add_fault(
                 world,
                 action,
                 steps,
-                |left| &mut left.errant,
+                |remaining| &mut remaining.errant,
                 |_, world| {
-                    let content = begin(world, node, node);
-                    world.errant |= 1 << content;
+                    let txn = new_transaction(world, node, node);
+                    world.errant |= 1 << txn;
                     let server = &mut world.nodes[node].server;
-                    server.engine = server.engine.with(content);
+                    server.engine = server.engine.with(txn);
                 },
             );
         }
     }
 
-    fn crashes(&mut self, world: &World<N>, node: usize, steps: &mut Steps<N>) {
-        let runs = world.nodes[node].server.runs;
-        let count: fn(&mut Faults) -> &mut u8 = |left| &mut left.crashes;
-        self.fault(
+    fn add_crash_steps(&mut self, world: &ModelState<N>, node: usize, steps: &mut Steps<N>) {
+        let runs = world.nodes[node].server.running;
+        let count: fn(&mut Faults) -> &mut u8 = |remaining| &mut remaining.crashes;
+        self.add_fault(
             world,
             Action::CrashSidecar { node },
             steps,
@@ -183,7 +186,7 @@ impl<const N: usize> Cluster<N> {
         if !runs {
             return;
         }
-        self.fault(
+        self.add_fault(
             world,
             Action::CrashServer { node },
             steps,
@@ -192,7 +195,7 @@ impl<const N: usize> Cluster<N> {
                 crash_server(&mut world.nodes[node]);
             },
         );
-        self.fault(
+        self.add_fault(
             world,
             Action::CrashBoth { node },
             steps,
@@ -204,153 +207,168 @@ impl<const N: usize> Cluster<N> {
         );
     }
 
-    fn crash_sidecar(&mut self, world: &mut World<N>, node: usize) {
+    fn crash_sidecar(&mut self, world: &mut ModelState<N>, node: usize) {
         let old = world.nodes[node];
-        world.nodes[node] = Node {
+        world.nodes[node] = NodeState {
             log: old.log,
             server: old.server,
-            ..Node::default()
+            ..NodeState::default()
         };
-        self.forget_what_cannot_commit(world, node);
+        self.drop_conflicting_log(world, node);
     }
 
-    fn start(&mut self, world: &mut World<N>, node: usize) {
-        world.nodes[node].runs = true;
-        world.nodes[node].machine = self.roles.fresh(node);
-        self.tell(world, node, In::Tick);
+    fn start(&mut self, world: &mut ModelState<N>, node: usize) {
+        world.nodes[node].running = true;
+        world.nodes[node].role_state = self.roles.initial(node);
+        self.send_input(world, node, ModelInput::Tick);
     }
 
     /// Adds the steps in which a node's role state machine receives a pending event.
-    fn news(&mut self, world: &World<N>, node: usize, steps: &mut Steps<N>) {
-        let own = world.nodes[node];
+    fn add_event_steps(&mut self, world: &ModelState<N>, node: usize, steps: &mut Steps<N>) {
+        let node_state = world.nodes[node];
         let action = Action::Tick { node };
         let mut ticked = *world;
-        self.tell(&mut ticked, node, In::Tick);
+        self.send_input(&mut ticked, node, ModelInput::Tick);
         if ticked != *world {
-            self.take(world, action, steps, |_, world| *world = ticked);
+            self.add_step(world, action, steps, |_, world| *world = ticked);
         }
-        let replica = *self.roles.phase(own.machine) == Phase::Replica;
-        if own.set_primary == REFUSED && replica {
-            self.take(world, action, steps, |cluster, world| {
-                world.nodes[node].set_primary = NOWHERE;
-                let leader = log::leader(own.leading, node);
-                cluster.tell(world, node, In::Refused(leader));
+        let replica = *self.roles.phase(node_state.role_state) == ServerPhase::Replica;
+        if node_state.set_primary == REFUSED && replica {
+            self.add_step(world, action, steps, |cluster, world| {
+                world.nodes[node].set_primary = NO_ENTRY;
+                let leader = log::leader(node_state.leader_term, node);
+                cluster.send_input(world, node, ModelInput::Refused(leader));
             });
         }
-        if own.exited {
-            self.take(world, Action::HearExit { node }, steps, |cluster, world| {
-                world.nodes[node].exited = false;
-                cluster.tell(world, node, In::Exited);
-            });
+        if node_state.exited {
+            self.add_step(
+                world,
+                Action::NoticeExit { node },
+                steps,
+                |cluster, world| {
+                    world.nodes[node].exited = false;
+                    cluster.send_input(world, node, ModelInput::Exited);
+                },
+            );
         }
-        if let Some(epoch) = own.capture.epoch
-            && own.capture.ended
-            && !self.omits(Omission::EpochEndsWithCapture)
+        if let Some(epoch) = node_state.capture.epoch
+            && node_state.capture.ended
+            && !self.omits(DisabledRule::EpochEndsWithCapture)
         {
-            self.take(
+            self.add_step(
                 world,
-                Action::HearCapture { node },
+                Action::NoticeCaptureEnd { node },
                 steps,
                 |cluster, world| {
-                    world.nodes[node].capture = Capture::default();
-                    cluster.tell(world, node, In::CaptureStopped(epoch.epoch()));
+                    world.nodes[node].capture = CaptureState::default();
+                    cluster.send_input(world, node, ModelInput::CaptureStopped(epoch.epoch()));
                 },
             );
         }
-        let accepted = self.log.get(world.committed).names;
-        let errant = world.names_of(own.server.engine) & !accepted != 0;
-        if errant && replica && own.server.runs && !self.omits(Omission::ErrantIsCloned) {
-            self.take(
+        let accepted = self.log.get(world.committed).gtids;
+        let errant = world.gtids_of(node_state.server.engine) & !accepted != 0;
+        if errant
+            && replica
+            && node_state.server.running
+            && !self.omits(DisabledRule::ErrantIsCloned)
+        {
+            self.add_step(
                 world,
-                Action::HearErrant { node },
+                Action::NoticeErrant { node },
                 steps,
                 |cluster, world| {
-                    cluster.tell(world, node, In::Errant);
+                    cluster.send_input(world, node, ModelInput::Errant);
                 },
             );
         }
-        if own.leading == world.term {
-            self.orders(world, node, steps);
+        if node_state.leader_term == world.term {
+            self.add_transfer_steps(world, node, steps);
         }
     }
 
     /// Adds the steps that can trigger a leadership transfer: a report of healthy peers, or a
     /// switchover request.
-    fn orders(&mut self, world: &World<N>, node: usize, steps: &mut Steps<N>) {
-        let all = self.log.get(world.committed).accepted;
-        let (mut healthy, mut level) = (0_u8, 0_u8);
+    fn add_transfer_steps(&mut self, world: &ModelState<N>, node: usize, steps: &mut Steps<N>) {
+        let accepted = self.log.get(world.committed).accepted;
+        let (mut healthy, mut caught_up) = (0_u8, 0_u8);
         for (peer, other) in world.nodes.iter().enumerate() {
-            let replica = *self.roles.phase(other.machine) == Phase::Replica;
-            if peer != node && other.runs && other.server.runs && replica {
+            let replica = *self.roles.phase(other.role_state) == ServerPhase::Replica;
+            if peer != node && other.running && other.server.running && replica {
                 healthy |= 1 << peer;
-                level |= u8::from(other.server.engine == all) << peer;
+                caught_up |= u8::from(other.server.engine == accepted) << peer;
             }
         }
         if healthy == 0 {
             return;
         }
-        let count: fn(&mut Faults) -> &mut u8 = |left| &mut left.orders;
-        self.fault(
+        let count: fn(&mut Faults) -> &mut u8 = |remaining| &mut remaining.orders;
+        self.add_fault(
             world,
-            Action::Report { node },
+            Action::ReportPeers { node },
             steps,
             count,
             |cluster, world| {
-                cluster.tell(world, node, In::Peers(healthy, level));
+                cluster.send_input(world, node, ModelInput::Peers(healthy, caught_up));
             },
         );
         for to in (0..N).filter(|peer| healthy >> peer & 1 == 1) {
             let action = Action::Switchover { node, to };
-            self.fault(world, action, steps, count, |cluster, world| {
-                cluster.tell(world, node, In::Peers(healthy, level));
-                cluster.tell(world, node, In::Switchover(to as u8));
+            self.add_fault(world, action, steps, count, |cluster, world| {
+                cluster.send_input(world, node, ModelInput::Peers(healthy, caught_up));
+                cluster.send_input(world, node, ModelInput::Switchover(to as u8));
             });
         }
     }
 
     /// Adds the step in which a replica applies its next missing accepted transaction. The feed
     /// skips GTIDs that the replica already has.
-    fn feed(&mut self, world: &World<N>, node: usize, steps: &mut Steps<N>) {
-        let own = world.nodes[node];
-        if !own.server.runs || !own.server.follows || own.server.waits {
+    fn add_feed_step(&mut self, world: &ModelState<N>, node: usize, steps: &mut Steps<N>) {
+        let node_state = world.nodes[node];
+        if !node_state.server.running
+            || !node_state.server.replicating
+            || node_state.server.semi_sync
+        {
             return;
         }
-        let has = world.names_of(own.server.engine);
-        let known = self.log.get(self.log.at(world.committed, own.applied));
-        let mut lacking = known.accepted.iter();
-        let next = lacking.find(|one| has & world.names[usize::from(*one)].bit() == 0);
-        if let Some(content) = next {
-            self.take(world, Action::Feed { node, content }, steps, |_, world| {
+        let executed = world.gtids_of(node_state.server.engine);
+        let applied = self
+            .log
+            .get(self.log.at(world.committed, node_state.applied));
+        let mut accepted_txns = applied.accepted.iter();
+        let next =
+            accepted_txns.find(|txn_id| executed & world.gtids[usize::from(*txn_id)].bit() == 0);
+        if let Some(txn) = next {
+            self.add_step(world, Action::Feed { node, txn }, steps, |_, world| {
                 let server = &mut world.nodes[node].server;
-                server.engine = server.engine.with(content);
+                server.engine = server.engine.with(txn);
             });
         }
     }
 
     /// Passes an input to a node's role state machine, and applies the resulting effects.
-    pub(super) fn tell(&mut self, world: &mut World<N>, node: usize, input: In) {
-        let (machine, effects) = self.roles.step(world.nodes[node].machine, input);
-        world.nodes[node].machine = machine;
+    pub(super) fn send_input(&mut self, world: &mut ModelState<N>, node: usize, input: ModelInput) {
+        let (machine, effects) = self.roles.step(world.nodes[node].role_state, input);
+        world.nodes[node].role_state = machine;
         for effect in effects.iter() {
-            self.carry_out(world, node, effect);
+            self.apply_effect(world, node, effect);
         }
     }
 
-    fn carry_out(&mut self, world: &mut World<N>, node: usize, effect: &Effect) {
-        let own = &mut world.nodes[node];
+    fn apply_effect(&mut self, world: &mut ModelState<N>, node: usize, effect: &RoleEffect) {
+        let node_state = &mut world.nodes[node];
         match *effect {
-            Effect::OpenGate { epoch } => own.gate = Some(Era::new(epoch)),
-            Effect::CloseGate => own.gate = None,
-            Effect::Start { job, .. } => {
-                own.work = match job {
-                    Job::Repair { adopt } => Work::Kill { adopt },
-                    Job::Promote { epoch } => Work::CatchUp {
-                        epoch: Era::new(epoch),
+            RoleEffect::OpenGate { epoch } => node_state.gate = Some(PackedEpoch::new(epoch)),
+            RoleEffect::CloseGate => node_state.gate = None,
+            RoleEffect::Start { job, .. } => {
+                node_state.job_step = match job {
+                    Job::Repair { adopt } => JobStep::Kill { adopt },
+                    Job::Promote { epoch } => JobStep::CatchUp {
+                        epoch: PackedEpoch::new(epoch),
                     },
-                    Job::Drain { .. } => Work::Drain,
-                    Job::EndWrites { .. } => Work::EndWrites,
-                    Job::Demote { .. } => Work::Demote,
-                    Job::Clone => Work::Clone,
+                    Job::Drain { .. } => JobStep::Drain,
+                    Job::EndWrites { .. } => JobStep::EndWrites,
+                    Job::Demote { .. } => JobStep::Demote,
+                    Job::Clone => JobStep::Clone,
                     Job::Salvage { .. }
                     | Job::LimitWrites { .. }
                     | Job::ForceRecovery
@@ -359,97 +377,99 @@ impl<const N: usize> Cluster<N> {
                     }
                 }
             }
-            Effect::Abort { .. } => own.work = Work::None,
-            Effect::Propose {
+            RoleEffect::Abort { .. } => node_state.job_step = JobStep::None,
+            RoleEffect::Propose {
                 leader,
                 node: primary,
             } => self.propose_primary(world, node, leader, primary.is_some()),
-            Effect::Transfer { .. } => own.gave_away = true,
-            Effect::Heartbeats(on) => own.silent = !on,
-            Effect::Hold { .. } | Effect::Release { .. } | Effect::Report(_) => {}
-            Effect::Stopped => unreachable!("the model never shuts a node down"),
+            RoleEffect::Transfer { .. } => node_state.transferring = true,
+            RoleEffect::Heartbeats(on) => node_state.heartbeats_off = !on,
+            RoleEffect::PauseConnections { .. }
+            | RoleEffect::ResumeConnections { .. }
+            | RoleEffect::Report(_) => {}
+            RoleEffect::Stopped => unreachable!("the model never shuts a node down"),
         }
     }
 
     fn propose_primary(
         &mut self,
-        world: &mut World<N>,
+        world: &mut ModelState<N>,
         node: usize,
         leader: LeaderId,
-        mut begins: bool,
+        mut starts_epoch: bool,
     ) {
-        let own = &mut world.nodes[node];
+        let node_state = &mut world.nodes[node];
         assert_eq!(
             leader,
-            log::leader(own.leading, node),
+            log::leader(node_state.leader_term, node),
             "the role state machine must propose for the current leader"
         );
-        let newest = self.log.get(own.log).applied().set_primary;
+        let newest = self.log.get(node_state.log).applied().set_primary;
         let first = newest.is_none_or(|id| id.leader != leader);
-        if first && self.omits(Omission::NewLeaderEndsTheEpoch) {
-            if *self.roles.phase(own.machine) != Phase::Replica {
+        if first && self.omits(DisabledRule::NewLeaderEndsTheEpoch) {
+            if *self.roles.phase(node_state.role_state) != ServerPhase::Replica {
                 // The proposal is retried once the node has a healthy replica and can start its own
                 // epoch.
-                own.set_primary = REFUSED;
+                node_state.set_primary = REFUSED;
                 return;
             }
-            begins = true;
+            starts_epoch = true;
         }
-        own.log = self
-            .log
-            .append(own.log, leader, Payload::SetPrimary { begins });
-        own.set_primary = own.log;
+        node_state.log =
+            self.log
+                .append(node_state.log, leader, Payload::SetPrimary { starts_epoch });
+        node_state.set_primary = node_state.log;
     }
 
     /// Kills a mysqld on behalf of its sidecar, which therefore gets no exit event.
-    pub(super) fn kill(&self, world: &mut World<N>, node: usize) {
-        let own = &mut world.nodes[node];
-        if own.server.runs && self.omits(Omission::KillNotTerminate) {
-            world.told |= own.server.tail.set();
-            own.server.engine = own.server.engine.and(own.server.tail);
-            own.server.tail = Default::default();
+    pub(super) fn kill(&self, world: &mut ModelState<N>, node: usize) {
+        let node_state = &mut world.nodes[node];
+        if node_state.server.running && self.omits(DisabledRule::KillNotTerminate) {
+            world.acknowledged |= node_state.server.tail.to_bit_set();
+            node_state.server.engine = node_state.server.engine.concat(node_state.server.tail);
+            node_state.server.tail = Default::default();
         }
-        stop_server(own);
-        own.exited = false;
-        own.capture = Capture::default();
+        stop_server(node_state);
+        node_state.exited = false;
+        node_state.capture = CaptureState::default();
     }
 }
 
 /// Commits a client's transaction on `node`, with a GTID from the server UUID of node `owner`.
-fn write<const N: usize>(world: &mut World<N>, node: usize, owner: usize) {
-    let content = begin(world, node, owner);
+fn write<const N: usize>(world: &mut ModelState<N>, node: usize, owner: usize) {
+    let txn = new_transaction(world, node, owner);
     let server = &mut world.nodes[node].server;
-    if server.waits {
-        server.tail = server.tail.with(content);
+    if server.semi_sync {
+        server.tail = server.tail.with(txn);
     } else {
-        server.engine = server.engine.with(content);
-        world.told |= 1 << content;
+        server.engine = server.engine.with(txn);
+        world.acknowledged |= 1 << txn;
     }
 }
 
 /// Allocates a new transaction, with the lowest GTID of `owner` that is unused on this server. A
 /// discarded transaction may have had the same GTID.
-fn begin<const N: usize>(world: &mut World<N>, node: usize, owner: usize) -> u8 {
-    let content = world.writes;
-    world.writes += 1;
+fn new_transaction<const N: usize>(world: &mut ModelState<N>, node: usize, owner: usize) -> u8 {
+    let txn = world.next_txn;
+    world.next_txn += 1;
     let server = world.nodes[node].server;
-    let used = world.names_of(server.engine) | world.names_of(server.tail);
-    let free = (1..).find(|number| used & Name::new(owner, *number).bit() == 0);
-    world.names[usize::from(content)] = Name::new(owner, free.unwrap_or_default());
-    content
+    let used = world.gtids_of(server.engine) | world.gtids_of(server.tail);
+    let free = (1..).find(|number| used & PackedGtid::new(owner, *number).bit() == 0);
+    world.gtids[usize::from(txn)] = PackedGtid::new(owner, free.unwrap_or_default());
+    txn
 }
 
-fn stop_server(node: &mut Node) {
-    node.server = Server {
+fn stop_server(node: &mut NodeState) {
+    node.server = ServerState {
         engine: node.server.engine,
         tail: node.server.tail,
         marker: node.server.marker,
-        ..Server::default()
+        ..ServerState::default()
     };
 }
 
-fn crash_server(node: &mut Node) {
+fn crash_server(node: &mut NodeState) {
     stop_server(node);
-    node.exited = node.runs;
+    node.exited = node.running;
     node.capture.end();
 }

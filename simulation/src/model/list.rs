@@ -5,12 +5,12 @@ use std::fmt;
 /// An ordered list of transaction ids that is cheap to copy. An id is a number below 7 that
 /// identifies a transaction's content, independently of its GTID.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) struct List {
+pub(super) struct TxnList {
     /// Three bits per element, which hold the id plus one. The first element is in the lowest bits.
     bits: u32,
 }
 
-impl List {
+impl TxnList {
     const WIDTH: u32 = 3;
 
     pub(super) fn len(self) -> u8 {
@@ -21,40 +21,40 @@ impl List {
         self.bits == 0
     }
 
-    pub(super) fn get(self, at: u8) -> Option<u8> {
-        let one = self.bits >> (u32::from(at) * Self::WIDTH) & 7;
-        (one as u8).checked_sub(1)
+    pub(super) fn get(self, index: u8) -> Option<u8> {
+        let id = self.bits >> (u32::from(index) * Self::WIDTH) & 7;
+        (id as u8).checked_sub(1)
     }
 
     /// Returns this list with `txn` appended.
-    pub(super) fn with(self, content: u8) -> Self {
-        let at = u32::from(self.len()) * Self::WIDTH;
+    pub(super) fn with(self, txn: u8) -> Self {
+        let shift = u32::from(self.len()) * Self::WIDTH;
         Self {
-            bits: self.bits | (u32::from(content) + 1) << at,
+            bits: self.bits | (u32::from(txn) + 1) << shift,
         }
     }
 
     /// Returns this list followed by `others`.
-    pub(super) fn and(self, others: Self) -> Self {
+    pub(super) fn concat(self, others: Self) -> Self {
         others.iter().fold(self, Self::with)
     }
 
     pub(super) fn iter(self) -> impl Iterator<Item = u8> {
-        (0..self.len()).filter_map(move |at| self.get(at))
+        (0..self.len()).filter_map(move |index| self.get(index))
     }
 
-    pub(super) fn contains(self, content: u8) -> bool {
-        self.iter().any(|one| one == content)
+    pub(super) fn contains(self, txn: u8) -> bool {
+        self.iter().any(|id| id == txn)
     }
 
     /// Returns the ids as a bit set.
-    pub(super) fn set(self) -> u8 {
-        self.iter().fold(0, |set, one| set | 1 << one)
+    pub(super) fn to_bit_set(self) -> u8 {
+        self.iter().fold(0, |set, id| set | 1 << id)
     }
 
     /// Returns the list of the ids for which `keep` returns true.
     pub(super) fn filter(self, keep: impl Fn(u8) -> bool) -> Self {
-        let kept = self.iter().filter(|one| keep(*one));
+        let kept = self.iter().filter(|id| keep(*id));
         kept.fold(Self::default(), Self::with)
     }
 
@@ -65,14 +65,12 @@ impl List {
         }
     }
 
-    pub(super) fn starts_with(self, beginning: Self) -> bool {
-        beginning
-            .iter()
-            .eq(self.iter().take(beginning.len().into()))
+    pub(super) fn starts_with(self, prefix: Self) -> bool {
+        prefix.iter().eq(self.iter().take(prefix.len().into()))
     }
 }
 
-impl fmt::Debug for List {
+impl fmt::Debug for TxnList {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_list().entries(self.iter()).finish()
     }

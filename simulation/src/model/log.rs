@@ -4,22 +4,22 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_consensus::apply::State;
-use quorate_role::Applied;
+use quorate_consensus::apply::ReplicatedState;
+use quorate_role::AppliedPrimary;
 use quorate_types::{
-    BinlogSource, Command, Gtid, LeaderId, LogId, LogIndex, NodeId, Outcome, Rejection, Tag,
-    Transaction, TransactionBatch, Uuid,
+    ApplyOutcome, BinlogSource, Command, Gtid, LeaderId, LogId, LogIndex, NodeId, RejectReason,
+    Tag, Transaction, TransactionBatch, Uuid,
 };
 
-use super::Omission;
-use super::list::List;
-use super::world::Era;
+use super::DisabledRule;
+use super::list::TxnList;
+use super::world::PackedEpoch;
 
 /// A GTID packed into one byte: the node whose server issued it, and the sequence number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) struct Name(pub(super) u8);
+pub(super) struct PackedGtid(pub(super) u8);
 
-impl Name {
+impl PackedGtid {
     const PER_NODE: u8 = 8;
 
     pub(super) fn new(node: usize, number: u8) -> Self {
@@ -31,7 +31,7 @@ impl Name {
         1 << self.0
     }
 
-    fn gtid(self) -> Gtid {
+    fn to_gtid(self) -> Gtid {
         Gtid {
             source: Uuid([self.0 / Self::PER_NODE + 1; 16]).into(),
             sequence: u64::from(self.0 % Self::PER_NODE),
@@ -43,96 +43,97 @@ impl Name {
 pub(super) enum Payload {
     /// A `SetPrimary` entry, which makes its leader the primary if `starts_epoch` is true, and
     /// otherwise only ends the previous epoch.
-    SetPrimary { begins: bool },
+    SetPrimary { starts_epoch: bool },
     Transaction {
-        epoch: Era,
+        epoch: PackedEpoch,
         number: u8,
-        name: Name,
-        content: u8,
+        gtid: PackedGtid,
+        txn: u8,
     },
 }
 
 /// An entry in the tree of logs. It also identifies the log that ends with it, which is the path
 /// from the root.
-pub(super) struct Place {
+pub(super) struct LogTreeEntry {
     parent: u32,
     pub(super) id: LogId,
     pub(super) payload: Option<Payload>,
-    state: State,
-    pub(super) outcome: Outcome,
+    state: ReplicatedState,
+    pub(super) outcome: ApplyOutcome,
     /// Ids of the transactions accepted up to this entry, in order of acceptance.
-    pub(super) accepted: List,
+    pub(super) accepted: TxnList,
     /// GTIDs of the accepted transactions, as a bit set.
-    pub(super) names: u32,
+    pub(super) gtids: u32,
     /// Epoch and number of the last accepted transaction.
-    last: Option<(Era, u8)>,
+    last_accepted: Option<(PackedEpoch, u8)>,
     /// The log invariant that this entry or an earlier one violates, if any.
-    pub(super) wrong: Option<&'static str>,
+    pub(super) violation: Option<&'static str>,
 }
 
-impl Place {
+impl LogTreeEntry {
     pub(super) fn index(&self) -> u8 {
         self.id.index.0 as u8
     }
 
-    pub(super) fn applied(&self) -> Applied {
+    pub(super) fn applied(&self) -> AppliedPrimary {
         let epoch = self.state.epoch().zip(self.state.primary());
-        Applied {
-            set_primary: self.state.set_primary(),
+        AppliedPrimary {
+            set_primary: self.state.last_set_primary(),
             epoch,
         }
     }
 }
 
 /// All logs seen so far, stored as a tree in which logs share their common prefixes.
-pub(super) struct Log {
-    places: Vec<Place>,
+pub(super) struct LogTree {
+    entries: Vec<LogTreeEntry>,
     children: BTreeMap<(u32, LeaderId, Payload), u32>,
-    omission: Option<Omission>,
+    omission: Option<DisabledRule>,
 }
 
-impl Log {
-    pub(super) fn new(omission: Option<Omission>) -> Self {
-        let root = Place {
+impl LogTree {
+    pub(super) fn new(omission: Option<DisabledRule>) -> Self {
+        let root = LogTreeEntry {
             parent: 0,
             id: LogId::default(),
             payload: None,
-            state: State::default(),
-            outcome: Outcome::Done,
-            accepted: List::default(),
-            names: 0,
-            last: None,
-            wrong: None,
+            state: ReplicatedState::default(),
+            outcome: ApplyOutcome::Done,
+            accepted: TxnList::default(),
+            gtids: 0,
+            last_accepted: None,
+            violation: None,
         };
         Self {
-            places: vec![root],
+            entries: vec![root],
             children: BTreeMap::new(),
             omission,
         }
     }
 
-    pub(super) fn get(&self, place: u32) -> &Place {
-        &self.places[place as usize]
+    pub(super) fn get(&self, entry: u32) -> &LogTreeEntry {
+        &self.entries[entry as usize]
     }
 
     /// Appends an entry to the log that ends at `entry`, and returns the id of the new entry.
-    pub(super) fn append(&mut self, place: u32, leader: LeaderId, payload: Payload) -> u32 {
-        if let Some(&known) = self.children.get(&(place, leader, payload)) {
-            return known;
+    pub(super) fn append(&mut self, entry: u32, leader: LeaderId, payload: Payload) -> u32 {
+        if let Some(&existing) = self.children.get(&(entry, leader, payload)) {
+            return existing;
         }
-        let new = self.apply(place, leader, payload);
-        let number = u32::try_from(self.places.len()).expect("the number of log entries fits in u32");
-        self.places.push(new);
-        self.children.insert((place, leader, payload), number);
+        let new = self.apply(entry, leader, payload);
+        let number =
+            u32::try_from(self.entries.len()).expect("the number of log entries fits in u32");
+        self.entries.push(new);
+        self.children.insert((entry, leader, payload), number);
         number
     }
 
     /// Returns the entry at `index` in the log that ends at `entry`.
-    pub(super) fn at(&self, mut place: u32, index: u8) -> u32 {
-        while self.get(place).index() > index {
-            place = self.get(place).parent;
+    pub(super) fn at(&self, mut entry: u32, index: u8) -> u32 {
+        while self.get(entry).index() > index {
+            entry = self.get(entry).parent;
         }
-        place
+        entry
     }
 
     /// Returns whether the log that ends at `short` is a prefix of the log that ends at `long`.
@@ -140,7 +141,7 @@ impl Log {
         self.at(long, self.get(short).index()) == short
     }
 
-    fn apply(&self, parent: u32, leader: LeaderId, payload: Payload) -> Place {
+    fn apply(&self, parent: u32, leader: LeaderId, payload: Payload) -> LogTreeEntry {
         let before = self.get(parent);
         let id = LogId {
             leader,
@@ -152,38 +153,38 @@ impl Log {
             self.omit(&state, &mut id_applied, batch);
         }
         let (outcome, _) = state.apply(id_applied, &command);
-        let mut place = Place {
+        let mut entry = LogTreeEntry {
             parent,
             id,
             payload: Some(payload),
             state,
             outcome,
             accepted: before.accepted,
-            names: before.names,
-            last: before.last,
-            wrong: before.wrong,
+            gtids: before.gtids,
+            last_accepted: before.last_accepted,
+            violation: before.violation,
         };
-        if place.state.set_primary() < before.state.set_primary() {
-            place.wrong = Some("the epoch moved backwards");
+        if entry.state.last_set_primary() < before.state.last_set_primary() {
+            entry.violation = Some("the epoch moved backwards");
         }
-        if let (Payload::Transaction { .. }, Outcome::Transactions { accepted: 1, .. }) =
+        if let (Payload::Transaction { .. }, ApplyOutcome::Transactions { accepted: 1, .. }) =
             (payload, outcome)
         {
-            accept(&mut place, payload);
+            accept(&mut entry, payload);
         }
-        place
+        entry
     }
 
     /// Disables a rule of `apply` by rewriting the batch so that it passes that rule's check.
-    fn omit(&self, state: &State, id: &mut LogId, batch: &mut TransactionBatch) {
-        let once = batch.transactions[0].gtid;
+    fn omit(&self, state: &ReplicatedState, id: &mut LogId, batch: &mut TransactionBatch) {
+        let gtid = batch.transactions[0].gtid;
         match (self.omission, state.epoch()) {
-            (Some(Omission::AcceptsAnyEpoch), Some(epoch)) => {
+            (Some(DisabledRule::AcceptsAnyEpoch), Some(epoch)) => {
                 batch.epoch = epoch;
                 id.leader = epoch.0.leader;
             }
-            (Some(Omission::AcceptsAnyOrder), _) => batch.first_number = state.next_number(),
-            (Some(Omission::AcceptsTwice), _) if state.accepted().contains(once) => {
+            (Some(DisabledRule::AcceptsAnyOrder), _) => batch.first_number = state.next_number(),
+            (Some(DisabledRule::AcceptsTwice), _) if state.accepted().contains(gtid) => {
                 batch.transactions[0].gtid.source.tag = "again".parse::<Tag>().unwrap_or_default();
             }
             _ => {}
@@ -193,41 +194,41 @@ impl Log {
 
 /// Records an accepted transaction, and checks the log's ordering and uniqueness invariants
 /// independently of `apply`.
-fn accept(place: &mut Place, payload: Payload) {
+fn accept(entry: &mut LogTreeEntry, payload: Payload) {
     let Payload::Transaction {
         epoch,
         number,
-        name,
-        content,
+        gtid,
+        txn,
     } = payload
     else {
         return;
     };
-    let before = match place.last {
+    let before = match entry.last_accepted {
         Some((last, before)) if last == epoch => before,
         _ => 0,
     };
     if number > before + 1 {
-        place.wrong = Some("accepted before its predecessor in the binlog");
+        entry.violation = Some("accepted before its predecessor in the binlog");
     }
-    if place.names & name.bit() != 0 || place.accepted.contains(content) {
-        place.wrong = Some("accepted twice");
+    if entry.gtids & gtid.bit() != 0 || entry.accepted.contains(txn) {
+        entry.violation = Some("accepted twice");
     }
-    place.last = Some((epoch, number));
-    place.names |= name.bit();
-    place.accepted = place.accepted.with(content);
+    entry.last_accepted = Some((epoch, number));
+    entry.gtids |= gtid.bit();
+    entry.accepted = entry.accepted.with(txn);
 }
 
 fn command(leader: LeaderId, payload: Payload) -> Command {
     match payload {
-        Payload::SetPrimary { begins } => Command::SetPrimary {
-            node: begins.then_some(leader.node),
+        Payload::SetPrimary { starts_epoch } => Command::SetPrimary {
+            node: starts_epoch.then_some(leader.node),
         },
         Payload::Transaction {
             epoch,
             number,
-            name,
-            content,
+            gtid,
+            txn,
         } => Command::Transactions(TransactionBatch {
             epoch: epoch.epoch(),
             first_number: u64::from(number),
@@ -236,8 +237,8 @@ fn command(leader: LeaderId, payload: Payload) -> Command {
                 format: Bytes::new(),
             },
             transactions: vec![Transaction {
-                gtid: name.gtid(),
-                checksum: u32::from(content),
+                gtid: gtid.to_gtid(),
+                checksum: u32::from(txn),
                 events: Bytes::new(),
             }],
         }),
@@ -245,18 +246,18 @@ fn command(leader: LeaderId, payload: Payload) -> Command {
 }
 
 /// Returns whether a transaction was rejected because its number was not the next one.
-pub(super) fn is_out_of_order(outcome: Outcome) -> bool {
+pub(super) fn is_out_of_order(outcome: ApplyOutcome) -> bool {
     matches!(
         outcome,
-        Outcome::Transactions {
+        ApplyOutcome::Transactions {
             accepted: 0,
-            rejected: Some(Rejection::OutOfOrder { .. })
+            rejected: Some(RejectReason::OutOfOrder { .. })
         }
     )
 }
 
-pub(super) fn is_accepted(outcome: Outcome) -> bool {
-    matches!(outcome, Outcome::Transactions { accepted: 1, .. })
+pub(super) fn is_accepted(outcome: ApplyOutcome) -> bool {
+    matches!(outcome, ApplyOutcome::Transactions { accepted: 1, .. })
 }
 
 /// Returns the `LeaderId` for a term and a zero-based node index.
@@ -268,21 +269,20 @@ pub(super) fn leader(term: u8, node: usize) -> LeaderId {
 }
 
 /// Formats an entry for a counterexample.
-pub(super) fn show(place: &Place) -> String {
-    let LogIndex(index) = place.id.index;
-    let term = place.id.leader.term;
-    let what = match place.payload {
+pub(super) fn describe(entry: &LogTreeEntry) -> String {
+    let LogIndex(index) = entry.id.index;
+    let term = entry.id.leader.term;
+    let description = match entry.payload {
         None => "empty log".to_owned(),
-        Some(Payload::SetPrimary { begins: false }) => "SetPrimary none".to_owned(),
-        Some(Payload::SetPrimary { begins: true }) => {
-            format!("SetPrimary n{}", place.id.leader.node)
+        Some(Payload::SetPrimary {
+            starts_epoch: false,
+        }) => "SetPrimary none".to_owned(),
+        Some(Payload::SetPrimary { starts_epoch: true }) => {
+            format!("SetPrimary n{}", entry.id.leader.node)
         }
         Some(Payload::Transaction {
-            epoch,
-            number,
-            content,
-            ..
-        }) => format!("t{content}, number {number} of epoch {}", epoch.epoch()),
+            epoch, number, txn, ..
+        }) => format!("t{txn}, number {number} of epoch {}", epoch.epoch()),
     };
-    format!("{index} of term {term} ({what})")
+    format!("{index} of term {term} ({description})")
 }

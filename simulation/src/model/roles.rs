@@ -6,14 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_role::{
-    Applied, Candidate, Defect, Effect, Input, JobId, JobResult, Machine, Phase, Proposal, Series,
-    ServerEvent, Tick, Timing,
+    AppliedPrimary, FailoverCandidate, JobId, JobResult, ProposalResult, ReleaseSeries, RoleEffect,
+    RoleInput, RoleMachine, RoleTiming, ServerDefect, ServerEvent, ServerPhase, Tick,
 };
 use quorate_types::{Epoch, LeaderId, LogId, NodeId};
 
 /// An input of the role state machine, without job ids and human-readable messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum In {
+pub(super) enum ModelInput {
     Tick,
     Leading(Option<LeaderId>),
     Applied(Option<LogId>, Option<(Epoch, NodeId)>),
@@ -32,89 +32,92 @@ pub(super) enum In {
 }
 
 /// An interned state of the role state machine.
-struct Known {
-    machine: Machine,
+struct InternedRoleState {
+    machine: RoleMachine,
     /// Id of the running job. States that differ only in their job ids are interned as one.
     job: Option<JobId>,
 }
 
 /// The interned states and cached transitions of the role state machine.
-pub(super) struct Roles {
-    known: Vec<Known>,
-    by_text: BTreeMap<String, u32>,
-    steps: BTreeMap<(u32, In), Made>,
+pub(super) struct RoleStateCache {
+    states: Vec<InternedRoleState>,
+    ids_by_text: BTreeMap<String, u32>,
+    transitions: BTreeMap<(u32, ModelInput), RoleTransition>,
 }
 
 /// The id of the next state, and the effects that the transition emits.
-type Made = (u32, Arc<[Effect]>);
+type RoleTransition = (u32, Arc<[RoleEffect]>);
 
 /// The constant current time. All timeouts are zero, so a timer can fire immediately or after any
 /// number of other steps.
 const NOW: Tick = Duration::ZERO;
 
-const TIMELESS: Timing = Timing {
+const ZERO_TIMING: RoleTiming = RoleTiming {
     lease: Duration::ZERO,
     transfer_interval: Duration::ZERO,
     serverless_transfer_interval: Duration::ZERO,
     repair_retry: Duration::ZERO,
     clone_retry: Duration::ZERO,
     promotion_stall: Duration::ZERO,
-    limit_retry: Duration::ZERO,
+    write_limit_retry: Duration::ZERO,
     proposal_retry: Duration::ZERO,
-    stop_bound: Duration::ZERO,
-    epoch_end_bound: Duration::ZERO,
+    shutdown_timeout: Duration::ZERO,
+    epoch_end_timeout: Duration::ZERO,
 };
 
-impl Roles {
+impl RoleStateCache {
     pub(super) fn new() -> Self {
         Self {
-            known: Vec::new(),
-            by_text: BTreeMap::new(),
-            steps: BTreeMap::new(),
+            states: Vec::new(),
+            ids_by_text: BTreeMap::new(),
+            transitions: BTreeMap::new(),
         }
     }
 
     /// Returns the id of the initial role state of a node that has just started.
-    pub(super) fn fresh(&mut self, node: usize) -> u32 {
-        let machine = Machine::new(NodeId(node as u64 + 1), TIMELESS, false);
+    pub(super) fn initial(&mut self, node: usize) -> u32 {
+        let machine = RoleMachine::new(NodeId(node as u64 + 1), ZERO_TIMING, false);
         self.intern(machine, None)
     }
 
-    pub(super) fn phase(&self, machine: u32) -> &Phase {
-        self.known[machine as usize].machine.phase()
+    pub(super) fn phase(&self, machine: u32) -> &ServerPhase {
+        self.states[machine as usize].machine.phase()
     }
 
-    pub(super) fn step(&mut self, from: u32, input: In) -> Made {
-        if let Some(known) = self.steps.get(&(from, input)) {
-            return known.clone();
+    pub(super) fn step(&mut self, from: u32, input: ModelInput) -> RoleTransition {
+        if let Some(cached) = self.transitions.get(&(from, input)) {
+            return cached.clone();
         }
-        let known = &self.known[from as usize];
-        let (mut machine, mut job) = (known.machine.clone(), known.job);
-        let effects = machine.step(NOW, real(input, job));
-        if matches!(input, In::JobDone | In::JobFailed | In::MustClone) {
+        let cached = &self.states[from as usize];
+        let (mut machine, mut job) = (cached.machine.clone(), cached.job);
+        let effects = machine.step(NOW, to_machine_input(input, job));
+        if matches!(
+            input,
+            ModelInput::JobDone | ModelInput::JobFailed | ModelInput::MustClone
+        ) {
             job = None;
         }
         for effect in &effects {
             match effect {
-                Effect::Start { id, .. } => job = Some(*id),
-                Effect::Abort { .. } => job = None,
+                RoleEffect::Start { id, .. } => job = Some(*id),
+                RoleEffect::Abort { .. } => job = None,
                 _ => {}
             }
         }
         let to = self.intern(machine, job);
-        let made = (to, Arc::from(effects));
-        self.steps.insert((from, input), made.clone());
-        made
+        let transition = (to, Arc::from(effects));
+        self.transitions.insert((from, input), transition.clone());
+        transition
     }
 
-    fn intern(&mut self, machine: Machine, job: Option<JobId>) -> u32 {
-        let text = essence(&format!("{machine:?}"));
-        let next = u32::try_from(self.known.len()).expect("the number of role states fits in u32");
-        let number = *self.by_text.entry(text).or_insert(next);
-        if number == next {
-            self.known.push(Known { machine, job });
+    fn intern(&mut self, machine: RoleMachine, job: Option<JobId>) -> u32 {
+        let text = normalize(&format!("{machine:?}"));
+        let next = u32::try_from(self.states.len()).expect("the number of role states fits in u32");
+        let id = *self.ids_by_text.entry(text).or_insert(next);
+        if id == next {
+            self.states.push(InternedRoleState { machine, job });
         }
-        number
+        id
     }
 }
 
@@ -123,64 +126,66 @@ impl Roles {
 /// yet.
 ///
 /// The patterns below must match the type and field names in `quorate-role`.
-fn essence(text: &str) -> String {
+fn normalize(text: &str) -> String {
     let mut rest = text;
-    let mut essence = String::with_capacity(text.len());
+    let mut normalized = String::with_capacity(text.len());
     while let Some(at) = ["JobId(", "message: \"", "reason: \""]
         .iter()
-        .filter_map(|mark| rest.find(mark).map(|at| at + mark.len()))
+        .filter_map(|pattern| rest.find(pattern).map(|at| at + pattern.len()))
         .min()
     {
         let (before, after) = rest.split_at(at);
-        essence.push_str(before);
+        normalized.push_str(before);
         if before.ends_with("JobId(") {
             let end = after.find(')').unwrap_or(0);
-            essence.push_str(if &after[..end] == "1" { "1" } else { "n" });
+            normalized.push_str(if &after[..end] == "1" { "1" } else { "n" });
             rest = &after[end..];
         } else {
             rest = &after[after.find('"').unwrap_or(0)..];
         }
     }
-    essence + rest
+    normalized + rest
 }
 
 /// Converts a model input to an input of the production state machine.
-fn real(input: In, job: Option<JobId>) -> Input {
-    let done = |result| Input::JobDone {
+fn to_machine_input(input: ModelInput, job: Option<JobId>) -> RoleInput {
+    let done = |result| RoleInput::JobDone {
         // No real job has id 0.
         id: job.unwrap_or(JobId(0)),
         result,
     };
     match input {
-        In::Tick => Input::Tick,
-        In::Leading(leading) => Input::Raft { leading },
-        In::Applied(set_primary, epoch) => Input::Applied(Applied { set_primary, epoch }),
-        In::Proposed(id) => Input::Proposed {
+        ModelInput::Tick => RoleInput::Tick,
+        ModelInput::Leading(leading) => RoleInput::Raft { leading },
+        ModelInput::Applied(set_primary, epoch) => {
+            RoleInput::Applied(AppliedPrimary { set_primary, epoch })
+        }
+        ModelInput::Proposed(id) => RoleInput::Proposed {
             leader: id.leader,
-            result: Proposal::Applied(id),
+            result: ProposalResult::Applied(id),
         },
-        In::Refused(leader) => Input::Proposed {
+        ModelInput::Refused(leader) => RoleInput::Proposed {
             leader,
-            result: Proposal::Refused,
+            result: ProposalResult::Refused,
         },
-        In::JobDone => done(JobResult::Done),
-        In::JobFailed => done(JobResult::Failed(String::new())),
-        In::MustClone => done(JobResult::MustClone(Defect::Damaged, String::new())),
-        In::CaptureStopped(epoch) => Input::CaptureStopped { epoch },
-        In::Exited => Input::Server(ServerEvent::Exited),
-        In::Errant => Input::Unmendable(Defect::Errant, String::new()),
-        In::Peers(healthy, level) => {
-            let peer = |node: u8| Candidate {
+        ModelInput::JobDone => done(JobResult::Done),
+        ModelInput::JobFailed => done(JobResult::Failed(String::new())),
+        ModelInput::MustClone => done(JobResult::MustClone(ServerDefect::Damaged, String::new())),
+        ModelInput::CaptureStopped(epoch) => RoleInput::CaptureStopped { epoch },
+        ModelInput::Exited => RoleInput::Server(ServerEvent::Exited),
+        ModelInput::Errant => RoleInput::NeedsClone(ServerDefect::Errant, String::new()),
+        ModelInput::Peers(healthy, caught_up) => {
+            let peer = |node: u8| FailoverCandidate {
                 node: NodeId(u64::from(node) + 1),
                 healthy: true,
-                behind: u64::from(level >> node & 1 == 0),
-                differs: false,
-                series: Series::default(),
+                lag: u64::from(caught_up >> node & 1 == 0),
+                has_mismatch: false,
+                series: ReleaseSeries::default(),
             };
             let healthy = (0..8).filter(|node| healthy >> node & 1 == 1);
-            Input::Peers(healthy.map(peer).collect())
+            RoleInput::Peers(healthy.map(peer).collect())
         }
-        In::Switchover(to) => Input::Switchover {
+        ModelInput::Switchover(to) => RoleInput::Switchover {
             to: NodeId(u64::from(to) + 1),
         },
     }

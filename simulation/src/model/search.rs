@@ -18,7 +18,7 @@ pub(super) trait Model {
     fn violation(&mut self, state: &Self::State) -> Option<String>;
     /// Returns whether `state` is healthy. A healthy state must be reachable from every state
     /// without further faults.
-    fn is_good(&mut self, state: &Self::State) -> bool;
+    fn is_healthy(&mut self, state: &Self::State) -> bool;
     /// Formats a transition for a counterexample.
     fn describe(&mut self, from: &Self::State, step: &Step<Self::State>) -> String;
 }
@@ -34,7 +34,7 @@ pub(super) struct Step<S> {
 
 /// The conclusion of a model checker run.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum ModelOutcome {
     /// The search was exhaustive: every state is safe, and can reach a healthy state.
     Holds,
     /// The search exceeded its state limit. The states checked until then are safe.
@@ -50,8 +50,11 @@ pub enum Verdict {
     },
 }
 
+// The released name.
+pub use self::ModelOutcome as Verdict;
+
 /// A hash set of the visited states, which numbers them in order of discovery.
-struct Seen<S> {
+struct VisitedStates<S> {
     states: Vec<S>,
     /// For each state, the index of the state from which it was first reached.
     parents: Vec<u32>,
@@ -60,19 +63,19 @@ struct Seen<S> {
     slots: Vec<u32>,
 }
 
-impl<S: Clone + Eq + Hash> Seen<S> {
+impl<S: Clone + Eq + Hash> VisitedStates<S> {
     fn new(initial: S) -> Self {
-        let mut seen = Self {
+        let mut visited = Self {
             states: Vec::new(),
             parents: Vec::new(),
             slots: vec![0; 1 << 16],
         };
-        seen.number(initial, 0);
-        seen
+        visited.insert(initial, 0);
+        visited
     }
 
     /// Inserts a state, and returns its index and whether it is new.
-    fn number(&mut self, state: S, parent: u32) -> (u32, bool) {
+    fn insert(&mut self, state: S, parent: u32) -> (u32, bool) {
         if self.states.len() * 2 >= self.slots.len() {
             self.grow();
         }
@@ -80,11 +83,11 @@ impl<S: Clone + Eq + Hash> Seen<S> {
         if self.slots[slot] != 0 {
             return (self.slots[slot] - 1, false);
         }
-        let number = u32::try_from(self.states.len()).expect("state indexes fit in u32");
-        self.slots[slot] = number + 1;
+        let index = u32::try_from(self.states.len()).expect("state indexes fit in u32");
+        self.slots[slot] = index + 1;
         self.states.push(state);
         self.parents.push(parent);
-        (number, true)
+        (index, true)
     }
 
     /// Returns the slot that holds `state`, or the empty slot in which to insert it.
@@ -101,23 +104,23 @@ impl<S: Clone + Eq + Hash> Seen<S> {
 
     fn grow(&mut self) {
         self.slots = vec![0; self.slots.len() * 4];
-        for number in 0..self.states.len() {
-            let slot = self.slot(&self.states[number]);
-            self.slots[slot] = u32::try_from(number).expect("state indexes fit in u32") + 1;
+        for index in 0..self.states.len() {
+            let slot = self.slot(&self.states[index]);
+            self.slots[slot] = u32::try_from(index).expect("state indexes fit in u32") + 1;
         }
     }
 
     /// Describes the steps on the shortest path from the initial state to state `to`.
     fn schedule<M: Model<State = S>>(&self, model: &mut M, to: u32) -> Vec<String> {
-        let mut way = vec![to];
-        while let Some(&first) = way.last()
+        let mut path = vec![to];
+        while let Some(&first) = path.last()
             && first != 0
         {
-            way.push(self.parents[first as usize]);
+            path.push(self.parents[first as usize]);
         }
-        way.reverse();
+        path.reverse();
         let mut steps = Vec::new();
-        way.windows(2)
+        path.windows(2)
             .map(|pair| {
                 let (from, to) = (
                     &self.states[pair[0] as usize],
@@ -135,60 +138,66 @@ impl<S: Clone + Eq + Hash> Seen<S> {
 
 /// Explores `model` until it finds a violation, has visited all states, or exceeds `limit` states.
 /// Returns the number of states and the result.
-pub(super) fn search<M: Model>(model: &mut M, limit: usize) -> (usize, Verdict) {
-    let mut seen = Seen::new(model.initial());
+pub(super) fn search<M: Model>(model: &mut M, limit: usize) -> (usize, ModelOutcome) {
+    let mut visited = VisitedStates::new(model.initial());
     // Adjacency lists: the successors of state `i` start at `edges[edge_offsets[i]]`. Faults are
     // left out.
     let mut edges: Vec<u32> = Vec::new();
-    let mut begins = Vec::new();
+    let mut edge_offsets = Vec::new();
     let mut steps = Vec::new();
     let mut next = 0;
-    while next < seen.states.len() {
-        if seen.states.len() > limit {
-            return (seen.states.len(), Verdict::TooMany);
+    while next < visited.states.len() {
+        if visited.states.len() > limit {
+            return (visited.states.len(), ModelOutcome::TooMany);
         }
-        let from = seen.states[next].clone();
-        let number = u32::try_from(next).expect("state indexes fit in u32");
+        let from = visited.states[next].clone();
+        let index = u32::try_from(next).expect("state indexes fit in u32");
         if let Some(what) = model.violation(&from) {
-            let schedule = seen.schedule(model, number);
-            return (seen.states.len(), Verdict::Unsafe { what, schedule });
+            let schedule = visited.schedule(model, index);
+            return (
+                visited.states.len(),
+                ModelOutcome::Unsafe { what, schedule },
+            );
         }
-        begins.push(edges.len());
+        edge_offsets.push(edges.len());
         steps.clear();
         model.steps(&from, &mut steps);
         for step in steps.drain(..) {
-            let (to, _) = seen.number(step.state, number);
-            if !step.fault && to != number {
+            let (to, _) = visited.insert(step.state, index);
+            if !step.fault && to != index {
                 edges.push(to);
             }
         }
         next += 1;
     }
-    begins.push(edges.len());
-    let mut good: Vec<bool> = Vec::with_capacity(seen.states.len());
-    for state in &seen.states {
-        good.push(model.is_good(state));
+    edge_offsets.push(edges.len());
+    let mut healthy: Vec<bool> = Vec::with_capacity(visited.states.len());
+    for state in &visited.states {
+        healthy.push(model.is_healthy(state));
     }
-    spread(&mut good, &edges, &begins);
-    let verdict = match good.iter().position(|good| !good) {
-        None => Verdict::Holds,
-        Some(first) => Verdict::Stuck {
-            states: good.iter().filter(|good| !**good).count(),
-            schedule: seen.schedule(model, u32::try_from(first).expect("state indexes fit in u32")),
+    mark_predecessors(&mut healthy, &edges, &edge_offsets);
+    let verdict = match healthy.iter().position(|healthy| !healthy) {
+        None => ModelOutcome::Holds,
+        Some(first) => ModelOutcome::Stuck {
+            states: healthy.iter().filter(|healthy| !**healthy).count(),
+            schedule: visited.schedule(
+                model,
+                u32::try_from(first).expect("state indexes fit in u32"),
+            ),
         },
     };
-    (seen.states.len(), verdict)
+    (visited.states.len(), verdict)
 }
 
 /// Marks every state that can reach a marked state. Most edges lead to later states, so a few
 /// backward passes reach the fixed point.
-fn spread(good: &mut [bool], edges: &[u32], begins: &[usize]) {
+fn mark_predecessors(healthy: &mut [bool], edges: &[u32], edge_offsets: &[usize]) {
     loop {
         let mut changed = false;
-        for state in (0..good.len()).rev() {
-            let mut out = edges[begins[state]..begins[state + 1]].iter();
-            if !good[state] && out.any(|to| good[*to as usize]) {
-                good[state] = true;
+        for state in (0..healthy.len()).rev() {
+            let mut successors = edges[edge_offsets[state]..edge_offsets[state + 1]].iter();
+            if !healthy[state] && successors.any(|to| healthy[*to as usize]) {
+                healthy[state] = true;
                 changed = true;
             }
         }

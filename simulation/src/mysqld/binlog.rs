@@ -5,9 +5,9 @@ use std::io::{self, Cursor};
 use std::ops::Range;
 
 use bytes::Bytes;
-use quorate_binlog::build::{Column, EventBuilder, FileBuilder};
+use quorate_binlog::build::{ColumnType, EventBuilder, FileBuilder};
 use quorate_binlog::{
-    Event, EventHeader, EventType, FLAG_BINLOG_IN_USE, FileScanner, Found, Query,
+    BinlogFileScanner, Event, EventHeader, EventType, FLAG_BINLOG_IN_USE, QueryEvent, ScanItem,
 };
 use quorate_mysqld::BinlogFiles;
 use quorate_types::{BinlogSource, Gtid, GtidSet};
@@ -18,26 +18,26 @@ use super::machine::Machine;
 pub(crate) const VERSION: &str = "9.7.4";
 const TABLE_T: u64 = 100;
 const TABLE_R: u64 = 101;
-const ALTER: &str = "ALTER TABLE r ";
+const ALTER_PREFIX: &str = "ALTER TABLE r ";
 /// Length of the magic number that precedes a file's first event, the format description.
-const MAGIC: usize = 4;
+const MAGIC_LEN: usize = 4;
 /// File offset of the flags in the header of the format description event.
-const FLAGS_AT: usize = MAGIC + 17;
+const FLAGS_OFFSET: usize = MAGIC_LEN + 17;
 
 /// The binlog files of one data directory, keyed by file name. The names sort in creation order.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Binlogs {
+pub(crate) struct BinlogStore {
     pub(crate) files: BTreeMap<String, Vec<u8>>,
     /// Number of bytes of the last file that are synced to disk.
-    synced: usize,
+    synced_len: usize,
     /// Name and contents of an empty binlog file that repair has created, but not yet put in the
     /// binlog index.
-    made: Option<(String, Vec<u8>)>,
+    staged: Option<(String, Vec<u8>)>,
     /// The sidecar's saved record of which files it has already validated.
-    judged: Option<String>,
+    validation_record: Option<String>,
 }
 
-impl Binlogs {
+impl BinlogStore {
     /// Starts a new binlog file, as mysqld does at startup.
     pub(crate) fn begin_file(&mut self, server_id: u32) {
         let previous = self.gtids();
@@ -46,8 +46,8 @@ impl Binlogs {
         let number = number.unwrap_or(0_u32) + 1;
         let events = EventBuilder::new(server_id);
         let mut bytes = FileBuilder::new(events, &previous).into_bytes();
-        bytes[FLAGS_AT] |= FLAG_BINLOG_IN_USE as u8;
-        self.synced = 0;
+        bytes[FLAGS_OFFSET] |= FLAG_BINLOG_IN_USE as u8;
+        self.synced_len = 0;
         self.files.insert(format!("binlog.{number:06}"), bytes);
     }
 
@@ -60,18 +60,18 @@ impl Binlogs {
         xid: u64,
         changes: &[Change],
     ) -> (String, u64) {
-        let events = transaction(events, gtid, xid, changes);
+        let events = encode_transaction(events, gtid, xid, changes);
         let (name, bytes) = self.last_mut();
         let mut end = bytes.len();
         for event in &events {
             end += event.len();
-            bytes.extend_from_slice(&placed(event, end as u32));
+            bytes.extend_from_slice(&with_end_position(event, end as u32));
         }
         (name, end as u64)
     }
 
     pub(crate) fn sync(&mut self) {
-        self.synced = self.files.values().next_back().map_or(0, Vec::len);
+        self.synced_len = self.files.values().next_back().map_or(0, Vec::len);
     }
 
     /// Returns the contents of a file, or an empty slice if it does not exist.
@@ -81,9 +81,9 @@ impl Binlogs {
 
     /// Simulates a power loss: keeps at most `keep` unsynced bytes of the last file.
     pub(crate) fn lose_unsynced(&mut self, keep: usize) {
-        let synced = self.synced;
+        let synced_len = self.synced_len;
         if let Some(bytes) = self.files.values_mut().next_back() {
-            bytes.truncate((synced + keep).min(bytes.len()));
+            bytes.truncate((synced_len + keep).min(bytes.len()));
         }
         self.sync();
     }
@@ -91,7 +91,7 @@ impl Binlogs {
     /// Marks the last file as cleanly closed, so that the next start skips crash recovery.
     pub(crate) fn close(&mut self) {
         if let Some(bytes) = self.files.values_mut().next_back() {
-            bytes[FLAGS_AT] &= !(FLAG_BINLOG_IN_USE as u8);
+            bytes[FLAGS_OFFSET] &= !(FLAG_BINLOG_IN_USE as u8);
         }
     }
 
@@ -99,7 +99,7 @@ impl Binlogs {
     pub(crate) fn gtids(&self) -> GtidSet {
         let mut all = GtidSet::new();
         for bytes in self.files.values() {
-            for (gtid, _) in groups(bytes) {
+            for (gtid, _) in transaction_ranges(bytes) {
                 all.insert(gtid);
             }
         }
@@ -113,18 +113,20 @@ impl Binlogs {
         let Some(bytes) = self.files.values_mut().next_back() else {
             return (Vec::new(), false);
         };
-        let in_use = bytes.get(FLAGS_AT).is_some_and(|flags| flags & 1 != 0);
+        let in_use = bytes.get(FLAGS_OFFSET).is_some_and(|flags| flags & 1 != 0);
         let mut xids = Vec::new();
         let mut end = None;
-        for (gtid, range) in groups(bytes) {
+        for (gtid, range) in transaction_ranges(bytes) {
             end = Some(range.end as usize);
-            for event in events(&bytes[range.start as usize..range.end as usize]) {
+            for event in parse_events(&bytes[range.start as usize..range.end as usize]) {
                 if event.event_type() == EventType::XID
                     && let Ok(xid) = <[u8; 8]>::try_from(event.body())
                 {
                     xids.push((u64::from_le_bytes(xid), gtid));
                 }
-                let ddl_xid = Query::parse(&event).ok().and_then(|query| query.ddl_xid);
+                let ddl_xid = QueryEvent::parse(&event)
+                    .ok()
+                    .and_then(|query| query.ddl_xid);
                 xids.extend(ddl_xid.map(|xid| (xid, gtid)));
             }
         }
@@ -145,27 +147,29 @@ impl Binlogs {
 }
 
 /// Returns the GTID and byte range of each complete transaction in a file.
-fn groups(bytes: &[u8]) -> Vec<(Gtid, Range<u64>)> {
-    let mut scanner = FileScanner::new(bytes);
+fn transaction_ranges(bytes: &[u8]) -> Vec<(Gtid, Range<u64>)> {
+    let mut scanner = BinlogFileScanner::new(bytes);
     let mut found = Vec::new();
-    while let Ok(Some(next)) = scanner.next_found() {
+    while let Ok(Some(next)) = scanner.next_item() {
         match next {
-            Found::Transaction(one) => found.push((one.gtid, one.start..one.end)),
-            Found::PreviousGtids(_) => {}
-            Found::Damage { .. } => break,
+            ScanItem::Transaction(txn) => found.push((txn.gtid, txn.start..txn.end)),
+            ScanItem::PreviousGtids(_) => {}
+            ScanItem::Corruption { .. } => break,
         }
     }
     found
 }
 
 /// Parses consecutive events from `bytes`, and stops at the first incomplete or invalid one.
-pub(crate) fn events(mut bytes: &[u8]) -> Vec<Event> {
+pub(crate) fn parse_events(mut bytes: &[u8]) -> Vec<Event> {
     let mut events = Vec::new();
     while let Ok(header) = EventHeader::parse(bytes) {
         let size = header.event_size as usize;
-        let Some(one) = bytes.get(..size) else { break };
+        let Some(event_bytes) = bytes.get(..size) else {
+            break;
+        };
         let checksum = quorate_binlog::ChecksumAlgorithm::Crc32;
-        let Ok(event) = Event::parse(Bytes::copy_from_slice(one), checksum) else {
+        let Ok(event) = Event::parse(Bytes::copy_from_slice(event_bytes), checksum) else {
             break;
         };
         events.push(event);
@@ -175,7 +179,7 @@ pub(crate) fn events(mut bytes: &[u8]) -> Vec<Event> {
 }
 
 /// Returns a copy of `event` with its end position set to `end`, and its checksum updated.
-fn placed(event: &Bytes, end: u32) -> Vec<u8> {
+fn with_end_position(event: &Bytes, end: u32) -> Vec<u8> {
     let mut bytes = event.to_vec();
     bytes[13..17].copy_from_slice(&end.to_le_bytes());
     let body = bytes.len() - 4;
@@ -186,15 +190,20 @@ fn placed(event: &Bytes, end: u32) -> Vec<u8> {
 
 /// Encodes a transaction: as DDL for a single `Change::Alter`, as `OPTIMIZE TABLE` if there are no
 /// changes, and otherwise as row events.
-fn transaction(events: &EventBuilder, gtid: Gtid, xid: u64, changes: &[Change]) -> Vec<Bytes> {
-    let columns = [Column::BigInt, Column::BigInt];
+fn encode_transaction(
+    events: &EventBuilder,
+    gtid: Gtid,
+    xid: u64,
+    changes: &[Change],
+) -> Vec<Bytes> {
+    let columns = [ColumnType::BigInt, ColumnType::BigInt];
     if let [Change::Alter { key, value }] = changes {
         let clause = if *key == IRREVERSIBLE {
             " DISCARD TABLESPACE"
         } else {
             ""
         };
-        let text = format!("{ALTER}{key} {value}{clause}");
+        let text = format!("{ALTER_PREFIX}{key} {value}{clause}");
         return vec![
             events.gtid(gtid, xid as i64 - 1, xid as i64),
             events.query("app", &text, Some(xid)),
@@ -233,10 +242,13 @@ fn transaction(events: &EventBuilder, gtid: Gtid, xid: u64, changes: &[Change]) 
 }
 
 /// Builds a single-row transaction in the form in which capture would propose it.
-pub(crate) fn captured(gtid: Gtid, row: Change) -> (BinlogSource, quorate_types::Transaction) {
+pub(crate) fn captured_transaction(
+    gtid: Gtid,
+    row: Change,
+) -> (BinlogSource, quorate_types::Transaction) {
     let events = EventBuilder::new(1);
     let file = FileBuilder::new(events, &GtidSet::new()).into_bytes();
-    let format = self::events(&file[MAGIC..]).swap_remove(0);
+    let format = self::parse_events(&file[MAGIC_LEN..]).swap_remove(0);
     let source = BinlogSource {
         file: "binlog.000001".into(),
         format: format.bytes().clone(),
@@ -244,17 +256,17 @@ pub(crate) fn captured(gtid: Gtid, row: Change) -> (BinlogSource, quorate_types:
     let transaction = quorate_types::Transaction {
         gtid,
         checksum: 0,
-        events: transaction(&events, gtid, 1, &[row]).concat().into(),
+        events: encode_transaction(&events, gtid, 1, &[row]).concat().into(),
     };
     (source, transaction)
 }
 
 /// Decodes the change in a rows event or `ALTER TABLE` event of the simulated server. Returns
 /// `None` for other events.
-pub(crate) fn change(event: &Event) -> Option<Change> {
+pub(crate) fn decode_change(event: &Event) -> Option<Change> {
     if event.event_type() == EventType::QUERY {
         let body = String::from_utf8_lossy(event.body());
-        let (_, numbers) = body.split_once(ALTER)?;
+        let (_, numbers) = body.split_once(ALTER_PREFIX)?;
         let mut numbers = numbers.split(' ').map(str::parse);
         let (key, value) = (numbers.next()?.ok()?, numbers.next()?.ok()?);
         return Some(Change::Alter { key, value });
@@ -265,7 +277,11 @@ pub(crate) fn change(event: &Event) -> Option<Change> {
     let body = event.body();
     // Key and value follow the table id, flags, extra data length, column count, column bitmap and
     // NULL bitmap.
-    let number = |at: usize| Some(u64::from_le_bytes(body.get(at..at + 8)?.try_into().ok()?));
+    let number = |offset: usize| {
+        Some(u64::from_le_bytes(
+            body.get(offset..offset + 8)?.try_into().ok()?,
+        ))
+    };
     let (table, key, value) = (*body.first()?, number(13)?, number(21)?);
     match u64::from(table) {
         TABLE_T => Some(Change::Insert { key, value }),
@@ -278,14 +294,14 @@ pub(crate) fn change(event: &Event) -> Option<Change> {
 #[derive(Debug)]
 pub struct SimulatedBinlogs {
     pub(crate) machine: Machine,
-    pub(crate) folder: std::path::PathBuf,
+    pub(crate) dir: std::path::PathBuf,
 }
 
 impl SimulatedBinlogs {
-    fn with<T>(&self, use_it: impl FnOnce(&mut Binlogs) -> io::Result<T>) -> io::Result<T> {
+    fn with<T>(&self, f: impl FnOnce(&mut BinlogStore) -> io::Result<T>) -> io::Result<T> {
         self.machine.with(|state| {
-            let folder = state.folders.get_mut(&self.folder);
-            use_it(&mut folder.ok_or(io::ErrorKind::NotFound)?.binlogs)
+            let dir = state.datadirs.get_mut(&self.dir);
+            f(&mut dir.ok_or(io::ErrorKind::NotFound)?.binlogs)
         })
     }
 }
@@ -299,8 +315,8 @@ impl BinlogFiles for SimulatedBinlogs {
 
     fn open(&self, file: &str) -> io::Result<Self::File> {
         self.with(|binlogs| {
-            let made = binlogs.made.as_ref().filter(|(name, _)| name == file);
-            let bytes = made.map(|(_, bytes)| bytes).or(binlogs.files.get(file));
+            let staged = binlogs.staged.as_ref().filter(|(name, _)| name == file);
+            let bytes = staged.map(|(_, bytes)| bytes).or(binlogs.files.get(file));
             Ok(Cursor::new(bytes.ok_or(io::ErrorKind::NotFound)?.clone()))
         })
     }
@@ -309,11 +325,11 @@ impl BinlogFiles for SimulatedBinlogs {
         Ok(self.open(file)?.into_inner().len() as u64)
     }
 
-    fn left_open(&self) -> io::Result<Option<String>> {
+    fn find_unclosed(&self) -> io::Result<Option<String>> {
         self.with(|binlogs| {
             let is_open = |bytes: &[u8]| {
                 bytes
-                    .get(FLAGS_AT)
+                    .get(FLAGS_OFFSET)
                     .is_none_or(|flags| flags & FLAG_BINLOG_IN_USE as u8 != 0)
             };
             let last = binlogs.files.last_key_value();
@@ -325,12 +341,12 @@ impl BinlogFiles for SimulatedBinlogs {
 
     fn sync_with_redo_log(&self, _: &str) -> io::Result<()> {
         self.machine.with(|state| {
-            let folder = state
-                .folders
-                .get_mut(&self.folder)
+            let dir = state
+                .datadirs
+                .get_mut(&self.dir)
                 .ok_or(io::ErrorKind::NotFound)?;
-            folder.engine.sync_redo_log();
-            folder.binlogs.sync();
+            dir.engine.sync_redo_log();
+            dir.binlogs.sync();
             Ok(())
         })
     }
@@ -343,37 +359,37 @@ impl BinlogFiles for SimulatedBinlogs {
             if !skip_cut {
                 bytes.truncate(length as usize);
             }
-            bytes[FLAGS_AT] |= FLAG_BINLOG_IN_USE as u8;
+            bytes[FLAGS_OFFSET] |= FLAG_BINLOG_IN_USE as u8;
             binlogs.sync();
             Ok(())
         })
     }
 
-    fn judged(&self) -> io::Result<Option<String>> {
-        self.with(|binlogs| Ok(binlogs.judged.clone()))
+    fn read_scan_summary(&self) -> io::Result<Option<String>> {
+        self.with(|binlogs| Ok(binlogs.validation_record.clone()))
     }
 
-    fn note_judged(&self, _: &str, text: &str) -> io::Result<()> {
+    fn write_scan_summary(&self, _: &str, text: &str) -> io::Result<()> {
         self.with(|binlogs| {
             binlogs.sync();
-            binlogs.judged = Some(text.to_owned());
+            binlogs.validation_record = Some(text.to_owned());
             Ok(())
         })
     }
 
-    fn keep_aside(&self, _: &str, _: &str, _: Range<u64>) -> io::Result<()> {
+    fn save_discarded(&self, _: &str, _: &str, _: Range<u64>) -> io::Result<()> {
         Ok(())
     }
 
-    fn make_empty(&self, file: &str) -> io::Result<()> {
+    fn create_empty(&self, file: &str) -> io::Result<()> {
         self.with(|binlogs| {
             let last = binlogs.files.values().next_back();
-            let flags = last.and_then(|bytes| bytes.get(FLAGS_AT));
+            let flags = last.and_then(|bytes| bytes.get(FLAGS_OFFSET));
             let flags = flags.copied().unwrap_or(FLAG_BINLOG_IN_USE as u8);
             let events = EventBuilder::new(0);
             let mut bytes = FileBuilder::new(events, &GtidSet::new()).into_bytes();
-            bytes[FLAGS_AT] |= flags;
-            binlogs.made = Some((file.to_owned(), bytes));
+            bytes[FLAGS_OFFSET] |= flags;
+            binlogs.staged = Some((file.to_owned(), bytes));
             Ok(())
         })
     }
@@ -381,9 +397,9 @@ impl BinlogFiles for SimulatedBinlogs {
     fn keep_only(&self, file: &str) -> io::Result<()> {
         let skip = self.machine.rules().skip_cut;
         self.with(|binlogs| {
-            let made = binlogs.made.take().filter(|(name, _)| name == file);
+            let staged = binlogs.staged.take().filter(|(name, _)| name == file);
             if !skip {
-                binlogs.files = made.into_iter().collect();
+                binlogs.files = staged.into_iter().collect();
                 binlogs.sync();
             }
             Ok(())
@@ -402,8 +418,8 @@ mod tests {
     }
 
     #[test]
-    fn a_transaction_is_read_back_and_a_torn_one_is_not_there() {
-        let mut binlogs = Binlogs::default();
+    fn round_trips_transactions_and_drops_torn_tail() {
+        let mut binlogs = BinlogStore::default();
         binlogs.begin_file(1);
         let changes = [
             Change::Insert { key: 7, value: 8 },
@@ -415,7 +431,10 @@ mod tests {
         let (_, end) = binlogs.append(&writer, gtid(2), 12, &changes[..1]);
         let bytes = binlogs.files["binlog.000001"].clone();
         assert_eq!(bytes.len() as u64, end);
-        let read: Vec<_> = events(&bytes[4..]).iter().filter_map(change).collect();
+        let read: Vec<_> = parse_events(&bytes[4..])
+            .iter()
+            .filter_map(decode_change)
+            .collect();
         assert_eq!(read, [changes[0], changes[1], changes[0]]);
 
         binlogs.lose_unsynced(30);

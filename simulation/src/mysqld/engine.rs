@@ -23,7 +23,7 @@ pub(crate) const IRREVERSIBLE: u64 = (1 << 40) + 2;
 
 /// A prepared but uncommitted transaction. After a crash, recovery commits it or rolls it back.
 #[derive(Clone, Debug)]
-struct Prepared {
+struct PreparedTransaction {
     changes: Vec<Change>,
     /// The transaction's GTID, once it is in the binlog.
     gtid: Option<Gtid>,
@@ -31,12 +31,12 @@ struct Prepared {
 
 /// A commit whose record a power loss may take. The transaction is then prepared again, or gone.
 #[derive(Clone, Debug)]
-struct Unsynced {
+struct UnsyncedCommit {
     xid: u64,
     gtid: Gtid,
     changes: Vec<Change>,
     /// The previous value of the row of each change, for undoing the commit.
-    before: Vec<Option<u64>>,
+    old_values: Vec<Option<u64>>,
 }
 
 /// The tables and redo log of a simulated mysqld. Everything survives a kill, but only synced
@@ -52,14 +52,14 @@ pub struct Engine {
     pub executed: GtidSet,
     /// Executed transactions that changed nothing. A real engine does not record them; the
     /// invariant checks need them.
-    pub(crate) idle: GtidSet,
+    pub(crate) no_op_gtids: GtidSet,
     /// The committed transactions with their changes, in the order in which they became visible.
     pub history: Vec<(Gtid, Vec<Change>)>,
     pub(crate) accounts: BTreeMap<String, Secret>,
     /// Prepared transactions, keyed by xid.
-    prepared: BTreeMap<u64, Prepared>,
+    prepared: BTreeMap<u64, PreparedTransaction>,
     /// Commits that are not synced yet, oldest first.
-    unsynced: VecDeque<Unsynced>,
+    unsynced: VecDeque<UnsyncedCommit>,
     /// Total number of commits that changed data.
     commits: u64,
     next_xid: u64,
@@ -71,7 +71,7 @@ impl Engine {
     /// Prepares a transaction, and returns its xid.
     pub(crate) fn prepare(&mut self, changes: &[Change]) -> u64 {
         self.next_xid += 1;
-        let prepared = Prepared {
+        let prepared = PreparedTransaction {
             changes: changes.to_vec(),
             gtid: None,
         };
@@ -79,7 +79,7 @@ impl Engine {
         self.next_xid
     }
 
-    pub(crate) fn was_logged(&mut self, xid: u64, gtid: Gtid) {
+    pub(crate) fn mark_logged(&mut self, xid: u64, gtid: Gtid) {
         if let Some(prepared) = self.prepared.get_mut(&xid) {
             prepared.gtid = Some(gtid);
         }
@@ -88,19 +88,19 @@ impl Engine {
     /// Commits a prepared transaction, and returns its GTID. Returns `None` if `xid` is not both
     /// prepared and logged.
     pub(crate) fn commit(&mut self, xid: u64) -> Option<Gtid> {
-        let Prepared { changes, gtid } = self.prepared.remove(&xid)?;
+        let PreparedTransaction { changes, gtid } = self.prepared.remove(&xid)?;
         let gtid = gtid?;
         if changes.is_empty() {
-            self.idle.insert(gtid);
+            self.no_op_gtids.insert(gtid);
             return Some(gtid);
         }
-        let before = self.make_visible(gtid, changes.clone());
+        let old_values = self.make_visible(gtid, changes.clone());
         self.commits += 1;
-        self.unsynced.push_back(Unsynced {
+        self.unsynced.push_back(UnsyncedCommit {
             xid,
             gtid,
             changes,
-            before,
+            old_values,
         });
         Some(gtid)
     }
@@ -110,7 +110,7 @@ impl Engine {
     }
 
     /// Records that a sync has finished. `commits` is the commit count at the start of the sync.
-    pub(crate) fn synced(&mut self, commits: u64) {
+    pub(crate) fn mark_synced(&mut self, commits: u64) {
         let later = usize::try_from(self.commits.saturating_sub(commits)).unwrap_or(usize::MAX);
         let synced = self.unsynced.len().saturating_sub(later);
         self.unsynced.drain(..synced);
@@ -123,16 +123,16 @@ impl Engine {
     }
 
     /// Returns the durable GTIDs, plus those of executed transactions that changed nothing.
-    pub(crate) fn ever_durable(&self) -> GtidSet {
+    pub(crate) fn durable_with_no_ops(&self) -> GtidSet {
         let mut all = self.durable();
-        all.union(&self.idle);
+        all.union(&self.no_op_gtids);
         all
     }
 
     /// Returns all executed GTIDs, including those of transactions that changed nothing.
-    pub(crate) fn all(&self) -> GtidSet {
+    pub(crate) fn all_executed(&self) -> GtidSet {
         let mut all = self.executed.clone();
-        all.union(&self.idle);
+        all.union(&self.no_op_gtids);
         all
     }
 
@@ -145,28 +145,28 @@ impl Engine {
     pub(crate) fn lose_unsynced(&mut self, keep: usize) {
         let lost = self.unsynced.split_off(keep.min(self.unsynced.len()));
         self.history.truncate(self.history.len() - lost.len());
-        let mut no_longer = GtidSet::new();
+        let mut reverted = GtidSet::new();
         for commit in lost.into_iter().rev() {
-            for (change, before) in commit.changes.iter().zip(&commit.before).rev() {
+            for (change, old) in commit.changes.iter().zip(&commit.old_values).rev() {
                 let (table, key) = match *change {
                     Change::Insert { key, .. } => (&mut self.inserted, key),
                     Change::Set { key, .. } | Change::Alter { key, .. } => {
                         (&mut self.registers, key)
                     }
                 };
-                match before {
+                match old {
                     Some(value) => table.insert(key, *value),
                     None => table.remove(&key),
                 };
             }
-            no_longer.insert(commit.gtid);
-            let prepared = Prepared {
+            reverted.insert(commit.gtid);
+            let prepared = PreparedTransaction {
                 changes: commit.changes,
                 gtid: Some(commit.gtid),
             };
             self.prepared.insert(commit.xid, prepared);
         }
-        self.executed = self.executed.difference(&no_longer);
+        self.executed = self.executed.difference(&reverted);
         self.sync_all();
     }
 
@@ -206,15 +206,15 @@ impl Engine {
     /// Applies a transaction's changes to the tables, and returns the previous value of each
     /// changed row.
     pub(crate) fn make_visible(&mut self, gtid: Gtid, changes: Vec<Change>) -> Vec<Option<u64>> {
-        let before = changes.iter().map(|change| match *change {
+        let old_values = changes.iter().map(|change| match *change {
             Change::Insert { key, value } => self.inserted.insert(key, value),
             Change::Set { key, value } | Change::Alter { key, value } => {
                 self.registers.insert(key, value)
             }
         });
-        let before = before.collect();
+        let old_values = old_values.collect();
         self.executed.insert(gtid);
         self.history.push((gtid, changes));
-        before
+        old_values
     }
 }

@@ -7,58 +7,60 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_mysql_wire::{ConnectOptions, Connection, Row};
-use quorate_mysqld::{Beside, Host, HostError, Marker, Settings, Signal, StateFile};
+use quorate_mysqld::{
+    DatadirMarker, Host, HostError, MysqldSettings, SiblingDir, Signal, StateFile,
+};
 use quorate_net::{Endpoint, Net};
 use quorate_types::{Gtid, Secret, Uuid};
 
 use super::binlog::SimulatedBinlogs;
 use super::engine::{Change, Engine};
-use super::machine::{Folder, Machine};
+use super::machine::{Machine, SimulatedDatadir};
 use super::process::Process;
-use super::statement::Answer;
+use super::statement::StatementResponse;
 
 /// Simulated time to create a new data directory.
-const PLANT: Duration = Duration::from_millis(20);
+const CREATE_DATADIR_TIME: Duration = Duration::from_millis(20);
 /// Simulated time that a clone takes per 1,000 transactions.
-const COPY: Duration = Duration::from_millis(30);
+const CLONE_TIME_PER_1000_TXNS: Duration = Duration::from_millis(30);
 
 /// The simulated [`Host`] for one run of a sidecar. Locks taken during that run are released when
 /// it exits.
 #[derive(Clone, Debug)]
 pub struct SimulatedHost {
     machine: Machine,
-    sidecar: u64,
-    folder: PathBuf,
+    sidecar_run: u64,
+    dir: PathBuf,
 }
 
 impl SimulatedHost {
     /// Creates the host for a newly started sidecar.
     pub(crate) fn new(machine: &Machine) -> Self {
-        let sidecar = machine.with(|state| {
-            state.sidecar += 1;
-            state.sidecar
+        let sidecar_run = machine.with(|state| {
+            state.sidecar_runs += 1;
+            state.sidecar_runs
         });
         Self {
             machine: machine.clone(),
-            sidecar,
-            folder: machine.data_folder(),
+            sidecar_run,
+            dir: machine.datadir(),
         }
     }
 
-    fn with_folder<T>(&self, use_it: impl FnOnce(&mut Folder) -> T) -> Result<T, HostError> {
-        let missing = || HostError::Files {
-            what: "open",
-            path: self.folder.clone(),
+    fn with_datadir<T>(&self, f: impl FnOnce(&mut SimulatedDatadir) -> T) -> Result<T, HostError> {
+        let missing = || HostError::Io {
+            action: "open",
+            path: self.dir.clone(),
             source: std::io::ErrorKind::NotFound.into(),
         };
         let found = self
             .machine
-            .with(|state| Some(use_it(state.folders.get_mut(&self.folder)?)));
+            .with(|state| Some(f(state.datadirs.get_mut(&self.dir)?)));
         found.ok_or_else(missing)
     }
 
-    fn replaced(&self) -> PathBuf {
-        self.folder.with_extension("replaced")
+    fn replaced_dir(&self) -> PathBuf {
+        self.dir.with_extension("replaced")
     }
 }
 
@@ -66,106 +68,105 @@ impl Host for SimulatedHost {
     type Process = Arc<Process>;
     type Binlogs = SimulatedBinlogs;
 
-    async fn start(&self, settings: &Settings) -> Result<Arc<Process>, HostError> {
-        if !self.data_folder_is_free()? {
+    async fn start(&self, settings: &MysqldSettings) -> Result<Arc<Process>, HostError> {
+        if !self.is_datadir_free()? {
             return Err(HostError::InUse);
         }
-        let process = Process::new(self.machine.clone(), self.folder.clone(), settings.clone());
-        self.with_folder(|folder| folder.process = Some(process.clone()))?;
+        let process = Process::new(self.machine.clone(), self.dir.clone(), settings.clone());
+        self.with_datadir(|dir| dir.process = Some(process.clone()))?;
         self.machine.run(process.clone());
         Ok(process)
     }
 
     async fn adopt(&self) -> Result<Option<Arc<Process>>, HostError> {
-        Ok(self.machine.process_of(&self.folder))
+        Ok(self.machine.process_of(&self.dir))
     }
 
     fn signal(&self, process: &Arc<Process>, signal: Signal) -> Result<(), HostError> {
         let terminate = self.machine.rules().terminate_instead_of_kill;
         match signal {
             Signal::Kill if !terminate => process.kill(),
-            Signal::Kill | Signal::Terminate => process.ask_to_stop(),
+            Signal::Kill | Signal::Terminate => process.request_shutdown(),
         }
         Ok(())
     }
 
-    async fn exited(&self, process: &Arc<Process>) {
+    async fn wait_for_exit(&self, process: &Arc<Process>) {
         let mut alive = process.alive.subscribe();
         // This cannot fail, because `process` keeps the sender alive.
         let _ = alive.wait_for(|alive| !*alive).await;
     }
 
-    fn data_folder_exists(&self) -> bool {
+    fn datadir_exists(&self) -> bool {
         self.machine
-            .with(|state| state.folders.contains_key(&self.folder))
+            .with(|state| state.datadirs.contains_key(&self.dir))
     }
 
-    fn data_folder_is_free(&self) -> Result<bool, HostError> {
-        Ok(self.machine.process_of(&self.folder).is_none())
+    fn is_datadir_free(&self) -> Result<bool, HostError> {
+        Ok(self.machine.process_of(&self.dir).is_none())
     }
 
     fn claim(&self) -> Result<bool, HostError> {
-        self.with_folder(|folder| {
+        self.with_datadir(|dir| {
             // A lock held by an earlier run of the sidecar was released when that run exited.
-            let free = folder.claimed_by.is_none_or(|by| by <= self.sidecar);
+            let free = dir.claimed_by.is_none_or(|by| by <= self.sidecar_run);
             if free {
-                folder.claimed_by = Some(self.sidecar);
+                dir.claimed_by = Some(self.sidecar_run);
             }
             free
         })
     }
 
-    async fn plant(&self) -> Result<(), HostError> {
-        tokio::time::sleep(PLANT).await;
+    async fn create_datadir(&self) -> Result<(), HostError> {
+        tokio::time::sleep(CREATE_DATADIR_TIME).await;
         self.machine.with(|state| {
             let mut uuid = [0; 16];
             uuid[..8].copy_from_slice(&state.random.next_u64().to_be_bytes());
             uuid[8..].copy_from_slice(&state.random.next_u64().to_be_bytes());
-            let folder = Folder {
+            let dir = SimulatedDatadir {
                 uuid: Uuid(uuid),
-                claimed_by: Some(self.sidecar),
-                ..Folder::default()
+                claimed_by: Some(self.sidecar_run),
+                ..SimulatedDatadir::default()
             };
-            state.folders.insert(self.folder.clone(), folder);
+            state.datadirs.insert(self.dir.clone(), dir);
         });
         Ok(())
     }
 
-    async fn wipe(&self) -> Result<(), HostError> {
-        if !self.data_folder_is_free()? {
+    async fn remove_datadir(&self) -> Result<(), HostError> {
+        if !self.is_datadir_free()? {
             return Err(HostError::InUse);
         }
-        self.machine
-            .with(|state| state.folders.remove(&self.folder));
+        self.machine.with(|state| state.datadirs.remove(&self.dir));
         Ok(())
     }
 
-    fn data_folder(&self) -> &Path {
-        &self.folder
+    fn datadir(&self) -> &Path {
+        &self.dir
     }
 
-    fn beside(&self, which: Beside) -> Self {
+    fn sibling(&self, which: SiblingDir) -> Self {
         let extension = match which {
-            Beside::Scratch => "scratch",
-            Beside::Cloned => "cloned",
+            SiblingDir::Scratch => "scratch",
+            SiblingDir::Cloned => "cloned",
         };
         Self {
-            folder: self.machine.data_folder().with_extension(extension),
+            dir: self.machine.datadir().with_extension(extension),
             ..self.clone()
         }
     }
 
-    async fn replace_by(&self, cloned: &Self) -> Result<(), HostError> {
+    async fn replace_datadir(&self, cloned: &Self) -> Result<(), HostError> {
         self.machine.with(|state| {
-            if let Some(old) = state.folders.remove(&self.folder) {
-                state.folders.insert(self.replaced(), old);
+            if let Some(old) = state.datadirs.remove(&self.dir) {
+                state.datadirs.insert(self.replaced_dir(), old);
             }
         });
         // A crash between the two renames leaves no data directory.
         tokio::time::sleep(Duration::from_millis(1)).await;
         self.machine.with(|state| {
-            if let Some(new) = state.folders.remove(&cloned.folder) {
-                state.folders.insert(self.folder.clone(), new);
+            if let Some(new) = state.datadirs.remove(&cloned.dir) {
+                state.datadirs.insert(self.dir.clone(), new);
                 state.clones += 1;
             }
         });
@@ -173,14 +174,14 @@ impl Host for SimulatedHost {
     }
 
     fn finish_replacement(&self) -> Result<(), HostError> {
-        let cloned = self.beside(Beside::Cloned).folder;
+        let cloned = self.sibling(SiblingDir::Cloned).dir;
         self.machine.with(|state| {
-            let begun = state.folders.contains_key(&self.replaced());
-            if begun
-                && !state.folders.contains_key(&self.folder)
-                && let Some(new) = state.folders.remove(&cloned)
+            let has_started = state.datadirs.contains_key(&self.replaced_dir());
+            if has_started
+                && !state.datadirs.contains_key(&self.dir)
+                && let Some(new) = state.datadirs.remove(&cloned)
             {
-                state.folders.insert(self.folder.clone(), new);
+                state.datadirs.insert(self.dir.clone(), new);
                 state.clones += 1;
             }
         });
@@ -189,36 +190,35 @@ impl Host for SimulatedHost {
 
     async fn remove_replaced(&self) -> Result<(), HostError> {
         self.machine
-            .with(|state| state.folders.remove(&self.replaced()));
+            .with(|state| state.datadirs.remove(&self.replaced_dir()));
         Ok(())
     }
 
     fn write_server_uuid(&self, uuid: Uuid) -> Result<(), HostError> {
-        self.with_folder(|folder| folder.uuid = uuid)
+        self.with_datadir(|dir| dir.uuid = uuid)
     }
 
     fn write_init_file(&self, sql: &str) -> Result<(), HostError> {
-        self.with_folder(|folder| folder.init_file = Some(sql.to_owned()))
+        self.with_datadir(|dir| dir.init_file = Some(sql.to_owned()))
     }
 
     fn has_init_file(&self) -> bool {
-        let found = self.with_folder(|folder| folder.init_file.is_some());
+        let found = self.with_datadir(|dir| dir.init_file.is_some());
         found.unwrap_or_default()
     }
 
     fn remove_init_file(&self) -> Result<(), HostError> {
-        self.with_folder(|folder| folder.init_file = None)
+        self.with_datadir(|dir| dir.init_file = None)
     }
 
     fn read_state_file(&self, file: StateFile) -> Result<Option<String>, HostError> {
-        self.with_folder(|folder| folder.state_files.get(&file).cloned())
+        self.with_datadir(|dir| dir.state_files.get(&file).cloned())
     }
 
     fn write_state_file(&self, file: StateFile, text: Option<&str>) -> Result<(), HostError> {
-        self.with_folder(|folder| {
-            folder.state_files.remove(&file);
-            folder
-                .state_files
+        self.with_datadir(|dir| {
+            dir.state_files.remove(&file);
+            dir.state_files
                 .extend(text.map(|text| (file, text.to_owned())));
         })
     }
@@ -227,12 +227,12 @@ impl Host for SimulatedHost {
         Some(self.machine.with(|state| state.boots.to_string()))
     }
 
-    fn read_marker(&self) -> Result<Option<Marker>, HostError> {
-        self.with_folder(|folder| folder.marker.clone())
+    fn read_marker(&self) -> Result<Option<DatadirMarker>, HostError> {
+        self.with_datadir(|dir| dir.marker.clone())
     }
 
-    fn write_marker(&self, marker: &Marker) -> Result<(), HostError> {
-        self.with_folder(|folder| folder.marker = Some(marker.clone()))
+    fn write_marker(&self, marker: &DatadirMarker) -> Result<(), HostError> {
+        self.with_datadir(|dir| dir.marker = Some(marker.clone()))
     }
 
     async fn with_binlogs<T: Send + 'static>(
@@ -241,7 +241,7 @@ impl Host for SimulatedHost {
     ) -> T {
         let binlogs = SimulatedBinlogs {
             machine: self.machine.clone(),
-            folder: self.folder.clone(),
+            dir: self.dir.clone(),
         };
         work(&binlogs)
     }
@@ -249,9 +249,9 @@ impl Host for SimulatedHost {
 
 /// Handles `SIM SNAPSHOT` on a clone donor: returns the server's data as text rows. This replaces
 /// the protocol of MySQL's clone plugin.
-pub(crate) async fn snapshot(process: &Arc<Process>, user: &str) -> Answer {
+pub(crate) async fn donor_snapshot(process: &Arc<Process>, user: &str) -> StatementResponse {
     if user != quorate_mysqld::CLONE_USER {
-        return Answer::Error(quorate_mysql_wire::ServerError::new(
+        return StatementResponse::Error(quorate_mysql_wire::ServerError::new(
             1227,
             "42000",
             "Access denied; you need BACKUP_ADMIN",
@@ -259,11 +259,11 @@ pub(crate) async fn snapshot(process: &Arc<Process>, user: &str) -> Answer {
     }
     // A commit that waits for its ACK blocks the clone, as in MySQL.
     let engine = {
-        let _alone = process.commits.write().await;
-        process.with_folder(|folder| folder.engine.clone())
+        let _commit_lock = process.commit_lock.write().await;
+        process.with_datadir(|dir| dir.engine.clone())
     };
     let engine = engine.unwrap_or_default();
-    tokio::time::sleep(COPY * (1 + engine.history.len() as u32 / 1000)).await;
+    tokio::time::sleep(CLONE_TIME_PER_1000_TXNS * (1 + engine.history.len() as u32 / 1000)).await;
     let mut rows: Vec<Vec<String>> = Vec::new();
     for (gtid, changes) in &engine.history {
         let mut row = vec!["transaction".to_owned(), gtid.to_string()];
@@ -277,7 +277,7 @@ pub(crate) async fn snapshot(process: &Arc<Process>, user: &str) -> Answer {
     for (user, password) in &engine.accounts {
         rows.push(vec![format!("account\t{user}\t{}", password.expose())]);
     }
-    Answer::Rows {
+    StatementResponse::Rows {
         columns: vec!["copy".to_owned()],
         rows: rows
             .into_iter()
@@ -287,16 +287,16 @@ pub(crate) async fn snapshot(process: &Arc<Process>, user: &str) -> Answer {
 }
 
 /// Executes `CLONE INSTANCE FROM 'U'@'H':PORT IDENTIFIED BY 'P' DATA DIRECTORY = 'D'`.
-pub(crate) async fn clone_instance(process: &Arc<Process>, sql: &str) -> Answer {
+pub(crate) async fn clone_instance(process: &Arc<Process>, sql: &str) -> StatementResponse {
     let failed = |text: String| {
-        Answer::Error(quorate_mysql_wire::ServerError::new(
+        StatementResponse::Error(quorate_mysql_wire::ServerError::new(
             3862,
             "HY000",
             format!("Clone Donor Error: {text}"),
         ))
     };
     let parts: Vec<&str> = sql.split('\'').collect();
-    let [_, user, _, host, port, password, _, folder, ..] = parts[..] else {
+    let [_, user, _, host, port, password, _, dir, ..] = parts[..] else {
         return failed("malformed CLONE statement".to_owned());
     };
     let port = port
@@ -306,7 +306,7 @@ pub(crate) async fn clone_instance(process: &Arc<Process>, sql: &str) -> Answer 
         .unwrap_or_default();
     let donor = Endpoint::Tcp(format!("{host}:{port}"));
     process.volatile(|state| state.cloning = true);
-    let copied = copy(process, &donor, user, password).await;
+    let copied = fetch_snapshot(process, &donor, user, password).await;
     process.volatile(|state| state.cloning = false);
     match copied {
         Ok(engine) => {
@@ -314,21 +314,21 @@ pub(crate) async fn clone_instance(process: &Arc<Process>, sql: &str) -> Answer 
             machine.with(|state| {
                 let mut uuid = [0; 16];
                 uuid[..8].copy_from_slice(&state.random.next_u64().to_be_bytes());
-                let folder_of_clone = Folder {
+                let cloned_dir = SimulatedDatadir {
                     uuid: Uuid(uuid),
                     engine,
-                    ..Folder::default()
+                    ..SimulatedDatadir::default()
                 };
-                state.folders.insert(folder.into(), folder_of_clone);
+                state.datadirs.insert(dir.into(), cloned_dir);
             });
-            Answer::Ok
+            StatementResponse::Ok
         }
         Err(text) => failed(text),
     }
 }
 
 /// Connects to the donor, and builds a storage engine from its snapshot.
-async fn copy(
+async fn fetch_snapshot(
     process: &Arc<Process>,
     donor: &Endpoint,
     user: &str,
@@ -344,17 +344,17 @@ async fn copy(
     let io = io.map_err(|error| error.to_string())?;
     let connection = Connection::connect(io, &options).await;
     let mut connection = connection.map_err(|error| error.to_string())?;
-    let answer = connection.query("SIM SNAPSHOT").await;
-    let answer = answer.map_err(|error| error.to_string())?;
+    let result = connection.query("SIM SNAPSHOT").await;
+    let result = result.map_err(|error| error.to_string())?;
     let mut engine = Engine::default();
-    for row in answer.rows {
+    for row in result.rows {
         let text = row.text(0).unwrap_or_default();
-        take_row(&mut engine, &text).ok_or_else(|| format!("malformed snapshot row: {text}"))?;
+        restore_row(&mut engine, &text).ok_or_else(|| format!("malformed snapshot row: {text}"))?;
     }
     Ok(engine)
 }
 
-fn take_row(engine: &mut Engine, text: &str) -> Option<()> {
+fn restore_row(engine: &mut Engine, text: &str) -> Option<()> {
     let mut fields = text.split('\t');
     match fields.next()? {
         "account" => {
@@ -366,9 +366,9 @@ fn take_row(engine: &mut Engine, text: &str) -> Option<()> {
             let gtid: Gtid = fields.next()?.parse().ok()?;
             let mut changes = Vec::new();
             for field in fields {
-                let mut words = field.split(' ');
-                let table = words.next()?;
-                let (key, value) = (words.next()?.parse().ok()?, words.next()?.parse().ok()?);
+                let mut tokens = field.split(' ');
+                let table = tokens.next()?;
+                let (key, value) = (tokens.next()?.parse().ok()?, tokens.next()?.parse().ok()?);
                 changes.push(match table {
                     "t" => Change::Insert { key, value },
                     "a" => Change::Alter { key, value },

@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use quorate_mysqld::{Marker, StateFile};
+use quorate_mysqld::{DatadirMarker, StateFile};
 use quorate_types::{Gtid, GtidSet, NodeId, Uuid};
 use tokio::sync::mpsc;
 
-use super::binlog::{Binlogs, VERSION};
+use super::binlog::{BinlogStore, VERSION};
 use super::engine::Engine;
 use super::process::Process;
 use crate::network::MachineNet;
@@ -18,11 +18,11 @@ use crate::random::Random;
 
 /// A simulated MySQL data directory.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Folder {
+pub(crate) struct SimulatedDatadir {
     pub(crate) uuid: Uuid,
-    pub(crate) binlogs: Binlogs,
+    pub(crate) binlogs: BinlogStore,
     pub(crate) engine: Engine,
-    pub(crate) marker: Option<Marker>,
+    pub(crate) marker: Option<DatadirMarker>,
     pub(crate) state_files: BTreeMap<StateFile, String>,
     /// Contents of the init file, which mysqld executes at startup before it accepts connections.
     pub(crate) init_file: Option<String>,
@@ -44,14 +44,17 @@ pub struct BrokenRules {
 
 /// Latency limits of a simulated mysqld. Each operation takes a random time up to its limit.
 #[derive(Clone, Copy, Debug)]
-pub struct Pace {
+pub struct ServerLatency {
     /// Maximum duration of a disk sync.
     pub sync_max: Duration,
     /// Maximum time that the applier needs for one transaction.
     pub apply_max: Duration,
 }
 
-impl Default for Pace {
+// The released name.
+pub use self::ServerLatency as Pace;
+
+impl Default for ServerLatency {
     fn default() -> Self {
         Self {
             sync_max: Duration::from_millis(3),
@@ -62,33 +65,36 @@ impl Default for Pace {
 
 /// Record of when a transaction became visible to readers on a node's server.
 #[derive(Clone, Copy, Debug)]
-pub struct Visible {
+pub struct VisibleTransaction {
     pub at: Duration,
     pub node: NodeId,
     pub gtid: Gtid,
 }
 
+// The released name.
+pub use self::VisibleTransaction as Visible;
+
 /// The mutable state behind a [`Machine`] handle.
 #[derive(Debug)]
-pub(crate) struct State {
-    pub(crate) folders: BTreeMap<PathBuf, Folder>,
+pub(crate) struct MachineState {
+    pub(crate) datadirs: BTreeMap<PathBuf, SimulatedDatadir>,
     pub(crate) rules: BrokenRules,
-    pub(crate) pace: Pace,
+    pub(crate) pace: ServerLatency,
     pub(crate) random: Random,
     /// Transactions that became visible since the last call of `take_visible`.
-    pub(crate) visible: Vec<Visible>,
+    pub(crate) visible: Vec<VisibleTransaction>,
     /// Number of times the sidecar has started, which identifies its current run.
-    pub(crate) sidecar: u64,
+    pub(crate) sidecar_runs: u64,
     /// Number of times a clone has replaced this machine's data directory.
     pub(crate) clones: u64,
     /// The MySQL version that this machine's mysqld reports.
     pub(crate) version: &'static str,
     /// Whether the applier is blocked, as if a reader held a lock that the next data-changing
     /// transaction needs.
-    pub(crate) is_held: bool,
+    pub(crate) applier_blocked: bool,
     /// GTIDs that were durable in data directories that a fault has since destroyed. They still
     /// count as copies in the purge check.
-    pub(crate) lost: GtidSet,
+    pub(crate) destroyed_gtids: GtidSet,
     /// Counts the power losses.
     pub(crate) boots: u64,
     next_process: u64,
@@ -98,27 +104,27 @@ pub(crate) struct State {
 #[derive(Clone, Debug)]
 pub struct Machine {
     pub node: NodeId,
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<MachineState>>,
     starts: mpsc::UnboundedSender<Arc<Process>>,
 }
 
 /// Queue of mysqld processes for the machine's turmoil host to start.
-pub(crate) struct Starts(mpsc::UnboundedReceiver<Arc<Process>>);
+pub(crate) struct ProcessQueue(mpsc::UnboundedReceiver<Arc<Process>>);
 
 impl Machine {
-    pub(crate) fn new(node: NodeId, seed: u64) -> (Self, Starts) {
+    pub(crate) fn new(node: NodeId, seed: u64) -> (Self, ProcessQueue) {
         let (starts, queue) = mpsc::unbounded_channel();
-        let state = State {
-            folders: BTreeMap::new(),
+        let state = MachineState {
+            datadirs: BTreeMap::new(),
             rules: BrokenRules::default(),
-            pace: Pace::default(),
+            pace: ServerLatency::default(),
             random: Random::new(seed),
             visible: Vec::new(),
-            sidecar: 0,
+            sidecar_runs: 0,
             clones: 0,
             version: VERSION,
-            is_held: false,
-            lost: GtidSet::new(),
+            applier_blocked: false,
+            destroyed_gtids: GtidSet::new(),
             boots: 0,
             next_process: 0,
         };
@@ -127,11 +133,11 @@ impl Machine {
             state: Arc::new(Mutex::new(state)),
             starts,
         };
-        (machine, Starts(queue))
+        (machine, ProcessQueue(queue))
     }
 
-    pub(crate) fn with<T>(&self, use_it: impl FnOnce(&mut State) -> T) -> T {
-        use_it(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner))
+    pub(crate) fn with<T>(&self, f: impl FnOnce(&mut MachineState) -> T) -> T {
+        f(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     pub(crate) fn net(&self) -> MachineNet {
@@ -146,41 +152,42 @@ impl Machine {
         self.with(|state| state.rules = rules);
     }
 
-    pub(crate) fn set_pace(&self, pace: Pace) {
+    pub(crate) fn set_pace(&self, pace: ServerLatency) {
         self.with(|state| state.pace = pace);
     }
 
     /// Returns a copy of the data of the machine's mysqld, or `None` if it has no data directory.
     #[must_use]
     pub fn engine(&self) -> Option<Engine> {
-        self.with(|state| Some(state.folders.get(&self.data_folder())?.engine.clone()))
+        self.with(|state| Some(state.datadirs.get(&self.datadir())?.engine.clone()))
     }
 
     /// Returns the GTIDs in the binlog of the machine's mysqld, whether or not they are synced.
-    pub(crate) fn logged(&self) -> GtidSet {
+    pub(crate) fn binlog_gtids(&self) -> GtidSet {
         self.with(|state| {
-            let folder = state.folders.get(&self.data_folder());
-            folder.map_or_else(GtidSet::new, |folder| folder.binlogs.gtids())
+            let dir = state.datadirs.get(&self.datadir());
+            dir.map_or_else(GtidSet::new, |dir| dir.binlogs.gtids())
         })
     }
 
     /// Returns whether the machine's mysqld has executed exactly the transactions in `set`.
     pub(crate) fn has_executed(&self, set: &GtidSet) -> bool {
         self.with(|state| {
-            let folder = state.folders.get(&self.data_folder());
-            folder.is_some_and(|folder| folder.engine.all() == *set)
+            let dir = state.datadirs.get(&self.datadir());
+            dir.is_some_and(|dir| dir.engine.all_executed() == *set)
         })
     }
 
     /// Returns whether a data directory of this machine contains `needed` durably, or did so before
     /// a fault destroyed it.
-    pub(crate) fn ever_had(&self, needed: &GtidSet) -> bool {
+    pub(crate) fn had_durably(&self, needed: &GtidSet) -> bool {
         self.with(|state| {
             let mut sets = state
-                .folders
+                .datadirs
                 .values()
-                .map(|folder| folder.engine.ever_durable());
-            sets.any(|executed| executed.contains_set(needed)) || state.lost.contains_set(needed)
+                .map(|dir| dir.engine.durable_with_no_ops());
+            sets.any(|executed| executed.contains_set(needed))
+                || state.destroyed_gtids.contains_set(needed)
         })
     }
 
@@ -190,7 +197,7 @@ impl Machine {
         self.with(|state| state.clones)
     }
 
-    pub(crate) fn data_folder(&self) -> PathBuf {
+    pub(crate) fn datadir(&self) -> PathBuf {
         PathBuf::from(format!("/n{}/mysql", self.node))
     }
 
@@ -208,20 +215,18 @@ impl Machine {
 
     /// Returns the mysqld that is running on the main data directory, if any.
     pub(crate) fn server(&self) -> Option<Arc<Process>> {
-        self.process_of(&self.data_folder())
+        self.process_of(&self.datadir())
     }
 
-    pub(crate) fn process_of(&self, folder: &Path) -> Option<Arc<Process>> {
-        self.with(|state| state.folders.get(folder)?.process.clone())
+    pub(crate) fn process_of(&self, dir: &Path) -> Option<Arc<Process>> {
+        self.with(|state| state.datadirs.get(dir)?.process.clone())
     }
 
     /// Kills every mysqld on the machine.
     pub(crate) fn kill_servers(&self) {
         let running: Vec<_> = self.with(|state| {
-            let folders = state.folders.values();
-            folders
-                .filter_map(|folder| folder.process.clone())
-                .collect()
+            let datadirs = state.datadirs.values();
+            datadirs.filter_map(|dir| dir.process.clone()).collect()
         });
         for process in running {
             process.kill();
@@ -232,13 +237,13 @@ impl Machine {
     pub(crate) fn lose_unsynced(&self) {
         self.with(|state| {
             state.boots += 1;
-            for folder in state.folders.values_mut() {
+            for dir in state.datadirs.values_mut() {
                 let keep = state.random.below(200);
-                folder.binlogs.lose_unsynced(keep as usize);
+                dir.binlogs.lose_unsynced(keep as usize);
                 let keep = state.random.below(4);
-                folder.engine.lose_unsynced(keep as usize);
+                dir.engine.lose_unsynced(keep as usize);
                 if keep % 2 == 0 {
-                    folder.engine.lose_prepared();
+                    dir.engine.lose_prepared();
                 }
             }
         });
@@ -248,14 +253,14 @@ impl Machine {
     pub(crate) fn write_back_binlog(&self) {
         self.with(|state| {
             state
-                .folders
+                .datadirs
                 .values_mut()
-                .for_each(|folder| folder.binlogs.sync())
+                .for_each(|dir| dir.binlogs.sync())
         });
     }
 
     /// Returns the transactions that became visible since the last call.
-    pub(crate) fn take_visible(&self) -> Vec<Visible> {
+    pub(crate) fn take_visible(&self) -> Vec<VisibleTransaction> {
         self.with(|state| std::mem::take(&mut state.visible))
     }
 
@@ -267,7 +272,7 @@ impl Machine {
         tokio::time::sleep(wait).await;
     }
 
-    pub(crate) async fn apply_pause(&self) {
+    pub(crate) async fn apply_delay(&self) {
         let wait = self.with(|state| {
             let max = state.pace.apply_max;
             state.random.duration(max)
@@ -277,8 +282,8 @@ impl Machine {
 }
 
 /// Main loop of the machine's turmoil host: starts each queued mysqld process.
-pub(crate) async fn run_servers(starts: Arc<tokio::sync::Mutex<Starts>>) {
+pub(crate) async fn run_servers(starts: Arc<tokio::sync::Mutex<ProcessQueue>>) {
     while let Some(process) = starts.lock().await.0.recv().await {
-        process.begin();
+        process.spawn_tasks();
     }
 }

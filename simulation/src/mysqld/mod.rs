@@ -16,10 +16,10 @@ mod replica;
 mod session;
 mod statement;
 
-pub(crate) use binlog::captured;
+pub(crate) use binlog::captured_transaction;
 pub use engine::{Change, Engine};
 pub(crate) use engine::{IRREVERSIBLE, UNREPLAYABLE};
 pub use host::SimulatedHost;
-pub use machine::{BrokenRules, Machine, Pace, Visible};
+pub use machine::{BrokenRules, Machine, Pace, ServerLatency, Visible, VisibleTransaction};
 pub use process::Process;
-pub(crate) use session::{APP_PASSWORD, APP_USER, KEPT_USER, password_of};
+pub(crate) use session::{APP_PASSWORD, APP_USER, MIGRATING_USER, password_of};

@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use quorate_binlog::build::EventBuilder;
 use quorate_mysql_wire::ServerError;
-use quorate_mysqld::Settings;
+use quorate_mysqld::MysqldSettings;
 use quorate_net::{BoxIo, Endpoint};
 use quorate_types::{Gtid, GtidSet, Uuid};
 use tokio::sync::{Mutex as AsyncMutex, Notify, RwLock, oneshot, watch};
@@ -17,31 +17,31 @@ use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
 use super::engine::Change;
-use super::machine::{Folder, Machine, Visible};
-use super::replica::Replica;
+use super::machine::{Machine, SimulatedDatadir, VisibleTransaction};
+use super::replica::ReplicationChannel;
 use crate::network::{CLONE_SOCKET, CLONE_SOCKET_PORT, SERVER_PORT, SOCKET_PORT};
 
 /// Simulated duration of startup, including crash recovery.
-const START: Duration = Duration::from_millis(40);
+const STARTUP_TIME: Duration = Duration::from_millis(40);
 /// Time after SIGTERM at which mysqld completes its waiting commits without an ACK.
-const STOP_PATIENCE: Duration = Duration::from_secs(9);
-const STOP: Duration = Duration::from_millis(20);
+const SHUTDOWN_ACK_TIMEOUT: Duration = Duration::from_secs(9);
+const SHUTDOWN_TIME: Duration = Duration::from_millis(20);
 
 /// `innodb_trx` is cached, and refreshed only if it has not been read for this long.
-const LISTED: Duration = Duration::from_millis(100);
+const TRX_CACHE_TTL: Duration = Duration::from_millis(100);
 
 /// A binlog position as file name and offset. The tuple order is the binlog order.
-pub(crate) type Place = (String, u64);
+pub(crate) type BinlogOffset = (String, u64);
 
 /// A commit that is in the binlog and waits for its semi-sync ACK.
-struct Waiting {
+struct WaitingCommit {
     xid: u64,
-    end: Place,
+    end: BinlogOffset,
     done: oneshot::Sender<Gtid>,
 }
 
 /// A prepared transaction that is queued for the next binlog group commit.
-struct Prepared {
+struct QueuedCommit {
     xid: u64,
     /// Session id to write to the binlog, or 0 to omit it.
     connection: u32,
@@ -57,41 +57,41 @@ pub(crate) struct SessionEntry {
 
 /// The in-memory state of a mysqld process, which is lost when it exits.
 #[derive(Default)]
-pub(crate) struct Volatile {
+pub(crate) struct VolatileState {
     pub(crate) variables: BTreeMap<String, String>,
     pub(crate) sessions: BTreeMap<u64, SessionEntry>,
     pub(crate) next_session: u64,
     /// Number of connected semi-sync replicas.
     pub(crate) semi_sync_clients: u64,
-    pub(crate) replica: Replica,
+    pub(crate) replica: ReplicationChannel,
     pub(crate) cloning: bool,
     /// Transactions queued for the next group commit, in binlog order.
-    queue: Vec<Prepared>,
+    queue: Vec<QueuedCommit>,
     /// Commits that wait for an ACK, in binlog order.
-    waiting: VecDeque<Waiting>,
+    waiting: VecDeque<WaitingCommit>,
     /// The highest acknowledged binlog position. Like MySQL, the server trusts any position.
-    acked: Place,
+    acked: BinlogOffset,
     /// GTID sequence number for the next transaction that originates on this server.
     next_sequence: u64,
     /// Ids of the sessions that have written rows and not finished committing.
     open_transactions: BTreeSet<u64>,
     /// Executed transactions that changed nothing: the binlog has them, and the engine does not.
-    pub(crate) idle: GtidSet,
+    pub(crate) no_op_gtids: GtidSet,
     /// The cached contents of `innodb_trx`, and when they were last read.
-    listed: (BTreeSet<u64>, Option<Instant>),
+    trx_cache: (BTreeSet<u64>, Option<Instant>),
 }
 
-impl Volatile {
+impl VolatileState {
     /// Returns the sessions with open transactions as `innodb_trx` shows them, and whether its
     /// cache was refreshed.
     pub(crate) fn list_transactions(&mut self) -> (BTreeSet<u64>, bool) {
-        let (shown, read) = &mut self.listed;
-        let is_new = read.is_none_or(|read| read.elapsed() > LISTED);
-        if is_new {
-            shown.clone_from(&self.open_transactions);
+        let (cached, last_read) = &mut self.trx_cache;
+        let refreshed = last_read.is_none_or(|last_read| last_read.elapsed() > TRX_CACHE_TTL);
+        if refreshed {
+            cached.clone_from(&self.open_transactions);
         }
-        *read = Some(Instant::now());
-        (shown.clone(), is_new)
+        *last_read = Some(Instant::now());
+        (cached.clone(), refreshed)
     }
 }
 
@@ -99,19 +99,19 @@ impl Volatile {
 pub struct Process {
     pub(crate) id: u64,
     pub(crate) machine: Machine,
-    pub(crate) folder: PathBuf,
-    pub(crate) settings: Settings,
+    pub(crate) dir: PathBuf,
+    pub(crate) settings: MysqldSettings,
     /// Becomes false when the process exits.
     pub(crate) alive: watch::Sender<bool>,
     /// False while the process is paused, as by SIGSTOP.
     running: watch::Sender<bool>,
-    stop_asked: Notify,
+    stop_requested: Notify,
     tasks: Mutex<Vec<AbortHandle>>,
-    volatile: Mutex<Volatile>,
+    volatile: Mutex<VolatileState>,
     /// The global read lock. Each commit holds it in shared mode.
-    pub(crate) commits: RwLock<()>,
+    pub(crate) commit_lock: RwLock<()>,
     /// Lock that serializes writes to the binlog.
-    pub(crate) log_stage: Arc<AsyncMutex<()>>,
+    pub(crate) binlog_lock: Arc<AsyncMutex<()>>,
     /// Notifies the dump threads when transactions are appended to the binlog.
     pub(crate) logged: watch::Sender<u64>,
     /// Notifies waiters when transactions become visible.
@@ -125,33 +125,33 @@ impl fmt::Debug for Process {
 }
 
 impl Process {
-    pub(crate) fn new(machine: Machine, folder: PathBuf, settings: Settings) -> Arc<Self> {
+    pub(crate) fn new(machine: Machine, dir: PathBuf, settings: MysqldSettings) -> Arc<Self> {
         Arc::new(Self {
             id: machine.next_process(),
             machine,
-            folder,
+            dir,
             settings,
             alive: watch::Sender::new(true),
             running: watch::Sender::new(true),
-            stop_asked: Notify::new(),
+            stop_requested: Notify::new(),
             tasks: Mutex::default(),
             volatile: Mutex::default(),
-            commits: RwLock::default(),
-            log_stage: Arc::default(),
+            commit_lock: RwLock::default(),
+            binlog_lock: Arc::default(),
             logged: watch::Sender::default(),
             executed: watch::Sender::default(),
         })
     }
 
-    pub(crate) fn volatile<T>(&self, use_it: impl FnOnce(&mut Volatile) -> T) -> T {
-        use_it(&mut self.volatile.lock().unwrap_or_else(PoisonError::into_inner))
+    pub(crate) fn volatile<T>(&self, f: impl FnOnce(&mut VolatileState) -> T) -> T {
+        f(&mut self.volatile.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Calls `f` with the process's data directory. Returns `None` if the directory no longer
     /// exists.
-    pub(crate) fn with_folder<T>(&self, use_it: impl FnOnce(&mut Folder) -> T) -> Option<T> {
+    pub(crate) fn with_datadir<T>(&self, f: impl FnOnce(&mut SimulatedDatadir) -> T) -> Option<T> {
         self.machine
-            .with(|state| Some(use_it(state.folders.get_mut(&self.folder)?)))
+            .with(|state| Some(f(state.datadirs.get_mut(&self.dir)?)))
     }
 
     /// Spawns a task that belongs to this process, and is aborted when the process exits.
@@ -164,11 +164,11 @@ impl Process {
     }
 
     /// Starts the process's tasks. Must be called on the machine's turmoil host.
-    pub(crate) fn begin(self: &Arc<Self>) {
+    pub(crate) fn spawn_tasks(self: &Arc<Self>) {
         if *self.alive.borrow() {
             let (process, stopping) = (self.clone(), self.clone());
             self.spawn(async move { process.main().await });
-            self.spawn(stopping.stop_in_good_order());
+            self.spawn(stopping.handle_shutdown());
         }
     }
 
@@ -181,30 +181,30 @@ impl Process {
         {
             task.abort();
         }
-        self.with_folder(|folder| {
-            folder.process.take_if(|process| process.id == self.id);
+        self.with_datadir(|dir| {
+            dir.process.take_if(|process| process.id == self.id);
         });
     }
 
     /// Requests a graceful shutdown, as SIGTERM does.
-    pub(crate) fn ask_to_stop(&self) {
-        self.stop_asked.notify_one();
+    pub(crate) fn request_shutdown(&self) {
+        self.stop_requested.notify_one();
     }
 
     /// Waits for SIGTERM, and shuts down. Like MySQL, it completes waiting commits after a delay,
     /// and their clients get an OK.
-    async fn stop_in_good_order(self: Arc<Self>) {
-        self.stop_asked.notified().await;
+    async fn handle_shutdown(self: Arc<Self>) {
+        self.stop_requested.notified().await;
         if self.volatile(|state| !state.waiting.is_empty()) {
-            tokio::time::sleep(STOP_PATIENCE).await;
+            tokio::time::sleep(SHUTDOWN_ACK_TIMEOUT).await;
             self.release(None);
         }
-        tokio::time::sleep(STOP).await;
-        self.with_folder(|folder| {
-            if folder.engine.prepared_xids().is_empty() {
-                folder.binlogs.close();
+        tokio::time::sleep(SHUTDOWN_TIME).await;
+        self.with_datadir(|dir| {
+            if dir.engine.prepared_xids().is_empty() {
+                dir.binlogs.close();
             }
-            folder.engine.sync_all();
+            dir.engine.sync_all();
         });
         self.kill();
     }
@@ -215,16 +215,16 @@ impl Process {
     }
 
     /// Waits until the process is not paused.
-    pub(crate) async fn unpaused(&self) {
+    pub(crate) async fn wait_if_paused(&self) {
         // This cannot fail, because `self` owns the sender.
         let _ = self.running.subscribe().wait_for(|running| *running).await;
     }
 
     async fn main(self: Arc<Self>) {
-        tokio::time::sleep(START).await;
-        self.unpaused().await;
+        tokio::time::sleep(STARTUP_TIME).await;
+        self.wait_if_paused().await;
         self.recover();
-        self.with_folder(super::statement::run_init_file);
+        self.with_datadir(super::statement::run_init_file);
         let is_private = self.settings.socket.ends_with(CLONE_SOCKET);
         let ports: &[u16] = match is_private {
             true => &[CLONE_SOCKET_PORT],
@@ -239,9 +239,9 @@ impl Process {
 
     async fn accept(self: Arc<Self>, port: u16) {
         let net = self.machine.net();
-        let at = Endpoint::Tcp(format!("127.0.0.1:{port}"));
+        let endpoint = Endpoint::Tcp(format!("127.0.0.1:{port}"));
         let mut listener = loop {
-            match quorate_net::Net::listen(&net, &at).await {
+            match quorate_net::Net::listen(&net, &endpoint).await {
                 Ok(listener) => break listener,
                 // The previous process has not released the port yet.
                 Err(_) => tokio::time::sleep(Duration::from_millis(1)).await,
@@ -264,37 +264,37 @@ impl Process {
     /// rolls back the rest. Then initializes the global variables.
     fn recover(&self) {
         let server_id = self.settings.server_id;
-        let (recovered, sequence, idle) = self
-            .with_folder(|folder| {
-                let (logged, in_use) = folder.binlogs.recover();
+        let (recovered, sequence, no_op_gtids) = self
+            .with_datadir(|dir| {
+                let (logged, in_use) = dir.binlogs.recover();
                 let mut recovered = Vec::new();
                 if in_use {
                     // No client can observe the intermediate states. Commit in binlog order.
                     for (xid, gtid) in logged {
-                        folder.engine.was_logged(xid, gtid);
-                        recovered.extend(folder.engine.commit(xid));
+                        dir.engine.mark_logged(xid, gtid);
+                        recovered.extend(dir.engine.commit(xid));
                     }
-                    for xid in folder.engine.prepared_xids() {
-                        folder.engine.roll_back(xid);
+                    for xid in dir.engine.prepared_xids() {
+                        dir.engine.roll_back(xid);
                     }
                 }
-                folder.engine.sync_all();
-                folder.binlogs.begin_file(server_id);
-                let mut all = folder.engine.executed.clone();
-                all.union(&folder.binlogs.gtids());
-                let own = all.iter().filter(|(source, _)| source.uuid == folder.uuid);
-                let next = own.map(|(_, interval)| interval.end).max();
-                let idle = folder.binlogs.gtids().difference(&folder.engine.executed);
-                (recovered, next, idle)
+                dir.engine.sync_all();
+                dir.binlogs.begin_file(server_id);
+                let mut all = dir.engine.executed.clone();
+                all.union(&dir.binlogs.gtids());
+                let own_gtids = all.iter().filter(|(source, _)| source.uuid == dir.uuid);
+                let next = own_gtids.map(|(_, interval)| interval.end).max();
+                let no_op_gtids = dir.binlogs.gtids().difference(&dir.engine.executed);
+                (recovered, next, no_op_gtids)
             })
             .unwrap_or_default();
-        self.note_visible(&recovered);
+        self.record_visible(&recovered);
         let argv = self
             .settings
-            .argv(quorate_mysqld::Version::new(9, 7, 4), &self.folder);
+            .argv(quorate_mysqld::Version::new(9, 7, 4), &self.dir);
         self.volatile(|state| {
             state.next_sequence = sequence.unwrap_or(1);
-            state.idle = idle;
+            state.no_op_gtids = no_op_gtids;
             for option in argv {
                 let option = option.to_string_lossy().into_owned();
                 if let Some((name, value)) = option.trim_start_matches('-').split_once('=') {
@@ -328,14 +328,14 @@ impl Process {
     }
 
     pub(crate) fn executed_set(&self) -> GtidSet {
-        let executed = self.with_folder(|folder| folder.engine.executed.clone());
+        let executed = self.with_datadir(|dir| dir.engine.executed.clone());
         let mut executed = executed.unwrap_or_default();
-        self.volatile(|state| executed.union(&state.idle));
+        self.volatile(|state| executed.union(&state.no_op_gtids));
         executed
     }
 
     /// Records whether a session has an open transaction.
-    pub(crate) fn note_open(&self, session: u64, is_open: bool) {
+    pub(crate) fn set_transaction_open(&self, session: u64, is_open: bool) {
         self.volatile(|state| match is_open {
             true => state.open_transactions.insert(session),
             false => state.open_transactions.remove(&session),
@@ -347,36 +347,34 @@ impl Process {
     pub(crate) async fn commit(
         &self,
         session: u64,
-        is_named: bool,
+        log_session_id: bool,
         changes: Vec<Change>,
     ) -> Result<Option<Gtid>, ServerError> {
-        let _shared = self.commits.read().await;
+        let _shared = self.commit_lock.read().await;
         if self.is_on("read_only") {
             let text = "The MySQL server is running with the --super-read-only option so it cannot \
                         execute this statement";
             return Err(ServerError::new(1290, "HY000", text));
         }
-        if let Some(key) = self.duplicate(&changes) {
+        if let Some(key) = self.find_duplicate_key(&changes) {
             let text = format!("Duplicate entry '{key}' for key 't.PRIMARY'");
             return Err(ServerError::new(1062, "23000", text));
         }
-        self.note_open(session, true);
-        let connection = if is_named { session as u32 } else { 0 };
-        let done = self.log(connection, changes).await;
+        self.set_transaction_open(session, true);
+        let connection = if log_session_id { session as u32 } else { 0 };
+        let done = self.prepare_and_log(connection, changes).await;
         // The sender is dropped only when the process exits, which also aborts this task.
         let gtid = done.await.ok();
-        self.note_open(session, false);
-        self.unpaused().await;
+        self.set_transaction_open(session, false);
+        self.wait_if_paused().await;
         Ok(gtid)
     }
 
     /// Returns the first key that `changes` inserts and that already exists.
-    pub(crate) fn duplicate(&self, changes: &[Change]) -> Option<u64> {
-        self.with_folder(|folder| {
+    pub(crate) fn find_duplicate_key(&self, changes: &[Change]) -> Option<u64> {
+        self.with_datadir(|dir| {
             changes.iter().find_map(|change| match change {
-                Change::Insert { key, .. } => {
-                    folder.engine.inserted.contains_key(key).then_some(*key)
-                }
+                Change::Insert { key, .. } => dir.engine.inserted.contains_key(key).then_some(*key),
                 Change::Set { .. } | Change::Alter { .. } => None,
             })
         })?
@@ -384,19 +382,23 @@ impl Process {
 
     /// Prepares a transaction and writes it to the binlog. The returned receiver gets its GTID when
     /// it becomes visible.
-    async fn log(&self, connection: u32, changes: Vec<Change>) -> oneshot::Receiver<Gtid> {
-        let xid = self.with_folder(|folder| folder.engine.prepare(&changes));
+    async fn prepare_and_log(
+        &self,
+        connection: u32,
+        changes: Vec<Change>,
+    ) -> oneshot::Receiver<Gtid> {
+        let xid = self.with_datadir(|dir| dir.engine.prepare(&changes));
         let xid = xid.unwrap_or_default();
         let (done, waiter) = oneshot::channel();
-        let prepared = Prepared {
+        let prepared = QueuedCommit {
             xid,
             connection,
             changes,
             done,
         };
         self.volatile(|state| state.queue.push(prepared));
-        let _stage = self.log_stage.lock().await;
-        self.unpaused().await;
+        let _guard = self.binlog_lock.lock().await;
+        self.wait_if_paused().await;
         // Group commit: the first session to get the lock logs the entire queue, so later ones may
         // find it empty.
         let group = self.volatile(|state| std::mem::take(&mut state.queue));
@@ -406,11 +408,11 @@ impl Process {
         waiter
     }
 
-    async fn log_group(&self, group: Vec<Prepared>) {
+    async fn log_group(&self, group: Vec<QueuedCommit>) {
         let events = EventBuilder::new(self.settings.server_id);
-        let uuid = self.with_folder(|folder| folder.uuid).unwrap_or_default();
+        let uuid = self.with_datadir(|dir| dir.uuid).unwrap_or_default();
         let mut logged = VecDeque::new();
-        for Prepared {
+        for QueuedCommit {
             xid,
             connection,
             changes,
@@ -423,7 +425,7 @@ impl Process {
                 ..events
             };
             let end = self.append_to_binlog(&events, gtid, xid, &changes);
-            logged.push_back(Waiting { xid, end, done });
+            logged.push_back(WaitingCommit { xid, end, done });
         }
         self.volatile(|state| state.waiting.append(&mut logged));
         self.logged.send_modify(|count| *count += 1);
@@ -456,25 +458,25 @@ impl Process {
         gtid: Gtid,
         xid: u64,
         changes: &[Change],
-    ) -> Place {
-        let end = self.with_folder(|folder| {
-            folder.engine.was_logged(xid, gtid);
-            folder.binlogs.append(events, gtid, xid, changes)
+    ) -> BinlogOffset {
+        let end = self.with_datadir(|dir| {
+            dir.engine.mark_logged(xid, gtid);
+            dir.binlogs.append(events, gtid, xid, changes)
         });
         end.unwrap_or_default()
     }
 
     /// Executes `FLUSH ENGINE LOGS`, which is the only way to sync the engine of a running server.
     pub(crate) async fn sync_engine(&self) {
-        let commits = self.with_folder(|folder| folder.engine.commits());
+        let commits = self.with_datadir(|dir| dir.engine.commits());
         self.machine.sync_disk().await;
-        self.unpaused().await;
-        self.with_folder(|folder| folder.engine.synced(commits.unwrap_or_default()));
+        self.wait_if_paused().await;
+        self.with_datadir(|dir| dir.engine.mark_synced(commits.unwrap_or_default()));
     }
 
     /// Handles an ACK from a semi-sync replica.
-    pub(crate) fn acked(&self, place: Place) {
-        self.volatile(|state| state.acked = place.max(state.acked.clone()));
+    pub(crate) fn handle_ack(&self, position: BinlogOffset) {
+        self.volatile(|state| state.acked = position.max(state.acked.clone()));
         self.release_acked();
     }
 
@@ -484,7 +486,7 @@ impl Process {
     }
 
     /// Commits the waiting transactions up to position `up_to`, or all of them if it is `None`.
-    pub(crate) fn release(&self, up_to: Option<Place>) {
+    pub(crate) fn release(&self, up_to: Option<BinlogOffset>) {
         let mut visible = Vec::new();
         let released = self.volatile(|state| {
             let mut released = Vec::new();
@@ -502,30 +504,30 @@ impl Process {
                 let _ = waiting.done.send(gtid);
             }
         }
-        self.note_visible(&visible);
+        self.record_visible(&visible);
     }
 
     /// Commits a prepared and logged transaction in the storage engine, and returns its GTID.
     pub(crate) fn commit_in_engine(&self, xid: u64) -> Option<Gtid> {
-        let (gtid, is_named) = self.with_folder(|folder| {
-            let gtid = folder.engine.commit(xid)?;
-            Some((gtid, folder.engine.executed.contains(gtid)))
+        let (gtid, is_recorded) = self.with_datadir(|dir| {
+            let gtid = dir.engine.commit(xid)?;
+            Some((gtid, dir.engine.executed.contains(gtid)))
         })??;
-        if !is_named {
-            self.volatile(|state| state.idle.insert(gtid));
+        if !is_recorded {
+            self.volatile(|state| state.no_op_gtids.insert(gtid));
         }
         Some(gtid)
     }
 
     /// Returns whether the transaction that ends at `position` is waiting for an ACK.
-    pub(crate) fn is_waiting(&self, place: &Place) -> bool {
+    pub(crate) fn is_waiting(&self, position: &BinlogOffset) -> bool {
         self.is_on("rpl_semi_sync_source_enabled")
-            && self.volatile(|state| state.waiting.iter().any(|waiting| waiting.end == *place))
+            && self.volatile(|state| state.waiting.iter().any(|waiting| waiting.end == *position))
     }
 
     /// Records newly visible transactions for the invariant checks, and wakes sessions that wait
     /// for them.
-    pub(crate) fn note_visible(&self, gtids: &[Gtid]) {
+    pub(crate) fn record_visible(&self, gtids: &[Gtid]) {
         if gtids.is_empty() {
             return;
         }
@@ -534,7 +536,7 @@ impl Process {
         // accept connections.
         let at = turmoil::sim_elapsed().unwrap_or_default();
         self.machine.with(|state| {
-            let visible = gtids.iter().map(|gtid| Visible {
+            let visible = gtids.iter().map(|gtid| VisibleTransaction {
                 at,
                 node,
                 gtid: *gtid,

@@ -8,7 +8,8 @@ use std::time::Duration;
 use bytes::BytesMut;
 use quorate_binlog::build::EventBuilder;
 use quorate_binlog::{
-    Assembler, ChecksumAlgorithm, Event, EventHeader, EventType, GtidEvent, Step,
+    ChecksumAlgorithm, Event, EventHeader, EventType, GtidEvent, TransactionBoundaryParser,
+    TransactionStep,
 };
 use quorate_mysql_wire::{
     ChecksumRequest, ConnectOptions, Connection, DumpPacket, ReplicaConnection, ReplicaOptions,
@@ -19,22 +20,22 @@ use tokio::sync::{Notify, oneshot};
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
-use super::binlog::change;
+use super::binlog::decode_change;
 use super::engine::{Change, UNREPLAYABLE};
 use super::process::Process;
 
 /// Delay before the receiver reconnects, as set by `SOURCE_CONNECT_RETRY`.
-const RETRY: Duration = Duration::from_secs(1);
+const CONNECT_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Time without data after which the receiver disconnects, as set by `replica_net_timeout`.
-const SILENCE_MAX: Duration = Duration::from_secs(5);
+const NET_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of transactions in the relay log.
-const RELAY_MAX: usize = 1000;
+const RELAY_LOG_TXNS_MAX: usize = 1000;
 /// Interval at which a blocked receiver or applier checks whether it can continue.
-const LOOK: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Address and credentials of the replication source.
 #[derive(Clone, Debug)]
-pub(crate) struct Source {
+pub(crate) struct ReplicationSource {
     pub(crate) host: String,
     pub(crate) port: u16,
     pub(crate) user: String,
@@ -42,17 +43,17 @@ pub(crate) struct Source {
 }
 
 /// A transaction in the relay log: its GTID event and its changes.
-type Relayed = (GtidEvent, Vec<Change>);
+type RelayedTransaction = (GtidEvent, Vec<Change>);
 
 /// The state of the server's only replication channel.
 #[derive(Default)]
-pub(crate) struct Replica {
-    pub(crate) source: Option<Source>,
+pub(crate) struct ReplicationChannel {
+    pub(crate) source: Option<ReplicationSource>,
     pub(crate) receiving: bool,
     pub(crate) applying: bool,
     pub(crate) receive_error: String,
     pub(crate) apply_error: String,
-    relay: VecDeque<Relayed>,
+    relay_log: VecDeque<RelayedTransaction>,
     arrived: Arc<Notify>,
     /// Handle of the receiver task, or `None` if it is not running.
     pub(crate) receiver: Option<AbortHandle>,
@@ -95,7 +96,7 @@ impl Process {
     }
 
     /// Stops the receiver with `error`, as a relay log failure does.
-    pub(crate) fn end_receiver(&self, error: &str) {
+    pub(crate) fn fail_receiver(&self, error: &str) {
         self.volatile(|state| {
             if let Some(thread) = state.replica.receiver.take() {
                 thread.abort();
@@ -111,7 +112,7 @@ impl Process {
             let replica = &mut state.replica;
             let threads = [replica.receiver.take(), replica.applier.take()];
             threads.iter().flatten().for_each(AbortHandle::abort);
-            state.replica.relay.clear();
+            state.replica.relay_log.clear();
             state.replica.receiving = false;
             state.replica.applying = false;
             state.replica.apply_error.clear();
@@ -119,39 +120,39 @@ impl Process {
         });
     }
 
-    async fn receive(self: Arc<Self>, source: Source) {
+    async fn receive(self: Arc<Self>, source: ReplicationSource) {
         loop {
             let error = self.receive_once(&source).await;
             // Error 1236 is fatal: a replica does not reconnect after it. The pattern matches the
             // `Display` text of `ServerError`.
             if error.contains("(error 1236") {
-                return self.end_receiver(&error);
+                return self.fail_receiver(&error);
             }
             self.volatile(|state| {
                 state.replica.receiving = false;
                 state.replica.receive_error = error;
             });
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(CONNECT_RETRY_DELAY).await;
         }
     }
 
     /// Connects to the source and receives transactions until an error occurs. Returns the error
     /// message.
-    async fn receive_once(&self, source: &Source) -> String {
-        let attach = timeout(SILENCE_MAX, self.attach(source)).await;
-        let mut reader = match attach {
+    async fn receive_once(&self, source: &ReplicationSource) -> String {
+        let connected = timeout(NET_TIMEOUT, self.connect_to_source(source)).await;
+        let mut reader = match connected {
             Ok(Ok(reader)) => reader,
             Ok(Err(error)) => return error,
             Err(_) => return "timed out connecting to the source".to_owned(),
         };
-        let mut assembly = Assembly::default();
+        let mut decoder = TransactionDecoder::default();
         loop {
-            let packet = match timeout(SILENCE_MAX, reader.next()).await {
+            let packet = match timeout(NET_TIMEOUT, reader.next()).await {
                 Ok(Ok(packet)) => packet,
                 Ok(Err(error)) => return error.to_string(),
                 Err(_) => return "timed out waiting for events from the source".to_owned(),
             };
-            self.unpaused().await;
+            self.wait_if_paused().await;
             let chunk = match packet {
                 DumpPacket::Event(chunk) => chunk,
                 DumpPacket::Eof => return "the source ended the binlog stream".to_owned(),
@@ -161,26 +162,29 @@ impl Process {
                 state.replica.receiving = true;
                 state.replica.receive_error.clear();
             });
-            match assembly.push(&chunk.bytes, chunk.first, chunk.last) {
-                Ok(Some(transaction)) => self.relay(transaction).await,
+            match decoder.push(&chunk.bytes, chunk.first, chunk.last) {
+                Ok(Some(transaction)) => self.append_to_relay_log(transaction).await,
                 Ok(None) => {}
                 Err(error) => return error,
             }
         }
     }
 
-    async fn relay(&self, transaction: Relayed) {
-        while self.volatile(|state| state.replica.relay.len() >= RELAY_MAX) {
-            tokio::time::sleep(LOOK).await;
+    async fn append_to_relay_log(&self, transaction: RelayedTransaction) {
+        while self.volatile(|state| state.replica.relay_log.len() >= RELAY_LOG_TXNS_MAX) {
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         let arrived = self.volatile(|state| {
-            state.replica.relay.push_back(transaction);
+            state.replica.relay_log.push_back(transaction);
             state.replica.arrived.clone()
         });
         arrived.notify_one();
     }
 
-    async fn attach(&self, source: &Source) -> Result<quorate_mysql_wire::DumpReader, String> {
+    async fn connect_to_source(
+        &self,
+        source: &ReplicationSource,
+    ) -> Result<quorate_mysql_wire::DumpReader, String> {
         let endpoint = Endpoint::Tcp(format!("{}:{}", source.host, source.port));
         let io = self.machine.net().connect(&endpoint).await;
         let options = ConnectOptions {
@@ -192,12 +196,12 @@ impl Process {
         let io = io.map_err(|error| error.to_string())?;
         let connection = Connection::connect(io, &options).await;
         let connection = connection.map_err(|error| error.to_string())?;
-        let uuid = self.with_folder(|folder| folder.uuid);
+        let uuid = self.with_datadir(|dir| dir.uuid);
         let options = ReplicaOptions {
             server_id: self.settings.server_id,
             server_uuid: uuid.unwrap_or_default(),
             heartbeat_period: Duration::from_secs(1),
-            checksum: ChecksumRequest::AsSource,
+            checksum: ChecksumRequest::SameAsSource,
             semi_sync: false,
         };
         let replica = ReplicaConnection::prepare(connection, &options).await;
@@ -205,7 +209,7 @@ impl Process {
         // Do not request transactions that are still waiting in the relay log.
         let mut received = self.executed_set();
         self.volatile(|state| {
-            for (event, _) in &state.replica.relay {
+            for (event, _) in &state.replica.relay_log {
                 received.insert(event.gtid);
             }
         });
@@ -217,33 +221,33 @@ impl Process {
     async fn apply_all(self: Arc<Self>) {
         let arrived = self.volatile(|state| state.replica.arrived.clone());
         loop {
-            let next = self.volatile(|state| state.replica.relay.front().cloned());
+            let next = self.volatile(|state| state.replica.relay_log.front().cloned());
             let Some(next) = next else {
                 arrived.notified().await;
                 continue;
             };
-            self.machine.apply_pause().await;
-            self.unpaused().await;
-            while !next.1.is_empty() && self.machine.with(|state| state.is_held) {
-                self.name_early();
-                tokio::time::sleep(LOOK).await;
+            self.machine.apply_delay().await;
+            self.wait_if_paused().await;
+            while !next.1.is_empty() && self.machine.with(|state| state.applier_blocked) {
+                self.record_no_ops_early();
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
             // With the semi-sync source enabled, the applier's commits would wait for an ACK.
             while self.is_on("rpl_semi_sync_source_enabled") {
-                tokio::time::sleep(LOOK).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
-            let stage = self.log_stage.clone().lock_owned().await;
+            let binlog_guard = self.binlog_lock.clone().lock_owned().await;
             let (done, applied) = oneshot::channel();
             let applier = self.clone();
             // Use a separate task, because `STOP REPLICA` aborts the applier but lets the current
             // transaction finish.
             self.spawn(async move {
                 let _ = done.send(applier.apply(next).await);
-                drop(stage);
+                drop(binlog_guard);
             });
             match applied.await {
                 Ok(Ok(())) => {
-                    self.volatile(|state| state.replica.relay.pop_front());
+                    self.volatile(|state| state.replica.relay_log.pop_front());
                 }
                 Ok(Err(error)) => {
                     self.volatile(|state| {
@@ -259,25 +263,25 @@ impl Process {
 
     /// Records the GTIDs of relayed transactions that change nothing, although an earlier
     /// transaction is still blocked. MySQL does this for some statements, such as `OPTIMIZE TABLE`.
-    fn name_early(&self) {
-        let relayed = self.volatile(|state| state.replica.relay.clone());
-        let idle = relayed.iter().filter(|(_, changes)| changes.is_empty());
-        for (event, _) in idle {
-            self.name(event.gtid);
+    fn record_no_ops_early(&self) {
+        let relayed = self.volatile(|state| state.replica.relay_log.clone());
+        let no_ops = relayed.iter().filter(|(_, changes)| changes.is_empty());
+        for (event, _) in no_ops {
+            self.record_gtid(event.gtid);
         }
     }
 
     /// Records a GTID in the engine, like a row in `mysql.gtid_executed`.
-    fn name(&self, gtid: Gtid) {
-        self.with_folder(|folder| {
-            folder.engine.executed.insert(gtid);
-            folder.engine.idle.insert(gtid);
+    fn record_gtid(&self, gtid: Gtid) {
+        self.with_datadir(|dir| {
+            dir.engine.executed.insert(gtid);
+            dir.engine.no_op_gtids.insert(gtid);
         });
     }
 
     /// Applies a relayed transaction. Like a real replica, the server re-encodes it for its own
     /// binlog. The error is the applier's message, in MySQL's format, which the sidecar parses.
-    async fn apply(&self, (event, changes): Relayed) -> Result<(), String> {
+    async fn apply(&self, (event, changes): RelayedTransaction) -> Result<(), String> {
         let gtid = event.gtid;
         if self.executed_set().contains(gtid) {
             return Ok(());
@@ -287,7 +291,7 @@ impl Process {
                 "Worker 1 failed executing transaction '{gtid}'; {cause}"
             ))
         };
-        if let Some(key) = self.duplicate(&changes) {
+        if let Some(key) = self.find_duplicate_key(&changes) {
             return failed(&format!("Duplicate entry '{key}' for key 't.PRIMARY'"));
         }
         if let [
@@ -298,7 +302,7 @@ impl Process {
         {
             return failed("the statement depends on the state of its session");
         }
-        let xid = self.with_folder(|folder| folder.engine.prepare(&changes));
+        let xid = self.with_datadir(|dir| dir.engine.prepare(&changes));
         let xid = xid.unwrap_or_default();
         let events = EventBuilder {
             commit_us: event.original_commit_us + 1,
@@ -308,22 +312,27 @@ impl Process {
         self.append_to_binlog(&events, gtid, xid, &changes);
         self.commit_in_engine(xid);
         self.logged.send_modify(|count| *count += 1);
-        self.note_visible(&[gtid]);
+        self.record_visible(&[gtid]);
         Ok(())
     }
 }
 
 /// Reassembles transactions from the chunks of a binlog stream.
 #[derive(Default)]
-struct Assembly {
-    assembler: Assembler,
+struct TransactionDecoder {
+    assembler: TransactionBoundaryParser,
     algorithm: ChecksumAlgorithm,
     partial: BytesMut,
-    open: Option<Relayed>,
+    current: Option<RelayedTransaction>,
 }
 
-impl Assembly {
-    fn push(&mut self, bytes: &[u8], first: bool, last: bool) -> Result<Option<Relayed>, String> {
+impl TransactionDecoder {
+    fn push(
+        &mut self,
+        bytes: &[u8],
+        first: bool,
+        last: bool,
+    ) -> Result<Option<RelayedTransaction>, String> {
         if first {
             self.partial.clear();
         }
@@ -345,19 +354,21 @@ impl Assembly {
         }
         let event = Event::parse(bytes, self.algorithm).map_err(|error| text(&error))?;
         match self.assembler.push(&event).map_err(|error| text(&error))? {
-            Step::Outside => {}
-            Step::Begin(event) => self.open = Some((event, Vec::new())),
-            Step::Within => {
-                if let (Some((_, changes)), Some(change)) = (&mut self.open, change(&event)) {
+            TransactionStep::Outside => {}
+            TransactionStep::Begin(event) => self.current = Some((event, Vec::new())),
+            TransactionStep::Within => {
+                if let (Some((_, changes)), Some(change)) =
+                    (&mut self.current, decode_change(&event))
+                {
                     changes.push(change);
                 }
             }
-            Step::End(_) => {
-                let mut whole = self.open.take();
-                if let (Some((_, changes)), Some(change)) = (&mut whole, change(&event)) {
+            TransactionStep::End(_) => {
+                let mut complete = self.current.take();
+                if let (Some((_, changes)), Some(change)) = (&mut complete, decode_change(&event)) {
                     changes.push(change);
                 }
-                return Ok(whole);
+                return Ok(complete);
             }
         }
         Ok(None)

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use quorate_mysql_wire::{
-    Command, CommandError, ServerConnection, ServerError, ServerOptions, clean_scramble,
+    ClientCommand, ReadCommandError, ServerConnection, ServerError, ServerOptions,
+    sanitize_scramble,
 };
 use quorate_net::BoxIo;
 use quorate_types::{Gtid, Secret};
@@ -13,14 +14,14 @@ use super::binlog::VERSION;
 use super::dump;
 use super::engine::Change;
 use super::process::{Process, SessionEntry};
-use super::statement::{self, Answer};
+use super::statement::{self, StatementResponse};
 
 /// The account that ordinary workload clients log in as.
 pub(crate) const APP_USER: &str = "app";
 pub(crate) const APP_PASSWORD: &str = "app";
 /// The account for clients that rely on session migration. It has no password, so that any proxy
 /// can log in as it. With a password, the client would first have to send it over TLS.
-pub(crate) const KEPT_USER: &str = "kept";
+pub(crate) const MIGRATING_USER: &str = "kept";
 
 /// Returns the password of one of the sidecar's internal accounts.
 pub(crate) fn password_of(user: &str) -> Secret {
@@ -28,7 +29,7 @@ pub(crate) fn password_of(user: &str) -> Secret {
 }
 
 /// The state of one client session on a simulated mysqld.
-pub(crate) struct Session {
+pub(crate) struct SimulatedSession {
     pub(crate) id: u64,
     pub(crate) user: String,
     /// Whether the client has registered as a semi-sync replica.
@@ -36,20 +37,20 @@ pub(crate) struct Session {
     /// The session's `lock_wait_timeout`, in seconds.
     pub(crate) lock_wait_timeout: u64,
     /// The changes made since `BEGIN`, or `None` outside a transaction.
-    pub(crate) open: Option<Vec<Change>>,
+    pub(crate) open_transaction: Option<Vec<Change>>,
     /// Whether OK packets report the GTIDs of the session's commits (`session_track_gtids`).
     pub(crate) tracks_gtids: bool,
     /// The GTID that the last statement committed, if any.
     pub(crate) committed: Option<Gtid>,
 }
 
-impl Session {
+impl SimulatedSession {
     /// Builds the payload of an OK packet for the last statement.
-    fn ok(&mut self) -> Vec<u8> {
+    fn ok_payload(&mut self) -> Vec<u8> {
         const IN_TRANSACTION: u8 = 1;
         const AUTOCOMMIT: u8 = 2;
         const STATE_CHANGED: u8 = 1 << 6;
-        let is_open = if self.open.is_some() {
+        let is_open = if self.open_transaction.is_some() {
             IN_TRANSACTION
         } else {
             0
@@ -71,14 +72,14 @@ impl Session {
 }
 
 /// Guard that removes a session from the process list when it is dropped.
-struct Entered {
+struct SessionGuard {
     process: Arc<Process>,
     id: u64,
 }
 
-impl Drop for Entered {
+impl Drop for SessionGuard {
     fn drop(&mut self) {
-        self.process.note_open(self.id, false);
+        self.process.set_transaction_open(self.id, false);
         self.process
             .volatile(|state| state.sessions.remove(&self.id));
     }
@@ -87,7 +88,7 @@ impl Drop for Entered {
 /// Serves a client until it disconnects or is killed. `is_socket` is true for connections over the
 /// server's Unix socket.
 pub(crate) async fn serve(process: Arc<Process>, io: BoxIo, is_socket: bool) {
-    process.unpaused().await;
+    process.wait_if_paused().await;
     let killed = watch::Sender::new(false);
     let mut was_killed = killed.subscribe();
     let (id, scramble) = process.volatile(|state| {
@@ -98,19 +99,19 @@ pub(crate) async fn serve(process: Arc<Process>, io: BoxIo, is_socket: bool) {
         let number = process.machine.with(|state| state.random.next_u64());
         let mut scramble = [1; 20];
         scramble[..8].copy_from_slice(&number.to_le_bytes());
-        (id, clean_scramble(scramble))
+        (id, sanitize_scramble(scramble))
     });
-    let entered = Entered {
+    let guard = SessionGuard {
         process: process.clone(),
         id,
     };
-    let accounts = process.with_folder(|folder| folder.engine.accounts.clone());
+    let accounts = process.with_datadir(|dir| dir.engine.accounts.clone());
     let accounts = accounts.unwrap_or_default();
     let authenticate = move |user: &str| match user {
         // In a new data directory, `root` has no password and can connect only over the socket.
         "root" => is_socket.then(Secret::default),
         APP_USER => Some(Secret::new(APP_PASSWORD.to_owned())),
-        KEPT_USER => Some(Secret::default()),
+        MIGRATING_USER => Some(Secret::default()),
         user => accounts.get(user).cloned(),
     };
     let options = ServerOptions {
@@ -125,12 +126,12 @@ pub(crate) async fn serve(process: Arc<Process>, io: BoxIo, is_socket: bool) {
     let Ok(connection) = ServerConnection::accept(io, &options).await else {
         return;
     };
-    let session = Session {
+    let session = SimulatedSession {
         id,
         user: connection.user().to_owned(),
         semi_sync: false,
         lock_wait_timeout: 31_536_000,
-        open: None,
+        open_transaction: None,
         tracks_gtids: false,
         committed: None,
     };
@@ -139,14 +140,14 @@ pub(crate) async fn serve(process: Arc<Process>, io: BoxIo, is_socket: bool) {
             entry.user.clone_from(&session.user);
         }
     });
-    answer_all(&process, connection, session, &mut was_killed).await;
-    drop(entered);
+    command_loop(&process, connection, session, &mut was_killed).await;
+    drop(guard);
 }
 
-async fn answer_all(
+async fn command_loop(
     process: &Arc<Process>,
     mut connection: ServerConnection,
-    mut session: Session,
+    mut session: SimulatedSession,
     killed: &mut watch::Receiver<bool>,
 ) {
     loop {
@@ -157,24 +158,26 @@ async fn answer_all(
             _ = killed.wait_for(|killed| *killed) => return,
             command = connection.next_command() => command,
         };
-        process.unpaused().await;
-        let answered = match command {
-            Ok(Command::Query(sql)) => {
-                let answer = statement::run(process, &mut session, &sql).await;
-                process.unpaused().await;
-                match answer {
-                    Answer::Ok => connection.ok_as(&session.ok()).await,
-                    Answer::Rows { columns, rows } => {
-                        let columns: Vec<&str> = columns.iter().map(String::as_str).collect();
-                        connection.rows(&columns, &rows).await
+        process.wait_if_paused().await;
+        let sent = match command {
+            Ok(ClientCommand::Query(sql)) => {
+                let response = statement::run(process, &mut session, &sql).await;
+                process.wait_if_paused().await;
+                match response {
+                    StatementResponse::Ok => {
+                        connection.send_ok_payload(&session.ok_payload()).await
                     }
-                    Answer::Error(error) => connection.err(&error).await,
+                    StatementResponse::Rows { columns, rows } => {
+                        let columns: Vec<&str> = columns.iter().map(String::as_str).collect();
+                        connection.send_rows(&columns, &rows).await
+                    }
+                    StatementResponse::Error(error) => connection.send_error(&error).await,
                 }
             }
-            Ok(Command::RegisterReplica(_) | Command::Ping | Command::InitDb(_)) => {
-                connection.ok().await
-            }
-            Ok(Command::BinlogDumpGtid(request)) => {
+            Ok(
+                ClientCommand::RegisterReplica(_) | ClientCommand::Ping | ClientCommand::InitDb(_),
+            ) => connection.send_ok().await,
+            Ok(ClientCommand::BinlogDumpGtid(request)) => {
                 let dump = dump::run(process, connection, request.executed, session.semi_sync);
                 tokio::select! {
                     biased;
@@ -183,13 +186,14 @@ async fn answer_all(
                 }
                 return;
             }
-            Ok(Command::Quit) | Err(CommandError::Packet(_)) => return,
-            Ok(Command::BinlogDump(_) | Command::Other(_)) | Err(CommandError::Parse(_)) => {
+            Ok(ClientCommand::Quit) | Err(ReadCommandError::Packet(_)) => return,
+            Ok(ClientCommand::BinlogDump(_) | ClientCommand::Other(_))
+            | Err(ReadCommandError::Parse(_)) => {
                 let error = ServerError::new(ServerError::UNKNOWN_COMMAND, "08S01", "Unknown");
-                connection.err(&error).await
+                connection.send_error(&error).await
             }
         };
-        if answered.is_err() {
+        if sent.is_err() {
             return;
         }
     }

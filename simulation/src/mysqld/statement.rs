@@ -9,13 +9,13 @@ use quorate_types::{GtidSet, Secret};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::engine::Change;
-use super::machine::Folder;
-use super::process::{Process, Volatile};
-use super::replica::Source;
-use super::session::{KEPT_USER, Session, password_of};
+use super::machine::SimulatedDatadir;
+use super::process::{Process, VolatileState};
+use super::replica::ReplicationSource;
+use super::session::{MIGRATING_USER, SimulatedSession, password_of};
 
 /// The server's response to a statement.
-pub(crate) enum Answer {
+pub(crate) enum StatementResponse {
     Ok,
     Rows {
         columns: Vec<String>,
@@ -24,7 +24,7 @@ pub(crate) enum Answer {
     Error(ServerError),
 }
 
-impl Answer {
+impl StatementResponse {
     /// Builds a result set with one row, and placeholder column names.
     fn row(values: impl IntoIterator<Item = String>) -> Self {
         let row: Vec<String> = values.into_iter().collect();
@@ -48,7 +48,7 @@ impl Answer {
     }
 }
 
-impl From<Result<(), ServerError>> for Answer {
+impl From<Result<(), ServerError>> for StatementResponse {
     fn from(result: Result<(), ServerError>) -> Self {
         match result {
             Ok(()) => Self::Ok,
@@ -58,70 +58,85 @@ impl From<Result<(), ServerError>> for Answer {
 }
 
 /// Executes one statement, and returns the response.
-pub(crate) async fn run(process: &Arc<Process>, session: &mut Session, sql: &str) -> Answer {
+pub(crate) async fn run(
+    process: &Arc<Process>,
+    session: &mut SimulatedSession,
+    sql: &str,
+) -> StatementResponse {
     let sql = sql.trim().trim_end_matches(';');
-    let word = sql.split_whitespace().next().unwrap_or_default();
-    match word.to_ascii_uppercase().as_str() {
+    let keyword = sql.split_whitespace().next().unwrap_or_default();
+    match keyword.to_ascii_uppercase().as_str() {
         "SELECT" => select(process, session.id, sql).await,
-        "INSERT" | "UPDATE" => match changes(sql) {
+        "INSERT" | "UPDATE" => match parse_changes(sql) {
             Some(changes) => write(process, session, changes).await,
-            None => unknown(sql),
+            None => unsupported(sql),
         },
         "BEGIN" => {
-            session.open = Some(Vec::new());
-            Answer::Ok
+            session.open_transaction = Some(Vec::new());
+            StatementResponse::Ok
         }
-        "COMMIT" => match session.open.take() {
+        "COMMIT" => match session.open_transaction.take() {
             Some(changes) if !changes.is_empty() => commit(process, session, changes).await,
-            _ => Answer::Ok,
+            _ => StatementResponse::Ok,
         },
         "SET" => set(process, session, sql).await,
         "SHOW" => show(process, sql),
         "KILL" => kill(process, sql),
         "STOP" | "RESET" | "START" | "CHANGE" => replication(process, sql).await,
-        "CREATE" | "GRANT" => Answer::Ok,
-        "XA" => Answer::table(&["data"], vec![]),
+        "CREATE" | "GRANT" => StatementResponse::Ok,
+        "XA" => StatementResponse::table(&["data"], vec![]),
         "ALTER" => alter_user(process, sql),
         "FLUSH" if sql.starts_with("FLUSH LOCAL") => {
             process.sync_engine().await;
-            Answer::Ok
+            StatementResponse::Ok
         }
         // Any other `FLUSH` changes no data, but is written to the binlog.
         "FLUSH" => commit(process, session, Vec::new()).await,
         "CLONE" => super::host::clone_instance(process, sql).await,
-        "SIM" => super::host::snapshot(process, &session.user).await,
-        _ => unknown(sql),
+        "SIM" => super::host::donor_snapshot(process, &session.user).await,
+        _ => unsupported(sql),
     }
 }
 
 /// Adds `changes` to the session's open transaction, or commits them immediately if there is none.
-async fn write(process: &Arc<Process>, session: &mut Session, changes: Vec<Change>) -> Answer {
-    let Some(open) = &mut session.open else {
+async fn write(
+    process: &Arc<Process>,
+    session: &mut SimulatedSession,
+    changes: Vec<Change>,
+) -> StatementResponse {
+    let Some(open) = &mut session.open_transaction else {
         return commit(process, session, changes).await;
     };
-    process.note_open(session.id, true);
+    process.set_transaction_open(session.id, true);
     open.extend(changes);
-    Answer::Ok
+    StatementResponse::Ok
 }
 
-async fn commit(process: &Arc<Process>, session: &mut Session, changes: Vec<Change>) -> Answer {
+async fn commit(
+    process: &Arc<Process>,
+    session: &mut SimulatedSession,
+    changes: Vec<Change>,
+) -> StatementResponse {
     let done = process
         .commit(session.id, session.tracks_gtids, changes)
         .await;
     // The transaction is finished, whether or not the commit succeeded.
-    process.note_open(session.id, false);
+    process.set_transaction_open(session.id, false);
     session.committed = done.as_ref().ok().copied().flatten();
     done.map(drop).into()
 }
 
-fn unknown(sql: &str) -> Answer {
-    Answer::error(1064, format!("the simulated server does not support this statement: {sql}"))
+fn unsupported(sql: &str) -> StatementResponse {
+    StatementResponse::error(
+        1064,
+        format!("the simulated server does not support this statement: {sql}"),
+    )
 }
 
 /// Returns all decimal numbers in `text`, in order.
 fn numbers(text: &str) -> Vec<u64> {
-    let words = text.split(|c: char| !c.is_ascii_digit());
-    words.filter_map(|word| word.parse().ok()).collect()
+    let tokens = text.split(|c: char| !c.is_ascii_digit());
+    tokens.filter_map(|keyword| keyword.parse().ok()).collect()
 }
 
 /// Returns all single-quoted strings in `text`, in order. Backslash escapes are not supported.
@@ -131,7 +146,7 @@ fn quoted(text: &str) -> Vec<String> {
 }
 
 /// Parses `INSERT INTO t VALUES (k, v), …` or `UPDATE r SET v = V WHERE k = K`.
-fn changes(sql: &str) -> Option<Vec<Change>> {
+fn parse_changes(sql: &str) -> Option<Vec<Change>> {
     let numbers = numbers(sql);
     let (pairs, rest) = numbers.as_chunks::<2>();
     match (&sql[..6], pairs) {
@@ -153,37 +168,37 @@ fn changes(sql: &str) -> Option<Vec<Change>> {
     }
 }
 
-async fn select(process: &Arc<Process>, session: u64, sql: &str) -> Answer {
+async fn select(process: &Arc<Process>, session: u64, sql: &str) -> StatementResponse {
     let lower = sql.to_ascii_lowercase();
     if lower == "select 1" || lower.starts_with("select unix_timestamp") {
-        return Answer::row(["1".to_owned()]);
+        return StatementResponse::row(["1".to_owned()]);
     }
     if lower.starts_with("select @source_binlog_checksum") {
-        return Answer::row(["CRC32".to_owned()]);
+        return StatementResponse::row(["CRC32".to_owned()]);
     }
     if lower.starts_with("select wait_for_executed_gtid_set") {
         return wait_for_executed(process, sql).await;
     }
     if lower.contains("innodb_trx") {
-        let (open, is_new) = process.volatile(Volatile::list_transactions);
-        let row = |id: u64, place: u8| vec![id.to_string(), "0".to_owned(), place.to_string()];
+        let (open, refreshed) = process.volatile(VolatileState::list_transactions);
+        let row = |id: u64, flag: u8| vec![id.to_string(), "0".to_owned(), flag.to_string()];
         let mut rows: Vec<_> = open.into_iter().map(|id| row(id, 0)).collect();
-        rows.push(row(session, u8::from(is_new)));
-        return Answer::table(&["session", "rolls_back", "this_statement"], rows);
+        rows.push(row(session, u8::from(refreshed)));
+        return StatementResponse::table(&["session", "rolls_back", "this_statement"], rows);
     }
-    if let Some(answer) = looked_at(&lower) {
-        return answer;
+    if let Some(response) = validation_query(&lower) {
+        return response;
     }
     if lower.contains("information_schema.columns") {
         // Report two columns, neither of which is `AUTO_INCREMENT`.
-        return Answer::row(["2 0 0 ".to_owned()]);
+        return StatementResponse::row(["2 0 0 ".to_owned()]);
     }
     if lower.contains("from mysql.user where user in") {
         // Only the account for migrating sessions is listed. It has no password.
-        let is_asked = quoted(sql).iter().any(|user| user == KEPT_USER);
+        let is_requested = quoted(sql).iter().any(|user| user == MIGRATING_USER);
         let account = || {
             [
-                KEPT_USER,
+                MIGRATING_USER,
                 "%",
                 "caching_sha2_password",
                 "",
@@ -194,48 +209,51 @@ async fn select(process: &Arc<Process>, session: u64, sql: &str) -> Answer {
                 "1",
             ]
         };
-        let rows = is_asked.then(|| account().map(str::to_owned).to_vec());
-        return Answer::table(&["v"; 9], rows.into_iter().collect());
+        let rows = is_requested.then(|| account().map(str::to_owned).to_vec());
+        return StatementResponse::table(&["v"; 9], rows.into_iter().collect());
     }
     if lower.contains("information_schema.events") {
-        return Answer::table(&["EVENT_SCHEMA", "EVENT_NAME", "DEFINER"], vec![]);
+        return StatementResponse::table(&["EVENT_SCHEMA", "EVENT_NAME", "DEFINER"], vec![]);
     }
     if lower.contains("clone_progress") {
         let stage = match process.volatile(|state| state.cloning) {
             true => "FILE COPY",
             false => "",
         };
-        return Answer::row([stage, "0", "0"].map(str::to_owned));
+        return StatementResponse::row([stage, "0", "0"].map(str::to_owned));
     }
     if lower.starts_with("select v from r where k = ") {
         let key = numbers(sql).first().copied().unwrap_or_default();
-        let value = process.with_folder(|folder| folder.engine.registers.get(&key).copied());
-        return Answer::row([value.flatten().unwrap_or(0).to_string()]);
+        let value = process.with_datadir(|dir| dir.engine.registers.get(&key).copied());
+        return StatementResponse::row([value.flatten().unwrap_or(0).to_string()]);
     }
     if lower.starts_with("select v from t where k = ") {
         let key = numbers(sql).first().copied().unwrap_or_default();
-        let value = process.with_folder(|folder| folder.engine.inserted.get(&key).copied());
+        let value = process.with_datadir(|dir| dir.engine.inserted.get(&key).copied());
         let rows = value.flatten().map(|value| vec![value.to_string()]);
-        return Answer::table(&["v"], rows.into_iter().collect());
+        return StatementResponse::table(&["v"], rows.into_iter().collect());
     }
     if lower.starts_with("select @@global.") {
         return variables(process, &lower);
     }
-    unknown(sql)
+    unsupported(sql)
 }
 
 /// Responds to the queries with which a sidecar validates its server. All results describe a server
 /// without problems.
-fn looked_at(lower: &str) -> Option<Answer> {
+fn validation_query(lower: &str) -> Option<StatementResponse> {
     if lower.contains("information_schema.plugins") {
         let active = |name: &str| vec![name.to_owned(), "ACTIVE".to_owned()];
         let rows = vec![active("clone"), active("rpl_semi_sync_source")];
-        return Some(Answer::table(&["PLUGIN_NAME", "PLUGIN_STATUS"], rows));
+        return Some(StatementResponse::table(
+            &["PLUGIN_NAME", "PLUGIN_STATUS"],
+            rows,
+        ));
     }
     if lower.contains("mysql.time_zone_name") {
-        return Some(Answer::row(["1".to_owned()]));
+        return Some(StatementResponse::row(["1".to_owned()]));
     }
-    let nothing = [
+    let empty_tables = [
         "information_schema.user_privileges",
         "from mysql.user where account_locked",
         "information_schema.schemata",
@@ -248,26 +266,28 @@ fn looked_at(lower: &str) -> Option<Answer> {
         "replication_applier_status_by_coordinator",
         "variables_by_thread",
     ];
-    let asked = nothing.iter().any(|table| lower.contains(table));
-    asked.then(|| Answer::table(&["NAME", "VALUE"], vec![]))
+    let matched = empty_tables.iter().any(|table| lower.contains(table));
+    matched.then(|| StatementResponse::table(&["NAME", "VALUE"], vec![]))
 }
 
-fn variables(process: &Arc<Process>, lower: &str) -> Answer {
+fn variables(process: &Arc<Process>, lower: &str) -> StatementResponse {
     let mut values = Vec::new();
     for name in lower["select ".len()..].split(',') {
         let name = name.trim().trim_start_matches("@@global.");
         match variable(process, name) {
             Some(value) => values.push(value),
-            None => return Answer::error(1193, format!("Unknown system variable '{name}'")),
+            None => {
+                return StatementResponse::error(1193, format!("Unknown system variable '{name}'"));
+            }
         }
     }
-    Answer::row(values)
+    StatementResponse::row(values)
 }
 
 fn variable(process: &Arc<Process>, name: &str) -> Option<String> {
     match name {
         "gtid_executed" => Some(process.executed_set().to_string()),
-        "server_uuid" => Some(process.with_folder(|folder| folder.uuid)?.to_string()),
+        "server_uuid" => Some(process.with_datadir(|dir| dir.uuid)?.to_string()),
         "version" => Some(process.machine.with(|state| state.version).to_owned()),
         "server_id" => Some(process.settings.server_id.to_string()),
         // In a `SELECT`, MySQL returns boolean variables as 1 or 0.
@@ -279,30 +299,34 @@ fn variable(process: &Arc<Process>, name: &str) -> Option<String> {
     }
 }
 
-async fn wait_for_executed(process: &Arc<Process>, sql: &str) -> Answer {
+async fn wait_for_executed(process: &Arc<Process>, sql: &str) -> StatementResponse {
     let set: Option<GtidSet> = quoted(sql).first().and_then(|set| set.parse().ok());
     let seconds = sql
         .rsplit(',')
         .next()
         .and_then(|last| last.trim().trim_end_matches(')').parse::<f64>().ok());
     let (Some(set), Some(seconds)) = (set, seconds) else {
-        return unknown(sql);
+        return unsupported(sql);
     };
     let mut executed = process.executed.subscribe();
-    let until = Instant::now() + Duration::from_secs_f64(seconds);
+    let deadline = Instant::now() + Duration::from_secs_f64(seconds);
     while !process.executed_set().contains_set(&set) {
-        if timeout_at(until, executed.changed()).await.is_err() {
-            return Answer::row(["1".to_owned()]);
+        if timeout_at(deadline, executed.changed()).await.is_err() {
+            return StatementResponse::row(["1".to_owned()]);
         }
     }
-    Answer::row(["0".to_owned()])
+    StatementResponse::row(["0".to_owned()])
 }
 
-async fn set(process: &Arc<Process>, session: &mut Session, sql: &str) -> Answer {
+async fn set(
+    process: &Arc<Process>,
+    session: &mut SimulatedSession,
+    sql: &str,
+) -> StatementResponse {
     let lower = sql.to_ascii_lowercase();
     if let Some(rest) = lower.strip_prefix("set global ") {
         let Some((name, value)) = rest.split_once('=') else {
-            return unknown(sql);
+            return unsupported(sql);
         };
         let value = value.trim().trim_matches('\'').to_ascii_uppercase();
         return set_global(process, session, name.trim(), value).await;
@@ -314,15 +338,15 @@ async fn set(process: &Arc<Process>, session: &mut Session, sql: &str) -> Answer
     if lower.contains("@rpl_semi_sync_replica = 1") {
         session.semi_sync = true;
     }
-    Answer::Ok
+    StatementResponse::Ok
 }
 
 async fn set_global(
     process: &Arc<Process>,
-    session: &Session,
+    session: &SimulatedSession,
     name: &str,
     value: String,
-) -> Answer {
+) -> StatementResponse {
     let put = |name: &str, value: &str| {
         process.volatile(|state| {
             state.variables.insert(name.to_owned(), value.to_owned());
@@ -331,9 +355,9 @@ async fn set_global(
     match (name, value.as_str()) {
         ("super_read_only", "ON") => {
             // This waits for running commits, and new commits queue behind it.
-            let bound = Duration::from_secs(session.lock_wait_timeout);
-            let Ok(_alone) = timeout(bound, process.commits.write()).await else {
-                return Answer::error(1205, "Lock wait timeout exceeded");
+            let lock_timeout = Duration::from_secs(session.lock_wait_timeout);
+            let Ok(_commit_lock) = timeout(lock_timeout, process.commit_lock.write()).await else {
+                return StatementResponse::error(1205, "Lock wait timeout exceeded");
             };
             put("super_read_only", "ON");
             put("read_only", "ON");
@@ -344,10 +368,10 @@ async fn set_global(
         }
         ("gtid_purged", set) => {
             let set = set.trim_start_matches('+').to_ascii_lowercase();
-            let Ok(more) = set.parse::<GtidSet>() else {
-                return Answer::error(1231, format!("gtid_purged can't be {set}"));
+            let Ok(added) = set.parse::<GtidSet>() else {
+                return StatementResponse::error(1231, format!("gtid_purged can't be {set}"));
             };
-            process.with_folder(|folder| folder.engine.executed.union(&more));
+            process.with_datadir(|dir| dir.engine.executed.union(&added));
         }
         ("rpl_semi_sync_source_enabled", "OFF") => {
             put(name, &value);
@@ -355,10 +379,10 @@ async fn set_global(
         }
         _ => put(name, &value),
     }
-    Answer::Ok
+    StatementResponse::Ok
 }
 
-fn show(process: &Arc<Process>, sql: &str) -> Answer {
+fn show(process: &Arc<Process>, sql: &str) -> StatementResponse {
     let lower = sql.to_ascii_lowercase();
     if lower == "show global variables" {
         let rows = process.volatile(|state| {
@@ -367,10 +391,10 @@ fn show(process: &Arc<Process>, sql: &str) -> Answer {
                 .map(|(name, value)| vec![name.clone(), value.clone()])
                 .collect()
         });
-        return Answer::table(&["Variable_name", "Value"], rows);
+        return StatementResponse::table(&["Variable_name", "Value"], rows);
     }
     if lower.starts_with("show create user ") {
-        return Answer::table(&["CREATE USER"], vec![]);
+        return StatementResponse::table(&["CREATE USER"], vec![]);
     }
     if lower.starts_with("show global status ") {
         let status = |name: String| {
@@ -388,7 +412,7 @@ fn show(process: &Arc<Process>, sql: &str) -> Answer {
             Some(vec![name, value])
         };
         let rows = quoted(&lower).into_iter().filter_map(status).collect();
-        return Answer::table(&["Variable_name", "Value"], rows);
+        return StatementResponse::table(&["Variable_name", "Value"], rows);
     }
     if lower == "show processlist" {
         let rows = process.volatile(|state| {
@@ -397,10 +421,10 @@ fn show(process: &Arc<Process>, sql: &str) -> Answer {
                 .map(|(id, entry)| vec![id.to_string(), entry.user.clone()])
                 .collect()
         });
-        return Answer::table(&["Id", "User"], rows);
+        return StatementResponse::table(&["Id", "User"], rows);
     }
     if lower == "show binary log status" || lower == "show master status" {
-        return Answer::table(
+        return StatementResponse::table(
             &["File", "Position", "Binlog_Do_DB", "Binlog_Ignore_DB"],
             vec![],
         );
@@ -408,10 +432,10 @@ fn show(process: &Arc<Process>, sql: &str) -> Answer {
     if lower == "show replica status" {
         return replica_status(process);
     }
-    unknown(sql)
+    unsupported(sql)
 }
 
-fn replica_status(process: &Arc<Process>) -> Answer {
+fn replica_status(process: &Arc<Process>) -> StatementResponse {
     let columns = [
         "Replica_IO_Running",
         "Replica_SQL_Running",
@@ -443,34 +467,34 @@ fn replica_status(process: &Arc<Process>) -> Answer {
             executed,
         ])
     });
-    Answer::table(&columns, row.into_iter().collect())
+    StatementResponse::table(&columns, row.into_iter().collect())
 }
 
-fn kill(process: &Arc<Process>, sql: &str) -> Answer {
+fn kill(process: &Arc<Process>, sql: &str) -> StatementResponse {
     let id = numbers(sql).first().copied().unwrap_or_default();
     // `KILL QUERY` has no effect: only commits are long-running here, and they cannot be
     // interrupted.
-    let stays = sql.starts_with("KILL QUERY");
-    let known = process.volatile(|state| {
+    let is_kill_query = sql.starts_with("KILL QUERY");
+    let found = process.volatile(|state| {
         let entry = state.sessions.get(&id)?;
         entry.killed.send_if_modified(|killed| {
-            *killed |= !stays;
-            !stays
+            *killed |= !is_kill_query;
+            !is_kill_query
         });
         Some(())
     });
-    match known {
-        Some(()) => Answer::Ok,
-        None => Answer::error(1094, format!("Unknown thread id: {id}")),
+    match found {
+        Some(()) => StatementResponse::Ok,
+        None => StatementResponse::error(1094, format!("Unknown thread id: {id}")),
     }
 }
 
-async fn replication(process: &Arc<Process>, sql: &str) -> Answer {
+async fn replication(process: &Arc<Process>, sql: &str) -> StatementResponse {
     match sql {
         "STOP REPLICA" => {
             process.stop_replica();
             // Wait for the applier to finish its current transaction.
-            drop(process.log_stage.lock().await);
+            drop(process.binlog_lock.lock().await);
         }
         "START TRANSACTION WITH CONSISTENT SNAPSHOT" => {}
         "RESET REPLICA ALL" | "RESET REPLICA ALL FOR CHANNEL ''" => {
@@ -479,7 +503,7 @@ async fn replication(process: &Arc<Process>, sql: &str) -> Answer {
         _ if sql.starts_with("CHANGE REPLICATION SOURCE TO") => {
             let port = sql.split_once("SOURCE_PORT=").map(|(_, rest)| rest);
             let port = port.and_then(|rest| numbers(rest).first().copied());
-            let source = Source {
+            let source = ReplicationSource {
                 host: quoted(sql).into_iter().next().unwrap_or_default(),
                 port: port.unwrap_or_default() as u16,
                 user: String::new(),
@@ -489,37 +513,37 @@ async fn replication(process: &Arc<Process>, sql: &str) -> Answer {
         }
         _ if sql.starts_with("START REPLICA IO_THREAD") => match &quoted(sql)[..] {
             [user, password] => process.start_receiver(user.clone(), password.clone()),
-            _ => return unknown(sql),
+            _ => return unsupported(sql),
         },
         "START REPLICA SQL_THREAD" => process.start_applier(),
         _ if sql.starts_with("START REPLICA") => match &quoted(sql)[..] {
             [user, password] => process.start_replica(user.clone(), password.clone()),
-            _ => return unknown(sql),
+            _ => return unsupported(sql),
         },
-        _ => return unknown(sql),
+        _ => return unsupported(sql),
     }
-    Answer::Ok
+    StatementResponse::Ok
 }
 
 /// Creates the accounts in the init file. The file contains only password hashes, so each account
 /// gets its password from `password_of` instead.
-pub(crate) fn run_init_file(folder: &mut Folder) {
-    let statements = folder.init_file.as_deref().unwrap_or_default();
-    let made = statements
+pub(crate) fn run_init_file(dir: &mut SimulatedDatadir) {
+    let statements = dir.init_file.as_deref().unwrap_or_default();
+    let account_statements = statements
         .lines()
         .filter(|sql| sql.contains(" IDENTIFIED "));
-    for user in made.filter_map(|sql| quoted(sql).into_iter().next()) {
+    for user in account_statements.filter_map(|sql| quoted(sql).into_iter().next()) {
         let password = password_of(&user);
-        folder.engine.accounts.insert(user, password);
+        dir.engine.accounts.insert(user, password);
     }
 }
 
 /// Executes `ALTER USER 'U'@'H' IDENTIFIED BY 'P' …`.
-fn alter_user(process: &Arc<Process>, sql: &str) -> Answer {
+fn alter_user(process: &Arc<Process>, sql: &str) -> StatementResponse {
     let [user, _, password] = &quoted(sql)[..] else {
-        return unknown(sql);
+        return unsupported(sql);
     };
     let password = Secret::new(password.clone());
-    process.with_folder(|folder| folder.engine.accounts.insert(user.clone(), password));
-    Answer::Ok
+    process.with_datadir(|dir| dir.engine.accounts.insert(user.clone(), password));
+    StatementResponse::Ok
 }

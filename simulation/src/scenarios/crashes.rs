@@ -1,16 +1,16 @@
 //! Scenarios with killed processes, power losses and restarts of the entire cluster.
 
-use super::{ms, primary, replaced, seconds};
+use super::{ms, seconds, wait_for_new_primary, wait_for_primary};
 use crate::cluster::{Cluster, Violation};
 
 pub(super) fn killed_with_waiting_commits(cluster: &mut Cluster) -> Result<(), Violation> {
-    let old = primary(cluster)?;
+    let old = wait_for_primary(cluster)?;
     cluster.isolate(old);
     // Let clients of the isolated node put commits in its binlog that no other node will receive.
     cluster.run_for(ms(100))?;
     cluster.kill_sidecar(old);
     cluster.kill_server(old);
-    replaced(cluster, old, seconds(3))?;
+    wait_for_new_primary(cluster, old, seconds(3))?;
     cluster.run_for(seconds(1))?;
     cluster.join_all();
     cluster.start_sidecar(old);
@@ -18,7 +18,7 @@ pub(super) fn killed_with_waiting_commits(cluster: &mut Cluster) -> Result<(), V
 }
 
 /// Powers all machines off at once, and restarts them 300 ms later.
-fn cut_all_power(cluster: &mut Cluster) -> Result<(), Violation> {
+fn power_cycle_all(cluster: &mut Cluster) -> Result<(), Violation> {
     for node in cluster.nodes() {
         cluster.power_off(node);
     }
@@ -31,38 +31,39 @@ fn cut_all_power(cluster: &mut Cluster) -> Result<(), Violation> {
 
 pub(super) fn power_lost_everywhere(cluster: &mut Cluster) -> Result<(), Violation> {
     for _ in 0..3 {
-        primary(cluster)?;
+        wait_for_primary(cluster)?;
         cluster.run_for(ms(700))?;
-        cut_all_power(cluster)?;
+        power_cycle_all(cluster)?;
     }
     Ok(())
 }
 
-pub(super) fn power_lost_behind_a_purge(cluster: &mut Cluster) -> Result<(), Violation> {
+pub(super) fn power_lost_after_purge(cluster: &mut Cluster) -> Result<(), Violation> {
     for _ in 0..3 {
-        primary(cluster)?;
+        wait_for_primary(cluster)?;
         let before = cluster.rare().purges;
         cluster.run_until("the log is purged", seconds(20), |cluster| {
             cluster.rare().purges > before
         })?;
-        cut_all_power(cluster)?;
+        power_cycle_all(cluster)?;
     }
     Ok(())
 }
 
-pub(super) fn power_lost_while_it_syncs(cluster: &mut Cluster) -> Result<(), Violation> {
+pub(super) fn power_lost_before_sync(cluster: &mut Cluster) -> Result<(), Violation> {
     for _ in 0..12 {
-        let old = primary(cluster)?;
+        let old = wait_for_primary(cluster)?;
         cluster.run_for(ms(300))?;
         cluster.power_off(old);
-        replaced(cluster, old, seconds(10))?;
+        wait_for_new_primary(cluster, old, seconds(10))?;
         cluster.start_sidecar(old);
         cluster.run_for(seconds(1))?;
     }
-    match cluster.taken() {
+    match cluster.lost_binlog_transactions() {
         0 => Err(Violation(
             "no power loss removed an accepted transaction from a binlog, so the scenario tested \
-             nothing".to_owned(),
+             nothing"
+                .to_owned(),
         )),
         _ => Ok(()),
     }
@@ -82,21 +83,21 @@ pub(super) fn cold_start(cluster: &mut Cluster) -> Result<(), Violation> {
     })
 }
 
-pub(super) fn one_never_returns(cluster: &mut Cluster) -> Result<(), Violation> {
-    let old = primary(cluster)?;
+pub(super) fn restart_without_old_primary(cluster: &mut Cluster) -> Result<(), Violation> {
+    let old = wait_for_primary(cluster)?;
     for node in cluster.nodes() {
         cluster.power_off(node);
     }
     for node in cluster.others(old) {
         cluster.start_sidecar(node);
     }
-    replaced(cluster, old, seconds(10))?;
+    wait_for_new_primary(cluster, old, seconds(10))?;
     cluster.run_for(seconds(3))
 }
 
-pub(super) fn primary_dies_again_and_again(cluster: &mut Cluster) -> Result<(), Violation> {
+pub(super) fn primary_dies_repeatedly(cluster: &mut Cluster) -> Result<(), Violation> {
     for _ in 0..6 {
-        let node = primary(cluster)?;
+        let node = wait_for_primary(cluster)?;
         cluster.run_for(ms(100))?;
         cluster.power_off(node);
         cluster.run_for(ms(200))?;
@@ -105,12 +106,12 @@ pub(super) fn primary_dies_again_and_again(cluster: &mut Cluster) -> Result<(), 
     Ok(())
 }
 
-pub(super) fn dies_while_it_is_promoted(cluster: &mut Cluster) -> Result<(), Violation> {
-    for wait in [20, 60, 100, 140, 180, 220] {
-        let old = primary(cluster)?;
+pub(super) fn sidecar_dies_during_promotion(cluster: &mut Cluster) -> Result<(), Violation> {
+    for delay_ms in [20, 60, 100, 140, 180, 220] {
+        let old = wait_for_primary(cluster)?;
         cluster.kill_server(old);
         // Each delay hits a different step of the next leader's promotion.
-        cluster.run_for(ms(wait))?;
+        cluster.run_for(ms(delay_ms))?;
         let leads = |cluster: &Cluster| {
             let nodes = cluster.others(old).into_iter();
             let leads = |node: &quorate_types::NodeId| {
@@ -119,12 +120,12 @@ pub(super) fn dies_while_it_is_promoted(cluster: &mut Cluster) -> Result<(), Vio
             };
             nodes.filter(leads).collect::<Vec<_>>()
         };
-        let dying = leads(cluster);
-        for node in &dying {
+        let victims = leads(cluster);
+        for node in &victims {
             cluster.kill_sidecar(*node);
         }
         cluster.run_for(ms(500))?;
-        for node in dying {
+        for node in victims {
             cluster.start_sidecar(node);
         }
         cluster.run_for(seconds(2))?;
@@ -132,9 +133,9 @@ pub(super) fn dies_while_it_is_promoted(cluster: &mut Cluster) -> Result<(), Vio
     Ok(())
 }
 
-pub(super) fn voter_starts_within_a_lease(cluster: &mut Cluster) -> Result<(), Violation> {
+pub(super) fn voter_restarts_within_lease(cluster: &mut Cluster) -> Result<(), Violation> {
     for _ in 0..16 {
-        let old = primary(cluster)?;
+        let old = wait_for_primary(cluster)?;
         let others = cluster.others(old);
         let (cut_off, voter) = (others[0], others[1]);
         // Stop the workload so that all logs become equal: a candidate with a shorter log gets no
@@ -143,9 +144,9 @@ pub(super) fn voter_starts_within_a_lease(cluster: &mut Cluster) -> Result<(), V
         cluster.run_for(ms(300))?;
         // `cut_off` now starts one election after another, while `voter` is bound by the old
         // leader's lease.
-        cluster.cut(old, cut_off);
+        cluster.partition(old, cut_off);
         cluster.run_for(ms(1500))?;
-        cluster.cut(old, voter);
+        cluster.partition(old, voter);
         cluster.kill_sidecar(voter);
         cluster.run_for(ms(1))?;
         cluster.start_sidecar(voter);
@@ -157,17 +158,17 @@ pub(super) fn voter_starts_within_a_lease(cluster: &mut Cluster) -> Result<(), V
     Ok(())
 }
 
-pub(super) fn orderly_stop_of_all(cluster: &mut Cluster) -> Result<(), Violation> {
+pub(super) fn graceful_stop_of_all_nodes(cluster: &mut Cluster) -> Result<(), Violation> {
     for node in cluster.nodes() {
         cluster.stop_sidecar(node);
     }
     // The last node to stop must not wait for a quorum.
     cluster.run_until("all nodes have stopped", seconds(8), |cluster| {
         let mut nodes = cluster.nodes().into_iter();
-        nodes.all(|node| cluster.is_ended(node))
+        nodes.all(|node| cluster.has_exited(node))
     })?;
     for node in cluster.nodes() {
         cluster.start_sidecar(node);
     }
-    primary(cluster).map(drop)
+    wait_for_primary(cluster).map(drop)
 }

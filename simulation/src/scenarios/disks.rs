@@ -1,26 +1,28 @@
 //! Scenarios with slow, hung, failing or full Raft log disks, and with frozen machines.
 
-use super::{ms, primary, replaced, seconds};
+use super::{ms, seconds, wait_for_new_primary, wait_for_primary};
 use crate::cluster::{Cluster, Violation};
 
-pub(super) fn leader_dies_between_parts(cluster: &mut Cluster) -> Result<(), Violation> {
+pub(super) fn leader_dies_between_fragments(cluster: &mut Cluster) -> Result<(), Violation> {
     for round in 0..4 {
-        let node = primary(cluster)?;
+        let node = wait_for_primary(cluster)?;
         let others = cluster.others(node);
         // Slow down both followers, so that the fragments of a large transaction commit gradually.
         for other in &others {
             cluster.slow_log_disk(*other, ms(8));
         }
-        let seen = cluster.rare().in_parts;
+        let fragmented_before = cluster.rare().in_parts;
         cluster.load(node, 4000);
-        cluster.run_until("a transaction is partially applied", seconds(5), |cluster| {
-            cluster.rare().in_parts > seen
-        })?;
+        cluster.run_until(
+            "a transaction is partially applied",
+            seconds(5),
+            |cluster| cluster.rare().in_parts > fragmented_before,
+        )?;
         match round % 2 {
             0 => cluster.power_off(node),
             _ => cluster.isolate(node),
         }
-        replaced(cluster, node, seconds(6))?;
+        wait_for_new_primary(cluster, node, seconds(6))?;
         cluster.join_all();
         cluster.start_sidecar(node);
         cluster.run_for(seconds(2))?;
@@ -28,19 +30,19 @@ pub(super) fn leader_dies_between_parts(cluster: &mut Cluster) -> Result<(), Vio
     Ok(())
 }
 
-pub(super) fn primary_stands_still(cluster: &mut Cluster) -> Result<(), Violation> {
-    for still in [100, 250, 400, 2000, 6000] {
-        let node = primary(cluster)?;
-        cluster.stand_still(node, true);
-        cluster.run_for(ms(still))?;
-        cluster.stand_still(node, false);
+pub(super) fn primary_freezes(cluster: &mut Cluster) -> Result<(), Violation> {
+    for freeze_ms in [100, 250, 400, 2000, 6000] {
+        let node = wait_for_primary(cluster)?;
+        cluster.freeze(node, true);
+        cluster.run_for(ms(freeze_ms))?;
+        cluster.freeze(node, false);
         cluster.run_for(seconds(2))?;
     }
     Ok(())
 }
 
-pub(super) fn log_near_its_budget(cluster: &mut Cluster) -> Result<(), Violation> {
-    let node = primary(cluster)?;
+pub(super) fn log_nears_budget(cluster: &mut Cluster) -> Result<(), Violation> {
+    let node = wait_for_primary(cluster)?;
     let replicas = cluster.others(node);
     // With the replicas paused, only the primary executes new transactions, so the log cannot be
     // purged.
@@ -55,8 +57,10 @@ pub(super) fn log_near_its_budget(cluster: &mut Cluster) -> Result<(), Violation
         }
         cluster.elapsed() - last.1 >= seconds(2)
     })?;
-    if primary(cluster)? != node {
-        return Err(Violation("the primary changed while the log was near its budget".to_owned()));
+    if wait_for_primary(cluster)? != node {
+        return Err(Violation(
+            "the primary changed while the log was near its budget".to_owned(),
+        ));
     }
     for replica in &replicas {
         cluster.pause_server(*replica, false);
@@ -67,7 +71,7 @@ pub(super) fn log_near_its_budget(cluster: &mut Cluster) -> Result<(), Violation
 }
 
 pub(super) fn log_disk_hangs(cluster: &mut Cluster) -> Result<(), Violation> {
-    let node = primary(cluster)?;
+    let node = wait_for_primary(cluster)?;
     let replica = cluster.others(node)[0];
     for node in [replica, node] {
         cluster.hang_log_disk(node);
@@ -75,7 +79,7 @@ pub(super) fn log_disk_hangs(cluster: &mut Cluster) -> Result<(), Violation> {
         cluster.run_until("the other nodes commit", seconds(10), |cluster| {
             cluster.counts().committed > committed + 20
         })?;
-        cluster.mend_log_disk(node);
+        cluster.heal_log_disk(node);
         cluster.run_for(seconds(1))?;
     }
     Ok(())
@@ -83,12 +87,14 @@ pub(super) fn log_disk_hangs(cluster: &mut Cluster) -> Result<(), Violation> {
 
 pub(super) fn log_disk_fails(cluster: &mut Cluster) -> Result<(), Violation> {
     for _ in 0..3 {
-        let node = primary(cluster)?;
+        let node = wait_for_primary(cluster)?;
         cluster.fail_log_disk(node);
-        cluster.run_until("the node with the failed disk exits", seconds(5), |cluster| {
-            cluster.is_ended(node)
-        })?;
-        replaced(cluster, node, seconds(5))?;
+        cluster.run_until(
+            "the node with the failed disk exits",
+            seconds(5),
+            |cluster| cluster.has_exited(node),
+        )?;
+        wait_for_new_primary(cluster, node, seconds(5))?;
         cluster.start_sidecar(node);
         cluster.run_for(seconds(1))?;
     }

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use quorate_types::NodeId;
 
-use super::{ms, primary, seconds};
+use super::{ms, seconds, wait_for_primary};
 use crate::cluster::{Cluster, Violation};
-use crate::mysqld::Pace;
+use crate::mysqld::ServerLatency;
 use crate::random::Random;
 
 const ROUNDS: u64 = 4;
@@ -31,7 +31,7 @@ fn fail_around(
 ) -> Result<(), Violation> {
     let mut random = cluster.scenario_random();
     for round in 0..ROUNDS {
-        let node = primary(cluster)?;
+        let node = wait_for_primary(cluster)?;
         statement(cluster, node);
         match round {
             0 => kill_between_acceptance_and_commit(cluster, node)?,
@@ -56,7 +56,7 @@ fn inject_fault(cluster: &mut Cluster, node: NodeId, random: &mut Random) {
         0 => cluster.kill_server(node),
         1 => cluster.kill_sidecar(node),
         2 => cluster.pause_server(node, true),
-        3 => cluster.stand_still(node, true),
+        3 => cluster.freeze(node, true),
         _ => cluster.isolate(node),
     }
 }
@@ -75,7 +75,7 @@ fn kill_between_acceptance_and_commit(
     cluster.pause_server(node, true);
     followers
         .iter()
-        .for_each(|follower| cluster.mend_log_disk(*follower));
+        .for_each(|follower| cluster.heal_log_disk(*follower));
     cluster.run_for(ms(100))?;
     cluster.kill_server(node);
     Ok(())
@@ -90,11 +90,11 @@ fn kill_before_acceptance(cluster: &mut Cluster, node: NodeId) -> Result<(), Vio
 
 /// Slows the replicas' appliers until they are minutes behind, and returns the primary.
 fn slow_down_replicas(cluster: &mut Cluster) -> Result<NodeId, Violation> {
-    let node = primary(cluster)?;
+    let node = wait_for_primary(cluster)?;
     for replica in cluster.others(node) {
-        let pace = Pace {
+        let pace = ServerLatency {
             apply_max: seconds(3),
-            ..Pace::default()
+            ..ServerLatency::default()
         };
         cluster.set_pace(replica, pace);
     }

@@ -2,16 +2,16 @@
 //! Quorate or another system, and checks the expected behavior.
 //!
 //! [`SCENARIOS`] lists the built-in ones. To write your own, define a function that takes a
-//! [`Cluster`], and run it with [`tell`].
+//! [`Cluster`], and run it with [`run_scenario`].
 
 mod clones;
 mod crashes;
 mod disks;
+mod fault_tolerance;
 mod liveness;
 mod members;
 mod partitions;
 mod proposals;
-mod safety;
 mod servers;
 mod sessions;
 mod switchovers;
@@ -25,15 +25,18 @@ use crate::cluster::{Cluster, Setup, Violation};
 /// The result of running a scenario: its violation, if any, its trace, and the final state of the
 /// nodes.
 #[derive(Clone, Debug)]
-pub struct Told {
+pub struct ScenarioResult {
     pub violation: Option<Violation>,
     pub trace: Vec<String>,
     /// One line per node that describes its final state.
     pub nodes: Vec<String>,
 }
 
+// The released name.
+pub use self::ScenarioResult as Told;
+
 /// The script of a scenario, which injects faults and checks the cluster's reaction.
-type Story = fn(&mut Cluster) -> Result<(), Violation>;
+type ScenarioScript = fn(&mut Cluster) -> Result<(), Violation>;
 
 /// A named fault scenario, with the cluster parameters that it needs.
 #[derive(Clone, Copy)]
@@ -43,8 +46,8 @@ pub struct Scenario {
     /// `docs/develop/threats.md`, or name a failure of another system.
     pub answers: &'static str,
     /// Script that runs during bootstrap, before the other nodes have joined.
-    founding: Story,
-    story: Story,
+    bootstrap_script: ScenarioScript,
+    script: ScenarioScript,
     nodes: u64,
     patience: u64,
     log_bytes: u64,
@@ -55,12 +58,12 @@ pub struct Scenario {
 }
 
 impl Scenario {
-    const fn new(name: &'static str, answers: &'static str, story: Story) -> Self {
+    const fn new(name: &'static str, answers: &'static str, script: ScenarioScript) -> Self {
         Self {
             name,
             answers,
-            founding: |_| Ok(()),
-            story,
+            bootstrap_script: |_| Ok(()),
+            script,
             nodes: 3,
             patience: 1,
             log_bytes: 0,
@@ -71,26 +74,29 @@ impl Scenario {
         }
     }
 
-    const fn of(self, nodes: u64) -> Self {
+    const fn with_nodes(self, nodes: u64) -> Self {
         Self { nodes, ..self }
     }
 
-    const fn founded_by(self, founding: Story) -> Self {
-        Self { founding, ..self }
+    const fn with_bootstrap(self, bootstrap_script: ScenarioScript) -> Self {
+        Self {
+            bootstrap_script,
+            ..self
+        }
     }
 
     /// Lengthens leases and election timeouts by a factor. See [`Setup::patience`].
-    const fn patient(self, patience: u64) -> Self {
+    const fn with_timing_factor(self, patience: u64) -> Self {
         Self { patience, ..self }
     }
 
     /// Sets the log size above which the log is purged. See [`Setup::log_bytes`].
-    const fn keeping(self, log_bytes: u64) -> Self {
+    const fn with_log_bytes(self, log_bytes: u64) -> Self {
         Self { log_bytes, ..self }
     }
 
     /// Sets the size budget of the log, near which writes stop. See [`Setup::budget_bytes`].
-    const fn within(self, budget_bytes: u64) -> Self {
+    const fn with_budget_bytes(self, budget_bytes: u64) -> Self {
         Self {
             budget_bytes,
             ..self
@@ -98,17 +104,17 @@ impl Scenario {
     }
 
     /// Sets the maximum clock drift. See [`Setup::drift_max`].
-    const fn drifting(self, drift_max: u32) -> Self {
+    const fn with_drift(self, drift_max: u32) -> Self {
         Self { drift_max, ..self }
     }
 
     /// Sets the one-way latency between nodes. See [`Setup::distance`].
-    const fn apart(self, distance: Duration) -> Self {
+    const fn with_latency(self, distance: Duration) -> Self {
         Self { distance, ..self }
     }
 
     /// Enables session migration. See [`Setup::keeps_sessions`].
-    const fn keeping_sessions(self) -> Self {
+    const fn with_session_migration(self) -> Self {
         Self {
             keeps_sessions: true,
             ..self
@@ -117,7 +123,7 @@ impl Scenario {
 
     /// Runs the scenario on a new cluster, based on `setup`. Call this only once per process.
     #[must_use]
-    pub fn run(&self, setup: &Setup) -> Told {
+    pub fn run(&self, setup: &Setup) -> ScenarioResult {
         let setup = Setup {
             nodes: self.nodes,
             patience: self.patience,
@@ -128,32 +134,38 @@ impl Scenario {
             keeps_sessions: self.keeps_sessions || setup.keeps_sessions,
             ..setup.clone()
         };
-        tell_from(&setup, self.founding, self.story)
+        run_with_bootstrap(&setup, self.bootstrap_script, self.script)
     }
 }
 
 /// Runs a custom scenario: starts a cluster under client load, calls `script`, heals all faults,
 /// and checks that the cluster converges without losing data. Call this only once per process.
-pub fn tell(setup: &Setup, story: impl FnOnce(&mut Cluster) -> Result<(), Violation>) -> Told {
-    tell_from(setup, |_| Ok(()), story)
+pub fn run_scenario(
+    setup: &Setup,
+    script: impl FnOnce(&mut Cluster) -> Result<(), Violation>,
+) -> ScenarioResult {
+    run_with_bootstrap(setup, |_| Ok(()), script)
 }
 
-fn tell_from(
+// The released name.
+pub use self::run_scenario as tell;
+
+fn run_with_bootstrap(
     setup: &Setup,
-    founding: Story,
-    story: impl FnOnce(&mut Cluster) -> Result<(), Violation>,
-) -> Told {
+    bootstrap_script: ScenarioScript,
+    script: impl FnOnce(&mut Cluster) -> Result<(), Violation>,
+) -> ScenarioResult {
     let mut cluster = Cluster::new(setup);
-    let all_of_it = || {
-        founding(&mut cluster)?;
+    let run_phases = || {
+        bootstrap_script(&mut cluster)?;
         cluster.start()?;
         cluster.set_load(true);
         cluster.run_for(Duration::from_millis(500))?;
-        story(&mut cluster)?;
+        script(&mut cluster)?;
         cluster.must_converge(Duration::from_secs(60))
     };
-    let violation = all_of_it().err();
-    Told {
+    let violation = run_phases().err();
+    ScenarioResult {
         violation,
         trace: cluster.trace(),
         nodes: cluster.describe(),
@@ -176,12 +188,12 @@ pub const SCENARIOS: &[Scenario] = &[
     Scenario::new(
         "heard-but-deaf-primary",
         "R4: a leader that can send but not receive does not block an election",
-        partitions::heard_but_deaf_primary,
+        partitions::primary_cannot_receive,
     ),
     Scenario::new(
         "mute-primary",
         "R4: a leader that can receive but not send is replaced",
-        partitions::mute_primary,
+        partitions::primary_cannot_send,
     ),
     Scenario::new(
         "partial-partition",
@@ -194,23 +206,23 @@ pub const SCENARIOS: &[Scenario] = &[
          stored",
         partitions::minority_of_two,
     )
-    .of(5),
+    .with_nodes(5),
     Scenario::new(
         "half-of-four",
         "neither half of a four-node cluster commits (PhxSQL counted half as a majority)",
         partitions::half_of_four,
     )
-    .of(4),
+    .with_nodes(4),
     Scenario::new(
         "clocks-that-differ",
         "A16, R21: despite clock drift, a lease expires before the followers can elect a new leader",
-        partitions::clocks_that_differ,
+        partitions::clock_drift,
     )
-    .drifting(100_000),
+    .with_drift(100_000),
     Scenario::new(
         "held-messages",
         "A11, A12: delayed messages from a former leader have no effect",
-        partitions::held_messages,
+        partitions::delayed_messages,
     ),
     Scenario::new(
         "flapping-link",
@@ -220,33 +232,33 @@ pub const SCENARIOS: &[Scenario] = &[
     Scenario::new(
         "lease-comes-back",
         "an interrupted insert that is missing after the lease is regained never appears later",
-        partitions::lease_comes_back,
+        partitions::lease_regained,
     )
-    .patient(20),
+    .with_timing_factor(20),
     Scenario::new(
         "long-cut-replica",
         "R22: a replica catches up after a long partition",
-        partitions::long_cut_replica,
+        partitions::long_partitioned_replica,
     ),
     Scenario::new(
         "another-city",
         "the leader keeps its lease with a round-trip time of 24 ms",
-        partitions::far_apart,
+        partitions::high_latency,
     )
-    .apart(ms(12)),
+    .with_latency(ms(12)),
     Scenario::new(
         "another-country",
         "the leader keeps its lease with a round-trip time of 80 ms",
-        partitions::far_apart,
+        partitions::high_latency,
     )
-    .apart(ms(40)),
+    .with_latency(ms(40)),
     Scenario::new(
         "another-continent",
         "with longer election timeouts, the leader keeps its lease with a round-trip time of 200 ms",
-        partitions::far_apart,
+        partitions::high_latency,
     )
-    .patient(4)
-    .apart(ms(100)),
+    .with_timing_factor(4)
+    .with_latency(ms(100)),
     Scenario::new(
         "killed-with-waiting-commits",
         "A26, PhxSQL's truncation: unacknowledged commits of a killed primary appear on no server",
@@ -260,13 +272,13 @@ pub const SCENARIOS: &[Scenario] = &[
     Scenario::new(
         "power-lost-behind-a-purge",
         "A14: purged transactions are on the disks of enough servers, not only in their memory",
-        crashes::power_lost_behind_a_purge,
+        crashes::power_lost_after_purge,
     )
-    .keeping(24 << 10),
+    .with_log_bytes(24 << 10),
     Scenario::new(
         "power-lost-while-it-syncs",
         "a primary recovers from the feed the unsynced transactions that it lost in a power loss",
-        crashes::power_lost_while_it_syncs,
+        crashes::power_lost_before_sync,
     ),
     Scenario::new(
         "cold-start",
@@ -276,49 +288,49 @@ pub const SCENARIOS: &[Scenario] = &[
     Scenario::new(
         "one-never-returns",
         "a restarted majority serves without the former primary",
-        crashes::one_never_returns,
+        crashes::restart_without_old_primary,
     ),
     Scenario::new(
         "primary-dies-again-and-again",
         "the cluster recovers when each new primary loses power as soon as it serves",
-        crashes::primary_dies_again_and_again,
+        crashes::primary_dies_repeatedly,
     ),
     Scenario::new(
         "dies-while-it-is-promoted",
         "A22, R24: a sidecar that dies during a promotion leaves no writable server behind",
-        crashes::dies_while_it_is_promoted,
+        crashes::sidecar_dies_during_promotion,
     ),
     Scenario::new(
         "voter-starts-within-a-lease",
         "A15: a restarted voter does not help elect a second primary during the current lease",
-        crashes::voter_starts_within_a_lease,
+        crashes::voter_restarts_within_lease,
     )
-    .patient(6),
+    .with_timing_factor(6),
     Scenario::new(
         "orderly-stop-of-all",
         "A2: a graceful shutdown of all nodes acknowledges no unaccepted transaction",
-        crashes::orderly_stop_of_all,
+        crashes::graceful_stop_of_all_nodes,
     ),
     Scenario::new(
         "server-restarts-under-its-leader",
         "A1: a restarted mysqld gets a new epoch even if the Raft leader is unchanged",
-        servers::server_restarts_under_its_leader,
+        servers::server_restarts_same_leader,
     ),
     Scenario::new(
         "start-scripts-write-early",
         "A41: writes acknowledged to `root` on a newly created server are kept, and the server serves",
         servers::start_scripts_write_early,
     )
-    .founded_by(servers::written_while_founded),
+    .with_bootstrap(servers::write_during_bootstrap),
     Scenario::new(
         "only-the-server-dies",
         "leadership moves immediately when the primary's mysqld dies",
-        servers::only_the_server_dies,
+        servers::only_mysqld_dies,
     ),
     Scenario::new(
         "capture-is-cut-off",
         "no commit waits forever after ACKs are lost with capture's connection",
-        servers::capture_is_cut_off,
+        servers::capture_disconnects,
     ),
     Scenario::new(
         "replica-is-killed",
@@ -329,7 +341,7 @@ pub const SCENARIOS: &[Scenario] = &[
     Scenario::new(
         "receivers-end",
         "replicas whose receiver threads have all failed resume replication and can take over",
-        servers::receivers_end,
+        servers::receivers_fail,
     ),
     Scenario::new(
         "server-hangs",
@@ -369,14 +381,14 @@ pub const SCENARIOS: &[Scenario] = &[
     Scenario::new(
         "failures-that-are-survived",
         "every node reports how many more failures the cluster survives, as machines fail and return",
-        safety::failures_that_are_survived,
+        fault_tolerance::reported_tolerance,
     ),
     Scenario::new(
         "sessions-outlive-their-primaries",
         "A37, A38: sessions survive failovers, and clients learn the outcome of every commit",
-        sessions::outlive_their_primaries,
+        sessions::survive_failovers,
     )
-    .keeping_sessions(),
+    .with_session_migration(),
     Scenario::new(
         "switchover-under-load",
         "A9, A18: a switchover under load loses no commit",
@@ -385,17 +397,17 @@ pub const SCENARIOS: &[Scenario] = &[
     Scenario::new(
         "switchover-to-one-that-dies",
         "R3: the cluster stays available when the target of a switchover dies",
-        switchovers::to_one_that_dies,
+        switchovers::target_dies,
     ),
     Scenario::new(
         "switchover-while-cut",
         "A18: a switchover is safe when the old primary is partitioned during it",
-        switchovers::while_cut,
+        switchovers::during_partition,
     ),
     Scenario::new(
         "switchover-from-one-that-hears-nothing",
         "A18: a switchover is safe when the old primary never learns of the new leader",
-        switchovers::from_one_that_hears_nothing,
+        switchovers::old_primary_cannot_receive,
     ),
     Scenario::new(
         "errant-while-promoted",
@@ -421,7 +433,7 @@ pub const SCENARIOS: &[Scenario] = &[
         "statement-behind-what-waits",
         "A40: a replica that dies while a statement is blocked still applies it, whatever GTIDs it \
          recorded later",
-        servers::statement_behind_what_waits,
+        servers::statement_passes_blocked_ddl,
     ),
     Scenario::new(
         "errant-replica",
@@ -451,7 +463,7 @@ pub const SCENARIOS: &[Scenario] = &[
     Scenario::new(
         "recipient-restarts-with-its-copy",
         "R13: a clone recipient that restarts after installing the copy releases its permit",
-        clones::recipient_restarts_with_its_copy,
+        clones::recipient_restarts_after_copy,
     ),
     Scenario::new(
         "primary-changes-while-cloning",
@@ -461,21 +473,21 @@ pub const SCENARIOS: &[Scenario] = &[
     Scenario::new(
         "away-past-the-purge",
         "A4: a node that needs purged entries gets a snapshot and a clone, and can become primary",
-        clones::away_past_the_purge,
+        clones::replica_misses_purged_entries,
     )
-    .keeping(12 << 10),
+    .with_log_bytes(12 << 10),
     Scenario::new(
         "cloned-while-purging",
         "A4: the log keeps the transactions that a clone is missing until the clone has applied them",
         clones::cloned_while_purging,
     )
-    .keeping(12 << 10),
+    .with_log_bytes(12 << 10),
     Scenario::new(
         "voter-goes-and-comes",
         "A28: a voter is removed and added back under load, while leaders die",
-        members::voter_goes_and_comes,
+        members::voter_removed_and_readded,
     )
-    .keeping(24 << 10),
+    .with_log_bytes(24 << 10),
     Scenario::new(
         "primary-is-removed",
         "A28: a primary that is removed from the cluster hands over and stops serving",
@@ -484,27 +496,27 @@ pub const SCENARIOS: &[Scenario] = &[
     Scenario::new(
         "removed-while-cut-off",
         "A28: a voter that is removed while partitioned does not disrupt the cluster",
-        members::removed_while_cut_off,
+        members::removed_while_partitioned,
     ),
     Scenario::new(
         "proposals-of-nobody",
         "A1, A7, A11: proposals from an old epoch, out of order or with an accepted GTID have no effect",
-        proposals::of_nobody,
+        proposals::invalid_proposals,
     ),
     Scenario::new(
         "raft-folder-is-wiped",
         "A6: a voter with a wiped Raft directory does not vote until it has rejoined",
-        members::raft_folder_is_wiped,
+        members::raft_dir_wiped,
     ),
     Scenario::new(
         "raft-folder-is-put-back",
         "A6, R20: a voter with a rolled-back Raft directory does not count toward a quorum",
-        members::raft_folder_is_put_back,
+        members::raft_dir_rolled_back,
     ),
     Scenario::new(
         "running-node-is-put-back",
         "A42: a machine rolled back to a copy taken while it ran does not count toward a quorum",
-        members::running_node_is_put_back,
+        members::running_node_rolled_back,
     ),
     Scenario::new(
         "any-machine-is-replaced",
@@ -515,31 +527,31 @@ pub const SCENARIOS: &[Scenario] = &[
     Scenario::new(
         "founder-begins-anew",
         "A6: a wiped bootstrap node that has received only the start of the log does not become leader",
-        members::founder_begins_anew,
+        members::bootstrap_node_rejoins,
     )
-    .founded_by(members::found_alone),
+    .with_bootstrap(members::bootstrap_alone),
     Scenario::new(
         "founder-is-put-back",
         "A6: disks restored from when a node was the only member do not create a second cluster",
-        members::founder_is_put_back,
+        members::bootstrap_node_rolled_back,
     ),
     Scenario::new(
         "leader-dies-between-parts",
         "a fragmented transaction is applied completely or not at all when its leader dies",
-        disks::leader_dies_between_parts,
+        disks::leader_dies_between_fragments,
     ),
     Scenario::new(
         "primary-stands-still",
         "A17: a primary that was frozen for longer than its lease serves no stale data",
-        disks::primary_stands_still,
+        disks::primary_freezes,
     ),
     Scenario::new(
         "log-near-its-budget",
         "R7: writes stop before an unpurgeable log fills up, and resume after a purge",
-        disks::log_near_its_budget,
+        disks::log_nears_budget,
     )
-    .keeping(24 << 10)
-    .within(192 << 10),
+    .with_log_bytes(24 << 10)
+    .with_budget_bytes(192 << 10),
     Scenario::new(
         "log-disk-hangs",
         "R11: a hung log disk does not block the majority, and its node resumes when the disk recovers",
@@ -561,7 +573,7 @@ const fn ms(ms: u64) -> Duration {
 }
 
 /// Waits until there is a primary, and returns it.
-fn primary(cluster: &mut Cluster) -> Result<NodeId, Violation> {
+fn wait_for_primary(cluster: &mut Cluster) -> Result<NodeId, Violation> {
     cluster.run_until("there is a primary", seconds(20), |cluster| {
         cluster.primary().is_some()
     })?;
@@ -569,9 +581,13 @@ fn primary(cluster: &mut Cluster) -> Result<NodeId, Violation> {
 }
 
 /// Waits until a node other than `old` is the primary, and returns it.
-fn replaced(cluster: &mut Cluster, old: NodeId, longest: Duration) -> Result<NodeId, Violation> {
-    cluster.run_until("another node is primary", longest, |cluster| {
-        cluster.primary().is_some_and(|now| now != old)
+fn wait_for_new_primary(
+    cluster: &mut Cluster,
+    old: NodeId,
+    timeout: Duration,
+) -> Result<NodeId, Violation> {
+    cluster.run_until("another node is primary", timeout, |cluster| {
+        cluster.primary().is_some_and(|current| current != old)
     })?;
     Ok(cluster.primary().expect("the wait ended with a primary"))
 }

@@ -2,44 +2,44 @@
 
 use quorate_types::{Epoch, NodeId};
 
-use super::{ms, primary, replaced, seconds};
+use super::{ms, seconds, wait_for_new_primary, wait_for_primary};
 use crate::cluster::{Cluster, Violation};
 
 /// Time limit for a failover after a partition: the lease must expire before the election and the
 /// promotion.
-const FAILOVER_MAX: std::time::Duration = seconds(3);
+const FAILOVER_TIMEOUT: std::time::Duration = seconds(3);
 
 pub(super) fn isolated_primary(cluster: &mut Cluster) -> Result<(), Violation> {
-    let old = primary(cluster)?;
+    let old = wait_for_primary(cluster)?;
     cluster.isolate(old);
-    replaced(cluster, old, FAILOVER_MAX)?;
+    wait_for_new_primary(cluster, old, FAILOVER_TIMEOUT)?;
     cluster.run_for(seconds(3))?;
     cluster.join_all();
     cluster.run_for(seconds(3))
 }
 
-pub(super) fn heard_but_deaf_primary(cluster: &mut Cluster) -> Result<(), Violation> {
-    let old = primary(cluster)?;
+pub(super) fn primary_cannot_receive(cluster: &mut Cluster) -> Result<(), Violation> {
+    let old = wait_for_primary(cluster)?;
     for other in cluster.others(old) {
         cluster.cut_one_way(other, old);
     }
-    replaced(cluster, old, FAILOVER_MAX)?;
+    wait_for_new_primary(cluster, old, FAILOVER_TIMEOUT)?;
     cluster.run_for(seconds(2))
 }
 
-pub(super) fn mute_primary(cluster: &mut Cluster) -> Result<(), Violation> {
-    let old = primary(cluster)?;
+pub(super) fn primary_cannot_send(cluster: &mut Cluster) -> Result<(), Violation> {
+    let old = wait_for_primary(cluster)?;
     for other in cluster.others(old) {
         cluster.cut_one_way(old, other);
     }
-    replaced(cluster, old, FAILOVER_MAX)?;
+    wait_for_new_primary(cluster, old, FAILOVER_TIMEOUT)?;
     cluster.run_for(seconds(2))
 }
 
 pub(super) fn partial_partition(cluster: &mut Cluster) -> Result<(), Violation> {
-    let old = primary(cluster)?;
+    let old = wait_for_primary(cluster)?;
     let other = cluster.others(old)[0];
-    cluster.cut(old, other);
+    cluster.partition(old, other);
     cluster.run_for(seconds(5))?;
     let changes = cluster.oracle().pauses().len();
     cluster.run_for(seconds(5))?;
@@ -52,14 +52,14 @@ pub(super) fn partial_partition(cluster: &mut Cluster) -> Result<(), Violation> 
 }
 
 /// Checks that the primary stays the same for a minute, and keeps committing, despite high latency.
-pub(super) fn far_apart(cluster: &mut Cluster) -> Result<(), Violation> {
-    let first = primary(cluster)?;
-    let (begun, committed) = (cluster.elapsed(), cluster.counts().committed);
-    let until = begun + seconds(60);
-    while cluster.elapsed() < until {
+pub(super) fn high_latency(cluster: &mut Cluster) -> Result<(), Violation> {
+    let first = wait_for_primary(cluster)?;
+    let (started_at, committed) = (cluster.elapsed(), cluster.counts().committed);
+    let deadline = started_at + seconds(60);
+    while cluster.elapsed() < deadline {
         cluster.run_for(ms(1))?;
         if cluster.primary() != Some(first) {
-            let after = cluster.elapsed() - begun;
+            let after = cluster.elapsed() - started_at;
             return Err(Violation(format!(
                 "node {first} stopped serving after {after:?}, although no fault was injected"
             )));
@@ -67,36 +67,40 @@ pub(super) fn far_apart(cluster: &mut Cluster) -> Result<(), Violation> {
     }
     // Each client should complete a commit every few round trips.
     match cluster.counts().committed - committed {
-        0..=200 => Err(Violation("at most 200 transactions were committed in a minute".to_owned())),
+        0..=200 => Err(Violation(
+            "at most 200 transactions were committed in a minute".to_owned(),
+        )),
         _ => Ok(()),
     }
 }
 
 pub(super) fn half_of_four(cluster: &mut Cluster) -> Result<(), Violation> {
-    let old = primary(cluster)?;
+    let old = wait_for_primary(cluster)?;
     let others = cluster.others(old);
-    for away in &others[1..] {
-        cluster.cut(old, *away);
-        cluster.cut(others[0], *away);
+    for far_side in &others[1..] {
+        cluster.partition(old, *far_side);
+        cluster.partition(others[0], *far_side);
     }
     // Let in-flight messages arrive and the lease expire.
     cluster.run_for(seconds(1))?;
     let committed = cluster.counts().committed;
     cluster.run_for(seconds(5))?;
-    let more = cluster.counts().committed - committed;
-    if more > 0 {
-        return Err(Violation(format!("{more} transactions were committed without a majority")));
+    let new_commits = cluster.counts().committed - committed;
+    if new_commits > 0 {
+        return Err(Violation(format!(
+            "{new_commits} transactions were committed without a majority"
+        )));
     }
     cluster.join_all();
     cluster.run_for(seconds(3))?;
-    primary(cluster).map(drop)
+    wait_for_primary(cluster).map(drop)
 }
 
-pub(super) fn clocks_that_differ(cluster: &mut Cluster) -> Result<(), Violation> {
+pub(super) fn clock_drift(cluster: &mut Cluster) -> Result<(), Violation> {
     for _ in 0..6 {
-        let old = primary(cluster)?;
+        let old = wait_for_primary(cluster)?;
         cluster.isolate(old);
-        replaced(cluster, old, FAILOVER_MAX)?;
+        wait_for_new_primary(cluster, old, FAILOVER_TIMEOUT)?;
         cluster.run_for(ms(300))?;
         cluster.join_all();
         cluster.run_for(seconds(2))?;
@@ -104,12 +108,12 @@ pub(super) fn clocks_that_differ(cluster: &mut Cluster) -> Result<(), Violation>
     Ok(())
 }
 
-pub(super) fn held_messages(cluster: &mut Cluster) -> Result<(), Violation> {
-    let old = primary(cluster)?;
+pub(super) fn delayed_messages(cluster: &mut Cluster) -> Result<(), Violation> {
+    let old = wait_for_primary(cluster)?;
     for other in cluster.others(old) {
-        cluster.hold(old, other);
+        cluster.withhold_messages(old, other);
     }
-    replaced(cluster, old, FAILOVER_MAX)?;
+    wait_for_new_primary(cluster, old, FAILOVER_TIMEOUT)?;
     cluster.run_for(seconds(1))?;
     // Deliver all withheld messages of the former leader.
     cluster.join_all();
@@ -118,7 +122,7 @@ pub(super) fn held_messages(cluster: &mut Cluster) -> Result<(), Violation> {
 
 pub(super) fn flapping_link(cluster: &mut Cluster) -> Result<(), Violation> {
     for round in 0..10 {
-        let node = primary(cluster)?;
+        let node = wait_for_primary(cluster)?;
         cluster.isolate(node);
         cluster.run_for(ms(150 + 40 * round))?;
         cluster.join_all();
@@ -129,10 +133,10 @@ pub(super) fn flapping_link(cluster: &mut Cluster) -> Result<(), Violation> {
 
 /// Interrupts waiting commits by letting the lease expire, then restores it in the same epoch. The
 /// clients then check whether their rows exist.
-pub(super) fn lease_comes_back(cluster: &mut Cluster) -> Result<(), Violation> {
-    let mut back = 0;
+pub(super) fn lease_regained(cluster: &mut Cluster) -> Result<(), Violation> {
+    let mut regained = 0;
     for _ in 0..8 {
-        let node = primary(cluster)?;
+        let node = wait_for_primary(cluster)?;
         let epoch = epoch_of(cluster, node);
         cluster.isolate(node);
         cluster.run_until("the lease has expired", seconds(5), |cluster| {
@@ -141,15 +145,18 @@ pub(super) fn lease_comes_back(cluster: &mut Cluster) -> Result<(), Violation> {
         // The gate closes its sessions once the lease has been lost for 200 ms.
         cluster.run_for(ms(250))?;
         cluster.join_all();
-        primary(cluster)?;
+        wait_for_primary(cluster)?;
         cluster.run_for(seconds(3))?;
         if epoch_of(cluster, node) == epoch {
-            back += 1;
+            regained += 1;
         }
     }
-    match back {
-        0 => Err(Violation("the lease was never regained in the same epoch, so the scenario tested \
-             nothing".to_owned())),
+    match regained {
+        0 => Err(Violation(
+            "the lease was never regained in the same epoch, so the scenario tested \
+             nothing"
+                .to_owned(),
+        )),
         _ => Ok(()),
     }
 }
@@ -158,27 +165,27 @@ fn epoch_of(cluster: &Cluster, node: NodeId) -> Option<Epoch> {
     cluster.probe(node)?.applied_state().epoch
 }
 
-pub(super) fn long_cut_replica(cluster: &mut Cluster) -> Result<(), Violation> {
-    let node = primary(cluster)?;
+pub(super) fn long_partitioned_replica(cluster: &mut Cluster) -> Result<(), Violation> {
+    let node = wait_for_primary(cluster)?;
     let replica = cluster.others(node)[0];
     cluster.isolate(replica);
     cluster.run_for(seconds(20))?;
     cluster.join_all();
-    let all = |cluster: &Cluster| {
-        let (one, other) = (cluster.data(node), cluster.data(replica));
+    let caught_up = |cluster: &Cluster| {
+        let (primary_data, replica_data) = (cluster.data(node), cluster.data(replica));
         let executed = |data: Option<crate::mysqld::Engine>| data.map(|data| data.executed.count());
-        executed(other).unwrap_or(0) + 50 > executed(one).unwrap_or(0)
+        executed(replica_data).unwrap_or(0) + 50 > executed(primary_data).unwrap_or(0)
     };
-    cluster.run_until("the replica has caught up", seconds(20), all)
+    cluster.run_until("the replica has caught up", seconds(20), caught_up)
 }
 
 pub(super) fn minority_of_two(cluster: &mut Cluster) -> Result<(), Violation> {
-    let old = primary(cluster)?;
+    let old = wait_for_primary(cluster)?;
     let others = cluster.others(old);
-    for away in &others[1..] {
-        cluster.cut(old, *away);
-        cluster.cut(others[0], *away);
+    for far_side in &others[1..] {
+        cluster.partition(old, *far_side);
+        cluster.partition(others[0], *far_side);
     }
-    replaced(cluster, old, seconds(5))?;
+    wait_for_new_primary(cluster, old, seconds(5))?;
     cluster.run_for(seconds(2))
 }

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use quorate_consensus::AppliedState;
 use quorate_types::{Command, Epoch, Gtid, NodeId, TransactionBatch, Uuid};
 
-use super::{ms, primary, replaced, seconds};
+use super::{ms, seconds, wait_for_new_primary, wait_for_primary};
 use crate::cluster::{Cluster, Violation};
-use crate::mysqld::{Change, captured};
+use crate::mysqld::{Change, captured_transaction};
 
 /// First row key of the injected transactions, in a range that no client writes.
-const KEY: u64 = 1 << 60;
+const FIRST_KEY: u64 = 1 << 60;
 
 fn applied(cluster: &Cluster, node: NodeId) -> Result<Arc<AppliedState>, Violation> {
     let probe = cluster.probe(node);
@@ -25,12 +25,12 @@ fn epoch(state: &AppliedState) -> Result<Epoch, Violation> {
 
 /// Proposes transactions from an old epoch, with a wrong number and with an accepted GTID. Other
 /// rules normally keep these out of the log, but `apply` must reject them too.
-pub(super) fn of_nobody(cluster: &mut Cluster) -> Result<(), Violation> {
-    let old = primary(cluster)?;
-    let over = epoch(&*applied(cluster, old)?)?;
+pub(super) fn invalid_proposals(cluster: &mut Cluster) -> Result<(), Violation> {
+    let old = wait_for_primary(cluster)?;
+    let old_epoch = epoch(&*applied(cluster, old)?)?;
     let to = cluster.others(old)[0];
     cluster.switch_over(to);
-    let leader = replaced(cluster, old, seconds(3))?;
+    let leader = wait_for_new_primary(cluster, old, seconds(3))?;
     // Stop the workload, so that the next transaction number stays the same.
     cluster.set_load(false);
     cluster.run_for(seconds(2))?;
@@ -41,18 +41,20 @@ pub(super) fn of_nobody(cluster: &mut Cluster) -> Result<(), Violation> {
         source,
         sequence: interval.start,
     });
-    let known = first.ok_or_else(|| Violation("expected an accepted transaction, but there is none".to_owned()))?;
-    let unknown = |sequence| Gtid {
+    let accepted_gtid = first.ok_or_else(|| {
+        Violation("expected an accepted transaction, but there is none".to_owned())
+    })?;
+    let new_gtid = |sequence| Gtid {
         source: Uuid([7; 16]).into(),
         sequence,
     };
     let proposals = [
-        (over, next, unknown(1)),
-        (current, next + 1, unknown(2)),
-        (current, next, known),
+        (old_epoch, next, new_gtid(1)),
+        (current, next + 1, new_gtid(2)),
+        (current, next, accepted_gtid),
     ];
-    for (key, (epoch, first_number, gtid)) in (KEY..).zip(proposals) {
-        let (source, transaction) = captured(gtid, Change::Insert { key, value: 0 });
+    for (key, (epoch, first_number, gtid)) in (FIRST_KEY..).zip(proposals) {
+        let (source, transaction) = captured_transaction(gtid, Change::Insert { key, value: 0 });
         let batch = TransactionBatch {
             epoch,
             first_number,

@@ -1,31 +1,31 @@
 //! A scenario that checks session migration across failovers.
 
-use super::{ms, primary, seconds};
+use super::{ms, seconds, wait_for_primary};
 use crate::cluster::{Cluster, Violation};
 
 /// Kills servers and partitions primaries, but keeps every sidecar running, so that each proxy can
 /// determine the outcome of every commit.
-pub(super) fn outlive_their_primaries(cluster: &mut Cluster) -> Result<(), Violation> {
+pub(super) fn survive_failovers(cluster: &mut Cluster) -> Result<(), Violation> {
     for round in 0..12 {
-        let old = primary(cluster)?;
+        let old = wait_for_primary(cluster)?;
         match round % 3 {
             0 => cluster.kill_server(old),
             1 => cluster.isolate(old),
             // The partition delays the news of the next epoch for one proxy.
             _ => {
                 let other = cluster.others(old)[0];
-                cluster.cut(old, other);
+                cluster.partition(old, other);
                 cluster.kill_server(old);
             }
         }
         cluster.run_for(seconds(1))?;
         // The new primary may be the same node, in a new epoch.
-        primary(cluster)?;
+        wait_for_primary(cluster)?;
         cluster.run_for(ms(500))?;
         cluster.join_all();
         cluster.run_for(seconds(1))?;
     }
-    let unknown = cluster.unknown_why();
+    let unknown = cluster.unknown_reasons();
     match unknown.is_empty() {
         true => Ok(()),
         false => Err(Violation(format!(

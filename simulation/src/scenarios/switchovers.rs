@@ -1,14 +1,14 @@
 //! Scenarios with planned switchovers, under load and combined with faults.
 
-use super::{ms, primary, replaced, seconds};
+use super::{ms, seconds, wait_for_new_primary, wait_for_primary};
 use crate::cluster::{Cluster, Violation};
 
 pub(super) fn under_load(cluster: &mut Cluster) -> Result<(), Violation> {
     for _ in 0..4 {
-        let old = primary(cluster)?;
+        let old = wait_for_primary(cluster)?;
         let to = cluster.others(old)[0];
         cluster.switch_over(to);
-        let new = replaced(cluster, old, seconds(3))?;
+        let new = wait_for_new_primary(cluster, old, seconds(3))?;
         if new != to {
             return Err(Violation(format!(
                 "requested a switchover to node {to}, but node {new} became primary"
@@ -19,19 +19,21 @@ pub(super) fn under_load(cluster: &mut Cluster) -> Result<(), Violation> {
     let longest = cluster.oracle().pauses().iter().max().copied();
     match longest.unwrap_or_default() {
         pause if pause < seconds(1) => Ok(()),
-        pause => Err(Violation(format!("a switchover interrupted writes for {pause:?}; the limit is 1 s"))),
+        pause => Err(Violation(format!(
+            "a switchover interrupted writes for {pause:?}; the limit is 1 s"
+        ))),
     }
 }
 
-pub(super) fn to_one_that_dies(cluster: &mut Cluster) -> Result<(), Violation> {
-    for wait in [1, 10, 30, 100] {
-        let old = primary(cluster)?;
+pub(super) fn target_dies(cluster: &mut Cluster) -> Result<(), Violation> {
+    for delay_ms in [1, 10, 30, 100] {
+        let old = wait_for_primary(cluster)?;
         let to = cluster.others(old)[0];
         cluster.switch_over(to);
-        cluster.run_for(ms(wait))?;
+        cluster.run_for(ms(delay_ms))?;
         cluster.power_off(to);
         cluster.run_for(seconds(4))?;
-        primary(cluster)?;
+        wait_for_primary(cluster)?;
         cluster.start_sidecar(to);
         cluster.run_for(seconds(3))?;
     }
@@ -40,9 +42,9 @@ pub(super) fn to_one_that_dies(cluster: &mut Cluster) -> Result<(), Violation> {
 
 /// Drops all messages to the old primary between the end of its epoch and the election. It never
 /// learns of the new leader, so it must have stopped serving before the transfer.
-pub(super) fn from_one_that_hears_nothing(cluster: &mut Cluster) -> Result<(), Violation> {
+pub(super) fn old_primary_cannot_receive(cluster: &mut Cluster) -> Result<(), Violation> {
     for _ in 0..4 {
-        let old = primary(cluster)?;
+        let old = wait_for_primary(cluster)?;
         let to = cluster.others(old)[0];
         cluster.switch_over(to);
         let ended = |cluster: &Cluster| {
@@ -53,7 +55,7 @@ pub(super) fn from_one_that_hears_nothing(cluster: &mut Cluster) -> Result<(), V
         for other in cluster.others(old) {
             cluster.cut_one_way(other, old);
         }
-        replaced(cluster, old, seconds(3))?;
+        wait_for_new_primary(cluster, old, seconds(3))?;
         cluster.run_for(seconds(1))?;
         cluster.join_all();
         cluster.run_for(seconds(2))?;
@@ -61,12 +63,12 @@ pub(super) fn from_one_that_hears_nothing(cluster: &mut Cluster) -> Result<(), V
     Ok(())
 }
 
-pub(super) fn while_cut(cluster: &mut Cluster) -> Result<(), Violation> {
-    for wait in [1, 20, 60, 120] {
-        let old = primary(cluster)?;
+pub(super) fn during_partition(cluster: &mut Cluster) -> Result<(), Violation> {
+    for delay_ms in [1, 20, 60, 120] {
+        let old = wait_for_primary(cluster)?;
         let to = cluster.others(old)[1];
         cluster.switch_over(to);
-        cluster.run_for(ms(wait))?;
+        cluster.run_for(ms(delay_ms))?;
         cluster.isolate(old);
         cluster.run_for(seconds(3))?;
         cluster.join_all();

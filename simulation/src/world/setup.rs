@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use quorate_node::config::Retention;
+use quorate_node::config::RetentionConfig;
 use quorate_types::Rule;
 
-use crate::disk::Honesty;
+use crate::disk::SyncBehavior;
 use crate::mysqld::BrokenRules;
 use crate::random::Random;
 
@@ -28,7 +28,7 @@ pub struct Setup {
     /// A safety rule to disable in the production code of all nodes, for mutation tests.
     pub left_out: Option<Rule>,
     /// Whether the Raft log disks really sync, or only pretend to.
-    pub disk: Honesty,
+    pub disk: SyncBehavior,
     /// Multiplier for the default lease duration and election timeouts. A larger value lets events
     /// that usually outlast a lease, such as a restart, fit within one.
     pub patience: u64,
@@ -49,12 +49,12 @@ pub struct Setup {
 }
 
 impl Setup {
-    pub(crate) fn retention(&self) -> Retention {
-        let default = Retention::default();
-        let or = |bytes: u64, default: u64| if bytes == 0 { default } else { bytes };
-        Retention {
-            log_bytes: or(self.log_bytes, default.log_bytes),
-            budget_bytes: or(self.budget_bytes, default.budget_bytes),
+    pub(crate) fn retention(&self) -> RetentionConfig {
+        let default = RetentionConfig::default();
+        let or_default = |bytes: u64, default: u64| if bytes == 0 { default } else { bytes };
+        RetentionConfig {
+            log_bytes: or_default(self.log_bytes, default.log_bytes),
+            budget_bytes: or_default(self.budget_bytes, default.budget_bytes),
             ..default
         }
     }
@@ -88,7 +88,7 @@ impl Default for Setup {
             drift_max: 200,
             clocks_stand_still: false,
             left_out: None,
-            disk: Honesty::Honest,
+            disk: SyncBehavior::Honest,
             patience: 1,
             log_bytes: 0,
             budget_bytes: 0,

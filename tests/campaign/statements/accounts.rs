@@ -1,42 +1,44 @@
 //! Generates statements that manage accounts, roles and privileges.
 
-use super::Statement;
-use super::words::Words;
-use crate::memory::Shows;
+use super::RandomStatement;
+use super::generator::SqlGenerator;
+use crate::expected_schema::Postcondition;
 
-pub(super) fn account(words: &mut Words<'_>) -> Statement {
-    let account = words.account();
+pub(super) fn account(sql_gen: &mut SqlGenerator<'_>) -> RandomStatement {
+    let account = sql_gen.account();
     let key = format!("account {account}");
-    let statement = |text: String| Statement::new(text).touching(account.clone());
-    match words.below(10) {
+    let statement = |text: String| RandomStatement::new(text).affects(account.clone());
+    match sql_gen.below(10) {
         0 => {
-            let if_there = words.maybe("IF EXISTS ");
+            let if_exists = sql_gen.maybe("IF EXISTS ");
             // Dropping an account also revokes it from all accounts that had it as a role.
-            statement(format!("DROP USER {if_there}{account}"))
-                .touching("account ")
-                .leaving(key, Shows::Gone)
+            statement(format!("DROP USER {if_exists}{account}"))
+                .affects("account ")
+                .ensures(key, Postcondition::Absent)
         }
         1 => {
-            let other = words.account();
+            let other = sql_gen.account();
             let to = format!("account {other}");
             let renamed =
-                statement(format!("RENAME USER {account} TO {other}")).touching("account ");
+                statement(format!("RENAME USER {account} TO {other}")).affects("account ");
             match other == account {
                 true => renamed,
-                false => renamed.leaving(key, Shows::Gone).leaving(to, Shows::There),
+                false => renamed
+                    .ensures(key, Postcondition::Absent)
+                    .ensures(to, Postcondition::Present),
             }
         }
         2 => statement(format!(
             "SET PASSWORD FOR {account} = 'new{}'",
-            words.below(9)
+            sql_gen.below(9)
         )),
         3 => {
-            let comment = format!("made {}", 1000 + words.below(9000));
+            let comment = format!("made {}", 1000 + sql_gen.below(9000));
             statement(format!("ALTER USER {account} COMMENT '{comment}'"))
-                .leaving(key, Shows::With(comment))
+                .ensures(key, Postcondition::Contains(comment))
         }
         4 => {
-            let change = words.pick(&[
+            let change = sql_gen.pick(&[
                 "PASSWORD EXPIRE NEVER",
                 "ACCOUNT LOCK",
                 "ACCOUNT UNLOCK",
@@ -48,28 +50,28 @@ pub(super) fn account(words: &mut Words<'_>) -> Statement {
             statement(format!("ALTER USER {account} {change}"))
         }
         5 => {
-            let (role, if_absent) = (words.role(), words.maybe("IF NOT EXISTS "));
-            Statement::new(format!("CREATE ROLE {if_absent}{role}"))
-                .touching(role.clone())
-                .leaving(format!("account {role}"), Shows::There)
+            let (role, if_not_exists) = (sql_gen.role(), sql_gen.maybe("IF NOT EXISTS "));
+            RandomStatement::new(format!("CREATE ROLE {if_not_exists}{role}"))
+                .affects(role.clone())
+                .ensures(format!("account {role}"), Postcondition::Present)
         }
         _ => {
-            let if_absent = words.maybe("IF NOT EXISTS ");
-            let password = words.below(9);
+            let if_not_exists = sql_gen.maybe("IF NOT EXISTS ");
+            let password = sql_gen.below(9);
             statement(format!(
-                "CREATE USER {if_absent}{account} IDENTIFIED BY 'old{password}'"
+                "CREATE USER {if_not_exists}{account} IDENTIFIED BY 'old{password}'"
             ))
-            .leaving(key, Shows::There)
+            .ensures(key, Postcondition::Present)
         }
     }
 }
 
-pub(super) fn grant(words: &mut Words<'_>) -> Statement {
-    let (account, role, table) = (words.account(), words.role(), words.table());
-    let (schema, column) = (words.schema(), words.column(&table));
+pub(super) fn grant(sql_gen: &mut SqlGenerator<'_>) -> RandomStatement {
+    let (account, role, table) = (sql_gen.account(), sql_gen.role(), sql_gen.table());
+    let (schema, column) = (sql_gen.schema(), sql_gen.column(&table));
     let key = format!("account {account}");
-    let statement = |text: String| Statement::new(text).touching(account.clone());
-    match words.below(9) {
+    let statement = |text: String| RandomStatement::new(text).affects(account.clone());
+    match sql_gen.below(9) {
         0 => statement(format!("GRANT {role} TO {account}")),
         1 => statement(format!("REVOKE IF EXISTS {role} FROM {account}")),
         2 => statement(format!("SET DEFAULT ROLE ALL TO {account}")),
@@ -81,17 +83,18 @@ pub(super) fn grant(words: &mut Words<'_>) -> Statement {
         )),
         5 => statement(format!("REVOKE UPDATE ON {table} FROM {account}")),
         6 => {
-            let right = words.pick(&["PROCESS", "RELOAD", "BACKUP_ADMIN", "XA_RECOVER_ADMIN"]);
-            statement(format!("GRANT {right} ON *.* TO {account}"))
-                .leaving(key, Shows::With(right.to_owned()))
+            let privilege =
+                sql_gen.pick(&["PROCESS", "RELOAD", "BACKUP_ADMIN", "XA_RECOVER_ADMIN"]);
+            statement(format!("GRANT {privilege} ON *.* TO {account}"))
+                .ensures(key, Postcondition::Contains(privilege.to_owned()))
         }
         _ => {
-            let right = words.pick(&["SELECT", "INSERT", "EVENT", "TRIGGER", "EXECUTE"]);
-            let option = words.pick(&["", "", " WITH GRANT OPTION"]);
+            let privilege = sql_gen.pick(&["SELECT", "INSERT", "EVENT", "TRIGGER", "EXECUTE"]);
+            let option = sql_gen.pick(&["", "", " WITH GRANT OPTION"]);
             statement(format!(
-                "GRANT {right} ON `{schema}`.* TO {account}{option}"
+                "GRANT {privilege} ON `{schema}`.* TO {account}{option}"
             ))
-            .leaving(key, Shows::With(format!("ON `{schema}`.*")))
+            .ensures(key, Postcondition::Contains(format!("ON `{schema}`.*")))
         }
     }
 }

@@ -1,13 +1,13 @@
 //! Generates row changes, transactions, table locks, temporary tables and procedure calls.
 
-use super::Statement;
-use super::words::Words;
+use super::RandomStatement;
+use super::generator::SqlGenerator;
 
-pub(super) fn change(words: &mut Words<'_>) -> String {
-    let table = words.table();
-    let (column, other) = (words.column(&table), words.column(&table));
-    let value = words.value();
-    match words.below(12) {
+pub(super) fn random_dml(sql_gen: &mut SqlGenerator<'_>) -> String {
+    let table = sql_gen.table();
+    let (column, other) = (sql_gen.column(&table), sql_gen.column(&table));
+    let value = sql_gen.value();
+    match sql_gen.below(12) {
         0 => format!("UPDATE {table} SET {column} = {value} WHERE {other} > 500 LIMIT 5"),
         1 => format!("UPDATE {table} SET {column} = {value}"),
         2 => format!("DELETE FROM {table} WHERE {column} < 50 LIMIT 3"),
@@ -19,16 +19,16 @@ pub(super) fn change(words: &mut Words<'_>) -> String {
         6 => format!("INSERT INTO {table} () VALUES (), ()"),
         _ => format!(
             "INSERT INTO {table} ({column}) VALUES ({value}), ({})",
-            words.below(1000)
+            sql_gen.below(1000)
         ),
     }
 }
 
 /// Generates a bulk insert, so that later DDL on the table takes longer.
-pub(super) fn many(words: &mut Words<'_>) -> Statement {
-    let table = words.table();
-    let column = words.column(&table);
-    Statement::new(format!(
+pub(super) fn bulk_insert(sql_gen: &mut SqlGenerator<'_>) -> RandomStatement {
+    let table = sql_gen.table();
+    let column = sql_gen.column(&table);
+    RandomStatement::new(format!(
         "INSERT INTO {table} ({column}) WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 900) \
          SELECT a.i FROM n a JOIN n b ON b.i < 3"
     ))
@@ -36,35 +36,35 @@ pub(super) fn many(words: &mut Words<'_>) -> Statement {
 
 /// Generates a transaction with pauses, so that transactions overlap and the first to write may be
 /// the last to commit.
-pub(super) fn transaction(words: &mut Words<'_>) -> Statement {
-    let mut texts = vec![words.pick(&["BEGIN", "START TRANSACTION"]).to_owned()];
-    for _ in 0..1 + words.below(3) {
-        texts.push(change(words));
+pub(super) fn transaction(sql_gen: &mut SqlGenerator<'_>) -> RandomStatement {
+    let mut texts = vec![sql_gen.pick(&["BEGIN", "START TRANSACTION"]).to_owned()];
+    for _ in 0..1 + sql_gen.below(3) {
+        texts.push(random_dml(sql_gen));
     }
-    if words.one_in(4) {
+    if sql_gen.one_in(4) {
         texts.extend([
             "SAVEPOINT s".to_owned(),
-            change(words),
+            random_dml(sql_gen),
             "ROLLBACK TO s".to_owned(),
         ]);
     }
     texts.push(
-        words
+        sql_gen
             .pick(&["COMMIT", "COMMIT", "COMMIT", "ROLLBACK"])
             .to_owned(),
     );
-    Statement {
+    RandomStatement {
         texts,
-        pause_ms: words.below(100),
-        ..Statement::default()
+        max_pause_ms: sql_gen.below(100),
+        ..RandomStatement::default()
     }
 }
 
-pub(super) fn xa(words: &mut Words<'_>) -> Statement {
-    let id = words.below(1_000_000);
-    let (first, second) = (change(words), change(words));
-    let end = words.pick(&["XA COMMIT", "XA COMMIT", "XA ROLLBACK"]);
-    Statement {
+pub(super) fn xa(sql_gen: &mut SqlGenerator<'_>) -> RandomStatement {
+    let id = sql_gen.below(1_000_000);
+    let (first, second) = (random_dml(sql_gen), random_dml(sql_gen));
+    let end = sql_gen.pick(&["XA COMMIT", "XA COMMIT", "XA ROLLBACK"]);
+    RandomStatement {
         texts: vec![
             format!("XA START '{id}'"),
             first,
@@ -73,43 +73,43 @@ pub(super) fn xa(words: &mut Words<'_>) -> Statement {
             format!("XA PREPARE '{id}'"),
             format!("{end} '{id}'"),
         ],
-        pause_ms: words.below(50),
-        ..Statement::default()
+        max_pause_ms: sql_gen.below(50),
+        ..RandomStatement::default()
     }
 }
 
 /// Generates statements that create, alter and drop a temporary table, which may shadow a base
 /// table in that session.
-pub(super) fn temporary(words: &mut Words<'_>) -> Statement {
-    let (table, from) = (words.name('t'), words.table());
-    Statement {
+pub(super) fn temporary_table(sql_gen: &mut SqlGenerator<'_>) -> RandomStatement {
+    let (table, from) = (sql_gen.name('t'), sql_gen.table());
+    RandomStatement {
         texts: vec![
             format!("CREATE TEMPORARY TABLE {table} SELECT * FROM {from} LIMIT 10"),
-            change(words),
+            random_dml(sql_gen),
             format!("ALTER TABLE {table} ADD c1 INT"),
             format!("DROP TEMPORARY TABLE {table}"),
         ],
-        needs_first: true,
-        pause_ms: words.below(200),
-        ..Statement::default()
+        stop_if_first_fails: true,
+        max_pause_ms: sql_gen.below(200),
+        ..RandomStatement::default()
     }
 }
 
-pub(super) fn lock(words: &mut Words<'_>) -> Statement {
-    let table = words.table();
-    let lock = match words.below(3) {
+pub(super) fn lock_tables(sql_gen: &mut SqlGenerator<'_>) -> RandomStatement {
+    let table = sql_gen.table();
+    let lock = match sql_gen.below(3) {
         0 => "FLUSH TABLES WITH READ LOCK".to_owned(),
         1 => format!("FLUSH TABLES {table} WITH READ LOCK"),
         _ => format!("LOCK TABLES {table} WRITE"),
     };
-    Statement {
+    RandomStatement {
         texts: vec![lock, "UNLOCK TABLES".to_owned()],
-        pause_ms: words.below(300),
-        ..Statement::default()
+        max_pause_ms: sql_gen.below(300),
+        ..RandomStatement::default()
     }
 }
 
-pub(super) fn call(words: &mut Words<'_>) -> Statement {
-    let procedure = words.existing("procedure", 'p');
-    Statement::new(format!("CALL {procedure}()"))
+pub(super) fn call_procedure(sql_gen: &mut SqlGenerator<'_>) -> RandomStatement {
+    let procedure = sql_gen.existing("procedure", 'p');
+    RandomStatement::new(format!("CALL {procedure}()"))
 }

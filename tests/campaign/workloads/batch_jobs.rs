@@ -2,7 +2,7 @@
 
 use quorate_types::SplitMix64;
 
-use super::{Client, Scenario, integers};
+use super::{WorkloadClient, WorkloadSet, select_integers};
 use crate::round_plan::pick;
 
 const TABLES: u64 = 2;
@@ -15,42 +15,42 @@ const KEYS: &[&str] = &[
     "",
 ];
 
-pub(super) fn add(scenario: &mut Scenario, random: &mut SplitMix64) {
+pub(super) fn add(set: &mut WorkloadSet, random: &mut SplitMix64) {
     for number in 0..TABLES {
         let table = format!("batch_{number}");
         let (keys, rows) = (pick(random, KEYS), pick(random, &[30_000, 100_000]));
         // Large jobs run now and then, small ones continuously on several connections.
         let (slices, workers, max_pause_ms) =
             pick(random, &[(2, 1, 8000), (10, 1, 2000), (50, 3, 200)]);
-        scenario.descriptions.push(format!(
+        set.descriptions.push(format!(
             "{table}: {rows} rows{keys}, {workers} clients change {} rows per statement",
             rows / slices
         ));
-        scenario.setup.extend([
+        set.setup.extend([
             format!("CREATE TABLE {table} (id INT, version INT, body CHAR(100){keys})"),
-            load(&table, rows, "TRUE"),
+            reload_sql(&table, rows, "TRUE"),
         ]);
-        scenario.tables.push(table.clone());
+        set.tables.push(table.clone());
         for _ in 0..workers {
             let table = table.clone();
-            let next = move |random: &mut SplitMix64| job(random, &table, rows, slices);
-            scenario.clients.push(Client {
+            let next = move |random: &mut SplitMix64| random_job(random, &table, rows, slices);
+            set.clients.push(WorkloadClient {
                 is_batch_job: true,
-                ..Client::new(max_pause_ms, next)
+                ..WorkloadClient::new(max_pause_ms, next)
             });
         }
     }
 }
 
-fn load(table: &str, rows: u64, condition: &str) -> String {
-    let ids = integers(rows);
+fn reload_sql(table: &str, rows: u64, condition: &str) -> String {
+    let ids = select_integers(rows);
     format!(
         "INSERT IGNORE INTO {table} SELECT id, 0, SHA2(id, 384) \
          FROM (SELECT i AS id FROM ({ids}) AS numbers) AS ids WHERE {condition}"
     )
 }
 
-fn job(random: &mut SplitMix64, table: &str, rows: u64, slices: u64) -> Vec<String> {
+fn random_job(random: &mut SplitMix64, table: &str, rows: u64, slices: u64) -> Vec<String> {
     let slice = random.below(slices);
     let condition = match random.below(2) {
         0 => format!("id % {slices} = {slice}"),
@@ -65,7 +65,7 @@ fn job(random: &mut SplitMix64, table: &str, rows: u64, slices: u64) -> Vec<Stri
         )],
         _ => vec![
             format!("DELETE FROM {table} WHERE {condition}"),
-            load(table, rows, &condition),
+            reload_sql(table, rows, &condition),
         ],
     }
 }

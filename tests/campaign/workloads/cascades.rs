@@ -5,25 +5,25 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use quorate_types::SplitMix64;
 
-use super::{Client, Scenario, integers};
+use super::{WorkloadClient, WorkloadSet, select_integers};
 use crate::round_plan::pick;
 
 const PARENT_ROWS: u64 = 64;
 const DELETE_ACTIONS: &[&str] = &["CASCADE", "CASCADE", "SET NULL"];
 
-pub(super) fn add(scenario: &mut Scenario, random: &mut SplitMix64) {
+pub(super) fn add(set: &mut WorkloadSet, random: &mut SplitMix64) {
     let (families, workers) = (8 + random.below(9), 4 + random.below(5));
-    scenario.descriptions.push(format!(
+    set.descriptions.push(format!(
         "{workers} clients delete from {families} parent tables"
     ));
     for family in 0..families {
-        add_family(scenario, family, pick(random, DELETE_ACTIONS));
+        add_family(set, family, pick(random, DELETE_ACTIONS));
     }
     // The workers take consecutive steps from one queue, so concurrent transactions use the same table.
     let queue = Arc::new(AtomicU64::new(0));
     for _ in 0..workers {
         let queue = queue.clone();
-        scenario.clients.push(Client::new(0, move |random| {
+        set.clients.push(WorkloadClient::new(0, move |random| {
             let step = queue.fetch_add(1, Ordering::Relaxed);
             let family = step / workers % families;
             let id = step / (workers * families) * workers + step % workers;
@@ -32,10 +32,10 @@ pub(super) fn add(scenario: &mut Scenario, random: &mut SplitMix64) {
     }
 }
 
-fn add_family(scenario: &mut Scenario, family: u64, on_delete: &str) {
+fn add_family(set: &mut WorkloadSet, family: u64, on_delete: &str) {
     let (parent, child) = (format!("parent_{family}"), format!("child_{family}"));
-    let ids = integers(PARENT_ROWS);
-    scenario.setup.extend([
+    let ids = select_integers(PARENT_ROWS);
+    set.setup.extend([
         format!("CREATE TABLE {parent} (id INT PRIMARY KEY)"),
         format!(
             "CREATE TABLE {child} (id INT PRIMARY KEY, parent INT, FOREIGN KEY (parent) \
@@ -44,10 +44,10 @@ fn add_family(scenario: &mut Scenario, family: u64, on_delete: &str) {
         format!("INSERT INTO {parent} {ids}"),
         format!("INSERT INTO {child} SELECT id, id FROM {parent}"),
     ]);
-    scenario.invariants.push(format!(
+    set.invariants.push(format!(
         "SELECT COUNT(*) AS orphans FROM app.{child} WHERE parent NOT IN (SELECT id FROM app.{parent})"
     ));
-    scenario.tables.extend([child, parent]);
+    set.tables.extend([child, parent]);
 }
 
 /// Deletes a parent row and inserts a new one with a child, so that the tables never run empty.

@@ -2,7 +2,7 @@
 
 use quorate_types::SplitMix64;
 
-use super::{Client, Scenario};
+use super::{WorkloadClient, WorkloadSet};
 use crate::round_plan::pick;
 
 const CLIENTS: u64 = 8;
@@ -25,17 +25,17 @@ const STATEMENTS: &[&str] = &[
     "ALTER TABLE $t RENAME TO $t",
 ];
 
-pub(super) fn add(scenario: &mut Scenario, random: &mut SplitMix64) {
+pub(super) fn add(set: &mut WorkloadSet, random: &mut SplitMix64) {
     for number in 0..CLIENTS {
         let table = format!("unchanged_{number}");
         // A client repeats one statement, so that this statement is in flight at nearly every fault.
         let statement = pick(random, STATEMENTS).replace("$t", &table);
-        scenario.descriptions.push(statement.clone());
-        scenario.setup.push(format!(
+        set.descriptions.push(statement.clone());
+        set.setup.push(format!(
             "CREATE TABLE {table} (id INT PRIMARY KEY, engine INT)"
         ));
-        scenario.tables.push(table);
-        let client = Client::new(0, move |_| vec![statement.clone()]);
-        scenario.clients.push(client);
+        set.tables.push(table);
+        let client = WorkloadClient::new(0, move |_| vec![statement.clone()]);
+        set.clients.push(client);
     }
 }

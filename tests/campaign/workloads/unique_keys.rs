@@ -2,7 +2,7 @@
 
 use quorate_types::SplitMix64;
 
-use super::{Client, Scenario, integers};
+use super::{WorkloadClient, WorkloadSet, select_integers};
 use crate::round_plan::pick;
 
 const TABLES: u64 = 4;
@@ -17,24 +17,23 @@ const KEYS: &[&str] = &[
     "pos INT, UNIQUE ((pos + 1))",
 ];
 
-pub(super) fn add(scenario: &mut Scenario, random: &mut SplitMix64) {
+pub(super) fn add(set: &mut WorkloadSet, random: &mut SplitMix64) {
     for number in 0..TABLES {
         let table = format!("list_{number}");
         let (keys, rows) = (pick(random, KEYS), pick(random, &[3, 20, 1000]));
-        let items = integers(rows);
-        scenario
-            .descriptions
+        let items = select_integers(rows);
+        set.descriptions
             .push(format!("{table}: {rows} rows, {keys}"));
-        scenario.setup.extend([
+        set.setup.extend([
             format!("CREATE TABLE {table} (item INT, list INT, {keys})"),
             format!("INSERT INTO {table} SELECT i, 1, i FROM ({items}) AS items"),
         ]);
-        scenario.invariants.push(format!(
+        set.invariants.push(format!(
             "SELECT COUNT(DISTINCT item) <> {rows} OR MAX(pos) - MIN(pos) + 1 <> {rows} AS has_gaps FROM app.{table}"
         ));
-        scenario.tables.push(table.clone());
-        let client = Client::new(10, move |random| reorder(random, &table, rows));
-        scenario.clients.push(client);
+        set.tables.push(table.clone());
+        let client = WorkloadClient::new(10, move |random| reorder(random, &table, rows));
+        set.clients.push(client);
     }
 }
 

@@ -4,11 +4,11 @@
 use std::time::Duration;
 
 use quorate_tests::{
-    Archiver, Cluster, Options, RestorePoint, Writer, assert_restores, cluster_backup_dir,
-    eventually, run_quorate,
+    Archiver, Cluster, ClusterOptions, RestorePoint, RowWriter, assert_restores,
+    cluster_backup_dir, eventually, run_quorate,
 };
 
-use crate::PROGRAM;
+use crate::BINARY;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 const LAST_ROW: &str = "written after the restore point";
@@ -16,17 +16,21 @@ const LAST_ROW: &str = "written after the restore point";
 #[tokio::test(flavor = "multi_thread")]
 async fn restores_to_a_gtid() {
     let dir = tempfile::tempdir().expect("create a directory");
-    let cluster = Cluster::start("restore", PROGRAM, Options::default()).await;
+    let cluster = Cluster::start("restore", BINARY, ClusterOptions::default()).await;
     let primary = cluster.wait_for_primary(TIMEOUT).await;
     let mut sql = cluster.node(primary).root().await;
     let insert = |id, note| format!("INSERT INTO app.written (id, note) VALUES ({id}, '{note}')");
-    let setup = [Writer::TABLE, RestorePoint::EVENT, &insert(1, "backup")];
+    let setup = [
+        RowWriter::CREATE_TABLE,
+        RestorePoint::EVENT,
+        &insert(1, "backup"),
+    ];
     sql.run_all(&setup).await;
-    let archiver = Archiver::start(PROGRAM, &cluster, dir.path());
+    let archiver = Archiver::start(BINARY, &cluster, dir.path());
     let (out, nodes) = (dir.path().display().to_string(), cluster.connection_args());
     let mut backup = vec!["backup", "--out", &out];
     backup.extend(nodes.iter().map(String::as_str));
-    run_quorate(PROGRAM, &backup);
+    run_quorate(BINARY, &backup);
 
     RestorePoint::create_tables(&cluster, primary).await;
     sql.run_all(&[&insert(2, "archive")]).await;
@@ -44,5 +48,5 @@ async fn restores_to_a_gtid() {
     archiver.stop();
     cluster.stop();
 
-    assert_restores(PROGRAM, dir.path(), &point.last.to_string(), &point).await;
+    assert_restores(BINARY, dir.path(), &point.last.to_string(), &point).await;
 }

@@ -8,22 +8,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use log::Log;
+use log::InMemoryLog;
 use quorate_mysql_wire::{ChecksumRequest, Connection, ReplicaConnection, ReplicaOptions};
 use quorate_mysqld::{FindOptions, default_cache, find_or_fetch, machine_lock, prepare_seed};
 use quorate_net::{Endpoint, Net, TokioNet};
 use quorate_replication::{
     AckDelay, Capture, CaptureMetrics, CaptureOptions, CommittedLog, Feed, FeedMetrics,
-    FeedOptions, START_FILE, stable_identity,
+    FeedOptions, START_FILE, feed_identity,
 };
 use quorate_types::{ClusterId, Epoch, GtidSet, LeaderId, LogId, LogIndex, NodeId, Secret, Term};
-use server::Server;
+use server::StockServer;
 
-const SOURCE: &[&str] = &["--plugin-load-add=semisync_source.so"];
-const REPLICA: &[&str] = &["--super-read-only=ON", "--replica-parallel-workers=4"];
+const SOURCE_OPTIONS: &[&str] = &["--plugin-load-add=semisync_source.so"];
+const REPLICA_OPTIONS: &[&str] = &["--super-read-only=ON", "--replica-parallel-workers=4"];
 
 /// Statements that produce every kind of transaction that a source can write to its binlog.
-const STORY: &[&str] = &[
+const WORKLOAD: &[&str] = &[
     "CREATE DATABASE app",
     "CREATE TABLE app.t (id INT PRIMARY KEY AUTO_INCREMENT, v LONGTEXT)",
     "INSERT INTO app.t (v) VALUES ('one'), ('two')",
@@ -65,12 +65,12 @@ async fn run(connection: &mut Connection, sql: &str) -> Result<String> {
     Ok(result.scalar().unwrap_or_default())
 }
 
-async fn attach(source: &Server, log: &Log, epoch: Epoch) -> Result<Capture> {
+async fn attach_capture(source: &StockServer, log: &InMemoryLog, epoch: Epoch) -> Result<Capture> {
     let options = ReplicaOptions {
         server_id: 4_000_000_001,
         server_uuid: "30b06607-e52b-81f1-b1db-02fc00000001".parse()?,
         heartbeat_period: Duration::from_secs(1),
-        checksum: ChecksumRequest::AsSource,
+        checksum: ChecksumRequest::SameAsSource,
         semi_sync: true,
     };
     let connection = ReplicaConnection::prepare(source.connect().await, &options).await?;
@@ -84,14 +84,14 @@ async fn attach(source: &Server, log: &Log, epoch: Epoch) -> Result<Capture> {
         Arc::new(CaptureMetrics::default()),
     )
     .await?;
-    ensure!(capture.attached().await, "capture is not attached");
+    ensure!(capture.wait_attached().await, "capture is not attached");
     capture.release();
     Ok(capture)
 }
 
 /// Starts a feed that serves `log`, and returns its port.
-async fn serve(log: &Log, version: &str) -> Result<String> {
-    let (server_uuid, server_id) = stable_identity(ClusterId(7));
+async fn start_feed(log: &InMemoryLog, version: &str) -> Result<String> {
+    let (server_uuid, server_id) = feed_identity(ClusterId(7));
     let options = FeedOptions {
         server_version: version.to_owned(),
         server_uuid,
@@ -99,27 +99,29 @@ async fn serve(log: &Log, version: &str) -> Result<String> {
         tls: None,
         accounts: Arc::new(|user| (user == "repl").then(|| Secret::new("secret".to_owned()))),
         unix_seconds: Arc::new(|| 1_795_210_922),
-        inert: Arc::new(GtidSet::new),
+        inert_gtids: Arc::new(GtidSet::new),
         parallel_max: 4,
         seed: 1,
         workarounds: quorate_replication::ApplierWorkarounds::default(),
     };
-    let at = Endpoint::Tcp("127.0.0.1:0".to_owned());
-    let listener = TokioNet.listen(&at).await?;
+    let endpoint = Endpoint::Tcp("127.0.0.1:0".to_owned());
+    let listener = TokioNet.listen(&endpoint).await?;
     let local = listener.local.to_string();
     let feed = Feed::new(log.clone(), options, Arc::new(FeedMetrics::default()));
     tokio::spawn(feed.run(listener));
-    let (_, port) = local.rsplit_once(':').context("the listen address has no port")?;
+    let (_, port) = local
+        .rsplit_once(':')
+        .context("the listen address has no port")?;
     Ok(port.to_owned())
 }
 
-async fn wait_for_set(replica: &Server, wanted: &GtidSet) -> Result<()> {
+async fn wait_for_gtids(replica: &StockServer, expected: &GtidSet) -> Result<()> {
     let mut sql = replica.connect().await;
     for _ in 0..600 {
         let executed: GtidSet = run(&mut sql, "SELECT @@GLOBAL.gtid_executed")
             .await?
             .parse()?;
-        if executed.contains_set(wanted) {
+        if executed.contains_set(expected) {
             return Ok(());
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -127,25 +129,25 @@ async fn wait_for_set(replica: &Server, wanted: &GtidSet) -> Result<()> {
     let status = sql.query("SHOW REPLICA STATUS").await?;
     anyhow::bail!(
         "timed out waiting for the replica to catch up: {:?} {:?}\n{}",
-        status.named("Last_IO_Error"),
-        status.named("Last_SQL_Error"),
-        replica.log()
+        status.value_by_name("Last_IO_Error"),
+        status.value_by_name("Last_SQL_Error"),
+        replica.error_log()
     )
 }
 
-async fn tables(server: &Server) -> Result<Vec<String>> {
+async fn table_checksums(server: &StockServer) -> Result<Vec<String>> {
     let mut sql = server.connect().await;
-    let mut sums = Vec::new();
+    let mut checksums = Vec::new();
     for table in ["app.t", "app.copy"] {
         let result = sql.query(&format!("CHECKSUM TABLE {table}")).await?;
-        sums.push(format!("{:?}", result.rows));
+        checksums.push(format!("{:?}", result.rows));
     }
-    Ok(sums)
+    Ok(checksums)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replica_and_mysqlbinlog_read_the_feed() -> Result<()> {
-    let _machine = machine_lock().await?;
+    let _lock = machine_lock().await?;
     let find = FindOptions {
         explicit: None,
         cache: default_cache(),
@@ -153,10 +155,10 @@ async fn replica_and_mysqlbinlog_read_the_feed() -> Result<()> {
     let installation = find_or_fetch(&find, &|text| println!("{text}")).await?;
     let seed = prepare_seed(&installation, &find.cache).await?;
     let (source, replica) = tokio::join!(
-        Server::start(&installation, &seed, 1, SOURCE),
-        Server::start(&installation, &seed, 2, REPLICA),
+        StockServer::start(&installation, &seed, 1, SOURCE_OPTIONS),
+        StockServer::start(&installation, &seed, 2, REPLICA_OPTIONS),
     );
-    let log = Log::new();
+    let log = InMemoryLog::new();
     let mut sql = source.connect().await;
     let version = run(&mut sql, "SELECT VERSION()").await?;
     for setting in [
@@ -170,7 +172,7 @@ async fn replica_and_mysqlbinlog_read_the_feed() -> Result<()> {
         )
         .await?;
     }
-    let port = serve(&log, &version).await?;
+    let port = start_feed(&log, &version).await?;
 
     // The replica connects while the log is still empty.
     let mut replica_sql = replica.connect().await;
@@ -186,35 +188,44 @@ async fn replica_and_mysqlbinlog_read_the_feed() -> Result<()> {
     run(&mut replica_sql, "START REPLICA").await?;
 
     for term in 1..=2 {
-        let capture = attach(&source, &log, epoch(term)).await?;
+        let capture = attach_capture(&source, &log, epoch(term)).await?;
         if term == 2 {
             run(&mut sql, "DROP DATABASE app").await?;
             run(&mut sql, "DROP USER somebody").await?;
         }
-        for statement in STORY {
+        for statement in WORKLOAD {
             run(&mut sql, statement).await?;
         }
         // Stay idle for several heartbeats in the middle of a binlog file.
-        wait_for_set(&replica, &log.accepted()).await?;
+        wait_for_gtids(&replica, &log.accepted()).await?;
         tokio::time::sleep(Duration::from_millis(500)).await;
         run(&mut sql, "INSERT INTO app.t (v) VALUES ('after')").await?;
-        wait_for_set(&replica, &log.accepted()).await?;
-        assert_eq!(tables(&source).await?, tables(&replica).await?);
-        assert_eq!(*capture.ended().borrow(), None);
+        wait_for_gtids(&replica, &log.accepted()).await?;
+        assert_eq!(
+            table_checksums(&source).await?,
+            table_checksums(&replica).await?
+        );
+        assert_eq!(*capture.stop_reason().borrow(), None);
         drop(capture);
         // Run no statement between two captures: the next epoch's capture would not receive a
         // commit that waits for this one's ACK.
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    assert!(log.parts() > 40, "too few transactions were fragmented");
+    assert!(
+        log.fragment_count() > 40,
+        "too few transactions were fragmented"
+    );
     let executed: GtidSet = run(&mut sql, "SELECT @@GLOBAL.gtid_executed")
         .await?
         .parse()?;
     assert_eq!(executed, *log.accepted());
     let status = replica_sql.query("SHOW REPLICA STATUS").await?;
-    assert_eq!(status.named("Replica_IO_Running").as_deref(), Some("Yes"));
-    assert_eq!(status.named("Last_IO_Error").as_deref(), Some(""));
-    println!("{:?}", status.named("Source_Log_File"));
+    assert_eq!(
+        status.value_by_name("Replica_IO_Running").as_deref(),
+        Some("Yes")
+    );
+    assert_eq!(status.value_by_name("Last_IO_Error").as_deref(), Some(""));
+    println!("{:?}", status.value_by_name("Source_Log_File"));
 
     read_with_mysqlbinlog(&installation, &port, &log, &source)?;
     Ok(())
@@ -225,8 +236,8 @@ async fn replica_and_mysqlbinlog_read_the_feed() -> Result<()> {
 fn read_with_mysqlbinlog(
     installation: &quorate_mysqld::Installation,
     port: &str,
-    log: &Log,
-    server: &Server,
+    log: &InMemoryLog,
+    server: &StockServer,
 ) -> Result<()> {
     let output = installation
         .tool("mysqlbinlog")
@@ -243,7 +254,7 @@ fn read_with_mysqlbinlog(
         .args(["--verify-binlog-checksum", "--to-last-log", "-vv"])
         .arg("--base64-output=DECODE-ROWS")
         .arg(START_FILE)
-        .current_dir(server.folder())
+        .current_dir(server.dir())
         .output()?;
     let error = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "mysqlbinlog failed: {error}");

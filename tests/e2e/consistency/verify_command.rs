@@ -2,19 +2,21 @@
 
 use std::time::Duration;
 
-use quorate_tests::{Cluster, Options, assert_servers_equal, change_without_logging, eventually};
+use quorate_tests::{
+    Cluster, ClusterOptions, assert_servers_equal, change_without_logging, eventually,
+};
 
-use crate::PROGRAM;
+use crate::BINARY;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn changed_replica_is_marked_and_refused_as_a_switchover_target() {
-    let options = Options {
+    let options = ClusterOptions {
         nodes: 2,
-        ..Options::default()
+        ..ClusterOptions::default()
     };
-    let cluster = Cluster::start("verify", PROGRAM, options).await;
+    let cluster = Cluster::start("verify", BINARY, options).await;
     let primary = cluster.wait_for_primary(TIMEOUT).await;
     let replica = cluster.others(primary)[0];
     let setup = [
@@ -25,7 +27,7 @@ async fn changed_replica_is_marked_and_refused_as_a_switchover_target() {
     assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
     // The command also fails while the new replica is paused to adopt the cluster's shared
     // settings.
-    let verify = async || cluster.ask(primary, &["verify"]).await;
+    let verify = async || cluster.run_command(primary, &["verify"]).await;
     let is_equal = eventually(TIMEOUT, async || verify().await.is_ok());
     assert!(is_equal.await, "{:?}", verify().await);
 
@@ -36,8 +38,12 @@ async fn changed_replica_is_marked_and_refused_as_a_switchover_target() {
         status.is_some_and(|status| status.node(replica)["differs"][0] == "app.t")
     });
     assert!(is_marked.await, "the status does not name the table");
-    let switched = cluster.ask(primary, &["switchover"]).await;
-    assert!(switched.expect_err("switched to a mismatched replica").contains("app.t"));
+    let switched = cluster.run_command(primary, &["switchover"]).await;
+    assert!(
+        switched
+            .expect_err("switched to a mismatched replica")
+            .contains("app.t")
+    );
     assert_eq!(cluster.primary().await, Some(primary));
     cluster.stop();
 }

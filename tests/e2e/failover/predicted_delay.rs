@@ -2,19 +2,19 @@
 
 use std::time::Duration;
 
-use quorate_tests::{Cluster, Options, assert_servers_equal, eventually};
+use quorate_tests::{Cluster, ClusterOptions, assert_servers_equal, eventually};
 
-use crate::PROGRAM;
+use crate::BINARY;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn delay_is_reported_while_the_replica_is_behind() {
-    let options = Options {
+    let options = ClusterOptions {
         nodes: 2,
-        ..Options::default()
+        ..ClusterOptions::default()
     };
-    let cluster = Cluster::start("predicted-delay", PROGRAM, options).await;
+    let cluster = Cluster::start("predicted-delay", BINARY, options).await;
     let primary = cluster.wait_for_primary(TIMEOUT).await;
     let mut sql = cluster.node(primary).root().await;
     let create = "CREATE TABLE app.t (id INT PRIMARY KEY)";
@@ -34,7 +34,7 @@ async fn delay_is_reported_while_the_replica_is_behind() {
     assert!(is_reported.await, "no delay is predicted");
 
     blocker.run_all(&["UNLOCK TABLES"]).await;
-    let is_over = eventually(TIMEOUT, async || delay().await == Some(0.0));
-    assert!(is_over.await, "a delay is still predicted");
+    let is_cleared = eventually(TIMEOUT, async || delay().await == Some(0.0));
+    assert!(is_cleared.await, "a delay is still predicted");
     cluster.stop();
 }

@@ -4,21 +4,21 @@
 use std::time::Duration;
 
 use quorate_tests::{
-    Cluster, Options, Reader, Signal, Sql, Status, Writer, assert_rows_survived,
-    assert_servers_equal, undisturbed, wait_for, written_rows,
+    Cluster, ClusterOptions, ClusterStatus, RowReader, RowWriter, Signal, SqlClient,
+    assert_rows_survived, assert_servers_equal, steal_retry, wait_for, written_rows,
 };
 use quorate_types::NodeId;
 use tokio::time::Instant;
 
-use crate::PROGRAM;
+use crate::BINARY;
 
 const CLIENTS: u64 = 6;
 /// The maximum time from the fault to the first new commit. The design goal is a third of this.
-const FAILOVER_MAX: Duration = Duration::from_secs(3);
+const MAX_FAILOVER_TIME: Duration = Duration::from_secs(3);
 
 /// The lag in transactions below which a replica counts as caught up. Under load, the lag is never
 /// reliably zero.
-const LAG_MAX: u64 = 50;
+const MAX_LAG: u64 = 50;
 
 #[derive(Clone, Copy, Debug)]
 enum Fault {
@@ -39,39 +39,43 @@ const FAULTS: [Fault; 5] = [
 
 #[test]
 fn primary_is_replaced_and_rejoins() {
-    undisturbed(each_fault);
+    retry_on_cpu_steal(run_all_faults);
 }
 
-async fn each_fault() {
-    let program = PROGRAM;
-    let options = Options::with_shipped_timing();
-    let mut cluster = Cluster::start("killed-primary", program, options).await;
+async fn run_all_faults() {
+    let binary = BINARY;
+    let options = ClusterOptions::with_production_timing();
+    let mut cluster = Cluster::start("killed-primary", binary, options).await;
     let read_write = cluster.read_write_ports();
-    let mut sql = Sql::port(read_write[0]).await.expect("failed to connect");
-    sql.run(Writer::TABLE).await.expect("failed to create the table");
+    let mut sql = SqlClient::connect(read_write[0])
+        .await
+        .expect("failed to connect");
+    sql.run(RowWriter::CREATE_TABLE)
+        .await
+        .expect("failed to create the table");
     let ports = [read_write.clone(), cluster.read_only_ports()].concat();
-    let reader = Reader::start(&ports, &cluster.sockets());
-    let writer = Writer::start(read_write, CLIENTS);
+    let reader = RowReader::start(&ports, &cluster.sockets());
+    let writer = RowWriter::start(read_write, CLIENTS);
 
     for fault in FAULTS {
         tokio::time::sleep(Duration::from_secs(1)).await;
         let old = cluster.wait_for_primary(Duration::from_secs(10)).await;
-        let stopped = cluster.node(old).mysqld_pid();
-        let acknowledged = writer.so_far().acknowledged;
-        strike(&mut cluster, old, fault);
+        let old_mysqld_pid = cluster.node(old).mysqld_pid();
+        let acknowledged = writer.snapshot().acknowledged;
+        inject_fault(&mut cluster, old, fault);
         // Start the clock only now, because the old primary may still commit while its PID is being
         // looked up.
-        let moment = Instant::now();
+        let start = Instant::now();
 
         let mut first = None;
         wait_for(Duration::from_secs(30), async || {
-            first = writer.so_far().first_after(moment);
+            first = writer.snapshot().first_commit_after(start);
             first.is_some()
         })
         .await;
         let first = first.unwrap_or_else(|| panic!("{fault:?}: no new commit in 30 s"));
         println!("{fault:?} of node {old}: first new commit after {first:?}");
-        assert!(first < FAILOVER_MAX, "{fault:?}: {first:?}");
+        assert!(first < MAX_FAILOVER_TIME, "{fault:?}: {first:?}");
         let new = cluster.wait_for_primary(Duration::from_secs(5)).await;
         assert_ne!(new, old, "{fault:?}: the primary did not change");
         let mut sql = cluster.node(new).root().await;
@@ -79,16 +83,16 @@ async fn each_fault() {
             .await
             .expect("failed to read the new primary's rows");
         let lost: Vec<_> = acknowledged.difference(&rows).collect();
-        assert!(lost.is_empty(), "{fault:?}: rows lost in failover: {lost:?}");
+        assert!(
+            lost.is_empty(),
+            "{fault:?}: rows lost in failover: {lost:?}"
+        );
 
         tokio::time::sleep(Duration::from_secs(1)).await;
-        let moment = Instant::now();
-        relieve(&mut cluster, old, fault, stopped);
-        cluster.wait_until_whole(Duration::from_secs(60)).await;
-        println!(
-            "{fault:?}: node {old} rejoined after {:?}",
-            moment.elapsed()
-        );
+        let start = Instant::now();
+        undo_fault(&mut cluster, old, fault, old_mysqld_pid);
+        cluster.wait_until_healthy(Duration::from_secs(60)).await;
+        println!("{fault:?}: node {old} rejoined after {:?}", start.elapsed());
         wait_until_caught_up(&cluster).await;
     }
 
@@ -106,18 +110,18 @@ async fn each_fault() {
 async fn wait_until_caught_up(cluster: &Cluster) {
     let caught_up = wait_for(Duration::from_secs(30), async || {
         let statuses = cluster.statuses().await;
-        let mut nodes = statuses.values().flat_map(Status::nodes);
+        let mut nodes = statuses.values().flat_map(ClusterStatus::nodes);
         nodes.all(|node| {
             node["lag_transactions"]
                 .as_u64()
-                .is_some_and(|lag| lag < LAG_MAX)
+                .is_some_and(|lag| lag < MAX_LAG)
         })
     })
     .await;
     assert!(caught_up, "timed out waiting for the replicas to catch up");
 }
 
-fn strike(cluster: &mut Cluster, node: NodeId, fault: Fault) {
+fn inject_fault(cluster: &mut Cluster, node: NodeId, fault: Fault) {
     let node = cluster.node_mut(node);
     match fault {
         Fault::KillSidecar => node.kill(),
@@ -134,7 +138,7 @@ fn strike(cluster: &mut Cluster, node: NodeId, fault: Fault) {
 
 /// Restarts or resumes the process that the fault affected. The node must do the rest of the
 /// recovery by itself.
-fn relieve(cluster: &mut Cluster, node: NodeId, fault: Fault, stopped: Option<u32>) {
+fn undo_fault(cluster: &mut Cluster, node: NodeId, fault: Fault, old_mysqld_pid: Option<u32>) {
     let node = cluster.node_mut(node);
     match fault {
         Fault::KillSidecar | Fault::KillBoth => node.start(false),
@@ -142,7 +146,7 @@ fn relieve(cluster: &mut Cluster, node: NodeId, fault: Fault, stopped: Option<u3
         Fault::StopSidecar => node.signal(Signal::CONT),
         // The sidecar may already have killed the paused mysqld and started a new one.
         Fault::StopMysqld => {
-            if node.mysqld_pid() == stopped && stopped.is_some() {
+            if node.mysqld_pid() == old_mysqld_pid && old_mysqld_pid.is_some() {
                 node.signal_mysqld(Signal::CONT);
             }
         }

@@ -6,140 +6,149 @@ use std::process::{Command, Output};
 use std::time::Duration;
 
 use quorate_tests::{
-    Cluster, Options, Sql, Writer, assert_rows_survived, assert_servers_equal, eventually,
-    messages, undisturbed,
+    Cluster, ClusterOptions, RowWriter, SqlClient, assert_rows_survived, assert_servers_equal,
+    eventually, messages, steal_retry,
 };
 use quorate_types::NodeId;
 
-use crate::PROGRAM;
+use crate::BINARY;
 
-const SOON: Duration = Duration::from_secs(15);
-const LOAD: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(15);
+const LOAD_TIME: Duration = Duration::from_secs(2);
 const CLIENTS: u64 = 6;
 /// The message for a late heartbeat, which is normal on a machine that runs three servers under
 /// load. It must not cause a leader change, which would log other warnings.
 const HEARTBEAT_LATE: &[&str] = &[messages::RPC_TIMEOUT];
 /// The time for which a transaction stays open after the switchover starts. The drain timeout
 /// allows 500 ms.
-const OPEN_FOR: Duration = Duration::from_millis(100);
+const COMMIT_DELAY: Duration = Duration::from_millis(100);
 const OPEN_TABLE: &str = "CREATE TABLE app.open (node BIGINT UNSIGNED PRIMARY KEY)";
 const EVENT: &str = "CREATE EVENT app.daily ON SCHEDULE EVERY 1 DAY DO SELECT 1";
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+const MAX_PAUSE: Duration = Duration::from_secs(1);
 
 /// Also covers threat A32 in `docs/develop/threats.md`: scheduled events must be enabled on the new
 /// primary.
 #[test]
 fn pauses_writes_for_less_than_a_second() {
-    undisturbed(pauses_writes);
+    retry_on_cpu_steal(switch_over_under_load);
 }
 
-async fn pauses_writes() {
-    let cluster = Cluster::start("switchover", PROGRAM, Options::default()).await;
-    let first = cluster.wait_for_primary(SOON).await;
+async fn switch_over_under_load() {
+    let cluster = Cluster::start("switchover", BINARY, ClusterOptions::default()).await;
+    let first = cluster.wait_for_primary(TIMEOUT).await;
     let other = cluster.others(first)[0];
-    let mut root = root_of(&cluster, first).await;
-    for sql in [Writer::TABLE, OPEN_TABLE, EVENT] {
+    let mut root = connect_root(&cluster, first).await;
+    for sql in [RowWriter::CREATE_TABLE, OPEN_TABLE, EVENT] {
         root.run(sql).await.expect(sql);
     }
     let ports = cluster.nodes.values().map(|node| node.ports.read_write);
-    let writer = Writer::start(ports.collect(), CLIENTS);
+    let writer = RowWriter::start(ports.collect(), CLIENTS);
 
     for to in [other, first] {
-        tokio::time::sleep(LOAD).await;
-        let before = writer.so_far().acknowledged.len();
-        let old = cluster.wait_for_primary(SOON).await;
+        tokio::time::sleep(LOAD_TIME).await;
+        let before = writer.snapshot().acknowledged.len();
+        let old = cluster.wait_for_primary(TIMEOUT).await;
         let third = cluster.others(to).into_iter().find(|id| *id != old);
         let third = third.expect("expected three nodes");
-        let mut open = Sql::port(cluster.node(third).ports.read_write)
+        let mut open = SqlClient::connect(cluster.node(third).ports.read_write)
             .await
             .expect("failed to connect to the third node");
         open.run("BEGIN").await.expect("BEGIN failed");
         let row = format!("INSERT INTO app.open VALUES ({to})");
         open.run(&row).await.expect("INSERT failed");
-        let drained = drains(&cluster, old);
-        let meanwhile = async {
-            let begun = eventually(SOON, async || drains(&cluster, old) > drained).await;
-            assert!(begun, "the switchover did not start");
-            let new = Sql::port(cluster.node(third).ports.read_write);
+        let drained = drain_count(&cluster, old);
+        let clients = async {
+            let started = eventually(TIMEOUT, async || drain_count(&cluster, old) > drained).await;
+            assert!(started, "the switchover did not start");
+            let new = SqlClient::connect(cluster.node(third).ports.read_write);
             let commit = async {
-                tokio::time::sleep(OPEN_FOR).await;
+                tokio::time::sleep(COMMIT_DELAY).await;
                 open.run("COMMIT").await
             };
             tokio::join!(new, commit)
         };
         // Send the request to a node other than the target. If that node is not the leader, its
         // response names the leader.
-        let (answer, (new, committed)) =
-            tokio::join!(switchover(&cluster, to, cluster.others(to)[1]), meanwhile);
+        let (output, (new, committed)) =
+            tokio::join!(switchover(&cluster, to, cluster.others(to)[1]), clients);
         committed.expect("a transaction that was open during the switchover failed");
         let mut new = new.expect("failed to connect during the switchover");
         let served_by = new.value("SELECT @@port").await.expect("query failed");
         assert_eq!(served_by, cluster.node(to).ports.mysql.to_string());
-        let text = String::from_utf8_lossy(&answer.stdout).into_owned()
-            + &String::from_utf8_lossy(&answer.stderr);
-        assert!(answer.status.success(), "switchover to {to}: {text}");
-        assert_eq!(cluster.wait_for_primary(SOON).await, to, "{text}");
-        runs_the_event_alone(&cluster, to).await;
-        tokio::time::sleep(LOAD / 2).await;
-        assert!(writer.so_far().acknowledged.len() > before, "writes stopped");
+        let text = String::from_utf8_lossy(&output.stdout).into_owned()
+            + &String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "switchover to {to}: {text}");
+        assert_eq!(cluster.wait_for_primary(TIMEOUT).await, to, "{text}");
+        assert_event_only_on_primary(&cluster, to).await;
+        tokio::time::sleep(LOAD_TIME / 2).await;
+        assert!(
+            writer.snapshot().acknowledged.len() > before,
+            "writes stopped"
+        );
     }
     let outcomes = writer.finish().await;
 
-    assert_servers_equal(&cluster.sockets(), SOON).await;
-    let mut root = root_of(&cluster, first).await;
+    assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
+    let mut root = connect_root(&cluster, first).await;
     let kept = root.value("SELECT COUNT(*) FROM app.open").await;
     assert_eq!(kept.expect("failed to count the rows"), "2");
     assert_rows_survived(&cluster.sockets(), &outcomes, &BTreeSet::new()).await;
     println!(
         "switchover: {} acknowledged, {} rejected, {} unknown, {} connects, longest pause {:?}",
         outcomes.acknowledged.len(),
-        outcomes.refused.len(),
+        outcomes.rejected.len(),
         outcomes.unknown.len(),
         outcomes.reconnects,
         outcomes.longest_gap()
     );
-    assert!(outcomes.longest_gap() < PAUSE_MAX, "writes paused too long");
+    assert!(outcomes.longest_gap() < MAX_PAUSE, "writes paused too long");
     assert_eq!(
-        cluster.unexpected_log_lines_in_good_order(HEARTBEAT_LATE),
+        cluster.unexpected_log_lines_strict(HEARTBEAT_LATE),
         Vec::<String>::new()
     );
     cluster.stop();
 }
 
-async fn root_of(cluster: &Cluster, node: NodeId) -> Sql {
+async fn connect_root(cluster: &Cluster, node: NodeId) -> SqlClient {
     let socket = cluster.node(node).socket();
-    Sql::socket(&socket).await.expect("failed to connect as root")
+    SqlClient::connect_root(&socket)
+        .await
+        .expect("failed to connect as root")
 }
 
 /// Asserts that the scheduled event is enabled on the primary and disabled on the replicas.
-async fn runs_the_event_alone(cluster: &Cluster, primary: NodeId) {
+async fn assert_event_only_on_primary(cluster: &Cluster, primary: NodeId) {
     let sql = "SELECT STATUS = 'ENABLED' FROM information_schema.EVENTS WHERE EVENT_NAME = 'daily'";
     for (id, node) in &cluster.nodes {
         let mut last = String::new();
-        let right = eventually(SOON, async || {
+        let is_correct = eventually(TIMEOUT, async || {
             let mut root = node.root().await;
-            last = root.value(sql).await.expect("failed to read the event's status");
+            last = root
+                .value(sql)
+                .await
+                .expect("failed to read the event's status");
             last == u64::from(*id == primary).to_string()
         })
         .await;
         assert!(
-            right,
+            is_correct,
             "wrong event status on node {id} while node {primary} is the primary: enabled = {last}"
         );
     }
 }
 
 /// Returns how many times a node has started draining transactions for a switchover.
-fn drains(cluster: &Cluster, node: NodeId) -> usize {
-    let log = std::fs::read_to_string(cluster.node(node).log()).expect("failed to read the node's log");
+fn drain_count(cluster: &Cluster, node: NodeId) -> usize {
+    let log =
+        std::fs::read_to_string(cluster.node(node).log()).expect("failed to read the node's log");
     log.matches(messages::SWITCHOVER_DRAINING).count()
 }
 
-/// Runs `quorate switchover --to` against the node `ask`, as an operator would.
-async fn switchover(cluster: &Cluster, to: NodeId, ask: NodeId) -> Output {
-    let address = format!("127.0.0.1:{}", cluster.node(ask).ports.grpc);
+/// Runs `quorate switchover --to` against the node `via`, as an operator would.
+async fn switchover(cluster: &Cluster, to: NodeId, via: NodeId) -> Output {
+    let address = format!("127.0.0.1:{}", cluster.node(via).ports.grpc);
     let command = move || {
-        Command::new(PROGRAM)
+        Command::new(BINARY)
             .args(["switchover", "--to", &to.to_string(), "--addr", &address])
             .output()
             .expect("failed to run quorate")

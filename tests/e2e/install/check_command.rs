@@ -5,12 +5,12 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use quorate_tests::{Cluster, Options, Signal, Sql, assert_servers_equal, messages};
+use quorate_tests::{Cluster, ClusterOptions, Signal, SqlClient, assert_servers_equal, messages};
 
-use crate::PROGRAM;
+use crate::BINARY;
 
 /// Warnings that the sidecars log because of this test's manual changes.
-const EXPECTED: &[&str] = &[
+const EXPECTED_WARNINGS: &[&str] = &[
     "binlog_order_commits=OFF",
     "'helper'@'%'",
     messages::SETTING_CHANGED_LOCALLY,
@@ -18,16 +18,16 @@ const EXPECTED: &[&str] = &[
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reports_problems_and_sets_the_exit_code() {
-    let program = PROGRAM;
-    let mut cluster = Cluster::start("check", program, Options::default()).await;
+    let binary = BINARY;
+    let mut cluster = Cluster::start("check", binary, ClusterOptions::default()).await;
     let primary = cluster.wait_for_primary(Duration::from_secs(10)).await;
     let others = cluster.others(primary);
     let (node, peer) = (others[0], others[1]);
     let config = cluster.node(node).config();
-    let (fine, text) = check(program, &config);
+    let (ok, text) = check(binary, &config);
     println!("{text}");
     assert!(
-        fine && has_finding(
+        ok && has_finding(
             &text,
             messages::CHECK_NOTE,
             &[messages::CHECK_NO_TIME_ZONES]
@@ -49,10 +49,10 @@ async fn reports_problems_and_sets_the_exit_code() {
     }
     assert_servers_equal(&cluster.sockets(), Duration::from_secs(10)).await;
     let mut sql = cluster.node(node).root().await;
-    changed_by_hand(program, &config, &mut sql).await;
-    let (fine, text) = check(program, &config);
+    check_changed_settings(binary, &config, &mut sql).await;
+    let (ok, text) = check(binary, &config);
     println!("{text}");
-    assert!(fine, "{text}");
+    assert!(ok, "{text}");
     let privileges = [
         "'helper'@'%'",
         "REPLICATION SLAVE, SYSTEM_VARIABLES_ADMIN",
@@ -66,18 +66,21 @@ async fn reports_problems_and_sets_the_exit_code() {
         has_finding(&text, messages::CHECK_NOTE, &["app.keyless"]),
         "{text}"
     );
-    a_node_that_is_down(&mut cluster, program, node, peer).await;
-    cluster.wait_until_whole(Duration::from_secs(60)).await;
+    check_stopped_node(&mut cluster, binary, node, peer).await;
+    cluster.wait_until_healthy(Duration::from_secs(60)).await;
     let log = std::fs::read_to_string(cluster.node(node).log()).expect("failed to read the log");
     assert!(log.contains("'helper'@'%'"), "no warning at startup");
-    assert_eq!(cluster.unexpected_log_lines(EXPECTED), [] as [String; 0]);
+    assert_eq!(
+        cluster.unexpected_log_lines(EXPECTED_WARNINGS),
+        [] as [String; 0]
+    );
     cluster.stop();
 }
 
 /// Changes settings on a running server, and checks that each change is reported with the right
 /// severity and details.
-async fn changed_by_hand(program: &str, config: &Path, sql: &mut Sql) {
-    for (statement, undo, forbids, expected) in [
+async fn check_changed_settings(binary: &str, config: &Path, sql: &mut SqlClient) {
+    for (statement, undo, is_fatal, expected) in [
         (
             "SET GLOBAL binlog_order_commits=OFF",
             "SET GLOBAL binlog_order_commits=ON",
@@ -98,9 +101,9 @@ async fn changed_by_hand(program: &str, config: &Path, sql: &mut Sql) {
         ),
     ] {
         sql.run(statement).await.expect(statement);
-        let (fine, text) = check(program, config);
-        assert_eq!(fine, !forbids, "{statement}: {text}");
-        let severity = if forbids {
+        let (ok, text) = check(binary, config);
+        assert_eq!(ok, !is_fatal, "{statement}: {text}");
+        let severity = if is_fatal {
             messages::CHECK_ERROR
         } else {
             messages::CHECK_WARNING
@@ -115,21 +118,24 @@ async fn changed_by_hand(program: &str, config: &Path, sql: &mut Sql) {
 
 /// Stops a node and checks that `quorate check` reports a port that is in use, and data directory
 /// files that were copied from another node.
-async fn a_node_that_is_down(
+async fn check_stopped_node(
     cluster: &mut Cluster,
-    program: &str,
+    binary: &str,
     node: quorate_types::NodeId,
     peer: quorate_types::NodeId,
 ) {
-    let theirs = cluster.node(peer).dir.join("mysql");
+    let peer_datadir = cluster.node(peer).dir.join("mysql");
     let down = cluster.node_mut(node);
     down.signal(Signal::TERM);
-    assert_eq!(down.exited(Duration::from_secs(90)).await, Some(true));
-    let (config, data) = (down.config(), down.dir.join("mysql"));
-    let (fine, text) = check(program, &config);
+    assert_eq!(
+        down.wait_for_exit(Duration::from_secs(90)).await,
+        Some(true)
+    );
+    let (config, datadir) = (down.config(), down.dir.join("mysql"));
+    let (ok, text) = check(binary, &config);
     println!("{text}");
     assert!(
-        fine && has_finding(
+        ok && has_finding(
             &text,
             messages::CHECK_NOTE,
             &[messages::CHECK_SERVER_STOPPED]
@@ -137,24 +143,26 @@ async fn a_node_that_is_down(
         "{text}"
     );
 
-    let port = std::net::TcpListener::bind(("127.0.0.1", down.ports.feed)).expect("failed to bind the feed port");
-    let (fine, text) = check(program, &config);
-    assert!(!fine && text.contains("listen.feed"), "{text}");
+    let port = std::net::TcpListener::bind(("127.0.0.1", down.ports.feed))
+        .expect("failed to bind the feed port");
+    let (ok, text) = check(binary, &config);
+    assert!(!ok && text.contains("listen.feed"), "{text}");
     drop(port);
     for (file, expected) in [
         ("auto.cnf", messages::CHECK_SHARED_VALUE),
         ("quorate.marker", messages::CHECK_FOREIGN_DATADIR),
     ] {
-        let own = std::fs::read(data.join(file)).expect("failed to read the original file");
-        std::fs::copy(theirs.join(file), data.join(file)).expect("failed to copy the peer's file");
-        let (fine, text) = check(program, &config);
+        let original = std::fs::read(datadir.join(file)).expect("failed to read the original file");
+        std::fs::copy(peer_datadir.join(file), datadir.join(file))
+            .expect("failed to copy the peer's file");
+        let (ok, text) = check(binary, &config);
         let is_reported = has_finding(
             &text,
             messages::CHECK_ERROR,
             &[expected, &format!("node {peer}")],
         );
-        assert!(!fine && is_reported, "{file}: {text}");
-        std::fs::write(data.join(file), own).expect("failed to restore the original file");
+        assert!(!ok && is_reported, "{file}: {text}");
+        std::fs::write(datadir.join(file), original).expect("failed to restore the original file");
     }
     cluster.node_mut(node).start(false);
 }
@@ -169,11 +177,11 @@ fn has_finding(output: &str, severity: &str, parts: &[&str]) -> bool {
 }
 
 /// Runs `quorate check`. Returns whether it allows the node to start, and its complete output.
-fn check(program: &str, config: &Path) -> (bool, String) {
-    let mut command = Command::new(program);
+fn check(binary: &str, config: &Path) -> (bool, String) {
+    let mut command = Command::new(binary);
     command.arg("check").arg("--config").arg(config);
     let output = command.output().expect("failed to run quorate");
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
-    let errors = String::from_utf8_lossy(&output.stderr);
-    (output.status.success(), format!("{text}{errors}"))
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    (output.status.success(), format!("{text}{stderr}"))
 }

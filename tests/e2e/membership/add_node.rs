@@ -2,21 +2,21 @@
 
 use std::time::Duration;
 
-use quorate_tests::{Cluster, Options, assert_servers_equal, eventually};
+use quorate_tests::{Cluster, ClusterOptions, assert_servers_equal, eventually};
 use quorate_types::NodeId;
 
-use crate::PROGRAM;
+use crate::BINARY;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn added_node_gets_the_data_and_a_vote() {
-    let options = Options {
+    let options = ClusterOptions {
         nodes: 2,
         relays: false,
-        ..Options::default()
+        ..ClusterOptions::default()
     };
-    let mut cluster = Cluster::start("add-node", PROGRAM, options).await;
+    let mut cluster = Cluster::start("add-node", BINARY, options).await;
     let primary = cluster.wait_for_primary(TIMEOUT).await;
     let setup = [
         "CREATE TABLE app.t (id INT PRIMARY KEY)",
@@ -32,17 +32,19 @@ async fn added_node_gets_the_data_and_a_vote() {
         "members", "add", "--id", "3", "--grpc", &grpc, "--gate", &gate,
     ];
     // The command fails until the new node listens.
-    let added = eventually(TIMEOUT, async || cluster.ask(primary, &add).await.is_ok());
+    let added = eventually(TIMEOUT, async || {
+        cluster.run_command(primary, &add).await.is_ok()
+    });
     assert!(added.await, "failed to add the node");
     cluster.learners.insert(new);
-    cluster.wait_until_whole(TIMEOUT).await;
+    cluster.wait_until_healthy(TIMEOUT).await;
     assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
 
     let promote = ["members", "promote", "--id", "3"];
-    let promoted = cluster.ask(primary, &promote).await;
+    let promoted = cluster.run_command(primary, &promote).await;
     promoted.expect("failed to promote the node to a voter");
     cluster.learners.clear();
-    cluster.wait_until_whole(TIMEOUT).await;
+    cluster.wait_until_healthy(TIMEOUT).await;
     cluster.switch_over(new).await;
     cluster.stop();
 }

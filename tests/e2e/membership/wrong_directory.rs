@@ -5,10 +5,10 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
-use quorate_tests::{Cluster, Options, Signal, assert_servers_equal, eventually, messages};
+use quorate_tests::{Cluster, ClusterOptions, Signal, assert_servers_equal, eventually, messages};
 use quorate_types::NodeId;
 
-use crate::PROGRAM;
+use crate::BINARY;
 
 fn rename(from: &Path, to: &Path) {
     std::fs::rename(from, to).unwrap_or_else(|error| panic!("{}: {error}", from.display()));
@@ -23,26 +23,30 @@ fn copy(from: &Path, to: &Path) {
     assert!(copied.success(), "failed to copy {}", from.display());
 }
 
-fn remove(folder: &Path) {
-    std::fs::remove_dir_all(folder).unwrap_or_else(|e| panic!("{}: {e}", folder.display()));
+fn remove(dir: &Path) {
+    std::fs::remove_dir_all(dir).unwrap_or_else(|e| panic!("{}: {e}", dir.display()));
 }
 
-/// Waits until a node's log contains `text` after the byte offset `from`.
-async fn says(cluster: &Cluster, id: NodeId, from: usize, text: &str) {
-    one_says(cluster, &[(id, from)], text).await;
+/// Waits until a node's log contains `text` after the byte offset `offset`.
+async fn wait_for_log(cluster: &Cluster, id: NodeId, offset: usize, text: &str) {
+    wait_for_any_log(cluster, &[(id, offset)], text).await;
 }
 
 /// Waits until any of the nodes logs `text` after its byte offset. Use this for messages from the
 /// leader, which may change during the wait.
-async fn one_says(cluster: &Cluster, nodes: &[(NodeId, usize)], text: &str) {
-    let said = eventually(Duration::from_secs(20), async || {
-        nodes.iter().any(|(id, from)| {
-            let log = std::fs::read(cluster.node(*id).log()).expect("failed to read the node's log");
-            String::from_utf8_lossy(&log[*from..]).contains(text)
+async fn wait_for_any_log(cluster: &Cluster, nodes: &[(NodeId, usize)], text: &str) {
+    let logged = eventually(Duration::from_secs(20), async || {
+        nodes.iter().any(|(id, offset)| {
+            let log =
+                std::fs::read(cluster.node(*id).log()).expect("failed to read the node's log");
+            String::from_utf8_lossy(&log[*offset..]).contains(text)
         })
     });
     let dir = cluster.dir.display();
-    assert!(said.await, "timed out waiting for any of {nodes:?} to log `{text}`: see {dir}");
+    assert!(
+        logged.await,
+        "timed out waiting for any of {nodes:?} to log `{text}`: see {dir}"
+    );
 }
 
 fn log_length(cluster: &Cluster, id: NodeId) -> usize {
@@ -50,9 +54,9 @@ fn log_length(cluster: &Cluster, id: NodeId) -> usize {
 }
 
 /// Starts a node with `--bootstrap`, and asserts that it fails with an error that contains all
-/// `words`.
-async fn bootstrap_is_refused(cluster: &Cluster, id: NodeId, words: &[&str]) {
-    let output = tokio::process::Command::new(PROGRAM)
+/// `fragments`.
+async fn assert_bootstrap_refused(cluster: &Cluster, id: NodeId, fragments: &[&str]) {
+    let output = tokio::process::Command::new(BINARY)
         .arg("node")
         .arg("--bootstrap")
         .arg("--config")
@@ -61,18 +65,26 @@ async fn bootstrap_is_refused(cluster: &Cluster, id: NodeId, words: &[&str]) {
         .kill_on_drop(true)
         .output();
     let output = tokio::time::timeout(Duration::from_secs(20), output).await;
-    let output = output.expect("the node did not exit").expect("failed to run quorate");
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(!output.status.success(), "a second cluster was bootstrapped");
-    for word in words {
-        assert!(said.contains(word), "expected `{word}` in: {said}");
+    let output = output
+        .expect("the node did not exit")
+        .expect("failed to run quorate");
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert!(
+        !output.status.success(),
+        "a second cluster was bootstrapped"
+    );
+    for fragment in fragments {
+        assert!(
+            stderr.contains(fragment),
+            "expected `{fragment}` in: {stderr}"
+        );
     }
 }
 
 /// Covers threat R6 in `docs/develop/threats.md`: bootstrapping twice must not create two clusters.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn second_bootstrap_is_refused() {
-    let mut cluster = Cluster::start("second_bootstrap", PROGRAM, Options::default()).await;
+    let mut cluster = Cluster::start("second_bootstrap", BINARY, ClusterOptions::default()).await;
     let primary = cluster.wait_for_primary(Duration::from_secs(10)).await;
     let id = cluster.others(primary)[0];
     cluster.kill_node(id).await;
@@ -84,7 +96,7 @@ async fn second_bootstrap_is_refused() {
     rename(&raft, &raft_aside);
     rename(&mysql, &mysql_aside);
     let in_cluster = [messages::ALREADY_IN_CLUSTER, "--bootstrap"];
-    bootstrap_is_refused(&cluster, id, &in_cluster).await;
+    assert_bootstrap_refused(&cluster, id, &in_cluster).await;
     // The peers are unreachable, but the data directory has a marker file.
     for node in cluster.nodes.keys() {
         cluster.links.isolate(*node, true);
@@ -95,39 +107,39 @@ async fn second_bootstrap_is_refused() {
         "--bootstrap",
         messages::REMOVE_DATADIR_ADVICE,
     ];
-    bootstrap_is_refused(&cluster, id, &marked).await;
+    assert_bootstrap_refused(&cluster, id, &marked).await;
     // The node's Raft directory already belongs to a cluster.
     remove(&raft);
     rename(&raft_aside, &raft);
-    bootstrap_is_refused(&cluster, id, &in_cluster).await;
+    assert_bootstrap_refused(&cluster, id, &in_cluster).await;
 
     // The failed attempts did not damage the node.
     cluster.links.heal();
     cluster.node_mut(id).start(false);
-    cluster.wait_until_whole(Duration::from_secs(60)).await;
+    cluster.wait_until_healthy(Duration::from_secs(60)).await;
     assert_servers_equal(&cluster.sockets(), Duration::from_secs(20)).await;
     cluster.stop();
 }
 
 /// Copies a node's entire directory while its processes are paused, like a snapshot of its machine.
-async fn image(cluster: &Cluster, id: NodeId, to: &Path) {
+async fn take_snapshot(cluster: &Cluster, id: NodeId, to: &Path) {
     let node = cluster.node(id);
     node.signal(Signal::STOP);
     node.signal_mysqld(Signal::STOP);
     copy(&node.dir, to);
     node.signal_mysqld(Signal::CONT);
     node.signal(Signal::CONT);
-    cluster.wait_until_whole(Duration::from_secs(30)).await;
+    cluster.wait_until_healthy(Duration::from_secs(30)).await;
 }
 
 /// Kills a node, replaces its directory with a snapshot, and restarts it.
-async fn put_back(cluster: &mut Cluster, id: NodeId, image: &Path) {
+async fn restore_snapshot(cluster: &mut Cluster, id: NodeId, snapshot: &Path) {
     cluster.kill_node(id).await;
     let dir = cluster.node(id).dir.clone();
     remove(&dir);
-    copy(image, &dir);
-    for left in ["mysql.sock", "mysql.sock.lock", "quorate.pid", "mysqld.pid"] {
-        let _ = std::fs::remove_file(dir.join(left));
+    copy(snapshot, &dir);
+    for stale_file in ["mysql.sock", "mysql.sock.lock", "quorate.pid", "mysqld.pid"] {
+        let _ = std::fs::remove_file(dir.join(stale_file));
     }
     cluster.node_mut(id).start(false);
 }
@@ -136,13 +148,13 @@ async fn put_back(cluster: &mut Cluster, id: NodeId, image: &Path) {
 /// and the third node never received the commit. The two running nodes must not elect a primary.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_restored_from_a_snapshot_rejoins_as_a_new_member() {
-    let mut cluster = Cluster::start("node_put_back", PROGRAM, Options::default()).await;
+    let mut cluster = Cluster::start("node_put_back", BINARY, ClusterOptions::default()).await;
     let primary = cluster.wait_for_primary(Duration::from_secs(10)).await;
     let [id, third] = cluster.others(primary)[..] else {
         panic!("expected three nodes")
     };
-    let folder = cluster.dir.join("image");
-    image(&cluster, id, &folder).await;
+    let snapshot = cluster.dir.join("image");
+    take_snapshot(&cluster, id, &snapshot).await;
     cluster.links.isolate(third, true);
     let mut sql = cluster.node(primary).root().await;
     sql.run("CREATE TABLE app.kept (id INT PRIMARY KEY)")
@@ -152,20 +164,23 @@ async fn node_restored_from_a_snapshot_rejoins_as_a_new_member() {
         .await
         .expect("failed to insert the rows");
     cluster.kill_node(primary).await;
-    put_back(&mut cluster, id, &folder).await;
+    restore_snapshot(&mut cluster, id, &snapshot).await;
     cluster.links.heal();
     // Depending on timing, the third node may not know that the snapshot is outdated. The restored
     // node is then still rejected because its directory is a copy.
-    one_says(&cluster, &[(id, 0), (third, 0)], messages::RAFT_DIR).await;
+    wait_for_any_log(&cluster, &[(id, 0), (third, 0)], messages::RAFT_DIR).await;
     for _ in 0..10 {
-        let serves = cluster.primary().await;
-        assert_eq!(serves, None, "the restored node voted, so acknowledged rows are lost");
+        let serving = cluster.primary().await;
+        assert_eq!(
+            serving, None,
+            "the restored node voted, so acknowledged rows are lost"
+        );
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
 
     // The other two nodes form a majority again, and add the restored node as a new member.
     cluster.node_mut(primary).start(false);
-    cluster.wait_until_whole(Duration::from_secs(90)).await;
+    cluster.wait_until_healthy(Duration::from_secs(90)).await;
     let aside = cluster.node(id).dir.join("raft.old");
     assert!(aside.is_dir(), "the old Raft directory was not kept");
     let kept = cluster
@@ -177,9 +192,9 @@ async fn node_restored_from_a_snapshot_rejoins_as_a_new_member() {
     assert_eq!(kept.expect("failed to count the rows"), "3");
 
     // Restore the snapshot again, this time while the other nodes are running.
-    put_back(&mut cluster, id, &folder).await;
-    says(&cluster, id, 0, messages::REJOINING).await;
-    cluster.wait_until_whole(Duration::from_secs(90)).await;
+    restore_snapshot(&mut cluster, id, &snapshot).await;
+    wait_for_log(&cluster, id, 0, messages::REJOINING).await;
+    cluster.wait_until_healthy(Duration::from_secs(90)).await;
     assert_servers_equal(&cluster.sockets(), Duration::from_secs(20)).await;
     cluster.stop();
 }
@@ -189,54 +204,55 @@ async fn node_restored_from_a_snapshot_rejoins_as_a_new_member() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn mismatched_datadir_is_not_started() {
     // By default the server would be cloned, which other tests cover.
-    let options = Options {
+    let options = ClusterOptions {
         config: "[repair]\nerrant = \"stop\"\n".to_owned(),
-        ..Options::default()
+        ..ClusterOptions::default()
     };
-    let mut cluster = Cluster::start("data_put_back", PROGRAM, options).await;
+    let mut cluster = Cluster::start("data_put_back", BINARY, options).await;
     let primary = cluster.wait_for_primary(Duration::from_secs(10)).await;
     let [id, third] = cluster.others(primary)[..] else {
         panic!("expected three nodes")
     };
-    let data = cluster.node(id).dir.join("mysql");
-    let [image, right] = ["mysql-image", "mysql-right"].map(|name| data.with_file_name(name));
+    let datadir = cluster.node(id).dir.join("mysql");
+    let [snapshot, current] =
+        ["mysql-image", "mysql-right"].map(|name| datadir.with_file_name(name));
     cluster.kill_node(id).await;
-    copy(&data, &image);
+    copy(&datadir, &snapshot);
     cluster.node_mut(id).start(false);
-    cluster.wait_until_whole(Duration::from_secs(60)).await;
+    cluster.wait_until_healthy(Duration::from_secs(60)).await;
     cluster.kill_node(id).await;
-    rename(&data, &right);
+    rename(&datadir, &current);
 
     // Case 1: another node's data directory.
     cluster.kill_node(third).await;
-    copy(&cluster.node(third).dir.join("mysql"), &data);
+    copy(&cluster.node(third).dir.join("mysql"), &datadir);
     cluster.node_mut(third).start(false);
-    let from = log_length(&cluster, id);
+    let offset = log_length(&cluster, id);
     cluster.node_mut(id).start(false);
-    let whose = format!("{}{third}", messages::DATADIR_COPIED_FROM_NODE);
-    says(&cluster, id, from, &whose).await;
+    let message = format!("{}{third}", messages::DATADIR_COPIED_FROM_NODE);
+    wait_for_log(&cluster, id, offset, &message).await;
     assert_eq!(cluster.node(id).mysqld_pid(), None, "mysqld was started");
     cluster.kill_node(id).await;
-    remove(&data);
+    remove(&datadir);
 
     // Case 2: the node's own data directory from before its last start, so the marker file has an
     // outdated start counter.
-    rename(&image, &data);
-    let from = log_length(&cluster, id);
+    rename(&snapshot, &datadir);
+    let offset = log_length(&cluster, id);
     cluster.node_mut(id).start(false);
-    says(&cluster, id, from, messages::DATADIR_RESTORED).await;
+    wait_for_log(&cluster, id, offset, messages::DATADIR_RESTORED).await;
     cluster.kill_node(id).await;
 
     // Case 3: a new Raft directory. The node rejoins as a new member, and its data directory no
     // longer matches.
-    remove(&data);
-    rename(&right, &data);
+    remove(&datadir);
+    rename(&current, &datadir);
     remove(&cluster.node(id).dir.join("raft"));
-    let from = log_length(&cluster, id);
+    let offset = log_length(&cluster, id);
     let others = [primary, third].map(|other| (other, log_length(&cluster, other)));
     cluster.node_mut(id).start(false);
-    let anew = messages::RAFT_DIR_REPLACED;
-    one_says(&cluster, &others, anew).await;
-    says(&cluster, id, from, messages::DATADIR_MISMATCH).await;
+    let rejoined = messages::RAFT_DIR_REPLACED;
+    wait_for_any_log(&cluster, &others, rejoined).await;
+    wait_for_log(&cluster, id, offset, messages::DATADIR_MISMATCH).await;
     cluster.stop();
 }

@@ -12,21 +12,22 @@ use std::time::Duration;
 
 use quorate_mysqld::{FindOptions, default_cache, find_or_fetch};
 use quorate_tests::{
-    ADMIN, Alone, Cluster, Options, Sql, SqlError, Writer, assert_rows_survived,
-    assert_servers_equal, eventually, follow, messages, mysql, write_side,
+    CREATE_ADMIN_SQL, Cluster, ClusterOptions, RowWriter, SqlClient, SqlError, StandaloneServer,
+    assert_rows_survived, assert_servers_equal, eventually, messages, mysql, run_follow,
+    write_follow_config,
 };
 
-use crate::PROGRAM;
+use crate::BINARY;
 
-const SOON: Duration = Duration::from_secs(120);
-const PAUSE_MAX: Duration = Duration::from_secs(5);
-const THERE: &str = "switch --source server.toml --follower cluster.toml";
-const BACK: &str = "switch --source cluster.toml --follower server.toml";
-const HISTORY: &[&str] = &[
+const TIMEOUT: Duration = Duration::from_secs(120);
+const MAX_PAUSE: Duration = Duration::from_secs(5);
+const SWITCH_TO_CLUSTER: &str = "switch --source server.toml --follower cluster.toml";
+const SWITCH_TO_SERVER: &str = "switch --source cluster.toml --follower server.toml";
+const SOURCE_SETUP: &[&str] = &[
     "CREATE DATABASE app",
     "CREATE USER app@'%' IDENTIFIED BY 'app'",
     "GRANT ALL ON app.* TO app@'%'",
-    Writer::TABLE,
+    RowWriter::CREATE_TABLE,
     "CREATE TABLE app.large (id INT PRIMARY KEY AUTO_INCREMENT, k INT, w VARBINARY(1000), KEY (k))",
     "CREATE TABLE app.ticks (id INT PRIMARY KEY AUTO_INCREMENT)",
     // Imitates the heartbeat table that cloud providers keep in the `mysql` schema.
@@ -35,67 +36,77 @@ const HISTORY: &[&str] = &[
     "CREATE EVENT app.tick ON SCHEDULE EVERY 1 SECOND DO BEGIN INSERT INTO app.ticks VALUES (); \
      UPDATE mysql.heartbeat SET beats = beats + 1; END",
 ];
-const ONE_MB: &str = "INSERT INTO app.large (k, w) WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n \
+const INSERT_ONE_MB: &str = "INSERT INTO app.large (k, w) WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n \
                       WHERE i < 1000) SELECT i, RANDOM_BYTES(1000) FROM n";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writes_move_into_the_cluster_and_back() {
     // The first start takes long, because two servers are cloned one after the other.
-    let options = Options {
-        patience: SOON * 5,
-        ..Options::default()
+    let options = ClusterOptions {
+        startup_timeout: TIMEOUT * 5,
+        ..ClusterOptions::default()
     };
-    let mut cluster = Cluster::lay_out("move", PROGRAM, options).await;
+    let mut cluster = Cluster::prepare("move", BINARY, options).await;
     let dir = cluster.dir.clone();
-    let server = filled_server(&cluster).await;
-    write_side(dir.join("server.toml"), &server.side());
-    write_side(
+    let server = start_source(&cluster).await;
+    write_follow_config(dir.join("server.toml"), &server.follow_config());
+    write_follow_config(
         dir.join("cluster.toml"),
-        &cluster.side(async |port| port).await,
+        &cluster.follow_config(async |port| port).await,
     );
     let mut ports = cluster.read_write_ports();
     ports.insert(0, server.port);
-    let writer = Writer::steady(ports, 8);
+    let writer = RowWriter::start_throttled(ports, 8);
 
-    let first = cluster.nodes.values().next().expect("the cluster has no nodes").config();
+    let first = cluster
+        .nodes
+        .values()
+        .next()
+        .expect("the cluster has no nodes")
+        .config();
     let copy = format!("copy --source server.toml --config {}", first.display());
-    follow(PROGRAM, &dir, &copy).await.expect("the initial copy failed");
+    run_follow(BINARY, &dir, &copy)
+        .await
+        .expect("the initial copy failed");
     cluster.start_all().await;
-    it_refuses_writes(&cluster, &server).await;
-    let wrong_way = follow(
-        PROGRAM,
+    assert_following_read_only(&cluster, &server).await;
+    let reversed = run_follow(
+        BINARY,
         &dir,
         "start --source cluster.toml --follower server.toml",
     )
     .await;
-    wrong_way.expect_err("the writable server was allowed to follow the cluster");
-    a_prepared_transaction_keeps_the_writes_where_it_is(&dir, &server).await;
+    reversed.expect_err("the writable server was allowed to follow the cluster");
+    assert_xa_blocks_switch(&dir, &server).await;
     server
         .run("CREATE EVENT app.never ON SCHEDULE EVERY 1 SECOND DISABLE DO DELETE FROM app.written")
         .await;
 
     let port = cluster.read_write_ports()[0];
-    switch_quietly(&dir, &writer, THERE, (server.port, port)).await;
-    switch_quietly(&dir, &writer, BACK, (port, server.port)).await;
+    switch_without_faults(&dir, &writer, SWITCH_TO_CLUSTER, (server.port, port)).await;
+    switch_without_faults(&dir, &writer, SWITCH_TO_SERVER, (port, server.port)).await;
     // Drop the disabled event, because a failover enables all events.
     server.run("DROP EVENT app.never").await;
-    for (words, port) in [(THERE, cluster.read_write_ports()[0]), (BACK, server.port)] {
-        switch_while_the_primary_dies(&mut cluster, words).await;
-        writes_go_on(&writer, port).await;
+    for (args, port) in [
+        (SWITCH_TO_CLUSTER, cluster.read_write_ports()[0]),
+        (SWITCH_TO_SERVER, server.port),
+    ] {
+        switch_and_kill_primary(&mut cluster, args).await;
+        wait_for_writes(&writer, port).await;
     }
 
     let outcomes = writer.finish().await;
     server.run("DROP EVENT app.tick").await;
     let mut sockets = cluster.sockets();
     sockets.push(server.socket.clone());
-    assert_servers_equal(&sockets, SOON).await;
+    assert_servers_equal(&sockets, TIMEOUT).await;
     assert_rows_survived(&sockets, &outcomes, &BTreeSet::new()).await;
     drop(server);
     cluster.stop();
 }
 
 /// Starts the source server and fills it with data.
-async fn filled_server(cluster: &Cluster) -> Alone {
+async fn start_source(cluster: &Cluster) -> StandaloneServer {
     let installation = match std::env::var_os("QUORATE_SOURCE_MYSQLD") {
         None => mysql().await,
         Some(path) => {
@@ -104,11 +115,12 @@ async fn filled_server(cluster: &Cluster) -> Alone {
             found.expect("failed to find the MySQL in QUORATE_SOURCE_MYSQLD")
         }
     };
-    let server = Alone::plant_of(installation, &cluster.dir.join("server"), 5).await;
-    let megabytes =
-        std::env::var("QUORATE_SOURCE_MB").map_or(5, |size| size.parse().expect("QUORATE_SOURCE_MB is not a number"));
-    let rows = std::iter::repeat_n(&ONE_MB, megabytes);
-    for statement in ADMIN.iter().chain(HISTORY).chain(rows) {
+    let server = StandaloneServer::create_with(installation, &cluster.dir.join("server"), 5).await;
+    let megabytes = std::env::var("QUORATE_SOURCE_MB").map_or(5, |size| {
+        size.parse().expect("QUORATE_SOURCE_MB is not a number")
+    });
+    let rows = std::iter::repeat_n(&INSERT_ONE_MB, megabytes);
+    for statement in CREATE_ADMIN_SQL.iter().chain(SOURCE_SETUP).chain(rows) {
         server.run(statement).await;
     }
     // Purge the binlog, so that the cluster can get the existing data only from the initial copy.
@@ -121,8 +133,8 @@ async fn filled_server(cluster: &Cluster) -> Alone {
 
 /// Asserts that the following cluster rejects writes, serves reads, and shows its source in the
 /// status.
-async fn it_refuses_writes(cluster: &Cluster, server: &Alone) {
-    let mut sql = Sql::port(cluster.read_write_ports()[1])
+async fn assert_following_read_only(cluster: &Cluster, server: &StandaloneServer) {
+    let mut sql = SqlClient::connect(cluster.read_write_ports()[1])
         .await
         .expect("failed to log in with the copied account");
     let refused = sql.run("INSERT INTO app.ticks VALUES ()").await;
@@ -133,21 +145,31 @@ async fn it_refuses_writes(cluster: &Cluster, server: &Alone) {
     sql.value("SELECT COUNT(*) FROM app.ticks")
         .await
         .expect("failed to read from the following cluster");
-    let counted = sql
+    let has_statistics = sql
         .value("SELECT TABLE_ROWS > 1000 FROM information_schema.TABLES WHERE TABLE_NAME = 'large'")
         .await;
-    assert_eq!(counted.expect("failed to read the table statistics"), "1");
+    assert_eq!(
+        has_statistics.expect("failed to read the table statistics"),
+        "1"
+    );
     let source = format!("follows 127.0.0.1:{}", server.port);
-    let node = *cluster.nodes.keys().last().expect("the cluster has no nodes");
-    let status = cluster.ask(node, &["status"]).await.expect("failed to get the status");
+    let node = *cluster
+        .nodes
+        .keys()
+        .last()
+        .expect("the cluster has no nodes");
+    let status = cluster
+        .run_command(node, &["status"])
+        .await
+        .expect("failed to get the status");
     assert!(status.contains(&source), "{status}");
 }
 
 /// Switches the writes from the port `from` to the port `to` without faults, and checks how long
 /// they pause.
-async fn switch_quietly(dir: &Path, writer: &Writer, words: &str, (from, to): (u16, u16)) {
-    writes_go_on(writer, from).await;
-    let mut open = Sql::port(from).await.expect("failed to connect");
+async fn switch_without_faults(dir: &Path, writer: &RowWriter, args: &str, (from, to): (u16, u16)) {
+    wait_for_writes(writer, from).await;
+    let mut open = SqlClient::connect(from).await.expect("failed to connect");
     for statement in [
         "XA START 'y'",
         "INSERT INTO app.large (k) VALUES (0)",
@@ -155,27 +177,33 @@ async fn switch_quietly(dir: &Path, writer: &Writer, words: &str, (from, to): (u
     ] {
         open.run(statement).await.expect(statement);
     }
-    let before = writer.so_far().acknowledged_at.len();
-    follow(PROGRAM, dir, words).await.expect("the switch failed");
+    let before = writer.snapshot().acknowledged_at.len();
+    run_follow(BINARY, dir, args)
+        .await
+        .expect("the switch failed");
     open.run("XA PREPARE 'y'")
         .await
         .expect_err("the old source prepared an XA transaction after the switch");
-    writes_go_on(writer, to).await;
-    let mut since = writer.so_far();
+    wait_for_writes(writer, to).await;
+    let mut since = writer.snapshot();
     since.acknowledged_at.drain(..before - 1);
     println!(
         "the longest time without a commit was {:?}",
         since.longest_gap()
     );
-    assert!(since.longest_gap() < PAUSE_MAX);
+    assert!(since.longest_gap() < MAX_PAUSE);
     // Repeating a completed switch succeeds, and sets up reverse replication again.
-    follow(PROGRAM, dir, words).await.expect("the repeated switch failed");
+    run_follow(BINARY, dir, args)
+        .await
+        .expect("the repeated switch failed");
 }
 
 /// Asserts that a prepared XA transaction blocks a switch. `XA COMMIT` ignores `super_read_only`,
 /// so after a switch the transaction would commit on the old source only.
-async fn a_prepared_transaction_keeps_the_writes_where_it_is(dir: &Path, server: &Alone) {
-    let mut sql = Sql::port(server.port).await.expect("failed to connect");
+async fn assert_xa_blocks_switch(dir: &Path, server: &StandaloneServer) {
+    let mut sql = SqlClient::connect(server.port)
+        .await
+        .expect("failed to connect");
     for statement in [
         "XA START 'x'",
         "INSERT INTO app.large (k) VALUES (0)",
@@ -184,7 +212,7 @@ async fn a_prepared_transaction_keeps_the_writes_where_it_is(dir: &Path, server:
     ] {
         sql.run(statement).await.expect(statement);
     }
-    let refused = follow(PROGRAM, dir, &format!("{THERE} --pause 2s")).await;
+    let refused = run_follow(BINARY, dir, &format!("{SWITCH_TO_CLUSTER} --pause 2s")).await;
     let refused = refused.expect_err("the switch ignored a prepared XA transaction");
     assert!(
         refused.contains(messages::SOURCE_STILL_WRITABLE),
@@ -195,11 +223,11 @@ async fn a_prepared_transaction_keeps_the_writes_where_it_is(dir: &Path, server:
 
 /// Waits until both the clients and the scheduled event make progress. The event runs on the side
 /// that accepts writes.
-async fn writes_go_on(writer: &Writer, port: u16) {
-    let rows = writer.so_far().acknowledged.len();
-    writer.wait_for_more_than(rows + 100, SOON).await;
+async fn wait_for_writes(writer: &RowWriter, port: u16) {
+    let rows = writer.snapshot().acknowledged.len();
+    writer.wait_for_more_than(rows + 100, TIMEOUT).await;
     let ticks = async || {
-        let mut sql = Sql::port(port).await.ok()?;
+        let mut sql = SqlClient::connect(port).await.ok()?;
         sql.value("SELECT COUNT(*) FROM app.ticks")
             .await
             .ok()?
@@ -207,26 +235,28 @@ async fn writes_go_on(writer: &Writer, port: u16) {
             .ok()
     };
     let mut first = None;
-    let goes_on = eventually(SOON, async || {
+    let is_running = eventually(TIMEOUT, async || {
         let now = ticks().await;
         first = first.or(now);
         now > first.map(|first| first + 1)
     });
-    assert!(goes_on.await, "the scheduled event does not run");
+    assert!(is_running.await, "the scheduled event does not run");
 }
 
 /// Kills the cluster's primary as soon as the source has become read-only. The switch command is
 /// retried up to twice if it fails.
-async fn switch_while_the_primary_dies(cluster: &mut Cluster, words: &str) {
-    let (dir, primary) = (cluster.dir.clone(), cluster.wait_for_primary(SOON).await);
-    let source = match words {
-        THERE => dir.join("alone-5.sock"),
+async fn switch_and_kill_primary(cluster: &mut Cluster, args: &str) {
+    let (dir, primary) = (cluster.dir.clone(), cluster.wait_for_primary(TIMEOUT).await);
+    let source = match args {
+        SWITCH_TO_CLUSTER => dir.join("alone-5.sock"),
         _ => cluster.node(primary).socket(),
     };
-    let mut source = Sql::socket(&source).await.expect("failed to connect as root");
+    let mut source = SqlClient::connect_root(&source)
+        .await
+        .expect("failed to connect as root");
     let switch = async {
         for _ in 0..3 {
-            if follow(PROGRAM, &dir, words).await.is_ok() {
+            if run_follow(BINARY, &dir, args).await.is_ok() {
                 return;
             }
         }
@@ -243,5 +273,5 @@ async fn switch_while_the_primary_dies(cluster: &mut Cluster, words: &str) {
     };
     tokio::join!(switch, kill);
     cluster.node_mut(primary).start(false);
-    cluster.wait_until_whole(SOON).await;
+    cluster.wait_until_healthy(TIMEOUT).await;
 }

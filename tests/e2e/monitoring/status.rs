@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use quorate_tests::{Cluster, NodeProcess, Options, eventually};
+use quorate_tests::{Cluster, ClusterOptions, NodeProcess, eventually};
 
-use crate::PROGRAM;
+use crate::BINARY;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -19,7 +19,7 @@ async fn wait_until_survives(node: &NodeProcess, failures: u32) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn failed_replica_is_reported() {
-    let mut cluster = Cluster::start("status", PROGRAM, Options::default()).await;
+    let mut cluster = Cluster::start("status", BINARY, ClusterOptions::default()).await;
     let primary = cluster.wait_for_primary(TIMEOUT).await;
     let [failed, other] = cluster.others(primary)[..] else {
         panic!("expected three nodes");

@@ -4,9 +4,9 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-use quorate_tests::{Cluster, Options, eventually, free_ports};
+use quorate_tests::{Cluster, ClusterOptions, eventually, free_ports};
 
-use crate::PROGRAM;
+use crate::BINARY;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 const PATHS: [&str; 4] = ["/primary", "/replica", "/read-write", "/read-only"];
@@ -23,7 +23,7 @@ fn status_code(port: u16, path: &str) -> u16 {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn checks_follow_a_switchover() {
-    let mut cluster = Cluster::lay_out("health-checks", PROGRAM, Options::default()).await;
+    let mut cluster = Cluster::prepare("health-checks", BINARY, ClusterOptions::default()).await;
     let ports = free_ports(cluster.nodes.len());
     for (node, port) in cluster.nodes.values().zip(&ports) {
         node.add_listener("health", *port);

@@ -3,30 +3,30 @@
 
 use std::time::Duration;
 
-use quorate_tests::{Cluster, Options, Sql, eventually, messages};
+use quorate_tests::{Cluster, ClusterOptions, SqlClient, eventually, messages};
 use quorate_types::NodeId;
 use tokio::time::Instant;
 
-use crate::PROGRAM;
+use crate::BINARY;
 
-const SOON: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 const WRITES: u64 = 300;
 /// The time within which a read must fail: one second for the read's own wait, plus a margin for a
 /// busy machine.
-const ERROR_MAX: Duration = Duration::from_secs(5);
+const MAX_ERROR_DELAY: Duration = Duration::from_secs(5);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn reads_see_acknowledged_writes_or_fail() {
-    let options = Options {
+    let options = ClusterOptions {
         config: "[read_only]\nfreshness = \"linearizable\"\n".to_owned(),
-        ..Options::default()
+        ..ClusterOptions::default()
     };
-    let cluster = Cluster::start("fresh-reads", PROGRAM, options).await;
-    let primary = cluster.wait_for_primary(SOON).await;
-    let [near, far] = cluster.others(primary)[..] else {
+    let cluster = Cluster::start("fresh-reads", BINARY, options).await;
+    let primary = cluster.wait_for_primary(TIMEOUT).await;
+    let [read_node, write_node] = cluster.others(primary)[..] else {
         panic!("expected three nodes")
     };
-    let mut writer = Sql::port(cluster.node(far).ports.read_write)
+    let mut writer = SqlClient::connect(cluster.node(write_node).ports.read_write)
         .await
         .expect("failed to connect the writer");
     writer
@@ -37,13 +37,13 @@ async fn reads_see_acknowledged_writes_or_fail() {
         .run("INSERT INTO t VALUES (1, 0)")
         .await
         .expect("failed to insert the row");
-    cluster.wait_until_whole(SOON).await;
+    cluster.wait_until_healthy(TIMEOUT).await;
 
     // Open a session on each node's read-only port. The primary's port routes it to a replica on
     // another node.
     let mut readers = Vec::new();
-    for node in [near, far, primary] {
-        let mut reader = Sql::port(cluster.node(node).ports.read_only)
+    for node in [read_node, write_node, primary] {
+        let mut reader = SqlClient::connect(cluster.node(node).ports.read_only)
             .await
             .expect("failed to connect a reader");
         let port = reader.value("SELECT @@port").await.expect("query failed");
@@ -66,19 +66,19 @@ async fn reads_see_acknowledged_writes_or_fail() {
         );
     }
 
-    a_replica_that_cannot_follow_is_left(&cluster, primary, &mut writer, &mut readers[0]).await;
-    cluster.wait_until_whole(SOON).await;
-    a_node_that_is_cut_off_reads_nothing(&cluster, near, &mut writer).await;
+    check_blocked_replicas(&cluster, primary, &mut writer, &mut readers[0]).await;
+    cluster.wait_until_healthy(TIMEOUT).await;
+    check_isolated_node(&cluster, read_node, &mut writer).await;
     cluster.stop();
 }
 
 /// Blocks the applier of every replica with a table lock. An existing read session must then fail,
 /// and a new one must be served by the primary.
-async fn a_replica_that_cannot_follow_is_left(
+async fn check_blocked_replicas(
     cluster: &Cluster,
     primary: NodeId,
-    writer: &mut Sql,
-    reader: &mut Sql,
+    writer: &mut SqlClient,
+    reader: &mut SqlClient,
 ) {
     let mut locks = Vec::new();
     for replica in cluster.others(primary) {
@@ -88,40 +88,48 @@ async fn a_replica_that_cannot_follow_is_left(
             .expect("failed to lock the table");
         locks.push(root);
     }
-    writer.run("UPDATE t SET v = -1").await.expect("update failed");
-    let began = Instant::now();
+    writer
+        .run("UPDATE t SET v = -1")
+        .await
+        .expect("update failed");
+    let start = Instant::now();
     let error = reader
         .value("SELECT v FROM t")
         .await
         .expect_err("a blocked replica served a stale read")
         .to_string();
     assert!(error.contains(messages::READ_TOO_STALE), "{error}");
-    assert!(began.elapsed() < ERROR_MAX, "{:?}", began.elapsed());
+    assert!(start.elapsed() < MAX_ERROR_DELAY, "{:?}", start.elapsed());
 
     let port = cluster.node(cluster.others(primary)[0]).ports.read_only;
-    let mut next = Sql::port(port).await.expect("failed to open a new read session");
-    assert_eq!(next.value("SELECT v FROM t").await.expect("read failed"), "-1");
+    let mut next = SqlClient::connect(port)
+        .await
+        .expect("failed to open a new read session");
+    assert_eq!(
+        next.value("SELECT v FROM t").await.expect("read failed"),
+        "-1"
+    );
     println!(
         "the new row was read {:?} after the first attempt",
-        began.elapsed()
+        start.elapsed()
     );
 }
 
 /// Isolates a node. Reads on its own replica must fail until the partition heals.
-async fn a_node_that_is_cut_off_reads_nothing(cluster: &Cluster, node: NodeId, writer: &mut Sql) {
+async fn check_isolated_node(cluster: &Cluster, node: NodeId, writer: &mut SqlClient) {
     let port = cluster.node(node).ports.read_only;
-    let own = cluster.node(node).ports.mysql.to_string();
+    let local_port = cluster.node(node).ports.mysql.to_string();
     let mut reader = None;
-    let found = eventually(SOON, async || {
-        let Ok(mut sql) = Sql::port(port).await else {
+    let found = eventually(TIMEOUT, async || {
+        let Ok(mut sql) = SqlClient::connect(port).await else {
             return false;
         };
-        let is_own = sql
+        let is_local = sql
             .value("SELECT @@port")
             .await
-            .is_ok_and(|port| port == own);
+            .is_ok_and(|port| port == local_port);
         reader = Some(sql);
-        is_own
+        is_local
     });
     assert!(found.await, "no session reached the node's own replica");
     let mut reader = reader.expect("no session was opened");
@@ -130,17 +138,20 @@ async fn a_node_that_is_cut_off_reads_nothing(cluster: &Cluster, node: NodeId, w
         .run("UPDATE t SET v = -2")
         .await
         .expect("failed to commit with two of three nodes");
-    let began = Instant::now();
+    let start = Instant::now();
     let error = reader
         .value("SELECT v FROM t")
         .await
         .expect_err("an isolated replica served a stale read");
     println!("read on the isolated node: {error}");
-    assert!(began.elapsed() < ERROR_MAX, "{:?}", began.elapsed());
+    assert!(start.elapsed() < MAX_ERROR_DELAY, "{:?}", start.elapsed());
     cluster.links.heal();
-    let reads = eventually(SOON, async || match Sql::port(port).await {
+    let resumed = eventually(TIMEOUT, async || match SqlClient::connect(port).await {
         Ok(mut sql) => sql.value("SELECT v FROM t").await.is_ok_and(|v| v == "-2"),
         Err(_) => false,
     });
-    assert!(reads.await, "reads did not resume after the partition healed");
+    assert!(
+        resumed.await,
+        "reads did not resume after the partition healed"
+    );
 }

@@ -2,24 +2,24 @@
 
 use std::time::Duration;
 
-use quorate_tests::{Cluster, Sql, SqlError, can_log_in, mysql};
+use quorate_tests::{Cluster, SqlClient, SqlError, can_log_in, mysql};
 
-use crate::PROGRAM;
+use crate::BINARY;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 const ER_LOCK_DEADLOCK: u16 = 1213;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn session_survives_a_switchover_and_a_failover() {
-    let (mut cluster, _certs) = Cluster::start_with_session_migration("session", PROGRAM, "").await;
+    let (mut cluster, _certs) = Cluster::start_with_session_migration("session", BINARY, "").await;
     let first = cluster.wait_for_primary(TIMEOUT).await;
     let [entry, second] = cluster.others(first)[..] else {
         panic!("expected three nodes");
     };
     let port = cluster.node(entry).ports.read_write;
-    // The proxy learns the password from a login with TLS, which `Sql` does not use.
+    // The proxy learns the password from a login with TLS, which `SqlClient` does not use.
     assert!(can_log_in(&mysql().await, ("app", "app"), port, "REQUIRED"));
-    let mut sql = Sql::port(port).await.expect("connect");
+    let mut sql = SqlClient::connect(port).await.expect("connect");
     let setup = [
         "CREATE TABLE t (id INT PRIMARY KEY, zone CHAR(6))",
         "SET time_zone = '+05:00'",
@@ -33,7 +33,7 @@ async fn session_survives_a_switchover_and_a_failover() {
         "INSERT INTO t VALUES (2, @@time_zone)",
     ];
     sql.run_all(&writes).await;
-    cluster.wait_until_whole(TIMEOUT).await;
+    cluster.wait_until_healthy(TIMEOUT).await;
     cluster.kill_node(second).await;
     cluster.wait_for_primary(TIMEOUT).await;
     let Err(SqlError::Server { code, .. }) = sql.run("COMMIT").await else {

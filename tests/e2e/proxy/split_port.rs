@@ -2,21 +2,21 @@
 
 use std::time::Duration;
 
-use quorate_tests::{Cluster, Sql, can_log_in, eventually, mysql};
+use quorate_tests::{Cluster, SqlClient, can_log_in, eventually, mysql};
 use quorate_types::NodeId;
 
-use crate::PROGRAM;
+use crate::BINARY;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 const REPLICA_READS: f64 = 20.0;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn replicas_serve_reads_that_include_the_sessions_writes() {
-    let (cluster, ports, _certs) = Cluster::start_with_split_ports("split-port", PROGRAM).await;
+    let (cluster, ports, _certs) = Cluster::start_with_split_ports("split-port", BINARY).await;
     let (node, port) = (NodeId(2), ports[1]);
-    // The proxy learns the password from a login with TLS, which `Sql` does not use.
+    // The proxy learns the password from a login with TLS, which `SqlClient` does not use.
     assert!(can_log_in(&mysql().await, ("app", "app"), port, "REQUIRED"));
-    let mut sql = Sql::port(port).await.expect("connect");
+    let mut sql = SqlClient::connect(port).await.expect("connect");
     let setup = [
         "CREATE TABLE t (id INT PRIMARY KEY, v INT)",
         "INSERT INTO t VALUES (1, 0)",

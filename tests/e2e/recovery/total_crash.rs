@@ -4,50 +4,54 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use quorate_tests::{
-    Cluster, Options, Reader, Signal, Sql, Writer, assert_rows_survived, assert_servers_equal,
-    wait_for,
+    Cluster, ClusterOptions, RowReader, RowWriter, Signal, SqlClient, assert_rows_survived,
+    assert_servers_equal, wait_for,
 };
 use quorate_types::NodeId;
 use tokio::time::Instant;
 
-use crate::PROGRAM;
+use crate::BINARY;
 
 const CLIENTS: u64 = 6;
-const SERVE_MAX: Duration = Duration::from_secs(60);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn acknowledged_commits_survive() {
-    let program = PROGRAM;
-    let mut cluster = Cluster::start("crash-of-all", program, Options::default()).await;
+    let binary = BINARY;
+    let mut cluster = Cluster::start("crash-of-all", binary, ClusterOptions::default()).await;
     let read_write = cluster.read_write_ports();
-    let mut sql = Sql::port(read_write[0]).await.expect("failed to connect");
-    sql.run(Writer::TABLE).await.expect("failed to create the table");
+    let mut sql = SqlClient::connect(read_write[0])
+        .await
+        .expect("failed to connect");
+    sql.run(RowWriter::CREATE_TABLE)
+        .await
+        .expect("failed to create the table");
     let ports = [read_write.clone(), cluster.read_only_ports()].concat();
-    let reader = Reader::start(&ports, &cluster.sockets());
-    let writer = Writer::start(read_write, CLIENTS);
+    let reader = RowReader::start(&ports, &cluster.sockets());
+    let writer = RowWriter::start(read_write, CLIENTS);
     let nodes: Vec<NodeId> = cluster.nodes.keys().copied().collect();
 
     tokio::time::sleep(Duration::from_secs(2)).await;
-    crash(&mut cluster);
-    let moment = Instant::now();
+    kill_all(&mut cluster);
+    let restarted_at = Instant::now();
     for id in &nodes {
         cluster.node_mut(*id).start(false);
     }
-    serves_again(&writer, moment, "all three nodes").await;
-    cluster.wait_until_whole(SERVE_MAX).await;
-    println!("healthy again after {:?}", moment.elapsed());
+    wait_for_first_commit(&writer, restarted_at, "all three nodes").await;
+    cluster.wait_until_healthy(RECOVERY_TIMEOUT).await;
+    println!("healthy again after {:?}", restarted_at.elapsed());
 
     tokio::time::sleep(Duration::from_secs(2)).await;
     // The primary is the worst node to lose, because the others may not have applied all its
     // transactions.
     let missing = cluster.wait_for_primary(Duration::from_secs(10)).await;
-    crash(&mut cluster);
-    let moment = Instant::now();
+    kill_all(&mut cluster);
+    let restarted_at = Instant::now();
     let returning = cluster.others(missing);
     for id in &returning {
         cluster.node_mut(*id).start(false);
     }
-    serves_again(&writer, moment, "two of three nodes").await;
+    wait_for_first_commit(&writer, restarted_at, "two of three nodes").await;
 
     tokio::time::sleep(Duration::from_secs(1)).await;
     let outcomes = writer.finish().await;
@@ -63,7 +67,7 @@ async fn acknowledged_commits_survive() {
 }
 
 /// Kills every process of the cluster before any of them can notice that another has exited.
-fn crash(cluster: &mut Cluster) {
+fn kill_all(cluster: &mut Cluster) {
     for node in cluster.nodes.values() {
         node.signal(Signal::KILL);
     }
@@ -75,13 +79,14 @@ fn crash(cluster: &mut Cluster) {
     }
 }
 
-async fn serves_again(writer: &Writer, moment: Instant, who: &str) {
+async fn wait_for_first_commit(writer: &RowWriter, restarted_at: Instant, label: &str) {
     let mut first = None;
-    wait_for(SERVE_MAX, async || {
-        first = writer.so_far().first_after(moment);
+    wait_for(RECOVERY_TIMEOUT, async || {
+        first = writer.snapshot().first_commit_after(restarted_at);
         first.is_some()
     })
     .await;
-    let first = first.unwrap_or_else(|| panic!("{who} did not commit within {SERVE_MAX:?}"));
-    println!("{who}: first new commit {first:?} after the restart");
+    let first =
+        first.unwrap_or_else(|| panic!("{label} did not commit within {RECOVERY_TIMEOUT:?}"));
+    println!("{label}: first new commit {first:?} after the restart");
 }

@@ -5,24 +5,24 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use quorate_mysqld::{FindOptions, Settings, default_cache, find_or_fetch};
+use quorate_mysqld::{FindOptions, MysqldSettings, default_cache, find_or_fetch};
 use quorate_tests::{
-    Cluster, Options, Signal, Sql, SqlError, assert_servers_equal, binlog_comes_to_hold,
-    copy_folder, eventually, free_ports, wait_until_server_ended,
+    Cluster, ClusterOptions, Signal, SqlClient, SqlError, assert_servers_equal, copy_dir,
+    eventually, free_ports, wait_for_binlog_text, wait_for_server_exit,
 };
 use tokio::task::JoinHandle;
 
-use crate::PROGRAM;
+use crate::BINARY;
 
 const ROW: &str = "a row that nobody accepted";
 const TABLE: &str = "a_table_that_nobody_accepted";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn are_discarded_when_the_primary_rejoins() {
-    let program = PROGRAM;
-    let mut cluster = Cluster::start("tail", program, Options::default()).await;
+    let binary = BINARY;
+    let mut cluster = Cluster::start("tail", binary, ClusterOptions::default()).await;
     let old = cluster.wait_for_primary(Duration::from_secs(10)).await;
-    let mut sql = Sql::port(cluster.node(old).ports.read_write)
+    let mut sql = SqlClient::connect(cluster.node(old).ports.read_write)
         .await
         .expect("failed to connect");
     for statement in [
@@ -33,61 +33,62 @@ async fn are_discarded_when_the_primary_rejoins() {
     }
 
     // Start two transactions that reach the primary's binlog but no other node.
-    let (socket, data) = (
+    let (socket, datadir) = (
         cluster.node(old).socket(),
         cluster.node(old).dir.join("mysql"),
     );
     let sessions = [
-        Sql::socket(&socket).await.expect("failed to connect"),
-        Sql::socket(&socket).await.expect("failed to connect"),
+        SqlClient::connect_root(&socket)
+            .await
+            .expect("failed to connect"),
+        SqlClient::connect_root(&socket)
+            .await
+            .expect("failed to connect"),
     ];
     cluster.links.isolate(old, true);
     let [first, second] = sessions;
-    let insert = hang(first, format!("INSERT INTO app.kept VALUES (2, '{ROW}')"));
-    assert!(
-        binlog_comes_to_hold(&data, ROW).await,
-        "no row logged"
-    );
-    let create = hang(
+    let insert = spawn_statement(first, format!("INSERT INTO app.kept VALUES (2, '{ROW}')"));
+    assert!(wait_for_binlog_text(&datadir, ROW).await, "no row logged");
+    let create = spawn_statement(
         second,
         format!("CREATE TABLE app.{TABLE} (id INT PRIMARY KEY)"),
     );
-    assert!(
-        binlog_comes_to_hold(&data, TABLE).await,
-        "no DDL logged"
-    );
+    assert!(wait_for_binlog_text(&datadir, TABLE).await, "no DDL logged");
 
     // The other nodes elect a new primary that has neither transaction.
     let survivor = cluster.others(old)[0];
-    let mut sql = Sql::port(cluster.node(survivor).ports.read_write)
+    let mut sql = SqlClient::connect(cluster.node(survivor).ports.read_write)
         .await
         .expect("failed to connect to another node");
     sql.run("INSERT INTO app.kept VALUES (3, 'a row of the next primary')")
         .await
         .expect("failed to commit on the new primary");
-    assert!(!insert.is_finished() && !create.is_finished(), "a pending statement returned");
+    assert!(
+        !insert.is_finished() && !create.is_finished(),
+        "a pending statement returned"
+    );
 
     let node = cluster.node_mut(old);
     node.signal(Signal::KILL);
     node.signal_mysqld(Signal::KILL);
     node.kill();
-    for hung in [insert, create] {
-        let outcome = hung.await.expect("the client task panicked");
+    for pending in [insert, create] {
+        let outcome = pending.await.expect("the client task panicked");
         assert!(matches!(outcome, Err(SqlError::Unknown(_))), "{outcome:?}");
     }
     let copy = cluster.dir.join("copy");
-    wait_until_server_ended(&data).await;
-    copy_folder(&data, &copy);
+    wait_for_server_exit(&datadir).await;
+    copy_dir(&datadir, &copy);
     cluster.links.heal();
     cluster.node_mut(old).start(false);
-    cluster.wait_until_whole(Duration::from_secs(60)).await;
+    cluster.wait_until_healthy(Duration::from_secs(60)).await;
 
     assert_servers_equal(&cluster.sockets(), Duration::from_secs(30)).await;
     assert_only_accepted(&cluster).await;
     assert_eq!(cluster.unexpected_log_lines(&[]), [] as [String; 0]);
 
     // Control experiment: start a stock server on a copy whose binlog was not truncated.
-    let server = Uncut::start(&copy).await;
+    let server = UnrepairedServer::start(&copy).await;
     let (rows, tables) = contents(&server.socket).await;
     assert_eq!(rows, "1,2", "crash recovery did not commit the row");
     assert_eq!(tables, format!("{TABLE},kept"), "expected both tables");
@@ -107,14 +108,16 @@ async fn assert_only_accepted(cluster: &Cluster) {
     }
 }
 
-fn hang(mut session: Sql, statement: String) -> JoinHandle<Result<(), SqlError>> {
+fn spawn_statement(mut session: SqlClient, statement: String) -> JoinHandle<Result<(), SqlError>> {
     tokio::spawn(async move { session.run(&statement).await })
 }
 
 /// Returns the row IDs of `app.kept` and the names of the tables in `app`, each as a
 /// comma-separated list.
 async fn contents(socket: &Path) -> (String, String) {
-    let mut sql = Sql::socket(socket).await.expect("failed to connect as root");
+    let mut sql = SqlClient::connect_root(socket)
+        .await
+        .expect("failed to connect as root");
     let rows = sql
         .value("SELECT GROUP_CONCAT(id ORDER BY id) FROM app.kept")
         .await;
@@ -124,31 +127,37 @@ async fn contents(socket: &Path) -> (String, String) {
              WHERE table_schema = 'app'",
         )
         .await;
-    (rows.expect("failed to list the rows"), tables.expect("failed to list the tables"))
+    (
+        rows.expect("failed to list the rows"),
+        tables.expect("failed to list the tables"),
+    )
 }
 
 /// A stock mysqld that runs on a data directory as it is, without Quorate's binlog repair.
-struct Uncut {
+struct UnrepairedServer {
     child: Child,
     socket: PathBuf,
 }
 
-impl Uncut {
-    async fn start(data: &Path) -> Self {
+impl UnrepairedServer {
+    async fn start(datadir: &Path) -> Self {
         let find = FindOptions {
             explicit: std::env::var_os("QUORATE_MYSQLD").map(PathBuf::from),
             cache: default_cache(),
         };
-        let installation = find_or_fetch(&find, &|_| {}).await.expect("failed to find MySQL");
-        let socket = data.with_extension("sock");
-        let settings = Settings::new(99, free_ports(1)[0], socket.clone());
-        let log = std::fs::File::create(data.with_extension("log")).expect("failed to create the log file");
+        let installation = find_or_fetch(&find, &|_| {})
+            .await
+            .expect("failed to find MySQL");
+        let socket = datadir.with_extension("sock");
+        let settings = MysqldSettings::new(99, free_ports(1)[0], socket.clone());
+        let log = std::fs::File::create(datadir.with_extension("log"))
+            .expect("failed to create the log file");
         let mut command = Command::new(installation.executable());
         command
             .args(&installation.mysqld[1..])
             .arg("--no-defaults")
             .args(&installation.options)
-            .args(settings.argv(installation.version, data))
+            .args(settings.argv(installation.version, datadir))
             .stdin(Stdio::null())
             .stdout(log.try_clone().expect("failed to clone the file handle"))
             .stderr(log);
@@ -159,16 +168,16 @@ impl Uncut {
             child: command.spawn().expect("failed to start mysqld"),
             socket,
         };
-        let up = eventually(Duration::from_secs(60), async || {
-            Sql::socket(&server.socket).await.is_ok()
+        let is_ready = eventually(Duration::from_secs(60), async || {
+            SqlClient::connect_root(&server.socket).await.is_ok()
         })
         .await;
-        assert!(up, "mysqld did not start on {}", data.display());
+        assert!(is_ready, "mysqld did not start on {}", datadir.display());
         server
     }
 }
 
-impl Drop for Uncut {
+impl Drop for UnrepairedServer {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();

@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
-use quorate_tests::{Cluster, Options, Sql, assert_servers_equal, eventually};
+use quorate_tests::{Cluster, ClusterOptions, SqlClient, assert_servers_equal, eventually};
 
-use crate::PROGRAM;
+use crate::BINARY;
 
-const SOON: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// The number of rows in the large transaction. It far exceeds the size of one log entry, so it is
 /// replicated in fragments.
 const LARGE_ROWS: usize = 8;
@@ -15,9 +15,9 @@ const LARGE_ROW_BYTES: usize = 256 * 1024;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn write_through_any_node_reaches_every_server() {
-    let program = PROGRAM;
-    let cluster = Cluster::start("any_node", program, Options::default()).await;
-    let primary = cluster.wait_for_primary(SOON).await;
+    let binary = BINARY;
+    let cluster = Cluster::start("any_node", binary, ClusterOptions::default()).await;
+    let primary = cluster.wait_for_primary(TIMEOUT).await;
     let mut root = cluster.node(primary).root().await;
     // The `app` user is not allowed to create users.
     root.run("CREATE USER admin@'%' IDENTIFIED BY 'admin'")
@@ -35,10 +35,12 @@ async fn write_through_any_node_reaches_every_server() {
             read_everything(writer.0, node.ports.read_only).await;
         }
     }
-    assert_servers_equal(&cluster.sockets(), SOON).await;
+    assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
     let mut counts = Vec::new();
     for socket in cluster.sockets() {
-        let mut sql = Sql::socket(&socket).await.expect("failed to connect as root");
+        let mut sql = SqlClient::connect_root(&socket)
+            .await
+            .expect("failed to connect as root");
         let tables = "SELECT COUNT(*) FROM information_schema.tables WHERE table_schema = 'app'";
         let users = "SELECT COUNT(*) FROM mysql.user WHERE user LIKE 'made_by_%'";
         counts.push((
@@ -58,7 +60,7 @@ async fn write_through_any_node_reaches_every_server() {
 
 /// Runs one write of each kind through a single port.
 async fn write_everything(id: u64, port: u16) {
-    let mut sql = Sql::port_as(port, "admin", Some("admin"), Some("app"))
+    let mut sql = SqlClient::connect_as(port, "admin", Some("admin"), Some("app"))
         .await
         .expect("failed to connect to the read-write port");
     let bytes: String = (0..=255u8).map(|byte| format!("{byte:02x}")).collect();
@@ -95,7 +97,7 @@ async fn write_everything(id: u64, port: u16) {
     }
     statements.push("COMMIT".to_owned());
     for statement in statements {
-        let result = sql.run_within(&statement, SOON).await;
+        let result = sql.run_within(&statement, TIMEOUT).await;
         result.unwrap_or_else(|error| panic!("{statement:.60}: {error}"));
     }
 }
@@ -124,13 +126,13 @@ async fn read_everything(writer: u64, port: u16) {
             (LARGE_ROWS * LARGE_ROW_BYTES).to_string(),
         ),
     ];
-    let mut last = String::new();
-    let all_there = eventually(SOON, async || {
+    let mut last_error = String::new();
+    let all_visible = eventually(TIMEOUT, async || {
         let user = format!("made_by_{writer}");
-        let mut sql = match Sql::port_as(port, &user, Some("made"), Some("app")).await {
+        let mut sql = match SqlClient::connect_as(port, &user, Some("made"), Some("app")).await {
             Ok(sql) => sql,
             Err(error) => {
-                last = format!("failed to log in as {user}: {error}");
+                last_error = format!("failed to log in as {user}: {error}");
                 return false;
             }
         };
@@ -138,7 +140,7 @@ async fn read_everything(writer: u64, port: u16) {
             match sql.value(query).await {
                 Ok(value) if value == *expected => {}
                 other => {
-                    last = format!("{query}: {other:?}");
+                    last_error = format!("{query}: {other:?}");
                     return false;
                 }
             }
@@ -146,5 +148,5 @@ async fn read_everything(writer: u64, port: u16) {
         true
     })
     .await;
-    assert!(all_there, "read-only port {port}: {last}");
+    assert!(all_visible, "read-only port {port}: {last_error}");
 }

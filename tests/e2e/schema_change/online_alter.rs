@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
-use quorate_tests::{Cluster, Options, Writer, assert_rows_survived, assert_servers_equal};
+use quorate_tests::{
+    Cluster, ClusterOptions, RowWriter, assert_rows_survived, assert_servers_equal,
+};
 
-use crate::PROGRAM;
+use crate::BINARY;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// The `ALTER TABLE` clause under test. Changing the column type requires a copy of the table.
@@ -12,21 +14,25 @@ const CHANGE: &str = "MODIFY note TEXT, ADD added INT NOT NULL DEFAULT 7 INVISIB
 
 #[tokio::test(flavor = "multi_thread")]
 async fn concurrent_writes_reach_the_changed_table() {
-    let cluster = Cluster::start("online-alter", PROGRAM, Options::default()).await;
+    let cluster = Cluster::start("online-alter", BINARY, ClusterOptions::default()).await;
     let primary = cluster.wait_for_primary(TIMEOUT).await;
     let mut sql = cluster.node(primary).root().await;
-    sql.run_all(&[Writer::TABLE]).await;
-    let writer = Writer::steady(cluster.read_write_ports(), 3);
+    sql.run_all(&[RowWriter::CREATE_TABLE]).await;
+    let writer = RowWriter::start_throttled(cluster.read_write_ports(), 3);
     writer.wait_for_more_than(200, TIMEOUT).await;
 
     let command = ["alter", "--table", "app.written", CHANGE];
-    let altered = cluster.ask(primary, &command).await;
+    let altered = cluster.run_command(primary, &command).await;
     altered.expect("the online schema change failed");
-    let acknowledged = writer.so_far().acknowledged.len();
+    let acknowledged = writer.snapshot().acknowledged.len();
     writer.wait_for_more_than(acknowledged + 20, TIMEOUT).await;
     let outcomes = writer.finish().await;
 
-    let status = cluster.node(primary).status().await.expect("failed to get the status");
+    let status = cluster
+        .node(primary)
+        .status()
+        .await
+        .expect("failed to get the status");
     let change = &status.node(primary)["table_change"];
     assert_eq!(change["change"], CHANGE);
     let values = sql.rows("SELECT DISTINCT added FROM app.written").await;

@@ -4,19 +4,19 @@ use std::path::Path;
 use std::process::{Command, Output};
 use std::time::Duration;
 
-use quorate_net::{Endpoint, Net, Tls, TokioNet, node_server_name};
+use quorate_net::{ClusterTls, Endpoint, Net, TokioNet, node_server_name};
 use quorate_node::config::Secrets;
 use quorate_tests::{
-    Cluster, NodeProcess, Options, Sql, Writer, assert_servers_equal, free_ports, make_certs,
-    make_errant, member_tls, messages,
+    Cluster, ClusterOptions, NodeProcess, RowWriter, SqlClient, assert_servers_equal, free_ports,
+    generate_certs, load_node_tls, make_errant, messages,
 };
 use quorate_types::NodeId;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::PROGRAM;
+use crate::BINARY;
 
 fn run(args: &[&str]) -> Output {
-    Command::new(PROGRAM)
+    Command::new(BINARY)
         .args(args)
         .output()
         .expect("failed to run quorate")
@@ -28,12 +28,12 @@ async fn node_refuses_network_addresses_without_certificates() {
     let ports = free_ports(7);
     let secrets = dir.path().join("secrets.toml");
     Secrets::generate().unwrap().save(&secrets).unwrap();
-    for open in ["grpc", "gate", "feed", "http"] {
+    for exposed in ["grpc", "gate", "feed", "http"] {
         let listen: String = ["read_write", "read_only", "feed", "grpc", "http", "gate"]
             .iter()
             .zip(&ports)
             .map(|(name, port)| {
-                let host = if *name == open {
+                let host = if *name == exposed {
                     "0.0.0.0"
                 } else {
                     "127.0.0.1"
@@ -49,26 +49,26 @@ async fn node_refuses_network_addresses_without_certificates() {
         );
         std::fs::write(&config, text).unwrap();
         let output = run(&["node", "--config", config.to_str().unwrap()]);
-        let said = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert!(!output.status.success(), "{open}: {said}");
+        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+        assert!(!output.status.success(), "{exposed}: {stderr}");
         assert!(
-            said.contains(open) && said.contains("certs"),
-            "{open}: {said}"
+            stderr.contains(exposed) && stderr.contains("certs"),
+            "{exposed}: {stderr}"
         );
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_members_are_admitted() {
-    let options = Options {
+    let options = ClusterOptions {
         certs: true,
-        ..Options::default()
+        ..ClusterOptions::default()
     };
-    let cluster = Cluster::start("doors", PROGRAM, options).await;
+    let cluster = Cluster::start("doors", BINARY, options).await;
     let primary = cluster.wait_for_primary(Duration::from_secs(20)).await;
     // Connect through another node, so that its proxy uses TLS to reach the primary's gate.
     let other = cluster.others(primary)[0];
-    let mut sql = Sql::port(cluster.node(other).ports.read_write)
+    let mut sql = SqlClient::connect(cluster.node(other).ports.read_write)
         .await
         .unwrap();
     sql.run("CREATE TABLE app.doors (id INT PRIMARY KEY)")
@@ -79,102 +79,140 @@ async fn only_members_are_admitted() {
         .unwrap();
     assert_servers_equal(&cluster.sockets(), Duration::from_secs(20)).await;
 
-    let at = format!("127.0.0.1:{}", cluster.node(other).ports.grpc);
-    let stranger = run(&["status", "--addr", &at]);
-    assert!(!stranger.status.success(), "a client without a certificate was served");
-    let certs = cluster.dir.join("certs");
-    let member = run(&["status", "--addr", &at, "--certs", certs.to_str().unwrap()]);
-    let said = String::from_utf8_lossy(&member.stdout).into_owned();
+    let address = format!("127.0.0.1:{}", cluster.node(other).ports.grpc);
+    let outsider = run(&["status", "--addr", &address]);
     assert!(
-        member.status.success() && said.contains("primary"),
-        "{said} {member:?}"
+        !outsider.status.success(),
+        "a client without a certificate was served"
     );
-
-    monitoring_may_look_and_change_nothing(&cluster, &certs, &at);
-
-    // Generate certificates for the same names from a different CA.
-    let foreign = cluster.dir.join("foreign");
-    make_certs(&foreign, PROGRAM, 3);
-    let stranger = run(&[
+    let certs = cluster.dir.join("certs");
+    let member = run(&[
         "status",
         "--addr",
-        &at,
+        &address,
         "--certs",
-        foreign.to_str().unwrap(),
+        certs.to_str().unwrap(),
     ]);
-    assert!(!stranger.status.success(), "a certificate from another CA was accepted");
+    let stdout = String::from_utf8_lossy(&member.stdout).into_owned();
+    assert!(
+        member.status.success() && stdout.contains("primary"),
+        "{stdout} {member:?}"
+    );
+
+    check_monitoring_is_read_only(&cluster, &certs, &address);
+
+    // Generate certificates for the same names from a different CA.
+    let other_ca = cluster.dir.join("foreign");
+    generate_certs(&other_ca, BINARY, 3);
+    let outsider = run(&[
+        "status",
+        "--addr",
+        &address,
+        "--certs",
+        other_ca.to_str().unwrap(),
+    ]);
+    assert!(
+        !outsider.status.success(),
+        "a certificate from another CA was accepted"
+    );
     let node = cluster.node(primary);
-    let (member, foreigner) = (member_tls(&certs, other), member_tls(&foreign, other));
-    http_answers_members_only(node, &member, &foreigner).await;
-    gate_answers_members_only(node, other, &member, &foreigner).await;
-    feed_answers_members_only(node, &certs, &foreign).await;
-    root_stays_out(&cluster).await;
-    a_member_is_cloned(&cluster).await;
+    let (member, other_ca_tls) = (
+        load_node_tls(&certs, other),
+        load_node_tls(&other_ca, other),
+    );
+    check_http_members_only(node, &member, &other_ca_tls).await;
+    check_gate_members_only(node, other, &member, &other_ca_tls).await;
+    check_feed_members_only(node, &certs, &other_ca).await;
+    check_root_is_socket_only(&cluster).await;
+    check_clone_over_tls(&cluster).await;
     cluster.stop();
 }
 
 /// Asserts that the monitoring certificate can read the status but cannot request a switchover.
-fn monitoring_may_look_and_change_nothing(cluster: &Cluster, certs: &Path, at: &str) {
-    let folder = certs.to_str().expect("the path is not valid UTF-8");
-    let made = run(&["certs", "--out", folder, "--add", "monitoring"]);
-    assert!(made.status.success(), "{made:?}");
-    let own = cluster.dir.join("monitoring");
-    std::fs::create_dir(&own).expect("failed to create the directory");
+fn check_monitoring_is_read_only(cluster: &Cluster, certs: &Path, address: &str) {
+    let certs_dir = certs.to_str().expect("the path is not valid UTF-8");
+    let added = run(&["certs", "--out", certs_dir, "--add", "monitoring"]);
+    assert!(added.status.success(), "{added:?}");
+    let monitoring_dir = cluster.dir.join("monitoring");
+    std::fs::create_dir(&monitoring_dir).expect("failed to create the directory");
     for name in ["ca.pem", "monitoring.pem", "monitoring-key.pem"] {
-        std::fs::copy(certs.join(name), own.join(name)).expect("failed to copy a certificate");
+        std::fs::copy(certs.join(name), monitoring_dir.join(name))
+            .expect("failed to copy a certificate");
     }
-    let ask = |command: &[&str]| {
-        let own = own.to_str().expect("the path is not valid UTF-8");
-        run(&[command, &["--addr", at, "--certs", own]].concat())
+    let run_as_monitoring = |command: &[&str]| {
+        let monitoring_dir = monitoring_dir
+            .to_str()
+            .expect("the path is not valid UTF-8");
+        run(&[command, &["--addr", address, "--certs", monitoring_dir]].concat())
     };
-    let looked = ask(&["status"]);
-    assert!(looked.status.success(), "{looked:?}");
-    let changed = ask(&["switchover", "--to", "1"]);
-    let said = String::from_utf8_lossy(&changed.stderr).into_owned();
+    let status = run_as_monitoring(&["status"]);
+    assert!(status.status.success(), "{status:?}");
+    let switchover = run_as_monitoring(&["switchover", "--to", "1"]);
+    let stderr = String::from_utf8_lossy(&switchover.stderr).into_owned();
     assert!(
-        !changed.status.success() && said.contains(messages::STATUS_ONLY_CERTIFICATE),
-        "{said}"
+        !switchover.status.success() && stderr.contains(messages::STATUS_ONLY_CERTIFICATE),
+        "{stderr}"
     );
 }
 
-async fn http_answers_members_only(node: &NodeProcess, member: &Tls, foreigner: &Tls) {
+async fn check_http_members_only(
+    node: &NodeProcess,
+    member: &ClusterTls,
+    other_ca_tls: &ClusterTls,
+) {
     for path in ["/healthz", "/metrics", "/api/status", "/"] {
         let get = async |tls| node.http_get_as(tls, path).await;
-        assert!(get(Some(member)).await.is_some(), "{path}: a member was rejected");
-        assert_eq!(get(Some(foreigner)).await, None, "{path}: another CA was accepted");
-        assert_eq!(get(None).await, None, "{path}: served without a certificate");
+        assert!(
+            get(Some(member)).await.is_some(),
+            "{path}: a member was rejected"
+        );
+        assert_eq!(
+            get(Some(other_ca_tls)).await,
+            None,
+            "{path}: another CA was accepted"
+        );
+        assert_eq!(
+            get(None).await,
+            None,
+            "{path}: served without a certificate"
+        );
     }
 }
 
 /// Checks that cloning works with TLS. The data passes through the donor's gate, which requires a
 /// certificate.
-async fn a_member_is_cloned(cluster: &Cluster) {
+async fn check_clone_over_tls(cluster: &Cluster) {
     let primary = cluster.wait_for_primary(Duration::from_secs(20)).await;
     let replica = cluster.others(primary)[0];
-    let mut sql = Sql::port(cluster.node(primary).ports.read_write)
+    let mut sql = SqlClient::connect(cluster.node(primary).ports.read_write)
         .await
         .expect("failed to connect");
-    sql.run(Writer::TABLE).await.expect("failed to create the table");
+    sql.run(RowWriter::CREATE_TABLE)
+        .await
+        .expect("failed to create the table");
     assert_servers_equal(&cluster.sockets(), Duration::from_secs(20)).await;
     make_errant(cluster.node(replica)).await;
-    let bound = Duration::from_secs(20);
+    let timeout = Duration::from_secs(20);
     cluster
-        .wait_for_role(replica, "cloning", messages::ERRANT_TRANSACTIONS, bound)
+        .wait_for_role(replica, "cloning", messages::ERRANT_TRANSACTIONS, timeout)
         .await;
-    cluster.wait_until_whole(3 * bound).await;
-    assert_servers_equal(&cluster.sockets(), bound).await;
+    cluster.wait_until_healthy(3 * timeout).await;
+    assert_servers_equal(&cluster.sockets(), timeout).await;
 }
 
-/// Sends the gate a well-formed `Hello` with the wrong cluster ID. A member must get a response,
+/// Sends the gate a well-formed `GateRequest` with the wrong cluster ID. A member must get a response,
 /// and a non-member must not.
-async fn gate_answers_members_only(
+async fn check_gate_members_only(
     node: &NodeProcess,
     other: NodeId,
-    member: &Tls,
-    foreigner: &Tls,
+    member: &ClusterTls,
+    other_ca_tls: &ClusterTls,
 ) {
-    assert!(Sql::port(node.ports.gate).await.is_err(), "the gate accepted a MySQL client");
-    let exchange = async |tls: Option<&Tls>, from: NodeId| -> std::io::Result<Vec<u8>> {
+    assert!(
+        SqlClient::connect(node.ports.gate).await.is_err(),
+        "the gate accepted a MySQL client"
+    );
+    let exchange = async |tls: Option<&ClusterTls>, from: NodeId| -> std::io::Result<Vec<u8>> {
         // Protocol version 1 and a 29-byte body: cluster ID 0, the sender's node ID, and fields
         // that are irrelevant here.
         let mut hello = b"QRGT\x01\x1d\x00".to_vec();
@@ -187,27 +225,30 @@ async fn gate_answers_members_only(
             io = tls.connect(io, &node_server_name(node.id)).await?;
         }
         io.write_all(&hello).await?;
-        let mut answer = Vec::new();
-        let _ = io.read_to_end(&mut answer).await;
-        Ok(answer)
+        let mut response = Vec::new();
+        let _ = io.read_to_end(&mut response).await;
+        Ok(response)
     };
-    let answer = exchange(Some(member), other).await.expect("the gate did not respond to a member");
-    assert!(answer.starts_with(b"QRGT"), "{answer:?}");
+    let response = exchange(Some(member), other)
+        .await
+        .expect("the gate did not respond to a member");
+    assert!(response.starts_with(b"QRGT"), "{response:?}");
     // The last case is a member that claims another node's ID.
     for (tls, from) in [
-        (Some(foreigner), other),
+        (Some(other_ca_tls), other),
         (None, other),
         (Some(member), node.id),
     ] {
-        let answer = exchange(tls, from).await.unwrap_or_default();
-        assert!(!answer.starts_with(b"QRGT"), "{answer:?}");
+        let response = exchange(tls, from).await.unwrap_or_default();
+        assert!(!response.starts_with(b"QRGT"), "{response:?}");
     }
 }
 
 /// Checks that the feed requires a member's certificate, even from a consumer that knows the
 /// password.
-async fn feed_answers_members_only(node: &NodeProcess, certs: &Path, foreign: &Path) {
-    let secrets = Secrets::load(&certs.join("secrets.toml")).expect("failed to read the secrets file");
+async fn check_feed_members_only(node: &NodeProcess, certs: &Path, other_ca: &Path) {
+    let secrets =
+        Secrets::load(&certs.join("secrets.toml")).expect("failed to read the secrets file");
     let installation = quorate_tests::mysql().await;
     let read = |tls: &[String]| {
         let mut command = installation.tool("mysqlbinlog");
@@ -222,33 +263,36 @@ async fn feed_answers_members_only(node: &NodeProcess, certs: &Path, foreign: &P
             .args(tls)
             .arg("quorate.000000");
         let output = command.output().expect("failed to run mysqlbinlog");
-        let said = String::from_utf8_lossy(&output.stderr).into_owned();
-        (output.status.success(), said)
+        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+        (output.status.success(), stderr)
     };
-    let with = |set: &Path| {
-        let file = |name: &str| set.join(name).display().to_string();
+    let tls_args = |dir: &Path| {
+        let file = |name: &str| dir.join(name).display().to_string();
         [
             "--ssl-mode=REQUIRED".to_owned(),
             format!("--ssl-cert={}", file("node-2.pem")),
             format!("--ssl-key={}", file("node-2-key.pem")),
         ]
     };
-    let (member, said) = read(&with(certs));
-    assert!(member, "the feed rejected a member: {said}");
-    for (who, tls) in [
-        ("a certificate from another CA", with(foreign).to_vec()),
+    let (member, stderr) = read(&tls_args(certs));
+    assert!(member, "the feed rejected a member: {stderr}");
+    for (credentials, tls) in [
+        ("a certificate from another CA", tls_args(other_ca).to_vec()),
         ("no certificate", vec!["--ssl-mode=REQUIRED".to_owned()]),
         ("no TLS", vec!["--ssl-mode=DISABLED".to_owned()]),
     ] {
-        let (served, said) = read(&tls);
-        assert!(!served, "the feed served a client with {who}: {said}");
-        println!("{who}: {}", said.trim());
+        let (served, stderr) = read(&tls);
+        assert!(
+            !served,
+            "the feed served a client with {credentials}: {stderr}"
+        );
+        println!("{credentials}: {}", stderr.trim());
     }
 }
 
 /// Checks that `root`, which has no password on the server's Unix socket, cannot log in over any
 /// TCP port.
-async fn root_stays_out(cluster: &Cluster) {
+async fn check_root_is_socket_only(cluster: &Cluster) {
     let installation = quorate_tests::mysql().await;
     for node in cluster.nodes.values() {
         for port in [
@@ -256,7 +300,7 @@ async fn root_stays_out(cluster: &Cluster) {
             node.ports.read_only,
             node.ports.mysql,
         ] {
-            let tried = installation
+            let output = installation
                 .tool("mysql")
                 .args([
                     "--no-defaults",
@@ -268,11 +312,11 @@ async fn root_stays_out(cluster: &Cluster) {
                 .arg("--execute=SELECT CURRENT_USER()")
                 .output()
                 .expect("failed to run mysql");
-            let said = String::from_utf8_lossy(&tried.stderr).into_owned();
-            assert!(!tried.status.success(), "root logged in on port {port}");
+            let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+            assert!(!output.status.success(), "root logged in on port {port}");
             assert!(
-                said.contains("Access denied"),
-                "unexpected error for root on port {port}: {said}"
+                stderr.contains("Access denied"),
+                "unexpected error for root on port {port}: {stderr}"
             );
         }
     }

@@ -7,13 +7,13 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use quorate_net::{Endpoint, Listener, Net, TokioNet};
 use quorate_tests::{
-    Archiver, Cluster, JsonDocuments, Options, ReleasedList, Sql, eventually, free_ports,
-    path_exists,
+    Archiver, Cluster, ClusterOptions, JsonDocuments, ReleasedList, SqlClient, eventually,
+    free_ports, path_exists,
 };
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::time::timeout;
 
-use crate::PROGRAM;
+use crate::BINARY;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 const NAME: &str = "released-interfaces";
@@ -34,8 +34,11 @@ async fn cluster_serves_released_paths_fields_metrics_and_files() {
     let primary = cluster.wait_for_primary(TIMEOUT).await;
     let backups = cluster.dir.join("backups");
     let args = ["backup", "--out", backups.to_str().expect("a UTF-8 path")];
-    cluster.ask(primary, &args).await.expect("take a backup");
-    let archiver = Archiver::start(PROGRAM, cluster, &backups);
+    cluster
+        .run_command(primary, &args)
+        .await
+        .expect("take a backup");
+    let archiver = Archiver::start(BINARY, cluster, &backups);
     let mut sql = cluster.node(primary).root().await;
     sql.run_all(&["CREATE DATABASE archived"]).await;
 
@@ -61,8 +64,8 @@ impl Fixture {
     /// Starts a primary and a replica with hooks and health ports, and commits a transaction.
     async fn start() -> Self {
         let webhook = TokioNet.listen(&loopback(0)).await.expect("listen");
-        let environment_file = Cluster::story_folder(NAME).join("hook.env");
-        let options = Options {
+        let environment_file = Cluster::test_dir(NAME).join("hook.env");
+        let options = ClusterOptions {
             nodes: 2,
             relays: false,
             config: format!(
@@ -70,9 +73,9 @@ impl Fixture {
                  on_primary_change = ['/bin/sh', '-c', 'env | grep ^QUORATE_ > \"$0\"', {environment_file:?}]\n",
                 webhook.local
             ),
-            ..Options::default()
+            ..ClusterOptions::default()
         };
-        let mut cluster = Cluster::lay_out(NAME, PROGRAM, options).await;
+        let mut cluster = Cluster::prepare(NAME, BINARY, options).await;
         let health_ports = free_ports(cluster.nodes.len());
         for (node, port) in cluster.nodes.values().zip(&health_ports) {
             let config = std::fs::read_to_string(node.config()).expect("read the config");
@@ -85,10 +88,10 @@ impl Fixture {
         let webhook_body = timeout(TIMEOUT, receive_webhook(webhook)).await;
         let webhook_body = webhook_body.expect("the first primary calls the webhook");
 
-        cluster.make_app().await;
+        cluster.create_app_account().await;
         let primary = cluster.wait_for_primary(TIMEOUT).await;
         let port = cluster.node(primary).ports.read_write;
-        let mut sql = Sql::port(port).await.expect("connect");
+        let mut sql = SqlClient::connect(port).await.expect("connect");
         sql.run_all(&[
             "CREATE TABLE app.t (id INT PRIMARY KEY)",
             "INSERT INTO app.t VALUES (1)",
@@ -155,10 +158,10 @@ impl Fixture {
             .map(|line| line.split(['{', ',', '}', ' ']).collect())
             .collect();
         ReleasedList::load("metrics.txt").missing(|entry| {
-            let mut words = entry.split(' ');
-            let name = words.next();
+            let mut parts = entry.split(' ');
+            let name = parts.next();
             let mut named = samples.iter().filter(|sample| Some(sample[0]) == name);
-            named.any(|sample| words.clone().all(|label| sample.contains(&label)))
+            named.any(|sample| parts.clone().all(|label| sample.contains(&label)))
         })
     }
 

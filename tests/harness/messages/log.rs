@@ -13,7 +13,7 @@ pub const CAPTURE_PROPOSAL_UNKNOWN: &str = concat!(
 );
 pub const PROMOTION_EPOCH_ENDED: &str = concat!("this epoch is over", ": repairing");
 pub const DEMOTION_BLOCKED: &str = "super_read_only=ON waits behind something";
-pub const SET_LOCK_TIMEOUT: &str = "bound the wait for locks";
+pub const SET_LOCK_TIMEOUT_FAILED: &str = "bound the wait for locks";
 pub const SWITCHOVER_DRAINING: &str = "letting running transactions end";
 pub const RPC_TIMEOUT: &str = "no answer in time";
 pub const HOOK_FAILED: &str = "a hook failed";
@@ -29,7 +29,7 @@ pub const KILL_WITH_PENDING_COMMITS: &str =
     "commits may still be on their way when the server is killed";
 pub const DATA_DISK_UNRESPONSIVE: &str = "the server's disk does not answer";
 pub const DATA_DISK_UNWRITABLE: &str = "the server's disk takes no writes";
-pub const DELETE_ROWS_FIRST: &str = "delete the rows of ";
+pub const DELETE_ORDER_WORKAROUND: &str = "delete the rows of ";
 pub const APPLIER_STALLED: &str = "makes no progress";
 
 // Repair of a server.

@@ -11,96 +11,106 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, SystemTime};
 
 use quorate_tests::{
-    Archiver, Cluster, Options, Sql, SqlError, cluster_backup_dir, eventually, messages,
-    run_quorate,
+    Archiver, Cluster, ClusterOptions, SqlClient, SqlError, cluster_backup_dir, eventually,
+    messages, run_quorate,
 };
 use quorate_types::{NodeId, SplitMix64};
 
-use crate::PROGRAM;
+use crate::BINARY;
 
-const SOON: Duration = Duration::from_secs(30);
-const MOMENTS: usize = 10;
+const TIMEOUT: Duration = Duration::from_secs(30);
+const RESTORE_POINTS: usize = 10;
 /// The number of workload rounds between two restore points.
-const ROUNDS: u64 = 5;
+const ROUNDS_PER_POINT: u64 = 5;
 /// The time after which a changed global setting has reached all servers.
-const SHARED_AFTER: Duration = Duration::from_millis(2500);
-const SETTINGS: &str = "SELECT @@GLOBAL.default_week_format, @@GLOBAL.div_precision_increment, \
+const SETTING_PROPAGATION: Duration = Duration::from_millis(2500);
+const SETTINGS_QUERY: &str = "SELECT @@GLOBAL.default_week_format, @@GLOBAL.div_precision_increment, \
                         @@GLOBAL.partial_revokes, @@GLOBAL.innodb_strict_mode, \
                         @@GLOBAL.block_encryption_mode, @@GLOBAL.system_time_zone";
 const TABLES: [&str; 3] = ["day.one", "day.two", "day.three"];
 
 /// The state of the primary at a restore point, recorded while no client is writing.
-struct Moment {
+struct ExpectedState {
     /// The GTID of the last transaction.
-    last: String,
+    last_gtid: String,
     /// The checksum of each column, by qualified column name.
-    columns: BTreeMap<String, String>,
+    checksums: BTreeMap<String, String>,
     settings: Vec<Vec<String>>,
 }
 
 /// The generator of the random workload.
-struct Day {
+struct MixedWorkload {
     random: SplitMix64,
     /// A counter for generating unique object names.
-    number: u64,
+    name_counter: u64,
     /// The number of DDL statements that succeeded.
-    defined: u64,
+    ddl_count: u64,
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pitr_matches_checksums() {
-    let seed = std::env::var("QUORATE_DAY").map_or_else(|_| today(), |seed| seed.parse().unwrap());
+    let seed =
+        std::env::var("QUORATE_DAY").map_or_else(|_| daily_seed(), |seed| seed.parse().unwrap());
     println!("QUORATE_DAY={seed}");
     let store = tempfile::tempdir().expect("create the backup directory");
-    let options = Options {
+    let options = ClusterOptions {
         environment: vec![("TZ".to_owned(), "America/New_York".to_owned())],
-        ..Options::default()
+        ..ClusterOptions::default()
     };
-    let mut cluster = Cluster::start("day", PROGRAM, options).await;
-    let archive = Archiver::start(PROGRAM, &cluster, store.path());
-    let mut day = Day {
+    let mut cluster = Cluster::start("day", BINARY, options).await;
+    let archiver = Archiver::start(BINARY, &cluster, store.path());
+    let mut workload = MixedWorkload {
         random: SplitMix64::new(seed),
-        number: 0,
-        defined: 0,
+        name_counter: 0,
+        ddl_count: 0,
     };
-    let mut primary = cluster.wait_for_primary(SOON).await;
-    day.begin(&cluster, primary).await;
-    take_backup(&cluster, store.path())
+    let mut primary = cluster.wait_for_primary(TIMEOUT).await;
+    workload.create_tables(&cluster, primary).await;
+    start_backup(&cluster, store.path())
         .wait_with_output()
         .expect("wait for the backup");
 
-    let mut moments = Vec::new();
-    for number in 0..MOMENTS {
+    let mut points = Vec::new();
+    for number in 0..RESTORE_POINTS {
         // Halfway through, take a second backup while the workload runs.
-        let backup = (number == MOMENTS / 2).then(|| take_backup(&cluster, store.path()));
-        for _ in 0..ROUNDS {
-            day.round(&cluster, primary).await;
+        let backup = (number == RESTORE_POINTS / 2).then(|| start_backup(&cluster, store.path()));
+        for _ in 0..ROUNDS_PER_POINT {
+            workload.run_round(&cluster, primary).await;
         }
         if let Some(backup) = backup {
-            let done = backup.wait_with_output().expect("wait for the backup");
+            let output = backup.wait_with_output().expect("wait for the backup");
             assert!(
-                done.status.success(),
+                output.status.success(),
                 "{}",
-                String::from_utf8_lossy(&done.stderr)
+                String::from_utf8_lossy(&output.stderr)
             );
         }
-        moments.push(day.moment(&cluster, primary).await);
-        if day.random.below(3) == 0 {
-            primary = change_primary(&mut cluster, primary, &mut day.random).await;
+        points.push(workload.record_state(&cluster, primary).await);
+        if workload.random.below(3) == 0 {
+            primary = change_primary(&mut cluster, primary, &mut workload.random).await;
         }
     }
-    assert!(day.defined >= 10, "only {} DDL statements ran", day.defined);
-    archive_comes_to_now(&cluster, primary, store.path()).await;
+    assert!(
+        workload.ddl_count >= 10,
+        "only {} DDL statements ran",
+        workload.ddl_count
+    );
+    wait_for_archive(&cluster, primary, store.path()).await;
     cluster.stop();
-    archive.stop();
+    archiver.stop();
 
-    let mut wrong = Vec::new();
-    for (number, moment) in moments.iter().enumerate() {
-        let found = relive(store.path(), moment).await;
-        wrong.extend(found.map(|text| format!("point {number}, {}: {text}", moment.last)));
+    let mut mismatches = Vec::new();
+    for (number, point) in points.iter().enumerate() {
+        let mismatch = restore_and_compare(store.path(), point).await;
+        mismatches
+            .extend(mismatch.map(|text| format!("point {number}, {}: {text}", point.last_gtid)));
     }
-    assert!(wrong.is_empty(), "QUORATE_DAY={seed}\n{}", wrong.join("\n"));
-    backups_are_proved(store.path());
+    assert!(
+        mismatches.is_empty(),
+        "QUORATE_DAY={seed}\n{}",
+        mismatches.join("\n")
+    );
+    check_backup_verification(store.path());
 }
 
 /// Returns the number of days since the Unix epoch, which is the default seed.
@@ -108,13 +118,13 @@ async fn pitr_matches_checksums() {
     clippy::disallowed_methods,
     reason = "each nightly run needs a different seed"
 )]
-fn today() -> u64 {
+fn daily_seed() -> u64 {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
     now.expect("the clock is after 1970").as_secs() / 86_400
 }
 
-fn take_backup(cluster: &Cluster, store: &Path) -> std::process::Child {
-    let mut command = Command::new(PROGRAM);
+fn start_backup(cluster: &Cluster, store: &Path) -> std::process::Child {
+    let mut command = Command::new(BINARY);
     command
         .arg("backup")
         .args(cluster.connection_args())
@@ -124,7 +134,7 @@ fn take_backup(cluster: &Cluster, store: &Path) -> std::process::Child {
     piped.expect("start a backup")
 }
 
-async fn archive_comes_to_now(cluster: &Cluster, primary: NodeId, store: &Path) {
+async fn wait_for_archive(cluster: &Cluster, primary: NodeId, store: &Path) {
     let mut sql = cluster.node(primary).root().await;
     let now = sql
         .value("SELECT DATE_FORMAT(UTC_TIMESTAMP(3), '%Y-%m-%dT%T.%f')")
@@ -133,23 +143,23 @@ async fn archive_comes_to_now(cluster: &Cluster, primary: NodeId, store: &Path) 
         now.expect("read the time"),
         cluster_backup_dir(store).join("archive/reached"),
     );
-    let has_all = eventually(SOON, async || {
+    let caught_up = eventually(TIMEOUT, async || {
         std::fs::read_to_string(&file).is_ok_and(|reached| reached > now)
     });
-    assert!(has_all.await, "the archive did not catch up");
+    assert!(caught_up.await, "the archive did not catch up");
 }
 
-impl Day {
-    fn pick<T: Copy>(&mut self, of: &[T]) -> T {
-        of[self.random.below(of.len() as u64) as usize]
+impl MixedWorkload {
+    fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
+        choices[self.random.below(choices.len() as u64) as usize]
     }
 
-    fn next(&mut self) -> u64 {
-        self.number += 1;
-        self.number
+    fn next_number(&mut self) -> u64 {
+        self.name_counter += 1;
+        self.name_counter
     }
 
-    async fn begin(&mut self, cluster: &Cluster, primary: NodeId) {
+    async fn create_tables(&mut self, cluster: &Cluster, primary: NodeId) {
         let mut sql = cluster.node(primary).root().await;
         let mut run = async |statement: &str| sql.run(statement).await.expect(statement);
         run("CREATE DATABASE day").await;
@@ -165,11 +175,11 @@ impl Day {
     }
 
     /// Runs concurrent row changes, followed by a setting change, an XA transaction or DDL.
-    async fn round(&mut self, cluster: &Cluster, primary: NodeId) {
+    async fn run_round(&mut self, cluster: &Cluster, primary: NodeId) {
         let node = cluster.node(primary);
         let mut sessions = Vec::new();
         for _ in 0..3 {
-            sessions.push((node.root().await, self.rows()));
+            sessions.push((node.root().await, self.random_row_changes()));
         }
         futures_util::future::join_all(sessions.into_iter().map(|(mut sql, rows)| async move {
             for statement in rows {
@@ -180,16 +190,16 @@ impl Day {
         let mut sql = node.root().await;
         match self.random.below(8) {
             0 | 1 => {
-                let setting = self.setting();
+                let setting = self.random_setting();
                 println!("{setting}");
                 sql.run(&setting).await.expect(&setting);
-                tokio::time::sleep(SHARED_AFTER).await;
+                tokio::time::sleep(SETTING_PROPAGATION).await;
             }
-            2 => self.xa(&mut sql).await,
+            2 => self.run_xa(&mut sql).await,
             _ => {
-                for statement in self.definition() {
+                for statement in self.random_ddl() {
                     match sql.run(&statement).await {
-                        Ok(()) => self.defined += 1,
+                        Ok(()) => self.ddl_count += 1,
                         // Some statements are only allowed by a setting that is not in effect right
                         // now.
                         Err(SqlError::Server { code, message }) => {
@@ -204,11 +214,11 @@ impl Day {
     }
 
     /// Generates the row changes of one session. Half of the sessions set their own `timestamp`.
-    fn rows(&mut self) -> Vec<String> {
+    fn random_row_changes(&mut self) -> Vec<String> {
         let mut statements = Vec::new();
         if self.random.below(2) == 0 {
-            let leap = self.random.below(400 * 86_400);
-            statements.push(format!("SET timestamp = {}", 1_750_000_000 + leap));
+            let clock_offset = self.random.below(400 * 86_400);
+            statements.push(format!("SET timestamp = {}", 1_750_000_000 + clock_offset));
         }
         for _ in 0..20 {
             let (table, a, b) = (
@@ -227,7 +237,7 @@ impl Day {
         statements
     }
 
-    fn setting(&mut self) -> String {
+    fn random_setting(&mut self) -> String {
         let number = self.random.below(8);
         let setting = match self.random.below(5) {
             0 => format!("default_week_format = {number}"),
@@ -243,8 +253,8 @@ impl Day {
     }
 
     /// Generates a group of DDL statements. The result of some of them depends on global settings.
-    fn definition(&mut self) -> Vec<String> {
-        let (table, n) = (self.pick(&TABLES), self.next());
+    fn random_ddl(&mut self) -> Vec<String> {
+        let (table, n) = (self.pick(&TABLES), self.next_number());
         match self.random.below(9) {
             0 => vec![format!(
                 "ALTER TABLE {table} ADD week{n} INT AS (WEEK(d)) STORED"
@@ -286,11 +296,15 @@ impl Day {
 
     /// Commits or rolls back the previous XA transaction, and leaves a new one in the prepared
     /// state.
-    async fn xa(&mut self, sql: &mut Sql) {
-        let n = self.next();
-        let end = self.pick(&["COMMIT", "ROLLBACK"]);
-        for row in sql.rows("XA RECOVER").await.expect("list prepared transactions") {
-            let statement = format!("XA {end} '{}'", row[3]);
+    async fn run_xa(&mut self, sql: &mut SqlClient) {
+        let n = self.next_number();
+        let action = self.pick(&["COMMIT", "ROLLBACK"]);
+        for row in sql
+            .rows("XA RECOVER")
+            .await
+            .expect("list prepared transactions")
+        {
+            let statement = format!("XA {action} '{}'", row[3]);
             sql.run(&statement).await.expect(&statement);
         }
         for statement in [
@@ -304,22 +318,25 @@ impl Day {
     }
 
     /// Commits a marker row, and records the state of the primary after it.
-    async fn moment(&mut self, cluster: &Cluster, primary: NodeId) -> Moment {
+    async fn record_state(&mut self, cluster: &Cluster, primary: NodeId) -> ExpectedState {
         let node = cluster.node(primary);
         let mut sql = node.root().await;
         sql.run("INSERT INTO day.marks () VALUES ()")
             .await
             .expect("insert the marker row");
-        let own = sql.value("SELECT @@server_uuid").await.expect("read the UUID");
+        let own = sql
+            .value("SELECT @@server_uuid")
+            .await
+            .expect("read the UUID");
         let executed = sql.gtid_executed().await;
         let own = executed
             .iter()
             .filter(|(source, _)| source.to_string() == own);
         let (source, interval) = own.last().expect("find the marker's GTID");
-        Moment {
-            last: format!("{source}:{}", interval.end - 1),
-            columns: columns(&mut sql).await,
-            settings: sql.rows(SETTINGS).await.expect("read the settings"),
+        ExpectedState {
+            last_gtid: format!("{source}:{}", interval.end - 1),
+            checksums: column_checksums(&mut sql).await,
+            settings: sql.rows(SETTINGS_QUERY).await.expect("read the settings"),
         }
     }
 }
@@ -332,89 +349,99 @@ async fn change_primary(cluster: &mut Cluster, primary: NodeId, random: &mut Spl
     // Start with a switchover, because it waits until the values that each server computed for
     // itself during DDL are equal everywhere. If the primary crashed right after such DDL, its
     // values would be lost with it.
-    let order = ["switchover", "--to", &next.to_string()];
-    cluster.ask(primary, &order).await.expect("switch over");
+    let args = ["switchover", "--to", &next.to_string()];
+    cluster
+        .run_command(primary, &args)
+        .await
+        .expect("switch over");
     if random.below(2) == 0 {
         return next;
     }
     let others = cluster.others(next);
     cluster.kill_node(next).await;
-    let last = cluster.wait_for_primary_among(&others, SOON).await;
+    let last = cluster.wait_for_primary_among(&others, TIMEOUT).await;
     cluster.node_mut(next).start(false);
-    cluster.wait_until_whole(Duration::from_secs(90)).await;
+    cluster.wait_until_healthy(Duration::from_secs(90)).await;
     last
 }
 
-/// Restores to `moment` and bootstraps a cluster from the result. Returns a description of the
+/// Restores to `expected` and bootstraps a cluster from the result. Returns a description of the
 /// mismatch, if there is one.
-async fn relive(store: &Path, moment: &Moment) -> Option<String> {
-    let options = Options {
+async fn restore_and_compare(store: &Path, expected: &ExpectedState) -> Option<String> {
+    let options = ClusterOptions {
         nodes: 1,
-        ..Options::default()
+        ..ClusterOptions::default()
     };
-    let mut cluster = Cluster::lay_out("day-again", PROGRAM, options).await;
+    let mut cluster = Cluster::prepare("day-again", BINARY, options).await;
     let first = NodeId(1);
-    let data = cluster.node(first).dir.join("mysql").display().to_string();
+    let datadir = cluster.node(first).dir.join("mysql").display().to_string();
     let from = store.display().to_string();
     println!(
         "{}",
         run_quorate(
-            PROGRAM,
+            BINARY,
             &[
                 "restore",
                 "--from",
                 &from,
                 "--at",
-                &moment.last,
+                &expected.last_gtid,
                 "--out",
-                &data
+                &datadir
             ]
         )
     );
     cluster.start_all().await;
-    cluster.wait_for_primary(SOON).await;
+    cluster.wait_for_primary(TIMEOUT).await;
     let mut sql = cluster.node(first).root().await;
     let mut settings = Vec::new();
     let has_settings = eventually(Duration::from_secs(5), async || {
-        settings = sql.rows(SETTINGS).await.expect("read the settings");
-        settings == moment.settings
+        settings = sql.rows(SETTINGS_QUERY).await.expect("read the settings");
+        settings == expected.settings
     });
     let has_settings = has_settings.await;
-    let found = columns(&mut sql).await;
+    let actual = column_checksums(&mut sql).await;
     cluster.stop();
-    if found != moment.columns {
-        let all = found.keys().chain(moment.columns.keys());
-        let other = all.filter(|name| found.get(*name) != moment.columns.get(*name));
-        let other: BTreeSet<_> = other.collect();
-        return Some(format!("the checksums of {other:?} differ"));
+    if actual != expected.checksums {
+        let all = actual.keys().chain(expected.checksums.keys());
+        let differing = all.filter(|name| actual.get(*name) != expected.checksums.get(*name));
+        let differing: BTreeSet<_> = differing.collect();
+        return Some(format!("the checksums of {differing:?} differ"));
     }
-    (!has_settings).then(|| format!("the settings are {settings:?}, expected {:?}", moment.settings))
+    (!has_settings).then(|| {
+        format!(
+            "the settings are {settings:?}, expected {:?}",
+            expected.settings
+        )
+    })
 }
 
 /// Returns the checksum of every column of the workload's tables.
-async fn columns(sql: &mut Sql) -> BTreeMap<String, String> {
-    sql.run("SET time_zone = '+00:00'").await.expect("set the time zone");
+async fn column_checksums(sql: &mut SqlClient) -> BTreeMap<String, String> {
+    sql.run("SET time_zone = '+00:00'")
+        .await
+        .expect("set the time zone");
     let all = "SELECT CONCAT('`', TABLE_SCHEMA, '`.`', TABLE_NAME, '`'), COLUMN_NAME FROM information_schema.COLUMNS \
                WHERE TABLE_SCHEMA LIKE 'day%' ORDER BY 1, ORDINAL_POSITION";
-    let mut found = BTreeMap::new();
+    let mut checksums = BTreeMap::new();
     for column in sql.rows(all).await.expect("list the columns") {
         let (table, column) = (&column[0], &column[1]);
         let sum = format!(
             "SELECT CONCAT(COUNT(*), '-', COALESCE(SUM(CRC32(HEX({column}))), 0)) FROM {table}"
         );
         let sum = sql.value(&sum).await.expect("compute the checksum");
-        found.insert(format!("{table}.{column}"), sum);
+        checksums.insert(format!("{table}.{column}"), sum);
     }
-    found
+    checksums
 }
 
 /// Checks that `quorate backup --verify` accepts an intact backup, detects a table checksum that
 /// differs from the manifest, and removes its temporary files in both cases.
-fn backups_are_proved(store: &Path) {
-    let folder = store.display().to_string();
-    let words = ["backup", "--verify", &folder];
-    let said = run_quorate(PROGRAM, &words);
-    assert!(said.contains(messages::BACKUP_VERIFIED), "{said}");
+fn check_backup_verification(store: &Path) {
+    let dir = store.display().to_string();
+    let args = ["backup", "--verify", &dir];
+    let message = run_quorate(BINARY, &args);
+    assert!(message.contains(messages::BACKUP_VERIFIED), "{message}");
     assert!(!cluster_backup_dir(store).join("trial").exists());
 
     let backups = cluster_backup_dir(store)
@@ -431,14 +458,14 @@ fn backups_are_proved(store: &Path) {
         .split_once("\"rows\": \"")
         .expect("find a table checksum");
     std::fs::write(&newest, format!("{before}\"rows\": \"9{after}")).expect("change the manifest");
-    let output = Command::new(PROGRAM)
-        .args(words)
+    let output = Command::new(BINARY)
+        .args(args)
         .output()
         .expect("run quorate");
-    let said = String::from_utf8_lossy(&output.stderr);
+    let message = String::from_utf8_lossy(&output.stderr);
     assert!(
-        !output.status.success() && said.contains(messages::BACKUP_TABLES_DIFFER),
-        "{said}"
+        !output.status.success() && message.contains(messages::BACKUP_TABLES_DIFFER),
+        "{message}"
     );
     assert!(!cluster_backup_dir(store).join("trial").exists());
 }

@@ -9,46 +9,43 @@ use std::process::Command;
 use std::time::Duration;
 
 use quorate_tests::{
-    Cluster, Options, Signal, Sql, assert_servers_equal, eventually, messages, mysql,
+    Cluster, ClusterOptions, Signal, SqlClient, assert_servers_equal, eventually, messages, mysql,
 };
 use quorate_types::{GtidSet, NodeId};
 
-use crate::PROGRAM;
+use crate::BINARY;
 
-const SOON: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn exported_and_discarded_transactions_are_readable() {
-    let program = PROGRAM;
-    let mut cluster = Cluster::start("inspect-export", program, Options::default()).await;
-    let primary = cluster.wait_for_primary(SOON).await;
-    fill(&cluster, primary).await;
+    let binary = BINARY;
+    let mut cluster = Cluster::start("inspect-export", binary, ClusterOptions::default()).await;
+    let primary = cluster.wait_for_primary(TIMEOUT).await;
+    write_test_rows(&cluster, primary).await;
     let others = cluster.others(primary);
-    assert_servers_equal(&cluster.sockets(), SOON).await;
+    assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
 
     let out = cluster.dir.join("exported");
     let addr = format!("127.0.0.1:{}", cluster.node(others[0]).ports.grpc);
-    let said = quorate(
-        program,
+    let output = run_on_dir(
+        binary,
         &["binlog", "export", "--addr", &addr, "--out"],
         &out,
     );
-    println!("{said}");
-    assert_eq!(
-        gtids_of_the_tool(&out).await,
-        gtids_of_a_server(&cluster).await
-    );
-    let said = quorate(program, &["binlog", "inspect"], &out);
-    println!("{said}");
-    assert!(said.contains(messages::INSPECT_NO_TRUNCATION), "{said}");
+    println!("{output}");
+    assert_eq!(exported_gtids(&out).await, executed_gtids(&cluster).await);
+    let output = run_on_dir(binary, &["binlog", "inspect"], &out);
+    println!("{output}");
+    assert!(output.contains(messages::INSPECT_NO_TRUNCATION), "{output}");
 
     // Isolate the primary, so that its next commit is never accepted, and kill it while that commit
     // hangs.
     cluster.links.isolate(primary, true);
-    let mut hanging = cluster.node(primary).root().await;
+    let mut session = cluster.node(primary).root().await;
     let insert = "INSERT INTO app.t VALUES (4, 'never')";
     assert!(
-        hanging
+        session
             .run_within(insert, Duration::from_secs(2))
             .await
             .is_err()
@@ -58,30 +55,33 @@ async fn exported_and_discarded_transactions_are_readable() {
     node.signal_mysqld(Signal::KILL);
     node.kill();
     let dir = node.dir.clone();
-    let said = quorate(program, &["binlog", "inspect", "--addr", &addr], &dir);
-    println!("{said}");
+    let output = run_on_dir(binary, &["binlog", "inspect", "--addr", &addr], &dir);
+    println!("{output}");
     assert!(
-        said.contains(&format!("{}binlog.", messages::INSPECT_TRUNCATION))
-            && said.contains(": rows"),
-        "{said}"
+        output.contains(&format!("{}binlog.", messages::INSPECT_TRUNCATION))
+            && output.contains(": rows"),
+        "{output}"
     );
-    assert!(!dir.join("cut").exists(), "`binlog inspect` must not discard anything");
+    assert!(
+        !dir.join("cut").exists(),
+        "`binlog inspect` must not discard anything"
+    );
 
     cluster
-        .wait_for_primary_among(&cluster.others(primary), SOON)
+        .wait_for_primary_among(&cluster.others(primary), TIMEOUT)
         .await;
     cluster.links.heal();
     cluster.node_mut(primary).start(false);
-    cluster.wait_until_whole(Duration::from_secs(60)).await;
-    let kept = kept_cuts(&cluster, primary).await;
-    assert_eq!(kept.len(), 1, "{kept:?}");
-    let kept = dir.join("cut").join(&kept[0]).join("repair.txt");
-    let described = std::fs::read_to_string(kept).expect("read the repair report");
+    cluster.wait_until_healthy(Duration::from_secs(60)).await;
+    let saved = saved_discards(&cluster, primary).await;
+    assert_eq!(saved.len(), 1, "{saved:?}");
+    let saved = dir.join("cut").join(&saved[0]).join("repair.txt");
+    let report = std::fs::read_to_string(saved).expect("read the repair report");
     assert!(
-        described.contains(": rows") || described.contains(", rows"),
-        "{described}"
+        report.contains(": rows") || report.contains(", rows"),
+        "{report}"
     );
-    assert_servers_equal(&cluster.sockets(), SOON).await;
+    assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
     let expected = [messages::BINLOG_TRUNCATED];
     assert_eq!(cluster.unexpected_log_lines(&expected), [] as [String; 0]);
     cluster.stop();
@@ -89,7 +89,7 @@ async fn exported_and_discarded_transactions_are_readable() {
 
 /// Writes compressed and uncompressed transactions, both small ones and one that exceeds a protocol
 /// packet.
-async fn fill(cluster: &Cluster, primary: NodeId) {
+async fn write_test_rows(cluster: &Cluster, primary: NodeId) {
     // Use root, because an application account is not allowed to enable binlog compression.
     let mut sql = cluster.node(primary).root().await;
     for statement in [
@@ -104,30 +104,30 @@ async fn fill(cluster: &Cluster, primary: NodeId) {
     }
 }
 
-/// Runs a `quorate` command that must succeed, with `dir` as its last argument. Returns its
+/// Runs a `run_on_dir` command that must succeed, with `dir` as its last argument. Returns its
 /// standard output.
-fn quorate(program: &str, words: &[&str], dir: &Path) -> String {
-    let output = Command::new(program)
-        .args(words)
+fn run_on_dir(binary: &str, args: &[&str], dir: &Path) -> String {
+    let output = Command::new(binary)
+        .args(args)
         .arg(dir)
         .output()
         .expect("run quorate");
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
-    let errors = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{words:?}: {text}{errors}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{args:?}: {text}{stderr}");
     text
 }
 
 /// Returns the GTIDs that `mysqlbinlog` reads from the exported files with checksum verification
 /// on. Panics if a GTID occurs twice.
-async fn gtids_of_the_tool(out: &Path) -> GtidSet {
+async fn exported_gtids(out: &Path) -> GtidSet {
     let index = std::fs::read_to_string(out.join("binlog.index")).expect("read the index");
-    let mut tool = mysql().await.tool("mysqlbinlog");
-    tool.args(["--verify-binlog-checksum", "--base64-output=DECODE-ROWS"]);
+    let mut command = mysql().await.tool("mysqlbinlog");
+    command.args(["--verify-binlog-checksum", "--base64-output=DECODE-ROWS"]);
     let files = index.lines().map(|line| out.join(line));
-    let output = tool.args(files).output().expect("run mysqlbinlog");
-    let errors = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{errors}");
+    let output = command.args(files).output().expect("run mysqlbinlog");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{stderr}");
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     let mut set = GtidSet::new();
     for line in text.lines() {
@@ -136,35 +136,37 @@ async fn gtids_of_the_tool(out: &Path) -> GtidSet {
             .nth(1)
             .and_then(|rest| rest.split('\'').next());
         if let Some(gtid) = gtid.filter(|gtid| *gtid != "AUTOMATIC") {
-            let new = set.insert(gtid.parse().expect("parse the GTID"));
-            assert!(new, "duplicate GTID {gtid}");
+            let is_new = set.insert(gtid.parse().expect("parse the GTID"));
+            assert!(is_new, "duplicate GTID {gtid}");
         }
     }
     set
 }
 
-async fn gtids_of_a_server(cluster: &Cluster) -> GtidSet {
-    let mut sql = Sql::socket(&cluster.sockets()[0]).await.expect("connect as root");
+async fn executed_gtids(cluster: &Cluster) -> GtidSet {
+    let mut sql = SqlClient::connect_root(&cluster.sockets()[0])
+        .await
+        .expect("connect as root");
     sql.gtid_executed().await
 }
 
 /// Waits until the status lists discarded transactions that `node` has saved, and returns the names
 /// of their directories.
-async fn kept_cuts(cluster: &Cluster, node: NodeId) -> Vec<String> {
-    let mut kept = Vec::new();
-    eventually(SOON, async || {
+async fn saved_discards(cluster: &Cluster, node: NodeId) -> Vec<String> {
+    let mut saved = Vec::new();
+    eventually(TIMEOUT, async || {
         let statuses = cluster.statuses().await;
         let Some(status) = statuses.values().next() else {
             return false;
         };
-        let cuts = status.node(node)["kept_cuts"].as_array();
-        kept = cuts
+        let discards = status.node(node)["kept_cuts"].as_array();
+        saved = discards
             .into_iter()
             .flatten()
-            .filter_map(|cut| cut["name"].as_str().map(str::to_owned))
+            .filter_map(|discard| discard["name"].as_str().map(str::to_owned))
             .collect();
-        !kept.is_empty()
+        !saved.is_empty()
     })
     .await;
-    kept
+    saved
 }

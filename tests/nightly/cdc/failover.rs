@@ -11,25 +11,25 @@ use std::time::Duration;
 use quorate_mysqld::Installation;
 use quorate_node::config::Secrets;
 use quorate_tests::{
-    Cluster, NodeProcess, Options, Outcomes, Signal, Sql, Writer, assert_servers_equal, mysql,
-    python_mysql_replication,
+    Cluster, ClusterOptions, NodeProcess, RowWriter, Signal, SqlClient, WriteOutcomes,
+    assert_servers_equal, mysql, python_mysql_replication,
 };
 use quorate_types::{Gtid, GtidSet, NodeId};
 use tokio::process::{Child, Command};
 use tokio::sync::watch;
 
-use crate::PROGRAM;
+use crate::BINARY;
 
-const FOLLOW: &str = include_str!("../../clients/cdc/follow.py");
+const PYTHON_CONSUMER: &str = include_str!("../../clients/cdc/follow.py");
 /// The binlog file name that requests a feed from its beginning.
 const FIRST_FILE: &str = "quorate.000000";
 /// The ID of the last row that the test writes. The Python consumer exits when it sees this row.
-const END: u64 = u64::MAX / 2;
+const LAST_ROW_ID: u64 = u64::MAX / 2;
 
 /// A transaction as read from a binlog or feed, with the type and the row ID of each row event on
 /// `app.written`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Seen {
+struct SeenTransaction {
     gtid: Gtid,
     rows: Vec<(String, u64)>,
 }
@@ -38,18 +38,20 @@ struct Seen {
 async fn consumers_get_every_row_event_once() {
     let python = python_mysql_replication().await;
     let installation = mysql().await;
-    let mut cluster = Cluster::start("feed_consumers", PROGRAM, Options::default()).await;
+    let mut cluster = Cluster::start("feed_consumers", BINARY, ClusterOptions::default()).await;
     let primary = cluster.wait_for_primary(Duration::from_secs(5)).await;
     let others = cluster.others(primary);
     let password = Secrets::load(&cluster.dir.join("secrets.toml")).expect("read the secrets");
     let password = password.feed.expose().to_owned();
 
-    let mut sql = Sql::port(cluster.node(primary).ports.read_write)
+    let mut sql = SqlClient::connect(cluster.node(primary).ports.read_write)
         .await
         .expect("connect");
-    sql.run(Writer::TABLE).await.expect("create the table");
+    sql.run(RowWriter::CREATE_TABLE)
+        .await
+        .expect("create the table");
     let log = cluster.dir.join("mysqlbinlog-1.txt");
-    let mysqlbinlog = feed_with_mysqlbinlog(
+    let mysqlbinlog = start_feed_mysqlbinlog(
         &installation,
         cluster.node(primary),
         &password,
@@ -60,21 +62,29 @@ async fn consumers_get_every_row_event_once() {
         &log,
     );
     let feeds = [primary, others[0], others[1]].map(|id| cluster.node(id).ports.feed);
-    let mut follow = follow_with_python(&python, &cluster.dir, &feeds, &password);
-    let (outcomes, mut own) = write_across_a_failover(&installation, &mut cluster, primary).await;
+    let mut consumer = start_python_consumer(&python, &cluster.dir, &feeds, &password);
+    let (outcomes, mut expected) =
+        write_across_failover(&installation, &mut cluster, primary).await;
 
     let new = cluster.wait_for_primary(Duration::from_secs(5)).await;
-    let replica = *others.iter().find(|id| **id != new).expect("find a replica");
+    let replica = *others
+        .iter()
+        .find(|id| **id != new)
+        .expect("find a replica");
     // Expect the transactions of both primaries. The last ones in the old primary's binlog may
     // never have been accepted.
     let mut root = cluster.node(new).root().await;
     let executed = root.gtid_executed().await;
-    own.retain(|seen| executed.contains(seen.gtid));
+    expected.retain(|seen| executed.contains(seen.gtid));
     // The new primary's binlog also contains the transactions that it applied as a replica.
-    let first = own[0].gtid.source;
-    let later = own_binlog(&installation, cluster.node(new)).await;
-    own.extend(later.into_iter().filter(|seen| seen.gtid.source != first));
-    let from_mysqlbinlog = the_rest_of_mysqlbinlog(
+    let old_uuid = expected[0].gtid.source;
+    let later = read_server_binlog(&installation, cluster.node(new)).await;
+    expected.extend(
+        later
+            .into_iter()
+            .filter(|seen| seen.gtid.source != old_uuid),
+    );
+    let from_mysqlbinlog = resume_mysqlbinlog(
         &installation,
         mysqlbinlog,
         &log,
@@ -82,19 +92,19 @@ async fn consumers_get_every_row_event_once() {
         &password,
     )
     .await;
-    let ended = tokio::time::timeout(Duration::from_secs(120), follow.wait()).await;
-    let error = read(&cluster.dir.join("follow.err"));
-    let status = ended.unwrap_or_else(|_| panic!("Python missed the last row: {error}"));
+    let exit = tokio::time::timeout(Duration::from_secs(120), consumer.wait()).await;
+    let error = read_lossy(&cluster.dir.join("follow.err"));
+    let status = exit.unwrap_or_else(|_| panic!("Python missed the last row: {error}"));
     assert!(status.expect("wait for Python").success(), "{error}");
-    let from_python = read_json(&cluster.dir.join("follow.json"));
+    let from_python = parse_python_output(&cluster.dir.join("follow.json"));
 
-    assert_same("mysqlbinlog", &from_mysqlbinlog, &own);
-    assert_same("python-mysql-replication", &from_python, &own);
-    assert_acknowledged_are_there(&outcomes, &own);
+    assert_same_transactions("mysqlbinlog", &from_mysqlbinlog, &expected);
+    assert_same_transactions("python-mysql-replication", &from_python, &expected);
+    assert_acknowledged_present(&outcomes, &expected);
     println!(
         "{} transactions with {} row events; {} rows acknowledged, {} unknown\n{error}",
-        own.len(),
-        own.iter().map(|seen| seen.rows.len()).sum::<usize>(),
+        expected.len(),
+        expected.iter().map(|seen| seen.rows.len()).sum::<usize>(),
         outcomes.acknowledged.len(),
         outcomes.unknown.len(),
     );
@@ -109,18 +119,18 @@ async fn consumers_get_every_row_event_once() {
 /// Writes before, during and after a crash of the primary, and finally writes the row `END`. Once
 /// the cluster is healthy again, returns the outcomes that the clients saw and the transactions in
 /// the killed server's binlog.
-async fn write_across_a_failover(
+async fn write_across_failover(
     installation: &Installation,
     cluster: &mut Cluster,
     primary: NodeId,
-) -> (Outcomes, Vec<Seen>) {
+) -> (WriteOutcomes, Vec<SeenTransaction>) {
     let others = cluster.others(primary);
     let ports: Vec<u16> = cluster
         .nodes
         .values()
         .map(|node| node.ports.read_write)
         .collect();
-    let writer = Writer::start(ports, 4);
+    let writer = RowWriter::start(ports, 4);
     let (stop, stopped) = watch::channel(false);
     let changer = tokio::spawn(change_rows(
         cluster.node(others[0]).ports.read_write,
@@ -130,26 +140,26 @@ async fn write_across_a_failover(
 
     cluster.node(primary).signal_mysqld(Signal::KILL);
     cluster.node_mut(primary).kill();
-    let before = writer.so_far().acknowledged.len();
+    let before = writer.snapshot().acknowledged.len();
     writer
         .wait_for_more_than(before + 200, Duration::from_secs(20))
         .await;
-    let logged = binlog_of_a_killed_server(installation, cluster.node(primary)).await;
+    let logged = read_killed_binlog(installation, cluster.node(primary)).await;
     cluster.node_mut(primary).start(false);
     let outcomes = writer.finish().await;
     stop.send_replace(true);
     changer.await.expect("join the row changer");
-    let mut sql = Sql::port(cluster.node(others[0]).ports.read_write)
+    let mut sql = SqlClient::connect(cluster.node(others[0]).ports.read_write)
         .await
         .expect("connect");
-    let end = format!("INSERT INTO app.written VALUES ({END}, 'end')");
+    let end = format!("INSERT INTO app.written VALUES ({LAST_ROW_ID}, 'end')");
     sql.run(&end).await.expect("write the last row");
-    cluster.wait_until_whole(Duration::from_secs(60)).await;
+    cluster.wait_until_healthy(Duration::from_secs(60)).await;
     (outcomes, logged)
 }
 
-fn assert_acknowledged_are_there(outcomes: &Outcomes, own: &[Seen]) {
-    let inserted = own.iter().flat_map(|seen| &seen.rows);
+fn assert_acknowledged_present(outcomes: &WriteOutcomes, expected: &[SeenTransaction]) {
+    let inserted = expected.iter().flat_map(|seen| &seen.rows);
     let inserted: Vec<u64> = inserted
         .filter(|(kind, _)| kind == "INSERT")
         .map(|(_, id)| *id)
@@ -159,25 +169,29 @@ fn assert_acknowledged_are_there(outcomes: &Outcomes, own: &[Seen]) {
     }
 }
 
-fn assert_same(consumer: &str, found: &[Seen], wanted: &[Seen]) {
-    for (at, (found, wanted)) in found.iter().zip(wanted).enumerate() {
-        assert_eq!(found, wanted, "{consumer}, transaction {at}");
+fn assert_same_transactions(
+    consumer: &str,
+    actual: &[SeenTransaction],
+    expected: &[SeenTransaction],
+) {
+    for (position, (actual, expected)) in actual.iter().zip(expected).enumerate() {
+        assert_eq!(actual, expected, "{consumer}, transaction {position}");
     }
     assert_eq!(
-        found.len(),
-        wanted.len(),
+        actual.len(),
+        expected.len(),
         "{consumer} ends at {:?}, the server at {:?}",
-        found.last(),
-        wanted.last()
+        actual.last(),
+        expected.last()
     );
 }
 
 /// Runs multi-statement transactions that insert, update and delete rows, until `stopped` is set.
 async fn change_rows(port: u16, stopped: watch::Receiver<bool>) {
-    // This range is far above the IDs that the `Writer` uses.
+    // This range is far above the IDs that the `RowWriter` uses.
     let mut ids = (1u64 << 40..).step_by(10);
     while !*stopped.borrow() {
-        let Ok(mut sql) = Sql::port(port).await else {
+        let Ok(mut sql) = SqlClient::connect(port).await else {
             tokio::time::sleep(Duration::from_millis(20)).await;
             continue;
         };
@@ -190,22 +204,22 @@ async fn change_rows(port: u16, stopped: watch::Receiver<bool>) {
             format!("DELETE FROM app.written WHERE id = {id}"),
             "COMMIT".to_owned(),
         ] {
-            let done = sql.run_within(&statement, Duration::from_secs(20)).await;
-            if done.is_err() {
+            let result = sql.run_within(&statement, Duration::from_secs(20)).await;
+            if result.is_err() {
                 break;
             }
         }
     }
 }
 
-fn follow_with_python(python: &Path, dir: &Path, feeds: &[u16], password: &str) -> Child {
+fn start_python_consumer(python: &Path, dir: &Path, feeds: &[u16], password: &str) -> Child {
     let script = dir.join("follow.py");
-    std::fs::write(&script, FOLLOW).expect("write the script");
+    std::fs::write(&script, PYTHON_CONSUMER).expect("write the script");
     let errors = std::fs::File::create(dir.join("follow.err")).expect("create the log file");
     Command::new(python)
         .arg(&script)
         .arg(dir.join("follow.json"))
-        .args(["written".to_owned(), END.to_string()])
+        .args(["written".to_owned(), LAST_ROW_ID.to_string()])
         .args(feeds.iter().map(u16::to_string))
         .env("FEED_PASSWORD", password)
         .stdin(Stdio::null())
@@ -216,11 +230,11 @@ fn follow_with_python(python: &Path, dir: &Path, feeds: &[u16], password: &str) 
 }
 
 /// Starts `mysqlbinlog` on a node's feed from the beginning, with its output redirected to `log`.
-fn feed_with_mysqlbinlog(
+fn start_feed_mysqlbinlog(
     installation: &Installation,
     node: &NodeProcess,
     password: &str,
-    more: &[String],
+    extra_args: &[String],
     log: &Path,
 ) -> Child {
     let mut options = vec![
@@ -229,11 +243,16 @@ fn feed_with_mysqlbinlog(
         "--user=quorate_feed".to_owned(),
         format!("--password={password}"),
     ];
-    options.extend_from_slice(more);
-    mysqlbinlog(installation, &options, FIRST_FILE, log)
+    options.extend_from_slice(extra_args);
+    start_mysqlbinlog(installation, &options, FIRST_FILE, log)
 }
 
-fn mysqlbinlog(installation: &Installation, options: &[String], file: &str, log: &Path) -> Child {
+fn start_mysqlbinlog(
+    installation: &Installation,
+    options: &[String],
+    file: &str,
+    log: &Path,
+) -> Child {
     let output = std::fs::File::create(log).expect("create the log file");
     let errors = std::fs::File::create(log.with_extension("err")).expect("create the log file");
     let mut command = installation.tool("mysqlbinlog");
@@ -255,39 +274,45 @@ fn mysqlbinlog(installation: &Installation, options: &[String], file: &str, log:
 
 /// Returns the complete transactions that the `first` run of `mysqlbinlog` read before its node was
 /// killed, followed by those that a second run reads when it resumes on `node`.
-async fn the_rest_of_mysqlbinlog(
+async fn resume_mysqlbinlog(
     installation: &Installation,
     mut first: Child,
     log: &Path,
     node: &NodeProcess,
     password: &str,
-) -> Vec<Seen> {
-    let ended = tokio::time::timeout(Duration::from_secs(60), first.wait()).await;
-    let status = ended.expect("mysqlbinlog exits when it loses the feed");
-    let error = read(&log.with_extension("err"));
+) -> Vec<SeenTransaction> {
+    let exit = tokio::time::timeout(Duration::from_secs(60), first.wait()).await;
+    let status = exit.expect("mysqlbinlog exits when it loses the feed");
+    let error = read_lossy(&log.with_extension("err"));
     // `mysqlbinlog` must have exited with an error, because with `--stop-never` it would keep
     // waiting at the end of the feed.
     assert!(!status.expect("wait for mysqlbinlog").success(), "{error}");
-    let mut seen = read_text(log);
-    assert!(seen.len() > 10, "mysqlbinlog read too few transactions: {error}");
-    let mut known = GtidSet::new();
-    for one in &seen {
-        assert!(known.insert(one.gtid), "duplicate GTID {}", one.gtid);
+    let mut seen = parse_mysqlbinlog_output(log);
+    assert!(
+        seen.len() > 10,
+        "mysqlbinlog read too few transactions: {error}"
+    );
+    let mut received = GtidSet::new();
+    for txn in &seen {
+        assert!(received.insert(txn.gtid), "duplicate GTID {}", txn.gtid);
     }
     let log = log.with_file_name("mysqlbinlog-2.txt");
-    let more = [
+    let extra_args = [
         "--to-last-log".to_owned(),
-        format!("--exclude-gtids={known}"),
+        format!("--exclude-gtids={received}"),
     ];
-    let second = feed_with_mysqlbinlog(installation, node, password, &more, &log);
-    whole(second, &log).await;
-    seen.extend(read_text(&log));
+    let second = start_feed_mysqlbinlog(installation, node, password, &extra_args, &log);
+    wait_for_success(second, &log).await;
+    seen.extend(parse_mysqlbinlog_output(&log));
     seen
 }
 
 /// Reads the binlog files of a killed server. Must be called before the node restarts, because the
 /// restart removes them.
-async fn binlog_of_a_killed_server(installation: &Installation, node: &NodeProcess) -> Vec<Seen> {
+async fn read_killed_binlog(
+    installation: &Installation,
+    node: &NodeProcess,
+) -> Vec<SeenTransaction> {
     let mut files: Vec<_> = std::fs::read_dir(node.dir.join("mysql"))
         .expect("list the data directory")
         .map(|entry| entry.expect("read a directory entry").path())
@@ -304,12 +329,18 @@ async fn binlog_of_a_killed_server(installation: &Installation, node: &NodeProce
         .stdout(output)
         .stderr(Stdio::null());
     // Ignore the exit status: `mysqlbinlog` fails if the last event was only partly written.
-    let _ = Command::from(command).status().await.expect("run mysqlbinlog");
-    read_text(&log)
+    let _ = Command::from(command)
+        .status()
+        .await
+        .expect("run mysqlbinlog");
+    parse_mysqlbinlog_output(&log)
 }
 
 /// Reads the binlog of a running server directly, bypassing the feed.
-async fn own_binlog(installation: &Installation, node: &NodeProcess) -> Vec<Seen> {
+async fn read_server_binlog(
+    installation: &Installation,
+    node: &NodeProcess,
+) -> Vec<SeenTransaction> {
     let mut sql = node.root().await;
     let files = sql.rows("SHOW BINARY LOGS").await.expect("list binlogs");
     let log = node.dir.join("own.txt");
@@ -319,31 +350,31 @@ async fn own_binlog(installation: &Installation, node: &NodeProcess) -> Vec<Seen
         "--user=root".to_owned(),
         "--to-last-log".to_owned(),
     ];
-    let child = mysqlbinlog(installation, &options, &files[0][0], &log);
-    whole(child, &log).await;
-    read_text(&log)
+    let child = start_mysqlbinlog(installation, &options, &files[0][0], &log);
+    wait_for_success(child, &log).await;
+    parse_mysqlbinlog_output(&log)
 }
 
-async fn whole(mut child: Child, log: &Path) {
-    let ended = tokio::time::timeout(Duration::from_secs(240), child.wait()).await;
-    let status = ended.expect("mysqlbinlog exits in time");
-    let error = read(&log.with_extension("err"));
+async fn wait_for_success(mut child: Child, log: &Path) {
+    let exit = tokio::time::timeout(Duration::from_secs(240), child.wait()).await;
+    let status = exit.expect("mysqlbinlog exits in time");
+    let error = read_lossy(&log.with_extension("err"));
     assert!(status.expect("wait for mysqlbinlog").success(), "{error}");
 }
 
-fn read(path: &Path) -> String {
+fn read_lossy(path: &Path) -> String {
     let bytes = std::fs::read(path).expect("read the consumer's output");
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
 /// Parses the complete transactions in the output of `mysqlbinlog`. The last transaction counts
 /// only if its `COMMIT` is present.
-fn read_text(path: &Path) -> Vec<Seen> {
+fn parse_mysqlbinlog_output(path: &Path) -> Vec<SeenTransaction> {
     let mut all = Vec::new();
-    let mut current: Option<Seen> = None;
-    let mut rows_follow = false;
+    let mut current: Option<SeenTransaction> = None;
+    let mut in_transaction = false;
     let mut kind: Option<&str> = None;
-    let text = read(path);
+    let text = read_lossy(path);
     for line in text.lines() {
         if let Some(rest) = line.strip_prefix("SET @@SESSION.GTID_NEXT= '") {
             let (gtid, _) = rest.split_once('\'').expect("find the closing quote");
@@ -352,17 +383,17 @@ fn read_text(path: &Path) -> Vec<Seen> {
             };
             // A statement without `BEGIN` has no `COMMIT`, so it is complete when the next GTID
             // appears.
-            let before = current.replace(Seen {
+            let previous = current.replace(SeenTransaction {
                 gtid,
                 rows: Vec::new(),
             });
-            all.extend(before.filter(|_| !rows_follow));
-            rows_follow = false;
+            all.extend(previous.filter(|_| !in_transaction));
+            in_transaction = false;
         } else if line == "BEGIN" {
-            rows_follow = true;
+            in_transaction = true;
         } else if line.starts_with("COMMIT") {
             all.extend(current.take());
-            rows_follow = false;
+            in_transaction = false;
         } else if let Some(rest) = line.strip_prefix("### ") {
             if rest.ends_with("`app`.`written`") {
                 kind = rest.split(' ').next();
@@ -372,8 +403,11 @@ fn read_text(path: &Path) -> Vec<Seen> {
                 // For an `UPDATE`, this is the before image. The after image is skipped, because no
                 // table line precedes it.
                 let id = value.split(' ').next().and_then(|id| id.parse().ok());
-                let seen = current.as_mut().expect("a row event is inside a transaction");
-                seen.rows.push((kind.to_owned(), id.expect("parse the row ID")));
+                let seen = current
+                    .as_mut()
+                    .expect("a row event is inside a transaction");
+                seen.rows
+                    .push((kind.to_owned(), id.expect("parse the row ID")));
             }
         }
     }
@@ -381,14 +415,14 @@ fn read_text(path: &Path) -> Vec<Seen> {
 }
 
 /// Parses the output of the Python consumer, which is one JSON object per transaction.
-fn read_json(path: &Path) -> Vec<Seen> {
+fn parse_python_output(path: &Path) -> Vec<SeenTransaction> {
     let transaction = |line: &str| {
         let value: serde_json::Value = serde_json::from_str(line).expect("parse a JSON line");
         let row = |row: &serde_json::Value| {
             let kind = row[0].as_str().expect("parse the event type").to_owned();
             (kind, row[1].as_u64().expect("parse the row ID"))
         };
-        Seen {
+        SeenTransaction {
             gtid: value["gtid"]
                 .as_str()
                 .and_then(|text| text.parse().ok())
@@ -401,5 +435,5 @@ fn read_json(path: &Path) -> Vec<Seen> {
                 .collect(),
         }
     };
-    read(path).lines().map(transaction).collect()
+    read_lossy(path).lines().map(transaction).collect()
 }

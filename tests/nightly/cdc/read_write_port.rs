@@ -8,25 +8,27 @@ use quorate_mysql_wire::{
     ReplicaOptions,
 };
 use quorate_net::{Endpoint, Net, TokioNet};
-use quorate_tests::{Cluster, Options, Sql, binlog_comes_to_hold, port_certificate};
+use quorate_tests::{
+    Cluster, ClusterOptions, SqlClient, client_port_tls_config, wait_for_binlog_text,
+};
 use quorate_types::{GtidSet, Secret, Uuid};
 use tokio::time::timeout;
 
-use crate::PROGRAM;
+use crate::BINARY;
 
-const SOON: Duration = Duration::from_secs(60);
-const ACCEPTED: &str = "a row that was accepted";
-const LOST: &str = "a row that nobody accepted";
+const TIMEOUT: Duration = Duration::from_secs(60);
+const ACCEPTED_ROW: &str = "a row that was accepted";
+const UNACCEPTED_ROW: &str = "a row that nobody accepted";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn binlog_dump_contains_only_accepted_transactions() {
     let certs = tempfile::tempdir().expect("create a temp directory");
-    let options = Options {
-        config: port_certificate(&certs.path().join("ports"), PROGRAM),
-        ..Options::default()
+    let options = ClusterOptions {
+        config: client_port_tls_config(&certs.path().join("ports"), BINARY),
+        ..ClusterOptions::default()
     };
-    let cluster = Cluster::start("binlog-at-port", PROGRAM, options).await;
-    let primary = cluster.wait_for_primary(SOON).await;
+    let cluster = Cluster::start("binlog-at-port", BINARY, options).await;
+    let primary = cluster.wait_for_primary(TIMEOUT).await;
     let mut root = cluster.node(primary).root().await;
     for sql in [
         "GRANT REPLICATION SLAVE ON *.* TO app",
@@ -37,23 +39,23 @@ async fn binlog_dump_contains_only_accepted_transactions() {
     // Use the primary's own port, which still reaches the local server when the node is isolated.
     let port = cluster.node(primary).ports.read_write;
     let executed = root.gtid_executed().await;
-    let mut dump = dump(port, &executed).await;
-    let mut sql = Sql::port(port).await.expect("connect");
+    let mut dump = start_dump(port, &executed).await;
+    let mut sql = SqlClient::connect(port).await.expect("connect");
     let insert = |note| format!("INSERT INTO app.t VALUES ('{note}')");
-    sql.run(&insert(ACCEPTED)).await.expect("insert a row");
-    assert!(comes(&mut dump, ACCEPTED).await);
+    sql.run(&insert(ACCEPTED_ROW)).await.expect("insert a row");
+    assert!(dump_contains(&mut dump, ACCEPTED_ROW).await);
 
     cluster.links.isolate(primary, true);
-    let lost = tokio::spawn(async move { root.run(&insert(LOST)).await });
-    let data = cluster.node(primary).dir.join("mysql");
-    assert!(binlog_comes_to_hold(&data, LOST).await);
-    assert!(!comes(&mut dump, LOST).await);
-    lost.abort();
+    let pending_insert = tokio::spawn(async move { root.run(&insert(UNACCEPTED_ROW)).await });
+    let datadir = cluster.node(primary).dir.join("mysql");
+    assert!(wait_for_binlog_text(&datadir, UNACCEPTED_ROW).await);
+    assert!(!dump_contains(&mut dump, UNACCEPTED_ROW).await);
+    pending_insert.abort();
     cluster.stop();
 }
 
 /// Connects to `port` as a replica and requests the transactions that are not in `executed`.
-async fn dump(port: u16, executed: &GtidSet) -> DumpReader {
+async fn start_dump(port: u16, executed: &GtidSet) -> DumpReader {
     let io = TokioNet
         .connect(&Endpoint::Tcp(format!("127.0.0.1:{port}")))
         .await;
@@ -67,16 +69,19 @@ async fn dump(port: u16, executed: &GtidSet) -> DumpReader {
         server_id: 99,
         server_uuid: Uuid([9; 16]),
         heartbeat_period: Duration::from_secs(1),
-        checksum: ChecksumRequest::AsSource,
+        checksum: ChecksumRequest::SameAsSource,
         semi_sync: false,
     };
     let replica = ReplicaConnection::prepare(connection.expect("log in"), &replica).await;
-    let dump = replica.expect("register as a replica").dump_gtid(executed).await;
+    let dump = replica
+        .expect("register as a replica")
+        .dump_gtid(executed)
+        .await;
     dump.expect("start the binlog dump").0
 }
 
 /// Reads the dump until an event contains `text`. Returns `false` if the dump ends first.
-async fn comes(dump: &mut DumpReader, text: &str) -> bool {
+async fn dump_contains(dump: &mut DumpReader, text: &str) -> bool {
     let read = async {
         while let Ok(DumpPacket::Event(event)) = dump.next().await {
             if event
@@ -89,5 +94,7 @@ async fn comes(dump: &mut DumpReader, text: &str) -> bool {
         }
         false
     };
-    timeout(SOON, read).await.expect("the text arrives or the dump ends in time")
+    timeout(TIMEOUT, read)
+        .await
+        .expect("the text arrives or the dump ends in time")
 }

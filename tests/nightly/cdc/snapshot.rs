@@ -14,91 +14,105 @@ use quorate_mysql_wire::{
 };
 use quorate_net::{Endpoint, Net, TokioNet};
 use quorate_node::config::Secrets;
-use quorate_tests::{Cluster, NodeProcess, Options, Sql, Writer, assert_servers_equal};
+use quorate_tests::{
+    Cluster, ClusterOptions, NodeProcess, RowWriter, SqlClient, assert_servers_equal,
+};
 use quorate_types::{GtidSet, Secret, Uuid};
 
-use crate::PROGRAM;
+use crate::BINARY;
 
 const USER: &str = "quorate_feed";
 /// The number of snapshots per node and per port that rows are read from. A fifth of them would
 /// miss rows if the feed reported transactions before the local server had applied them.
-const COPIES: u32 = 20;
-const CHANGES: u32 = 25;
+const SNAPSHOTS: u32 = 20;
+const SCHEMA_CHANGES: u32 = 25;
 
 /// Covers threat A39: a consumer must not learn of a transaction that the server at the same
 /// address does not show yet.
 #[tokio::test(flavor = "multi_thread")]
 async fn snapshot_and_stream_cover_every_row() {
-    let cluster = Cluster::start("first-copy", PROGRAM, Options::default()).await;
+    let cluster = Cluster::start("first-copy", BINARY, ClusterOptions::default()).await;
     let primary = cluster.wait_for_primary(Duration::from_secs(5)).await;
     let secrets = Secrets::load(&cluster.dir.join("secrets.toml")).expect("read the secrets");
-    let mut sql = Sql::port(cluster.node(primary).ports.read_write).await;
+    let mut sql = SqlClient::connect(cluster.node(primary).ports.read_write).await;
     let sql = sql.as_mut().expect("connect");
-    sql.run(Writer::TABLE).await.expect("create the table");
+    sql.run(RowWriter::CREATE_TABLE)
+        .await
+        .expect("create the table");
     assert_servers_equal(&cluster.sockets(), Duration::from_secs(20)).await;
     // From here on, each transaction inserts exactly one row into the table.
-    let before = position(&mut at_feed(cluster.node(primary), &secrets.feed).await).await;
+    let before =
+        read_position(&mut connect_to_feed(cluster.node(primary), &secrets.feed).await).await;
 
-    let writer = Writer::start(cluster.read_write_ports(), 6);
+    let writer = RowWriter::start(cluster.read_write_ports(), 6);
     writer.wait_for_more_than(50, Duration::from_secs(20)).await;
-    let mut lacking = Vec::new();
+    let mut missing = Vec::new();
     for node in cluster.nodes.values() {
         for from_feed in [true, false] {
-            for _ in 0..COPIES {
-                let mut log = at_feed(node, &secrets.feed).await;
-                let mut rows = match from_feed {
-                    true => at_feed(node, &secrets.feed).await,
-                    false => Sql::port(cluster.node(primary).ports.read_write)
+            for _ in 0..SNAPSHOTS {
+                let mut position_conn = connect_to_feed(node, &secrets.feed).await;
+                let mut snapshot_conn = match from_feed {
+                    true => connect_to_feed(node, &secrets.feed).await,
+                    false => SqlClient::connect(cluster.node(primary).ports.read_write)
                         .await
                         .expect("connect"),
                 };
                 let count = "SELECT COUNT(*) FROM app.written";
-                rows.value(count).await.expect("count the rows");
-                let told = position(&mut log).await.difference(&before).count();
-                let copied = rows.value(count).await.expect("count the rows");
+                snapshot_conn.value(count).await.expect("count the rows");
+                let reported = read_position(&mut position_conn)
+                    .await
+                    .difference(&before)
+                    .count();
+                let copied = snapshot_conn.value(count).await.expect("count the rows");
                 let copied: u64 = copied.parse().expect("parse the count");
-                if copied < told {
-                    let place = if from_feed { "feed" } else { "read-write port" };
-                    lacking.push(format!(
-                        "node {}: {copied} of {told} rows at the {place}",
+                if copied < reported {
+                    let port_name = if from_feed { "feed" } else { "read-write port" };
+                    missing.push(format!(
+                        "node {}: {copied} of {reported} rows at the {port_name}",
                         node.id
                     ));
                 }
             }
         }
     }
-    assert_eq!(lacking, [""; 0], "rows are in neither the snapshot nor the stream");
+    assert_eq!(
+        missing, [""; 0],
+        "rows are in neither the snapshot nor the stream"
+    );
 
     let replica = cluster.node(cluster.others(primary)[0]);
-    a_change_is_there_when_it_is_told(sql, replica, &secrets.feed).await;
+    check_schema_visibility(sql, replica, &secrets.feed).await;
     writer.finish().await;
     assert_servers_equal(&cluster.sockets(), Duration::from_secs(30)).await;
     assert_eq!(cluster.unexpected_log_lines(&[]), [] as [String; 0]);
     cluster.stop();
 }
 
-async fn at_feed(node: &NodeProcess, password: &Secret) -> Sql {
-    let session = Sql::port_as(node.ports.feed, USER, Some(password.expose()), None).await;
+async fn connect_to_feed(node: &NodeProcess, password: &Secret) -> SqlClient {
+    let session = SqlClient::connect_as(node.ports.feed, USER, Some(password.expose()), None).await;
     session.expect("log in to the feed")
 }
 
-async fn position(feed: &mut Sql) -> GtidSet {
+async fn read_position(feed: &mut SqlClient) -> GtidSet {
     let executed = feed.value("SELECT @@GLOBAL.gtid_executed").await;
-    executed.expect("read gtid_executed").parse().expect("parse the GTID set")
+    executed
+        .expect("read gtid_executed")
+        .parse()
+        .expect("parse the GTID set")
 }
 
 /// Repeatedly replaces a table's column and inserts a row. When the row arrives in the stream, a
 /// query on the feed port must already show the new column.
-async fn a_change_is_there_when_it_is_told(sql: &mut Sql, node: &NodeProcess, password: &Secret) {
+async fn check_schema_visibility(sql: &mut SqlClient, node: &NodeProcess, password: &Secret) {
     sql.run("CREATE TABLE app.shape (c0 INT)")
         .await
         .expect("create the table");
-    let mut definitions = at_feed(node, password).await;
+    let mut definitions = connect_to_feed(node, password).await;
     let columns = "SELECT GROUP_CONCAT(COLUMN_NAME) FROM information_schema.COLUMNS WHERE TABLE_NAME = 'shape'";
-    let executed = position(&mut definitions).await;
-    let mut stream = follow(node, password, &executed).await;
-    let mut wrong = Vec::new();
-    for change in 1..=CHANGES {
+    let executed = read_position(&mut definitions).await;
+    let mut stream = start_dump(node, password, &executed).await;
+    let mut mismatches = Vec::new();
+    for change in 1..=SCHEMA_CHANGES {
         let (old, new) = (change - 1, change);
         let changes = [
             format!("ALTER TABLE app.shape DROP COLUMN c{old}, ADD COLUMN c{new} INT"),
@@ -107,26 +121,29 @@ async fn a_change_is_there_when_it_is_told(sql: &mut Sql, node: &NodeProcess, pa
         for change in changes {
             sql.run(&change).await.expect("change the table");
         }
-        next_row_of(&mut stream, "shape").await;
-        let found = definitions
-            .value(columns)
-            .await
-            .expect("query the columns");
+        wait_for_table_map(&mut stream, "shape").await;
+        let found = definitions.value(columns).await.expect("query the columns");
         if found != format!("c{new}") {
-            wrong.push(format!("found {found}, expected c{new}"));
+            mismatches.push(format!("found {found}, expected c{new}"));
         }
     }
-    assert_eq!(wrong, [""; 0], "the table definition lagged behind the streamed rows");
+    assert_eq!(
+        mismatches, [""; 0],
+        "the table definition lagged behind the streamed rows"
+    );
 }
 
-async fn follow(node: &NodeProcess, password: &Secret, executed: &GtidSet) -> DumpReader {
-    let at = Endpoint::Tcp(format!("127.0.0.1:{}", node.ports.feed));
+async fn start_dump(node: &NodeProcess, password: &Secret, executed: &GtidSet) -> DumpReader {
+    let endpoint = Endpoint::Tcp(format!("127.0.0.1:{}", node.ports.feed));
     let options = ConnectOptions {
         user: USER.to_owned(),
         password: password.clone(),
         ..ConnectOptions::default()
     };
-    let io = TokioNet.connect(&at).await.expect("connect to the feed");
+    let io = TokioNet
+        .connect(&endpoint)
+        .await
+        .expect("connect to the feed");
     let connection = Connection::connect(io, &options)
         .await
         .expect("log in to the feed");
@@ -134,22 +151,25 @@ async fn follow(node: &NodeProcess, password: &Secret, executed: &GtidSet) -> Du
         server_id: 900_003,
         server_uuid: Uuid([9; 16]),
         heartbeat_period: Duration::from_secs(1),
-        checksum: ChecksumRequest::AsSource,
+        checksum: ChecksumRequest::SameAsSource,
         semi_sync: false,
     };
     let replica = ReplicaConnection::prepare(connection, &options).await;
-    let dump = replica.expect("register as a replica").dump_gtid(executed).await;
+    let dump = replica
+        .expect("register as a replica")
+        .dump_gtid(executed)
+        .await;
     dump.expect("start the binlog dump").0
 }
 
 /// Waits for the `TABLE_MAP` event of `table`, which directly precedes its row events.
-async fn next_row_of(stream: &mut DumpReader, table: &str) {
+async fn wait_for_table_map(stream: &mut DumpReader, table: &str) {
     let next = async {
         loop {
             let DumpPacket::Event(event) = stream.next().await.expect("read an event") else {
                 panic!("the feed ended");
             };
-            let names = |bytes: &[u8]| {
+            let names_table = |bytes: &[u8]| {
                 bytes
                     .windows(table.len())
                     .any(|part| part == table.as_bytes())
@@ -157,7 +177,7 @@ async fn next_row_of(stream: &mut DumpReader, table: &str) {
             let header = event.first.then(|| EventHeader::parse(&event.bytes));
             let header = header.transpose().expect("parse the event header");
             let is_map = header.is_some_and(|header| header.event_type == EventType::TABLE_MAP);
-            if is_map && names(&event.bytes) {
+            if is_map && names_table(&event.bytes) {
                 return;
             }
         }

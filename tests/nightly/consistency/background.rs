@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use quorate_tests::{
-    Cluster, Sql, Writer, assert_servers_equal, change_without_logging, eventually,
+    Cluster, RowWriter, SqlClient, assert_servers_equal, change_without_logging, eventually,
 };
 use quorate_types::NodeId;
 use tokio::time::Instant;
@@ -12,8 +12,8 @@ use tokio::time::Instant;
 use super::{TIMEOUT, start, tag_datadirs, was_cloned};
 
 const FAST_CHECK: &str = "[verify]\nevery_s = 1\nduty_percent = 30\n";
-const AGE: &str = "quorate_consistency_check_age_seconds";
-const DIFFERING: &str = "quorate_differing_tables";
+const CHECK_AGE_METRIC: &str = "quorate_consistency_check_age_seconds";
+const DIFFERING_METRIC: &str = "quorate_differing_tables";
 /// The test tables. `large` has enough rows to be checked in several key ranges.
 const TABLES: [&str; 5] = [
     "CREATE TABLE large (id INT PRIMARY KEY, v INT)",
@@ -21,7 +21,7 @@ const TABLES: [&str; 5] = [
      WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 12000) SELECT i, 0 FROM n",
     "CREATE TABLE keyless (v INT)",
     "INSERT INTO keyless VALUES (0), (0)",
-    Writer::TABLE,
+    RowWriter::CREATE_TABLE,
 ];
 
 async fn start_with_tables(name: &str) -> (Cluster, NodeId) {
@@ -38,11 +38,11 @@ async fn outvoted_replica_is_cloned_under_writes() {
     let [replica, other] = cluster.others(primary)[..] else {
         panic!("expected two replicas");
     };
-    let writer = Writer::steady(cluster.read_write_ports(), 2);
+    let writer = RowWriter::start_throttled(cluster.read_write_ports(), 2);
     wait_for_complete_pass(&cluster, other).await;
     println!(
         "longest gap between commits: {:?}",
-        writer.so_far().longest_gap()
+        writer.snapshot().longest_gap()
     );
     assert_eq!(cluster.unexpected_log_lines(&[]), [] as [String; 0]);
 
@@ -101,12 +101,12 @@ async fn three_different_results_are_only_reported() {
         change_without_logging(cluster.node(replicas[1]), "UPDATE app.keyless SET v = 2"),
     );
     for node in &replicas {
-        wait_for_metric(&cluster, *node, DIFFERING, 1.0).await;
+        wait_for_metric(&cluster, *node, DIFFERING_METRIC, 1.0).await;
     }
     wait_for_complete_pass(&cluster, primary).await;
     assert_eq!(cluster.primary().await, Some(primary));
     for (node, sum) in replicas.iter().zip(["2", "4"]) {
-        let mut server = Sql::socket(&cluster.node(*node).socket())
+        let mut server = SqlClient::connect_root(&cluster.node(*node).socket())
             .await
             .expect("connect");
         assert_eq!(
@@ -122,7 +122,7 @@ async fn three_different_results_are_only_reported() {
         change_without_logging(cluster.node(replicas[1]), "UPDATE app.keyless SET v = 0"),
     );
     for node in &replicas {
-        wait_for_metric(&cluster, *node, DIFFERING, 0.0).await;
+        wait_for_metric(&cluster, *node, DIFFERING_METRIC, 0.0).await;
     }
     cluster.stop();
 }
@@ -149,7 +149,7 @@ async fn replicas_do_not_outvote_the_primary_in_computed_rows() {
         change_without_logging(cluster.node(replicas[1]), update),
     );
     for node in &replicas {
-        wait_for_metric(&cluster, *node, DIFFERING, 4.0).await;
+        wait_for_metric(&cluster, *node, DIFFERING_METRIC, 4.0).await;
     }
     wait_for_complete_pass(&cluster, primary).await;
     assert_eq!(cluster.primary().await, Some(primary));
@@ -160,16 +160,19 @@ async fn replicas_do_not_outvote_the_primary_in_computed_rows() {
 /// Waits until `node` reports that the consistency check finished a pass at least five seconds
 /// after this call.
 async fn wait_for_complete_pass(cluster: &Cluster, node: NodeId) {
-    let began = Instant::now();
+    let started_at = Instant::now();
     let completed = eventually(TIMEOUT, async || {
         let age = cluster
             .node(node)
-            .metric(AGE)
+            .metric(CHECK_AGE_METRIC)
             .await
             .filter(|age| *age > 0.0);
-        age.is_some_and(|age| began.elapsed() > Duration::from_secs_f64(age + 7.0))
+        age.is_some_and(|age| started_at.elapsed() > Duration::from_secs_f64(age + 7.0))
     });
-    assert!(completed.await, "the consistency check did not complete a pass");
+    assert!(
+        completed.await,
+        "the consistency check did not complete a pass"
+    );
 }
 
 async fn wait_for_metric(cluster: &Cluster, node: NodeId, name: &str, value: f64) {
@@ -185,6 +188,6 @@ async fn wait_for_repair(cluster: &Cluster, node: NodeId) {
     let is_retained = eventually(TIMEOUT, async || retained.join("test-tag").exists());
     assert!(is_retained.await, "node {node} was not repaired");
     assert!(retained.join("app/large.ibd").exists() && was_cloned(cluster, node));
-    cluster.wait_until_whole(TIMEOUT).await;
-    wait_for_metric(cluster, node, DIFFERING, 0.0).await;
+    cluster.wait_until_healthy(TIMEOUT).await;
+    wait_for_metric(cluster, node, DIFFERING_METRIC, 0.0).await;
 }

@@ -3,7 +3,7 @@
 
 use std::ops::Range;
 
-use quorate_tests::{Cluster, Signal, Sql, assert_servers_equal, eventually};
+use quorate_tests::{Cluster, Signal, SqlClient, assert_servers_equal, eventually};
 use quorate_types::NodeId;
 
 use super::{CHECK_DISABLED, TIMEOUT, start, tag_datadirs, was_cloned};
@@ -34,7 +34,7 @@ async fn foreign_key_actions_survive_a_restart() {
     assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
     tag_datadirs(&cluster, &[replica]);
     cluster.node(replica).signal(Signal::TERM);
-    cluster.node_mut(replica).exited(TIMEOUT).await;
+    cluster.node_mut(replica).wait_for_exit(TIMEOUT).await;
 
     let mut clients = connect_clients(&cluster, primary).await;
     for n in EXISTING.chain(ADDED_LATER) {
@@ -50,11 +50,11 @@ async fn foreign_key_actions_survive_a_restart() {
         }
     }
     cluster.node_mut(replica).start(false);
-    cluster.wait_until_whole(TIMEOUT).await;
+    cluster.wait_until_healthy(TIMEOUT).await;
     let switchover = ["switchover", "--to", &replica.to_string()];
     // The replica is eligible once the tables that it created while catching up have been compared.
     let switched = eventually(TIMEOUT, async || {
-        cluster.ask(primary, &switchover).await.is_ok()
+        cluster.run_command(primary, &switchover).await.is_ok()
     });
     assert!(switched.await, "the switchover never succeeded");
 
@@ -75,7 +75,7 @@ async fn foreign_key_actions_survive_a_restart() {
     cluster.stop();
 }
 
-async fn connect_clients(cluster: &Cluster, node: NodeId) -> Vec<Sql> {
+async fn connect_clients(cluster: &Cluster, node: NodeId) -> Vec<SqlClient> {
     let mut clients = Vec::new();
     for _ in 0..CLIENTS {
         let mut client = cluster.connect(node).await;
@@ -90,7 +90,7 @@ async fn connect_clients(cluster: &Cluster, node: NodeId) -> Vec<Sql> {
 
 /// Creates a child and a grandchild table with foreign key checks off, as a dump does, so that no
 /// insert opens the parent table.
-async fn create_children(session: &mut Sql, n: usize) {
+async fn create_children(session: &mut SqlClient, n: usize) {
     let action = [
         "ON DELETE CASCADE",
         "ON DELETE SET NULL",
@@ -117,7 +117,7 @@ fn change_parent(n: usize, id: usize) -> String {
     }
 }
 
-async fn count_orphans(session: &mut Sql, tables: Range<usize>) -> u64 {
+async fn count_orphans(session: &mut SqlClient, tables: Range<usize>) -> u64 {
     let mut orphans = 0;
     for n in tables {
         let sql = format!(

@@ -1,7 +1,7 @@
 //! Tests that DDL that depends on the client's session gives the same result on every server,
 //! without a clone.
 
-use quorate_tests::{Cluster, Sql, assert_servers_equal};
+use quorate_tests::{Cluster, SqlClient, assert_servers_equal};
 use quorate_types::NodeId;
 
 use super::{CHECK_DISABLED, TIMEOUT, start, tag_datadirs, was_cloned};
@@ -32,7 +32,7 @@ async fn create_select_keeps_backslashes_under_no_backslash_escapes() {
     cluster.connect(primary).await.run_all(&statements).await;
     assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
     for socket in cluster.sockets() {
-        let mut server = Sql::socket(&socket).await.expect("connect");
+        let mut server = SqlClient::connect_root(&socket).await.expect("connect");
         let rows = server.rows("SELECT e, DEFAULT(d) FROM app.t").await;
         assert_eq!(rows.expect("read"), [[r"a\b", r"c\"]]);
     }
@@ -62,7 +62,7 @@ async fn session_stopwords_reach_the_replicas() {
     }
     assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
     for socket in cluster.sockets() {
-        let mut server = Sql::socket(&socket).await.expect("connect");
+        let mut server = SqlClient::connect_root(&socket).await.expect("connect");
         for (table, _, expected) in INDEXES {
             let search = format!(
                 "SELECT GROUP_CONCAT(id ORDER BY id) FROM app.`{table}` WHERE MATCH (body) AGAINST ('about zebra')"
@@ -98,8 +98,8 @@ async fn connection_id_default_has_the_clients_value_everywhere() {
 /// Asserts that no replica was cloned. Runs a switchover first, because that waits for the
 /// consistency check after DDL and for any clone that the check causes.
 async fn assert_no_clone(cluster: &Cluster, primary: NodeId) {
-    cluster.wait_until_whole(TIMEOUT).await;
-    let switched = cluster.ask(primary, &["switchover"]).await;
+    cluster.wait_until_healthy(TIMEOUT).await;
+    let switched = cluster.run_command(primary, &["switchover"]).await;
     switched.expect("switch over");
     for node in cluster.others(primary) {
         assert!(!was_cloned(cluster, node), "node {node} was cloned");

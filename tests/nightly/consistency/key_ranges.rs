@@ -2,7 +2,7 @@
 //! once.
 
 use quorate_mysql_wire::ConnectOptions;
-use quorate_mysqld::{Session, TableName};
+use quorate_mysqld::{AdminSession, TableName};
 use quorate_net::{Endpoint, TokioNet};
 
 use super::{CHECK_DISABLED, start};
@@ -60,7 +60,7 @@ async fn ranges_cover_each_row_once() {
         ..ConnectOptions::default()
     };
     let socket = Endpoint::Unix(cluster.node(primary).socket());
-    let mut session = Session::open(&TokioNet, &socket, &login)
+    let mut session = AdminSession::open(&TokioNet, &socket, &login)
         .await
         .expect("connect");
     for (number, (columns, values, can_split)) in TABLES.into_iter().enumerate() {
@@ -78,14 +78,14 @@ async fn ranges_cover_each_row_once() {
             let range = session.next_key_range(&table, &after, RANGE_ROWS).await;
             let range = range.expect(columns).unwrap_or_default();
             let checksum = session.checksum_range(&table, &range).await;
-            let (rows, sum) = parse(&checksum.expect(columns).expect(columns));
+            let (rows, sum) = parse_checksum(&checksum.expect(columns).expect(columns));
             (total, ranges, after) = ((total.0 + rows, total.1 + sum), ranges + 1, range.up_to);
             assert!(ranges <= ROWS, "{columns}: no progress");
             if after.is_empty() {
                 break;
             }
         }
-        let expected = parse(&session.checksum_table(&table).await.expect(columns));
+        let expected = parse_checksum(&session.checksum_table(&table).await.expect(columns));
         assert_eq!((total, expected.0), (expected, ROWS), "{columns}");
         assert_eq!(ranges >= 7, can_split, "{columns}: {ranges} ranges");
     }
@@ -93,7 +93,10 @@ async fn ranges_cover_each_row_once() {
 }
 
 /// Splits a table checksum into its row count and its sum.
-fn parse(checksum: &str) -> (u64, u64) {
+fn parse_checksum(checksum: &str) -> (u64, u64) {
     let (rows, sum) = checksum.split_once(" rows, ").expect("split the checksum");
-    (rows.parse().expect("parse the count"), sum.parse().expect("parse the sum"))
+    (
+        rows.parse().expect("parse the count"),
+        sum.parse().expect("parse the sum"),
+    )
 }

@@ -8,26 +8,26 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use quorate_tests::{
-    Cluster, NodeProcess, Options, Sql, SqlError, Writer, assert_servers_equal,
+    Cluster, ClusterOptions, NodeProcess, RowWriter, SqlClient, SqlError, assert_servers_equal,
     change_without_logging, eventually, messages, wait_for,
 };
 use quorate_types::NodeId;
 use tokio::time::Instant;
 
-use crate::PROGRAM;
+use crate::BINARY;
 
-const SOON: Duration = Duration::from_secs(60);
-const NO_BACKGROUND: &str = "[verify]\nevery_s = 0\n";
+const TIMEOUT: Duration = Duration::from_secs(60);
+const CHECK_DISABLED: &str = "[verify]\nevery_s = 0\n";
 const ALERT_ONLY: &str = "[verify]\nevery_s = 2\nduty_percent = 50\nrepair = false\n";
 /// The number of rows in `app.slow`, a table that takes much longer to read than to write. All rows
 /// have the same 60 kB value, which is stored only once, in the table definition.
 const SLOW_ROWS: u32 = 120_000;
 /// The time limit for operations that must not wait for the scan of `app.slow`, which takes far
 /// longer.
-const AT_ONCE: Duration = Duration::from_secs(5);
+const UNBLOCKED_TIMEOUT: Duration = Duration::from_secs(5);
 /// The longest that a write may be delayed. A consistency check blocks writes for at most 0.9 s;
 /// the rest is a margin for a loaded machine.
-const HELD_UP: Duration = Duration::from_millis(1800);
+const MAX_WRITE_DELAY: Duration = Duration::from_millis(1800);
 /// The test tables. For some of them, MySQL's own table checksum differs between servers with equal
 /// data.
 const TABLES: [&str; 10] = [
@@ -51,7 +51,7 @@ const TABLES: [&str; 10] = [
 ];
 /// Updates that are logged as partial JSON changes. They run as root, because that binlog option
 /// needs privileges.
-const PARTIAL: [&str; 4] = [
+const PARTIAL_JSON_UPDATES: [&str; 4] = [
     "SET SESSION binlog_row_value_options = 'PARTIAL_JSON'",
     "UPDATE app.documents SET d = JSON_SET(d, '$.b', 'short') WHERE id = 1",
     "UPDATE app.documents SET d = JSON_REPLACE(d, '$.a', 77) WHERE id = 1",
@@ -60,102 +60,101 @@ const PARTIAL: [&str; 4] = [
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reports_a_changed_replica_under_writes() {
-    let options = Options {
-        config: NO_BACKGROUND.to_owned(),
-        ..Options::default()
+    let options = ClusterOptions {
+        config: CHECK_DISABLED.to_owned(),
+        ..ClusterOptions::default()
     };
-    let mut cluster = Cluster::start("verify", PROGRAM, options).await;
-    let began = Instant::now();
-    let mut primary = cluster.wait_for_primary(SOON).await;
-    run(&cluster, Writer::TABLE).await;
+    let mut cluster = Cluster::start("verify", BINARY, options).await;
+    let started_at = Instant::now();
+    let mut primary = cluster.wait_for_primary(TIMEOUT).await;
+    run_on_primary(&cluster, RowWriter::CREATE_TABLE).await;
     for statement in TABLES {
-        run(&cluster, statement).await;
+        run_on_primary(&cluster, statement).await;
     }
     let mut sql = cluster.node(primary).root().await;
-    for statement in PARTIAL {
+    for statement in PARTIAL_JSON_UPDATES {
         sql.run(statement).await.expect(statement);
     }
-    let writer = Writer::start(cluster.read_write_ports(), 2);
+    let writer = RowWriter::start(cluster.read_write_ports(), 2);
     // Under load, all tables are checked and found equal, including the one that is being written.
     let all_equal =
-        |summary: Summary| (summary.equal, summary.different, summary.skipped) == (10, 0, 0);
-    let (equal, text) = verify(&cluster, primary, all_equal).await;
-    println!("{text}after {:?}", began.elapsed());
+        |summary: VerifySummary| (summary.equal, summary.different, summary.skipped) == (10, 0, 0);
+    let (equal, text) = verify_until(&cluster, primary, all_equal).await;
+    println!("{text}after {:?}", started_at.elapsed());
     assert!(equal && text.lines().count() == 1);
-    assert!(Summary::parse(&text).is_some_and(all_equal));
+    assert!(VerifySummary::parse(&text).is_some_and(all_equal));
 
     let others = cluster.others(primary);
     let (node, other) = (others[0], others[1]);
-    differences_are_named(&cluster, node, other).await;
-    a_transaction_that_lasts_holds_no_other_up(&cluster).await;
+    check_mismatch_reports(&cluster, node, other).await;
+    check_long_transaction(&cluster).await;
 
-    a_replica_that_lags_holds_no_write_up_for_long(&cluster, primary, node).await;
+    check_lagging_replica(&cluster, primary, node).await;
 
-    make_slow(&cluster).await;
-    who_is_killed_leaves_nothing(&cluster, primary, node).await;
-    nothing_waits_until_a_table_is_read(&cluster, primary, node).await;
-    a_node_that_is_killed_ends_it_when_it_returns(&mut cluster, primary, node).await;
-    run(&cluster, "DROP TABLE app.slow").await;
+    create_slow_table(&cluster).await;
+    check_killed_command(&cluster, primary, node).await;
+    check_scan_blocks_nothing(&cluster, primary, node).await;
+    check_killed_node(&mut cluster, primary, node).await;
+    run_on_primary(&cluster, "DROP TABLE app.slow").await;
     // The killed node was restarted with the background check enabled.
-    cluster.wait_until_whole(SOON).await;
-    primary = a_switchover_does_not_wait(&cluster, primary, node).await;
-    the_background_finds_it_too(&cluster, primary, other).await;
+    cluster.wait_until_healthy(TIMEOUT).await;
+    primary = check_switchover(&cluster, primary, node).await;
+    check_background_detection(&cluster, primary, other).await;
 
     let outcomes = writer.finish().await;
-    println!(
-        "longest gap between commits: {:?}",
-        outcomes.longest_gap()
-    );
-    assert_servers_equal(&cluster.sockets(), SOON).await;
+    println!("longest gap between commits: {:?}", outcomes.longest_gap());
+    assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
     // Only the tables that this test changed may have been reported as different.
-    let made = ["app.quiet", "app.odd 'name"];
-    let loud = cluster.unexpected_log_lines(&made);
-    let mut differs = loud.iter().filter(|line| line.contains(messages::DIFFERS));
+    let changed_tables = ["app.quiet", "app.odd 'name"];
+    let warnings = cluster.unexpected_log_lines(&changed_tables);
+    let mut differs = warnings
+        .iter()
+        .filter(|line| line.contains(messages::DIFFERS));
     assert_eq!(differs.next(), None);
-    println!("total time: {:?}", began.elapsed());
+    println!("total time: {:?}", started_at.elapsed());
     cluster.stop();
 }
 
-async fn make_slow(cluster: &Cluster) {
-    let began = Instant::now();
-    run(cluster, "CREATE TABLE app.slow (id INT PRIMARY KEY)").await;
-    // Use a hint instead of a session variable, because `run` opens a new session for each
+async fn create_slow_table(cluster: &Cluster) {
+    let started_at = Instant::now();
+    run_on_primary(cluster, "CREATE TABLE app.slow (id INT PRIMARY KEY)").await;
+    // Use a hint instead of a session variable, because `run_on_primary` opens a new session for each
     // statement.
     let rows = format!(
         "INSERT /*+ SET_VAR(cte_max_recursion_depth=1000000) */ INTO app.slow \
          WITH RECURSIVE n AS (SELECT 1 AS i UNION ALL SELECT i + 1 FROM n WHERE i < {SLOW_ROWS}) \
          SELECT i FROM n"
     );
-    run(cluster, &rows).await;
+    run_on_primary(cluster, &rows).await;
     let wide = format!(
         "ALTER TABLE app.slow ADD COLUMN w VARCHAR(60000) CHARACTER SET latin1 NOT NULL \
          DEFAULT '{}', ALGORITHM = INSTANT",
         "x".repeat(60_000)
     );
-    run(cluster, &wide).await;
-    println!("created the slow table in {:?}", began.elapsed());
+    run_on_primary(cluster, &wide).await;
+    println!("created the slow table in {:?}", started_at.elapsed());
 }
 
 /// Runs a statement in a new session on the primary's read-write port, and returns the duration of
 /// the last attempt. Retries if the connection is lost before the response, which happens when the
 /// primary changes or its lease briefly expires.
-async fn run(cluster: &Cluster, statement: &str) -> Duration {
-    let deadline = Instant::now() + SOON;
+async fn run_on_primary(cluster: &Cluster, statement: &str) -> Duration {
+    let deadline = Instant::now() + TIMEOUT;
     loop {
-        let primary = cluster.wait_for_primary(SOON).await;
+        let primary = cluster.wait_for_primary(TIMEOUT).await;
         let port = cluster.node(primary).ports.read_write;
-        let began = Instant::now();
-        let ran = async { Sql::port(port).await?.run(statement).await };
-        match ran.await {
-            Ok(()) => return began.elapsed(),
+        let started_at = Instant::now();
+        let attempt = async { SqlClient::connect(port).await?.run(statement).await };
+        match attempt.await {
+            Ok(()) => return started_at.elapsed(),
             // An earlier attempt may have taken effect, so the object already exists or is already
             // gone.
             Err(SqlError::Server {
                 code: 1050 | 1051 | 1060 | 1062,
                 ..
-            }) => return began.elapsed(),
-            Err(SqlError::Unknown(why)) if Instant::now() < deadline => {
-                println!("retrying after a lost connection: {why}");
+            }) => return started_at.elapsed(),
+            Err(SqlError::Unknown(reason)) if Instant::now() < deadline => {
+                println!("retrying after a lost connection: {reason}");
             }
             Err(error) => panic!("{error}: {:.200}", statement),
         }
@@ -164,13 +163,13 @@ async fn run(cluster: &Cluster, statement: &str) -> Duration {
 
 /// Checks that changed rows and a missing table are reported, and that the reports are cleared
 /// after the changes are undone.
-async fn differences_are_named(cluster: &Cluster, node: NodeId, other: NodeId) {
-    let began = Instant::now();
+async fn check_mismatch_reports(cluster: &Cluster, node: NodeId, other: NodeId) {
+    let started_at = Instant::now();
     let changed = "UPDATE app.quiet SET w = 'other' WHERE id = 2";
     change_without_logging(cluster.node(node), changed).await;
     change_without_logging(cluster.node(other), "DROP TABLE app.`odd 'name`").await;
     // The command works on any node, not only on the primary.
-    let (equal, text) = verify(cluster, other, |summary| summary.different == 2).await;
+    let (equal, text) = verify_until(cluster, other, |summary| summary.different == 2).await;
     println!("{text}");
     assert!(!equal);
     let two_rows = format!("{}2 rows", messages::VERIFY_ROWS_FOUND);
@@ -186,78 +185,80 @@ async fn differences_are_named(cluster: &Cluster, node: NodeId, other: NodeId) {
             messages::VERIFY_TABLE_MISSING
         ]
     ));
-    status_names(cluster, node, &["app.quiet"]).await;
-    status_names(cluster, other, &["app.odd 'name"]).await;
+    wait_for_mismatches(cluster, node, &["app.quiet"]).await;
+    wait_for_mismatches(cluster, other, &["app.odd 'name"]).await;
 
-    let back = "UPDATE app.quiet SET w = 'two' WHERE id = 2";
-    change_without_logging(cluster.node(node), back).await;
-    let back = "CREATE TABLE app.`odd 'name` (id INT PRIMARY KEY)";
-    change_without_logging(cluster.node(other), back).await;
-    let (equal, text) = verify(cluster, node, |summary| {
+    let undo = "UPDATE app.quiet SET w = 'two' WHERE id = 2";
+    change_without_logging(cluster.node(node), undo).await;
+    let undo = "CREATE TABLE app.`odd 'name` (id INT PRIMARY KEY)";
+    change_without_logging(cluster.node(other), undo).await;
+    let (equal, text) = verify_until(cluster, node, |summary| {
         summary.different + summary.skipped == 0
     })
     .await;
     assert!(equal, "{text}");
-    status_names(cluster, node, &[]).await;
-    status_names(cluster, other, &[]).await;
-    println!("checked mismatch reports in {:?}", began.elapsed());
+    wait_for_mismatches(cluster, node, &[]).await;
+    wait_for_mismatches(cluster, other, &[]).await;
+    println!("checked mismatch reports in {:?}", started_at.elapsed());
 }
 
 /// Checks that a lagging replica delays writes only briefly. Writes to a table wait until the
 /// replicas have taken their snapshot of it, but that wait is limited.
-async fn a_replica_that_lags_holds_no_write_up_for_long(
-    cluster: &Cluster,
-    primary: NodeId,
-    node: NodeId,
-) {
-    let began = Instant::now();
-    let mut lags = cluster.node(node).root().await;
-    let lag = "FLUSH TABLES WITH READ LOCK";
-    lags.run(lag).await.expect(lag);
-    let mut asked = Asked::new(cluster, primary);
+async fn check_lagging_replica(cluster: &Cluster, primary: NodeId, node: NodeId) {
+    let started_at = Instant::now();
+    let mut locker = cluster.node(node).root().await;
+    let lock = "FLUSH TABLES WITH READ LOCK";
+    locker.run(lock).await.expect(lock);
+    let mut verifier = RunningVerify::new(cluster, primary);
     // `app.documents` is the first table to be checked.
     let write = "REPLACE INTO app.documents (id, d) VALUES (9, '{}')";
     let mut longest = Duration::ZERO;
-    while longest < Duration::from_millis(300) && began.elapsed() < SOON {
-        asked.again_if_ended();
-        longest = longest.max(run(cluster, write).await);
+    while longest < Duration::from_millis(300) && started_at.elapsed() < TIMEOUT {
+        verifier.restart_if_exited();
+        longest = longest.max(run_on_primary(cluster, write).await);
     }
-    asked.kill();
-    lags.run("UNLOCK TABLES").await.expect("unlock the tables");
+    verifier.kill();
+    locker
+        .run("UNLOCK TABLES")
+        .await
+        .expect("unlock the tables");
     println!("with a lagging replica, the slowest write took {longest:?}");
-    assert!(longest >= Duration::from_millis(300), "no write was delayed");
-    assert!(longest < HELD_UP, "a write took {longest:?}");
+    assert!(
+        longest >= Duration::from_millis(300),
+        "no write was delayed"
+    );
+    assert!(longest < MAX_WRITE_DELAY, "a write took {longest:?}");
 }
 
 /// Checks that the consistency check skips a table that a long transaction has locked, and that
 /// other clients can write meanwhile.
-async fn a_transaction_that_lasts_holds_no_other_up(cluster: &Cluster) {
-    let began = Instant::now();
+async fn check_long_transaction(cluster: &Cluster) {
+    let started_at = Instant::now();
     for _ in 0..3 {
-        let primary = cluster.wait_for_primary(SOON).await;
+        let primary = cluster.wait_for_primary(TIMEOUT).await;
         let port = cluster.node(primary).ports.read_write;
-        let mut holds = Sql::port(port).await.expect("connect");
+        let mut holder = SqlClient::connect(port).await.expect("connect");
         for statement in ["BEGIN", "UPDATE quiet SET w = 'held' WHERE id = 1"] {
-            holds.run(statement).await.expect(statement);
+            holder.run(statement).await.expect(statement);
         }
-        let mut asked = tool(cluster, primary)
+        let mut verifier = verify_command(cluster, primary)
             .stdout(Stdio::piped())
             .stderr(Stdio::null())
             .spawn()
             .expect("run quorate");
         let (mut longest, mut written) = (Duration::ZERO, 0);
-        while asked.try_wait().expect("poll the command").is_none() {
+        while verifier.try_wait().expect("poll the command").is_none() {
             let write = format!("REPLACE INTO app.quiet VALUES (3, '{written}')");
-            longest = longest.max(run(cluster, &write).await);
+            longest = longest.max(run_on_primary(cluster, &write).await);
             written += 1;
         }
-        let output = asked.wait_with_output().expect("read the output");
+        let output = verifier.wait_with_output().expect("read the output");
         let text = String::from_utf8_lossy(&output.stdout);
-        if let Err(error) = holds.run("ROLLBACK").await {
+        if let Err(error) = holder.run("ROLLBACK").await {
             println!("retrying, because the session was closed: {error}");
             continue;
         }
-        let Some(summary) = Summary::parse(&text) else {
+        let Some(summary) = VerifySummary::parse(&text) else {
             println!("retrying, because the check did not finish: {text}");
             continue;
         };
@@ -266,152 +267,160 @@ async fn a_transaction_that_lasts_holds_no_other_up(cluster: &Cluster) {
             "{text}"
         );
         assert_eq!(summary.different, 0, "{text}");
-        assert!(longest < HELD_UP, "a write took {longest:?}");
-        let took = began.elapsed();
+        assert!(longest < MAX_WRITE_DELAY, "a write took {longest:?}");
+        let took = started_at.elapsed();
         println!("{written} concurrent writes took at most {longest:?} each, {took:?} in total");
-        run(cluster, "DELETE FROM app.quiet WHERE id = 3").await;
+        run_on_primary(cluster, "DELETE FROM app.quiet WHERE id = 3").await;
         return;
     }
     panic!("all three attempts were interrupted");
 }
 
 /// Checks that the primary's background check finds a mismatch without `quorate verify` being run.
-async fn the_background_finds_it_too(cluster: &Cluster, primary: NodeId, other: NodeId) {
-    let began = Instant::now();
+async fn check_background_detection(cluster: &Cluster, primary: NodeId, other: NodeId) {
+    let started_at = Instant::now();
     assert_ne!(primary, other);
     change_without_logging(cluster.node(other), "DELETE FROM app.quiet WHERE id = 1").await;
-    status_names(cluster, other, &["app.quiet"]).await;
-    let named = std::fs::read_to_string(cluster.node(other).log()).expect("read the log");
-    assert!(named.contains(messages::OWN_TABLE_DIFFERS));
-    let back = "INSERT INTO app.quiet VALUES (1, 'one')";
-    change_without_logging(cluster.node(other), back).await;
-    status_names(cluster, other, &[]).await;
-    println!("checked background detection in {:?}", began.elapsed());
+    wait_for_mismatches(cluster, other, &["app.quiet"]).await;
+    let log = std::fs::read_to_string(cluster.node(other).log()).expect("read the log");
+    assert!(log.contains(messages::OWN_TABLE_DIFFERS));
+    let undo = "INSERT INTO app.quiet VALUES (1, 'one')";
+    change_without_logging(cluster.node(other), undo).await;
+    wait_for_mismatches(cluster, other, &[]).await;
+    println!("checked background detection in {:?}", started_at.elapsed());
 }
 
 /// Kills `quorate verify` while both servers scan the slow table, and checks that the scans stop.
-async fn who_is_killed_leaves_nothing(cluster: &Cluster, primary: NodeId, node: NodeId) {
-    let began = Instant::now();
-    let mut asked = Asked::new(cluster, node);
+async fn check_killed_command(cluster: &Cluster, primary: NodeId, node: NodeId) {
+    let started_at = Instant::now();
+    let mut verifier = RunningVerify::new(cluster, node);
     let both = [cluster.node(primary), cluster.node(node)];
-    let reading = asked.reads(&both).await;
-    asked.kill();
-    for (server, ids) in both.into_iter().zip(&reading) {
-        gone(server, ids).await;
+    let scans = verifier.wait_for_scans(&both).await;
+    verifier.kill();
+    for (server, ids) in both.into_iter().zip(&scans) {
+        assert_sessions_end(server, ids).await;
     }
-    println!("checked a killed command in {:?}", began.elapsed());
+    println!("checked a killed command in {:?}", started_at.elapsed());
 }
 
 /// Checks that a table scan blocks neither writes nor DDL. A write lets the scans on both servers
 /// continue. DDL aborts a scan, whether it runs directly on a replica, on the primary, or in the
 /// replica's applier.
-async fn nothing_waits_until_a_table_is_read(cluster: &Cluster, primary: NodeId, node: NodeId) {
-    let began = Instant::now();
+async fn check_scan_blocks_nothing(cluster: &Cluster, primary: NodeId, node: NodeId) {
+    let started_at = Instant::now();
     let both = [cluster.node(primary), cluster.node(node)];
-    let mut asked = Asked::new(cluster, primary);
-    let reading = asked.reads(&both).await;
-    let took = run(cluster, "INSERT INTO app.slow (id) VALUES (0)").await;
-    assert!(took < HELD_UP, "a write took {took:?}");
-    for (server, reading) in both.into_iter().zip(&reading) {
+    let mut verifier = RunningVerify::new(cluster, primary);
+    let scans = verifier.wait_for_scans(&both).await;
+    let took = run_on_primary(cluster, "INSERT INTO app.slow (id) VALUES (0)").await;
+    assert!(took < MAX_WRITE_DELAY, "a write took {took:?}");
+    for (server, scans) in both.into_iter().zip(&scans) {
         let mut replica = server.root().await;
-        let applied = wait_for(AT_ONCE, async || {
+        let applied = wait_for(UNBLOCKED_TIMEOUT, async || {
             let row = replica
                 .value("SELECT COUNT(*) FROM app.slow WHERE id = 0")
                 .await;
             row.is_ok_and(|count| count == "1")
         });
         assert!(applied.await, "the write is blocked on node {}", server.id);
-        let now = sessions(&mut replica).await;
-        assert_eq!(&now, reading, "the scan on node {} was interrupted", server.id);
+        let now = scan_sessions(&mut replica).await;
+        assert_eq!(
+            &now, scans,
+            "the scan on node {} was interrupted",
+            server.id
+        );
     }
-    println!("a write took {took:?}, after {:?}", began.elapsed());
+    println!("a write took {took:?}, after {:?}", started_at.elapsed());
 
     // Run the DDL directly on the replica, so that only the replica's own monitoring can notice
     // that it waits.
-    let changing = Instant::now();
+    let ddl_started_at = Instant::now();
     let alter = "ALTER TABLE app.slow COMMENT = 'by hand'";
-    let altered = tokio::time::timeout(AT_ONCE, change_without_logging(both[1], alter)).await;
+    let altered =
+        tokio::time::timeout(UNBLOCKED_TIMEOUT, change_without_logging(both[1], alter)).await;
     altered.expect("the scan does not block DDL on a replica");
-    println!("DDL on a replica took {:?}", changing.elapsed());
-    asked.reads(&both[..1]).await;
-    let changing = Instant::now();
-    let took = run(cluster, "ALTER TABLE app.slow ADD COLUMN more INT").await;
-    assert!(took < AT_ONCE, "DDL on the primary took {took:?}");
+    println!("DDL on a replica took {:?}", ddl_started_at.elapsed());
+    verifier.wait_for_scans(&both[..1]).await;
+    let ddl_started_at = Instant::now();
+    let took = run_on_primary(cluster, "ALTER TABLE app.slow ADD COLUMN more INT").await;
+    assert!(took < UNBLOCKED_TIMEOUT, "DDL on the primary took {took:?}");
     let column = "SELECT COUNT(*) FROM information_schema.COLUMNS \
                   WHERE TABLE_NAME = 'slow' AND COLUMN_NAME = 'more'";
     let mut replica = both[1].root().await;
-    let applied = wait_for(AT_ONCE, async || {
+    let applied = wait_for(UNBLOCKED_TIMEOUT, async || {
         replica.value(column).await.is_ok_and(|count| count == "1")
     });
     assert!(applied.await, "the scan blocks the applier");
     println!(
         "DDL took {took:?} on the primary, and was replicated after {:?}",
-        changing.elapsed()
+        ddl_started_at.elapsed()
     );
-    asked.kill();
-    println!("checked writes and DDL in {:?}", began.elapsed());
+    verifier.kill();
+    println!("checked writes and DDL in {:?}", started_at.elapsed());
 }
 
 /// Checks that writers that are queued behind a consistency check do not delay the demotion of the
 /// primary so much that its mysqld is killed. Returns the new primary.
-async fn a_switchover_does_not_wait(cluster: &Cluster, primary: NodeId, to: NodeId) -> NodeId {
-    let began = Instant::now();
-    let server = cluster.node(primary).mysqld_pid();
-    let asked = Asked::new(cluster, primary);
+async fn check_switchover(cluster: &Cluster, primary: NodeId, to: NodeId) -> NodeId {
+    let started_at = Instant::now();
+    let pid = cluster.node(primary).mysqld_pid();
+    let verifier = RunningVerify::new(cluster, primary);
     let switched = cluster
-        .ask(primary, &["switchover", "--to", &to.to_string()])
+        .run_command(primary, &["switchover", "--to", &to.to_string()])
         .await;
     println!("{}", switched.expect("switch over"));
     assert_eq!(
         cluster.node(primary).mysqld_pid(),
-        server,
+        pid,
         "the old primary's mysqld was killed"
     );
-    asked.kill();
-    println!("checked a switchover in {:?}", began.elapsed());
+    verifier.kill();
+    println!("checked a switchover in {:?}", started_at.elapsed());
     to
 }
 
 /// Kills a node during a scan. Its mysqld keeps running, and the restarted node must adopt that
 /// process and abort the scan.
-async fn a_node_that_is_killed_ends_it_when_it_returns(
-    cluster: &mut Cluster,
-    primary: NodeId,
-    node: NodeId,
-) {
-    let began = Instant::now();
-    let mut asked = Asked::new(cluster, primary);
-    let reading = asked.reads(&[cluster.node(node)]).await.swap_remove(0);
-    let server = cluster.node(node).mysqld_pid();
+async fn check_killed_node(cluster: &mut Cluster, primary: NodeId, node: NodeId) {
+    let started_at = Instant::now();
+    let mut verifier = RunningVerify::new(cluster, primary);
+    let scans = verifier
+        .wait_for_scans(&[cluster.node(node)])
+        .await
+        .swap_remove(0);
+    let pid = cluster.node(node).mysqld_pid();
     cluster.node_mut(node).kill();
     let config = cluster.node(node).config();
     let text = std::fs::read_to_string(&config).expect("read the config");
-    std::fs::write(&config, text.replace(NO_BACKGROUND, ALERT_ONLY)).expect("write the config");
+    std::fs::write(&config, text.replace(CHECK_DISABLED, ALERT_ONLY)).expect("write the config");
     cluster.node_mut(node).start(false);
-    gone(cluster.node(node), &reading).await;
-    assert_eq!(cluster.node(node).mysqld_pid(), server, "mysqld was restarted instead of adopted");
-    asked.kill();
-    println!("checked a killed node in {:?}", began.elapsed());
+    assert_sessions_end(cluster.node(node), &scans).await;
+    assert_eq!(
+        cluster.node(node).mysqld_pid(),
+        pid,
+        "mysqld was restarted instead of adopted"
+    );
+    verifier.kill();
+    println!("checked a killed node in {:?}", started_at.elapsed());
 }
 
-fn tool(cluster: &Cluster, node: NodeId) -> Command {
-    let mut command = Command::new(PROGRAM);
+fn verify_command(cluster: &Cluster, node: NodeId) -> Command {
+    let mut command = Command::new(BINARY);
     let addr = format!("127.0.0.1:{}", cluster.node(node).ports.grpc);
     command.args(["verify", "--addr", &addr]);
     command
 }
 
 /// A running `quorate verify` command that the test kills instead of waiting for it.
-struct Asked {
+struct RunningVerify {
     command: Command,
-    tool: Child,
+    child: Child,
 }
 
-impl Asked {
+impl RunningVerify {
     fn new(cluster: &Cluster, node: NodeId) -> Self {
-        let mut command = tool(cluster, node);
-        let tool = command.spawn().expect("run quorate");
-        Self { command, tool }
+        let mut command = verify_command(cluster, node);
+        let child = command.spawn().expect("run quorate");
+        Self { command, child }
     }
 
     /// Waits until each of `servers` is scanning the slow table, and returns the IDs of the
@@ -419,62 +428,65 @@ impl Asked {
     ///
     /// Restarts the command if it has exited: it is refused while the previous check is still
     /// running, and it skips a replica that has just been changed manually.
-    async fn reads(&mut self, servers: &[&NodeProcess]) -> Vec<Vec<String>> {
+    async fn wait_for_scans(&mut self, servers: &[&NodeProcess]) -> Vec<Vec<String>> {
         let mut found = Vec::new();
-        let reads = eventually(SOON, async || {
-            self.again_if_ended();
+        let all_scanning = eventually(TIMEOUT, async || {
+            self.restart_if_exited();
             found.clear();
             for server in servers {
                 let mut sql = server.root().await;
-                found.push(sessions(&mut sql).await);
+                found.push(scan_sessions(&mut sql).await);
             }
             found.iter().all(|sessions| !sessions.is_empty())
         });
-        assert!(reads.await, "not all servers scan the slow table: {found:?}");
+        assert!(
+            all_scanning.await,
+            "not all servers scan the slow table: {found:?}"
+        );
         found
     }
 
-    fn again_if_ended(&mut self) {
-        if let Some(status) = self.tool.try_wait().expect("poll the command") {
+    fn restart_if_exited(&mut self) {
+        if let Some(status) = self.child.try_wait().expect("poll the command") {
             println!("restarting `quorate verify`, which exited with {status}");
-            self.tool = self.command.spawn().expect("run quorate");
+            self.child = self.command.spawn().expect("run quorate");
         }
     }
 
     fn kill(mut self) {
-        self.tool.kill().expect("kill the command");
-        self.tool.wait().expect("wait for the command");
+        self.child.kill().expect("kill the command");
+        self.child.wait().expect("wait for the command");
     }
 }
 
 /// Runs `quorate verify` until its summary satisfies `is_expected`, and returns whether the last
 /// run succeeded, and its output. Retries are needed because a replica that has just been changed
 /// manually is skipped.
-async fn verify(
+async fn verify_until(
     cluster: &Cluster,
     node: NodeId,
-    is_expected: fn(Summary) -> bool,
+    is_expected: fn(VerifySummary) -> bool,
 ) -> (bool, String) {
-    let mut said = (false, String::new());
+    let mut result = (false, String::new());
     eventually(Duration::from_secs(30), async || {
-        let output = tool(cluster, node).output().expect("run quorate");
-        let words = String::from_utf8_lossy(&output.stdout).into_owned();
-        let errors = String::from_utf8_lossy(&output.stderr);
-        said = (output.status.success(), format!("{words}{errors}"));
-        Summary::parse(&words).is_some_and(is_expected)
+        let output = verify_command(cluster, node).output().expect("run quorate");
+        let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        result = (output.status.success(), format!("{stdout}{stderr}"));
+        VerifySummary::parse(&stdout).is_some_and(is_expected)
     })
     .await;
-    said
+    result
 }
 
 /// The last line of the output of `quorate verify`, which counts equal, different and skipped tables.
-struct Summary {
+struct VerifySummary {
     equal: u64,
     different: u64,
     skipped: u64,
 }
 
-impl Summary {
+impl VerifySummary {
     fn parse(stdout: &str) -> Option<Self> {
         let words = stdout.lines().last()?.split([' ', ',']);
         let counts: Vec<u64> = words.filter_map(|word| word.parse().ok()).collect();
@@ -495,35 +507,42 @@ fn has_line(text: &str, parts: &[&str]) -> bool {
 }
 
 /// Returns the IDs of the sessions that are scanning `app.slow` for a consistency check.
-async fn sessions(sql: &mut Sql) -> Vec<String> {
+async fn scan_sessions(sql: &mut SqlClient) -> Vec<String> {
     let rows = sql.rows("SHOW FULL PROCESSLIST").await;
     let rows = rows.expect("list the sessions");
-    let reads = |row: &&Vec<String>| {
+    let is_scan = |row: &&Vec<String>| {
         row[7].starts_with("SELECT /* compares") && row[7].ends_with("FROM `app`.`slow`")
     };
-    let reading = rows.iter().filter(reads);
-    reading.map(|row| row[0].clone()).collect()
+    let scans = rows.iter().filter(is_scan);
+    scans.map(|row| row[0].clone()).collect()
 }
 
 /// Asserts that the sessions `ids` end promptly, and that no session is left waiting for a table
 /// lock.
-async fn gone(node: &NodeProcess, ids: &[String]) {
+async fn assert_sessions_end(node: &NodeProcess, ids: &[String]) {
     let mut sql = node.root().await;
-    let mut left = Vec::new();
-    let gone = wait_for(AT_ONCE, async || {
-        let rows = sql.rows("SHOW PROCESSLIST").await.expect("list the sessions");
-        let in_the_way =
+    let mut remaining = Vec::new();
+    let gone = wait_for(UNBLOCKED_TIMEOUT, async || {
+        let rows = sql
+            .rows("SHOW PROCESSLIST")
+            .await
+            .expect("list the sessions");
+        let is_leftover =
             |row: &Vec<String>| ids.contains(&row[0]) || row[6].starts_with("Waiting for table");
-        left = rows.into_iter().filter(in_the_way).collect();
-        left.is_empty()
+        remaining = rows.into_iter().filter(is_leftover).collect();
+        remaining.is_empty()
     });
-    assert!(gone.await, "node {}: {left:?} remain (scan sessions: {ids:?})", node.id);
+    assert!(
+        gone.await,
+        "node {}: {remaining:?} remain (scan sessions: {ids:?})",
+        node.id
+    );
 }
 
 /// Waits until the status lists exactly `tables` as differing on `node`.
-async fn status_names(cluster: &Cluster, node: NodeId, tables: &[&str]) {
+async fn wait_for_mismatches(cluster: &Cluster, node: NodeId, tables: &[&str]) {
     let mut last = Vec::new();
-    let named = eventually(SOON, async || {
+    let reported = eventually(TIMEOUT, async || {
         let statuses = cluster.statuses().await;
         let Some(status) = statuses.values().next() else {
             return false;
@@ -532,5 +551,8 @@ async fn status_names(cluster: &Cluster, node: NodeId, tables: &[&str]) {
         last = differs.cloned().unwrap_or_default();
         last == tables
     });
-    assert!(named.await, "node {node}: the differing tables are {last:?}, expected {tables:?}");
+    assert!(
+        reported.await,
+        "node {node}: the differing tables are {last:?}, expected {tables:?}"
+    );
 }

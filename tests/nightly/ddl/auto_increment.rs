@@ -7,13 +7,15 @@
 
 use std::time::Duration;
 
-use quorate_tests::{Cluster, Options, Sql, Status, assert_servers_equal, eventually, messages};
+use quorate_tests::{
+    Cluster, ClusterOptions, ClusterStatus, SqlClient, assert_servers_equal, eventually, messages,
+};
 use quorate_types::NodeId;
 
-use crate::PROGRAM;
+use crate::BINARY;
 
-const SOON: Duration = Duration::from_secs(30);
-const EXPECTED: &[&str] = &[
+const TIMEOUT: Duration = Duration::from_secs(30);
+const EXPECTED_WARNINGS: &[&str] = &[
     messages::REPLICA_TABLE_DIFFERS,
     messages::OWN_TABLE_DIFFERS,
     messages::DDL_RESULT_DIFFERS,
@@ -24,45 +26,45 @@ const EXPECTED: &[&str] = &[
 ];
 
 /// A test case: a keyless table, the DDL to run on it, and the table's name afterwards.
-struct Way {
+struct AlterCase {
     table: &'static str,
     statements: &'static [&'static str],
-    after: &'static str,
+    name_after: &'static str,
     switches_over: bool,
 }
 
-const WAYS: [Way; 4] = [
-    Way {
+const CASES: [AlterCase; 4] = [
+    AlterCase {
         table: "plain",
         statements: &["ALTER TABLE plain ADD id INT AUTO_INCREMENT PRIMARY KEY, RENAME TO renamed"],
-        after: "renamed",
+        name_after: "renamed",
         switches_over: false,
     },
-    Way {
+    AlterCase {
         table: "people",
         statements: &[
             "ALTER TABLE people ADD id INT AUTO_INCREMENT PRIMARY KEY",
             "RENAME TABLE people TO members",
         ],
-        after: "members",
+        name_after: "members",
         switches_over: false,
     },
     // The statement is in the client's character set, but the server stores table names in a
     // different one.
-    Way {
+    AlterCase {
         table: "gr\u{f6}\u{df}e",
         statements: &[
             "SET NAMES latin1",
             "ALTER TABLE `gr\u{f6}\u{df}e` ADD id INT AUTO_INCREMENT PRIMARY KEY",
             "SET NAMES utf8mb4",
         ],
-        after: "gr\u{c3}\u{b6}\u{c3}\u{178}e",
+        name_after: "gr\u{c3}\u{b6}\u{c3}\u{178}e",
         switches_over: false,
     },
-    Way {
+    AlterCase {
         table: "moving",
         statements: &["ALTER TABLE moving ADD id INT AUTO_INCREMENT PRIMARY KEY"],
-        after: "moving",
+        name_after: "moving",
         switches_over: true,
     },
 ];
@@ -71,38 +73,40 @@ const WAYS: [Way; 4] = [
 /// replays an old `ALTER TABLE`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replicas_with_other_values_are_cloned() {
-    let mut cluster = Cluster::start("new-numbers", PROGRAM, Options::default()).await;
-    for way in &WAYS {
-        numbers_are_the_same(&cluster, way).await;
+    let mut cluster = Cluster::start("new-numbers", BINARY, ClusterOptions::default()).await;
+    for case in &CASES {
+        check_ids_match(&cluster, case).await;
     }
-    a_new_disk_has_them_too(&mut cluster).await;
-    let named = eventually(SOON, async || {
+    check_wiped_replica(&mut cluster).await;
+    let cleared = eventually(TIMEOUT, async || {
         let statuses = cluster.statuses().await;
-        let mut nodes = statuses.values().flat_map(Status::nodes);
+        let mut nodes = statuses.values().flat_map(ClusterStatus::nodes);
         nodes.all(|node| {
             node["differs"]
                 .as_array()
                 .is_none_or(|tables| tables.is_empty())
         })
     });
-    assert!(named.await, "the status still reports a differing table");
+    assert!(cleared.await, "the status still reports a differing table");
     let cloned = format!("{}app.", messages::CLONE_REQUIRED);
-    let expected = [EXPECTED, &[cloned.as_str()]].concat();
+    let expected = [EXPECTED_WARNINGS, &[cloned.as_str()]].concat();
     assert_eq!(cluster.unexpected_log_lines(&expected), [] as [String; 0]);
     cluster.stop();
 }
 
 /// Makes the replicas store two rows in a different order than the primary, runs the DDL, and
 /// checks that all servers end up with the IDs that the client saw.
-async fn numbers_are_the_same(cluster: &Cluster, way: &Way) {
-    let primary = cluster.wait_for_primary(SOON).await;
+async fn check_ids_match(cluster: &Cluster, case: &AlterCase) {
+    let primary = cluster.wait_for_primary(TIMEOUT).await;
     let port = cluster.node(primary).ports.read_write;
-    let mut first = Sql::port(port).await.expect("connect");
-    let mut second = Sql::port(port).await.expect("connect");
-    let Way { table, after, .. } = way;
+    let mut first = SqlClient::connect(port).await.expect("connect");
+    let mut second = SqlClient::connect(port).await.expect("connect");
+    let AlterCase {
+        table, name_after, ..
+    } = case;
     // The table's name before the DDL, as a UTF-8 session sees it.
-    let before = if table.is_ascii() { table } else { after };
-    if table != after && !table.is_ascii() {
+    let name_before = if table.is_ascii() { table } else { name_after };
+    if table != name_after && !table.is_ascii() {
         first
             .run("SET NAMES latin1")
             .await
@@ -125,69 +129,77 @@ async fn numbers_are_the_same(cluster: &Cluster, way: &Way) {
     // Wait for the replicas. Otherwise their appliers could apply both rows in parallel, in either
     // order.
     for id in cluster.others(primary) {
-        let look = format!("SELECT COUNT(*) FROM app.`{before}`");
-        let has_it = eventually(SOON, async || {
-            let Ok(mut there) = Sql::socket(&cluster.node(id).socket()).await else {
+        let count = format!("SELECT COUNT(*) FROM app.`{name_before}`");
+        let has_row = eventually(TIMEOUT, async || {
+            let Ok(mut server) = SqlClient::connect_root(&cluster.node(id).socket()).await else {
                 return false;
             };
-            there.rows(&look).await.is_ok_and(|rows| rows == [["1"]])
+            server.rows(&count).await.is_ok_and(|rows| rows == [["1"]])
         });
-        assert!(has_it.await, "node {id} is missing a row");
+        assert!(has_row.await, "node {id} is missing a row");
     }
     first.run("COMMIT").await.expect("commit the first row");
-    let had = cloned(cluster);
-    for sql in way.statements {
+    let clones_before = count_ddl_clones(cluster);
+    for sql in case.statements {
         first.run(sql).await.expect(sql);
     }
-    let numbers = format!("SELECT GROUP_CONCAT(id, name ORDER BY id) FROM app.`{after}`");
-    let seen = first.rows(&numbers).await.expect("read the IDs");
-    if way.switches_over {
+    let query = format!("SELECT GROUP_CONCAT(id, name ORDER BY id) FROM app.`{name_after}`");
+    let expected = first.rows(&query).await.expect("read the IDs");
+    if case.switches_over {
         let to = cluster.others(primary)[0];
-        let words = ["switchover", "--to", &to.to_string()];
-        cluster.ask(primary, &words).await.expect("switch over");
+        let args = ["switchover", "--to", &to.to_string()];
+        cluster
+            .run_command(primary, &args)
+            .await
+            .expect("switch over");
     }
     assert_servers_equal(&cluster.sockets(), Duration::from_secs(120)).await;
-    cluster.wait_until_whole(Duration::from_secs(60)).await;
-    let found = eventually(SOON, async || cloned(cluster) > had);
-    assert!(found.await, "{table}: no replica was found to have different IDs");
+    cluster.wait_until_healthy(Duration::from_secs(60)).await;
+    let found = eventually(TIMEOUT, async || count_ddl_clones(cluster) > clones_before);
+    assert!(
+        found.await,
+        "{table}: no replica was found to have different IDs"
+    );
     for (id, socket) in cluster.sockets().iter().enumerate() {
-        let mut there = Sql::socket(socket).await.expect("connect as root");
-        let theirs = there.rows(&numbers).await.expect("read the IDs");
-        assert_eq!(theirs, seen, "{table} on server {id}");
+        let mut server = SqlClient::connect_root(socket)
+            .await
+            .expect("connect as root");
+        let actual = server.rows(&query).await.expect("read the IDs");
+        assert_eq!(actual, expected, "{table} on server {id}");
     }
 }
 
 /// Checks that a node that lost its disk gets the same IDs. Without a clone, it would replay the
 /// whole log, including the old DDL, long after the other servers were compared.
-async fn a_new_disk_has_them_too(cluster: &mut Cluster) {
-    let primary = cluster.wait_for_primary(SOON).await;
+async fn check_wiped_replica(cluster: &mut Cluster) {
+    let primary = cluster.wait_for_primary(TIMEOUT).await;
     let replica = cluster.others(primary)[0];
     cluster.kill_node(replica).await;
     let dir = cluster.node(replica).dir.clone();
-    for folder in ["raft", "mysql"] {
-        std::fs::remove_dir_all(dir.join(folder)).expect("remove the directory");
+    for subdir in ["raft", "mysql"] {
+        std::fs::remove_dir_all(dir.join(subdir)).expect("remove the directory");
     }
     std::fs::remove_file(dir.join("to_compare.json")).expect("remove the file");
     cluster.node_mut(replica).start(false);
     assert_servers_equal(&cluster.sockets(), Duration::from_secs(120)).await;
-    cluster.wait_until_whole(Duration::from_secs(60)).await;
-    let numbers = WAYS.map(|way| {
+    cluster.wait_until_healthy(Duration::from_secs(60)).await;
+    let queries = CASES.map(|case| {
         format!(
             "SELECT GROUP_CONCAT(id, name ORDER BY id) FROM app.`{}`",
-            way.after
+            case.name_after
         )
     });
-    let mut there = Sql::socket(&cluster.node(replica).socket())
+    let mut server = SqlClient::connect_root(&cluster.node(replica).socket())
         .await
         .expect("connect as root");
-    let mut seen = Sql::port(cluster.node(primary).ports.read_write)
+    let mut client = SqlClient::connect(cluster.node(primary).ports.read_write)
         .await
         .expect("connect");
-    for sql in &numbers {
-        let theirs = there.rows(sql).await.expect("read the replica's IDs");
+    for sql in &queries {
+        let actual = server.rows(sql).await.expect("read the replica's IDs");
         assert_eq!(
-            theirs,
-            seen.rows(sql).await.expect("read the primary's IDs"),
+            actual,
+            client.rows(sql).await.expect("read the primary's IDs"),
             "{sql}"
         );
     }
@@ -195,7 +207,7 @@ async fn a_new_disk_has_them_too(cluster: &mut Cluster) {
 
 /// Counts the log lines that report a replica being cloned because DDL had a different result on
 /// it.
-fn cloned(cluster: &Cluster) -> usize {
+fn count_ddl_clones(cluster: &Cluster) -> usize {
     let logs = [1, 2, 3].map(NodeId).map(|id| {
         let log = std::fs::read_to_string(cluster.node(id).log()).unwrap_or_default();
         log.matches(messages::DDL_RESULT_DIFFERS).count()

@@ -3,23 +3,25 @@
 
 use std::time::Duration;
 
-use quorate_tests::{Cluster, Options, Sql, assert_servers_equal, eventually, messages};
+use quorate_tests::{
+    Cluster, ClusterOptions, SqlClient, assert_servers_equal, eventually, messages,
+};
 use quorate_types::NodeId;
 
-use crate::PROGRAM;
+use crate::BINARY;
 
-const SOON: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// Reads `default_week_format` from the sessions of the applier's worker threads.
-const OF_APPLIERS: &str = "SELECT MIN(VARIABLE_VALUE) FROM performance_schema.variables_by_thread \
+const APPLIER_WEEK_FORMAT: &str = "SELECT MIN(VARIABLE_VALUE) FROM performance_schema.variables_by_thread \
     JOIN performance_schema.threads USING (THREAD_ID) WHERE NAME = 'thread/sql/replica_worker' \
     AND VARIABLE_NAME = 'default_week_format'";
-const WEEK: &str =
+const VIEW_DEFINITION: &str =
     "SELECT VIEW_DEFINITION FROM information_schema.VIEWS WHERE TABLE_NAME = 'weeks'";
 
 /// Non-ASCII statements from a latin1 client. The server logs statement text that it generates
 /// itself in UTF-8, whatever the client's character set, and logs other statements as it received
 /// them.
-const OF_THE_SERVER: &[&str] = &[
+const LATIN1_STATEMENTS: &[&str] = &[
     "USE app",
     "SET NAMES latin1",
     "CREATE TABLE `gr\u{f6}\u{df}e` (a ENUM('f\u{fc}r'))",
@@ -32,16 +34,16 @@ const OF_THE_SERVER: &[&str] = &[
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replicas_apply_statements_that_need_a_setting() {
-    let program = PROGRAM;
-    let mut cluster = Cluster::start("allowed", program, Options::default()).await;
-    let primary = cluster.wait_for_primary(SOON).await;
+    let binary = BINARY;
+    let mut cluster = Cluster::start("allowed", binary, ClusterOptions::default()).await;
+    let primary = cluster.wait_for_primary(TIMEOUT).await;
     let mut root = cluster.node(primary).root().await;
     // This table exceeds the maximum row size, which strict mode rejects.
     let columns: Vec<String> = (0..33).map(|n| format!("c{n} CHAR(255)")).collect();
     let columns = columns.join(", ");
     let wide = format!("CREATE TABLE app.wide ({columns}) CHARSET latin1 ROW_FORMAT=COMPACT");
-    run(&mut root, &["SET SESSION innodb_strict_mode=OFF", &wide]).await;
-    run(
+    run_all(&mut root, &["SET SESSION innodb_strict_mode=OFF", &wide]).await;
+    run_all(
         &mut root,
         &[
             "CREATE USER reader",
@@ -54,46 +56,49 @@ async fn replicas_apply_statements_that_need_a_setting() {
         ],
     )
     .await;
-    assert_servers_equal(&cluster.sockets(), SOON).await;
-    cluster.wait_until_whole(SOON).await;
+    assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
+    cluster.wait_until_healthy(TIMEOUT).await;
     for id in cluster.others(primary) {
         assert_eq!(
-            value(&cluster, id, "SELECT @@GLOBAL.innodb_strict_mode").await,
+            query_value(&cluster, id, "SELECT @@GLOBAL.innodb_strict_mode").await,
             "0"
         );
-        let has_it = async || value(&cluster, id, OF_APPLIERS).await == "3";
-        assert!(eventually(SOON, has_it).await, "node {id}");
+        let has_setting = async || query_value(&cluster, id, APPLIER_WEEK_FORMAT).await == "3";
+        assert!(eventually(TIMEOUT, has_setting).await, "node {id}");
     }
 
-    run(&mut root, OF_THE_SERVER).await;
+    run_all(&mut root, LATIN1_STATEMENTS).await;
 
     // The new setting must also reach the applier's sessions, which copied the old value when they
     // started.
     let mut root = cluster.node(primary).root().await;
-    run(
+    run_all(
         &mut root,
         &["CREATE VIEW app.weeks AS SELECT WEEK('2021-01-01') w"],
     )
     .await;
-    assert_servers_equal(&cluster.sockets(), SOON).await;
+    assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
     for id in cluster.others(primary) {
-        let definition = value(&cluster, id, WEEK).await;
+        let definition = query_value(&cluster, id, VIEW_DEFINITION).await;
         assert!(definition.contains(",3)"), "node {id}: {definition}");
     }
 
-    run(
+    run_all(
         &mut root,
         &["SET GLOBAL mandatory_roles=''", "DROP ROLE helper"],
     )
     .await;
     cluster.kill_node(primary).await;
-    let next = cluster.wait_for_primary(SOON).await;
+    let next = cluster.wait_for_primary(TIMEOUT).await;
     assert_ne!(next, primary);
-    let strict = value(&cluster, next, "SELECT @@GLOBAL.innodb_strict_mode").await;
-    assert_eq!(strict, "1", "the new primary must restore the cluster's value");
+    let strict = query_value(&cluster, next, "SELECT @@GLOBAL.innodb_strict_mode").await;
+    assert_eq!(
+        strict, "1",
+        "the new primary must restore the cluster's value"
+    );
     cluster.node_mut(primary).start(false);
-    cluster.wait_until_whole(Duration::from_secs(60)).await;
-    assert_servers_equal(&cluster.sockets(), SOON).await;
+    cluster.wait_until_healthy(Duration::from_secs(60)).await;
+    assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
     // A clone would have logged a warning.
     assert_eq!(
         cluster.unexpected_log_lines(&[messages::SETTING_INFERRED]),
@@ -102,13 +107,13 @@ async fn replicas_apply_statements_that_need_a_setting() {
     cluster.stop();
 }
 
-async fn run(root: &mut Sql, statements: &[&str]) {
+async fn run_all(root: &mut SqlClient, statements: &[&str]) {
     for sql in statements {
         root.run(sql).await.expect(sql);
     }
 }
 
-async fn value(cluster: &Cluster, id: NodeId, sql: &str) -> String {
+async fn query_value(cluster: &Cluster, id: NodeId, sql: &str) -> String {
     let mut root = cluster.node(id).root().await;
     root.value(sql).await.expect("query a value")
 }

@@ -4,15 +4,17 @@
 
 use std::time::Duration;
 
-use quorate_tests::{Cluster, Options, Sql, assert_servers_equal, change_without_logging};
+use quorate_tests::{
+    Cluster, ClusterOptions, SqlClient, assert_servers_equal, change_without_logging,
+};
 
-use crate::PROGRAM;
+use crate::BINARY;
 
-const SOON: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Test cases: a global setting, a session setting, a column definition that depends on them, and
 /// the number of sessions that insert a row after the DDL.
-const WAYS: [(&str, &str, &str, usize); 4] = [
+const CASES: [(&str, &str, &str, usize); 4] = [
     (
         "DO 0",
         "SET SESSION div_precision_increment = 9",
@@ -44,48 +46,56 @@ const WAYS: [(&str, &str, &str, usize); 4] = [
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn computed_columns_match_on_all_servers() {
-    let program = PROGRAM;
-    let mut cluster = Cluster::start("definitions", program, Options::default()).await;
-    let first = cluster.wait_for_primary(SOON).await;
-    let mut client = port(&cluster, first).await;
+    let binary = BINARY;
+    let mut cluster = Cluster::start("definitions", binary, ClusterOptions::default()).await;
+    let first = cluster.wait_for_primary(TIMEOUT).await;
+    let mut client = connect(&cluster, first).await;
     for sql in [
         "CREATE TABLE parts (id INT PRIMARY KEY, a INT, b INT, day DATE)",
         "INSERT INTO parts VALUES (1, 1, 3, '2026-01-01'), (2, 2, 7, '2027-01-03')",
     ] {
         client.run(sql).await.expect(sql);
     }
-    for (number, (global, session, column, writers)) in WAYS.iter().enumerate() {
-        let primary = cluster.wait_for_primary(SOON).await;
-        let mut client = port(&cluster, primary).await;
+    for (number, (global, session, column, writers)) in CASES.iter().enumerate() {
+        let primary = cluster.wait_for_primary(TIMEOUT).await;
+        let mut client = connect(&cluster, primary).await;
         let mut root = cluster.node(primary).root().await;
         root.run(global).await.expect(global);
         // Connect after the global change, so that the session inherits it.
-        let mut definer = port(&cluster, primary).await;
+        let mut definer = connect(&cluster, primary).await;
         definer.run(session).await.expect(session);
         let alter = format!("ALTER TABLE parts ADD c{number} {column}");
         definer.run(&alter).await.expect(&alter);
         for id in (100..).take(*writers) {
             let insert = format!("INSERT INTO parts (id, a, b) VALUES ({id}, 7, 96)");
-            let mut writer = port(&cluster, primary).await;
+            let mut writer = connect(&cluster, primary).await;
             writer.run(&insert).await.expect(&insert);
         }
         let values = format!("SELECT GROUP_CONCAT(c{number} ORDER BY id) FROM parts");
-        let seen = client.value(&values).await.expect("read the values");
+        let before_failover = client.value(&values).await.expect("read the values");
         cluster.kill_node(primary).await;
-        let next = cluster.wait_for_primary(SOON).await;
-        let there = port(&cluster, next).await.value(&values).await;
-        assert_eq!(there.expect("read the values"), seen, "{global}; {session}");
+        let next = cluster.wait_for_primary(TIMEOUT).await;
+        let after_failover = connect(&cluster, next).await.value(&values).await;
+        assert_eq!(
+            after_failover.expect("read the values"),
+            before_failover,
+            "{global}; {session}"
+        );
         cluster.node_mut(primary).start(false);
-        cluster.wait_until_whole(Duration::from_secs(60)).await;
+        cluster.wait_until_healthy(Duration::from_secs(60)).await;
         assert_servers_equal(&cluster.sockets(), Duration::from_secs(60)).await;
     }
-    let primary = cluster.wait_for_primary(SOON).await;
-    let mut client = port(&cluster, primary).await;
-    let kept = client.value("SELECT CONCAT(@@div_precision_increment, ' ', @@default_week_format)");
+    let primary = cluster.wait_for_primary(TIMEOUT).await;
+    let mut client = connect(&cluster, primary).await;
+    let settings =
+        client.value("SELECT CONCAT(@@div_precision_increment, ' ', @@default_week_format)");
     // A global setting may be lost if the primary fails within two seconds. A session setting must
     // never become global.
-    let kept = kept.await.expect("read the settings");
-    assert!(["12 3", "12 0", "4 3", "4 0"].contains(&&*kept), "{kept}");
+    let settings = settings.await.expect("read the settings");
+    assert!(
+        ["12 3", "12 0", "4 3", "4 0"].contains(&&*settings),
+        "{settings}"
+    );
     cluster.stop();
 }
 
@@ -93,10 +103,10 @@ async fn computed_columns_match_on_all_servers() {
 /// check after DDL. The next primary must then find that DDL in the Raft log.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_primary_finds_unchecked_ddl_in_its_log() {
-    let program = PROGRAM;
-    let mut cluster = Cluster::start("definitions-untold", program, Options::default()).await;
-    let primary = cluster.wait_for_primary(SOON).await;
-    let mut client = port(&cluster, primary).await;
+    let binary = BINARY;
+    let mut cluster = Cluster::start("definitions-untold", binary, ClusterOptions::default()).await;
+    let primary = cluster.wait_for_primary(TIMEOUT).await;
+    let mut client = connect(&cluster, primary).await;
     for sql in [
         "CREATE TABLE parts (id INT PRIMARY KEY, a INT)",
         "INSERT INTO parts VALUES (1, 1)",
@@ -106,10 +116,13 @@ async fn new_primary_finds_unchecked_ddl_in_its_log() {
     }
     // A switchover waits until the tables have been checked.
     let others = cluster.others(primary);
-    let order = ["switchover", "--to", &others[0].to_string()];
-    cluster.ask(primary, &order).await.expect("switch over");
-    cluster.wait_until_whole(SOON).await;
-    assert_servers_equal(&cluster.sockets(), SOON).await;
+    let args = ["switchover", "--to", &others[0].to_string()];
+    cluster
+        .run_command(primary, &args)
+        .await
+        .expect("switch over");
+    cluster.wait_until_healthy(TIMEOUT).await;
+    assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
     let all = [primary, others[0], others[1]];
     for node in all {
         cluster.node_mut(node).kill();
@@ -123,7 +136,7 @@ async fn new_primary_finds_unchecked_ddl_in_its_log() {
     cluster.stop();
 }
 
-async fn port(cluster: &Cluster, id: quorate_types::NodeId) -> Sql {
+async fn connect(cluster: &Cluster, id: quorate_types::NodeId) -> SqlClient {
     let port = cluster.node(id).ports.read_write;
-    Sql::port(port).await.expect("connect")
+    SqlClient::connect(port).await.expect("connect")
 }

@@ -6,14 +6,17 @@ use quorate_tests::PacketFilter;
 
 #[test]
 fn short_run_finds_no_violation() {
-    let mut campaign = Command::new(env!("CARGO_BIN_EXE_campaign"));
-    campaign.args(["--seconds", "60", "--seed", "1"]);
-    if PacketFilter::is_possible() {
-        campaign.arg("--lose-packets");
+    let mut command = Command::new(env!("CARGO_BIN_EXE_campaign"));
+    command.args(["--seconds", "60", "--seed", "1"]);
+    if PacketFilter::is_supported() {
+        command.arg("--lose-packets");
     } else {
         println!("packet filtering is unavailable to this user; relays will simulate partitions");
     }
-    let status = campaign.stdin(Stdio::null()).status();
+    let status = command.stdin(Stdio::null()).status();
     let status = status.expect("run the chaos test");
-    assert!(status.success(), "the chaos test failed ({status}); see its output above");
+    assert!(
+        status.success(),
+        "the chaos test failed ({status}); see its output above"
+    );
 }

@@ -3,19 +3,20 @@
 
 use std::time::Duration;
 
-use quorate_tests::{Cluster, Options, Sql, eventually, messages};
+use quorate_tests::{Cluster, ClusterOptions, SqlClient, eventually, messages};
 use quorate_types::NodeId;
 use serde_json::Value;
 
-use crate::PROGRAM;
+use crate::BINARY;
 
-const SOON: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 const CLIENTS: u64 = 48;
-const TABLE: &str = "CREATE TABLE app.t (client INT, number INT, PRIMARY KEY (client, number))";
+const CREATE_TABLE: &str =
+    "CREATE TABLE app.t (client INT, number INT, PRIMARY KEY (client, number))";
 
 /// Test cases: the statements that one connection runs, and the number of binlog transactions that
 /// they produce.
-const KINDS: &[(&[&str], usize)] = &[
+const TRANSACTION_KINDS: &[(&[&str], usize)] = &[
     (
         &["CREATE TABLE app.kinds (id INT PRIMARY KEY, v LONGBLOB)"],
         1,
@@ -50,7 +51,7 @@ const KINDS: &[(&[&str], usize)] = &[
 ];
 
 /// A client's own record of its commits at the time it lost its connection.
-struct Client {
+struct ClientRecord {
     number: u64,
     connection: String,
     acknowledged: u64,
@@ -58,39 +59,42 @@ struct Client {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn clients_learn_the_outcome_of_interrupted_commits() {
-    let mut cluster = Cluster::start("commit-in-flight", PROGRAM, Options::default()).await;
-    let primary = cluster.wait_for_primary(SOON).await;
+    let mut cluster = Cluster::start("commit-in-flight", BINARY, ClusterOptions::default()).await;
+    let primary = cluster.wait_for_primary(TIMEOUT).await;
     let mut root = cluster.node(primary).root().await;
-    root.run(TABLE).await.expect("create the table");
-    let uuid = root.value("SELECT @@server_uuid").await.expect("read the UUID");
-    kinds_of_transactions_name_their_connection(&cluster, primary).await;
+    root.run(CREATE_TABLE).await.expect("create the table");
+    let uuid = root
+        .value("SELECT @@server_uuid")
+        .await
+        .expect("read the UUID");
+    check_connection_attribution(&cluster, primary).await;
 
     let port = cluster.node(primary).ports.read_write;
     let clients: Vec<_> = (0..CLIENTS)
-        .map(|number| tokio::spawn(write(port, number)))
+        .map(|number| tokio::spawn(write_until_disconnected(port, number)))
         .collect();
     tokio::time::sleep(Duration::from_secs(2)).await;
     let other = cluster.others(primary)[0];
-    let goes_on = ask(&cluster, other, &uuid, "1000000").await;
+    let ongoing = query_outcome(&cluster, other, &uuid, "1000000").await;
     assert_eq!(
-        (&goes_on["final"], &goes_on["accepted"]),
+        (&ongoing["final"], &ongoing["accepted"]),
         (&Value::Bool(false), &Value::Array(vec![]))
     );
 
     cluster.kill_node(primary).await;
     let next = cluster
-        .wait_for_primary_among(&cluster.others(primary), SOON)
+        .wait_for_primary_among(&cluster.others(primary), TIMEOUT)
         .await;
-    let mut sql = Sql::port(cluster.node(next).ports.read_write)
+    let mut sql = SqlClient::connect(cluster.node(next).ports.read_write)
         .await
         .expect("connect to the new primary");
-    let mut unanswered = 0;
+    let mut unacknowledged = 0;
     for client in clients {
         let client = client.await.expect("join the client");
-        let answer = ask(&cluster, other, &uuid, &client.connection).await;
-        assert_eq!(answer["final"], true, "{answer}");
-        let accepted = answer["accepted"].as_array().map_or(0, Vec::len) as u64
-            + answer["left_out"].as_u64().expect("parse the count");
+        let outcome = query_outcome(&cluster, other, &uuid, &client.connection).await;
+        assert_eq!(outcome["final"], true, "{outcome}");
+        let accepted = outcome["accepted"].as_array().map_or(0, Vec::len) as u64
+            + outcome["left_out"].as_u64().expect("parse the count");
         let count = format!(
             "SELECT COUNT(*) FROM app.t WHERE client = {}",
             client.number
@@ -101,28 +105,31 @@ async fn clients_learn_the_outcome_of_interrupted_commits() {
             .expect("count the rows")
             .parse()
             .expect("parse the count");
-        assert_eq!(accepted, rows, "client {}: {answer}", client.number);
+        assert_eq!(accepted, rows, "client {}: {outcome}", client.number);
         let acknowledged = client.acknowledged;
         assert!(
             (acknowledged..=acknowledged + 1).contains(&rows),
             "{acknowledged} {rows}"
         );
-        unanswered += rows - acknowledged;
+        unacknowledged += rows - acknowledged;
     }
-    println!("{unanswered} of {CLIENTS} clients had an accepted but unacknowledged commit");
+    println!("{unacknowledged} of {CLIENTS} clients had an accepted but unacknowledged commit");
 
     // The command line gives the same result as the HTTP API, even on the node that was killed.
     cluster.node_mut(primary).start(false);
-    cluster.wait_until_whole(SOON * 3).await;
-    let words = ["outcome", "--server", &uuid, "--connection", "1000000"];
-    let said = cluster.ask(primary, &words).await.expect("query the outcome");
-    assert!(said.contains(messages::OUTCOME_FINAL), "{said}");
+    cluster.wait_until_healthy(TIMEOUT * 3).await;
+    let args = ["outcome", "--server", &uuid, "--connection", "1000000"];
+    let output = cluster
+        .run_command(primary, &args)
+        .await
+        .expect("query the outcome");
+    assert!(output.contains(messages::OUTCOME_FINAL), "{output}");
     cluster.stop();
 }
 
 /// Checks that every kind of transaction is attributed to the connection that ran it.
-async fn kinds_of_transactions_name_their_connection(cluster: &Cluster, primary: NodeId) {
-    for (statements, transactions) in KINDS {
+async fn check_connection_attribution(cluster: &Cluster, primary: NodeId) {
+    for (statements, transactions) in TRANSACTION_KINDS {
         let mut root = cluster.node(primary).root().await;
         let connection = root
             .value("SELECT CONNECTION_ID()")
@@ -131,16 +138,16 @@ async fn kinds_of_transactions_name_their_connection(cluster: &Cluster, primary:
         for sql in *statements {
             root.run(sql).await.expect(sql);
         }
-        let answer = ask(cluster, primary, &primary.to_string(), &connection).await;
-        let accepted = answer["accepted"].as_array().expect("parse the list");
-        assert_eq!(accepted.len(), *transactions, "{statements:?}: {answer}");
-        assert_eq!(answer["unnamed"], 0, "{answer}");
+        let outcome = query_outcome(cluster, primary, &primary.to_string(), &connection).await;
+        let accepted = outcome["accepted"].as_array().expect("parse the list");
+        assert_eq!(accepted.len(), *transactions, "{statements:?}: {outcome}");
+        assert_eq!(outcome["unnamed"], 0, "{outcome}");
     }
 }
 
 /// Commits one row per transaction until the connection is lost.
-async fn write(port: u16, number: u64) -> Client {
-    let mut sql = Sql::port(port).await.expect("connect");
+async fn write_until_disconnected(port: u16, number: u64) -> ClientRecord {
+    let mut sql = SqlClient::connect(port).await.expect("connect");
     let connection = sql
         .value("SELECT CONNECTION_ID()")
         .await
@@ -148,13 +155,13 @@ async fn write(port: u16, number: u64) -> Client {
     let mut acknowledged = 0;
     loop {
         let insert = format!("INSERT INTO t VALUES ({number}, {acknowledged})");
-        let all = async {
+        let transaction = async {
             sql.run("BEGIN").await?;
             sql.run(&insert).await?;
             sql.run("COMMIT").await
         };
-        if all.await.is_err() {
-            return Client {
+        if transaction.await.is_err() {
+            return ClientRecord {
                 number,
                 connection,
                 acknowledged,
@@ -165,17 +172,17 @@ async fn write(port: u16, number: u64) -> Client {
 }
 
 /// Queries `/api/outcome` on node `at` for one connection to `server`.
-async fn ask(cluster: &Cluster, at: NodeId, server: &str, connection: &str) -> Value {
+async fn query_outcome(cluster: &Cluster, at: NodeId, server: &str, connection: &str) -> Value {
     let path = format!("/api/outcome?server={server}&connection={connection}");
-    let (mut said, mut answer) = (None, None);
+    let (mut body, mut outcome) = (None, None);
     // Retry, because the node cannot determine the outcome until a Raft leader has been elected.
-    let answered = eventually(SOON, async || {
-        said = cluster.node(at).http_get(&path).await;
-        answer = said
+    let responded = eventually(TIMEOUT, async || {
+        body = cluster.node(at).http_get(&path).await;
+        outcome = body
             .as_ref()
-            .and_then(|said| serde_json::from_str(said).ok());
-        answer.is_some()
+            .and_then(|body| serde_json::from_str(body).ok());
+        outcome.is_some()
     });
-    assert!(answered.await, "node {at} returned no outcome: {said:?}");
-    answer.unwrap_or_default()
+    assert!(responded.await, "node {at} returned no outcome: {body:?}");
+    outcome.unwrap_or_default()
 }

@@ -7,45 +7,49 @@ use std::path::{Path, PathBuf};
 use std::process::{Output, Stdio};
 use std::time::Duration;
 
-use quorate_tests::{Cluster, Options, Signal, Sql, eventually, messages};
+use quorate_tests::{Cluster, ClusterOptions, Signal, SqlClient, eventually, messages};
 use quorate_types::NodeId;
 use rustix::process::{Pid, kill_process};
 use tokio::process::{Child, Command};
 
-use crate::PROGRAM;
+use crate::BINARY;
 
-const SOON: Duration = Duration::from_secs(20);
-const WHOLE: Duration = Duration::from_secs(60);
-const ENDED: Duration = Duration::from_secs(180);
+const TIMEOUT: Duration = Duration::from_secs(20);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
+const DRILL_TIMEOUT: Duration = Duration::from_secs(180);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn drill_reports_the_outage_and_always_heals() {
-    let mut cluster = Cluster::start("drill", PROGRAM, Options::default()).await;
-    let password = password_file(&cluster);
-    for how in ["kill", "hang"] {
-        let primary = cluster.wait_for_primary(SOON).await;
-        let told = drill(&cluster, primary, &password, how, "2s").await;
-        let said = String::from_utf8_lossy(&told.stdout).into_owned();
-        println!("{said}");
-        let errors = String::from_utf8_lossy(&told.stderr).into_owned();
-        assert!(told.status.success(), "{how}: {said}{errors}");
+    let mut cluster = Cluster::start("drill", BINARY, ClusterOptions::default()).await;
+    let password = write_password_file(&cluster);
+    for fault in ["kill", "hang"] {
+        let primary = cluster.wait_for_primary(TIMEOUT).await;
+        let output = run_drill(&cluster, primary, &password, fault, "2s").await;
+        let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
+        println!("{stdout}");
+        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+        assert!(output.status.success(), "{fault}: {stdout}{stderr}");
         assert!(
-            said.contains(messages::DRILL_FAILED_PRIMARY)
-                && said.contains(&format!("{}0", messages::DRILL_LOST)),
-            "{said}"
+            stdout.contains(messages::DRILL_FAILED_PRIMARY)
+                && stdout.contains(&format!("{}0", messages::DRILL_LOST)),
+            "{stdout}"
         );
-        assert_ne!(cluster.primary().await, Some(primary), "the drill caused no failover");
-        cluster.wait_until_whole(WHOLE).await;
-        take_over(&mut cluster, primary).await;
+        assert_ne!(
+            cluster.primary().await,
+            Some(primary),
+            "the drill caused no failover"
+        );
+        cluster.wait_until_healthy(RECOVERY_TIMEOUT).await;
+        reclaim_node_process(&mut cluster, primary).await;
     }
-    another_service_manager_is_seen(&mut cluster, &password).await;
-    interrupted_and_killed(&cluster, &password).await;
-    refuses_what_would_hurt(&mut cluster, &password).await;
+    check_external_restart(&mut cluster, &password).await;
+    check_interrupted_drill(&cluster, &password).await;
+    check_refusals(&mut cluster, &password).await;
     cluster.stop();
 }
 
 /// Replaces a node process that the drill started with one that the test harness controls.
-async fn take_over(cluster: &mut Cluster, id: NodeId) {
+async fn reclaim_node_process(cluster: &mut Cluster, id: NodeId) {
     let file = cluster.node(id).dir.join("quorate.pid");
     let pid = std::fs::read_to_string(file).expect("read the PID file");
     let pid: u32 = pid.trim().parse().expect("parse the PID");
@@ -59,47 +63,58 @@ async fn take_over(cluster: &mut Cluster, id: NodeId) {
     .expect("kill the node");
     cluster.kill_node(id).await;
     cluster.node_mut(id).start(false);
-    cluster.wait_until_whole(WHOLE).await;
+    cluster.wait_until_healthy(RECOVERY_TIMEOUT).await;
 }
 
 /// Acts as a service manager that restarts the killed node early. The drill must notice this, and
 /// report the actual times instead of the planned duration.
-async fn another_service_manager_is_seen(cluster: &mut Cluster, password: &Path) {
-    let primary = cluster.wait_for_primary(SOON).await;
+async fn check_external_restart(cluster: &mut Cluster, password: &Path) {
+    let primary = cluster.wait_for_primary(TIMEOUT).await;
     let pid = cluster.node(primary).pid().expect("the node is running");
-    let told = start(cluster, primary, password, "kill", "600s");
-    let killed = eventually(SOON, async || state(pid).is_none_or(|state| state == 'Z'));
+    let output = start_drill(cluster, primary, password, "kill", "600s");
+    let killed = eventually(TIMEOUT, async || {
+        process_state(pid).is_none_or(|state| state == 'Z')
+    });
     assert!(killed.await, "the drill did not kill the node");
     cluster.node_mut(primary).kill();
     cluster.node_mut(primary).start(false);
-    let told = tokio::time::timeout(ENDED, told.wait_with_output()).await;
-    let told = told.expect("the drill exits once the node is back").expect("wait for the drill");
-    let said = String::from_utf8_lossy(&told.stdout).into_owned();
-    println!("{said}");
+    let output = tokio::time::timeout(DRILL_TIMEOUT, output.wait_with_output()).await;
+    let output = output
+        .expect("the drill exits once the node is back")
+        .expect("wait for the drill");
+    let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
+    println!("{stdout}");
     assert!(
-        told.status.success() && said.contains(messages::DRILL_NODE_RESTARTED),
-        "{said}"
+        output.status.success() && stdout.contains(messages::DRILL_NODE_RESTARTED),
+        "{stdout}"
     );
-    cluster.wait_until_whole(WHOLE).await;
+    cluster.wait_until_healthy(RECOVERY_TIMEOUT).await;
 }
 
-fn password_file(cluster: &Cluster) -> PathBuf {
+fn write_password_file(cluster: &Cluster) -> PathBuf {
     let file = cluster.dir.join("password");
     std::fs::write(&file, "app\n").expect("write the password file");
-    std::fs::set_permissions(&file, PermissionsExt::from_mode(0o600)).expect("restrict the file's permissions");
+    std::fs::set_permissions(&file, PermissionsExt::from_mode(0o600))
+        .expect("restrict the file's permissions");
     file
 }
 
-/// Starts a drill that applies the fault `how` to `node` for the duration `lasts`, and writes
+/// Starts a drill that applies the fault `fault` to `node` for the duration `duration`, and writes
 /// through another node.
-fn start(cluster: &Cluster, node: NodeId, password: &Path, how: &str, lasts: &str) -> Child {
+fn start_drill(
+    cluster: &Cluster,
+    node: NodeId,
+    password: &Path,
+    fault: &str,
+    duration: &str,
+) -> Child {
     let other = cluster.others(node)[0];
-    Command::new(PROGRAM)
+    Command::new(BINARY)
         .args([
             "drill",
-            how,
+            fault,
             "--for",
-            lasts,
+            duration,
             "--user",
             "app",
             "--database",
@@ -122,69 +137,87 @@ fn start(cluster: &Cluster, node: NodeId, password: &Path, how: &str, lasts: &st
         .expect("start a drill")
 }
 
-async fn drill(cluster: &Cluster, node: NodeId, password: &Path, how: &str, lasts: &str) -> Output {
-    let output = start(cluster, node, password, how, lasts).wait_with_output();
-    let output = tokio::time::timeout(ENDED, output).await;
-    output.expect("the drill exits in time").expect("wait for the drill")
+async fn run_drill(
+    cluster: &Cluster,
+    node: NodeId,
+    password: &Path,
+    fault: &str,
+    duration: &str,
+) -> Output {
+    let output = start_drill(cluster, node, password, fault, duration).wait_with_output();
+    let output = tokio::time::timeout(DRILL_TIMEOUT, output).await;
+    output
+        .expect("the drill exits in time")
+        .expect("wait for the drill")
 }
 
 fn is_stopped(pid: u32) -> bool {
-    state(pid) == Some('T')
+    process_state(pid) == Some('T')
 }
 
 /// Returns the state letter of a process from `/proc`, or `None` if the process does not exist.
-fn state(pid: u32) -> Option<char> {
+fn process_state(pid: u32) -> Option<char> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     stat.rsplit_once(") ")?.1.chars().next()
 }
 
 /// Checks that a frozen node is resumed even if the drill is interrupted or killed.
-async fn interrupted_and_killed(cluster: &Cluster, password: &Path) {
-    for (signal, lasts) in [(Signal::INT, "600s"), (Signal::KILL, "3s")] {
-        let primary = cluster.wait_for_primary(SOON).await;
-        let mysqld = cluster.node(primary).mysqld_pid().expect("mysqld is running");
-        let child = start(cluster, primary, password, "hang", lasts);
-        let stopped = eventually(SOON, async || is_stopped(mysqld)).await;
+async fn check_interrupted_drill(cluster: &Cluster, password: &Path) {
+    for (signal, duration) in [(Signal::INT, "600s"), (Signal::KILL, "3s")] {
+        let primary = cluster.wait_for_primary(TIMEOUT).await;
+        let mysqld = cluster
+            .node(primary)
+            .mysqld_pid()
+            .expect("mysqld is running");
+        let child = start_drill(cluster, primary, password, "hang", duration);
+        let stopped = eventually(TIMEOUT, async || is_stopped(mysqld)).await;
         assert!(stopped, "the drill did not freeze mysqld");
-        let id = Pid::from_raw(child.id().expect("the drill is running").cast_signed()).expect("the PID is valid");
+        let id = Pid::from_raw(child.id().expect("the drill is running").cast_signed())
+            .expect("the PID is valid");
         kill_process(id, signal).expect("signal the drill");
         let output = child.wait_with_output().await.expect("wait for the drill");
         assert!(!output.status.success());
-        let goes_on = eventually(SOON, async || !is_stopped(mysqld)).await;
-        assert!(goes_on, "the node is still frozen after {signal:?}");
-        cluster.wait_until_whole(WHOLE).await;
+        let resumed = eventually(TIMEOUT, async || !is_stopped(mysqld)).await;
+        assert!(resumed, "the node is still frozen after {signal:?}");
+        cluster.wait_until_healthy(RECOVERY_TIMEOUT).await;
     }
 }
 
 /// Checks that a drill is refused while another one appears to be running, and when the cluster
 /// could not survive a failure.
-async fn refuses_what_would_hurt(cluster: &mut Cluster, password: &Path) {
-    let primary = cluster.wait_for_primary(SOON).await;
-    let refused = async |cluster: &Cluster, why: &str| {
-        let told = drill(cluster, primary, password, "kill", "1s").await;
-        let said = String::from_utf8_lossy(&told.stderr).into_owned();
-        assert!(!told.status.success() && said.contains(why), "{said}");
+async fn check_refusals(cluster: &mut Cluster, password: &Path) {
+    let primary = cluster.wait_for_primary(TIMEOUT).await;
+    let assert_refused = async |cluster: &Cluster, reason: &str| {
+        let output = run_drill(cluster, primary, password, "kill", "1s").await;
+        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+        assert!(
+            !output.status.success() && stderr.contains(reason),
+            "{stderr}"
+        );
         assert_eq!(
             cluster.primary().await,
             Some(primary),
-            "{why}: the refused drill caused a failover"
+            "{reason}: the refused drill caused a failover"
         );
     };
     // The drill that was killed left a row that marks it as running for an hour.
-    refused(cluster, messages::DRILL_IN_PROGRESS).await;
+    assert_refused(cluster, messages::DRILL_IN_PROGRESS).await;
     let port = cluster.node(primary).ports.read_write;
-    let mut sql = Sql::port(port).await.expect("connect");
+    let mut sql = SqlClient::connect(port).await.expect("connect");
     sql.run("DROP TABLE app.quorate_drill")
         .await
         .expect("drop the table");
     let other = cluster.others(primary)[1];
     cluster.kill_node(other).await;
-    let noticed = eventually(SOON, async || {
+    let noticed = eventually(TIMEOUT, async || {
         let status = cluster.node(primary).status().await;
         status.is_some_and(|status| status["survives"] == 0)
     });
     assert!(noticed.await, "the status did not reflect the killed node");
-    refused(cluster, messages::DRILL_UNSAFE).await;
-    let left = sql.value("SHOW TABLES FROM app LIKE 'quorate_drill'").await;
-    assert!(left.is_err(), "the drill left its table behind: {left:?}");
+    assert_refused(cluster, messages::DRILL_UNSAFE).await;
+    let leftover = sql.value("SHOW TABLES FROM app LIKE 'quorate_drill'").await;
+    assert!(
+        leftover.is_err(),
+        "the drill left its table behind: {leftover:?}"
+    );
 }

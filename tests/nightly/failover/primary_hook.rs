@@ -4,76 +4,87 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quorate_tests::{Cluster, Options, Sql, eventually, messages};
+use quorate_tests::{Cluster, ClusterOptions, SqlClient, eventually, messages};
 use quorate_types::NodeId;
 use tokio::time::Instant;
 
-use crate::PROGRAM;
+use crate::BINARY;
 
-const SOON: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 /// A hook that appends the primary change to a file, and then sleeps for longer than a failover may
 /// take.
-const SLOW: &str =
+const SLOW_HOOK: &str =
     "echo \"$QUORATE_OLD_PRIMARY>$QUORATE_NEW_PRIMARY $QUORATE_EPOCH\" >> \"$1\"; sleep 600";
 
 /// Returns the primary changes that the hook has recorded, each in the form `OLD>NEW`.
-fn heard(file: &Path) -> Vec<String> {
+fn recorded_changes(file: &Path) -> Vec<String> {
     let text = std::fs::read_to_string(file).unwrap_or_default();
     let changes = text.lines().filter_map(|line| line.split_once(' '));
     changes.map(|(change, _)| change.to_owned()).collect()
 }
 
-async fn hears(file: &Path, wanted: &[String]) {
-    let right = eventually(SOON, async || heard(file) == wanted).await;
-    assert!(right, "the hook recorded {:?}, expected {wanted:?}", heard(file));
+async fn wait_for_changes(file: &Path, expected: &[String]) {
+    let matched = eventually(TIMEOUT, async || recorded_changes(file) == expected).await;
+    assert!(
+        matched,
+        "the hook recorded {:?}, expected {expected:?}",
+        recorded_changes(file)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn hook_runs_once_per_primary_and_never_blocks() {
-    let program = PROGRAM;
-    let file: PathBuf = Cluster::story_folder("hooks").join("heard");
-    let options = Options {
+    let binary = BINARY;
+    let file: PathBuf = Cluster::test_dir("hooks").join("heard");
+    let options = ClusterOptions {
         config: format!(
-            "[hooks]\non_primary_change = [\"sh\", \"-c\", {SLOW:?}, \"hook\", {file:?}]\ntimeout_s = 2\n"
+            "[hooks]\non_primary_change = [\"sh\", \"-c\", {SLOW_HOOK:?}, \"hook\", {file:?}]\ntimeout_s = 2\n"
         ),
-        ..Options::default()
+        ..ClusterOptions::default()
     };
-    let mut cluster = Cluster::start("hooks", program, options).await;
-    let first = cluster.wait_for_primary(SOON).await;
-    let told = eventually(SOON, async || !heard(&file).is_empty()).await;
-    assert!(told, "the hook did not run for the first primary");
-    let mut wanted = heard(&file);
+    let mut cluster = Cluster::start("hooks", binary, options).await;
+    let first = cluster.wait_for_primary(TIMEOUT).await;
+    let hook_ran = eventually(TIMEOUT, async || !recorded_changes(&file).is_empty()).await;
+    assert!(hook_ran, "the hook did not run for the first primary");
+    let mut expected = recorded_changes(&file);
     // Any node may have been the first primary, so there may be several changes already.
-    assert!(wanted[0].starts_with('>'), "{wanted:?}");
-    assert!(wanted[wanted.len() - 1].ends_with(&format!(">{first}")));
+    assert!(expected[0].starts_with('>'), "{expected:?}");
+    assert!(expected[expected.len() - 1].ends_with(&format!(">{first}")));
 
     let mut old = first;
     for _ in 0..3 {
         let new = cluster.others(old)[0];
-        let asked = Instant::now();
+        let started_at = Instant::now();
         let to = new.to_string();
-        let switched = cluster.ask(old, &["switchover", "--to", &to]).await;
+        let switched = cluster.run_command(old, &["switchover", "--to", &to]).await;
         switched.expect("switch over");
-        assert!(asked.elapsed() < SOON, "the switchover waited for a hook");
-        wanted.push(format!("{old}>{new}"));
-        hears(&file, &wanted).await;
-        cluster.wait_until_whole(Duration::from_secs(60)).await;
+        assert!(
+            started_at.elapsed() < TIMEOUT,
+            "the switchover waited for a hook"
+        );
+        expected.push(format!("{old}>{new}"));
+        wait_for_changes(&file, &expected).await;
+        cluster.wait_until_healthy(Duration::from_secs(60)).await;
         old = new;
     }
     cluster.kill_node(old).await;
     let others = cluster.others(old);
-    let new: NodeId = cluster.wait_for_primary_among(&others, SOON).await;
+    let new: NodeId = cluster.wait_for_primary_among(&others, TIMEOUT).await;
     let port = cluster.node(new).ports.read_write;
-    let mut sql = Sql::port(port).await.expect("connect");
+    let mut sql = SqlClient::connect(port).await.expect("connect");
     sql.run("CREATE TABLE app.goes_on (id INT PRIMARY KEY)")
         .await
         .expect("write to the new primary");
-    wanted.push(format!("{old}>{new}"));
-    hears(&file, &wanted).await;
+    expected.push(format!("{old}>{new}"));
+    wait_for_changes(&file, &expected).await;
     cluster.node_mut(old).start(false);
-    cluster.wait_until_whole(Duration::from_secs(60)).await;
-    assert_eq!(heard(&file), wanted, "a rejoining node must not run the hook");
-    cluster.node(new).says(messages::HOOK_FAILED).await;
+    cluster.wait_until_healthy(Duration::from_secs(60)).await;
+    assert_eq!(
+        recorded_changes(&file),
+        expected,
+        "a rejoining node must not run the hook"
+    );
+    cluster.node(new).wait_for_log(messages::HOOK_FAILED).await;
     let unexpected = cluster.unexpected_log_lines(&[messages::HOOK_FAILED]);
     assert_eq!(unexpected, [] as [String; 0]);
     cluster.stop();

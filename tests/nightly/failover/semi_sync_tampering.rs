@@ -12,23 +12,24 @@ use quorate_mysql_wire::{
 };
 use quorate_net::{Endpoint, Net, TokioNet};
 use quorate_tests::{
-    Cluster, Options, Sql, Writer, assert_rows_survived, assert_servers_equal, eventually, messages,
+    Cluster, ClusterOptions, RowWriter, SqlClient, assert_rows_survived, assert_servers_equal,
+    eventually, messages,
 };
 use quorate_types::{GtidSet, NodeId, Uuid};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use crate::PROGRAM;
+use crate::BINARY;
 
-const SOON: Duration = Duration::from_secs(20);
-const LOAD: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(20);
+const LOAD_DURATION: Duration = Duration::from_secs(1);
 const CLIENTS: u64 = 4;
 /// A placeholder in the list of statements. It stands for attaching a second semi-sync replica,
 /// whose ACKs would release commits just like those of the node.
 const SECOND_REPLICA: &str = "a second semi-sync replica";
-const PAST_THE_GATE: &str = "CREATE TABLE app.past_the_gate (id INT PRIMARY KEY)";
+const CREATE_BYPASS_TABLE: &str = "CREATE TABLE app.past_the_gate (id INT PRIMARY KEY)";
 /// The warnings that the old primary logs about the tampering and during its repair.
-const EXPECTED: &[&str] = &[
+const EXPECTED_WARNINGS: &[&str] = &[
     "rpl_semi_sync_source_",
     // Either the check of the semi-sync status or the check of all settings may notice the change
     // first.
@@ -45,13 +46,13 @@ const EXPECTED: &[&str] = &[
 /// Covers threat R25: another client sends ACKs or disables semi-sync.
 #[tokio::test(flavor = "multi_thread")]
 async fn primary_is_fenced_without_losing_a_commit() {
-    let cluster = Cluster::start("gate-by-hand", PROGRAM, Options::default()).await;
-    let first = cluster.wait_for_primary(SOON).await;
-    root(&cluster, first, Writer::TABLE).await;
-    root(&cluster, first, PAST_THE_GATE).await;
-    let mut past_the_gate = Vec::new();
+    let cluster = Cluster::start("gate-by-hand", BINARY, ClusterOptions::default()).await;
+    let first = cluster.wait_for_primary(TIMEOUT).await;
+    run_as_root(&cluster, first, RowWriter::CREATE_TABLE).await;
+    run_as_root(&cluster, first, CREATE_BYPASS_TABLE).await;
+    let mut bypassed = Vec::new();
     let ports = cluster.nodes.values().map(|node| node.ports.read_write);
-    let writer = Writer::start(ports.collect(), CLIENTS);
+    let writer = RowWriter::start(ports.collect(), CLIENTS);
 
     let changes = [
         "SET GLOBAL rpl_semi_sync_source_enabled=OFF",
@@ -59,47 +60,53 @@ async fn primary_is_fenced_without_losing_a_commit() {
         SECOND_REPLICA,
     ];
     for (round, change) in changes.into_iter().enumerate() {
-        let old = cluster.wait_for_primary(SOON).await;
-        tokio::time::sleep(LOAD).await;
+        let old = cluster.wait_for_primary(TIMEOUT).await;
+        tokio::time::sleep(LOAD_DURATION).await;
         let pid = cluster.node(old).mysqld_pid();
-        let client = write_past_the_gate(&cluster, old, round).await;
-        let until_closed = ask_until_closed(&cluster, old).await;
-        let changed = Instant::now();
+        let client = write_bypassing_gate(&cluster, old, round).await;
+        let probe = probe_until_gate_closes(&cluster, old).await;
+        let changed_at = Instant::now();
         let attached = match change {
             SECOND_REPLICA => Some(attach_second_replica(&cluster, old).await),
             change => {
-                root(&cluster, old, change).await;
+                run_as_root(&cluster, old, change).await;
                 None
             }
         };
-        let moved = eventually(SOON, async || {
+        let failed_over = eventually(TIMEOUT, async || {
             cluster.primary().await.is_some_and(|now| now != old)
         })
         .await;
-        assert!(moved, "{change}: node {old} is still primary");
-        let pause = changed.elapsed();
-        cluster.wait_until_whole(Duration::from_secs(60)).await;
-        assert_ne!(cluster.node(old).mysqld_pid(), pid, "{change}: mysqld was not killed");
+        assert!(failed_over, "{change}: node {old} is still primary");
+        let pause = changed_at.elapsed();
+        cluster.wait_until_healthy(Duration::from_secs(60)).await;
+        assert_ne!(
+            cluster.node(old).mysqld_pid(),
+            pid,
+            "{change}: mysqld was not killed"
+        );
         if let Some(attached) = attached {
-            let ended = tokio::time::timeout(SOON, attached).await;
-            ended.expect("the second replica is disconnected").expect("join the task");
+            let result = tokio::time::timeout(TIMEOUT, attached).await;
+            result
+                .expect("the second replica is disconnected")
+                .expect("join the task");
         }
         let written = client.await.expect("join the writer");
-        let closed = until_closed.await.expect("join the probe") - changed;
+        let closed = probe.await.expect("join the probe") - changed_at;
         println!(
             "{change}: gate closed after {closed:?}, new primary after {pause:?}, {} rows bypassed \
              the gate",
             written.len(),
         );
-        past_the_gate.extend(written);
+        bypassed.extend(written);
     }
-    a_wrong_setting_is_said(&cluster).await;
+    check_wrong_setting_reported(&cluster).await;
 
     let outcomes = writer.finish().await;
-    assert_servers_equal(&cluster.sockets(), SOON).await;
+    assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
     assert_rows_survived(&cluster.sockets(), &outcomes, &BTreeSet::new()).await;
-    let there = rows_past_the_gate(&cluster, first).await;
-    let lost = past_the_gate.iter().filter(|id| !there.contains(id));
+    let present = read_bypassed_rows(&cluster, first).await;
+    let lost = bypassed.iter().filter(|id| !present.contains(id));
     let lost = lost.collect::<Vec<_>>();
     assert!(
         lost.is_empty(),
@@ -108,28 +115,33 @@ async fn primary_is_fenced_without_losing_a_commit() {
     println!(
         "writes through the gate: {} acknowledged, {} refused, {} unknown",
         outcomes.acknowledged.len(),
-        outcomes.refused.len(),
+        outcomes.rejected.len(),
         outcomes.unknown.len(),
     );
-    assert_eq!(cluster.unexpected_log_lines(EXPECTED), Vec::<String>::new());
+    assert_eq!(
+        cluster.unexpected_log_lines(EXPECTED_WARNINGS),
+        Vec::<String>::new()
+    );
     cluster.stop();
 }
 
 /// Spawns a task that inserts rows directly on the server's socket, bypassing the gate, until an
 /// insert fails. The task returns the IDs of the acknowledged rows.
-async fn write_past_the_gate(
+async fn write_bypassing_gate(
     cluster: &Cluster,
     node: NodeId,
     round: usize,
 ) -> JoinHandle<Vec<usize>> {
     let socket = cluster.node(node).socket();
-    let mut root = Sql::socket(&socket).await.expect("connect as root");
+    let mut root = SqlClient::connect_root(&socket)
+        .await
+        .expect("connect as root");
     let first = round * 1_000_000;
     tokio::spawn(async move {
         let mut written = Vec::new();
         for id in first.. {
             let insert = format!("INSERT INTO app.past_the_gate VALUES ({id})");
-            if root.run_within(&insert, SOON).await.is_err() {
+            if root.run_within(&insert, TIMEOUT).await.is_err() {
                 break;
             }
             written.push(id);
@@ -140,18 +152,20 @@ async fn write_past_the_gate(
 
 /// Spawns a task that queries the server through its gate until the gate closes. The task returns
 /// the time at which that happened.
-async fn ask_until_closed(cluster: &Cluster, node: NodeId) -> JoinHandle<Instant> {
+async fn probe_until_gate_closes(cluster: &Cluster, node: NodeId) -> JoinHandle<Instant> {
     let port = cluster.node(node).ports.read_write;
-    let mut client = Sql::port(port).await.expect("connect");
+    let mut client = SqlClient::connect(port).await.expect("connect");
     tokio::spawn(async move {
-        while client.run_within("DO 1", SOON).await.is_ok() {}
+        while client.run_within("DO 1", TIMEOUT).await.is_ok() {}
         Instant::now()
     })
 }
 
-async fn rows_past_the_gate(cluster: &Cluster, node: NodeId) -> BTreeSet<usize> {
+async fn read_bypassed_rows(cluster: &Cluster, node: NodeId) -> BTreeSet<usize> {
     let socket = cluster.node(node).socket();
-    let mut root = Sql::socket(&socket).await.expect("connect as root");
+    let mut root = SqlClient::connect_root(&socket)
+        .await
+        .expect("connect as root");
     let rows = root.rows("SELECT id FROM app.past_the_gate").await;
     let rows = rows.expect("read the rows").into_iter().flatten();
     rows.map(|id| id.parse().expect("parse the ID")).collect()
@@ -169,19 +183,27 @@ async fn attach_second_replica(cluster: &Cluster, node: NodeId) -> JoinHandle<()
         user: "root".to_owned(),
         ..ConnectOptions::default()
     };
-    let mut connection = Connection::connect(io, &root).await.expect("log in as root");
+    let mut connection = Connection::connect(io, &root)
+        .await
+        .expect("log in as root");
     let executed = connection.query("SELECT @@GLOBAL.gtid_executed").await;
     let executed = executed.expect("read gtid_executed").scalar();
-    let executed: GtidSet = executed.unwrap_or_default().parse().expect("parse the GTID set");
+    let executed: GtidSet = executed
+        .unwrap_or_default()
+        .parse()
+        .expect("parse the GTID set");
     let options = ReplicaOptions {
         server_id: 4_000_000_002,
         server_uuid: Uuid([9; 16]),
         heartbeat_period: Duration::from_secs(1),
-        checksum: ChecksumRequest::AsSource,
+        checksum: ChecksumRequest::SameAsSource,
         semi_sync: true,
     };
     let replica = ReplicaConnection::prepare(connection, &options).await;
-    let dump = replica.expect("register as a replica").dump_gtid(&executed).await;
+    let dump = replica
+        .expect("register as a replica")
+        .dump_gtid(&executed)
+        .await;
     let (mut events, acks) = dump.expect("start the binlog dump");
     tokio::spawn(async move {
         while events.next().await.is_ok() {}
@@ -191,29 +213,33 @@ async fn attach_second_replica(cluster: &Cluster, node: NodeId) -> JoinHandle<()
 
 /// Checks that a wrong setting that cannot release commits is only reported: the node is unhealthy,
 /// and thus no failover candidate, until the setting is corrected.
-async fn a_wrong_setting_is_said(cluster: &Cluster) {
-    let primary = cluster.wait_for_primary(SOON).await;
+async fn check_wrong_setting_reported(cluster: &Cluster) {
+    let primary = cluster.wait_for_primary(TIMEOUT).await;
     let replica = cluster.others(primary)[0];
-    root(cluster, replica, "SET GLOBAL binlog_row_image=MINIMAL").await;
-    let said = async || {
+    run_as_root(cluster, replica, "SET GLOBAL binlog_row_image=MINIMAL").await;
+    let problem = async || {
         let status = cluster.node(replica).status().await?;
-        let own = status.node(replica);
-        let message = own["message"].as_str().unwrap_or_default().to_owned();
-        (own["healthy"] == false).then_some(message)
+        let entry = status.node(replica);
+        let message = entry["message"].as_str().unwrap_or_default().to_owned();
+        (entry["healthy"] == false).then_some(message)
     };
-    let named = eventually(SOON, async || {
-        said()
+    let reported = eventually(TIMEOUT, async || {
+        problem()
             .await
             .is_some_and(|message| message.contains("binlog_row_image=MINIMAL"))
     })
     .await;
-    assert!(named, "node {replica} does not report the wrong setting");
-    root(cluster, replica, "SET GLOBAL binlog_row_image=FULL").await;
-    let well = eventually(SOON, async || said().await.is_none()).await;
-    assert!(well, "node {replica} is still unhealthy: {:?}", said().await);
+    assert!(reported, "node {replica} does not report the wrong setting");
+    run_as_root(cluster, replica, "SET GLOBAL binlog_row_image=FULL").await;
+    let healthy = eventually(TIMEOUT, async || problem().await.is_none()).await;
+    assert!(
+        healthy,
+        "node {replica} is still unhealthy: {:?}",
+        problem().await
+    );
 }
 
-async fn root(cluster: &Cluster, node: NodeId, sql: &str) {
+async fn run_as_root(cluster: &Cluster, node: NodeId, sql: &str) {
     let mut root = cluster.node(node).root().await;
     root.run(sql).await.expect(sql);
 }

@@ -3,25 +3,25 @@
 
 use std::time::Duration;
 
-use quorate_tests::{Cluster, Options, eventually, messages};
+use quorate_tests::{Cluster, ClusterOptions, eventually, messages};
 use quorate_types::NodeId;
 use tokio::time::{Instant, sleep};
 
-use crate::PROGRAM;
+use crate::BINARY;
 
-const SOON: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// The time limit for an immediate refusal. It is shorter than any wait for a temporary obstacle.
-const AT_ONCE: Duration = Duration::from_secs(3);
+const REFUSAL_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn waits_for_a_target_that_is_starting_or_lagging() {
-    let mut cluster = Cluster::start("switchover-waits", PROGRAM, Options::default()).await;
-    let first = cluster.wait_for_primary(SOON).await;
+    let mut cluster = Cluster::start("switchover-waits", BINARY, ClusterOptions::default()).await;
+    let first = cluster.wait_for_primary(TIMEOUT).await;
     let second = cluster.others(first)[0];
     for target in [first, NodeId(9)] {
         let started_at = Instant::now();
         assert!(switch_over(&cluster, first, target).await.is_err());
-        assert!(started_at.elapsed() < AT_ONCE, "node {target}");
+        assert!(started_at.elapsed() < REFUSAL_TIMEOUT, "node {target}");
     }
 
     // The target has just been started, and has to catch up on DDL whose values each server
@@ -36,12 +36,14 @@ async fn waits_for_a_target_that_is_starting_or_lagging() {
         root.run(sql).await.expect(sql);
     }
     cluster.node_mut(second).start(false);
-    let listens = eventually(SOON, async || cluster.node(second).status().await.is_some());
-    assert!(listens.await);
+    let is_listening = eventually(TIMEOUT, async || {
+        cluster.node(second).status().await.is_some()
+    });
+    assert!(is_listening.await);
     assert_eq!(switch_over(&cluster, first, second).await, Ok(second));
 
     // The target lags for longer than the timeout of a single switchover attempt.
-    cluster.wait_until_whole(SOON).await;
+    cluster.wait_until_healthy(TIMEOUT).await;
     let mut locker = cluster.node(first).root().await;
     locker.run("LOCK TABLES app.t READ").await.expect("lock");
     let mut root = cluster.node(second).root().await;
@@ -57,8 +59,8 @@ async fn waits_for_a_target_that_is_starting_or_lagging() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn quick_succession_is_not_counted_as_a_failover() {
-    let cluster = Cluster::start("switchover-series", PROGRAM, Options::default()).await;
-    let first = cluster.wait_for_primary(SOON).await;
+    let cluster = Cluster::start("switchover-series", BINARY, ClusterOptions::default()).await;
+    let first = cluster.wait_for_primary(TIMEOUT).await;
     let others = cluster.others(first);
     // The event history records a state only after it has lasted for two seconds.
     sleep(Duration::from_secs(3)).await;
@@ -67,7 +69,7 @@ async fn quick_succession_is_not_counted_as_a_failover() {
     }
     let last_change = format!("node {}{}", others[1], messages::TOOK_OVER);
     for node in cluster.nodes.values() {
-        let recorded = eventually(SOON, async || {
+        let recorded = eventually(TIMEOUT, async || {
             let history = node.http_get("/api/history").await;
             history.is_some_and(|history| history.contains(&last_change))
         });
@@ -80,7 +82,7 @@ async fn quick_succession_is_not_counted_as_a_failover() {
 /// Runs `quorate switchover` on node `at`, and returns the primary afterwards.
 async fn switch_over(cluster: &Cluster, at: NodeId, to: NodeId) -> Result<NodeId, String> {
     cluster
-        .ask(at, &["switchover", "--to", &to.to_string()])
+        .run_command(at, &["switchover", "--to", &to.to_string()])
         .await?;
-    Ok(cluster.wait_for_primary(SOON).await)
+    Ok(cluster.wait_for_primary(TIMEOUT).await)
 }

@@ -4,28 +4,25 @@
 use std::time::Duration;
 
 use quorate_tests::{
-    Cluster, Options, Status, Sysbench, SysbenchReport, assert_servers_equal, undisturbed,
+    Cluster, ClusterOptions, ClusterStatus, Sysbench, SysbenchReport, assert_servers_equal,
+    steal_retry,
 };
 
-use crate::PROGRAM;
+use crate::BINARY;
 
 const SCRIPT: &str = "oltp_write_only";
 
 /// Returns the current Raft term of each node.
-async fn terms(cluster: &Cluster) -> Vec<u64> {
+async fn raft_terms(cluster: &Cluster) -> Vec<u64> {
     let statuses = cluster.statuses().await;
-    assert_eq!(
-        statuses.len(),
-        cluster.nodes.len(),
-        "a node is unreachable"
-    );
-    let term = |status: &Status| status["term"].as_u64().expect("parse the term");
+    assert_eq!(statuses.len(), cluster.nodes.len(), "a node is unreachable");
+    let term = |status: &ClusterStatus| status["term"].as_u64().expect("parse the term");
     statuses.values().map(term).collect()
 }
 
-fn print(what: &str, report: &SysbenchReport) {
+fn print_report(label: &str, report: &SysbenchReport) {
     println!(
-        "{what}: {} transactions, {:.0}/s, p50 {} ms, p95 {} ms, p99 {} ms, {} errors ignored, {} reconnects",
+        "{label}: {} transactions, {:.0}/s, p50 {} ms, p95 {} ms, p99 {} ms, {} errors ignored, {} reconnects",
         report.transactions,
         report.transactions_per_second,
         report.percentile_ms(50.0),
@@ -38,34 +35,37 @@ fn print(what: &str, report: &SysbenchReport) {
 
 #[test]
 fn load_alone_causes_no_election() {
-    undisturbed(keeps_its_leader);
+    retry_on_cpu_steal(check_leader_is_stable);
 }
 
-async fn keeps_its_leader() {
-    const LENGTH: Duration = Duration::from_secs(20);
-    let options = Options::with_shipped_timing();
-    let cluster = Cluster::start("sysbench_no_fault", PROGRAM, options).await;
+async fn check_leader_is_stable() {
+    const RUN_DURATION: Duration = Duration::from_secs(20);
+    let options = ClusterOptions::with_production_timing();
+    let cluster = Cluster::start("sysbench_no_fault", BINARY, options).await;
     let primary = cluster.wait_for_primary(Duration::from_secs(5)).await;
-    let through = cluster.others(primary)[0];
-    cluster.remember_app().await;
-    let sysbench = Sysbench::port(cluster.node(through).ports.read_write).await;
+    let entry_node = cluster.others(primary)[0];
+    cluster.cache_app_password().await;
+    let sysbench = Sysbench::for_port(cluster.node(entry_node).ports.read_write).await;
     sysbench
         .prepare(SCRIPT, &cluster.dir.join("prepare.log"))
         .await;
 
-    let before = terms(&cluster).await;
+    let before = raft_terms(&cluster).await;
     let log = cluster.dir.join("sysbench.log");
     // sysbench ignores only conflicts between transactions, so a lost connection fails the run.
-    let running = sysbench.run(SCRIPT, LENGTH, &log);
-    let report = running.report(LENGTH + Duration::from_secs(30)).await;
-    print("without a fault", &report);
-    assert_eq!(terms(&cluster).await, before, "the leader changed");
+    let running = sysbench.run(SCRIPT, RUN_DURATION, &log);
+    let report = running.report(RUN_DURATION + Duration::from_secs(30)).await;
+    print_report("without a fault", &report);
+    assert_eq!(raft_terms(&cluster).await, before, "the leader changed");
     assert_eq!(cluster.primary().await, Some(primary));
-    assert!(report.transactions > 100, "sysbench committed too few transactions");
+    assert!(
+        report.transactions > 100,
+        "sysbench committed too few transactions"
+    );
 
     assert_servers_equal(&cluster.sockets(), Duration::from_secs(30)).await;
     assert_eq!(
-        cluster.unexpected_log_lines_in_good_order(&[]),
+        cluster.unexpected_log_lines_strict(&[]),
         Vec::<String>::new()
     );
     cluster.stop();

@@ -3,32 +3,36 @@
 
 use std::time::Duration;
 
-use quorate_tests::{Cluster, Options, Sql, SqlError, Writer, assert_servers_equal, eventually};
+use quorate_tests::{
+    Cluster, ClusterOptions, RowWriter, SqlClient, SqlError, assert_servers_equal, eventually,
+};
 use quorate_types::NodeId;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use crate::PROGRAM;
+use crate::BINARY;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 const FAILOVER_MAX: Duration = Duration::from_secs(2);
 const KEYLESS: &str = "CREATE TABLE log (id INT, kind INT, text CHAR(100))";
 
-async fn start(name: &str, options: Options) -> (Cluster, NodeId, Sql) {
-    let options = Options {
+async fn start(name: &str, options: ClusterOptions) -> (Cluster, NodeId, SqlClient) {
+    let options = ClusterOptions {
         relays: false,
         ..options
     };
-    let cluster = Cluster::start(name, PROGRAM, options).await;
+    let cluster = Cluster::start(name, BINARY, options).await;
     let primary = cluster.wait_for_primary(TIMEOUT).await;
     let mut sql = cluster.connect(primary).await;
-    sql.run(Writer::TABLE).await.expect("create the table");
+    sql.run(RowWriter::CREATE_TABLE)
+        .await
+        .expect("create the table");
     (cluster, primary, sql)
 }
 
 /// Creates the table `log`, fills it with IDs starting at 0, and waits for the replicas to catch
 /// up.
-async fn create_log(cluster: &Cluster, sql: &mut Sql, definition: &str, rows: u32) {
+async fn create_log(cluster: &Cluster, sql: &mut SqlClient, definition: &str, rows: u32) {
     sql.run(definition).await.expect("create the table");
     for first in (0..rows).step_by(5000) {
         let row = |id| format!("({id}, {}, REPEAT('x', 100))", id % 2);
@@ -45,7 +49,7 @@ async fn measure_failover(cluster: &mut Cluster, primary: NodeId) -> Duration {
     cluster.kill_node(primary).await;
     let killed_at = Instant::now();
     let commit = async || {
-        let Ok(mut sql) = Sql::port(survivor).await else {
+        let Ok(mut sql) = SqlClient::connect(survivor).await else {
             return false;
         };
         let statement = "CREATE TABLE IF NOT EXISTS after_failover (id INT PRIMARY KEY)";
@@ -87,8 +91,8 @@ fn update_batch(worker: u32) -> String {
 
 /// Starts a cluster whose replicas need at least 100 ms per commit group, and creates the table
 /// `log` with a primary key.
-async fn start_with_slow_replicas(name: &str) -> (Cluster, NodeId, Sql) {
-    let (cluster, primary, mut sql) = start(name, Options::with_shipped_timing()).await;
+async fn start_with_slow_replicas(name: &str) -> (Cluster, NodeId, SqlClient) {
+    let (cluster, primary, mut sql) = start(name, ClusterOptions::with_production_timing()).await;
     let keyed = "CREATE TABLE log (id INT PRIMARY KEY, kind INT, text CHAR(100))";
     create_log(&cluster, &mut sql, keyed, 10_000).await;
     for replica in cluster.others(primary) {
@@ -99,7 +103,7 @@ async fn start_with_slow_replicas(name: &str) -> (Cluster, NodeId, Sql) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn keyless_delete_applies_about_as_fast_as_it_ran() {
-    let (cluster, _, mut sql) = start("keyless-short", Options::default()).await;
+    let (cluster, _, mut sql) = start("keyless-short", ClusterOptions::default()).await;
     create_log(&cluster, &mut sql, KEYLESS, 100_000).await;
     let started_at = Instant::now();
     let delete = sql.run_within("DELETE FROM log WHERE kind = 1", TIMEOUT);
@@ -119,9 +123,9 @@ async fn status_predicts_the_delay_of_a_compressed_keyless_delete() {
         "--binlog_row_event_max_size=8192",
         "--binlog_transaction_compression=ON",
     ];
-    let options = Options {
+    let options = ClusterOptions {
         mysqld_extra: extra.map(str::to_owned).to_vec(),
-        ..Options::default()
+        ..ClusterOptions::default()
     };
     let (mut cluster, primary, mut sql) = start("keyless-predicted", options).await;
     create_log(&cluster, &mut sql, KEYLESS, 60_000).await;
@@ -192,9 +196,9 @@ async fn delayed_acks_bound_the_backlog_of_a_stored_procedure() {
 #[tokio::test(flavor = "multi_thread")]
 async fn transaction_above_the_configured_limit_is_refused() {
     const ER_TRANS_CACHE_FULL: u16 = 1197;
-    let options = Options {
+    let options = ClusterOptions {
         config: "[retention]\nmax_transaction_bytes = 2097152\n".to_owned(),
-        ..Options::default()
+        ..ClusterOptions::default()
     };
     let (cluster, _, mut sql) = start("transaction-limit", options).await;
     let create = "CREATE TABLE blobs (id INT AUTO_INCREMENT PRIMARY KEY, body LONGBLOB)";

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use quorate_tests::{Cluster, Options, Signal, Sql};
+use quorate_tests::{Cluster, ClusterOptions, Signal, SqlClient};
 use quorate_types::NodeId;
 use tokio::time::sleep;
 
-use crate::PROGRAM;
+use crate::BINARY;
 
-const SOON: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// A stall that exceeds the watchdog timeout of a primary that can be replaced.
 const PRIMARY_STALL: Duration = Duration::from_secs(3);
 /// A stall that exceeds the watchdog timeout of a replica.
@@ -16,12 +16,12 @@ const REPLICA_STALL: Duration = Duration::from_secs(11);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stalled_server_is_killed_only_when_another_can_take_over() {
-    let options = Options {
+    let options = ClusterOptions {
         witness: Some(3),
-        ..Options::default()
+        ..ClusterOptions::default()
     };
-    let mut cluster = Cluster::start("watchdog", PROGRAM, options).await;
-    let primary = cluster.wait_for_primary(SOON).await;
+    let mut cluster = Cluster::start("watchdog", BINARY, options).await;
+    let primary = cluster.wait_for_primary(TIMEOUT).await;
     let replica = NodeId(3 - primary.0);
     let mut root = cluster.node(primary).root().await;
     let create = "CREATE TABLE app.t (id INT AUTO_INCREMENT PRIMARY KEY)";
@@ -49,18 +49,20 @@ async fn stalled_server_is_killed_only_when_another_can_take_over() {
     // The watchdog stops tolerating the stall as soon as a failover candidate appears.
     cluster.node(primary).signal_mysqld(Signal::STOP);
     cluster.node_mut(replica).start(false);
-    cluster.wait_for_primary_among(&[replica], SOON / 3).await;
+    cluster
+        .wait_for_primary_among(&[replica], TIMEOUT / 3)
+        .await;
     cluster.stop();
 }
 
-async fn assert_survives_stall(cluster: &Cluster, primary: NodeId, session: &mut Sql) {
+async fn assert_survives_stall(cluster: &Cluster, primary: NodeId, session: &mut SqlClient) {
     let node = cluster.node(primary);
     let pid = node.mysqld_pid();
     node.signal_mysqld(Signal::STOP);
     sleep(PRIMARY_STALL).await;
     assert_eq!(node.mysqld_pid(), pid, "the stalled primary was killed");
     node.signal_mysqld(Signal::CONT);
-    let insert = session.run_within("INSERT INTO app.t VALUES ()", SOON);
+    let insert = session.run_within("INSERT INTO app.t VALUES ()", TIMEOUT);
     insert.await.expect("the session outlives the stall");
 }
 
@@ -77,5 +79,5 @@ async fn assert_survives_frozen_machine(cluster: &Cluster, replica: NodeId) {
     sleep(Duration::from_secs(1)).await;
     assert_eq!(node.mysqld_pid(), pid, "the frozen replica was killed");
     node.signal_mysqld(Signal::CONT);
-    cluster.wait_until_whole(SOON).await;
+    cluster.wait_until_healthy(TIMEOUT).await;
 }

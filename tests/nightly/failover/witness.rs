@@ -4,55 +4,57 @@
 use std::time::Duration;
 
 use quorate_tests::{
-    Cluster, Options, Signal, Sql, Writer, assert_rows_survived, assert_servers_equal, eventually,
-    messages,
+    Cluster, ClusterOptions, RowWriter, Signal, SqlClient, assert_rows_survived,
+    assert_servers_equal, eventually, messages,
 };
 use quorate_types::NodeId;
 use tokio::time::Instant;
 
-use crate::PROGRAM;
+use crate::BINARY;
 
 const CLIENTS: u64 = 4;
 const WITNESS: NodeId = NodeId(3);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_servers_and_a_witness_survive_any_single_failure() {
-    let program = PROGRAM;
-    let options = Options {
+    let binary = BINARY;
+    let options = ClusterOptions {
         witness: Some(WITNESS.0),
-        ..Options::default()
+        ..ClusterOptions::default()
     };
-    let mut cluster = Cluster::start("witness", program, options).await;
+    let mut cluster = Cluster::start("witness", binary, options).await;
     assert_eq!(cluster.node(WITNESS).mysqld_pid(), None);
     // The witness's ports forward clients to the other nodes.
     let ports = cluster.read_write_ports();
-    let mut sql = Sql::port(cluster.node(WITNESS).ports.read_write)
+    let mut sql = SqlClient::connect(cluster.node(WITNESS).ports.read_write)
         .await
         .expect("connect");
-    sql.run(Writer::TABLE).await.expect("create the table");
+    sql.run(RowWriter::CREATE_TABLE)
+        .await
+        .expect("create the table");
     // Retry, because the replica applies the new account slightly after the witness has it in its
     // log.
     let reads = eventually(Duration::from_secs(20), async || {
-        let reads = Sql::port(cluster.node(WITNESS).ports.read_only).await;
+        let reads = SqlClient::connect(cluster.node(WITNESS).ports.read_only).await;
         match reads {
             Ok(mut reads) => reads.run("SELECT 1").await.is_ok(),
             Err(_) => false,
         }
     });
     assert!(reads.await, "reads through the witness's port fail");
-    let writer = Writer::steady(ports, CLIENTS);
+    let writer = RowWriter::start_throttled(ports, CLIENTS);
 
     kill_primaries(&mut cluster, &writer).await;
     // The two servers keep committing without the witness, and the witness does not become leader
     // when it returns.
     cluster.node_mut(WITNESS).kill();
-    let moment = Instant::now();
-    let goes_on = eventually(Duration::from_secs(10), async || {
-        writer.so_far().first_after(moment).is_some()
+    let killed_at = Instant::now();
+    let committed = eventually(Duration::from_secs(10), async || {
+        writer.snapshot().first_commit_after(killed_at).is_some()
     });
-    assert!(goes_on.await, "no commit succeeded without the witness");
+    assert!(committed.await, "no commit succeeded without the witness");
     cluster.node_mut(WITNESS).start(false);
-    cluster.wait_until_whole(Duration::from_secs(60)).await;
+    cluster.wait_until_healthy(Duration::from_secs(60)).await;
 
     restart_all(&mut cluster).await;
     let statuses = cluster.statuses().await;
@@ -64,23 +66,22 @@ async fn two_servers_and_a_witness_survive_any_single_failure() {
 
     // The witness is listed as a voter, but is refused as a switchover target.
     let list = cluster
-        .ask(WITNESS, &["members", "list"])
+        .run_command(WITNESS, &["members", "list"])
         .await
         .expect("list the members");
     println!("{list}");
     let is_voting_witness = |line: &str| line.contains("voter") && line.contains("witness");
     assert!(list.lines().any(is_voting_witness), "{list}");
-    let refused = cluster.ask(NodeId(1), &["switchover", "--to", "3"]).await;
+    let refused = cluster
+        .run_command(NodeId(1), &["switchover", "--to", "3"])
+        .await;
     assert!(
         refused
             .unwrap_err()
             .contains(messages::NOT_A_HEALTHY_REPLICA)
     );
     let outcomes = writer.finish().await;
-    println!(
-        "longest gap between commits: {:?}",
-        outcomes.longest_gap()
-    );
+    println!("longest gap between commits: {:?}", outcomes.longest_gap());
     assert_eq!(cluster.sockets().len(), 2);
     assert_servers_equal(&cluster.sockets(), Duration::from_secs(30)).await;
     assert_rows_survived(&cluster.sockets(), &outcomes, &outcomes.acknowledged).await;
@@ -88,17 +89,17 @@ async fn two_servers_and_a_witness_survive_any_single_failure() {
     cluster.stop();
 }
 
-async fn kill_primaries(cluster: &mut Cluster, writer: &Writer) {
+async fn kill_primaries(cluster: &mut Cluster, writer: &RowWriter) {
     for round in 1..=3 {
         tokio::time::sleep(Duration::from_secs(1)).await;
         let old = cluster.wait_for_primary(Duration::from_secs(10)).await;
-        let moment = Instant::now();
+        let killed_at = Instant::now();
         cluster.node(old).signal(Signal::KILL);
         cluster.node(old).signal_mysqld(Signal::KILL);
         cluster.node_mut(old).kill();
         let mut first = None;
         eventually(Duration::from_secs(30), async || {
-            first = writer.so_far().first_after(moment);
+            first = writer.snapshot().first_commit_after(killed_at);
             first.is_some()
         })
         .await;
@@ -108,7 +109,7 @@ async fn kill_primaries(cluster: &mut Cluster, writer: &Writer) {
         let new = cluster.wait_for_primary(Duration::from_secs(10)).await;
         assert!(new != old && new != WITNESS, "node {new} is primary");
         cluster.node_mut(old).start(false);
-        cluster.wait_until_whole(Duration::from_secs(60)).await;
+        cluster.wait_until_healthy(Duration::from_secs(60)).await;
     }
 }
 
@@ -125,5 +126,5 @@ async fn restart_all(cluster: &mut Cluster) {
     for id in [WITNESS, NodeId(1), NodeId(2)] {
         cluster.node_mut(id).start(false);
     }
-    cluster.wait_until_whole(Duration::from_secs(60)).await;
+    cluster.wait_until_healthy(Duration::from_secs(60)).await;
 }

@@ -3,31 +3,31 @@
 
 use std::time::Duration;
 
-use quorate_tests::{Cluster, Options, Signal, eventually};
+use quorate_tests::{Cluster, ClusterOptions, Signal, eventually};
 
-use crate::PROGRAM;
+use crate::BINARY;
 
-const BOUND: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bootstrap_node_is_the_first_primary() {
-    let options = Options::default();
-    let mut cluster = Cluster::lay_out("first-primary", PROGRAM, options).await;
+    let options = ClusterOptions::default();
+    let mut cluster = Cluster::prepare("first-primary", BINARY, options).await;
     let first = *cluster.nodes.keys().next().expect("the cluster has a node");
     for (id, node) in &mut cluster.nodes {
         node.start(*id == first);
     }
-    let founder = cluster.node(first);
-    let begun = eventually(BOUND, async || founder.mysqld_pid().is_some());
-    assert!(begun.await, "the bootstrap node did not start mysqld");
-    founder.signal_mysqld(Signal::STOP);
+    let bootstrap_node = cluster.node(first);
+    let started = eventually(TIMEOUT, async || bootstrap_node.mysqld_pid().is_some());
+    assert!(started.await, "the bootstrap node did not start mysqld");
+    bootstrap_node.signal_mysqld(Signal::STOP);
     for other in cluster.others(first) {
-        cluster.wait_for_role(other, "replica", "", BOUND).await;
+        cluster.wait_for_role(other, "replica", "", TIMEOUT).await;
     }
     // This is long enough for another node to take over, if it were allowed to.
     tokio::time::sleep(Duration::from_secs(3)).await;
-    founder.signal_mysqld(Signal::CONT);
-    cluster.wait_until_whole(BOUND).await;
+    bootstrap_node.signal_mysqld(Signal::CONT);
+    cluster.wait_until_healthy(TIMEOUT).await;
     assert_eq!(cluster.primary().await, Some(first));
     cluster.stop();
 }

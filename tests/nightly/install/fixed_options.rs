@@ -1,25 +1,29 @@
 //! Tests that new servers are initialized with the cluster's `lower_case_table_names` and InnoDB
 //! page size. With other values, mysqld would not start on cloned data.
 
-use quorate_tests::{Cluster, Options};
+use quorate_tests::{Cluster, ClusterOptions};
 
-use crate::PROGRAM;
+use crate::BINARY;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_servers_use_the_clusters_page_size_and_name_case() {
-    let options = Options {
+    let options = ClusterOptions {
         nodes: 2,
         mysqld_extra: vec![
             "--lower_case_table_names=1".to_owned(),
             "--innodb-page-size=8k".to_owned(),
         ],
-        ..Options::default()
+        ..ClusterOptions::default()
     };
-    let cluster = Cluster::start("fixed", PROGRAM, options).await;
+    let cluster = Cluster::start("fixed", BINARY, options).await;
     for node in cluster.nodes.values() {
-        let both = "SELECT CONCAT(@@lower_case_table_names, ' ', @@innodb_page_size)";
+        let query = "SELECT CONCAT(@@lower_case_table_names, ' ', @@innodb_page_size)";
         assert_eq!(
-            node.root().await.value(both).await.expect("read the variables"),
+            node.root()
+                .await
+                .value(query)
+                .await
+                .expect("read the variables"),
             "1 8192"
         );
     }

@@ -1,24 +1,24 @@
 //! Tests the states in which the cluster needs an operator. The status must name a command, and
 //! that command must restore service.
 
-use quorate_tests::{Cluster, Options, Sql, assert_servers_equal};
+use quorate_tests::{Cluster, ClusterOptions, SqlClient, assert_servers_equal};
 use quorate_types::NodeId;
 
 use super::unreplayable::begin_unreplayable_transaction;
 use super::{TIMEOUT, assert_writes_resume, kill_primary_with_unaccepted};
-use crate::PROGRAM;
+use crate::BINARY;
 
-const COMMAND: &str = "quorate recover --force-server";
+const RECOVER_COMMAND: &str = "quorate recover --force-server";
 
 async fn force_server(cluster: &Cluster, node: NodeId, extra: &[&str]) -> Result<String, String> {
     let id = node.to_string();
-    let words = [&["recover", "--force-server", &id], extra].concat();
-    cluster.ask(node, &words).await
+    let args = [&["recover", "--force-server", &id], extra].concat();
+    cluster.run_command(node, &args).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lost_primary_with_an_unreplayable_transaction_costs_only_that_transaction() {
-    let mut cluster = Cluster::start("force-skip", PROGRAM, Options::default()).await;
+    let mut cluster = Cluster::start("force-skip", BINARY, ClusterOptions::default()).await;
     let primary = cluster.wait_for_primary(TIMEOUT).await;
     let replicas = cluster.others(primary);
     let refused = force_server(&cluster, replicas[0], &["--yes"]).await;
@@ -34,12 +34,12 @@ async fn lost_primary_with_an_unreplayable_transaction_costs_only_that_transacti
     // Kill the primary while it is the clone donor for a replica that has already stopped its own
     // server.
     let is_cloning = |id: &NodeId| cluster.node(*id).cloning_mysqld_pid().is_some();
-    let began = quorate_tests::eventually(TIMEOUT, async || replicas.iter().any(is_cloning));
-    assert!(began.await, "no replica started a clone");
+    let started = quorate_tests::eventually(TIMEOUT, async || replicas.iter().any(is_cloning));
+    assert!(started.await, "no replica started a clone");
     cluster.kill_node(primary).await;
     for id in &replicas {
         cluster
-            .wait_for_role(*id, "replica", COMMAND, TIMEOUT)
+            .wait_for_role(*id, "replica", RECOVER_COMMAND, TIMEOUT)
             .await;
     }
 
@@ -50,7 +50,7 @@ async fn lost_primary_with_an_unreplayable_transaction_costs_only_that_transacti
     let output = force_server(&cluster, chosen, &["--yes"]).await;
     println!("{}", output.expect("force the recovery"));
     assert_writes_resume(&cluster, chosen).await;
-    let mut sql = Sql::port(cluster.node(chosen).ports.read_write)
+    let mut sql = SqlClient::connect(cluster.node(chosen).ports.read_write)
         .await
         .expect("connect");
     let rows = sql.rows("SELECT id FROM copied ORDER BY id").await;
@@ -64,11 +64,11 @@ async fn lost_primary_with_an_unreplayable_transaction_costs_only_that_transacti
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn last_server_with_an_irreversible_statement_returns_to_service() {
-    let options = Options {
+    let options = ClusterOptions {
         nodes: 1,
-        ..Options::default()
+        ..ClusterOptions::default()
     };
-    let mut cluster = Cluster::start("force-irreversible", PROGRAM, options).await;
+    let mut cluster = Cluster::start("force-irreversible", BINARY, options).await;
     let node = cluster.wait_for_primary(TIMEOUT).await;
     let setup = [
         "CREATE TABLE app.discarded (id INT PRIMARY KEY)",
@@ -80,7 +80,7 @@ async fn last_server_with_an_irreversible_statement_returns_to_service() {
     kill_primary_with_unaccepted(&mut cluster, node, discard).await;
     cluster.node_mut(node).start(false);
     cluster
-        .wait_for_role(node, "cloning", COMMAND, TIMEOUT)
+        .wait_for_role(node, "cloning", RECOVER_COMMAND, TIMEOUT)
         .await;
 
     let output = force_server(&cluster, node, &["--yes"]).await;

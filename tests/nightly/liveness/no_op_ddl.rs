@@ -1,19 +1,19 @@
 //! Tests that a crash during an unaccepted DDL statement that changed nothing does not cause a
 //! clone.
 
-use quorate_tests::{Cluster, Options, messages};
+use quorate_tests::{Cluster, ClusterOptions, messages};
 
 use super::{TIMEOUT, assert_writes_resume, kill_primary_with_unaccepted};
-use crate::PROGRAM;
+use crate::BINARY;
 
 /// With a single node there is no donor, so every needless clone would be a permanent outage.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_server_recovers_from_a_crash_during_no_op_ddl() {
-    let options = Options {
+    let options = ClusterOptions {
         nodes: 1,
-        ..Options::default()
+        ..ClusterOptions::default()
     };
-    let mut cluster = Cluster::start("no-op-ddl", PROGRAM, options).await;
+    let mut cluster = Cluster::start("no-op-ddl", BINARY, options).await;
     let node = cluster.wait_for_primary(TIMEOUT).await;
     let table = "CREATE TABLE app.cars (id INT PRIMARY KEY, engine CHAR(9))";
     cluster.node(node).root().await.run_all(&[table]).await;

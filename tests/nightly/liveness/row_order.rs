@@ -1,11 +1,11 @@
 //! Tests statements on tables without a primary key, whose rows a replica must change in the same
 //! order as the source.
 
-use quorate_tests::{Cluster, Options, Sql, SqlError, assert_servers_equal};
+use quorate_tests::{Cluster, ClusterOptions, SqlClient, SqlError, assert_servers_equal};
 use quorate_types::SplitMix64;
 
 use super::{TIMEOUT, assert_writes_resume, kill_primary_during_commit};
-use crate::PROGRAM;
+use crate::BINARY;
 
 /// Key definitions that make the order of row changes matter.
 const KEYS: [&str; 5] = [
@@ -39,7 +39,7 @@ fn random_statement(random: &mut SplitMix64) -> String {
     }
 }
 
-async fn create_list(sql: &mut Sql, table: &str, keys: &str, rows: u32) {
+async fn create_list(sql: &mut SqlClient, table: &str, keys: &str, rows: u32) {
     let statements = [
         format!(
             "CREATE TABLE $T (pos INT, list INT, parent INT, doc JSON DEFAULT ('{{\"n\": 0, \"pad\": \"{}\"}}'), {keys})",
@@ -60,7 +60,7 @@ async fn create_list(sql: &mut Sql, table: &str, keys: &str, rows: u32) {
 /// statements it commits.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replicas_apply_random_order_sensitive_statements() {
-    let cluster = Cluster::start("row-order", PROGRAM, Options::default()).await;
+    let cluster = Cluster::start("row-order", BINARY, ClusterOptions::default()).await;
     let primary = cluster.wait_for_primary(TIMEOUT).await;
     let mut sql = cluster.node(primary).root().await;
     let mut random = SplitMix64::new(57);
@@ -117,7 +117,7 @@ async fn replicas_apply_random_order_sensitive_statements() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replica_takes_over_when_the_primary_is_lost_during_such_a_commit() {
-    let mut cluster = Cluster::start("row-order-failover", PROGRAM, Options::default()).await;
+    let mut cluster = Cluster::start("row-order-failover", BINARY, ClusterOptions::default()).await;
     let primary = cluster.wait_for_primary(TIMEOUT).await;
     let mut sql = cluster.node(primary).root().await;
     create_list(&mut sql, "app.list", KEYS[0], 3).await;
@@ -130,7 +130,7 @@ async fn replica_takes_over_when_the_primary_is_lost_during_such_a_commit() {
 
     let survivor = cluster.others(primary)[0];
     assert_writes_resume(&cluster, survivor).await;
-    let mut sql = Sql::port(cluster.node(survivor).ports.read_write)
+    let mut sql = SqlClient::connect(cluster.node(survivor).ports.read_write)
         .await
         .expect("connect");
     let positions = sql
@@ -139,7 +139,7 @@ async fn replica_takes_over_when_the_primary_is_lost_during_such_a_commit() {
     assert_eq!(positions.expect("read"), "2,3,4");
 
     cluster.node_mut(primary).start(false);
-    cluster.wait_until_whole(TIMEOUT).await;
+    cluster.wait_until_healthy(TIMEOUT).await;
     assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
     assert_eq!(cluster.unexpected_log_lines(&[]), [""; 0]);
     cluster.stop();

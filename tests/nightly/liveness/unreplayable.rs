@@ -1,15 +1,18 @@
 //! Tests an accepted transaction that no applier can replay, not even on the server that originally
 //! executed it.
 
-use quorate_tests::{Cluster, Options, Sql, assert_servers_equal, messages};
+use quorate_tests::{Cluster, ClusterOptions, SqlClient, assert_servers_equal, messages};
 use quorate_types::NodeId;
 
 use super::{TIMEOUT, assert_writes_resume, kill_primary_during_commit};
-use crate::PROGRAM;
+use crate::BINARY;
 
 /// Returns a session with an open transaction that inserts 7 into `app.copied`. It is logged as a statement that reads
 /// a temporary table, which exists in this session only.
-pub(super) async fn begin_unreplayable_transaction(cluster: &Cluster, primary: NodeId) -> Sql {
+pub(super) async fn begin_unreplayable_transaction(
+    cluster: &Cluster,
+    primary: NodeId,
+) -> SqlClient {
     let mut sql = cluster.node(primary).root().await;
     sql.run_all(&[
             "CREATE TABLE app.copied (id INT PRIMARY KEY)",
@@ -27,7 +30,7 @@ pub(super) async fn begin_unreplayable_transaction(cluster: &Cluster, primary: N
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restarted_primary_commits_the_transaction_and_the_replicas_are_cloned() {
-    let mut cluster = Cluster::start("unreplayable", PROGRAM, Options::default()).await;
+    let mut cluster = Cluster::start("unreplayable", BINARY, ClusterOptions::default()).await;
     let primary = cluster.wait_for_primary(TIMEOUT).await;
     let session = begin_unreplayable_transaction(&cluster, primary).await;
     kill_primary_during_commit(&mut cluster, primary, session).await;
@@ -42,11 +45,11 @@ async fn restarted_primary_commits_the_transaction_and_the_replicas_are_cloned()
     );
 
     // The next repair discards that binlog, and must not lose the transaction's GTID with it.
-    cluster.wait_until_whole(TIMEOUT).await;
+    cluster.wait_until_healthy(TIMEOUT).await;
     cluster.kill_node(primary).await;
     assert_writes_resume(&cluster, cluster.others(primary)[0]).await;
     cluster.node_mut(primary).start(false);
-    cluster.wait_until_whole(TIMEOUT).await;
+    cluster.wait_until_healthy(TIMEOUT).await;
     assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
     let log = std::fs::read_to_string(cluster.node(primary).log()).expect("read the log");
     assert!(

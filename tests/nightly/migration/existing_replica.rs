@@ -8,19 +8,22 @@ use std::process::Command;
 use std::time::Duration;
 
 use quorate_node::config::Secrets;
-use quorate_tests::{Alone, Cluster, Options, Sql, assert_servers_equal, eventually, messages};
+use quorate_tests::{
+    Cluster, ClusterOptions, SqlClient, StandaloneServer, assert_servers_equal, eventually,
+    messages,
+};
 use quorate_types::{GtidSet, NodeId};
 use tokio::time::Instant;
 
-use crate::PROGRAM;
+use crate::BINARY;
 
-const SOON: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The final contents of `app.parent`. The trigger appends `!` to the rows that were inserted after
 /// its creation.
-const ALL_WORDS: &str = "one,three,late!,first!,four!,five!";
+const FINAL_WORDS: &str = "one,three,late!,first!,four!,five!";
 /// The statements that populate the source before the migration.
-const HISTORY: &[&str] = &[
+const SOURCE_STATEMENTS: &[&str] = &[
     "CREATE DATABASE app",
     "CREATE USER app@'%' IDENTIFIED BY 'app'",
     "GRANT ALL ON app.* TO app@'%'",
@@ -44,44 +47,48 @@ const HISTORY: &[&str] = &[
 /// Covers threat R17: it must be possible to bootstrap a cluster from existing data.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cluster_bootstraps_from_a_replica() {
-    let program = PROGRAM;
-    let mut cluster = Cluster::lay_out("existing-data", program, Options::default()).await;
+    let binary = BINARY;
+    let mut cluster = Cluster::prepare("existing-data", binary, ClusterOptions::default()).await;
     let first = NodeId(1);
-    let data = cluster.node(first).dir.join("mysql");
-    let mut source = Alone::plant(&cluster.dir.join("source"), 5).await;
-    for statement in HISTORY {
+    let datadir = cluster.node(first).dir.join("mysql");
+    let mut source = StandaloneServer::create(&cluster.dir.join("source"), 5).await;
+    for statement in SOURCE_STATEMENTS {
         source.run(statement).await;
     }
-    let mut replica = Alone::plant(&data, 6).await;
-    replica.follow(source.port, "repl", "repl").await;
+    let mut replica = StandaloneServer::create(&datadir, 6).await;
+    replica
+        .set_replication_source(source.port, "repl", "repl")
+        .await;
     replica.run("START REPLICA").await;
-    replica.wait_for(source.executed().await).await;
+    replica.wait_for_gtids(source.gtid_executed().await).await;
 
-    replica = refused_while_it_is_not_closed(&mut cluster, replica).await;
-    let before = switch(&mut cluster, &source, replica).await;
+    replica = check_unclean_datadir_refused(&mut cluster, replica).await;
+    let before = cut_over(&mut cluster, &source, replica).await;
     for id in cluster.others(first) {
         cluster.node_mut(id).start(false);
     }
-    cluster.wait_until_whole(Duration::from_secs(90)).await;
-    assert_servers_equal(&cluster.sockets(), SOON).await;
+    cluster.wait_until_healthy(Duration::from_secs(90)).await;
+    assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
     let init = cluster.node(first).dir.join("mysql/quorate.init.sql");
     assert!(!init.exists());
     for socket in cluster.sockets() {
-        let mut sql = Sql::socket(&socket).await.expect("connect as root");
+        let mut sql = SqlClient::connect_root(&socket)
+            .await
+            .expect("connect as root");
         let executed = sql.gtid_executed().await;
         assert!(executed.contains_set(&before), "{executed}");
-        assert_eq!(words(&mut sql).await, "one,three,late!,first!");
+        assert_eq!(read_words(&mut sql).await, "one,three,late!,first!");
     }
 
-    let primary = cluster.wait_for_primary(SOON).await;
+    let primary = cluster.wait_for_primary(TIMEOUT).await;
     assert_eq!(primary, first, "only the bootstrap node had the data");
     let other = cluster.others(primary)[0];
-    it_fails_over(&mut cluster, primary, other).await;
+    check_failover(&mut cluster, primary, other).await;
     let mut sql = cluster.node(primary).root().await;
-    assert_eq!(words(&mut sql).await, ALL_WORDS);
+    assert_eq!(read_words(&mut sql).await, FINAL_WORDS);
     let after = sql.gtid_executed().await;
-    the_old_source_follows(&cluster, &mut source, other, after.clone()).await;
-    never_fed_again(&cluster, program, other, &before, after);
+    check_reverse_replication(&cluster, &mut source, other, after.clone()).await;
+    check_log_starts_at_cutover(&cluster, binary, other, &before, after);
     let expected = [
         // The empty servers must be cloned, because the existing data is not in the Raft log.
         messages::CLONE_REQUIRED,
@@ -95,42 +102,48 @@ async fn cluster_bootstraps_from_a_replica() {
 /// Makes the source read-only after one more write, and bootstraps the cluster from the caught-up
 /// replica. The bootstrap is interrupted twice before it succeeds. Returns the source's final GTID
 /// set.
-async fn switch(cluster: &mut Cluster, source: &Alone, mut replica: Alone) -> GtidSet {
+async fn cut_over(
+    cluster: &mut Cluster,
+    source: &StandaloneServer,
+    mut replica: StandaloneServer,
+) -> GtidSet {
     let first = NodeId(1);
     source
         .run("INSERT INTO app.parent (w) VALUES ('late')")
         .await;
     source.run("SET GLOBAL super_read_only=ON").await;
-    let begun = Instant::now();
-    let before = source.executed().await;
+    let paused_at = Instant::now();
+    let before = source.gtid_executed().await;
     println!("the source has executed {before}");
-    replica.wait_for(before.clone()).await;
+    replica.wait_for_gtids(before.clone()).await;
     for statement in ["STOP REPLICA", "RESET REPLICA ALL"] {
         replica.run(statement).await;
     }
-    replica.end(false).await;
-    killed_while_it_founds(cluster).await;
-    it_dies_before_the_folder_is_its_own(cluster).await;
+    replica.stop(false).await;
+    kill_during_bootstrap(cluster).await;
+    fail_marker_write(cluster).await;
     cluster.node_mut(first).start(false);
-    serves(cluster, first).await;
+    wait_for_first_write(cluster, first).await;
     println!(
         "writes paused for {:?}, including two interrupted bootstraps",
-        begun.elapsed()
+        paused_at.elapsed()
     );
     before
 }
 
 /// Writes a row, kills the primary, writes another row through `other`, and restarts the old
 /// primary.
-async fn it_fails_over(cluster: &mut Cluster, primary: NodeId, other: NodeId) {
+async fn check_failover(cluster: &mut Cluster, primary: NodeId, other: NodeId) {
     let ports = cluster.read_write_ports();
-    let mut sql = Sql::port(ports[2]).await.expect("log in with the existing account");
+    let mut sql = SqlClient::connect(ports[2])
+        .await
+        .expect("log in with the existing account");
     sql.run("INSERT INTO parent (w) VALUES ('four')")
         .await
         .expect("insert a row");
     cluster.kill_node(primary).await;
-    let took_over = eventually(SOON, async || {
-        let Ok(mut sql) = Sql::port(cluster.node(other).ports.read_write).await else {
+    let took_over = eventually(TIMEOUT, async || {
+        let Ok(mut sql) = SqlClient::connect(cluster.node(other).ports.read_write).await else {
             return false;
         };
         sql.run("INSERT IGNORE INTO parent (id, w) VALUES (1000, 'five')")
@@ -139,108 +152,119 @@ async fn it_fails_over(cluster: &mut Cluster, primary: NodeId, other: NodeId) {
     });
     assert!(took_over.await, "no other node took over");
     cluster.node_mut(primary).start(false);
-    cluster.wait_until_whole(Duration::from_secs(60)).await;
-    assert_servers_equal(&cluster.sockets(), SOON).await;
+    cluster.wait_until_healthy(Duration::from_secs(60)).await;
+    assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
 }
 
-async fn words(sql: &mut Sql) -> String {
+async fn read_words(sql: &mut SqlClient) -> String {
     let words = sql.value("SELECT GROUP_CONCAT(w ORDER BY id) FROM app.parent");
     words.await.expect("read the rows")
 }
 
 /// Checks that the bootstrap is refused, and changes nothing, while the replica's mysqld is running
 /// and after it was killed. Returns the restarted replica.
-async fn refused_while_it_is_not_closed(cluster: &mut Cluster, mut replica: Alone) -> Alone {
+async fn check_unclean_datadir_refused(
+    cluster: &mut Cluster,
+    mut replica: StandaloneServer,
+) -> StandaloneServer {
     let node = cluster.node_mut(NodeId(1));
-    let data = node.dir.join("mysql");
-    for why in [messages::DATADIR_IN_USE, messages::UNCLEAN_SHUTDOWN] {
+    let datadir = node.dir.join("mysql");
+    for reason in [messages::DATADIR_IN_USE, messages::UNCLEAN_SHUTDOWN] {
         node.start(true);
-        assert_eq!(node.exited(SOON).await, Some(false), "{why}");
+        assert_eq!(node.wait_for_exit(TIMEOUT).await, Some(false), "{reason}");
         let log = std::fs::read_to_string(node.log()).expect("read the log");
-        assert!(log.contains(why), "{why}: {log}");
-        assert!(!data.join("quorate.marker").exists());
+        assert!(log.contains(reason), "{reason}: {log}");
+        assert!(!datadir.join("quorate.marker").exists());
         std::fs::remove_file(node.log()).expect("remove the log");
-        if why == messages::DATADIR_IN_USE {
-            replica.end(true).await;
+        if reason == messages::DATADIR_IN_USE {
+            replica.stop(true).await;
         }
     }
-    replica.start_again().await;
+    replica.restart().await;
     replica.run("START REPLICA").await;
     replica
 }
 
 /// Waits until the bootstrap node accepts writes on its own, before the other nodes are started.
-async fn serves(cluster: &Cluster, first: NodeId) {
+async fn wait_for_first_write(cluster: &Cluster, first: NodeId) {
     let port = cluster.node(first).ports.read_write;
-    let took = eventually(Duration::from_secs(60), async || {
-        let Ok(mut sql) = Sql::port(port).await else {
+    let written = eventually(Duration::from_secs(60), async || {
+        let Ok(mut sql) = SqlClient::connect(port).await else {
             return false;
         };
         let insert = "INSERT INTO parent (id, w) VALUES (5, 'first') ON DUPLICATE KEY UPDATE w = w";
         sql.run(insert).await.is_ok()
     });
-    assert!(took.await, "the bootstrap node does not accept writes");
+    assert!(written.await, "the bootstrap node does not accept writes");
 }
 
 /// Checks reverse replication for a failback: the old source receives all accepted transactions
 /// from the feed of `node`.
-async fn the_old_source_follows(
+async fn check_reverse_replication(
     cluster: &Cluster,
-    source: &mut Alone,
+    source: &mut StandaloneServer,
     node: NodeId,
     after: GtidSet,
 ) {
     let secrets = Secrets::load(&cluster.dir.join("secrets.toml")).expect("read the secrets");
     let feed = cluster.node(node).ports.feed;
     source
-        .follow(feed, "quorate_feed", secrets.feed.expose())
+        .set_replication_source(feed, "quorate_feed", secrets.feed.expose())
         .await;
     source.run("START REPLICA").await;
-    source.wait_for(after).await;
-    let mut sql = Sql::socket(&source.socket).await.expect("connect as root");
-    assert_eq!(words(&mut sql).await, ALL_WORDS);
+    source.wait_for_gtids(after).await;
+    let mut sql = SqlClient::connect_root(&source.socket)
+        .await
+        .expect("connect as root");
+    assert_eq!(read_words(&mut sql).await, FINAL_WORDS);
     source.run("STOP REPLICA").await;
 }
 
 /// Kills the node during the bootstrap, while its mysqld is running on the existing data. The next
 /// bootstrap attempt must cope with that.
-async fn killed_while_it_founds(cluster: &mut Cluster) {
+async fn kill_during_bootstrap(cluster: &mut Cluster) {
     let node = cluster.node_mut(NodeId(1));
     node.start(true);
-    let data = node.dir.join("mysql");
-    let runs = eventually(SOON, async || {
-        data.join("quorate.init.sql").exists() && node.mysqld_pid().is_some()
+    let datadir = node.dir.join("mysql");
+    let is_running = eventually(TIMEOUT, async || {
+        datadir.join("quorate.init.sql").exists() && node.mysqld_pid().is_some()
     });
-    assert!(runs.await, "mysqld was not started on the existing data");
+    assert!(
+        is_running.await,
+        "mysqld was not started on the existing data"
+    );
     tokio::time::sleep(Duration::from_millis(300)).await;
     node.kill();
     println!("mysqld {:?} is left running", node.mysqld_pid());
-    assert!(!data.join("quorate.marker").exists(), "the bootstrap finished before the kill");
+    assert!(
+        !datadir.join("quorate.marker").exists(),
+        "the bootstrap finished before the kill"
+    );
 }
 
 /// Makes the bootstrap fail at writing the marker, after the Raft log has been initialized from the
 /// data. Another start with `--bootstrap` is refused, because the node is already in a cluster. A
 /// start without the flag resumes the bootstrap.
-async fn it_dies_before_the_folder_is_its_own(cluster: &mut Cluster) {
+async fn fail_marker_write(cluster: &mut Cluster) {
     let node = cluster.node_mut(NodeId(1));
     let marker = node.dir.join("mysql/quorate.marker");
     let obstacle = node.dir.join("mysql/quorate.marker-new");
     std::fs::create_dir(&obstacle).expect("block the marker file with a directory");
-    for why in [messages::MARKER_WRITE_FAILED, messages::ALREADY_IN_CLUSTER] {
+    for reason in [messages::MARKER_WRITE_FAILED, messages::ALREADY_IN_CLUSTER] {
         node.start(true);
-        assert_eq!(node.exited(SOON).await, Some(false), "{why}");
+        assert_eq!(node.wait_for_exit(TIMEOUT).await, Some(false), "{reason}");
         let log = std::fs::read_to_string(node.log()).expect("read the log");
         let last = log.lines().last().unwrap_or_default();
-        assert!(last.contains(why), "{log}");
+        assert!(last.contains(reason), "{log}");
         assert!(!marker.exists(), "{log}");
     }
     std::fs::remove_dir(&obstacle).expect("remove the obstacle");
 }
 
 /// Checks that the Raft log contains exactly the transactions that were executed after the cutover.
-fn never_fed_again(
+fn check_log_starts_at_cutover(
     cluster: &Cluster,
-    program: &str,
+    binary: &str,
     node: NodeId,
     before: &GtidSet,
     executed: GtidSet,
@@ -248,7 +272,7 @@ fn never_fed_again(
     let out = cluster.dir.join("exported");
     let addr = format!("127.0.0.1:{}", cluster.node(node).ports.grpc);
     let export = |without: &str| {
-        let mut command = Command::new(program);
+        let mut command = Command::new(binary);
         command.args([
             "binlog",
             "export",
@@ -267,13 +291,13 @@ fn never_fed_again(
         "{text}"
     );
     assert!(export(&before.to_string()).status.success());
-    let output = Command::new(program)
+    let output = Command::new(binary)
         .args(["binlog", "inspect"])
         .arg(&out)
         .output();
     let text = String::from_utf8_lossy(&output.expect("run quorate").stdout).into_owned();
     println!("{text}");
-    let mut fed = GtidSet::new();
+    let mut exported = GtidSet::new();
     for line in text
         .lines()
         .filter(|line| line.contains(messages::INSPECT_GTID_SET))
@@ -282,8 +306,8 @@ fn never_fed_again(
             .split(messages::INSPECT_GTID_SET)
             .nth(1)
             .expect("find the GTID set");
-        fed.union(&set.parse().expect("parse the GTID set"));
+        exported.union(&set.parse().expect("parse the GTID set"));
     }
-    assert!(fed.intersection(before).is_empty(), "{fed}");
-    assert_eq!(fed, executed.difference(before));
+    assert!(exported.intersection(before).is_empty(), "{exported}");
+    assert_eq!(exported, executed.difference(before));
 }

@@ -7,27 +7,28 @@ use std::process::Command;
 use serde_json::{Value, json};
 
 const PAGE: &str = "../crates/node/src/http/dashboard.html";
-const LOOK: &str = "clients/dashboard/look.js";
+const RENDER_SCRIPT: &str = "clients/dashboard/look.js";
 
 #[test]
 fn charts_have_correct_axes_and_legends() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR"));
     for (seconds, times) in [
         (10, &["11:59:20", "11:59:40"][..]),
         (60, &["11:59:20", "11:59:40"]),
         (86_400, &["18:00", "00:00", "06:00"]),
     ] {
         let mut node = Command::new("node");
-        node.env("TZ", "UTC").arg(folder.join(LOOK));
-        let said = node
-            .arg(folder.join(PAGE))
-            .arg(seconds.to_string())
-            .output();
-        let said = said.expect("run Node.js: apt-get install nodejs");
-        let error = String::from_utf8_lossy(&said.stderr);
-        let mut charts: Value = serde_json::from_slice(&said.stdout).expect(&error);
-        for chart in charts.as_array_mut().expect("the output is a list of charts") {
-            chart["now"] = quantity(chart["now"].as_str().expect("the chart has a caption")).into();
+        node.env("TZ", "UTC").arg(dir.join(RENDER_SCRIPT));
+        let output = node.arg(dir.join(PAGE)).arg(seconds.to_string()).output();
+        let output = output.expect("run Node.js: apt-get install nodejs");
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        let mut charts: Value = serde_json::from_slice(&output.stdout).expect(&stderr);
+        for chart in charts
+            .as_array_mut()
+            .expect("the output is a list of charts")
+        {
+            chart["now"] =
+                leading_quantity(chart["now"].as_str().expect("the chart has a caption")).into();
         }
         let chart = |now: &str, lines: &[u32], legend: &[&str]| json!({"now": now, "times": times, "lines": lines, "legend": legend});
         let expected = json!([
@@ -40,7 +41,7 @@ fn charts_have_correct_axes_and_legends() {
 }
 
 /// Returns the number at the start of a caption, with its unit if that is a unit of time.
-fn quantity(caption: &str) -> String {
+fn leading_quantity(caption: &str) -> String {
     let mut words = caption.split([' ', ',']);
     let number = words.next().unwrap_or_default();
     match words.next() {

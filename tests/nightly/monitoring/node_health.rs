@@ -7,17 +7,17 @@ use quorate_mysql_wire::{ConnectOptions, Connection};
 use quorate_mysqld::FEED_USER;
 use quorate_net::{Endpoint, Net, TokioNet};
 use quorate_node::config::Secrets;
-use quorate_tests::{Cluster, Options, eventually};
+use quorate_tests::{Cluster, ClusterOptions, eventually};
 use quorate_types::NodeId;
 
-use crate::PROGRAM;
+use crate::BINARY;
 
-const SOON: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn offline_server_is_no_candidate_and_an_offline_primary_hands_over() {
-    let cluster = Cluster::start("offline-mode", PROGRAM, Options::default()).await;
-    let primary = cluster.wait_for_primary(SOON).await;
+    let cluster = Cluster::start("offline-mode", BINARY, ClusterOptions::default()).await;
+    let primary = cluster.wait_for_primary(TIMEOUT).await;
     let [offline, online] = cluster.others(primary)[..] else {
         panic!("expected two replicas")
     };
@@ -25,19 +25,19 @@ async fn offline_server_is_no_candidate_and_an_offline_primary_hands_over() {
         set_offline_mode(&cluster, id, "ON").await;
         wait_until_unhealthy(&cluster, id, "offline_mode").await;
     }
-    cluster.wait_for_primary_among(&[online], SOON).await;
+    cluster.wait_for_primary_among(&[online], TIMEOUT).await;
     for id in [offline, primary] {
         set_offline_mode(&cluster, id, "OFF").await;
     }
-    cluster.wait_until_whole(SOON).await;
+    cluster.wait_until_healthy(TIMEOUT).await;
     assert_eq!(cluster.primary().await, Some(online));
     cluster.stop();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_with_outdated_secrets_is_unhealthy() {
-    let mut cluster = Cluster::start("outdated-secrets", PROGRAM, Options::default()).await;
-    let primary = cluster.wait_for_primary(SOON).await;
+    let mut cluster = Cluster::start("outdated-secrets", BINARY, ClusterOptions::default()).await;
+    let primary = cluster.wait_for_primary(TIMEOUT).await;
     let [refused, restarted] = cluster.others(primary)[..] else {
         panic!("expected two replicas")
     };
@@ -67,21 +67,25 @@ async fn node_with_outdated_secrets_is_unhealthy() {
     for id in [refused, restarted] {
         wait_until_unhealthy(&cluster, id, "secrets.toml").await;
     }
-    let status = cluster.node(primary).status().await.expect("read the status");
+    let status = cluster
+        .node(primary)
+        .status()
+        .await
+        .expect("read the status");
     assert_eq!(status.node(primary)["healthy"], true, "{status}");
 
     // Promoting an unhealthy node is still better than having no primary.
     cluster.kill_node(primary).await;
     cluster
-        .wait_for_primary_among(&[refused, restarted], SOON)
+        .wait_for_primary_among(&[refused, restarted], TIMEOUT)
         .await;
     cluster.stop();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn feed_of_a_removed_node_returns_an_error() {
-    let cluster = Cluster::start("removed-feed", PROGRAM, Options::default()).await;
-    let primary = cluster.wait_for_primary(SOON).await;
+    let cluster = Cluster::start("removed-feed", BINARY, ClusterOptions::default()).await;
+    let primary = cluster.wait_for_primary(TIMEOUT).await;
     let removed = cluster.others(primary)[0];
     let secrets = Secrets::load(&cluster.dir.join("secrets.toml")).expect("read the secrets");
     let feed = Endpoint::Tcp(format!("127.0.0.1:{}", cluster.node(removed).ports.feed));
@@ -99,12 +103,15 @@ async fn feed_of_a_removed_node_returns_an_error() {
 
     let remove = ["members", "remove", "--id", &removed.to_string(), "--yes"];
     cluster
-        .ask(primary, &remove)
+        .run_command(primary, &remove)
         .await
         .expect("remove the node");
-    cluster.wait_for_role(removed, "fenced", "", SOON).await;
-    let error = consumer.ping().await.expect_err("the feed of a removed node fails");
-    assert_eq!(error.server().map(|error| error.code), Some(1053));
+    cluster.wait_for_role(removed, "fenced", "", TIMEOUT).await;
+    let error = consumer
+        .ping()
+        .await
+        .expect_err("the feed of a removed node fails");
+    assert_eq!(error.server_error().map(|error| error.code), Some(1053));
     cluster.stop();
 }
 
@@ -114,7 +121,7 @@ async fn set_offline_mode(cluster: &Cluster, id: NodeId, value: &str) {
 }
 
 async fn wait_until_unhealthy(cluster: &Cluster, id: NodeId, reason: &str) {
-    let unhealthy = eventually(SOON / 2, async || {
+    let unhealthy = eventually(TIMEOUT / 2, async || {
         let status = cluster.node(id).status().await;
         status.is_some_and(|status| {
             let node = status.node(id);

@@ -10,10 +10,12 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use quorate_mysqld::{PackageTree, default_cache, fetch_debian_tool};
-use quorate_tests::{Archiver, Cluster, Options, Sql, Writer, eventually, free_ports, python_with};
+use quorate_tests::{
+    Archiver, Cluster, ClusterOptions, RowWriter, SqlClient, eventually, free_ports, python_with,
+};
 use serde_json::Value;
 
-use crate::PROGRAM;
+use crate::BINARY;
 
 const RULES: &str = include_str!("../../../docs/use/monitoring/alerts.yml");
 const RULES_TEST: &str = include_str!("../../clients/prometheus/alerts_test.yml");
@@ -21,7 +23,7 @@ const DASHBOARD: &str = include_str!("../../../docs/use/monitoring/grafana.json"
 /// The Python package with the types that Grafana generates from its dashboard schema.
 const GRAFANA_TYPES: &str = "grafana-foundation-sdk==1769699998!10.1.0";
 /// A script that prints the dashboard keys that Grafana's types drop or change in a round trip.
-const UNKNOWN_KEYS: &str = r#"
+const UNKNOWN_KEYS_SCRIPT: &str = r#"
 import json, sys
 from grafana_foundation_sdk.cog import plugins
 from grafana_foundation_sdk.cog.encoder import JSONEncoder
@@ -41,7 +43,7 @@ print("\n".join(lost(own, read, "dashboard")))
 "#;
 
 /// The time limit for alerts to fire. The rules require a condition to hold for a minute.
-const ALERT_MAX: Duration = Duration::from_secs(90);
+const ALERT_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// A Prometheus server that scrapes the cluster once per second.
 struct Prometheus {
@@ -77,12 +79,12 @@ impl Prometheus {
             run(tree.tool("promtool").args(check).current_dir(&dir));
         }
 
-        let at = format!("127.0.0.1:{}", free_ports(1)[0]);
+        let address = format!("127.0.0.1:{}", free_ports(1)[0]);
         let log = std::fs::File::create(dir.join("log")).expect("create the log file");
         let mut command = tree.tool("prometheus");
         command
             .args(["--config.file=prometheus.yml", "--storage.tsdb.path=data"])
-            .arg(format!("--web.listen-address={at}"))
+            .arg(format!("--web.listen-address={address}"))
             .current_dir(&dir)
             .stdin(Stdio::null())
             .stderr(log);
@@ -91,22 +93,22 @@ impl Prometheus {
             .spawn();
         Self {
             tree,
-            url: format!("http://{at}"),
+            url: format!("http://{address}"),
             _server: server.expect("start prometheus"),
         }
     }
 
     /// Returns the series that a PromQL expression yields, or none if Prometheus is not responding
     /// yet.
-    fn ask(&self, expression: &str) -> Vec<Value> {
+    fn query(&self, expression: &str) -> Vec<Value> {
         let mut command = self.tree.tool("promtool");
-        let query = ["query", "instant", "--format=json", &self.url, expression];
-        let output = command.args(query).output().expect("run promtool");
+        let args = ["query", "instant", "--format=json", &self.url, expression];
+        let output = command.args(args).output().expect("run promtool");
         serde_json::from_slice(&output.stdout).unwrap_or_default()
     }
 
-    fn firing(&self) -> BTreeSet<String> {
-        let alerts = self.ask(r#"ALERTS{alertstate="firing"}"#);
+    fn firing_alerts(&self) -> BTreeSet<String> {
+        let alerts = self.query(r#"ALERTS{alertstate="firing"}"#);
         let name = |alert: &Value| alert["metric"]["alertname"].as_str().map(str::to_owned);
         alerts.iter().filter_map(name).collect()
     }
@@ -123,8 +125,10 @@ fn run(command: &mut Command) -> String {
 }
 
 /// Returns the dashboard's queries with the variables substituted, as Grafana would send them.
-fn queries(dashboard: &Value) -> Vec<String> {
-    let panels = dashboard["panels"].as_array().expect("the dashboard has panels");
+fn dashboard_queries(dashboard: &Value) -> Vec<String> {
+    let panels = dashboard["panels"]
+        .as_array()
+        .expect("the dashboard has panels");
     let targets = panels
         .iter()
         .filter_map(|panel| panel["targets"].as_array());
@@ -144,106 +148,114 @@ fn queries(dashboard: &Value) -> Vec<String> {
 const BACKUP_AGE: &str = "quorate_backup_age_seconds";
 const ARCHIVE_AGE: &str = "quorate_archive_age_seconds";
 
-fn backup(program: &str, cluster: &Cluster, out: &str) -> Command {
+fn backup_command(binary: &str, cluster: &Cluster, out: &str) -> Command {
     let addresses = cluster.nodes.values();
     let addresses = addresses.map(|node| format!("127.0.0.1:{}", node.ports.grpc));
     let addresses: Vec<String> = addresses.collect();
-    let mut command = Command::new(program);
+    let mut command = Command::new(binary);
     command.args(["backup", "--addr", &addresses.join(","), "--out", out]);
     command
 }
 
 /// Checks that an aborted backup does not set the backup age metric, and that a complete one sets
 /// it on all nodes.
-async fn only_a_complete_backup_counts(program: &str, cluster: &Cluster, prometheus: &Prometheus) {
-    let mut torn = backup(program, cluster, "-");
-    let mut torn = torn.stdout(Stdio::piped()).spawn().expect("start a backup");
-    let mut begin = [0; 4096];
-    let mut pipe = torn.stdout.take().expect("stdout is piped");
-    pipe.read_exact(&mut begin).expect("read the start of the backup");
+async fn check_backup_age_metric(binary: &str, cluster: &Cluster, prometheus: &Prometheus) {
+    let mut aborted = backup_command(binary, cluster, "-");
+    let mut aborted = aborted
+        .stdout(Stdio::piped())
+        .spawn()
+        .expect("start a backup");
+    let mut first_bytes = [0; 4096];
+    let mut pipe = aborted.stdout.take().expect("stdout is piped");
+    pipe.read_exact(&mut first_bytes)
+        .expect("read the start of the backup");
     drop(pipe);
-    assert!(!torn.wait().expect("wait for the backup").success());
+    assert!(!aborted.wait().expect("wait for the backup").success());
     tokio::time::sleep(Duration::from_secs(3)).await;
-    assert_eq!(prometheus.ask(BACKUP_AGE), [] as [Value; 0]);
+    assert_eq!(prometheus.query(BACKUP_AGE), [] as [Value; 0]);
 
-    let folder = cluster.dir.join("backups").display().to_string();
-    println!("{}", run(&mut backup(program, cluster, &folder)));
-    all_know(BACKUP_AGE, cluster, prometheus).await;
+    let dir = cluster.dir.join("backups").display().to_string();
+    println!("{}", run(&mut backup_command(binary, cluster, &dir)));
+    wait_for_metric_on_all(BACKUP_AGE, cluster, prometheus).await;
 }
 
-async fn all_know(metric: &str, cluster: &Cluster, prometheus: &Prometheus) {
+async fn wait_for_metric_on_all(metric: &str, cluster: &Cluster, prometheus: &Prometheus) {
     let mut ages = Vec::new();
-    let known = eventually(Duration::from_secs(20), async || {
-        ages = prometheus.ask(metric);
+    let reported = eventually(Duration::from_secs(20), async || {
+        ages = prometheus.query(metric);
         ages.len() == cluster.nodes.len()
     });
-    assert!(known.await, "{ages:?}");
+    assert!(reported.await, "{ages:?}");
 }
 
 #[tokio::test]
 async fn grafana_accepts_the_dashboard() {
-    let folder = Cluster::story_folder("monitoring-schema");
-    std::fs::create_dir_all(&folder).expect("create the test directory");
-    let file = folder.join("dashboard.json");
+    let dir = Cluster::test_dir("monitoring-schema");
+    std::fs::create_dir_all(&dir).expect("create the test directory");
+    let file = dir.join("dashboard.json");
     std::fs::write(&file, DASHBOARD).expect("write a file");
     let python = python_with("grafana", &[GRAFANA_TYPES], "grafana_foundation_sdk").await;
-    let unknown = run(Command::new(python).args(["-c", UNKNOWN_KEYS]).arg(&file));
+    let unknown = run(Command::new(python)
+        .args(["-c", UNKNOWN_KEYS_SCRIPT])
+        .arg(&file));
     // This key is defined by the Prometheus data source, not by the dashboard schema.
     assert_eq!(unknown.trim(), "dashboard.annotations.list.titleFormat");
-    std::fs::remove_dir_all(folder).expect("remove the test directory");
+    std::fs::remove_dir_all(dir).expect("remove the test directory");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn alerts_fire_for_a_killed_primary() {
-    let program = PROGRAM;
-    let mut cluster = Cluster::start("monitoring", program, Options::default()).await;
+    let binary = BINARY;
+    let mut cluster = Cluster::start("monitoring", binary, ClusterOptions::default()).await;
     let ports = cluster.read_write_ports();
-    let mut sql = Sql::port(ports[0]).await.expect("connect");
-    sql.run(Writer::TABLE).await.expect("create the table");
-    let _writer = Writer::steady(ports, 4);
+    let mut sql = SqlClient::connect(ports[0]).await.expect("connect");
+    sql.run(RowWriter::CREATE_TABLE)
+        .await
+        .expect("create the table");
+    let _writer = RowWriter::start_throttled(ports, 4);
     let prometheus = Prometheus::start(&cluster).await;
-    only_a_complete_backup_counts(program, &cluster, &prometheus).await;
-    let archive = Archiver::start(program, &cluster, &cluster.dir.join("backups"));
-    all_know(ARCHIVE_AGE, &cluster, &prometheus).await;
-    archive.stop();
+    check_backup_age_metric(binary, &cluster, &prometheus).await;
+    let archiver = Archiver::start(binary, &cluster, &cluster.dir.join("backups"));
+    wait_for_metric_on_all(ARCHIVE_AGE, &cluster, &prometheus).await;
+    archiver.stop();
 
     let dashboard: Value = serde_json::from_str(DASHBOARD).expect("parse the dashboard");
-    let mut queries = queries(&dashboard);
+    let mut queries = dashboard_queries(&dashboard);
     assert!(queries.len() > 15, "{queries:?}");
     // These nodes have no certificates.
     queries.retain(|query| !query.contains("certificate"));
-    let answered = eventually(Duration::from_secs(30), async || {
-        queries.retain(|query| prometheus.ask(query).is_empty());
+    let have_data = eventually(Duration::from_secs(30), async || {
+        queries.retain(|query| prometheus.query(query).is_empty());
         queries.is_empty()
     });
-    let answered = answered.await;
-    assert!(answered, "queries without data: {queries:?}");
-    assert_eq!(prometheus.firing(), BTreeSet::new());
+    let have_data = have_data.await;
+    assert!(have_data, "queries without data: {queries:?}");
+    assert_eq!(prometheus.firing_alerts(), BTreeSet::new());
 
     let primary = cluster.wait_for_primary(Duration::from_secs(10)).await;
     cluster.kill_node(primary).await;
-    let wanted = [
+    let expected = [
         "QuorateFailover",
         "QuorateNoFailureSurvived",
         "QuorateNodeDown",
     ];
-    let wanted: BTreeSet<String> = wanted.map(str::to_owned).into();
+    let expected: BTreeSet<String> = expected.map(str::to_owned).into();
     let mut firing = BTreeSet::new();
-    let fired = eventually(ALERT_MAX, async || {
-        firing = prometheus.firing();
-        firing.is_superset(&wanted)
+    let fired = eventually(ALERT_TIMEOUT, async || {
+        firing = prometheus.firing_alerts();
+        firing.is_superset(&expected)
     });
     let fired = fired.await;
-    assert!(fired && firing == wanted, "{firing:?}");
+    assert!(fired && firing == expected, "{firing:?}");
 
     cluster.node_mut(primary).start(false);
-    cluster.wait_until_whole(Duration::from_secs(90)).await;
-    let ended = eventually(Duration::from_secs(20), async || {
-        firing = prometheus.firing();
+    cluster.wait_until_healthy(Duration::from_secs(90)).await;
+    let resolved = eventually(Duration::from_secs(20), async || {
+        firing = prometheus.firing_alerts();
         firing.iter().eq(["QuorateFailover"].iter())
     });
-    let ended = ended.await;
-    assert!(ended, "{firing:?}");
+    let resolved = resolved.await;
+    assert!(resolved, "{firing:?}");
 
     // Restart all nodes at once, so that none of them can learn the ages from a peer.
     let ids: Vec<_> = cluster.nodes.keys().copied().collect();
@@ -253,9 +265,9 @@ async fn alerts_fire_for_a_killed_primary() {
     for id in &ids {
         cluster.node_mut(*id).start(false);
     }
-    cluster.wait_until_whole(Duration::from_secs(90)).await;
-    all_know(BACKUP_AGE, &cluster, &prometheus).await;
-    all_know(ARCHIVE_AGE, &cluster, &prometheus).await;
+    cluster.wait_until_healthy(Duration::from_secs(90)).await;
+    wait_for_metric_on_all(BACKUP_AGE, &cluster, &prometheus).await;
+    wait_for_metric_on_all(ARCHIVE_AGE, &cluster, &prometheus).await;
     drop(prometheus);
     cluster.stop();
 }

@@ -8,36 +8,36 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use quorate_tests::{
-    ClientScript, Cluster, Signal, assert_servers_equal, debian_packages, mysql, node_with,
+    ClientScript, Cluster, Signal, assert_servers_equal, debian_packages, mysql, npm_install,
     python_with,
 };
 
-use crate::PROGRAM;
+use crate::BINARY;
 
-const SOON: Duration = Duration::from_secs(30);
-const PYTHON: [&str; 4] = [
+const TIMEOUT: Duration = Duration::from_secs(30);
+const PYTHON_PACKAGES: [&str; 4] = [
     "pymysql==1.2.4",
     "cryptography",
     "mysql-connector-python==26.10.0",
     "sqlalchemy==2.1.10",
 ];
-const NODE: &str = "mysql2@3.27.0";
+const NODE_PACKAGE: &str = "mysql2@3.27.0";
 const LARGE_MIB: u64 = 512;
 const GROWTH_MAX_KIB: u64 = 64 << 10;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn connectors_survive_a_switchover() {
-    let commands = connectors().await;
+    let commands = connector_commands().await;
     let clients = [mysql_client().await, mariadb_client().await];
-    let (cluster, certs) = Cluster::start_with_session_migration("connectors", PROGRAM, "").await;
-    let primary = cluster.wait_for_primary(SOON).await;
+    let (cluster, certs) = Cluster::start_with_session_migration("connectors", BINARY, "").await;
+    let primary = cluster.wait_for_primary(TIMEOUT).await;
     let mut root = cluster.node(primary).root().await;
     let allowed = root.run("SET GLOBAL local_infile = ON").await;
     allowed.expect("failed to enable `local_infile`");
-    cluster.wait_until_whole(SOON).await;
-    let home = cluster.others(primary)[0];
+    cluster.wait_until_healthy(TIMEOUT).await;
+    let client_node = cluster.others(primary)[0];
     let next = cluster.others(primary)[1];
-    let port = cluster.node(home).ports.read_write.to_string();
+    let port = cluster.node(client_node).ports.read_write.to_string();
     let ca = certs.path().join("certs/ca.pem");
 
     let mut scripts = Vec::new();
@@ -46,17 +46,17 @@ async fn connectors_survive_a_switchover() {
     }
     let mut terminals: Vec<_> = (1..)
         .zip(clients)
-        .map(|(number, client)| Terminal::open(client, number, &port, &ca))
+        .map(|(number, client)| InteractiveClient::open(client, number, &port, &ca))
         .collect();
     // Wait for the replicas to catch up, because a lagging replica is not promoted.
-    assert_servers_equal(&cluster.sockets(), 4 * SOON).await;
+    assert_servers_equal(&cluster.sockets(), 4 * TIMEOUT).await;
     cluster.switch_over(next).await;
     for script in &mut scripts {
         script.send_line("again");
         script.wait_until_ready();
     }
     for terminal in &mut terminals {
-        terminal.goes_on();
+        terminal.check_after_switchover();
     }
     for script in scripts {
         script.finish();
@@ -64,13 +64,13 @@ async fn connectors_survive_a_switchover() {
     // Sessions also survive a crash of mysqld while its sidecar keeps running.
     cluster.node(next).signal_mysqld(Signal::KILL);
     // A statement that reaches the dying server gets error 1213; see `proxy::statement_retry`.
-    cluster.wait_for_role(next, "repairing", "", SOON).await;
+    cluster.wait_for_role(next, "repairing", "", TIMEOUT).await;
     for terminal in &mut terminals {
-        assert_eq!(terminal.ask("SELECT @@time_zone;"), "+05:00");
+        assert_eq!(terminal.query("SELECT @@time_zone;"), "+05:00");
     }
     drop(terminals);
-    cluster.wait_until_whole(2 * SOON).await;
-    assert_servers_equal(&cluster.sockets(), SOON).await;
+    cluster.wait_until_healthy(2 * TIMEOUT).await;
+    assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
     // Some connectors send an IP address in the TLS server name indication, which allows only host
     // names.
     let expected = ["Illegal SNI extension"];
@@ -82,13 +82,13 @@ async fn connectors_survive_a_switchover() {
 async fn large_transfers_need_little_memory() {
     let mysql = mysql().await;
     let (cluster, _certs) =
-        Cluster::start_with_session_migration("connectors-large", PROGRAM, "").await;
-    let primary = cluster.wait_for_primary(SOON).await;
+        Cluster::start_with_session_migration("connectors-large", BINARY, "").await;
+    let primary = cluster.wait_for_primary(TIMEOUT).await;
     let mut root = cluster.node(primary).root().await;
     let allowed = root.run("SET GLOBAL local_infile = ON").await;
     allowed.expect("failed to enable `local_infile`");
-    cluster.wait_until_whole(SOON).await;
-    let home = cluster.node(cluster.others(primary)[0]);
+    cluster.wait_until_healthy(TIMEOUT).await;
+    let client_node = cluster.node(cluster.others(primary)[0]);
     let file = tempfile::NamedTempFile::new().expect("failed to create a temporary file");
     // No line of the file starts with the required prefix, so the file is transferred but no row is
     // stored.
@@ -97,13 +97,13 @@ async fn large_transfers_need_little_memory() {
          LOAD DATA LOCAL INFILE '{}' INTO TABLE large LINES STARTING BY 'a'",
         file.path().display()
     );
-    let pass = |mib: u64| {
+    let transfer = |mib: u64| {
         let rows = "WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < ";
         let rows = format!("{rows}{mib}) SELECT REPEAT('a', 1048575) FROM n");
         file.as_file()
             .set_len(mib << 20)
             .expect("failed to extend the temporary file");
-        for (sql, printed) in [(&rows, mib << 20), (&load, 0)] {
+        for (sql, expected_bytes) in [(&rows, mib << 20), (&load, 0)] {
             let mut client = mysql.tool("mysql");
             client.args([
                 "--no-defaults",
@@ -117,15 +117,24 @@ async fn large_transfers_need_little_memory() {
                 "--password=app",
                 "--database=app",
             ]);
-            client.arg(format!("--port={}", home.ports.read_write));
+            client.arg(format!("--port={}", client_node.ports.read_write));
             client
                 .arg(format!("--execute={sql}"))
                 .stdout(Stdio::piped());
             let mut client = client.spawn().expect("failed to run the mysql client");
-            let mut output = client.stdout.take().expect("the child's stdout is not piped");
-            let count = std::io::copy(&mut output, &mut std::io::sink()).expect("failed to read the client's output");
-            assert!(client.wait().expect("failed to wait for the child process").success());
-            assert_eq!(count, printed);
+            let mut output = client
+                .stdout
+                .take()
+                .expect("the child's stdout is not piped");
+            let count = std::io::copy(&mut output, &mut std::io::sink())
+                .expect("failed to read the client's output");
+            assert!(
+                client
+                    .wait()
+                    .expect("failed to wait for the child process")
+                    .success()
+            );
+            assert_eq!(count, expected_bytes);
         }
     };
     let peaks = || {
@@ -134,54 +143,58 @@ async fn large_transfers_need_little_memory() {
             .map(|node| node.memory_kib("VmHWM"))
             .collect::<Vec<_>>()
     };
-    pass(1);
+    transfer(1);
     let before = peaks();
-    pass(LARGE_MIB);
+    transfer(LARGE_MIB);
     let after = peaks();
-    println!("peak memory of the sidecars in KiB, before and after transferring {LARGE_MIB} MiB in \
-         each direction: {before:?}, {after:?}");
-    let grew = before
+    println!(
+        "peak memory of the sidecars in KiB, before and after transferring {LARGE_MIB} MiB in \
+         each direction: {before:?}, {after:?}"
+    );
+    let growth = before
         .iter()
         .zip(&after)
         .map(|(before, after)| after - before);
-    assert!(grew.max() < Some(GROWTH_MAX_KIB));
+    assert!(growth.max() < Some(GROWTH_MAX_KIB));
     cluster.stop();
 }
 
 /// Returns a command for each connector's test script. The caller appends the port and the CA
 /// certificate's path.
-async fn connectors() -> Vec<Command> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("clients/connectors");
-    let script = |program: &OsStr, words: &[&str]| {
-        let mut command = Command::new(program);
-        command.arg(folder.join(words[0])).args(&words[1..]);
+async fn connector_commands() -> Vec<Command> {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("clients/connectors");
+    let script = |interpreter: &OsStr, args: &[&str]| {
+        let mut command = Command::new(interpreter);
+        command.arg(dir.join(args[0])).args(&args[1..]);
         command
     };
-    let python = python_with("sqlalchemy", &PYTHON, "sqlalchemy").await;
+    let python = python_with("sqlalchemy", &PYTHON_PACKAGES, "sqlalchemy").await;
     let python = python.as_os_str();
     let mut node = script("node".as_ref(), &["by_node.js"]);
-    node.env("NODE_PATH", node_with(NODE).await.join("node_modules"));
+    node.env(
+        "NODE_PATH",
+        npm_install(NODE_PACKAGE).await.join("node_modules"),
+    );
 
     let tree = debian_packages("python3-mysqldb", &["python3-mysqldb"]).await;
     let mut mysqlclient = tree.tool("python3");
     mysqlclient.env("PYTHONHOME", tree.root().join("usr"));
-    mysqlclient
-        .arg(folder.join("by_python.py"))
-        .arg("mysqlclient");
+    mysqlclient.arg(dir.join("by_python.py")).arg("mysqlclient");
     vec![
         script(python, &["by_python.py", "pymysql"]),
         script(python, &["by_python.py", "connector"]),
         script(python, &["by_sqlalchemy.py"]),
         mysqlclient,
         node,
-        php(&folder.join("by_pdo.php")).await,
-        go(&folder.join("by_go.go")).await,
+        php_command(&dir.join("by_pdo.php")).await,
+        build_go_client(&dir.join("by_go.go")).await,
     ]
 }
 
-async fn php(script: &Path) -> Command {
+async fn php_command(script: &Path) -> Command {
     let tree = debian_packages("php", &["php-cli", "php-mysql"]).await;
-    let modules = std::fs::read_dir(tree.root().join("usr/lib/php")).expect("failed to list PHP's library directory");
+    let modules = std::fs::read_dir(tree.root().join("usr/lib/php"))
+        .expect("failed to list PHP's library directory");
     let modules = modules
         .map(|entry| entry.expect("failed to read a directory entry").path())
         .find(|path| path.join("pdo_mysql.so").exists())
@@ -197,12 +210,12 @@ async fn php(script: &Path) -> Command {
     php
 }
 
-async fn go(program: &Path) -> Command {
+async fn build_go_client(source: &Path) -> Command {
     const PACKAGES: [&str; 2] = ["golang-go", "golang-github-go-sql-driver-mysql-dev"];
     let tree = debian_packages("golang", &PACKAGES).await;
-    let built = tree.root().join("by_go");
+    let binary = tree.root().join("by_go");
     let mut build = Command::new(tree.root().join("usr/lib/go/bin/go"));
-    build.arg("build").arg("-o").arg(&built).arg(program);
+    build.arg("build").arg("-o").arg(&binary).arg(source);
     build.env("GOROOT", tree.root().join("usr/lib/go"));
     build.env("GOPATH", tree.root().join("usr/share/gocode"));
     build.env("GOCACHE", tree.root().join("cache"));
@@ -213,7 +226,7 @@ async fn go(program: &Path) -> Command {
         "{}",
         String::from_utf8_lossy(&output.stderr)
     );
-    Command::new(built)
+    Command::new(binary)
 }
 
 async fn mysql_client() -> Command {
@@ -230,12 +243,12 @@ async fn mariadb_client() -> Command {
 }
 
 /// An interactive `mysql` or `mariadb` command-line client, driven through its standard input.
-struct Terminal {
-    says: ClientScript,
+struct InteractiveClient {
+    process: ClientScript,
     table: String,
 }
 
-impl Terminal {
+impl InteractiveClient {
     fn open(client: Command, number: u32, port: &str, ca: &Path) -> Self {
         // Merge stderr into stdout, so that errors and results appear in order, as on a terminal.
         let mut shell = Command::new("sh");
@@ -261,19 +274,19 @@ impl Terminal {
             .arg(format!("--port={port}"))
             .arg(format!("--ssl-ca={}", ca.display()));
         let mut terminal = Self {
-            says: ClientScript::spawn(&mut shell),
+            process: ClientScript::spawn(&mut shell),
             table: format!("by_client_{number}"),
         };
-        terminal.begin();
+        terminal.prepare_for_switchover();
         terminal
     }
 
     /// Runs the statements and returns the first line of output. Only the last statement may print
     /// anything.
-    fn ask(&mut self, statements: &str) -> String {
-        self.says.send_line(statements);
+    fn query(&mut self, statements: &str) -> String {
+        self.process.send_line(statements);
         loop {
-            let line = self.says.read_line();
+            let line = self.process.read_line();
             println!("{}: {line}", self.table);
             if !line.contains("password on the command line") {
                 return line;
@@ -283,9 +296,10 @@ impl Terminal {
 
     /// Asserts that the statement fails with this error code. Reads several lines, because
     /// MariaDB's client prints more than the error.
-    fn is_refused(&mut self, statement: &str, error: u16) {
-        self.says.send_line(&format!("{statement} SELECT 'next';"));
-        let lines = std::iter::repeat_with(|| self.says.read_line());
+    fn assert_fails_with(&mut self, statement: &str, error: u16) {
+        self.process
+            .send_line(&format!("{statement} SELECT 'next';"));
+        let lines = std::iter::repeat_with(|| self.process.read_line());
         let lines: Vec<_> = lines.take(10).take_while(|line| line != "next").collect();
         let expected = format!("ERROR {error} ");
         assert!(
@@ -296,37 +310,38 @@ impl Terminal {
 
     /// Checks `LOAD DATA LOCAL` and error reporting, then sets a session variable and leaves a
     /// transaction open.
-    fn begin(&mut self) {
+    fn prepare_for_switchover(&mut self) {
         let table = self.table.clone();
-        self.says.send_line(&format!(
+        self.process.send_line(&format!(
             "CREATE TABLE {table} (id INT PRIMARY KEY, v TEXT);"
         ));
         let file = std::env::temp_dir().join(&table);
-        std::fs::write(&file, "1\tone\n2\ttwo\n").expect("failed to write the input file for LOAD DATA");
+        std::fs::write(&file, "1\tone\n2\ttwo\n")
+            .expect("failed to write the input file for LOAD DATA");
         let load = format!(
             "LOAD DATA LOCAL INFILE '{}' INTO TABLE {table};",
             file.display()
         );
         assert_eq!(
-            self.ask(&format!("{load} SELECT COUNT(*) FROM {table};")),
+            self.query(&format!("{load} SELECT COUNT(*) FROM {table};")),
             "2"
         );
         std::fs::remove_file(file).expect("failed to remove the input file for LOAD DATA");
-        self.is_refused("SELEKT 1;", 1064);
+        self.assert_fails_with("SELEKT 1;", 1064);
         let open = format!("SET time_zone = '+05:00'; BEGIN; INSERT INTO {table} VALUES (3, '');");
-        assert_eq!(self.ask(&format!("{open} SELECT @@time_zone;")), "+05:00");
+        assert_eq!(self.query(&format!("{open} SELECT @@time_zone;")), "+05:00");
     }
 
     /// Checks that the open transaction was rolled back and can be retried, and that the session
     /// variable survived.
-    fn goes_on(&mut self) {
+    fn check_after_switchover(&mut self) {
         let insert = format!("INSERT INTO {} VALUES (3, 'again');", self.table);
-        self.is_refused(&insert, 1213);
+        self.assert_fails_with(&insert, 1213);
         assert_eq!(
-            self.ask(&format!("BEGIN; {insert} COMMIT; SELECT @@time_zone;")),
+            self.query(&format!("BEGIN; {insert} COMMIT; SELECT @@time_zone;")),
             "+05:00"
         );
         let count = format!("SELECT COUNT(*) FROM {};", self.table);
-        assert_eq!(self.ask(&count), "3");
+        assert_eq!(self.query(&count), "3");
     }
 }

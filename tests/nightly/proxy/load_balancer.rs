@@ -8,23 +8,25 @@ use std::time::Duration;
 
 use quorate_mysqld::{default_cache, fetch_debian_tool};
 use quorate_net::{BoxIo, Endpoint, Net, TokioNet};
-use quorate_tests::{Cluster, NodeProcess, Options, Sql, eventually, free_ports, mysql};
+use quorate_tests::{
+    Cluster, ClusterOptions, NodeProcess, SqlClient, eventually, free_ports, mysql,
+};
 use quorate_types::NodeId;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
-use crate::PROGRAM;
+use crate::BINARY;
 
-const SOON: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 /// The number of idle connections to open per HTTP port: more than dashboards and monitoring would
 /// ever use.
-const SILENT: usize = 100;
+const IDLE_CONNECTIONS: usize = 100;
 /// The source address of HAProxy's connections. It differs from that of other local clients, which
 /// send no PROXY header.
-const BALANCER: &str = "127.0.0.9";
+const BALANCER_ADDRESS: &str = "127.0.0.9";
 /// A query for the client IP address that the proxy added to the current session's connection
 /// attributes.
-const CLIENT: &str = "SELECT ATTR_VALUE FROM performance_schema.session_account_connect_attrs \
+const CLIENT_IP_QUERY: &str = "SELECT ATTR_VALUE FROM performance_schema.session_account_connect_attrs \
     WHERE PROCESSLIST_ID = CONNECTION_ID() AND ATTR_NAME = '_client_ip'";
 const MANUAL: &str = include_str!("../../../docs/use/balancers.md");
 
@@ -39,54 +41,59 @@ impl Drop for HaProxy {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn haproxy_finds_the_primary_and_passes_client_addresses() {
-    let program = PROGRAM;
-    let mut cluster = Cluster::lay_out("balancer", program, Options::default()).await;
-    let health = listen_for_balancers(&cluster);
+    let binary = BINARY;
+    let mut cluster = Cluster::prepare("balancer", binary, ClusterOptions::default()).await;
+    let health = add_health_listeners(&cluster);
     cluster.start_all().await;
-    cluster.make_app().await;
-    let fronts = free_ports(2);
-    let _haproxy = start_haproxy(&cluster, &health, &fronts).await;
+    cluster.create_app_account().await;
+    let frontends = free_ports(2);
+    let _haproxy = start_haproxy(&cluster, &health, &frontends).await;
 
-    let old = cluster.wait_for_primary(SOON).await;
-    says_who_is_primary(&cluster, &health, old).await;
+    let old = cluster.wait_for_primary(TIMEOUT).await;
+    assert_health_checks(&cluster, &health, old).await;
     let create = "CREATE TABLE app.found (id INT PRIMARY KEY)";
-    through(fronts[0], create).await;
-    through(fronts[0], "INSERT INTO app.found VALUES (1)").await;
-    through(fronts[1], "SELECT COUNT(*) FROM app.found").await;
-    for front in &fronts {
-        assert_eq!(client_behind(*front).await, "127.0.0.1\n");
+    run_with_retry(frontends[0], create).await;
+    run_with_retry(frontends[0], "INSERT INTO app.found VALUES (1)").await;
+    run_with_retry(frontends[1], "SELECT COUNT(*) FROM app.found").await;
+    for frontend in &frontends {
+        assert_eq!(reported_client_ip(*frontend).await, "127.0.0.1\n");
     }
-    silent_clients_hold_nobody_up(cluster.node(old), health[&old]).await;
+    assert_idle_clients_harmless(cluster.node(old), health[&old]).await;
 
     // An isolated node cannot know whether it is still the leader.
     cluster.links.isolate(old, true);
-    let all_no = eventually(SOON, async || {
+    let all_fail = eventually(TIMEOUT, async || {
         let paths = ["/primary", "/read-write", "/replica?max-lag=1s"];
         let mut all = true;
         for path in paths {
-            all &= ask(health[&old], path).await == "503 no";
+            all &= http_get(health[&old], path).await == "503 no";
         }
         all
     });
-    assert!(all_no.await, "the isolated primary still passes a health check");
+    assert!(
+        all_fail.await,
+        "the isolated primary still passes a health check"
+    );
     let new = cluster
-        .wait_for_primary_among(&cluster.others(old), SOON)
+        .wait_for_primary_among(&cluster.others(old), TIMEOUT)
         .await;
-    says_who_is_primary_among(&cluster.others(old), &health, new).await;
-    through(fronts[0], "INSERT INTO app.found VALUES (2)").await;
+    assert_health_checks_on(&cluster.others(old), &health, new).await;
+    run_with_retry(frontends[0], "INSERT INTO app.found VALUES (2)").await;
     cluster.links.heal();
-    cluster.wait_until_whole(Duration::from_secs(60)).await;
+    cluster.wait_until_healthy(Duration::from_secs(60)).await;
 
-    let old = cluster.wait_for_primary(SOON).await;
+    let old = cluster.wait_for_primary(TIMEOUT).await;
     cluster.kill_node(old).await;
-    through(fronts[0], "INSERT INTO app.found VALUES (3)").await;
+    run_with_retry(frontends[0], "INSERT INTO app.found VALUES (3)").await;
     let new = cluster
-        .wait_for_primary_among(&cluster.others(old), SOON)
+        .wait_for_primary_among(&cluster.others(old), TIMEOUT)
         .await;
-    says_who_is_primary_among(&cluster.others(old), &health, new).await;
+    assert_health_checks_on(&cluster.others(old), &health, new).await;
     cluster.node_mut(old).start(false);
-    cluster.wait_until_whole(Duration::from_secs(60)).await;
-    let mut sql = Sql::port(fronts[0]).await.expect("failed to open a session");
+    cluster.wait_until_healthy(Duration::from_secs(60)).await;
+    let mut sql = SqlClient::connect(frontends[0])
+        .await
+        .expect("failed to open a session");
     let rows = sql.value("SELECT GROUP_CONCAT(id ORDER BY id) FROM app.found");
     assert_eq!(rows.await.expect("failed to read the rows"), "1,2,3");
     assert_eq!(cluster.unexpected_log_lines(&[]), [] as [String; 0]);
@@ -97,14 +104,14 @@ async fn haproxy_finds_the_primary_and_passes_client_addresses() {
 ///
 /// Quorate treats the address `127.1` as non-loopback, so this also shows that the listener needs
 /// no certificate there.
-fn listen_for_balancers(cluster: &Cluster) -> BTreeMap<NodeId, u16> {
+fn add_health_listeners(cluster: &Cluster) -> BTreeMap<NodeId, u16> {
     let ports = free_ports(cluster.nodes.len());
     for (node, port) in cluster.nodes.values().zip(&ports) {
         let text = std::fs::read_to_string(node.config()).expect("failed to read the config file");
-        let with = format!(
-            "[applications]\nbalancers = [\"{BALANCER}\"]\n[listen]\nhealth = \"127.1:{port}\"\n"
+        let replacement = format!(
+            "[applications]\nbalancers = [\"{BALANCER_ADDRESS}\"]\n[listen]\nhealth = \"127.1:{port}\"\n"
         );
-        let text = text.replacen("[listen]\n", &with, 1);
+        let text = text.replacen("[listen]\n", &replacement, 1);
         std::fs::write(node.config(), text).expect("failed to write the config file");
     }
     cluster.nodes.keys().copied().zip(ports).collect()
@@ -114,28 +121,34 @@ fn listen_for_balancers(cluster: &Cluster) -> BTreeMap<NodeId, u16> {
 async fn start_haproxy(
     cluster: &Cluster,
     health: &BTreeMap<NodeId, u16>,
-    fronts: &[u16],
+    frontends: &[u16],
 ) -> HaProxy {
-    let example = MANUAL.split("```haproxy\n").nth(1).expect("the manual has no HAProxy example");
+    let example = MANUAL
+        .split("```haproxy\n")
+        .nth(1)
+        .expect("the manual has no HAProxy example");
     let mut text = example.split("```").next().unwrap_or_default().to_owned();
-    let mut put = |old: String, new: String| {
-        assert!(text.contains(&old), "the manual's HAProxy example does not contain `{old}`");
+    let mut substitute = |old: String, new: String| {
+        assert!(
+            text.contains(&old),
+            "the manual's HAProxy example does not contain `{old}`"
+        );
         text = text.replace(&old, &new);
     };
-    put(
+    substitute(
         "bind :3306".to_owned(),
-        format!("bind 127.0.0.1:{}", fronts[0]),
+        format!("bind 127.0.0.1:{}", frontends[0]),
     );
-    put(
+    substitute(
         "bind :3307".to_owned(),
-        format!("bind 127.0.0.1:{}", fronts[1]),
+        format!("bind 127.0.0.1:{}", frontends[1]),
     );
     for (id, node) in &cluster.nodes {
-        for (port, own) in [(7010, node.ports.read_write), (7011, node.ports.read_only)] {
-            put(
+        for (port, node_port) in [(7010, node.ports.read_write), (7011, node.ports.read_only)] {
+            substitute(
                 format!("10.0.0.{id}:{port} check port 7017"),
                 format!(
-                    "127.0.0.1:{own} check port {} send-proxy-v2 source {BALANCER}",
+                    "127.0.0.1:{node_port} check port {} send-proxy-v2 source {BALANCER_ADDRESS}",
                     health[id]
                 ),
             );
@@ -145,7 +158,8 @@ async fn start_haproxy(
     std::fs::write(&file, text).expect("failed to write the HAProxy config file");
     let tree = fetch_debian_tool("haproxy", &default_cache(), &|line| println!("{line}")).await;
     let tree = tree.expect("failed to fetch Debian's haproxy package");
-    let log = std::fs::File::create(cluster.dir.join("haproxy.log")).expect("failed to create the HAProxy log file");
+    let log = std::fs::File::create(cluster.dir.join("haproxy.log"))
+        .expect("failed to create the HAProxy log file");
     let child = tree
         .tool("haproxy")
         .arg("-db")
@@ -159,25 +173,25 @@ async fn start_haproxy(
 }
 
 /// Runs a statement on a new connection, and retries until it succeeds.
-async fn through(port: u16, statement: &str) {
-    let mut last = None;
-    let done = eventually(SOON, async || {
+async fn run_with_retry(port: u16, statement: &str) {
+    let mut last_error = None;
+    let done = eventually(TIMEOUT, async || {
         let run = async {
-            let mut sql = Sql::port(port).await?;
-            sql.run_within(statement, SOON).await
+            let mut sql = SqlClient::connect(port).await?;
+            sql.run_within(statement, TIMEOUT).await
         };
-        last = run.await.err();
-        last.is_none()
+        last_error = run.await.err();
+        last_error.is_none()
     });
-    assert!(done.await, "{statement}: {last:?}");
+    assert!(done.await, "{statement}: {last_error:?}");
 }
 
 /// Returns the client address that the server sees for a connection through `port`. Uses the
 /// `mysql` client, which sends connection attributes like most clients.
-async fn client_behind(port: u16) -> String {
+async fn reported_client_ip(port: u16) -> String {
     let mut client = mysql().await.tool("mysql");
     client.args(["--host=127.0.0.1", "--user=app", "--password=app"]);
-    client.args(["--skip-column-names", "--execute", CLIENT]);
+    client.args(["--skip-column-names", "--execute", CLIENT_IP_QUERY]);
     // The proxy cannot add attributes if TLS terminates at mysqld.
     client.args(["--ssl-mode=DISABLED", "--get-server-public-key"]);
     let output = client.arg(format!("--port={port}")).output();
@@ -186,12 +200,12 @@ async fn client_behind(port: u16) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-async fn says_who_is_primary(cluster: &Cluster, health: &BTreeMap<NodeId, u16>, primary: NodeId) {
+async fn assert_health_checks(cluster: &Cluster, health: &BTreeMap<NodeId, u16>, primary: NodeId) {
     let all: Vec<NodeId> = cluster.nodes.keys().copied().collect();
-    says_who_is_primary_among(&all, health, primary).await;
+    assert_health_checks_on(&all, health, primary).await;
 }
 
-async fn says_who_is_primary_among(
+async fn assert_health_checks_on(
     nodes: &[NodeId],
     health: &BTreeMap<NodeId, u16>,
     primary: NodeId,
@@ -199,55 +213,62 @@ async fn says_who_is_primary_among(
     for id in nodes {
         let (yes, no) = ("200 yes", "503 no");
         let is_primary = *id == primary;
-        for (path, wanted) in [
+        for (path, expected) in [
             ("/primary", if is_primary { yes } else { no }),
             ("/replica?max-lag=5s", if is_primary { no } else { yes }),
             ("/read-write", yes),
             ("/read-only", yes),
             ("/", "404"),
         ] {
-            let mut said = String::new();
-            let right = eventually(SOON, async || {
-                said = ask(health[id], path).await;
-                said.starts_with(wanted)
+            let mut response = String::new();
+            let is_expected = eventually(TIMEOUT, async || {
+                response = http_get(health[id], path).await;
+                response.starts_with(expected)
             });
             assert!(
-                right.await,
-                "node {id} responded to {path} with `{said}`, expected {wanted}"
+                is_expected.await,
+                "node {id} responded to {path} with `{response}`, expected {expected}"
             );
         }
     }
 }
 
 /// Asserts that idle connections to the health and dashboard ports do not delay a health check.
-async fn silent_clients_hold_nobody_up(node: &NodeProcess, health: u16) {
-    let mut silent = Vec::new();
+async fn assert_idle_clients_harmless(node: &NodeProcess, health: u16) {
+    let mut idle = Vec::new();
     for port in [health, node.ports.http] {
-        for _ in 0..SILENT {
-            silent.push(connect(port).await);
+        for _ in 0..IDLE_CONNECTIONS {
+            idle.push(connect(port).await);
         }
     }
-    let said = timeout(Duration::from_secs(1), ask(health, "/primary")).await;
-    assert_eq!(said.as_deref(), Ok("200 yes"), "the health check did not succeed within a second");
-    drop(silent);
+    let response = timeout(Duration::from_secs(1), http_get(health, "/primary")).await;
+    assert_eq!(
+        response.as_deref(),
+        Ok("200 yes"),
+        "the health check did not succeed within a second"
+    );
+    drop(idle);
 }
 
 async fn connect(port: u16) -> BoxIo {
-    let at = Endpoint::Tcp(format!("127.0.0.1:{port}"));
-    TokioNet.connect(&at).await.expect("failed to connect to the node")
+    let endpoint = Endpoint::Tcp(format!("127.0.0.1:{port}"));
+    TokioNet
+        .connect(&endpoint)
+        .await
+        .expect("failed to connect to the node")
 }
 
 /// Sends an HTTP GET request, and returns the status code and the body, separated by a space.
-async fn ask(port: u16, path: &str) -> String {
+async fn http_get(port: u16, path: &str) -> String {
     let mut io = connect(port).await;
     let request = format!("GET {path} HTTP/1.0\r\n\r\n");
-    let mut answer = String::new();
+    let mut response = String::new();
     let exchange = async {
         io.write_all(request.as_bytes()).await?;
-        io.read_to_string(&mut answer).await
+        io.read_to_string(&mut response).await
     };
     exchange.await.expect("the HTTP request failed");
-    let code = answer.split(' ').nth(1).unwrap_or_default();
-    let text = answer.split("\r\n\r\n").nth(1).unwrap_or_default();
+    let code = response.split(' ').nth(1).unwrap_or_default();
+    let text = response.split("\r\n\r\n").nth(1).unwrap_or_default();
     format!("{code} {}", text.trim())
 }

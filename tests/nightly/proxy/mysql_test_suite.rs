@@ -9,6 +9,9 @@ fn results_match_a_plain_server() {
     sessions.args(["--mysql-tests", "--seconds", "240", "--seed", "1"]);
     let status = sessions.stdin(Stdio::null()).status();
     let status = status.expect("failed to start the `sessions` test binary");
-    assert!(status.success(), "the `sessions` test binary failed with {status}; see the \
-         differences above");
+    assert!(
+        status.success(),
+        "the `sessions` test binary failed with {status}; see the \
+         differences above"
+    );
 }

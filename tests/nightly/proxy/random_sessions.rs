@@ -10,6 +10,9 @@ fn responses_match_a_plain_server() {
     sessions.args(["--seconds", "90", "--seed", "1"]);
     let status = sessions.stdin(Stdio::null()).status();
     let status = status.expect("failed to start the `sessions` test binary");
-    assert!(status.success(), "the `sessions` test binary failed with {status}; see the mismatches \
-         above");
+    assert!(
+        status.success(),
+        "the `sessions` test binary failed with {status}; see the mismatches \
+         above"
+    );
 }

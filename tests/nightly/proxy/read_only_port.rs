@@ -4,14 +4,14 @@
 use std::time::Duration;
 
 use quorate_mysqld::Installation;
-use quorate_tests::{Cluster, Options, Sql, Sysbench, eventually, mysql};
+use quorate_tests::{Cluster, ClusterOptions, SqlClient, Sysbench, eventually, mysql};
 use quorate_types::NodeId;
 
-use crate::PROGRAM;
+use crate::BINARY;
 
 /// A statement that makes a replica unhealthy, so that it serves no reads.
-const UNFIT: &str = "SET GLOBAL binlog_row_image=MINIMAL";
-const SOON: Duration = Duration::from_secs(20);
+const MAKE_UNHEALTHY: &str = "SET GLOBAL binlog_row_image=MINIMAL";
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 const TABLES: &[&str] = &[
     "CREATE TABLE app.t (id INT PRIMARY KEY)",
@@ -22,7 +22,7 @@ const TABLES: &[&str] = &[
 
 /// Scripts that each run in one session, and whether all their statements succeed. The client's
 /// delimiter is `//`, so that one command can contain several statements.
-const SESSIONS: &[(&str, bool)] = &[
+const SESSION_SCRIPTS: &[(&str, bool)] = &[
     ("SELECT id FROM t // SELECT 1; SELECT 2", true),
     ("INSERT INTO t VALUES (4)", false),
     ("BEGIN // SELECT id FROM t // DELETE FROM t", false),
@@ -63,11 +63,11 @@ const SESSIONS: &[(&str, bool)] = &[
 ];
 
 /// Stored routines that try to write even though their caller's transactions are read-only.
-const ROUTINES: &[&str] = &[
+const WRITING_ROUTINES: &[&str] = &[
     "CREATE PROCEDURE app.asks() BEGIN START TRANSACTION READ WRITE; DELETE FROM app.t; COMMIT; END",
     "CREATE FUNCTION app.counts() RETURNS INT BEGIN INSERT INTO app.t VALUES (4); RETURN 4; END",
 ];
-const CALLS: &[(&str, bool)] = &[
+const ROUTINE_CALLS: &[(&str, bool)] = &[
     ("SELECT id FROM t", true),
     ("CALL asks()", false),
     ("SELECT counts()", false),
@@ -77,53 +77,53 @@ const CALLS: &[(&str, bool)] = &[
 #[tokio::test(flavor = "multi_thread")]
 async fn refuses_writes_even_when_the_primary_serves_it() {
     let mysql = mysql().await;
-    let options = Options {
+    let options = ClusterOptions {
         mysqld_extra: vec!["--local-infile=ON".to_owned()],
-        ..Options::default()
+        ..ClusterOptions::default()
     };
-    let cluster = Cluster::start("read-only-port", PROGRAM, options).await;
-    let primary = cluster.wait_for_primary(SOON).await;
+    let cluster = Cluster::start("read-only-port", BINARY, options).await;
+    let primary = cluster.wait_for_primary(TIMEOUT).await;
     let replica = cluster.others(primary)[0];
-    run(&cluster, primary, TABLES).await;
-    let sysbench = Sysbench::port(cluster.node(primary).ports.read_write).await;
+    run_sql(&cluster, primary, TABLES).await;
+    let sysbench = Sysbench::for_port(cluster.node(primary).ports.read_write).await;
     let log = cluster.dir.join("sysbench.log");
     sysbench.prepare("oltp_read_only", &log).await;
-    cluster.wait_until_whole(SOON).await;
+    cluster.wait_until_healthy(TIMEOUT).await;
     let port = cluster.node(replica).ports.read_only;
-    served_by(&cluster, port, replica).await;
-    let on_replica = answers(&mysql, port, &["--ssl-mode=REQUIRED"], SESSIONS);
+    wait_until_served_by(&cluster, port, replica).await;
+    let on_replica = run_scripts(&mysql, port, &["--ssl-mode=REQUIRED"], SESSION_SCRIPTS);
 
     for other in cluster.others(primary) {
-        run(&cluster, other, &[UNFIT]).await;
+        run_sql(&cluster, other, &[MAKE_UNHEALTHY]).await;
     }
-    served_by(&cluster, port, primary).await;
+    wait_until_served_by(&cluster, port, primary).await;
     let ca = cluster.node(primary).dir.join("mysql/ca.pem");
     let ca = format!("--ssl-ca={}", ca.display());
     let with_tls = ["--ssl-mode=VERIFY_CA", &ca];
-    let without = ["--ssl-mode=DISABLED", "--get-server-public-key"];
-    for tls in [with_tls, without] {
-        assert_eq!(answers(&mysql, port, &tls, SESSIONS), on_replica);
+    let without_tls = ["--ssl-mode=DISABLED", "--get-server-public-key"];
+    for tls in [with_tls, without_tls] {
+        assert_eq!(run_scripts(&mysql, port, &tls, SESSION_SCRIPTS), on_replica);
     }
     // Sysbench covers prepared statements, which use MySQL's binary protocol.
-    let reading = Sysbench::port(port).await;
+    let reading = Sysbench::for_port(port).await;
     let reading = reading.run("oltp_read_only", Duration::from_secs(2), &log);
-    assert!(reading.report(SOON).await.transactions > 0);
+    assert!(reading.report(TIMEOUT).await.transactions > 0);
 
-    run(&cluster, primary, ROUTINES).await;
-    answers(&mysql, port, &with_tls, CALLS);
+    run_sql(&cluster, primary, WRITING_ROUTINES).await;
+    run_scripts(&mysql, port, &with_tls, ROUTINE_CALLS);
     let mut root = cluster.node(primary).root().await;
     let rows = root.value("SELECT GROUP_CONCAT(id) FROM app.t").await;
     assert_eq!(rows.expect("failed to read the rows"), "1,2,3");
     for other in cluster.others(primary) {
-        run(&cluster, other, &["SET GLOBAL binlog_row_image=FULL"]).await;
+        run_sql(&cluster, other, &["SET GLOBAL binlog_row_image=FULL"]).await;
     }
-    cluster.wait_until_whole(SOON).await;
+    cluster.wait_until_healthy(TIMEOUT).await;
     let expected = ["binlog_row_image=MINIMAL"];
     assert_eq!(cluster.unexpected_log_lines(&expected), [] as [String; 0]);
     cluster.stop();
 }
 
-async fn run(cluster: &Cluster, node: NodeId, statements: &[&str]) {
+async fn run_sql(cluster: &Cluster, node: NodeId, statements: &[&str]) {
     let mut root = cluster.node(node).root().await;
     for sql in statements {
         root.run(sql).await.expect(sql);
@@ -131,9 +131,9 @@ async fn run(cluster: &Cluster, node: NodeId, statements: &[&str]) {
 }
 
 /// Waits until the read-only `port` routes new sessions to the mysqld of `node`.
-async fn served_by(cluster: &Cluster, port: u16, node: NodeId) {
+async fn wait_until_served_by(cluster: &Cluster, port: u16, node: NodeId) {
     let expected = cluster.node(node).ports.mysql.to_string();
-    let found = eventually(SOON, async || match Sql::port(port).await {
+    let found = eventually(TIMEOUT, async || match SqlClient::connect(port).await {
         Ok(mut sql) => sql
             .value("SELECT @@port")
             .await
@@ -145,13 +145,13 @@ async fn served_by(cluster: &Cluster, port: u16, node: NodeId) {
 
 /// Runs each script with the `mysql` client, and asserts that it succeeds or fails as expected.
 /// Returns the output of each, or `None` if it failed.
-fn answers(
+fn run_scripts(
     mysql: &Installation,
     port: u16,
     tls: &[&str],
     sessions: &[(&str, bool)],
 ) -> Vec<Option<String>> {
-    let answer = |(sql, succeeds): &(&str, bool)| {
+    let run_script = |(sql, succeeds): &(&str, bool)| {
         let output = mysql
             .tool("mysql")
             .args([
@@ -171,9 +171,13 @@ fn answers(
             .args(["--execute", sql])
             .output()
             .expect("failed to run the mysql client");
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert_eq!(output.status.success(), *succeeds, "{tls:?} {sql}: {said}");
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(
+            output.status.success(),
+            *succeeds,
+            "{tls:?} {sql}: {stderr}"
+        );
         succeeds.then(|| String::from_utf8_lossy(&output.stdout).into_owned())
     };
-    sessions.iter().map(answer).collect()
+    sessions.iter().map(run_script).collect()
 }

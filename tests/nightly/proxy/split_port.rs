@@ -8,9 +8,9 @@ use quorate_mysqld::Installation;
 use quorate_tests::{Cluster, Sysbench, SysbenchReport, assert_servers_equal, mysql, python_with};
 use quorate_types::NodeId;
 
-use crate::PROGRAM;
+use crate::BINARY;
 
-const SOON: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 const PACKAGES: [&str; 3] = [
     "pymysql==1.2.4",
     "cryptography",
@@ -26,99 +26,111 @@ const TABLES: [&str; 7] = [
     "GRANT ALL ON app_two.* TO app@'%'",
     "GRANT ALL ON app.* TO app@'%'",
 ];
-const COUNTED: &str = "CREATE FUNCTION app.counted(id INT) RETURNS INT \
+const CREATE_WRITING_FUNCTION: &str = "CREATE FUNCTION app.counted(id INT) RETURNS INT \
      BEGIN INSERT INTO app.counts VALUES (id); RETURN (SELECT COUNT(*) FROM app.counts); END";
-const LENGTH: Duration = Duration::from_secs(15);
+const SYSBENCH_DURATION: Duration = Duration::from_secs(15);
 
-async fn make_tables(cluster: &Cluster, primary: NodeId) {
+async fn create_schema(cluster: &Cluster, primary: NodeId) {
     let mut root = cluster.node(primary).root().await;
     // The function must exist before the view that calls it.
-    for sql in TABLES[..4].iter().chain([&COUNTED]).chain(&TABLES[4..]) {
+    for sql in TABLES[..4]
+        .iter()
+        .chain([&CREATE_WRITING_FUNCTION])
+        .chain(&TABLES[4..])
+    {
         root.run(sql).await.expect(sql);
     }
-    cluster.wait_until_whole(SOON).await;
+    cluster.wait_until_healthy(TIMEOUT).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn reads_go_to_replicas_transparently() {
     let mysql = mysql().await;
     let python = python_with("connectors", &PACKAGES, "mysql.connector").await;
-    let (mut cluster, ports, certs) = Cluster::start_with_split_ports("one-port", PROGRAM).await;
+    let (mut cluster, ports, certs) = Cluster::start_with_split_ports("one-port", BINARY).await;
     let ca = certs.path().join("certs/ca.pem");
-    let primary = cluster.wait_for_primary(SOON).await;
-    make_tables(&cluster, primary).await;
+    let primary = cluster.wait_for_primary(TIMEOUT).await;
+    create_schema(&cluster, primary).await;
 
     for (node, port) in cluster.nodes.keys().zip(&ports) {
         run_clients(&python, &mysql, *port, &ca);
         let mut root = cluster.node(primary).root().await;
-        root.run("TRUNCATE app.counts").await.expect("failed to truncate the table");
+        root.run("TRUNCATE app.counts")
+            .await
+            .expect("failed to truncate the table");
         let [replica, primary] = cluster.split_port_reads(*node).await;
         println!("node {node}: {replica} reads served by replicas, {primary} by the primary");
-        assert!(replica > 250.0, "too few reads on replicas: {replica}, and {primary} on the primary");
+        assert!(
+            replica > 250.0,
+            "too few reads on replicas: {replica}, and {primary} on the primary"
+        );
     }
 
-    let home = cluster.others(primary)[0];
-    let port = ports[usize::try_from(home.0 - 1).expect("the node ID does not fit into usize")];
-    reads_go_on_through_all_changes(&mut cluster, &python, (home, port), &ca).await;
+    let client_node = cluster.others(primary)[0];
+    let port =
+        ports[usize::try_from(client_node.0 - 1).expect("the node ID does not fit into usize")];
+    check_reads_across_failures(&mut cluster, &python, (client_node, port), &ca).await;
     assert_eq!(cluster.unexpected_log_lines(&[]), [] as [String; 0]);
-    assert_servers_equal(&cluster.sockets(), SOON).await;
+    assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
     cluster.stop();
 }
 
-fn script(python: &Path, name: &str, port: u16, ca: &Path) -> Command {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("clients/split_port");
+fn script_command(python: &Path, name: &str, port: u16, ca: &Path) -> Command {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("clients/split_port");
     let mut command = Command::new(python);
-    command.arg(folder.join(name)).arg(port.to_string()).arg(ca);
+    command.arg(dir.join(name)).arg(port.to_string()).arg(ca);
     command
 }
 
 fn run_clients(python: &Path, mysql: &Installation, port: u16, ca: &Path) {
     let client = mysql.tool("mysql");
-    let done = script(python, "clients.py", port, ca)
+    let status = script_command(python, "clients.py", port, ca)
         .arg(client.get_program())
         .args(client.get_args())
         .args(["--no-defaults", "--protocol=TCP", "--host=127.0.0.1"])
         .status()
         .expect("failed to run the client script");
-    assert!(done.success(), "the client script failed on port {port}");
+    assert!(status.success(), "the client script failed on port {port}");
 }
 
 /// Asserts that clients read their own writes across a switchover, a replica crash and a primary
 /// crash.
-async fn reads_go_on_through_all_changes(
+async fn check_reads_across_failures(
     cluster: &mut Cluster,
     python: &Path,
-    (home, port): (NodeId, u16),
+    (client_node, port): (NodeId, u16),
     ca: &Path,
 ) {
-    let mut pairs = script(python, "pairs.py", port, ca)
+    let mut writers = script_command(python, "pairs.py", port, ca)
         .stdin(Stdio::piped())
         .spawn()
         .expect("failed to start the writer script");
-    let primary = cluster.wait_for_primary(SOON).await;
-    let others = cluster.others(home);
+    let primary = cluster.wait_for_primary(TIMEOUT).await;
+    let others = cluster.others(client_node);
     let next = others.iter().find(|node| **node != primary);
     let next = *next.expect("the cluster has no third node");
-    let ordered = cluster
-        .ask(next, &["switchover", "--to", &next.to_string()])
+    let switchover = cluster
+        .run_command(next, &["switchover", "--to", &next.to_string()])
         .await;
-    ordered.expect("the switchover failed");
-    assert_eq!(cluster.wait_for_primary(SOON).await, next);
-    cluster.wait_until_whole(SOON).await;
+    switchover.expect("the switchover failed");
+    assert_eq!(cluster.wait_for_primary(TIMEOUT).await, next);
+    cluster.wait_until_healthy(TIMEOUT).await;
 
     // Kill the former primary, which is now a replica, and then the new primary.
     for node in [primary, next] {
         cluster.kill_node(node).await;
-        let left = cluster.others(node);
-        cluster.wait_for_primary_among(&left, SOON).await;
+        let survivors = cluster.others(node);
+        cluster.wait_for_primary_among(&survivors, TIMEOUT).await;
         // Let the writers run for a while without this node.
         tokio::time::sleep(Duration::from_secs(3)).await;
         cluster.node_mut(node).start(false);
-        cluster.wait_until_whole(2 * SOON).await;
+        cluster.wait_until_healthy(2 * TIMEOUT).await;
     }
-    drop(pairs.stdin.take());
-    let done = pairs.wait().expect("failed to wait for the writer script");
-    assert!(done.success(), "a writer got an error or a stale read");
+    drop(writers.stdin.take());
+    let status = writers
+        .wait()
+        .expect("failed to wait for the writer script");
+    assert!(status.success(), "a writer got an error or a stale read");
 }
 
 /// Measures point selects on the read-write port and on the split port. Replicas must serve nearly
@@ -126,25 +138,37 @@ async fn reads_go_on_through_all_changes(
 #[tokio::test(flavor = "multi_thread")]
 async fn point_select_throughput() {
     const SCRIPT: &str = "oltp_point_select";
-    let (cluster, ports, _certs) = Cluster::start_with_split_ports("one-port-rate", PROGRAM).await;
-    let primary = cluster.wait_for_primary(SOON).await;
-    let home = cluster.others(primary)[0];
-    let split = ports[usize::try_from(home.0 - 1).expect("the node ID does not fit into usize")];
-    let read_write = cluster.node(home).ports.read_write;
-    cluster.remember_app().await;
+    let (cluster, ports, _certs) = Cluster::start_with_split_ports("one-port-rate", BINARY).await;
+    let primary = cluster.wait_for_primary(TIMEOUT).await;
+    let client_node = cluster.others(primary)[0];
+    let split =
+        ports[usize::try_from(client_node.0 - 1).expect("the node ID does not fit into usize")];
+    let read_write = cluster.node(client_node).ports.read_write;
+    cluster.cache_app_password().await;
     // Sysbench does not use TLS, so the proxy must learn the password from another login.
     let mysql = mysql().await;
     let mut client = mysql.tool("mysql");
     client.args(["--no-defaults", "--protocol=TCP", "--host=127.0.0.1"]);
     client.args(["--user=app", "--password=app", "--ssl-mode=REQUIRED"]);
     client.args([format!("--port={split}"), "--execute=SELECT 1".to_owned()]);
-    assert!(client.status().expect("failed to run the mysql client").success());
+    assert!(
+        client
+            .status()
+            .expect("failed to run the mysql client")
+            .success()
+    );
     let log = cluster.dir.join("sysbench.log");
-    Sysbench::port(read_write).await.prepare(SCRIPT, &log).await;
+    Sysbench::for_port(read_write)
+        .await
+        .prepare(SCRIPT, &log)
+        .await;
     for round in 0..2 {
         for (name, port) in [("read-write", read_write), ("split port", split)] {
-            let sysbench = Sysbench::port(port).await;
-            let (status, text) = sysbench.run(SCRIPT, LENGTH, &log).finish(SOON).await;
+            let sysbench = Sysbench::for_port(port).await;
+            let (status, text) = sysbench
+                .run(SCRIPT, SYSBENCH_DURATION, &log)
+                .finish(TIMEOUT)
+                .await;
             let report = SysbenchReport::parse(&text);
             assert!(status.success() && report.errors_ignored == 0, "{text}");
             println!(
@@ -154,9 +178,12 @@ async fn point_select_throughput() {
             );
         }
     }
-    let [replica, primary] = cluster.split_port_reads(home).await;
+    let [replica, primary] = cluster.split_port_reads(client_node).await;
     println!("{replica} reads served by replicas, {primary} by the primary");
-    assert!(replica > 100.0 * primary, "too few reads on replicas: {replica}, and {primary} on the \
-         primary");
+    assert!(
+        replica > 100.0 * primary,
+        "too few reads on replicas: {replica}, and {primary} on the \
+         primary"
+    );
     cluster.stop();
 }

@@ -4,13 +4,14 @@
 use std::time::Duration;
 
 use quorate_tests::{
-    Cluster, Signal, Sql, SqlError, Status, assert_servers_equal, can_log_in, eventually, mysql,
+    Cluster, ClusterStatus, Signal, SqlClient, SqlError, assert_servers_equal, can_log_in,
+    eventually, mysql,
 };
 use quorate_types::NodeId;
 
-use crate::PROGRAM;
+use crate::BINARY;
 
-const SOON: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// A read that the split port sends to a replica, and that runs for hours.
 const ENDLESS_READ: &str = "SELECT SUM(a.v + b.v + c.v + d.v) FROM t a, t b, t c, t d";
 const FILL: &str = "INSERT INTO app.t WITH RECURSIVE n (v) AS (SELECT 1 UNION ALL SELECT v + 1 FROM n WHERE v < 900) \
@@ -19,9 +20,9 @@ const FILL: &str = "INSERT INTO app.t WITH RECURSIVE n (v) AS (SELECT 1 UNION AL
 #[tokio::test(flavor = "multi_thread")]
 async fn read_is_retried_after_a_switchover_but_not_after_a_crash() {
     let (cluster, split_ports, _certs) =
-        Cluster::start_with_split_ports("statement-retry", PROGRAM).await;
-    let home = cluster.wait_for_primary(SOON).await;
-    let ports = cluster.node(home).ports;
+        Cluster::start_with_split_ports("statement-retry", BINARY).await;
+    let client_node = cluster.wait_for_primary(TIMEOUT).await;
+    let ports = cluster.node(client_node).ports;
     // The test's client has no TLS, so the port learns the password from another login.
     assert!(can_log_in(
         &mysql().await,
@@ -29,15 +30,19 @@ async fn read_is_retried_after_a_switchover_but_not_after_a_crash() {
         ports.read_write,
         "REQUIRED"
     ));
-    let mut root = cluster.node(home).root().await;
+    let mut root = cluster.node(client_node).root().await;
     for sql in ["CREATE TABLE app.t (v INT PRIMARY KEY)", FILL] {
         root.run(sql).await.expect(sql);
     }
-    let split = split_ports[usize::try_from(home.0 - 1).expect("the node ID does not fit into usize")];
+    let split = split_ports
+        [usize::try_from(client_node.0 - 1).expect("the node ID does not fit into usize")];
 
     for port in [ports.read_write, ports.read_only] {
         let mut session = connect(&cluster, port).await;
-        let first = session.value("SELECT @@port").await.expect("failed to run the query");
+        let first = session
+            .value("SELECT @@port")
+            .await
+            .expect("failed to run the query");
         let read = format!("SELECT @@port + SLEEP(IF(@@port = {first}, 60, 0))");
         let change_role = async {
             // Switch over so that the server running the read is either demoted or promoted.
@@ -49,7 +54,10 @@ async fn read_is_retried_after_a_switchover_but_not_after_a_crash() {
             cluster.switch_over(to).await;
         };
         let (result, ()) = tokio::join!(session.value(&read), change_role);
-        assert_ne!(result.expect("the read was not retried after the switchover"), first);
+        assert_ne!(
+            result.expect("the read was not retried after the switchover"),
+            first
+        );
     }
 
     for port in [split, ports.read_only, ports.read_write] {
@@ -58,7 +66,7 @@ async fn read_is_retried_after_a_switchover_but_not_after_a_crash() {
             let server = find_server(&cluster, ENDLESS_READ).await;
             cluster.node(server).signal_mysqld(Signal::KILL);
         };
-        let (result, ()) = tokio::join!(session.run_within(ENDLESS_READ, SOON), crash);
+        let (result, ()) = tokio::join!(session.run_within(ENDLESS_READ, TIMEOUT), crash);
         assert!(
             matches!(result, Err(SqlError::Server { code: 1213, .. })),
             "{result:?}"
@@ -66,34 +74,39 @@ async fn read_is_retried_after_a_switchover_but_not_after_a_crash() {
         if port == split {
             // The proxy serves `SHOW WARNINGS` by repeating the last read on the primary, so it
             // must have forgotten the read that crashed.
-            let warnings = session.run_within("SHOW WARNINGS", SOON).await;
+            let warnings = session.run_within("SHOW WARNINGS", TIMEOUT).await;
             warnings.expect("the session did not survive the server crash");
         }
         assert_eq!(
-            session.value("SELECT MAX(v) FROM t").await.expect("failed to run the query"),
+            session
+                .value("SELECT MAX(v) FROM t")
+                .await
+                .expect("failed to run the query"),
             "900"
         );
     }
     cluster.stop();
 }
 
-async fn connect(cluster: &Cluster, port: u16) -> Sql {
-    cluster.wait_until_whole(2 * SOON).await;
-    assert_servers_equal(&cluster.sockets(), SOON).await;
+async fn connect(cluster: &Cluster, port: u16) -> SqlClient {
+    cluster.wait_until_healthy(2 * TIMEOUT).await;
+    assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
     // Replicas serve reads once their tables have been compared.
-    let all_serve = eventually(SOON, async || {
+    let all_serve = eventually(TIMEOUT, async || {
         let statuses = cluster.statuses().await;
-        let mut nodes = statuses.values().flat_map(Status::nodes);
+        let mut nodes = statuses.values().flat_map(ClusterStatus::nodes);
         nodes.all(|node| node["not_compared"] != true)
     });
     assert!(all_serve.await);
-    Sql::port(port).await.expect("failed to open a session")
+    SqlClient::connect(port)
+        .await
+        .expect("failed to open a session")
 }
 
 /// Waits until a server is running `statement`, and returns its node.
 async fn find_server(cluster: &Cluster, statement: &str) -> NodeId {
     let mut running = None;
-    eventually(SOON, async || {
+    eventually(TIMEOUT, async || {
         for node in cluster.nodes.values() {
             let processes = node.root().await.rows("SHOW PROCESSLIST").await;
             if processes

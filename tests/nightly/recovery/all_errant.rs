@@ -5,16 +5,16 @@
 use std::time::Duration;
 
 use quorate_tests::{
-    Cluster, Options, Sql, Writer, assert_nothing_beside, assert_rows_survived,
+    Cluster, ClusterOptions, RowWriter, SqlClient, assert_no_clone_leftovers, assert_rows_survived,
     assert_servers_equal, eventually, messages,
 };
 use quorate_types::NodeId;
 use tokio::time::Instant;
 
-use crate::PROGRAM;
+use crate::BINARY;
 
 /// Warnings that the injected faults cause.
-const EXPECTED: &[&str] = &[
+const EXPECTED_WARNINGS: &[&str] = &[
     messages::CLONE_FOR_ERRANT,
     messages::CLONE_FOR_PURGED,
     messages::RECOVERY_FOR_PURGED,
@@ -29,204 +29,237 @@ const EXPECTED: &[&str] = &[
     "1236",
 ];
 /// Temporary errors of `quorate recover`, after which an operator would run it again.
-const TRANSIENT: &[&str] = &[
+const TRANSIENT_ERRORS: &[&str] = &[
     messages::CLONE_IN_PROGRESS,
     messages::NO_LEADER,
     messages::NOT_LEADER,
     messages::NO_QUORUM,
 ];
-const BOUND: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn accept_errant_restores_service() {
-    let program = PROGRAM;
-    let mut cluster = Cluster::start("all-errant", program, Options::default()).await;
-    let mut sql = Sql::port(cluster.read_write_ports()[0])
+    let binary = BINARY;
+    let mut cluster = Cluster::start("all-errant", binary, ClusterOptions::default()).await;
+    let mut sql = SqlClient::connect(cluster.read_write_ports()[0])
         .await
         .expect("failed to open a session");
-    sql.run(Writer::TABLE).await.expect("failed to create the table");
+    sql.run(RowWriter::CREATE_TABLE)
+        .await
+        .expect("failed to create the table");
     sql.run("CREATE TABLE app.by_hand (node INT PRIMARY KEY, turn INT)")
         .await
         .expect("failed to create the table");
     drop(sql);
     let outcomes = {
-        let writer = Writer::start(cluster.read_write_ports(), 2);
+        let writer = RowWriter::start(cluster.read_write_ports(), 2);
         tokio::time::sleep(Duration::from_secs(1)).await;
         writer.finish().await
     };
-    assert!(!outcomes.acknowledged.is_empty(), "no write was acknowledged");
+    assert!(
+        !outcomes.acknowledged.is_empty(),
+        "no write was acknowledged"
+    );
 
-    let primary = cluster.wait_for_primary(BOUND).await;
+    let primary = cluster.wait_for_primary(TIMEOUT).await;
     let chosen = cluster.others(primary)[0];
-    every_server_is_errant(&mut cluster, primary, chosen).await;
+    check_all_servers_errant(&mut cluster, primary, chosen).await;
     assert_rows_survived(&cluster.sockets(), &outcomes, &outcomes.acknowledged).await;
-    one_server_is_whole_and_out_of_reach(&mut cluster).await;
+    check_healthy_server_isolated(&mut cluster).await;
 
-    assert_eq!(cluster.unexpected_log_lines(EXPECTED), [] as [String; 0]);
+    assert_eq!(
+        cluster.unexpected_log_lines(EXPECTED_WARNINGS),
+        [] as [String; 0]
+    );
     cluster.stop();
 }
 
 /// Makes all servers errant, checks the cases that `quorate recover` must refuse, and recovers from
 /// `chosen`.
-async fn every_server_is_errant(cluster: &mut Cluster, primary: NodeId, chosen: NodeId) {
-    let left = recover(cluster, chosen, chosen, &["--yes"]).await;
-    let left = left.expect_err("recovery should be refused while there is a primary");
+async fn check_all_servers_errant(cluster: &mut Cluster, primary: NodeId, chosen: NodeId) {
+    let error = recover(cluster, chosen, chosen, &["--yes"]).await;
+    let error = error.expect_err("recovery should be refused while there is a primary");
     assert!(
-        left.contains(&format!(
+        error.contains(&format!(
             "node {primary}{}",
             messages::RECOVER_PRIMARY_EXISTS
         )),
-        "{left}"
+        "{error}"
     );
 
     let all: Vec<NodeId> = cluster.nodes.keys().copied().collect();
-    assert_servers_equal(&cluster.sockets(), BOUND).await;
-    write_by_hand(cluster, &all, 1).await;
+    assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
+    write_errant_rows(cluster, &all, 1).await;
     for node in &all {
         let text = messages::ERRANT_TRANSACTIONS;
-        cluster.wait_for_role(*node, "cloning", text, BOUND).await;
+        cluster.wait_for_role(*node, "cloning", text, TIMEOUT).await;
     }
     for node in &all {
-        let way_out = "recover --accept-errant";
+        let remedy = "recover --accept-errant";
         cluster
-            .wait_for_role(*node, "cloning", way_out, BOUND)
+            .wait_for_role(*node, "cloning", remedy, TIMEOUT)
             .await;
     }
-    assert_eq!(cluster.primary().await, None, "a server with errant transactions became primary");
+    assert_eq!(
+        cluster.primary().await,
+        None,
+        "a server with errant transactions became primary"
+    );
 
-    let unknown = recover_when_idle(cluster, primary, NodeId(9), &["--yes"]).await;
+    let unknown = recover_with_retry(cluster, primary, NodeId(9), &["--yes"]).await;
     let unknown = unknown.expect_err("recovery from an unknown node should be refused");
     assert!(
         unknown.contains("node 9") && unknown.contains(messages::NOT_A_MEMBER),
         "{unknown}"
     );
-    let only_shown = recover_when_idle(cluster, chosen, chosen, &[]).await;
-    let only_shown = only_shown.expect_err("recovery should require a confirmation");
-    assert!(only_shown.contains(messages::NOT_CONFIRMED), "{only_shown}");
+    let unconfirmed = recover_with_retry(cluster, chosen, chosen, &[]).await;
+    let unconfirmed = unconfirmed.expect_err("recovery should require a confirmation");
+    assert!(
+        unconfirmed.contains(messages::NOT_CONFIRMED),
+        "{unconfirmed}"
+    );
     cluster
-        .wait_for_role(chosen, "cloning", messages::ERRANT_TRANSACTIONS, BOUND)
+        .wait_for_role(chosen, "cloning", messages::ERRANT_TRANSACTIONS, TIMEOUT)
         .await;
 
     // Read the UUID first, because the recovery restarts the chosen server.
     let uuid = cluster.server_uuid(chosen).await;
-    let moment = Instant::now();
-    let done = recover_when_idle(cluster, primary, chosen, &["--yes"]).await;
-    let said = done.expect("`recover --accept-errant` failed");
-    println!("{said}");
+    let started = Instant::now();
+    let result = recover_with_retry(cluster, primary, chosen, &["--yes"]).await;
+    let output = result.expect("`recover --accept-errant` failed");
+    println!("{output}");
     assert!(
-        said.contains(&format!("{}\n  {uuid}:", messages::RECOVER_ACCEPTS)),
-        "{said}"
+        output.contains(&format!("{}\n  {uuid}:", messages::RECOVER_ACCEPTS)),
+        "{output}"
     );
     assert_eq!(
-        said.matches(messages::RECOVER_DISCARDS).count(),
+        output.matches(messages::RECOVER_DISCARDS).count(),
         all.len() - 1,
-        "{said}"
+        "{output}"
     );
     // Kill the chosen node's sidecar in the middle of the recovery.
     cluster.node_mut(chosen).kill();
     cluster.node_mut(chosen).start(false);
     // However far the recovery has come, the transactions of a second server must not be accepted
     // too.
-    let again = recover(cluster, primary, primary, &["--yes", "--do-not-wait"]).await;
-    println!("choosing a second server failed as expected: {}", again.expect_err("recovery from a second server should be refused"));
-    whole_with(cluster, &[(chosen, 1)]).await;
-    println!("the cluster was healthy after {:?}", moment.elapsed());
+    let second = recover(cluster, primary, primary, &["--yes", "--do-not-wait"]).await;
+    println!(
+        "choosing a second server failed as expected: {}",
+        second.expect_err("recovery from a second server should be refused")
+    );
+    assert_recovered_with(cluster, &[(chosen, 1)]).await;
+    println!("the cluster was healthy after {:?}", started.elapsed());
 }
 
 /// Recovers while the only server without errant transactions is unreachable. When it returns, that
 /// server must be cloned, or it would continue without the newly accepted transactions.
-async fn one_server_is_whole_and_out_of_reach(cluster: &mut Cluster) {
-    let before = by_hand(cluster, *cluster.nodes.keys().next().expect("the cluster has no nodes")).await;
-    let primary = cluster.wait_for_primary(BOUND).await;
+async fn check_healthy_server_isolated(cluster: &mut Cluster) {
+    let before = read_errant_rows(
+        cluster,
+        *cluster
+            .nodes
+            .keys()
+            .next()
+            .expect("the cluster has no nodes"),
+    )
+    .await;
+    let primary = cluster.wait_for_primary(TIMEOUT).await;
     let others = cluster.others(primary);
-    let (replica, away) = (others[0], others[1]);
-    assert_servers_equal(&cluster.sockets(), BOUND).await;
-    cluster.links.isolate(away, true);
-    write_by_hand(cluster, &[primary, replica], 2).await;
+    let (replica, isolated) = (others[0], others[1]);
+    assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
+    cluster.links.isolate(isolated, true);
+    write_errant_rows(cluster, &[primary, replica], 2).await;
     for node in [primary, replica] {
-        let way_out = "recover --accept-errant";
-        cluster.wait_for_role(node, "cloning", way_out, BOUND).await;
+        let remedy = "recover --accept-errant";
+        cluster
+            .wait_for_role(node, "cloning", remedy, TIMEOUT)
+            .await;
     }
-    let waits = recover_when_idle(cluster, replica, primary, &["--yes"]).await;
-    let waits = waits.expect_err("recovery should be refused while a healthy server may return");
-    assert!(waits.contains(&format!("node {away}")), "{waits}");
+    let error = recover_with_retry(cluster, replica, primary, &["--yes"]).await;
+    let error = error.expect_err("recovery should be refused while a healthy server may return");
+    assert!(error.contains(&format!("node {isolated}")), "{error}");
     assert!(
-        waits.contains(messages::RECOVER_SERVER_MAY_RETURN),
-        "{waits}"
+        error.contains(messages::RECOVER_SERVER_MAY_RETURN),
+        "{error}"
     );
-    let moment = Instant::now();
-    let done = recover_when_idle(cluster, replica, primary, &["--yes", "--do-not-wait"]).await;
-    println!("{}", done.expect("`recover --accept-errant` failed"));
+    let started = Instant::now();
+    let result = recover_with_retry(cluster, replica, primary, &["--yes", "--do-not-wait"]).await;
+    println!("{}", result.expect("`recover --accept-errant` failed"));
     cluster.links.heal();
     cluster
-        .wait_for_role(away, "cloning", messages::TRANSACTIONS_PURGED, BOUND)
+        .wait_for_role(isolated, "cloning", messages::TRANSACTIONS_PURGED, TIMEOUT)
         .await;
-    println!("the reconnected node began its clone after {:?}", moment.elapsed());
+    println!(
+        "the reconnected node began its clone after {:?}",
+        started.elapsed()
+    );
     // Do not wait for the clones: the first part of the test showed that they complete.
-    assert_eq!(cluster.wait_for_primary(BOUND).await, primary);
+    assert_eq!(cluster.wait_for_primary(TIMEOUT).await, primary);
     let port = cluster.node(primary).ports.read_write;
-    let mut sql = Sql::port(port).await.expect("failed to open a session");
+    let mut sql = SqlClient::connect(port)
+        .await
+        .expect("failed to open a session");
     sql.run("INSERT INTO app.afterwards VALUES ()")
         .await
         .expect("failed to commit a write");
-    let mut with: Vec<(NodeId, u64)> = before
+    let mut expected: Vec<(NodeId, u64)> = before
         .into_iter()
         .filter(|(node, _)| *node != primary)
         .collect();
-    with.push((primary, 2));
-    with.sort_unstable();
-    assert_eq!(by_hand(cluster, primary).await, with);
-    println!("the cluster accepted writes after {:?}", moment.elapsed());
+    expected.push((primary, 2));
+    expected.sort_unstable();
+    assert_eq!(read_errant_rows(cluster, primary).await, expected);
+    println!("the cluster accepted writes after {:?}", started.elapsed());
 }
 
 /// Runs `quorate recover --accept-errant` against node `target`, to accept the errant transactions
 /// of `chosen`.
 async fn recover(
     cluster: &Cluster,
-    at: NodeId,
+    target: NodeId,
     chosen: NodeId,
-    more: &[&str],
+    extra_args: &[&str],
 ) -> Result<String, String> {
     let chosen = chosen.to_string();
-    let words = [&["recover", "--accept-errant", &chosen], more].concat();
-    cluster.ask(at, &words).await
+    let args = [&["recover", "--accept-errant", &chosen], extra_args].concat();
+    cluster.run_command(target, &args).await
 }
 
 /// Runs `recover`, and retries after temporary errors. A clone may be in progress until its donor
 /// turns out to be errant too, and restarting two of three nodes may cause an extra election.
-async fn recover_when_idle(
+async fn recover_with_retry(
     cluster: &Cluster,
-    at: NodeId,
+    target: NodeId,
     chosen: NodeId,
-    more: &[&str],
+    extra_args: &[&str],
 ) -> Result<String, String> {
-    let mut said = None;
-    eventually(BOUND, async || {
-        let now = recover(cluster, at, chosen, more).await;
-        let waits = matches!(&now, Err(why) if TRANSIENT.iter().any(|text| why.contains(text)));
-        said = Some(now);
-        !waits
+    let mut last_result = None;
+    eventually(TIMEOUT, async || {
+        let result = recover(cluster, target, chosen, extra_args).await;
+        let is_transient = matches!(&result, Err(error) if TRANSIENT_ERRORS.iter().any(|text| error.contains(text)));
+        last_result = Some(result);
+        !is_transient
     })
     .await;
-    said.expect("`quorate recover` was never run")
+    last_result.expect("`quorate recover` was never run")
 }
 
 /// Writes an errant row on each of the servers while their sidecars are down, and leaves all of
 /// them read-only.
 ///
 /// Semi-sync is disabled first, because a commit on the primary would otherwise wait for an ACK.
-async fn write_by_hand(cluster: &mut Cluster, nodes: &[NodeId], turn: u64) {
+async fn write_errant_rows(cluster: &mut Cluster, nodes: &[NodeId], round: u64) {
     for node in nodes {
         cluster.node_mut(*node).kill();
     }
     for node in nodes {
-        let mut sql = Sql::socket(&cluster.node(*node).socket())
+        let mut sql = SqlClient::connect_root(&cluster.node(*node).socket())
             .await
             .expect("failed to connect as root on the Unix socket");
         for statement in [
             "SET GLOBAL rpl_semi_sync_source_enabled=OFF",
             "SET GLOBAL read_only=OFF",
-            &format!("REPLACE INTO app.by_hand VALUES ({node}, {turn})"),
+            &format!("REPLACE INTO app.by_hand VALUES ({node}, {round})"),
             "SET GLOBAL super_read_only=ON",
         ] {
             sql.run(statement).await.expect(statement);
@@ -238,7 +271,7 @@ async fn write_by_hand(cluster: &mut Cluster, nodes: &[NodeId], turn: u64) {
 }
 
 /// Returns the rows that `write_errant_rows` wrote on a server, as pairs of node ID and round.
-async fn by_hand(cluster: &Cluster, node: NodeId) -> Vec<(NodeId, u64)> {
+async fn read_errant_rows(cluster: &Cluster, node: NodeId) -> Vec<(NodeId, u64)> {
     let mut sql = cluster.node(node).root().await;
     let rows = sql
         .rows("SELECT node, turn FROM app.by_hand ORDER BY node")
@@ -253,9 +286,9 @@ async fn by_hand(cluster: &Cluster, node: NodeId) -> Vec<(NodeId, u64)> {
 
 /// Asserts that the cluster becomes healthy and accepts writes, and that every server has exactly
 /// the `expected` formerly errant rows.
-async fn whole_with(cluster: &Cluster, expected: &[(NodeId, u64)]) {
-    cluster.wait_until_whole(2 * BOUND).await;
-    let mut sql = Sql::port(cluster.read_write_ports()[0])
+async fn assert_recovered_with(cluster: &Cluster, expected: &[(NodeId, u64)]) {
+    cluster.wait_until_healthy(2 * TIMEOUT).await;
+    let mut sql = SqlClient::connect(cluster.read_write_ports()[0])
         .await
         .expect("failed to open a session");
     sql.run("CREATE TABLE IF NOT EXISTS app.afterwards (id INT PRIMARY KEY AUTO_INCREMENT)")
@@ -264,11 +297,15 @@ async fn whole_with(cluster: &Cluster, expected: &[(NodeId, u64)]) {
     sql.run("INSERT INTO app.afterwards VALUES ()")
         .await
         .expect("failed to commit a write");
-    assert_servers_equal(&cluster.sockets(), BOUND).await;
+    assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
     let mut expected = expected.to_vec();
     expected.sort_unstable();
     for node in cluster.nodes.keys() {
-        assert_eq!(by_hand(cluster, *node).await, expected, "on node {node}");
-        assert_nothing_beside(cluster.node(*node));
+        assert_eq!(
+            read_errant_rows(cluster, *node).await,
+            expected,
+            "on node {node}"
+        );
+        assert_no_clone_leftovers(cluster.node(*node));
     }
 }

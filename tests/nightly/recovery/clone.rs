@@ -9,10 +9,10 @@ use quorate_tests::{
 use quorate_types::NodeId;
 use tokio::time::Instant;
 
-use crate::PROGRAM;
+use crate::BINARY;
 
 /// Warnings that the injected faults cause.
-const EXPECTED: &[&str] = &[
+const EXPECTED_WARNINGS: &[&str] = &[
     messages::CLONE_REQUIRED,
     messages::RECOVERY_REQUIRES_CLONE,
     messages::BINLOG_TRUNCATED,
@@ -23,7 +23,7 @@ const EXPECTED: &[&str] = &[
 /// Starts a cluster under write load, and returns it with its primary. Clones are throttled, so that
 /// a test can act while one is running.
 async fn start_under_load(name: &str) -> (Cluster, NodeId, Writer) {
-    let cluster = Cluster::start(name, PROGRAM, Options::with_slow_clones()).await;
+    let cluster = Cluster::start(name, BINARY, Options::with_slow_clones()).await;
     let primary = cluster.wait_for_primary(Duration::from_secs(10)).await;
     let mut sql = cluster.connect(primary).await;
     sql.run_all(&[Writer::TABLE]).await;
@@ -43,7 +43,10 @@ async fn verify_and_stop(cluster: Cluster, writer: Writer) {
     );
     assert_servers_equal(&cluster.sockets(), Duration::from_secs(30)).await;
     assert_rows_survived(&cluster.sockets(), &outcomes, &outcomes.acknowledged).await;
-    assert_eq!(cluster.unexpected_log_lines(EXPECTED), [] as [String; 0]);
+    assert_eq!(
+        cluster.unexpected_log_lines(EXPECTED_WARNINGS),
+        [] as [String; 0]
+    );
     cluster.stop();
 }
 
@@ -56,28 +59,32 @@ async fn replicas_are_cloned_one_at_a_time() {
     let (first, second) = (others[0], others[1]);
 
     make_errant(cluster.node(first)).await;
-    let bound = Duration::from_secs(30);
+    let timeout = Duration::from_secs(30);
     cluster
-        .wait_for_role(first, "cloning", messages::CLONE_PREPARING, bound)
+        .wait_for_role(first, "cloning", messages::CLONE_PREPARING, timeout)
         .await;
     make_errant(cluster.node(second)).await;
     let text = format!("node {first}{}", messages::CLONE_QUEUED);
-    cluster.wait_for_role(second, "cloning", &text, bound).await;
+    cluster
+        .wait_for_role(second, "cloning", &text, timeout)
+        .await;
     cluster.node_mut(first).kill();
-    let moment = Instant::now();
-    let bound = Duration::from_secs(60);
+    let started = Instant::now();
+    let timeout = Duration::from_secs(60);
     let text = format!("{}{primary}", messages::CLONE_FROM_NODE);
-    cluster.wait_for_role(second, "cloning", &text, bound).await;
+    cluster
+        .wait_for_role(second, "cloning", &text, timeout)
+        .await;
     println!(
         "the dead node's clone permit expired after {:?}",
-        moment.elapsed()
+        started.elapsed()
     );
-    cluster.wait_for_role(second, "replica", "", bound).await;
+    cluster.wait_for_role(second, "replica", "", timeout).await;
 
     cluster.node_mut(first).start(false);
-    cluster.wait_until_whole(2 * bound).await;
+    cluster.wait_until_healthy(2 * timeout).await;
     for node in others {
-        assert_nothing_beside(cluster.node(node));
+        assert_no_clone_leftovers(cluster.node(node));
     }
     verify_and_stop(cluster, writer).await;
 }
@@ -89,7 +96,7 @@ async fn clone_restarts_after_recipient_or_donor_fails() {
     let (recipient, donor) = (others[0], others[1]);
 
     make_errant(cluster.node(recipient)).await;
-    in_the_middle(&cluster, recipient, donor).await;
+    wait_for_clone_progress(&cluster, recipient, donor).await;
     cluster.node_mut(recipient).kill();
     let orphan = cluster.node(recipient).cloning_mysqld_pid();
     assert!(
@@ -97,7 +104,7 @@ async fn clone_restarts_after_recipient_or_donor_fails() {
         "the cloning mysqld did not outlive its sidecar"
     );
     cluster.node_mut(recipient).start(false);
-    in_the_middle(&cluster, recipient, donor).await;
+    wait_for_clone_progress(&cluster, recipient, donor).await;
     assert_ne!(
         cluster.node(recipient).cloning_mysqld_pid(),
         orphan,
@@ -106,22 +113,24 @@ async fn clone_restarts_after_recipient_or_donor_fails() {
 
     // The cluster keeps its quorum, because the primary and the recipient still vote.
     cluster.kill_node(donor).await;
-    in_the_middle(&cluster, recipient, primary).await;
-    let bound = Duration::from_secs(60);
-    cluster.wait_for_role(recipient, "replica", "", bound).await;
-    assert_nothing_beside(cluster.node(recipient));
+    wait_for_clone_progress(&cluster, recipient, primary).await;
+    let timeout = Duration::from_secs(60);
+    cluster
+        .wait_for_role(recipient, "replica", "", timeout)
+        .await;
+    assert_no_clone_leftovers(cluster.node(recipient));
 
     cluster.node_mut(donor).start(false);
-    cluster.wait_until_whole(bound).await;
+    cluster.wait_until_healthy(timeout).await;
     verify_and_stop(cluster, writer).await;
 }
 
 /// Waits until the recipient reports that it is partway through copying data from `donor`.
-async fn in_the_middle(cluster: &Cluster, recipient: NodeId, donor: NodeId) {
+async fn wait_for_clone_progress(cluster: &Cluster, recipient: NodeId, donor: NodeId) {
     let text = format!("{}{donor}: ", messages::CLONE_FROM_NODE);
-    let bound = Duration::from_secs(60);
+    let timeout = Duration::from_secs(60);
     let message = cluster
-        .wait_for_role(recipient, "cloning", &text, bound)
+        .wait_for_role(recipient, "cloning", &text, timeout)
         .await;
     println!("node {recipient}: {message}");
 }

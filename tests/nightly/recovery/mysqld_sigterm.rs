@@ -4,14 +4,14 @@
 use std::time::Duration;
 
 use quorate_tests::{
-    Cluster, ERRANT_ID, Options, Signal, Sql, Writer, assert_nothing_beside, assert_servers_equal,
-    eventually, messages, wait_for, written_rows,
+    Cluster, ClusterOptions, ERRANT_ID, RowWriter, Signal, SqlClient, assert_no_clone_leftovers,
+    assert_servers_equal, eventually, messages, wait_for, written_rows,
 };
 
-use crate::PROGRAM;
+use crate::BINARY;
 
 /// Warnings that the injected faults cause.
-const EXPECTED: &[&str] = &[
+const EXPECTED_WARNINGS: &[&str] = &[
     messages::CLONE_FOR_ERRANT,
     messages::RECOVERY_REQUIRES_CLONE,
     // The sidecar may be paused in the middle of a disk probe.
@@ -19,16 +19,20 @@ const EXPECTED: &[&str] = &[
 ];
 
 /// An upper bound for mysqld's shutdown, which first waits for its sessions and then closes them.
-const SHUTDOWN_MAX: Duration = Duration::from_secs(30);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn server_that_committed_unaccepted_transactions_is_cloned() {
-    let program = PROGRAM;
-    let options = Options::default();
-    let cluster = Cluster::start("sigterm-waiting", program, options).await;
+    let binary = BINARY;
+    let options = ClusterOptions::default();
+    let cluster = Cluster::start("sigterm-waiting", binary, options).await;
     let ports = cluster.read_write_ports();
-    let mut sql = Sql::port(ports[0]).await.expect("failed to open a session");
-    sql.run(Writer::TABLE).await.expect("failed to create the table");
+    let mut sql = SqlClient::connect(ports[0])
+        .await
+        .expect("failed to open a session");
+    sql.run(RowWriter::CREATE_TABLE)
+        .await
+        .expect("failed to create the table");
     let old = cluster.wait_for_primary(Duration::from_secs(10)).await;
     let mut waiting = cluster.node(old).root().await;
     let mut observer = cluster.node(old).root().await;
@@ -38,41 +42,55 @@ async fn server_that_committed_unaccepted_transactions_is_cloned() {
     cluster.links.isolate(old, true);
     let insert = format!("INSERT INTO app.written VALUES ({ERRANT_ID}, 'nobody accepted it')");
     let waiting = tokio::spawn(async move { waiting.run(&insert).await });
-    let is_logged = eventually(SHUTDOWN_MAX, async || {
+    let is_logged = eventually(SHUTDOWN_TIMEOUT, async || {
         matches!(observer.commits_waiting_for_ack().await, Ok(1))
     });
-    assert!(is_logged.await, "the insert is not waiting for a semi-sync ACK");
+    assert!(
+        is_logged.await,
+        "the insert is not waiting for a semi-sync ACK"
+    );
     let pid = cluster.node(old).mysqld_pid();
     cluster.node(old).signal_mysqld(Signal::TERM);
     let survivor = cluster.others(old)[0];
     let port = cluster.node(survivor).ports.read_write;
-    let elsewhere = eventually(Duration::from_secs(20), async || {
-        let Ok(mut sql) = Sql::port(port).await else {
+    let failed_over = eventually(Duration::from_secs(20), async || {
+        let Ok(mut sql) = SqlClient::connect(port).await else {
             return false;
         };
         let write = "REPLACE INTO app.written VALUES (1, 'accepted')";
         sql.run_within(write, Duration::from_secs(5)).await.is_ok()
     });
-    assert!(elsewhere.await, "the other nodes did not commit a write");
-    let ended = wait_for(SHUTDOWN_MAX, async || cluster.node(old).mysqld_pid() != pid).await;
-    assert!(ended, "mysqld did not exit after SIGTERM");
+    assert!(failed_over.await, "the other nodes did not commit a write");
+    let exited = wait_for(SHUTDOWN_TIMEOUT, async || {
+        cluster.node(old).mysqld_pid() != pid
+    })
+    .await;
+    assert!(exited, "mysqld did not exit after SIGTERM");
     println!(
         "result of the waiting insert: {:?}",
-        waiting.await.expect("the insert task panicked").map_err(|e| e.to_string())
+        waiting
+            .await
+            .expect("the insert task panicked")
+            .map_err(|e| e.to_string())
     );
 
     cluster.links.heal();
     cluster.node(old).signal(Signal::CONT);
-    let bound = Duration::from_secs(30);
+    let timeout = Duration::from_secs(30);
     cluster
-        .wait_for_role(old, "cloning", messages::ERRANT_TRANSACTIONS, bound)
+        .wait_for_role(old, "cloning", messages::ERRANT_TRANSACTIONS, timeout)
         .await;
-    cluster.wait_until_whole(Duration::from_secs(60)).await;
+    cluster.wait_until_healthy(Duration::from_secs(60)).await;
     assert_servers_equal(&cluster.sockets(), Duration::from_secs(30)).await;
-    let mut there = cluster.node(old).root().await;
-    let rows = written_rows(&mut there).await.expect("failed to read the rows");
+    let mut cloned_server = cluster.node(old).root().await;
+    let rows = written_rows(&mut cloned_server)
+        .await
+        .expect("failed to read the rows");
     assert_eq!(rows.into_iter().collect::<Vec<_>>(), [1]);
-    assert_nothing_beside(cluster.node(old));
-    assert_eq!(cluster.unexpected_log_lines(EXPECTED), [] as [String; 0]);
+    assert_no_clone_leftovers(cluster.node(old));
+    assert_eq!(
+        cluster.unexpected_log_lines(EXPECTED_WARNINGS),
+        [] as [String; 0]
+    );
     cluster.stop();
 }

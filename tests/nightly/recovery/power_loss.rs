@@ -7,55 +7,57 @@ use std::process::Command;
 use std::time::Duration;
 
 use quorate_tests::{
-    Cluster, Options, Signal, Sql, Writer, assert_rows_survived, assert_servers_equal,
-    build_preload, eventually, messages,
+    Cluster, ClusterOptions, RowWriter, Signal, SqlClient, assert_rows_survived,
+    assert_servers_equal, build_preload, eventually, messages,
 };
 use quorate_types::NodeId;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use crate::PROGRAM;
+use crate::BINARY;
 
-const WHOLE_MAX: Duration = Duration::from_secs(60);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Covers threats A14 (the binlog has transactions that the engine lost) and A35 (an old
 /// `DROP TABLE IF EXISTS` runs again).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn acknowledged_commits_survive() {
-    let mut power = Power::connect("power").await;
-    let ports = power.cluster.read_write_ports();
-    let writer = Writer::start(ports.clone(), 4);
-    let migrations = Migrations::start(ports);
+    let mut fixture = PowerLossCluster::start("power").await;
+    let ports = fixture.cluster.read_write_ports();
+    let writer = RowWriter::start(ports.clone(), 4);
+    let table_creator = TableCreator::start(ports);
     for round in 0..5 {
         writer
-            .wait_for_more_than(writer.so_far().acknowledged.len() + 300, WHOLE_MAX)
+            .wait_for_more_than(writer.snapshot().acknowledged.len() + 300, RECOVERY_TIMEOUT)
             .await;
-        let primary = power.cluster.wait_for_primary(WHOLE_MAX).await;
+        let primary = fixture.cluster.wait_for_primary(RECOVERY_TIMEOUT).await;
         let nodes = match round {
             0 | 2 => vec![primary],
-            1 | 3 => power.cluster.others(primary)[..1].to_vec(),
-            _ => power.cluster.nodes.keys().copied().collect(),
+            1 | 3 => fixture.cluster.others(primary)[..1].to_vec(),
+            _ => fixture.cluster.nodes.keys().copied().collect(),
         };
-        println!("round {round}: cutting the power of nodes {nodes:?}; node {primary} is the primary");
+        println!(
+            "round {round}: cutting the power of nodes {nodes:?}; node {primary} is the primary"
+        );
         if round == 3 {
             // Cut the power in the middle of a clean shutdown.
-            power.cluster.node(nodes[0]).signal(Signal::TERM);
+            fixture.cluster.node(nodes[0]).signal(Signal::TERM);
             tokio::time::sleep(Duration::from_millis(300)).await;
         }
-        power.fail(&nodes).await;
-        let from = Instant::now();
-        let serves = eventually(WHOLE_MAX, async || {
-            writer.so_far().first_after(from).is_some()
+        fixture.cut_power(&nodes).await;
+        let since = Instant::now();
+        let resumed = eventually(RECOVERY_TIMEOUT, async || {
+            writer.snapshot().first_commit_after(since).is_some()
         });
-        assert!(serves.await, "writes did not resume in round {round}");
-        power.cluster.wait_until_whole(WHOLE_MAX).await;
+        assert!(resumed.await, "writes did not resume in round {round}");
+        fixture.cluster.wait_until_healthy(RECOVERY_TIMEOUT).await;
     }
-    let mut was_named = false;
-    for node in power.cluster.nodes.values() {
+    let mut saw_missing_gtids = false;
+    for node in fixture.cluster.nodes.values() {
         let log = std::fs::read(node.log()).expect("failed to read the node's log file");
         let log = String::from_utf8_lossy(&log);
-        was_named |= log.contains(messages::ENGINE_MISSING_GTIDS);
+        saw_missing_gtids |= log.contains(messages::ENGINE_MISSING_GTIDS);
         // A clone would hide that the server had wrongly dropped tables.
         assert!(
             !log.contains(messages::CLONE_REQUIRED)
@@ -64,52 +66,63 @@ async fn acknowledged_commits_survive() {
             node.id
         );
     }
-    assert!(was_named, "no server restarted with a no-op statement missing from `gtid_executed`, \
-         so the test did not cover that case");
+    assert!(
+        saw_missing_gtids,
+        "no server restarted with a no-op statement missing from `gtid_executed`, \
+         so the test did not cover that case"
+    );
     let outcomes = writer.finish().await;
-    let migrated = migrations.finish().await;
-    let sockets = power.cluster.sockets();
+    let created_tables = table_creator.finish().await;
+    let sockets = fixture.cluster.sockets();
     assert_servers_equal(&sockets, Duration::from_secs(30)).await;
     assert_rows_survived(&sockets, &outcomes, &BTreeSet::new()).await;
-    assert!(migrated.len() > 20, "{migrated:?}");
+    assert!(created_tables.len() > 20, "{created_tables:?}");
     for socket in &sockets {
-        let mut sql = Sql::socket(socket).await.expect("failed to connect as root on the Unix socket");
-        for table in &migrated {
+        let mut sql = SqlClient::connect_root(socket)
+            .await
+            .expect("failed to connect as root on the Unix socket");
+        for table in &created_tables {
             let rows = sql.rows(&format!("SELECT n FROM app.{table}")).await;
-            assert_eq!(rows.expect("an acknowledged table is missing").len(), 1, "{table}");
+            assert_eq!(
+                rows.expect("an acknowledged table is missing").len(),
+                1,
+                "{table}"
+            );
         }
     }
-    power.cluster.stop();
+    fixture.cluster.stop();
 }
 
 /// A cluster with simulated power loss. A preloaded library maintains a durable copy of each node's
 /// directory, which has only the synced data.
-struct Power {
+struct PowerLossCluster {
     cluster: Cluster,
     _shim: tempfile::TempDir,
 }
 
-impl Power {
-    async fn connect(name: &str) -> Self {
-        let options = Options {
+impl PowerLossCluster {
+    async fn start(name: &str) -> Self {
+        let options = ClusterOptions {
             // The preloaded library cannot intercept writes through native AIO.
             mysqld_extra: vec!["--innodb_use_native_aio=OFF".to_owned()],
-            ..Options::default()
+            ..ClusterOptions::default()
         };
-        let mut cluster = Cluster::start(name, PROGRAM, options).await;
-        let primary = cluster.wait_for_primary(WHOLE_MAX).await;
-        let mut sql = Sql::port(cluster.node(primary).ports.read_write).await;
+        let mut cluster = Cluster::start(name, BINARY, options).await;
+        let primary = cluster.wait_for_primary(RECOVERY_TIMEOUT).await;
+        let mut sql = SqlClient::connect(cluster.node(primary).ports.read_write).await;
         let sql = sql.as_mut().expect("failed to open a session");
-        sql.run(Writer::TABLE).await.expect("failed to create the table");
-        cluster.end_nodes().await;
-        let folder = tempfile::tempdir().expect("failed to create a temporary directory");
+        sql.run(RowWriter::CREATE_TABLE)
+            .await
+            .expect("failed to create the table");
+        cluster.shut_down_nodes().await;
+        let dir = tempfile::tempdir().expect("failed to create a temporary directory");
         let source = "../crates/storage/tests/powerloss/shim.c";
         let source = Path::new(env!("CARGO_MANIFEST_DIR")).join(source);
-        let shim = build_preload(&source, folder.path()).expect("failed to build the power loss shim");
+        let shim = build_preload(&source, dir.path()).expect("failed to build the power loss shim");
         for node in cluster.nodes.values_mut() {
             let live = node.dir.display().to_string();
-            let durable = durable(&node.dir).display().to_string();
-            copy_folder(&node.dir);
+            let durable = durable_dir(&node.dir).display().to_string();
+            create_durable_copy(&node.dir);
             node.environment = [
                 ("LD_PRELOAD", shim.display().to_string()),
                 ("PL_LIVE", format!("{live}/")),
@@ -119,16 +132,16 @@ impl Power {
             .to_vec();
             node.start(false);
         }
-        cluster.wait_until_whole(WHOLE_MAX).await;
+        cluster.wait_until_healthy(RECOVERY_TIMEOUT).await;
         Self {
             cluster,
-            _shim: folder,
+            _shim: dir,
         }
     }
 
     /// Cuts the power of these nodes, and restarts them from the durable copies of their
     /// directories.
-    async fn fail(&mut self, nodes: &[NodeId]) {
+    async fn cut_power(&mut self, nodes: &[NodeId]) {
         for id in nodes {
             self.cluster.node_mut(*id).kill();
         }
@@ -140,55 +153,59 @@ impl Power {
             let node = self.cluster.node_mut(*id);
             let log = std::fs::read(node.log()).expect("failed to read the node's log file");
             std::fs::remove_dir_all(&node.dir).expect("failed to remove the node's directory");
-            std::fs::rename(durable(&node.dir), &node.dir).expect("failed to move the durable copy into place");
+            std::fs::rename(durable_dir(&node.dir), &node.dir)
+                .expect("failed to move the durable copy into place");
             // A real power loss keeps the same files. Remove the file by which the node would
             // detect a copied Raft directory.
             std::fs::remove_file(node.dir.join("raft/birth"))
                 .expect("failed to remove the Raft directory's `birth` file");
             // Keep the complete text log, which is only for diagnostics.
             std::fs::write(node.log(), log).expect("failed to write the node's log file");
-            copy_folder(&node.dir);
+            create_durable_copy(&node.dir);
             node.start(false);
         }
     }
 }
 
-fn durable(folder: &Path) -> PathBuf {
-    folder.with_extension("durable")
+fn durable_dir(dir: &Path) -> PathBuf {
+    dir.with_extension("durable")
 }
 
 /// Copies a node's directory to the path of its durable copy.
-fn copy_folder(folder: &Path) {
+fn create_durable_copy(dir: &Path) {
     let copied = Command::new("cp")
         .args(["-a", "--reflink=auto"])
-        .args([folder, &durable(folder)])
+        .args([dir, &durable_dir(dir)])
         .status();
-    assert!(copied.expect("failed to run cp").success(), "failed to copy {folder:?}");
+    assert!(
+        copied.expect("failed to run cp").success(),
+        "failed to copy {dir:?}"
+    );
 }
 
 /// A background task that creates tables as a dump does, with `DROP TABLE IF EXISTS` first. A
 /// server that executed that no-op statement a second time would drop the new table.
-struct Migrations {
+struct TableCreator {
     stop: watch::Sender<bool>,
     tables: JoinHandle<Vec<String>>,
 }
 
-impl Migrations {
+impl TableCreator {
     fn start(ports: Vec<u16>) -> Self {
         let (stop, stopped) = watch::channel(false);
         let tables = tokio::spawn(async move {
-            let mut made = Vec::new();
+            let mut created = Vec::new();
             for number in 0_usize.. {
                 if *stopped.borrow() {
                     break;
                 }
                 let table = format!("m{number}");
-                if make_table(ports[number % ports.len()], &table).await {
-                    made.push(table);
+                if create_table(ports[number % ports.len()], &table).await {
+                    created.push(table);
                 }
                 tokio::time::sleep(Duration::from_millis(30)).await;
             }
-            made
+            created
         });
         Self { stop, tables }
     }
@@ -200,8 +217,8 @@ impl Migrations {
     }
 }
 
-async fn make_table(port: u16, table: &str) -> bool {
-    let Ok(mut sql) = Sql::port(port).await else {
+async fn create_table(port: u16, table: &str) -> bool {
+    let Ok(mut sql) = SqlClient::connect(port).await else {
         return false;
     };
     for statement in [
@@ -209,8 +226,8 @@ async fn make_table(port: u16, table: &str) -> bool {
         format!("CREATE TABLE app.{table} (n INT PRIMARY KEY)"),
         format!("INSERT INTO app.{table} VALUES (1)"),
     ] {
-        let ran = sql.run_within(&statement, Duration::from_secs(20)).await;
-        if ran.is_err() {
+        let result = sql.run_within(&statement, Duration::from_secs(20)).await;
+        if result.is_err() {
             return false;
         }
     }

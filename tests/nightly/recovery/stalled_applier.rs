@@ -3,28 +3,30 @@
 
 use std::time::Duration;
 
-use quorate_tests::{Cluster, Options, Sql, assert_servers_equal, eventually, messages, wait_for};
+use quorate_tests::{
+    Cluster, ClusterOptions, SqlClient, assert_servers_equal, eventually, messages, wait_for,
+};
 use quorate_types::NodeId;
 
-use crate::PROGRAM;
+use crate::BINARY;
 
-const SOON: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Starts a cluster in which readers may block an applier for ten seconds. Also returns the
 /// primary's ID and a root session on it.
-async fn start(name: &str, witness: Option<u64>) -> (Cluster, NodeId, Sql) {
-    let options = Options {
+async fn start(name: &str, witness: Option<u64>) -> (Cluster, NodeId, SqlClient) {
+    let options = ClusterOptions {
         config: "[read_only]\nmax_lag_s = 10\n".to_owned(),
         witness,
-        ..Options::default()
+        ..ClusterOptions::default()
     };
-    let cluster = Cluster::start(name, PROGRAM, options).await;
-    let primary = cluster.wait_for_primary(SOON).await;
+    let cluster = Cluster::start(name, BINARY, options).await;
+    let primary = cluster.wait_for_primary(TIMEOUT).await;
     let mut root = cluster.node(primary).root().await;
     let create = "CREATE TABLE app.t (id INT PRIMARY KEY, v INT)";
     root.run_all(&[create, "INSERT INTO app.t VALUES (1, 0)"])
         .await;
-    assert_servers_equal(&cluster.sockets(), SOON).await;
+    assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
     (cluster, primary, root)
 }
 
@@ -60,8 +62,8 @@ async fn blocked_or_idle_applier_is_repaired_without_restarting_mysqld() {
             wait_until_reported(&cluster, primary, replicas[0]),
             wait_until_reported(&cluster, primary, replicas[1]),
         );
-        assert_servers_equal(&cluster.sockets(), SOON).await;
-        cluster.wait_until_whole(SOON).await;
+        assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
+        cluster.wait_until_healthy(TIMEOUT).await;
         assert_eq!(pids(), pids_before);
         let survived = bystander.run("DO 1").await;
         survived.expect("a session that did not block the applier was killed");
@@ -88,10 +90,15 @@ async fn stall_during_a_promotion_restarts_mysqld() {
     let change = ["ALTER TABLE app.t COMMENT 'x'", "UPDATE app.t SET v = 1"];
     root.run_all(&change).await;
     cluster.kill_node(primary).await;
-    cluster.wait_for_primary_among(&[replica], SOON).await;
+    cluster.wait_for_primary_among(&[replica], TIMEOUT).await;
     assert_ne!(cluster.node(replica).mysqld_pid(), pid);
     let mut root = cluster.node(replica).root().await;
-    assert_eq!(root.value("SELECT v FROM app.t").await.expect("failed to run the query"), "1");
+    assert_eq!(
+        root.value("SELECT v FROM app.t")
+            .await
+            .expect("failed to run the query"),
+        "1"
+    );
     cluster.stop();
 }
 
@@ -119,7 +126,7 @@ async fn sidecar_restart_in_the_middle_of_a_transaction_does_not_stall_the_repli
         {}
         cluster.node_mut(replica).kill();
     };
-    let kill_sidecar = tokio::time::timeout(2 * SOON, kill_sidecar);
+    let kill_sidecar = tokio::time::timeout(2 * TIMEOUT, kill_sidecar);
     let (inserted, killed) = tokio::join!(root.run(insert), kill_sidecar);
     inserted.expect("failed to insert the rows");
     killed.expect("the replica never began to apply the transaction");
@@ -132,19 +139,22 @@ async fn sidecar_restart_in_the_middle_of_a_transaction_does_not_stall_the_repli
     );
     cluster.node_mut(replica).start(false);
     let count = "SELECT COUNT(*) FROM app.large";
-    let applied = wait_for(SOON, async || {
+    let applied = wait_for(TIMEOUT, async || {
         // The sidecar closes foreign sessions when it adopts the server.
         let mut session = cluster.node(replica).root().await;
         session.value(count).await.is_ok_and(|rows| rows == "600")
     });
-    assert!(applied.await, "the replica did not apply the transaction after the sidecar restart");
+    assert!(
+        applied.await,
+        "the replica did not apply the transaction after the sidecar restart"
+    );
     assert_eq!(cluster.node(replica).mysqld_pid(), pid);
-    assert_servers_equal(&cluster.sockets(), SOON).await;
+    assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
     cluster.stop();
 }
 
 async fn wait_until_reported(cluster: &Cluster, at: NodeId, replica: NodeId) {
-    let reported = eventually(SOON / 3, async || {
+    let reported = eventually(TIMEOUT / 3, async || {
         let status = cluster.node(at).status().await;
         status.is_some_and(|status| {
             let node = status.node(replica);
@@ -154,5 +164,8 @@ async fn wait_until_reported(cluster: &Cluster, at: NodeId, replica: NodeId) {
                 && status["survives"] == 0
         })
     });
-    assert!(reported.await, "the status never reported the stalled applier of node {replica}");
+    assert!(
+        reported.await,
+        "the status never reported the stalled applier of node {replica}"
+    );
 }

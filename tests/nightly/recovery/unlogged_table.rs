@@ -3,20 +3,22 @@
 
 use std::time::Duration;
 
-use quorate_tests::{Cluster, Options, Sql, Status, assert_servers_equal, messages};
+use quorate_tests::{
+    Cluster, ClusterOptions, ClusterStatus, SqlClient, assert_servers_equal, messages,
+};
 use quorate_types::NodeId;
 
-use crate::PROGRAM;
+use crate::BINARY;
 
-const SOON: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// The number of schema names to cycle through. Half of the schemas exist at any time.
 const SCHEMAS: u32 = 40;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replicas_are_cloned_while_the_primary_serves() {
-    let program = PROGRAM;
-    let cluster = Cluster::start("cannot-apply", program, Options::default()).await;
-    let primary = cluster.wait_for_primary(SOON).await;
+    let binary = BINARY;
+    let cluster = Cluster::start("cannot-apply", binary, ClusterOptions::default()).await;
+    let primary = cluster.wait_for_primary(TIMEOUT).await;
     let others = cluster.others(primary);
     let mut root = cluster.node(primary).root().await;
     for sql in [
@@ -28,26 +30,32 @@ async fn replicas_are_cloned_while_the_primary_serves() {
         root.run(sql).await.expect(sql);
     }
     for id in &others {
-        cluster.wait_for_role(*id, "cloning", "app.a", SOON).await;
+        cluster
+            .wait_for_role(*id, "cloning", "app.a", TIMEOUT)
+            .await;
     }
 
     let mut last = 0;
-    while others.iter().any(|id| clones(&cluster, *id) == 0) || !is_whole(&cluster).await {
+    while others.iter().any(|id| clone_count(&cluster, *id) == 0)
+        || !all_nodes_healthy(&cluster).await
+    {
         last += 1;
-        come_and_go(&mut root, last).await;
-        let mut sql = Sql::port(cluster.node(primary).ports.read_write)
+        create_and_drop_schema(&mut root, last).await;
+        let mut sql = SqlClient::connect(cluster.node(primary).ports.read_write)
             .await
             .expect("failed to connect to the read-write port during the clones");
-        sql.value("SELECT COUNT(*) FROM a").await.expect("failed to run the query");
+        sql.value("SELECT COUNT(*) FROM a")
+            .await
+            .expect("failed to run the query");
     }
     println!("created and dropped {last} schemas during the clones");
     for schema in last..last + SCHEMAS {
-        come_and_go(&mut root, schema).await;
+        create_and_drop_schema(&mut root, schema).await;
     }
     assert_servers_equal(&cluster.sockets(), Duration::from_secs(60)).await;
-    cluster.wait_until_whole(SOON).await;
+    cluster.wait_until_healthy(TIMEOUT).await;
     for id in others {
-        assert_eq!(clones(&cluster, id), 1, "node {id}");
+        assert_eq!(clone_count(&cluster, id), 1, "node {id}");
     }
     assert_eq!(
         cluster.unexpected_log_lines(&[messages::CLONE_FOR_APPLY_FAILURE]),
@@ -56,19 +64,19 @@ async fn replicas_are_cloned_while_the_primary_serves() {
     cluster.stop();
 }
 
-async fn is_whole(cluster: &Cluster) -> bool {
+async fn all_nodes_healthy(cluster: &Cluster) -> bool {
     let statuses = cluster.statuses().await;
-    let mut nodes = statuses.values().flat_map(Status::nodes);
+    let mut nodes = statuses.values().flat_map(ClusterStatus::nodes);
     nodes.all(|node| node["healthy"] == true)
 }
 
 /// Creates one schema with a table and drops another. `step` selects both.
-async fn come_and_go(root: &mut Sql, count: u32) {
-    let (schema, gone) = (count % SCHEMAS, (count + SCHEMAS / 2) % SCHEMAS);
+async fn create_and_drop_schema(root: &mut SqlClient, step: u32) {
+    let (schema, dropped) = (step % SCHEMAS, (step + SCHEMAS / 2) % SCHEMAS);
     for sql in [
         format!("CREATE DATABASE IF NOT EXISTS s{schema}"),
         format!("CREATE TABLE IF NOT EXISTS s{schema}.t (id INT PRIMARY KEY)"),
-        format!("DROP DATABASE IF EXISTS s{gone}"),
+        format!("DROP DATABASE IF EXISTS s{dropped}"),
     ] {
         root.run(&sql).await.expect(&sql);
     }
@@ -76,7 +84,7 @@ async fn come_and_go(root: &mut Sql, count: u32) {
 
 /// Returns how often the node logged that it clones its server because a transaction could not be
 /// applied.
-fn clones(cluster: &Cluster, id: NodeId) -> usize {
+fn clone_count(cluster: &Cluster, id: NodeId) -> usize {
     let log = std::fs::read(cluster.node(id).log()).expect("failed to read the node's log file");
     String::from_utf8_lossy(&log)
         .matches(messages::CLONE_FOR_APPLY_FAILURE)

@@ -4,11 +4,11 @@
 
 use std::time::Duration;
 
-use quorate_tests::{Cluster, Options, Sql, assert_servers_equal, messages};
+use quorate_tests::{Cluster, ClusterOptions, SqlClient, assert_servers_equal, messages};
 
-use crate::PROGRAM;
+use crate::BINARY;
 
-const SOON: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 const TABLES: [&str; 9] = [
     "CREATE TABLE orders (id INT PRIMARY KEY)",
     "CREATE TABLE goods (id INT PRIMARY KEY)",
@@ -30,22 +30,31 @@ const DELETES: [&str; 2] = [
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn multi_table_delete_causes_no_clone() {
-    let program = PROGRAM;
-    let cluster = Cluster::start("cascading-deletes", program, Options::default()).await;
-    let primary = cluster.wait_for_primary(SOON).await;
+    let binary = BINARY;
+    let cluster = Cluster::start("cascading-deletes", binary, ClusterOptions::default()).await;
+    let primary = cluster.wait_for_primary(TIMEOUT).await;
     let port = cluster.node(primary).ports.read_write;
-    let mut sql = Sql::port(port).await.expect("failed to open a session");
+    let mut sql = SqlClient::connect(port)
+        .await
+        .expect("failed to open a session");
     for statement in TABLES.iter().chain(&DELETES) {
         sql.run(statement).await.expect(statement);
     }
-    assert_servers_equal(&cluster.sockets(), SOON).await;
-    let left = sql.rows("SELECT id FROM items").await.expect("failed to run the query");
-    assert_eq!(left, [["4"]]);
-    cluster.wait_until_whole(SOON).await;
-    let workaround = format!("{}app.items", messages::DELETE_ROWS_FIRST);
+    assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
+    let remaining = sql
+        .rows("SELECT id FROM items")
+        .await
+        .expect("failed to run the query");
+    assert_eq!(remaining, [["4"]]);
+    cluster.wait_until_healthy(TIMEOUT).await;
+    let workaround = format!("{}app.items", messages::DELETE_ORDER_WORKAROUND);
     for id in cluster.others(primary) {
-        let log = std::fs::read_to_string(cluster.node(id).log()).expect("failed to read the node's log file");
-        assert!(log.contains(&workaround), "node {id} did not log the workaround for the applier error");
+        let log = std::fs::read_to_string(cluster.node(id).log())
+            .expect("failed to read the node's log file");
+        assert!(
+            log.contains(&workaround),
+            "node {id} did not log the workaround for the applier error"
+        );
     }
     assert_eq!(cluster.unexpected_log_lines(&[&workaround]), [""; 0]);
     cluster.stop();

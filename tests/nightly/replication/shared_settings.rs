@@ -3,13 +3,13 @@
 
 use std::time::Duration;
 
-use quorate_tests::{Cluster, Options, assert_servers_equal, eventually, messages};
+use quorate_tests::{Cluster, ClusterOptions, assert_servers_equal, eventually, messages};
 use quorate_types::NodeId;
 
-use crate::PROGRAM;
+use crate::BINARY;
 
-const SOON: Duration = Duration::from_secs(30);
-const EXPECTED: &[&str] = &[
+const TIMEOUT: Duration = Duration::from_secs(30);
+const EXPECTED_WARNINGS: &[&str] = &[
     messages::SETTING_CHANGED_LOCALLY,
     messages::CLONE_REQUIRED,
     messages::DATADIR_MISSING,
@@ -17,9 +17,9 @@ const EXPECTED: &[&str] = &[
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn settings_of_the_primary_reach_all_servers() {
-    let program = PROGRAM;
-    let mut cluster = Cluster::start("settings", program, Options::default()).await;
-    let primary = cluster.wait_for_primary(SOON).await;
+    let binary = BINARY;
+    let mut cluster = Cluster::start("settings", binary, ClusterOptions::default()).await;
+    let primary = cluster.wait_for_primary(TIMEOUT).await;
     let replica = cluster.others(primary)[0];
     let uuid = cluster.server_uuid(replica).await;
 
@@ -39,42 +39,50 @@ async fn settings_of_the_primary_reach_all_servers() {
     root.run("SET SESSION innodb_strict_mode=OFF")
         .await
         .expect("failed to set the variable");
-    root.run(&wide).await.expect("failed to create the wide table with strict mode off");
-    assert_servers_equal(&cluster.sockets(), SOON).await;
-    all_have_them(&cluster).await;
+    root.run(&wide)
+        .await
+        .expect("failed to create the wide table with strict mode off");
+    assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
+    assert_settings_shared(&cluster).await;
     assert_eq!(
         cluster.server_uuid(replica).await,
         uuid,
         "the replica was cloned"
     );
 
-    let mut own = cluster.node(replica).root().await;
-    own.run("SET GLOBAL long_query_time=1.5")
+    let mut replica_root = cluster.node(replica).root().await;
+    replica_root
+        .run("SET GLOBAL long_query_time=1.5")
         .await
         .expect("failed to set the variable");
     cluster
         .node(replica)
-        .says(messages::SETTING_CHANGED_LOCALLY)
+        .wait_for_log(messages::SETTING_CHANGED_LOCALLY)
         .await;
 
     let to = replica.to_string();
-    let moved = cluster.ask(primary, &["switchover", "--to", &to]).await;
-    moved.expect("the switchover failed");
-    cluster.wait_until_whole(SOON).await;
-    let value = root_value(&cluster, primary, "@@GLOBAL.long_query_time").await;
-    assert!(value.starts_with("10"), "a setting that was changed on one replica reached another \
-         server: {value}");
+    let switchover = cluster
+        .run_command(primary, &["switchover", "--to", &to])
+        .await;
+    switchover.expect("the switchover failed");
+    cluster.wait_until_healthy(TIMEOUT).await;
+    let value = select_as_root(&cluster, primary, "@@GLOBAL.long_query_time").await;
+    assert!(
+        value.starts_with("10"),
+        "a setting that was changed on one replica reached another \
+         server: {value}"
+    );
 
     // Force a clone by removing the data directory. The clone does not copy the settings.
     cluster.kill_node(primary).await;
-    let data = cluster.node(primary).dir.join("mysql");
-    std::fs::remove_dir_all(data).expect("failed to remove the data directory");
+    let datadir = cluster.node(primary).dir.join("mysql");
+    std::fs::remove_dir_all(datadir).expect("failed to remove the data directory");
     // Also give the node another system time zone.
     let zone = ("TZ".to_owned(), "Asia/Tokyo".to_owned());
     cluster.node_mut(primary).environment.push(zone);
     cluster.node_mut(primary).start(false);
-    cluster.wait_until_whole(Duration::from_secs(60)).await;
-    all_have_them(&cluster).await;
+    cluster.wait_until_healthy(Duration::from_secs(60)).await;
+    assert_settings_shared(&cluster).await;
     let mut root = cluster.node(replica).root().await;
     for sql in [
         "CREATE TABLE app.times (id INT PRIMARY KEY)",
@@ -83,35 +91,38 @@ async fn settings_of_the_primary_reach_all_servers() {
     ] {
         root.run(sql).await.expect(sql);
     }
-    assert_servers_equal(&cluster.sockets(), SOON).await;
+    assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
 
-    cluster.end_nodes().await;
+    cluster.shut_down_nodes().await;
     for node in cluster.nodes.values_mut() {
         node.start(false);
     }
-    cluster.wait_until_whole(Duration::from_secs(60)).await;
-    all_have_them(&cluster).await;
-    assert_eq!(cluster.unexpected_log_lines(EXPECTED), [] as [String; 0]);
+    cluster.wait_until_healthy(Duration::from_secs(60)).await;
+    assert_settings_shared(&cluster).await;
+    assert_eq!(
+        cluster.unexpected_log_lines(EXPECTED_WARNINGS),
+        [] as [String; 0]
+    );
     cluster.stop();
 }
 
-async fn root_value(cluster: &Cluster, id: NodeId, name: &str) -> String {
+async fn select_as_root(cluster: &Cluster, id: NodeId, expression: &str) -> String {
     let mut root = cluster.node(id).root().await;
-    let value = root.value(&format!("SELECT {name}")).await;
+    let value = root.value(&format!("SELECT {expression}")).await;
     value.expect("failed to evaluate the SQL expression")
 }
 
 /// Asserts that every server gets the three global settings that the test changed on the primary.
-async fn all_have_them(cluster: &Cluster) {
-    let wanted = "CONCAT_WS(' ', @@GLOBAL.innodb_strict_mode, @@GLOBAL.max_connections, \
+async fn assert_settings_shared(cluster: &Cluster) {
+    let expression = "CONCAT_WS(' ', @@GLOBAL.innodb_strict_mode, @@GLOBAL.max_connections, \
                   LOCATE('ANSI_QUOTES', @@GLOBAL.sql_mode) > 0)";
     let mut last = Vec::new();
-    let have = eventually(Duration::from_secs(5), async || {
+    let all_match = eventually(Duration::from_secs(5), async || {
         last.clear();
         for id in cluster.nodes.keys() {
-            last.push(root_value(cluster, *id, wanted).await);
+            last.push(select_as_root(cluster, *id, expression).await);
         }
         last.iter().all(|values| values == "0 777 1")
     });
-    assert!(have.await, "{last:?}");
+    assert!(all_match.await, "{last:?}");
 }

@@ -8,15 +8,15 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use quorate_tests::{
-    Archiver, Cluster, Options, Release, RestorePoint, Writer, assert_restores,
-    assert_rows_survived, assert_servers_equal, cluster_backup_dir, copy_folder, eventually,
-    fingerprint, released_program, run_quorate,
+    Archiver, Cluster, ClusterOptions, Release, RestorePoint, RowWriter, assert_restores,
+    assert_rows_survived, assert_servers_equal, cluster_backup_dir, copy_dir, eventually,
+    fingerprint, released_binary, run_quorate,
 };
 use quorate_types::GtidSet;
 use serde_json::Value;
 
 use super::{EXPECTED_WARNINGS, TIMEOUT, wait_for_commits};
-use crate::PROGRAM;
+use crate::BINARY;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn from_fb90f36() {
@@ -29,26 +29,27 @@ async fn from_f3db468a() {
 }
 
 async fn restore_across_upgrade(release: Release) {
-    let released = released_program(release).await;
+    let released = released_binary(release).await;
     let temp = tempfile::tempdir().expect("failed to create a directory for backups");
     let (continued, untouched) = (temp.path().join("continued"), temp.path().join("untouched"));
     std::fs::create_dir(&continued).expect("failed to create the backup directory");
     let name = format!("upgrade-backups-{}", release.commit);
-    let mut cluster = Cluster::start(&name, &released, Options::default()).await;
+    let mut cluster = Cluster::start(&name, &released, ClusterOptions::default()).await;
     let primary = cluster.wait_for_primary(TIMEOUT).await;
     let mut sql = cluster.node(primary).root().await;
-    sql.run_all(&[Writer::TABLE, RestorePoint::EVENT]).await;
+    sql.run_all(&[RowWriter::CREATE_TABLE, RestorePoint::EVENT])
+        .await;
     drop(sql);
 
     println!("{} writes a backup and an archive", release.commit);
-    let writer = Writer::steady(cluster.read_write_ports(), 2);
+    let writer = RowWriter::start_throttled(cluster.read_write_ports(), 2);
     let archiver = Archiver::start(&released, &cluster, &continued);
     writer.wait_for_more_than(20, TIMEOUT).await;
     take_backup(&released, &cluster, &continued);
     create_parts_table(release, &cluster).await;
     let before_upgrade = record_archived_point(&cluster, &writer, &continued).await;
     archiver.stop();
-    copy_folder(&continued, &untouched);
+    copy_dir(&continued, &untouched);
     // The next archiver must read these transactions from the Raft log that the release wrote.
     wait_for_commits(&writer).await;
     let outcomes = writer.finish().await;
@@ -58,7 +59,7 @@ async fn restore_across_upgrade(release: Release) {
     assert_rows_survived(&cluster.sockets(), &outcomes, &BTreeSet::new()).await;
 
     println!("the current version continues the archive");
-    let archiver = Archiver::start(PROGRAM, &cluster, &continued);
+    let archiver = Archiver::start(BINARY, &cluster, &continued);
     let primary = cluster.wait_for_primary(TIMEOUT).await;
     let mut sql = cluster.node(primary).root().await;
     sql.run_all(&[
@@ -76,12 +77,12 @@ async fn restore_across_upgrade(release: Release) {
     println!("restoring to a timestamp from the files as the release left them");
     assert_backup_is_listed(&untouched);
     let timestamp = format!("{} UTC", before_upgrade.time);
-    assert_restores(PROGRAM, &untouched, &timestamp, &before_upgrade).await;
+    assert_restores(BINARY, &untouched, &timestamp, &before_upgrade).await;
 
     println!("restoring the release's backup to a GTID after the upgrade");
     assert_backup_is_listed(&continued);
     let gtid = after_upgrade.last.to_string();
-    assert_restores(PROGRAM, &continued, &gtid, &after_upgrade).await;
+    assert_restores(BINARY, &continued, &gtid, &after_upgrade).await;
 }
 
 async fn create_parts_table(release: Release, cluster: &Cluster) {
@@ -98,18 +99,18 @@ async fn create_parts_table(release: Release, cluster: &Cluster) {
     .await;
 }
 
-fn take_backup(program: &str, cluster: &Cluster, backup_dir: &Path) {
+fn take_backup(binary: &str, cluster: &Cluster, backup_dir: &Path) {
     let out = backup_dir.display().to_string();
     let connection = cluster.connection_args();
     let mut args = vec!["backup", "--out", &out];
     args.extend(connection.iter().map(String::as_str));
-    run_quorate(program, &args);
+    run_quorate(binary, &args);
 }
 
 /// Records a restore point, and waits until the archive extends past it: a restore must then stop early.
 async fn record_archived_point(
     cluster: &Cluster,
-    writer: &Writer,
+    writer: &RowWriter,
     backup_dir: &Path,
 ) -> RestorePoint {
     let primary = cluster.wait_for_primary(TIMEOUT).await;
@@ -131,25 +132,33 @@ async fn wait_until_archived(cluster: &Cluster, backup_dir: &Path) {
     let caught_up = eventually(TIMEOUT, async || {
         archived().is_some_and(|set| set.contains_set(&executed))
     });
-    assert!(caught_up.await, "the archive did not catch up: it has {:?}, and the primary executed \
-         {executed}", archived());
+    assert!(
+        caught_up.await,
+        "the archive did not catch up: it has {:?}, and the primary executed \
+         {executed}",
+        archived()
+    );
 }
 
 async fn upgrade_all_nodes_and_compare_data(cluster: &mut Cluster) {
     let sockets = cluster.sockets();
     assert_servers_equal(&sockets, TIMEOUT).await;
-    let (executed, checksums) = fingerprint(&sockets[0]).await.expect("failed to checksum the tables");
+    let (executed, checksums) = fingerprint(&sockets[0])
+        .await
+        .expect("failed to checksum the tables");
     let inodes = tablespace_inodes(cluster);
 
-    cluster.end_nodes().await;
+    cluster.shut_down_nodes().await;
     for node in cluster.nodes.values_mut() {
-        node.replace_program(Path::new(PROGRAM));
+        node.replace_binary(Path::new(BINARY));
         node.start(false);
     }
-    cluster.wait_until_whole(TIMEOUT).await;
+    cluster.wait_until_healthy(TIMEOUT).await;
 
     for socket in &sockets {
-        let upgraded = fingerprint(socket).await.expect("failed to checksum the tables");
+        let upgraded = fingerprint(socket)
+            .await
+            .expect("failed to checksum the tables");
         assert!(upgraded.0.contains_set(&executed), "{}", socket.display());
         assert_eq!(upgraded.1, checksums, "{}", socket.display());
     }
@@ -177,7 +186,7 @@ fn assert_backup_is_listed(backup_dir: &Path) {
         .collect();
     assert_eq!(backups.len(), 1, "{backups:?}");
     let dir = backup_dir.display().to_string();
-    let list = run_quorate(PROGRAM, &["backup", "--list", &dir]);
+    let list = run_quorate(BINARY, &["backup", "--list", &dir]);
     println!("{list}");
     // A warning about an unreadable backup has the full path instead of the bare name.
     assert!(list.split_whitespace().any(|cell| cell == backups[0]));

@@ -4,53 +4,56 @@
 use std::collections::BTreeSet;
 
 use quorate_tests::{
-    ADMIN, Alone, Cluster, Options, Release, Sql, SqlError, Writer, assert_rows_survived,
-    assert_servers_equal, eventually, follow, released_program, write_side,
+    CREATE_ADMIN_SQL, Cluster, ClusterOptions, Release, RowWriter, SqlClient, SqlError,
+    StandaloneServer, assert_rows_survived, assert_servers_equal, eventually, released_binary,
+    run_follow, write_follow_config,
 };
 use quorate_types::NodeId;
 
 use super::{TIMEOUT, wait_for_commits};
-use crate::PROGRAM;
+use crate::BINARY;
 
 const ER_OPTION_PREVENTS_STATEMENT: u16 = 1290;
 const SOURCE_SCHEMA: &[&str] = &[
     "CREATE DATABASE app",
     "CREATE USER app@'%' IDENTIFIED BY 'app'",
     "GRANT ALL ON app.* TO app@'%'",
-    Writer::TABLE,
+    RowWriter::CREATE_TABLE,
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn from_f3db468a() {
-    let released = released_program(Release::F3DB468A).await;
-    let mut cluster = Cluster::lay_out("upgrade-follow", &released, Options::default()).await;
+    let released = released_binary(Release::F3DB468A).await;
+    let mut cluster =
+        Cluster::prepare("upgrade-follow", &released, ClusterOptions::default()).await;
     let dir = cluster.dir.clone();
-    let source = Alone::plant(&dir.join("source"), 5).await;
-    for statement in ADMIN.iter().chain(SOURCE_SCHEMA) {
+    let source = StandaloneServer::create(&dir.join("source"), 5).await;
+    for statement in CREATE_ADMIN_SQL.iter().chain(SOURCE_SCHEMA) {
         source.run(statement).await;
     }
-    write_side(dir.join("source.toml"), &source.side());
-    let cluster_side = cluster.side(async |port| port).await;
-    write_side(dir.join("cluster.toml"), &cluster_side);
-    let writer = Writer::steady([vec![source.port], cluster.read_write_ports()].concat(), 2);
+    write_follow_config(dir.join("source.toml"), &source.follow_config());
+    let cluster_side = cluster.follow_config(async |port| port).await;
+    write_follow_config(dir.join("cluster.toml"), &cluster_side);
+    let writer =
+        RowWriter::start_throttled([vec![source.port], cluster.read_write_ports()].concat(), 2);
     wait_for_commits(&writer).await;
 
     let config = cluster.node(NodeId(1)).config();
     let copy = format!("copy --source source.toml --config {}", config.display());
-    let copied = follow(&released, &dir, &copy).await;
+    let copied = run_follow(&released, &dir, &copy).await;
     copied.expect("the initial copy failed");
     cluster.start_all().await;
     assert_follows(&cluster, &source, &writer).await;
 
     for id in cluster.upgrade_order().await {
         println!("upgrading node {id}");
-        cluster.restart_with(id, PROGRAM).await;
+        cluster.restart_with(id, BINARY).await;
         assert_follows(&cluster, &source, &writer).await;
     }
 
     // The length of the pause is not under test here.
     let switch = "switch --source source.toml --follower cluster.toml --pause 60s";
-    let switched = follow(PROGRAM, &dir, switch).await;
+    let switched = run_follow(BINARY, &dir, switch).await;
     switched.expect("`quorate follow switch` failed");
     assert_refuses_writes(source.port).await;
     wait_for_commits(&writer).await;
@@ -65,9 +68,9 @@ async fn from_f3db468a() {
 
 /// Asserts that every node applies new transactions of the external source, reports the source in
 /// its status, and refuses writes.
-async fn assert_follows(cluster: &Cluster, source: &Alone, writer: &Writer) {
+async fn assert_follows(cluster: &Cluster, source: &StandaloneServer, writer: &RowWriter) {
     wait_for_commits(writer).await;
-    let executed = source.executed().await;
+    let executed = source.gtid_executed().await;
     let address = format!("127.0.0.1:{}", source.port);
     for (id, node) in &cluster.nodes {
         let mut sql = node.root().await;
@@ -85,7 +88,9 @@ async fn assert_follows(cluster: &Cluster, source: &Alone, writer: &Writer) {
 }
 
 async fn assert_refuses_writes(port: u16) {
-    let mut sql = Sql::port(port).await.expect("failed to open a session");
+    let mut sql = SqlClient::connect(port)
+        .await
+        .expect("failed to open a session");
     let result = sql.run("DELETE FROM app.written").await;
     assert!(
         matches!(result, Err(SqlError::Server { code, .. }) if code == ER_OPTION_PREVENTS_STATEMENT),

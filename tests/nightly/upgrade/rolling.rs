@@ -5,63 +5,67 @@
 use std::collections::BTreeSet;
 
 use quorate_tests::{
-    Cluster, Options, Reader, Release, Sql, Status, Writer, assert_rows_survived,
-    assert_servers_equal, eventually, released_program, run_quorate,
+    Cluster, ClusterOptions, ClusterStatus, Release, RowReader, RowWriter, SqlClient,
+    assert_rows_survived, assert_servers_equal, eventually, released_binary, run_quorate,
 };
 use quorate_types::NodeId;
 
 use super::{EXPECTED_WARNINGS, TIMEOUT, wait_for_commits};
-use crate::PROGRAM;
+use crate::BINARY;
 
 const CLIENTS: u64 = 3;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn from_dcb3c58() {
-    upgrade_downgrade_and_upgrade(Release::DCB3C58, Features::SomeMissing).await;
+    upgrade_downgrade_and_upgrade(Release::DCB3C58, FeatureSupport::SomeMissing).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn from_fb90f36() {
-    upgrade_downgrade_and_upgrade(Release::FB90F36, Features::SomeMissing).await;
+    upgrade_downgrade_and_upgrade(Release::FB90F36, FeatureSupport::SomeMissing).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn from_f3db468a() {
-    upgrade_downgrade_and_upgrade(Release::F3DB468A, Features::All).await;
+    upgrade_downgrade_and_upgrade(Release::F3DB468A, FeatureSupport::All).await;
 }
 
 /// Whether a release has the features that the current version enables only when every node supports them.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Features {
+enum FeatureSupport {
     All,
     SomeMissing,
 }
 
-async fn upgrade_downgrade_and_upgrade(release: Release, features: Features) {
-    let released = released_program(release).await;
-    let options = Options {
+async fn upgrade_downgrade_and_upgrade(release: Release, features: FeatureSupport) {
+    let released = released_binary(release).await;
+    let options = ClusterOptions {
         certs: true,
-        ..Options::default()
+        ..ClusterOptions::default()
     };
     let name = format!("upgrade-{}", release.commit);
     let mut cluster = Cluster::start(&name, &released, options).await;
     let ports = cluster.read_write_ports();
-    let mut sql = Sql::port(ports[0]).await.expect("failed to open a session");
-    sql.run(Writer::TABLE).await.expect("failed to create the table");
-    let reader = Reader::start(&cluster.read_only_ports(), &cluster.sockets());
-    let writer = Writer::steady(ports, CLIENTS);
+    let mut sql = SqlClient::connect(ports[0])
+        .await
+        .expect("failed to open a session");
+    sql.run(RowWriter::CREATE_TABLE)
+        .await
+        .expect("failed to create the table");
+    let reader = RowReader::start(&cluster.read_only_ports(), &cluster.sockets());
+    let writer = RowWriter::start_throttled(ports, CLIENTS);
 
-    let mut upgrade = Upgrade {
+    let mut upgrade = RollingUpgrade {
         release,
         features,
-        programs: [PROGRAM, &released],
+        binaries: [BINARY, &released],
         cluster: &mut cluster,
         writer: &writer,
         upgraded: BTreeSet::new(),
     };
-    for program in [PROGRAM, &released, PROGRAM] {
-        println!("replacing the binary of all nodes with {program}");
-        upgrade.replace_each_node(program).await;
+    for binary in [BINARY, &released, BINARY] {
+        println!("replacing the binary of all nodes with {binary}");
+        upgrade.replace_each_node(binary).await;
     }
 
     let outcomes = writer.finish().await;
@@ -76,23 +80,23 @@ async fn upgrade_downgrade_and_upgrade(release: Release, features: Features) {
     cluster.stop();
 }
 
-struct Upgrade<'a> {
+struct RollingUpgrade<'a> {
     release: Release,
-    features: Features,
-    programs: [&'a str; 2],
+    features: FeatureSupport,
+    binaries: [&'a str; 2],
     cluster: &'a mut Cluster,
-    writer: &'a Writer,
+    writer: &'a RowWriter,
     /// The nodes that run the current version.
     upgraded: BTreeSet<NodeId>,
 }
 
-impl Upgrade<'_> {
+impl RollingUpgrade<'_> {
     /// Replaces the binary of each node, the primary last. After the first node the primary is killed, so that the
     /// failover has one candidate of each version.
-    async fn replace_each_node(&mut self, program: &str) {
+    async fn replace_each_node(&mut self, binary: &str) {
         let primary = self.cluster.wait_for_primary(TIMEOUT).await;
         let others = self.cluster.others(primary);
-        self.replace(others[0], program).await;
+        self.replace(others[0], binary).await;
 
         self.cluster.kill_node(primary).await;
         let new = self.cluster.wait_for_primary_among(&others, TIMEOUT).await;
@@ -100,19 +104,19 @@ impl Upgrade<'_> {
         wait_for_commits(self.writer).await;
         self.assert_versions_reported(Some(primary)).await;
         self.cluster.node_mut(primary).start(false);
-        self.cluster.wait_until_whole(TIMEOUT).await;
+        self.cluster.wait_until_healthy(TIMEOUT).await;
 
         for node in self.cluster.upgrade_order().await {
             if node != others[0] {
-                self.replace(node, program).await;
+                self.replace(node, binary).await;
             }
         }
     }
 
-    async fn replace(&mut self, id: NodeId, program: &str) {
-        self.cluster.restart_with(id, program).await;
+    async fn replace(&mut self, id: NodeId, binary: &str) {
+        self.cluster.restart_with(id, binary).await;
         wait_for_commits(self.writer).await;
-        match program == PROGRAM {
+        match binary == BINARY {
             true => self.upgraded.insert(id),
             false => self.upgraded.remove(&id),
         };
@@ -129,9 +133,9 @@ impl Upgrade<'_> {
         let args = [
             "binlog", "export", "--addr", &address, "--certs", &certs, "--out", &out,
         ];
-        for program in self.programs {
-            println!("exporting from node {id} with {program}");
-            run_quorate(program, &args);
+        for binary in self.binaries {
+            println!("exporting from node {id} with {binary}");
+            run_quorate(binary, &args);
             std::fs::remove_dir_all(&out).expect("failed to remove the exported binlog files");
         }
     }
@@ -139,12 +143,12 @@ impl Upgrade<'_> {
     /// Asserts that an upgraded node reports each node's version and whether it blocks new
     /// features, even for a `dead` node.
     async fn assert_versions_reported(&self, dead: Option<NodeId>) {
-        let Some(asked) = self.upgraded.iter().find(|id| Some(**id) != dead) else {
+        let Some(reporter) = self.upgraded.iter().find(|id| Some(**id) != dead) else {
             return;
         };
         let mut status = None;
         let is_reported = eventually(TIMEOUT, async || {
-            status = self.cluster.node(*asked).status().await;
+            status = self.cluster.node(*reporter).status().await;
             status.as_ref().is_some_and(|status| {
                 let mut ids = self.cluster.nodes.keys();
                 ids.all(|id| self.is_version_reported(status, *id))
@@ -155,13 +159,13 @@ impl Upgrade<'_> {
         let status = status.map(|status| status.to_string());
         assert!(
             is_reported,
-            "node {asked} reports wrong versions (upgraded nodes: {:?}, killed node: {dead:?}): \
+            "node {reporter} reports wrong versions (upgraded nodes: {:?}, killed node: {dead:?}): \
              {status:?}",
             self.upgraded
         );
     }
 
-    fn is_version_reported(&self, status: &Status, id: NodeId) -> bool {
+    fn is_version_reported(&self, status: &ClusterStatus, id: NodeId) -> bool {
         let mut blockers = status["held_up"].as_array().into_iter().flatten();
         let blocks_features = blockers.any(|node| node["id"] == id.0);
         let version = status.node(id)["version"].as_str().unwrap_or_default();
@@ -170,6 +174,6 @@ impl Upgrade<'_> {
         }
         // 0.1.0 does not report its version, so the status adds a remark to the number.
         version.starts_with(self.release.version)
-            && blocks_features == (self.features == Features::SomeMissing)
+            && blocks_features == (self.features == FeatureSupport::SomeMissing)
     }
 }

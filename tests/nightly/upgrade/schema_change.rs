@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::process::Stdio;
 
 use quorate_tests::{
-    Cluster, Options, Release, Sql, Writer, assert_rows_survived, assert_servers_equal, eventually,
-    released_program, run_quorate,
+    Cluster, ClusterOptions, Release, RowWriter, SqlClient, assert_rows_survived,
+    assert_servers_equal, eventually, released_binary, run_quorate,
 };
 use serde_json::Value;
 
 use super::{EXPECTED_WARNINGS, TIMEOUT, wait_for_commits};
-use crate::PROGRAM;
+use crate::BINARY;
 
 const CHANGE: &str = "MODIFY note CHAR(80), ADD INDEX by_note (note)";
 const OLD_TYPE: &str = "varchar(64)";
@@ -22,16 +22,16 @@ const INITIAL_ROWS: u64 = 40_000;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn from_f3db468a() {
-    let released = released_program(Release::F3DB468A).await;
-    let mut cluster = Cluster::start("upgrade-alter", &released, Options::default()).await;
+    let released = released_binary(Release::F3DB468A).await;
+    let mut cluster = Cluster::start("upgrade-alter", &released, ClusterOptions::default()).await;
     let mut expected = ExpectedRows::insert(&cluster).await;
-    let writer = Writer::steady(cluster.read_write_ports(), 2);
+    let writer = RowWriter::start_throttled(cluster.read_write_ports(), 2);
     let paused = start_and_pause(&cluster, &released).await;
     println!("the release paused the change: {paused}");
 
     for id in cluster.upgrade_order().await {
         expected.update_and_delete(&cluster).await;
-        cluster.restart_with(id, PROGRAM).await;
+        cluster.restart_with(id, BINARY).await;
         let change = wait_for_change(&cluster, |_| true).await;
         for field in ["id", "table", "change", "rows"] {
             assert_eq!(change[field], paused[field], "node {id}: {change}");
@@ -41,7 +41,7 @@ async fn from_f3db468a() {
     }
 
     let address = primary_address(&cluster).await;
-    run_quorate(PROGRAM, &["alter", "--resume", "--addr", &address]);
+    run_quorate(BINARY, &["alter", "--resume", "--addr", &address]);
     expected.update_and_delete(&cluster).await;
     let ended = wait_for_change(&cluster, |change| !change["ended"].is_null()).await;
     assert_eq!(ended["id"], paused["id"]);
@@ -59,7 +59,7 @@ async fn from_f3db468a() {
 }
 
 /// Starts the change, pauses it once some rows are copied, and returns its status.
-async fn start_and_pause(cluster: &Cluster, program: &str) -> Value {
+async fn start_and_pause(cluster: &Cluster, binary: &str) -> Value {
     // This transaction's metadata lock blocks the final rename, however fast the copy is.
     let mut reader = connect_to_primary(cluster).await;
     reader
@@ -67,7 +67,7 @@ async fn start_and_pause(cluster: &Cluster, program: &str) -> Value {
         .await;
     let address = primary_address(cluster).await;
     // Killing the command does not stop the change.
-    let _command = tokio::process::Command::new(program)
+    let _command = tokio::process::Command::new(binary)
         .args(["alter", "--table", "app.written", CHANGE])
         .args(["--addr", &address])
         .stdin(Stdio::null())
@@ -75,12 +75,15 @@ async fn start_and_pause(cluster: &Cluster, program: &str) -> Value {
         .spawn()
         .expect("failed to run quorate alter");
     let copying = wait_for_change(cluster, |change| change["rows"].as_u64() > Some(0)).await;
-    run_quorate(program, &["alter", "--pause", "--addr", &address]);
+    run_quorate(binary, &["alter", "--pause", "--addr", &address]);
     reader.run_all(&["COMMIT"]).await;
 
     // The status lags behind, so the stored progress decides which report is final.
     let query = "SELECT note->>'$.rows' FROM quorate_alter.quorate_note";
-    let rows = reader.value(query).await.expect("failed to read the progress");
+    let rows = reader
+        .value(query)
+        .await
+        .expect("failed to read the progress");
     let rows: u64 = rows.parse().expect("expected a row count");
     let paused = wait_for_change(cluster, |change| change["rows"] == rows).await;
     assert_eq!(paused["id"], copying["id"]);
@@ -97,7 +100,10 @@ async fn wait_for_change(cluster: &Cluster, condition: impl Fn(&Value) -> bool) 
         }
         !change.is_null() && condition(&change)
     });
-    assert!(is_reported.await, "node {primary} did not report the expected schema change: {change}");
+    assert!(
+        is_reported.await,
+        "node {primary} did not report the expected schema change: {change}"
+    );
     change
 }
 
@@ -105,10 +111,12 @@ async fn note_type(cluster: &Cluster) -> String {
     let query = "SELECT COLUMN_TYPE FROM information_schema.COLUMNS \
                  WHERE TABLE_SCHEMA = 'app' AND TABLE_NAME = 'written' AND COLUMN_NAME = 'note'";
     let mut sql = connect_to_primary(cluster).await;
-    sql.value(query).await.expect("failed to read the column type")
+    sql.value(query)
+        .await
+        .expect("failed to read the column type")
 }
 
-async fn connect_to_primary(cluster: &Cluster) -> Sql {
+async fn connect_to_primary(cluster: &Cluster) -> SqlClient {
     let primary = cluster.wait_for_primary(TIMEOUT).await;
     cluster.node(primary).root().await
 }
@@ -134,8 +142,12 @@ impl ExpectedRows {
             .collect();
         let insert = format!("INSERT INTO app.written VALUES {}", values.join(","));
         let mut sql = connect_to_primary(cluster).await;
-        sql.run(Writer::TABLE).await.expect("failed to create the table");
-        sql.run(&insert).await.expect("failed to insert the initial rows");
+        sql.run(RowWriter::CREATE_TABLE)
+            .await
+            .expect("failed to create the table");
+        sql.run(&insert)
+            .await
+            .expect("failed to insert the initial rows");
         assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
         Self { notes, rounds: 0 }
     }

@@ -6,10 +6,10 @@
 
 use std::time::Duration;
 
-use quorate_tests::{Cluster, Options, Signal, assert_servers_equal, eventually};
+use quorate_tests::{Cluster, ClusterOptions, Signal, assert_servers_equal, eventually};
 use quorate_types::NodeId;
 
-use crate::PROGRAM;
+use crate::BINARY;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const READ_COMMITTED: &str = "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED";
@@ -17,7 +17,7 @@ const READ_COMMITTED: &str = "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMI
 /// Starts a cluster in which the XA transaction `x` is prepared, and the replicas' appliers are
 /// waiting for its lock.
 async fn start_deadlocked(name: &str) -> (Cluster, NodeId) {
-    let cluster = Cluster::start(name, PROGRAM, Options::default()).await;
+    let cluster = Cluster::start(name, BINARY, ClusterOptions::default()).await;
     let primary = cluster.wait_for_primary(TIMEOUT).await;
     let prepare = [
         "CREATE TABLE t (a INT, b INT)",
@@ -43,16 +43,19 @@ async fn replicas_are_reported_and_cloned() {
         let status = cluster.node(primary).status().await;
         status.is_some_and(|status| status["survives"] == 0)
     });
-    assert!(is_reported.await, "the status still claims to survive a failure");
+    assert!(
+        is_reported.await,
+        "the status still claims to survive a failure"
+    );
     assert_servers_equal(&cluster.sockets(), 2 * TIMEOUT).await;
-    cluster.wait_until_whole(TIMEOUT).await;
+    cluster.wait_until_healthy(TIMEOUT).await;
     cluster.stop();
 }
 
 /// The primary loses the prepared transaction's lock on the parent row in a restart, while the replicas keep it.
 #[tokio::test(flavor = "multi_thread")]
 async fn shared_lock_is_released_by_a_restart_without_a_clone() {
-    let mut cluster = Cluster::start("xa-shared-lock", PROGRAM, Options::default()).await;
+    let mut cluster = Cluster::start("xa-shared-lock", BINARY, ClusterOptions::default()).await;
     let primary = cluster.wait_for_primary(TIMEOUT).await;
     let prepare = [
         "CREATE TABLE parent (id INT PRIMARY KEY, v INT)",
@@ -76,9 +79,9 @@ async fn shared_lock_is_released_by_a_restart_without_a_clone() {
         tags.push(tag);
     }
     cluster.node(primary).signal(Signal::TERM);
-    cluster.node_mut(primary).exited(TIMEOUT).await;
+    cluster.node_mut(primary).wait_for_exit(TIMEOUT).await;
     cluster.node_mut(primary).start(false);
-    cluster.wait_until_whole(TIMEOUT).await;
+    cluster.wait_until_healthy(TIMEOUT).await;
     cluster.switch_over(primary).await;
     let later = ["UPDATE app.parent SET v = 1", "XA COMMIT 'x'"];
     cluster.node(primary).root().await.run_all(&later).await;
@@ -101,7 +104,7 @@ async fn forced_recovery_skips_only_the_blocked_transaction() {
             .await;
     }
     let command = ["recover", "--force-server", &chosen.to_string(), "--yes"];
-    let forced = cluster.ask(chosen, &command).await;
+    let forced = cluster.run_command(chosen, &command).await;
     forced.expect("force the recovery");
     cluster.wait_for_primary_among(&[chosen], TIMEOUT).await;
     let mut sql = cluster.connect(chosen).await;

@@ -1,7 +1,7 @@
 //! Generates `SET` statements in their various forms.
 
-use super::words::Words;
-use crate::script::Step;
+use super::generator::SqlGenerator;
+use crate::script::ScriptStep;
 
 const SETTINGS: &[(&str, &[&str])] = &[
     (
@@ -61,40 +61,42 @@ const SETTINGS: &[(&str, &[&str])] = &[
 ];
 
 /// Generates one assignment to a system or user variable, with a random scope prefix and operator.
-fn part(words: &mut Words<'_>) -> String {
-    if words.one_in(6) {
-        return words.fill("{var} = {value}");
+fn assignment(sql_gen: &mut SqlGenerator<'_>) -> String {
+    if sql_gen.one_in(6) {
+        return sql_gen.fill("{var} = {value}");
     }
-    let (name, values) = words.pick(SETTINGS);
-    let value = match words.one_in(8) {
+    let (name, values) = sql_gen.pick(SETTINGS);
+    let value = match sql_gen.one_in(8) {
         true => "DEFAULT",
-        false => words.pick(values),
+        false => sql_gen.pick(values),
     };
-    let scope = words.pick(&["", "", "SESSION ", "LOCAL ", "@@", "@@session.", "@@local."]);
-    let is = words.pick(&[" = ", "=", " := "]);
-    let name = match words.one_in(8) {
+    let scope = sql_gen.pick(&["", "", "SESSION ", "LOCAL ", "@@", "@@session.", "@@local."]);
+    let operator = sql_gen.pick(&[" = ", "=", " := "]);
+    let name = match sql_gen.one_in(8) {
         true => name.to_uppercase(),
         false => name.to_owned(),
     };
-    format!("{scope}{name}{is}{value}")
+    format!("{scope}{name}{operator}{value}")
 }
 
-pub(super) fn set(words: &mut Words<'_>) -> String {
-    let mut parts = vec![part(words)];
-    while words.one_in(3) {
-        parts.push(part(words));
+pub(super) fn random_set(sql_gen: &mut SqlGenerator<'_>) -> String {
+    let mut assignments = vec![assignment(sql_gen)];
+    while sql_gen.one_in(3) {
+        assignments.push(assignment(sql_gen));
     }
-    let set = words.pick(&["SET ", "SET ", "set ", "/* x */ SET "]);
-    format!("{set}{}", parts.join(", "))
+    let set = sql_gen.pick(&["SET ", "SET ", "set ", "/* x */ SET "]);
+    format!("{set}{}", assignments.join(", "))
 }
 
-pub(super) fn settings(words: &mut Words<'_>) -> Vec<Step> {
-    let count = 1 + words.below(3);
-    (0..count).map(|_| Step::Query(set(words))).collect()
+pub(super) fn settings(sql_gen: &mut SqlGenerator<'_>) -> Vec<ScriptStep> {
+    let count = 1 + sql_gen.below(3);
+    (0..count)
+        .map(|_| ScriptStep::Query(random_set(sql_gen)))
+        .collect()
 }
 
-pub(super) fn names(words: &mut Words<'_>) -> Vec<Step> {
-    let first = words.one_of(&[
+pub(super) fn set_names(sql_gen: &mut SqlGenerator<'_>) -> Vec<ScriptStep> {
+    let first = sql_gen.fill_one_of(&[
         "SET NAMES latin1",
         "SET NAMES utf8mb4",
         "SET NAMES utf8mb4 COLLATE utf8mb4_bin",
@@ -105,14 +107,14 @@ pub(super) fn names(words: &mut Words<'_>) -> Vec<Step> {
         "SET NAMES latin1, {var} = 'ü'",
         "SET autocommit = 0, NAMES utf8mb4",
     ]);
-    let mut steps = vec![Step::Query(first)];
-    steps.extend(words.all(&["SET {var} = 'ü'", "SET NAMES utf8mb4"]));
-    steps.truncate(1 + words.below(3) as usize);
+    let mut steps = vec![ScriptStep::Query(first)];
+    steps.extend(sql_gen.queries(&["SET {var} = 'ü'", "SET NAMES utf8mb4"]));
+    steps.truncate(1 + sql_gen.below(3) as usize);
     steps
 }
 
-pub(super) fn next_transaction(words: &mut Words<'_>) -> Vec<Step> {
-    let set = words.one_of(&[
+pub(super) fn next_transaction(sql_gen: &mut SqlGenerator<'_>) -> Vec<ScriptStep> {
+    let set = sql_gen.fill_one_of(&[
         "SET TRANSACTION ISOLATION LEVEL SERIALIZABLE",
         "SET TRANSACTION READ ONLY",
         "SET TRANSACTION ISOLATION LEVEL READ COMMITTED, READ ONLY",
@@ -121,7 +123,7 @@ pub(super) fn next_transaction(words: &mut Words<'_>) -> Vec<Step> {
         "SET SESSION TRANSACTION READ ONLY",
         "SET SESSION TRANSACTION ISOLATION LEVEL READ UNCOMMITTED",
     ]);
-    let between = words.one_of(&[
+    let between = sql_gen.fill_one_of(&[
         "SELECT 1",
         "SET @c = 1",
         "SELECT COUNT(*) FROM t",
@@ -129,12 +131,12 @@ pub(super) fn next_transaction(words: &mut Words<'_>) -> Vec<Step> {
         "SELECT nothing",
         "COMMIT",
     ]);
-    let mut steps = vec![Step::Query(set)];
-    if words.one_in(2) {
-        steps.push(Step::Query(between));
+    let mut steps = vec![ScriptStep::Query(set)];
+    if sql_gen.one_in(2) {
+        steps.push(ScriptStep::Query(between));
     }
-    let begin = words.pick(&["BEGIN", "START TRANSACTION", "START TRANSACTION READ WRITE"]);
-    steps.extend(words.all(&[
+    let begin = sql_gen.pick(&["BEGIN", "START TRANSACTION", "START TRANSACTION READ WRITE"]);
+    steps.extend(sql_gen.queries(&[
         begin,
         "SELECT ISOLATION_LEVEL, ACCESS_MODE FROM performance_schema.events_transactions_current \
          WHERE THREAD_ID = PS_CURRENT_THREAD_ID() AND STATE = 'ACTIVE' AND AUTOCOMMIT = 'NO'",
@@ -144,8 +146,8 @@ pub(super) fn next_transaction(words: &mut Words<'_>) -> Vec<Step> {
     steps
 }
 
-pub(super) fn time(words: &mut Words<'_>) -> Vec<Step> {
-    words.all(&[
+pub(super) fn set_timestamp(sql_gen: &mut SqlGenerator<'_>) -> Vec<ScriptStep> {
+    sql_gen.queries(&[
         "SET timestamp = 1700000000",
         "SELECT IF(@@timestamp = 1700000000, NOW(), 'goes on')",
         "SET timestamp = DEFAULT",

@@ -6,8 +6,8 @@ use crate::event::{ChecksumAlgorithm, EventError, EventHeader, EventType};
 /// rows.
 const HEAD_BYTES: usize = 128 << 10;
 
-/// A part of an event body, as returned by [`EventHeads::next`].
-pub(super) enum Piece<'a> {
+/// A part of an event body, as returned by [`EventSplitter::next`].
+pub(super) enum EventPart<'a> {
     /// The start of an event body, or the complete body if it is short. `body_len` is the length of
     /// the complete body.
     Head {
@@ -16,11 +16,11 @@ pub(super) enum Piece<'a> {
         body_len: usize,
     },
     /// Further bytes of the body that the last `Head` started.
-    Rest(&'a [u8]),
+    Continuation(&'a [u8]),
 }
 
 /// Incremental event splitter that buffers at most [`HEAD_BYTES`] of each event body.
-pub(super) struct EventHeads {
+pub(super) struct EventSplitter {
     algorithm: ChecksumAlgorithm,
     /// The header and the beginning of the body of the current event.
     head: Vec<u8>,
@@ -29,7 +29,7 @@ pub(super) struct EventHeads {
     remaining: Option<(usize, usize)>,
 }
 
-impl EventHeads {
+impl EventSplitter {
     pub(super) fn new(algorithm: ChecksumAlgorithm) -> Self {
         Self {
             algorithm,
@@ -43,12 +43,12 @@ impl EventHeads {
     pub(super) fn next<'a, 'i: 'a>(
         &'a mut self,
         input: &mut &'i [u8],
-    ) -> Result<Option<Piece<'a>>, EventError> {
+    ) -> Result<Option<EventPart<'a>>, EventError> {
         if let Some((body_left, checksum_left)) = &mut self.remaining {
             let rest = take(input, *body_left);
             *body_left -= rest.len();
             if !rest.is_empty() {
-                return Ok(Some(Piece::Rest(rest)));
+                return Ok(Some(EventPart::Continuation(rest)));
             }
             *checksum_left -= take(input, *checksum_left).len();
             if *body_left + *checksum_left > 0 {
@@ -63,13 +63,13 @@ impl EventHeads {
         let header = EventHeader::parse(&self.head)?;
         let framing = EventHeader::LEN + self.algorithm.len();
         let body_len = (header.event_size as usize).checked_sub(framing);
-        let body_len = body_len.ok_or(EventError::Short)?;
+        let body_len = body_len.ok_or(EventError::Truncated)?;
         let head_len = body_len.min(HEAD_BYTES);
         if !self.fill(input, EventHeader::LEN + head_len) {
             return Ok(None);
         }
         self.remaining = Some((body_len - head_len, self.algorithm.len()));
-        Ok(Some(Piece::Head {
+        Ok(Some(EventPart::Head {
             event_type: header.event_type,
             body: &self.head[EventHeader::LEN..],
             body_len,

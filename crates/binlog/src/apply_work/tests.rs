@@ -1,5 +1,5 @@
 use super::*;
-use crate::build::{Column, EventBuilder, any_gtid};
+use crate::build::{ColumnType, EventBuilder, any_gtid};
 use crate::event::EventHeader;
 
 const CONNECTION: u32 = 77;
@@ -21,7 +21,7 @@ fn images(count: u32) -> Vec<u8> {
 /// Builds events that insert 3 rows into `app.a`, then delete 5000 rows and update 10 rows in
 /// `app.b`.
 fn row_events(builder: &EventBuilder) -> Vec<u8> {
-    let columns = [Column::Int, Column::Varchar(255)];
+    let columns = [ColumnType::Int, ColumnType::Varchar(255)];
     let events = [
         builder.begin("app"),
         builder.table_map(1, "app", "a", &columns),
@@ -45,10 +45,10 @@ fn compressed_transaction() -> Vec<u8> {
     transaction(&payload.unwrap())
 }
 
-fn scan(transaction: &[u8], piece_bytes: usize) -> Result<ApplyWork, EventError> {
+fn scan(transaction: &[u8], chunk_bytes: usize) -> Result<ApplyWork, EventError> {
     let mut scanner = ApplyWorkScanner::new(ChecksumAlgorithm::Crc32);
-    for piece in transaction.chunks(piece_bytes) {
-        scanner.push(piece)?;
+    for chunk in transaction.chunks(chunk_bytes) {
+        scanner.push(chunk)?;
     }
     Ok(scanner.finish())
 }
@@ -73,17 +73,19 @@ fn counts_rows_regardless_of_fragmentation_and_compression() {
     };
     let plain = transaction(&row_events(&builder(ChecksumAlgorithm::Crc32)));
     for events in [plain, compressed_transaction()] {
-        for piece_bytes in [1, 7, 4096, 200_000, usize::MAX] {
-            assert_eq!(scan(&events, piece_bytes), Ok(expected.clone()));
+        for chunk_bytes in [1, 7, 4096, 200_000, usize::MAX] {
+            assert_eq!(scan(&events, chunk_bytes), Ok(expected.clone()));
         }
     }
 }
 
 #[test]
-fn streams_a_payload_that_is_larger_than_the_buffered_head() {
+fn streams_payload_larger_than_buffer() {
     let inner = builder(ChecksumAlgorithm::Off);
     let mut random = quorate_types::SplitMix64::new(1);
-    let mut events = inner.table_map(1, "app", "a", &[Column::BigInt]).to_vec();
+    let mut events = inner
+        .table_map(1, "app", "a", &[ColumnType::BigInt])
+        .to_vec();
     for _ in 0..40 {
         let image = |_| [&[0][..], &random.next_u64().to_le_bytes()].concat();
         let rows: Vec<u8> = (0..1000).flat_map(image).collect();

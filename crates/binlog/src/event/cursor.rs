@@ -20,13 +20,16 @@ impl<'a> Cursor<'a> {
     }
 
     pub(crate) fn take(&mut self, len: usize) -> Result<&'a [u8], EventError> {
-        let (taken, rest) = self.rest.split_at_checked(len).ok_or(EventError::Short)?;
+        let (taken, rest) = self
+            .rest
+            .split_at_checked(len)
+            .ok_or(EventError::Truncated)?;
         self.rest = rest;
         Ok(taken)
     }
 
     pub(crate) fn array<const N: usize>(&mut self) -> Result<[u8; N], EventError> {
-        let (array, rest) = self.rest.split_first_chunk().ok_or(EventError::Short)?;
+        let (array, rest) = self.rest.split_first_chunk().ok_or(EventError::Truncated)?;
         self.rest = rest;
         Ok(*array)
     }
@@ -68,12 +71,12 @@ impl<'a> Cursor<'a> {
     }
 
     /// Reads a length-encoded integer that is a length or a count.
-    pub(crate) fn length(&mut self) -> Result<usize, EventError> {
-        usize::try_from(self.lenenc()?).map_err(|_| EventError::Short)
+    pub(crate) fn lenenc_usize(&mut self) -> Result<usize, EventError> {
+        usize::try_from(self.lenenc()?).map_err(|_| EventError::Truncated)
     }
 
     pub(crate) fn lenenc_bytes(&mut self) -> Result<&'a [u8], EventError> {
-        let len = self.length()?;
+        let len = self.lenenc_usize()?;
         self.take(len)
     }
 
@@ -82,14 +85,14 @@ impl<'a> Cursor<'a> {
     /// value follows.
     pub(crate) fn varlen(&mut self) -> Result<u64, EventError> {
         let first = self.u8()?;
-        let more = first.trailing_ones() as usize;
-        let high = self.uint(more)?;
-        if more >= 7 {
+        let extra_bytes = first.trailing_ones() as usize;
+        let high = self.uint(extra_bytes)?;
+        if extra_bytes >= 7 {
             // In the eight-byte and nine-byte forms, the first byte holds no bits of the value.
             return Ok(high);
         }
-        let low_bits = 7 - more;
-        Ok(high << low_bits | u64::from(first >> (more + 1)))
+        let low_bits = 7 - extra_bytes;
+        Ok(high << low_bits | u64::from(first >> (extra_bytes + 1)))
     }
 
     /// Reads a signed variable-length integer: the lowest bit is the sign, and negative values are

@@ -13,7 +13,7 @@ use crate::log::DiskReader;
 
 /// Initial number of index records between two checkpoints. A seek scans up to this many records
 /// after it has found its checkpoint.
-const CHECKPOINT_RECORDS: u64 = 1024;
+const CHECKPOINT_INTERVAL: u64 = 1024;
 
 /// Maximum number of checkpoints. Above this limit, every second checkpoint is dropped and seeks
 /// scan more records.
@@ -21,7 +21,7 @@ const CHECKPOINTS_MAX: usize = 4096;
 
 /// Number of index records that stay cached after they were written to disk. Most readers are near
 /// the end of the log.
-const RECENT_MAX: usize = 4096;
+const CACHED_RECORDS_MAX: usize = 4096;
 
 /// Maximum bytes of index records per disk read.
 const PAGE_BYTES: usize = 256 << 10;
@@ -29,28 +29,28 @@ const PAGE_BYTES: usize = 256 << 10;
 /// Shared handle to the index of accepted transactions. The state machine appends to it, and log
 /// readers query it.
 #[derive(Clone, Default)]
-pub(crate) struct AcceptedIndex(Arc<Mutex<Inner>>);
+pub(crate) struct AcceptedIndex(Arc<Mutex<IndexState>>);
 
 #[derive(Default)]
-struct Inner {
+struct IndexState {
     /// Cache of the newest index records. Includes every record that is not on disk yet.
     recent: BTreeMap<LogIndex, Arc<IndexRecord>>,
     /// Log index up to which all index records can be read from disk.
-    on_disk: Option<LogIndex>,
+    last_on_disk: Option<LogIndex>,
     /// GTIDs that are accepted but cannot be read from this node's log: the baseline, transactions
     /// covered by a snapshot from another node, and purged transactions.
     unreadable: Arc<GtidSet>,
     /// The first log index that may still be read.
-    floor: LogIndex,
+    first_readable: LogIndex,
     /// Seek checkpoints. Each maps a log index to exactly the GTIDs that were accepted before it.
     checkpoints: BTreeMap<LogIndex, Arc<GtidSet>>,
     since_checkpoint: u64,
-    /// Current number of records between checkpoints, if larger than `CHECKPOINT_RECORDS`.
+    /// Current number of records between checkpoints, if larger than `CHECKPOINT_INTERVAL`.
     stride: u64,
 }
 
 impl AcceptedIndex {
-    fn inner(&self) -> MutexGuard<'_, Inner> {
+    fn inner(&self) -> MutexGuard<'_, IndexState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -64,11 +64,11 @@ impl AcceptedIndex {
         accepted: &GtidSet,
     ) -> io::Result<()> {
         let mut readable = GtidSet::new();
-        let mut marks: Vec<(LogIndex, GtidSet)> = Vec::new();
+        let mut checkpoints: Vec<(LogIndex, GtidSet)> = Vec::new();
         let mut count = 0;
         for_each_record(disk, first, last, |record| {
-            if count % CHECKPOINT_RECORDS == 0 {
-                marks.push((record.index, readable.clone()));
+            if count % CHECKPOINT_INTERVAL == 0 {
+                checkpoints.push((record.index, readable.clone()));
             }
             count += 1;
             for transaction in &record.transactions {
@@ -79,28 +79,28 @@ impl AcceptedIndex {
         })?;
         let unreadable = accepted.difference(&readable);
         let mut inner = self.inner();
-        *inner = Inner {
-            on_disk: Some(last),
+        *inner = IndexState {
+            last_on_disk: Some(last),
             unreadable: Arc::new(unreadable.clone()),
-            floor: first,
-            ..Inner::default()
+            first_readable: first,
+            ..IndexState::default()
         };
-        for (index, mut before) in marks {
+        for (index, mut before) in checkpoints {
             before.union(&unreadable);
             inner.checkpoints.insert(index, Arc::new(before));
         }
-        inner.thin_out();
+        inner.thin_checkpoints();
         Ok(())
     }
 
     /// Resets the index to a snapshot from another node that ends at entry `last`. All GTIDs in the
     /// snapshot's `accepted` set become unreadable.
-    pub(crate) fn replace(&self, accepted: &GtidSet, last: LogIndex) {
-        *self.inner() = Inner {
-            on_disk: Some(last),
+    pub(crate) fn reset_to_snapshot(&self, accepted: &GtidSet, last: LogIndex) {
+        *self.inner() = IndexState {
+            last_on_disk: Some(last),
             unreadable: Arc::new(accepted.clone()),
-            floor: last.next(),
-            ..Inner::default()
+            first_readable: last.next(),
+            ..IndexState::default()
         };
     }
 
@@ -111,30 +111,30 @@ impl AcceptedIndex {
         if inner.since_checkpoint == 0 {
             let after = record.index.next();
             inner.checkpoints.insert(after, Arc::new(accepted.clone()));
-            inner.thin_out();
+            inner.thin_checkpoints();
         }
         inner.since_checkpoint =
-            (inner.since_checkpoint + 1) % inner.stride.max(CHECKPOINT_RECORDS);
+            (inner.since_checkpoint + 1) % inner.stride.max(CHECKPOINT_INTERVAL);
         inner.recent.insert(record.index, record);
         inner.evict();
     }
 
     /// Records that all index records up to and including `last` can now be read from disk.
-    pub(crate) fn on_indexed(&self, last: LogIndex) {
+    pub(crate) fn on_records_written(&self, last: LogIndex) {
         let mut inner = self.inner();
-        inner.on_disk = inner.on_disk.max(Some(last));
+        inner.last_on_disk = inner.last_on_disk.max(Some(last));
         inner.evict();
     }
 
     /// Marks `gtids` as unreadable from this node's log. If `upto` is given, entries up to and
     /// including it are never read again, and their cached records and checkpoints are dropped.
-    pub(crate) fn make_unreadable(&self, gtids: &GtidSet, upto: Option<LogIndex>) {
+    pub(crate) fn mark_unreadable(&self, gtids: &GtidSet, upto: Option<LogIndex>) {
         let mut inner = self.inner();
         Arc::make_mut(&mut inner.unreadable).union(gtids);
         if let Some(upto) = upto {
             inner.checkpoints = inner.checkpoints.split_off(&upto.next());
             inner.recent = inner.recent.split_off(&upto.next());
-            inner.floor = inner.floor.max(upto.next());
+            inner.first_readable = inner.first_readable.max(upto.next());
         }
     }
 
@@ -143,23 +143,23 @@ impl AcceptedIndex {
     /// The set contains GTIDs that are in no log entry, so a reader that is already in progress
     /// would silently skip them. The index records are kept, because a repair compares their
     /// checksums.
-    pub(crate) fn begin_anew(&self, accepted: &GtidSet, upto: LogIndex) {
+    pub(crate) fn reset_baseline(&self, accepted: &GtidSet, upto: LogIndex) {
         let mut inner = self.inner();
         inner.unreadable = Arc::new(accepted.clone());
         inner.checkpoints = inner.checkpoints.split_off(&upto.next());
-        inner.floor = inner.floor.max(upto.next());
+        inner.first_readable = inner.first_readable.max(upto.next());
     }
 
     /// Returns the first log index that may still be read.
-    pub(crate) fn floor(&self) -> LogIndex {
-        self.inner().floor
+    pub(crate) fn first_readable(&self) -> LogIndex {
+        self.inner().first_readable
     }
 
     /// Returns the GTIDs that become unreadable when the entries `first..=upto` are purged.
     ///
     /// Covers records in memory and on disk up to entry `last`, and includes a fragmented
     /// transaction that loses only its first fragments.
-    pub(crate) fn gtids_upto(
+    pub(crate) fn gtids_lost_by_purge(
         &self,
         disk: &DiskReader,
         (first, upto): (LogIndex, LogIndex),
@@ -173,15 +173,15 @@ impl AcceptedIndex {
                 return Ok(set);
             };
             for record in records {
-                let goes = record.index <= upto;
+                let is_purged = record.index <= upto;
                 for transaction in &record.transactions {
-                    if goes || !transaction.is_in_log_from(upto.next()) {
+                    if is_purged || !transaction.is_in_log_from(upto.next()) {
                         set.insert(transaction.gtid);
                     }
                 }
                 // Fragments of different transactions never interleave, so later transactions start
                 // after `upto`.
-                if !goes {
+                if !is_purged {
                     return Ok(set);
                 }
             }
@@ -194,9 +194,9 @@ impl AcceptedIndex {
     }
 
     /// Returns the last checkpoint before which every accepted GTID is in `executed`.
-    pub(crate) fn checkpoint(&self, executed: &GtidSet) -> Option<LogIndex> {
+    pub(crate) fn find_checkpoint(&self, executed: &GtidSet) -> Option<LogIndex> {
         // The accepted set only grows along the log, so a binary search works.
-        let marks: Vec<(LogIndex, Arc<GtidSet>)> = {
+        let checkpoints: Vec<(LogIndex, Arc<GtidSet>)> = {
             let inner = self.inner();
             inner
                 .checkpoints
@@ -204,8 +204,8 @@ impl AcceptedIndex {
                 .map(|(index, before)| (*index, before.clone()))
                 .collect()
         };
-        let after = marks.partition_point(|(_, before)| executed.contains_set(before));
-        after.checked_sub(1).map(|at| marks[at].0)
+        let after = checkpoints.partition_point(|(_, before)| executed.contains_set(before));
+        after.checked_sub(1).map(|at| checkpoints[at].0)
     }
 
     /// Returns the index records in `first..=last` from the cache, or `None` if the cache may not
@@ -221,7 +221,7 @@ impl AcceptedIndex {
         let inner = self.inner();
         let complete = match inner.recent.keys().next() {
             Some(from) => *from <= first,
-            None => inner.on_disk.is_none(),
+            None => inner.last_on_disk.is_none(),
         };
         complete.then(|| inner.recent_from(first, last))
     }
@@ -257,7 +257,7 @@ impl AcceptedIndex {
     }
 }
 
-impl Inner {
+impl IndexState {
     fn recent_from(&self, first: LogIndex, last: LogIndex) -> Vec<Arc<IndexRecord>> {
         self.recent
             .range(first..=last)
@@ -266,17 +266,17 @@ impl Inner {
     }
 
     fn evict(&mut self) {
-        while self.recent.len() > RECENT_MAX
+        while self.recent.len() > CACHED_RECORDS_MAX
             && let Some(first) = self.recent.first_entry()
-            && Some(*first.key()) <= self.on_disk
+            && Some(*first.key()) <= self.last_on_disk
         {
             first.remove();
         }
     }
 
-    fn thin_out(&mut self) {
+    fn thin_checkpoints(&mut self) {
         while self.checkpoints.len() > CHECKPOINTS_MAX {
-            self.stride = self.stride.max(CHECKPOINT_RECORDS) * 2;
+            self.stride = self.stride.max(CHECKPOINT_INTERVAL) * 2;
             let mut keep = false;
             self.checkpoints.retain(|_, _| {
                 keep = !keep;

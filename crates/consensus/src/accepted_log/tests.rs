@@ -9,21 +9,21 @@ use openraft::storage::RaftStateMachine;
 use openraft::vote::RaftLeaderId as _;
 use quorate_storage::{LogDisk, LogRead, MemoryDisk};
 use quorate_types::{
-    BinlogSource, Command, Epoch, Gtid, GtidSet, LogIndex, NodeId, ReadError, SourceId,
+    BinlogSource, Command, Epoch, Gtid, GtidSet, GtidSource, LogIndex, LogReadError, NodeId,
     Transaction, TransactionBatch, Uuid,
 };
 
 use super::*;
-use crate::log::{Exec, LogStore};
-use crate::machine::Machine;
-use crate::metrics::Metrics;
+use crate::log::{LogStore, WriterMode};
+use crate::metrics::ConsensusMetrics;
+use crate::state_machine::StateMachine;
 use crate::types::{EncodedCommand, RaftEntry, RaftLeaderId, RaftLogId, log_id};
 
 fn raft_id(index: u64) -> RaftLogId {
     RaftLogId::new(RaftLeaderId::new(1, 1), index)
 }
 
-async fn apply(machine: &mut Machine, index: u64, command: Command) {
+async fn apply(machine: &mut StateMachine, index: u64, command: Command) {
     let entry = RaftEntry {
         log_id: raft_id(index),
         payload: EntryPayload::Normal(EncodedCommand::new(command)),
@@ -34,7 +34,7 @@ async fn apply(machine: &mut Machine, index: u64, command: Command) {
 
 /// Returns a command with the first transaction of the epoch that starts at entry 1.
 fn transaction() -> Command {
-    let source = SourceId::from(Uuid([7; 16]));
+    let source = GtidSource::from(Uuid([7; 16]));
     Command::Transactions(TransactionBatch {
         epoch: Epoch(log_id(raft_id(1))),
         first_number: 1,
@@ -54,10 +54,16 @@ fn transaction() -> Command {
 }
 
 /// Creates a log with one accepted transaction, in entry 2.
-async fn log(disk: MemoryDisk) -> (Machine, AcceptedLog) {
+async fn log_with_one_transaction(disk: MemoryDisk) -> (StateMachine, AcceptedLog) {
     let index = AcceptedIndex::default();
-    let store = LogStore::open(disk, Exec::Task, Box::new(|_| {}), Metrics::default()).unwrap();
-    let opened = Machine::open(store.reader(), store.writer(), index.clone());
+    let store = LogStore::open(
+        disk,
+        WriterMode::Task,
+        Box::new(|_| {}),
+        ConsensusMetrics::default(),
+    )
+    .unwrap();
+    let opened = StateMachine::open(store.reader(), store.writer(), index.clone());
     let (mut machine, published) = opened.unwrap();
     let log = AcceptedLog::new(store.reader(), index, published);
     let node = Some(NodeId(1));
@@ -69,36 +75,36 @@ async fn log(disk: MemoryDisk) -> (Machine, AcceptedLog) {
 /// A new server is missing every transaction, but none may be reported as executed without
 /// evidence: the caller reads every reported entry.
 #[tokio::test]
-async fn what_a_server_never_had_it_did_not_pass_over() {
-    let (_machine, log) = log(MemoryDisk::new()).await;
+async fn new_server_has_no_unrecorded_transactions() {
+    let (_machine, log) = log_with_one_transaction(MemoryDisk::new()).await;
     let Command::Transactions(batch) = transaction() else {
         panic!("expected a batch of transactions")
     };
-    let all: GtidSet = batch.transactions.iter().map(|one| one.gtid).collect();
-    let nobody = GtidSet::new();
-    let passed = log.passed_over(&nobody, &nobody, |_| true).await;
-    assert_eq!(passed.unwrap(), (nobody.clone(), Vec::new()));
-    let passed = log.passed_over(&nobody, &all, |_| true).await;
-    assert_eq!(passed.unwrap(), (all, vec![LogIndex(2)]));
+    let all: GtidSet = batch.transactions.iter().map(|txn| txn.gtid).collect();
+    let empty = GtidSet::new();
+    let unrecorded = log.find_unrecorded(&empty, &empty, |_| true).await;
+    assert_eq!(unrecorded.unwrap(), (empty.clone(), Vec::new()));
+    let unrecorded = log.find_unrecorded(&empty, &all, |_| true).await;
+    assert_eq!(unrecorded.unwrap(), (all, vec![LogIndex(2)]));
 }
 
 /// Index records are written lazily, together with the next write, so a purge can be applied before
 /// the record reaches the disk.
 #[tokio::test]
-async fn a_transaction_purged_before_its_record_is_on_the_disk_is_known_to_be_gone() {
+async fn detects_purge_before_index_record_is_written() {
     let disk = MemoryDisk::new();
     let on_disk = disk.reader();
-    let (mut machine, log) = log(disk).await;
-    let nobody = GtidSet::new();
-    assert_eq!(log.seek(&nobody).await.unwrap(), LogIndex(2));
+    let (mut machine, log) = log_with_one_transaction(disk).await;
+    let empty = GtidSet::new();
+    assert_eq!(log.seek(&empty).await.unwrap(), LogIndex(2));
     let records = on_disk.read_accepted(LogIndex(0)..LogIndex(3), usize::MAX);
     assert_eq!(records.unwrap(), []);
 
     let upto = LogIndex(2);
     apply(&mut machine, 3, Command::Purge { upto }).await;
-    let sought = log.seek(&nobody).await;
+    let result = log.seek(&empty).await;
     assert!(
-        matches!(sought, Err(ReadError::Purged { .. })),
-        "{sought:?}"
+        matches!(result, Err(LogReadError::Purged { .. })),
+        "{result:?}"
     );
 }

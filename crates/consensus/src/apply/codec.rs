@@ -1,16 +1,16 @@
 //! Binary encoding of integers and GTIDs, used for index records on disk and for snapshots.
 
-use quorate_types::{Gtid, SourceId, Tag, Uuid};
+use quorate_types::{Gtid, GtidSource, Tag, Uuid};
 
 /// Error from decoding an index record or a snapshot.
 #[derive(Debug, thiserror::Error)]
-pub enum CodecError {
+pub enum ApplyCodecError {
     #[error("index record or snapshot is truncated")]
-    Short,
+    Truncated,
     #[error("snapshot has {0} unexpected trailing bytes")]
-    Trailing(usize),
+    TrailingBytes(usize),
     #[error("invalid {0} in index record or snapshot")]
-    Illegal(&'static str),
+    Invalid(&'static str),
     #[error("snapshot has an unknown format or version")]
     Version,
     #[error("snapshot checksum mismatch")]
@@ -22,7 +22,7 @@ pub enum CodecError {
 }
 
 /// Appends `number` as a protobuf-style varint (base 128, low bits first). Most numbers are small.
-pub(super) fn put_number(out: &mut Vec<u8>, mut number: u64) {
+pub(super) fn put_varint(out: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
         out.push(number as u8 | 0x80);
         number >>= 7;
@@ -31,13 +31,13 @@ pub(super) fn put_number(out: &mut Vec<u8>, mut number: u64) {
 }
 
 pub(super) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
-    put_number(out, bytes.len() as u64);
+    put_varint(out, bytes.len() as u64);
     out.extend_from_slice(bytes);
 }
 
 /// Appends a GTID. Its source (UUID and tag) is written only if it differs from `previous`, because
 /// consecutive GTIDs usually come from the same server.
-pub(super) fn put_gtid(out: &mut Vec<u8>, previous: &mut Option<SourceId>, gtid: Gtid) {
+pub(super) fn put_gtid(out: &mut Vec<u8>, previous: &mut Option<GtidSource>, gtid: Gtid) {
     if *previous == Some(gtid.source) {
         out.push(0);
     } else {
@@ -47,73 +47,82 @@ pub(super) fn put_gtid(out: &mut Vec<u8>, previous: &mut Option<SourceId>, gtid:
         out.extend_from_slice(tag.as_bytes());
         *previous = Some(gtid.source);
     }
-    put_number(out, gtid.sequence);
+    put_varint(out, gtid.sequence);
 }
 
 /// Cursor that decodes values from the front of a byte slice.
-pub(super) struct Reader<'a> {
+pub(super) struct ByteReader<'a> {
     pub(super) rest: &'a [u8],
 }
 
-impl<'a> Reader<'a> {
-    pub(super) fn take(&mut self, len: u64) -> Result<&'a [u8], CodecError> {
-        let len = usize::try_from(len).map_err(|_| CodecError::Short)?;
-        let (bytes, rest) = self.rest.split_at_checked(len).ok_or(CodecError::Short)?;
+impl<'a> ByteReader<'a> {
+    pub(super) fn take(&mut self, len: u64) -> Result<&'a [u8], ApplyCodecError> {
+        let len = usize::try_from(len).map_err(|_| ApplyCodecError::Truncated)?;
+        let (bytes, rest) = self
+            .rest
+            .split_at_checked(len)
+            .ok_or(ApplyCodecError::Truncated)?;
         self.rest = rest;
         Ok(bytes)
     }
 
-    pub(super) fn array<const N: usize>(&mut self) -> Result<[u8; N], CodecError> {
-        let (array, rest) = self.rest.split_first_chunk().ok_or(CodecError::Short)?;
+    pub(super) fn array<const N: usize>(&mut self) -> Result<[u8; N], ApplyCodecError> {
+        let (array, rest) = self
+            .rest
+            .split_first_chunk()
+            .ok_or(ApplyCodecError::Truncated)?;
         self.rest = rest;
         Ok(*array)
     }
 
-    pub(super) fn u32(&mut self) -> Result<u32, CodecError> {
+    pub(super) fn u32(&mut self) -> Result<u32, ApplyCodecError> {
         self.array().map(u32::from_le_bytes)
     }
 
-    pub(super) fn number(&mut self) -> Result<u64, CodecError> {
+    pub(super) fn varint(&mut self) -> Result<u64, ApplyCodecError> {
         let mut number = 0;
         for shift in (0..64).step_by(7) {
             let [byte] = self.array()?;
             let bits = u64::from(byte & 0x7f);
             // Accept only the canonical encoding: no overflow, and no trailing zero byte.
             if bits << shift >> shift != bits || (byte == 0 && shift > 0) {
-                return Err(CodecError::Illegal("number"));
+                return Err(ApplyCodecError::Invalid("number"));
             }
             number |= bits << shift;
             if byte & 0x80 == 0 {
                 return Ok(number);
             }
         }
-        Err(CodecError::Illegal("number"))
+        Err(ApplyCodecError::Invalid("number"))
     }
 
-    pub(super) fn bytes(&mut self) -> Result<&'a [u8], CodecError> {
-        let len = self.number()?;
+    pub(super) fn bytes(&mut self) -> Result<&'a [u8], ApplyCodecError> {
+        let len = self.varint()?;
         self.take(len)
     }
 
-    pub(super) fn gtid(&mut self, previous: &mut Option<SourceId>) -> Result<Gtid, CodecError> {
+    pub(super) fn gtid(
+        &mut self,
+        previous: &mut Option<GtidSource>,
+    ) -> Result<Gtid, ApplyCodecError> {
         let [head] = self.array()?;
         let source = match head.checked_sub(1) {
-            None => previous.ok_or(CodecError::Illegal("GTID"))?,
+            None => previous.ok_or(ApplyCodecError::Invalid("GTID"))?,
             Some(len) => {
                 let uuid = Uuid(self.array()?);
                 let text = std::str::from_utf8(self.take(len.into())?);
-                let text = text.map_err(|_| CodecError::Illegal("tag"))?;
+                let text = text.map_err(|_| ApplyCodecError::Invalid("tag"))?;
                 let tag = match text {
                     "" => Tag::EMPTY,
-                    text => text.parse().map_err(|_| CodecError::Illegal("tag"))?,
+                    text => text.parse().map_err(|_| ApplyCodecError::Invalid("tag"))?,
                 };
-                SourceId { uuid, tag }
+                GtidSource { uuid, tag }
             }
         };
         *previous = Some(source);
-        let sequence = self.number()?;
+        let sequence = self.varint()?;
         if !(1..=Gtid::SEQUENCE_LAST).contains(&sequence) {
-            return Err(CodecError::Illegal("GTID"));
+            return Err(ApplyCodecError::Invalid("GTID"));
         }
         Ok(Gtid { source, sequence })
     }

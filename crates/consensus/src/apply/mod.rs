@@ -13,12 +13,12 @@ mod record;
 mod snapshot;
 mod state;
 
-pub use codec::CodecError;
-pub use permit::Permits;
-pub use record::{IndexRecord, IndexedTransaction, Place};
-pub(crate) use snapshot::{EncodedRecords, SnapshotRecords};
+pub use codec::ApplyCodecError;
+pub use permit::ClonePermits;
+pub use record::{EventLocation, IndexRecord, IndexedTransaction};
 pub use snapshot::{Snapshot, SnapshotRecord};
-pub use state::{ACCEPT_ERRANT_LEVEL, APPLY_LEVEL, FOLLOW_LEVEL, State};
+pub(crate) use snapshot::{SnapshotDecoder, SnapshotEncoder};
+pub use state::{ACCEPT_ERRANT_LEVEL, APPLY_LEVEL, FOLLOW_LEVEL, ReplicatedState};
 
 #[cfg(test)]
 mod tests;

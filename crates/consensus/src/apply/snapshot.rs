@@ -3,20 +3,20 @@
 
 use bytes::Bytes;
 use quorate_types::{
-    ClonePermit, Command, Epoch, Gtid, GtidSet, Incarnation, LeaderId, LogId, LogIndex, NodeId,
-    Rule, SourceId, Term,
+    ClonePermit, Command, Epoch, Gtid, GtidSet, GtidSource, Incarnation, LeaderId, LogId, LogIndex,
+    NodeId, Rule, Term,
 };
 
-use super::codec::{CodecError, Reader, put_bytes, put_gtid, put_number};
-use super::permit::Permits;
+use super::codec::{ApplyCodecError, ByteReader, put_bytes, put_gtid, put_varint};
+use super::permit::ClonePermits;
 use super::record::{IndexRecord, IndexedTransaction};
-use super::state::{Baseline, CurrentEpoch, OpenTransaction, State};
+use super::state::{BaselineState, CurrentEpoch, OpenTransaction, ReplicatedState};
 
 /// A state machine snapshot: everything that a node needs to continue from a log entry without the
 /// earlier entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Snapshot {
-    pub state: State,
+    pub state: ReplicatedState,
     /// The index records after the purge point, in ascending log order.
     pub records: Vec<SnapshotRecord>,
 }
@@ -33,7 +33,7 @@ pub struct SnapshotRecord {
 impl From<&IndexRecord> for SnapshotRecord {
     fn from(record: &IndexRecord) -> Self {
         let transactions = record.transactions.iter();
-        let with_checksum = |one: &IndexedTransaction| (one.gtid, one.checksum);
+        let with_checksum = |txn: &IndexedTransaction| (txn.gtid, txn.checksum);
         Self {
             index: record.index,
             transactions: transactions.map(with_checksum).collect(),
@@ -49,19 +49,19 @@ impl Snapshot {
     /// every node.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        let mut records = EncodedRecords::default();
+        let mut records = SnapshotEncoder::default();
         for record in &self.records {
             records.push(record);
         }
-        records.with_state(&self.state)
+        records.finish(&self.state)
     }
 
     /// Decodes a snapshot.
     ///
     /// # Errors
     /// Fails if the bytes are corrupt, or are not a snapshot of this format version.
-    pub fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
-        let (state, records) = SnapshotRecords::begin(bytes)?;
+    pub fn decode(bytes: &[u8]) -> Result<Self, ApplyCodecError> {
+        let (state, records) = SnapshotDecoder::open(bytes)?;
         let records = records.collect::<Result<_, _>>()?;
         Ok(Self { state, records })
     }
@@ -69,17 +69,17 @@ impl Snapshot {
 
 /// Incremental snapshot encoder, which takes the index records first and the state last.
 #[derive(Default)]
-pub(crate) struct EncodedRecords {
+pub(crate) struct SnapshotEncoder {
     bytes: Vec<u8>,
     count: u64,
-    source: Option<SourceId>,
+    source: Option<GtidSource>,
 }
 
-impl EncodedRecords {
+impl SnapshotEncoder {
     pub(crate) fn push(&mut self, record: &SnapshotRecord) {
         let out = &mut self.bytes;
-        put_number(out, record.index.0);
-        put_number(out, record.transactions.len() as u64);
+        put_varint(out, record.index.0);
+        put_varint(out, record.transactions.len() as u64);
         for (gtid, checksum) in &record.transactions {
             put_gtid(out, &mut self.source, *gtid);
             out.extend_from_slice(&checksum.to_le_bytes());
@@ -88,10 +88,10 @@ impl EncodedRecords {
     }
 
     /// Returns the complete encoded snapshot: magic bytes, `state`, the records and a CRC-32.
-    pub(crate) fn with_state(self, state: &State) -> Bytes {
+    pub(crate) fn finish(self, state: &ReplicatedState) -> Bytes {
         let mut out = MAGIC.to_vec();
         put_state(&mut out, state);
-        put_number(&mut out, self.count);
+        put_varint(&mut out, self.count);
         out.extend_from_slice(&self.bytes);
         let crc32 = crc32fast::hash(&out);
         out.extend_from_slice(&crc32.to_le_bytes());
@@ -101,27 +101,27 @@ impl EncodedRecords {
 
 /// Iterator that decodes the index records of a snapshot one at a time. It ends after the first
 /// error.
-pub(crate) struct SnapshotRecords<'a> {
-    reader: Reader<'a>,
-    left: u64,
+pub(crate) struct SnapshotDecoder<'a> {
+    reader: ByteReader<'a>,
+    remaining: u64,
     last: Option<LogIndex>,
-    source: Option<SourceId>,
+    source: Option<GtidSource>,
 }
 
-impl<'a> SnapshotRecords<'a> {
+impl<'a> SnapshotDecoder<'a> {
     /// Verifies the magic bytes and the checksum, and returns the decoded state and an iterator
     /// over the records that follow it.
-    pub(crate) fn begin(bytes: &'a [u8]) -> Result<(State, Self), CodecError> {
-        let (body, crc32) = bytes.split_last_chunk().ok_or(CodecError::Short)?;
+    pub(crate) fn open(bytes: &'a [u8]) -> Result<(ReplicatedState, Self), ApplyCodecError> {
+        let (body, crc32) = bytes.split_last_chunk().ok_or(ApplyCodecError::Truncated)?;
         let body_crc32 = crc32fast::hash(body);
-        let rest = body.strip_prefix(&MAGIC).ok_or(CodecError::Version)?;
+        let rest = body.strip_prefix(&MAGIC).ok_or(ApplyCodecError::Version)?;
         if body_crc32 != u32::from_le_bytes(*crc32) {
-            return Err(CodecError::Checksum);
+            return Err(ApplyCodecError::Checksum);
         }
-        let mut reader = Reader { rest };
+        let mut reader = ByteReader { rest };
         let state = read_state(&mut reader)?;
         let records = Self {
-            left: reader.number()?,
+            remaining: reader.varint()?,
             reader,
             last: None,
             source: None,
@@ -129,16 +129,16 @@ impl<'a> SnapshotRecords<'a> {
         Ok((state, records))
     }
 
-    fn record(&mut self) -> Result<SnapshotRecord, CodecError> {
-        let index = LogIndex(self.reader.number()?);
+    fn read_record(&mut self) -> Result<SnapshotRecord, ApplyCodecError> {
+        let index = LogIndex(self.reader.varint()?);
         if self.last >= Some(index) {
-            return Err(CodecError::Illegal("record order"));
+            return Err(ApplyCodecError::Invalid("record order"));
         }
         self.last = Some(index);
         // The count is untrusted: each iteration consumes input or fails, and nothing is
         // preallocated.
         let mut transactions = Vec::new();
-        for _ in 0..self.reader.number()? {
+        for _ in 0..self.reader.varint()? {
             transactions.push((self.reader.gtid(&mut self.source)?, self.reader.u32()?));
         }
         Ok(SnapshotRecord {
@@ -148,58 +148,58 @@ impl<'a> SnapshotRecords<'a> {
     }
 }
 
-impl Iterator for SnapshotRecords<'_> {
-    type Item = Result<SnapshotRecord, CodecError>;
+impl Iterator for SnapshotDecoder<'_> {
+    type Item = Result<SnapshotRecord, ApplyCodecError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let record = match self.left.checked_sub(1) {
-            Some(left) => {
-                self.left = left;
-                self.record()
+        let record = match self.remaining.checked_sub(1) {
+            Some(remaining) => {
+                self.remaining = remaining;
+                self.read_record()
             }
             None if self.reader.rest.is_empty() => return None,
-            None => Err(CodecError::Trailing(self.reader.rest.len())),
+            None => Err(ApplyCodecError::TrailingBytes(self.reader.rest.len())),
         };
         if record.is_err() {
-            (self.left, self.reader.rest) = (0, &[]);
+            (self.remaining, self.reader.rest) = (0, &[]);
         }
         Some(record)
     }
 }
 
-fn put_state(out: &mut Vec<u8>, state: &State) {
+fn put_state(out: &mut Vec<u8>, state: &ReplicatedState) {
     put_bytes(out, &state.accepted.to_wire());
     match state.epoch {
         None => out.push(0),
         Some(CurrentEpoch { epoch, node }) => {
             out.push(1);
             put_log_id(out, epoch.0);
-            put_number(out, node.0);
+            put_varint(out, node.0);
         }
     }
-    match state.set_primary {
+    match state.last_set_primary {
         None => out.push(0),
         Some(id) => {
             out.push(1);
             put_log_id(out, id);
         }
     }
-    put_number(out, state.next_number);
+    put_varint(out, state.next_number);
     match state.open {
         None => out.push(0),
         Some(open) => {
             out.push(1);
             put_gtid(out, &mut None, open.gtid);
-            put_number(out, open.first.0);
-            put_number(out, open.next_part.into());
-            put_number(out, open.length);
+            put_varint(out, open.first.0);
+            put_varint(out, open.next_part.into());
+            put_varint(out, open.length);
             out.extend_from_slice(&open.crc32.to_le_bytes());
         }
     }
     match state.baseline {
-        Baseline::Open => out.push(0),
-        Baseline::None => out.push(1),
-        Baseline::Set { checksum } => {
+        BaselineState::Undecided => out.push(0),
+        BaselineState::None => out.push(1),
+        BaselineState::Set { checksum } => {
             out.push(2);
             out.extend_from_slice(&checksum.to_le_bytes());
         }
@@ -211,43 +211,43 @@ fn put_state(out: &mut Vec<u8>, state: &State) {
     ] {
         put_bytes(out, &quorate_wire::encode_command(&command));
     }
-    put_number(out, state.purged.0);
+    put_varint(out, state.last_purged.0);
     put_permits(out, state.permits);
 }
 
-fn put_permits(out: &mut Vec<u8>, permits: Permits) {
-    put_number(out, permits.last_sequence);
+fn put_permits(out: &mut Vec<u8>, permits: ClonePermits) {
+    put_varint(out, permits.last_sequence);
     match permits.open {
         None => out.push(0),
         Some(permit) => {
             out.push(1);
-            put_number(out, permit.recipient.0);
+            put_varint(out, permit.recipient.0);
             out.extend_from_slice(&permit.incarnation.0.to_le_bytes());
-            put_number(out, permit.donor.0);
-            put_number(out, permit.pinned.0);
+            put_varint(out, permit.donor.0);
+            put_varint(out, permit.pinned.0);
         }
     }
 }
 
-fn read_permits(reader: &mut Reader<'_>) -> Result<Permits, CodecError> {
-    let last_sequence = reader.number()?;
+fn read_permits(reader: &mut ByteReader<'_>) -> Result<ClonePermits, ApplyCodecError> {
+    let last_sequence = reader.varint()?;
     let open = match reader.array()? {
         [0] => None,
         [1] => Some(ClonePermit {
-            recipient: NodeId(reader.number()?),
+            recipient: NodeId(reader.varint()?),
             incarnation: Incarnation(u64::from_le_bytes(reader.array()?)),
-            donor: NodeId(reader.number()?),
-            pinned: LogIndex(reader.number()?),
+            donor: NodeId(reader.varint()?),
+            pinned: LogIndex(reader.varint()?),
         }),
-        _ => return Err(CodecError::Illegal("clone permit")),
+        _ => return Err(ApplyCodecError::Invalid("clone permit")),
     };
-    Ok(Permits {
+    Ok(ClonePermits {
         last_sequence,
         open,
     })
 }
 
-fn read_state(reader: &mut Reader<'_>) -> Result<State, CodecError> {
+fn read_state(reader: &mut ByteReader<'_>) -> Result<ReplicatedState, ApplyCodecError> {
     let mut accepted = GtidSet::try_from_wire(reader.bytes()?)?;
     if !Rule::SnapshotHasTheSet.holds() {
         accepted = GtidSet::new();
@@ -255,83 +255,83 @@ fn read_state(reader: &mut Reader<'_>) -> Result<State, CodecError> {
     let epoch = match reader.array()? {
         [0] => None,
         [1] => Some(read_epoch(reader)?),
-        _ => return Err(CodecError::Illegal("epoch")),
+        _ => return Err(ApplyCodecError::Invalid("epoch")),
     };
     let set_primary = match reader.array()? {
         [0] => None,
         [1] => Some(read_log_id(reader)?),
-        _ => return Err(CodecError::Illegal("last SetPrimary")),
+        _ => return Err(ApplyCodecError::Invalid("last SetPrimary")),
     };
-    let next_number = reader.number()?;
+    let next_number = reader.varint()?;
     let open = match reader.array()? {
         [0] => None,
-        [1] => Some(read_open(reader)?),
-        _ => return Err(CodecError::Illegal("open transaction")),
+        [1] => Some(read_open_transaction(reader)?),
+        _ => return Err(ApplyCodecError::Invalid("open transaction")),
     };
     let baseline = match reader.array()? {
-        [0] => Baseline::Open,
-        [1] => Baseline::None,
-        [2] => Baseline::Set {
+        [0] => BaselineState::Undecided,
+        [1] => BaselineState::None,
+        [2] => BaselineState::Set {
             checksum: u64::from_le_bytes(reader.array()?),
         },
-        _ => return Err(CodecError::Illegal("baseline")),
+        _ => return Err(ApplyCodecError::Invalid("baseline")),
     };
     let Command::Members(members) = read_command(reader)? else {
-        return Err(CodecError::Illegal("members"));
+        return Err(ApplyCodecError::Invalid("members"));
     };
     let Command::Settings(settings) = read_command(reader)? else {
-        return Err(CodecError::Illegal("settings"));
+        return Err(ApplyCodecError::Invalid("settings"));
     };
-    Ok(State {
+    Ok(ReplicatedState {
         accepted,
         epoch,
-        set_primary,
+        last_set_primary: set_primary,
         next_number,
         open,
         baseline,
         members,
         settings,
-        purged: LogIndex(reader.number()?),
+        last_purged: LogIndex(reader.varint()?),
         permits: read_permits(reader)?,
     })
 }
 
 fn put_log_id(out: &mut Vec<u8>, id: LogId) {
-    put_number(out, id.leader.term.0);
-    put_number(out, id.leader.node.0);
-    put_number(out, id.index.0);
+    put_varint(out, id.leader.term.0);
+    put_varint(out, id.leader.node.0);
+    put_varint(out, id.index.0);
 }
 
-fn read_log_id(reader: &mut Reader<'_>) -> Result<LogId, CodecError> {
+fn read_log_id(reader: &mut ByteReader<'_>) -> Result<LogId, ApplyCodecError> {
     let leader = LeaderId {
-        term: Term(reader.number()?),
-        node: NodeId(reader.number()?),
+        term: Term(reader.varint()?),
+        node: NodeId(reader.varint()?),
     };
-    let index = LogIndex(reader.number()?);
+    let index = LogIndex(reader.varint()?);
     Ok(LogId { leader, index })
 }
 
-fn read_epoch(reader: &mut Reader<'_>) -> Result<CurrentEpoch, CodecError> {
+fn read_epoch(reader: &mut ByteReader<'_>) -> Result<CurrentEpoch, ApplyCodecError> {
     Ok(CurrentEpoch {
         epoch: Epoch(read_log_id(reader)?),
-        node: NodeId(reader.number()?),
+        node: NodeId(reader.varint()?),
     })
 }
 
-fn read_open(reader: &mut Reader<'_>) -> Result<OpenTransaction, CodecError> {
+fn read_open_transaction(reader: &mut ByteReader<'_>) -> Result<OpenTransaction, ApplyCodecError> {
     let gtid = reader.gtid(&mut None)?;
-    let first = LogIndex(reader.number()?);
-    let next_part = u32::try_from(reader.number()?);
+    let first = LogIndex(reader.varint()?);
+    let next_part = u32::try_from(reader.varint()?);
     Ok(OpenTransaction {
         gtid,
         first,
-        next_part: next_part.map_err(|_| CodecError::Illegal("part"))?,
-        length: reader.number()?,
+        next_part: next_part.map_err(|_| ApplyCodecError::Invalid("part"))?,
+        length: reader.varint()?,
         crc32: reader.u32()?,
     })
 }
 
-fn read_command(reader: &mut Reader<'_>) -> Result<Command, CodecError> {
+fn read_command(reader: &mut ByteReader<'_>) -> Result<Command, ApplyCodecError> {
     let bytes = Bytes::copy_from_slice(reader.bytes()?);
     Ok(quorate_wire::decode_command(bytes)?)
 }

@@ -2,12 +2,13 @@
 //! (protocol 3.2 to 3.4).
 
 use quorate_types::{
-    AcceptErrant, Command, Epoch, FRAGMENT_FIRST, Fragment, Gtid, GtidSet, LogId, LogIndex,
-    Members, NodeId, Outcome, Rejection, Rule, Settings, Standing, Transaction, TransactionBatch,
+    AcceptErrant, ApplyOutcome, ClusterSettings, Command, Epoch, FRAGMENT_FIRST, Fragment, Gtid,
+    GtidSet, LogId, LogIndex, Members, NodeId, RejectReason, Rule, Standing, Transaction,
+    TransactionBatch,
 };
 
-use super::permit::Permits;
-use super::record::{IndexRecord, IndexedTransaction, Place};
+use super::permit::ClonePermits;
+use super::record::{EventLocation, IndexRecord, IndexedTransaction};
 
 /// The highest apply level (version of the state machine rules) that this binary supports.
 pub const APPLY_LEVEL: u32 = 3;
@@ -24,20 +25,20 @@ pub const ACCEPT_ERRANT_LEVEL: u32 = 2;
 /// Equal logs produce equal states. A snapshot consists of this state and the index of accepted
 /// transactions.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct State {
+pub struct ReplicatedState {
     pub(super) accepted: GtidSet,
     pub(super) epoch: Option<CurrentEpoch>,
     /// Log id of the last `SetPrimary` that took effect, with or without a node. All earlier epochs
     /// have ended.
-    pub(super) set_primary: Option<LogId>,
+    pub(super) last_set_primary: Option<LogId>,
     /// The number that the next transaction must have to be accepted. Restarts at 1 in each epoch.
     pub(super) next_number: u64,
     pub(super) open: Option<OpenTransaction>,
-    pub(super) baseline: Baseline,
+    pub(super) baseline: BaselineState,
     pub(super) members: Members,
-    pub(super) settings: Settings,
-    pub(super) purged: LogIndex,
-    pub(super) permits: Permits,
+    pub(super) settings: ClusterSettings,
+    pub(super) last_purged: LogIndex,
+    pub(super) permits: ClonePermits,
 }
 
 /// The current epoch, and the node that is primary in it.
@@ -60,9 +61,9 @@ pub(super) struct OpenTransaction {
 
 /// Whether the cluster was bootstrapped from the existing data of a server (its baseline).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Baseline {
+pub(super) enum BaselineState {
     /// No epoch has started yet, so a baseline can still be set.
-    Open,
+    Undecided,
     /// The cluster started without a baseline, and can no longer get one.
     None,
     Set {
@@ -70,24 +71,24 @@ pub(super) enum Baseline {
     },
 }
 
-impl Default for State {
+impl Default for ReplicatedState {
     fn default() -> Self {
         Self {
             accepted: GtidSet::new(),
             epoch: None,
-            set_primary: None,
+            last_set_primary: None,
             next_number: 1,
             open: None,
-            baseline: Baseline::Open,
+            baseline: BaselineState::Undecided,
             members: Members::new(),
-            settings: Settings::default(),
-            purged: LogIndex::ZERO,
-            permits: Permits::default(),
+            settings: ClusterSettings::default(),
+            last_purged: LogIndex::ZERO,
+            permits: ClonePermits::default(),
         }
     }
 }
 
-impl State {
+impl ReplicatedState {
     /// Returns every GTID that was ever accepted: as a transaction, in the baseline, or by
     /// `AcceptErrant`.
     #[must_use]
@@ -103,8 +104,8 @@ impl State {
     /// Returns the log id of the last `SetPrimary` that took effect, whether it started an epoch or
     /// only ended one.
     #[must_use]
-    pub fn set_primary(&self) -> Option<LogId> {
-        self.set_primary
+    pub fn last_set_primary(&self) -> Option<LogId> {
+        self.last_set_primary
     }
 
     /// Returns the node that is primary in the current epoch.
@@ -121,7 +122,7 @@ impl State {
     /// Returns the log index of the first fragment of the incomplete transaction, if any. The log
     /// must be retained from that entry on.
     #[must_use]
-    pub fn open_since(&self) -> Option<LogIndex> {
+    pub fn first_open_fragment(&self) -> Option<LogIndex> {
         self.open.map(|open| open.first)
     }
 
@@ -131,19 +132,19 @@ impl State {
     }
 
     #[must_use]
-    pub fn settings(&self) -> &Settings {
+    pub fn settings(&self) -> &ClusterSettings {
         &self.settings
     }
 
     /// Returns the log index up to which (inclusive) the index of accepted transactions is purged.
     #[must_use]
-    pub fn purged(&self) -> LogIndex {
-        self.purged
+    pub fn last_purged(&self) -> LogIndex {
+        self.last_purged
     }
 
     /// Returns the open clone permit, if any, and the sequence number of the last permit.
     #[must_use]
-    pub fn permits(&self) -> Permits {
+    pub fn permits(&self) -> ClonePermits {
         self.permits
     }
 
@@ -151,8 +152,8 @@ impl State {
     #[must_use]
     pub fn baseline_checksum(&self) -> Option<u64> {
         match self.baseline {
-            Baseline::Set { checksum } => Some(checksum),
-            Baseline::Open | Baseline::None => None,
+            BaselineState::Set { checksum } => Some(checksum),
+            BaselineState::Undecided | BaselineState::None => None,
         }
     }
 
@@ -161,7 +162,7 @@ impl State {
     /// A node must stop before it applies an unsupported command: continuing with the old rules
     /// would make its state diverge from the other nodes.
     #[must_use]
-    pub fn understands(command: &Command) -> bool {
+    pub fn is_supported(command: &Command) -> bool {
         !matches!(command, Command::Settings(settings) if settings.apply_level > APPLY_LEVEL)
     }
 
@@ -169,13 +170,13 @@ impl State {
     ///
     /// If an index record is returned too, the caller must store it in the on-disk index of
     /// accepted transactions, under the entry's log index.
-    pub fn apply(&mut self, id: LogId, command: &Command) -> (Outcome, Option<IndexRecord>) {
+    pub fn apply(&mut self, id: LogId, command: &Command) -> (ApplyOutcome, Option<IndexRecord>) {
         let outcome = match command {
             Command::SetPrimary { node } => self.on_set_primary(id, *node),
             Command::Baseline { gtid_set, checksum } => self.on_baseline(gtid_set, *checksum),
             Command::Cloning(cloning) => match self.permits.apply(*cloning, &self.members) {
-                true => Outcome::Done,
-                false => Outcome::Ignored,
+                true => ApplyOutcome::Done,
+                false => ApplyOutcome::Ignored,
             },
             Command::AcceptErrant(errant) => self.on_accept_errant(errant),
             Command::Purge { upto } => self.on_purge(id, *upto),
@@ -183,45 +184,45 @@ impl State {
             Command::Fragment(fragment) => return self.on_fragment(id, fragment),
             Command::Members(members) => {
                 self.members.clone_from(members);
-                Outcome::Done
+                ApplyOutcome::Done
             }
             Command::Settings(settings) => self.on_settings(settings),
         };
         (outcome, None)
     }
 
-    fn on_set_primary(&mut self, id: LogId, node: Option<NodeId>) -> Outcome {
+    fn on_set_primary(&mut self, id: LogId, node: Option<NodeId>) -> ApplyOutcome {
         // A Raft leader can only make itself primary. An entry that names any node other than the
         // leader that appended it (left over from a former leader, or proposed elsewhere) must not
         // start an epoch.
         if node.is_some_and(|node| node != id.leader.node) {
-            return Outcome::Ignored;
+            return ApplyOutcome::Ignored;
         }
         let epoch = node.map(|node| CurrentEpoch {
             epoch: Epoch(id),
             node,
         });
-        if epoch.is_some() && self.baseline == Baseline::Open {
-            self.baseline = Baseline::None;
+        if epoch.is_some() && self.baseline == BaselineState::Undecided {
+            self.baseline = BaselineState::None;
         }
         self.epoch = epoch;
-        self.set_primary = Some(id);
+        self.last_set_primary = Some(id);
         self.next_number = 1;
         if Rule::PartsEndWithTheEpoch.holds() {
             self.open = None;
         }
-        Outcome::PrimarySet {
+        ApplyOutcome::PrimarySet {
             epoch: self.epoch(),
         }
     }
 
-    fn on_baseline(&mut self, gtid_set: &GtidSet, checksum: u64) -> Outcome {
-        if self.baseline != Baseline::Open {
-            return Outcome::Ignored;
+    fn on_baseline(&mut self, gtid_set: &GtidSet, checksum: u64) -> ApplyOutcome {
+        if self.baseline != BaselineState::Undecided {
+            return ApplyOutcome::Ignored;
         }
-        self.baseline = Baseline::Set { checksum };
+        self.baseline = BaselineState::Set { checksum };
         self.accepted.union(gtid_set);
-        Outcome::Done
+        ApplyOutcome::Done
     }
 
     /// Makes one server's errant transactions accepted (protocol 4.10).
@@ -229,57 +230,63 @@ impl State {
     /// GTID sets only grow. So if the proposed set contains everything accepted, it was validated
     /// against the current accepted set: neither a transaction nor another server's errant
     /// transactions were accepted in between.
-    fn on_accept_errant(&mut self, errant: &AcceptErrant) -> Outcome {
+    fn on_accept_errant(&mut self, errant: &AcceptErrant) -> ApplyOutcome {
         let member = self.members.get(&errant.node);
-        let known = member.is_some_and(|member| {
-            let here = member.standing != Standing::Removed && !member.witness;
-            here && member.incarnation == errant.incarnation
+        let is_known_member = member.is_some_and(|member| {
+            let has_server = member.standing != Standing::Removed && !member.witness;
+            has_server && member.incarnation == errant.incarnation
         });
-        let more = errant.executed.contains_set(&self.accepted) && errant.executed != self.accepted;
+        let is_strict_superset =
+            errant.executed.contains_set(&self.accepted) && errant.executed != self.accepted;
         // This is a last resort. With a primary or a clone in progress, the cluster can recover
         // without it.
-        let idle = self.epoch.is_none() && self.permits.open.is_none();
-        let level = self.settings.apply_level >= ACCEPT_ERRANT_LEVEL;
-        if !(known && more && idle && level) {
-            return Outcome::Ignored;
+        let is_idle = self.epoch.is_none() && self.permits.open.is_none();
+        let is_level_enabled = self.settings.apply_level >= ACCEPT_ERRANT_LEVEL;
+        if !(is_known_member && is_strict_superset && is_idle && is_level_enabled) {
+            return ApplyOutcome::Ignored;
         }
-        if self.baseline == Baseline::Open {
-            self.baseline = Baseline::None;
+        if self.baseline == BaselineState::Undecided {
+            self.baseline = BaselineState::None;
         }
         self.accepted.clone_from(&errant.executed);
-        Outcome::Done
+        ApplyOutcome::Done
     }
 
-    fn on_purge(&mut self, id: LogId, upto: LogIndex) -> Outcome {
+    fn on_purge(&mut self, id: LogId, upto: LogIndex) -> ApplyOutcome {
         // Never purge later entries or an incomplete transaction: no server can have executed them.
-        let before_open = self.open_since().map(|first| first.0.saturating_sub(1));
+        let before_open = self
+            .first_open_fragment()
+            .map(|first| first.0.saturating_sub(1));
         let bound = before_open.unwrap_or(id.index.0).min(id.index.0);
         // A clone in progress is missing the entries after the pinned index, and can get them only
         // from the log.
-        let bound = self.permits.pinned().map_or(bound, |pin| bound.min(pin.0));
+        let bound = self
+            .permits
+            .pinned_index()
+            .map_or(bound, |pin| bound.min(pin.0));
         let upto = LogIndex(upto.0.min(bound));
-        if upto <= self.purged {
-            return Outcome::Ignored;
+        if upto <= self.last_purged {
+            return ApplyOutcome::Ignored;
         }
-        self.purged = upto;
-        Outcome::Done
+        self.last_purged = upto;
+        ApplyOutcome::Done
     }
 
-    fn on_settings(&mut self, settings: &Settings) -> Outcome {
+    fn on_settings(&mut self, settings: &ClusterSettings) -> ApplyOutcome {
         // The apply level never decreases: entries that were applied under newer rules cannot be
         // undone.
         if settings.apply_level < self.settings.apply_level {
-            return Outcome::Ignored;
+            return ApplyOutcome::Ignored;
         }
         self.settings.clone_from(settings);
-        Outcome::Done
+        ApplyOutcome::Done
     }
 
     fn on_transactions(
         &mut self,
         id: LogId,
         batch: &TransactionBatch,
-    ) -> (Outcome, Option<IndexRecord>) {
+    ) -> (ApplyOutcome, Option<IndexRecord>) {
         let mut accepted = Vec::new();
         let mut rejected = self.check_epoch(id, batch.epoch).err();
         if rejected.is_none() {
@@ -287,57 +294,67 @@ impl State {
                 let number = batch.first_number.checked_add(u64::from(position));
                 // An incomplete fragmented transaction reserves the next number until its last
                 // fragment is applied.
-                let checked = self.check(number, transaction.gtid).and_then(|()| {
-                    let free = self.open.is_none();
-                    free.then_some(()).ok_or(Rejection::BrokenFragment)
-                });
+                let checked = self
+                    .check_number_and_gtid(number, transaction.gtid)
+                    .and_then(|()| {
+                        let is_free = self.open.is_none();
+                        is_free.then_some(()).ok_or(RejectReason::InvalidFragment)
+                    });
                 if let Err(reason) = checked {
                     rejected = Some(reason);
                     break;
                 }
                 self.accept(transaction.gtid);
-                accepted.push(indexed(transaction, position));
+                accepted.push(index_transaction(transaction, position));
             }
         }
-        let (outcome, mut record) = conclude(id, accepted, rejected);
+        let (outcome, mut record) = build_outcome(id, accepted, rejected);
         if rejected.is_some() && !Rule::OnlyAcceptedIsIndexed.holds() {
             let all = (0_u32..).zip(&batch.transactions);
             record = Some(IndexRecord {
                 index: id.index,
                 transactions: all
-                    .map(|(at, transaction)| indexed(transaction, at))
+                    .map(|(position, transaction)| index_transaction(transaction, position))
                     .collect(),
             });
         }
         (outcome, record)
     }
 
-    fn on_fragment(&mut self, id: LogId, fragment: &Fragment) -> (Outcome, Option<IndexRecord>) {
+    fn on_fragment(
+        &mut self,
+        id: LogId,
+        fragment: &Fragment,
+    ) -> (ApplyOutcome, Option<IndexRecord>) {
         let next = match self.check_fragment(id, fragment) {
             Ok(next) => next,
-            Err(reason) => return conclude(id, Vec::new(), Some(reason)),
+            Err(reason) => return build_outcome(id, Vec::new(), Some(reason)),
         };
         let Some(end) = fragment.end else {
             self.open = Some(next);
-            return conclude(id, Vec::new(), None);
+            return build_outcome(id, Vec::new(), None);
         };
         self.open = None;
         self.accept(fragment.gtid);
-        let whole = IndexedTransaction {
+        let transaction = IndexedTransaction {
             gtid: fragment.gtid,
             checksum: end.checksum,
-            place: Place::Parts {
+            location: EventLocation::Fragments {
                 first: next.first,
                 length: next.length,
             },
         };
-        conclude(id, vec![whole], None)
+        build_outcome(id, vec![transaction], None)
     }
 
     /// Validates `fragment`, and returns the state of the open transaction after adding it.
-    fn check_fragment(&self, id: LogId, fragment: &Fragment) -> Result<OpenTransaction, Rejection> {
+    fn check_fragment(
+        &self,
+        id: LogId,
+        fragment: &Fragment,
+    ) -> Result<OpenTransaction, RejectReason> {
         self.check_epoch(id, fragment.epoch)?;
-        self.check(Some(fragment.number), fragment.gtid)?;
+        self.check_number_and_gtid(Some(fragment.number), fragment.gtid)?;
         let open = self.open.unwrap_or(OpenTransaction {
             gtid: fragment.gtid,
             first: id.index,
@@ -346,19 +363,19 @@ impl State {
             crc32: 0,
         });
         if open.gtid != fragment.gtid || open.next_part != fragment.part {
-            return Err(Rejection::BrokenFragment);
+            return Err(RejectReason::InvalidFragment);
         }
         let mut hasher = crc32fast::Hasher::new_with_initial_len(open.crc32, open.length);
         hasher.update(&fragment.bytes);
         let crc32 = hasher.finalize();
         let length = open.length.checked_add(fragment.bytes.len() as u64);
-        let length = length.ok_or(Rejection::BrokenFragment)?;
+        let length = length.ok_or(RejectReason::InvalidFragment)?;
         let next_part = open.next_part.checked_add(1);
-        let next_part = next_part.ok_or(Rejection::BrokenFragment)?;
+        let next_part = next_part.ok_or(RejectReason::InvalidFragment)?;
         if let Some(end) = fragment.end
             && (end.length, end.bytes_crc32) != (length, crc32)
         {
-            return Err(Rejection::BrokenFragment);
+            return Err(RejectReason::InvalidFragment);
         }
         Ok(OpenTransaction {
             next_part,
@@ -371,23 +388,23 @@ impl State {
     /// Checks that `epoch` is the current epoch, and that entry `id` was appended by the leader
     /// that started it. An entry of a later leader was not proposed by this epoch's capture, even
     /// if it names the epoch.
-    fn check_epoch(&self, id: LogId, epoch: Epoch) -> Result<(), Rejection> {
+    fn check_epoch(&self, id: LogId, epoch: Epoch) -> Result<(), RejectReason> {
         let current = self.epoch() == Some(epoch) && epoch.0.leader == id.leader;
         let current = current || !Rule::EpochOfTheCapture.holds();
-        current.then_some(()).ok_or(Rejection::WrongEpoch)
+        current.then_some(()).ok_or(RejectReason::WrongEpoch)
     }
 
     /// Checks that a transaction has the next number of the epoch, and that its GTID is not
     /// accepted yet.
-    fn check(&self, number: Option<u64>, gtid: Gtid) -> Result<(), Rejection> {
+    fn check_number_and_gtid(&self, number: Option<u64>, gtid: Gtid) -> Result<(), RejectReason> {
         let in_order = number == Some(self.next_number);
         if !in_order && Rule::OrderOfTheBinlog.holds() {
-            return Err(Rejection::OutOfOrder {
+            return Err(RejectReason::OutOfOrder {
                 expected: self.next_number,
             });
         }
         if self.accepted.contains(gtid) && Rule::GtidOnce.holds() {
-            return Err(Rejection::Collision { gtid });
+            return Err(RejectReason::Collision { gtid });
         }
         Ok(())
     }
@@ -399,21 +416,21 @@ impl State {
     }
 }
 
-fn indexed(transaction: &Transaction, position: u32) -> IndexedTransaction {
+fn index_transaction(transaction: &Transaction, position: u32) -> IndexedTransaction {
     IndexedTransaction {
         gtid: transaction.gtid,
         checksum: transaction.checksum,
-        place: Place::Entry { position },
+        location: EventLocation::Entry { position },
     }
 }
 
 /// Builds the outcome of a transaction entry, and its index record if anything was accepted.
-fn conclude(
+fn build_outcome(
     id: LogId,
     accepted: Vec<IndexedTransaction>,
-    rejected: Option<Rejection>,
-) -> (Outcome, Option<IndexRecord>) {
-    let outcome = Outcome::Transactions {
+    rejected: Option<RejectReason>,
+) -> (ApplyOutcome, Option<IndexRecord>) {
+    let outcome = ApplyOutcome::Transactions {
         accepted: u32::try_from(accepted.len())
             .expect("the number of transactions in an entry fits in 32 bits"),
         rejected,

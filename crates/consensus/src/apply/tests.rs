@@ -6,9 +6,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use proptest::prelude::*;
 use quorate_types::{
-    AcceptErrant, BinlogSource, ClonePermit, Cloning, Command, Epoch, FRAGMENT_FIRST, Fragment,
-    FragmentEnd, Gtid, GtidSet, Incarnation, LeaderId, LogId, LogIndex, Member, NodeId, Outcome,
-    Rejection, Settings, SourceId, Tag, Term, Transaction, TransactionBatch, Uuid,
+    AcceptErrant, ApplyOutcome, BinlogSource, ClonePermit, ClonePermitChange, ClusterSettings,
+    Command, Epoch, FRAGMENT_FIRST, Fragment, FragmentEnd, Gtid, GtidSet, GtidSource, Incarnation,
+    LeaderId, LogId, LogIndex, Member, NodeId, RejectReason, Tag, Term, Transaction,
+    TransactionBatch, Uuid,
 };
 
 use super::*;
@@ -18,22 +19,22 @@ type Log = Vec<(LogId, Command)>;
 /// Random input for one generated log entry: the kind of command, the fault to inject, and two
 /// parameters.
 #[derive(Clone, Copy, Debug)]
-struct Choice {
+struct GeneratorChoice {
     kind: u8,
-    spoil: u8,
+    fault: u8,
     a: u8,
     b: u8,
 }
 
-fn choices() -> impl Strategy<Value = Vec<Choice>> {
+fn choices() -> impl Strategy<Value = Vec<GeneratorChoice>> {
     let choice = (0..19_u8, 0..24_u8, any::<u8>(), any::<u8>());
-    let choice = choice.prop_map(|(kind, spoil, a, b)| Choice { kind, spoil, a, b });
+    let choice = choice.prop_map(|(kind, fault, a, b)| GeneratorChoice { kind, fault, a, b });
     prop::collection::vec(choice, 0..80)
 }
 
 fn gtid(sequence: u64) -> Gtid {
     Gtid {
-        source: SourceId {
+        source: GtidSource {
             uuid: Uuid([7; 16]),
             tag: Tag::EMPTY,
         },
@@ -85,7 +86,7 @@ fn fragment(epoch: Epoch, number: u64, gtid: Gtid, part: u32, end: Option<Fragme
 }
 
 /// Returns the length and checksums of a transaction that consists of `parts` test fragments.
-fn end_of(parts: u32) -> FragmentEnd {
+fn fragment_end(parts: u32) -> FragmentEnd {
     let bytes = b"piece".repeat(parts as usize);
     FragmentEnd {
         length: bytes.len() as u64,
@@ -96,23 +97,28 @@ fn end_of(parts: u32) -> FragmentEnd {
 
 /// Generates a command that is usually valid for `state` and sometimes faulty, so that every rule
 /// is exercised.
-fn next_command(state: &State, id: LogId, fresh: u64, choice: Choice) -> Command {
-    let spoilt = |number| choice.spoil == number;
+fn next_command(
+    state: &ReplicatedState,
+    id: LogId,
+    unused_gtid: u64,
+    choice: GeneratorChoice,
+) -> Command {
+    let has_fault = |number| choice.fault == number;
     let mut epoch = state.epoch().unwrap_or(Epoch(id));
-    if spoilt(0) {
+    if has_fault(0) {
         epoch.0.index = LogIndex(epoch.0.index.0 + 1);
     }
-    let number = state.next_number() + u64::from(spoilt(1));
-    let taken = gtid(1 + u64::from(choice.b) % fresh);
+    let number = state.next_number() + u64::from(has_fault(1));
+    let used_gtid = gtid(1 + u64::from(choice.b) % unused_gtid);
     match choice.kind {
         0 => Command::SetPrimary { node: None },
         1 | 2 => Command::SetPrimary {
             node: Some(NodeId(
-                id.leader.node.0 + u64::from(choice.spoil.is_multiple_of(4)),
+                id.leader.node.0 + u64::from(choice.fault.is_multiple_of(4)),
             )),
         },
         3 => Command::Baseline {
-            gtid_set: (fresh + 500..fresh + 503).map(gtid).collect(),
+            gtid_set: (unused_gtid + 500..unused_gtid + 503).map(gtid).collect(),
             checksum: choice.a.into(),
         },
         4 => Command::Purge {
@@ -123,27 +129,29 @@ fn next_command(state: &State, id: LogId, fresh: u64, choice: Choice) -> Command
                 .map(|node| (NodeId(node.into()), Member::default()))
                 .into(),
         ),
-        16 | 17 => cloning(state, choice),
-        18 => accept_errant(state, fresh, choice),
-        6 => Command::Settings(Settings::at_level(u32::from(choice.a % 3))),
+        16 | 17 => cloning_command(state, choice),
+        18 => accept_errant_command(state, unused_gtid, choice),
+        6 => Command::Settings(ClusterSettings::at_level(u32::from(choice.a % 3))),
         7..=10 => {
             let count = u64::from(choice.a % 4);
-            let mut gtids: Vec<Gtid> = (fresh..fresh + count).map(gtid).collect();
-            if spoilt(2) || spoilt(3) {
-                gtids.push(taken);
+            let mut gtids: Vec<Gtid> = (unused_gtid..unused_gtid + count).map(gtid).collect();
+            if has_fault(2) || has_fault(3) {
+                gtids.push(used_gtid);
             }
             batch(epoch, number, &gtids)
         }
         _ => {
-            let open = state.open.map_or((gtid(fresh), FRAGMENT_FIRST), |open| {
-                (open.gtid, open.next_part)
-            });
-            let gtid = if spoilt(2) { taken } else { open.0 };
-            let part = open.1 + u32::from(spoilt(3));
-            let mut end = (choice.a.is_multiple_of(3)).then(|| end_of(part));
+            let open = state
+                .open
+                .map_or((gtid(unused_gtid), FRAGMENT_FIRST), |open| {
+                    (open.gtid, open.next_part)
+                });
+            let gtid = if has_fault(2) { used_gtid } else { open.0 };
+            let part = open.1 + u32::from(has_fault(3));
+            let mut end = (choice.a.is_multiple_of(3)).then(|| fragment_end(part));
             if let Some(end) = &mut end {
-                end.length += u64::from(spoilt(4));
-                end.bytes_crc32 ^= u32::from(spoilt(5));
+                end.length += u64::from(has_fault(4));
+                end.bytes_crc32 ^= u32::from(has_fault(5));
             }
             fragment(epoch, number, gtid, part, end)
         }
@@ -152,48 +160,52 @@ fn next_command(state: &State, id: LogId, fresh: u64, choice: Choice) -> Command
 
 /// Generates a command that grants a clone permit if none is open, and otherwise releases it.
 /// Sometimes it does the opposite, or uses a wrong sequence number.
-fn cloning(state: &State, choice: Choice) -> Command {
-    let spoilt = |number| choice.spoil == number;
-    let begins = state.permits.open.is_none() != spoilt(0);
+fn cloning_command(state: &ReplicatedState, choice: GeneratorChoice) -> Command {
+    let has_fault = |number| choice.fault == number;
+    let is_grant = state.permits.open.is_none() != has_fault(0);
     let mut members = state.members.iter();
     let mut member = || members.next().map_or(NodeId(9), |(node, _)| *node);
     let permit = ClonePermit {
         recipient: member(),
-        incarnation: Incarnation(u64::from(spoilt(1))),
+        incarnation: Incarnation(u64::from(has_fault(1))),
         donor: member(),
         pinned: LogIndex(choice.a.into()),
     };
-    Command::Cloning(Cloning {
-        sequence: state.permits.last_sequence + u64::from(begins) + u64::from(spoilt(2)),
-        permit: begins.then_some(permit),
+    Command::Cloning(ClonePermitChange {
+        sequence: state.permits.last_sequence + u64::from(is_grant) + u64::from(has_fault(2)),
+        permit: is_grant.then_some(permit),
     })
 }
 
 /// Generates an `AcceptErrant` command, usually for a member that has all accepted GTIDs and one
 /// more.
-fn accept_errant(state: &State, fresh: u64, choice: Choice) -> Command {
-    let spoilt = |number| choice.spoil == number;
+fn accept_errant_command(
+    state: &ReplicatedState,
+    unused_gtid: u64,
+    choice: GeneratorChoice,
+) -> Command {
+    let has_fault = |number| choice.fault == number;
     let mut executed = state.accepted().clone();
-    if spoilt(1) {
+    if has_fault(1) {
         executed = GtidSet::new();
     }
-    if !spoilt(2) {
-        executed.insert(gtid(fresh));
+    if !has_fault(2) {
+        executed.insert(gtid(unused_gtid));
     }
     let first = state.members.keys().next();
     Command::AcceptErrant(AcceptErrant {
         node: first.copied().unwrap_or(NodeId(9)),
-        incarnation: Incarnation(u64::from(spoilt(0))),
+        incarnation: Incarnation(u64::from(has_fault(0))),
         executed,
     })
 }
 
-fn make_log(choices: &[Choice]) -> Log {
-    let mut state = State::default();
+fn make_log(choices: &[GeneratorChoice]) -> Log {
+    let mut state = ReplicatedState::default();
     let mut log = Vec::new();
     let (mut term, mut node) = (1, 1);
     for (index, choice) in (1..).zip(choices) {
-        if choice.spoil == 23 {
+        if choice.fault == 23 {
             (term, node) = (term + 1, u64::from(choice.b % 3) + 1);
         }
         let id = log_id(term, node, index);
@@ -204,7 +216,7 @@ fn make_log(choices: &[Choice]) -> Log {
     log
 }
 
-fn run(snapshot: &mut Snapshot, log: &[(LogId, Command)]) -> Vec<Outcome> {
+fn apply_log(snapshot: &mut Snapshot, log: &[(LogId, Command)]) -> Vec<ApplyOutcome> {
     let mut outcomes = Vec::new();
     for (id, command) in log {
         let (outcome, record) = snapshot.state.apply(*id, command);
@@ -217,37 +229,37 @@ fn run(snapshot: &mut Snapshot, log: &[(LogId, Command)]) -> Vec<Outcome> {
 proptest! {
     /// Covers threat A5: the state must not depend on whether a node started from a snapshot.
     #[test]
-    fn nodes_with_equal_logs_hold_equal_states_with_or_without_a_snapshot(
+    fn equal_logs_give_equal_states_despite_snapshot(
         choices in choices(),
-        cut in any::<prop::sample::Index>(),
+        split in any::<prop::sample::Index>(),
     ) {
         let log = make_log(&choices);
-        let mut whole = Snapshot::default();
-        run(&mut whole, &log);
+        let mut uninterrupted = Snapshot::default();
+        apply_log(&mut uninterrupted, &log);
 
-        let (before, after) = log.split_at(cut.index(log.len() + 1));
+        let (before, after) = log.split_at(split.index(log.len() + 1));
         let mut first = Snapshot::default();
-        run(&mut first, before);
+        apply_log(&mut first, before);
         let bytes = first.encode();
         let mut second = Snapshot::decode(&bytes).unwrap();
         prop_assert_eq!(&second, &first);
-        run(&mut second, after);
-        prop_assert_eq!(&second, &whole);
-        prop_assert_eq!(second.encode(), whole.encode());
+        apply_log(&mut second, after);
+        prop_assert_eq!(&second, &uninterrupted);
+        prop_assert_eq!(second.encode(), uninterrupted.encode());
     }
 
     /// Covers threat R9: a rejected transaction must not use up its number.
     #[test]
-    fn only_what_is_accepted_changes_set_and_number(choices in choices()) {
-        let mut state = State::default();
+    fn only_accepted_entries_change_gtid_set_and_number(choices in choices()) {
+        let mut state = ReplicatedState::default();
         for (id, command) in make_log(&choices) {
             let before = state.clone();
             let (outcome, record) = state.apply(id, &command);
             let mut expected = before.accepted.clone();
-            if let (Command::Baseline { gtid_set, .. }, Outcome::Done) = (&command, outcome) {
+            if let (Command::Baseline { gtid_set, .. }, ApplyOutcome::Done) = (&command, outcome) {
                 expected.union(gtid_set);
             }
-            if let (Command::AcceptErrant(errant), Outcome::Done) = (&command, outcome) {
+            if let (Command::AcceptErrant(errant), ApplyOutcome::Done) = (&command, outcome) {
                 prop_assert!(before.epoch.is_none() && before.permits.open.is_none());
                 expected.union(&errant.executed);
             }
@@ -257,10 +269,10 @@ proptest! {
             }
             prop_assert_eq!(&state.accepted, &expected);
             match outcome {
-                Outcome::Ignored => prop_assert_eq!(&state, &before),
-                Outcome::PrimarySet { .. } => prop_assert_eq!(state.next_number, 1),
-                Outcome::Done => prop_assert_eq!(state.next_number, before.next_number),
-                Outcome::Transactions { accepted, rejected } => {
+                ApplyOutcome::Ignored => prop_assert_eq!(&state, &before),
+                ApplyOutcome::PrimarySet { .. } => prop_assert_eq!(state.next_number, 1),
+                ApplyOutcome::Done => prop_assert_eq!(state.next_number, before.next_number),
+                ApplyOutcome::Transactions { accepted, rejected } => {
                     prop_assert_eq!(accepted as usize, items.len());
                     let number = before.next_number + u64::from(accepted);
                     prop_assert_eq!(state.next_number, number);
@@ -273,8 +285,8 @@ proptest! {
     }
 
     #[test]
-    fn records_survive_the_disk(choices in choices()) {
-        let mut state = State::default();
+    fn index_records_round_trip(choices in choices()) {
+        let mut state = ReplicatedState::default();
         for (id, command) in make_log(&choices) {
             if let (_, Some(record)) = state.apply(id, &command) {
                 let bytes = record.encode();
@@ -284,7 +296,7 @@ proptest! {
     }
 
     #[test]
-    fn hostile_bytes_give_a_value_or_an_error(
+    fn decoding_corrupt_bytes_never_panics(
         choices in choices(),
         at in any::<prop::sample::Index>(),
         value in any::<u8>(),
@@ -293,7 +305,7 @@ proptest! {
         let _ = IndexRecord::decode(LogIndex(1), &noise);
         let _ = Snapshot::decode(&noise);
         let mut snapshot = Snapshot::default();
-        run(&mut snapshot, &make_log(&choices));
+        apply_log(&mut snapshot, &make_log(&choices));
         let mut bytes = snapshot.encode().to_vec();
         let at = at.index(bytes.len());
         let damaged = bytes[at] != value;
@@ -310,7 +322,7 @@ proptest! {
 }
 
 #[test]
-fn the_generator_reaches_every_outcome() {
+fn generator_reaches_every_outcome() {
     let mut seen: BTreeMap<&str, u32> = BTreeMap::new();
     let mut number = 1_u32;
     let mut next = move |bound: u32| {
@@ -318,46 +330,50 @@ fn the_generator_reaches_every_outcome() {
         ((number >> 16) % bound) as u8
     };
     for _ in 0..1200 {
-        let choices: Vec<Choice> = (0..60)
-            .map(|_| Choice {
+        let choices: Vec<GeneratorChoice> = (0..60)
+            .map(|_| GeneratorChoice {
                 kind: next(19),
-                spoil: next(24),
+                fault: next(24),
                 a: next(256),
                 b: next(256),
             })
             .collect();
         let log = make_log(&choices);
-        let outcomes = run(&mut Snapshot::default(), &log);
+        let outcomes = apply_log(&mut Snapshot::default(), &log);
         for ((_, command), outcome) in log.iter().zip(outcomes) {
             let name = match (command, outcome) {
-                (Command::Baseline { .. }, Outcome::Done) => "baseline",
-                (Command::Baseline { .. }, Outcome::Ignored) => "late baseline",
-                (Command::AcceptErrant(_), Outcome::Done) => "errant transactions accepted",
+                (Command::Baseline { .. }, ApplyOutcome::Done) => "baseline",
+                (Command::Baseline { .. }, ApplyOutcome::Ignored) => "late baseline",
+                (Command::AcceptErrant(_), ApplyOutcome::Done) => "errant transactions accepted",
                 (Command::AcceptErrant(_), _) => "errant transactions not accepted",
-                (Command::Cloning(one), Outcome::Done) if one.permit.is_some() => "permit",
-                (Command::Cloning(_), Outcome::Done) => "permit released",
+                (Command::Cloning(cloning), ApplyOutcome::Done) if cloning.permit.is_some() => {
+                    "permit"
+                }
+                (Command::Cloning(_), ApplyOutcome::Done) => "permit released",
                 (Command::Cloning(_), _) => "permit command ignored",
-                (Command::SetPrimary { .. }, Outcome::Ignored) => "foreign primary",
-                (_, Outcome::PrimarySet { epoch: None }) => "no primary",
-                (_, Outcome::PrimarySet { epoch: Some(_) }) => "primary",
-                (_, Outcome::Ignored) => "ignored",
-                (_, Outcome::Done) => "done",
-                (Command::Fragment(part), Outcome::Transactions { rejected, .. }) => {
+                (Command::SetPrimary { .. }, ApplyOutcome::Ignored) => "foreign primary",
+                (_, ApplyOutcome::PrimarySet { epoch: None }) => "no primary",
+                (_, ApplyOutcome::PrimarySet { epoch: Some(_) }) => "primary",
+                (_, ApplyOutcome::Ignored) => "ignored",
+                (_, ApplyOutcome::Done) => "done",
+                (Command::Fragment(part), ApplyOutcome::Transactions { rejected, .. }) => {
                     match (rejected, part.end) {
                         (None, None) => "fragment",
                         (None, Some(_)) => "last fragment",
-                        (Some(Rejection::BrokenFragment), _) => "broken fragment",
-                        (Some(Rejection::Collision { .. }), _) => "fragment with duplicate GTID",
+                        (Some(RejectReason::InvalidFragment), _) => "broken fragment",
+                        (Some(RejectReason::Collision { .. }), _) => "fragment with duplicate GTID",
                         (Some(_), _) => "fragment with wrong epoch or number",
                     }
                 }
-                (_, Outcome::Transactions { accepted, rejected }) => match rejected {
+                (_, ApplyOutcome::Transactions { accepted, rejected }) => match rejected {
                     None => "complete batch",
-                    Some(Rejection::WrongEpoch) => "wrong epoch",
-                    Some(Rejection::OutOfOrder { .. }) => "out of order",
-                    Some(Rejection::Collision { .. }) if accepted > 0 => "collision after accepted transactions",
-                    Some(Rejection::Collision { .. }) => "collision",
-                    Some(Rejection::BrokenFragment) => "batch while a transaction is open",
+                    Some(RejectReason::WrongEpoch) => "wrong epoch",
+                    Some(RejectReason::OutOfOrder { .. }) => "out of order",
+                    Some(RejectReason::Collision { .. }) if accepted > 0 => {
+                        "collision after accepted transactions"
+                    }
+                    Some(RejectReason::Collision { .. }) => "collision",
+                    Some(RejectReason::InvalidFragment) => "batch while a transaction is open",
                 },
             };
             *seen.entry(name).or_default() += 1;
@@ -366,7 +382,7 @@ fn the_generator_reaches_every_outcome() {
     assert_eq!(seen.len(), 23, "{seen:#?}");
 }
 
-fn apply(state: &mut State, index: u64, command: &Command) -> Outcome {
+fn apply(state: &mut ReplicatedState, index: u64, command: &Command) -> ApplyOutcome {
     state.apply(log_id(1, 1, index), command).0
 }
 
@@ -384,5 +400,5 @@ fn three_members() -> Command {
 
 mod errant;
 mod permits;
-mod pinned;
 mod rules;
+mod snapshot_format;

@@ -8,7 +8,7 @@ use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use quorate_types::{Incarnation, NodeId};
 
 use super::Consensus;
-use crate::error::ChangeError;
+use crate::error::RaftRequestError;
 use crate::types::{NodeAddress, TypeConfig};
 
 impl Consensus {
@@ -16,7 +16,7 @@ impl Consensus {
     ///
     /// # Errors
     /// Fails if the Raft directory is not empty.
-    pub async fn initialize_single(&self, address: String) -> Result<(), ChangeError> {
+    pub async fn initialize_single(&self, address: String) -> Result<(), RaftRequestError> {
         let node = NodeAddress {
             address,
             incarnation: self.inner.candidacy.incarnation,
@@ -24,8 +24,8 @@ impl Consensus {
         let members = BTreeMap::from([(self.inner.candidacy.node.0, node)]);
         match self.inner.raft.initialize(members).await {
             Ok(()) => Ok(()),
-            Err(RaftError::APIError(error)) => Err(ChangeError::Refused(error.to_string())),
-            Err(RaftError::Fatal(_)) => Err(ChangeError::Stopped),
+            Err(RaftError::APIError(error)) => Err(RaftRequestError::Rejected(error.to_string())),
+            Err(RaftError::Fatal(_)) => Err(RaftRequestError::Stopped),
         }
     }
 
@@ -34,9 +34,9 @@ impl Consensus {
     ///
     /// # Errors
     /// Fails if Raft has stopped.
-    pub async fn is_initialized(&self) -> Result<bool, ChangeError> {
+    pub async fn is_initialized(&self) -> Result<bool, RaftRequestError> {
         let initialized = self.inner.raft.is_initialized().await;
-        initialized.map_err(|_| ChangeError::Stopped)
+        initialized.map_err(|_| RaftRequestError::Stopped)
     }
 
     /// Adds a node as a non-voting learner. If `wait` is set, returns only after the learner has
@@ -50,36 +50,37 @@ impl Consensus {
         address: String,
         incarnation: Incarnation,
         wait: bool,
-    ) -> Result<(), ChangeError> {
+    ) -> Result<(), RaftRequestError> {
         let address = NodeAddress {
             address,
             incarnation,
         };
         let added = self.inner.raft.add_learner(node.0, address, wait).await;
-        added.map(drop).map_err(change_error)
+        added.map(drop).map_err(to_request_error)
     }
 
     /// Promotes learners to voters.
     ///
     /// # Errors
     /// Fails if this node is not the leader, or if another membership change is in progress.
-    pub async fn promote(&self, nodes: BTreeSet<NodeId>) -> Result<(), ChangeError> {
+    pub async fn promote(&self, nodes: BTreeSet<NodeId>) -> Result<(), RaftRequestError> {
         let ids = nodes.into_iter().map(|node| node.0).collect();
-        self.change(ChangeMembers::AddVoterIds(ids), true).await
+        self.change_membership(ChangeMembers::AddVoterIds(ids), true)
+            .await
     }
 
     /// Removes a voter or a learner from the Raft membership.
     ///
     /// # Errors
     /// Fails if this node is not the leader, or if another membership change is in progress.
-    pub async fn remove(&self, node: NodeId) -> Result<(), ChangeError> {
+    pub async fn remove(&self, node: NodeId) -> Result<(), RaftRequestError> {
         let ids = BTreeSet::from([node.0]);
         let is_voter = self.inner.view.borrow().voters.contains(&node);
         let change = match is_voter {
             true => ChangeMembers::RemoveVoters(ids),
             false => ChangeMembers::RemoveNodes(ids),
         };
-        self.change(change, false).await
+        self.change_membership(change, false).await
     }
 
     /// Completes a joint-consensus membership change that was left unfinished by its leader. The
@@ -87,31 +88,35 @@ impl Consensus {
     ///
     /// # Errors
     /// Fails if this node is not the leader, or if another membership change is in progress.
-    pub async fn finish_change(&self) -> Result<(), ChangeError> {
+    pub async fn finish_membership_change(&self) -> Result<(), RaftRequestError> {
         self.promote(BTreeSet::new()).await
     }
 
     /// Changes the Raft membership. If `retain` is set, removed voters stay in the cluster as
     /// learners.
-    async fn change(
+    async fn change_membership(
         &self,
         change: ChangeMembers<u64, NodeAddress>,
         retain: bool,
-    ) -> Result<(), ChangeError> {
+    ) -> Result<(), RaftRequestError> {
         let changed = self.inner.raft.change_membership(change, retain).await;
-        changed.map(drop).map_err(change_error)
+        changed.map(drop).map_err(to_request_error)
     }
 }
 
-fn change_error(error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> ChangeError {
+fn to_request_error(
+    error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>,
+) -> RaftRequestError {
     match error {
-        RaftError::Fatal(_) => ChangeError::Stopped,
-        RaftError::APIError(ClientWriteError::ForwardToLeader(forward)) => ChangeError::NotLeader {
-            leader: forward.leader_id.map(NodeId),
-        },
+        RaftError::Fatal(_) => RaftRequestError::Stopped,
+        RaftError::APIError(ClientWriteError::ForwardToLeader(forward)) => {
+            RaftRequestError::NotLeader {
+                leader: forward.leader_id.map(NodeId),
+            }
+        }
         RaftError::APIError(ClientWriteError::ChangeMembershipError(
             ChangeMembershipError::InProgress(_) | ChangeMembershipError::UncommittedLeaderLog(_),
-        )) => ChangeError::InProgress,
-        RaftError::APIError(error) => ChangeError::Refused(error.to_string()),
+        )) => RaftRequestError::InProgress,
+        RaftError::APIError(error) => RaftRequestError::Rejected(error.to_string()),
     }
 }

@@ -7,14 +7,14 @@ use quorate_storage::{MetaKey, Write};
 use quorate_types::LogIndex;
 
 use super::Consensus;
-use crate::error::ChangeError;
-use crate::log::{LogMarks, MarkSpacing};
+use crate::error::RaftRequestError;
+use crate::log::{LogSizeHistory, SampleSpacing};
 
 /// Disk space that the Raft log uses, and space that is still available to it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct DiskUse {
+pub struct LogDiskUsage {
     /// Size of the log's files, including unused space inside them.
-    pub taken_bytes: u64,
+    pub used_bytes: u64,
     /// Free space on the log's file system, or `None` if the log is not stored on one.
     pub free_bytes: Option<u64>,
 }
@@ -24,9 +24,9 @@ impl Consensus {
     ///
     /// # Errors
     /// Fails if Raft has stopped.
-    pub async fn snapshot(&self) -> Result<(), ChangeError> {
-        let asked = self.inner.raft.trigger().snapshot().await;
-        asked.map_err(|_| ChangeError::Stopped)
+    pub async fn snapshot(&self) -> Result<(), RaftRequestError> {
+        let result = self.inner.raft.trigger().snapshot().await;
+        result.map_err(|_| RaftRequestError::Stopped)
     }
 
     /// Purges the local log up to the committed purge point
@@ -38,27 +38,27 @@ impl Consensus {
     ///
     /// # Errors
     /// Fails if Raft has stopped.
-    pub async fn purge_log(&self) -> Result<(), ChangeError> {
-        let upto = self.inner.published.state.borrow().purged;
+    pub async fn purge_log(&self) -> Result<(), RaftRequestError> {
+        let upto = self.inner.published.state.borrow().last_purged;
         if upto == LogIndex::ZERO {
             return Ok(());
         }
-        let asked = self.inner.raft.trigger().purge_log(upto.0).await;
-        asked.map_err(|_| ChangeError::Stopped)
+        let result = self.inner.raft.trigger().purge_log(upto.0).await;
+        result.map_err(|_| RaftRequestError::Stopped)
     }
 
     /// Returns the size history of this node's log, and the index of its first entry.
     #[must_use]
-    pub fn marks(&self) -> (LogMarks, LogIndex) {
-        (self.inner.log.marks(), self.inner.log.first())
+    pub fn size_history(&self) -> (LogSizeHistory, LogIndex) {
+        (self.inner.log.size_history(), self.inner.log.first())
     }
 
     /// Waits until this node's log entries total at least `bytes`. The append that reaches the size
     /// wakes the caller, without polling.
     ///
     /// Only the most recent call is woken; earlier calls never return.
-    pub async fn log_takes(&self, bytes: u64) {
-        if self.inner.log.when_it_takes(bytes).await.is_err() {
+    pub async fn wait_for_log_size(&self, bytes: u64) {
+        if self.inner.log.notify_at_size(bytes).await.is_err() {
             pending::<()>().await;
         }
     }
@@ -68,23 +68,27 @@ impl Consensus {
     ///
     /// # Errors
     /// Fails if Raft has stopped.
-    pub async fn mark_log(&self, at_ms: u64, spacing: MarkSpacing) -> Result<(), ChangeError> {
-        let Some(marks) = self.inner.log.mark(at_ms, spacing) else {
+    pub async fn sample_log_size(
+        &self,
+        at_ms: u64,
+        spacing: SampleSpacing,
+    ) -> Result<(), RaftRequestError> {
+        let Some(encoded) = self.inner.log.sample_size(at_ms, spacing) else {
             return Ok(());
         };
-        let write = Write::SetMeta(MetaKey::Marks, marks.into());
+        let write = Write::SetMeta(MetaKey::Marks, encoded.into());
         let written = self.inner.writer.write_lazily(vec![write]).await;
-        written.map_err(|_| ChangeError::Stopped)
+        written.map_err(|_| RaftRequestError::Stopped)
     }
 
     /// Returns the disk space that the log uses, and the free space on its file system.
     ///
     /// # Errors
     /// Fails if the disk cannot be queried.
-    pub async fn disk_use(&self) -> io::Result<DiskUse> {
-        let read = self.inner.log.on_disk(|log| {
-            Ok::<_, quorate_storage::Error>(DiskUse {
-                taken_bytes: log.disk_bytes()?,
+    pub async fn disk_usage(&self) -> io::Result<LogDiskUsage> {
+        let read = self.inner.log.with_disk(|log| {
+            Ok::<_, quorate_storage::Error>(LogDiskUsage {
+                used_bytes: log.disk_bytes()?,
                 free_bytes: log.free_bytes()?,
             })
         });

@@ -10,27 +10,27 @@ use openraft::{OptionalSend, RaftLogReader};
 use quorate_types::LogIndex;
 use tokio::sync::oneshot;
 
-use crate::codec::{self, invalid};
-use crate::log::tail::{Tail, entry_bytes};
-use crate::log::{DiskReader, Exec, LogMarks, MarkSpacing};
+use crate::codec::{self, invalid_data};
+use crate::log::tail::{TailCache, entry_bytes};
+use crate::log::{DiskReader, LogSizeHistory, SampleSpacing, WriterMode};
 use crate::types::{RaftEntry, RaftLogId, RaftVote, TypeConfig};
 
 /// Maximum size of one append request to a follower, including encoding overhead. On a slow link, a
 /// larger request would occupy the connection for longer than a heartbeat can wait. A single entry
 /// is at most half this size.
-const MESSAGE_BYTES_MAX: usize = 1 << 20;
+const APPEND_BYTES_MAX: usize = 1 << 20;
 
 /// In-memory state of the log store, shared with its readers.
-pub(super) struct State {
-    pub(super) tail: Tail,
+pub(super) struct SharedLogState {
+    pub(super) tail: TailCache,
     pub(super) vote: Option<RaftVote>,
     pub(super) purged: Option<RaftLogId>,
-    pub(super) marks: LogMarks,
+    pub(super) size_history: LogSizeHistory,
     /// A log size in bytes, and the waiter to notify when the log reaches it.
-    pub(super) awaited: Option<(u64, oneshot::Sender<()>)>,
+    pub(super) size_waiter: Option<(u64, oneshot::Sender<()>)>,
 }
 
-impl State {
+impl SharedLogState {
     /// Returns the index of the first unpurged entry, or of the next entry if the log is empty.
     fn first(&self) -> LogIndex {
         LogIndex(self.purged.map_or(0, |purged| purged.index + 1))
@@ -38,11 +38,11 @@ impl State {
 
     /// Notifies the size waiter if the log has reached its threshold. Must be called whenever the
     /// log has grown.
-    pub(super) fn tell_size(&mut self) {
+    pub(super) fn notify_size_waiter(&mut self) {
         let first = self.first();
         let reached = self
-            .awaited
-            .take_if(|(bytes, _)| self.marks.retained(first) >= *bytes);
+            .size_waiter
+            .take_if(|(bytes, _)| self.size_history.retained_bytes(first) >= *bytes);
         if let Some((_, waiter)) = reached {
             // Ignore a waiter that has been dropped.
             let _ = waiter.send(());
@@ -54,16 +54,24 @@ impl State {
 #[derive(Clone)]
 pub(crate) struct LogReader {
     disk: DiskReader,
-    exec: Exec,
-    state: Arc<Mutex<State>>,
+    writer_mode: WriterMode,
+    state: Arc<Mutex<SharedLogState>>,
 }
 
 impl LogReader {
-    pub(super) fn new(disk: DiskReader, exec: Exec, state: Arc<Mutex<State>>) -> Self {
-        Self { disk, exec, state }
+    pub(super) fn new(
+        disk: DiskReader,
+        writer_mode: WriterMode,
+        state: Arc<Mutex<SharedLogState>>,
+    ) -> Self {
+        Self {
+            disk,
+            writer_mode,
+            state,
+        }
     }
 
-    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+    pub(super) fn state(&self) -> MutexGuard<'_, SharedLogState> {
         // Ignore poisoning: no update panics halfway, and values are only ever replaced as a unit.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -75,24 +83,24 @@ impl LogReader {
 
     /// Returns a receiver that is notified when the log's size reaches `bytes`. Replaces any
     /// earlier waiter, which is never notified.
-    pub(crate) fn when_it_takes(&self, bytes: u64) -> oneshot::Receiver<()> {
+    pub(crate) fn notify_at_size(&self, bytes: u64) -> oneshot::Receiver<()> {
         let (waiter, reached) = oneshot::channel();
         let mut state = self.state();
-        state.awaited = Some((bytes, waiter));
-        state.tell_size();
+        state.size_waiter = Some((bytes, waiter));
+        state.notify_size_waiter();
         reached
     }
 
     /// Returns a copy of the log's size history.
-    pub(crate) fn marks(&self) -> LogMarks {
-        self.state().marks.clone()
+    pub(crate) fn size_history(&self) -> LogSizeHistory {
+        self.state().size_history.clone()
     }
 
     /// Adds a log size sample if one is due, and then returns the encoded history for the caller to
     /// persist.
-    pub(crate) fn mark(&self, at_ms: u64, spacing: MarkSpacing) -> Option<Vec<u8>> {
-        let marks = &mut self.state().marks;
-        marks.mark(at_ms, spacing).then(|| marks.encode())
+    pub(crate) fn sample_size(&self, at_ms: u64, spacing: SampleSpacing) -> Option<Vec<u8>> {
+        let history = &mut self.state().size_history;
+        history.add_sample(at_ms, spacing).then(|| history.encode())
     }
 
     pub(crate) fn disk(&self) -> &DiskReader {
@@ -103,13 +111,13 @@ impl LogReader {
     ///
     /// In production it runs on the blocking thread pool, so that a follower that is catching up
     /// does not delay heartbeats. In tests and the simulation it runs inline.
-    pub(crate) async fn on_disk<T: Send + 'static>(
+    pub(crate) async fn with_disk<T: Send + 'static>(
         &self,
         read: impl FnOnce(&DiskReader) -> T + Send + 'static,
     ) -> io::Result<T> {
-        match self.exec {
-            Exec::Inline | Exec::Task => Ok(read(&self.disk)),
-            Exec::WriterThread => {
+        match self.writer_mode {
+            WriterMode::Inline | WriterMode::Task => Ok(read(&self.disk)),
+            WriterMode::WriterThread => {
                 let disk = self.disk.clone();
                 tokio::task::spawn_blocking(move || read(&disk))
                     .await
@@ -134,13 +142,13 @@ impl LogReader {
         };
         // Entries are evicted from the cache only after they are synced, so the disk has everything
         // before `base`.
-        let on_disk = LogIndex(range.start)..LogIndex(range.end.min(base));
-        self.on_disk(move |disk| {
-            let records = disk.read(on_disk, bytes_max).map_err(io::Error::other)?;
+        let disk_range = LogIndex(range.start)..LogIndex(range.end.min(base));
+        self.with_disk(move |disk| {
+            let records = disk.read(disk_range, bytes_max).map_err(io::Error::other)?;
             let mut entries = Vec::with_capacity(records.len());
             let mut bytes = 0;
             for record in records {
-                let entry = decode(record.index, record.bytes)?;
+                let entry = decode_entry(record.index, record.bytes)?;
                 bytes += entry_bytes(&entry);
                 if bytes > bytes_max && !entries.is_empty() {
                     break;
@@ -153,9 +161,9 @@ impl LogReader {
     }
 
     /// Returns the index of the first entry that can be read from disk or memory.
-    async fn begin(&self) -> io::Result<Option<u64>> {
+    async fn first_stored(&self) -> io::Result<Option<u64>> {
         let in_memory = self.state().tail.base();
-        let bounds = self.on_disk(|disk| disk.bounds()).await?;
+        let bounds = self.with_disk(|disk| disk.bounds()).await?;
         let on_disk = bounds.map_err(io::Error::other)?.map(|(first, _)| first.0);
         Ok(on_disk.into_iter().chain([in_memory]).min())
     }
@@ -165,11 +173,11 @@ impl LogReader {
         let mut found: Vec<RaftEntry> = Vec::new();
         let mut next = range.start;
         while next < range.end {
-            let more = self.read(next..range.end, MESSAGE_BYTES_MAX).await?;
+            let more = self.read(next..range.end, APPEND_BYTES_MAX).await?;
             match more.last() {
                 Some(last) => next = last.log_id.index + 1,
                 // The log may start after `next`, so skip ahead to its first entry.
-                None => match self.begin().await? {
+                None => match self.first_stored().await? {
                     Some(begin) if begin > next => next = begin,
                     _ => break,
                 },
@@ -180,12 +188,13 @@ impl LogReader {
     }
 }
 
-pub(super) fn decode(index: LogIndex, bytes: bytes::Bytes) -> io::Result<RaftEntry> {
-    let entry = codec::entry_from_bytes(bytes).map_err(invalid)?;
+pub(super) fn decode_entry(index: LogIndex, bytes: bytes::Bytes) -> io::Result<RaftEntry> {
+    let entry = codec::entry_from_bytes(bytes).map_err(invalid_data)?;
     if entry.log_id.index != index.0 {
         let found = entry.log_id;
-        let why = format!("the Raft log is corrupt: the record at index {index} contains entry {found}");
-        return Err(invalid(why));
+        let message =
+            format!("the Raft log is corrupt: the record at index {index} contains entry {found}");
+        return Err(invalid_data(message));
     }
     Ok(entry)
 }
@@ -218,8 +227,8 @@ impl RaftLogReader<TypeConfig> for LogReader {
         end: u64,
     ) -> io::Result<Vec<RaftEntry>> {
         // An entry that would exceed the size limit is left out, unless it is the first: see
-        // `Tail::read`.
-        self.read(start..end, MESSAGE_BYTES_MAX).await
+        // `TailCache::read`.
+        self.read(start..end, APPEND_BYTES_MAX).await
     }
 
     /// Streams the entries in batches. A starting node applies everything since its last snapshot,
@@ -240,7 +249,7 @@ impl RaftLogReader<TypeConfig> for LogReader {
                 if rest.is_empty() {
                     return Ok(None);
                 }
-                let more: Vec<RaftEntry> = reader.read(rest.clone(), MESSAGE_BYTES_MAX).await?;
+                let more: Vec<RaftEntry> = reader.read(rest.clone(), APPEND_BYTES_MAX).await?;
                 let Some(last) = more.last() else {
                     return Ok(None);
                 };

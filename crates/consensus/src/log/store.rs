@@ -9,17 +9,19 @@ use quorate_storage::{LogDisk, LogRead, MetaKey, Record, Write};
 use quorate_types::{LogId, LogIndex};
 use tokio::time::Instant;
 
-use crate::codec::{self, invalid};
+use crate::codec::{self, invalid_data};
 use crate::log::DiskReader;
-use crate::log::marks::LogMarks;
-use crate::log::reader::{LogReader, State, decode};
-use crate::log::tail::Tail;
-use crate::log::writer::{Done, Exec, Hooks, OnIndexed, Writer};
-use crate::metrics::Metrics;
+use crate::log::reader::{LogReader, SharedLogState, decode_entry};
+use crate::log::size_history::LogSizeHistory;
+use crate::log::tail::TailCache;
+use crate::log::writer::{
+    IndexWrittenCallback, LogWriter, WriteCompletion, WriterHooks, WriterMode,
+};
+use crate::metrics::ConsensusMetrics;
 use crate::types::{RaftEntry, RaftLogId, RaftVote, TypeConfig, leader_id, log_id};
 
 /// Maximum bytes per read when measuring the size of the log at startup.
-const MEASURE_BYTES: usize = 1 << 20;
+const SIZE_SCAN_BYTES: usize = 1 << 20;
 
 /// The Raft log store of one node.
 ///
@@ -27,7 +29,7 @@ const MEASURE_BYTES: usize = 1 << 20;
 /// flushed in order, and only after they are synced. A vote is synced before it is granted.
 pub(crate) struct LogStore {
     reader: LogReader,
-    writer: Writer,
+    writer: LogWriter,
     last: Option<RaftLogId>,
     committed: Option<RaftLogId>,
 }
@@ -36,18 +38,18 @@ impl LogStore {
     /// Loads the log's state from `disk` and starts the log writer.
     pub(crate) fn open<D: LogDisk>(
         mut disk: D,
-        exec: Exec,
-        on_indexed: OnIndexed,
-        metrics: Metrics,
+        writer_mode: WriterMode,
+        on_indexed: IndexWrittenCallback,
+        metrics: ConsensusMetrics,
     ) -> io::Result<Self> {
         let reader: DiskReader = Arc::new(disk.reader());
         let meta = |key| reader.meta(key).map_err(io::Error::other);
         let id = |key| {
             let id = meta(key)?.map(codec::log_id_from_bytes);
-            id.transpose().map_err(invalid)
+            id.transpose().map_err(invalid_data)
         };
         let vote = meta(MetaKey::Vote)?.map(codec::vote_from_bytes);
-        let vote = vote.transpose().map_err(invalid)?;
+        let vote = vote.transpose().map_err(invalid_data)?;
         let (committed, purged) = (id(MetaKey::Committed)?, id(MetaKey::Purged)?);
         let last_entry = last_entry(&*reader)?;
         if let (Some(last), Some(purged)) = (last_entry, purged)
@@ -62,28 +64,28 @@ impl LogStore {
         let last = last_entry.max(purged);
         let next = last.map_or(0, |last| last.index + 1);
         let first = purged.map_or(0, |purged| purged.index + 1);
-        let state = Arc::new(Mutex::new(State {
-            tail: Tail::new(next),
+        let state = Arc::new(Mutex::new(SharedLogState {
+            tail: TailCache::new(next),
             vote,
             purged,
-            marks: load_marks(&*reader, LogIndex(first), LogIndex(next))?,
-            awaited: None,
+            size_history: load_size_history(&*reader, LogIndex(first), LogIndex(next))?,
+            size_waiter: None,
         }));
         let synced = state.clone();
         let on_synced = Box::new(move |append| {
             let mut state = synced.lock().unwrap_or_else(PoisonError::into_inner);
             state.tail.on_synced(append);
         });
-        let hooks = Hooks {
+        let hooks = WriterHooks {
             on_synced,
             on_indexed,
         };
         Ok(Self {
-            writer: Writer::start(disk, exec, hooks, metrics)?,
-            reader: LogReader::new(reader, exec, state),
+            writer: LogWriter::start(disk, writer_mode, hooks, metrics)?,
+            reader: LogReader::new(reader, writer_mode, state),
             last,
             committed: match last {
-                Some(last) => committed_of(last, committed).map_err(invalid)?,
+                Some(last) => recover_commit_position(last, committed).map_err(invalid_data)?,
                 None => None,
             },
         })
@@ -93,7 +95,7 @@ impl LogStore {
         self.reader.clone()
     }
 
-    pub(crate) fn writer(&self) -> Writer {
+    pub(crate) fn writer(&self) -> LogWriter {
         self.writer.clone()
     }
 }
@@ -104,7 +106,7 @@ impl LogStore {
     "the Raft log ends at entry {last} but was committed up to {committed}, so committed entries \
      were truncated. Remove the Raft directory, and the node will rejoin the cluster"
 )]
-struct Cut {
+struct CommittedEntriesLost {
     last: LogId,
     committed: LogId,
 }
@@ -114,10 +116,13 @@ struct Cut {
 /// A crash may persist the commit position but lose the end of the log, which the leader then sends
 /// again. However, every later leader has all committed entries. So if a log that is too short ends
 /// with an entry of a later leader, that entry belongs to a divergent history, which is an error.
-fn committed_of(last: RaftLogId, recorded: Option<RaftLogId>) -> Result<Option<RaftLogId>, Cut> {
+fn recover_commit_position(
+    last: RaftLogId,
+    recorded: Option<RaftLogId>,
+) -> Result<Option<RaftLogId>, CommittedEntriesLost> {
     match recorded {
         Some(recorded) if recorded.index <= last.index => Ok(Some(recorded)),
-        Some(recorded) if recorded.leader_id < last.leader_id => Err(Cut {
+        Some(recorded) if recorded.leader_id < last.leader_id => Err(CommittedEntriesLost {
             last: log_id(last),
             committed: log_id(recorded),
         }),
@@ -132,30 +137,38 @@ fn last_entry(reader: &dyn LogRead) -> io::Result<Option<RaftLogId>> {
     };
     let records = reader.read(last..last.next(), 1);
     let record = records.map_err(io::Error::other)?.pop();
-    let missing = || invalid(format!("failed to read the last entry of the Raft log, at index {last}"));
+    let missing = || {
+        invalid_data(format!(
+            "failed to read the last entry of the Raft log, at index {last}"
+        ))
+    };
     let record = record.ok_or_else(missing)?;
-    Ok(Some(decode(record.index, record.bytes)?.log_id))
+    Ok(Some(decode_entry(record.index, record.bytes)?.log_id))
 }
 
 /// Loads the saved size history, and reads the entries after its last sample to count their size,
 /// which is not stored anywhere else.
-fn load_marks(reader: &dyn LogRead, first: LogIndex, next: LogIndex) -> io::Result<LogMarks> {
+fn load_size_history(
+    reader: &dyn LogRead,
+    first: LogIndex,
+    next: LogIndex,
+) -> io::Result<LogSizeHistory> {
     let saved = reader.meta(MetaKey::Marks).map_err(io::Error::other)?;
-    let saved = saved.and_then(|saved| LogMarks::decode(&saved, first, next));
-    let mut marks = saved.unwrap_or_else(|| LogMarks::new(first));
-    while marks.next() < next {
-        let range = marks.next().max(first)..next;
+    let saved = saved.and_then(|saved| LogSizeHistory::decode(&saved, first, next));
+    let mut history = saved.unwrap_or_else(|| LogSizeHistory::new(first));
+    while history.next() < next {
+        let range = history.next().max(first)..next;
         let records = reader
-            .read(range, MEASURE_BYTES)
+            .read(range, SIZE_SCAN_BYTES)
             .map_err(io::Error::other)?;
         if records.is_empty() {
             break;
         }
         for record in records {
-            marks.append(record.index, record.bytes.len());
+            history.append(record.index, record.bytes.len());
         }
     }
-    Ok(marks)
+    Ok(history)
 }
 
 impl RaftLogStorage<TypeConfig> for LogStore {
@@ -212,9 +225,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let append = {
             let mut state = self.reader.state();
             for record in &records {
-                state.marks.append(record.index, record.bytes.len());
+                state.size_history.append(record.index, record.bytes.len());
             }
-            state.tell_size();
+            state.notify_size_waiter();
             state.tail.append(&entries)
         };
         self.last = entries.last().map(|entry| entry.log_id).or(self.last);
@@ -222,19 +235,19 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             true => Vec::new(),
             false => vec![Write::Append(records)],
         };
-        let done = Done::Append {
+        let completion = WriteCompletion::Append {
             flushed,
-            append,
-            at: Instant::now(),
+            append_seq: append,
+            appended_at: Instant::now(),
         };
-        Ok(self.writer.send(writes, done).await?)
+        Ok(self.writer.send(writes, completion).await?)
     }
 
     async fn truncate_after(&mut self, last: Option<RaftLogId>) -> io::Result<()> {
         let from = last.map_or(0, |last| last.index + 1);
         if let Some(committed) = self.committed.filter(|id| id.index >= from) {
             let leader = self.reader.state().vote.map(|vote| vote.leader_id);
-            let why = format!(
+            let message = format!(
                 "the Raft leader ({}) has a divergent history: it would truncate the log from \
                  entry {from}, but the log is committed up to {}. This node refuses to follow it \
                  and is stopping",
@@ -243,13 +256,13 @@ impl RaftLogStorage<TypeConfig> for LogStore {
                     .map_or_else(String::new, |id| id.to_string()),
                 log_id(committed)
             );
-            tracing::error!(error = %why, "refusing to truncate committed Raft log entries");
-            return Err(invalid(why));
+            tracing::error!(error = %message, "refusing to truncate committed Raft log entries");
+            return Err(invalid_data(message));
         }
         {
             let mut state = self.reader.state();
             let bytes = state.tail.truncate(from);
-            state.marks.truncate(LogIndex(from), bytes);
+            state.size_history.truncate(LogIndex(from), bytes);
         }
         self.last = self.last.min(last).max(self.reader.state().purged);
         let write = Write::TruncateFrom(LogIndex(from));
@@ -262,7 +275,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             let mut state = self.reader.state();
             state.purged = state.purged.max(Some(upto));
             state.tail.purge(upto.index);
-            state.marks.purge(LogIndex(upto.index + 1));
+            state.size_history.purge(LogIndex(upto.index + 1));
         }
         // Write the purge point first. Leftover entries before it are ignored at the next start,
         // whereas missing entries without a purge point would look like corruption.
@@ -270,7 +283,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             Write::SetMeta(MetaKey::Purged, codec::log_id_to_bytes(upto)),
             Write::PurgeTo(LogIndex(upto.index)),
         ];
-        Ok(self.writer.write_soon(writes).await?)
+        Ok(self.writer.write_unbuffered(writes).await?)
     }
 }
 
@@ -284,31 +297,37 @@ mod tests {
     use super::*;
 
     fn open(disk: MemoryDisk) -> LogStore {
-        let on_indexed: OnIndexed = Box::new(|_| {});
-        LogStore::open(disk, Exec::Inline, on_indexed, Metrics::default()).expect("open")
+        let on_indexed: IndexWrittenCallback = Box::new(|_| {});
+        LogStore::open(
+            disk,
+            WriterMode::Inline,
+            on_indexed,
+            ConsensusMetrics::default(),
+        )
+        .expect("open")
     }
 
     fn blank(index: u64) -> RaftEntry {
         RaftEntry {
-            log_id: of_term(1, index),
+            log_id: id_in_term(1, index),
             payload: EntryPayload::Blank,
         }
     }
 
-    fn of_term(term: u64, index: u64) -> RaftLogId {
+    fn id_in_term(term: u64, index: u64) -> RaftLogId {
         LogId::new(crate::types::RaftLeaderId::new(term, 1), index)
     }
 
     #[tokio::test]
-    async fn what_is_committed_is_cut_by_nobody() {
+    async fn refuses_to_truncate_committed_entries() {
         let disk = MemoryDisk::new();
         let mut store = open(disk.clone());
         store.blocking_append((0..=9).map(blank)).await.unwrap();
         store.save_committed(Some(blank(6).log_id)).await.unwrap();
         store.truncate_after(Some(blank(6).log_id)).await.unwrap();
         for last in [Some(blank(5).log_id), None] {
-            let refused = store.truncate_after(last).await.unwrap_err();
-            assert!(refused.to_string().contains("divergent history"), "{refused}");
+            let error = store.truncate_after(last).await.unwrap_err();
+            assert!(error.to_string().contains("divergent history"), "{error}");
         }
         // The truncation is also refused after a restart.
         drop(store);
@@ -319,20 +338,23 @@ mod tests {
     }
 
     #[test]
-    fn a_log_that_lacks_what_was_committed_lost_its_end_or_is_another() {
-        let known = |last, recorded| committed_of(last, recorded).ok();
-        let (last, before) = (of_term(2, 25), of_term(1, 12));
-        assert_eq!(known(last, None), Some(None));
-        assert_eq!(known(last, Some(before)), Some(Some(before)));
-        assert_eq!(known(last, Some(last)), Some(Some(last)));
-        assert_eq!(known(last, Some(of_term(2, 64))), Some(Some(last)));
-        assert_eq!(known(last, Some(of_term(3, 64))), Some(Some(last)));
-        let cut = committed_of(last, Some(of_term(1, 64))).unwrap_err();
-        assert!(cut.to_string().contains("Remove the Raft directory"), "{cut}");
+    fn distinguishes_lost_tail_from_divergent_history() {
+        let recover = |last, recorded| recover_commit_position(last, recorded).ok();
+        let (last, before) = (id_in_term(2, 25), id_in_term(1, 12));
+        assert_eq!(recover(last, None), Some(None));
+        assert_eq!(recover(last, Some(before)), Some(Some(before)));
+        assert_eq!(recover(last, Some(last)), Some(Some(last)));
+        assert_eq!(recover(last, Some(id_in_term(2, 64))), Some(Some(last)));
+        assert_eq!(recover(last, Some(id_in_term(3, 64))), Some(Some(last)));
+        let error = recover_commit_position(last, Some(id_in_term(1, 64))).unwrap_err();
+        assert!(
+            error.to_string().contains("Remove the Raft directory"),
+            "{error}"
+        );
     }
 
     #[tokio::test]
-    async fn entries_follow_a_snapshot_wherever_a_crash_came() {
+    async fn appends_after_crash_during_snapshot_purge() {
         let mut torn = 0;
         for seed in 0..64 {
             let disk = MemoryDisk::new();
@@ -344,13 +366,13 @@ mod tests {
             disk.crash(seed);
             let disk = disk.reopen();
             let reader = disk.reader();
-            let marked = reader.meta(MetaKey::Purged).unwrap().is_some();
-            torn += u32::from(marked && reader.bounds().unwrap().is_some());
+            let has_purge_point = reader.meta(MetaKey::Purged).unwrap().is_some();
+            torn += u32::from(has_purge_point && reader.bounds().unwrap().is_some());
 
             let mut store = open(disk);
             let state = store.get_log_state().await.unwrap();
             let last = state.last_log_id.unwrap().index;
-            assert_eq!(last, if marked { 20 } else { 10 });
+            assert_eq!(last, if has_purge_point { 20 } else { 10 });
             let next = last + 1..last + 4;
             store
                 .blocking_append(next.clone().map(blank))
@@ -360,6 +382,9 @@ mod tests {
             let read = reader.try_get_log_entries(next.clone()).await.unwrap();
             assert!(read.iter().map(|entry| entry.log_id.index).eq(next));
         }
-        assert!(torn > 0, "no crash persisted the purge point without the purge");
+        assert!(
+            torn > 0,
+            "no crash persisted the purge point without the purge"
+        );
     }
 }

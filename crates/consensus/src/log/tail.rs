@@ -7,33 +7,33 @@ use crate::types::RaftEntry;
 
 /// Memory limit for the cache. Only synced entries are evicted: unsynced entries are kept
 /// regardless of size, because the disk may not have them yet.
-const BYTES_MAX: usize = 16 << 20;
+const CACHE_BYTES_MAX: usize = 16 << 20;
 
 /// Estimated overhead of an entry in bytes, excluding its payload.
-const ENTRY_BYTES: usize = 128;
+const ENTRY_OVERHEAD_BYTES: usize = 128;
 
-struct Cached {
+struct CachedEntry {
     entry: RaftEntry,
     bytes: usize,
     /// Sequence number of the append call that added this entry. The log index cannot show whether
     /// an entry is synced, because a truncation lets another entry reuse the index.
-    append: u64,
+    append_seq: u64,
 }
 
 /// Cache of consecutive log entries that ends at the last entry of the log.
 #[derive(Default)]
-pub(crate) struct Tail {
-    entries: VecDeque<Cached>,
+pub(crate) struct TailCache {
+    entries: VecDeque<CachedEntry>,
     /// Index of the first cached entry. Earlier entries are only on disk.
     base: u64,
     bytes: usize,
     /// Sequence number of the last append call.
-    appends: u64,
+    last_append_seq: u64,
     /// Sequence number of the last append call that was synced.
-    synced: u64,
+    last_synced_seq: u64,
 }
 
-impl Tail {
+impl TailCache {
     /// Creates an empty cache whose first entry will have index `next`.
     pub(crate) fn new(next: u64) -> Self {
         Self {
@@ -47,23 +47,23 @@ impl Tail {
     }
 
     /// Adds entries after the last one, and returns the sequence number of this append for
-    /// [`Tail::on_synced`].
+    /// [`TailCache::on_synced`].
     pub(crate) fn append(&mut self, entries: &[RaftEntry]) -> u64 {
-        self.appends += 1;
+        self.last_append_seq += 1;
         for entry in entries {
             if self.entries.is_empty() {
                 self.base = entry.log_id.index;
             }
             let bytes = entry_bytes(entry);
             self.bytes += bytes;
-            self.entries.push_back(Cached {
+            self.entries.push_back(CachedEntry {
                 entry: entry.clone(),
                 bytes,
-                append: self.appends,
+                append_seq: self.last_append_seq,
             });
         }
         self.evict();
-        self.appends
+        self.last_append_seq
     }
 
     /// Drops the entries at and after `from`, and returns their approximate size in bytes.
@@ -91,8 +91,8 @@ impl Tail {
 
     /// Records that all appends up to this sequence number are synced, which allows their entries
     /// to be evicted.
-    pub(crate) fn on_synced(&mut self, append: u64) {
-        self.synced = self.synced.max(append);
+    pub(crate) fn on_synced(&mut self, append_seq: u64) {
+        self.last_synced_seq = self.last_synced_seq.max(append_seq);
         self.evict();
     }
 
@@ -119,11 +119,11 @@ impl Tail {
     }
 
     fn evict(&mut self) {
-        while self.bytes > BYTES_MAX
+        while self.bytes > CACHE_BYTES_MAX
             && self
                 .entries
                 .front()
-                .is_some_and(|first| first.append <= self.synced)
+                .is_some_and(|first| first.append_seq <= self.last_synced_seq)
         {
             let Some(evicted) = self.entries.pop_front() else {
                 break;
@@ -139,7 +139,9 @@ pub(crate) fn entry_bytes(entry: &RaftEntry) -> usize {
     let payload = match &entry.payload {
         openraft::EntryPayload::Normal(command) => command.encoded.len(),
         openraft::EntryPayload::Blank => 0,
-        openraft::EntryPayload::Membership(membership) => membership.nodes().count() * ENTRY_BYTES,
+        openraft::EntryPayload::Membership(membership) => {
+            membership.nodes().count() * ENTRY_OVERHEAD_BYTES
+        }
     };
-    payload + ENTRY_BYTES
+    payload + ENTRY_OVERHEAD_BYTES
 }

@@ -11,26 +11,26 @@ use tokio::sync::mpsc::error::SendError;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
-use crate::fatal::WriteError;
-use crate::metrics::Metrics;
+use crate::fatal::LogWriteError;
+use crate::metrics::ConsensusMetrics;
 use crate::types::TypeConfig;
 
 /// Maximum number of requests in one group commit. All acknowledgements of a group wait for its
 /// sync, so the limit bounds the delay of the first request.
-const GROUP_MAX: usize = 1024;
+const GROUP_REQUESTS_MAX: usize = 1024;
 
 /// Capacity of the writer's queue. Callers limit the bytes in flight (capture for proposals, the
 /// transport for a leader's entries), so the queue fills up only if those limits are broken.
-const QUEUE_MAX: usize = 65_536;
+const QUEUE_CAPACITY: usize = 65_536;
 
 /// Maximum number of lazy requests that are buffered until the next regular write.
-const LAZY_MAX: usize = 4096;
+const LAZY_REQUESTS_MAX: usize = 4096;
 /// Maximum total size of the buffered lazy requests.
 const LAZY_BYTES_MAX: u64 = 256 << 10;
 
 /// How the Raft log writer is run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Exec {
+pub enum WriterMode {
     /// On a dedicated thread, because a sync blocks. Used in production.
     WriterThread,
     /// Synchronously in the caller. Used in tests.
@@ -41,178 +41,199 @@ pub enum Exec {
 }
 
 /// When a write request is executed, and who is notified when it completes.
-pub(crate) enum Done {
+pub(crate) enum WriteCompletion {
     /// No notification. The write is buffered, and becomes durable with the next sync.
     Lazy,
     /// No notification, but the write is not buffered, because it frees disk space.
-    Soon,
+    Unbuffered,
     /// A lazy write of index records. Afterwards, the index of accepted transactions is notified
     /// that its records up to this log index can be read from disk.
     Indexed(LogIndex),
-    /// A log append. After the sync, notifies openraft and the tail cache (see `Tail`).
+    /// A log append. After the sync, notifies openraft and the tail cache (see `TailCache`).
     Append {
         flushed: IOFlushed<TypeConfig>,
-        append: u64,
-        at: Instant,
+        append_seq: u64,
+        appended_at: Instant,
     },
     /// The write is synced, and the result is sent to this channel.
-    Synced(oneshot::Sender<Result<(), WriteError>>),
+    Synced(oneshot::Sender<Result<(), LogWriteError>>),
 }
 
-struct Request {
+struct WriteRequest {
     writes: Vec<Write>,
-    done: Done,
+    completion: WriteCompletion,
 }
 
 /// Callback that receives the log index of the last index record that can be read from disk.
-pub(crate) type OnIndexed = Box<dyn Fn(LogIndex) + Send>;
+pub(crate) type IndexWrittenCallback = Box<dyn Fn(LogIndex) + Send>;
 
 /// Callbacks that report write progress to the in-memory caches.
-pub(crate) struct Hooks {
+pub(crate) struct WriterHooks {
     /// Called with the sequence number of each append after it was synced.
     pub(crate) on_synced: Box<dyn Fn(u64) + Send>,
-    pub(crate) on_indexed: OnIndexed,
+    pub(crate) on_indexed: IndexWrittenCallback,
 }
 
 /// Handle for sending write requests to the Raft log writer.
 #[derive(Clone)]
-pub(crate) struct Writer {
-    to: Target,
-    failed: watch::Receiver<Option<WriteError>>,
+pub(crate) struct LogWriter {
+    target: WriterTarget,
+    failed: watch::Receiver<Option<LogWriteError>>,
 }
 
 #[derive(Clone)]
-enum Target {
-    Thread(Thread),
-    Inline(Arc<Mutex<Option<Box<dyn Groups>>>>),
+enum WriterTarget {
+    Queued(WriterQueue),
+    Inline(Arc<Mutex<Option<Box<dyn GroupWriter>>>>),
 }
 
 /// The request queue of the writer thread or task. Lazy requests do not wake the writer: they are
 /// buffered and sent along with the next regular request.
 #[derive(Clone)]
-struct Thread {
-    queue: mpsc::Sender<Message>,
-    lazy: Arc<Mutex<Lazy>>,
+struct WriterQueue {
+    queue: mpsc::Sender<WriterMessage>,
+    lazy: Arc<Mutex<LazyBuffer>>,
 }
 
 #[derive(Default)]
-struct Lazy {
-    requests: Vec<Request>,
+struct LazyBuffer {
+    requests: Vec<WriteRequest>,
     bytes: u64,
 }
 
-enum Message {
-    Requests(Vec<Request>),
+enum WriterMessage {
+    Requests(Vec<WriteRequest>),
     Close,
 }
 
 /// Type-erased interface of the disk writer, used in inline mode.
-trait Groups: Send {
-    fn run(&mut self, group: Vec<Request>);
+trait GroupWriter: Send {
+    fn run(&mut self, group: Vec<WriteRequest>);
 }
 
-impl Writer {
+impl LogWriter {
     pub(crate) fn start<D: LogDisk>(
         disk: D,
-        exec: Exec,
-        hooks: Hooks,
-        metrics: Metrics,
+        mode: WriterMode,
+        hooks: WriterHooks,
+        metrics: ConsensusMetrics,
     ) -> std::io::Result<Self> {
-        let (fail, failed) = watch::channel(None);
-        let mut owner = Owner {
+        let (failed_tx, failed) = watch::channel(None);
+        let mut disk_writer = DiskWriter {
             disk,
             hooks,
             metrics,
-            fail,
+            failed_tx,
         };
-        let to = match exec {
-            Exec::Inline => Target::Inline(Arc::new(Mutex::new(Some(Box::new(owner))))),
-            Exec::WriterThread => {
-                let (thread, mut requests) = Thread::new();
+        let target = match mode {
+            WriterMode::Inline => {
+                WriterTarget::Inline(Arc::new(Mutex::new(Some(Box::new(disk_writer)))))
+            }
+            WriterMode::WriterThread => {
+                let (queue, mut requests) = WriterQueue::new();
                 std::thread::Builder::new()
                     .name("log-writer".into())
-                    .spawn(move || serve(&mut owner, &mut requests))?;
-                Target::Thread(thread)
+                    .spawn(move || run_writer_thread(&mut disk_writer, &mut requests))?;
+                WriterTarget::Queued(queue)
             }
-            Exec::Task => {
-                let (thread, requests) = Thread::new();
-                tokio::spawn(serve_in_task(owner, requests));
-                Target::Thread(thread)
+            WriterMode::Task => {
+                let (queue, requests) = WriterQueue::new();
+                tokio::spawn(run_writer_task(disk_writer, requests));
+                WriterTarget::Queued(queue)
             }
         };
-        Ok(Self { to, failed })
+        Ok(Self { target, failed })
     }
 
     /// Returns a channel that holds an error once the log can no longer be written.
-    pub(crate) fn failed(&self) -> watch::Receiver<Option<WriteError>> {
+    pub(crate) fn failure(&self) -> watch::Receiver<Option<LogWriteError>> {
         self.failed.clone()
     }
 
     /// Submits a write request. Requests take effect in the order of these calls.
-    pub(crate) async fn send(&self, writes: Vec<Write>, done: Done) -> Result<(), WriteError> {
-        let request = Request { writes, done };
-        match &self.to {
-            Target::Thread(thread) => thread.send(request).await.map_err(|_| self.why_closed()),
-            Target::Inline(owner) => {
-                let mut owner = owner.lock().unwrap_or_else(PoisonError::into_inner);
-                owner.as_mut().ok_or(WriteError::Closed)?.run(vec![request]);
+    pub(crate) async fn send(
+        &self,
+        writes: Vec<Write>,
+        completion: WriteCompletion,
+    ) -> Result<(), LogWriteError> {
+        let request = WriteRequest { writes, completion };
+        match &self.target {
+            WriterTarget::Queued(queue) => {
+                queue.send(request).await.map_err(|_| self.close_reason())
+            }
+            WriterTarget::Inline(disk_writer) => {
+                let mut disk_writer = disk_writer.lock().unwrap_or_else(PoisonError::into_inner);
+                disk_writer
+                    .as_mut()
+                    .ok_or(LogWriteError::Closed)?
+                    .run(vec![request]);
                 Ok(())
             }
         }
     }
 
     /// Executes `writes` and waits until they are durable.
-    pub(crate) async fn write_synced(&self, writes: Vec<Write>) -> Result<(), WriteError> {
-        self.begin_synced(writes).await?.await
+    pub(crate) async fn write_synced(&self, writes: Vec<Write>) -> Result<(), LogWriteError> {
+        self.enqueue_synced(writes).await?.await
     }
 
     /// Enqueues `writes`, which fixes their order relative to other requests, and returns a future
     /// that resolves when they are durable.
-    pub(crate) async fn begin_synced(
+    pub(crate) async fn enqueue_synced(
         &self,
         writes: Vec<Write>,
-    ) -> Result<impl Future<Output = Result<(), WriteError>>, WriteError> {
-        let (done, synced) = oneshot::channel();
-        self.send(writes, Done::Synced(done)).await?;
-        Ok(async { synced.await.unwrap_or_else(|_| Err(self.why_closed())) })
+    ) -> Result<impl Future<Output = Result<(), LogWriteError>>, LogWriteError> {
+        let (synced_tx, synced) = oneshot::channel();
+        self.send(writes, WriteCompletion::Synced(synced_tx))
+            .await?;
+        Ok(async { synced.await.unwrap_or_else(|_| Err(self.close_reason())) })
     }
 
     /// Buffers `writes` until the next regular write. They may be lost in a crash.
-    pub(crate) async fn write_lazily(&self, writes: Vec<Write>) -> Result<(), WriteError> {
-        self.send(writes, Done::Lazy).await
+    pub(crate) async fn write_lazily(&self, writes: Vec<Write>) -> Result<(), LogWriteError> {
+        self.send(writes, WriteCompletion::Lazy).await
     }
 
     /// Executes `writes` without buffering and without a sync. Used for writes that free disk
     /// space.
-    pub(crate) async fn write_soon(&self, writes: Vec<Write>) -> Result<(), WriteError> {
-        self.send(writes, Done::Soon).await
+    pub(crate) async fn write_unbuffered(&self, writes: Vec<Write>) -> Result<(), LogWriteError> {
+        self.send(writes, WriteCompletion::Unbuffered).await
     }
 
     /// Completes all earlier requests, then releases the disk. Later requests fail.
     pub(crate) async fn close(&self) {
-        match &self.to {
-            Target::Thread(thread) => thread.close().await,
-            Target::Inline(owner) => {
-                owner.lock().unwrap_or_else(PoisonError::into_inner).take();
+        match &self.target {
+            WriterTarget::Queued(queue) => queue.close().await,
+            WriterTarget::Inline(disk_writer) => {
+                disk_writer
+                    .lock()
+                    .unwrap_or_else(PoisonError::into_inner)
+                    .take();
             }
         }
     }
 
-    fn why_closed(&self) -> WriteError {
-        self.failed.borrow().clone().unwrap_or(WriteError::Closed)
+    fn close_reason(&self) -> LogWriteError {
+        self.failed
+            .borrow()
+            .clone()
+            .unwrap_or(LogWriteError::Closed)
     }
 }
 
-impl Thread {
-    fn new() -> (Self, mpsc::Receiver<Message>) {
-        let (queue, requests) = mpsc::channel(QUEUE_MAX);
+impl WriterQueue {
+    fn new() -> (Self, mpsc::Receiver<WriterMessage>) {
+        let (queue, requests) = mpsc::channel(QUEUE_CAPACITY);
         let lazy = Arc::default();
         (Self { queue, lazy }, requests)
     }
 
-    async fn send(&self, request: Request) -> Result<(), SendError<()>> {
-        let is_lazy = matches!(request.done, Done::Lazy | Done::Indexed(_));
-        if is_lazy && self.keep(&request) {
+    async fn send(&self, request: WriteRequest) -> Result<(), SendError<()>> {
+        let is_lazy = matches!(
+            request.completion,
+            WriteCompletion::Lazy | WriteCompletion::Indexed(_)
+        );
+        if is_lazy && self.can_buffer(&request) {
             let mut lazy = self.lazy();
             lazy.bytes += request.bytes();
             lazy.requests.push(request);
@@ -222,64 +243,70 @@ impl Thread {
     }
 
     /// Returns whether the lazy buffer has room for `request`.
-    fn keep(&self, request: &Request) -> bool {
+    fn can_buffer(&self, request: &WriteRequest) -> bool {
         let lazy = self.lazy();
-        lazy.requests.len() < LAZY_MAX && lazy.bytes + request.bytes() < LAZY_BYTES_MAX
+        lazy.requests.len() < LAZY_REQUESTS_MAX && lazy.bytes + request.bytes() < LAZY_BYTES_MAX
     }
 
-    async fn send_now(&self, request: Option<Request>) -> Result<(), SendError<()>> {
-        let room = self.queue.reserve().await?;
+    async fn send_now(&self, request: Option<WriteRequest>) -> Result<(), SendError<()>> {
+        let permit = self.queue.reserve().await?;
         // Take the buffer and send it under the same lock, or a later message could overtake the
         // buffered requests.
         let mut lazy = self.lazy();
         let mut requests = std::mem::take(&mut *lazy).requests;
         requests.extend(request);
-        room.send(Message::Requests(requests));
+        permit.send(WriterMessage::Requests(requests));
         Ok(())
     }
 
     async fn close(&self) {
         let sent = self.send_now(None).await;
-        if sent.is_ok() && self.queue.send(Message::Close).await.is_ok() {
+        if sent.is_ok() && self.queue.send(WriterMessage::Close).await.is_ok() {
             self.queue.closed().await;
         }
     }
 
-    fn lazy(&self) -> MutexGuard<'_, Lazy> {
+    fn lazy(&self) -> MutexGuard<'_, LazyBuffer> {
         self.lazy.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Request {
+impl WriteRequest {
     fn bytes(&self) -> u64 {
         self.writes.iter().map(Write::bytes).sum()
     }
 }
 
-/// Runs the writer thread until all handles are dropped or [`Writer::close`] is called.
-fn serve<D: LogDisk>(owner: &mut Owner<D>, requests: &mut mpsc::Receiver<Message>) {
-    while let Some(Message::Requests(mut group)) = requests.blocking_recv() {
-        let open = gather(&mut group, requests);
-        owner.run(group);
-        if !open {
+/// Runs the writer thread until all handles are dropped or [`LogWriter::close`] is called.
+fn run_writer_thread<D: LogDisk>(
+    disk_writer: &mut DiskWriter<D>,
+    requests: &mut mpsc::Receiver<WriterMessage>,
+) {
+    while let Some(WriterMessage::Requests(mut group)) = requests.blocking_recv() {
+        let is_open = drain_queue(&mut group, requests);
+        disk_writer.run(group);
+        if !is_open {
             break;
         }
     }
 }
 
 /// Runs the writer as an async task, and waits for each sync in simulated time.
-async fn serve_in_task<D: LogDisk>(mut owner: Owner<D>, mut requests: mpsc::Receiver<Message>) {
-    while let Some(Message::Requests(mut group)) = requests.recv().await {
-        let open = gather(&mut group, &mut requests);
-        let written = owner.write(group);
+async fn run_writer_task<D: LogDisk>(
+    mut disk_writer: DiskWriter<D>,
+    mut requests: mpsc::Receiver<WriterMessage>,
+) {
+    while let Some(WriterMessage::Requests(mut group)) = requests.recv().await {
+        let is_open = drain_queue(&mut group, &mut requests);
+        let written = disk_writer.write(group);
         while !written.waiting.is_empty() {
-            match owner.disk.sync_wait() {
+            match disk_writer.disk.sync_wait() {
                 Duration::ZERO => break,
                 wait => tokio::time::sleep(wait).await,
             }
         }
-        owner.finish(written);
-        if !open {
+        disk_writer.finish(written);
+        if !is_open {
             break;
         }
     }
@@ -287,11 +314,14 @@ async fn serve_in_task<D: LogDisk>(mut owner: Owner<D>, mut requests: mpsc::Rece
 
 /// Adds the requests that are already queued to `group`. Returns `false` if a close request was
 /// received.
-fn gather(group: &mut Vec<Request>, requests: &mut mpsc::Receiver<Message>) -> bool {
-    while group.len() < GROUP_MAX {
+fn drain_queue(
+    group: &mut Vec<WriteRequest>,
+    requests: &mut mpsc::Receiver<WriterMessage>,
+) -> bool {
+    while group.len() < GROUP_REQUESTS_MAX {
         match requests.try_recv() {
-            Ok(Message::Requests(mut more)) => group.append(&mut more),
-            Ok(Message::Close) => return false,
+            Ok(WriterMessage::Requests(mut more)) => group.append(&mut more),
+            Ok(WriterMessage::Close) => return false,
             Err(_) => break,
         }
     }
@@ -299,47 +329,50 @@ fn gather(group: &mut Vec<Request>, requests: &mut mpsc::Receiver<Message>) -> b
 }
 
 /// The owner of the log's disk, which writes and syncs groups of requests.
-struct Owner<D> {
+struct DiskWriter<D> {
     disk: D,
-    hooks: Hooks,
-    metrics: Metrics,
-    fail: watch::Sender<Option<WriteError>>,
+    hooks: WriterHooks,
+    metrics: ConsensusMetrics,
+    failed_tx: watch::Sender<Option<LogWriteError>>,
 }
 
 /// A group of requests that was written but not synced yet, with the completions to notify after
 /// the sync.
-struct Written {
+struct WrittenGroup {
     start: Instant,
-    result: Result<(), WriteError>,
-    waiting: Vec<Done>,
+    result: Result<(), LogWriteError>,
+    waiting: Vec<WriteCompletion>,
     indexed: Option<LogIndex>,
 }
 
-impl<D: LogDisk> Owner<D> {
+impl<D: LogDisk> DiskWriter<D> {
     /// Returns the earlier disk error, if there was one. A failed sync is permanent: the log may
     /// have a gap, even if later operations would succeed.
-    fn unless_failed(&self) -> Result<(), WriteError> {
-        self.fail.borrow().clone().map_or(Ok(()), Err)
+    fn check_not_failed(&self) -> Result<(), LogWriteError> {
+        self.failed_tx.borrow().clone().map_or(Ok(()), Err)
     }
 
-    fn write(&mut self, group: Vec<Request>) -> Written {
+    fn write(&mut self, group: Vec<WriteRequest>) -> WrittenGroup {
         let start = Instant::now();
         let mut writes = Vec::new();
         let mut waiting = Vec::new();
         let mut indexed = None;
         for request in group {
-            join(&mut writes, request.writes);
-            match request.done {
-                Done::Lazy | Done::Soon => {}
-                Done::Indexed(index) => indexed = indexed.max(Some(index)),
-                done => waiting.push(done),
+            merge_writes(&mut writes, request.writes);
+            match request.completion {
+                WriteCompletion::Lazy | WriteCompletion::Unbuffered => {}
+                WriteCompletion::Indexed(index) => indexed = indexed.max(Some(index)),
+                completion => waiting.push(completion),
             }
         }
-        let mut result = self.unless_failed();
+        let mut result = self.check_not_failed();
         if result.is_ok() {
-            result = self.disk.write(writes).map_err(|error| self.failed(error));
+            result = self
+                .disk
+                .write(writes)
+                .map_err(|error| self.record_failure(error));
         }
-        Written {
+        WrittenGroup {
             start,
             result,
             waiting,
@@ -348,15 +381,15 @@ impl<D: LogDisk> Owner<D> {
     }
 
     /// Syncs the group if any request needs durability, then notifies the waiters.
-    fn finish(&mut self, written: Written) {
-        let Written {
+    fn finish(&mut self, written: WrittenGroup) {
+        let WrittenGroup {
             start,
             mut result,
             waiting,
             indexed,
         } = written;
         if result.is_ok() && !waiting.is_empty() {
-            result = self.disk.sync().map_err(|error| self.failed(error));
+            result = self.disk.sync().map_err(|error| self.record_failure(error));
         }
         if !waiting.is_empty() {
             self.metrics.on_group(waiting.len(), start.elapsed());
@@ -364,59 +397,63 @@ impl<D: LogDisk> Owner<D> {
         if let (Ok(()), Some(index)) = (&result, indexed) {
             (self.hooks.on_indexed)(index);
         }
-        for done in waiting {
-            match done {
-                Done::Lazy | Done::Soon | Done::Indexed(_) => {}
-                Done::Synced(waiter) => {
+        for completion in waiting {
+            match completion {
+                WriteCompletion::Lazy
+                | WriteCompletion::Unbuffered
+                | WriteCompletion::Indexed(_) => {}
+                WriteCompletion::Synced(waiter) => {
                     // Ignore a waiter that has been dropped.
                     let _ = waiter.send(result.clone());
                 }
-                Done::Append {
+                WriteCompletion::Append {
                     flushed,
-                    append,
-                    at,
+                    append_seq,
+                    appended_at,
                 } => {
                     if result.is_ok() {
-                        (self.hooks.on_synced)(append);
-                        self.metrics.on_synced(at.elapsed());
+                        (self.hooks.on_synced)(append_seq);
+                        self.metrics.on_synced(appended_at.elapsed());
                     }
                     flushed.io_completed(result.clone().map_err(std::io::Error::from));
                 }
             }
         }
-        self.tidy();
+        self.run_maintenance();
     }
 
     /// Runs the disk's deferred maintenance. This comes after the notifications, so that it does
     /// not delay them.
-    fn tidy(&mut self) {
-        if self.fail.borrow().is_none()
+    fn run_maintenance(&mut self) {
+        if self.failed_tx.borrow().is_none()
             && let Err(error) = self.disk.tidy()
         {
-            self.failed(error);
+            self.record_failure(error);
         }
     }
 
-    fn failed(&self, error: quorate_storage::Error) -> WriteError {
-        let error = WriteError::Disk(Arc::new(error));
+    fn record_failure(&self, error: quorate_storage::Error) -> LogWriteError {
+        let error = LogWriteError::Disk(Arc::new(error));
         tracing::error!(%error, cause = ?error, "failed to write the Raft log; the node must stop");
-        self.fail.send_replace(Some(error.clone()));
+        self.failed_tx.send_replace(Some(error.clone()));
         error
     }
 }
 
-impl<D: LogDisk> Groups for Owner<D> {
-    fn run(&mut self, group: Vec<Request>) {
+impl<D: LogDisk> GroupWriter for DiskWriter<D> {
+    fn run(&mut self, group: Vec<WriteRequest>) {
         let written = self.write(group);
         self.finish(written);
     }
 }
 
 /// Appends `more` to `writes`, merging consecutive appends into one write.
-fn join(writes: &mut Vec<Write>, more: Vec<Write>) {
+fn merge_writes(writes: &mut Vec<Write>, more: Vec<Write>) {
     for write in more {
         match (writes.last_mut(), write) {
-            (Some(Write::Append(records)), Write::Append(mut next)) if follows(records, &next) => {
+            (Some(Write::Append(records)), Write::Append(mut next))
+                if is_contiguous(records, &next) =>
+            {
                 records.append(&mut next);
             }
             (Some(Write::PutAccepted(records)), Write::PutAccepted(mut next)) => {
@@ -427,7 +464,7 @@ fn join(writes: &mut Vec<Write>, more: Vec<Write>) {
     }
 }
 
-fn follows(records: &[Record], next: &[Record]) -> bool {
+fn is_contiguous(records: &[Record], next: &[Record]) -> bool {
     match (records.last(), next.first()) {
         (Some(last), Some(first)) => last.index.next() == first.index,
         _ => false,

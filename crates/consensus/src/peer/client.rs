@@ -1,4 +1,4 @@
-//! The client side of the Raft transport. It implements openraft's network traits with one [`Link`]
+//! The client side of the Raft transport. It implements openraft's network traits with one [`PeerClient`]
 //! per peer and kind of connection.
 
 use std::collections::BTreeSet;
@@ -27,22 +27,22 @@ use tokio::time::Instant;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use crate::codec::{self, CodecError};
-use crate::lease::Lease;
-use crate::peer::dialer::{Dialer, LOG_WAIT, Line};
-use crate::peer::identity::Peers;
-use crate::peer::is_of_one_log;
-use crate::peer::patience::Patience;
-use crate::peer::piggyback::Piggyback;
+use crate::codec::{self, RaftCodecError};
+use crate::lease::LeaderLease;
+use crate::peer::adaptive_timeout::AdaptiveTimeouts;
+use crate::peer::dialer::{ConnectionKind, PeerDialer, REPLICATION_TIMEOUT};
+use crate::peer::identity::PeerVerifier;
+use crate::peer::is_consistent_append;
+use crate::peer::piggyback::CommitPiggyback;
 use crate::snapshot::{self, SnapshotData};
 use crate::types::{NodeAddress, RaftLogId, RaftVote, TypeConfig, leader_id};
 
-type Client = RaftClient<Channel>;
+type GrpcClient = RaftClient<Channel>;
 type AppendResult = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
 /// Delay between attempts to replicate to an unreachable node. A returning node waits at most this
 /// long for replication to resume; heartbeats reach it sooner.
-const BACKOFF: Duration = Duration::from_millis(100);
+const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 
 /// Size of the chunks in which a snapshot is sent.
 const SNAPSHOT_CHUNK_BYTES: usize = 1 << 20;
@@ -50,136 +50,147 @@ const SNAPSHOT_CHUNK_BYTES: usize = 1 << 20;
 /// Time allowed for the receiver to make a snapshot durable, in addition to the transfer time.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
 /// The lowest supported bandwidth, used to compute the transfer timeout of a snapshot.
-const SNAPSHOT_BYTES_PER_SECOND: u64 = 50_000;
+const MIN_SNAPSHOT_BYTES_PER_SEC: u64 = 50_000;
 
 /// Function that returns the time since boot, from the node's `Net` implementation.
-pub(crate) type BootTime = Arc<dyn Fn() -> Duration + Send + Sync>;
+pub(crate) type BootClock = Arc<dyn Fn() -> Duration + Send + Sync>;
 
 /// Factory for Raft peer clients, which holds the state that they share.
 #[derive(Clone)]
-pub(crate) struct Network {
-    pub(crate) dialer: Arc<Dialer>,
-    pub(crate) peers: Arc<Peers>,
-    pub(crate) lease: Arc<Lease>,
-    pub(crate) boot_time: BootTime,
-    pub(crate) patience: Arc<Patience>,
+pub(crate) struct RaftNetwork {
+    pub(crate) dialer: Arc<PeerDialer>,
+    pub(crate) peers: Arc<PeerVerifier>,
+    pub(crate) lease: Arc<LeaderLease>,
+    pub(crate) boot_time: BootClock,
+    pub(crate) timeouts: Arc<AdaptiveTimeouts>,
 }
 
-impl Network {
-    pub(crate) fn link(&self, target: NodeId, node: &NodeAddress, line: Line) -> Link {
-        Link {
+impl RaftNetwork {
+    pub(crate) fn client_for(
+        &self,
+        target: NodeId,
+        node: &NodeAddress,
+        kind: ConnectionKind,
+    ) -> PeerClient {
+        PeerClient {
             network: self.clone(),
             target,
             node: node.clone(),
-            line,
+            kind,
         }
     }
 }
 
-impl RaftNetworkFactory<TypeConfig> for Network {
-    type Network = Link;
+impl RaftNetworkFactory<TypeConfig> for RaftNetwork {
+    type Network = PeerClient;
 
-    async fn new_client(&mut self, target: u64, node: &NodeAddress) -> Link {
-        self.link(NodeId(target), node, Line::Log)
+    async fn new_client(&mut self, target: u64, node: &NodeAddress) -> PeerClient {
+        self.client_for(NodeId(target), node, ConnectionKind::Replication)
     }
 
-    async fn new_heartbeat_client(&mut self, target: u64, node: &NodeAddress) -> Link {
-        self.link(NodeId(target), node, Line::Heartbeat)
+    async fn new_heartbeat_client(&mut self, target: u64, node: &NodeAddress) -> PeerClient {
+        self.client_for(NodeId(target), node, ConnectionKind::Heartbeat)
     }
 
-    async fn new_snapshot_client(&mut self, target: u64, node: &NodeAddress) -> Link {
-        self.link(NodeId(target), node, Line::Snapshot)
+    async fn new_snapshot_client(&mut self, target: u64, node: &NodeAddress) -> PeerClient {
+        self.client_for(NodeId(target), node, ConnectionKind::Snapshot)
     }
 }
 
 /// Client for sending Raft requests to one peer over one kind of connection.
-pub(crate) struct Link {
-    network: Network,
+pub(crate) struct PeerClient {
+    network: RaftNetwork,
     target: NodeId,
     node: NodeAddress,
-    line: Line,
+    kind: ConnectionKind,
 }
 
-fn unreachable(error: impl Display) -> RPCError<TypeConfig> {
+fn unreachable_error(error: impl Display) -> RPCError<TypeConfig> {
     RPCError::Unreachable(Unreachable::from_string(error))
 }
 
-fn broken(error: CodecError) -> RPCError<TypeConfig> {
+fn protocol_error(error: RaftCodecError) -> RPCError<TypeConfig> {
     RPCError::Network(NetworkError::new(&error))
 }
 
-impl Link {
+impl PeerClient {
     /// Sends a request and verifies the identity of the responder. For heartbeats and control
     /// requests, `timeout` is extended according to the peer's round-trip time.
     async fn call<T, F>(
         &self,
-        line: Line,
+        kind: ConnectionKind,
         timeout: Duration,
-        call: impl FnOnce(Client) -> F,
+        call: impl FnOnce(GrpcClient) -> F,
     ) -> Result<T, Status>
     where
         F: Future<Output = Result<tonic::Response<T>, Status>>,
     {
-        let patience = line.is_for_small().then_some(&self.network.patience);
-        let longest = patience.map_or(timeout, |patience| patience.with(self.target, timeout));
+        let timeouts = kind.is_low_latency().then_some(&self.network.timeouts);
+        let effective_timeout = timeouts.map_or(timeout, |timeouts| {
+            timeouts.timeout_for(self.target, timeout)
+        });
         let client = self
             .network
             .dialer
-            .client(self.target, &self.node.address, line)
+            .client(self.target, &self.node.address, kind)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let asked = Instant::now();
-        let answer = tokio::time::timeout(longest, call(client))
+        let started = Instant::now();
+        let response = tokio::time::timeout(effective_timeout, call(client))
             .await
-            .unwrap_or_else(|_| Err(Status::deadline_exceeded("the Raft request to the peer timed out")));
-        let answer = self.check(line, answer).await;
-        match (patience, &answer) {
-            (Some(patience), Ok(_)) => patience.on_answer(self.target, asked.elapsed()),
-            (Some(patience), Err(status)) if status.code() == Code::DeadlineExceeded => {
-                patience.on_silence(self.target);
+            .unwrap_or_else(|_| {
+                Err(Status::deadline_exceeded(
+                    "the Raft request to the peer timed out",
+                ))
+            });
+        let response = self.check_response(kind, response).await;
+        match (timeouts, &response) {
+            (Some(timeouts), Ok(_)) => timeouts.on_response(self.target, started.elapsed()),
+            (Some(timeouts), Err(status)) if status.code() == Code::DeadlineExceeded => {
+                timeouts.on_timeout(self.target);
             }
             _ => {}
         }
-        if answer.is_err() {
-            self.network.dialer.forget(self.target, line);
+        if response.is_err() {
+            self.network.dialer.disconnect(self.target, kind);
         }
-        answer
+        response
     }
 
     /// Verifies that the response comes from the expected node and Raft directory, and records
     /// whether the two nodes reject each other.
-    async fn check<T>(
+    async fn check_response<T>(
         &self,
-        line: Line,
-        answer: Result<tonic::Response<T>, Status>,
+        kind: ConnectionKind,
+        response: Result<tonic::Response<T>, Status>,
     ) -> Result<T, Status> {
         let peers = &self.network.peers;
-        let checked = match answer {
+        let checked = match response {
             Ok(response) => {
                 let registered = (self.node.incarnation != Incarnation::default())
                     .then_some(self.node.incarnation);
                 peers
-                    .check_answer(response.metadata(), self.target, registered)
+                    .check_response(response.metadata(), self.target, registered)
                     .await
                     .map(|()| response.into_inner())
             }
             Err(status) => Err(status),
         };
         match &checked {
-            // A successful control request does not clear a rejection, because `Hello` is served to
+            // A successful control request does not clear a rejection, because `GateRequest` is served to
             // any node.
-            Ok(_) if line != Line::Control => peers.on_agreed(self.target),
+            Ok(_) if kind != ConnectionKind::Control => peers.clear_rejections(self.target),
             Ok(_) => {}
             // One of the two nodes rejected the other's identity.
             Err(status) if status.code() == Code::FailedPrecondition => {
-                peers.on_refused(self.target, status.message());
+                peers.record_rejection(self.target, status.message());
             }
             Err(_) => {}
         }
         checked
     }
 
-    pub(crate) fn introduce(&self) -> Option<v1::Peer> {
-        Some(self.network.peers.introduce(self.target))
+    pub(crate) fn own_identity(&self) -> Option<v1::Peer> {
+        Some(self.network.peers.identity_for(self.target))
     }
 
     async fn heartbeat(
@@ -189,20 +200,20 @@ impl Link {
     ) -> AppendResult {
         let leader = leader_id(request.vote.leader_id);
         let message = v1::HeartbeatRequest {
-            peer: self.introduce(),
+            peer: self.own_identity(),
             vote: Some(codec::vote_to_wire(&request.vote)),
             previous: request.prev_log_id.map(codec::log_id_to_wire),
             committed: request.leader_commit.map(codec::log_id_to_wire),
         };
         // Take the time before sending. The follower's promise not to vote starts when the
         // heartbeat arrives, which is later, so the lease ends first.
-        let stamp = (self.network.boot_time)();
-        let call = |mut client: Client| async move { client.heartbeat(message).await };
-        let answer = self.call(Line::Heartbeat, timeout, call).await;
-        let answer = answer.map_err(unreachable)?;
-        let result = heartbeat_result(answer, request.prev_log_id).map_err(broken)?;
+        let sent_at = (self.network.boot_time)();
+        let call = |mut client: GrpcClient| async move { client.heartbeat(message).await };
+        let response = self.call(ConnectionKind::Heartbeat, timeout, call).await;
+        let response = response.map_err(unreachable_error)?;
+        let result = heartbeat_result(response, request.prev_log_id).map_err(protocol_error)?;
         if !matches!(result, Err(HigherVote(_))) {
-            self.network.lease.record(leader, self.target, stamp);
+            self.network.lease.record_ack(leader, self.target, sent_at);
         }
         Ok(result)
     }
@@ -212,17 +223,17 @@ impl Link {
         input: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
         timeout: Duration,
     ) -> Result<BoxStream<'static, AppendResult>, RPCError<TypeConfig>> {
-        let mut peer = self.introduce();
+        let mut peer = self.own_identity();
         let requests = input.map(move |request| append_to_wire(&request, peer.take()));
-        let call = |mut client: Client| async move { client.append(requests).await };
-        let answers = self.call(Line::Log, timeout, call).await;
-        let answers = answers.map_err(unreachable)?;
+        let call = |mut client: GrpcClient| async move { client.append(requests).await };
+        let responses = self.call(ConnectionKind::Replication, timeout, call).await;
+        let responses = responses.map_err(unreachable_error)?;
         let (dialer, target) = (self.network.dialer.clone(), self.target);
-        Ok(Box::pin(answers.map(move |answer| match answer {
-            Ok(answer) => append_result(answer).map_err(broken),
+        Ok(Box::pin(responses.map(move |response| match response {
+            Ok(response) => append_result(response).map_err(protocol_error),
             Err(status) => {
-                dialer.forget(target, Line::Log);
-                Err(unreachable(status))
+                dialer.disconnect(target, ConnectionKind::Replication);
+                Err(unreachable_error(status))
             }
         })))
     }
@@ -241,31 +252,37 @@ fn append_to_wire(
     }
 }
 
-fn append_result(answer: v1::AppendResponse) -> Result<StreamAppendResult<TypeConfig>, CodecError> {
+fn append_result(
+    response: v1::AppendResponse,
+) -> Result<StreamAppendResult<TypeConfig>, RaftCodecError> {
     use v1::append_response::Result as Answer;
-    Ok(match answer.result.ok_or(CodecError::Missing("result"))? {
-        Answer::Appended(appended) => Ok(appended.last.map(codec::log_id_from_wire)),
-        Answer::Conflict(at) => Err(Conflict(codec::log_id_from_wire(at))),
-        Answer::HigherVote(vote) => Err(HigherVote(codec::vote_from_wire(Some(vote))?)),
-    })
+    Ok(
+        match response.result.ok_or(RaftCodecError::Missing("result"))? {
+            Answer::Appended(appended) => Ok(appended.last.map(codec::log_id_from_wire)),
+            Answer::Conflict(at) => Err(Conflict(codec::log_id_from_wire(at))),
+            Answer::HigherVote(vote) => Err(HigherVote(codec::vote_from_wire(Some(vote))?)),
+        },
+    )
 }
 
 fn heartbeat_result(
-    answer: v1::HeartbeatResponse,
+    response: v1::HeartbeatResponse,
     previous: Option<RaftLogId>,
-) -> Result<StreamAppendResult<TypeConfig>, CodecError> {
+) -> Result<StreamAppendResult<TypeConfig>, RaftCodecError> {
     use v1::heartbeat_response::Result as Answer;
-    Ok(match answer.result.ok_or(CodecError::Missing("result"))? {
-        Answer::Complete(_) => Ok(previous),
-        Answer::Appended(appended) => Ok(appended.last.map(codec::log_id_from_wire)),
-        Answer::Conflict(_) => Err(Conflict(
-            previous.ok_or(CodecError::Missing("previous log id"))?,
-        )),
-        Answer::HigherVote(vote) => Err(HigherVote(codec::vote_from_wire(Some(vote))?)),
-    })
+    Ok(
+        match response.result.ok_or(RaftCodecError::Missing("result"))? {
+            Answer::Complete(_) => Ok(previous),
+            Answer::Appended(appended) => Ok(appended.last.map(codec::log_id_from_wire)),
+            Answer::Conflict(_) => Err(Conflict(
+                previous.ok_or(RaftCodecError::Missing("previous log id"))?,
+            )),
+            Answer::HigherVote(vote) => Err(HigherVote(codec::vote_from_wire(Some(vote))?)),
+        },
+    )
 }
 
-impl NetStreamAppend<TypeConfig> for Link {
+impl NetStreamAppend<TypeConfig> for PeerClient {
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
@@ -275,12 +292,12 @@ impl NetStreamAppend<TypeConfig> for Link {
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
         let mut input = input.take_while(|request| {
-            let sent = is_of_one_log(request);
-            if !sent {
+            let is_consistent = is_consistent_append(request);
+            if !is_consistent {
                 tracing::info!(%request, "no longer the Raft leader; not replicating entries from \
                      the new leader's log");
             }
-            ready(sent)
+            ready(is_consistent)
         });
         Box::pin(async move {
             // openraft's backoff sleeps inside this stream. Poll it before connecting, or a dead
@@ -288,29 +305,31 @@ impl NetStreamAppend<TypeConfig> for Link {
             let Some(first) = input.next().await else {
                 return Ok(stream::empty().boxed());
             };
-            if self.line == Line::Heartbeat {
+            if self.kind == ConnectionKind::Heartbeat {
                 let result = self.heartbeat(first, option.hard_ttl()).await?;
                 return Ok(stream::iter([Ok(result)]).boxed());
             }
             let input = stream::iter([first]).chain(input);
             // The response stream starts only after the peer has received the first request, which
             // can be a full batch of entries.
-            let timeout = option.hard_ttl().max(LOG_WAIT);
-            self.append(Piggyback::new(input), timeout).await
+            let timeout = option.hard_ttl().max(REPLICATION_TIMEOUT);
+            self.append(CommitPiggyback::new(input), timeout).await
         })
     }
 }
 
-impl NetVote<TypeConfig> for Link {
+impl NetVote<TypeConfig> for PeerClient {
     async fn vote(
         &mut self,
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let message = vote_to_wire(&request, self.introduce());
-        let call = |mut client: Client| async move { client.vote(message).await };
-        let answer = self.call(Line::Control, option.hard_ttl(), call).await;
-        vote_result(answer.map_err(unreachable)?).map_err(broken)
+        let message = vote_to_wire(&request, self.own_identity());
+        let call = |mut client: GrpcClient| async move { client.vote(message).await };
+        let response = self
+            .call(ConnectionKind::Control, option.hard_ttl(), call)
+            .await;
+        vote_result(response.map_err(unreachable_error)?).map_err(protocol_error)
     }
 
     async fn pre_vote(
@@ -318,10 +337,12 @@ impl NetVote<TypeConfig> for Link {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let message = vote_to_wire(&request, self.introduce());
-        let call = |mut client: Client| async move { client.pre_vote(message).await };
-        let answer = self.call(Line::Control, option.hard_ttl(), call).await;
-        vote_result(answer.map_err(unreachable)?).map_err(broken)
+        let message = vote_to_wire(&request, self.own_identity());
+        let call = |mut client: GrpcClient| async move { client.pre_vote(message).await };
+        let response = self
+            .call(ConnectionKind::Control, option.hard_ttl(), call)
+            .await;
+        vote_result(response.map_err(unreachable_error)?).map_err(protocol_error)
     }
 }
 
@@ -334,50 +355,54 @@ fn vote_to_wire(request: &VoteRequest<TypeConfig>, peer: Option<v1::Peer>) -> v1
     }
 }
 
-fn vote_result(answer: v1::VoteResponse) -> Result<VoteResponse<TypeConfig>, CodecError> {
+fn vote_result(response: v1::VoteResponse) -> Result<VoteResponse<TypeConfig>, RaftCodecError> {
     Ok(VoteResponse::new(
-        codec::vote_from_wire(answer.vote)?,
-        answer.last.map(codec::log_id_from_wire),
-        answer.granted,
+        codec::vote_from_wire(response.vote)?,
+        response.last.map(codec::log_id_from_wire),
+        response.granted,
     ))
 }
 
-impl NetTransferLeader<TypeConfig> for Link {
+impl NetTransferLeader<TypeConfig> for PeerClient {
     async fn transfer_leader(
         &mut self,
         request: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
         let message = v1::TransferLeaderRequest {
-            peer: self.introduce(),
+            peer: self.own_identity(),
             from: Some(codec::vote_to_wire(request.from_leader())),
             to: *request.to_node_id(),
             last: request.last_log_id().copied().map(codec::log_id_to_wire),
         };
-        let call = |mut client: Client| async move { client.transfer_leader(message).await };
-        let answer = self.call(Line::Control, option.hard_ttl(), call).await;
-        transfer_result(answer.map_err(unreachable)?).map_err(broken)
+        let call = |mut client: GrpcClient| async move { client.transfer_leader(message).await };
+        let response = self
+            .call(ConnectionKind::Control, option.hard_ttl(), call)
+            .await;
+        transfer_result(response.map_err(unreachable_error)?).map_err(protocol_error)
     }
 }
 
 fn transfer_result(
-    answer: v1::TransferLeaderResponse,
-) -> Result<TransferLeaderResponse<TypeConfig>, CodecError> {
+    response: v1::TransferLeaderResponse,
+) -> Result<TransferLeaderResponse<TypeConfig>, RaftCodecError> {
     use v1::transfer_leader_response::Result as Answer;
-    Ok(match answer.result.ok_or(CodecError::Missing("result"))? {
-        Answer::Accepted(_) => Ok(()),
-        Answer::VoteChanged(changed) => Err(TransferLeaderError::VoteChanged {
-            expected: codec::vote_from_wire(changed.expected)?,
-            actual: codec::vote_from_wire(changed.actual)?,
-        }),
-        Answer::LogNotSynced(behind) => Err(TransferLeaderError::LogNotFlushed {
-            expected: behind.expected.map(codec::log_id_from_wire),
-            actual: behind.actual.map(codec::log_id_from_wire),
-        }),
-    })
+    Ok(
+        match response.result.ok_or(RaftCodecError::Missing("result"))? {
+            Answer::Accepted(_) => Ok(()),
+            Answer::VoteChanged(changed) => Err(TransferLeaderError::VoteChanged {
+                expected: codec::vote_from_wire(changed.expected)?,
+                actual: codec::vote_from_wire(changed.actual)?,
+            }),
+            Answer::LogNotSynced(behind) => Err(TransferLeaderError::LogNotFlushed {
+                expected: behind.expected.map(codec::log_id_from_wire),
+                actual: behind.actual.map(codec::log_id_from_wire),
+            }),
+        },
+    )
 }
 
-impl Link {
+impl PeerClient {
     async fn send_snapshot(
         &self,
         vote: RaftVote,
@@ -388,11 +413,11 @@ impl Link {
             StreamingError::Unreachable(Unreachable::new(&error))
         })?;
         let head = v1::SnapshotHead {
-            peer: self.introduce(),
+            peer: self.own_identity(),
             vote: Some(codec::vote_to_wire(&vote)),
-            ..snapshot::head(&snapshot.meta, bytes.len())
+            ..snapshot::to_header(&snapshot.meta, bytes.len())
         };
-        let on_its_way = Duration::from_secs(bytes.len() as u64 / SNAPSHOT_BYTES_PER_SECOND);
+        let transfer_time = Duration::from_secs(bytes.len() as u64 / MIN_SNAPSHOT_BYTES_PER_SEC);
         let head = stream::iter([v1::snapshot_chunk::Part::Head(head)]);
         let data = stream::iter((0..bytes.len()).step_by(SNAPSHOT_CHUNK_BYTES)).map(move |at| {
             let end = bytes.len().min(at + SNAPSHOT_CHUNK_BYTES);
@@ -401,18 +426,18 @@ impl Link {
         let chunks = head
             .chain(data)
             .map(|part| v1::SnapshotChunk { part: Some(part) });
-        let timeout = SNAPSHOT_TIMEOUT + on_its_way;
-        let call = |mut client: Client| async move { client.snapshot(chunks).await };
-        let answer = self
-            .call(Line::Snapshot, timeout, call)
+        let timeout = SNAPSHOT_TIMEOUT + transfer_time;
+        let call = |mut client: GrpcClient| async move { client.snapshot(chunks).await };
+        let response = self
+            .call(ConnectionKind::Snapshot, timeout, call)
             .await
             .map_err(|status| StreamingError::Unreachable(Unreachable::from_string(status)))?;
-        codec::vote_from_wire(answer.vote)
+        codec::vote_from_wire(response.vote)
             .map_err(|error| StreamingError::Network(NetworkError::new(&error)))
     }
 }
 
-impl NetSnapshot<TypeConfig> for Link {
+impl NetSnapshot<TypeConfig> for PeerClient {
     type SnapshotData = SnapshotData;
 
     async fn full_snapshot(
@@ -430,58 +455,58 @@ impl NetSnapshot<TypeConfig> for Link {
     }
 }
 
-impl NetBackoff<TypeConfig> for Link {
+impl NetBackoff<TypeConfig> for PeerClient {
     fn backoff(&self) -> Option<Backoff> {
-        Some(Backoff::new(std::iter::repeat(BACKOFF)))
+        Some(Backoff::new(std::iter::repeat(RETRY_BACKOFF)))
     }
 }
 
 /// A peer's response to a read index request.
-pub(crate) enum ReadIndexAnswer {
-    At(LogIndex),
+pub(crate) enum ReadIndexResult {
+    Index(LogIndex),
     NotLeader,
 }
 
-impl Network {
+impl RaftNetwork {
     /// Queries `peers`, and returns the highest applied log id among those that respond within
     /// `timeout`.
-    pub(crate) async fn applied_by(
+    pub(crate) async fn max_applied(
         &self,
         peers: &BTreeSet<NodeId>,
         timeout: Duration,
     ) -> Option<RaftLogId> {
-        let nowhere = NodeAddress::default();
-        let asked = peers.iter().map(|peer| {
-            let link = self.link(*peer, &nowhere, Line::Control);
-            async move { link.hello(timeout).await.ok()?.applied }
+        let no_address = NodeAddress::default();
+        let requests = peers.iter().map(|peer| {
+            let client = self.client_for(*peer, &no_address, ConnectionKind::Control);
+            async move { client.hello(timeout).await.ok()?.applied }
         });
-        let answers = futures_util::future::join_all(asked).await;
-        let last = answers.into_iter().flatten().max_by_key(|id| id.index);
+        let responses = futures_util::future::join_all(requests).await;
+        let last = responses.into_iter().flatten().max_by_key(|id| id.index);
         last.map(codec::log_id_from_wire)
     }
 }
 
-impl Link {
+impl PeerClient {
     /// Sends this node's identity and start history to the peer. The response indicates whether the
     /// peer considers this node's Raft directory stale.
     pub(crate) async fn hello(&self, timeout: Duration) -> Result<v1::HelloResponse, Status> {
         let request = v1::HelloRequest {
-            peer: self.introduce(),
+            peer: self.own_identity(),
         };
-        let call = |mut client: Client| async move { client.hello(request).await };
-        self.call(Line::Control, timeout, call).await
+        let call = |mut client: GrpcClient| async move { client.hello(request).await };
+        self.call(ConnectionKind::Control, timeout, call).await
     }
 
-    pub(crate) async fn read_index(&self, timeout: Duration) -> Result<ReadIndexAnswer, Status> {
+    pub(crate) async fn read_index(&self, timeout: Duration) -> Result<ReadIndexResult, Status> {
         use v1::read_index_response::Result as Answer;
         let request = v1::ReadIndexRequest {
-            peer: self.introduce(),
+            peer: self.own_identity(),
         };
-        let call = |mut client: Client| async move { client.read_index(request).await };
-        let answer = self.call(Line::Control, timeout, call).await?;
-        Ok(match answer.result {
-            Some(Answer::Read(id)) => ReadIndexAnswer::At(LogIndex(id.index)),
-            Some(Answer::NotLeader(_)) | None => ReadIndexAnswer::NotLeader,
+        let call = |mut client: GrpcClient| async move { client.read_index(request).await };
+        let response = self.call(ConnectionKind::Control, timeout, call).await?;
+        Ok(match response.result {
+            Some(Answer::Read(id)) => ReadIndexResult::Index(LogIndex(id.index)),
+            Some(Answer::NotLeader(_)) | None => ReadIndexResult::NotLeader,
         })
     }
 }

@@ -16,13 +16,13 @@ use tonic::transport::Channel;
 
 /// Function that returns the endpoint to use for a node instead of its address in the Raft
 /// membership, or `None` to use that address.
-pub type Dial = Arc<dyn Fn(NodeId) -> Option<Endpoint> + Send + Sync>;
+pub type EndpointOverride = Arc<dyn Fn(NodeId) -> Option<Endpoint> + Send + Sync>;
 
-type Opening = Pin<Box<dyn Future<Output = io::Result<BoxIo>> + Send>>;
+type ConnectFuture = Pin<Box<dyn Future<Output = io::Result<BoxIo>> + Send>>;
 
 /// Function that secures a new connection to a node (with TLS), and verifies the peer's identity in
 /// doing so.
-pub type SecureConnect = Arc<dyn Fn(NodeId, BoxIo) -> Opening + Send + Sync>;
+pub type SecureConnector = Arc<dyn Fn(NodeId, BoxIo) -> ConnectFuture + Send + Sync>;
 
 /// Maximum size of a gRPC message. Leaves ample room for an append request or a snapshot chunk of 1
 /// MiB.
@@ -34,21 +34,21 @@ const WINDOW_BYTES: u32 = 1 << 20;
 
 /// Response timeout on the replication connection. It allows a full flow control window of entries
 /// to be transferred at 4 Mbit/s.
-pub(crate) const LOG_WAIT: Duration = Duration::from_secs(2);
+pub(crate) const REPLICATION_TIMEOUT: Duration = Duration::from_secs(2);
 /// Keepalive timeout on the snapshot connection. It allows a full flow control window to be
 /// transferred at 0.5 Mbit/s.
-const SNAPSHOT_WAIT: Duration = Duration::from_secs(20);
+const SNAPSHOT_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Idle time after which the gRPC server sends a keepalive ping.
-const SERVER_PING: Duration = Duration::from_secs(1);
+const SERVER_PING_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns a gRPC server builder whose keepalive and flow control settings also work over slow
 /// links.
 #[must_use]
 pub fn grpc_server() -> tonic::transport::Server {
     tonic::transport::Server::builder()
-        .http2_keepalive_interval(Some(SERVER_PING))
-        .http2_keepalive_timeout(Some(SNAPSHOT_WAIT))
+        .http2_keepalive_interval(Some(SERVER_PING_INTERVAL))
+        .http2_keepalive_timeout(Some(SNAPSHOT_KEEPALIVE_TIMEOUT))
         .initial_stream_window_size(WINDOW_BYTES)
         .initial_connection_window_size(WINDOW_BYTES)
 }
@@ -56,60 +56,60 @@ pub fn grpc_server() -> tonic::transport::Server {
 /// The purpose of a connection to a peer. Each purpose has its own connection, so that small
 /// messages never queue behind large entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Line {
-    Log,
+pub(crate) enum ConnectionKind {
+    Replication,
     Heartbeat,
     Snapshot,
-    /// Votes, leadership transfers, read index requests and `Hello`.
+    /// Votes, leadership transfers, read index requests and `GateRequest`.
     Control,
 }
 
-impl Line {
+impl ConnectionKind {
     /// Returns whether this connection carries only small messages, whose response takes about one
     /// round trip.
-    pub(crate) fn is_for_small(self) -> bool {
+    pub(crate) fn is_low_latency(self) -> bool {
         matches!(self, Self::Heartbeat | Self::Control)
     }
 }
 
 /// Opens gRPC connections to peers and caches them.
-pub(crate) struct Dialer {
-    connect: Arc<dyn Fn(NodeId, Endpoint) -> Opening + Send + Sync>,
-    dial: Dial,
+pub(crate) struct PeerDialer {
+    connect: Arc<dyn Fn(NodeId, Endpoint) -> ConnectFuture + Send + Sync>,
+    endpoint_override: EndpointOverride,
     /// Keepalive interval, half the election timeout. A dead heartbeat or control connection is
     /// detected within one election timeout while a request is pending on it. Idle connections are
     /// not pinged.
     keep_alive: Duration,
-    open: Mutex<BTreeMap<(NodeId, Line), (Endpoint, Channel)>>,
+    connections: Mutex<BTreeMap<(NodeId, ConnectionKind), (Endpoint, Channel)>>,
 }
 
-impl Dialer {
+impl PeerDialer {
     pub(crate) fn new<N: Net>(
         net: N,
-        dial: Dial,
-        secure: Option<SecureConnect>,
+        endpoint_override: EndpointOverride,
+        secure: Option<SecureConnector>,
         election_timeout: Duration,
     ) -> Self {
-        let connect = move |node, endpoint: Endpoint| -> Opening {
+        let connect = move |node, endpoint: Endpoint| -> ConnectFuture {
             let (net, secure) = (net.clone(), secure.clone());
             Box::pin(async move {
-                let opening = async {
+                let connecting = async {
                     let plain = net.connect(&endpoint).await?;
                     match secure {
                         Some(secure) => secure(node, plain).await,
                         None => Ok(plain),
                     }
                 };
-                tokio::time::timeout(election_timeout, opening)
+                tokio::time::timeout(election_timeout, connecting)
                     .await
                     .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
             })
         };
         Self {
             connect: Arc::new(connect),
-            dial,
+            endpoint_override,
             keep_alive: election_timeout / 2,
-            open: Mutex::default(),
+            connections: Mutex::default(),
         }
     }
 
@@ -119,20 +119,23 @@ impl Dialer {
         &self,
         node: NodeId,
         address: &str,
-        line: Line,
+        kind: ConnectionKind,
     ) -> io::Result<RaftClient<Channel>> {
-        let endpoint = match (self.dial)(node) {
+        let endpoint = match (self.endpoint_override)(node) {
             Some(endpoint) => endpoint,
             None => address
                 .parse()
                 .map_err(|error: String| io::Error::new(io::ErrorKind::InvalidInput, error))?,
         };
-        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
-        let channel = match open.get(&(node, line)) {
-            Some((known, channel)) if *known == endpoint => channel.clone(),
+        let mut connections = self
+            .connections
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        let channel = match connections.get(&(node, kind)) {
+            Some((cached_endpoint, channel)) if *cached_endpoint == endpoint => channel.clone(),
             _ => {
-                let channel = self.channel(node, endpoint.clone(), line);
-                open.insert((node, line), (endpoint, channel.clone()));
+                let channel = self.channel(node, endpoint.clone(), kind);
+                connections.insert((node, kind), (endpoint, channel.clone()));
                 channel
             }
         };
@@ -143,25 +146,28 @@ impl Dialer {
 
     /// Drops the cached connection, so that the next request reconnects. A request may have failed
     /// because its connection is dead.
-    pub(crate) fn forget(&self, node: NodeId, line: Line) {
-        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
-        open.remove(&(node, line));
+    pub(crate) fn disconnect(&self, node: NodeId, kind: ConnectionKind) {
+        let mut connections = self
+            .connections
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        connections.remove(&(node, kind));
     }
 
-    fn channel(&self, node: NodeId, endpoint: Endpoint, line: Line) -> Channel {
+    fn channel(&self, node: NodeId, endpoint: Endpoint, kind: ConnectionKind) -> Channel {
         let connect = self.connect.clone();
-        let wait = match line {
-            Line::Heartbeat | Line::Control => self.keep_alive,
-            Line::Log => LOG_WAIT,
-            Line::Snapshot => SNAPSHOT_WAIT,
+        let keepalive_timeout = match kind {
+            ConnectionKind::Heartbeat | ConnectionKind::Control => self.keep_alive,
+            ConnectionKind::Replication => REPLICATION_TIMEOUT,
+            ConnectionKind::Snapshot => SNAPSHOT_KEEPALIVE_TIMEOUT,
         };
         // The URI is only a placeholder: the connector below determines the endpoint.
         tonic::transport::Endpoint::from_static("http://peer.quorate")
             .http2_keep_alive_interval(self.keep_alive)
-            .keep_alive_timeout(wait)
+            .keep_alive_timeout(keepalive_timeout)
             .connect_with_connector_lazy(tower::service_fn(move |_: http::Uri| {
-                let opening = connect(node, endpoint.clone());
-                async move { opening.await.map(TokioIo::new) }
+                let connecting = connect(node, endpoint.clone());
+                async move { connecting.await.map(TokioIo::new) }
             }))
     }
 }

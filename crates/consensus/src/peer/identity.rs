@@ -14,22 +14,22 @@ use quorate_wire::v1;
 use tonic::Status;
 use tonic::metadata::{BinaryMetadataValue, MetadataMap};
 
-use crate::fatal::WriteError;
-use crate::folder_state::FolderState;
-use crate::log::Writer;
-use crate::peer::starts::{Memory, Start, StartIds};
+use crate::fatal::LogWriteError;
+use crate::log::LogWriter;
+use crate::peer::start_history::{PeerStart, StartHistory, StartIds};
+use crate::raft_dir_state::RaftDirState;
 
 /// gRPC metadata key under which every response carries the responder's `Peer` message. Requests
 /// carry the sender's in their body.
-const PEER_METADATA: &str = "quorate-peer-bin";
+const PEER_METADATA_KEY: &str = "quorate-peer-bin";
 
 /// Maximum number of distinct rejection reasons that are logged per peer, in case the reason keeps
 /// changing.
-const REASONS_MAX: usize = 8;
+const LOGGED_REASONS_MAX: usize = 8;
 
 /// The identity that this process presents to its Raft peers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Identity {
+pub struct RaftIdentity {
     pub cluster: ClusterId,
     pub node: NodeId,
     /// The random id of the node's Raft directory.
@@ -40,50 +40,55 @@ pub struct Identity {
 
 /// Verifies the identities of peers, and tracks the start counts and uptimes of this node and its
 /// peers to detect stale Raft directories.
-pub(crate) struct Peers {
-    own: Identity,
+pub(crate) struct PeerVerifier {
+    identity: RaftIdentity,
     start_ids: StartIds,
-    writer: Writer,
-    memory: Mutex<Memory>,
+    writer: LogWriter,
+    history: Mutex<StartHistory>,
     /// Uptime ticks of the current start that are synced to disk. A higher number is never reported
     /// to peers.
     durable_ticks: AtomicU64,
     /// Held from encoding the start history until the writer has queued it, so that an older
     /// version cannot overwrite a newer one.
-    saving: tokio::sync::Mutex<()>,
+    save_lock: tokio::sync::Mutex<()>,
     /// The rejection reasons that were already logged, per peer, so that each is logged once. There
     /// can be several, because two nodes may reject each other for different reasons.
-    told: Mutex<BTreeMap<NodeId, BTreeSet<String>>>,
+    rejections: Mutex<BTreeMap<NodeId, BTreeSet<String>>>,
 }
 
 /// The incarnation that the Raft membership lists for a node, or `None` if there is none to check
 /// against.
-pub(crate) type Registered = Option<Incarnation>;
+pub(crate) type RegisteredIncarnation = Option<Incarnation>;
 
-impl Peers {
-    pub(crate) fn new(own: Identity, start_ids: StartIds, writer: Writer, memory: Memory) -> Self {
+impl PeerVerifier {
+    pub(crate) fn new(
+        identity: RaftIdentity,
+        start_ids: StartIds,
+        writer: LogWriter,
+        history: StartHistory,
+    ) -> Self {
         Self {
-            own,
+            identity,
             start_ids,
             writer,
-            durable_ticks: AtomicU64::new(memory.ticks[0]),
-            memory: Mutex::new(memory),
-            saving: tokio::sync::Mutex::default(),
-            told: Mutex::default(),
+            durable_ticks: AtomicU64::new(history.ticks[0]),
+            history: Mutex::new(history),
+            save_lock: tokio::sync::Mutex::default(),
+            rejections: Mutex::default(),
         }
     }
 
-    fn memory(&self) -> MutexGuard<'_, Memory> {
-        self.memory.lock().unwrap_or_else(PoisonError::into_inner)
+    fn history(&self) -> MutexGuard<'_, StartHistory> {
+        self.history.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Adds one tick to the uptime of the current start and syncs it to disk. Peers see the new
     /// value only afterwards.
-    pub(crate) async fn tick(&self) -> Result<(), WriteError> {
+    pub(crate) async fn tick(&self) -> Result<(), LogWriteError> {
         let ticks = {
-            let mut memory = self.memory();
-            memory.ticks[0] += 1;
-            memory.ticks[0]
+            let mut history = self.history();
+            history.ticks[0] += 1;
+            history.ticks[0]
         };
         self.save().await?;
         self.durable_ticks.store(ticks, Ordering::Release);
@@ -91,66 +96,79 @@ impl Peers {
     }
 
     pub(crate) fn node(&self) -> NodeId {
-        self.own.node
+        self.identity.node
     }
 
     /// Persists the state of this node's Raft directory, and returns once it is durable.
-    pub(crate) async fn keep(&self, state: FolderState) -> Result<(), WriteError> {
-        self.memory().state = state;
+    pub(crate) async fn persist_dir_state(&self, state: RaftDirState) -> Result<(), LogWriteError> {
+        self.history().state = state;
         self.save().await
     }
 
     /// Persists that the node has shut down cleanly and will write nothing more. Returns once that
     /// is durable.
-    pub(crate) async fn close(&self) -> Result<(), WriteError> {
-        self.memory().is_closed = true;
+    pub(crate) async fn persist_clean_shutdown(&self) -> Result<(), LogWriteError> {
+        self.history().is_closed = true;
         self.save().await
     }
 
-    async fn save(&self) -> Result<(), WriteError> {
+    async fn save(&self) -> Result<(), LogWriteError> {
         let synced = {
-            let _until_sent = self.saving.lock().await;
-            let write = self.memory().to_write(&self.own);
-            self.writer.begin_synced(vec![write]).await?
+            let _save_guard = self.save_lock.lock().await;
+            let write = self.history().to_write(&self.identity);
+            self.writer.enqueue_synced(vec![write]).await?
         };
         synced.await
     }
 
     /// Returns whether this node rejects the Raft messages of `peer`, or vice versa.
-    pub(crate) fn is_refused(&self, peer: NodeId) -> bool {
-        let told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
-        told.contains_key(&peer)
+    pub(crate) fn is_rejected(&self, peer: NodeId) -> bool {
+        let rejections = self
+            .rejections
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        rejections.contains_key(&peer)
     }
 
     /// Records that this node and `peer` reject each other's identity, and logs each reason once.
     /// Without this warning, nothing would explain why the two nodes do not communicate.
-    pub(crate) fn on_refused(&self, peer: NodeId, why: &str) {
-        let mut told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
-        let reasons = told.entry(peer).or_default();
-        if reasons.len() < REASONS_MAX && reasons.insert(why.to_owned()) {
-            tracing::warn!(%peer, reason = %why, "Raft messages between this node and a peer are being rejected");
+    pub(crate) fn record_rejection(&self, peer: NodeId, reason: &str) {
+        let mut rejections = self
+            .rejections
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        let reasons = rejections.entry(peer).or_default();
+        if reasons.len() < LOGGED_REASONS_MAX && reasons.insert(reason.to_owned()) {
+            tracing::warn!(
+                %peer,
+                reason = %reason,
+                "Raft messages between this node and a peer are being rejected"
+            );
         }
     }
 
     /// Clears the recorded rejections of `peer` after a successful exchange.
-    pub(crate) fn on_agreed(&self, peer: NodeId) {
-        let mut told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
-        told.remove(&peer);
+    pub(crate) fn clear_rejections(&self, peer: NodeId) {
+        let mut rejections = self
+            .rejections
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        rejections.remove(&peer);
     }
 
     /// Returns this node's identity and start history, addressed to node `to`.
-    pub(crate) fn introduce(&self, to: NodeId) -> v1::Peer {
+    pub(crate) fn identity_for(&self, to: NodeId) -> v1::Peer {
         let start_ids = known_ids(&self.start_ids).to_vec();
-        let mut start_ticks = self.memory().ticks[..start_ids.len()].to_vec();
+        let mut start_ticks = self.history().ticks[..start_ids.len()].to_vec();
         if let Some(ticks) = start_ticks.first_mut() {
             *ticks = self.durable_ticks.load(Ordering::Acquire);
         }
         v1::Peer {
-            cluster_id: self.own.cluster.0,
-            from: self.own.node.0,
+            cluster_id: self.identity.cluster.0,
+            from: self.identity.node.0,
             to: to.0,
-            incarnation: self.own.incarnation.0,
-            start_counter: self.own.start_counter,
+            incarnation: self.identity.incarnation.0,
+            start_counter: self.identity.start_counter,
             start_ids,
             start_ticks,
             doubt: 0,
@@ -158,30 +176,33 @@ impl Peers {
         }
     }
 
-    /// Wraps `answer` in a gRPC response that carries this node's identity in its metadata.
-    pub(crate) fn sign<T>(&self, to: NodeId, answer: T) -> tonic::Response<T> {
-        let mut response = tonic::Response::new(answer);
-        let peer = self.introduce(to).encode_to_vec();
+    /// Wraps `body` in a gRPC response that carries this node's identity in its metadata.
+    pub(crate) fn respond<T>(&self, to: NodeId, body: T) -> tonic::Response<T> {
+        let mut response = tonic::Response::new(body);
+        let peer = self.identity_for(to).encode_to_vec();
         response
             .metadata_mut()
-            .insert_bin(PEER_METADATA, BinaryMetadataValue::from_bytes(&peer));
+            .insert_bin(PEER_METADATA_KEY, BinaryMetadataValue::from_bytes(&peer));
         response
     }
 
     /// Verifies the identity in the metadata of a response to a request that was sent to node
     /// `expected`.
-    pub(crate) async fn check_answer(
+    pub(crate) async fn check_response(
         &self,
         metadata: &MetadataMap,
         expected: NodeId,
-        registered: Registered,
+        registered: RegisteredIncarnation,
     ) -> Result<(), Status> {
         let bytes = metadata
-            .get_bin(PEER_METADATA)
+            .get_bin(PEER_METADATA_KEY)
             .and_then(|value| value.to_bytes().ok())
-            .ok_or_else(|| Status::failed_precondition("the response does not identify its sender"))?;
-        let peer = v1::Peer::decode(bytes)
-            .map_err(|_| Status::invalid_argument("failed to decode the sender identity in the response"))?;
+            .ok_or_else(|| {
+                Status::failed_precondition("the response does not identify its sender")
+            })?;
+        let peer = v1::Peer::decode(bytes).map_err(|_| {
+            Status::invalid_argument("failed to decode the sender identity in the response")
+        })?;
         let from = self.check(Some(peer), registered).await?;
         if from != expected {
             return Err(Status::failed_precondition(format!(
@@ -196,21 +217,22 @@ impl Peers {
     pub(crate) async fn check(
         &self,
         peer: Option<v1::Peer>,
-        registered: Registered,
+        registered: RegisteredIncarnation,
     ) -> Result<NodeId, Status> {
-        let peer = peer.ok_or_else(|| Status::invalid_argument("the request does not identify its sender"))?;
-        let own = &self.own;
-        if peer.cluster_id != own.cluster.0 {
+        let peer = peer
+            .ok_or_else(|| Status::invalid_argument("the request does not identify its sender"))?;
+        let identity = &self.identity;
+        if peer.cluster_id != identity.cluster.0 {
             return Err(Status::failed_precondition(format!(
                 "cluster id mismatch: the receiver is in cluster {}, but the sender is in cluster {}",
-                own.cluster,
+                identity.cluster,
                 ClusterId(peer.cluster_id)
             )));
         }
-        if peer.to != own.node.0 {
+        if peer.to != identity.node.0 {
             return Err(Status::failed_precondition(format!(
                 "node id mismatch: the message reached node {}, but was addressed to node {}",
-                own.node, peer.to
+                identity.node, peer.to
             )));
         }
         let from = NodeId(peer.from);
@@ -223,20 +245,20 @@ impl Peers {
                  is registered with incarnation {registered}"
             )));
         }
-        self.on_start(&peer)
+        self.record_peer_start(&peer)
             .await
             .map_err(|error| Status::unavailable(error.to_string()))?
-            .map_err(|why| {
+            .map_err(|reason| {
                 Status::failed_precondition(format!(
-                    "{why}: its Raft directory was restored from a stale copy"
+                    "{reason}: its Raft directory was restored from a stale copy"
                 ))
             })?;
         Ok(from)
     }
 
     /// Returns whether a message comes from this cluster and is addressed to this node.
-    pub(super) fn is_meant(&self, peer: &v1::Peer) -> bool {
-        (peer.cluster_id, peer.to) == (self.own.cluster.0, self.own.node.0)
+    pub(super) fn is_addressed_to_us(&self, peer: &v1::Peer) -> bool {
+        (peer.cluster_id, peer.to) == (self.identity.cluster.0, self.identity.node.0)
     }
 
     /// Records the latest start and uptime that a peer reports. The inner result is an error with
@@ -244,24 +266,27 @@ impl Peers {
     ///
     /// A new start is queued for writing before any vote that the same request asks for, so it is
     /// synced with that vote. The peer's uptime is persisted with this node's next own tick.
-    pub(super) async fn on_start(&self, peer: &v1::Peer) -> Result<Result<(), String>, WriteError> {
-        let (from, start) = (NodeId(peer.from), Start::of(peer));
+    pub(super) async fn record_peer_start(
+        &self,
+        peer: &v1::Peer,
+    ) -> Result<Result<(), String>, LogWriteError> {
+        let (from, start) = (NodeId(peer.from), PeerStart::from_peer(peer));
         {
-            let mut memory = self.memory();
-            let known = memory.peers.get_mut(&from);
+            let mut history = self.history();
+            let known = history.peers.get_mut(&from);
             if let Some(known) = known.filter(|known| known.incarnation == start.incarnation) {
-                if let Some(why) = known.forgotten_by(peer) {
-                    return Ok(Err(why));
+                if let Some(reason) = known.stale_reason(peer) {
+                    return Ok(Err(reason));
                 }
                 if known.counter == start.counter && [known.id, 0].contains(&start.id) {
                     known.ticks = known.ticks.max(start.ticks);
                     return Ok(Ok(()));
                 }
             }
-            memory.peers.insert(from, start);
+            history.peers.insert(from, start);
         }
-        let _until_sent = self.saving.lock().await;
-        let write = self.memory().to_write(&self.own);
+        let _save_guard = self.save_lock.lock().await;
+        let write = self.history().to_write(&self.identity);
         self.writer.write_lazily(vec![write]).await?;
         Ok(Ok(()))
     }

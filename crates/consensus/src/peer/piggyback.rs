@@ -11,11 +11,11 @@ use tokio::time::{Instant, Sleep, sleep};
 
 use crate::types::TypeConfig;
 
-type Request = AppendEntriesRequest<TypeConfig>;
+type AppendRequest = AppendEntriesRequest<TypeConfig>;
 
 /// How long a request with only a commit index is held back. This is slightly longer than a single
 /// client needs for its next transaction, and shorter than the feed's delay between two sends.
-const WAIT: Duration = Duration::from_millis(4);
+const HOLD_TIME: Duration = Duration::from_millis(4);
 
 /// Stream adapter that briefly holds back append requests without entries, and drops them if a
 /// later request follows in time.
@@ -27,46 +27,46 @@ const WAIT: Duration = Duration::from_millis(4);
 /// Dropping a held request loses nothing: the next request has at least the same commit index, and
 /// openraft treats a response as covering all earlier requests. The first request of a stream
 /// probes the follower's position and is never held back.
-pub(crate) struct Piggyback<S> {
+pub(crate) struct CommitPiggyback<S> {
     requests: Fuse<S>,
-    begun: bool,
-    waiting: Option<Request>,
-    until: Pin<Box<Sleep>>,
+    is_started: bool,
+    held: Option<AppendRequest>,
+    deadline: Pin<Box<Sleep>>,
 }
 
-impl<S: Stream<Item = Request>> Piggyback<S> {
+impl<S: Stream<Item = AppendRequest>> CommitPiggyback<S> {
     pub(crate) fn new(requests: S) -> Self {
         Self {
             requests: requests.fuse(),
-            begun: false,
-            waiting: None,
-            until: Box::pin(sleep(Duration::ZERO)),
+            is_started: false,
+            held: None,
+            deadline: Box::pin(sleep(Duration::ZERO)),
         }
     }
 }
 
-impl<S: Stream<Item = Request> + Unpin> Stream for Piggyback<S> {
-    type Item = Request;
+impl<S: Stream<Item = AppendRequest> + Unpin> Stream for CommitPiggyback<S> {
+    type Item = AppendRequest;
 
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Request>> {
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<AppendRequest>> {
         let this = &mut *self;
         loop {
             match this.requests.poll_next_unpin(cx) {
-                Poll::Ready(Some(request)) if this.begun && request.entries.is_empty() => {
-                    if this.waiting.replace(request).is_none() {
-                        this.until.as_mut().reset(Instant::now() + WAIT);
+                Poll::Ready(Some(request)) if this.is_started && request.entries.is_empty() => {
+                    if this.held.replace(request).is_none() {
+                        this.deadline.as_mut().reset(Instant::now() + HOLD_TIME);
                     }
                 }
                 Poll::Ready(Some(request)) => {
-                    this.begun = true;
-                    this.waiting = None;
+                    this.is_started = true;
+                    this.held = None;
                     return Poll::Ready(Some(request));
                 }
-                Poll::Ready(None) => return Poll::Ready(this.waiting.take()),
-                Poll::Pending if this.waiting.is_none() => return Poll::Pending,
+                Poll::Ready(None) => return Poll::Ready(this.held.take()),
+                Poll::Pending if this.held.is_none() => return Poll::Pending,
                 Poll::Pending => {
-                    std::task::ready!(this.until.as_mut().poll(cx));
-                    return Poll::Ready(this.waiting.take());
+                    std::task::ready!(this.deadline.as_mut().poll(cx));
+                    return Poll::Ready(this.held.take());
                 }
             }
         }
@@ -93,7 +93,7 @@ mod tests {
     }
 
     /// Builds a request with commit index `committed`, and optionally with the entry after it.
-    fn request(committed: u64, has_entry: bool) -> Request {
+    fn request(committed: u64, has_entry: bool) -> AppendRequest {
         let entry = Entry {
             log_id: log_id(committed + 1),
             payload: EntryPayload::Blank,
@@ -106,75 +106,78 @@ mod tests {
         }
     }
 
-    struct Line {
-        to_line: mpsc::UnboundedSender<Request>,
-        piggyback: Piggyback<Pin<Box<dyn Stream<Item = Request>>>>,
+    struct TestStream {
+        request_tx: mpsc::UnboundedSender<AppendRequest>,
+        piggyback: CommitPiggyback<Pin<Box<dyn Stream<Item = AppendRequest>>>>,
     }
 
-    impl Line {
+    impl TestStream {
         fn new() -> Self {
-            let (to_line, mut requests) = mpsc::unbounded_channel();
+            let (request_tx, mut requests) = mpsc::unbounded_channel();
             let requests = futures_util::stream::poll_fn(move |cx| requests.poll_recv(cx));
             Self {
-                to_line,
-                piggyback: Piggyback::new(Box::pin(requests)),
+                request_tx,
+                piggyback: CommitPiggyback::new(Box::pin(requests)),
             }
         }
 
-        fn ask(&self, committed: u64, has_entry: bool) {
-            let _ = self.to_line.send(request(committed, has_entry));
+        fn send(&self, committed: u64, has_entry: bool) {
+            let _ = self.request_tx.send(request(committed, has_entry));
         }
 
         /// Returns the commit index and the entry count of the next request, or `None` if none
         /// arrives in time.
         async fn next(&mut self, within: Duration) -> Option<(u64, usize)> {
             let request = timeout(within, self.piggyback.next()).await.ok()??;
-            let committed = request.leader_commit.expect("every test request has a commit index");
+            let committed = request
+                .leader_commit
+                .expect("every test request has a commit index");
             Some((committed.index, request.entries.len()))
         }
     }
 
-    const AT_ONCE: Duration = Duration::from_micros(1);
+    const IMMEDIATELY: Duration = Duration::from_micros(1);
 
     #[tokio::test(start_paused = true)]
-    async fn a_commit_goes_with_the_next_entries() {
-        let mut line = Line::new();
-        line.ask(1, true);
-        assert_eq!(line.next(AT_ONCE).await, Some((1, 1)));
-        line.ask(2, false);
-        assert_eq!(line.next(AT_ONCE).await, None);
-        line.ask(3, false);
-        line.ask(3, true);
-        assert_eq!(line.next(AT_ONCE).await, Some((3, 1)));
-        assert_eq!(line.next(WAIT * 4).await, None);
+    async fn commit_index_is_sent_with_next_entries() {
+        let mut fixture = TestStream::new();
+        fixture.send(1, true);
+        assert_eq!(fixture.next(IMMEDIATELY).await, Some((1, 1)));
+        fixture.send(2, false);
+        assert_eq!(fixture.next(IMMEDIATELY).await, None);
+        fixture.send(3, false);
+        fixture.send(3, true);
+        assert_eq!(fixture.next(IMMEDIATELY).await, Some((3, 1)));
+        assert_eq!(fixture.next(HOLD_TIME * 4).await, None);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_commit_without_entries_behind_it_comes_soon() {
-        let mut line = Line::new();
-        line.ask(1, true);
-        assert_eq!(line.next(AT_ONCE).await, Some((1, 1)));
-        line.ask(2, false);
-        assert_eq!(line.next(WAIT / 2).await, None);
+    async fn commit_index_alone_is_sent_after_hold_time() {
+        let mut fixture = TestStream::new();
+        fixture.send(1, true);
+        assert_eq!(fixture.next(IMMEDIATELY).await, Some((1, 1)));
+        fixture.send(2, false);
+        assert_eq!(fixture.next(HOLD_TIME / 2).await, None);
         // A later request does not extend the delay that the first one started.
-        line.ask(3, false);
-        assert_eq!(line.next(WAIT).await, Some((3, 0)));
-        line.ask(4, false);
-        drop(line.to_line);
+        fixture.send(3, false);
+        assert_eq!(fixture.next(HOLD_TIME).await, Some((3, 0)));
+        fixture.send(4, false);
+        drop(fixture.request_tx);
         assert_eq!(
-            line.piggyback
+            fixture
+                .piggyback
                 .next()
                 .await
                 .map(|request| request.leader_commit),
             Some(Some(log_id(4)))
         );
-        assert!(line.piggyback.next().await.is_none());
+        assert!(fixture.piggyback.next().await.is_none());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_first_request_never_waits() {
-        let mut line = Line::new();
-        line.ask(1, false);
-        assert_eq!(line.next(AT_ONCE).await, Some((1, 0)));
+    async fn first_request_is_never_held() {
+        let mut fixture = TestStream::new();
+        fixture.send(1, false);
+        assert_eq!(fixture.next(IMMEDIATELY).await, Some((1, 0)));
     }
 }

@@ -4,57 +4,59 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use quorate_consensus::Lease;
+use quorate_consensus::LeaderLease;
 use quorate_types::NodeId;
 use tokio::time::Instant;
 
-use crate::harness::{Cluster, commit, transactions};
+use crate::harness::{TestCluster, commit, transactions};
 
 const CATCH_UP_BYTES: usize = 256 << 20;
 const ENTRY_BYTES: usize = 480 << 10;
 const GAP_MAX: Duration = Duration::from_millis(75);
 const ROUNDS: u64 = 5;
 
-const LOOK: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Watched {
+struct HeartbeatStats {
     /// The longest interval between two acknowledged heartbeats.
-    gap: Duration,
+    max_gap: Duration,
     /// The longest time that the measuring thread was delayed by the OS scheduler.
-    kept: Duration,
+    max_scheduling_delay: Duration,
 }
 
-impl Watched {
+impl HeartbeatStats {
     /// Returns whether the heartbeats were on time. The limit allows for twice the measured
     /// scheduling delay, which also affects a request and its response.
-    fn is_paced(self) -> bool {
-        self.gap < GAP_MAX + 2 * self.kept
+    fn is_on_time(self) -> bool {
+        self.max_gap < GAP_MAX + 2 * self.max_scheduling_delay
     }
 }
 
 /// Measures the heartbeats that `peer` acknowledges after this call, until `stop` is set.
-fn watch(lease: &Lease, peer: NodeId, stop: &AtomicBool) -> Watched {
-    let before = lease.answered().get(&peer).copied();
+fn measure_heartbeats(lease: &LeaderLease, peer: NodeId, stop: &AtomicBool) -> HeartbeatStats {
+    let before = lease.acked_heartbeats().get(&peer).copied();
     let mut last = None;
-    let mut watched = Watched::default();
+    let mut stats = HeartbeatStats::default();
     while !stop.load(Ordering::Relaxed) {
-        let newest = lease.answered().get(&peer).copied();
+        let newest = lease.acked_heartbeats().get(&peer).copied();
         let newest = newest.filter(|_| newest != before);
         if let (Some(last), Some(newest)) = (last, newest) {
-            watched.gap = watched.gap.max(newest.saturating_sub(last));
+            stats.max_gap = stats.max_gap.max(newest.saturating_sub(last));
         }
         last = newest.or(last);
-        let asleep = Instant::now();
-        std::thread::sleep(LOOK);
-        watched.kept = watched.kept.max(asleep.elapsed().saturating_sub(LOOK));
+        let sleep_start = Instant::now();
+        std::thread::sleep(POLL_INTERVAL);
+        stats.max_scheduling_delay = stats
+            .max_scheduling_delay
+            .max(sleep_start.elapsed().saturating_sub(POLL_INTERVAL));
     }
-    watched
+    stats
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn heartbeats_keep_their_pace_while_a_follower_catches_up() {
-    let mut cluster = Cluster::start_alone(3).await;
+async fn heartbeats_stay_on_time_during_catch_up() {
+    let mut cluster = TestCluster::start_exclusive(3).await;
     let leader = cluster.leader().await;
     let (id, epoch) = cluster.begin_epoch(leader).await;
     let follower = NodeId(if leader.0 == 3 { 2 } else { 3 });
@@ -68,13 +70,13 @@ async fn heartbeats_keep_their_pace_while_a_follower_catches_up() {
             let command = transactions(epoch, number, 1, ENTRY_BYTES);
             commit(&cluster.node(leader), id, command).await;
         }
-        let watched = watch_it_catch_up(&mut cluster, leader, follower).await;
+        let stats = measure_during_catch_up(&mut cluster, leader, follower).await;
         let view = cluster.node(leader).view().borrow().clone();
         assert_eq!(view.leader, Some(id), "the leader must not change");
-        let paced = watched.iter().all(|(_, watched)| watched.is_paced());
-        println!("round {round}: {watched:?}");
-        rounds.push(watched);
-        if paced {
+        let on_time = stats.iter().all(|(_, stats)| stats.is_on_time());
+        println!("round {round}: {stats:?}");
+        rounds.push(stats);
+        if on_time {
             cluster.stop().await;
             return;
         }
@@ -84,19 +86,21 @@ async fn heartbeats_keep_their_pace_while_a_follower_catches_up() {
 
 /// Restarts `follower`, and measures the heartbeats to both followers until it has caught up with
 /// the leader.
-async fn watch_it_catch_up(
-    cluster: &mut Cluster,
+async fn measure_during_catch_up(
+    cluster: &mut TestCluster,
     leader: NodeId,
     follower: NodeId,
-) -> Vec<(NodeId, Watched)> {
+) -> Vec<(NodeId, HeartbeatStats)> {
     let stop = Arc::new(AtomicBool::new(false));
     let watchers: Vec<_> = [NodeId(1), NodeId(2), NodeId(3)]
         .into_iter()
         .filter(|node| *node != leader)
         .map(|node| {
             let (lease, stop) = (cluster.node(leader).lease(), stop.clone());
-            let watch = move || (node, watch(&lease, node, &stop));
-            std::thread::Builder::new().spawn(watch).expect("spawn a thread")
+            let measure = move || (node, measure_heartbeats(&lease, node, &stop));
+            std::thread::Builder::new()
+                .spawn(measure)
+                .expect("spawn a thread")
         })
         .collect();
     let start = Instant::now();
@@ -106,6 +110,8 @@ async fn watch_it_catch_up(
     cluster.wait_for_applied(follower, goal, within).await;
     println!("caught up on 256 MiB in {:?}", start.elapsed());
     stop.store(true, Ordering::Relaxed);
-    let watched = watchers.into_iter().map(|watcher| watcher.join());
-    watched.map(|ended| ended.expect("the thread does not panic")).collect()
+    let stats = watchers.into_iter().map(|watcher| watcher.join());
+    stats
+        .map(|result| result.expect("the thread does not panic"))
+        .collect()
 }

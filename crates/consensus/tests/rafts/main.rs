@@ -1,13 +1,13 @@
 //! Integration tests that run Raft clusters over real sockets. They share one test binary, because
 //! each separate binary would have to be built with all of openraft.
 
-mod broken_calls;
 mod cluster;
-mod folders;
 mod harness;
 mod heartbeats;
-mod images;
+mod interrupted_requests;
 mod members;
-mod promises;
 mod purge;
+mod replaced_raft_dirs;
+mod restored_raft_dirs;
+mod safety;
 mod snapshots;

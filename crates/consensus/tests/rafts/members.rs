@@ -2,57 +2,73 @@
 
 use std::time::Duration;
 
-use crate::harness::{Cluster, TIMINGS, commit, one, transactions};
-use quorate_consensus::{ProposalFate, RecoverError, sole_voter};
+use crate::harness::{TIMINGS, TestCluster, commit, one_transaction, transactions};
+use quorate_consensus::{ProposalOutcome, RecoverError, plan_sole_voter};
 use quorate_storage::LogDisk;
 use quorate_types::{Member, NodeId};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_voter_that_was_removed_while_it_was_away_disturbs_no_election() {
-    let mut cluster = Cluster::start(4).await;
+async fn voter_removed_while_down_disrupts_no_election() {
+    let mut cluster = TestCluster::start(4).await;
     let leader = cluster.leader().await;
     let others = cluster.others(leader);
-    let (gone, stays) = (others[0], others[1]);
+    let (removed, remaining) = (others[0], others[1]);
     // The entry that makes the node a voter must be on its own disk, or it would restart as a
     // learner.
     let mut view = cluster.node(leader).view();
-    let synced = view.wait_for(|view| view.matched.get(&gone) == Some(&view.last_log));
+    let synced = view.wait_for(|view| view.matched.get(&removed) == Some(&view.last_log));
     let synced = tokio::time::timeout(Duration::from_secs(5), synced).await;
-    drop(synced.expect("the node catches up in time").expect("the leader is running"));
-    cluster.crash(gone).await;
-    cluster.node(leader).remove(gone).await.expect("remove the node");
+    drop(
+        synced
+            .expect("the node catches up in time")
+            .expect("the leader is running"),
+    );
+    cluster.crash(removed).await;
+    cluster
+        .node(leader)
+        .remove(removed)
+        .await
+        .expect("remove the node");
     let term = cluster.node(leader).view().borrow().term;
     // The node restarts with a log in which it is still a voter, and receives no heartbeats.
-    cluster.restart(gone).await;
-    let mut view = cluster.node(gone).view();
-    let votes = view.wait_for(|view| view.voters.contains(&gone));
-    let votes = tokio::time::timeout(Duration::from_secs(2), votes).await;
-    assert!(votes.is_ok(), "{:?}", cluster.node(gone).view().borrow());
-    drop(votes);
+    cluster.restart(removed).await;
+    let mut view = cluster.node(removed).view();
+    let is_voter = view.wait_for(|view| view.voters.contains(&removed));
+    let is_voter = tokio::time::timeout(Duration::from_secs(2), is_voter).await;
+    assert!(
+        is_voter.is_ok(),
+        "{:?}",
+        cluster.node(removed).view().borrow()
+    );
+    drop(is_voter);
     tokio::time::sleep(TIMINGS.election_max * 4).await;
     let view = cluster.node(leader).view().borrow().clone();
-    assert_eq!((view.term, view.is_leader), (term, true), "the removed node disrupted the leader");
+    assert_eq!(
+        (view.term, view.is_leader),
+        (term, true),
+        "the removed node disrupted the leader"
+    );
 
     // When the leader fails, the removed node neither wins nor blocks the election.
     cluster.crash(leader).await;
     let new = loop {
         let new = cluster.leader().await;
-        if new != gone {
+        if new != removed {
             break new;
         }
     };
-    assert_ne!(new, gone);
-    assert!(!cluster.node(gone).view().borrow().is_leader);
-    let view = cluster.node(stays).view().borrow().clone();
-    assert!(!view.voters.contains(&gone), "{view:?}");
+    assert_ne!(new, removed);
+    assert!(!cluster.node(removed).view().borrow().is_leader);
+    let view = cluster.node(remaining).view().borrow().clone();
+    assert!(!view.voters.contains(&removed), "{view:?}");
     cluster.stop().await;
 }
 
 /// By default, openraft lets a restarted leader resume its old term. That is unsafe: the process
 /// has forgotten which epoch it served, and that it may have transferred its leadership.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn after_a_restart_of_all_nodes_the_old_leader_leads_in_a_new_term_only() {
-    let (mut cluster, old, id, epoch) = Cluster::with_primary(3).await;
+async fn full_cluster_restart_starts_new_term() {
+    let (mut cluster, old, id, epoch) = TestCluster::with_primary(3).await;
     for node in cluster.ids() {
         cluster.crash(node).await;
     }
@@ -64,22 +80,22 @@ async fn after_a_restart_of_all_nodes_the_old_leader_leads_in_a_new_term_only() 
         .filter(|node| *node != old)
     {
         let longer = TIMINGS.election_max * 3;
-        cluster.restart_sitting_out(node, longer).await;
+        cluster.restart_with_vote_delay(node, longer).await;
     }
     let leader = cluster.leader().await;
-    let now = cluster.node(leader).view().borrow().leader;
-    let now = now.expect("a leader is known");
-    assert!(now.term > id.term, "{now} after {id}");
+    let current = cluster.node(leader).view().borrow().leader;
+    let current = current.expect("a leader is known");
+    assert!(current.term > id.term, "{current} after {id}");
     // A proposal from the old term's epoch is refused.
-    let late = one(epoch, 1);
-    let fate = cluster.node(leader).propose(id, late).await.await;
-    assert_eq!(fate, Ok(ProposalFate::Refused));
+    let late = one_transaction(epoch, 1);
+    let result = cluster.node(leader).propose(id, late).await.await;
+    assert_eq!(result, Ok(ProposalOutcome::Refused));
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_learner_follows_and_is_never_elected() {
-    let mut cluster = Cluster::start(3).await;
+async fn learner_replicates_but_is_never_elected() {
+    let mut cluster = TestCluster::start(3).await;
     let learner = NodeId(4);
     cluster.launch(learner, None).await;
     cluster.add_learner(learner).await;
@@ -93,45 +109,55 @@ async fn a_learner_follows_and_is_never_elected() {
     // The remaining voters do not campaign, but would vote for any candidate with an up-to-date
     // log.
     for voter in [1, 2, 3].map(NodeId) {
-        cluster.node(voter).set_elect(voter == leader);
+        cluster.node(voter).set_campaign_allowed(voter == leader);
     }
     cluster.crash(leader).await;
-    let alone = cluster.node(learner);
+    let learner_node = cluster.node(learner);
     tokio::time::sleep(TIMINGS.election_max * 6).await;
     assert_eq!(cluster.leaders(), []);
-    assert_eq!(alone.view().borrow().term, id.term);
+    assert_eq!(learner_node.view().borrow().term, id.term);
     // Verify that an election was possible all along.
     for voter in cluster.others(learner) {
-        cluster.node(voter).set_elect(true);
+        cluster.node(voter).set_campaign_allowed(true);
     }
     assert_ne!(cluster.leader().await, learner);
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_change_that_is_finished_already_needs_no_finishing() {
-    let cluster = Cluster::start(3).await;
+async fn finishing_completed_membership_change_is_noop() {
+    let cluster = TestCluster::start(3).await;
     let leader = cluster.node(cluster.leader().await);
-    leader.finish_change().await.expect("finishing is a no-op");
-    let finish = tokio::time::timeout(Duration::from_secs(5), leader.finish_change());
-    finish.await.expect("the call returns immediately").expect("finishing is a no-op");
+    leader
+        .finish_membership_change()
+        .await
+        .expect("finishing is a no-op");
+    let finish = tokio::time::timeout(Duration::from_secs(5), leader.finish_membership_change());
+    finish
+        .await
+        .expect("the call returns immediately")
+        .expect("finishing is a no-op");
     let view = leader.view().borrow().clone();
     assert_eq!((view.voters.len(), view.joint), (3, false));
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_survivor_made_the_sole_voter_has_all_that_it_had_and_leads() {
-    let (mut cluster, leader, id, epoch) = Cluster::with_primary(3).await;
+async fn recovered_sole_voter_keeps_data_and_leads() {
+    let (mut cluster, leader, id, epoch) = TestCluster::with_primary(3).await;
     commit(&cluster.node(leader), id, transactions(epoch, 1, 5, 100)).await;
     cluster.settled_states().await;
     let survivor = cluster.others(leader)[0];
     // Take a snapshot, so that its membership is older than the one that the recovery appends to
     // the log.
-    cluster.node(survivor).snapshot().await.expect("Raft is running");
+    cluster
+        .node(survivor)
+        .snapshot()
+        .await
+        .expect("Raft is running");
     let mut snapshot = cluster.node(survivor).view();
-    let there = snapshot.wait_for(|view| view.snapshot.is_some());
-    there.await.expect("Raft is running");
+    let taken = snapshot.wait_for(|view| view.snapshot.is_some());
+    taken.await.expect("Raft is running");
     for node in cluster.ids() {
         cluster.crash(node).await;
     }
@@ -142,10 +168,10 @@ async fn a_survivor_made_the_sole_voter_has_all_that_it_had_and_leads() {
         address: "127.0.0.1:1".to_owned(),
         ..Member::default()
     };
-    let sole = sole_voter(&disk.reader(), survivor, &member).expect("the survivor has a log");
-    assert!(sole.committed <= Some(sole.last));
-    assert_eq!(sole.accepted, 5);
-    disk.write(sole.writes).expect("write the recovery entries");
+    let plan = plan_sole_voter(&disk.reader(), survivor, &member).expect("the survivor has a log");
+    assert!(plan.committed <= Some(plan.last));
+    assert_eq!(plan.accepted, 5);
+    disk.write(plan.writes).expect("write the recovery entries");
     disk.sync().expect("sync the recovery entries");
     cluster.restart(survivor).await;
     assert_eq!(cluster.leader().await, survivor);
@@ -162,7 +188,7 @@ async fn a_survivor_made_the_sole_voter_has_all_that_it_had_and_leads() {
     let (_, next) = cluster.begin_epoch(survivor).await;
     assert!(next > epoch);
     let empty = quorate_storage::MemoryDisk::new();
-    let nothing = sole_voter(&empty.reader(), survivor, &Member::default());
-    assert!(matches!(nothing, Err(RecoverError::Empty)));
+    let result = plan_sole_voter(&empty.reader(), survivor, &Member::default());
+    assert!(matches!(result, Err(RecoverError::Empty)));
     cluster.stop().await;
 }

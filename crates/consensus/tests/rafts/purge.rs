@@ -3,18 +3,19 @@
 
 use std::time::Duration;
 
-use crate::harness::{Cluster, checksums, commit, gtid, transactions};
+use crate::harness::{TestCluster, commit, count_checksums, gtid, transactions};
 use bytes::Bytes;
 use quorate_consensus::apply::ACCEPT_ERRANT_LEVEL;
-use quorate_consensus::{AcceptedLog, Consensus, ReadError};
+use quorate_consensus::{AcceptedLog, Consensus, LogReadError};
 use quorate_types::{
-    AcceptErrant, AcceptedTransaction, BinlogSource, Command, Epoch, FRAGMENT_FIRST, Fragment,
-    FragmentEnd, GtidSet, Incarnation, LeaderId, LogIndex, Member, NodeId, Settings,
+    AcceptErrant, AcceptedTransaction, BinlogSource, ClusterSettings, Command, Epoch,
+    FRAGMENT_FIRST, Fragment, FragmentEnd, GtidSet, Incarnation, LeaderId, LogIndex, Member,
+    NodeId,
 };
 
 /// Proposes test transactions through the leader within one epoch, and tracks their numbers and
 /// GTIDs.
-pub(crate) struct Writer {
+pub(crate) struct TransactionWriter {
     node: Consensus,
     id: LeaderId,
     epoch: Epoch,
@@ -24,8 +25,8 @@ pub(crate) struct Writer {
     next_gtid: u64,
 }
 
-impl Writer {
-    pub(crate) async fn begin(cluster: &Cluster, next_gtid: u64) -> Self {
+impl TransactionWriter {
+    pub(crate) async fn begin(cluster: &TestCluster, next_gtid: u64) -> Self {
         let leader = cluster.leader().await;
         let (id, epoch) = cluster.begin_epoch(leader).await;
         Self {
@@ -48,14 +49,14 @@ impl Writer {
 
     /// Commits one transaction in `parts` fragments, and returns the log indexes of the first and
     /// the last fragment.
-    async fn write_parts(&mut self, parts: u32) -> (LogIndex, LogIndex) {
+    async fn write_fragmented(&mut self, parts: u32) -> (LogIndex, LogIndex) {
         let mut indexes = Vec::new();
         let bytes = Bytes::from_static(b"a part of it");
         for part in 0..parts {
-            let whole = bytes.repeat(parts as usize);
+            let all_bytes = bytes.repeat(parts as usize);
             let end = (part + 1 == parts).then(|| FragmentEnd {
-                length: whole.len() as u64,
-                bytes_crc32: crc32fast::hash(&whole),
+                length: all_bytes.len() as u64,
+                bytes_crc32: crc32fast::hash(&all_bytes),
                 checksum: 7,
             });
             let fragment = Fragment {
@@ -72,7 +73,7 @@ impl Writer {
             };
             indexes.push(self.propose(Command::Fragment(fragment)).await);
         }
-        self.took(1);
+        self.advance(1);
         (indexes[0], indexes[indexes.len() - 1])
     }
 
@@ -84,11 +85,11 @@ impl Writer {
                 transaction.gtid = gtid(sequence);
             }
         }
-        self.took(count);
+        self.advance(count);
         self.propose(command).await
     }
 
-    fn took(&mut self, count: u64) {
+    fn advance(&mut self, count: u64) {
         self.number += count;
         self.next_gtid += count;
     }
@@ -99,13 +100,13 @@ impl Writer {
 }
 
 /// Returns the GTID set of the first `count` transactions.
-fn first(count: u64) -> GtidSet {
+fn first_gtids(count: u64) -> GtidSet {
     (1..=count).map(gtid).collect()
 }
 
 /// Reads everything that a consumer with the GTID set `executed` is missing, including all
 /// fragments, and returns its resulting set.
-async fn given(log: &AcceptedLog, executed: &GtidSet) -> Result<GtidSet, ReadError> {
+async fn read_missing(log: &AcceptedLog, executed: &GtidSet) -> Result<GtidSet, LogReadError> {
     let mut at = log.seek(executed).await?;
     let mut set = executed.clone();
     loop {
@@ -114,7 +115,7 @@ async fn given(log: &AcceptedLog, executed: &GtidSet) -> Result<GtidSet, ReadErr
             if executed.contains(transaction.gtid()) {
                 continue;
             }
-            if let AcceptedTransaction::Parts(mut unread) = *transaction {
+            if let AcceptedTransaction::Fragmented(mut unread) = *transaction {
                 while !unread.is_empty() {
                     assert!(!log.read_parts(&mut unread).await?.is_empty());
                 }
@@ -128,38 +129,42 @@ async fn given(log: &AcceptedLog, executed: &GtidSet) -> Result<GtidSet, ReadErr
     }
 }
 
-fn is_purged<T: std::fmt::Debug>(result: &Result<T, ReadError>) -> bool {
-    matches!(result, Err(ReadError::Purged { .. }))
+fn is_purged<T: std::fmt::Debug>(result: &Result<T, LogReadError>) -> bool {
+    matches!(result, Err(LogReadError::Purged { .. }))
 }
 
 /// Takes a snapshot on `node`, purges its log up to the committed purge point, and waits for both
 /// to finish.
-pub(crate) async fn free(node: &Consensus) {
+pub(crate) async fn snapshot_and_purge(node: &Consensus) {
     let applied = node.applied_state().borrow().index();
     node.snapshot().await.expect("Raft is running");
     let mut view = node.view();
     let covered = view.wait_for(|view| view.snapshot.is_some_and(|at| at.index >= applied));
     let covered = tokio::time::timeout(Duration::from_secs(20), covered).await;
-    covered.expect("the snapshot is taken in time").expect("Raft is running");
+    covered
+        .expect("the snapshot is taken in time")
+        .expect("Raft is running");
     node.purge_log().await.expect("Raft is running");
-    let purged = node.applied_state().borrow().purged;
+    let purged = node.applied_state().borrow().last_purged;
     if purged == LogIndex::ZERO {
         return;
     }
     let freed = view.wait_for(|view| view.purged.is_some_and(|at| at.index >= purged));
     let freed = tokio::time::timeout(Duration::from_secs(20), freed).await;
-    freed.expect("the log is purged in time").expect("Raft is running");
+    freed
+        .expect("the log is purged in time")
+        .expect("Raft is running");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_purged_is_refused_and_never_left_out() {
-    let mut cluster = Cluster::start(3).await;
-    let mut writer = Writer::begin(&cluster, 1).await;
+async fn reading_purged_transactions_fails() {
+    let mut cluster = TestCluster::start(3).await;
+    let mut writer = TransactionWriter::begin(&cluster, 1).await;
     let mut indexes = Vec::new();
     for _ in 0..40 {
         indexes.push(writer.write().await);
     }
-    let all = first(40);
+    let all = first_gtids(40);
     writer.purge(indexes[19]).await;
     cluster.settled_states().await;
     // Round 0: the entries are still on disk. Round 1: they are deleted. Round 2: the nodes have
@@ -167,57 +172,84 @@ async fn what_is_purged_is_refused_and_never_left_out() {
     for round in 0..3 {
         for id in cluster.ids() {
             let log = cluster.node(id).accepted_log();
-            assert!(is_purged(&given(&log, &GtidSet::new()).await), "{round}");
-            assert!(is_purged(&given(&log, &first(19)).await), "{round}");
+            assert!(
+                is_purged(&read_missing(&log, &GtidSet::new()).await),
+                "{round}"
+            );
+            assert!(
+                is_purged(&read_missing(&log, &first_gtids(19)).await),
+                "{round}"
+            );
             assert!(is_purged(&log.read(indexes[5], 1).await), "{round}");
-            assert!(!log.can_serve(&first(19)) && log.can_serve(&first(20)));
-            assert_eq!(given(&log, &first(20)).await.expect("not purged"), all);
-            let needed = log.first_needed(&first(25)).await.expect("not purged");
+            assert!(!log.can_serve(&first_gtids(19)) && log.can_serve(&first_gtids(20)));
+            assert_eq!(
+                read_missing(&log, &first_gtids(20))
+                    .await
+                    .expect("not purged"),
+                all
+            );
+            let needed = log
+                .first_needed(&first_gtids(25))
+                .await
+                .expect("not purged");
             assert_eq!(needed, indexes[25]);
             // A purge rejects readers immediately, but trims the on-disk index slightly later.
             let trimmed = async {
-                while checksums(&log).await > 20 {
+                while count_checksums(&log).await > 20 {
                     tokio::time::sleep(Duration::from_millis(10)).await;
                 }
             };
             let trimmed = tokio::time::timeout(Duration::from_secs(30), trimmed).await;
             trimmed.expect("the index is trimmed");
-            assert_eq!(checksums(&log).await, 20);
+            assert_eq!(count_checksums(&log).await, 20);
         }
         for id in cluster.ids() {
             if round == 0 {
-                free(&cluster.node(id)).await;
-                let (marks, begin) = cluster.node(id).marks();
+                snapshot_and_purge(&cluster.node(id)).await;
+                let (history, begin) = cluster.node(id).size_history();
                 assert_eq!(begin, indexes[19].next());
-                assert!(marks.retained(begin) > 0);
+                assert!(history.retained_bytes(begin) > 0);
             } else {
                 cluster.crash(id).await;
                 cluster.restart(id).await;
             }
         }
-        cluster.common_state().await;
+        cluster.converged_state().await;
     }
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_transaction_in_parts_is_needed_from_its_first_part_and_gone_with_it() {
-    let mut cluster = Cluster::start(1).await;
-    let mut writer = Writer::begin(&cluster, 1).await;
+async fn purging_first_fragment_makes_transaction_unreadable() {
+    let mut cluster = TestCluster::start(1).await;
+    let mut writer = TransactionWriter::begin(&cluster, 1).await;
     writer.write().await;
-    let (begin, end) = writer.write_parts(4).await;
+    let (begin, end) = writer.write_fragmented(4).await;
     writer.write().await;
     let log = writer.node.accepted_log();
-    assert_eq!(log.seek(&first(1)).await.expect("not purged"), end);
-    assert_eq!(log.first_needed(&first(1)).await.expect("not purged"), begin);
-    assert_eq!(given(&log, &first(1)).await.expect("not purged"), first(3));
+    assert_eq!(log.seek(&first_gtids(1)).await.expect("not purged"), end);
+    assert_eq!(
+        log.first_needed(&first_gtids(1)).await.expect("not purged"),
+        begin
+    );
+    assert_eq!(
+        read_missing(&log, &first_gtids(1))
+            .await
+            .expect("not purged"),
+        first_gtids(3)
+    );
 
     writer.purge(LogIndex(begin.0 + 1)).await;
     for _ in 0..2 {
         let log = cluster.node(NodeId(1)).accepted_log();
-        assert!(is_purged(&given(&log, &first(1)).await));
-        assert_eq!(given(&log, &first(2)).await.expect("not purged"), first(3));
-        free(&cluster.node(NodeId(1))).await;
+        assert!(is_purged(&read_missing(&log, &first_gtids(1)).await));
+        assert_eq!(
+            read_missing(&log, &first_gtids(2))
+                .await
+                .expect("not purged"),
+            first_gtids(3)
+        );
+        snapshot_and_purge(&cluster.node(NodeId(1))).await;
         cluster.crash(NodeId(1)).await;
         cluster.restart(NodeId(1)).await;
         cluster.leader().await;
@@ -226,31 +258,36 @@ async fn a_transaction_in_parts_is_needed_from_its_first_part_and_gone_with_it()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_behind_the_purge_point_gets_the_state_and_knows_what_it_lacks() {
-    let mut cluster = Cluster::start(3).await;
+async fn lagging_member_gets_snapshot_and_reports_purged() {
+    let mut cluster = TestCluster::start(3).await;
     let leader = cluster.leader().await;
-    let away = cluster.others(leader)[0];
-    let mut writer = Writer::begin(&cluster, 1).await;
+    let lagging = cluster.others(leader)[0];
+    let mut writer = TransactionWriter::begin(&cluster, 1).await;
     writer.write().await;
     cluster.settled_states().await;
-    cluster.crash(away).await;
+    cluster.crash(lagging).await;
     let mut last = LogIndex::ZERO;
     for _ in 0..30 {
         last = writer.write().await;
     }
     writer.purge(last).await;
     for id in cluster.ids() {
-        free(&cluster.node(id)).await;
+        snapshot_and_purge(&cluster.node(id)).await;
     }
     writer.write().await;
-    cluster.restart(away).await;
+    cluster.restart(lagging).await;
     for _ in 0..2 {
-        assert_eq!(*cluster.common_state().await.accepted, first(32));
-        let log = cluster.node(away).accepted_log();
-        assert!(is_purged(&given(&log, &first(1)).await));
-        assert_eq!(given(&log, &first(31)).await.expect("not purged"), first(32));
-        cluster.crash(away).await;
-        cluster.restart(away).await;
+        assert_eq!(*cluster.converged_state().await.accepted, first_gtids(32));
+        let log = cluster.node(lagging).accepted_log();
+        assert!(is_purged(&read_missing(&log, &first_gtids(1)).await));
+        assert_eq!(
+            read_missing(&log, &first_gtids(31))
+                .await
+                .expect("not purged"),
+            first_gtids(32)
+        );
+        cluster.crash(lagging).await;
+        cluster.restart(lagging).await;
     }
     cluster.stop().await;
 }
@@ -259,9 +296,9 @@ async fn a_member_behind_the_purge_point_gets_the_state_and_knows_what_it_lacks(
 /// an error, even if it is already reading and is missing nothing else. A consumer that has them is
 /// served the later transactions.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn errant_transactions_that_were_accepted_are_needed_by_everybody_and_served_by_nobody() {
-    let mut cluster = Cluster::start(3).await;
-    let mut writer = Writer::begin(&cluster, 1).await;
+async fn accepted_errant_gtids_are_required_but_never_served() {
+    let mut cluster = TestCluster::start(3).await;
+    let mut writer = TransactionWriter::begin(&cluster, 1).await;
     for _ in 0..10 {
         writer.write().await;
     }
@@ -270,20 +307,20 @@ async fn errant_transactions_that_were_accepted_are_needed_by_everybody_and_serv
         ..Member::default()
     };
     let apply_level = ACCEPT_ERRANT_LEVEL;
-    let mut executed = first(10);
+    let mut executed = first_gtids(10);
     executed.insert(gtid(1000));
     for command in [
-        Command::Settings(Settings::at_level(apply_level)),
+        Command::Settings(ClusterSettings::at_level(apply_level)),
         Command::Members([(NodeId(1), member)].into()),
         Command::SetPrimary { node: None },
     ] {
         writer.propose(command).await;
     }
     cluster.settled_states().await;
-    let mut reading = Vec::new();
+    let mut readers = Vec::new();
     for id in cluster.ids() {
         let log = cluster.node(id).accepted_log();
-        reading.push((id, log.seek(&first(10)).await.expect("not purged")));
+        readers.push((id, log.seek(&first_gtids(10)).await.expect("not purged")));
     }
     let errant = AcceptErrant {
         node: NodeId(1),
@@ -291,23 +328,29 @@ async fn errant_transactions_that_were_accepted_are_needed_by_everybody_and_serv
         executed: executed.clone(),
     };
     writer.propose(Command::AcceptErrant(errant)).await;
-    let mut writer = Writer::begin(&cluster, 11).await;
+    let mut writer = TransactionWriter::begin(&cluster, 11).await;
     writer.write().await;
     cluster.settled_states().await;
     let mut all = executed.clone();
     all.insert(gtid(11));
-    for (id, at) in reading {
+    for (id, at) in readers {
         let log = cluster.node(id).accepted_log();
-        assert!(is_purged(&log.read(at, 500).await), "a reader in progress skipped the errant \
-             transactions");
+        assert!(
+            is_purged(&log.read(at, 500).await),
+            "a reader in progress skipped the errant \
+             transactions"
+        );
     }
     for _ in 0..2 {
         for id in cluster.ids() {
             let log = cluster.node(id).accepted_log();
-            assert!(is_purged(&given(&log, &first(10)).await));
-            assert_eq!(given(&log, &executed).await.expect("not purged"), all);
+            assert!(is_purged(&read_missing(&log, &first_gtids(10)).await));
+            assert_eq!(
+                read_missing(&log, &executed).await.expect("not purged"),
+                all
+            );
             // The checksums remain in the index, because repairs compare them.
-            assert_eq!(checksums(&log).await, 11);
+            assert_eq!(count_checksums(&log).await, 11);
         }
         for id in cluster.ids() {
             cluster.crash(id).await;
@@ -322,51 +365,54 @@ async fn errant_transactions_that_were_accepted_are_needed_by_everybody_and_serv
 /// After any sequence of writes, purges, snapshots and crashes, a consumer gets either all
 /// transactions that it is missing, or an error.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nobody_is_ever_given_less_than_what_was_accepted() {
+async fn reads_are_complete_or_fail_under_random_operations() {
     for seed in 1..=4_u64 {
         let mut state = seed;
-        let mut draw = |bound: u64| {
+        let mut random = |bound: u64| {
             state = state
                 .wrapping_mul(6_364_136_223_846_793_005)
                 .wrapping_add(seed);
             (state >> 33) % bound
         };
-        let mut cluster = Cluster::start(1).await;
-        let mut writer = Writer::begin(&cluster, 1).await;
+        let mut cluster = TestCluster::start(1).await;
+        let mut writer = TransactionWriter::begin(&cluster, 1).await;
         let mut newest = LogIndex(1);
         for step in 0..40 {
-            match draw(10) {
+            match random(10) {
                 0..=3 => newest = writer.write().await,
-                4 | 5 => newest = writer.write_parts(2 + draw(4) as u32).await.1,
+                4 | 5 => newest = writer.write_fragmented(2 + random(4) as u32).await.1,
                 6 | 7 => {
                     writer
-                        .purge(LogIndex(newest.0.saturating_sub(draw(8))))
+                        .purge(LogIndex(newest.0.saturating_sub(random(8))))
                         .await;
                 }
-                8 => free(&writer.node).await,
+                8 => snapshot_and_purge(&writer.node).await,
                 _ => {
                     cluster.crash(NodeId(1)).await;
-                    let none = Duration::from_millis(1);
-                    cluster.restart_sitting_out(NodeId(1), none).await;
-                    writer = Writer::begin(&cluster, writer.next_gtid).await;
+                    let no_delay = Duration::from_millis(1);
+                    cluster.restart_with_vote_delay(NodeId(1), no_delay).await;
+                    writer = TransactionWriter::begin(&cluster, writer.next_gtid).await;
                 }
             }
             let log = writer.node.accepted_log();
-            let all = first(writer.next_gtid - 1);
-            let mut refused = 0;
+            let all = first_gtids(writer.next_gtid - 1);
+            let mut rejected = 0;
             for count in 0..writer.next_gtid {
-                let executed = first(count);
-                match given(&log, &executed).await {
+                let executed = first_gtids(count);
+                match read_missing(&log, &executed).await {
                     Ok(set) => assert_eq!(set, all, "seed {seed}, step {step}, {count}"),
-                    Err(ReadError::Purged { .. }) => refused = count + 1,
+                    Err(LogReadError::Purged { .. }) => rejected = count + 1,
                     Err(error) => panic!("seed {seed}, step {step}: {error}"),
                 }
             }
             // A consumer that has everything is never rejected. Nor is one that has more than
             // another consumer that is served.
-            assert!(refused < writer.next_gtid, "seed {seed}, step {step}");
-            for count in 0..refused {
-                assert!(!log.can_serve(&first(count)), "seed {seed}, step {step}");
+            assert!(rejected < writer.next_gtid, "seed {seed}, step {step}");
+            for count in 0..rejected {
+                assert!(
+                    !log.can_serve(&first_gtids(count)),
+                    "seed {seed}, step {step}"
+                );
             }
         }
         cluster.stop().await;
@@ -374,30 +420,38 @@ async fn nobody_is_ever_given_less_than_what_was_accepted() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_entry_that_makes_the_log_too_large_wakes_who_waits_for_that() {
-    let cluster = Cluster::start(1).await;
-    let mut writer = Writer::begin(&cluster, 1).await;
+async fn append_wakes_log_size_waiter() {
+    let cluster = TestCluster::start(1).await;
+    let mut writer = TransactionWriter::begin(&cluster, 1).await;
     let node = writer.node.clone();
     let size = || {
-        let (marks, first) = node.marks();
-        marks.retained(first)
+        let (history, first) = node.size_history();
+        history.retained_bytes(first)
     };
-    let bound = Duration::from_secs(10);
+    let timeout = Duration::from_secs(10);
     for _ in 0..2 {
         let wanted = size() + 1000;
         let waiter = node.clone();
-        let told = tokio::spawn(async move { waiter.log_takes(wanted).await });
+        let waiting = tokio::spawn(async move { waiter.wait_for_log_size(wanted).await });
         while size() < wanted {
-            assert!(!told.is_finished(), "woken for size {wanted} at size {}", size());
+            assert!(
+                !waiting.is_finished(),
+                "woken for size {wanted} at size {}",
+                size()
+            );
             writer.write().await;
         }
-        let told = tokio::time::timeout(bound, told).await;
-        told.expect("the waiter is woken in time").expect("the task does not panic");
-        let at_once = node.log_takes(wanted);
-        tokio::time::timeout(bound, at_once).await.expect("returns immediately if the size is already reached");
+        let waiting = tokio::time::timeout(timeout, waiting).await;
+        waiting
+            .expect("the waiter is woken in time")
+            .expect("the task does not panic");
+        let reached = node.wait_for_log_size(wanted);
+        tokio::time::timeout(timeout, reached)
+            .await
+            .expect("returns immediately if the size is already reached");
         let applied = node.applied_state().borrow().index();
         writer.purge(applied).await;
-        free(&node).await;
+        snapshot_and_purge(&node).await;
     }
     cluster.stop().await;
 }

@@ -13,19 +13,19 @@ fn set() -> GtidSet {
 }
 
 #[test]
-fn a_registration_is_the_bytes_of_a_real_replica() {
+fn registration_matches_real_replica() {
     let register = RegisterReplica {
         server_id: 2,
         host: String::new(),
         port: 4002,
     };
     assert_eq!(register.to_payload(), REGISTER);
-    let parsed = Command::parse(&Bytes::from_static(REGISTER)).unwrap();
-    assert_eq!(parsed, Command::RegisterReplica(register));
+    let parsed = ClientCommand::parse(&Bytes::from_static(REGISTER)).unwrap();
+    assert_eq!(parsed, ClientCommand::RegisterReplica(register));
 }
 
 #[test]
-fn a_dump_request_is_the_bytes_of_a_real_replica() {
+fn dump_request_matches_real_replica() {
     let dump = BinlogDumpGtid {
         flags: DUMP_HEARTBEAT_V2,
         server_id: 2,
@@ -34,12 +34,12 @@ fn a_dump_request_is_the_bytes_of_a_real_replica() {
         executed: GtidSet::new(),
     };
     assert_eq!(dump.to_payload(), DUMP);
-    let parsed = Command::parse(&Bytes::from_static(DUMP)).unwrap();
-    assert_eq!(parsed, Command::BinlogDumpGtid(dump));
+    let parsed = ClientCommand::parse(&Bytes::from_static(DUMP)).unwrap();
+    assert_eq!(parsed, ClientCommand::BinlogDumpGtid(dump));
 }
 
 #[test]
-fn a_dump_request_carries_its_set() {
+fn dump_request_round_trips_gtid_set() {
     let dump = BinlogDumpGtid {
         flags: DUMP_NON_BLOCK,
         server_id: 7,
@@ -47,21 +47,24 @@ fn a_dump_request_carries_its_set() {
         position: 4,
         executed: set(),
     };
-    let parsed = Command::parse(&dump.to_payload().into()).unwrap();
-    assert_eq!(parsed, Command::BinlogDumpGtid(dump));
+    let parsed = ClientCommand::parse(&dump.to_payload().into()).unwrap();
+    assert_eq!(parsed, ClientCommand::BinlogDumpGtid(dump));
 }
 
 #[test]
-fn other_commands_are_told_apart() {
+fn parses_other_commands() {
     for (bytes, expected) in [
-        (&b"\x03SELECT 1"[..], Command::Query("SELECT 1".into())),
-        (b"\x02t", Command::InitDb("t".into())),
-        (b"\x0e", Command::Ping),
-        (b"\x01", Command::Quit),
-        (b"\x16SELECT ?", Command::Other(0x16)),
+        (
+            &b"\x03SELECT 1"[..],
+            ClientCommand::Query("SELECT 1".into()),
+        ),
+        (b"\x02t", ClientCommand::InitDb("t".into())),
+        (b"\x0e", ClientCommand::Ping),
+        (b"\x01", ClientCommand::Quit),
+        (b"\x16SELECT ?", ClientCommand::Other(0x16)),
         (
             b"\x12\x04\0\0\0\x01\0\x09\0\0\0log.1",
-            Command::BinlogDump(BinlogDump {
+            ClientCommand::BinlogDump(BinlogDump {
                 flags: 1,
                 server_id: 9,
                 file: "log.1".into(),
@@ -70,15 +73,15 @@ fn other_commands_are_told_apart() {
         ),
     ] {
         assert_eq!(
-            Command::parse(&Bytes::from_static(bytes)).unwrap(),
+            ClientCommand::parse(&Bytes::from_static(bytes)).unwrap(),
             expected
         );
     }
-    assert!(Command::parse(&Bytes::new()).is_err());
+    assert!(ClientCommand::parse(&Bytes::new()).is_err());
 }
 
 #[test]
-fn a_dump_request_with_hostile_counts_is_refused() {
+fn rejects_dump_request_with_huge_lengths() {
     let head = b"\x1e\x02\x00\x02\x00\x00\x00";
     for tail in [
         // A file name length of 4 GiB.
@@ -89,7 +92,7 @@ fn a_dump_request_with_hostile_counts_is_refused() {
         b"\0\0\0\0\x04\0\0\0\0\0\0\0\x08\0\0\0\xff\xff\xff\xff\xff\xff\xff\0",
     ] {
         let packet = Bytes::from([&head[..], tail].concat());
-        assert!(Command::parse(&packet).is_err(), "{packet:?}");
+        assert!(ClientCommand::parse(&packet).is_err(), "{packet:?}");
     }
 }
 
@@ -107,11 +110,11 @@ proptest! {
             bytes[at] = byte;
         }
         bytes.truncate(len.index(bytes.len() + 1));
-        let _ = Command::parse(&bytes.into());
+        let _ = ClientCommand::parse(&bytes.into());
     }
 
     #[test]
     fn any_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..96)) {
-        let _ = Command::parse(&bytes.into());
+        let _ = ClientCommand::parse(&bytes.into());
     }
 }

@@ -8,11 +8,11 @@ const GREETING: &[u8] = b"\n9.7.4-2\x00\n\x00\x00\x00a+I\t?Vc\"\x00\xff\xff\xff\
 const RESPONSE: &[u8] = b"\x85\xa2\xb8\x99g\x10\x00@\xff\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00repl\x00 v\x8b1Bv\xb0RJ'~\x08,\xce\xd9\xa8\xeca\xe3|c\xc4\xc7\x803\xf8$\xe64JXA}caching_sha2_password\x00\xa9\t_platform\x06x86_64\x03_os\x05Linux\x0c_client_name\x08libmysql _client_replication_channel_name\x00\x04_pid\x0514543\x0c_client_role\x13binary_log_listener\x0f_client_version\x059.7.4\x0cprogram_name\x06mysqld";
 
 #[test]
-fn the_greeting_of_a_real_source_is_understood() {
-    let greeting = Greeting::parse(&Bytes::from_static(GREETING)).unwrap();
+fn parses_greeting_of_real_source() {
+    let greeting = ServerGreeting::parse(&Bytes::from_static(GREETING)).unwrap();
     assert_eq!(
         greeting,
-        Greeting {
+        ServerGreeting {
             version: "9.7.4-2".into(),
             connection_id: 10,
             capabilities: 0xdfff_ffff,
@@ -23,7 +23,7 @@ fn the_greeting_of_a_real_source_is_understood() {
 }
 
 #[test]
-fn the_response_of_a_real_replica_is_understood() {
+fn parses_response_of_real_replica() {
     let Ok(ClientHello::Response(response)) = ClientHello::parse(&Bytes::from_static(RESPONSE))
     else {
         panic!("expected a handshake response");
@@ -37,37 +37,37 @@ fn the_response_of_a_real_replica_is_understood() {
 }
 
 #[test]
-fn packets_survive_the_round_trip() {
-    let greeting = Greeting::parse(&Bytes::from_static(GREETING)).unwrap();
+fn packets_round_trip() {
+    let greeting = ServerGreeting::parse(&Bytes::from_static(GREETING)).unwrap();
     assert_eq!(
-        Greeting::parse(&greeting.to_payload().into()).unwrap(),
+        ServerGreeting::parse(&greeting.to_payload().into()).unwrap(),
         greeting
     );
 
     let response = HandshakeResponse {
-        capabilities: KNOWN,
+        capabilities: SUPPORTED_CAPABILITIES,
         collation: 45,
         user: "app".into(),
         auth: Bytes::from_static(b"\0hash"),
         database: Some("t".into()),
-        plugin: NATIVE.into(),
+        plugin: NATIVE_PASSWORD.into(),
         attributes: vec![("program_name".into(), "quorate".into())],
     };
     let parsed = ClientHello::parse(&response.to_payload(1 << 24).into());
     assert!(matches!(parsed, Ok(ClientHello::Response(found)) if found == response));
 
-    let request = ssl_request(KNOWN | SSL, 1 << 24, 45);
+    let request = ssl_request(SUPPORTED_CAPABILITIES | SSL, 1 << 24, 45);
     assert!(matches!(
         ClientHello::parse(&request.into()),
         Ok(ClientHello::Tls)
     ));
 
-    let switch = AuthSwitch {
-        plugin: NATIVE.into(),
+    let switch = AuthSwitchRequest {
+        plugin: NATIVE_PASSWORD.into(),
         scramble: [7; 20],
     };
     assert_eq!(
-        AuthSwitch::parse(&switch.to_payload().into()).unwrap(),
+        AuthSwitchRequest::parse(&switch.to_payload().into()).unwrap(),
         switch
     );
 }
@@ -91,11 +91,11 @@ proptest! {
         response in mutated(RESPONSE),
         any in prop::collection::vec(any::<u8>(), 0..64),
     ) {
-        let _ = Greeting::parse(&greeting);
+        let _ = ServerGreeting::parse(&greeting);
         let _ = ClientHello::parse(&response);
         let any = Bytes::from(any);
-        let _ = Greeting::parse(&any);
+        let _ = ServerGreeting::parse(&any);
         let _ = ClientHello::parse(&any);
-        let _ = AuthSwitch::parse(&any);
+        let _ = AuthSwitchRequest::parse(&any);
     }
 }

@@ -16,7 +16,7 @@ fn pattern(bytes: usize) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn packets_around_the_frame_limit_arrive_whole() {
+async fn reassembles_packets_around_frame_limit() {
     for bytes in [
         0,
         1,
@@ -25,33 +25,36 @@ async fn packets_around_the_frame_limit_arrive_whole() {
         FRAME_BYTES_MAX + 1,
         2 * FRAME_BYTES_MAX,
     ] {
-        let (mut ours, mut theirs) = pair();
+        let (mut sender, mut receiver) = pair();
         let payload = pattern(bytes);
         let (front, back) = payload.split_at(bytes / 3);
         let write = async {
-            ours.queue(&[front, &[], back]).await.unwrap();
-            ours.queue(&[b"next"]).await.unwrap();
-            ours.flush().await.unwrap();
+            sender.queue(&[front, &[], back]).await.unwrap();
+            sender.queue(&[b"next"]).await.unwrap();
+            sender.flush().await.unwrap();
         };
         let read = async {
-            let whole = theirs.read().await.unwrap();
-            assert!(whole == payload, "payload of {bytes} bytes was corrupted in transit");
-            assert_eq!(theirs.read().await.unwrap(), "next");
+            let received = receiver.read().await.unwrap();
+            assert!(
+                received == payload,
+                "payload of {bytes} bytes was corrupted in transit"
+            );
+            assert_eq!(receiver.read().await.unwrap(), "next");
         };
         tokio::join!(write, read);
     }
 }
 
 #[tokio::test]
-async fn a_large_packet_comes_in_bounded_pieces() {
-    let (ours, theirs) = pair();
+async fn delivers_large_packet_in_bounded_chunks() {
+    let (sender, receiver) = pair();
     let payload = pattern(FRAME_BYTES_MAX + 5);
-    let (mut reader, _keep) = theirs.split();
-    let (_keep_too, mut writer) = ours.split();
+    let (mut reader, _keep) = receiver.split();
+    let (_keep_too, mut writer) = sender.split();
     let write = async {
         writer.begin_event(payload.len() - 1).await.unwrap();
-        for piece in payload[1..].chunks(700_000) {
-            writer.append(piece).await.unwrap();
+        for chunk in payload[1..].chunks(700_000) {
+            writer.append(chunk).await.unwrap();
         }
         writer.flush().await.unwrap();
     };
@@ -72,7 +75,7 @@ async fn a_large_packet_comes_in_bounded_pieces() {
 }
 
 #[tokio::test]
-async fn a_jump_of_the_sequence_is_refused_unless_it_is_a_dump_s() {
+async fn rejects_sequence_gap_except_in_dump() {
     let stream = async || {
         let (mut raw, io) = duplex(64);
         raw.write_all(b"\x01\0\0\x07x").await.unwrap();
@@ -84,7 +87,7 @@ async fn a_jump_of_the_sequence_is_refused_unless_it_is_a_dump_s() {
 }
 
 #[tokio::test]
-async fn a_packet_over_the_limit_is_refused() {
+async fn rejects_oversized_packet() {
     let (mut raw, io) = duplex(1 << 16);
     raw.write_all(b"\x0b\0\0\0hello world").await.unwrap();
     let mut stream = PacketStream::new(BoxIo::new(io), 10);
@@ -95,8 +98,8 @@ async fn a_packet_over_the_limit_is_refused() {
 }
 
 #[tokio::test]
-async fn the_end_between_packets_is_told_from_the_end_inside_one() {
-    for (bytes, whole) in [(&b""[..], true), (b"\x02", false), (b"\x02\0\0\0x", false)] {
+async fn distinguishes_clean_close_from_truncation() {
+    for (bytes, between_packets) in [(&b""[..], true), (b"\x02", false), (b"\x02\0\0\0x", false)] {
         let (mut raw, io) = duplex(64);
         raw.write_all(bytes).await.unwrap();
         drop(raw);
@@ -106,14 +109,14 @@ async fn the_end_between_packets_is_told_from_the_end_inside_one() {
             .unwrap_err();
         assert_eq!(
             matches!(error, PacketError::Closed),
-            whole,
+            between_packets,
             "{bytes:?}: {error}"
         );
     }
 }
 
 #[tokio::test]
-async fn a_cancelled_read_loses_nothing() {
+async fn read_is_cancel_safe() {
     let (mut raw, io) = duplex(64);
     let mut stream = PacketStream::new(BoxIo::new(io), 1024);
     for byte in b"\x03\0\0\0abc" {
@@ -125,19 +128,19 @@ async fn a_cancelled_read_loses_nothing() {
 }
 
 #[tokio::test]
-async fn a_write_cancelled_inside_a_large_packet_ends_the_stream() {
-    let (mut ours, _theirs) = pair();
+async fn cancelled_large_write_poisons_stream() {
+    let (mut sender, _receiver) = pair();
     let payload = pattern(1 << 20);
-    let cancelled = tokio::time::timeout(std::time::Duration::ZERO, ours.write(&payload)).await;
+    let cancelled = tokio::time::timeout(std::time::Duration::ZERO, sender.write(&payload)).await;
     assert!(cancelled.is_err());
     assert!(matches!(
-        ours.write(b"x").await,
+        sender.write(b"x").await,
         Err(PacketError::Interrupted)
     ));
 }
 
 #[tokio::test]
-async fn nothing_is_allocated_for_a_length_that_did_not_come() {
+async fn does_not_allocate_for_declared_length() {
     let (mut raw, io) = duplex(64);
     raw.write_all(b"\xff\xff\xff\0x").await.unwrap();
     let mut stream = PacketStream::new(BoxIo::new(io), 1 << 30);
@@ -150,7 +153,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(128))]
 
     #[test]
-    fn any_bytes_give_packets_or_an_error(bytes in prop::collection::vec(any::<u8>(), 0..512)) {
+    fn arbitrary_bytes_yield_packets_or_error(bytes in prop::collection::vec(any::<u8>(), 0..512)) {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         runtime.block_on(async {
             let (mut raw, io) = duplex(1024);
@@ -164,7 +167,7 @@ proptest! {
 }
 
 #[tokio::test]
-async fn queued_packets_leave_together_with_rising_sequence_ids() {
+async fn queued_packets_have_increasing_sequence_ids() {
     let (mut raw, io) = duplex(64);
     let mut stream = PacketStream::new(BoxIo::new(io), 64);
     stream.queue(&[b"a"]).await.unwrap();

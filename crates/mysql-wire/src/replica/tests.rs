@@ -4,7 +4,7 @@ use quorate_net::BoxIo;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 
 use super::*;
-use crate::command::Command;
+use crate::command::ClientCommand;
 use crate::resultset::Row;
 use crate::server::ServerConnection;
 use crate::server::tests::logged_in;
@@ -16,7 +16,7 @@ fn options(semi_sync: bool) -> ReplicaOptions {
         server_id: 2,
         server_uuid: UUID.parse().unwrap(),
         heartbeat_period: Duration::from_secs(1),
-        checksum: ChecksumRequest::AsSource,
+        checksum: ChecksumRequest::SameAsSource,
         semi_sync,
     }
 }
@@ -24,33 +24,33 @@ fn options(semi_sync: bool) -> ReplicaOptions {
 /// Acts as a source until the client requests a dump or quits. Returns the commands that it
 /// received.
 async fn serve(mut server: ServerConnection, plugin: bool) -> (ServerConnection, Vec<String>) {
-    let mut said = Vec::new();
+    let mut received = Vec::new();
     loop {
         match server.next_command().await.unwrap() {
-            Command::Query(sql) => {
+            ClientCommand::Query(sql) => {
                 if sql.contains("rpl_semi_sync") && sql.starts_with("SELECT") && !plugin {
                     let error = ServerError::new(1193, "HY000", "Unknown system variable");
-                    server.err(&error).await.unwrap();
+                    server.send_error(&error).await.unwrap();
                 } else if sql.starts_with("SELECT") {
                     let row = Row::from_iter([Some("1")]);
-                    server.rows(&["value"], &[row]).await.unwrap();
+                    server.send_rows(&["value"], &[row]).await.unwrap();
                 } else {
-                    server.ok().await.unwrap();
+                    server.send_ok().await.unwrap();
                 }
-                said.push(sql);
+                received.push(sql);
             }
-            Command::RegisterReplica(replica) => {
-                said.push(format!("register {}", replica.server_id));
-                server.ok().await.unwrap();
+            ClientCommand::RegisterReplica(replica) => {
+                received.push(format!("register {}", replica.server_id));
+                server.send_ok().await.unwrap();
             }
-            Command::BinlogDumpGtid(dump) => {
-                said.push(format!(
+            ClientCommand::BinlogDumpGtid(dump) => {
+                received.push(format!(
                     "dump {:?}:{} {}",
                     dump.file, dump.position, dump.executed
                 ));
-                return (server, said);
+                return (server, received);
             }
-            Command::Quit => return (server, said),
+            ClientCommand::Quit => return (server, received),
             other => panic!("{other:?}"),
         }
     }
@@ -71,7 +71,7 @@ async fn dump(semi_sync: bool) -> (DumpReader, AckWriter, PacketReader, PacketWr
 
 /// Covers threat R12: the source must not time out a dump whose reader has paused.
 #[tokio::test]
-async fn it_says_what_a_replica_of_mysql_says_in_that_order() {
+async fn sends_same_commands_as_mysql_replica() {
     let (client, server) = logged_in("open", "").await;
     let set: GtidSet = format!("{UUID}:1-5").parse().unwrap();
     let attach = async {
@@ -81,7 +81,7 @@ async fn it_says_what_a_replica_of_mysql_says_in_that_order() {
         assert_eq!(replica.source().semi_sync_enabled, Some(true));
         replica.dump_gtid(&set).await.unwrap()
     };
-    let (_halves, (_server, said)) = tokio::join!(attach, serve(server, true));
+    let (_halves, (_server, received)) = tokio::join!(attach, serve(server, true));
     let expected = [
         "SET SESSION net_write_timeout = 31536000, SESSION wait_timeout = 31536000".to_owned(),
         "SELECT UNIX_TIMESTAMP()".to_owned(),
@@ -97,16 +97,19 @@ async fn it_says_what_a_replica_of_mysql_says_in_that_order() {
         "register 2".to_owned(),
         format!("dump \"\":4 {UUID}:1-5"),
     ];
-    assert_eq!(said, expected);
+    assert_eq!(received, expected);
 }
 
 #[tokio::test]
-async fn a_source_without_the_plugin_is_no_semi_sync_source() {
+async fn rejects_source_without_semi_sync_plugin() {
     let (client, server) = logged_in("open", "").await;
     let attach = async {
-        let wanted = options(true);
-        let result = ReplicaConnection::prepare(client, &wanted).await;
-        assert!(matches!(result, Err(PrepareError::NoSemiSync)));
+        let replica_options = options(true);
+        let result = ReplicaConnection::prepare(client, &replica_options).await;
+        assert!(matches!(
+            result,
+            Err(ReplicaSetupError::SemiSyncUnavailable)
+        ));
     };
     tokio::select! {
         () = attach => {}
@@ -116,15 +119,18 @@ async fn a_source_without_the_plugin_is_no_semi_sync_source() {
 }
 
 #[tokio::test]
-async fn events_come_with_what_the_source_wants_of_them() {
+async fn events_report_ack_request_flag() {
     let (mut reader, _acks, _commands, mut events) = dump(true).await;
     for event in [&b"\xef\x00plain"[..], b"\xef\x01end of a transaction"] {
-        events.event(&[Bytes::from_static(event)]).await.unwrap();
+        events
+            .queue_event(&[Bytes::from_static(event)])
+            .await
+            .unwrap();
     }
-    events.eof().await.unwrap();
+    events.write_eof().await.unwrap();
     let event = |ack_wanted, bytes: &'static [u8]| {
         DumpPacket::Event(EventChunk {
-            ack_wanted,
+            ack_requested: ack_wanted,
             first: true,
             last: true,
             bytes: bytes.into(),
@@ -139,7 +145,7 @@ async fn events_come_with_what_the_source_wants_of_them() {
 }
 
 #[tokio::test]
-async fn an_event_of_many_frames_comes_in_pieces() {
+async fn delivers_multi_frame_event_in_chunks() {
     let (mut reader, _acks, _commands, mut events) = dump(true).await;
     let bytes = Bytes::from(vec![3; (16 << 20) + 9]);
     let write = async {
@@ -148,7 +154,7 @@ async fn an_event_of_many_frames_comes_in_pieces() {
             bytes.slice(..100),
             bytes.slice(100..),
         ];
-        events.event(&parts).await.unwrap();
+        events.queue_event(&parts).await.unwrap();
         events.begin_event(3).await.unwrap();
         events.append(b"\xef\x00").await.unwrap();
         events.append(b"z").await.unwrap();
@@ -160,7 +166,7 @@ async fn an_event_of_many_frames_comes_in_pieces() {
             let DumpPacket::Event(chunk) = reader.next().await.unwrap() else {
                 panic!("expected an event");
             };
-            assert!(chunk.ack_wanted && chunk.bytes.iter().all(|byte| *byte == 3));
+            assert!(chunk.ack_requested && chunk.bytes.iter().all(|byte| *byte == 3));
             assert_eq!(chunk.first, found == 0);
             found += chunk.bytes.len();
             if chunk.last {
@@ -174,11 +180,14 @@ async fn an_event_of_many_frames_comes_in_pieces() {
 }
 
 #[tokio::test]
-async fn the_source_s_reason_for_an_end_is_told() {
+async fn reports_source_error_that_ends_dump() {
     let (mut reader, _acks, _commands, mut events) = dump(false).await;
     let error = ServerError::new(1236, "HY000", "purged");
-    events.event(&[Bytes::from_static(b"one")]).await.unwrap();
-    events.err(&error).await.unwrap();
+    events
+        .queue_event(&[Bytes::from_static(b"one")])
+        .await
+        .unwrap();
+    events.write_error(&error).await.unwrap();
     drop(events);
     assert!(matches!(reader.next().await.unwrap(), DumpPacket::Event(one) if one.bytes == "one"));
     assert_eq!(reader.next().await.unwrap(), DumpPacket::Error(error));
@@ -190,10 +199,10 @@ async fn the_source_s_reason_for_an_end_is_told() {
 }
 
 #[tokio::test]
-async fn an_event_without_the_semi_sync_header_ends_the_dump() {
+async fn rejects_event_without_semi_sync_header() {
     let (mut reader, _acks, _commands, mut events) = dump(true).await;
     events
-        .event(&[Bytes::from_static(b"\0\0\0\0")])
+        .queue_event(&[Bytes::from_static(b"\0\0\0\0")])
         .await
         .unwrap();
     events.flush().await.unwrap();
@@ -204,7 +213,7 @@ async fn an_event_without_the_semi_sync_header_ends_the_dump() {
 }
 
 #[tokio::test]
-async fn a_closed_dump_is_seen_by_the_server() {
+async fn server_detects_closed_dump() {
     let (reader, acks, mut commands, _events) = dump(true).await;
     drop((reader, acks));
     assert!(matches!(
@@ -223,7 +232,7 @@ async fn one_read(raw: &mut DuplexStream) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn an_ack_is_one_write_with_sequence_id_0() {
+async fn ack_is_single_write_with_sequence_id_0() {
     let (mut raw, io) = duplex(1024);
     let stream = crate::PacketStream::new(BoxIo::new(io), 1024);
     let (_reader, packets) = stream.split();
@@ -243,14 +252,14 @@ async fn an_ack_is_one_write_with_sequence_id_0() {
 }
 
 #[tokio::test]
-async fn a_dump_goes_on_when_the_source_starts_its_sequence_over() {
+async fn dump_survives_sequence_id_reset() {
     let (mut raw, io) = duplex(1024);
     let stream = crate::PacketStream::new(BoxIo::new(io), 1024);
     let (packets, _writer) = stream.split();
     let mut reader = DumpReader {
         packets,
         semi_sync: true,
-        ack_wanted: false,
+        ack_requested: false,
     };
     raw.write_all(b"\x04\0\0\x09\0\xef\x01a\x04\0\0\x01\0\xef\0b")
         .await
@@ -260,7 +269,7 @@ async fn a_dump_goes_on_when_the_source_starts_its_sequence_over() {
             panic!("expected an event");
         };
         assert_eq!(
-            (chunk.ack_wanted, &chunk.bytes[..]),
+            (chunk.ack_requested, &chunk.bytes[..]),
             (ack_wanted, bytes.as_bytes())
         );
     }

@@ -4,7 +4,7 @@ use super::*;
 use crate::ServerError;
 
 #[test]
-fn the_answers_of_a_real_source_are_understood() {
+fn parses_responses_of_real_source() {
     let column = b"\x03def\x00\x00\x00\x10UNIX_TIMESTAMP()\x00\x0c?\x00\x15\x00\x00\x00\x08\x81\x00\x00\x00\x00";
     assert_eq!(
         column_name(&Bytes::from_static(column)).unwrap(),
@@ -18,7 +18,7 @@ fn the_answers_of_a_real_source_are_understood() {
 }
 
 #[test]
-fn an_error_is_shortened_between_characters_and_understood_again() {
+fn truncates_error_message_at_char_boundary() {
     let error = ServerError::new(1236, "HY000", "é".repeat(400));
     let parsed = ServerError::parse(&error.to_payload().into()).unwrap();
     assert_eq!((parsed.code, parsed.state.as_str()), (1236, "HY000"));
@@ -26,7 +26,7 @@ fn an_error_is_shortened_between_characters_and_understood_again() {
 }
 
 #[test]
-fn an_error_before_the_handshake_has_no_state() {
+fn error_before_handshake_has_no_sqlstate() {
     let error = ServerError::new(1040, "08004", "Too many connections");
     assert_eq!(
         &error.to_frame_before_handshake()[..],
@@ -40,7 +40,7 @@ fn an_error_before_the_handshake_has_no_state() {
 
 proptest! {
     #[test]
-    fn rows_survive_the_round_trip(
+    fn rows_round_trip(
         values in prop::collection::vec(prop::option::of(prop::collection::vec(any::<u8>(), 0..300)), 1..8),
     ) {
         let row: Row = values.into_iter().collect();

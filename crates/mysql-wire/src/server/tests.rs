@@ -7,7 +7,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 
 use super::*;
 use crate::client::{ConnectError, ConnectOptions, Connection, QueryError};
-use crate::handshake::{HandshakeResponse, NATIVE};
+use crate::handshake::{HandshakeResponse, NATIVE_PASSWORD};
 use crate::tls::ClientTls;
 
 fn passwords(user: &str) -> Option<Secret> {
@@ -23,7 +23,7 @@ fn options() -> ServerOptions<'static> {
         deprecates_eof: false,
         version: "9.7.4-quorate".into(),
         connection_id: 77,
-        scramble: clean_scramble(*b"\0$cdefghij\xff\x80lmnopqrs"),
+        scramble: sanitize_scramble(*b"\0$cdefghij\xff\x80lmnopqrs"),
         tls: None,
         tls_required: false,
         authenticate: &passwords,
@@ -39,22 +39,22 @@ fn login(user: &str, password: &str) -> ConnectOptions {
     }
 }
 
-async fn meet(
+async fn handshake(
     client: &ConnectOptions,
     server: &ServerOptions<'_>,
 ) -> (
     Result<Connection, ConnectError>,
     Result<ServerConnection, AcceptError>,
 ) {
-    let (ours, theirs) = duplex(1 << 16);
+    let (client_io, server_io) = duplex(1 << 16);
     tokio::join!(
-        Connection::connect(BoxIo::new(ours), client),
-        ServerConnection::accept(BoxIo::new(theirs), server),
+        Connection::connect(BoxIo::new(client_io), client),
+        ServerConnection::accept(BoxIo::new(server_io), server),
     )
 }
 
 pub(crate) async fn logged_in(user: &str, password: &str) -> (Connection, ServerConnection) {
-    let (client, server) = meet(&login(user, password), &options()).await;
+    let (client, server) = handshake(&login(user, password), &options()).await;
     (client.unwrap(), server.unwrap())
 }
 
@@ -84,7 +84,7 @@ fn tls() -> (Arc<rustls::ServerConfig>, ClientTls) {
 }
 
 #[tokio::test]
-async fn who_knows_the_password_comes_in() {
+async fn accepts_correct_password() {
     let (client, server) = logged_in("repl", "s3cret").await;
     assert_eq!(client.connection_id(), 77);
     assert_eq!(client.server_version(), "9.7.4-quorate");
@@ -94,29 +94,29 @@ async fn who_knows_the_password_comes_in() {
         [("program_name".to_owned(), "test".to_owned())]
     );
 
-    let (client, server) = meet(&login("open", ""), &options()).await;
+    let (client, server) = handshake(&login("open", ""), &options()).await;
     assert!(client.is_ok() && server.is_ok());
 }
 
 #[tokio::test]
-async fn who_does_not_is_told_1045() {
+async fn rejects_wrong_credentials_with_1045() {
     for (user, password) in [
         ("repl", "wrong"),
         ("repl", ""),
         ("nobody", "s3cret"),
         ("open", "x"),
     ] {
-        let (client, server) = meet(&login(user, password), &options()).await;
+        let (client, server) = handshake(&login(user, password), &options()).await;
         let Err(ConnectError::Server(error)) = client else {
             panic!("{user} logged in with the wrong password `{password}`");
         };
         assert_eq!((error.code, error.state.as_str()), (1045, "28000"));
-        assert!(matches!(server, Err(AcceptError::Denied { .. })));
+        assert!(matches!(server, Err(AcceptError::AccessDenied { .. })));
     }
 }
 
 #[tokio::test]
-async fn tls_is_started_when_both_want_it() {
+async fn negotiates_tls_when_both_sides_support_it() {
     let (config, client_tls) = tls();
     let server = ServerOptions {
         tls: Some(config),
@@ -129,30 +129,33 @@ async fn tls_is_started_when_both_want_it() {
         ..plain.clone()
     };
 
-    let (client_side, server_side) = meet(&client, &server).await;
+    let (client_side, server_side) = handshake(&client, &server).await;
     let (mut client_side, mut server_side) = (client_side.unwrap(), server_side.unwrap());
     let serve = async {
-        assert_eq!(server_side.next_command().await.unwrap(), Command::Ping);
-        server_side.ok().await.unwrap();
+        assert_eq!(
+            server_side.next_command().await.unwrap(),
+            ClientCommand::Ping
+        );
+        server_side.send_ok().await.unwrap();
     };
     let (pong, ()) = tokio::join!(client_side.ping(), serve);
     pong.unwrap();
 
-    let (refused, _) = meet(&plain, &server).await;
+    let (refused, _) = handshake(&plain, &server).await;
     assert!(matches!(refused, Err(ConnectError::Server(error)) if error.code == 3159));
-    let (no_tls, _) = meet(&client, &options()).await;
-    assert!(matches!(no_tls, Err(ConnectError::NoTls)));
+    let (no_tls, _) = handshake(&client, &options()).await;
+    assert!(matches!(no_tls, Err(ConnectError::TlsUnsupported)));
 }
 
 #[tokio::test]
-async fn clear_text_behind_the_request_for_tls_is_refused() {
+async fn rejects_plaintext_after_tls_request() {
     let (config, _) = tls();
     let server = ServerOptions {
         tls: Some(config),
         ..options()
     };
     let (mut raw, io) = duplex(1 << 16);
-    let mut packet = crate::handshake::ssl_request(KNOWN | SSL, 1 << 24, 45);
+    let mut packet = crate::handshake::ssl_request(SUPPORTED_CAPABILITIES | SSL, 1 << 24, 45);
     packet.splice(0..0, [32, 0, 0, 1]);
     packet.extend_from_slice(b"\x01\0\0\x02x");
     raw.write_all(&packet).await.unwrap();
@@ -162,86 +165,86 @@ async fn clear_text_behind_the_request_for_tls_is_refused() {
 
 /// Logs in with `mysql_native_password`, follows the server's switch request, and returns the
 /// server's next packet.
-async fn other_plugin(raw: DuplexStream, scramble: Scramble, password: &str) -> Bytes {
+async fn log_in_with_other_plugin(raw: DuplexStream, scramble: Scramble, password: &str) -> Bytes {
     let mut stream = PacketStream::new(BoxIo::new(raw), 1 << 16);
     stream.read().await.unwrap();
     let response = HandshakeResponse {
-        capabilities: KNOWN,
+        capabilities: SUPPORTED_CAPABILITIES,
         collation: 45,
         user: "repl".into(),
         auth: Bytes::from_static(&[7; 20]),
         database: None,
-        plugin: NATIVE.into(),
+        plugin: NATIVE_PASSWORD.into(),
         attributes: Vec::new(),
     };
     stream.write(&response.to_payload(1 << 24)).await.unwrap();
-    let switch = AuthSwitch::parse(&stream.read().await.unwrap()).unwrap();
+    let switch = AuthSwitchRequest::parse(&stream.read().await.unwrap()).unwrap();
     assert_eq!((&*switch.plugin, switch.scramble), (CACHING_SHA2, scramble));
-    let proof = auth::Plugin::CachingSha2.response(&scramble, &Secret::new(password.into()));
+    let proof = auth::AuthPlugin::CachingSha2.response(&scramble, &Secret::new(password.into()));
     stream.write(&proof).await.unwrap();
     stream.read().await.unwrap()
 }
 
 #[tokio::test]
-async fn a_client_of_another_plugin_is_asked_to_switch() {
+async fn requests_auth_switch_for_other_plugin() {
     for (password, first) in [("s3cret", 0x01), ("wrong", 0xff)] {
         let (raw, io) = duplex(1 << 16);
         let server = options();
-        let (answer, result) = tokio::join!(
-            other_plugin(raw, server.scramble, password),
+        let (response, result) = tokio::join!(
+            log_in_with_other_plugin(raw, server.scramble, password),
             ServerConnection::accept(BoxIo::new(io), &server),
         );
-        assert_eq!(answer[0], first);
+        assert_eq!(response[0], first);
         assert_eq!(result.is_ok(), password == "s3cret");
     }
 }
 
 #[tokio::test]
-async fn statements_are_answered_in_turn() {
+async fn responds_to_statements_in_order() {
     let (mut client, mut server) = logged_in("repl", "s3cret").await;
     let long = "y".repeat(70_000);
     let serve = async {
         assert_eq!(
             server.next_command().await.unwrap(),
-            Command::Query("SELECT a, b".into())
+            ClientCommand::Query("SELECT a, b".into())
         );
         let rows = [
             Row::from_iter([Some("1".to_owned()), None]),
             Row::from_iter([Some(String::new()), Some(long.clone())]),
         ];
-        server.rows(&["a", "b"], &rows).await.unwrap();
+        server.send_rows(&["a", "b"], &rows).await.unwrap();
         server.next_command().await.unwrap();
-        server.rows(&["empty"], &[]).await.unwrap();
+        server.send_rows(&["empty"], &[]).await.unwrap();
         server.next_command().await.unwrap();
         let error = ServerError::new(1193, "HY000", "Unknown system variable");
-        server.err(&error).await.unwrap();
+        server.send_error(&error).await.unwrap();
         server.next_command().await.unwrap();
-        server.ok().await.unwrap();
-        assert_eq!(server.next_command().await.unwrap(), Command::Quit);
+        server.send_ok().await.unwrap();
+        assert_eq!(server.next_command().await.unwrap(), ClientCommand::Quit);
         assert!(matches!(
             server.next_command().await,
-            Err(CommandError::Packet(PacketError::Closed))
+            Err(ReadCommandError::Packet(PacketError::Closed))
         ));
     };
-    let ask = async {
+    let run_client = async {
         let result = client.query("SELECT a, b").await.unwrap();
         assert_eq!(result.columns, ["a", "b"]);
         assert_eq!(result.scalar().as_deref(), Some("1"));
-        assert_eq!(result.named("B"), None);
+        assert_eq!(result.value_by_name("B"), None);
         assert_eq!(result.rows[1].text(0).as_deref(), Some(""));
         assert_eq!(result.rows[1].text(1), Some(long.clone()));
         let nothing = client.query("SELECT nothing").await.unwrap();
         assert!(nothing.rows.is_empty());
         let error = client.query("SELECT @@x").await.unwrap_err();
-        assert_eq!(error.server().unwrap().code, 1193);
+        assert_eq!(error.server_error().unwrap().code, 1193);
         client.execute("SET x = 1").await.unwrap();
         client.close().await.unwrap();
     };
-    tokio::join!(serve, ask);
+    tokio::join!(serve, run_client);
 }
 
 #[tokio::test]
-async fn no_statement_gets_the_answer_of_a_cancelled_one() {
+async fn cancelled_query_poisons_connection() {
     let (mut client, _server) = logged_in("repl", "s3cret").await;
     let cancelled = tokio::time::timeout(Duration::ZERO, client.query("SELECT 1")).await;
     assert!(cancelled.is_err());
@@ -252,9 +255,9 @@ async fn no_statement_gets_the_answer_of_a_cancelled_one() {
 }
 
 #[tokio::test]
-async fn a_bad_command_leaves_the_connection_usable() {
+async fn malformed_command_leaves_connection_usable() {
     let (mut client, mut server) = logged_in("repl", "s3cret").await;
-    let ask = async {
+    let run_client = async {
         client.stream.start_command();
         client.stream.write(b"\x1e\xff").await.unwrap();
         client.stream.read().await.unwrap();
@@ -263,18 +266,18 @@ async fn a_bad_command_leaves_the_connection_usable() {
     let serve = async {
         assert!(matches!(
             server.next_command().await,
-            Err(CommandError::Parse(_))
+            Err(ReadCommandError::Parse(_))
         ));
         let error = ServerError::new(1047, "08S01", "Malformed");
-        server.err(&error).await.unwrap();
-        assert_eq!(server.next_command().await.unwrap(), Command::Ping);
-        server.ok().await.unwrap();
+        server.send_error(&error).await.unwrap();
+        assert_eq!(server.next_command().await.unwrap(), ClientCommand::Ping);
+        server.send_ok().await.unwrap();
     };
-    tokio::join!(ask, serve);
+    tokio::join!(run_client, serve);
 }
 
 #[tokio::test]
-async fn a_password_is_never_printed() {
+async fn debug_output_hides_password() {
     let text = format!("{:?}", login("repl", "s3cret"));
     assert!(text.contains("repl") && !text.contains("s3cret"));
 }
@@ -311,7 +314,7 @@ proptest! {
 }
 
 #[tokio::test]
-async fn a_dump_request_reaches_the_server_whole() {
+async fn server_receives_complete_dump_request() {
     let (mut client, mut server) = logged_in("repl", "s3cret").await;
     let request = crate::BinlogDumpGtid {
         flags: 2,
@@ -326,6 +329,6 @@ async fn a_dump_request_reaches_the_server_whole() {
     client.stream.write(&request.to_payload()).await.unwrap();
     assert_eq!(
         server.next_command().await.unwrap(),
-        Command::BinlogDumpGtid(request)
+        ClientCommand::BinlogDumpGtid(request)
     );
 }

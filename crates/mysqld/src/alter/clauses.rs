@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_binlog::{Token, Tokens};
+use quorate_binlog::{SqlToken, SqlTokenizer};
 
 /// The reason why `ALTER TABLE` clauses cannot be parsed, or cannot run as an online schema change.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -13,30 +13,32 @@ pub enum ClauseError {
     #[error("the ALTER TABLE clause `{0}` is not supported by online schema change")]
     Unknown(String),
     #[error("{0}")]
-    Unsuitable(&'static str),
-    #[error("remove the ALGORITHM and LOCK clauses: an online schema change already runs without \
-         locking the table")]
+    Unsupported(&'static str),
+    #[error(
+        "remove the ALGORITHM and LOCK clauses: an online schema change already runs without \
+         locking the table"
+    )]
     Algorithm,
 }
 
 /// The parts of an `ALTER TABLE` that matter to an online schema change. Column names are stored in
 /// lower case, because MySQL compares them case-insensitively.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Clauses {
+pub(super) struct AlterClauses {
     /// Renamed columns, as a map from the new name to the old name.
     pub(super) renamed: BTreeMap<String, String>,
     pub(super) added: BTreeSet<String>,
     pub(super) dropped: BTreeSet<String>,
     pub(super) adds_foreign_key: bool,
     /// Whether the statement sets the table's `AUTO_INCREMENT` counter.
-    pub(super) sets_next_number: bool,
+    pub(super) sets_auto_increment: bool,
     /// Whether the statement must run in the client's own session, because it depends on that
     /// session's default schema or needs a privilege that the server checks only during execution.
-    pub(super) needs_its_session: bool,
+    pub(super) needs_client_session: bool,
 }
 
 /// Keywords that start a clause which neither adds, drops nor renames a column.
-const HARMLESS: [&str; 29] = [
+const NAME_PRESERVING_KEYWORDS: [&str; 29] = [
     "MODIFY",
     "ALTER",
     "CONVERT",
@@ -69,7 +71,7 @@ const HARMLESS: [&str; 29] = [
 ];
 
 /// Keywords after `ADD` or `DROP` that introduce an index or a constraint rather than a column.
-const OF_INDEXES: [&str; 9] = [
+const INDEX_KEYWORDS: [&str; 9] = [
     "INDEX",
     "KEY",
     "UNIQUE",
@@ -81,10 +83,10 @@ const OF_INDEXES: [&str; 9] = [
     "FOREIGN",
 ];
 
-const OF_PARTITIONS: &str = "online schema change does not support partition operations; use a \
+const PARTITIONS_UNSUPPORTED: &str = "online schema change does not support partition operations; use a \
      plain ALTER TABLE";
 
-impl Clauses {
+impl AlterClauses {
     /// Parses the text that follows `ALTER TABLE name`. If `escapes` is true, a backslash escapes
     /// the next character in a string literal.
     ///
@@ -92,43 +94,53 @@ impl Clauses {
     /// Fails if the text is malformed, or contains a clause that an online schema change does not
     /// support.
     pub(super) fn parse(change: &str, escapes: bool) -> Result<Self, ClauseError> {
-        let tokens: Vec<_> = Tokens::new(change.as_bytes(), escapes).collect();
-        if tokens.contains(&Token::Symbol(b';')) {
+        let tokens: Vec<_> = SqlTokenizer::new(change.as_bytes(), escapes).collect();
+        if tokens.contains(&SqlToken::Symbol(b';')) {
             return Err(ClauseError::Malformed(
                 "the schema change must be a single statement, without `;`",
             ));
         }
-        if !Tokens::new(change.as_bytes(), escapes).are_certain() {
-            let why = "the ALTER TABLE clauses are ambiguous, because servers may parse them \
+        if !SqlTokenizer::new(change.as_bytes(), escapes).is_unambiguous() {
+            let reason = "the ALTER TABLE clauses are ambiguous, because servers may parse them \
                  differently; remove comments and use single quotes";
-            return Err(ClauseError::Malformed(why));
+            return Err(ClauseError::Malformed(reason));
         }
         let has = |words: &[&str]| {
-            let mut places = tokens.windows(words.len());
-            places.any(|place| place.iter().zip(words).all(|(one, word)| one.is_word(word)))
+            let mut windows = tokens.windows(words.len());
+            windows.any(|window| {
+                window
+                    .iter()
+                    .zip(words)
+                    .all(|(token, word)| token.is_word(word))
+            })
         };
-        let is_next_number = |two: &[Token<'_>]| {
-            two[0].is_word("AUTO_INCREMENT")
-                && matches!(two[1], Token::Symbol(b'=') | Token::Word([b'0'..=b'9', ..]))
+        let is_auto_increment_option = |pair: &[SqlToken<'_>]| {
+            pair[0].is_word("AUTO_INCREMENT")
+                && matches!(
+                    pair[1],
+                    SqlToken::Symbol(b'=') | SqlToken::Word([b'0'..=b'9', ..])
+                )
         };
         let mut clauses = Self {
-            sets_next_number: tokens.windows(2).any(is_next_number),
+            sets_auto_increment: tokens.windows(2).any(is_auto_increment_option),
             adds_foreign_key: has(&["REFERENCES"]),
-            needs_its_session: has(&["ENCRYPTION"])
+            needs_client_session: has(&["ENCRYPTION"])
                 || has(&["TABLESPACE"])
                 || has(&["CHARSET", "DEFAULT"])
                 || has(&["CHARACTER", "SET", "DEFAULT"]),
             ..Self::default()
         };
-        for clause in split(&tokens) {
-            clauses.add(clause)?;
+        for clause in split_top_level(&tokens) {
+            clauses.add_clause(clause)?;
         }
         Ok(clauses)
     }
 
-    fn add(&mut self, clause: &[Token<'_>]) -> Result<(), ClauseError> {
+    fn add_clause(&mut self, clause: &[SqlToken<'_>]) -> Result<(), ClauseError> {
         let Some((first, rest)) = clause.split_first() else {
-            return Err(ClauseError::Malformed("the ALTER TABLE statement contains an empty clause"));
+            return Err(ClauseError::Malformed(
+                "the ALTER TABLE statement contains an empty clause",
+            ));
         };
         let next_is = |words: &[&str]| rest.first().is_some_and(|token| token.is_any(words));
         let without_column = match next_is(&["COLUMN"]) {
@@ -136,68 +148,74 @@ impl Clauses {
             false => rest,
         };
         if first.is_any(&["ADD", "DROP"]) && next_is(&["PARTITION"]) {
-            return Err(ClauseError::Unsuitable(OF_PARTITIONS));
-        } else if first.is_any(&["ADD", "DROP"]) && next_is(&OF_INDEXES) {
+            return Err(ClauseError::Unsupported(PARTITIONS_UNSUPPORTED));
+        } else if first.is_any(&["ADD", "DROP"]) && next_is(&INDEX_KEYWORDS) {
             return Ok(());
         } else if first.is_word("ADD") {
             self.add_columns(without_column)?;
         } else if first.is_word("DROP") {
-            self.dropped.insert(name(without_column.first())?);
+            self.dropped.insert(parse_name(without_column.first())?);
         } else if first.is_word("CHANGE") {
-            let old = name(without_column.first())?;
-            self.renamed.insert(name(without_column.get(1))?, old);
+            let old = parse_name(without_column.first())?;
+            self.renamed.insert(parse_name(without_column.get(1))?, old);
         } else if first.is_word("RENAME") {
             if next_is(&["COLUMN"]) {
-                let old = name(without_column.first())?;
-                self.renamed.insert(name(without_column.get(2))?, old);
+                let old = parse_name(without_column.first())?;
+                self.renamed.insert(parse_name(without_column.get(2))?, old);
             } else if !next_is(&["INDEX", "KEY"]) {
-                let why = "online schema change does not rename tables; use RENAME TABLE, which is \
+                let reason = "online schema change does not rename tables; use RENAME TABLE, which is \
                      instant";
-                return Err(ClauseError::Unsuitable(why));
+                return Err(ClauseError::Unsupported(reason));
             }
         } else if first.is_any(&["ALGORITHM", "LOCK"]) {
             return Err(ClauseError::Algorithm);
         } else if first.is_word("PARTITION") && !next_is(&["BY"]) {
-            return Err(ClauseError::Unsuitable(OF_PARTITIONS));
-        } else if !first.is_any(&HARMLESS) {
-            return Err(ClauseError::Unknown(name(Some(first))?));
+            return Err(ClauseError::Unsupported(PARTITIONS_UNSUPPORTED));
+        } else if !first.is_any(&NAME_PRESERVING_KEYWORDS) {
+            return Err(ClauseError::Unknown(parse_name(Some(first))?));
         }
         Ok(())
     }
 
     /// Records the columns of an `ADD` clause, which has either one definition or a parenthesized
     /// list of them.
-    fn add_columns(&mut self, definition: &[Token<'_>]) -> Result<(), ClauseError> {
-        if definition.first() != Some(&Token::Symbol(b'(')) {
-            self.added.insert(name(definition.first())?);
+    fn add_columns(&mut self, definition: &[SqlToken<'_>]) -> Result<(), ClauseError> {
+        if definition.first() != Some(&SqlToken::Symbol(b'(')) {
+            self.added.insert(parse_name(definition.first())?);
             return Ok(());
         }
-        let end = definition.len() - usize::from(definition.last() == Some(&Token::Symbol(b')')));
-        for one in split(&definition[1..end]) {
-            if !one.first().is_some_and(|first| first.is_any(&OF_INDEXES)) {
-                self.added.insert(name(one.first())?);
+        let end =
+            definition.len() - usize::from(definition.last() == Some(&SqlToken::Symbol(b')')));
+        for item in split_top_level(&definition[1..end]) {
+            if !item
+                .first()
+                .is_some_and(|first| first.is_any(&INDEX_KEYWORDS))
+            {
+                self.added.insert(parse_name(item.first())?);
             }
         }
         Ok(())
     }
 }
 
-fn name(token: Option<&Token<'_>>) -> Result<String, ClauseError> {
-    let name = token.and_then(Token::name);
-    let name = name.ok_or(ClauseError::Malformed("an ALTER TABLE clause is missing a name"))?;
+fn parse_name(token: Option<&SqlToken<'_>>) -> Result<String, ClauseError> {
+    let name = token.and_then(SqlToken::identifier);
+    let name = name.ok_or(ClauseError::Malformed(
+        "an ALTER TABLE clause is missing a name",
+    ))?;
     Ok(String::from_utf8_lossy(&name).to_lowercase())
 }
 
 /// Splits `tokens` at the commas that are outside parentheses.
-fn split<'a, 't>(tokens: &'a [Token<'t>]) -> Vec<&'a [Token<'t>]> {
+fn split_top_level<'a, 't>(tokens: &'a [SqlToken<'t>]) -> Vec<&'a [SqlToken<'t>]> {
     let mut depth = 0_i32;
     let parts = tokens.split(|token| {
         match token {
-            Token::Symbol(b'(') => depth += 1,
-            Token::Symbol(b')') => depth -= 1,
+            SqlToken::Symbol(b'(') => depth += 1,
+            SqlToken::Symbol(b')') => depth -= 1,
             _ => {}
         }
-        depth == 0 && *token == Token::Symbol(b',')
+        depth == 0 && *token == SqlToken::Symbol(b',')
     });
     parts.collect()
 }
@@ -211,31 +229,31 @@ mod tests {
     }
 
     #[test]
-    fn columns_are_followed_through_every_way_to_name_them() {
+    fn tracks_added_dropped_and_renamed_columns() {
         let change = "ADD COLUMN `a``b` INT DEFAULT (1 + 2) COMMENT 'x, DROP y\\'', -- DROP z\n \
                       add (p DECIMAL(5,2), q ENUM('a,b'), INDEX (p, q)), DROP Old, drop index i, \
                       CHANGE COLUMN a `B` BIGINT AFTER c, RENAME COLUMN c TO d, RENAME KEY e TO f, \
                       MODIFY x INT /* , ADD no INT */, ADD UNIQUE KEY u (x), COMMENT = \"g, ADD h INT\"";
         let renamed = [("b", "a"), ("d", "c")].map(|(new, old)| (new.to_owned(), old.to_owned()));
-        let wanted = Clauses {
+        let expected = AlterClauses {
             renamed: renamed.into(),
             added: set(&["a`b", "p", "q"]),
             dropped: set(&["old"]),
-            ..Clauses::default()
+            ..AlterClauses::default()
         };
-        assert_eq!(Clauses::parse(change, true), Ok(wanted));
-        let as_the_session_reads = r#"ADD "a" INT COMMENT 'c:\' /*!80000 , DROP b */"#;
-        let found = Clauses::parse(as_the_session_reads, false).unwrap();
-        assert_eq!((found.added, found.dropped), (set(&["a"]), set(&["b"])));
-        let unchecked = Clauses::parse("COMMENT 'a' ENCRYPTION 'N'", true).unwrap();
-        assert!(unchecked.needs_its_session);
+        assert_eq!(AlterClauses::parse(change, true), Ok(expected));
+        let session_specific = r#"ADD "a" INT COMMENT 'c:\' /*!80000 , DROP b */"#;
+        let parsed = AlterClauses::parse(session_specific, false).unwrap();
+        assert_eq!((parsed.added, parsed.dropped), (set(&["a"]), set(&["b"])));
+        let unchecked = AlterClauses::parse("COMMENT 'a' ENCRYPTION 'N'", true).unwrap();
+        assert!(unchecked.needs_client_session);
         let by_hash =
-            Clauses::parse("COMMENT 'a' PARTITION BY HASH (id) PARTITIONS 4", true).unwrap();
-        assert_eq!(by_hash, Clauses::default());
+            AlterClauses::parse("COMMENT 'a' PARTITION BY HASH (id) PARTITIONS 4", true).unwrap();
+        assert_eq!(by_hash, AlterClauses::default());
     }
 
     #[test]
-    fn what_only_a_plain_statement_can_do_is_refused() {
+    fn rejects_unsupported_and_malformed_clauses() {
         for change in [
             "RENAME TO other",
             "RENAME other",
@@ -255,9 +273,9 @@ mod tests {
             "ADD",
             "=",
         ] {
-            assert!(Clauses::parse(change, true).is_err(), "{change}");
+            assert!(AlterClauses::parse(change, true).is_err(), "{change}");
         }
-        let own_way = Clauses::parse("ADD INDEX (a), LOCK=NONE", true);
-        assert_eq!(own_way, Err(ClauseError::Algorithm));
+        let with_lock_clause = AlterClauses::parse("ADD INDEX (a), LOCK=NONE", true);
+        assert_eq!(with_lock_clause, Err(ClauseError::Algorithm));
     }
 }

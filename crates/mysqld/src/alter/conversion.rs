@@ -4,19 +4,19 @@
 //! `ALTER TABLE`. A conversion is allowed only if a real server gives the same result for both (see
 //! `tests/conversions.rs`).
 
-use super::definition::Column;
-use crate::session::control::quote_name;
+use super::definition::ColumnDefinition;
+use crate::session::admin::quote_name;
 
 /// A group of column types that follow the same conversion rules.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Family {
+enum TypeFamily {
     Integer,
     Decimal,
     Float,
     /// Character and binary string types.
     Text,
     /// `ENUM` and `SET`.
-    Choice,
+    EnumOrSet,
     /// `DATE`, `DATETIME` and `TIMESTAMP`.
     Date,
     Time,
@@ -25,15 +25,15 @@ enum Family {
     Other,
 }
 
-impl Family {
-    fn of(column: &Column) -> Self {
-        const TEXTS: [&str; 4] = ["char", "text", "binary", "blob"];
+impl TypeFamily {
+    fn from_column(column: &ColumnDefinition) -> Self {
+        const STRING_TYPE_SUFFIXES: [&str; 4] = ["char", "text", "binary", "blob"];
         match column.data_type.as_str() {
             _ if column.integer_bits().is_some() => Self::Integer,
-            name if TEXTS.iter().any(|text| name.ends_with(text)) => Self::Text,
+            name if STRING_TYPE_SUFFIXES.iter().any(|text| name.ends_with(text)) => Self::Text,
             "decimal" => Self::Decimal,
             "float" | "double" => Self::Float,
-            "enum" | "set" => Self::Choice,
+            "enum" | "set" => Self::EnumOrSet,
             "date" | "datetime" | "timestamp" => Self::Date,
             "time" => Self::Time,
             "year" => Self::Year,
@@ -45,14 +45,17 @@ impl Family {
 
 /// Returns the SQL expression to select from column `old` so that an `INSERT` into column `new`
 /// stores the same value as `ALTER TABLE` would. Returns `None` if no such expression is known.
-pub(super) fn converted(old: &Column, new: &Column) -> Option<String> {
-    use Family::{Choice, Date, Decimal, Float, Integer, Json, Text, Time, Year};
+pub(super) fn conversion_expression(
+    old: &ColumnDefinition,
+    new: &ColumnDefinition,
+) -> Option<String> {
+    use TypeFamily::{Date, Decimal, EnumOrSet, Float, Integer, Json, Text, Time, Year};
     let name = quote_name(&old.name);
     // `ALTER TABLE` replaces NULL with the current time here.
     if new.data_type == "timestamp" && old.is_nullable && !new.is_nullable {
         return None;
     }
-    match (Family::of(old), Family::of(new)) {
+    match (TypeFamily::from_column(old), TypeFamily::from_column(new)) {
         // `INSERT` does not adjust a value that exceeds the digits of a type such as `FLOAT(9,2)`.
         (Float, Float) if new.column_type.contains('(') && old.column_type != new.column_type => {
             None
@@ -60,12 +63,12 @@ pub(super) fn converted(old: &Column, new: &Column) -> Option<String> {
         _ if old.data_type == new.data_type => Some(name),
         // Convert to a string first. Otherwise `INSERT` writes all digits of a FLOAT, omits leading
         // zeros, and treats a number as the index of an ENUM or SET member.
-        (Integer | Decimal | Float | Year, Text) | (Integer, Choice) => {
+        (Integer | Decimal | Float | Year, Text) | (Integer, EnumOrSet) => {
             Some(format!("CONCAT({name})"))
         }
         (Integer | Decimal | Float, Integer | Decimal | Float)
-        | (Text | Choice | Date | Time | Json, Text)
-        | (Text, Integer | Decimal | Float | Choice | Date | Time | Json)
+        | (Text | EnumOrSet | Date | Time | Json, Text)
+        | (Text, Integer | Decimal | Float | EnumOrSet | Date | Time | Json)
         | (Date, Date) => Some(name),
         _ => None,
     }

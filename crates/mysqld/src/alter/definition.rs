@@ -1,13 +1,13 @@
 //! Reads table definitions (columns, unique keys and expressions) from the server's data
 //! dictionary.
 
-use super::{AlterError, refuse, terms};
-use crate::session::control::{ControlError, Session, quote_name};
+use super::{AlterError, refuse, session_settings};
+use crate::session::admin::{AdminSession, AdminSessionError, quote_name};
 use crate::session::verify::TableName;
 
 /// A column as described by `information_schema.COLUMNS`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Column {
+pub(super) struct ColumnDefinition {
     pub(super) name: String,
     /// The bare type name, such as `int`. `column_type` has the full type, such as `int unsigned`.
     pub(super) data_type: String,
@@ -21,12 +21,12 @@ pub(super) struct Column {
     pub(super) has_default: bool,
     pub(super) has_default_expression: bool,
     /// Whether the default is `CURRENT_TIMESTAMP`.
-    pub(super) is_now: bool,
+    pub(super) defaults_to_now: bool,
     pub(super) is_generated: bool,
-    pub(super) numbers_rows: bool,
+    pub(super) is_auto_increment: bool,
 }
 
-impl Column {
+impl ColumnDefinition {
     pub(super) fn integer_bits(&self) -> Option<u32> {
         match self.data_type.as_str() {
             "tinyint" => Some(8),
@@ -53,8 +53,8 @@ pub(super) struct UniqueIndex {
 
 /// The parts of a table's definition that are needed to plan its copy into a shadow table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Definition {
-    pub(super) columns: Vec<Column>,
+pub(super) struct TableDefinition {
+    pub(super) columns: Vec<ColumnDefinition>,
     /// The unique indexes that can identify a row, starting with the primary key.
     pub(super) keys: Vec<UniqueIndex>,
     /// The expressions of generated columns and functional indexes. Column names appear in
@@ -62,8 +62,8 @@ pub(super) struct Definition {
     pub(super) expressions: Vec<String>,
 }
 
-impl Definition {
-    pub(super) fn column(&self, name: &str) -> Option<&Column> {
+impl TableDefinition {
+    pub(super) fn column(&self, name: &str) -> Option<&ColumnDefinition> {
         // MySQL compares column names case-insensitively.
         let name = name.to_lowercase();
         let mut columns = self.columns.iter();
@@ -72,11 +72,11 @@ impl Definition {
 
     /// Returns a `TIMESTAMP` column that a generated column or a functional index depends on. Such
     /// an expression is evaluated in the time zone of the session that writes the row.
-    pub(super) fn computes_from_timestamp(&self) -> Option<&Column> {
+    pub(super) fn timestamp_in_expression(&self) -> Option<&ColumnDefinition> {
         self.columns.iter().find(|column| {
             let name = quote_name(&column.name).to_lowercase();
-            let names_it = |expression: &String| expression.to_lowercase().contains(&name);
-            column.data_type == "timestamp" && self.expressions.iter().any(names_it)
+            let mentions_column = |expression: &String| expression.to_lowercase().contains(&name);
+            column.data_type == "timestamp" && self.expressions.iter().any(mentions_column)
         })
     }
 
@@ -84,8 +84,11 @@ impl Definition {
     ///
     /// # Errors
     /// Fails if the table does not exist.
-    pub(super) async fn of(session: &mut Session, table: &TableName) -> Result<Self, AlterError> {
-        let of_table = table.condition();
+    pub(super) async fn of(
+        session: &mut AdminSession,
+        table: &TableName,
+    ) -> Result<Self, AlterError> {
+        let table_filter = table.condition();
         let sql = format!(
             "SELECT COLUMN_NAME, DATA_TYPE, COLUMN_TYPE, CHARACTER_SET_NAME, COLLATION_NAME, \
              CHARACTER_MAXIMUM_LENGTH, IS_NULLABLE = 'YES', \
@@ -93,39 +96,39 @@ impl Definition {
              GENERATION_EXPRESSION <> '', EXTRA LIKE '%auto_increment%', \
              COLUMN_DEFAULT LIKE 'CURRENT_TIMESTAMP%' AND DATA_TYPE IN ('datetime', 'timestamp'), \
              EXTRA LIKE '%DEFAULT_GENERATED%' \
-             FROM information_schema.COLUMNS WHERE {of_table} ORDER BY ORDINAL_POSITION"
+             FROM information_schema.COLUMNS WHERE {table_filter} ORDER BY ORDINAL_POSITION"
         );
-        let found = session.run("read the table's columns", &sql).await?;
-        let columns = found.rows.iter().map(|row| {
+        let result = session.run("read the table's columns", &sql).await?;
+        let columns = result.rows.iter().map(|row| {
             let [name, data_type, column_type] = row.texts();
-            let is = |at| row.text(at).as_deref() == Some("1");
-            Column {
+            let is_true = |index| row.text(index).as_deref() == Some("1");
+            ColumnDefinition {
                 name,
                 data_type: data_type.to_lowercase(),
                 column_type: column_type.to_lowercase(),
                 charset: row.text(3),
                 collation: row.text(4),
                 length: row.text(5).and_then(|length| length.parse().ok()),
-                is_nullable: is(6),
-                has_default: is(7),
-                is_generated: is(8),
-                numbers_rows: is(9),
-                is_now: is(10),
-                has_default_expression: is(11),
+                is_nullable: is_true(6),
+                has_default: is_true(7),
+                is_generated: is_true(8),
+                is_auto_increment: is_true(9),
+                defaults_to_now: is_true(10),
+                has_default_expression: is_true(11),
             }
         });
         let columns: Vec<_> = columns.collect();
         let sql = format!(
-            "SELECT INDEX_NAME, COLUMN_NAME FROM information_schema.STATISTICS AS one WHERE {of_table} \
+            "SELECT INDEX_NAME, COLUMN_NAME FROM information_schema.STATISTICS AS one WHERE {table_filter} \
              AND NON_UNIQUE = 0 AND IS_VISIBLE = 'YES' AND NOT EXISTS (SELECT 1 FROM information_schema.STATISTICS AS part \
              WHERE part.TABLE_SCHEMA = one.TABLE_SCHEMA AND part.TABLE_NAME = one.TABLE_NAME \
              AND part.INDEX_NAME = one.INDEX_NAME \
              AND (part.NULLABLE = 'YES' OR part.SUB_PART IS NOT NULL OR part.COLUMN_NAME IS NULL)) \
              ORDER BY INDEX_NAME <> 'PRIMARY', INDEX_NAME, SEQ_IN_INDEX"
         );
-        let found = session.run("read the table's unique keys", &sql).await?;
+        let result = session.run("read the table's unique keys", &sql).await?;
         let mut keys: Vec<UniqueIndex> = Vec::new();
-        for row in &found.rows {
+        for row in &result.rows {
             let [name, column] = row.texts();
             match keys.last_mut().filter(|key| key.name == name) {
                 Some(key) => key.columns.push(column),
@@ -136,12 +139,14 @@ impl Definition {
             }
         }
         let sql = format!(
-            "SELECT GENERATION_EXPRESSION FROM information_schema.COLUMNS WHERE {of_table} \
+            "SELECT GENERATION_EXPRESSION FROM information_schema.COLUMNS WHERE {table_filter} \
              AND GENERATION_EXPRESSION <> '' UNION ALL \
-             SELECT EXPRESSION FROM information_schema.STATISTICS WHERE {of_table}"
+             SELECT EXPRESSION FROM information_schema.STATISTICS WHERE {table_filter}"
         );
-        let what = "read the table's generated column and index expressions";
-        let expressions = session.list(what, &sql, |row| row.text(0)).await?;
+        let action = "read the table's generated column and index expressions";
+        let expressions = session
+            .collect_rows(action, &sql, |row| row.text(0))
+            .await?;
         if columns.is_empty() {
             return refuse(format!("table {table} does not exist"));
         }
@@ -155,45 +160,51 @@ impl Definition {
 
 /// Returns the current output of `SHOW CREATE TABLE`.
 pub(super) async fn show_create(
-    session: &mut Session,
+    session: &mut AdminSession,
     table: &TableName,
-) -> Result<String, ControlError> {
-    let what = "read the table's definition";
+) -> Result<String, AdminSessionError> {
+    let action = "read the table's definition";
     let sql = format!("SHOW CREATE TABLE {}", table.quoted());
-    let shown = session.run(what, &sql).await?;
-    let text = shown.rows.first().and_then(|row| row.text(1));
-    text.ok_or(ControlError::Answer { what })
+    let result = session.run(action, &sql).await?;
+    let text = result.rows.first().and_then(|row| row.text(1));
+    text.ok_or(AdminSessionError::UnexpectedResponse { action })
 }
 
-/// Creates `twin` as an empty table with the definition of `table`. The two must have the same name
+/// Creates `copy` as an empty table with the definition of `table`. The two must have the same name
 /// in different schemas.
-pub(super) async fn make_twin(
-    session: &mut Session,
+pub(super) async fn create_empty_copy(
+    session: &mut AdminSession,
     table: &TableName,
-    twin: &TableName,
+    copy: &TableName,
 ) -> Result<(), AlterError> {
     /// Access-denied errors, which the server returns if the table has an explicit tablespace or
     /// `DATA DIRECTORY`.
-    const DENIED: [u16; 3] = [1044, 1142, 1227];
-    let what = "create an empty table with the same definition";
-    terms::set(session).await?;
+    const ACCESS_DENIED_CODES: [u16; 3] = [1044, 1142, 1227];
+    let action = "create an empty table with the same definition";
+    session_settings::apply_defaults(session).await?;
     let create = show_create(session, table).await?;
     // The parent tables of its foreign keys do not exist in the other schema.
-    let unchecked = "SET SESSION foreign_key_checks=0";
-    session.run(what, unchecked).await?;
-    session.run(what, &twin.use_schema()).await?;
-    if session.run_unless(&DENIED, what, &create).await?.is_none() {
-        return refuse("the node's MySQL account is not allowed to create a table with the same \
-             definition");
+    let disable_fk_checks = "SET SESSION foreign_key_checks=0";
+    session.run(action, disable_fk_checks).await?;
+    session.run(action, &copy.use_schema_sql()).await?;
+    if session
+        .run_ignoring(&ACCESS_DENIED_CODES, action, &create)
+        .await?
+        .is_none()
+    {
+        return refuse(
+            "the node's MySQL account is not allowed to create a table with the same \
+             definition",
+        );
     }
     // Switch back, because some defaults in an `ALTER TABLE` come from the current schema.
-    session.run(what, &table.use_schema()).await?;
-    Ok(terms::set(session).await?)
+    session.run(action, &table.use_schema_sql()).await?;
+    Ok(session_settings::apply_defaults(session).await?)
 }
 
 /// Splits a `CREATE TABLE` statement into its `AUTO_INCREMENT` counter, which changes as rows are
 /// inserted, and the statement without the counter.
-pub(super) fn split_next_number(create: &str) -> (Option<u64>, String) {
+pub(super) fn split_auto_increment(create: &str) -> (Option<u64>, String) {
     const OPTION: &str = " AUTO_INCREMENT=";
     // The table options follow the last closing parenthesis that starts a line.
     let options = create.rfind("\n) ").map_or(0, |at| at + 1);
@@ -211,15 +222,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_next_number_is_no_part_of_a_definition() {
+    fn splits_auto_increment_counter_from_definition() {
         let create = |next: &str| {
             format!(
                 "CREATE TABLE `t` (\n  `id` int NOT NULL AUTO_INCREMENT COMMENT ' AUTO_INCREMENT=7',\n  \
                  PRIMARY KEY (`id`)\n) ENGINE=InnoDB{next} DEFAULT CHARSET=utf8mb4"
             )
         };
-        let with = split_next_number(&create(" AUTO_INCREMENT=42"));
-        assert_eq!(with, (Some(42), create("")));
-        assert_eq!(split_next_number(&create("")), (None, create("")));
+        let with_counter = split_auto_increment(&create(" AUTO_INCREMENT=42"));
+        assert_eq!(with_counter, (Some(42), create("")));
+        assert_eq!(split_auto_increment(&create("")), (None, create("")));
     }
 }

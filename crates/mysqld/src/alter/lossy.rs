@@ -1,10 +1,10 @@
 //! Refuses online schema changes whose shadow table could differ from the result of a plain `ALTER TABLE`.
 
-use quorate_binlog::{Token, Tokens};
+use quorate_binlog::{SqlToken, SqlTokenizer};
 
-use super::clauses::Clauses;
-use super::definition::{Column, Definition};
-use super::plan::{MARK, source};
+use super::clauses::AlterClauses;
+use super::definition::{ColumnDefinition, TableDefinition};
+use super::plan::{GUARD_COLUMN, source_column};
 use super::{AlterError, refuse};
 
 /// Refuses a table that may not survive a round trip through its `SHOW CREATE TABLE` output.
@@ -28,16 +28,16 @@ fn may_contain_non_ascii_text(create_table: &str) -> bool {
     // version comments for newer servers.
     let mut exempt = 0;
     let mut in_comment_clause = false;
-    for token in Tokens::new(create_table.as_bytes(), true) {
+    for token in SqlTokenizer::new(create_table.as_bytes(), true) {
         exempt += match token {
-            Token::Quoted(name @ [b'`', ..]) => name.iter().filter(is_suspect).count(),
-            Token::Quoted(text) if in_comment_clause => {
+            SqlToken::Quoted(name @ [b'`', ..]) => name.iter().filter(is_suspect).count(),
+            SqlToken::Quoted(text) if in_comment_clause => {
                 text.iter().filter(|byte| **byte == b'?').count()
             }
             _ => 0,
         };
         in_comment_clause =
-            token.is_word("COMMENT") || in_comment_clause && token == Token::Symbol(b'=');
+            token.is_word("COMMENT") || in_comment_clause && token == SqlToken::Symbol(b'=');
     }
     create_table.as_bytes().iter().filter(is_suspect).count() > exempt
 }
@@ -47,9 +47,9 @@ fn may_contain_non_ascii_text(create_table: &str) -> bool {
 /// Rows are copied without that mode, so only a date that keeps its exact type is certain to keep its value. Any
 /// generated column or functional index may parse a date.
 pub(super) fn refuse_date_conversions(
-    old: &Definition,
-    new: &Definition,
-    clauses: &Clauses,
+    old: &TableDefinition,
+    new: &TableDefinition,
+    clauses: &AlterClauses,
 ) -> Result<(), AlterError> {
     if !new.expressions.is_empty() {
         return refuse(
@@ -63,12 +63,16 @@ pub(super) fn refuse_date_conversions(
             "the unique key column `{name}` may hold invalid dates under ALLOW_INVALID_DATES"
         ));
     }
-    for column in new.columns.iter().filter(|column| column.name != MARK) {
-        let is_converted = match source(column, old, clauses)? {
+    for column in new
+        .columns
+        .iter()
+        .filter(|column| column.name != GUARD_COLUMN)
+    {
+        let is_converted = match source_column(column, old, clauses)? {
             Some(source) => {
                 (is_date(source) || is_date(column)) && source.column_type != column.column_type
             }
-            None => column.has_default_expression && !column.is_now,
+            None => column.has_default_expression && !column.defaults_to_now,
         };
         if is_converted {
             return refuse(format!(
@@ -80,6 +84,6 @@ pub(super) fn refuse_date_conversions(
     Ok(())
 }
 
-fn is_date(column: &Column) -> bool {
+fn is_date(column: &ColumnDefinition) -> bool {
     matches!(&*column.data_type, "date" | "datetime" | "timestamp")
 }

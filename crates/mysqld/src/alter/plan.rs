@@ -1,27 +1,27 @@
 //! Plans the copy into the shadow table: the value that each column receives, and the unique key
 //! that matches rows between the two tables.
 
-use quorate_binlog::{FollowedTable, KeyValue};
+use quorate_binlog::{KeyValue, TrackedTable};
 
-use super::clauses::Clauses;
-use super::conversion::converted;
-use super::definition::{Column, Definition};
+use super::clauses::AlterClauses;
+use super::conversion::conversion_expression;
+use super::definition::{ColumnDefinition, TableDefinition};
 use super::{AlterError, refuse};
-use crate::session::control::{commas, hex, quote, quote_name};
+use crate::session::admin::{comma_list, hex, quote, quote_name};
 use crate::session::verify::TableName;
 
 /// The name of an extra column of the shadow table that is dropped at the cutover. Dropping it
 /// makes transactions with an older snapshot fail with an error, instead of seeing a partly filled
 /// table.
-pub(super) const MARK: &str = "quorate_copied";
+pub(super) const GUARD_COLUMN: &str = "quorate_copied";
 
 /// The value of a key column as text: a decimal integer, hexadecimal digits, or a date and time. It
-/// must be turned into SQL only with [`Kind::literal`].
+/// must be turned into SQL only with [`KeyType::literal`].
 pub type KeyText = String;
 
 /// The type of a key column, which determines how its values are written as SQL literals.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum KeyType {
     Integer {
         unsigned: bool,
     },
@@ -40,12 +40,12 @@ pub(super) enum Kind {
 pub(super) struct KeyColumn {
     pub(super) old: String,
     pub(super) new: String,
-    pub(super) kind: Kind,
+    pub(super) kind: KeyType,
 }
 
 /// The plan for copying rows from the original table into the shadow table.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Plan {
+pub(super) struct CopyPlan {
     /// The shadow table's columns to insert into, each with the SQL expression that is selected for
     /// it.
     pub(super) values: Vec<(String, String)>,
@@ -54,18 +54,18 @@ pub(super) struct Plan {
     /// table.
     pub(super) old_index: String,
     pub(super) new_index: String,
-    pub(super) followed: FollowedTable,
+    pub(super) followed: TrackedTable,
 }
 
-impl Plan {
+impl CopyPlan {
     pub(super) fn new(
         table: &TableName,
-        old: &Definition,
-        new: &Definition,
-        clauses: &Clauses,
+        old: &TableDefinition,
+        new: &TableDefinition,
+        clauses: &AlterClauses,
         started_s: u64,
     ) -> Result<Self, AlterError> {
-        if let Some(column) = new.computes_from_timestamp() {
+        if let Some(column) = new.timestamp_in_expression() {
             return refuse(format!(
                 "a generated column or functional index depends on the TIMESTAMP column `{}`, and \
                  the copy could evaluate it in a different time zone",
@@ -73,11 +73,15 @@ impl Plan {
             ));
         }
         let mut values = Vec::new();
-        let (mut used, mut otherwise) = (Vec::new(), Vec::new());
-        for column in new.columns.iter().filter(|column| column.name != MARK) {
-            let source = source(column, old, clauses)?;
+        let (mut used, mut unconvertible) = (Vec::new(), Vec::new());
+        for column in new
+            .columns
+            .iter()
+            .filter(|column| column.name != GUARD_COLUMN)
+        {
+            let source = source_column(column, old, clauses)?;
             used.extend(source.map(|source| source.name.to_lowercase()));
-            if column.numbers_rows && !source.is_some_and(|source| source.numbers_rows) {
+            if column.is_auto_increment && !source.is_some_and(|source| source.is_auto_increment) {
                 return refuse(format!(
                     "the new AUTO_INCREMENT column `{}` would get values that depend on the order \
                      in which rows are copied",
@@ -88,21 +92,21 @@ impl Plan {
                 continue;
             }
             let value = match source {
-                Some(source) => converted(source, column).unwrap_or_else(|| {
-                    otherwise.push(quote_name(&source.name));
+                Some(source) => conversion_expression(source, column).unwrap_or_else(|| {
+                    unconvertible.push(quote_name(&source.name));
                     String::new()
                 }),
                 // Use the same time for all rows, as a single `ALTER TABLE` would.
-                None if column.is_now => format!("FROM_UNIXTIME({started_s})"),
+                None if column.defaults_to_now => format!("FROM_UNIXTIME({started_s})"),
                 None if column.is_nullable || column.has_default => continue,
                 None => implicit_value(column)?.to_owned(),
             };
             values.push((column.name.clone(), value));
         }
-        if !otherwise.is_empty() {
+        if !unconvertible.is_empty() {
             return refuse(format!(
                 "the copy might convert the values of {} differently from a plain ALTER TABLE",
-                otherwise.join(", ")
+                unconvertible.join(", ")
             ));
         }
         // Every unused column must have been dropped explicitly. Otherwise the clauses were parsed
@@ -110,18 +114,22 @@ impl Plan {
         for column in &old.columns {
             let name = column.name.to_lowercase();
             if !used.contains(&name) && !clauses.dropped.contains(&name) {
-                let why = format!("cannot determine what the ALTER TABLE does with column `{}`", column.name);
-                return refuse(why);
+                let reason = format!(
+                    "cannot determine what the ALTER TABLE does with column `{}`",
+                    column.name
+                );
+                return refuse(reason);
             }
         }
-        let (old_index, new_index, key) = find_key(old, new, clauses)?;
-        let place = |key: &KeyColumn| old.columns.iter().position(|one| one.name == key.old);
+        let (old_index, new_index, key) = find_shared_key(old, new, clauses)?;
+        let position =
+            |key: &KeyColumn| old.columns.iter().position(|column| column.name == key.old);
         Ok(Self {
-            followed: FollowedTable {
+            followed: TrackedTable {
                 schema: table.schema.clone(),
                 name: table.table.clone(),
-                columns: old.columns.len(),
-                key: key.iter().filter_map(place).collect(),
+                column_count: old.columns.len(),
+                key_columns: key.iter().filter_map(position).collect(),
             },
             values,
             key,
@@ -135,26 +143,28 @@ impl Plan {
     pub(super) fn key_text(&self, key: &[KeyValue]) -> Option<Vec<KeyText>> {
         let values = self.key.iter().zip(key);
         values
-            .map(|(column, value)| column.kind.text(value))
+            .map(|(column, value)| column.kind.format_value(value))
             .collect()
     }
 
     /// Returns the select list that reads each key column of the original table as a [`KeyText`].
-    pub(super) fn select_key(&self) -> String {
-        commas(self.key.iter().map(|column| match column.kind {
-            Kind::Text { .. } | Kind::Binary { .. } => format!("HEX({})", quote_name(&column.old)),
-            Kind::Integer { .. } | Kind::Time => quote_name(&column.old),
+    pub(super) fn key_select_list(&self) -> String {
+        comma_list(self.key.iter().map(|column| match column.kind {
+            KeyType::Text { .. } | KeyType::Binary { .. } => {
+                format!("HEX({})", quote_name(&column.old))
+            }
+            KeyType::Integer { .. } | KeyType::Time => quote_name(&column.old),
         }))
     }
 }
 
 /// Returns the column of the original table that supplies the values for `column`, or `None` if
 /// `column` is newly added.
-pub(super) fn source<'d>(
-    column: &Column,
-    old: &'d Definition,
-    clauses: &Clauses,
-) -> Result<Option<&'d Column>, AlterError> {
+pub(super) fn source_column<'d>(
+    column: &ColumnDefinition,
+    old: &'d TableDefinition,
+    clauses: &AlterClauses,
+) -> Result<Option<&'d ColumnDefinition>, AlterError> {
     let name = column.name.to_lowercase();
     let from = match clauses.renamed.get(&name) {
         Some(from) => from,
@@ -172,7 +182,7 @@ pub(super) fn source<'d>(
 
 /// Returns the implicit default that `ALTER TABLE` stores in a new `NOT NULL` column without a
 /// `DEFAULT` clause.
-fn implicit_value(column: &Column) -> Result<&'static str, AlterError> {
+fn implicit_value(column: &ColumnDefinition) -> Result<&'static str, AlterError> {
     let value = match column.data_type.as_str() {
         _ if column.integer_bits().is_some() => "0",
         "decimal" | "float" | "double" | "bit" | "year" => "0",
@@ -193,28 +203,39 @@ fn implicit_value(column: &Column) -> Result<&'static str, AlterError> {
 }
 
 /// The index name in the original table, the index name in the shadow table, and the key columns.
-type FoundKey = (String, String, Vec<KeyColumn>);
+type SharedKey = (String, String, Vec<KeyColumn>);
 
 /// Finds a unique key that both tables have, and whose values identify the same rows in both.
-fn find_key(old: &Definition, new: &Definition, clauses: &Clauses) -> Result<FoundKey, AlterError> {
-    let mut why = "the table has no visible unique key on NOT NULL columns without prefix lengths".to_owned();
+fn find_shared_key(
+    old: &TableDefinition,
+    new: &TableDefinition,
+    clauses: &AlterClauses,
+) -> Result<SharedKey, AlterError> {
+    let mut reason =
+        "the table has no visible unique key on NOT NULL columns without prefix lengths".to_owned();
     for index in &old.keys {
         let columns = index.columns.iter().map(|name| {
-            let gets_it = |column: &&Column| {
-                let source = source(column, old, clauses).ok().flatten();
+            let is_copy_of_column = |column: &&ColumnDefinition| {
+                let source = source_column(column, old, clauses).ok().flatten();
                 source.is_some_and(|source| source.name == *name)
             };
-            Some((old.column(name)?, new.columns.iter().find(gets_it)?))
+            Some((
+                old.column(name)?,
+                new.columns.iter().find(is_copy_of_column)?,
+            ))
         });
         let Some(columns) = columns.collect::<Option<Vec<_>>>() else {
-            why = format!("the change drops a column of the unique key `{}`", index.name);
+            reason = format!(
+                "the change drops a column of the unique key `{}`",
+                index.name
+            );
             continue;
         };
         let key = columns.iter().map(|(old, new)| key_column(old, new));
         let key = match key.collect::<Result<Vec<_>, _>>() {
             Ok(key) => key,
-            Err(unsuitable) => {
-                why = unsuitable;
+            Err(error) => {
+                reason = error;
                 continue;
             }
         };
@@ -223,42 +244,47 @@ fn find_key(old: &Definition, new: &Definition, clauses: &Clauses) -> Result<Fou
         };
         match new.keys.iter().find(|other| has_all(&other.columns)) {
             Some(other) => return Ok((index.name.clone(), other.name.clone(), key)),
-            None => why = format!("the change removes the unique key `{}`", index.name),
+            None => reason = format!("the change removes the unique key `{}`", index.name),
         }
     }
-    refuse(why)
+    refuse(reason)
 }
 
-fn key_column(old: &Column, new: &Column) -> Result<KeyColumn, String> {
+fn key_column(old: &ColumnDefinition, new: &ColumnDefinition) -> Result<KeyColumn, String> {
     let name = &old.name;
     if new.is_generated || old.is_generated {
         // The same row could get a different key value in the shadow table.
-        return Err(format!("the table's unique key contains the generated column `{name}`"));
+        return Err(format!(
+            "the table's unique key contains the generated column `{name}`"
+        ));
     }
-    let changed = || format!("the change gives the key column `{name}` an incompatible type");
+    let type_changed = || format!("the change gives the key column `{name}` an incompatible type");
     let grows = old.data_type == new.data_type && old.length <= new.length;
-    let (kind, is_same) = match (old.integer_bits(), old.data_type.as_str()) {
+    let (kind, is_compatible) = match (old.integer_bits(), old.data_type.as_str()) {
         (Some(bits), _) => {
             let unsigned = old.is_unsigned();
-            let new_bits = new.integer_bits().ok_or_else(changed)?;
+            let new_bits = new.integer_bits().ok_or_else(type_changed)?;
             let fits = match (unsigned, new.is_unsigned()) {
                 (true, false) => new_bits > bits,
                 (false, true) => false,
                 _ => new_bits >= bits,
             };
-            (Kind::Integer { unsigned }, fits)
+            (KeyType::Integer { unsigned }, fits)
         }
         (_, "char" | "varchar") => {
             let charset = old.charset.clone().unwrap_or_default();
-            let is_same = old.collation == new.collation && grows;
-            (Kind::Text { charset }, is_same)
+            let is_compatible = old.collation == new.collation && grows;
+            (KeyType::Text { charset }, is_compatible)
         }
-        (_, "varbinary") => (Kind::Binary { bytes: 0 }, grows),
+        (_, "varbinary") => (KeyType::Binary { bytes: 0 }, grows),
         (_, "binary") => {
             let bytes = old.length.unwrap_or_default() as usize;
-            (Kind::Binary { bytes }, old.column_type == new.column_type)
+            (
+                KeyType::Binary { bytes },
+                old.column_type == new.column_type,
+            )
         }
-        (_, "date" | "datetime") => (Kind::Time, old.column_type == new.column_type),
+        (_, "date" | "datetime") => (KeyType::Time, old.column_type == new.column_type),
         (_, other) => {
             return Err(format!(
                 "the key column `{name}` has the type {other}, which cannot be used to track \
@@ -266,18 +292,18 @@ fn key_column(old: &Column, new: &Column) -> Result<KeyColumn, String> {
             ));
         }
     };
-    match is_same {
+    match is_compatible {
         true => Ok(KeyColumn {
             old: old.name.clone(),
             new: new.name.clone(),
             kind,
         }),
-        false => Err(changed()),
+        false => Err(type_changed()),
     }
 }
 
-impl Kind {
-    fn text(&self, value: &KeyValue) -> Option<KeyText> {
+impl KeyType {
+    fn format_value(&self, value: &KeyValue) -> Option<KeyText> {
         Some(match (self, value) {
             (Self::Integer { unsigned: false }, KeyValue::Integer { value, .. }) => {
                 value.to_string()
@@ -286,9 +312,9 @@ impl Kind {
                 (*value as u64 & u64::MAX >> (64 - bits)).to_string()
             }
             (Self::Text { .. }, KeyValue::Bytes(bytes)) => hex(bytes),
-            (Self::Binary { bytes: filled }, KeyValue::Bytes(bytes)) => {
+            (Self::Binary { bytes: padded_len }, KeyValue::Bytes(bytes)) => {
                 let mut bytes = bytes.clone();
-                bytes.resize(bytes.len().max(*filled), 0);
+                bytes.resize(bytes.len().max(*padded_len), 0);
                 hex(&bytes)
             }
             (Self::Time, KeyValue::Time(text)) => text.clone(),
@@ -304,15 +330,15 @@ impl Kind {
                 let digits = text.parse::<i128>();
                 digits.map_or_else(|_| "NULL".to_owned(), |digits| digits.to_string())
             }
-            Self::Text { charset } => format!("_{} X{}", word(charset), quote(&word(text))),
-            Self::Binary { .. } => format!("X{}", quote(&word(text))),
+            Self::Text { charset } => format!("_{} X{}", sanitize(charset), quote(&sanitize(text))),
+            Self::Binary { .. } => format!("X{}", quote(&sanitize(text))),
             Self::Time => quote(text),
         }
     }
 }
 
 /// Removes all characters except ASCII letters, digits and underscores.
-fn word(text: &str) -> String {
+fn sanitize(text: &str) -> String {
     text.replace(|c: char| !c.is_ascii_alphanumeric() && c != '_', "")
 }
 
@@ -321,23 +347,23 @@ mod tests {
     use super::super::definition::UniqueIndex;
     use super::*;
 
-    fn column(name: &str, column_type: &str) -> Column {
+    fn column(name: &str, column_type: &str) -> ColumnDefinition {
         let data_type = column_type.split([' ', '(']).next().unwrap_or_default();
         let length = column_type.split(['(', ')']).nth(1);
-        Column {
+        ColumnDefinition {
             name: name.to_owned(),
             data_type: data_type.to_owned(),
             column_type: column_type.to_owned(),
             collation: data_type.contains("char").then(|| "utf8mb4_bin".to_owned()),
             charset: data_type.contains("char").then(|| "utf8mb4".to_owned()),
             length: length.and_then(|length| length.parse().ok()),
-            ..Column::default()
+            ..ColumnDefinition::default()
         }
     }
 
     /// Builds a table definition whose first column is the primary key.
-    fn table(columns: &[(&str, &str)]) -> Definition {
-        Definition {
+    fn table(columns: &[(&str, &str)]) -> TableDefinition {
+        TableDefinition {
             columns: columns
                 .iter()
                 .map(|(name, kind)| column(name, kind))
@@ -350,18 +376,25 @@ mod tests {
         }
     }
 
-    fn plan(old: &Definition, new: &Definition, change: &str) -> Result<Plan, AlterError> {
-        let (name, clauses) = (TableName::new("app", "t"), Clauses::parse(change, true)?);
-        Plan::new(&name, old, new, &clauses, 1_766_000_000)
+    fn plan(
+        old: &TableDefinition,
+        new: &TableDefinition,
+        change: &str,
+    ) -> Result<CopyPlan, AlterError> {
+        let (name, clauses) = (
+            TableName::new("app", "t"),
+            AlterClauses::parse(change, true)?,
+        );
+        CopyPlan::new(&name, old, new, &clauses, 1_766_000_000)
     }
 
-    fn values(plan: &Plan) -> Vec<(&str, &str)> {
+    fn values(plan: &CopyPlan) -> Vec<(&str, &str)> {
         let values = plan.values.iter();
         values.map(|(name, value)| (&**name, &**value)).collect()
     }
 
     #[test]
-    fn each_column_gets_the_values_that_an_alter_table_gives_it() {
+    fn maps_columns_like_plain_alter_table() {
         let old = table(&[("id", "int"), ("a", "int"), ("b", "text"), ("x", "int")]);
         let mut new = table(&[
             ("id", "bigint"),
@@ -371,24 +404,24 @@ mod tests {
             ("t", "datetime"),
         ]);
         new.columns[4].has_default = true;
-        new.columns[4].is_now = true;
+        new.columns[4].defaults_to_now = true;
         let change = "MODIFY id BIGINT, RENAME COLUMN a TO b, CHANGE b c TEXT, DROP x, ADD x TEXT NOT NULL, \
                       ADD t DATETIME DEFAULT NOW()";
-        let made = plan(&old, &new, change).unwrap();
-        let wanted = [
+        let result = plan(&old, &new, change).unwrap();
+        let expected = [
             ("id", "`id`"),
             ("b", "`a`"),
             ("c", "`b`"),
             ("x", "''"),
             ("t", "FROM_UNIXTIME(1766000000)"),
         ];
-        assert_eq!(values(&made), wanted);
-        assert_eq!(made.followed.key, [0]);
+        assert_eq!(values(&result), expected);
+        assert_eq!(result.followed.key_columns, [0]);
     }
 
     #[test]
-    fn a_key_must_mean_the_same_rows_in_both_tables() {
-        let changed = |from: &str, to: &str| {
+    fn requires_compatible_key_in_both_tables() {
+        let is_accepted = |from: &str, to: &str| {
             let (old, new) = (table(&[("id", from)]), table(&[("id", to)]));
             plan(&old, &new, "FORCE").is_ok()
         };
@@ -399,7 +432,7 @@ mod tests {
             ("binary(16)", "binary(16)"),
             ("datetime(3)", "datetime(3)"),
         ] {
-            assert!(changed(from, to), "{from} {to}");
+            assert!(is_accepted(from, to), "{from} {to}");
         }
         for (from, to) in [
             ("bigint", "int"),
@@ -411,7 +444,7 @@ mod tests {
             ("binary(8)", "binary(16)"),
             ("timestamp", "timestamp"),
         ] {
-            assert!(!changed(from, to), "{from} {to}");
+            assert!(!is_accepted(from, to), "{from} {to}");
         }
         let old = table(&[("id", "int"), ("a", "int")]);
         let other_key = table(&[("a", "int"), ("id", "int")]);
@@ -424,14 +457,14 @@ mod tests {
     }
 
     #[test]
-    fn new_columns_that_cannot_be_filled_are_refused() {
+    fn refuses_columns_that_cannot_be_filled() {
         let old = table(&[("id", "int")]);
         for kind in ["datetime", "geometry"] {
             let new = table(&[("id", "int"), ("a", kind)]);
             assert!(plan(&old, &new, "ADD a INT").is_err(), "{kind}");
         }
         let mut new = table(&[("id", "int"), ("a", "int")]);
-        new.columns[1].numbers_rows = true;
+        new.columns[1].is_auto_increment = true;
         assert!(plan(&old, &new, "ADD a INT AUTO_INCREMENT UNIQUE").is_err());
         // A column that no clause adds, and a column that disappears although no clause drops it.
         let with_b = table(&[("id", "int"), ("b", "int")]);
@@ -440,9 +473,9 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_the_same_from_an_event_and_from_a_select() {
-        let integer = |unsigned| Kind::Integer { unsigned };
-        let text = Kind::Text {
+    fn formats_event_keys_as_safe_literals() {
+        let integer = |unsigned| KeyType::Integer { unsigned };
+        let text = KeyType::Text {
             charset: "latin1".to_owned(),
         };
         let minus_one = KeyValue::Integer {
@@ -451,23 +484,23 @@ mod tests {
         };
         let bytes = KeyValue::Bytes(vec![0xe4, b'\'']);
         let time = "2026-01-02 03:04:05";
-        for (kind, value, wanted) in [
+        for (kind, value, expected) in [
             (integer(false), &minus_one, "-1"),
             (integer(true), &minus_one, "65535"),
             (text, &bytes, "_latin1 X'E427'"),
-            (Kind::Binary { bytes: 0 }, &bytes, "X'E427'"),
-            (Kind::Binary { bytes: 4 }, &bytes, "X'E4270000'"),
+            (KeyType::Binary { bytes: 0 }, &bytes, "X'E427'"),
+            (KeyType::Binary { bytes: 4 }, &bytes, "X'E4270000'"),
             (
-                Kind::Time,
+                KeyType::Time,
                 &KeyValue::Time(time.to_owned()),
                 "'2026-01-02 03:04:05'",
             ),
         ] {
-            assert_eq!(kind.literal(&kind.text(value).unwrap()), wanted);
+            assert_eq!(kind.literal(&kind.format_value(value).unwrap()), expected);
         }
-        assert_eq!(integer(false).text(&bytes), None);
+        assert_eq!(integer(false).format_value(&bytes), None);
         // A tampered progress row must not allow SQL injection.
         assert_eq!(integer(false).literal("1 OR 1"), "NULL");
-        assert_eq!(Kind::Time.literal("' OR '"), r"'\' OR \''");
+        assert_eq!(KeyType::Time.literal("' OR '"), r"'\' OR \''");
     }
 }

@@ -10,63 +10,63 @@ use std::time::UNIX_EPOCH;
 
 use quorate_binlog::build::{EventBuilder, FileBuilder};
 use quorate_binlog::{EventHeader, FormatDescription, MAGIC};
-use quorate_types::{GtidSet, KeptCut};
+use quorate_types::{DiscardedTransactions, GtidSet};
 
-use crate::files::replace::{replace_file, sync_folder, unless_gone};
+use crate::files::replace::{ignore_not_found, replace_file, sync_dir};
 use crate::host::BinlogFiles;
 use crate::install::version::Version;
 
-const INDEX: &str = "binlog.index";
+const INDEX_FILE: &str = "binlog.index";
 /// The suffix of the temporary file to which mysqld writes a new binlog index before renaming it.
-const OF_A_CRASH: &str = "_crash_safe";
+const MYSQLD_TEMP_SUFFIX: &str = "_crash_safe";
 /// The suffix of the temporary file to which the node writes a new binlog index before renaming it.
-const OF_A_CUT: &str = "_quorate";
+const NODE_TEMP_SUFFIX: &str = "_quorate";
 /// The name of the scan summary file. It is in the data directory, so that it is moved or removed
 /// together with the binlog that it describes.
-const JUDGED: &str = "quorate.judged";
+const SCAN_SUMMARY_FILE: &str = "quorate.judged";
 /// InnoDB's redo log files, since MySQL 8.0.30.
 const REDO_LOG_DIRECTORY: &str = "#innodb_redo";
 /// The name of the text file that describes a saved set of discarded transactions.
-const DESCRIPTION: &str = "repair.txt";
+const DESCRIPTION_FILE: &str = "repair.txt";
 
 /// The file offset of the format description event's flags, which are at byte 17 of the event
 /// header, after the 4-byte magic number.
-const FLAGS_AT: u64 = 4 + 17;
+const FLAGS_OFFSET: u64 = 4 + 17;
 const FLAG_IN_USE: u8 = 1;
 /// The file offset of the zero-padded server version, which starts at byte 2 of the format
 /// description event's body.
-const VERSION_AT: u64 = 4 + 19 + 2;
+const VERSION_OFFSET: u64 = 4 + 19 + 2;
 const VERSION_BYTES: usize = 50;
 /// The number of bytes to read from the start of a file to be sure to get the entire format
 /// description event.
-const HEAD_BYTES_MAX: u64 = 4096;
+const HEADER_BYTES_MAX: u64 = 4096;
 
 /// The binlog files in a data directory on the local file system.
 #[derive(Clone, Debug)]
 pub struct LocalBinlogs {
-    pub(crate) data_folder: PathBuf,
-    pub(crate) cut_folder: PathBuf,
+    pub(crate) datadir: PathBuf,
+    pub(crate) discarded_dir: PathBuf,
     index: String,
     /// The version of the mysqld that the node starts, or `None` if this binlog is only inspected.
-    program: Option<Version>,
+    mysqld_version: Option<Version>,
 }
 
 impl LocalBinlogs {
     /// Creates a handle for the binlog of a mysqld that the node manages.
     #[must_use]
-    pub fn new(data_folder: PathBuf, cut_folder: PathBuf) -> Self {
-        let index = INDEX.to_owned();
+    pub fn new(datadir: PathBuf, discarded_dir: PathBuf) -> Self {
+        let index = INDEX_FILE.to_owned();
         Self {
-            data_folder,
-            cut_folder,
+            datadir,
+            discarded_dir,
             index,
-            program: None,
+            mysqld_version: None,
         }
     }
 
-    pub(crate) fn of_program(self, version: Version) -> Self {
+    pub(crate) fn with_mysqld_version(self, version: Version) -> Self {
         Self {
-            program: Some(version),
+            mysqld_version: Some(version),
             ..self
         }
     }
@@ -76,17 +76,22 @@ impl LocalBinlogs {
     ///
     /// # Errors
     /// If the directory has no binlog index, or has several and none of them is `binlog.index`.
-    pub fn find(data_folder: &Path) -> io::Result<Self> {
-        let found = indexes(data_folder)?;
-        match found.as_slice() {
+    pub fn find(datadir: &Path) -> io::Result<Self> {
+        let index_files = list_index_files(datadir)?;
+        match index_files.as_slice() {
             [first] => Ok(first.clone()),
-            [first, ..] if first == INDEX => Ok(first.clone()),
-            [] => Err("no binlog index file (such as binlog.index) found in the directory".to_owned()),
-            several => Err(format!("found several binlog index files: {}", several.join(", "))),
+            [first, ..] if first == INDEX_FILE => Ok(first.clone()),
+            [] => {
+                Err("no binlog index file (such as binlog.index) found in the directory".to_owned())
+            }
+            several => Err(format!(
+                "found several binlog index files: {}",
+                several.join(", ")
+            )),
         }
         .map(|index| Self {
             index,
-            ..Self::new(data_folder.to_owned(), PathBuf::new())
+            ..Self::new(datadir.to_owned(), PathBuf::new())
         })
         .map_err(|text| io::Error::new(io::ErrorKind::InvalidInput, text))
     }
@@ -99,28 +104,28 @@ impl LocalBinlogs {
 
     /// Returns whether the directory part of an index line refers to the data directory, either as
     /// `.` or by any absolute path.
-    fn is_own(&self, folder: &Path) -> bool {
-        let same = || {
-            let (one, other) = (folder.canonicalize(), self.data_folder.canonicalize());
+    fn is_datadir(&self, dir: &Path) -> bool {
+        let is_same_dir = || {
+            let (one, other) = (dir.canonicalize(), self.datadir.canonicalize());
             matches!((one, other), (Ok(one), Ok(other)) if one == other)
         };
-        folder == Path::new(".") || folder == self.data_folder || folder.is_absolute() && same()
+        dir == Path::new(".") || dir == self.datadir || dir.is_absolute() && is_same_dir()
     }
 
-    fn kept_folder(&self, label: &str) -> io::Result<PathBuf> {
-        let plain = Path::new(label).file_name() == Some(label.as_ref());
-        if !plain {
+    fn discarded_path(&self, label: &str) -> io::Result<PathBuf> {
+        let is_plain_name = Path::new(label).file_name() == Some(label.as_ref());
+        if !is_plain_name {
             let text = format!("`{label}` is not a valid name for a set of discarded transactions");
             return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
         }
-        Ok(self.cut_folder.join(label))
+        Ok(self.discarded_dir.join(label))
     }
 
-    fn make_kept_folder(&self, label: &str) -> io::Result<PathBuf> {
-        let folder = self.kept_folder(label)?;
-        std::fs::create_dir_all(&folder)?;
-        sync_folder(&self.cut_folder)?;
-        Ok(folder)
+    fn create_discarded_dir(&self, label: &str) -> io::Result<PathBuf> {
+        let dir = self.discarded_path(label)?;
+        std::fs::create_dir_all(&dir)?;
+        sync_dir(&self.discarded_dir)?;
+        Ok(dir)
     }
 
     fn path(&self, file: &str) -> io::Result<PathBuf> {
@@ -128,15 +133,15 @@ impl LocalBinlogs {
             let text = format!("`{file}` is not a valid binlog file name");
             return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
         }
-        Ok(self.data_folder.join(file))
+        Ok(self.datadir.join(file))
     }
 
     /// Returns the version of the mysqld that wrote `file`, or `None` if the header has no readable
     /// version. Deliberately ignores the event checksum, because this version may be the only thing
     /// that keeps an incompatible mysqld from opening the data.
-    pub(crate) fn written_by(&self, file: &str) -> io::Result<Option<Version>> {
+    pub(crate) fn writer_version(&self, file: &str) -> io::Result<Option<Version>> {
         let mut text = [0; VERSION_BYTES];
-        match self.open(file)?.read_exact_at(&mut text, VERSION_AT) {
+        match self.open(file)?.read_exact_at(&mut text, VERSION_OFFSET) {
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
             read => read?,
         }
@@ -145,9 +150,9 @@ impl LocalBinlogs {
     }
 
     /// Lists the numbered binlog files with this base name that exist on disk, sorted by name.
-    fn called(&self, base: &str) -> io::Result<Vec<String>> {
+    fn files_with_base(&self, base: &str) -> io::Result<Vec<String>> {
         let mut files = Vec::new();
-        for entry in std::fs::read_dir(&self.data_folder)? {
+        for entry in std::fs::read_dir(&self.datadir)? {
             let name = entry?.file_name().to_string_lossy().into_owned();
             if is_numbered(&name, base) {
                 files.push(name);
@@ -163,28 +168,28 @@ impl LocalBinlogs {
         let (base, _) = last.rsplit_once('.').unwrap_or((last, ""));
         let mut others = self.list()?;
         let lines: Vec<String> = files.iter().map(|file| format!("./{file}\n")).collect();
-        let new = format!("{}{OF_A_CUT}", self.index);
+        let temp_name = format!("{}{NODE_TEMP_SUFFIX}", self.index);
         replace_file(
-            &self.data_folder,
+            &self.datadir,
             &self.index,
-            &new,
+            &temp_name,
             lines.concat().as_bytes(),
         )?;
         // A crash may have left files that the index does not list.
-        others.extend(self.called(base)?);
+        others.extend(self.files_with_base(base)?);
         for other in others.iter().filter(|other| !files.contains(other)) {
-            unless_gone(std::fs::remove_file(self.path(other)?))?;
+            ignore_not_found(std::fs::remove_file(self.path(other)?))?;
         }
-        sync_folder(&self.data_folder)
+        sync_dir(&self.datadir)
     }
 
     /// Returns the format description of the newest file that has a readable one, and the in-use
     /// flag of the newest file. A file whose header was lost in a power loss counts as in use.
     /// Builds a new format description if no file has one.
-    fn head(&self) -> io::Result<(FormatDescription, u8)> {
+    fn header_template(&self) -> io::Result<(FormatDescription, u8)> {
         let mut flags = None;
         for file in self.list()?.iter().rev() {
-            let format = self.format(file)?;
+            let format = self.read_format(file)?;
             let in_use = format.as_ref().map_or(FLAG_IN_USE, |(_, flags)| *flags);
             let flags = *flags.get_or_insert(in_use);
             if let Some((format, _)) = format {
@@ -192,7 +197,7 @@ impl LocalBinlogs {
             }
         }
         let version = self
-            .program
+            .mysqld_version
             .map_or_else(String::new, |version| version.to_string());
         let format = EventBuilder::new(0).format_description(&version, 0);
         let format = FormatDescription::parse(format).map_err(io::Error::other)?;
@@ -201,19 +206,19 @@ impl LocalBinlogs {
 
     /// Reads the format description and the in-use flag of `file`. Returns `None` if the file is
     /// missing, or its first event is truncated or damaged.
-    fn format(&self, file: &str) -> io::Result<Option<(FormatDescription, u8)>> {
-        let mut head = Vec::new();
-        let file = unless_gone(self.open(file))?;
+    fn read_format(&self, file: &str) -> io::Result<Option<(FormatDescription, u8)>> {
+        let mut prefix = Vec::new();
+        let file = ignore_not_found(self.open(file))?;
         let Some(file) = file else { return Ok(None) };
-        file.take(HEAD_BYTES_MAX).read_to_end(&mut head)?;
-        let Some(mut event) = head.strip_prefix(&MAGIC).map(<[u8]>::to_vec) else {
+        file.take(HEADER_BYTES_MAX).read_to_end(&mut prefix)?;
+        let Some(mut event) = prefix.strip_prefix(&MAGIC).map(<[u8]>::to_vec) else {
             return Ok(None);
         };
         let Ok(header) = EventHeader::parse(&event) else {
             return Ok(None);
         };
         event.truncate(header.event_size as usize);
-        let Some(flags) = event.get_mut(FLAGS_AT as usize - MAGIC.len()) else {
+        let Some(flags) = event.get_mut(FLAGS_OFFSET as usize - MAGIC.len()) else {
             return Ok(None);
         };
         let in_use = std::mem::replace(flags, *flags & !FLAG_IN_USE) & FLAG_IN_USE;
@@ -226,23 +231,25 @@ impl BinlogFiles for LocalBinlogs {
     type File = File;
 
     fn list(&self) -> io::Result<Vec<String>> {
-        let read = |name: &str| unless_gone(std::fs::read_to_string(self.data_folder.join(name)));
+        let read = |name: &str| ignore_not_found(std::fs::read_to_string(self.datadir.join(name)));
         // Fall back to mysqld's temporary index: the server may have been killed between removing
         // the old index and renaming the new one.
         let text = match read(&self.index)? {
             Some(text) => text,
-            None => read(&format!("{}{OF_A_CRASH}", self.index))?.unwrap_or_default(),
+            None => read(&format!("{}{MYSQLD_TEMP_SUFFIX}", self.index))?.unwrap_or_default(),
         };
         // A power loss may leave the index filled with zeros.
         if text.contains('\0') {
-            return self.called(self.index.strip_suffix(".index").unwrap_or(&self.index));
+            return self.files_with_base(self.index.strip_suffix(".index").unwrap_or(&self.index));
         }
         let mut files = Vec::new();
         for line in text.lines().filter(|line| !line.is_empty()) {
-            let (folder, file) = line.rsplit_once('/').unwrap_or((".", line));
-            if !self.is_own(Path::new(folder)) {
-                let text = format!("the binlog index lists `{line}`, which is outside the data \
-                     directory");
+            let (dir, file) = line.rsplit_once('/').unwrap_or((".", line));
+            if !self.is_datadir(Path::new(dir)) {
+                let text = format!(
+                    "the binlog index lists `{line}`, which is outside the data \
+                     directory"
+                );
                 return Err(io::Error::new(io::ErrorKind::InvalidData, text));
             }
             files.push(file.to_owned());
@@ -254,8 +261,8 @@ impl BinlogFiles for LocalBinlogs {
         File::open(self.path(file)?)
     }
 
-    fn left_open(&self) -> io::Result<Option<String>> {
-        for index in indexes(&self.data_folder)? {
+    fn find_unclosed(&self) -> io::Result<Option<String>> {
+        for index in list_index_files(&self.datadir)? {
             let binlogs = Self {
                 index,
                 ..self.clone()
@@ -265,7 +272,7 @@ impl BinlogFiles for LocalBinlogs {
             };
             let mut flags = [0];
             // A file that is too short to contain the flags was never closed.
-            let read = binlogs.open(&last)?.read_exact_at(&mut flags, FLAGS_AT);
+            let read = binlogs.open(&last)?.read_exact_at(&mut flags, FLAGS_OFFSET);
             if read.is_err() || flags[0] & FLAG_IN_USE != 0 {
                 return Ok(Some(last));
             }
@@ -277,44 +284,49 @@ impl BinlogFiles for LocalBinlogs {
         Ok(std::fs::metadata(self.path(file)?)?.len())
     }
 
-    fn judged(&self) -> io::Result<Option<String>> {
-        let bytes = unless_gone(std::fs::read(self.data_folder.join(JUDGED)))?;
+    fn read_scan_summary(&self) -> io::Result<Option<String>> {
+        let bytes = ignore_not_found(std::fs::read(self.datadir.join(SCAN_SUMMARY_FILE)))?;
         Ok(bytes.map(|bytes| String::from_utf8_lossy(&bytes).into_owned()))
     }
 
-    fn note_judged(&self, last: &str, text: &str) -> io::Result<()> {
+    fn write_scan_summary(&self, last: &str, text: &str) -> io::Result<()> {
         if !last.is_empty()
-            && let Some(last) = unless_gone(self.open(last))?
+            && let Some(last) = ignore_not_found(self.open(last))?
         {
             last.sync_all()?;
         }
-        let new = format!("{JUDGED}.new");
-        replace_file(&self.data_folder, JUDGED, &new, text.as_bytes())
+        let temp_name = format!("{SCAN_SUMMARY_FILE}.new");
+        replace_file(
+            &self.datadir,
+            SCAN_SUMMARY_FILE,
+            &temp_name,
+            text.as_bytes(),
+        )
     }
 
-    fn keep_aside(&self, label: &str, file: &str, range: Range<u64>) -> io::Result<()> {
-        let folder = self.make_kept_folder(label)?;
+    fn save_discarded(&self, label: &str, file: &str, range: Range<u64>) -> io::Result<()> {
+        let dir = self.create_discarded_dir(label)?;
         let mut source = self.open(file)?;
         source.seek(SeekFrom::Start(range.start))?;
         let name = format!("{file}-{}", range.start);
-        let mut target = File::create(folder.join(name))?;
+        let mut target = File::create(dir.join(name))?;
         let length = range.end.saturating_sub(range.start);
         io::copy(&mut source.take(length), &mut target)?;
         target.sync_all()?;
-        sync_folder(&folder)
+        sync_dir(&dir)
     }
 
-    fn describe_kept(&self, label: &str, text: &str) -> io::Result<()> {
-        let folder = self.make_kept_folder(label)?;
-        let new = format!("{DESCRIPTION}.new");
-        replace_file(&folder, DESCRIPTION, &new, text.as_bytes())
+    fn describe_discarded(&self, label: &str, text: &str) -> io::Result<()> {
+        let dir = self.create_discarded_dir(label)?;
+        let temp_name = format!("{DESCRIPTION_FILE}.new");
+        replace_file(&dir, DESCRIPTION_FILE, &temp_name, text.as_bytes())
     }
 
-    fn kept(&self) -> io::Result<Vec<KeptCut>> {
-        let Some(entries) = unless_gone(std::fs::read_dir(&self.cut_folder))? else {
+    fn list_discarded(&self) -> io::Result<Vec<DiscardedTransactions>> {
+        let Some(entries) = ignore_not_found(std::fs::read_dir(&self.discarded_dir))? else {
             return Ok(Vec::new());
         };
-        let mut kept = Vec::new();
+        let mut saved = Vec::new();
         for entry in entries {
             let entry = entry?;
             // Earlier versions saved plain files instead of one directory per repair.
@@ -323,7 +335,7 @@ impl BinlogFiles for LocalBinlogs {
                 false => Vec::new(),
             };
             let modified = entry.metadata()?.modified()?;
-            let at = modified.duration_since(UNIX_EPOCH).unwrap_or_default();
+            let since_epoch = modified.duration_since(UNIX_EPOCH).unwrap_or_default();
             let mut bytes = match files.is_empty() {
                 true => entry.metadata()?.len(),
                 false => 0,
@@ -331,27 +343,27 @@ impl BinlogFiles for LocalBinlogs {
             for file in files {
                 bytes += file.metadata()?.len();
             }
-            kept.push(KeptCut {
-                at_ms: u64::try_from(at.as_millis()).unwrap_or(u64::MAX),
+            saved.push(DiscardedTransactions {
+                at_ms: u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX),
                 name: entry.file_name().to_string_lossy().into_owned(),
                 bytes,
             });
         }
-        Ok(kept)
+        Ok(saved)
     }
 
-    fn forget_kept(&self, name: &str) -> io::Result<()> {
-        let path = self.kept_folder(name)?;
+    fn remove_discarded(&self, name: &str) -> io::Result<()> {
+        let path = self.discarded_path(name)?;
         let removed = match path.is_dir() {
             true => std::fs::remove_dir_all(&path),
             false => std::fs::remove_file(&path),
         };
-        unless_gone(removed)?;
+        ignore_not_found(removed)?;
         Ok(())
     }
 
-    fn make_empty(&self, file: &str) -> io::Result<()> {
-        let (format, flags) = self.head()?;
+    fn create_empty(&self, file: &str) -> io::Result<()> {
+        let (format, flags) = self.header_template()?;
         let events = EventBuilder {
             algorithm: format.algorithm,
             ..EventBuilder::new(0)
@@ -359,11 +371,11 @@ impl BinlogFiles for LocalBinlogs {
         let empty = FileBuilder::with_format(events, &format.raw, &GtidSet::new());
         let mut bytes = empty.into_bytes();
         // The checksum of a format description event does not cover the in-use flag.
-        bytes[FLAGS_AT as usize] |= flags;
+        bytes[FLAGS_OFFSET as usize] |= flags;
         let mut file = File::create(self.path(file)?)?;
         file.write_all(&bytes)?;
         file.sync_all()?;
-        sync_folder(&self.data_folder)
+        sync_dir(&self.datadir)
     }
 
     fn keep_only(&self, file: &str) -> io::Result<()> {
@@ -371,11 +383,11 @@ impl BinlogFiles for LocalBinlogs {
     }
 
     fn sync_with_redo_log(&self, file: &str) -> io::Result<()> {
-        let redo_log = self.data_folder.join(REDO_LOG_DIRECTORY);
+        let redo_log = self.datadir.join(REDO_LOG_DIRECTORY);
         for entry in std::fs::read_dir(&redo_log)? {
             File::open(entry?.path())?.sync_all()?;
         }
-        sync_folder(&redo_log)?;
+        sync_dir(&redo_log)?;
         self.open(file)?.sync_all()
     }
 
@@ -392,8 +404,8 @@ impl BinlogFiles for LocalBinlogs {
         }
         last.set_len(length)?;
         let mut flags = [0];
-        last.read_exact_at(&mut flags, FLAGS_AT)?;
-        last.write_all_at(&[flags[0] | FLAG_IN_USE], FLAGS_AT)?;
+        last.read_exact_at(&mut flags, FLAGS_OFFSET)?;
+        last.write_all_at(&[flags[0] | FLAG_IN_USE], FLAGS_OFFSET)?;
         last.sync_all()?;
         self.retain(&files)
     }
@@ -408,18 +420,21 @@ fn is_numbered(name: &str, base: &str) -> bool {
 
 /// Lists the binlog index files in a directory, with `binlog.index` first. Ignores relay log
 /// indexes.
-fn indexes(folder: &Path) -> io::Result<Vec<String>> {
-    let mut found = Vec::new();
-    for entry in std::fs::read_dir(folder)? {
+fn list_index_files(dir: &Path) -> io::Result<Vec<String>> {
+    let mut index_files = Vec::new();
+    for entry in std::fs::read_dir(dir)? {
         let name = entry?.file_name().to_string_lossy().into_owned();
-        let name = name.strip_suffix(OF_A_CRASH).unwrap_or(&name).to_owned();
+        let name = name
+            .strip_suffix(MYSQLD_TEMP_SUFFIX)
+            .unwrap_or(&name)
+            .to_owned();
         let relay = name.contains("relay");
-        if name.ends_with(".index") && !relay && !found.contains(&name) {
-            found.push(name);
+        if name.ends_with(".index") && !relay && !index_files.contains(&name) {
+            index_files.push(name);
         }
     }
-    found.sort_by_key(|name| name != INDEX);
-    Ok(found)
+    index_files.sort_by_key(|name| name != INDEX_FILE);
+    Ok(index_files)
 }
 
 #[cfg(test)]

@@ -4,12 +4,12 @@
 //! replica. The node recognizes them by their binlog events, so that they do not make the server
 //! errant.
 
-use quorate_binlog::{Class, Form, Found};
+use quorate_binlog::{RollbackClass, RollbackKind, ScanItem};
 use quorate_types::{Gtid, GtidSet};
 
-use crate::binlog::judged::noted;
-use crate::binlog::repair::{RepairError, at};
-use crate::binlog::scan::{Pace, Scan};
+use crate::binlog::repair::{RepairError, io_error};
+use crate::binlog::scan::{BinlogFileScan, ScanSpeed};
+use crate::binlog::scan_summary::read_saved_summary;
 use crate::host::{BinlogFiles, Host};
 
 /// Returns the GTIDs in `wanted` that the binlog shows to be inert transactions (`FLUSH`,
@@ -19,8 +19,8 @@ use crate::host::{BinlogFiles, Host};
 /// Relies only on the server's own transactions, which are logged regardless of
 /// `log_replica_updates`. A transaction whose file was purged is still recognized if the scan
 /// summary lists it.
-pub async fn inert_groups<H: Host>(host: &H, wanted: GtidSet) -> Result<GtidSet, RepairError> {
-    host.with_binlogs(move |binlogs| find(binlogs, wanted))
+pub async fn find_inert_gtids<H: Host>(host: &H, wanted: GtidSet) -> Result<GtidSet, RepairError> {
+    host.with_binlogs(move |binlogs| search_inert(binlogs, wanted))
         .await
 }
 
@@ -30,50 +30,59 @@ pub async fn inert_groups<H: Host>(host: &H, wanted: GtidSet) -> Result<GtidSet,
 ///
 /// # Errors
 /// If a file cannot be read.
-pub async fn local_statements<H: Host>(host: &H) -> Result<Vec<(Gtid, u32)>, RepairError> {
+pub async fn find_local_statements<H: Host>(host: &H) -> Result<Vec<(Gtid, u32)>, RepairError> {
     host.with_binlogs(|binlogs| {
-        let mut found = Vec::new();
-        for file in binlogs.list().map_err(at("list", "the binlog files"))? {
-            let mut scan = Scan::open(binlogs, &file, Pace::Full)?;
-            while let Some(next) = scan.next_found()? {
-                if let Found::Transaction(one) = next
-                    && one.is_original
+        let mut statements = Vec::new();
+        for file in binlogs
+            .list()
+            .map_err(io_error("list", "the binlog files"))?
+        {
+            let mut scan = BinlogFileScan::open(binlogs, &file, ScanSpeed::Full)?;
+            while let Some(next) = scan.next_item()? {
+                if let ScanItem::Transaction(transaction) = next
+                    && transaction.is_original
                     && !matches!(
-                        one.class,
-                        Class::Rollbackable(Form::Rows | Form::Payload | Form::Ddl)
+                        transaction.class,
+                        RollbackClass::Rollbackable(
+                            RollbackKind::Rows | RollbackKind::CompressedRows | RollbackKind::Ddl
+                        )
                     )
                 {
-                    found.push((one.gtid, one.checksum));
+                    statements.push((transaction.gtid, transaction.checksum));
                 }
             }
         }
-        Ok(found)
+        Ok(statements)
     })
     .await
 }
 
-fn find<B: BinlogFiles>(binlogs: &B, wanted: GtidSet) -> Result<GtidSet, RepairError> {
-    let files = binlogs.list().map_err(at("list", "the binlog files"))?;
-    let judged = noted(binlogs, &files)?.unwrap_or_default();
-    let mut inert = wanted.intersection(&judged.inert);
-    let mut left = wanted.difference(&inert);
+fn search_inert<B: BinlogFiles>(binlogs: &B, wanted: GtidSet) -> Result<GtidSet, RepairError> {
+    let files = binlogs
+        .list()
+        .map_err(io_error("list", "the binlog files"))?;
+    let summary = read_saved_summary(binlogs, &files)?.unwrap_or_default();
+    let mut inert = wanted.intersection(&summary.inert);
+    let mut remaining = wanted.difference(&inert);
     // Search the newest files first, because the wanted transactions are usually recent.
     for file in files.iter().rev() {
-        if left.is_empty() {
+        if remaining.is_empty() {
             break;
         }
-        let mut scan = Scan::open(binlogs, file, Pace::Full)?;
-        while let Some(found) = scan.next_found()? {
-            match found {
+        let mut scan = BinlogFileScan::open(binlogs, file, ScanSpeed::Full)?;
+        while let Some(item) = scan.next_item()? {
+            match item {
                 // All remaining GTIDs are in older files.
-                Found::PreviousGtids(before) if before.contains_set(&left) => break,
-                Found::Transaction(transaction) if left.contains(transaction.gtid) => {
-                    left = left.difference(&GtidSet::from_iter([transaction.gtid]));
-                    if transaction.class == Class::Inert {
+                ScanItem::PreviousGtids(previous) if previous.contains_set(&remaining) => break,
+                ScanItem::Transaction(transaction) if remaining.contains(transaction.gtid) => {
+                    remaining = remaining.difference(&GtidSet::from_iter([transaction.gtid]));
+                    if transaction.class == RollbackClass::Inert {
                         inert.insert(transaction.gtid);
                     }
                 }
-                Found::PreviousGtids(_) | Found::Transaction(_) | Found::Damage { .. } => {}
+                ScanItem::PreviousGtids(_)
+                | ScanItem::Transaction(_)
+                | ScanItem::Corruption { .. } => {}
             }
         }
     }
@@ -90,9 +99,9 @@ mod tests {
     use crate::binlog::repair::tests::gtid;
     use quorate_binlog::build::{EventBuilder, FileBuilder};
 
-    struct Files(BTreeMap<String, Vec<u8>>);
+    struct MemoryBinlogs(BTreeMap<String, Vec<u8>>);
 
-    impl BinlogFiles for Files {
+    impl BinlogFiles for MemoryBinlogs {
         type File = Cursor<Vec<u8>>;
 
         fn list(&self) -> io::Result<Vec<String>> {
@@ -107,11 +116,11 @@ mod tests {
             Ok(self.0[file].len() as u64)
         }
 
-        fn keep_aside(&self, _: &str, _: &str, _: Range<u64>) -> io::Result<()> {
+        fn save_discarded(&self, _: &str, _: &str, _: Range<u64>) -> io::Result<()> {
             unreachable!("the search must not modify the binlog")
         }
 
-        fn make_empty(&self, _: &str) -> io::Result<()> {
+        fn create_empty(&self, _: &str) -> io::Result<()> {
             unreachable!("the search must not modify the binlog")
         }
 
@@ -120,14 +129,14 @@ mod tests {
         }
     }
 
-    fn set(sequences: &str) -> GtidSet {
+    fn gtid_set(sequences: &str) -> GtidSet {
         format!("30b06607-e52b-11f1-b1db-02fc00000001:{sequences}")
             .parse()
             .unwrap()
     }
 
     #[test]
-    fn only_inert_groups_are_found_in_whatever_file_they_are() {
+    fn finds_only_inert_transactions_across_files() {
         let events = EventBuilder::new(1);
         let statement = |sequence, text| {
             vec![
@@ -138,7 +147,7 @@ mod tests {
         let mut first = FileBuilder::new(events, &GtidSet::new());
         first.extend(&statement(1, "FLUSH TABLES"));
         first.extend(&statement(2, "CREATE TABLE t (a INT)"));
-        let mut second = FileBuilder::new(events, &set("1-2"));
+        let mut second = FileBuilder::new(events, &gtid_set("1-2"));
         second.extend(&statement(3, "ANALYZE TABLE t"));
         let end = second.bytes().len();
         second.extend(&statement(4, "FLUSH PRIVILEGES"));
@@ -146,10 +155,13 @@ mod tests {
         // Simulate a server that is still writing its last transaction.
         second.truncate(end + 20);
         let files = [("1", first.into_bytes()), ("2", second)];
-        let files = Files(files.map(|(name, bytes)| (name.to_owned(), bytes)).into());
+        let files = MemoryBinlogs(files.map(|(name, bytes)| (name.to_owned(), bytes)).into());
 
-        assert_eq!(find(&files, set("1-5")).unwrap(), set("1:3"));
-        assert_eq!(find(&files, set("2")).unwrap(), GtidSet::new());
-        assert_eq!(find(&files, set("3")).unwrap(), set("3"));
+        assert_eq!(
+            search_inert(&files, gtid_set("1-5")).unwrap(),
+            gtid_set("1:3")
+        );
+        assert_eq!(search_inert(&files, gtid_set("2")).unwrap(), GtidSet::new());
+        assert_eq!(search_inert(&files, gtid_set("3")).unwrap(), gtid_set("3"));
     }
 }

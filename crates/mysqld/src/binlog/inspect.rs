@@ -3,16 +3,16 @@
 
 use std::fmt;
 
-use quorate_binlog::{ChecksumAlgorithm, Cut, CutPlan, Found};
+use quorate_binlog::{ChecksumAlgorithm, ScanItem, TailPlan, UnacceptedTail};
 use quorate_types::GtidSet;
 
-use crate::binlog::repair::{AcceptedIndex, Judgement, RepairError, at, judge};
-use crate::binlog::scan::{Pace, Scan};
+use crate::binlog::repair::{AcceptedIndex, BinlogAnalysis, RepairError, analyze_binlog, io_error};
+use crate::binlog::scan::{BinlogFileScan, ScanSpeed};
 use crate::host::BinlogFiles;
 
 /// A summary of one binlog file, as shown by `quorate binlog inspect`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct FileReport {
+pub struct BinlogFileReport {
     pub name: String,
     pub bytes: u64,
     /// The version of the mysqld that wrote the file. Empty if the file header is damaged.
@@ -27,9 +27,9 @@ pub struct FileReport {
 /// A report on all files of a binlog, and on the changes that a repair would make before the server
 /// starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Inspection {
-    pub files: Vec<FileReport>,
-    pub plan: CutPlan,
+pub struct BinlogInspection {
+    pub files: Vec<BinlogFileReport>,
+    pub plan: TailPlan,
     /// Unaccepted transactions that a repair would leave in place, because they change no rows.
     pub inert: GtidSet,
 }
@@ -42,52 +42,64 @@ pub struct Inspection {
 pub fn inspect<B: BinlogFiles>(
     binlogs: &B,
     index: &impl AcceptedIndex,
-) -> Result<Inspection, RepairError> {
-    let Judgement { plan, judged } = judge(binlogs, index)?;
-    let names = binlogs.list().map_err(at("list", "the binlog files"))?;
-    let files = names.into_iter().map(|name| report(binlogs, name));
-    Ok(Inspection {
+) -> Result<BinlogInspection, RepairError> {
+    let BinlogAnalysis { plan, summary } = analyze_binlog(binlogs, index)?;
+    let names = binlogs
+        .list()
+        .map_err(io_error("list", "the binlog files"))?;
+    let files = names.into_iter().map(|name| inspect_file(binlogs, name));
+    Ok(BinlogInspection {
         files: files.collect::<Result<_, _>>()?,
         plan,
-        inert: judged.inert,
+        inert: summary.inert,
     })
 }
 
-fn report<B: BinlogFiles>(binlogs: &B, name: String) -> Result<FileReport, RepairError> {
-    let mut scan = Scan::open(binlogs, &name, Pace::Full)?;
-    let mut report = FileReport {
+fn inspect_file<B: BinlogFiles>(
+    binlogs: &B,
+    name: String,
+) -> Result<BinlogFileReport, RepairError> {
+    let mut scan = BinlogFileScan::open(binlogs, &name, ScanSpeed::Full)?;
+    let mut report = BinlogFileReport {
         name,
-        ..FileReport::default()
+        ..BinlogFileReport::default()
     };
-    while let Some(found) = scan.next_found()? {
-        match found {
-            Found::PreviousGtids(_) => {}
-            Found::Transaction(transaction) => {
+    while let Some(item) = scan.next_item()? {
+        match item {
+            ScanItem::PreviousGtids(_) => {}
+            ScanItem::Transaction(transaction) => {
                 report.transactions += 1;
                 report.gtids.insert(transaction.gtid);
             }
-            Found::Damage { offset, damage } => report.damage.push((offset, damage.to_string())),
+            ScanItem::Corruption {
+                offset,
+                corruption: damage,
+            } => report.damage.push((offset, damage.to_string())),
         }
     }
-    let (version, algorithm) = scan.written_by();
+    let (version, algorithm) = scan.writer_info();
     report.server_version = version.to_owned();
     report.checksums = algorithm == ChecksumAlgorithm::Crc32;
     report.bytes = scan.offset();
     Ok(report)
 }
 
-impl fmt::Display for Inspection {
+impl fmt::Display for BinlogInspection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for file in &self.files {
             writeln!(f, "{file}")?;
         }
         if !self.inert.is_empty() {
-            writeln!(f, "unaccepted but harmless transactions (no row changes): {}", self.inert)?;
+            writeln!(
+                f,
+                "unaccepted but harmless transactions (no row changes): {}",
+                self.inert
+            )?;
         }
         match &self.plan {
-            CutPlan::Nothing => f.write_str("a repair would change nothing"),
-            CutPlan::Cut(cut) => write_cut(f, cut),
-            CutPlan::Clone { reason } => {
+            TailPlan::NoTail => f.write_str("a repair would change nothing"),
+            TailPlan::Discard(cut) => fmt_discarded(f, cut),
+            TailPlan::Clone { reason } => {
                 write!(
                     f,
                     "a repair is not possible, and the server would be cloned instead: {reason}"
@@ -97,16 +109,19 @@ impl fmt::Display for Inspection {
     }
 }
 
-fn write_cut(f: &mut fmt::Formatter<'_>, cut: &Cut) -> fmt::Result {
-    let Cut { file, offset, .. } = cut;
-    write!(f, "a repair would discard {file} from byte {offset} onwards")?;
-    if !cut.drop_files.is_empty() {
-        write!(f, ", and all of {}", cut.drop_files.join(", "))?;
+fn fmt_discarded(f: &mut fmt::Formatter<'_>, cut: &UnacceptedTail) -> fmt::Result {
+    let UnacceptedTail { file, offset, .. } = cut;
+    write!(
+        f,
+        "a repair would discard {file} from byte {offset} onwards"
+    )?;
+    if !cut.later_files.is_empty() {
+        write!(f, ", and all of {}", cut.later_files.join(", "))?;
     }
-    if cut.tail.is_empty() {
+    if cut.transactions.is_empty() {
         f.write_str(": that part contains no complete transaction")?;
     }
-    for tail in &cut.tail {
+    for tail in &cut.transactions {
         let transaction = &tail.transaction;
         write!(
             f,
@@ -117,7 +132,7 @@ fn write_cut(f: &mut fmt::Formatter<'_>, cut: &Cut) -> fmt::Result {
     Ok(())
 }
 
-impl fmt::Display for FileReport {
+impl fmt::Display for BinlogFileReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
             name,
@@ -150,13 +165,13 @@ mod tests {
 
     use super::*;
     use crate::binlog::files::LocalBinlogs;
-    use crate::binlog::repair::tests::{UpTo, gtid};
+    use crate::binlog::repair::tests::{AcceptedUpTo, gtid};
 
     #[test]
-    fn people_see_what_is_there_and_what_would_be_cut() {
-        let folder = tempfile::tempdir().unwrap();
+    fn report_shows_files_and_discarded_transactions() {
+        let dir = tempfile::tempdir().unwrap();
         let write = |name: &str, bytes: &[u8]| {
-            std::fs::write(folder.path().join(name), bytes).unwrap();
+            std::fs::write(dir.path().join(name), bytes).unwrap();
         };
         let events = EventBuilder::new(1);
         let row = [0, 1, 0, 0, 0, 1, b'x'];
@@ -170,9 +185,9 @@ mod tests {
         write("a.000001", first.bytes());
         write("a.000002", &second[..second.len() - 1]);
 
-        let binlogs = LocalBinlogs::find(folder.path()).unwrap();
-        let before = std::fs::read(folder.path().join("a.000001")).unwrap();
-        let text = inspect(&binlogs, &UpTo(1)).unwrap().to_string();
+        let binlogs = LocalBinlogs::find(dir.path()).unwrap();
+        let before = std::fs::read(dir.path().join("a.000001")).unwrap();
+        let text = inspect(&binlogs, &AcceptedUpTo(1)).unwrap().to_string();
         for expected in [
             "a.000001: ",
             "9.7.4, CRC32, 2 transactions: 30b06607-e52b-11f1-b1db-02fc00000001:1-2",
@@ -182,11 +197,13 @@ mod tests {
         ] {
             assert!(text.contains(expected), "`{expected}` in:\n{text}");
         }
-        let after = std::fs::read(folder.path().join("a.000001")).unwrap();
+        let after = std::fs::read(dir.path().join("a.000001")).unwrap();
         assert_eq!(after, before);
-        let text = inspect(&binlogs, &UpTo(3)).unwrap().to_string();
-        let expected = format!("would discard a.000002 from byte {torn_at} onwards: that part \
-             contains no complete");
+        let text = inspect(&binlogs, &AcceptedUpTo(3)).unwrap().to_string();
+        let expected = format!(
+            "would discard a.000002 from byte {torn_at} onwards: that part \
+             contains no complete"
+        );
         assert!(text.contains(&expected), "{text}");
     }
 }

@@ -5,15 +5,15 @@
 //! the node switches to a new base name and restarts the numbering well before the limit.
 
 /// The base name of a new server's binlog files.
-const FIRST_BASE: &str = "binlog";
+const INITIAL_BASE_NAME: &str = "binlog";
 /// The file number at which the numbering must restart. It is far enough below the limit for the
 /// node to notice in time, however often the binlog is rotated.
-const NUMBER_MAX: u32 = 900_000;
+const RENUMBER_THRESHOLD: u32 = 900_000;
 /// The character appended to the base name when the numbering restarts. It sorts after the dot, so
 /// the new file names sort after all old ones.
-const NEXT: char = '_';
+const BASE_NAME_SUFFIX: char = '_';
 
-fn parts(file: &str) -> Option<(&str, u32)> {
+fn split_name(file: &str) -> Option<(&str, u32)> {
     let (base, number) = file.rsplit_once('.')?;
     Some((base, number.parse().ok()?))
 }
@@ -22,24 +22,24 @@ fn parts(file: &str) -> Option<(&str, u32)> {
 /// name.
 #[must_use]
 pub fn must_renumber(file: &str) -> bool {
-    parts(file).is_some_and(|(_, number)| number >= NUMBER_MAX)
+    split_name(file).is_some_and(|(_, number)| number >= RENUMBER_THRESHOLD)
 }
 
 /// Returns the base name (the file name without its number) for the next start of mysqld, given its
 /// `last` binlog file.
-pub(crate) fn base(last: Option<&str>) -> String {
-    match last.and_then(parts) {
-        None => FIRST_BASE.to_owned(),
-        Some((base, number)) if number >= NUMBER_MAX => format!("{base}{NEXT}"),
+pub(crate) fn base_name(last: Option<&str>) -> String {
+    match last.and_then(split_name) {
+        None => INITIAL_BASE_NAME.to_owned(),
+        Some((base, number)) if number >= RENUMBER_THRESHOLD => format!("{base}{BASE_NAME_SUFFIX}"),
         Some((base, _)) => base.to_owned(),
     }
 }
 
 /// Returns the name of the file that follows `file` under the same base name.
-pub(crate) fn next(file: &str) -> String {
-    match parts(file) {
+pub(crate) fn next_file(file: &str) -> String {
+    match split_name(file) {
         Some((base, number)) => format!("{base}.{:06}", number.saturating_add(1)),
-        None => format!("{FIRST_BASE}.000001"),
+        None => format!("{INITIAL_BASE_NAME}.000001"),
     }
 }
 
@@ -48,21 +48,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_is_always_greater_than_those_before() {
+    fn names_sort_ascending_across_renumbering() {
         let mut last = "binlog.000001".to_owned();
-        assert_eq!(base(None), "binlog");
-        assert_eq!(base(Some(&last)), "binlog");
+        assert_eq!(base_name(None), "binlog");
+        assert_eq!(base_name(Some(&last)), "binlog");
         for number in [899_999, 900_000, 899_999, 950_000] {
-            last = format!("{}.{number:06}", base(Some(&last)));
-            assert_eq!(must_renumber(&last), number >= NUMBER_MAX);
+            last = format!("{}.{number:06}", base_name(Some(&last)));
+            assert_eq!(must_renumber(&last), number >= RENUMBER_THRESHOLD);
             assert_eq!(
-                next(&last),
+                next_file(&last),
                 last.replace(&number.to_string(), &(number + 1).to_string())
             );
-            let next = format!("{}.000001", base(Some(&last)));
+            let next = format!("{}.000001", base_name(Some(&last)));
             assert!(!must_renumber(&next));
-            assert_eq!(next > last, number >= NUMBER_MAX, "{next} {last}");
+            assert_eq!(next > last, number >= RENUMBER_THRESHOLD, "{next} {last}");
         }
-        assert_eq!(base(Some(&last)), "binlog__");
+        assert_eq!(base_name(Some(&last)), "binlog__");
     }
 }

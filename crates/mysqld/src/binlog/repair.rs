@@ -6,26 +6,29 @@
 use std::fmt::Write as _;
 use std::io;
 
-use quorate_binlog::{Class, CloneReason, Cut, CutPlan, CutTransaction, Found, Planner, ScanError};
+use quorate_binlog::{
+    CloneReason, RollbackClass, ScanError, ScanItem, TailPlan, TailPlanner, TailTransaction,
+    UnacceptedTail,
+};
 use quorate_types::{Gtid, GtidSet, LogIndex};
 
-use crate::binlog::judged::{Judged, begun};
 use crate::binlog::names;
-use crate::binlog::scan::{Pace, Scan};
+use crate::binlog::scan::{BinlogFileScan, ScanSpeed};
+use crate::binlog::scan_summary::{ScanSummary, read_created_at};
 use crate::host::{BinlogFiles, Host, HostError, Signal};
 
 /// The interval at which the locks of the data directory are checked while waiting for mysqld to
 /// exit.
-const POLL: std::time::Duration = std::time::Duration::from_millis(20);
+const POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(20);
 
 /// An error in scanning or repairing the binlog. It is always safe to retry.
 #[derive(Debug, thiserror::Error)]
 pub enum RepairError {
     #[error("failed to access the data directory")]
     Host(#[from] HostError),
-    #[error("failed to {what} {file}")]
-    Files {
-        what: &'static str,
+    #[error("failed to {action} {file}")]
+    Io {
+        action: &'static str,
         file: String,
         source: io::Error,
     },
@@ -59,7 +62,7 @@ pub trait AcceptedIndex: Send + 'static {
 pub struct RepairReport {
     /// The unaccepted or damaged tail that was discarded and saved for the operator, if there was
     /// one.
-    pub cut: Option<Cut>,
+    pub cut: Option<UnacceptedTail>,
     /// Unaccepted transactions that were not discarded, because they change no rows. The server may
     /// have these in addition to the accepted set.
     pub inert: GtidSet,
@@ -69,7 +72,7 @@ pub struct RepairReport {
 
 /// The outcome of a binlog repair: either mysqld may start, or the server must be cloned.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Repaired {
+pub enum RepairOutcome {
     MayStart(RepairReport),
     /// The binlog cannot be repaired. No file was modified.
     MustClone(CloneReason),
@@ -79,14 +82,14 @@ pub enum Repaired {
 /// already be closed, so that no further response from this server reaches a client.
 pub async fn kill_server<H: Host>(host: &H, process: &H::Process) -> Result<(), HostError> {
     host.signal(process, Signal::Kill)?;
-    host.exited(process).await;
+    host.wait_for_exit(process).await;
     wait_until_free(host).await
 }
 
 /// Waits until no process holds the locks of the data directory. There is no timeout.
 pub async fn wait_until_free<H: Host>(host: &H) -> Result<(), HostError> {
-    while !host.data_folder_is_free()? {
-        tokio::time::sleep(POLL).await;
+    while !host.is_datadir_free()? {
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }
@@ -97,11 +100,11 @@ pub async fn ensure_stopped<H: Host>(host: &H) -> Result<(), HostError> {
     loop {
         if let Some(process) = host.adopt().await? {
             kill_server(host, &process).await?;
-        } else if host.data_folder_is_free()? {
+        } else if host.is_datadir_free()? {
             return Ok(());
         } else {
             // A process holds the locks but cannot be adopted: it is just starting or exiting.
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
@@ -114,166 +117,186 @@ pub async fn ensure_stopped<H: Host>(host: &H) -> Result<(), HostError> {
 /// contain transactions that InnoDB lost in a power loss. The feed resends any accepted
 /// transactions that are missing.
 ///
-/// Files covered by the `previous` summary (see [`known_to_agree`](crate::known_to_agree)) are not
+/// Files covered by the `previous` summary (see [`load_scan_summary`](crate::known_to_agree)) are not
 /// scanned again, and `index` does not need their checksums. `label` names the saved copy. Safe to
 /// repeat after a crash at any point, because no old file is removed before the new one is durable.
-pub async fn give_up_binlog<H: Host>(
+pub async fn reset_binlog<H: Host>(
     host: &H,
     label: String,
     index: impl AcceptedIndex,
-    known: Judged,
-) -> Result<Repaired, RepairError> {
-    if !host.data_folder_is_free()? {
+    previous: ScanSummary,
+) -> Result<RepairOutcome, RepairError> {
+    if !host.is_datadir_free()? {
         return Err(HostError::InUse.into());
     }
-    let work = move |binlogs: &H::Binlogs| judge_and_give_up(binlogs, &label, &index, known);
-    let repaired = host.change_binlogs(work).await?;
-    match &repaired {
-        Repaired::MayStart(RepairReport { cut: Some(cut), .. }) => tracing::warn!(
+    let work = move |binlogs: &H::Binlogs| analyze_and_reset(binlogs, &label, &index, previous);
+    let outcome = host.change_binlogs(work).await?;
+    match &outcome {
+        RepairOutcome::MayStart(RepairReport { cut: Some(cut), .. }) => tracing::warn!(
             file = cut.file,
             offset = cut.offset,
-            transactions = cut.tail.len(),
-            files_dropped = cut.drop_files.len(),
+            transactions = cut.transactions.len(),
+            files_dropped = cut.later_files.len(),
             "discarded unaccepted transactions from the binlog"
         ),
-        Repaired::MayStart(_) => tracing::info!("binlog has no transactions to discard"),
-        Repaired::MustClone(reason) => tracing::warn!(%reason, "cannot repair the binlog; the server must be cloned"),
+        RepairOutcome::MayStart(_) => tracing::info!("binlog has no transactions to discard"),
+        RepairOutcome::MustClone(reason) => {
+            tracing::warn!(%reason, "cannot repair the binlog; the server must be cloned")
+        }
     }
-    Ok(repaired)
+    Ok(outcome)
 }
 
-pub(crate) fn judge_and_give_up<B: BinlogFiles>(
+pub(crate) fn analyze_and_reset<B: BinlogFiles>(
     binlogs: &B,
     label: &str,
     index: &impl AcceptedIndex,
-    known: Judged,
-) -> Result<Repaired, RepairError> {
-    let Judgement { plan, judged } = judge_after(binlogs, index, known)?;
+    previous: ScanSummary,
+) -> Result<RepairOutcome, RepairError> {
+    let BinlogAnalysis { plan, summary } = analyze_unscanned(binlogs, index, previous)?;
     let cut = match plan {
-        CutPlan::Nothing => None,
-        CutPlan::Clone { reason } => return Ok(Repaired::MustClone(reason)),
-        CutPlan::Cut(cut) => {
-            keep(binlogs, label, &cut)?;
+        TailPlan::NoTail => None,
+        TailPlan::Clone { reason } => return Ok(RepairOutcome::MustClone(reason)),
+        TailPlan::Discard(cut) => {
+            save_discarded_tail(binlogs, label, &cut)?;
             Some(cut)
         }
     };
-    let (inert, logged) = (judged.inert, judged.gtids);
-    let files = binlogs.list().map_err(at("list", "the binlog files"))?;
+    let (inert, logged) = (summary.inert, summary.gtids);
+    let files = binlogs
+        .list()
+        .map_err(io_error("list", "the binlog files"))?;
     if let Some(last) = files.last() {
-        let new = names::next(last);
-        let made = binlogs.make_empty(&new);
-        made.map_err(at("create an empty binlog file after", last))?;
+        let new_file = names::next_file(last);
+        let created = binlogs.create_empty(&new_file);
+        created.map_err(io_error("create an empty binlog file after", last))?;
         // Save the summary before removing the old files, so that the record of the server's inert
         // transactions is never lost.
-        Judged::of_empty(binlogs, &new, inert.clone(), index.as_of())?.note(binlogs)?;
+        ScanSummary::for_empty_file(binlogs, &new_file, inert.clone(), index.as_of())?
+            .save(binlogs)?;
         binlogs
-            .keep_only(&new)
-            .map_err(at("remove the binlog files before", &new))?;
+            .keep_only(&new_file)
+            .map_err(io_error("remove the binlog files before", &new_file))?;
     }
-    Ok(Repaired::MayStart(RepairReport { cut, inert, logged }))
+    Ok(RepairOutcome::MayStart(RepairReport { cut, inert, logged }))
 }
 
 /// The result of comparing a binlog with the accepted transactions.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Judgement {
-    pub plan: CutPlan,
+pub struct BinlogAnalysis {
+    pub plan: TailPlan,
     /// The scan summary that is valid once the plan has been carried out. Meaningless if the plan
     /// is to clone.
-    pub(crate) judged: Judged,
+    pub(crate) summary: ScanSummary,
 }
 
 /// Compares the entire binlog with the accepted transactions, without modifying it. If mysqld is
 /// running, a transaction that is still being written may be reported as truncated.
-pub fn judge<B: BinlogFiles>(
+pub fn analyze_binlog<B: BinlogFiles>(
     binlogs: &B,
     index: &impl AcceptedIndex,
-) -> Result<Judgement, RepairError> {
-    judge_after(binlogs, index, Judged::default())
+) -> Result<BinlogAnalysis, RepairError> {
+    analyze_unscanned(binlogs, index, ScanSummary::default())
 }
 
-/// Like [`judge`], but skips the files that the `previous` summary covers.
-pub(crate) fn judge_after<B: BinlogFiles>(
+/// Like [`analyze_binlog`], but skips the files that the `previous` summary covers.
+pub(crate) fn analyze_unscanned<B: BinlogFiles>(
     binlogs: &B,
     index: &impl AcceptedIndex,
-    known: Judged,
-) -> Result<Judgement, RepairError> {
-    let files = binlogs.list().map_err(at("list", "the binlog files"))?;
-    judge_files(binlogs, &files, index, known, Pace::Full)
+    previous: ScanSummary,
+) -> Result<BinlogAnalysis, RepairError> {
+    let files = binlogs
+        .list()
+        .map_err(io_error("list", "the binlog files"))?;
+    analyze_files(binlogs, &files, index, previous, ScanSpeed::Full)
 }
 
 /// Compares the given `files` with the accepted transactions. The list may start with files that
 /// the `previous` summary covers, which are skipped, or directly after them.
-pub(crate) fn judge_files<B: BinlogFiles>(
+pub(crate) fn analyze_files<B: BinlogFiles>(
     binlogs: &B,
     files: &[String],
     index: &impl AcceptedIndex,
-    known: Judged,
-    pace: Pace,
-) -> Result<Judgement, RepairError> {
+    previous: ScanSummary,
+    speed: ScanSpeed,
+) -> Result<BinlogAnalysis, RepairError> {
     let accepted = |gtid: &Gtid| index.is_accepted(gtid);
     let checksum = |gtid: &Gtid| index.checksum(gtid);
-    let mut planner = Planner::new(&accepted, &checksum);
+    let mut planner = TailPlanner::new(&accepted, &checksum);
     planner.allows_irreversible = index.allows_irreversible();
-    let mut judged = known;
-    let rest = judged.rest(files);
-    'files: for file in rest {
-        let mut scan = Scan::open(binlogs, file, pace)?;
+    let mut summary = previous;
+    let unscanned = summary.unscanned(files);
+    'files: for file in unscanned {
+        let mut scan = BinlogFileScan::open(binlogs, file, speed)?;
         planner.begin_file(file);
-        while let Some(found) = scan.next_found()? {
-            match &found {
-                Found::Transaction(transaction) => {
-                    judged.gtids.insert(transaction.gtid);
-                    if transaction.class == Class::Inert && !index.is_accepted(&transaction.gtid) {
-                        judged.inert.insert(transaction.gtid);
+        while let Some(item) = scan.next_item()? {
+            match &item {
+                ScanItem::Transaction(transaction) => {
+                    summary.gtids.insert(transaction.gtid);
+                    if transaction.class == RollbackClass::Inert
+                        && !index.is_accepted(&transaction.gtid)
+                    {
+                        summary.inert.insert(transaction.gtid);
                     }
                 }
-                Found::PreviousGtids(before) => judged.gtids.union(before),
-                Found::Damage { .. } => {}
+                ScanItem::PreviousGtids(before) => summary.gtids.union(before),
+                ScanItem::Corruption { .. } => {}
             }
-            if planner.push(found) {
+            if planner.push(item) {
                 break 'files;
             }
         }
-        (judged.file, judged.length) = (file.clone(), scan.offset());
+        (summary.file, summary.length) = (file.clone(), scan.offset());
     }
     let plan = planner.finish();
-    if let CutPlan::Cut(cut) = &plan {
-        let tail: GtidSet = cut.tail.iter().map(|tail| tail.transaction.gtid).collect();
-        judged.gtids = judged.gtids.difference(&tail);
-        judged.inert = judged.inert.difference(&tail);
+    if let TailPlan::Discard(cut) = &plan {
+        let tail: GtidSet = cut
+            .transactions
+            .iter()
+            .map(|tail| tail.transaction.gtid)
+            .collect();
+        summary.gtids = summary.gtids.difference(&tail);
+        summary.inert = summary.inert.difference(&tail);
     }
-    if !judged.file.is_empty() {
-        judged.begun = begun(binlogs, &judged.file)?;
+    if !summary.file.is_empty() {
+        summary.created_at = read_created_at(binlogs, &summary.file)?;
     }
-    Ok(Judgement { plan, judged })
+    Ok(BinlogAnalysis { plan, summary })
 }
 
 /// Saves a copy and a description of the discarded transactions for the operator.
-pub(crate) fn keep<B: BinlogFiles>(binlogs: &B, label: &str, cut: &Cut) -> Result<(), RepairError> {
-    let text = describe(cut);
-    binlogs
-        .describe_kept(label, &text)
-        .map_err(at("describe the discarded transactions of", &cut.file))?;
+pub(crate) fn save_discarded_tail<B: BinlogFiles>(
+    binlogs: &B,
+    label: &str,
+    cut: &UnacceptedTail,
+) -> Result<(), RepairError> {
+    let text = describe_tail(cut);
+    binlogs.describe_discarded(label, &text).map_err(io_error(
+        "describe the discarded transactions of",
+        &cut.file,
+    ))?;
     let parts = [(&cut.file, cut.offset)].into_iter();
-    for (file, start) in parts.chain(cut.drop_files.iter().map(|file| (file, 0))) {
-        let end = binlogs.length(file).map_err(at("get the size of", file))?;
-        let kept = binlogs.keep_aside(label, file, start..end);
-        kept.map_err(at("save the discarded transactions of", file))?;
+    for (file, start) in parts.chain(cut.later_files.iter().map(|file| (file, 0))) {
+        let end = binlogs
+            .length(file)
+            .map_err(io_error("get the size of", file))?;
+        let saved = binlogs.save_discarded(label, file, start..end);
+        saved.map_err(io_error("save the discarded transactions of", file))?;
     }
     Ok(())
 }
 
 /// Returns the text of `repair.txt`, which lists the discarded transactions for the operator.
-fn describe(cut: &Cut) -> String {
+fn describe_tail(cut: &UnacceptedTail) -> String {
     let mut text = format!(
         "discarded before mysqld started, because the cluster never accepted these transactions\n\
          {} from byte {} onwards\n",
         cut.file, cut.offset
     );
-    for file in &cut.drop_files {
+    for file in &cut.later_files {
         let _ = writeln!(text, "{file} (entire file)");
     }
-    for CutTransaction { file, transaction } in &cut.tail {
+    for TailTransaction { file, transaction } in &cut.transactions {
         let (gtid, start, end) = (transaction.gtid, transaction.start, transaction.end);
         let _ = writeln!(
             text,
@@ -284,9 +307,13 @@ fn describe(cut: &Cut) -> String {
     text
 }
 
-pub(crate) fn at(what: &'static str, file: &str) -> impl FnOnce(io::Error) -> RepairError {
+pub(crate) fn io_error(action: &'static str, file: &str) -> impl FnOnce(io::Error) -> RepairError {
     let file = file.to_owned();
-    move |source| RepairError::Files { what, file, source }
+    move |source| RepairError::Io {
+        action,
+        file,
+        source,
+    }
 }
 
 #[cfg(test)]

@@ -8,14 +8,15 @@
 //! That is correct only if the engine has prepared everything in the binlog. mysqld writes the redo log before the
 //! binlog but syncs neither, so it holds only as long as the machine has not rebooted.
 
-use quorate_binlog::{Class, CutPlan, Form, Found};
+use quorate_binlog::{RollbackClass, RollbackKind, ScanItem, TailPlan};
 use quorate_types::{Gtid, GtidSet};
 
-use crate::binlog::judged::Judged;
 use crate::binlog::repair::{
-    AcceptedIndex, Judgement, RepairError, RepairReport, at, judge_after, keep,
+    AcceptedIndex, BinlogAnalysis, RepairError, RepairReport, analyze_unscanned, io_error,
+    save_discarded_tail,
 };
-use crate::binlog::scan::{Pace, Scan};
+use crate::binlog::scan::{BinlogFileScan, ScanSpeed};
+use crate::binlog::scan_summary::ScanSummary;
 use crate::host::{BinlogFiles, Host, HostError, StateFile};
 
 /// The binlog position up to which crash recovery commits prepared transactions.
@@ -38,9 +39,9 @@ impl ResumePoint {
 /// The plan for a resumed recovery of a crashed server that may hold accepted transactions in the
 /// prepared state.
 #[derive(Clone, Debug)]
-pub struct Resumable {
+pub struct ResumableRecovery {
     point: ResumePoint,
-    judgement: Judgement,
+    analysis: BinlogAnalysis,
     /// The last accepted transaction in the binlog. It originated on this server.
     pub last_accepted: Gtid,
 }
@@ -75,44 +76,46 @@ pub fn forbid_resume<H: Host>(host: &H) -> Result<(), HostError> {
 pub async fn find_resumable<H: Host>(
     host: &H,
     index: impl AcceptedIndex,
-    known: Judged,
+    previous: ScanSummary,
     expected: GtidSet,
-) -> Result<Option<Resumable>, RepairError> {
+) -> Result<Option<ResumableRecovery>, RepairError> {
     let recorded = host.read_state_file(StateFile::BootId)?;
     if recorded.is_none() || recorded != host.boot_id() {
         return Ok(None);
     }
-    host.with_binlogs(move |binlogs| find(binlogs, &index, known, &expected))
+    host.with_binlogs(move |binlogs| plan_resume(binlogs, &index, previous, &expected))
         .await
 }
 
-fn find<B: BinlogFiles>(
+fn plan_resume<B: BinlogFiles>(
     binlogs: &B,
     index: &impl AcceptedIndex,
-    known: Judged,
+    previous: ScanSummary,
     expected: &GtidSet,
-) -> Result<Option<Resumable>, RepairError> {
+) -> Result<Option<ResumableRecovery>, RepairError> {
     // mysqld rotates only when no transaction is prepared, so only the last file can have any.
     let last = binlogs
         .list()
-        .map_err(at("list", "the binlog files"))?
+        .map_err(io_error("list", "the binlog files"))?
         .pop();
-    let open = binlogs
-        .left_open()
-        .map_err(at("read", "the last binlog file"))?;
-    let Some(file) = last.filter(|last| open.as_ref() == Some(last)) else {
+    let unclosed = binlogs
+        .find_unclosed()
+        .map_err(io_error("read", "the last binlog file"))?;
+    let Some(file) = last.filter(|last| unclosed.as_ref() == Some(last)) else {
         return Ok(None);
     };
-    let judgement = judge_after(binlogs, index, known)?;
-    let length = match &judgement.plan {
-        CutPlan::Nothing => binlogs.length(&file).map_err(at("get the size of", &file))?,
-        CutPlan::Cut(cut) if cut.file == file => cut.offset,
-        CutPlan::Cut(_) | CutPlan::Clone { .. } => return Ok(None),
+    let analysis = analyze_unscanned(binlogs, index, previous)?;
+    let length = match &analysis.plan {
+        TailPlan::NoTail => binlogs
+            .length(&file)
+            .map_err(io_error("get the size of", &file))?,
+        TailPlan::Discard(cut) if cut.file == file => cut.offset,
+        TailPlan::Discard(_) | TailPlan::Clone { .. } => return Ok(None),
     };
     let mut last_accepted = None;
-    let mut scan = Scan::open(binlogs, &file, Pace::Full)?;
-    while let Some(found) = scan.next_found()? {
-        let Found::Transaction(transaction) = found else {
+    let mut scan = BinlogFileScan::open(binlogs, &file, ScanSpeed::Full)?;
+    while let Some(item) = scan.next_item()? {
+        let ScanItem::Transaction(transaction) = item else {
             continue;
         };
         if !index.is_accepted(&transaction.gtid) {
@@ -122,7 +125,7 @@ fn find<B: BinlogFiles>(
         // id, whether or not the binlog has it. A compressed transaction may be such a commit.
         let may_be_xa = matches!(
             transaction.class,
-            Class::Rollbackable(Form::Xa | Form::Payload)
+            RollbackClass::Rollbackable(RollbackKind::Xa | RollbackKind::CompressedRows)
         );
         // A process crash tears only the end of the file, so an accepted transaction cannot follow damage.
         if may_be_xa || transaction.end > length {
@@ -130,12 +133,12 @@ fn find<B: BinlogFiles>(
         }
         last_accepted = transaction.is_original.then_some(transaction.gtid);
     }
-    let is_complete = judgement.judged.gtids.contains_set(expected);
+    let is_complete = analysis.summary.gtids.contains_set(expected);
     Ok(last_accepted
         .filter(|_| is_complete)
-        .map(|last_accepted| Resumable {
+        .map(|last_accepted| ResumableRecovery {
             point: ResumePoint { file, length },
-            judgement,
+            analysis,
             last_accepted,
         }))
 }
@@ -151,18 +154,18 @@ fn find<B: BinlogFiles>(
 pub async fn begin_resume<H: Host>(
     host: &H,
     label: String,
-    resumable: Resumable,
+    resumable: ResumableRecovery,
 ) -> Result<(), RepairError> {
-    let Resumable {
-        point, judgement, ..
+    let ResumableRecovery {
+        point, analysis, ..
     } = resumable;
     let file = point.file.clone();
     host.change_binlogs(move |binlogs| {
-        if let CutPlan::Cut(cut) = &judgement.plan {
-            keep(binlogs, &label, cut)?;
+        if let TailPlan::Discard(cut) = &analysis.plan {
+            save_discarded_tail(binlogs, &label, cut)?;
         }
         let synced = binlogs.sync_with_redo_log(&file);
-        synced.map_err(at("sync the redo log and", &file))
+        synced.map_err(io_error("sync the redo log and", &file))
     })
     .await?;
     let text = format!("{} {}\n", point.file, point.length);
@@ -177,25 +180,25 @@ pub async fn begin_resume<H: Host>(
 pub async fn continue_resume<H: Host>(
     host: &H,
     index: impl AcceptedIndex,
-    known: Judged,
+    previous: ScanSummary,
 ) -> Result<Option<RepairReport>, RepairError> {
     let Some(text) = host.read_state_file(StateFile::ResumePoint)? else {
         return Ok(None);
     };
     let ResumePoint { file, length } =
         ResumePoint::parse(&text).ok_or(HostError::DamagedStateFile(StateFile::ResumePoint))?;
-    if !host.data_folder_is_free()? {
+    if !host.is_datadir_free()? {
         return Err(HostError::InUse.into());
     }
     host.change_binlogs(move |binlogs| {
         binlogs
             .reopen_at(&file, length)
-            .map_err(at("truncate", &file))?;
-        let Judgement { judged, .. } = judge_after(binlogs, &index, known)?;
+            .map_err(io_error("truncate", &file))?;
+        let BinlogAnalysis { summary, .. } = analyze_unscanned(binlogs, &index, previous)?;
         Ok(Some(RepairReport {
             cut: None,
-            inert: judged.inert,
-            logged: judged.gtids,
+            inert: summary.inert,
+            logged: summary.gtids,
         }))
     })
     .await

@@ -2,42 +2,42 @@
 
 use std::io::{self, BufReader, Read};
 
-use quorate_binlog::{ChecksumAlgorithm, FileScanner, Found};
+use quorate_binlog::{BinlogFileScanner, ChecksumAlgorithm, ScanItem};
 use tokio::time::Instant;
 
-use crate::binlog::repair::{RepairError, at};
+use crate::binlog::repair::{RepairError, io_error};
 use crate::host::BinlogFiles;
 
-const READ_BYTES: usize = 256 << 10;
+const READ_BUFFER_BYTES: usize = 256 << 10;
 
 /// A sequential scan over the transactions of one binlog file.
-pub(crate) struct Scan<R> {
+pub(crate) struct BinlogFileScan<R> {
     file: String,
-    scanner: FileScanner<BufReader<Paced<R>>>,
+    scanner: BinlogFileScanner<BufReader<ThrottledReader<R>>>,
 }
 
-impl<R: Read> Scan<R> {
+impl<R: Read> BinlogFileScan<R> {
     pub(crate) fn open<B: BinlogFiles<File = R>>(
         binlogs: &B,
         file: &str,
-        pace: Pace,
+        speed: ScanSpeed,
     ) -> Result<Self, RepairError> {
-        let reader = Paced {
-            reader: binlogs.open(file).map_err(at("open", file))?,
-            pace,
-            since: Instant::now(),
+        let reader = ThrottledReader {
+            reader: binlogs.open(file).map_err(io_error("open", file))?,
+            speed,
+            busy_since: Instant::now(),
         };
         Ok(Self {
             file: file.to_owned(),
-            scanner: FileScanner::new(BufReader::with_capacity(READ_BYTES, reader)),
+            scanner: BinlogFileScanner::new(BufReader::with_capacity(READ_BUFFER_BYTES, reader)),
         })
     }
 
     /// Returns the next transaction, previous-GTIDs set or damaged part, or `None` at the end of
     /// the file.
-    pub(crate) fn next_found(&mut self) -> Result<Option<Found>, RepairError> {
-        let found = self.scanner.next_found();
-        found.map_err(|source| RepairError::Scan {
+    pub(crate) fn next_item(&mut self) -> Result<Option<ScanItem>, RepairError> {
+        let item = self.scanner.next_item();
+        item.map_err(|source| RepairError::Scan {
             file: self.file.clone(),
             source,
         })
@@ -50,30 +50,30 @@ impl<R: Read> Scan<R> {
 
     /// Returns the server version and the checksum algorithm from the file header, once the scan
     /// has read it.
-    pub(crate) fn written_by(&self) -> (&str, ChecksumAlgorithm) {
-        self.scanner.written_by()
+    pub(crate) fn writer_info(&self) -> (&str, ChecksumAlgorithm) {
+        self.scanner.format_info()
     }
 }
 
 /// The share of one CPU core that a binlog scan may use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Pace {
+pub(crate) enum ScanSpeed {
     Full,
     Quarter,
 }
 
 /// A reader that can sleep between reads, to limit the CPU usage of a background scan.
-struct Paced<R> {
+struct ThrottledReader<R> {
     reader: R,
-    pace: Pace,
-    since: Instant,
+    speed: ScanSpeed,
+    busy_since: Instant,
 }
 
-impl<R: Read> Read for Paced<R> {
+impl<R: Read> Read for ThrottledReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.pace == Pace::Quarter {
-            std::thread::sleep(self.since.elapsed() * 3);
-            self.since = Instant::now();
+        if self.speed == ScanSpeed::Quarter {
+            std::thread::sleep(self.busy_since.elapsed() * 3);
+            self.busy_since = Instant::now();
         }
         self.reader.read(buffer)
     }

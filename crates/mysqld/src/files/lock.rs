@@ -9,7 +9,7 @@ use rustix::fs::{FlockOperation, flock};
 
 /// The interval between attempts to take a contended lock. Unlike a blocking `flock`, polling can
 /// be cancelled.
-const RETRY: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// An exclusive `flock` on a file, held until this value is dropped or the process exits.
 ///
@@ -49,7 +49,7 @@ impl FileLock {
             if let Some(lock) = Self::try_acquire(path)? {
                 return Ok(lock);
             }
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 }
@@ -77,9 +77,9 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn only_one_holder_at_a_time() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("lock");
+    async fn lock_is_exclusive_until_dropped() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("lock");
         let held = FileLock::acquire(&path).await.unwrap();
         assert!(FileLock::try_acquire(&path).unwrap().is_none());
         // Simulate a forked child process that still has the descriptor.

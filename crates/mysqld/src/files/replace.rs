@@ -10,13 +10,13 @@ use std::path::{Path, PathBuf};
 ///
 /// # Errors
 /// If writing, syncing or renaming fails.
-pub fn replace_file(folder: &Path, name: &str, temporary: &str, bytes: &[u8]) -> io::Result<()> {
-    let temporary = folder.join(temporary);
+pub fn replace_file(dir: &Path, name: &str, temporary: &str, bytes: &[u8]) -> io::Result<()> {
+    let temporary = dir.join(temporary);
     let mut file = File::create(&temporary)?;
     file.write_all(bytes)?;
     file.sync_all()?;
-    std::fs::rename(&temporary, folder.join(name))?;
-    sync_folder(folder)
+    std::fs::rename(&temporary, dir.join(name))?;
+    sync_dir(dir)
 }
 
 /// Creates a file that only its owner can access. An existing file is truncated.
@@ -34,10 +34,10 @@ pub(crate) fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
 }
 
 /// Converts a `NotFound` error to `Ok(None)`.
-pub(crate) fn unless_gone<T>(done: io::Result<T>) -> io::Result<Option<T>> {
-    match done {
+pub(crate) fn ignore_not_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        done => done.map(Some),
+        result => result.map(Some),
     }
 }
 
@@ -45,6 +45,6 @@ pub(crate) fn unless_gone<T>(done: io::Result<T>) -> io::Result<Option<T>> {
 ///
 /// # Errors
 /// If the directory cannot be opened or synced.
-pub fn sync_folder(folder: &Path) -> io::Result<()> {
-    File::open(folder)?.sync_all()
+pub fn sync_dir(dir: &Path) -> io::Result<()> {
+    File::open(dir)?.sync_all()
 }

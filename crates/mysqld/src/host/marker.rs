@@ -10,7 +10,7 @@ use quorate_types::{
 /// The content of the marker file in a data directory: the owning node, and the state that repair
 /// needs before mysqld may start again.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Marker {
+pub struct DatadirMarker {
     pub cluster: ClusterId,
     pub node: NodeId,
     pub incarnation: Incarnation,
@@ -27,7 +27,7 @@ pub struct Marker {
     /// Accepted transactions that originated on this server, but were missing from it when it
     /// started to replicate. Until they are known to be applied again, a local statement may have
     /// reused their GTIDs.
-    pub owed: GtidSet,
+    pub missing_own_gtids: GtidSet,
 }
 
 /// An error in parsing a marker file.
@@ -35,60 +35,65 @@ pub struct Marker {
 #[error("the marker file is corrupt or was written by a newer Quorate version: {0}")]
 pub struct MarkerParseError(String);
 
-const HEAD: &str = "quorate-marker 1";
-const END: &str = "end\n";
-const EXECUTED: &str = "executed ";
-const OWED: &str = "owed ";
+const HEADER: &str = "quorate-marker 1";
+const END_LINE: &str = "end\n";
+const EXECUTED_PREFIX: &str = "executed ";
+const MISSING_OWN_PREFIX: &str = "owed ";
 
-impl Marker {
+impl DatadirMarker {
     pub(crate) fn to_text(&self) -> String {
         let mut text = format!(
-            "{HEAD}\ncluster {}\nnode {}\nincarnation {}\nstart_counter {}\n",
+            "{HEADER}\ncluster {}\nnode {}\nincarnation {}\nstart_counter {}\n",
             self.cluster, self.node, self.incarnation, self.start_counter
         );
         if let Some(Epoch(LogId { leader, index })) = self.last_epoch {
             let _ = writeln!(text, "last_epoch {} {} {index}", leader.term, leader.node);
         }
-        text.push_str(END);
+        text.push_str(END_LINE);
         // These fields follow the first `end` line, where older versions stop reading. Those
         // versions drop the fields when they rewrite the marker. That is correct, because their
         // servers do not commit in log order.
         if let Some(executed) = &self.executed {
-            let _ = write!(text, "{EXECUTED}{executed}\n{OWED}{}\n{END}", self.owed);
+            let _ = write!(
+                text,
+                "{EXECUTED_PREFIX}{executed}\n{MISSING_OWN_PREFIX}{}\n{END_LINE}",
+                self.missing_own_gtids
+            );
         }
         text
     }
 }
 
-impl FromStr for Marker {
+impl FromStr for DatadirMarker {
     type Err = MarkerParseError;
 
     fn from_str(text: &str) -> Result<Self, MarkerParseError> {
         let mut lines = text.lines();
-        let mut expect = |name: &str| -> Result<Vec<String>, MarkerParseError> {
+        let mut read_field = |name: &str| -> Result<Vec<String>, MarkerParseError> {
             let line = lines.next().unwrap_or_default();
             let values = line
                 .strip_prefix(name)
                 .filter(|v| v.is_empty() || v.starts_with(' '));
-            let values = values.ok_or_else(|| MarkerParseError(format!("missing field `{name}`")))?;
+            let values =
+                values.ok_or_else(|| MarkerParseError(format!("missing field `{name}`")))?;
             Ok(values.split_whitespace().map(str::to_owned).collect())
         };
-        expect(HEAD)?;
-        let cluster = one(&expect("cluster")?)?;
-        let node = NodeId(one(&expect("node")?)?);
-        let incarnation = one(&expect("incarnation")?)?;
-        let start_counter = one(&expect("start_counter")?)?;
+        read_field(HEADER)?;
+        let cluster = parse_single(&read_field("cluster")?)?;
+        let node = NodeId(parse_single(&read_field("node")?)?);
+        let incarnation = parse_single(&read_field("incarnation")?)?;
+        let start_counter = parse_single(&read_field("start_counter")?)?;
         let last_epoch = match text.contains("\nlast_epoch ") {
             false => None,
-            true => Some(epoch(&expect("last_epoch")?)?),
+            true => Some(parse_epoch(&read_field("last_epoch")?)?),
         };
-        expect("end")?;
-        let (executed, owed) = match text.split_once(END) {
+        read_field("end")?;
+        let (executed, missing_own_gtids) = match text.split_once(END_LINE) {
             None | Some((_, "")) => (None, GtidSet::new()),
-            Some((_, more)) => {
-                let wrong = || MarkerParseError(format!("invalid GTID sets `{more}`"));
-                let (executed, owed) = sets(more).ok_or_else(wrong)?;
-                (Some(executed), owed)
+            Some((_, trailer)) => {
+                let invalid = || MarkerParseError(format!("invalid GTID sets `{trailer}`"));
+                let (executed, missing_own_gtids) = parse_gtid_sets(trailer).ok_or_else(invalid)?;
+                (Some(executed), missing_own_gtids)
             }
         };
         Ok(Self {
@@ -98,29 +103,35 @@ impl FromStr for Marker {
             start_counter,
             last_epoch,
             executed,
-            owed,
+            missing_own_gtids,
         })
     }
 }
 
-/// Parses the `executed` and `owed` GTID sets that follow the first `end` line.
-fn sets(more: &str) -> Option<(GtidSet, GtidSet)> {
-    let lines = more.strip_suffix(END)?.strip_suffix('\n')?;
-    let (executed, owed) = lines.split_once('\n')?;
-    let executed = executed.strip_prefix(EXECUTED)?.parse().ok()?;
-    Some((executed, owed.strip_prefix(OWED)?.parse().ok()?))
+/// Parses the `executed` and `missing_own_gtids` GTID sets that follow the first `end` line.
+fn parse_gtid_sets(trailer: &str) -> Option<(GtidSet, GtidSet)> {
+    let lines = trailer.strip_suffix(END_LINE)?.strip_suffix('\n')?;
+    let (executed, missing_own_gtids) = lines.split_once('\n')?;
+    let executed = executed.strip_prefix(EXECUTED_PREFIX)?.parse().ok()?;
+    Some((
+        executed,
+        missing_own_gtids
+            .strip_prefix(MISSING_OWN_PREFIX)?
+            .parse()
+            .ok()?,
+    ))
 }
 
-fn one<T: FromStr>(values: &[String]) -> Result<T, MarkerParseError> {
-    let wrong = || MarkerParseError(format!("invalid value `{}`", values.join(" ")));
+fn parse_single<T: FromStr>(values: &[String]) -> Result<T, MarkerParseError> {
+    let invalid = || MarkerParseError(format!("invalid value `{}`", values.join(" ")));
     let [value] = values else {
-        return Err(wrong());
+        return Err(invalid());
     };
-    value.parse().map_err(|_| wrong())
+    value.parse().map_err(|_| invalid())
 }
 
-fn epoch(values: &[String]) -> Result<Epoch, MarkerParseError> {
-    let number = |i: usize| one::<u64>(values.get(i..=i).unwrap_or_default());
+fn parse_epoch(values: &[String]) -> Result<Epoch, MarkerParseError> {
+    let number = |i: usize| parse_single::<u64>(values.get(i..=i).unwrap_or_default());
     Ok(Epoch(LogId {
         leader: LeaderId {
             term: Term(number(0)?),
@@ -134,20 +145,20 @@ fn epoch(values: &[String]) -> Result<Epoch, MarkerParseError> {
 mod tests {
     use super::*;
 
-    fn marker(last_epoch: Option<Epoch>, executed: Option<&str>) -> Marker {
-        Marker {
+    fn marker(last_epoch: Option<Epoch>, executed: Option<&str>) -> DatadirMarker {
+        DatadirMarker {
             cluster: ClusterId(u64::MAX),
             node: NodeId(3),
             incarnation: Incarnation(7),
             start_counter: 12,
             last_epoch,
             executed: executed.map(|set| set.parse().unwrap()),
-            owed: executed.unwrap_or_default().parse().unwrap(),
+            missing_own_gtids: executed.unwrap_or_default().parse().unwrap(),
         }
     }
 
     #[test]
-    fn a_marker_survives_being_written_and_a_torn_one_is_refused() {
+    fn round_trips_and_rejects_truncated_text() {
         let leader = LeaderId {
             term: Term(4),
             node: NodeId(3),
@@ -165,16 +176,16 @@ mod tests {
             assert_eq!(text.parse(), Ok(marker));
             // A marker that is truncated after the first `end` line is valid, because older
             // versions write it that way.
-            let first_end = text.find(END).unwrap() + END.len();
+            let first_end = text.find(END_LINE).unwrap() + END_LINE.len();
             for end in (0..text.len() - 1).filter(|end| !(first_end - 1..=first_end).contains(end))
             {
-                assert!(text[..end].parse::<Marker>().is_err(), "{end}");
+                assert!(text[..end].parse::<DatadirMarker>().is_err(), "{end}");
             }
         }
     }
 
     #[test]
-    fn a_program_that_does_not_know_what_was_executed_reads_the_marker() {
+    fn format_stays_readable_by_older_versions() {
         let executed = Some("30b06607-e52b-11f1-b1db-02fc00000001:1-7");
         let text = marker(None, executed).to_text();
         assert!(text.starts_with(&marker(None, None).to_text()));

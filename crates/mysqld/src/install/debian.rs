@@ -7,17 +7,17 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use crate::files::lock::FileLock;
-use crate::files::replace::{unless_gone, with_suffix};
-use crate::install::sources::{self, Repository};
+use crate::files::replace::{ignore_not_found, with_suffix};
+use crate::install::sources::{self, AptRepository};
 
 /// Possible paths of the dynamic loader, relative to the root of a package tree. The legacy layout
 /// comes last.
-const LOADERS: [&str; 2] = [
+const LOADER_PATHS: [&str; 2] = [
     "usr/lib64/ld-linux-x86-64.so.2",
     "lib64/ld-linux-x86-64.so.2",
 ];
 /// The shared library directories, relative to the root of a package tree.
-const LIBRARIES: [&str; 3] = [
+const LIBRARY_DIRS: [&str; 3] = [
     "usr/lib/x86_64-linux-gnu",
     "lib/x86_64-linux-gnu",
     "usr/lib/mysql/private",
@@ -27,9 +27,9 @@ const LIBRARIES: [&str; 3] = [
 #[derive(Debug, thiserror::Error)]
 pub enum FetchError {
     #[error("downloaded Debian packages can only run on x86-64 Linux")]
-    Architecture,
+    UnsupportedArchitecture,
     #[error("`{0}` was not found; downloading packages requires a Debian system")]
-    NoApt(&'static str),
+    MissingTool(&'static str),
     #[error("no Debian mirror was found in the apt sources of this machine")]
     NoMirror,
     #[error("`{command}` failed: {output}")]
@@ -37,14 +37,14 @@ pub enum FetchError {
     #[error("the downloaded packages contain no {0}")]
     Incomplete(String),
     #[error("failed to {0}")]
-    Files(String, #[source] io::Error),
+    Io(String, #[source] io::Error),
 }
 
 /// The Debian release from which packages are downloaded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Release {
+enum DebianRelease {
     /// The release in this machine's apt sources.
-    OfThisMachine,
+    Installed,
     /// Debian unstable (sid), the only release that ships MySQL.
     Unstable,
 }
@@ -61,7 +61,7 @@ impl PackageTree {
     /// Opens the package tree at `root`. Returns `None` if there is none.
     #[must_use]
     pub fn open(root: &Path) -> Option<Self> {
-        let loader = LOADERS
+        let loader = LOADER_PATHS
             .iter()
             .map(|path| root.join(path))
             .find(|path| path.is_file())?;
@@ -80,7 +80,7 @@ impl PackageTree {
     /// relative to the root of the tree.
     #[must_use]
     pub fn argv(&self, program: &Path) -> Vec<OsString> {
-        let libraries = LIBRARIES.map(|folder| self.root.join(folder).into_os_string());
+        let libraries = LIBRARY_DIRS.map(|dir| self.root.join(dir).into_os_string());
         let name = program.file_name().unwrap_or(program.as_os_str());
         vec![
             self.loader.clone().into(),
@@ -97,7 +97,7 @@ impl PackageTree {
     pub fn tool(&self, name: &str) -> std::process::Command {
         let program = ["usr/bin", "usr/sbin", "bin", "sbin"]
             .iter()
-            .map(|folder| Path::new(folder).join(name))
+            .map(|dir| Path::new(dir).join(name))
             .find(|path| self.root.join(path).is_file())
             .unwrap_or_else(|| Path::new("usr/bin").join(name));
         let mut argv = self.argv(&program).into_iter();
@@ -131,7 +131,7 @@ pub async fn fetch_debian_packages(
     cache: &Path,
     progress: &(dyn Fn(&str) + Send + Sync),
 ) -> Result<PackageTree, FetchError> {
-    fetch(cache, name, Release::OfThisMachine, packages, progress).await
+    fetch(cache, name, DebianRelease::Installed, packages, progress).await
 }
 
 /// Downloads `packages` from Debian unstable, the only release that ships MySQL.
@@ -141,7 +141,7 @@ pub async fn fetch_mysql_packages(
     cache: &Path,
     progress: &(dyn Fn(&str) + Send + Sync),
 ) -> Result<PackageTree, FetchError> {
-    fetch(cache, name, Release::Unstable, packages, progress).await
+    fetch(cache, name, DebianRelease::Unstable, packages, progress).await
 }
 
 /// Returns the package tree `cache/name`, and first downloads `packages` and their dependencies if
@@ -150,7 +150,7 @@ pub async fn fetch_mysql_packages(
 async fn fetch(
     cache: &Path,
     name: &str,
-    release: Release,
+    release: DebianRelease,
     packages: &[&str],
     progress: &(dyn Fn(&str) + Send + Sync),
 ) -> Result<PackageTree, FetchError> {
@@ -160,19 +160,19 @@ async fn fetch(
     }
     let _lock = FileLock::acquire(&cache.join("fetch.lock"))
         .await
-        .map_err(at("lock the cache directory", cache))?;
+        .map_err(io_error("lock the cache directory", cache))?;
     // Another process may have downloaded the packages while we waited for the lock.
     if let Some(tree) = PackageTree::open(&target) {
         return Ok(tree);
     }
     if !cfg!(all(target_arch = "x86_64", target_os = "linux")) {
-        return Err(FetchError::Architecture);
+        return Err(FetchError::UnsupportedArchitecture);
     }
     let repositories = match release {
-        Release::OfThisMachine => sources::of_this_machine(),
-        Release::Unstable => sources::of_this_machine()
+        DebianRelease::Installed => sources::system_repositories(),
+        DebianRelease::Unstable => sources::system_repositories()
             .into_iter()
-            .find(Repository::is_main_archive)
+            .find(AptRepository::is_main_archive)
             .map(|repository| repository.with_suite("sid"))
             .into_iter()
             .collect(),
@@ -182,40 +182,44 @@ async fn fetch(
     }
     // We hold the lock, so any partial directory is left over from an interrupted download.
     let partial = cache.join(format!("{name}.partial"));
-    remove(&partial)?;
-    if let Err(error) = fill(&partial, &repositories, packages, progress).await {
+    remove_dir(&partial)?;
+    if let Err(error) = download_and_unpack(&partial, &repositories, packages, progress).await {
         let _ = std::fs::remove_dir_all(&partial);
         return Err(error);
     }
-    std::fs::rename(partial.join("root"), &target).map_err(at("move the unpacked packages to", &target))?;
-    remove(&partial)?;
+    std::fs::rename(partial.join("root"), &target)
+        .map_err(io_error("move the unpacked packages to", &target))?;
+    remove_dir(&partial)?;
     PackageTree::open(&target).ok_or_else(|| FetchError::Incomplete("dynamic loader".to_owned()))
 }
 
-/// Downloads `packages` and unpacks them into the subdirectory `root` of `folder`.
-async fn fill(
-    folder: &Path,
-    repositories: &[Repository],
+/// Downloads `packages` and unpacks them into the subdirectory `root` of `dir`.
+async fn download_and_unpack(
+    dir: &Path,
+    repositories: &[AptRepository],
     packages: &[&str],
     progress: &(dyn Fn(&str) + Send + Sync),
 ) -> Result<(), FetchError> {
-    let root = folder.join("root");
-    for part in ["root", "parts", "lists/partial", "cache/archives/partial"] {
-        let path = folder.join(part);
-        std::fs::create_dir_all(&path).map_err(at("create", &path))?;
+    let root = dir.join("root");
+    for subdir in ["root", "parts", "lists/partial", "cache/archives/partial"] {
+        let path = dir.join(subdir);
+        std::fs::create_dir_all(&path).map_err(io_error("create", &path))?;
     }
     let write = |name: &str, text: &str| {
-        let path = folder.join(name);
-        std::fs::write(&path, text).map_err(at("write", &path))
+        let path = dir.join(name);
+        std::fs::write(&path, text).map_err(io_error("write", &path))
     };
     // With an empty dpkg status file, apt considers nothing installed and downloads every
     // dependency.
     write("status", "")?;
-    let lines: Vec<String> = repositories.iter().map(Repository::line).collect();
+    let lines: Vec<String> = repositories
+        .iter()
+        .map(AptRepository::to_source_line)
+        .collect();
     write("sources.list", &(lines.join("\n") + "\n"))?;
-    write("apt.conf", &apt_conf(folder))?;
+    write("apt.conf", &apt_conf(dir))?;
 
-    let conf = folder.join("apt.conf");
+    let conf = dir.join("apt.conf");
     progress(&format!("reading the package lists of {}", repositories[0]));
     run("apt-get", &["update"], Some(&conf)).await?;
     progress(&format!("downloading {}", packages.join(", ")));
@@ -229,9 +233,9 @@ async fn fill(
     run("apt-get", &args, Some(&conf)).await?;
 
     progress("unpacking the packages");
-    let archives = folder.join("cache/archives");
+    let archives = dir.join("cache/archives");
     let mut files: Vec<PathBuf> = std::fs::read_dir(&archives)
-        .map_err(at("read", &archives))?
+        .map_err(io_error("read", &archives))?
         .filter_map(|entry| Some(entry.ok()?.path()))
         .filter(|path| path.extension().is_some_and(|e| e == "deb"))
         .collect();
@@ -245,18 +249,18 @@ async fn fill(
 
 /// Returns an apt configuration with private package lists, cache and state, and without the
 /// system's preferences.
-fn apt_conf(folder: &Path) -> String {
-    let folder = folder.display();
+fn apt_conf(dir: &Path) -> String {
+    let dir = dir.display();
     format!(
-        "Dir::Etc::sourcelist \"{folder}/sources.list\";\n\
-         Dir::Etc::sourceparts \"{folder}/parts\";\n\
+        "Dir::Etc::sourcelist \"{dir}/sources.list\";\n\
+         Dir::Etc::sourceparts \"{dir}/parts\";\n\
          Dir::Etc::preferences \"/dev/null\";\n\
-         Dir::Etc::preferencesparts \"{folder}/parts\";\n\
-         Dir::State \"{folder}\";\n\
-         Dir::State::lists \"{folder}/lists\";\n\
-         Dir::State::status \"{folder}/status\";\n\
-         Dir::Cache \"{folder}/cache\";\n\
-         Dir::Log \"{folder}\";\n\
+         Dir::Etc::preferencesparts \"{dir}/parts\";\n\
+         Dir::State \"{dir}\";\n\
+         Dir::State::lists \"{dir}/lists\";\n\
+         Dir::State::status \"{dir}/status\";\n\
+         Dir::Cache \"{dir}/cache\";\n\
+         Dir::Log \"{dir}\";\n\
          APT::Architecture \"amd64\";\n\
          APT::Architectures {{ \"amd64\"; }};\n\
          APT::Sandbox::User \"\";\n\
@@ -282,9 +286,9 @@ async fn run(program: &'static str, args: &[&str], conf: Option<&Path>) -> Resul
     let output = match command.output().await {
         Ok(output) => output,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            return Err(FetchError::NoApt(program));
+            return Err(FetchError::MissingTool(program));
         }
-        Err(error) => return Err(FetchError::Files(format!("run {program}"), error)),
+        Err(error) => return Err(FetchError::Io(format!("run {program}"), error)),
     };
     if output.status.success() {
         return Ok(());
@@ -299,12 +303,12 @@ async fn run(program: &'static str, args: &[&str], conf: Option<&Path>) -> Resul
     })
 }
 
-fn remove(folder: &Path) -> Result<(), FetchError> {
-    unless_gone(std::fs::remove_dir_all(folder)).map_err(at("remove", folder))?;
+fn remove_dir(dir: &Path) -> Result<(), FetchError> {
+    ignore_not_found(std::fs::remove_dir_all(dir)).map_err(io_error("remove", dir))?;
     Ok(())
 }
 
-fn at(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> FetchError {
-    let text = format!("{what} {}", path.display());
-    move |error| FetchError::Files(text, error)
+fn io_error(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> FetchError {
+    let text = format!("{action} {}", path.display());
+    move |error| FetchError::Io(text, error)
 }

@@ -4,12 +4,12 @@ use std::ffi::OsString;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::child::{path_option, short_lived};
+use crate::child::{path_option, short_lived_command};
 use crate::install::debian::{FetchError, PackageTree, fetch_mysql_packages};
 use crate::install::version::{Version, VersionError};
 
 /// The path of mysqld, relative to the root of a package tree.
-const IN_TREE: &str = "usr/sbin/mysqld";
+const MYSQLD_IN_TREE: &str = "usr/sbin/mysqld";
 
 /// A MySQL installation on this machine, with the command lines to run its server and client tools.
 #[derive(Clone, Debug)]
@@ -19,11 +19,11 @@ pub struct Installation {
     /// The options with which mysqld finds its support files. Empty for a regular installation.
     pub options: Vec<OsString>,
     pub version: Version,
-    place: Place,
+    location: InstallLocation,
 }
 
 #[derive(Clone, Debug)]
-enum Place {
+enum InstallLocation {
     /// A regular installation, whose client tools are next to mysqld or on `PATH`.
     System { program: PathBuf },
     /// Debian packages that were unpacked into a private directory.
@@ -43,13 +43,13 @@ pub struct FindOptions {
 #[derive(Debug, thiserror::Error)]
 pub enum FindError {
     #[error("cannot use {}: {source}", path.display())]
-    Refused { path: PathBuf, source: VersionError },
+    Unsupported { path: PathBuf, source: VersionError },
     #[error("failed to run {}", path.display())]
     Run { path: PathBuf, source: io::Error },
     #[error("no mysqld binary was found in {}", .0.display())]
-    NotThere(PathBuf),
+    NotFound(PathBuf),
     #[error(
-        "no usable MySQL was found on PATH, and the download failed: {source}.{passed_over} \
+        "no usable MySQL was found on PATH, and the download failed: {source}.{skipped_hint} \
          Install MySQL {oldest} or later, or unpack its generic Linux archive, and pass the path \
          of mysqld with --mysqld PATH or QUORATE_MYSQLD. Alternatively, copy the cache directory \
          {} from another machine",
@@ -57,7 +57,7 @@ pub enum FindError {
     )]
     Fetch {
         cache: PathBuf,
-        passed_over: String,
+        skipped_hint: String,
         source: FetchError,
     },
 }
@@ -92,15 +92,15 @@ pub async fn find_or_fetch(
     progress: &(dyn Fn(&str) + Send + Sync),
 ) -> Result<Installation, FindError> {
     if let Some(path) = &options.explicit {
-        return Installation::at(path).await;
+        return Installation::from_path(path).await;
     }
-    let mut passed_over = String::new();
-    if let Some(path) = on_path("mysqld") {
-        match Installation::at(&path).await {
+    let mut skipped_hint = String::new();
+    if let Some(path) = find_on_path("mysqld") {
+        match Installation::from_path(&path).await {
             Ok(installation) => return Ok(installation),
             Err(error) => {
                 progress(&format!("ignoring the mysqld on PATH: {error}"));
-                passed_over = format!(" (The mysqld on PATH was ignored: {error}.)");
+                skipped_hint = format!(" (The mysqld on PATH was ignored: {error}.)");
             }
         }
     }
@@ -108,24 +108,24 @@ pub async fn find_or_fetch(
     let tree = fetch_mysql_packages("mysql", &packages, &options.cache, progress).await;
     let tree = tree.map_err(|source| FindError::Fetch {
         cache: options.cache.clone(),
-        passed_over,
+        skipped_hint,
         source,
     })?;
-    Installation::in_tree(tree).await
+    Installation::from_package_tree(tree).await
 }
 
 /// Searches the same locations as [`find_or_fetch`], but never downloads anything.
 pub async fn find_installed(options: &FindOptions) -> Result<Option<Installation>, FindError> {
     if let Some(path) = &options.explicit {
-        return Installation::at(path).await.map(Some);
+        return Installation::from_path(path).await.map(Some);
     }
-    if let Some(path) = on_path("mysqld")
-        && let Ok(installation) = Installation::at(&path).await
+    if let Some(path) = find_on_path("mysqld")
+        && let Ok(installation) = Installation::from_path(&path).await
     {
         return Ok(Some(installation));
     }
     match PackageTree::open(&options.cache.join("mysql")) {
-        Some(tree) => Installation::in_tree(tree).await.map(Some),
+        Some(tree) => Installation::from_package_tree(tree).await.map(Some),
         None => Ok(None),
     }
 }
@@ -133,13 +133,13 @@ pub async fn find_installed(options: &FindOptions) -> Result<Option<Installation
 impl Installation {
     /// Returns the installation at `path`, which is either a mysqld binary or a directory that
     /// contains one.
-    pub async fn at(path: &Path) -> Result<Self, FindError> {
+    pub async fn from_path(path: &Path) -> Result<Self, FindError> {
         let program = if path.is_dir() {
             ["bin/mysqld", "sbin/mysqld", "usr/sbin/mysqld", "mysqld"]
                 .iter()
                 .map(|name| path.join(name))
                 .find(|program| program.is_file())
-                .ok_or_else(|| FindError::NotThere(path.to_owned()))?
+                .ok_or_else(|| FindError::NotFound(path.to_owned()))?
         } else {
             path.to_owned()
         };
@@ -150,7 +150,7 @@ impl Installation {
             .filter(|root| root.parent().is_some() && program.starts_with(root.join("usr")))
             .and_then(PackageTree::open)
         {
-            return Self::in_tree(tree).await;
+            return Self::from_package_tree(tree).await;
         }
         let program = std::path::absolute(&program).map_err(|source| FindError::Run {
             path: program.clone(),
@@ -158,19 +158,19 @@ impl Installation {
         })?;
         let mysqld = vec![program.clone().into_os_string()];
         Ok(Self {
-            version: version_of(&program, &mysqld).await?,
+            version: query_version(&program, &mysqld).await?,
             mysqld,
             options: Vec::new(),
-            place: Place::System { program },
+            location: InstallLocation::System { program },
         })
     }
 
-    async fn in_tree(tree: PackageTree) -> Result<Self, FindError> {
-        let program = Path::new(IN_TREE);
+    async fn from_package_tree(tree: PackageTree) -> Result<Self, FindError> {
+        let program = Path::new(MYSQLD_IN_TREE);
         let mysqld = tree.argv(program);
         let option = |name: &str, path: &str| path_option(name, &tree.root().join(path));
         Ok(Self {
-            version: version_of(&tree.root().join(program), &mysqld).await?,
+            version: query_version(&tree.root().join(program), &mysqld).await?,
             options: vec![
                 option("basedir", "usr"),
                 option("lc-messages-dir", "usr/share/mysql"),
@@ -178,17 +178,17 @@ impl Installation {
                 option("plugin-dir", "usr/lib/mysql/plugin"),
             ],
             mysqld,
-            place: Place::Tree(tree),
+            location: InstallLocation::Tree(tree),
         })
     }
 
     /// Returns a placeholder installation for a host that never starts mysqld.
-    pub(crate) fn unused() -> Self {
+    pub(crate) fn placeholder() -> Self {
         Self {
             mysqld: Vec::new(),
             options: Vec::new(),
             version: Version::new(9, 7, 4),
-            place: Place::System {
+            location: InstallLocation::System {
                 program: PathBuf::new(),
             },
         }
@@ -203,10 +203,10 @@ impl Installation {
 
     /// Returns the path of the mysqld binary, for use in messages.
     #[must_use]
-    pub fn program(&self) -> PathBuf {
-        match &self.place {
-            Place::Tree(tree) => tree.root().join(IN_TREE),
-            Place::System { program } => program.clone(),
+    pub fn mysqld_path(&self) -> PathBuf {
+        match &self.location {
+            InstallLocation::Tree(tree) => tree.root().join(MYSQLD_IN_TREE),
+            InstallLocation::System { program } => program.clone(),
         }
     }
 
@@ -214,24 +214,26 @@ impl Installation {
     /// `mysqldump`.
     #[must_use]
     pub fn tool(&self, name: &str) -> std::process::Command {
-        match &self.place {
-            Place::Tree(tree) => tree.tool(name),
-            Place::System { program } => {
-                let beside = program.with_file_name(name);
-                let sibling = program
+        match &self.location {
+            InstallLocation::Tree(tree) => tree.tool(name),
+            InstallLocation::System { program } => {
+                let in_same_dir = program.with_file_name(name);
+                let in_bin_dir = program
                     .ancestors()
                     .nth(2)
                     .map(|base| base.join("bin").join(name))
                     .filter(|path| path.is_file());
-                let path = Some(beside).filter(|path| path.is_file()).or(sibling);
+                let path = Some(in_same_dir)
+                    .filter(|path| path.is_file())
+                    .or(in_bin_dir);
                 std::process::Command::new(path.unwrap_or_else(|| name.into()))
             }
         }
     }
 }
 
-async fn version_of(path: &Path, mysqld: &[OsString]) -> Result<Version, FindError> {
-    let output = short_lived(mysqld)
+async fn query_version(path: &Path, mysqld: &[OsString]) -> Result<Version, FindError> {
+    let output = short_lived_command(mysqld)
         .args(["--no-defaults", "--version"])
         .output()
         .await
@@ -243,7 +245,7 @@ async fn version_of(path: &Path, mysqld: &[OsString]) -> Result<Version, FindErr
     text.push_str(&String::from_utf8_lossy(&output.stderr));
     // Skip the leading path of the binary, which could contain anything, even a version number.
     let text = text.find("Ver ").map_or(text.as_str(), |i| &text[i..]);
-    Version::parse_supported(text).map_err(|source| FindError::Refused {
+    Version::parse_supported(text).map_err(|source| FindError::Unsupported {
         path: path.to_owned(),
         source,
     })
@@ -251,10 +253,10 @@ async fn version_of(path: &Path, mysqld: &[OsString]) -> Result<Version, FindErr
 
 /// Searches `PATH` for the binary `name`. Also searches the `sbin` directories, which contain
 /// mysqld but are not on every user's `PATH`.
-fn on_path(name: &str) -> Option<PathBuf> {
+fn find_on_path(name: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     std::env::split_paths(&path)
         .chain(["/usr/sbin", "/usr/local/sbin"].map(PathBuf::from))
-        .map(|folder| folder.join(name))
+        .map(|dir| dir.join(name))
         .find(|path| path.is_absolute() && path.is_file())
 }

@@ -4,9 +4,9 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::child::{path_option, short_lived};
+use crate::child::{path_option, short_lived_command};
 use crate::files::lock::FileLock;
-use crate::files::replace::{unless_gone, with_suffix};
+use crate::files::replace::{ignore_not_found, with_suffix};
 use crate::install::installation::Installation;
 
 /// An error in creating or copying a seed data directory.
@@ -16,9 +16,9 @@ pub enum SeedError {
     Initialize(String),
     #[error("{} already exists", .0.display())]
     Exists(PathBuf),
-    #[error("failed to {what} {}", path.display())]
-    Files {
-        what: &'static str,
+    #[error("failed to {action} {}", path.display())]
+    Io {
+        action: &'static str,
         path: PathBuf,
         source: io::Error,
     },
@@ -29,13 +29,16 @@ pub enum SeedError {
 /// Its `gtid_executed` is empty and `root` has no password. It has no `auto.cnf`, so every copy
 /// generates its own `server_uuid`.
 #[derive(Clone, Debug)]
-pub struct Seed {
-    folder: PathBuf,
+pub struct SeedDatadir {
+    dir: PathBuf,
 }
 
 /// Returns the cached seed data directory for the installation's MySQL version, and creates it
 /// first if necessary.
-pub async fn prepare_seed(installation: &Installation, cache: &Path) -> Result<Seed, SeedError> {
+pub async fn prepare_seed(
+    installation: &Installation,
+    cache: &Path,
+) -> Result<SeedDatadir, SeedError> {
     prepare_seed_with(installation, cache, &[]).await
 }
 
@@ -44,45 +47,45 @@ pub async fn prepare_seed(installation: &Installation, cache: &Path) -> Result<S
 pub async fn prepare_seed_with(
     installation: &Installation,
     cache: &Path,
-    fixed: &[String],
-) -> Result<Seed, SeedError> {
-    let name = match fixed {
+    fixed_options: &[String],
+) -> Result<SeedDatadir, SeedError> {
+    let name = match fixed_options {
         [] => format!("seed-{}", installation.version),
         _ => format!(
             "seed-{}-{:08x}",
             installation.version,
-            crc32fast::hash(fixed.join(" ").as_bytes())
+            crc32fast::hash(fixed_options.join(" ").as_bytes())
         ),
     };
-    let folder = cache.join(&name);
-    if folder.is_dir() {
-        return Ok(Seed { folder });
+    let dir = cache.join(&name);
+    if dir.is_dir() {
+        return Ok(SeedDatadir { dir });
     }
     let _lock = FileLock::acquire(&cache.join("seed.lock"))
         .await
-        .map_err(at("lock", cache))?;
-    if folder.is_dir() {
-        return Ok(Seed { folder });
+        .map_err(io_error("lock", cache))?;
+    if dir.is_dir() {
+        return Ok(SeedDatadir { dir });
     }
     let partial = cache.join(format!("{name}.partial"));
-    remove(&partial)?;
-    initialize(installation, fixed, &partial).await?;
-    let uuid = partial.join("auto.cnf");
-    unless_gone(std::fs::remove_file(&uuid)).map_err(at("remove", &uuid))?;
-    std::fs::rename(&partial, &folder).map_err(at("move the new seed to", &folder))?;
-    Ok(Seed { folder })
+    remove_dir(&partial)?;
+    initialize(installation, fixed_options, &partial).await?;
+    let auto_cnf = partial.join("auto.cnf");
+    ignore_not_found(std::fs::remove_file(&auto_cnf)).map_err(io_error("remove", &auto_cnf))?;
+    std::fs::rename(&partial, &dir).map_err(io_error("move the new seed to", &dir))?;
+    Ok(SeedDatadir { dir })
 }
 
 async fn initialize(
     installation: &Installation,
-    fixed: &[String],
-    folder: &Path,
+    fixed_options: &[String],
+    dir: &Path,
 ) -> Result<(), SeedError> {
-    let mut command = short_lived(&installation.mysqld);
+    let mut command = short_lived_command(&installation.mysqld);
     command
         .arg("--no-defaults")
         .args(&installation.options)
-        .args(fixed)
+        .args(fixed_options)
         .arg("--initialize-insecure")
         // Keep the transactions that create the system tables out of the binlog.
         .args([
@@ -90,76 +93,81 @@ async fn initialize(
             "--secure-file-priv=NULL",
             "--loose-innodb-redo-log-capacity=8M",
         ])
-        .arg(path_option("datadir", folder));
+        .arg(path_option("datadir", dir));
     if rustix::process::geteuid().is_root() {
         command.arg("--user=root");
     }
     let output = command.output().await;
-    let output = output.map_err(at("run mysqld to initialize", folder))?;
+    let output = output.map_err(io_error("run mysqld to initialize", dir))?;
     if output.status.success() {
         return Ok(());
     }
     let text = String::from_utf8_lossy(&output.stderr);
     let lines: Vec<&str> = text.lines().collect();
-    let last = &lines[lines.len().saturating_sub(20)..];
-    Err(SeedError::Initialize(last.join("\n")))
+    let last_lines = &lines[lines.len().saturating_sub(20)..];
+    Err(SeedError::Initialize(last_lines.join("\n")))
 }
 
-impl Seed {
+impl SeedDatadir {
     /// Refers to a seed data directory that the caller has already prepared.
     #[must_use]
-    pub fn at(folder: PathBuf) -> Self {
-        Self { folder }
+    pub fn from_dir(dir: PathBuf) -> Self {
+        Self { dir }
     }
 
-    /// Copies the seed to `data_folder`, which must not exist. The directory appears complete and
+    /// Copies the seed to `datadir`, which must not exist. The directory appears complete and
     /// synced, or not at all.
-    pub fn plant(&self, data_folder: &Path) -> Result<(), SeedError> {
-        if data_folder.exists() {
-            return Err(SeedError::Exists(data_folder.to_owned()));
+    pub fn copy_to(&self, datadir: &Path) -> Result<(), SeedError> {
+        if datadir.exists() {
+            return Err(SeedError::Exists(datadir.to_owned()));
         }
-        let partial = with_suffix(data_folder, ".partial");
-        remove(&partial)?;
-        copy_folder(&self.folder, &partial)?;
-        std::fs::rename(&partial, data_folder).map_err(at("move the new data directory to", data_folder))?;
-        data_folder.parent().map_or(Ok(()), sync)
+        let partial = with_suffix(datadir, ".partial");
+        remove_dir(&partial)?;
+        copy_dir(&self.dir, &partial)?;
+        std::fs::rename(&partial, datadir)
+            .map_err(io_error("move the new data directory to", datadir))?;
+        datadir.parent().map_or(Ok(()), sync)
     }
 }
 
-fn copy_folder(from: &Path, to: &Path) -> Result<(), SeedError> {
-    std::fs::create_dir_all(to).map_err(at("create", to))?;
-    for entry in std::fs::read_dir(from).map_err(at("read", from))? {
-        let entry = entry.map_err(at("read", from))?;
+fn copy_dir(from: &Path, to: &Path) -> Result<(), SeedError> {
+    std::fs::create_dir_all(to).map_err(io_error("create", to))?;
+    for entry in std::fs::read_dir(from).map_err(io_error("read", from))? {
+        let entry = entry.map_err(io_error("read", from))?;
         let (source, target) = (entry.path(), to.join(entry.file_name()));
-        let kind = entry.file_type().map_err(at("read", &source))?;
+        let kind = entry.file_type().map_err(io_error("read", &source))?;
         if kind.is_dir() {
-            copy_folder(&source, &target)?;
+            copy_dir(&source, &target)?;
         } else if kind.is_file() {
-            std::fs::copy(&source, &target).map_err(at("copy to", &target))?;
+            std::fs::copy(&source, &target).map_err(io_error("copy to", &target))?;
             sync(&target)?;
         }
     }
     // Keep the restrictive permissions that mysqld gave the directory.
     std::fs::metadata(from)
         .and_then(|from| std::fs::set_permissions(to, from.permissions()))
-        .map_err(at("set the permissions of", to))?;
+        .map_err(io_error("set the permissions of", to))?;
     sync(to)
 }
 
 fn sync(path: &Path) -> Result<(), SeedError> {
     std::fs::File::open(path)
         .and_then(|file| file.sync_all())
-        .map_err(at("sync", path))
+        .map_err(io_error("sync", path))
 }
 
-fn remove(folder: &Path) -> Result<(), SeedError> {
-    unless_gone(std::fs::remove_dir_all(folder)).map_err(at("remove", folder))?;
+fn remove_dir(dir: &Path) -> Result<(), SeedError> {
+    ignore_not_found(std::fs::remove_dir_all(dir)).map_err(io_error("remove", dir))?;
     Ok(())
 }
 
-fn at(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> SeedError {
+fn io_error(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> SeedError {
     let path = path.to_owned();
-    move |source| SeedError::Files { what, path, source }
+    move |source| SeedError::Io {
+        action,
+        path,
+        source,
+    }
 }
 
 #[cfg(test)]
@@ -169,18 +177,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_copy_is_as_closed_as_the_seed() {
+    fn copy_preserves_directory_permissions() {
         let home = tempfile::tempdir().unwrap();
         let (from, to) = (home.path().join("seed"), home.path().join("mysql"));
         std::fs::create_dir_all(from.join("sys")).unwrap();
-        let closed = std::fs::Permissions::from_mode(0o750);
-        for folder in [from.join("sys"), from.clone()] {
-            std::fs::set_permissions(folder, closed.clone()).unwrap();
+        let restricted = std::fs::Permissions::from_mode(0o750);
+        for dir in [from.join("sys"), from.clone()] {
+            std::fs::set_permissions(dir, restricted.clone()).unwrap();
         }
-        Seed::at(from).plant(&to).unwrap();
-        for folder in [to.join("sys"), to] {
-            let mode = folder.metadata().unwrap().permissions().mode();
-            assert_eq!(mode & 0o777, 0o750, "{}", folder.display());
+        SeedDatadir::from_dir(from).copy_to(&to).unwrap();
+        for dir in [to.join("sys"), to] {
+            let mode = dir.metadata().unwrap().permissions().mode();
+            assert_eq!(mode & 0o777, 0o750, "{}", dir.display());
         }
     }
 }

@@ -3,19 +3,19 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-const LIST: &str = "/etc/apt/sources.list";
-const PARTS: &str = "/etc/apt/sources.list.d";
+const SOURCES_LIST: &str = "/etc/apt/sources.list";
+const SOURCES_DIR: &str = "/etc/apt/sources.list.d";
 
 /// One repository entry of an apt source list.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Repository {
+pub(crate) struct AptRepository {
     uri: String,
     suite: String,
     components: Vec<String>,
     signed_by: Option<String>,
 }
 
-impl Repository {
+impl AptRepository {
     /// Returns whether this is a mirror of Debian's main archive, which has all releases.
     pub(crate) fn is_main_archive(&self) -> bool {
         self.uri.trim_end_matches('/').ends_with("/debian")
@@ -35,7 +35,7 @@ impl Repository {
     }
 
     /// Formats the repository as a line of `sources.list`.
-    pub(crate) fn line(&self) -> String {
+    pub(crate) fn to_source_line(&self) -> String {
         let signed_by = self
             .signed_by
             .as_ref()
@@ -47,32 +47,32 @@ impl Repository {
     }
 }
 
-impl fmt::Display for Repository {
+impl fmt::Display for AptRepository {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Debian {}", self.suite)
     }
 }
 
 /// Returns the official Debian repositories in this machine's apt sources.
-pub(crate) fn of_this_machine() -> Vec<Repository> {
-    let mut files = vec![PathBuf::from(LIST)];
-    let mut parts: Vec<PathBuf> = std::fs::read_dir(PARTS)
+pub(crate) fn system_repositories() -> Vec<AptRepository> {
+    let mut files = vec![PathBuf::from(SOURCES_LIST)];
+    let mut parts: Vec<PathBuf> = std::fs::read_dir(SOURCES_DIR)
         .into_iter()
         .flatten()
         .filter_map(|entry| Some(entry.ok()?.path()))
         .collect();
     parts.sort();
     files.extend(parts);
-    let mut found = Vec::new();
+    let mut repositories = Vec::new();
     for file in files {
         let text = std::fs::read_to_string(&file).unwrap_or_default();
-        found.extend(parse(&file, &text));
+        repositories.extend(parse(&file, &text));
     }
-    found.retain(Repository::is_debian);
-    found
+    repositories.retain(AptRepository::is_debian);
+    repositories
 }
 
-fn parse(file: &Path, text: &str) -> Vec<Repository> {
+fn parse(file: &Path, text: &str) -> Vec<AptRepository> {
     match file.extension().and_then(|e| e.to_str()) {
         Some("list") => text.lines().filter_map(parse_line).collect(),
         Some("sources") => parse_deb822(text),
@@ -81,7 +81,7 @@ fn parse(file: &Path, text: &str) -> Vec<Repository> {
 }
 
 /// Parses a one-line entry: `deb [option=value …] URI SUITE COMPONENT…`.
-fn parse_line(line: &str) -> Option<Repository> {
+fn parse_line(line: &str) -> Option<AptRepository> {
     let line = line.split('#').next()?.trim();
     let mut rest = line.strip_prefix("deb")?;
     if !rest.starts_with(char::is_whitespace) {
@@ -97,24 +97,24 @@ fn parse_line(line: &str) -> Option<Repository> {
             .map(str::to_owned);
         rest = after;
     }
-    let mut words = rest.split_whitespace().map(str::to_owned);
-    Some(Repository {
-        uri: words.next()?,
-        suite: words.next()?,
-        components: words.collect(),
+    let mut tokens = rest.split_whitespace().map(str::to_owned);
+    Some(AptRepository {
+        uri: tokens.next()?,
+        suite: tokens.next()?,
+        components: tokens.collect(),
         signed_by,
     })
 }
 
 /// Parses the deb822 format: stanzas of `Field: value` lines, in which an indented line continues
 /// the previous field.
-fn parse_deb822(text: &str) -> Vec<Repository> {
-    let mut found = Vec::new();
+fn parse_deb822(text: &str) -> Vec<AptRepository> {
+    let mut repositories = Vec::new();
     let lines = text.lines().filter(|line| !line.starts_with('#'));
     let mut stanza: Vec<(String, String)> = Vec::new();
     for line in lines.chain([""]) {
         if line.trim().is_empty() {
-            found.extend(repositories_of(&stanza));
+            repositories.extend(parse_stanza(&stanza));
             stanza.clear();
         } else if line.starts_with(char::is_whitespace) {
             if let Some((_, value)) = stanza.last_mut() {
@@ -125,34 +125,34 @@ fn parse_deb822(text: &str) -> Vec<Repository> {
             stanza.push((field.trim().to_ascii_lowercase(), value.trim().to_owned()));
         }
     }
-    found
+    repositories
 }
 
-fn repositories_of(stanza: &[(String, String)]) -> Vec<Repository> {
+fn parse_stanza(stanza: &[(String, String)]) -> Vec<AptRepository> {
     let field = |name: &str| {
-        let found = stanza.iter().find(|(field, _)| field == name);
-        found.map_or("", |(_, value)| value.as_str())
+        let repositories = stanza.iter().find(|(field, _)| field == name);
+        repositories.map_or("", |(_, value)| value.as_str())
     };
-    let words = |name| field(name).split_whitespace().map(str::to_owned);
-    if field("enabled").eq_ignore_ascii_case("no") || !words("types").any(|t| t == "deb") {
+    let values = |name| field(name).split_whitespace().map(str::to_owned);
+    if field("enabled").eq_ignore_ascii_case("no") || !values("types").any(|t| t == "deb") {
         return Vec::new();
     }
     // A one-line entry can refer to a keyring by its path, but cannot hold an inline key.
     let signed_by = Some(field("signed-by"))
         .filter(|keys| keys.starts_with('/') && !keys.contains(char::is_whitespace))
         .map(str::to_owned);
-    let mut found = Vec::new();
-    for uri in words("uris") {
-        for suite in words("suites") {
-            found.push(Repository {
+    let mut repositories = Vec::new();
+    for uri in values("uris") {
+        for suite in values("suites") {
+            repositories.push(AptRepository {
                 uri: uri.clone(),
                 suite,
-                components: words("components").collect(),
+                components: values("components").collect(),
                 signed_by: signed_by.clone(),
             });
         }
     }
-    found
+    repositories
 }
 
 #[cfg(test)]
@@ -160,25 +160,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_formats_give_the_same_repositories() {
+    fn parses_one_line_and_deb822_formats() {
         let list = "# a comment\n\
             deb [signed-by=/k.gpg arch=amd64] http://mirror.example/debian stable main # end\n\
             deb-src http://mirror.example/debian stable main\n";
         let deb822 = "Types: deb\n# a comment\nURIs: http://mirror.example/debian\n\
             Suites: stable\nComponents: main\nSigned-By: /k.gpg\n\n\
             Types: deb\nEnabled: no\nURIs: http://other.example/debian\nSuites: stable\n";
-        let one = parse(Path::new("a.list"), list);
-        let two = parse(Path::new("a.sources"), deb822);
-        assert_eq!(one, two);
+        let from_list = parse(Path::new("a.list"), list);
+        let from_deb822 = parse(Path::new("a.sources"), deb822);
+        assert_eq!(from_list, from_deb822);
         assert_eq!(
-            one[0].clone().with_suite("sid").line(),
+            from_list[0].clone().with_suite("sid").to_source_line(),
             "deb [arch=amd64 signed-by=/k.gpg] http://mirror.example/debian sid main"
         );
-        assert!(one[0].is_main_archive());
+        assert!(from_list[0].is_main_archive());
     }
 
     #[test]
-    fn foreign_files_and_broken_lines_are_passed_over() {
+    fn ignores_unknown_files_and_malformed_lines() {
         for text in [
             "deb",
             "deb [",

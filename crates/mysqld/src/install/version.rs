@@ -17,11 +17,13 @@ pub enum VersionError {
     MariaDb(String),
     #[error("MySQL {0} is too old: Quorate requires {oldest} or later", oldest = Version::OLDEST)]
     TooOld(Version),
-    #[error("MySQL {0} was withdrawn by Oracle because it {1}. Install a later release of the same \
-         series")]
+    #[error(
+        "MySQL {0} was withdrawn by Oracle because it {1}. Install a later release of the same \
+         series"
+    )]
     Withdrawn(Version, &'static str),
     #[error("failed to parse the MySQL version from `{0}`")]
-    Unreadable(String),
+    Unparsable(String),
 }
 
 /// The MySQL releases that Oracle withdrew, each with its defect.
@@ -30,16 +32,16 @@ const WITHDRAWN: [(Version, &str); 4] = [
         Version::new(8, 0, 29),
         "damages tables in which a column was added or dropped",
     ),
-    (Version::new(8, 0, 38), MANY_TABLES),
-    (Version::new(8, 4, 1), MANY_TABLES),
-    (Version::new(9, 0, 0), MANY_TABLES),
+    (Version::new(8, 0, 38), MANY_TABLES_DEFECT),
+    (Version::new(8, 4, 1), MANY_TABLES_DEFECT),
+    (Version::new(9, 0, 0), MANY_TABLES_DEFECT),
 ];
-const MANY_TABLES: &str = "fails to restart with 10,000 tables";
+const MANY_TABLES_DEFECT: &str = "fails to restart with 10,000 tables";
 
 /// The first 8.0 release that can clone to and from other patch releases.
-const CLONES_WITHIN_8_0: Version = Version::new(8, 0, 37);
+const CROSS_PATCH_CLONE_SINCE: Version = Version::new(8, 0, 37);
 /// The release that introduced the current redo log format of MySQL 8.0.
-const REDO_OF_8_0: Version = Version::new(8, 0, 30);
+const NEW_REDO_FORMAT_SINCE: Version = Version::new(8, 0, 30);
 
 impl Version {
     /// The oldest supported release. It is the first whose crash recovery keeps prepared XA
@@ -60,7 +62,7 @@ impl Version {
     #[must_use]
     pub fn series(self) -> (u16, u16, u16) {
         let patch = match (self.major, self.minor) {
-            (8, 0) => self.patch.min(CLONES_WITHIN_8_0.patch),
+            (8, 0) => self.patch.min(CROSS_PATCH_CLONE_SINCE.patch),
             _ => 0,
         };
         (self.major, self.minor, patch)
@@ -75,7 +77,7 @@ impl Version {
     #[must_use]
     pub fn series_name(self) -> String {
         match (self.major, self.minor) {
-            (8, 0) if self < CLONES_WITHIN_8_0 => self.to_string(),
+            (8, 0) if self < CROSS_PATCH_CLONE_SINCE => self.to_string(),
             (major, minor) => format!("{major}.{minor}"),
         }
     }
@@ -83,16 +85,16 @@ impl Version {
     /// Returns whether this release can run crash recovery on data that was written by release
     /// `old`.
     #[must_use]
-    pub fn recovers(self, old: Self) -> bool {
+    pub fn can_recover_from(self, old: Self) -> bool {
         (self.major, self.minor) == (old.major, old.minor)
-            && (self < REDO_OF_8_0) == (old < REDO_OF_8_0)
+            && (self < NEW_REDO_FORMAT_SINCE) == (old < NEW_REDO_FORMAT_SINCE)
     }
 
     /// Parses a version like [`Self::parse`], and rejects releases that Quorate does not support.
     pub fn parse_supported(text: &str) -> Result<Self, VersionError> {
         let version = Self::parse(text)?;
-        if let Some((_, why)) = WITHDRAWN.iter().find(|(known, _)| *known == version) {
-            return Err(VersionError::Withdrawn(version, why));
+        if let Some((_, defect)) = WITHDRAWN.iter().find(|(known, _)| *known == version) {
+            return Err(VersionError::Withdrawn(version, defect));
         }
         if version < Self::OLDEST {
             return Err(VersionError::TooOld(version));
@@ -107,16 +109,16 @@ impl Version {
         if text.to_ascii_lowercase().contains("mariadb") {
             return Err(VersionError::MariaDb(text.to_owned()));
         }
-        let unreadable = || VersionError::Unreadable(text.chars().take(200).collect());
+        let unparsable = || VersionError::Unparsable(text.chars().take(200).collect());
         let rest = text.split_once("Ver ").map_or(text, |(_, rest)| rest);
-        let number = rest.split_whitespace().next().ok_or_else(unreadable)?;
+        let number = rest.split_whitespace().next().ok_or_else(unparsable)?;
         let mut parts = number
             .split(|c: char| !c.is_ascii_digit())
             .map(str::parse::<u16>);
         let mut part = || parts.next()?.ok();
         match (part(), part(), part()) {
             (Some(major), Some(minor), Some(patch)) => Ok(Self::new(major, minor, patch)),
-            _ => Err(unreadable()),
+            _ => Err(unparsable()),
         }
     }
 }
@@ -132,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_spellings_of_a_version_are_read() {
+    fn parses_version_output_and_bare_version() {
         for text in [
             "mysqld  Ver 9.7.4-2 for Linux on x86_64 ((Debian))",
             "/usr/sbin/mysqld  Ver 9.7.4 for Linux on x86_64 (MySQL Community Server - GPL)",
@@ -143,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn patch_releases_of_8_0_are_series_until_they_clone_each_other() {
+    fn patch_releases_before_8_0_37_are_separate_series() {
         let version = |text| Version::parse(text).unwrap();
         for (one, other, same) in [
             ("8.0.35", "8.0.35", true),
@@ -167,38 +169,42 @@ mod tests {
     }
 
     #[test]
-    fn a_crash_is_recovered_by_the_same_redo_log_only() {
+    fn crash_recovery_requires_same_redo_format() {
         let version = |text| Version::parse(text).unwrap();
-        for (old, new, can) in [
+        for (old, new, expected) in [
             ("8.0.30", "8.0.36", true),
             ("8.0.28", "8.0.30", false),
             ("8.0.44", "8.4.8", false),
             ("8.4.8", "9.7.4", false),
         ] {
-            assert_eq!(version(new).recovers(version(old)), can, "{old} {new}");
+            assert_eq!(
+                version(new).can_recover_from(version(old)),
+                expected,
+                "{old} {new}"
+            );
         }
     }
 
     #[test]
-    fn what_cannot_be_run_is_refused_with_the_reason() {
+    fn rejects_unsupported_versions_with_reason() {
         let mariadb = "mysqld  Ver 10.11.19-MariaDB-0+deb12u1 for debian-linux-gnu";
-        let refusal = |text| Version::parse_supported(text).unwrap_err();
-        assert!(matches!(refusal(mariadb), VersionError::MariaDb(_)));
+        let parse_error = |text| Version::parse_supported(text).unwrap_err();
+        assert!(matches!(parse_error(mariadb), VersionError::MariaDb(_)));
         let too_old = VersionError::TooOld(Version::new(8, 0, 28));
-        assert_eq!(refusal("8.0.28"), too_old);
+        assert_eq!(parse_error("8.0.28"), too_old);
         assert!(Version::parse_supported("8.0.30").is_ok());
-        for (text, why) in [
+        for (text, defect) in [
             ("8.0.29", "damages tables"),
             ("8.0.38-0ubuntu0.24.04.1", "10,000 tables"),
             ("8.4.1", "10,000 tables"),
             ("9.0.0", "10,000 tables"),
         ] {
-            let refused = refusal(text).to_string();
-            assert!(refused.contains(why), "{text}: {refused}");
+            let error = parse_error(text).to_string();
+            assert!(error.contains(defect), "{text}: {error}");
         }
         for text in ["", "Ver ", "9.7", "9..7", "99999999.1.1", "nothing"] {
-            let refused = refusal(text);
-            assert!(matches!(refused, VersionError::Unreadable(_)), "{text}");
+            let error = parse_error(text);
+            assert!(matches!(error, VersionError::Unparsable(_)), "{text}");
         }
     }
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::FdFlags;
 
-use crate::child::child;
+use crate::child::child_command;
 use crate::files::lock::open_lock_file;
 
 /// The name of the hidden subcommand that a binary which runs nodes must forward to
@@ -21,8 +21,8 @@ pub const EXEC_SERVER: &str = "exec-server";
 
 /// Builds the command that the node spawns: `LAUNCHER exec-server LOCK_FILE NODE_PID PROGRAM
 /// ARGUMENT…`.
-pub(crate) fn command(launcher: &Path, lock: &Path, argv: &[OsString]) -> Command {
-    let mut command = child(launcher);
+pub(crate) fn launcher_command(launcher: &Path, lock: &Path, argv: &[OsString]) -> Command {
+    let mut command = child_command(launcher);
     command
         .arg(EXEC_SERVER)
         .arg(lock)
@@ -43,8 +43,8 @@ pub fn exec_server(args: impl IntoIterator<Item = OsString>) -> io::Error {
 
 /// Starts a new process session and executes the prepared command. Returns only on failure.
 pub(crate) fn exec(prepared: io::Result<Command>) -> io::Error {
-    let left = prepared.and_then(|command| leave_session().map(|()| command));
-    match left {
+    let detached = prepared.and_then(|command| start_new_session().map(|()| command));
+    match detached {
         Ok(mut command) => command.exec(),
         Err(error) => error,
     }
@@ -52,7 +52,7 @@ pub(crate) fn exec(prepared: io::Result<Command>) -> io::Error {
 
 /// Takes the lock, retrying for two seconds, because a check for a running server also holds it
 /// briefly.
-fn take(lock: &File) -> io::Result<()> {
+fn lock_with_retries(lock: &File) -> io::Result<()> {
     for _ in 0..100 {
         match flock(lock, FlockOperation::NonBlockingLockExclusive) {
             Err(rustix::io::Errno::WOULDBLOCK) => std::thread::sleep(Duration::from_millis(20)),
@@ -67,7 +67,7 @@ fn take(lock: &File) -> io::Result<()> {
 /// Takes the lock at `path` and keeps it across `exec`, until the process exits.
 pub(crate) fn hold_lock(path: &Path) -> io::Result<()> {
     let lock = open_lock_file(path)?;
-    take(&lock)?;
+    lock_with_retries(&lock)?;
     rustix::io::fcntl_setfd(&lock, FdFlags::empty())?;
     // Leak the descriptor. Close-on-exec was just cleared, so it also stays open across `exec`.
     std::mem::forget(lock);
@@ -76,7 +76,7 @@ pub(crate) fn hold_lock(path: &Path) -> io::Result<()> {
 
 /// Calls `setsid`, so that signals to the parent's terminal or process group do not reach this
 /// process.
-fn leave_session() -> io::Result<()> {
+fn start_new_session() -> io::Result<()> {
     match rustix::process::setsid() {
         // `EPERM` means that this process already leads a process group or session.
         Ok(_) | Err(rustix::io::Errno::PERM) => Ok(()),
@@ -86,16 +86,18 @@ fn leave_session() -> io::Result<()> {
 
 fn prepare(args: impl IntoIterator<Item = OsString>) -> io::Result<Command> {
     let mut args = args.into_iter();
-    let missing = || io::Error::new(io::ErrorKind::InvalidInput, "usage: LOCK PID PROGRAM …");
-    let lock = args.next().ok_or_else(missing)?;
-    let parent = args.next().ok_or_else(missing)?;
-    let program = args.next().ok_or_else(missing)?;
+    let usage_error = || io::Error::new(io::ErrorKind::InvalidInput, "usage: LOCK PID PROGRAM …");
+    let lock = args.next().ok_or_else(usage_error)?;
+    let parent = args.next().ok_or_else(usage_error)?;
+    let program = args.next().ok_or_else(usage_error)?;
 
     hold_lock(lock.as_ref())?;
     // If the node died before we took the lock, a restarted node may be modifying the binlog now.
-    let parent_now = rustix::process::getppid().map(|pid| pid.as_raw_nonzero().to_string());
-    if parent_now.as_deref() != parent.to_str() {
-        return Err(io::Error::other("the node process that launched mysqld has exited"));
+    let current_parent = rustix::process::getppid().map(|pid| pid.as_raw_nonzero().to_string());
+    if current_parent.as_deref() != parent.to_str() {
+        return Err(io::Error::other(
+            "the node process that launched mysqld has exited",
+        ));
     }
     let mut command = Command::new(program);
     command.args(args);

@@ -6,9 +6,9 @@ use quorate_mysql_wire::ConnectOptions;
 use quorate_net::{Endpoint, Net};
 
 use crate::host::Host;
-use crate::session::control::{ControlError, Session};
+use crate::session::admin::{AdminSession, AdminSessionError};
 
-const RETRY: Duration = Duration::from_millis(20);
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// An error in opening the first session with a newly started mysqld.
 #[derive(Debug, thiserror::Error)]
@@ -16,36 +16,36 @@ pub enum FirstSessionError {
     #[error("mysqld exited during startup: {0}")]
     Exited(String),
     #[error("mysqld started but rejected the login")]
-    Refused(#[source] ControlError),
+    LoginRejected(#[source] AdminSessionError),
 }
 
 /// Opens a session as soon as mysqld accepts connections. Has no timeout, because crash recovery
 /// can take arbitrarily long. The caller must set one.
-pub async fn first_session<H: Host>(
+pub async fn open_first_session<H: Host>(
     host: &H,
     process: &H::Process,
     net: &impl Net,
     endpoint: &Endpoint,
     options: &ConnectOptions,
-) -> Result<Session, FirstSessionError> {
+) -> Result<AdminSession, FirstSessionError> {
     let open = async {
         loop {
-            match Session::open(net, endpoint, options).await {
+            match AdminSession::open(net, endpoint, options).await {
                 Ok(session) => return Ok(session),
-                Err(ControlError::Login { source, .. }) if !source.is_retryable() => {
+                Err(AdminSessionError::Login { source, .. }) if !source.is_retryable() => {
                     let endpoint = endpoint.clone();
-                    let error = ControlError::Login { endpoint, source };
-                    return Err(FirstSessionError::Refused(error));
+                    let error = AdminSessionError::Login { endpoint, source };
+                    return Err(FirstSessionError::LoginRejected(error));
                 }
-                Err(_) => tokio::time::sleep(RETRY).await,
+                Err(_) => tokio::time::sleep(RETRY_INTERVAL).await,
             }
         }
     };
     tokio::select! {
         biased;
-        () = host.exited(process) => {
-            let why = host.start_error();
-            Err(FirstSessionError::Exited(why.unwrap_or_else(|| "see its error log for the cause".to_owned())))
+        () = host.wait_for_exit(process) => {
+            let reason = host.start_error();
+            Err(FirstSessionError::Exited(reason.unwrap_or_else(|| "see its error log for the cause".to_owned())))
         }
         result = open => result,
     }

@@ -25,24 +25,24 @@ use rustix::fs::{FlockOperation, flock};
 use tokio::process::Child;
 use tokio::time::Instant;
 
-use crate::child::child;
-use crate::files::replace::{create_private, unless_gone, with_suffix};
-use crate::host::{Host, HostError, MANAGER_MAX, ServiceManagerError, Signal};
+use crate::child::child_command;
+use crate::files::replace::{create_private, ignore_not_found, with_suffix};
+use crate::host::{Host, HostError, SERVICE_MANAGER_TIMEOUT, ServiceManagerError, Signal};
 use crate::run::exec_server;
-use crate::run::local_host::{LocalHost, SERVER_LOCK, at};
-use crate::run::process::ServerProcess;
-use crate::settings::Settings;
+use crate::run::local_host::{LocalHost, SERVER_LOCK, io_error};
+use crate::run::server_process::ServerProcess;
+use crate::settings::MysqldSettings;
 
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The byte that terminates each argument in a start request. No command line argument can contain
 /// it.
-const END_OF_WORD: u8 = 0;
+const ARG_TERMINATOR: u8 = 0;
 
 /// The commands with which a service manager such as systemd starts and stops mysqld. Each is an
 /// executable followed by its arguments.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServiceManager {
-    /// The command that makes the service manager run [`exec_ordered_server`] with this host's
+    /// The command that makes the service manager run [`exec_requested_server`] with this host's
     /// request file and data directory.
     pub start: Vec<String>,
     /// The command that is run instead of sending `SIGTERM`.
@@ -51,95 +51,102 @@ pub struct ServiceManager {
     /// no permission to signal mysqld.
     pub kill: Option<Vec<String>>,
     /// The path of the start request file, in a directory of the node.
-    pub order_file: PathBuf,
+    pub request_file: PathBuf,
 }
 
 /// A pending request to start mysqld. Dropping it withdraws the request.
-struct Order {
+struct StartRequest {
     path: PathBuf,
     /// The locked request file. The request is valid only while this lock is held.
     _file: File,
 }
 
-impl Order {
-    fn place(path: &Path, argv: &[OsString]) -> io::Result<Self> {
+impl StartRequest {
+    fn create(path: &Path, argv: &[OsString]) -> io::Result<Self> {
         let mut bytes = Vec::new();
-        for word in argv {
-            bytes.extend_from_slice(word.as_bytes());
-            bytes.push(END_OF_WORD);
+        for arg in argv {
+            bytes.extend_from_slice(arg.as_bytes());
+            bytes.push(ARG_TERMINATOR);
         }
-        let new = with_suffix(path, ".new");
-        let mut file = create_private(&new)?;
+        let temp_path = with_suffix(path, ".new");
+        let mut file = create_private(&temp_path)?;
         flock(&file, FlockOperation::NonBlockingLockExclusive)?;
         file.write_all(&bytes)?;
-        std::fs::rename(&new, path)?;
+        std::fs::rename(&temp_path, path)?;
         Ok(Self {
             path: path.to_owned(),
             _file: file,
         })
     }
 
-    fn is_taken(&self) -> bool {
+    fn is_consumed(&self) -> bool {
         !self.path.exists()
     }
 
     /// Opens the request file, and fails unless a node is still waiting for the server.
     fn open(path: &Path) -> io::Result<File> {
-        let none = || {
+        let no_request = || {
             io::Error::other(
                 "no node has requested a start of mysqld: a node with mysqld.start starts this \
                  service itself, after it has checked the data directory",
             )
         };
-        let file = unless_gone(File::open(path))?.ok_or_else(none)?;
+        let file = ignore_not_found(File::open(path))?.ok_or_else(no_request)?;
         match flock(&file, FlockOperation::NonBlockingLockShared) {
             Err(rustix::io::Errno::WOULDBLOCK) => Ok(file),
             // The node that wrote the request has exited, so its check of the data directory is
             // stale.
-            Ok(()) => Err(none()),
+            Ok(()) => Err(no_request()),
             Err(error) => Err(error.into()),
         }
     }
 
     /// Consumes the pending request and returns its command line. A request can be consumed only
     /// once.
-    fn take(path: &Path) -> io::Result<Vec<OsString>> {
+    fn consume(path: &Path) -> io::Result<Vec<OsString>> {
         let mut bytes = Vec::new();
         Self::open(path)?.read_to_end(&mut bytes)?;
         std::fs::remove_file(path)?;
-        let words = bytes.split(|byte| *byte == END_OF_WORD);
-        let mut words: Vec<OsString> = words.map(|word| OsString::from_vec(word.into())).collect();
+        let args = bytes.split(|byte| *byte == ARG_TERMINATOR);
+        let mut args: Vec<OsString> = args.map(|arg| OsString::from_vec(arg.into())).collect();
         // Every argument ends with the terminator, so the last piece is empty.
-        words.pop();
-        Ok(words)
+        args.pop();
+        Ok(args)
     }
 }
 
-impl Drop for Order {
+impl Drop for StartRequest {
     fn drop(&mut self) {
-        if let Err(error) = unless_gone(std::fs::remove_file(&self.path)) {
+        if let Err(error) = ignore_not_found(std::fs::remove_file(&self.path)) {
             // The request is invalid anyway, because its lock is about to be released.
-            tracing::warn!(path = %self.path.display(), %error, "failed to remove the mysqld start request file");
+            tracing::warn!(
+                path = %self.path.display(),
+                %error,
+                "failed to remove the mysqld start request file"
+            );
         }
     }
 }
 
-/// Replaces this process with the mysqld that the node requested in `order_file`. Returns only on
+/// Replaces this process with the mysqld that the node requested in `request_file`. Returns only on
 /// failure, and immediately if there is no pending request.
 ///
-/// As with [`crate::run::exec_server`], mysqld inherits the lock of its data directory.
-pub fn exec_ordered_server(order_file: &Path, data_folder: &Path) -> io::Error {
+/// As with [`crate::spawn::exec_server`], mysqld inherits the lock of its data directory.
+pub fn exec_requested_server(request_file: &Path, datadir: &Path) -> io::Error {
     let prepare = || {
         // Check for a request first. A service manager that keeps retrying must not take the lock
         // that a repair waits for.
-        Order::open(order_file)?;
-        exec_server::hold_lock(&data_folder.join(SERVER_LOCK))?;
-        let words = Order::take(order_file)?;
-        let (program, arguments) = words.split_first().ok_or_else(|| {
-            io::Error::other(format!("the mysqld start request in {} is empty", order_file.display()))
+        StartRequest::open(request_file)?;
+        exec_server::hold_lock(&datadir.join(SERVER_LOCK))?;
+        let args = StartRequest::consume(request_file)?;
+        let (program, arguments) = args.split_first().ok_or_else(|| {
+            io::Error::other(format!(
+                "the mysqld start request in {} is empty",
+                request_file.display()
+            ))
         })?;
         let mut command = Command::new(program);
-        command.args(arguments).current_dir(data_folder);
+        command.args(arguments).current_dir(datadir);
         Ok(command)
     };
     exec_server::exec(prepare())
@@ -148,55 +155,58 @@ pub fn exec_ordered_server(order_file: &Path, data_folder: &Path) -> io::Error {
 impl LocalHost {
     /// Writes a start request, runs the service manager's start command, and waits until the mysqld
     /// process exists.
-    pub(crate) async fn order(
+    pub(crate) async fn start_via_manager(
         &self,
         manager: &ServiceManager,
-        settings: &Settings,
+        settings: &MysqldSettings,
     ) -> Result<ServerProcess, HostError> {
-        self.commands_ended().await?;
-        let path = &manager.order_file;
-        let order =
-            Order::place(path, &self.argv(settings)).map_err(at("write the mysqld start request to", path))?;
-        let mut running = Running::run(&manager.start)?;
-        let deadline = Instant::now() + MANAGER_MAX;
+        self.wait_for_stop_commands().await?;
+        let path = &manager.request_file;
+        let request = StartRequest::create(path, &self.argv(settings))
+            .map_err(io_error("write the mysqld start request to", path))?;
+        let mut running = ServiceCommand::spawn(&manager.start)?;
+        let deadline = Instant::now() + SERVICE_MANAGER_TIMEOUT;
         loop {
-            if let Some(process) = self.find()? {
+            if let Some(process) = self.find_process()? {
                 tracing::info!(pid = process.pid(), "the service manager started mysqld");
                 return Ok(process);
             }
             // The process that consumed the request holds the data directory's lock until it exits.
-            if order.is_taken() && self.data_folder_is_free()? {
+            if request.is_consumed() && self.is_datadir_free()? {
                 let command = running.command;
-                return Err(ServiceManagerError::Ended { command }.into());
+                return Err(ServiceManagerError::ServerExited { command }.into());
             }
             running.check()?;
             if Instant::now() >= deadline {
                 let command = running.command;
-                return Err(ServiceManagerError::Late { command }.into());
+                return Err(ServiceManagerError::StartTimeout { command }.into());
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Stops or kills mysqld with the service manager's command, or with a plain signal if no
     /// command is configured.
-    pub(crate) fn signal_by(
+    pub(crate) fn signal_via_manager(
         &self,
         manager: &ServiceManager,
         process: &ServerProcess,
         signal: Signal,
     ) -> Result<(), HostError> {
-        let to_process = || process.signal(signal);
+        let send_signal = || process.signal(signal);
         let command = match signal {
             Signal::Terminate => &manager.stop,
             Signal::Kill => &manager.kill,
         };
         let Some(command) = command else {
-            return to_process().map_err(at("signal the mysqld with the data directory", self.data_folder()));
+            return send_signal().map_err(io_error(
+                "signal the mysqld with the data directory",
+                self.datadir(),
+            ));
         };
-        let told = match Running::run(command) {
+        let command_started = match ServiceCommand::spawn(command) {
             Ok(running) => {
-                self.remember(running);
+                self.track_stop_command(running);
                 true
             }
             Err(error) => {
@@ -205,40 +215,47 @@ impl LocalHost {
                 false
             }
         };
-        let signalled = match (signal, told) {
+        let signalled = match (signal, command_started) {
             (Signal::Terminate, true) => Ok(()),
-            (Signal::Terminate, false) => to_process(),
+            (Signal::Terminate, false) => send_signal(),
             // A kill must succeed even if the command is broken, so always send the signal too.
-            (Signal::Kill, told) => match to_process() {
-                Err(error) if told && error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
+            (Signal::Kill, command_started) => match send_signal() {
+                Err(error)
+                    if command_started && error.kind() == io::ErrorKind::PermissionDenied =>
+                {
+                    Ok(())
+                }
                 sent => sent,
             },
         };
-        signalled.map_err(at("signal the mysqld with the data directory", self.data_folder()))
+        signalled.map_err(io_error(
+            "signal the mysqld with the data directory",
+            self.datadir(),
+        ))
     }
 
-    fn remember(&self, command: Running) {
-        let mut commands = self.commands.lock().expect("mutex poisoned");
+    fn track_stop_command(&self, command: ServiceCommand) {
+        let mut commands = self.stop_commands.lock().expect("mutex poisoned");
         commands.push(command);
     }
 
     /// Waits for earlier stop and kill commands to finish, so that they cannot hit the next mysqld.
-    async fn commands_ended(&self) -> Result<(), HostError> {
-        let deadline = Instant::now() + MANAGER_MAX;
+    async fn wait_for_stop_commands(&self) -> Result<(), HostError> {
+        let deadline = Instant::now() + SERVICE_MANAGER_TIMEOUT;
         loop {
             {
-                let mut commands = self.commands.lock().expect("mutex poisoned");
-                commands.retain_mut(Running::is_under_way);
+                let mut commands = self.stop_commands.lock().expect("mutex poisoned");
+                commands.retain_mut(ServiceCommand::is_running);
                 match commands.first() {
                     None => return Ok(()),
                     Some(command) if Instant::now() >= deadline => {
                         let command = command.command.clone();
-                        return Err(ServiceManagerError::Endless { command }.into());
+                        return Err(ServiceManagerError::StillRunning { command }.into());
                     }
                     Some(_) => {}
                 }
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
@@ -246,17 +263,17 @@ impl LocalHost {
 /// A running service manager command. If this value is dropped, the command keeps running and is
 /// still reaped.
 #[derive(Debug)]
-pub(crate) struct Running {
+pub(crate) struct ServiceCommand {
     command: String,
     child: Option<Child>,
 }
 
-impl Running {
-    fn run(words: &[String]) -> Result<Self, ServiceManagerError> {
-        let command = words.join(" ");
-        let program = words.first().map_or("", String::as_str);
-        let started = tokio::process::Command::from(child(program))
-            .args(words.iter().skip(1))
+impl ServiceCommand {
+    fn spawn(args: &[String]) -> Result<Self, ServiceManagerError> {
+        let command = args.join(" ");
+        let program = args.first().map_or("", String::as_str);
+        let started = tokio::process::Command::from(child_command(program))
+            .args(args.iter().skip(1))
             .stdin(Stdio::null())
             .spawn();
         match started {
@@ -284,7 +301,7 @@ impl Running {
 
     /// Returns whether the command is still running. A failure is only logged, because mysqld may
     /// have exited before the command ran.
-    fn is_under_way(&mut self) -> bool {
+    fn is_running(&mut self) -> bool {
         if let Err(error) = self.check() {
             tracing::warn!(%error, "the command that stops mysqld failed");
             self.child = None;
@@ -298,7 +315,7 @@ mod tests {
     use super::*;
     use crate::run::local_host::LocalHostOptions;
 
-    fn words() -> Vec<OsString> {
+    fn sample_args() -> Vec<OsString> {
         // An argument may be empty, and a path does not have to be UTF-8.
         vec![
             "mysqld".into(),
@@ -308,89 +325,95 @@ mod tests {
     }
 
     #[test]
-    fn an_order_starts_one_server() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("order");
-        assert!(Order::take(&path).is_err(), "no request exists yet");
-        let order = Order::place(&path, &words()).unwrap();
-        assert!(!order.is_taken());
-        assert_eq!(Order::take(&path).unwrap(), words());
-        assert!(order.is_taken());
-        assert!(Order::take(&path).is_err(), "the request was already consumed");
+    fn request_is_consumed_only_once() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("order");
+        assert!(
+            StartRequest::consume(&path).is_err(),
+            "no request exists yet"
+        );
+        let request = StartRequest::create(&path, &sample_args()).unwrap();
+        assert!(!request.is_consumed());
+        assert_eq!(StartRequest::consume(&path).unwrap(), sample_args());
+        assert!(request.is_consumed());
+        assert!(
+            StartRequest::consume(&path).is_err(),
+            "the request was already consumed"
+        );
     }
 
     #[test]
-    fn an_order_that_was_taken_back_starts_nothing_and_a_new_one_does() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("order");
-        drop(Order::place(&path, &words()).unwrap());
-        assert!(Order::take(&path).is_err());
-        let again = Order::place(&path, &words()).unwrap();
-        assert_eq!(Order::take(&path).unwrap(), words());
+    fn withdrawn_request_is_invalid_and_new_one_works() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("order");
+        drop(StartRequest::create(&path, &sample_args()).unwrap());
+        assert!(StartRequest::consume(&path).is_err());
+        let again = StartRequest::create(&path, &sample_args()).unwrap();
+        assert_eq!(StartRequest::consume(&path).unwrap(), sample_args());
         drop(again);
     }
 
     /// After a power loss or a kill of the node, the request file still exists but is not locked.
     #[test]
-    fn an_order_whose_writer_is_gone_starts_nothing() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("order");
-        let order = Order::place(&path, &words()).unwrap();
-        let left = folder.path().join("left");
-        std::fs::copy(&path, &left).unwrap();
-        drop(order);
-        std::fs::rename(&left, &path).unwrap();
-        let refused = Order::take(&path).unwrap_err().to_string();
-        assert!(refused.contains("no node has requested"), "{refused}");
-        let order = Order::place(&path, &words()).unwrap();
-        assert_eq!(Order::take(&path).unwrap(), words());
-        drop(order);
+    fn request_of_exited_node_is_invalid() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("order");
+        let request = StartRequest::create(&path, &sample_args()).unwrap();
+        let stale = dir.path().join("left");
+        std::fs::copy(&path, &stale).unwrap();
+        drop(request);
+        std::fs::rename(&stale, &path).unwrap();
+        let error = StartRequest::consume(&path).unwrap_err().to_string();
+        assert!(error.contains("no node has requested"), "{error}");
+        let request = StartRequest::create(&path, &sample_args()).unwrap();
+        assert_eq!(StartRequest::consume(&path).unwrap(), sample_args());
+        drop(request);
     }
 
     #[tokio::test]
-    async fn a_server_ends_also_if_its_manager_s_command_cannot_be_run() {
-        let folder = tempfile::tempdir().unwrap();
+    async fn signals_server_if_stop_command_is_missing() {
+        let dir = tempfile::tempdir().unwrap();
         let missing = vec!["/nowhere/systemctl".to_owned()];
         let manager = ServiceManager {
             start: missing.clone(),
             stop: Some(missing.clone()),
             kill: Some(missing),
-            order_file: folder.path().join("order"),
+            request_file: dir.path().join("order"),
         };
-        let mut options = LocalHostOptions::unused(folder.path());
-        options.manager = Some(manager);
+        let mut options = LocalHostOptions::placeholder(dir.path());
+        options.service_manager = Some(manager);
         let host = LocalHost::new(options);
         for signal in [Signal::Terminate, Signal::Kill] {
             let child = Command::new("sleep").arg("60").spawn().unwrap();
-            let process = ServerProcess::of_child(child).unwrap();
+            let process = ServerProcess::from_child(child).unwrap();
             host.signal(&process, signal).unwrap();
-            host.exited(&process).await;
+            host.wait_for_exit(&process).await;
         }
     }
 
     /// A slow stop command delays the next start, so that it cannot stop the new server.
     #[tokio::test]
-    async fn a_command_that_ends_a_server_is_over_before_the_next_start() {
-        let folder = tempfile::tempdir().unwrap();
-        let done = folder.path().join("done");
+    async fn waits_for_stop_command_before_next_start() {
+        let dir = tempfile::tempdir().unwrap();
+        let done = dir.path().join("done");
         let slow = format!("sleep 0.2; touch {}", done.display());
-        let host = LocalHost::new(LocalHostOptions::unused(folder.path()));
-        host.remember(Running::run(&["sh".into(), "-c".into(), slow]).unwrap());
-        host.commands_ended().await.unwrap();
+        let host = LocalHost::new(LocalHostOptions::placeholder(dir.path()));
+        host.track_stop_command(ServiceCommand::spawn(&["sh".into(), "-c".into(), slow]).unwrap());
+        host.wait_for_stop_commands().await.unwrap();
         assert!(done.exists());
     }
 
     #[tokio::test]
-    async fn a_command_that_is_missing_or_fails_is_named() {
-        let missing = Running::run(&["/nowhere/systemctl".into(), "start".into()]);
+    async fn error_names_missing_or_failed_command() {
+        let missing = ServiceCommand::spawn(&["/nowhere/systemctl".into(), "start".into()]);
         let text = missing.err().unwrap().to_string();
         assert!(text.contains("/nowhere/systemctl start"), "{text}");
-        let mut failing = Running::run(&["false".into()]).unwrap();
+        let mut failing = ServiceCommand::spawn(&["false".into()]).unwrap();
         let failed = loop {
             if let Err(error) = failing.check() {
                 break error.to_string();
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         };
         assert!(failed.contains("`false` failed"), "{failed}");
     }

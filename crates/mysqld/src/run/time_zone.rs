@@ -3,11 +3,11 @@
 use std::path::Path;
 
 /// The environment variable from which the C library reads the time zone.
-pub(crate) const VARIABLE: &str = "TZ";
+pub(crate) const TZ_VARIABLE: &str = "TZ";
 
 /// Returns the `TZ` value with which the process was started, or `None` if it uses the machine's
 /// zone.
-pub(crate) fn of_process(pid: u32) -> Option<String> {
+pub(crate) fn process_zone(pid: u32) -> Option<String> {
     let environment = std::fs::read(format!("/proc/{pid}/environ")).ok()?;
     let mut variables = environment.split(|byte| *byte == 0);
     let zone = variables.find_map(|variable| variable.strip_prefix(b"TZ="))?;
@@ -17,9 +17,9 @@ pub(crate) fn of_process(pid: u32) -> Option<String> {
 
 /// Returns the name of the machine's time zone, such as `Asia/Tokyo`, which is also valid on other
 /// machines.
-pub(crate) fn of_machine() -> Option<String> {
+pub(crate) fn machine_zone() -> Option<String> {
     let link = std::fs::read_link("/etc/localtime").ok();
-    let linked = link.as_deref().and_then(zone_of_file);
+    let linked = link.as_deref().and_then(zone_from_path);
     linked.or_else(|| {
         let text = std::fs::read_to_string("/etc/timezone").ok()?;
         let zone = text.trim();
@@ -27,7 +27,7 @@ pub(crate) fn of_machine() -> Option<String> {
     })
 }
 
-fn zone_of_file(path: &Path) -> Option<String> {
+fn zone_from_path(path: &Path) -> Option<String> {
     let (_, zone) = path.to_str()?.rsplit_once("/zoneinfo/")?;
     Some(zone.to_owned())
 }
@@ -37,13 +37,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_machine_s_zone_is_known_by_its_name() {
+    fn derives_zone_name_from_zoneinfo_path() {
         for (path, zone) in [
             ("/usr/share/zoneinfo/Asia/Tokyo", Some("Asia/Tokyo")),
             ("../usr/share/zoneinfo/Etc/UTC", Some("Etc/UTC")),
             ("/srv/localtime", None),
         ] {
-            assert_eq!(zone_of_file(Path::new(path)).as_deref(), zone, "{path}");
+            assert_eq!(zone_from_path(Path::new(path)).as_deref(), zone, "{path}");
         }
     }
 }

@@ -6,14 +6,14 @@ use std::io;
 use quorate_types::Secret;
 
 use crate::install::version::Version;
-use crate::session::control::{ControlError, Session, quote};
+use crate::session::admin::{AdminSession, AdminSessionError, quote};
 use crate::session::password_hash;
 
 /// The passwords of the node's MySQL accounts. No other account should have `REPLICATION SLAVE` or
 /// `SYSTEM_VARIABLES_ADMIN`, because either privilege can release commits that are waiting for an
 /// ACK.
 #[derive(Clone, Debug)]
-pub struct Accounts {
+pub struct NodeAccounts {
     pub control: Secret,
     pub capture: Secret,
     pub clone: Secret,
@@ -35,22 +35,22 @@ pub const FEED_USER: &str = "quorate_feed";
 pub const FOLLOWER_USER: &str = "quorate_follower";
 
 /// The MySQL users that the node creates on every server.
-pub(crate) const OWN_USERS: [&str; 4] = [CONTROL_USER, CAPTURE_USER, CLONE_USER, FEED_USER];
+pub(crate) const NODE_USERS: [&str; 4] = [CONTROL_USER, CAPTURE_USER, CLONE_USER, FEED_USER];
 
 /// MySQL's reserved system users.
-pub(crate) const MYSQL_USERS: [&str; 3] = ["mysql.sys", "mysql.session", "mysql.infoschema"];
+pub(crate) const RESERVED_USERS: [&str; 3] = ["mysql.sys", "mysql.session", "mysql.infoschema"];
 
 /// The host parts of the node's accounts: the Unix socket, and loopback TCP without name
 /// resolution.
-const HOSTS: [&str; 2] = ["localhost", "127.0.0.1"];
+const ACCOUNT_HOSTS: [&str; 2] = ["localhost", "127.0.0.1"];
 
 /// The `validate_password` error "Your password does not satisfy the current policy requirements".
-const POLICY: u16 = 1819;
+const PASSWORD_POLICY_ERROR: u16 = 1819;
 
 /// Explicit options for the node's accounts, so that global defaults such as password expiry never
 /// apply to them. A per-account connection limit is the only way to override
 /// `max_user_connections`.
-const OWN_TERMS: &str = "REQUIRE NONE WITH MAX_QUERIES_PER_HOUR 0 MAX_UPDATES_PER_HOUR 0 \
+const ACCOUNT_OPTIONS: &str = "REQUIRE NONE WITH MAX_QUERIES_PER_HOUR 0 MAX_UPDATES_PER_HOUR 0 \
     MAX_CONNECTIONS_PER_HOUR 0 MAX_USER_CONNECTIONS 100000 PASSWORD EXPIRE NEVER ACCOUNT UNLOCK \
     PASSWORD HISTORY 0 PASSWORD REUSE INTERVAL 0 DAY PASSWORD REQUIRE CURRENT OPTIONAL \
     FAILED_LOGIN_ATTEMPTS 0 PASSWORD_LOCK_TIME 0";
@@ -64,7 +64,7 @@ const CONTROL_PRIVILEGES: &str = "SELECT, \
     REPLICATION_APPLIER, REPLICATION_SLAVE_ADMIN, ROLE_ADMIN, SESSION_VARIABLES_ADMIN, SYSTEM_USER, \
     SYSTEM_VARIABLES_ADMIN, TABLE_ENCRYPTION_ADMIN, XA_RECOVER_ADMIN, SHOW VIEW, TRIGGER";
 
-impl Accounts {
+impl NodeAccounts {
     pub(crate) fn password(&self, user: &str) -> Option<&Secret> {
         match user {
             CONTROL_USER => Some(&self.control),
@@ -80,14 +80,14 @@ impl Accounts {
     ///
     /// # Errors
     /// If the account of `session` does not have the required privileges.
-    pub async fn restore(&self, session: &mut Session) -> Result<(), ControlError> {
+    pub async fn restore(&self, session: &mut AdminSession) -> Result<(), AdminSessionError> {
         let version = session.identity().await?.version;
-        let by_text = |password: &Secret| Ok(format!("BY {}", quote(password.expose())));
-        match run_all(session, self.statements(version, by_text)).await {
-            Err(error) if error.server_code() == Some(POLICY) => {
-                run_all(session, self.statements(version, by_hash)).await
+        let plaintext_clause = |password: &Secret| Ok(format!("BY {}", quote(password.expose())));
+        match run_all(session, self.statements(version, plaintext_clause)).await {
+            Err(error) if error.server_code() == Some(PASSWORD_POLICY_ERROR) => {
+                run_all(session, self.statements(version, hashed_clause)).await
             }
-            made => made,
+            result => result,
         }
     }
 
@@ -96,54 +96,56 @@ impl Accounts {
     ///
     /// mysqld runs the script before it accepts connections, even if it is read-only. The script
     /// contains only password hashes, because mysqld writes a failing statement to its error log.
-    pub fn script(&self, version: Version) -> io::Result<String> {
-        Ok(as_script(self.statements(version, by_hash)?))
+    pub fn init_script(&self, version: Version) -> io::Result<String> {
+        Ok(format_init_file(self.statements(version, hashed_clause)?))
     }
 
-    /// Like [`Self::script`], for data that came from another cluster. Also discards secondary
+    /// Like [`Self::init_script`], for data that came from another cluster. Also discards secondary
     /// passwords, so that no password of the old cluster remains valid.
     ///
     /// # Errors
     /// If random bytes for the password salts cannot be read.
     pub fn script_for_new_cluster(&self, version: Version) -> io::Result<String> {
-        let mut statements = self.statements(version, by_hash)?;
-        let accounts = accounts(version).into_iter();
+        let mut statements = self.statements(version, hashed_clause)?;
+        let accounts = account_grants(version).into_iter();
         statements.extend(
             accounts.map(|(account, ..)| format!("ALTER USER {account} DISCARD OLD PASSWORD")),
         );
-        Ok(as_script(statements))
+        Ok(format_init_file(statements))
     }
 
     /// Returns a script that gives existing accounts the options and privileges that this Quorate
     /// version needs, without changing their passwords.
     #[must_use]
-    pub fn upkeep(version: Version) -> String {
+    pub fn upgrade_script(version: Version) -> String {
         let mut statements = Vec::new();
-        for (account, _, privileges) in accounts(version) {
+        for (account, _, privileges) in account_grants(version) {
             statements.extend([
-                format!("ALTER USER IF EXISTS {account} {OWN_TERMS}"),
+                format!("ALTER USER IF EXISTS {account} {ACCOUNT_OPTIONS}"),
                 format!("GRANT {privileges} ON *.* TO {account}"),
             ]);
         }
-        as_script(statements)
+        format_init_file(statements)
     }
 
-    /// Returns the statements that create or reset all accounts. `identified` formats the clause
+    /// Returns the statements that create or reset all accounts. `auth_clause` formats the clause
     /// after `IDENTIFIED` for a password.
     fn statements(
         &self,
         version: Version,
-        identified: impl Fn(&Secret) -> io::Result<String>,
+        auth_clause: impl Fn(&Secret) -> io::Result<String>,
     ) -> io::Result<Vec<String>> {
         let mut statements = Vec::new();
-        for (account, user, privileges) in accounts(version) {
-            let password = self.password(user).expect("every node account has a password");
-            let password = identified(password)?;
+        for (account, user, privileges) in account_grants(version) {
+            let password = self
+                .password(user)
+                .expect("every node account has a password");
+            let password = auth_clause(password)?;
             statements.extend([
                 // Create the account with its password, because a password policy may reject an
                 // empty one.
                 format!("CREATE USER IF NOT EXISTS {account} IDENTIFIED {password}"),
-                format!("ALTER USER {account} IDENTIFIED {password} {OWN_TERMS}"),
+                format!("ALTER USER {account} IDENTIFIED {password} {ACCOUNT_OPTIONS}"),
                 format!("GRANT {privileges} ON *.* TO {account}"),
             ]);
         }
@@ -153,7 +155,7 @@ impl Accounts {
 
 /// Returns the quoted `'user'@'host'`, the user name and the privileges of each of the node's
 /// accounts.
-fn accounts(version: Version) -> Vec<(String, &'static str, String)> {
+fn account_grants(version: Version) -> Vec<(String, &'static str, String)> {
     // Needed to preserve the definers of events. MySQL 8.2 split this privilege into two.
     let definer = if version < Version::new(8, 2, 0) {
         "SET_USER_ID"
@@ -168,11 +170,11 @@ fn accounts(version: Version) -> Vec<(String, &'static str, String)> {
     // Binlog consumers know this password, so the account must not be able to kill other sessions.
     let feed = "SELECT, SHOW VIEW, REPLICATION CLIENT";
     let users = [
-        (CONTROL_USER, control.as_str(), &HOSTS[..]),
-        (CAPTURE_USER, capture, &HOSTS),
-        (CLONE_USER, clone, &HOSTS),
+        (CONTROL_USER, control.as_str(), &ACCOUNT_HOSTS[..]),
+        (CAPTURE_USER, capture, &ACCOUNT_HOSTS),
+        (CLONE_USER, clone, &ACCOUNT_HOSTS),
         // Unix socket only, so that the account cannot log in through the application ports.
-        (FEED_USER, feed, &HOSTS[..1]),
+        (FEED_USER, feed, &ACCOUNT_HOSTS[..1]),
     ];
     let mut accounts = Vec::new();
     for (user, privileges, hosts) in users {
@@ -186,22 +188,24 @@ fn accounts(version: Version) -> Vec<(String, &'static str, String)> {
 
 /// Formats `statements` as an init file with one statement per line. mysqld stops at the first
 /// statement that fails.
-fn as_script(statements: Vec<String>) -> String {
+fn format_init_file(statements: Vec<String>) -> String {
     let lines: String = statements.into_iter().map(|sql| sql + ";\n").collect();
     format!("SET SESSION sql_log_bin=0;\nSET SESSION sql_mode='';\n{lines}")
 }
 
-fn by_hash(password: &Secret) -> io::Result<String> {
-    let hash = password_hash::literal(password.expose())?;
+fn hashed_clause(password: &Secret) -> io::Result<String> {
+    let hash = password_hash::hash_literal(password.expose())?;
     Ok(format!("WITH caching_sha2_password AS {hash}"))
 }
 
 async fn run_all(
-    session: &mut Session,
+    session: &mut AdminSession,
     statements: io::Result<Vec<String>>,
-) -> Result<(), ControlError> {
-    for sql in statements.map_err(ControlError::Random)? {
-        session.run("create the node's MySQL accounts", &sql).await?;
+) -> Result<(), AdminSessionError> {
+    for sql in statements.map_err(AdminSessionError::Random)? {
+        session
+            .run("create the node's MySQL accounts", &sql)
+            .await?;
     }
     Ok(())
 }
@@ -211,15 +215,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_script_for_a_server_s_log_to_quote_has_no_password() {
+    fn init_script_contains_no_plaintext_password() {
         let secret = |text: &str| Secret::new(text.to_owned());
-        let accounts = Accounts {
+        let accounts = NodeAccounts {
             control: secret("first\nsecret"),
             capture: secret("second"),
             clone: secret("third"),
             feed: secret("fourth"),
         };
-        let script = accounts.script(Version::new(8, 4, 8)).unwrap();
+        let script = accounts.init_script(Version::new(8, 4, 8)).unwrap();
         for password in ["secret", "second", "third", "fourth"] {
             assert!(!script.contains(password), "{script}");
         }

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use quorate_mysql_wire::QueryResult;
 
-use crate::session::control::{ControlError, Session, quote};
+use crate::session::admin::{AdminSession, AdminSessionError, quote};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-impl Session {
+impl AdminSession {
     /// Kills the applier of `channel` if it has begun a transaction that was only partly received.
     ///
     /// `STOP REPLICA` waits a minute for the rest of such a transaction before it rolls it back. If the receiver has
@@ -16,8 +16,8 @@ impl Session {
     pub(super) async fn roll_back_partial_transaction(
         &mut self,
         channel: &str,
-    ) -> Result<(), ControlError> {
-        let what = "roll back a partially received transaction";
+    ) -> Result<(), AdminSessionError> {
+        let action = "roll back a partially received transaction";
         let sql = format!(
             "SELECT PROCESSLIST_ID FROM performance_schema.replication_applier_status_by_coordinator a \
              JOIN performance_schema.threads t ON t.THREAD_ID = a.THREAD_ID \
@@ -27,11 +27,11 @@ impl Session {
             quote(channel)
         );
         loop {
-            let found = self.run(what, &sql).await?;
+            let found = self.run(action, &sql).await?;
             let Some(coordinator) = found.scalar().and_then(|id| id.parse().ok()) else {
                 return Ok(());
             };
-            self.end_session(what, coordinator).await?;
+            self.kill_session(action, coordinator).await?;
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
@@ -40,14 +40,14 @@ impl Session {
     ///
     /// The first failed worker's error replaces the coordinator's, which names neither table nor cause, and has the
     /// number of the worker that failed last.
-    pub(crate) async fn apply_error(
+    pub(crate) async fn read_applier_error(
         &mut self,
         status: &QueryResult,
-    ) -> Result<(u16, String), ControlError> {
+    ) -> Result<(u16, String), AdminSessionError> {
         let number = |text: Option<String>| text.and_then(|text| text.parse().ok()).unwrap_or(0);
-        let message = status.named("Last_SQL_Error").unwrap_or_default();
-        let is_running = status.named("Replica_SQL_Running").as_deref() == Some("Yes");
-        let coordinator_error = (number(status.named("Last_SQL_Errno")), message);
+        let message = status.value_by_name("Last_SQL_Error").unwrap_or_default();
+        let is_running = status.value_by_name("Replica_SQL_Running").as_deref() == Some("Yes");
+        let coordinator_error = (number(status.value_by_name("Last_SQL_Errno")), message);
         if is_running || coordinator_error.1.is_empty() {
             return Ok(coordinator_error);
         }
@@ -58,7 +58,7 @@ impl Session {
             Ok(result) => {
                 let worker_error = result.rows.first().and_then(|row| {
                     let message = row.text(0).filter(|message| !message.is_empty())?;
-                    Some((number(row.text(1)), concise(&message)))
+                    Some((number(row.text(1)), shorten_worker_error(&message)))
                 });
                 Ok(worker_error.unwrap_or(coordinator_error))
             }
@@ -72,24 +72,24 @@ impl Session {
     ///
     /// # Errors
     /// If the statement fails.
-    pub async fn reload_accounts(&mut self) -> Result<(), ControlError> {
+    pub async fn reload_accounts(&mut self) -> Result<(), AdminSessionError> {
         // `LOCAL` keeps the statement out of the binlog.
-        let what = "reload the grant tables";
-        self.execute(what, "FLUSH LOCAL PRIVILEGES").await
+        let action = "reload the grant tables";
+        self.execute(action, "FLUSH LOCAL PRIVILEGES").await
     }
 
     /// Turns off the global `transaction_read_only`, which the applier would inherit and which
     /// keeps it from starting.
-    pub(crate) async fn let_applier_write(&mut self) -> Result<(), ControlError> {
-        let what = "turn off transaction_read_only for the applier";
-        self.execute(what, "SET GLOBAL transaction_read_only=OFF")
+    pub(crate) async fn allow_applier_writes(&mut self) -> Result<(), AdminSessionError> {
+        let action = "turn off transaction_read_only for the applier";
+        self.execute(action, "SET GLOBAL transaction_read_only=OFF")
             .await
     }
 
     /// Restarts the applier if it stopped with an error, and returns whether it did. A retry can
     /// succeed because a setting has been corrected since, or because the account cache was stale
     /// after a direct change to the grant tables.
-    pub async fn retry_applier(&mut self) -> Result<bool, ControlError> {
+    pub async fn retry_applier(&mut self) -> Result<bool, AdminSessionError> {
         let status = self.replication_status().await?;
         let stopped = status.configured && !status.applying && !status.apply_error.is_empty();
         if stopped {
@@ -103,23 +103,23 @@ impl Session {
     ///
     /// # Errors
     /// If a statement fails.
-    pub async fn start_applier(&mut self) -> Result<(), ControlError> {
-        self.let_applier_write().await?;
-        let what = "start the replication applier";
-        self.execute(what, "START REPLICA SQL_THREAD").await
+    pub async fn start_applier(&mut self) -> Result<(), AdminSessionError> {
+        self.allow_applier_writes().await?;
+        let action = "start the replication applier";
+        self.execute(action, "START REPLICA SQL_THREAD").await
     }
 }
 
 /// Shortens an applier worker's error: removes repeated parts, password hashes, and positions in
 /// the feed's virtual binlog files.
-fn concise(error: &str) -> String {
+fn shorten_worker_error(error: &str) -> String {
     // Drop everything from `IDENTIFIED` on, because it contains a password hash.
     let error = error.split(" IDENTIFIED ").next().unwrap_or_default();
     let mut parts: Vec<&str> = Vec::new();
     for part in error.split("; ") {
         let part = part.split(" at source log ").next().unwrap_or_default();
-        let of_files = part.starts_with("handler error") || part.starts_with("the event's source");
-        if !of_files && !parts.contains(&part) {
+        let is_noise = part.starts_with("handler error") || part.starts_with("the event's source");
+        if !is_noise && !parts.contains(&part) {
             parts.push(part);
         }
     }
@@ -131,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_error_names_transaction_table_and_reason_once() {
+    fn shortened_error_keeps_gtid_table_and_cause() {
         let error = "Worker 2 failed executing transaction '4ef43745-fcfa-11f1-a331-02fc00000001:18' at source \
                      log quorate.1-12.000001, end_log_pos 4781; Could not execute Update_rows event on table \
                      v1.a; Can't find record in 'a', Error_code: 1032; Can't find record in 'a', Error_code: \
@@ -139,9 +139,12 @@ mod tests {
                      end_log_pos 4781";
         let expected = "Worker 2 failed executing transaction '4ef43745-fcfa-11f1-a331-02fc00000001:18'; Could \
                         not execute Update_rows event on table v1.a; Can't find record in 'a', Error_code: 1032";
-        assert_eq!(concise(error), expected);
+        assert_eq!(shorten_worker_error(error), expected);
         let with_hash =
             "Query: 'CREATE USER 'a'@'%' IDENTIFIED WITH 'caching_sha2_password' AS '$A$005$; x''";
-        assert_eq!(concise(with_hash), "Query: 'CREATE USER 'a'@'%'");
+        assert_eq!(
+            shorten_worker_error(with_hash),
+            "Query: 'CREATE USER 'a'@'%'"
+        );
     }
 }

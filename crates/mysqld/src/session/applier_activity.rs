@@ -1,7 +1,7 @@
 //! Inspects what the threads of a replication applier are doing, and kills the sessions that block them.
 
 use crate::session::accounts::CLONE_USER;
-use crate::session::control::{ControlError, ListedSession, Session};
+use crate::session::admin::{AdminSession, AdminSessionError, ProcessListEntry};
 
 /// The user of the receiver, coordinator and worker threads in the process list.
 const REPLICATION_USER: &str = "system user";
@@ -55,18 +55,18 @@ struct InnodbTransaction {
     rows_modified: u64,
 }
 
-impl Session {
+impl AdminSession {
     /// Samples the applier's threads.
     ///
     /// # Errors
     /// If a query fails.
-    pub async fn applier_activity(&mut self) -> Result<ApplierActivity, ControlError> {
-        let sessions = self.sessions().await?;
+    pub async fn applier_activity(&mut self) -> Result<ApplierActivity, AdminSessionError> {
+        let sessions = self.process_list().await?;
         if !sessions.iter().any(is_replication_thread) {
             return Ok(classify(&sessions, &[]));
         }
         let sql = "SELECT trx_mysql_thread_id, trx_state, trx_rows_modified FROM information_schema.innodb_trx";
-        let transactions = self.list("list InnoDB's transactions", sql, |row| {
+        let transactions = self.collect_rows("list InnoDB's transactions", sql, |row| {
             Some(InnodbTransaction {
                 session: row.text(0)?.parse().ok()?,
                 waits_for_lock: row.text(1)? == "LOCK WAIT",
@@ -82,39 +82,44 @@ impl Session {
     ///
     /// # Errors
     /// If a query fails.
-    pub async fn kill_applier_blockers(&mut self) -> Result<usize, ControlError> {
-        let what = "find the sessions that block the applier";
-        let ids = self.list(what, BLOCKERS_SQL, |row| row.text(0)?.parse::<u64>().ok());
+    pub async fn kill_applier_blockers(&mut self) -> Result<usize, AdminSessionError> {
+        let action = "find the sessions that block the applier";
+        let ids = self.collect_rows(action, BLOCKERS_SQL, |row| row.text(0)?.parse::<u64>().ok());
         let ids: Vec<u64> = ids.await?;
-        let (own, mut blockers) = (self.id(), self.sessions().await?);
-        blockers
-            .retain(|one| ids.contains(&one.id) && one.id != own && !is_replication_thread(one));
+        let (own_id, mut blockers) = (self.id(), self.process_list().await?);
+        blockers.retain(|session| {
+            ids.contains(&session.id) && session.id != own_id && !is_replication_thread(session)
+        });
         if blockers.is_empty() {
-            return self.end_client_sessions().await;
+            return self.kill_client_sessions().await;
         }
         for blocker in &blockers {
-            let what = "kill a session that blocks the applier";
-            self.end_session(what, blocker.id).await?;
+            let action = "kill a session that blocks the applier";
+            self.kill_session(action, blocker.id).await?;
         }
         Ok(blockers.len())
     }
 }
 
-fn is_replication_thread(session: &ListedSession) -> bool {
+fn is_replication_thread(session: &ProcessListEntry) -> bool {
     session.user == REPLICATION_USER
 }
 
-fn classify(sessions: &[ListedSession], transactions: &[InnodbTransaction]) -> ApplierActivity {
+fn classify(sessions: &[ProcessListEntry], transactions: &[InnodbTransaction]) -> ApplierActivity {
     let threads: Vec<_> = sessions
         .iter()
-        .filter(|one| is_replication_thread(one))
+        .filter(|session| is_replication_thread(session))
         .collect();
-    let of_applier = |session| session == 0 || threads.iter().any(|thread| thread.id == session);
-    let counted = transactions.iter().filter(|trx| of_applier(trx.session));
+    let is_applier_trx =
+        |session| session == 0 || threads.iter().any(|thread| thread.id == session);
+    let counted = transactions
+        .iter()
+        .filter(|trx| is_applier_trx(trx.session));
     let rows_modified = counted.fold(0, |sum: u64, trx| sum.wrapping_add(trx.rows_modified));
     // A clone pauses some transactions on its donor, but finishes without intervention.
-    let is_donor =
-        |one: &ListedSession| one.user == CLONE_USER || one.statement.starts_with("CLONE ");
+    let is_donor = |session: &ProcessListEntry| {
+        session.user == CLONE_USER || session.statement.starts_with("CLONE ")
+    };
     let states = threads
         .iter()
         .map(|thread| thread_state(thread, transactions));
@@ -131,10 +136,10 @@ fn classify(sessions: &[ListedSession], transactions: &[InnodbTransaction]) -> A
     }
 }
 
-fn thread_state(thread: &ListedSession, transactions: &[InnodbTransaction]) -> ApplierState {
+fn thread_state(thread: &ProcessListEntry, transactions: &[InnodbTransaction]) -> ApplierState {
     // The process list shows a wait for a row lock as ordinary work.
-    let mut own = transactions.iter().filter(|trx| trx.session == thread.id);
-    if own.any(|trx| trx.waits_for_lock) {
+    let mut thread_trxs = transactions.iter().filter(|trx| trx.session == thread.id);
+    if thread_trxs.any(|trx| trx.waits_for_lock) {
         return ApplierState::Blocked("Waiting for row lock".to_owned());
     }
     let state = thread.state.to_ascii_lowercase();
@@ -163,10 +168,10 @@ mod tests {
     const APPLYING: &str = "Applying batch of row changes (update)";
 
     /// Returns replication threads with ids from 1, and a busy client.
-    fn sessions(states: &[&str]) -> Vec<ListedSession> {
+    fn sessions(states: &[&str]) -> Vec<ProcessListEntry> {
         let threads = states.iter().map(|state| (REPLICATION_USER, *state));
         let all = (1..).zip(threads.chain([("app", "executing")]));
-        all.map(|(id, (user, state))| ListedSession {
+        all.map(|(id, (user, state))| ProcessListEntry {
             id,
             user: user.to_owned(),
             state: state.to_owned(),

@@ -2,7 +2,7 @@
 
 use quorate_mysql_wire::Row;
 
-use crate::session::control::{ControlError, Session};
+use crate::session::admin::{AdminSession, AdminSessionError};
 use crate::session::verify::TableName;
 
 /// How the applier finds the rows that an event updates or deletes.
@@ -24,7 +24,7 @@ struct UsableIndex {
     cardinality: u64,
 }
 
-impl Session {
+impl AdminSession {
     /// Determines how the applier finds rows in a table. Returns `None` if the table does not
     /// exist.
     ///
@@ -33,14 +33,16 @@ impl Session {
     pub async fn row_lookup(
         &mut self,
         table: &TableName,
-    ) -> Result<Option<RowLookup>, ControlError> {
-        let what = "read the keys and size of a table";
+    ) -> Result<Option<RowLookup>, AdminSessionError> {
+        let action = "read the keys and size of a table";
         // By default these views serve statistics that are up to a day old.
         let uncached = "SET SESSION information_schema_stats_expiry=0";
-        self.execute(what, uncached).await?;
+        self.execute(action, uncached).await?;
         let condition = table.condition();
         let sql = format!("SELECT TABLE_ROWS FROM information_schema.TABLES WHERE {condition}");
-        let sizes: Vec<u64> = self.list(what, &sql, |row| number(row, 0)).await?;
+        let sizes: Vec<u64> = self
+            .collect_rows(action, &sql, |row| parse_column(row, 0))
+            .await?;
         let Some(&table_rows) = sizes.first() else {
             return Ok(None);
         };
@@ -53,11 +55,11 @@ impl Session {
         );
         let index = |row: &Row| {
             Some(UsableIndex {
-                is_unique_not_null: number(row, 0)? == 1,
-                cardinality: number(row, 1).unwrap_or_default(),
+                is_unique_not_null: parse_column(row, 0)? == 1,
+                cardinality: parse_column(row, 1).unwrap_or_default(),
             })
         };
-        let indexes: Vec<_> = self.list(what, &sql, index).await?;
+        let indexes: Vec<_> = self.collect_rows(action, &sql, index).await?;
         Ok(Some(choose_lookup(table_rows, &indexes)))
     }
 
@@ -66,17 +68,19 @@ impl Session {
     ///
     /// # Errors
     /// If the query fails.
-    pub async fn rows_applied(&mut self) -> Result<Option<u64>, ControlError> {
+    pub async fn rows_applied(&mut self) -> Result<Option<u64>, AdminSessionError> {
         // Prepared XA transactions have no thread.
         let sql = "SELECT trx_rows_modified FROM information_schema.innodb_trx \
                    WHERE trx_mysql_thread_id <> 0 AND trx_rows_modified > 0 ORDER BY trx_id LIMIT 1";
-        let what = "read the progress of the applier";
-        let rows: Vec<u64> = self.list(what, sql, |row| number(row, 0)).await?;
+        let action = "read the progress of the applier";
+        let rows: Vec<u64> = self
+            .collect_rows(action, sql, |row| parse_column(row, 0))
+            .await?;
         Ok(rows.first().copied())
     }
 }
 
-fn number(row: &Row, column: usize) -> Option<u64> {
+fn parse_column(row: &Row, column: usize) -> Option<u64> {
     row.text(column)?.parse().ok()
 }
 

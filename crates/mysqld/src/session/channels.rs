@@ -4,21 +4,21 @@
 
 use std::fmt;
 
-use crate::session::control::{ControlError, Session, quote};
-use crate::session::following::SOURCE_CHANNEL;
+use crate::session::admin::{AdminSession, AdminSessionError, quote};
+use crate::session::source_channel::SOURCE_CHANNEL;
 
 /// A replication channel, with enough detail for an operator to recreate it elsewhere.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Channel {
+pub struct ReplicationChannel {
     /// The channel name. Empty for the default channel.
     pub name: String,
     /// The source of the channel, as `USER@HOST:PORT`.
     pub source: String,
     /// Whether the channel's applier is running.
-    applies: bool,
+    is_applying: bool,
 }
 
-impl fmt::Display for Channel {
+impl fmt::Display for ReplicationChannel {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { name, source, .. } = self;
         match name.is_empty() {
@@ -28,10 +28,12 @@ impl fmt::Display for Channel {
     }
 }
 
-impl Session {
+impl AdminSession {
     /// Lists all channels except the default channel, which the node uses.
-    pub(crate) async fn other_channels(&mut self) -> Result<Vec<Channel>, ControlError> {
-        let mut channels = self.channels().await?;
+    pub(crate) async fn named_channels(
+        &mut self,
+    ) -> Result<Vec<ReplicationChannel>, AdminSessionError> {
+        let mut channels = self.list_channels().await?;
         channels.retain(|channel| !channel.name.is_empty());
         Ok(channels)
     }
@@ -41,8 +43,10 @@ impl Session {
     ///
     /// # Errors
     /// If a statement fails.
-    pub async fn remove_other_channels(&mut self) -> Result<Vec<Channel>, ControlError> {
-        let channels = self.other_channels().await?;
+    pub async fn remove_named_channels(
+        &mut self,
+    ) -> Result<Vec<ReplicationChannel>, AdminSessionError> {
+        let channels = self.named_channels().await?;
         self.remove_channels(channels).await
     }
 
@@ -54,29 +58,31 @@ impl Session {
     pub async fn remove_applying_channels(
         &mut self,
         follows: bool,
-    ) -> Result<Vec<Channel>, ControlError> {
+    ) -> Result<Vec<ReplicationChannel>, AdminSessionError> {
         let mut channels = self.applying_channels().await?;
         channels.retain(|channel| !(follows && channel.name == SOURCE_CHANNEL));
         self.remove_channels(channels).await
     }
 
     /// Lists the channels whose applier is running.
-    pub async fn applying_channels(&mut self) -> Result<Vec<Channel>, ControlError> {
-        let mut channels = self.channels().await?;
-        channels.retain(|channel| channel.applies);
+    pub async fn applying_channels(
+        &mut self,
+    ) -> Result<Vec<ReplicationChannel>, AdminSessionError> {
+        let mut channels = self.list_channels().await?;
+        channels.retain(|channel| channel.is_applying);
         Ok(channels)
     }
 
-    async fn channels(&mut self) -> Result<Vec<Channel>, ControlError> {
+    async fn list_channels(&mut self) -> Result<Vec<ReplicationChannel>, AdminSessionError> {
         let sql = "SELECT c.CHANNEL_NAME, CONCAT(c.USER, '@', c.HOST, ':', c.PORT), a.SERVICE_STATE \
                    FROM performance_schema.replication_connection_configuration c \
                    LEFT JOIN performance_schema.replication_applier_status a USING (CHANNEL_NAME)";
         let result = self.run("list the replication channels", sql).await?;
         let channels = result.rows.iter().filter_map(|row| {
-            Some(Channel {
+            Some(ReplicationChannel {
                 name: row.text(0)?,
                 source: row.text(1)?,
-                applies: row.text(2).is_some_and(|state| state == "ON"),
+                is_applying: row.text(2).is_some_and(|state| state == "ON"),
             })
         });
         Ok(channels.collect())
@@ -84,14 +90,14 @@ impl Session {
 
     async fn remove_channels(
         &mut self,
-        channels: Vec<Channel>,
-    ) -> Result<Vec<Channel>, ControlError> {
+        channels: Vec<ReplicationChannel>,
+    ) -> Result<Vec<ReplicationChannel>, AdminSessionError> {
         for channel in &channels {
             let name = quote(&channel.name);
-            let what = "remove a replication channel";
-            self.run(what, &format!("STOP REPLICA FOR CHANNEL {name}"))
+            let action = "remove a replication channel";
+            self.run(action, &format!("STOP REPLICA FOR CHANNEL {name}"))
                 .await?;
-            self.run(what, &format!("RESET REPLICA ALL FOR CHANNEL {name}"))
+            self.run(action, &format!("RESET REPLICA ALL FOR CHANNEL {name}"))
                 .await?;
         }
         Ok(channels)

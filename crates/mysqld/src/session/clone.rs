@@ -8,8 +8,8 @@ use quorate_types::Secret;
 
 use crate::host::{Host, HostError};
 use crate::session::accounts::CLONE_USER;
-use crate::session::control::{ControlError, Session, quote};
-use crate::settings::Settings;
+use crate::session::admin::{AdminSession, AdminSessionError, quote};
+use crate::settings::MysqldSettings;
 
 /// The progress of a clone, as reported by the recipient in `performance_schema.clone_progress`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -26,7 +26,7 @@ impl CloneProgress {
     /// Returns whether the recipient is syncing its own disk. No data arrives from the donor in
     /// this stage.
     #[must_use]
-    pub fn is_local(&self) -> bool {
+    pub fn is_syncing_locally(&self) -> bool {
         self.stage == "FILE SYNC"
     }
 }
@@ -34,11 +34,11 @@ impl CloneProgress {
 /// Returns settings for a temporary server that runs a clone or verifies its result. Clients cannot
 /// reach that server: it has networking disabled and uses a separate socket.
 #[must_use]
-pub fn unreachable_settings(settings: &Settings) -> Settings {
-    let mut own = settings.clone();
-    own.socket = settings.socket.with_file_name("clone.sock");
-    own.extra.push("skip-networking".to_owned());
-    own
+pub fn isolated_settings(settings: &MysqldSettings) -> MysqldSettings {
+    let mut isolated = settings.clone();
+    isolated.socket = settings.socket.with_file_name("clone.sock");
+    isolated.extra.push("skip-networking".to_owned());
+    isolated
 }
 
 /// Removes empty directories that belong to no schema, because they would make `CREATE DATABASE`
@@ -50,24 +50,24 @@ pub fn unreachable_settings(settings: &Settings) -> Settings {
 ///
 /// # Errors
 /// If the schemas cannot be listed, or a directory cannot be read or removed.
-pub async fn remove_lost_schemas<H: Host>(
+pub async fn remove_orphaned_schema_dirs<H: Host>(
     host: &H,
-    session: &mut Session,
-) -> Result<(), LostSchemaError> {
-    let empty = host.empty_folders()?;
-    if empty.is_empty() {
+    session: &mut AdminSession,
+) -> Result<(), OrphanedSchemaError> {
+    let empty_dirs = host.empty_subdirs()?;
+    if empty_dirs.is_empty() {
         return Ok(());
     }
     let sql = "SELECT SCHEMA_NAME FROM information_schema.SCHEMATA";
     let schemas: BTreeSet<_> = session
-        .list("list the schemas", sql, |row| row.text(0))
+        .collect_rows("list the schemas", sql, |row| row.text(0))
         .await?;
-    for folder in empty {
-        let name = folder.file_name().and_then(|name| name.to_str());
-        if name.is_some_and(|name| is_of_lost_schema(name, &schemas)) {
-            tracing::info!(path = %folder.display(), "removing orphaned schema directory");
+    for dir in empty_dirs {
+        let name = dir.file_name().and_then(|name| name.to_str());
+        if name.is_some_and(|name| is_orphaned_schema_dir(name, &schemas)) {
+            tracing::info!(path = %dir.display(), "removing orphaned schema directory");
             // `remove_dir` fails unless the directory is empty.
-            std::fs::remove_dir(&folder)?;
+            std::fs::remove_dir(&dir)?;
         }
     }
     Ok(())
@@ -75,29 +75,29 @@ pub async fn remove_lost_schemas<H: Host>(
 
 /// An error in removing orphaned schema directories.
 #[derive(Debug, thiserror::Error)]
-pub enum LostSchemaError {
+pub enum OrphanedSchemaError {
     #[error(transparent)]
     Host(#[from] HostError),
     #[error(transparent)]
-    Control(#[from] ControlError),
+    Control(#[from] AdminSessionError),
     #[error("failed to remove an orphaned schema directory")]
     Remove(#[from] std::io::Error),
 }
 
-/// Returns whether `folder` is named like a schema directory, but certainly belongs to none of
+/// Returns whether `dir` is named like a schema directory, but certainly belongs to none of
 /// `schemas`.
-fn is_of_lost_schema(folder: &str, schemas: &BTreeSet<String>) -> bool {
-    let Some(letters) = letters_of_folder(folder) else {
+fn is_orphaned_schema_dir(dir: &str, schemas: &BTreeSet<String>) -> bool {
+    let Some(chars) = decode_dir_name(dir) else {
         return false;
     };
-    let fits = |(letter, known): (char, &Option<char>)| match known {
-        Some(known) => letter == *known,
-        None => !letter.is_ascii(),
+    let chars_match = |(ch, decoded): (char, &Option<char>)| match decoded {
+        Some(decoded) => ch == *decoded,
+        None => !ch.is_ascii(),
     };
-    let may_be = |schema: &String| {
-        schema.chars().count() == letters.len() && schema.chars().zip(&letters).all(fits)
+    let may_match = |schema: &String| {
+        schema.chars().count() == chars.len() && schema.chars().zip(&chars).all(chars_match)
     };
-    !schemas.iter().any(may_be)
+    !schemas.iter().any(may_match)
 }
 
 /// Decodes a directory name into the characters of its schema name. Returns `None` if it is not a
@@ -106,17 +106,17 @@ fn is_of_lost_schema(folder: &str, schemas: &BTreeSet<String>) -> bool {
 /// MySQL encodes a special character as `@` and four hex digits, or as `@` and a two-character
 /// short form in which one character is not a hex digit. Only the server can decode the short form,
 /// so its character is `None`.
-fn letters_of_folder(folder: &str) -> Option<Vec<Option<char>>> {
-    let mut letters = Vec::new();
-    let mut rest = folder;
+fn decode_dir_name(dir: &str) -> Option<Vec<Option<char>>> {
+    let mut chars = Vec::new();
+    let mut rest = dir;
     while let Some(next) = rest.chars().next() {
-        let (letter, length) = match next {
+        let (ch, length) = match next {
             '@' => match rest.get(1..5).map(|code| u32::from_str_radix(code, 16)) {
                 Some(Ok(code)) => (Some(char::from_u32(code)?), 5),
                 _ if rest
                     .get(1..3)?
                     .bytes()
-                    .all(|sign| sign.is_ascii_alphanumeric()) =>
+                    .all(|byte| byte.is_ascii_alphanumeric()) =>
                 {
                     (None, 3)
                 }
@@ -125,14 +125,14 @@ fn letters_of_folder(folder: &str) -> Option<Vec<Option<char>>> {
             _ if next.is_ascii_alphanumeric() || next == '_' => (Some(next), 1),
             _ => return None,
         };
-        letters.push(letter);
+        chars.push(ch);
         rest = &rest[length..];
     }
-    Some(letters)
+    Some(chars)
 }
 
-impl Session {
-    /// Clones the donor at loopback `port` into `folder`, which must not exist. `password` is that
+impl AdminSession {
+    /// Clones the donor at loopback `port` into `dir`, which must not exist. `password` is that
     /// of the donor's [`CLONE_USER`]. This server's own data is not changed, and it keeps running.
     ///
     /// The donor keeps serving too. The clone pauses while a commit on the donor is waiting for its
@@ -141,33 +141,43 @@ impl Session {
         &mut self,
         port: u16,
         password: &Secret,
-        folder: &Path,
-    ) -> Result<(), ControlError> {
+        dir: &Path,
+    ) -> Result<(), AdminSessionError> {
         let donors = format!("SET GLOBAL clone_valid_donor_list='127.0.0.1:{port}'");
         self.run("set clone_valid_donor_list", &donors).await?;
-        let folder = folder.to_str().ok_or(ControlError::Answer {
-            what: "clone into a data directory whose path is not valid UTF-8",
+        let dir = dir.to_str().ok_or(AdminSessionError::UnexpectedResponse {
+            action: "clone into a data directory whose path is not valid UTF-8",
         })?;
         let sql = format!(
             "CLONE INSTANCE FROM {}@'127.0.0.1':{port} IDENTIFIED BY {} DATA DIRECTORY = {}",
             quote(CLONE_USER),
             quote(password.expose()),
-            quote(folder),
+            quote(dir),
         );
         self.execute("clone from the donor", &sql).await
     }
 
     /// Returns the progress of the clone that this server is receiving.
-    pub async fn clone_progress(&mut self) -> Result<CloneProgress, ControlError> {
-        let what = "read the clone progress";
+    pub async fn clone_progress(&mut self) -> Result<CloneProgress, AdminSessionError> {
+        let action = "read the clone progress";
         let sql = "SELECT COALESCE(MAX(IF(STATE = 'In Progress', STAGE, '')), ''), \
                    CAST(COALESCE(SUM(DATA), 0) AS UNSIGNED), \
                    CAST(COALESCE(SUM(ESTIMATE), 0) AS UNSIGNED) \
                    FROM performance_schema.clone_progress";
-        let result = self.run(what, sql).await?;
-        let row = result.rows.first().ok_or(ControlError::Answer { what })?;
-        let text = |i| row.text(i).ok_or(ControlError::Answer { what });
-        let number = |i| text(i)?.parse().map_err(|_| ControlError::Answer { what });
+        let result = self.run(action, sql).await?;
+        let row = result
+            .rows
+            .first()
+            .ok_or(AdminSessionError::UnexpectedResponse { action })?;
+        let text = |i| {
+            row.text(i)
+                .ok_or(AdminSessionError::UnexpectedResponse { action })
+        };
+        let number = |i| {
+            text(i)?
+                .parse()
+                .map_err(|_| AdminSessionError::UnexpectedResponse { action })
+        };
         Ok(CloneProgress {
             stage: text(0)?,
             copied_bytes: number(1)?,
@@ -181,11 +191,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_folder_of_a_schema_that_is_surely_gone_is_lost() {
+    fn detects_only_certainly_orphaned_schema_dirs() {
         let schemas = ["world", "my-db", "café", "bücher"]
             .map(str::to_owned)
             .into();
-        for (folder, is_lost) in [
+        for (dir, is_orphaned) in [
             ("world", false),
             ("my@002ddb", false),
             ("caf@00e9", false),
@@ -199,7 +209,7 @@ mod tests {
             ("con@@@", false),
             ("x@1", false),
         ] {
-            assert_eq!(is_of_lost_schema(folder, &schemas), is_lost, "{folder}");
+            assert_eq!(is_orphaned_schema_dir(dir, &schemas), is_orphaned, "{dir}");
         }
     }
 }

@@ -4,38 +4,41 @@
 use quorate_mysql_wire::Row;
 
 use crate::install::version::Version;
-use crate::session::control::{ControlError, Session, quote, quote_name};
+use crate::session::admin::{AdminSession, AdminSessionError, quote, quote_name};
 
 /// The first version with `DISABLE ON REPLICA`.
-const REPLICA_IN_EVENTS: Version = Version::new(8, 2, 0);
-const LIST: &str = "list the scheduled events";
-/// The query for the event attributes that [`Session::alter_event`] needs.
-const EVENTS: &str = "SELECT EVENT_SCHEMA, EVENT_NAME, DEFINER, SQL_MODE, TIME_ZONE, \
+const DISABLE_ON_REPLICA_SINCE: Version = Version::new(8, 2, 0);
+const LIST_EVENTS_ACTION: &str = "list the scheduled events";
+/// The query for the event attributes that [`AdminSession::alter_event`] needs.
+const SELECT_EVENTS_SQL: &str = "SELECT EVENT_SCHEMA, EVENT_NAME, DEFINER, SQL_MODE, TIME_ZONE, \
                       CHARACTER_SET_CLIENT, COLLATION_CONNECTION FROM information_schema.EVENTS";
 
 /// Returns the clause that disables an event on a replica, in the syntax of `version`.
 pub(crate) fn disabled_on_replica(version: Version) -> &'static str {
-    match version < REPLICA_IN_EVENTS {
+    match version < DISABLE_ON_REPLICA_SINCE {
         true => "DISABLE ON SLAVE",
         false => "DISABLE ON REPLICA",
     }
 }
 
-impl Session {
+impl AdminSession {
     /// Enables the events that were replicated from another primary, which MySQL would keep
     /// disabled forever. Returns their number. These statements are writes that go through the Raft
     /// log.
-    pub async fn enable_replica_events(&mut self) -> Result<usize, ControlError> {
+    pub async fn enable_replica_events(&mut self) -> Result<usize, AdminSessionError> {
         self.take_over_events(&[]).await
     }
 
     /// Lists the explicitly disabled events as quoted `schema.name`. Only the server on which an
     /// event was disabled knows this, because replicas give all events the same status.
     ///
-    /// With `is_alone`, for a standalone server, the list also includes replica-side disabled
+    /// With `is_standalone`, for a standalone server, the list also includes replica-side disabled
     /// events, since no node would enable them there.
-    pub async fn disabled_events(&mut self, is_alone: bool) -> Result<Vec<String>, ControlError> {
-        let status = match is_alone {
+    pub async fn disabled_events(
+        &mut self,
+        is_standalone: bool,
+    ) -> Result<Vec<String>, AdminSessionError> {
+        let status = match is_standalone {
             true => "<> 'ENABLED'",
             false => "= 'DISABLED'",
         };
@@ -46,15 +49,19 @@ impl Session {
         Ok(result.rows.iter().map(event_name).collect())
     }
 
-    /// Like [`Session::enable_replica_events`], but events in `disabled`, which were disabled on
+    /// Like [`AdminSession::enable_replica_events`], but events in `disabled`, which were disabled on
     /// the previous primary, stay disabled.
-    pub async fn take_over_events(&mut self, disabled: &[String]) -> Result<usize, ControlError> {
-        let sql =
-            format!("{EVENTS} WHERE STATUS IN ('REPLICA_SIDE_DISABLED', 'SLAVESIDE_DISABLED')");
-        let result = self.run(LIST, &sql).await?;
+    pub async fn take_over_events(
+        &mut self,
+        disabled: &[String],
+    ) -> Result<usize, AdminSessionError> {
+        let sql = format!(
+            "{SELECT_EVENTS_SQL} WHERE STATUS IN ('REPLICA_SIDE_DISABLED', 'SLAVESIDE_DISABLED')"
+        );
+        let result = self.run(LIST_EVENTS_ACTION, &sql).await?;
         for row in &result.rows {
-            let stays = disabled.contains(&event_name(row));
-            self.alter_event(row, if stays { "DISABLE" } else { "ENABLE" })
+            let stays_disabled = disabled.contains(&event_name(row));
+            self.alter_event(row, if stays_disabled { "DISABLE" } else { "ENABLE" })
                 .await?;
         }
         Ok(result.rows.len())
@@ -65,27 +72,35 @@ impl Session {
     ///
     /// # Errors
     /// If a statement fails.
-    pub async fn disable_events(&mut self) -> Result<(), ControlError> {
-        let sql = format!("{EVENTS} WHERE STATUS = 'ENABLED'");
+    pub async fn disable_events(&mut self) -> Result<(), AdminSessionError> {
+        let sql = format!("{SELECT_EVENTS_SQL} WHERE STATUS = 'ENABLED'");
         let result = self.run("list the enabled events", &sql).await?;
-        let what = "turn off sql_log_bin";
-        self.run(what, "SET SESSION sql_log_bin=0").await?;
+        let action = "turn off sql_log_bin";
+        self.run(action, "SET SESSION sql_log_bin=0").await?;
         let disabled = disabled_on_replica(self.identity().await?.version);
         for row in &result.rows {
             self.alter_event(row, disabled).await?;
         }
-        self.execute("turn on sql_log_bin", "SET SESSION sql_log_bin=1").await
+        self.execute("turn on sql_log_bin", "SET SESSION sql_log_bin=1")
+            .await
     }
 
     /// Applies `change` to the event in `row`, using the event's own session settings.
     /// `ALTER EVENT` always stores the current session's settings in the event, and a different
     /// character set or collation could change its comparisons or make it unreadable.
-    async fn alter_event(&mut self, row: &Row, change: &str) -> Result<(), ControlError> {
-        let text = |i| row.text(i).ok_or(ControlError::Answer { what: LIST });
+    async fn alter_event(&mut self, row: &Row, change: &str) -> Result<(), AdminSessionError> {
+        let text = |i| {
+            row.text(i).ok_or(AdminSessionError::UnexpectedResponse {
+                action: LIST_EVENTS_ACTION,
+            })
+        };
         let definer = text(2)?;
-        let (user, host) = definer
-            .rsplit_once('@')
-            .ok_or(ControlError::Answer { what: LIST })?;
+        let (user, host) =
+            definer
+                .rsplit_once('@')
+                .ok_or(AdminSessionError::UnexpectedResponse {
+                    action: LIST_EVENTS_ACTION,
+                })?;
         // Without an explicit definer, the event would run with the node's privileges. Backticks
         // are the only quoting that works in every `sql_mode`.
         let sql = format!(
@@ -96,14 +111,14 @@ impl Session {
             quote_name(&text(1)?),
         );
         let character_set = text(5)?;
-        let what = "convert ALTER EVENT to the event's character set";
+        let action = "convert ALTER EVENT to the event's character set";
         let encode = format!(
             "SELECT CAST(CONVERT({} USING {character_set}) AS BINARY)",
             quote(&sql)
         );
-        let encoded = self.run(what, &encode).await?;
+        let encoded = self.run(action, &encode).await?;
         let encoded = encoded.rows.first().and_then(|row| row.get(0).cloned());
-        let encoded = encoded.ok_or(ControlError::Answer { what })?;
+        let encoded = encoded.ok_or(AdminSessionError::UnexpectedResponse { action })?;
         let settings = format!(
             "SET SESSION sql_mode={}, time_zone={}, character_set_client={character_set}, \
              collation_connection={}",
@@ -111,11 +126,13 @@ impl Session {
             quote(&text(4)?),
             text(6)?,
         );
-        self.run("switch to the event's session settings", &settings).await?;
+        self.run("switch to the event's session settings", &settings)
+            .await?;
         let altered = self.run_encoded("alter a scheduled event", &encoded).await;
-        let own = "SET SESSION sql_mode='', time_zone=DEFAULT, character_set_client=utf8mb4, \
+        let restore_sql = "SET SESSION sql_mode='', time_zone=DEFAULT, character_set_client=utf8mb4, \
                    collation_connection=utf8mb4_0900_ai_ci";
-        self.run("restore the session settings", own).await?;
+        self.run("restore the session settings", restore_sql)
+            .await?;
         altered.map(drop)
     }
 }

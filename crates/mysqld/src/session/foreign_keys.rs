@@ -12,14 +12,14 @@
 use std::collections::BTreeSet;
 
 use quorate_mysql_wire::Row;
-use quorate_types::chain;
+use quorate_types::error_chain;
 
-use crate::session::control::{ControlError, Session};
+use crate::session::admin::{AdminSession, AdminSessionError};
 use crate::session::verify::TableName;
 
 const LIST_FOREIGN_KEYS: &str = "SELECT r.CONSTRAINT_SCHEMA, r.TABLE_NAME, r.UNIQUE_CONSTRAINT_SCHEMA, \
     r.REFERENCED_TABLE_NAME FROM information_schema.REFERENTIAL_CONSTRAINTS r";
-/// Limits the memory that [`Session::load_tables_for_replay`] spends on table definitions.
+/// Limits the memory that [`AdminSession::load_tables_for_replay`] spends on table definitions.
 const REPLAY_TABLES_MAX: usize = 20_000;
 /// The largest value of `table_definition_cache`, which also sizes InnoDB's dictionary cache.
 const DEFINITION_CACHE_MAX: u32 = 524_288;
@@ -27,13 +27,13 @@ const DEFINITION_CACHE_MAX: u32 = 524_288;
 /// wait timeout (the DDL statement that holds the lock opens the table itself).
 const EXPECTED_ERRORS: [u16; 3] = [1049, 1146, 1205];
 
-impl Session {
+impl AdminSession {
     /// Opens every table that takes part in a foreign key. Call this after a server start, before the applier or clients
     /// can write.
     ///
     /// # Errors
     /// If the connection fails, or the foreign keys cannot be listed.
-    pub async fn load_foreign_keys(&mut self) -> Result<(), ControlError> {
+    pub async fn load_foreign_keys(&mut self) -> Result<(), AdminSessionError> {
         self.open_related_tables(LIST_FOREIGN_KEYS).await
     }
 
@@ -42,9 +42,15 @@ impl Session {
     ///
     /// # Errors
     /// If the connection fails, or the foreign keys cannot be listed.
-    pub async fn load_foreign_keys_since(&mut self, unix_seconds: u32) -> Result<(), ControlError> {
-        self.run("set the session time zone to UTC", "SET SESSION time_zone='+00:00'")
-            .await?;
+    pub async fn load_foreign_keys_since(
+        &mut self,
+        unix_seconds: u32,
+    ) -> Result<(), AdminSessionError> {
+        self.run(
+            "set the session time zone to UTC",
+            "SET SESSION time_zone='+00:00'",
+        )
+        .await?;
         let sql = format!(
             "{LIST_FOREIGN_KEYS} JOIN information_schema.TABLES t ON t.TABLE_SCHEMA = r.CONSTRAINT_SCHEMA \
              AND t.TABLE_NAME = r.TABLE_NAME WHERE t.CREATE_TIME >= FROM_UNIXTIME({unix_seconds})"
@@ -57,7 +63,7 @@ impl Session {
     ///
     /// # Errors
     /// If the connection fails, or the tables cannot be listed.
-    pub async fn load_tables_for_replay(&mut self) -> Result<(), ControlError> {
+    pub async fn load_tables_for_replay(&mut self) -> Result<(), AdminSessionError> {
         let tables = self.base_tables().await?;
         if tables.len() > REPLAY_TABLES_MAX {
             self.load_foreign_keys().await?;
@@ -74,35 +80,41 @@ impl Session {
 
     /// Opens both ends of each listed foreign key. Opening the parent loads its children too, unless a background thread
     /// such as purge opened the parent first and is still loading them.
-    async fn open_related_tables(&mut self, list_sql: &str) -> Result<(), ControlError> {
+    async fn open_related_tables(&mut self, list_sql: &str) -> Result<(), AdminSessionError> {
         let both_ends = |row: &Row| {
             let parent = TableName::new(&row.text(2)?, &row.text(3)?);
-            Some([parent, TableName::of_row(row)?])
+            Some([parent, TableName::from_row(row)?])
         };
-        let keys: Vec<_> = self.list("list foreign keys", list_sql, both_ends).await?;
+        let keys: Vec<_> = self
+            .collect_rows("list foreign keys", list_sql, both_ends)
+            .await?;
         self.open_tables(&keys.into_iter().flatten().collect())
             .await
     }
 
     /// Opens each table to load it into the dictionary cache. A table that cannot be opened, such
     /// as one with a discarded tablespace, is logged and skipped.
-    async fn open_tables(&mut self, tables: &BTreeSet<TableName>) -> Result<(), ControlError> {
+    async fn open_tables(&mut self, tables: &BTreeSet<TableName>) -> Result<(), AdminSessionError> {
         if tables.is_empty() {
             return Ok(());
         }
-        let what = "open a table to load its foreign keys";
-        self.run(what, "SET SESSION lock_wait_timeout=1").await?;
+        let action = "open a table to load its foreign keys";
+        self.run(action, "SET SESSION lock_wait_timeout=1").await?;
         for table in tables {
             let sql = format!("SELECT 1 FROM {} LIMIT 0", table.quoted());
-            match self.run_unless(&EXPECTED_ERRORS, what, &sql).await {
+            match self.run_ignoring(&EXPECTED_ERRORS, action, &sql).await {
                 Ok(_) => {}
                 Err(error) if error.session_is_usable() => {
-                    tracing::warn!(%table, error = chain(&error), "failed to load the foreign keys of a table");
+                    tracing::warn!(
+                        %table,
+                        error = error_chain(&error),
+                        "failed to load the foreign keys of a table"
+                    );
                 }
                 Err(error) => return Err(error),
             }
         }
-        self.execute(what, "SET SESSION lock_wait_timeout=31536000")
+        self.execute(action, "SET SESSION lock_wait_timeout=31536000")
             .await
     }
 }

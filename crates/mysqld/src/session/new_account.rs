@@ -3,7 +3,7 @@
 
 use quorate_types::Secret;
 
-use crate::session::control::{ControlError, Session, quote, quote_name};
+use crate::session::admin::{AdminSession, AdminSessionError, quote, quote_name};
 
 /// The credentials and the database of an application account that is to be created.
 #[derive(Clone, Debug)]
@@ -14,15 +14,15 @@ pub struct NewAccount {
     pub database: String,
 }
 
-impl Session {
+impl AdminSession {
     /// Creates the account, which must not exist yet. This session must have administrator
     /// privileges.
-    pub async fn create_account(&mut self, account: &NewAccount) -> Result<(), ControlError> {
+    pub async fn create_account(&mut self, account: &NewAccount) -> Result<(), AdminSessionError> {
         // With `partial_revokes`, `GRANT` takes a database name literally. Otherwise it is a
         // pattern.
-        let exact = self.variable("partial_revokes").await?.as_deref() == Some("1");
-        for (what, sql) in account.statements(exact) {
-            self.run(what, &sql).await?;
+        let exact = self.global_variable("partial_revokes").await?.as_deref() == Some("1");
+        for (action, sql) in account.statements(exact) {
+            self.run(action, &sql).await?;
         }
         Ok(())
     }
@@ -32,15 +32,15 @@ impl NewAccount {
     fn statements(&self, names_are_exact: bool) -> [(&'static str, String); 3] {
         // The host is `%`, because mysqld sees every proxied client as a local TCP connection.
         let account = format!("{}@'%'", quote(&self.name));
-        let granted = match names_are_exact {
+        let grant_target = match names_are_exact {
             true => self.database.clone(),
             false => self.database.replace('_', "\\_").replace('%', "\\%"),
         };
-        let (database, granted) = (quote_name(&self.database), quote_name(&granted));
+        let (database, grant_target) = (quote_name(&self.database), quote_name(&grant_target));
         let password = quote(self.password.expose());
         let create_database = format!("CREATE DATABASE IF NOT EXISTS {database}");
         let create_user = format!("CREATE USER {account} IDENTIFIED BY {password}");
-        let grant = format!("GRANT ALL ON {granted}.* TO {account}");
+        let grant = format!("GRANT ALL ON {grant_target}.* TO {account}");
         [
             ("create the database", create_database),
             ("create the account", create_user),
@@ -54,21 +54,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_stays_text() {
+    fn escapes_name_password_and_database() {
         let account = NewAccount {
             name: "o'app\\".to_owned(),
             password: Secret::new("'; DROP".to_owned()),
             database: "a_b`c%".to_owned(),
         };
-        let made = |exact| account.statements(exact).map(|(_, sql)| sql);
+        let sql_for = |exact| account.statements(exact).map(|(_, sql)| sql);
         assert_eq!(
-            made(false),
+            sql_for(false),
             [
                 "CREATE DATABASE IF NOT EXISTS `a_b``c%`",
                 r"CREATE USER 'o\'app\\'@'%' IDENTIFIED BY '\'; DROP'",
                 r"GRANT ALL ON `a\_b``c\%`.* TO 'o\'app\\'@'%'",
             ]
         );
-        assert!(made(true)[2].contains("`a_b``c%`"));
+        assert!(sql_for(true)[2].contains("`a_b``c%`"));
     }
 }

@@ -6,47 +6,49 @@ use std::io::{self, Read};
 use sha1::Sha1;
 use sha2::{Digest, Sha256};
 
-use crate::session::control::hex;
+use crate::session::admin::hex;
 
 const SALT_BYTES: usize = 20;
 /// The number of hash rounds, in thousands. This is the minimum that every MySQL version accepts.
-const THOUSANDS: u32 = 5;
+const ROUNDS_THOUSANDS: u32 = 5;
 /// The base64 alphabet of crypt(3).
 const ALPHABET: &[u8; 64] = b"./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
 
 /// Hashes `password` with a random salt, and returns the hex literal for
 /// `IDENTIFIED WITH caching_sha2_password AS`.
-pub(crate) fn literal(password: &str) -> io::Result<String> {
+pub(crate) fn hash_literal(password: &str) -> io::Result<String> {
     let mut salt = [0; SALT_BYTES];
     std::fs::File::open("/dev/urandom")?.read_exact(&mut salt)?;
     // Use printable characters only, because the server ends a salt at a NUL byte or a `$`.
     let salt = salt.map(|byte| ALPHABET[usize::from(byte % 64)]);
-    let hash = hash(password.as_bytes(), salt, THOUSANDS);
+    let hash = hash(password.as_bytes(), salt, ROUNDS_THOUSANDS);
     Ok(format!("0x{}", hex(&hash)))
 }
 
-/// Returns whether `made`, a hex-encoded `caching_sha2_password` hash, matches `password`.
-pub(crate) fn is_of(password: &str, made: &str) -> bool {
+/// Returns whether `stored_hash`, a hex-encoded `caching_sha2_password` hash, matches `password`.
+pub(crate) fn verify_sha2(password: &str, stored_hash: &str) -> bool {
     let byte = |i| {
-        made.get(i..i + 2)
+        stored_hash
+            .get(i..i + 2)
             .and_then(|hex| u8::from_str_radix(hex, 16).ok())
     };
-    let made: Option<Vec<u8>> = (0..made.len()).step_by(2).map(byte).collect();
+    let stored_hash: Option<Vec<u8>> = (0..stored_hash.len()).step_by(2).map(byte).collect();
     // The hash starts with `$A$`, the thousands of rounds as three hex digits, `$`, and the salt.
-    let hash_as = |made: &[u8]| {
-        let thousands = u32::from_str_radix(str::from_utf8(made.get(3..6)?).ok()?, 16).ok()?;
-        let salt = made.get(7..7 + SALT_BYTES)?.try_into().ok()?;
+    let rehash = |stored_hash: &[u8]| {
+        let thousands =
+            u32::from_str_radix(str::from_utf8(stored_hash.get(3..6)?).ok()?, 16).ok()?;
+        let salt = stored_hash.get(7..7 + SALT_BYTES)?.try_into().ok()?;
         Some(hash(password.as_bytes(), salt, thousands))
     };
-    made.is_some_and(|made| hash_as(&made) == Some(made))
+    stored_hash.is_some_and(|stored_hash| rehash(&stored_hash) == Some(stored_hash))
 }
 
-/// Returns whether `made`, a hex-encoded `mysql_native_password` hash, matches `password`. Such a
+/// Returns whether `stored_hash`, a hex-encoded `mysql_native_password` hash, matches `password`. Such a
 /// hash is `*` followed by the double SHA-1 in hex.
-pub(crate) fn is_native_of(password: &str, made: &str) -> bool {
+pub(crate) fn verify_native(password: &str, stored_hash: &str) -> bool {
     let once = <Sha1 as sha1::Digest>::digest(password);
     let twice = <Sha1 as sha1::Digest>::digest(once);
-    made == hex(format!("*{}", hex(&twice)).as_bytes())
+    stored_hash == hex(format!("*{}", hex(&twice)).as_bytes())
 }
 
 fn hash(password: &[u8], salt: [u8; SALT_BYTES], thousands: u32) -> Vec<u8> {
@@ -65,7 +67,7 @@ fn sha256(parts: &[&[u8]]) -> [u8; 32] {
 }
 
 /// Repeats `digest` to a length of `length` bytes.
-fn stretched(digest: [u8; 32], length: usize) -> Vec<u8> {
+fn repeat_digest(digest: [u8; 32], length: usize) -> Vec<u8> {
     digest.into_iter().cycle().take(length).collect()
 }
 
@@ -74,22 +76,22 @@ fn stretched(digest: [u8; 32], length: usize) -> Vec<u8> {
 fn crypt(password: &[u8], salt: &[u8], rounds: u32) -> [u8; 32] {
     let length = password.len();
     let b = sha256(&[password, salt, password]);
-    let mut first = [password, salt, &stretched(b, length)].concat();
+    let mut first = [password, salt, &repeat_digest(b, length)].concat();
     let mut bits = length;
     while bits > 0 {
         first.extend_from_slice(if bits & 1 == 1 { &b } else { password });
         bits >>= 1;
     }
     let a = sha256(&[&first]);
-    let p = stretched(sha256(&[&password.repeat(length)]), length);
-    let s = stretched(sha256(&[&salt.repeat(16 + usize::from(a[0]))]), salt.len());
-    (0..rounds).fold(a, |before, round| {
+    let p = repeat_digest(sha256(&[&password.repeat(length)]), length);
+    let s = repeat_digest(sha256(&[&salt.repeat(16 + usize::from(a[0]))]), salt.len());
+    (0..rounds).fold(a, |previous, round| {
         let odd = round % 2 == 1;
         sha256(&[
-            if odd { &p } else { &before },
+            if odd { &p } else { &previous },
             if round % 3 == 0 { &[] } else { &s },
             if round % 7 == 0 { &[] } else { &p },
-            if odd { &before } else { &p },
+            if odd { &previous } else { &p },
         ])
     })
 }
@@ -98,10 +100,10 @@ fn crypt(password: &[u8], salt: &[u8], rounds: u32) -> [u8; 32] {
 /// bytes permuted as specified.
 fn encode(digest: [u8; 32]) -> Vec<u8> {
     let mut text = Vec::with_capacity(43);
-    let mut put = |bytes: [u8; 3], letters: u32| {
+    let mut put = |bytes: [u8; 3], char_count: u32| {
         let [high, middle, low] = bytes.map(u32::from);
         let value = high << 16 | middle << 8 | low;
-        text.extend((0..letters).map(|n| ALPHABET[(value >> (6 * n) & 63) as usize]));
+        text.extend((0..char_count).map(|n| ALPHABET[(value >> (6 * n) & 63) as usize]));
     };
     let (mut x, mut y, mut z) = (0, 10, 20);
     for _ in 0..10 {
@@ -118,8 +120,8 @@ mod tests {
 
     /// The hashes were generated by MySQL 9.7.4, which uses 10,000 rounds.
     #[test]
-    fn it_is_what_the_server_makes_of_the_same_password_and_salt() {
-        for (password, made) in [
+    fn verifies_hashes_generated_by_mysql() {
+        for (password, stored_hash) in [
             (
                 "a'b secret of more than 32 characters, in full",
                 "24412430304124667C311A1F77436C1A0F04380E1F4E572E3059436E34364733577550743752\
@@ -131,15 +133,21 @@ mod tests {
                  7A592F78642F2F34494F5A6377572E6767787835545330672F337241334C5442",
             ),
         ] {
-            assert!(is_of(password, made));
-            assert!(!is_of("X", made));
-            assert!(!is_of(password, &made[..made.len() - 1]) && !is_of(password, "é"));
+            assert!(verify_sha2(password, stored_hash));
+            assert!(!verify_sha2("X", stored_hash));
+            assert!(
+                !verify_sha2(password, &stored_hash[..stored_hash.len() - 1])
+                    && !verify_sha2(password, "é")
+            );
         }
     }
 
     #[test]
-    fn a_literal_is_hex_and_never_the_same() {
-        let (one, other) = (literal("secret").unwrap(), literal("secret").unwrap());
+    fn hash_literal_is_hex_with_random_salt() {
+        let (one, other) = (
+            hash_literal("secret").unwrap(),
+            hash_literal("secret").unwrap(),
+        );
         assert_ne!(one, other);
         assert_eq!(one.len(), 2 + 2 * (7 + SALT_BYTES + 43));
         assert!(one.starts_with("0x2441243030352"), "{one}");

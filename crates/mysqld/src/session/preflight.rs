@@ -9,170 +9,182 @@ use std::fmt;
 
 use quorate_mysql_wire::Row;
 
-use crate::session::accounts::{CAPTURE_USER, CLONE_USER, CONTROL_USER, MYSQL_USERS};
-use crate::session::channels::Channel;
-use crate::session::control::{ControlError, SYSTEM_SCHEMAS, Session, commas, pair, quote};
-use crate::session::following::SOURCE_CHANNEL;
+use crate::session::accounts::{CAPTURE_USER, CLONE_USER, CONTROL_USER, RESERVED_USERS};
+use crate::session::admin::{
+    AdminSession, AdminSessionError, SYSTEM_SCHEMAS, comma_list, quote, text_pair,
+};
+use crate::session::channels::ReplicationChannel;
+use crate::session::source_channel::SOURCE_CHANNEL;
 
 /// The severity of a preflight finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Severity {
     /// The server must not be started or added to the cluster.
-    Forbids,
+    Blocking,
     /// The server can be used, but this can cause a problem that Quorate cannot prevent.
-    Warns,
+    Warning,
     /// The finding is for information only.
-    Notes,
+    Info,
 }
 
 /// A problem found by a preflight check, with advice on how to fix it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct CheckFinding {
+pub struct PreflightFinding {
     pub severity: Severity,
-    pub what: String,
+    pub problem: String,
     pub advice: String,
 }
 
-impl CheckFinding {
+impl PreflightFinding {
     #[must_use]
-    pub fn new(severity: Severity, what: impl Into<String>, advice: impl Into<String>) -> Self {
+    pub fn new(severity: Severity, problem: impl Into<String>, advice: impl Into<String>) -> Self {
         Self {
             severity,
-            what: what.into(),
+            problem: problem.into(),
             advice: advice.into(),
         }
     }
 }
 
-impl fmt::Display for CheckFinding {
+impl fmt::Display for PreflightFinding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { what, advice, .. } = self;
-        write!(f, "{what}: {advice}")
+        let Self {
+            problem, advice, ..
+        } = self;
+        write!(f, "{problem}: {advice}")
     }
 }
 
 /// The properties of a server that are compared between nodes, as values by name. The names are
 /// sent to other nodes and must not change.
-pub type Facts = BTreeMap<String, String>;
+pub type ServerFacts = BTreeMap<String, String>;
 
 /// Whether a server property must be unique in the cluster or equal on all servers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Relation {
+enum FactRelation {
     Unique,
     Equal,
 }
 
 /// The compared server properties: name, required relation, severity of a violation, and advice.
-const FACTS: &[(&str, Relation, Severity, &str)] = &[
+const COMPARED_FACTS: &[(&str, FactRelation, Severity, &str)] = &[
     (
         "server_uuid",
-        Relation::Unique,
-        Severity::Forbids,
+        FactRelation::Unique,
+        Severity::Blocking,
         "one data directory is a copy of the other: remove auto.cnf from the copy, or have it cloned",
     ),
     (
         "server_id",
-        Relation::Unique,
-        Severity::Forbids,
+        FactRelation::Unique,
+        Severity::Blocking,
         "give each node a unique id",
     ),
     (
         "lower_case_table_names",
-        Relation::Equal,
-        Severity::Forbids,
+        FactRelation::Equal,
+        Severity::Blocking,
         "this setting is fixed when the data directory is initialized: clone this node from one \
          that has the desired value",
     ),
     (
         "innodb_page_size",
-        Relation::Equal,
-        Severity::Forbids,
+        FactRelation::Equal,
+        Severity::Blocking,
         "this setting is fixed when the data directory is initialized: clone this node from one \
          that has the desired value",
     ),
     (
         "release series",
-        Relation::Equal,
-        Severity::Warns,
+        FactRelation::Equal,
+        Severity::Warning,
         "run the same MySQL release series on all nodes: servers of different series cannot clone \
          each other",
     ),
     (
         "plugins",
-        Relation::Equal,
-        Severity::Warns,
+        FactRelation::Equal,
+        Severity::Warning,
         "run INSTALL PLUGIN or INSTALL COMPONENT on each node: these statements are not \
          replicated, and a clone requires the same plugins on both servers",
     ),
     (
         "sql_mode",
-        Relation::Equal,
-        Severity::Warns,
+        FactRelation::Equal,
+        Severity::Warning,
         "set the same value in mysqld.extra on all nodes, or statements will behave differently \
          after a failover",
     ),
     (
         "time_zone",
-        Relation::Equal,
-        Severity::Warns,
+        FactRelation::Equal,
+        Severity::Warning,
         "set the same default-time-zone in mysqld.extra on all nodes",
     ),
     (
         "time_zone_names",
-        Relation::Equal,
-        Severity::Warns,
+        FactRelation::Equal,
+        Severity::Warning,
         "load the time zone tables through the read-write port, so that they replicate to all servers",
     ),
     (
         "character_set_server",
-        Relation::Equal,
-        Severity::Warns,
+        FactRelation::Equal,
+        Severity::Warning,
         "set the same value in mysqld.extra on all nodes",
     ),
     (
         "collation_server",
-        Relation::Equal,
-        Severity::Warns,
+        FactRelation::Equal,
+        Severity::Warning,
         "set the same value in mysqld.extra on all nodes",
     ),
     (
         "transaction_isolation",
-        Relation::Equal,
-        Severity::Warns,
+        FactRelation::Equal,
+        Severity::Warning,
         "set the same value in mysqld.extra on all nodes",
     ),
     (
         "explicit_defaults_for_timestamp",
-        Relation::Equal,
-        Severity::Warns,
+        FactRelation::Equal,
+        Severity::Warning,
         "set the same value in mysqld.extra on all nodes, or the same CREATE TABLE will define \
          different tables",
     ),
 ];
 
-/// Compares this server's properties with those of the node named `other`. Reports equal values
+/// Compares this server's properties with those of the node named `peer_name`. Reports equal values
 /// that must be unique, and different values that must be equal.
 #[must_use]
-pub fn compare_facts(own: &Facts, other: &str, theirs: &Facts) -> Vec<CheckFinding> {
+pub fn compare_facts(
+    own: &ServerFacts,
+    peer_name: &str,
+    theirs: &ServerFacts,
+) -> Vec<PreflightFinding> {
     let mut findings = Vec::new();
-    for (name, relation, severity, advice) in FACTS {
-        let (Some(one), Some(two)) = (own.get(*name), theirs.get(*name)) else {
+    for (name, relation, severity, advice) in COMPARED_FACTS {
+        let (Some(own_value), Some(peer_value)) = (own.get(*name), theirs.get(*name)) else {
             continue;
         };
-        let what = match relation {
-            Relation::Unique if one == two => format!("{name} {one} is also used by {other}"),
-            Relation::Equal if one != two => format!("{name} is `{one}` on this node, but `{two}` \
-                 on {other}"),
-            Relation::Unique | Relation::Equal => continue,
+        let problem = match relation {
+            FactRelation::Unique if own_value == peer_value => {
+                format!("{name} {own_value} is also used by {peer_name}")
+            }
+            FactRelation::Equal if own_value != peer_value => format!(
+                "{name} is `{own_value}` on this node, but `{peer_value}` \
+                 on {peer_name}"
+            ),
+            FactRelation::Unique | FactRelation::Equal => continue,
         };
-        findings.push(CheckFinding::new(*severity, what, *advice));
+        findings.push(PreflightFinding::new(*severity, problem, *advice));
     }
     findings
 }
 
 /// Privileges with which an account can release commits that no majority has stored, keep writes
 /// out of the Raft log, or shut down the server so that it acknowledges waiting commits.
-const DANGEROUS: &[&str] = &[
+const DANGEROUS_PRIVILEGES: &[&str] = &[
     "REPLICATION SLAVE",
     "SYSTEM_VARIABLES_ADMIN",
     "SESSION_VARIABLES_ADMIN",
@@ -184,38 +196,42 @@ const TRUSTED_USERS: [&str; 3] = [CONTROL_USER, CAPTURE_USER, CLONE_USER];
 /// The local root account. With `skip_name_resolve` it can log in only through the Unix socket.
 const SOCKET_ROOT: &str = "'root'@'localhost'";
 /// The maximum number of names that one finding lists. There may be thousands of tables.
-const NAMED_MAX: usize = 5;
+const LISTED_NAMES_MAX: usize = 5;
 
-impl Session {
+impl AdminSession {
     /// Runs all preflight checks on the server's settings, plugins, accounts, tables and
     /// replication channels. Returns the most severe findings first.
-    pub async fn preflight(&mut self) -> Result<Vec<CheckFinding>, ControlError> {
-        let mut findings: Vec<CheckFinding> = Vec::new();
+    pub async fn preflight(&mut self) -> Result<Vec<PreflightFinding>, AdminSessionError> {
+        let mut findings: Vec<PreflightFinding> = Vec::new();
         for finding in self.check_settings().await? {
-            let what = match &finding.value {
+            let problem = match &finding.value {
                 Some(value) => format!("mysqld runs with {}={value}", finding.variable),
                 None => format!("mysqld does not have the variable {}", finding.variable),
             };
-            findings.push(CheckFinding::new(Severity::Forbids, what, finding.advice));
+            findings.push(PreflightFinding::new(
+                Severity::Blocking,
+                problem,
+                finding.advice,
+            ));
         }
-        let facts = self.facts().await?;
-        findings.extend(judge_facts(&facts));
+        let facts = self.server_facts().await?;
+        findings.extend(check_facts(&facts));
         findings.extend(self.check_plugins().await?);
         findings.extend(self.check_accounts().await?);
         findings.extend(self.check_account_hosts().await?);
         findings.extend(self.check_tables().await?);
-        findings.extend(self.tables_elsewhere().await?);
+        findings.extend(self.check_external_tablespaces().await?);
         findings.extend(self.check_channels().await?);
         findings.sort();
         Ok(findings)
     }
 
     /// Reads the server properties that are compared with other nodes.
-    pub async fn facts(&mut self) -> Result<Facts, ControlError> {
+    pub async fn server_facts(&mut self) -> Result<ServerFacts, AdminSessionError> {
         let identity = self.identity().await?;
-        let mut facts: Facts = self.global_variables().await?;
+        let mut facts: ServerFacts = self.global_variables().await?;
         facts.retain(|name, _| {
-            let compared = FACTS.iter().any(|(known, ..)| known == name);
+            let compared = COMPARED_FACTS.iter().any(|(known, ..)| known == name);
             compared || name == "system_time_zone"
         });
         if let Some(system) = facts.remove("system_time_zone")
@@ -233,17 +249,17 @@ impl Session {
     }
 
     /// Lists the active plugins that are loaded from libraries, and not the built-in ones.
-    async fn active_plugins(&mut self) -> Result<Vec<String>, ControlError> {
+    async fn active_plugins(&mut self) -> Result<Vec<String>, AdminSessionError> {
         let sql = "SELECT PLUGIN_NAME, PLUGIN_STATUS FROM information_schema.PLUGINS \
                    WHERE PLUGIN_LIBRARY IS NOT NULL ORDER BY PLUGIN_NAME";
         let active = |row: &Row| {
             row.text(0)
                 .filter(|_| row.text(1).as_deref() == Some("ACTIVE"))
         };
-        self.list("list the plugins", sql, active).await
+        self.collect_rows("list the plugins", sql, active).await
     }
 
-    async fn check_plugins(&mut self) -> Result<Vec<CheckFinding>, ControlError> {
+    async fn check_plugins(&mut self) -> Result<Vec<PreflightFinding>, AdminSessionError> {
         let plugins = self.active_plugins().await?;
         let active = |name: &str| plugins.iter().any(|known| known == name);
         let mut findings = Vec::new();
@@ -252,50 +268,57 @@ impl Session {
             ("clone", "mysql_clone.so"),
         ] {
             if !active(name) {
-                let what = format!("the plugin {name} is not active");
+                let problem = format!("the plugin {name} is not active");
                 let advice = format!("start the server with --plugin-load-add={library}");
-                findings.push(CheckFinding::new(Severity::Forbids, what, advice));
+                findings.push(PreflightFinding::new(Severity::Blocking, problem, advice));
             }
         }
         for name in ["group_replication", "rpl_semi_sync_master"] {
             if active(name) {
-                let what = format!("the plugin {name} is active and would interfere with Quorate's \
-                     control of commits");
+                let problem = format!(
+                    "the plugin {name} is active and would interfere with Quorate's \
+                     control of commits"
+                );
                 let advice = format!("UNINSTALL PLUGIN {name}");
-                findings.push(CheckFinding::new(Severity::Forbids, what, advice));
+                findings.push(PreflightFinding::new(Severity::Blocking, problem, advice));
             }
         }
         Ok(findings)
     }
 
-    async fn check_accounts(&mut self) -> Result<Vec<CheckFinding>, ControlError> {
+    async fn check_accounts(&mut self) -> Result<Vec<PreflightFinding>, AdminSessionError> {
         let sql = format!(
             "SELECT GRANTEE, GROUP_CONCAT(PRIVILEGE_TYPE ORDER BY PRIVILEGE_TYPE SEPARATOR ', ') \
              FROM information_schema.USER_PRIVILEGES WHERE PRIVILEGE_TYPE IN ({}) \
              GROUP BY GRANTEE ORDER BY GRANTEE",
-            commas(DANGEROUS.iter().copied().map(quote))
+            comma_list(DANGEROUS_PRIVILEGES.iter().copied().map(quote))
         );
-        let what = "list the privileges of accounts and roles";
-        let granted: Vec<_> = self.list(what, &sql, pair).await?;
+        let description = "list the privileges of accounts and roles";
+        let granted: Vec<_> = self.collect_rows(description, &sql, text_pair).await?;
         let mut findings = Vec::new();
         for (grantee, privileges) in granted {
             let user = grantee.split('\'').nth(1).unwrap_or_default();
-            if MYSQL_USERS.contains(&user)
+            if RESERVED_USERS.contains(&user)
                 || TRUSTED_USERS.contains(&user)
                 || grantee == SOCKET_ROOT
             {
                 continue;
             }
-            let what = format!("{grantee} has the privileges {privileges}");
-            let advice =
-                format!("REVOKE {privileges} ON *.* FROM {grantee}: these privileges allow writes \
-                     that bypass the Raft log");
-            findings.push(CheckFinding::new(Severity::Warns, what, advice));
+            let description = format!("{grantee} has the privileges {privileges}");
+            let advice = format!(
+                "REVOKE {privileges} ON *.* FROM {grantee}: these privileges allow writes \
+                     that bypass the Raft log"
+            );
+            findings.push(PreflightFinding::new(
+                Severity::Warning,
+                description,
+                advice,
+            ));
         }
         Ok(findings)
     }
 
-    async fn check_tables(&mut self) -> Result<Vec<CheckFinding>, ControlError> {
+    async fn check_tables(&mut self) -> Result<Vec<PreflightFinding>, AdminSessionError> {
         let other_engine = format!(
             "SELECT CONCAT(TABLE_SCHEMA, '.', TABLE_NAME, ' (', ENGINE, ')') \
              FROM information_schema.TABLES WHERE TABLE_TYPE = 'BASE TABLE' \
@@ -309,87 +332,98 @@ impl Session {
              AND t.TABLE_SCHEMA NOT IN {SYSTEM_SCHEMAS} ORDER BY 1"
         );
         let mut findings = Vec::new();
-        let looks = [
+        let checks = [
             (
                 other_engine,
-                Severity::Forbids,
+                Severity::Blocking,
                 "tables use storage engines other than InnoDB",
                 "convert them with ALTER TABLE … ENGINE=InnoDB: changes in other engines cannot be \
                  rolled back",
             ),
             (
                 no_key,
-                Severity::Notes,
+                Severity::Info,
                 "tables without a primary key",
                 "add primary keys: without one, a replica may scan the entire table to find each \
                  changed row",
             ),
         ];
-        for (sql, severity, what, advice) in looks {
-            let names = self.some_names("check the table definitions", &sql).await?;
-            let what = names.map(|names| format!("{what}: {names}"));
-            findings.extend(what.map(|what| CheckFinding::new(severity, what, advice)));
+        for (sql, severity, problem, advice) in checks {
+            let names = self
+                .query_name_list("check the table definitions", &sql)
+                .await?;
+            let problem = names.map(|names| format!("{problem}: {names}"));
+            findings
+                .extend(problem.map(|problem| PreflightFinding::new(severity, problem, advice)));
         }
         Ok(findings)
     }
 
     /// Warns about tablespaces outside the data directory. A clone recreates them at the same
     /// absolute path, so a second clone fails because the files already exist.
-    pub async fn tables_elsewhere(&mut self) -> Result<Option<CheckFinding>, ControlError> {
+    pub async fn check_external_tablespaces(
+        &mut self,
+    ) -> Result<Option<PreflightFinding>, AdminSessionError> {
         let sql = "SELECT CONCAT(TABLESPACE_NAME, ' in ', FILE_NAME) FROM information_schema.FILES \
                    WHERE FILE_TYPE = 'TABLESPACE' AND FILE_NAME LIKE '/%' \
                    AND TABLESPACE_NAME <> 'innodb_system' ORDER BY 1";
-        let names = self.some_names("list the tablespaces outside the data directory", sql).await?;
-        let what = names.map(|names| format!("tablespaces are stored outside the data directory: \
-             {names}"));
+        let names = self
+            .query_name_list("list the tablespaces outside the data directory", sql)
+            .await?;
+        let problem = names.map(|names| {
+            format!(
+                "tablespaces are stored outside the data directory: \
+             {names}"
+            )
+        });
         let advice = "recreate the tables without DATA DIRECTORY, and the tablespaces without an \
              absolute path: otherwise a server cannot be cloned a second time";
-        Ok(what.map(|what| CheckFinding::new(Severity::Warns, what, advice)))
+        Ok(problem.map(|problem| PreflightFinding::new(Severity::Warning, problem, advice)))
     }
 
     /// Runs a query and returns an abbreviated list of its first column, or `None` if it returns no
     /// rows.
-    async fn some_names(
+    async fn query_name_list(
         &mut self,
-        what: &'static str,
+        action: &'static str,
         sql: &str,
-    ) -> Result<Option<String>, ControlError> {
-        let names: Vec<_> = self.list(what, sql, |row| row.text(0)).await?;
-        Ok((!names.is_empty()).then(|| some(&names)))
+    ) -> Result<Option<String>, AdminSessionError> {
+        let names: Vec<_> = self.collect_rows(action, sql, |row| row.text(0)).await?;
+        Ok((!names.is_empty()).then(|| abbreviate_list(&names)))
     }
 
-    async fn check_channels(&mut self) -> Result<Vec<CheckFinding>, ControlError> {
-        let channels = self.other_channels().await?.into_iter();
+    async fn check_channels(&mut self) -> Result<Vec<PreflightFinding>, AdminSessionError> {
+        let channels = self.named_channels().await?.into_iter();
         Ok(channels
             // The channel for an external source belongs to the node, and every repair removes it.
             .filter(|channel| channel.name != SOURCE_CHANNEL)
-            .map(|Channel { name, source, .. }| {
+            .map(|ReplicationChannel { name, source, .. }| {
                 let name = quote(&name);
-                let what = format!("mysqld replicates from {source} through the channel {name}");
+                let problem = format!("mysqld replicates from {source} through the channel {name}");
                 let advice = format!(
                     "STOP REPLICA FOR CHANNEL {name}; RESET REPLICA ALL FOR CHANNEL {name}"
                 );
-                CheckFinding::new(Severity::Forbids, what, advice)
+                PreflightFinding::new(Severity::Blocking, problem, advice)
             })
             .collect())
     }
 }
 
 /// Checks the properties of one server without comparing them to other servers.
-fn judge_facts(facts: &Facts) -> Vec<CheckFinding> {
+fn check_facts(facts: &ServerFacts) -> Vec<PreflightFinding> {
     let fact = |name: &str| facts.get(name).map_or("", String::as_str);
     let mut findings = Vec::new();
     if fact("transaction_isolation") == "READ-UNCOMMITTED" {
-        findings.push(CheckFinding::new(
-            Severity::Warns,
+        findings.push(PreflightFinding::new(
+            Severity::Warning,
             "transaction_isolation=READ-UNCOMMITTED",
             "set transaction_isolation=REPEATABLE-READ or READ-COMMITTED: READ-UNCOMMITTED shows \
              rows that no majority has stored, and that may be lost in a failover",
         ));
     }
     if fact("time_zone_names") == "0" {
-        findings.push(CheckFinding::new(
-            Severity::Notes,
+        findings.push(PreflightFinding::new(
+            Severity::Info,
             "the time zone tables are empty",
             "if you use named time zones, load the tables with mysql_tzinfo_to_sql through the \
              read-write port",
@@ -399,9 +433,13 @@ fn judge_facts(facts: &Facts) -> Vec<CheckFinding> {
 }
 
 /// Joins the first few names, followed by the number of omitted ones.
-fn some(names: &[String]) -> String {
-    let first = names.iter().take(NAMED_MAX).cloned().collect::<Vec<_>>();
-    match names.len().saturating_sub(NAMED_MAX) {
+fn abbreviate_list(names: &[String]) -> String {
+    let first = names
+        .iter()
+        .take(LISTED_NAMES_MAX)
+        .cloned()
+        .collect::<Vec<_>>();
+    match names.len().saturating_sub(LISTED_NAMES_MAX) {
         0 => first.join(", "),
         more => format!("{} and {more} more", first.join(", ")),
     }
@@ -411,7 +449,7 @@ fn some(names: &[String]) -> String {
 mod tests {
     use super::*;
 
-    fn facts(pairs: &[(&str, &str)]) -> Facts {
+    fn facts(pairs: &[(&str, &str)]) -> ServerFacts {
         let pairs = pairs.iter();
         pairs
             .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
@@ -419,7 +457,7 @@ mod tests {
     }
 
     #[test]
-    fn what_two_servers_share_or_do_not_share_is_found_with_what_to_do() {
+    fn reports_duplicate_and_mismatched_facts() {
         let own = facts(&[
             ("server_id", "1001"),
             ("server_uuid", "a"),
@@ -435,24 +473,24 @@ mod tests {
         ]);
         assert_eq!(compare_facts(&own, "node 2", &other), []);
         for (name, value, severity) in [
-            ("server_id", "1001", Severity::Forbids),
-            ("server_uuid", "a", Severity::Forbids),
-            ("sql_mode", "", Severity::Warns),
-            ("lower_case_table_names", "1", Severity::Forbids),
+            ("server_id", "1001", Severity::Blocking),
+            ("server_uuid", "a", Severity::Blocking),
+            ("sql_mode", "", Severity::Warning),
+            ("lower_case_table_names", "1", Severity::Blocking),
         ] {
             let before = other.insert(name.to_owned(), value.to_owned());
             let found = compare_facts(&own, "node 2", &other);
             assert_eq!(found.len(), 1, "{name}: {found:?}");
             assert_eq!(found[0].severity, severity, "{name}");
-            assert!(found[0].what.contains(name) && found[0].what.contains("node 2"));
+            assert!(found[0].problem.contains(name) && found[0].problem.contains("node 2"));
             other.insert(name.to_owned(), before.unwrap());
         }
     }
 
     #[test]
-    fn long_lists_of_tables_are_cut_short() {
+    fn abbreviates_long_name_lists() {
         let names: Vec<String> = (1..=7).map(|number| format!("t{number}")).collect();
-        assert_eq!(some(&names[..2]), "t1, t2");
-        assert_eq!(some(&names), "t1, t2, t3, t4, t5 and 2 more");
+        assert_eq!(abbreviate_list(&names[..2]), "t1, t2");
+        assert_eq!(abbreviate_list(&names), "t1, t2, t3, t4, t5 and 2 more");
     }
 }

@@ -4,21 +4,21 @@ use quorate_mysql_wire::{QueryResult, Row};
 use quorate_types::{GtidSet, Secret};
 
 use crate::install::version::Version;
-use crate::session::control::{ControlError, Session, gtid_set, quote};
+use crate::session::admin::{AdminSession, AdminSessionError, parse_gtid_set, quote};
 use crate::settings::rules::TRANSACTION_BYTES_MAX;
 
 /// The error codes for a source that cannot continue from the replica's GTID set. The source sends
 /// 1236, which the replica reports as 13114.
-pub(super) const REFUSED: [&str; 2] = ["1236", "13114"];
+pub(super) const SOURCE_REFUSED_CODES: [&str; 2] = ["1236", "13114"];
 /// MySQL's error "The query does not comply with variable require_row_format restrictions".
-const NOT_ROWS: &str = "3944";
+const ROW_FORMAT_REQUIRED_CODE: &str = "3944";
 /// The first version with `GTID_ONLY`, which stops a replica from persisting file positions.
 const GTID_ONLY_SINCE: Version = Version::new(8, 0, 27);
 /// Part of the state of an applier that is waiting for the receiver.
-const READ_ALL: &str = "has read all relay log";
+const RELAY_LOG_READ_STATE: &str = "has read all relay log";
 /// The states of idle replication threads.
-const AT_REST: &[&str] = &[
-    READ_ALL,
+const IDLE_STATES: &[&str] = &[
+    RELAY_LOG_READ_STATE,
     "Waiting for an event from Coordinator",
     "Waiting for source to send event",
 ];
@@ -34,10 +34,10 @@ pub struct ReplicationSource {
 
 /// The binlog formats that a replica accepts from its source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stream {
+pub enum ReplicationFormat {
     /// Row format only. The replica then persists no file positions (`GTID_ONLY`), and applies a
     /// small transaction with 25% less CPU time.
-    Rows,
+    RowsOnly,
     Any,
 }
 
@@ -45,20 +45,20 @@ pub enum Stream {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReplicationStatus {
     /// All GTIDs that the server has executed, whether replicated or not. Equal to
-    /// [`Session::gtid_executed`].
+    /// [`AdminSession::gtid_executed`].
     pub executed: GtidSet,
     /// Whether the default replication channel is configured.
     pub configured: bool,
     /// Whether the receiver thread is connected to the source.
     pub receiving: bool,
     /// Whether the receiver thread is stopped, as opposed to connected or reconnecting.
-    pub receiver_ended: bool,
+    pub receiver_stopped: bool,
     pub applying: bool,
     /// Whether the applier is stopped, either by an error or manually.
-    pub applier_ended: bool,
+    pub applier_stopped: bool,
     /// Whether the applier has read the entire relay log, but has not executed all received
     /// transactions. It is either still applying them or has dropped them.
-    pub lacks_received: bool,
+    pub has_unapplied_received: bool,
     /// The source as `HOST:PORT`, or empty if it is unknown.
     pub source: String,
     /// The name and source of a channel that the node did not set up, if there is one.
@@ -72,9 +72,9 @@ pub struct ReplicationStatus {
     pub is_refused: bool,
     /// MySQL's code for the applier's last error, or 0 if there is none.
     pub apply_error_code: u16,
-    /// Whether replication stopped because it accepts only row format ([`Stream::Rows`]) and
+    /// Whether replication stopped because it accepts only row format ([`ReplicationFormat::RowsOnly`]) and
     /// received a transaction in statement format.
-    pub met_statements: bool,
+    pub rejected_statement_format: bool,
 }
 
 impl ReplicationStatus {
@@ -84,22 +84,24 @@ impl ReplicationStatus {
     }
 }
 
-impl Session {
+impl AdminSession {
     /// Starts replication from `source`, after the GTIDs that this server has executed. Idempotent.
     pub async fn start_replication(
         &mut self,
         source: &ReplicationSource,
-        stream: Stream,
-    ) -> Result<(), ControlError> {
+        stream: ReplicationFormat,
+    ) -> Result<(), AdminSessionError> {
         let version = self.identity().await?.version;
         self.stop_replication_and_reset().await?;
         // A replica must accept every transaction that a primary accepted, whatever its own size
         // limit was.
-        self.limit_transactions(TRANSACTION_BYTES_MAX).await?;
-        let what = "configure replication from the feed";
+        self.limit_transaction_size(TRANSACTION_BYTES_MAX).await?;
+        let action = "configure replication from the feed";
         let gtid_only = match stream {
-            Stream::Rows if version >= GTID_ONLY_SINCE => ", REQUIRE_ROW_FORMAT=1, GTID_ONLY=1",
-            Stream::Rows | Stream::Any => "",
+            ReplicationFormat::RowsOnly if version >= GTID_ONLY_SINCE => {
+                ", REQUIRE_ROW_FORMAT=1, GTID_ONLY=1"
+            }
+            ReplicationFormat::RowsOnly | ReplicationFormat::Any => "",
         };
         // Retry forever, because the feed belongs to this server's own node and always returns. A
         // retry count of 0 is unlimited only for connecting: a connection that is lost twice before
@@ -111,12 +113,12 @@ impl Session {
             quote(&source.host),
             source.port,
         );
-        self.run(what, &change).await?;
+        self.run(action, &change).await?;
         // The feed sends a heartbeat every second. The replica reconnects after this long without
         // one.
         let sql = "SET GLOBAL replica_net_timeout=5";
         self.run("set replica_net_timeout", sql).await?;
-        self.let_applier_write().await?;
+        self.allow_applier_writes().await?;
         self.start_threads("START REPLICA", source).await
     }
 
@@ -124,7 +126,10 @@ impl Session {
     ///
     /// # Errors
     /// If the server is not configured as a replica, or the connection fails.
-    pub async fn start_receiver(&mut self, source: &ReplicationSource) -> Result<(), ControlError> {
+    pub async fn start_receiver(
+        &mut self,
+        source: &ReplicationSource,
+    ) -> Result<(), AdminSessionError> {
         self.start_threads("START REPLICA IO_THREAD", source).await
     }
 
@@ -132,7 +137,7 @@ impl Session {
         &mut self,
         start: &str,
         source: &ReplicationSource,
-    ) -> Result<(), ControlError> {
+    ) -> Result<(), AdminSessionError> {
         // `START REPLICA` keeps the password in memory. `CHANGE REPLICATION SOURCE` would write it
         // to the data directory.
         let (user, password) = (quote(&source.user), quote(source.password.expose()));
@@ -144,26 +149,28 @@ impl Session {
     ///
     /// # Errors
     /// If the process list cannot be read.
-    pub async fn replica_rests(&mut self) -> Result<bool, ControlError> {
-        let sessions = self.sessions().await?;
-        let mut threads = sessions.iter().filter(|one| one.user == "system user");
-        Ok(threads.all(|thread| AT_REST.iter().any(|rest| thread.state.contains(rest))))
+    pub async fn is_replica_idle(&mut self) -> Result<bool, AdminSessionError> {
+        let sessions = self.process_list().await?;
+        let mut threads = sessions
+            .iter()
+            .filter(|session| session.user == "system user");
+        Ok(threads.all(|thread| IDLE_STATES.iter().any(|idle| thread.state.contains(idle))))
     }
 
     /// Stops both threads, and discards the source's address and the relay log. A transaction that is being applied is
     /// finished if it was received completely, and rolled back otherwise.
-    pub async fn stop_replication_and_reset(&mut self) -> Result<(), ControlError> {
+    pub async fn stop_replication_and_reset(&mut self) -> Result<(), AdminSessionError> {
         self.roll_back_partial_transaction("").await?;
         self.stop_replication().await?;
-        let what = "reset the replication configuration";
-        self.execute(what, "RESET REPLICA ALL").await
+        let action = "reset the replication configuration";
+        self.execute(action, "RESET REPLICA ALL").await
     }
 
     /// Stops the receiver and the applier, after they have finished their current work.
     ///
     /// # Errors
     /// If the statement fails.
-    pub async fn stop_replication(&mut self) -> Result<(), ControlError> {
+    pub async fn stop_replication(&mut self) -> Result<(), AdminSessionError> {
         self.execute("stop replication", "STOP REPLICA").await
     }
 
@@ -172,14 +179,17 @@ impl Session {
     ///
     /// # Errors
     /// If the statement fails.
-    pub async fn forget_feed(&mut self) -> Result<(), ControlError> {
-        let (what, sql) = ("remove the replication channel for the feed", "RESET REPLICA ALL FOR CHANNEL ''");
-        self.execute(what, sql).await
+    pub async fn remove_feed_channel(&mut self) -> Result<(), AdminSessionError> {
+        let (action, sql) = (
+            "remove the replication channel for the feed",
+            "RESET REPLICA ALL FOR CHANNEL ''",
+        );
+        self.execute(action, sql).await
     }
 
-    pub async fn replication_status(&mut self) -> Result<ReplicationStatus, ControlError> {
-        let what = "read the replication status";
-        let mut result = self.run(what, "SHOW REPLICA STATUS").await?;
+    pub async fn replication_status(&mut self) -> Result<ReplicationStatus, AdminSessionError> {
+        let action = "read the replication status";
+        let mut result = self.run(action, "SHOW REPLICA STATUS").await?;
         let other_channel = take_other_channels(&mut result);
         if result.rows.is_empty() {
             return Ok(ReplicationStatus {
@@ -187,31 +197,31 @@ impl Session {
                 ..ReplicationStatus::default()
             });
         }
-        let text = |name| result.named(name).unwrap_or_default();
+        let text = |name| result.value_by_name(name).unwrap_or_default();
         let (host, port) = (text("Source_Host"), text("Source_Port"));
-        let executed = gtid_set(what, result.named("Executed_Gtid_Set"))?;
-        let received = gtid_set(what, Some(text("Retrieved_Gtid_Set")))?;
-        let read_all = text("Replica_SQL_Running_State").contains(READ_ALL);
-        let lacks_received = read_all && !executed.contains_set(&received);
-        let (apply_error_code, apply_error) = self.apply_error(&result).await?;
+        let executed = parse_gtid_set(action, result.value_by_name("Executed_Gtid_Set"))?;
+        let received = parse_gtid_set(action, Some(text("Retrieved_Gtid_Set")))?;
+        let read_all = text("Replica_SQL_Running_State").contains(RELAY_LOG_READ_STATE);
+        let has_unapplied_received = read_all && !executed.contains_set(&received);
+        let (apply_error_code, apply_error) = self.read_applier_error(&result).await?;
         Ok(ReplicationStatus {
             executed,
             configured: true,
             receiving: text("Replica_IO_Running") == "Yes",
-            receiver_ended: text("Replica_IO_Running") == "No",
+            receiver_stopped: text("Replica_IO_Running") == "No",
             applying: text("Replica_SQL_Running") == "Yes",
-            applier_ended: text("Replica_SQL_Running") == "No",
-            lacks_received,
+            applier_stopped: text("Replica_SQL_Running") == "No",
+            has_unapplied_received,
             source: match host.is_empty() {
                 true => String::new(),
                 false => format!("{host}:{port}"),
             },
             other_channel,
             receive_error: text("Last_IO_Error"),
-            is_refused: REFUSED.contains(&text("Last_IO_Errno").as_str()),
+            is_refused: SOURCE_REFUSED_CODES.contains(&text("Last_IO_Errno").as_str()),
             apply_error,
             apply_error_code,
-            met_statements: text("Last_SQL_Errno") == NOT_ROWS
+            rejected_statement_format: text("Last_SQL_Errno") == ROW_FORMAT_REQUIRED_CODE
                 || text("Last_IO_Error").contains("REQUIRE_ROW_FORMAT"),
         })
     }
@@ -220,16 +230,16 @@ impl Session {
 /// Removes all rows except that of the node's default channel from `result`. Returns a description
 /// of the first removed channel.
 fn take_other_channels(result: &mut QueryResult) -> Option<String> {
-    let place = |name| result.columns.iter().position(|column| column == name);
-    let places = ["Channel_Name", "Source_Host", "Source_Port"].map(place);
-    let named = |row: &Row| {
-        let [name, host, port] = places.map(|place| row.text(place?));
+    let position = |name| result.columns.iter().position(|column| column == name);
+    let positions = ["Channel_Name", "Source_Host", "Source_Port"].map(position);
+    let describe_named = |row: &Row| {
+        let [name, host, port] = positions.map(|position| row.text(position?));
         let name = name.filter(|name| !name.is_empty())?;
         let source = format!("{}:{}", host.unwrap_or_default(), port.unwrap_or_default());
         Some(format!("{name} from {source}"))
     };
-    let other = result.rows.iter().find_map(named);
-    result.rows.retain(|row| named(row).is_none());
+    let other = result.rows.iter().find_map(describe_named);
+    result.rows.retain(|row| describe_named(row).is_none());
     other
 }
 
@@ -238,7 +248,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_status_is_that_of_the_sidecars_own_channel() {
+    fn status_uses_only_default_channel() {
         let row = |values: [&'static str; 4]| Row::from_iter(values.map(Some));
         let columns = [
             "Source_Host",

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use crate::session::control::{ControlError, Session, quote};
-use crate::session::unnamed_settings::{STOPWORD_SETTINGS, is_of_sessions};
-use crate::settings::shared::{SharedSettings, is_of_appliers, is_shared};
+use crate::session::admin::{AdminSession, AdminSessionError, quote};
+use crate::session::unlogged_settings::{STOPWORD_SETTINGS, is_session_scoped};
+use crate::settings::shared::{SharedSettings, is_replica_override, is_shared_setting};
 
-impl Session {
+impl AdminSession {
     /// Applies the cluster's shared settings before the server accepts clients or starts to
     /// replicate. Returns the settings that were changed.
     ///
@@ -16,28 +16,33 @@ impl Session {
     ///
     /// # Errors
     /// If the connection fails.
-    pub async fn take_over_shared(
+    pub async fn apply_shared_settings(
         &mut self,
         settings: &SharedSettings,
-    ) -> Result<SharedSettings, ControlError> {
-        let own = self.global_variables().await?;
+    ) -> Result<SharedSettings, AdminSessionError> {
+        let current = self.global_variables().await?;
         let mut changed = SharedSettings::new();
-        let other = settings
+        let differing = settings
             .iter()
-            .filter(|(name, value)| is_shared(name) && own.get(*name) != Some(*value));
-        for (name, value) in other {
-            match self.set_shared(name, value).await {
+            .filter(|(name, value)| is_shared_setting(name) && current.get(*name) != Some(*value));
+        for (name, value) in differing {
+            match self.set_global(name, value).await {
                 Ok(()) => drop(changed.insert(name.clone(), value.clone())),
                 // A different MySQL release may not support the setting, but must still be able to
                 // serve.
                 Err(error) if error.session_is_usable() => {
-                    let error = quorate_types::chain(&error);
-                    tracing::warn!(name, value, error, "failed to apply a cluster-wide setting to this server");
+                    let error = quorate_types::error_chain(&error);
+                    tracing::warn!(
+                        name,
+                        value,
+                        error,
+                        "failed to apply a cluster-wide setting to this server"
+                    );
                 }
                 Err(error) => return Err(error),
             }
         }
-        self.compute_anew(changed.keys()).await?;
+        self.refresh_generated_columns(changed.keys()).await?;
         Ok(changed)
     }
 
@@ -46,13 +51,13 @@ impl Session {
     ///
     /// # Errors
     /// If a statement fails.
-    pub async fn compute_anew<'a>(
+    pub async fn refresh_generated_columns<'a>(
         &mut self,
         changed: impl IntoIterator<Item = &'a String>,
-    ) -> Result<(), ControlError> {
-        let is_computed = changed.into_iter().any(|name| is_of_sessions(name));
-        match is_computed {
-            true => self.close_computing_tables().await,
+    ) -> Result<(), AdminSessionError> {
+        let affects_expressions = changed.into_iter().any(|name| is_session_scoped(name));
+        match affects_expressions {
+            true => self.flush_generated_column_tables().await,
             false => Ok(()),
         }
     }
@@ -62,18 +67,20 @@ impl Session {
     ///
     /// # Errors
     /// If a statement fails.
-    pub async fn renew_applier<'a>(
+    pub async fn restart_applier_if_needed<'a>(
         &mut self,
         changed: impl IntoIterator<Item = &'a str>,
-    ) -> Result<bool, ControlError> {
+    ) -> Result<bool, AdminSessionError> {
         let mut changed = changed.into_iter();
         // The applier keeps the values that these settings had when it started.
-        let is_kept = |name| {
-            is_of_sessions(name) || is_of_appliers(name) || STOPWORD_SETTINGS.contains(&name)
+        let is_cached = |name| {
+            is_session_scoped(name)
+                || is_replica_override(name)
+                || STOPWORD_SETTINGS.contains(&name)
         };
-        if changed.any(is_kept) {
-            let what = "stop the applier to change a setting";
-            self.run(what, "STOP REPLICA SQL_THREAD").await?;
+        if changed.any(is_cached) {
+            let action = "stop the applier to change a setting";
+            self.run(action, "STOP REPLICA SQL_THREAD").await?;
             self.start_applier().await?;
             return Ok(true);
         }
@@ -85,7 +92,9 @@ impl Session {
     ///
     /// # Errors
     /// If the query fails.
-    pub async fn times_of_settings(&mut self) -> Result<BTreeMap<String, u64>, ControlError> {
+    pub async fn setting_change_times(
+        &mut self,
+    ) -> Result<BTreeMap<String, u64>, AdminSessionError> {
         let sql = "SELECT VARIABLE_NAME, CAST(UNIX_TIMESTAMP(SET_TIME) * 1000000 AS UNSIGNED) \
                    FROM performance_schema.variables_info WHERE SET_TIME IS NOT NULL";
         let result = self.run("read when the settings were changed", sql).await?;
@@ -99,7 +108,7 @@ impl Session {
     ///
     /// # Errors
     /// If the server does not have the variable, or rejects the value.
-    pub async fn set_shared(&mut self, name: &str, value: &str) -> Result<(), ControlError> {
+    pub async fn set_global(&mut self, name: &str, value: &str) -> Result<(), AdminSessionError> {
         // Numeric variables reject quoted values, and a table name must be cleared with `DEFAULT`
         // instead of an empty string.
         let value = match value.parse::<f64>() {

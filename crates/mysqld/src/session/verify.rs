@@ -13,23 +13,24 @@ use serde::{Deserialize, Serialize};
 
 pub use self::key_range::KeyRange;
 use crate::session::accounts::CONTROL_USER;
-use crate::session::control::{
-    ControlError, ListedSession, SYSTEM_SCHEMAS, Session, commas, pair, quote, quote_name,
+use crate::session::admin::{
+    AdminSession, AdminSessionError, ProcessListEntry, SYSTEM_SCHEMAS, comma_list, quote,
+    quote_name, text_pair,
 };
 
 /// MySQL's error codes for an unknown database and an unknown table.
-const GONE: [u16; 2] = [1049, 1146];
+const MISSING_TABLE_CODES: [u16; 2] = [1049, 1146];
 /// The idle timeout of a session that holds a table lock, in seconds. The server then closes the
 /// session, so that a stalled node cannot block writes.
-const HOLD_IDLE_S: u32 = 2;
+const LOCK_IDLE_TIMEOUT_S: u32 = 2;
 /// The idle timeout of a session that holds a snapshot, in seconds.
-const SNAPSHOT_IDLE_S: u32 = 60;
+const SNAPSHOT_IDLE_TIMEOUT_S: u32 = 60;
 /// This prefix and the next identify the statements of a consistency check in the process list, so
 /// that they can be killed when they are abandoned or block others.
-const LOCKS: &str = "LOCK TABLES";
-const READS: &str = "SELECT /* compares a table */";
+const LOCK_PREFIX: &str = "LOCK TABLES";
+const CHECK_QUERY_PREFIX: &str = "SELECT /* compares a table */";
 /// The prefix of the states of a session that waits for other sessions to release a table.
-const WAITS_FOR_A_TABLE: &str = "Waiting for table ";
+const TABLE_WAIT_PREFIX: &str = "Waiting for table ";
 
 /// A table name that is qualified by its schema.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -52,8 +53,8 @@ impl TableName {
     }
 
     /// Reads a table name from a row whose first two columns are the schema and the table.
-    pub(crate) fn of_row(row: &Row) -> Option<Self> {
-        pair(row).map(|(schema, table)| Self { schema, table })
+    pub(crate) fn from_row(row: &Row) -> Option<Self> {
+        text_pair(row).map(|(schema, table)| Self { schema, table })
     }
 
     /// Returns the schema and table names as SQL string literals.
@@ -82,63 +83,71 @@ pub struct BaseTable {
 
 impl BaseTable {
     /// Reads a row with the columns schema, table and engine.
-    pub(crate) fn of_row(row: &Row) -> Option<Self> {
-        let (name, engine) = (TableName::of_row(row)?, row.text(2).unwrap_or_default());
+    pub(crate) fn from_row(row: &Row) -> Option<Self> {
+        let (name, engine) = (TableName::from_row(row)?, row.text(2).unwrap_or_default());
         Some(Self { name, engine })
     }
 
     /// Returns whether the table's engine supports consistent snapshots.
     #[must_use]
-    pub fn has_snapshots(&self) -> bool {
+    pub fn supports_snapshots(&self) -> bool {
         self.engine.eq_ignore_ascii_case("InnoDB")
     }
 }
 
-impl Session {
+impl AdminSession {
     /// Lists all base tables outside the system schemas.
-    pub async fn base_tables(&mut self) -> Result<Vec<BaseTable>, ControlError> {
+    pub async fn base_tables(&mut self) -> Result<Vec<BaseTable>, AdminSessionError> {
         self.list_tables("1, 2").await
     }
 
     /// Lists the tables that support consistent snapshots, smallest first.
-    pub async fn tables_by_size(&mut self) -> Result<Vec<TableName>, ControlError> {
+    pub async fn tables_by_size(&mut self) -> Result<Vec<TableName>, AdminSessionError> {
         let tables = self.list_tables("DATA_LENGTH, 1, 2").await?;
-        let tables = tables.into_iter().filter(BaseTable::has_snapshots);
+        let tables = tables.into_iter().filter(BaseTable::supports_snapshots);
         Ok(tables.map(|table| table.name).collect())
     }
 
-    async fn list_tables(&mut self, order: &str) -> Result<Vec<BaseTable>, ControlError> {
+    async fn list_tables(&mut self, order: &str) -> Result<Vec<BaseTable>, AdminSessionError> {
         let sql = format!(
             "SELECT TABLE_SCHEMA, TABLE_NAME, ENGINE FROM information_schema.TABLES \
              WHERE TABLE_TYPE = 'BASE TABLE' AND TABLE_SCHEMA NOT IN {SYSTEM_SCHEMAS} ORDER BY {order}"
         );
-        self.list("list the tables", &sql, BaseTable::of_row).await
+        self.collect_rows("list the tables", &sql, BaseTable::from_row)
+            .await
     }
 
-    /// Blocks writes to the table until [`Session::unlock_table`] is called or the session closes,
+    /// Blocks writes to the table until [`AdminSession::unlock_table`] is called or the session closes,
     /// which happens after 2 s of inactivity. On return, every transaction that wrote to the table
     /// is committed and in `gtid_executed`. Returns `false` if the table does not exist.
     ///
     /// If this call is cancelled, the server keeps waiting for the lock for up to a second. See
-    /// [`Session::end_comparing`].
+    /// [`AdminSession::kill_check_sessions`].
     ///
     /// # Errors
     /// If a transaction holds the table for more than a second.
-    pub async fn lock_table(&mut self, table: &TableName) -> Result<bool, ControlError> {
+    pub async fn lock_table(&mut self, table: &TableName) -> Result<bool, AdminSessionError> {
         self.lock_tables(std::slice::from_ref(table)).await
     }
 
-    /// Like [`Session::lock_table`], but locks several tables at once. Returns `false` if any of
+    /// Like [`AdminSession::lock_table`], but locks several tables at once. Returns `false` if any of
     /// them does not exist.
     ///
     /// # Errors
     /// If a transaction holds one of the tables for more than a second.
-    pub async fn lock_tables(&mut self, tables: &[TableName]) -> Result<bool, ControlError> {
-        let sql = format!("SET SESSION lock_wait_timeout=1, SESSION wait_timeout={HOLD_IDLE_S}");
+    pub async fn lock_tables(&mut self, tables: &[TableName]) -> Result<bool, AdminSessionError> {
+        let sql =
+            format!("SET SESSION lock_wait_timeout=1, SESSION wait_timeout={LOCK_IDLE_TIMEOUT_S}");
         self.run("set the timeouts for a table lock", &sql).await?;
-        let locks = commas(tables.iter().map(|table| table.quoted() + " READ"));
-        let (what, sql) = ("lock a table against writes", format!("{LOCKS} {locks}"));
-        Ok(self.run_unless(&GONE, what, &sql).await?.is_some())
+        let locks = comma_list(tables.iter().map(|table| table.quoted() + " READ"));
+        let (action, sql) = (
+            "lock a table against writes",
+            format!("{LOCK_PREFIX} {locks}"),
+        );
+        Ok(self
+            .run_ignoring(&MISSING_TABLE_CODES, action, &sql)
+            .await?
+            .is_some())
     }
 
     /// Lists the tables on which transactions currently hold write locks, each with an id of the
@@ -147,40 +156,50 @@ impl Session {
     ///
     /// # Errors
     /// If the query fails.
-    pub async fn held_tables(&mut self) -> Result<BTreeSet<(TableName, String)>, ControlError> {
+    pub async fn write_locked_tables(
+        &mut self,
+    ) -> Result<BTreeSet<(TableName, String)>, AdminSessionError> {
         let sql = "SELECT OBJECT_SCHEMA, OBJECT_NAME, OBJECT_INSTANCE_BEGIN FROM performance_schema.metadata_locks \
                    WHERE OBJECT_TYPE = 'TABLE' AND LOCK_STATUS = 'GRANTED' AND LOCK_TYPE LIKE '%WRITE%'";
-        let read = |row: &Row| Some((TableName::of_row(row)?, row.text(2)?));
-        self.list("list the write-locked tables", sql, read).await
+        let read = |row: &Row| Some((TableName::from_row(row)?, row.text(2)?));
+        self.collect_rows("list the write-locked tables", sql, read)
+            .await
     }
 
-    pub async fn unlock_table(&mut self) -> Result<(), ControlError> {
+    pub async fn unlock_table(&mut self) -> Result<(), AdminSessionError> {
         self.execute("unlock the tables", "UNLOCK TABLES").await
     }
 
     /// Starts a consistent snapshot of everything that is committed now. The server itself aborts
-    /// any read in this session that takes more than `longest`.
-    pub async fn begin_snapshot(&mut self, longest: Duration) -> Result<(), ControlError> {
-        let what = "start a consistent snapshot";
+    /// any read in this session that takes more than `read_timeout`.
+    pub async fn begin_snapshot(
+        &mut self,
+        read_timeout: Duration,
+    ) -> Result<(), AdminSessionError> {
+        let action = "start a consistent snapshot";
         // A limit of 0 would mean no limit. The time zone is fixed because the text of a
         // `TIMESTAMP` depends on it.
-        let longest_ms = longest.as_millis().clamp(1, u32::MAX.into());
+        let read_timeout_ms = read_timeout.as_millis().clamp(1, u32::MAX.into());
         let sql = format!(
-            "SET SESSION lock_wait_timeout=1, SESSION wait_timeout={SNAPSHOT_IDLE_S}, \
-             SESSION max_execution_time={longest_ms}, SESSION time_zone='+00:00'"
+            "SET SESSION lock_wait_timeout=1, SESSION wait_timeout={SNAPSHOT_IDLE_TIMEOUT_S}, \
+             SESSION max_execution_time={read_timeout_ms}, SESSION time_zone='+00:00'"
         );
-        self.run(what, &sql).await?;
+        self.run(action, &sql).await?;
         let level = "SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ";
-        self.run(what, level).await?;
-        self.execute(what, "START TRANSACTION WITH CONSISTENT SNAPSHOT")
+        self.run(action, level).await?;
+        self.execute(action, "START TRANSACTION WITH CONSISTENT SNAPSHOT")
             .await
     }
 
     /// Takes a metadata lock that prevents DDL on the table until the snapshot ends. Returns
     /// `false` if the table does not exist.
-    pub async fn keep_definition(&mut self, table: &TableName) -> Result<bool, ControlError> {
+    pub async fn lock_definition(&mut self, table: &TableName) -> Result<bool, AdminSessionError> {
         let sql = format!("SELECT 1 FROM {} LIMIT 1", table.quoted());
-        let read = self.run_unless(&GONE, "take a metadata lock on a table", &sql);
+        let read = self.run_ignoring(
+            &MISSING_TABLE_CODES,
+            "take a metadata lock on a table",
+            &sql,
+        );
         Ok(read.await?.is_some())
     }
 
@@ -189,18 +208,26 @@ impl Session {
     ///
     /// # Errors
     /// If the table was altered or dropped after the snapshot started.
-    pub async fn checksum_in_turn(&mut self, table: &TableName) -> Result<String, ControlError> {
-        let what = "checksum a table in a snapshot";
-        self.run(what, "SAVEPOINT before_table").await?;
+    pub async fn checksum_and_release(
+        &mut self,
+        table: &TableName,
+    ) -> Result<String, AdminSessionError> {
+        let action = "checksum a table in a snapshot";
+        self.run(action, "SAVEPOINT before_table").await?;
         let read = self.checksum_table(table).await;
         // This releases the metadata lock, but keeps the snapshot.
-        self.run(what, "ROLLBACK TO SAVEPOINT before_table").await?;
+        self.run(action, "ROLLBACK TO SAVEPOINT before_table")
+            .await?;
         read
     }
 
     /// Waits up to `wait_s` seconds for the server to execute all GTIDs in `set`. Returns `false`
     /// on timeout.
-    pub async fn executes(&mut self, set: &GtidSet, wait_s: f64) -> Result<bool, ControlError> {
+    pub async fn wait_for_gtids(
+        &mut self,
+        set: &GtidSet,
+        wait_s: f64,
+    ) -> Result<bool, AdminSessionError> {
         let sql = format!("SELECT WAIT_FOR_EXECUTED_GTID_SET('{set}', {wait_s})");
         let result = self.run("wait for a GTID set to be executed", &sql).await?;
         Ok(result.scalar().as_deref() == Some("0"))
@@ -211,8 +238,8 @@ impl Session {
     /// were written.
     ///
     /// If this call is cancelled, the server keeps running the query. See
-    /// [`Session::end_comparing`].
-    pub async fn checksum_table(&mut self, table: &TableName) -> Result<String, ControlError> {
+    /// [`AdminSession::kill_check_sessions`].
+    pub async fn checksum_table(&mut self, table: &TableName) -> Result<String, AdminSessionError> {
         self.checksum_rows(table, "").await
     }
 
@@ -222,13 +249,13 @@ impl Session {
         &mut self,
         table: &TableName,
         filter: &str,
-    ) -> Result<String, ControlError> {
+    ) -> Result<String, AdminSessionError> {
         let columns = self.stored_columns(table).await?;
-        let what = "compute the checksum of a table";
+        let action = "compute the checksum of a table";
         let sql = checksum_sql(table, &columns) + filter;
-        let result = self.run(what, &sql).await?;
+        let result = self.run(action, &sql).await?;
         let text = |i| result.rows.first().and_then(|row| row.text(i));
-        let rows = text(0).ok_or(ControlError::Answer { what })?;
+        let rows = text(0).ok_or(AdminSessionError::UnexpectedResponse { action })?;
         // The sum of no rows is NULL.
         let sum = text(1).unwrap_or_else(|| "0".to_owned());
         Ok(format!("{rows} rows, {sum}"))
@@ -239,62 +266,69 @@ impl Session {
     async fn stored_columns(
         &mut self,
         table: &TableName,
-    ) -> Result<Vec<(String, String)>, ControlError> {
-        let what = "list the columns of a table";
+    ) -> Result<Vec<(String, String)>, AdminSessionError> {
+        let action = "list the columns of a table";
         let sql = format!(
             "SELECT COLUMN_NAME, DATA_TYPE FROM information_schema.COLUMNS WHERE {} \
              AND EXTRA NOT LIKE '%VIRTUAL GENERATED%' ORDER BY ORDINAL_POSITION",
             table.condition()
         );
-        let result = self.run(what, &sql).await?;
-        let columns: Option<Vec<_>> = result.rows.iter().map(pair).collect();
+        let result = self.run(action, &sql).await?;
+        let columns: Option<Vec<_>> = result.rows.iter().map(text_pair).collect();
         columns
             .filter(|columns| !columns.is_empty())
-            .ok_or(ControlError::Answer { what })
+            .ok_or(AdminSessionError::UnexpectedResponse { action })
     }
 
     /// Kills the node's sessions that are locking or reading a table for a consistency check, and
     /// returns their number. If `only` is set, kills at most the session with that id.
-    pub async fn end_comparing(&mut self, only: Option<u64>) -> Result<usize, ControlError> {
-        let mut sessions = self.sessions().await?;
-        sessions.retain(|one| one.compares() && only.is_none_or(|only| only == one.id));
+    pub async fn kill_check_sessions(
+        &mut self,
+        only: Option<u64>,
+    ) -> Result<usize, AdminSessionError> {
+        let mut sessions = self.process_list().await?;
+        sessions.retain(|session| {
+            session.is_consistency_check() && only.is_none_or(|only| only == session.id)
+        });
         for session in &sessions {
-            self.end_session("kill a consistency check session", session.id).await?;
+            self.kill_session("kill a consistency check session", session.id)
+                .await?;
         }
         Ok(sessions.len())
     }
 
     /// Returns whether any session, including the applier, is waiting for a table lock. The process
     /// list does not show which table, so it may not be the one that is being checked.
-    pub async fn somebody_waits_for_a_table(&mut self) -> Result<bool, ControlError> {
-        let sessions = self.sessions().await?;
-        Ok(sessions.iter().any(ListedSession::waits_for_a_table))
+    pub async fn has_table_lock_waiters(&mut self) -> Result<bool, AdminSessionError> {
+        let sessions = self.process_list().await?;
+        Ok(sessions.iter().any(ProcessListEntry::is_waiting_for_table))
     }
 }
 
-impl ListedSession {
-    fn compares(&self) -> bool {
+impl ProcessListEntry {
+    fn is_consistency_check(&self) -> bool {
         let statement = &self.statement;
-        self.user == CONTROL_USER && (statement.starts_with(READS) || statement.starts_with(LOCKS))
+        self.user == CONTROL_USER
+            && (statement.starts_with(CHECK_QUERY_PREFIX) || statement.starts_with(LOCK_PREFIX))
     }
 
-    fn waits_for_a_table(&self) -> bool {
-        self.state.starts_with(WAITS_FOR_A_TABLE)
+    fn is_waiting_for_table(&self) -> bool {
+        self.state.starts_with(TABLE_WAIT_PREFIX)
     }
 }
 
 /// Builds the checksum query. MySQL's `CHECKSUM TABLE` is unsuitable: for a multi-valued JSON index
 /// it hashes memory addresses (observed with 9.7), so it differs between identical servers.
 fn checksum_sql(table: &TableName, columns: &[(String, String)]) -> String {
-    let of_column = |(name, data_type): &(String, String)| {
+    let column_checksum = |(name, data_type): &(String, String)| {
         // Convert `FLOAT` to double, because the text form of a `FLOAT` loses digits.
         let exact = if data_type == "float" { " + 0e0" } else { "" };
         format!("COALESCE(CRC32({}{exact}), 'N')", quote_name(name))
     };
-    let row = commas(columns.iter().map(of_column));
+    let row = comma_list(columns.iter().map(column_checksum));
     let table = table.quoted();
     // Use a sum instead of XOR, so that two identical rows do not cancel out.
-    format!("{READS} COUNT(*), SUM(CRC32(CONCAT_WS(',', {row}))) FROM {table}")
+    format!("{CHECK_QUERY_PREFIX} COUNT(*), SUM(CRC32(CONCAT_WS(',', {row}))) FROM {table}")
 }
 
 #[cfg(test)]
@@ -302,26 +336,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_is_quoted_for_the_server_and_plain_for_people() {
+    fn table_name_is_quoted_in_sql_and_plain_in_display() {
         let table = TableName::new("a`b", "c.d");
         assert_eq!(table.quoted(), "`a``b`.`c.d`");
         assert_eq!(table.to_string(), "a`b.c.d");
     }
 
     #[test]
-    fn only_innodb_has_snapshots() {
+    fn only_innodb_supports_snapshots() {
         let table = |engine: &str| BaseTable {
             name: TableName::new("app", "t"),
             engine: engine.to_owned(),
         };
         let engines = ["InnoDB", "INNODB", "MyISAM", ""];
-        let snapshots = engines.map(|engine| table(engine).has_snapshots());
+        let snapshots = engines.map(|engine| table(engine).supports_snapshots());
         assert_eq!(snapshots, [true, true, false, false]);
     }
 
     #[test]
-    fn only_own_comparisons_are_ended_and_only_waits_for_tables_count() {
-        let session = |user: &str, state: &str, statement: &str| ListedSession {
+    fn recognizes_check_sessions_and_table_waits() {
+        let session = |user: &str, state: &str, statement: &str| ProcessListEntry {
             id: 7,
             user: user.to_owned(),
             state: state.to_owned(),
@@ -330,21 +364,21 @@ mod tests {
         let table = TableName::new("a", "b");
         let columns = [("x", "json"), ("y", "float")];
         let columns = columns.map(|(name, data_type)| (name.to_owned(), data_type.to_owned()));
-        let reads = checksum_sql(&table, &columns);
+        let check_query = checksum_sql(&table, &columns);
         assert_eq!(
-            reads,
+            check_query,
             "SELECT /* compares a table */ COUNT(*), SUM(CRC32(CONCAT_WS(',', \
              COALESCE(CRC32(`x`), 'N'), COALESCE(CRC32(`y` + 0e0), 'N')))) FROM `a`.`b`"
         );
-        let own = session(CONTROL_USER, "executing", &reads);
-        assert!(own.compares() && !own.waits_for_a_table());
+        let own = session(CONTROL_USER, "executing", &check_query);
+        assert!(own.is_consistency_check() && !own.is_waiting_for_table());
         let waiting = "Waiting for table metadata lock";
-        assert!(session(CONTROL_USER, waiting, "LOCK TABLES `a`.`b` READ").compares());
-        assert!(!session(CONTROL_USER, "", "SELECT 1").compares());
-        assert!(!session("root", "executing", &reads).compares());
-        assert!(session("system user", waiting, "ALTER TABLE").waits_for_a_table());
-        assert!(session("app", "Waiting for table flush", "FLUSH TABLES").waits_for_a_table());
+        assert!(session(CONTROL_USER, waiting, "LOCK TABLES `a`.`b` READ").is_consistency_check());
+        assert!(!session(CONTROL_USER, "", "SELECT 1").is_consistency_check());
+        assert!(!session("root", "executing", &check_query).is_consistency_check());
+        assert!(session("system user", waiting, "ALTER TABLE").is_waiting_for_table());
+        assert!(session("app", "Waiting for table flush", "FLUSH TABLES").is_waiting_for_table());
         let commit = "Waiting for semi-sync ACK from replica";
-        assert!(!session("app", commit, "COMMIT").waits_for_a_table());
+        assert!(!session("app", commit, "COMMIT").is_waiting_for_table());
     }
 }

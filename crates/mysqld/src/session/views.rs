@@ -5,35 +5,35 @@ use std::collections::BTreeSet;
 
 use quorate_mysql_wire::Row;
 
-use crate::session::control::{ControlError, Session, quote};
+use crate::session::admin::{AdminSession, AdminSessionError, quote};
 
 /// The query for the names and definitions of all stored routines, triggers and views. A trigger is
 /// listed under the name of its table.
-const PROGRAMS: &str = "SELECT ROUTINE_NAME AS name, ROUTINE_DEFINITION AS definition FROM information_schema.ROUTINES \
+const STORED_OBJECTS_SQL: &str = "SELECT ROUTINE_NAME AS name, ROUTINE_DEFINITION AS definition FROM information_schema.ROUTINES \
                         WHERE ROUTINE_SCHEMA <> 'sys' UNION ALL SELECT EVENT_OBJECT_TABLE, ACTION_STATEMENT FROM \
                         information_schema.TRIGGERS WHERE TRIGGER_SCHEMA <> 'sys' UNION ALL SELECT TABLE_NAME, \
                         VIEW_DEFINITION FROM information_schema.VIEWS WHERE TABLE_SCHEMA <> 'sys'";
 
 /// A regular expression for SQL that changes session state without being reported by MySQL's
 /// session state trackers.
-const SILENT: &str = "get_lock|create[[:space:]]+temporary|flush[[:space:]]|lock[[:space:]]+instance|\
+const UNTRACKED_EFFECTS_REGEX: &str = "get_lock|create[[:space:]]+temporary|flush[[:space:]]|lock[[:space:]]+instance|\
                       handler[[:space:]]+[^[:space:]]+[[:space:]]+open|set[[:space:]]+(role|resource|names|char)|\
                       collation_connection|rand_seed|last_insert_id[[:space:]]*[(][[:space:]]*[^)[:space:]]|\
                       execute[[:space:]]|@[^@[:space:]]*[[:space:]]*:=|into[^;]*@";
 
-impl Session {
+impl AdminSession {
     /// Returns the name and definition of every view outside the system schemas.
     ///
     /// # Errors
     /// If the query fails.
-    pub async fn views(&mut self) -> Result<Vec<(String, String)>, ControlError> {
-        let what = "list the views";
+    pub async fn views(&mut self) -> Result<Vec<(String, String)>, AdminSessionError> {
+        let action = "list the views";
         let sql = "SELECT TABLE_NAME, VIEW_DEFINITION FROM information_schema.VIEWS \
                    WHERE TABLE_SCHEMA NOT IN ('information_schema', 'mysql', 'performance_schema', 'sys')";
-        let listed = self.run(what, sql).await?;
+        let listed = self.run(action, sql).await?;
         let view = |row: &Row| Some((row.text(0)?, row.text(1).unwrap_or_default()));
         let views: Option<_> = listed.rows.iter().map(view).collect();
-        views.ok_or(ControlError::Answer { what })
+        views.ok_or(AdminSessionError::UnexpectedResponse { action })
     }
 
     /// Returns the lowercase names of the routines, views and tables with triggers that may change
@@ -42,24 +42,26 @@ impl Session {
     ///
     /// # Errors
     /// If a query fails.
-    pub async fn silent_programs(&mut self) -> Result<BTreeSet<String>, ControlError> {
-        let what = "list the stored objects with untracked session effects";
+    pub async fn objects_with_untracked_effects(
+        &mut self,
+    ) -> Result<BTreeSet<String>, AdminSessionError> {
+        let action = "list the stored objects with untracked session effects";
         let mut found = BTreeSet::new();
-        let mut wanted = SILENT.to_owned();
+        let mut regex = UNTRACKED_EFFECTS_REGEX.to_owned();
         loop {
             let sql = format!(
-                "SELECT DISTINCT LOWER(name) FROM ({PROGRAMS}) programs WHERE definition IS NULL OR \
+                "SELECT DISTINCT LOWER(name) FROM ({STORED_OBJECTS_SQL}) programs WHERE definition IS NULL OR \
                  REGEXP_LIKE(definition, {}, 'i')",
-                quote(&wanted)
+                quote(&regex)
             );
-            let listed = self.run(what, &sql).await?;
+            let listed = self.run(action, &sql).await?;
             let listed = listed.rows.iter().filter_map(|row| row.text(0));
             let new: BTreeSet<_> = listed.filter(|name| !found.contains(name)).collect();
             if new.is_empty() {
                 return Ok(found);
             }
-            let names: Vec<_> = new.iter().map(|name| pattern(name)).collect();
-            wanted = format!("(^|[^[:alnum:]_$])({})($|[^[:alnum:]_$])", names.join("|"));
+            let names: Vec<_> = new.iter().map(|name| name_to_regex(name)).collect();
+            regex = format!("(^|[^[:alnum:]_$])({})($|[^[:alnum:]_$])", names.join("|"));
             found.extend(new);
         }
     }
@@ -69,29 +71,33 @@ impl Session {
     ///
     /// # Errors
     /// If the query fails.
-    pub async fn run_by_statements(&mut self) -> Result<Vec<String>, ControlError> {
-        let sql = format!("SELECT DISTINCT name FROM ({PROGRAMS}) programs");
-        self.list("list the stored routines, triggers and views", &sql, |row| row.text(0))
-            .await
+    pub async fn stored_object_names(&mut self) -> Result<Vec<String>, AdminSessionError> {
+        let sql = format!("SELECT DISTINCT name FROM ({STORED_OBJECTS_SQL}) programs");
+        self.collect_rows(
+            "list the stored routines, triggers and views",
+            &sql,
+            |row| row.text(0),
+        )
+        .await
     }
 
     /// Returns the names of all stored procedures outside `sys`.
     ///
     /// # Errors
     /// If the query fails.
-    pub async fn procedures(&mut self) -> Result<Vec<String>, ControlError> {
+    pub async fn procedures(&mut self) -> Result<Vec<String>, AdminSessionError> {
         let sql = "SELECT DISTINCT ROUTINE_NAME FROM information_schema.ROUTINES \
                    WHERE ROUTINE_TYPE = 'PROCEDURE' AND ROUTINE_SCHEMA <> 'sys'";
-        let what = "list the stored procedures";
-        self.list(what, sql, |row| row.text(0)).await
+        let action = "list the stored procedures";
+        self.collect_rows(action, sql, |row| row.text(0)).await
     }
 }
 
 /// Converts a name to a regular expression that matches it, by replacing every character that could
 /// be special with `.`.
-fn pattern(name: &str) -> String {
-    let plain = |letter: char| match letter {
-        letter if letter.is_ascii_alphanumeric() || letter == '_' => letter,
+fn name_to_regex(name: &str) -> String {
+    let plain = |ch: char| match ch {
+        ch if ch.is_ascii_alphanumeric() || ch == '_' => ch,
         _ => '.',
     };
     name.chars().map(plain).collect()

@@ -4,8 +4,8 @@
 //! when it checks unique keys. If a prepared XA transaction holds such a lock, the applier waits for an `XA COMMIT`
 //! that comes later in the log. MySQL detects no deadlock, and fails only after minutes of lock wait timeouts.
 
+use crate::session::admin::{AdminSession, AdminSessionError};
 use crate::session::applier_activity::{ApplierActivity, ApplierState};
-use crate::session::control::{ControlError, Session};
 
 /// Finds the worker with the oldest uncommitted transaction, if it waits for a prepared XA transaction.
 ///
@@ -35,7 +35,7 @@ pub struct XaDeadlock {
     worker: u64,
 }
 
-impl Session {
+impl AdminSession {
     /// Checks whether the applier is deadlocked with a prepared XA transaction.
     ///
     /// # Errors
@@ -43,8 +43,8 @@ impl Session {
     pub async fn find_xa_deadlock(
         &mut self,
         activity: &ApplierActivity,
-    ) -> Result<Option<XaDeadlock>, ControlError> {
-        if !matches!(activity.state, ApplierState::Blocked(_)) || !self.has_prepared().await? {
+    ) -> Result<Option<XaDeadlock>, AdminSessionError> {
+        if !matches!(activity.state, ApplierState::Blocked(_)) || !self.has_prepared_xa().await? {
             return Ok(None);
         }
         let found = self.run("check for an XA deadlock", DEADLOCKED_WORKER_SQL);
@@ -57,11 +57,14 @@ impl Session {
     ///
     /// # Errors
     /// If a query fails.
-    pub async fn interrupt_applier(&mut self, deadlock: XaDeadlock) -> Result<(), ControlError> {
+    pub async fn interrupt_applier(
+        &mut self,
+        deadlock: XaDeadlock,
+    ) -> Result<(), AdminSessionError> {
         tracing::warn!(
-            "the replication applier is deadlocked with a prepared XA transaction; interrupting it. \
-             A table without a primary key is the usual cause"
+            "the replication applier is deadlocked with a prepared XA transaction; \
+             interrupting it. A table without a primary key is the usual cause"
         );
-        self.stop_statement(deadlock.worker).await
+        self.kill_query(deadlock.worker).await
     }
 }

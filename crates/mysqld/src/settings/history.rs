@@ -6,21 +6,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_types::{Gtid, GtidSet};
 use serde::{Deserialize, Serialize};
 
-use crate::settings::shared::{SharedSettings, is_shared};
+use crate::settings::shared::{SharedSettings, is_shared_setting};
 
 /// The key under which the servers' system time zone is stored among the settings. No MySQL
 /// variable has this name.
-pub const ZONE: &str = "TZ";
+pub const TIME_ZONE_KEY: &str = "TZ";
 /// The name of the file in a restored data directory that holds the initial shared settings for a
 /// cluster bootstrapped from it.
-pub const RESTORED_SETTINGS: &str = "quorate-settings.json";
+pub const RESTORED_SETTINGS_FILE: &str = "quorate-settings.json";
 /// The maximum number of changes to keep. It is small because every node reports the entire
 /// history, and every archive file contains it.
 const CHANGES_MAX: usize = 100;
 
 /// The settings that can only be set at startup, with MySQL's defaults. Full-text indexes depend on
 /// them.
-const AT_START: &[(&str, &str)] = &[
+const STARTUP_ONLY: &[(&str, &str)] = &[
     ("innodb_ft_max_token_size", "84"),
     ("innodb_ft_min_token_size", "3"),
     ("ngram_token_size", "2"),
@@ -28,7 +28,7 @@ const AT_START: &[(&str, &str)] = &[
 
 /// The shared settings that affect only client sessions. They never change how a transaction is
 /// applied, and some of them could make a restore fail.
-const OF_SESSIONS: &[&str] = &[
+const CLIENT_ONLY: &[&str] = &[
     "authentication_policy",
     "binlog_row_metadata",
     "binlog_rows_query_log_events",
@@ -93,43 +93,43 @@ pub struct SettingChange {
 
 /// Returns whether the setting `name` is recorded for restores.
 #[must_use]
-pub fn is_kept(name: &str) -> bool {
-    is_shared(name) || is_at_start(name) || name == ZONE
+pub fn is_recorded_setting(name: &str) -> bool {
+    is_shared_setting(name) || is_startup_only(name) || name == TIME_ZONE_KEY
 }
 
 /// Returns whether the setting `name` can only be set when mysqld starts.
 #[must_use]
-pub fn is_at_start(name: &str) -> bool {
-    AT_START.iter().any(|(known, _)| *known == name)
+pub fn is_startup_only(name: &str) -> bool {
+    STARTUP_ONLY.iter().any(|(known, _)| *known == name)
 }
 
 /// Returns the startup-only settings as `name=value` options for mysqld. Omits those that have
 /// MySQL's default value.
-pub fn given_at_start(settings: &SharedSettings) -> impl Iterator<Item = String> {
-    let given = |(name, default): &(&str, &str)| {
+pub fn startup_options(settings: &SharedSettings) -> impl Iterator<Item = String> {
+    let to_option = |(name, default): &(&str, &str)| {
         let value = settings.get(*name).filter(|value| value != default)?;
         Some(format!("{name}={value}"))
     };
-    AT_START.iter().filter_map(given)
+    STARTUP_ONLY.iter().filter_map(to_option)
 }
 
 /// Returns whether the setting `name` can affect how a transaction is applied.
 #[must_use]
-pub fn decides_results(name: &str) -> bool {
-    is_kept(name) && !OF_SESSIONS.contains(&name)
+pub fn affects_apply(name: &str) -> bool {
+    is_recorded_setting(name) && !CLIENT_ONLY.contains(&name)
 }
 
 /// The position of a setting change in the sequence of transactions.
 #[derive(Clone, Debug)]
-pub struct ChangePlace {
+pub struct ChangePosition {
     at_us: u64,
     executed: GtidSet,
 }
 
 impl SettingChange {
     #[must_use]
-    pub fn place(&self) -> ChangePlace {
-        ChangePlace {
+    pub fn position(&self) -> ChangePosition {
+        ChangePosition {
             at_us: self.at_us,
             // Without a valid GTID set, only the timestamp determines the position.
             executed: self.executed.parse().unwrap_or_default(),
@@ -137,10 +137,10 @@ impl SettingChange {
     }
 }
 
-impl ChangePlace {
+impl ChangePosition {
     /// Returns whether `set` contains all transactions that may have preceded the change.
     #[must_use]
-    pub fn is_behind(&self, set: &GtidSet) -> bool {
+    pub fn is_covered_by(&self, set: &GtidSet) -> bool {
         !self.executed.is_empty() && set.contains_set(&self.executed)
     }
 
@@ -155,23 +155,28 @@ impl ChangePlace {
 
 impl SettingsHistory {
     /// Returns the names of the settings that affect how transactions are applied and that have a
-    /// new value in `now`.
-    pub fn changed<'a>(&'a self, now: &'a SharedSettings) -> impl Iterator<Item = &'a str> {
-        let changed = now
+    /// new value in `current`.
+    pub fn changed<'a>(&'a self, current: &'a SharedSettings) -> impl Iterator<Item = &'a str> {
+        let changed = current
             .iter()
-            .filter(|(name, value)| decides_results(name) && self.now.get(*name) != Some(*value));
+            .filter(|(name, value)| affects_apply(name) && self.now.get(*name) != Some(*value));
         changed.map(|(name, _)| name.as_str())
     }
 
     /// Records the primary's current settings, and adds a change for each relevant new value.
-    /// `when` returns the time at which a setting was changed.
-    pub fn note(&mut self, now: SharedSettings, executed: &GtidSet, when: impl Fn(&str) -> u64) {
+    /// `changed_at` returns the time at which a setting was changed.
+    pub fn record(
+        &mut self,
+        current: SharedSettings,
+        executed: &GtidSet,
+        changed_at: impl Fn(&str) -> u64,
+    ) {
         let is_first = self.now.is_empty();
-        let changes = self.changed(&now).map(|name| SettingChange {
-            at_us: when(name),
+        let changes = self.changed(&current).map(|name| SettingChange {
+            at_us: changed_at(name),
             name: name.to_owned(),
             was: self.now.get(name).cloned(),
-            value: now[name].clone(),
+            value: current[name].clone(),
             executed: executed.to_string(),
         });
         let mut changes: Vec<_> = changes.collect();
@@ -182,20 +187,21 @@ impl SettingsHistory {
         }
         let surplus = self.changes.len().saturating_sub(CHANGES_MAX);
         self.changes.drain(..surplus);
-        self.now = now;
+        self.now = current;
     }
 
-    /// Records the settings of one statement that differ from the server's global values (`usual`),
+    /// Records the settings of one statement that differ from the server's global values (`global`),
     /// or from the last recorded ones.
-    pub fn note_statement(
+    pub fn record_statement(
         &mut self,
         (gtid, at_us): (Gtid, u64),
         mut settings: SharedSettings,
-        usual: &SharedSettings,
+        global: &SharedSettings,
     ) {
         settings.retain(|name, value| {
-            let is_other = |others: &SharedSettings| others.get(name).is_some_and(|o| o != value);
-            is_other(usual) || is_other(&self.now)
+            let differs_from =
+                |others: &SharedSettings| others.get(name).is_some_and(|o| o != value);
+            differs_from(global) || differs_from(&self.now)
         });
         let gtid = gtid.to_string();
         let is_known = self.statements.iter().any(|known| known.gtid == gtid);
@@ -218,13 +224,13 @@ impl SettingsHistory {
 
     /// Returns the session-specific settings of each recorded statement, by GTID.
     #[must_use]
-    pub fn of_statements(&self) -> BTreeMap<Gtid, SharedSettings> {
+    pub fn statement_settings(&self) -> BTreeMap<Gtid, SharedSettings> {
         let statements = self.statements.iter();
-        let of_gtid = |known: &StatementSettings| {
+        let by_gtid = |known: &StatementSettings| {
             let gtid = known.gtid.parse().ok()?;
             Some((gtid, known.settings.clone()))
         };
-        let mut all: BTreeMap<_, _> = statements.filter_map(of_gtid).collect();
+        let mut all: BTreeMap<_, _> = statements.filter_map(by_gtid).collect();
         all.retain(|_, settings| !settings.is_empty());
         all
     }
@@ -232,18 +238,21 @@ impl SettingsHistory {
     /// Merges histories that were recorded at different times, given in chronological order, into
     /// one.
     #[must_use]
-    pub fn joined(told: impl IntoIterator<Item = Self>) -> Self {
+    pub fn merge(reported: impl IntoIterator<Item = Self>) -> Self {
         let (mut newest, mut changes) = (Self::default(), BTreeSet::new());
         let mut statements = BTreeSet::new();
         // A node that has not heard from a primary yet reports an empty history.
-        for told in told.into_iter().filter(|told| !told.now.is_empty()) {
+        for reported in reported
+            .into_iter()
+            .filter(|reported| !reported.now.is_empty())
+        {
             let last = |history: &Self| history.changes.last().map(|change| change.at_us);
-            changes.extend(told.changes.iter().cloned());
-            statements.extend(told.statements.iter().cloned());
+            changes.extend(reported.changes.iter().cloned());
+            statements.extend(reported.statements.iter().cloned());
             // An archive can be stale while backups continue, so prefer the history with the latest
             // change.
-            if newest.now.is_empty() || last(&told) >= last(&newest) {
-                newest = told;
+            if newest.now.is_empty() || last(&reported) >= last(&newest) {
+                newest = reported;
             }
         }
         newest.changes = changes.into_iter().collect();
@@ -251,13 +260,13 @@ impl SettingsHistory {
         newest
     }
 
-    /// Returns the settings with some changes undone. `undone` receives the index of each entry in
+    /// Returns the settings with some changes undone. `is_undone` receives the index of each entry in
     /// `changes`.
     #[must_use]
-    pub fn without(&self, undone: impl Fn(usize) -> bool) -> SharedSettings {
+    pub fn with_undone(&self, is_undone: impl Fn(usize) -> bool) -> SharedSettings {
         let mut settings = self.now.clone();
         for (number, change) in self.changes.iter().enumerate().rev() {
-            if !undone(number) {
+            if !is_undone(number) {
                 continue;
             }
             match &change.was {
@@ -276,7 +285,9 @@ mod tests {
     const SOURCE: &str = "3e11fa47-71ca-11e1-9e33-c80aa9429562";
 
     fn set(numbers: &str) -> GtidSet {
-        format!("{SOURCE}:{numbers}").parse().expect("valid GTID set")
+        format!("{SOURCE}:{numbers}")
+            .parse()
+            .expect("valid GTID set")
     }
 
     fn gtid(number: u64) -> Gtid {
@@ -290,26 +301,26 @@ mod tests {
     }
 
     #[test]
-    fn each_transaction_has_the_settings_of_its_moment() {
+    fn finds_settings_in_effect_for_each_transaction() {
         let mut history = SettingsHistory::default();
         let first = settings(&[("default_week_format", "0"), ("max_connections", "9")]);
-        history.note(first, &set("1-5"), |_| 50);
+        history.record(first, &set("1-5"), |_| 50);
         assert_eq!(history.changes, []);
         let second = settings(&[("default_week_format", "3"), ("max_connections", "7")]);
-        history.note(second, &set("1-9"), |_| 85);
-        let third = settings(&[("default_week_format", "3"), (ZONE, "Asia/Tokyo")]);
-        history.note(third, &set("1-12"), |_| 115);
+        history.record(second, &set("1-9"), |_| 85);
+        let third = settings(&[("default_week_format", "3"), (TIME_ZONE_KEY, "Asia/Tokyo")]);
+        history.record(third, &set("1-12"), |_| 115);
 
         let at = |number, committed_us| {
             let later = |i: usize| {
                 !history.changes[i]
-                    .place()
+                    .position()
                     .precedes(gtid(number), committed_us)
             };
-            let settings = history.without(later);
+            let settings = history.with_undone(later);
             (
                 settings["default_week_format"].clone(),
-                settings.get(ZONE).cloned(),
+                settings.get(TIME_ZONE_KEY).cloned(),
             )
         };
         assert_eq!(at(8, 80), ("0".to_owned(), None));
@@ -319,36 +330,37 @@ mod tests {
     }
 
     #[test]
-    fn what_was_told_at_several_moments_is_one_history() {
+    fn merges_histories_from_different_times() {
         let mut history = SettingsHistory::default();
-        history.note(settings(&[("sql_mode", "a")]), &set("1"), |_| 1);
-        let mut told = vec![history.clone()];
+        history.record(settings(&[("sql_mode", "a")]), &set("1"), |_| 1);
+        let mut histories = vec![history.clone()];
         for (value, at_us) in [("b", 20), ("c", 30)] {
-            history.note(settings(&[("sql_mode", value)]), &set("1-2"), |_| at_us);
-            told.push(history.clone());
+            history.record(settings(&[("sql_mode", value)]), &set("1-2"), |_| at_us);
+            histories.push(history.clone());
         }
-        told[2].changes.remove(0);
+        histories[2].changes.remove(0);
         // The backup is newer than the end of the archive.
-        told.rotate_right(1);
-        told.push(SettingsHistory::default());
-        assert_eq!(SettingsHistory::joined(told), history);
+        histories.rotate_right(1);
+        histories.push(SettingsHistory::default());
+        assert_eq!(SettingsHistory::merge(histories), history);
     }
 
     #[test]
-    fn a_statement_keeps_what_only_its_session_had() {
+    fn records_only_session_specific_settings() {
         let mut history = SettingsHistory::default();
-        let usual = settings(&[("default_week_format", "0"), ("password_history", "0")]);
-        history.note(usual.clone(), &set("1"), |_| 1);
+        let global = settings(&[("default_week_format", "0"), ("password_history", "0")]);
+        history.record(global.clone(), &set("1"), |_| 1);
         let own = settings(&[("default_week_format", "3"), ("password_history", "0")]);
         let week = |value| settings(&[("default_week_format", value)]);
-        history.note_statement((gtid(2), 2), usual.clone(), &usual);
-        history.note_statement((gtid(3), 3), own.clone(), &usual);
+        history.record_statement((gtid(2), 2), global.clone(), &global);
+        history.record_statement((gtid(3), 3), own.clone(), &global);
         // The global value has changed, but the change has not been recorded yet.
-        history.note_statement((gtid(4), 4), own.clone(), &own);
+        history.record_statement((gtid(4), 4), own.clone(), &own);
         // The session started before the global value changed.
-        history.note_statement((gtid(5), 5), usual.clone(), &own);
-        let of =
-            |history: &SettingsHistory| history.of_statements().into_iter().collect::<Vec<_>>();
+        history.record_statement((gtid(5), 5), global.clone(), &own);
+        let of = |history: &SettingsHistory| {
+            history.statement_settings().into_iter().collect::<Vec<_>>()
+        };
         let all = [
             (gtid(3), week("3")),
             (gtid(4), week("3")),
@@ -357,23 +369,23 @@ mod tests {
         assert_eq!(of(&history), all);
 
         let twice = [history.clone(), history.clone()];
-        assert_eq!(SettingsHistory::joined(twice), history);
+        assert_eq!(SettingsHistory::merge(twice), history);
         // Statement 3 was never accepted, and another statement reuses its GTID.
-        history.note_statement((gtid(3), 6), usual.clone(), &usual);
+        history.record_statement((gtid(3), 6), global.clone(), &global);
         assert_eq!(of(&history), all[1..]);
         for number in 10..300 {
-            history.note_statement((gtid(number), number), own.clone(), &usual);
+            history.record_statement((gtid(number), number), own.clone(), &global);
         }
         assert_eq!(history.statements.len(), CHANGES_MAX);
-        assert!(history.of_statements().contains_key(&gtid(299)));
+        assert!(history.statement_settings().contains_key(&gtid(299)));
     }
 
     #[test]
-    fn a_history_does_not_grow_for_ever() {
+    fn history_is_bounded() {
         let mut history = SettingsHistory::default();
         for i in 0..200 {
             let now = settings(&[("sql_mode", &i.to_string())]);
-            history.note(now, &set("1"), |_| i);
+            history.record(now, &set("1"), |_| i);
         }
         assert_eq!(history.changes.len(), CHANGES_MAX);
         assert_eq!(history.changes[99].value, "199");

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 /// The variables that affect whether a statement succeeds, what it computes, and what clients may
 /// do. Machine-specific variables, such as cache sizes, are not shared.
-const SHARED: &[&str] = &[
+const SHARED_VARIABLES: &[&str] = &[
     "activate_all_roles_on_login",
     "authentication_policy",
     "automatic_sp_privileges",
@@ -69,14 +69,14 @@ const SHARED: &[&str] = &[
 /// The values that replicas use regardless of the cluster's values. These settings can only reject
 /// statements, and the primary may have accepted a statement in a session with its own value, which
 /// the binlog does not record.
-const OF_APPLIERS: &[(&str, &str)] = &[
+const REPLICA_OVERRIDES: &[(&str, &str)] = &[
     ("innodb_strict_mode", "OFF"),
     ("log_bin_trust_function_creators", "ON"),
 ];
 
 /// Applier error codes, each with the setting and value that the primary must have had in order to
 /// accept the statement.
-const EXPLAINED: &[(u16, &str, &str)] = &[
+const SETTINGS_BY_ERROR: &[(u16, &str, &str)] = &[
     // The grant to revoke does not exist.
     (1141, "partial_revokes", "ON"),
     // The role is a mandatory role.
@@ -90,23 +90,23 @@ pub type SharedSettings = BTreeMap<String, String>;
 
 /// Returns whether the variable `name` is kept equal across the cluster.
 #[must_use]
-pub fn is_shared(name: &str) -> bool {
-    SHARED.contains(&name)
+pub fn is_shared_setting(name: &str) -> bool {
+    SHARED_VARIABLES.contains(&name)
 }
 
 /// Returns whether replicas use a fixed value for the variable `name`, instead of the cluster's.
 #[must_use]
-pub fn is_of_appliers(name: &str) -> bool {
-    OF_APPLIERS.iter().any(|(known, _)| *known == name)
+pub fn is_replica_override(name: &str) -> bool {
+    REPLICA_OVERRIDES.iter().any(|(known, _)| *known == name)
 }
 
 /// Returns the settings for a replica: the cluster's settings with the replica overrides applied.
 #[must_use]
-pub fn on_a_replica(cluster: &SharedSettings) -> SharedSettings {
+pub fn with_replica_overrides(cluster: &SharedSettings) -> SharedSettings {
     let mut settings = cluster.clone();
-    for (name, value) in OF_APPLIERS {
-        if let Some(own) = settings.get_mut(*name) {
-            (*value).clone_into(own);
+    for (name, value) in REPLICA_OVERRIDES {
+        if let Some(current) = settings.get_mut(*name) {
+            (*value).clone_into(current);
         }
     }
     settings
@@ -115,8 +115,8 @@ pub fn on_a_replica(cluster: &SharedSettings) -> SharedSettings {
 /// Returns the setting and value that a replica needs in order to apply a statement that failed
 /// with the code `error`, if the code indicates one.
 #[must_use]
-pub fn explaining(error: u16) -> Option<(&'static str, &'static str)> {
-    let mut known = EXPLAINED.iter();
+pub fn setting_for_apply_error(error: u16) -> Option<(&'static str, &'static str)> {
+    let mut known = SETTINGS_BY_ERROR.iter();
     let &(_, name, value) = known.find(|(code, ..)| *code == error)?;
     Some((name, value))
 }
@@ -124,16 +124,19 @@ pub fn explaining(error: u16) -> Option<(&'static str, &'static str)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::settings::is_owned;
+    use crate::settings::is_reserved_option;
 
     #[test]
-    fn what_quorate_depends_on_is_never_taken_over() {
-        let owned: Vec<_> = SHARED.iter().filter(|name| is_owned(name)).collect();
-        assert!(owned.is_empty(), "{owned:?}");
+    fn no_shared_setting_is_reserved() {
+        let reserved: Vec<_> = SHARED_VARIABLES
+            .iter()
+            .filter(|name| is_reserved_option(name))
+            .collect();
+        assert!(reserved.is_empty(), "{reserved:?}");
     }
 
     #[test]
-    fn a_replica_refuses_less_than_the_cluster_and_only_what_is_known_of_it() {
+    fn replica_overrides_only_known_settings() {
         let settings = |all: &[(&str, &str)]| {
             let all = all.iter();
             all.map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
@@ -141,14 +144,14 @@ mod tests {
         };
         let cluster = settings(&[("innodb_strict_mode", "ON"), ("sql_mode", "ANSI")]);
         let expected = settings(&[("innodb_strict_mode", "OFF"), ("sql_mode", "ANSI")]);
-        assert_eq!(on_a_replica(&cluster), expected);
+        assert_eq!(with_replica_overrides(&cluster), expected);
     }
 
     #[test]
-    fn settings_of_appliers_are_the_clusters() {
-        let of_appliers = OF_APPLIERS.iter().map(|(name, _)| *name);
-        let explaining = EXPLAINED.iter().map(|(_, name, _)| *name);
-        let mut names = of_appliers.chain(explaining);
-        assert!(names.all(is_shared));
+    fn overrides_and_error_settings_are_shared() {
+        let overrides = REPLICA_OVERRIDES.iter().map(|(name, _)| *name);
+        let by_error = SETTINGS_BY_ERROR.iter().map(|(_, name, _)| *name);
+        let mut names = overrides.chain(by_error);
+        assert!(names.all(is_shared_setting));
     }
 }

@@ -5,14 +5,14 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use quorate_mysql_wire::QueryResult;
-use quorate_mysqld::Session;
+use quorate_mysqld::AdminSession;
 
-const OURS: &str = "NOT IN ('mysql', 'sys', 'information_schema', 'performance_schema')";
+const USER_SCHEMAS: &str = "NOT IN ('mysql', 'sys', 'information_schema', 'performance_schema')";
 
 /// Returns the fixed queries, which do not depend on which tables exist.
 fn queries() -> Vec<String> {
     let from = |columns: &str, table: &str, schema: &str| {
-        format!("SELECT {columns} FROM information_schema.{table} WHERE {schema} {OURS}")
+        format!("SELECT {columns} FROM information_schema.{table} WHERE {schema} {USER_SCHEMAS}")
     };
     let mut queries = vec![
         from("SCHEMA_NAME, DEFAULT_COLLATION_NAME", "SCHEMATA", "SCHEMA_NAME"),
@@ -50,7 +50,7 @@ fn queries() -> Vec<String> {
     queries
 }
 
-fn lines(query: &str, result: &QueryResult, into: &mut BTreeSet<String>) {
+fn add_rows(query: &str, result: &QueryResult, into: &mut BTreeSet<String>) {
     for row in &result.rows {
         let values: Vec<String> = (0..row.0.len())
             .map(|column| row.text(column).unwrap_or_else(|| "NULL".to_owned()))
@@ -59,16 +59,16 @@ fn lines(query: &str, result: &QueryResult, into: &mut BTreeSet<String>) {
     }
 }
 
-pub(super) async fn digest(session: &mut Session, folder: &Path) -> BTreeSet<String> {
-    let mut found = BTreeSet::new();
+pub(super) async fn digest(session: &mut AdminSession, dir: &Path) -> BTreeSet<String> {
+    let mut state = BTreeSet::new();
     for query in queries() {
         let result = session.run("digest", &query).await;
         let result = result.unwrap_or_else(|error| panic!("{query}: {error:?}"));
-        lines(&query, &result, &mut found);
+        add_rows(&query, &result, &mut state);
     }
     let tables = format!(
         "SELECT TABLE_SCHEMA, TABLE_NAME, TABLE_TYPE FROM information_schema.TABLES \
-         WHERE TABLE_SCHEMA {OURS}"
+         WHERE TABLE_SCHEMA {USER_SCHEMAS}"
     );
     let tables = session.run("digest", &tables).await.unwrap();
     let mut names = Vec::new();
@@ -78,8 +78,8 @@ pub(super) async fn digest(session: &mut Session, folder: &Path) -> BTreeSet<Str
         let create = format!("SHOW CREATE TABLE {name}");
         // This can fail for a table whose tablespace is missing. Record the error instead.
         match session.run("digest", &create).await {
-            Ok(result) => lines(&create, &result, &mut found),
-            Err(error) => drop(found.insert(format!("{create}: {error:?}"))),
+            Ok(result) => add_rows(&create, &result, &mut state),
+            Err(error) => drop(state.insert(format!("{create}: {error:?}"))),
         }
         if text(2) == "BASE TABLE" {
             names.push(name);
@@ -87,24 +87,26 @@ pub(super) async fn digest(session: &mut Session, folder: &Path) -> BTreeSet<Str
     }
     let checksum = format!("CHECKSUM TABLE {}", names.join(", "));
     let sums = session.run("digest", &checksum).await.unwrap();
-    lines("CHECKSUM", &sums, &mut found);
-    files(folder, folder, &mut found);
-    found
+    add_rows("CHECKSUM", &sums, &mut state);
+    add_table_files(dir, dir, &mut state);
+    state
 }
 
 /// Adds the relative paths of all table files under `dir`.
-fn files(folder: &Path, root: &Path, into: &mut BTreeSet<String>) {
-    for entry in std::fs::read_dir(folder).unwrap() {
+fn add_table_files(dir: &Path, root: &Path, into: &mut BTreeSet<String>) {
+    for entry in std::fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
         if path.is_dir() {
-            files(&path, root, into);
+            add_table_files(&path, root, into);
             continue;
         }
-        let ending = path.extension().and_then(|ending| ending.to_str());
+        let extension = path.extension().and_then(|extension| extension.to_str());
         // Skip temporary tables, and files that a plugin recreates at every start.
-        let passing = ["#innodb_temp", "performance_schema"];
-        let passing = passing.iter().any(|name| path.starts_with(root.join(name)));
-        if matches!(ending, Some("ibd" | "MYD" | "MYI" | "sdi")) && !passing {
+        let transient = ["#innodb_temp", "performance_schema"];
+        let transient = transient
+            .iter()
+            .any(|name| path.starts_with(root.join(name)));
+        if matches!(extension, Some("ibd" | "MYD" | "MYI" | "sdi")) && !transient {
             into.insert(format!(
                 "file {}",
                 path.strip_prefix(root).unwrap().display()
@@ -114,10 +116,10 @@ fn files(folder: &Path, root: &Path, into: &mut BTreeSet<String>) {
 }
 
 pub(super) fn compare(before: &BTreeSet<String>, after: &BTreeSet<String>) -> Result<(), String> {
-    let gone: Vec<_> = before.difference(after).collect();
+    let missing: Vec<_> = before.difference(after).collect();
     let new: Vec<_> = after.difference(before).collect();
-    match gone.is_empty() && new.is_empty() {
+    match missing.is_empty() && new.is_empty() {
         true => Ok(()),
-        false => Err(format!("missing: {gone:#?}, new: {new:#?}")),
+        false => Err(format!("missing: {missing:#?}, new: {new:#?}")),
     }
 }

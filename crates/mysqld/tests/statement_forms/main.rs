@@ -8,10 +8,13 @@
 //! Forms that do not interfere with each other share one crash. If `QUORATE_EVERY_FORM_ALONE` is
 //! set, each form gets its own, which takes several minutes.
 
-#![expect(clippy::unwrap_used, reason = "test code, including its support functions")]
+#![expect(
+    clippy::unwrap_used,
+    reason = "test code, including its support functions"
+)]
 
-#[path = "../story/mod.rs"]
-mod story;
+#[path = "../fixture/mod.rs"]
+mod fixture;
 
 mod digest;
 mod forms;
@@ -19,9 +22,11 @@ mod forms;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use quorate_mysqld::{Host, Judged, Repaired, Session, ensure_stopped, give_up_binlog, judge};
+use fixture::{AcceptedSet, ServerFixture};
+use quorate_mysqld::{
+    AdminSession, Host, RepairOutcome, ScanSummary, analyze_binlog, ensure_stopped, reset_binlog,
+};
 use quorate_types::GtidSet;
-use story::{Accepted, Story};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
@@ -29,36 +34,36 @@ use digest::digest;
 use forms::FORMS;
 
 /// The maximum number of statement forms that share one crash.
-const BATCH: usize = 6;
+const BATCH_SIZE_MAX: usize = 6;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Verdict {
+enum ExpectedRepair {
     /// The repair discards the statement, and it leaves no trace.
-    Cut,
+    Discard,
     /// The repair keeps the statement, which changed no data.
     Inert,
     Clone,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Form {
+struct StatementForm {
     name: &'static str,
     /// The statements that create the objects which this form needs.
-    before: &'static [&'static str],
+    setup: &'static [&'static str],
     /// The statements to run in one session. The last one waits for an ACK.
-    hangs: &'static [&'static str],
-    verdict: Verdict,
-    account: bool,
+    statements: &'static [&'static str],
+    expected: ExpectedRepair,
+    is_account: bool,
 }
 
 /// A statement form together with the schema in which it runs.
 #[derive(Clone, Debug)]
-struct Placed {
-    form: Form,
+struct FormInstance {
+    form: StatementForm,
     schema: String,
 }
 
-impl Placed {
+impl FormInstance {
     fn sql(&self, statement: &str) -> String {
         statement.replace("{s}", &self.schema)
     }
@@ -66,60 +71,60 @@ impl Placed {
 
 /// Covers threat A10.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_cut_leaves_nothing_and_what_would_leave_something_needs_a_clone() {
-    let mut story = Story::begin().await;
+async fn unaccepted_statement_leaves_no_trace_or_needs_clone() {
+    let mut fixture = ServerFixture::new().await;
     // Most forms that require a clone use storage engines that are normally disabled.
-    story.settings.extra = vec!["disabled_storage_engines=".to_owned()];
-    let forms: Vec<Placed> = FORMS
+    fixture.settings.extra = vec!["disabled_storage_engines=".to_owned()];
+    let forms: Vec<FormInstance> = FORMS
         .iter()
         .zip(1..)
-        .map(|(form, number)| Placed {
+        .map(|(form, number)| FormInstance {
             form: *form,
             schema: format!("s{number}"),
         })
         .collect();
-    let (process, mut root) = story.writable(&[]).await;
-    prepare(&story, &mut root, &forms).await;
-    story.kill(&process).await;
+    let (process, mut root) = fixture.start_writable(&[]).await;
+    prepare(&fixture, &mut root, &forms).await;
+    fixture.kill(&process).await;
 
-    let began = Instant::now();
+    let started = Instant::now();
     let batches = batches(&forms);
-    let mut wrong = Vec::new();
+    let mut failures = Vec::new();
     for (number, batch) in batches.iter().enumerate() {
-        if let Err(why) = run(&story, batch, number).await {
-            let names: Vec<_> = batch.iter().map(|placed| placed.form.name).collect();
-            println!("{names:?}: {why}");
-            wrong.push(format!("{names:?}: {why}"));
+        if let Err(error) = run_batch(&fixture, batch, number).await {
+            let names: Vec<_> = batch.iter().map(|instance| instance.form.name).collect();
+            println!("{names:?}: {error}");
+            failures.push(format!("{names:?}: {error}"));
         }
     }
     println!(
         "{} forms, {} kills, {:?}",
         forms.len(),
         batches.len(),
-        began.elapsed()
+        started.elapsed()
     );
-    assert!(wrong.is_empty(), "{wrong:#?}");
+    assert!(failures.is_empty(), "{failures:#?}");
 }
 
-async fn prepare(story: &Story, root: &mut Session, forms: &[Placed]) {
-    for placed in forms {
-        let common = [
+async fn prepare(fixture: &ServerFixture, root: &mut AdminSession, forms: &[FormInstance]) {
+    for instance in forms {
+        let base_setup = [
             "CREATE DATABASE {s}",
             "CREATE TABLE {s}.t (id INT PRIMARY KEY, v INT, w VARCHAR(40))",
             "INSERT INTO {s}.t VALUES (1, 1, 'one'), (2, 2, 'two'), (3, 3, 'three')",
         ];
-        for statement in common.iter().chain(placed.form.before) {
-            story::run(root, &placed.sql(statement)).await;
+        for statement in base_setup.iter().chain(instance.form.setup) {
+            fixture::run(root, &instance.sql(statement)).await;
         }
-        if matches!(placed.form.name, "XA COMMIT" | "XA ROLLBACK") {
-            let mut session = story.session("root", "").await.unwrap();
+        if matches!(instance.form.name, "XA COMMIT" | "XA ROLLBACK") {
+            let mut session = fixture.session("root", "").await.unwrap();
             for statement in [
                 "XA START '{s}'",
                 "INSERT INTO {s}.t VALUES (7, 7, 'xa')",
                 "XA END '{s}'",
                 "XA PREPARE '{s}'",
             ] {
-                story::run(&mut session, &placed.sql(statement)).await;
+                fixture::run(&mut session, &instance.sql(statement)).await;
             }
         }
     }
@@ -128,34 +133,41 @@ async fn prepare(story: &Story, root: &mut Session, forms: &[Placed]) {
 /// Groups the forms into batches that share one crash. A batch has at most one account statement,
 /// and all inert forms run together. A form that requires a clone runs alone, because it determines
 /// the outcome of the entire repair.
-fn batches(forms: &[Placed]) -> Vec<Vec<Placed>> {
+fn batches(forms: &[FormInstance]) -> Vec<Vec<FormInstance>> {
     if std::env::var_os("QUORATE_EVERY_FORM_ALONE").is_some() {
-        return forms.iter().map(|placed| vec![placed.clone()]).collect();
+        return forms
+            .iter()
+            .map(|instance| vec![instance.clone()])
+            .collect();
     }
-    let of = |wanted: fn(&Form) -> bool| -> Vec<Placed> {
-        let chosen = forms.iter().filter(|placed| wanted(&placed.form));
+    let select = |wanted: fn(&StatementForm) -> bool| -> Vec<FormInstance> {
+        let chosen = forms.iter().filter(|instance| wanted(&instance.form));
         chosen.cloned().collect()
     };
-    let plain = of(|form| form.verdict == Verdict::Cut && !form.account);
-    let mut accounts = of(|form| form.account).into_iter();
-    let mut batches: Vec<Vec<Placed>> = Vec::new();
-    for chunk in plain.chunks(BATCH - 1) {
+    let plain = select(|form| form.expected == ExpectedRepair::Discard && !form.is_account);
+    let mut accounts = select(|form| form.is_account).into_iter();
+    let mut batches: Vec<Vec<FormInstance>> = Vec::new();
+    for chunk in plain.chunks(BATCH_SIZE_MAX - 1) {
         batches.push(chunk.iter().cloned().chain(accounts.next()).collect());
     }
-    batches.extend(accounts.map(|placed| vec![placed]));
-    batches.push(of(|form| form.verdict == Verdict::Inert));
-    let spoilers = of(|form| form.verdict == Verdict::Clone);
-    batches.extend(spoilers.into_iter().map(|placed| vec![placed]));
+    batches.extend(accounts.map(|instance| vec![instance]));
+    batches.push(select(|form| form.expected == ExpectedRepair::Inert));
+    let clone_forms = select(|form| form.expected == ExpectedRepair::Clone);
+    batches.extend(clone_forms.into_iter().map(|instance| vec![instance]));
     batches
 }
 
 /// Runs the batch until every statement waits for an ACK, kills and repairs the server, and
 /// compares its state with the state before the batch.
-async fn run(story: &Story, batch: &[Placed], number: usize) -> Result<(), String> {
-    let host = &story.host;
-    let (process, mut root) = story.start().await;
+async fn run_batch(
+    fixture: &ServerFixture,
+    batch: &[FormInstance],
+    number: usize,
+) -> Result<(), String> {
+    let host = &fixture.host;
+    let (process, mut root) = fixture.start().await;
     let accepted = root.gtid_executed().await.unwrap();
-    let before = digest(&mut root, &host.options().data_folder).await;
+    let before = digest(&mut root, &host.options().datadir).await;
     root.set_writable().await.unwrap();
     let count = batch.len();
     for sql in [
@@ -168,47 +180,55 @@ async fn run(story: &Story, batch: &[Placed], number: usize) -> Result<(), Strin
     }
     let mut sessions = Vec::new();
     for _ in batch {
-        sessions.push(story.session("root", "").await.unwrap());
+        sessions.push(fixture.session("root", "").await.unwrap());
     }
     root.enable_semi_sync_source().await.unwrap();
     let waiting: Vec<_> = sessions
         .into_iter()
         .zip(batch)
-        .map(|(session, placed)| hang(session, placed))
+        .map(|(session, instance)| spawn_statements(session, instance))
         .collect();
-    let came = all_hang(story, &accepted, &waiting, count).await;
-    story.kill(&process).await;
+    let all_logged = wait_until_all_logged(fixture, &accepted, &waiting, count).await;
+    fixture.kill(&process).await;
     for task in waiting {
-        let answer = task.await.unwrap();
-        came.as_ref().map_err(|why| format!("{why}, {answer:?}"))?;
-        assert!(answer.is_err(), "an unacknowledged commit reported success");
+        let result = task.await.unwrap();
+        all_logged
+            .as_ref()
+            .map_err(|error| format!("{error}, {result:?}"))?;
+        assert!(result.is_err(), "an unacknowledged commit reported success");
     }
     ensure_stopped(host).await.unwrap();
     let label = format!("batch-{number}");
-    let repaired = give_up_binlog(host, label, Accepted(accepted.clone()), Judged::default()).await;
-    let repaired = repaired.map_err(|error| format!("{error:?}"))?;
-    let verdict = batch[0].form.verdict;
-    let inert = match (&repaired, verdict) {
-        (Repaired::MayStart(report), Verdict::Cut) => {
-            let cut = report.cut.as_ref().map_or(0, |cut| cut.tail.len());
+    let outcome = reset_binlog(
+        host,
+        label,
+        AcceptedSet(accepted.clone()),
+        ScanSummary::default(),
+    )
+    .await;
+    let outcome = outcome.map_err(|error| format!("{error:?}"))?;
+    let expected = batch[0].form.expected;
+    let inert = match (&outcome, expected) {
+        (RepairOutcome::MayStart(report), ExpectedRepair::Discard) => {
+            let cut = report.cut.as_ref().map_or(0, |cut| cut.transactions.len());
             if cut != count {
                 return Err(format!("{cut} of {count} transactions were discarded"));
             }
             GtidSet::new()
         }
-        (Repaired::MayStart(report), Verdict::Inert) if report.cut.is_none() => {
+        (RepairOutcome::MayStart(report), ExpectedRepair::Inert) if report.cut.is_none() => {
             report.inert.clone()
         }
-        (Repaired::MustClone(reason), Verdict::Clone) => {
+        (RepairOutcome::MustClone(reason), ExpectedRepair::Clone) => {
             println!("{}: {reason}", batch[0].form.name);
             return Ok(());
         }
         (found, wanted) => return Err(format!("expected {wanted:?}, found {found:?}")),
     };
-    let (process, mut root) = story.start().await;
+    let (process, mut root) = fixture.start().await;
     let executed = root.gtid_executed().await.unwrap();
-    let after = digest(&mut root, &host.options().data_folder).await;
-    story.kill(&process).await;
+    let after = digest(&mut root, &host.options().datadir).await;
+    fixture.kill(&process).await;
     if executed.difference(&inert) != accepted {
         return Err(format!(
             "executed {executed}, accepted {accepted}, inert {inert}"
@@ -218,21 +238,24 @@ async fn run(story: &Story, batch: &[Placed], number: usize) -> Result<(), Strin
 }
 
 /// Runs a form's statements in a background task, which returns the first error, if any.
-fn hang(mut session: Session, placed: &Placed) -> JoinHandle<Result<(), String>> {
-    let statements: Vec<String> = placed
+fn spawn_statements(
+    mut session: AdminSession,
+    instance: &FormInstance,
+) -> JoinHandle<Result<(), String>> {
+    let statements: Vec<String> = instance
         .form
-        .hangs
+        .statements
         .iter()
-        .map(|sql| placed.sql(sql))
+        .map(|sql| instance.sql(sql))
         .collect();
     // Delay an account statement, because its ACL cache lock would block the privilege checks of
     // the others.
-    let delay = Duration::from_millis(if placed.form.account { 400 } else { 0 });
+    let delay = Duration::from_millis(if instance.form.is_account { 400 } else { 0 });
     tokio::spawn(async move {
         sleep(delay).await;
         for sql in statements {
-            let ran = session.run("hang", &sql).await;
-            ran.map_err(|error| format!("{sql}: {error:?}"))?;
+            let result = session.run("hang", &sql).await;
+            result.map_err(|error| format!("{sql}: {error:?}"))?;
         }
         Ok(())
     })
@@ -240,8 +263,8 @@ fn hang(mut session: Session, placed: &Placed) -> JoinHandle<Result<(), String>>
 
 /// Waits until all statements are in the binlog. Fails if one of them returns first, or after a
 /// timeout.
-async fn all_hang(
-    story: &Story,
+async fn wait_until_all_logged(
+    fixture: &ServerFixture,
     accepted: &GtidSet,
     waiting: &[JoinHandle<Result<(), String>>],
     count: usize,
@@ -250,25 +273,25 @@ async fn all_hang(
     loop {
         sleep(Duration::from_millis(100)).await;
         let seen = Arc::new(Mutex::new(GtidSet::new()));
-        let index = Counting {
+        let index = RecordingIndex {
             accepted: accepted.clone(),
             seen: seen.clone(),
         };
-        let judged = story
+        let analysis = fixture
             .host
-            .with_binlogs(move |binlogs| judge(binlogs, &index))
+            .with_binlogs(move |binlogs| analyze_binlog(binlogs, &index))
             .await;
-        judged.map_err(|error| format!("{error:?}"))?;
+        analysis.map_err(|error| format!("{error:?}"))?;
         let tail = seen.lock().unwrap().clone();
         if tail.count() == count as u64 {
             // Give the statements time to be synced and to start waiting for the ACK.
             sleep(Duration::from_millis(300)).await;
             return Ok(());
         }
-        let ended = waiting.iter().filter(|task| task.is_finished()).count();
-        if ended > 0 || Instant::now() > deadline {
+        let finished = waiting.iter().filter(|task| task.is_finished()).count();
+        if finished > 0 || Instant::now() > deadline {
             return Err(format!(
-                "{} of {count} statements are in the binlog, and {ended} returned",
+                "{} of {count} statements are in the binlog, and {finished} returned",
                 tail.count()
             ));
         }
@@ -276,12 +299,12 @@ async fn all_hang(
 }
 
 /// An accepted index that records the unaccepted GTIDs that a scan encounters.
-struct Counting {
+struct RecordingIndex {
     accepted: GtidSet,
     seen: Arc<Mutex<GtidSet>>,
 }
 
-impl quorate_mysqld::AcceptedIndex for Counting {
+impl quorate_mysqld::AcceptedIndex for RecordingIndex {
     fn is_accepted(&self, gtid: &quorate_types::Gtid) -> bool {
         let accepted = self.accepted.contains(*gtid);
         if !accepted {

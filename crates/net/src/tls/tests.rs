@@ -13,15 +13,15 @@ use tonic::transport::server::Connected;
 use super::*;
 use crate::certificate::node_server_name;
 
-struct Folder(tempfile::TempDir);
+struct CertDir(tempfile::TempDir);
 
-impl Folder {
+impl CertDir {
     fn path(&self, name: &str) -> PathBuf {
         self.0.path().join(name)
     }
 
-    fn load(&self, node: u64) -> Tls {
-        Tls::load(
+    fn load(&self, node: u64) -> ClusterTls {
+        ClusterTls::load(
             &self.path("ca.pem"),
             &self.path(&format!("{node}.pem")),
             &self.path(&format!("{node}.key")),
@@ -30,7 +30,7 @@ impl Folder {
     }
 }
 
-fn certificates(nodes: &[u64]) -> Folder {
+fn issue_node_certificates(nodes: &[u64]) -> CertDir {
     let names = nodes
         .iter()
         .map(|node| (*node, node_server_name(NodeId(*node))));
@@ -38,7 +38,7 @@ fn certificates(nodes: &[u64]) -> Folder {
 }
 
 /// Issues a certificate for each name, in files numbered from 1.
-fn certificates_for(names: &[&str]) -> Folder {
+fn issue_named_certificates(names: &[&str]) -> CertDir {
     issue(
         (1..).zip(names.iter().map(|name| (*name).to_owned())),
         |_| {},
@@ -50,32 +50,32 @@ fn certificates_for(names: &[&str]) -> Folder {
 fn issue(
     names: impl Iterator<Item = (u64, String)>,
     change: impl Fn(&mut CertificateParams),
-) -> Folder {
-    let folder = Folder(tempfile::tempdir().unwrap());
+) -> CertDir {
+    let dir = CertDir(tempfile::tempdir().unwrap());
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let ca = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
-    std::fs::write(folder.path("ca.pem"), ca.pem()).unwrap();
+    std::fs::write(dir.path("ca.pem"), ca.pem()).unwrap();
     for (node, name) in names {
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::new(vec![name.clone()]).unwrap();
         params.distinguished_name.push(DnType::CommonName, name);
         change(&mut params);
         let certificate = params.signed_by(&key, &ca).unwrap();
-        std::fs::write(folder.path(&format!("{node}.pem")), certificate.pem()).unwrap();
-        std::fs::write(folder.path(&format!("{node}.key")), key.serialize_pem()).unwrap();
+        std::fs::write(dir.path(&format!("{node}.pem")), certificate.pem()).unwrap();
+        std::fs::write(dir.path(&format!("{node}.key")), key.serialize_pem()).unwrap();
     }
-    folder
+    dir
 }
 
 /// Runs both sides of a TLS handshake in which the client expects the server to be `node`.
-async fn shake(
-    client: &Tls,
-    server: &Tls,
+async fn handshake(
+    client: &ClusterTls,
+    server: &ClusterTls,
     node: u64,
 ) -> (Result<BoxIo>, Result<(BoxIo, PeerCertificate)>) {
-    let ((near, far), name) = (pipe(), node_server_name(NodeId(node)));
-    tokio::join!(client.connect(near, &name), server.accept(far))
+    let ((client_io, server_io), name) = (pipe(), node_server_name(NodeId(node)));
+    tokio::join!(client.connect(client_io, &name), server.accept(server_io))
 }
 
 fn pipe() -> (BoxIo, BoxIo) {
@@ -84,9 +84,9 @@ fn pipe() -> (BoxIo, BoxIo) {
 }
 
 #[tokio::test]
-async fn both_ends_know_which_node_they_talk_to() {
-    let folder = certificates(&[1, 2]);
-    let (client, server) = shake(&folder.load(1), &folder.load(2), 2).await;
+async fn handshake_authenticates_both_nodes() {
+    let dir = issue_node_certificates(&[1, 2]);
+    let (client, server) = handshake(&dir.load(1), &dir.load(2), 2).await;
     let (mut client, (mut server, peer)) = (client.unwrap(), server.unwrap());
 
     assert!(peer.is_node(NodeId(1)));
@@ -99,65 +99,67 @@ async fn both_ends_know_which_node_they_talk_to() {
 }
 
 #[tokio::test]
-async fn who_calls_speaks_for_nobody_else() {
-    let folder = certificates_for(&["node-1.quorate", "node-12.quorate", "node-x.monitor"]);
-    let speaks = async |caller: u64, node: u64| {
-        let (_client, accepted) = shake(&folder.load(caller), &folder.load(1), 1).await;
+async fn caller_cannot_act_as_another_node() {
+    let dir = issue_named_certificates(&["node-1.quorate", "node-12.quorate", "node-x.monitor"]);
+    let permissions = async |caller: u64, node: u64| {
+        let (_client, accepted) = handshake(&dir.load(caller), &dir.load(1), 1).await;
         let (io, _) = accepted.unwrap();
         let caller = io.connect_info();
-        (caller.speaks_for(NodeId(node)), caller.is_a_node())
+        (caller.may_act_as(NodeId(node)), caller.is_any_node())
     };
-    assert_eq!(speaks(2, 12).await, (true, true));
-    assert_eq!(speaks(2, 1).await, (false, true));
-    assert_eq!(speaks(3, 1).await, (false, false));
+    assert_eq!(permissions(2, 12).await, (true, true));
+    assert_eq!(permissions(2, 1).await, (false, true));
+    assert_eq!(permissions(3, 1).await, (false, false));
     assert!(
-        BoxIo::new(pipe().0).connect_info().is_a_node(),
+        BoxIo::new(pipe().0).connect_info().is_any_node(),
         "without TLS"
     );
 }
 
 /// Also covers older versions, which neither send nor recognize the ALPN protocol name.
 #[tokio::test]
-async fn a_command_is_known_by_its_handshake_or_its_certificate() {
-    let folder = certificates_for(&["node-1.quorate", "node-0.quorate", "ops.example"]);
-    let (server, name) = (folder.load(1), node_server_name(NodeId(1)));
-    for (certificate, says_it, is_command) in [
+async fn recognizes_cli_by_alpn_or_certificate() {
+    let dir = issue_named_certificates(&["node-1.quorate", "node-0.quorate", "ops.example"]);
+    let (server, name) = (dir.load(1), node_server_name(NodeId(1)));
+    for (certificate, sends_alpn, is_cli) in [
         (1, false, false),
         (1, true, true),
         (2, false, true),
         (3, false, true),
     ] {
-        let (near, far) = pipe();
-        let client = folder.load(certificate);
+        let (client_io, server_io) = pipe();
+        let client = dir.load(certificate);
         let connect = async {
-            match says_it {
-                true => client.connect_as_command(near, &name).await,
-                false => client.connect(near, &name).await,
+            match sends_alpn {
+                true => client.connect_as_cli(client_io, &name).await,
+                false => client.connect(client_io, &name).await,
             }
         };
-        let (connected, accepted) = tokio::join!(connect, server.accept(far));
+        let (connected, accepted) = tokio::join!(connect, server.accept(server_io));
         connected.unwrap();
         let caller = accepted.unwrap().0.connect_info();
-        assert_eq!(caller.is_command(), is_command, "{certificate} {says_it}");
+        assert_eq!(caller.is_cli(), is_cli, "{certificate} {sends_alpn}");
     }
-    let (near, far) = pipe();
+    let (client_io, server_io) = pipe();
     let old = TlsAcceptor::from(server.server_config());
-    let (connected, accepted) =
-        tokio::join!(server.connect_as_command(near, &name), old.accept(far));
+    let (connected, accepted) = tokio::join!(
+        server.connect_as_cli(client_io, &name),
+        old.accept(server_io)
+    );
     assert!(connected.is_ok() && accepted.is_ok());
-    assert!(!BoxIo::new(pipe().0).connect_info().is_command());
+    assert!(!BoxIo::new(pipe().0).connect_info().is_cli());
 }
 
 #[tokio::test]
-async fn the_name_and_the_address_of_a_caller_are_known() {
-    let folder = certificates_for(&["node-1.quorate", "ops.example"]);
-    let (near, far) = tokio::io::duplex(64 * 1024);
+async fn caller_has_common_name_and_address() {
+    let dir = issue_named_certificates(&["node-1.quorate", "ops.example"]);
+    let (client_io, server_io) = tokio::io::duplex(64 * 1024);
     let address = "10.0.0.7".parse().unwrap();
-    let (client, server) = (folder.load(2), folder.load(1));
+    let (client, server) = (dir.load(2), dir.load(1));
     let name = node_server_name(NodeId(1));
     let (_client, accepted) = tokio::join!(
-        client.connect(BoxIo::new(near), &name),
-        server.accept(BoxIo::from_peer(far, address))
+        client.connect(BoxIo::new(client_io), &name),
+        server.accept(BoxIo::from_peer(server_io, address))
     );
     let caller = accepted.unwrap().0.connect_info();
     assert_eq!(caller.common_name().as_deref(), Some("ops.example"));
@@ -167,28 +169,30 @@ async fn the_name_and_the_address_of_a_caller_are_known() {
 }
 
 #[tokio::test]
-async fn another_node_than_the_one_dialled_is_refused() {
-    let folder = certificates(&[1, 2]);
-    let (client, _) = shake(&folder.load(1), &folder.load(2), 3).await;
+async fn client_rejects_unexpected_node() {
+    let dir = issue_node_certificates(&[1, 2]);
+    let (client, _) = handshake(&dir.load(1), &dir.load(2), 3).await;
     assert!(client.is_err());
 }
 
 #[tokio::test]
-async fn a_client_of_another_authority_is_refused() {
-    let (ours, theirs) = (certificates(&[1]), certificates(&[2]));
+async fn server_rejects_client_of_foreign_ca() {
+    let (ours, theirs) = (issue_node_certificates(&[1]), issue_node_certificates(&[2]));
     // The foreign client trusts our CA, so the handshake can fail only because our server rejects
     // it.
     std::fs::copy(ours.path("ca.pem"), theirs.path("ca.pem")).unwrap();
-    let (_client, accepted) = shake(&theirs.load(2), &ours.load(1), 1).await;
+    let (_client, accepted) = handshake(&theirs.load(2), &ours.load(1), 1).await;
     assert!(accepted.is_err());
 }
 
 #[test]
-fn an_error_names_the_file_that_is_wrong() {
-    let folder = certificates(&[1, 2]);
+fn load_error_names_invalid_file() {
+    let dir = issue_node_certificates(&[1, 2]);
     let load = |ca: &str, certificate: &str, key: &str| {
-        let [ca, certificate, key] = [ca, certificate, key].map(|name| folder.path(name));
-        Tls::load(&ca, &certificate, &key).unwrap_err().to_string()
+        let [ca, certificate, key] = [ca, certificate, key].map(|name| dir.path(name));
+        ClusterTls::load(&ca, &certificate, &key)
+            .unwrap_err()
+            .to_string()
     };
     assert!(load("none.pem", "1.pem", "1.key").contains("none.pem"));
     assert!(load("ca.pem", "1.key", "1.key").contains("1.key contains no PEM certificate"));
@@ -198,7 +202,7 @@ fn an_error_names_the_file_that_is_wrong() {
 }
 
 #[test]
-fn a_listener_beyond_this_machine_needs_tls() {
+fn non_loopback_listener_requires_tls() {
     let (open, local) = (
         "0.0.0.0:7013".parse().unwrap(),
         "127.0.0.1:7014".parse().unwrap(),
@@ -208,43 +212,43 @@ fn a_listener_beyond_this_machine_needs_tls() {
     assert_eq!(refused.exposed, ["gRPC on 0.0.0.0:7013"]);
     assert!(refused.to_string().contains("quorate certs"));
 
-    let folder = certificates(&[1]);
+    let dir = issue_node_certificates(&[1]);
     assert_eq!(
-        require_tls_or_loopback(&listeners, Some(&folder.load(1))),
+        require_tls_or_loopback(&listeners, Some(&dir.load(1))),
         Ok(())
     );
     assert_eq!(require_tls_or_loopback(&listeners[1..], None), Ok(()));
 }
 
 /// Issues a certificate for node 1, adjusted by `change`, and returns the problems found in it.
-fn own(change: impl Fn(&mut CertificateParams)) -> Vec<String> {
-    let folder = issue([(1, node_server_name(NodeId(1)))].into_iter(), change);
-    faults(&folder, "ca.pem", "1.pem", "1.key", 1)
+fn problems_with(change: impl Fn(&mut CertificateParams)) -> Vec<String> {
+    let dir = issue([(1, node_server_name(NodeId(1)))].into_iter(), change);
+    find_problems(&dir, "ca.pem", "1.pem", "1.key", 1)
 }
 
-fn faults(folder: &Folder, ca: &str, certificate: &str, key: &str, node: u64) -> Vec<String> {
-    let [ca, certificate, key] = [ca, certificate, key].map(|name| folder.path(name));
-    let faults = certificate_faults(&ca, &certificate, &key, NodeId(node));
-    let folder = format!("{}/", folder.0.path().display());
-    let short = |fault: String| fault.replace(&folder, "");
-    faults.into_iter().map(short).collect()
+fn find_problems(dir: &CertDir, ca: &str, certificate: &str, key: &str, node: u64) -> Vec<String> {
+    let [ca, certificate, key] = [ca, certificate, key].map(|name| dir.path(name));
+    let problems = certificate_problems(&ca, &certificate, &key, NodeId(node));
+    let dir = format!("{}/", dir.0.path().display());
+    let short = |problem: String| problem.replace(&dir, "");
+    problems.into_iter().map(short).collect()
 }
 
 #[test]
-fn a_certificate_that_peers_will_refuse_is_named_with_all_its_faults() {
-    assert_eq!(own(|_| {}), [] as [&str; 0]);
-    let ended = own(|params| params.not_after = rcgen::date_time_ymd(2020, 1, 1));
-    assert_eq!(ended.len(), 1, "{ended:?}");
-    assert!(ended[0].starts_with("1.pem expired "), "{ended:?}");
-    let early = own(|params| params.not_before = rcgen::date_time_ymd(2900, 1, 1));
+fn reports_all_certificate_problems() {
+    assert_eq!(problems_with(|_| {}), [] as [&str; 0]);
+    let expired = problems_with(|params| params.not_after = rcgen::date_time_ymd(2020, 1, 1));
+    assert_eq!(expired.len(), 1, "{expired:?}");
+    assert!(expired[0].starts_with("1.pem expired "), "{expired:?}");
+    let early = problems_with(|params| params.not_before = rcgen::date_time_ymd(2900, 1, 1));
     assert!(early[0].starts_with("1.pem is not valid yet"), "{early:?}");
     let purposes = |params: &mut CertificateParams| {
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     };
     let no_client = "1.pem is not valid for TLS clients (extended key usage), but a node acts as \
          both client and server";
-    assert_eq!(own(purposes), [no_client]);
-    let all = own(|params| {
+    assert_eq!(problems_with(purposes), [no_client]);
+    let all = problems_with(|params| {
         purposes(params);
         params.not_after = rcgen::date_time_ymd(2020, 1, 1);
         params.subject_alt_names = vec![];
@@ -253,77 +257,87 @@ fn a_certificate_that_peers_will_refuse_is_named_with_all_its_faults() {
 }
 
 #[test]
-fn the_end_of_a_certificate_is_told_before_and_after() {
-    let folder = certificates(&[1]);
-    let (ca, certificate) = (folder.path("ca.pem"), folder.path("1.pem"));
+fn reads_certificate_expiry() {
+    let dir = issue_node_certificates(&[1]);
+    let (ca, certificate) = (dir.path("ca.pem"), dir.path("1.pem"));
     // By default, rcgen certificates expire in the year 4096.
-    assert_eq!(certificate_end(&ca, &certificate), Some(67_090_118_400));
-    assert_eq!(certificate_end(&ca, &folder.path("2.pem")), None);
+    assert_eq!(certificate_expiry(&ca, &certificate), Some(67_090_118_400));
+    assert_eq!(certificate_expiry(&ca, &dir.path("2.pem")), None);
 }
 
 #[test]
-fn files_that_are_another_node_s_or_missing_are_named() {
-    let folder = certificates(&[1, 2]);
+fn reports_foreign_or_missing_files() {
+    let dir = issue_node_certificates(&[1, 2]);
     assert_eq!(
-        faults(&folder, "ca.pem", "2.pem", "2.key", 1),
+        find_problems(&dir, "ca.pem", "2.pem", "2.key", 1),
         ["2.pem is not valid for node-1.quorate: it was not issued to this node"]
     );
-    let missing = faults(&folder, "no.pem", "2.pem", "no.key", 2);
+    let missing = find_problems(&dir, "no.pem", "2.pem", "no.key", 2);
     assert_eq!(missing.len(), 2, "{missing:?}");
     assert!(missing[0].contains("no.pem") && missing[1].contains("no.key"));
-    let theirs = certificates(&[1]);
-    std::fs::copy(theirs.path("ca.pem"), folder.path("theirs.pem")).unwrap();
+    let theirs = issue_node_certificates(&[1]);
+    std::fs::copy(theirs.path("ca.pem"), dir.path("theirs.pem")).unwrap();
     assert_eq!(
-        faults(&folder, "theirs.pem", "1.pem", "1.key", 1),
+        find_problems(&dir, "theirs.pem", "1.pem", "1.key", 1),
         ["1.pem is not signed by tls.ca"]
     );
 }
 
 /// Returns whether node 1 and node 2 authenticate each other successfully.
-async fn meet(one: &Tls, two: &Tls) -> bool {
-    let (client, server) = shake(one, two, 2).await;
+async fn can_authenticate(one: &ClusterTls, two: &ClusterTls) -> bool {
+    let (client, server) = handshake(one, two, 2).await;
     client.is_ok() && server.is_ok_and(|(_, peer)| peer.is_node(NodeId(1)))
 }
 
 #[tokio::test]
-async fn the_authority_changes_while_nodes_go_on_meeting() {
-    let (folder, new) = (certificates(&[1, 2]), certificates(&[1, 2]));
-    let (one, two, unchanged) = (folder.load(1), folder.load(2), folder.load(1));
+async fn rotates_ca_without_breaking_handshakes() {
+    let (dir, new) = (
+        issue_node_certificates(&[1, 2]),
+        issue_node_certificates(&[1, 2]),
+    );
+    let (one, two, unchanged) = (dir.load(1), dir.load(2), dir.load(1));
     let clone = one.clone();
-    let take = |name: &str| std::fs::copy(new.path(name), folder.path(name)).unwrap();
-    let take_all = |node: u64| ["pem", "key"].map(|kind| take(&format!("{node}.{kind}")));
-    let reload = |tls: &Tls, node: u64| tls.reload(NodeId(node)).map_err(|error| error.to_string());
+    let install = |name: &str| std::fs::copy(new.path(name), dir.path(name)).unwrap();
+    let install_pair = |node: u64| ["pem", "key"].map(|kind| install(&format!("{node}.{kind}")));
+    let reload =
+        |tls: &ClusterTls, node: u64| tls.reload(NodeId(node)).map_err(|error| error.to_string());
 
     // The new certificate is installed too early: the new CA is not trusted yet.
-    let old = ["1.pem", "1.key"].map(|name| std::fs::read(folder.path(name)).unwrap());
-    take("1.pem");
-    let torn = reload(&one, 1).unwrap_err();
-    assert!(torn.contains("does not match private key"), "{torn}");
-    take_all(1);
+    let old = ["1.pem", "1.key"].map(|name| std::fs::read(dir.path(name)).unwrap());
+    install("1.pem");
+    let mismatch = reload(&one, 1).unwrap_err();
+    assert!(
+        mismatch.contains("does not match private key"),
+        "{mismatch}"
+    );
+    install_pair(1);
     let early = reload(&one, 1).unwrap_err();
     assert!(early.contains("not signed by tls.ca"), "{early}");
-    assert!(meet(&one, &two).await, "the previous certificates must stay in use");
-    std::fs::write(folder.path("1.pem"), &old[0]).unwrap();
-    std::fs::write(folder.path("1.key"), &old[1]).unwrap();
+    assert!(
+        can_authenticate(&one, &two).await,
+        "the previous certificates must stay in use"
+    );
+    std::fs::write(dir.path("1.pem"), &old[0]).unwrap();
+    std::fs::write(dir.path("1.key"), &old[1]).unwrap();
 
-    let authorities = [&folder, &new].map(|of| std::fs::read(of.path("ca.pem")).unwrap());
-    std::fs::write(folder.path("ca.pem"), authorities.concat()).unwrap();
+    let ca_certificates = [&dir, &new].map(|source| std::fs::read(source.path("ca.pem")).unwrap());
+    std::fs::write(dir.path("ca.pem"), ca_certificates.concat()).unwrap();
     for (tls, node) in [(&one, 1), (&two, 2)] {
         reload(tls, node).unwrap();
-        assert!(meet(&one, &two).await);
+        assert!(can_authenticate(&one, &two).await);
     }
     for (tls, node) in [(&one, 1), (&two, 2)] {
-        take_all(node);
+        install_pair(node);
         reload(tls, node).unwrap();
-        assert!(meet(&one, &two).await && meet(&clone, &two).await);
+        assert!(can_authenticate(&one, &two).await && can_authenticate(&clone, &two).await);
     }
-    take("ca.pem");
+    install("ca.pem");
     for (tls, node) in [(&one, 1), (&two, 2)] {
         reload(tls, node).unwrap();
-        assert!(meet(&one, &two).await && meet(&clone, &two).await);
+        assert!(can_authenticate(&one, &two).await && can_authenticate(&clone, &two).await);
     }
     assert!(
-        !meet(&unchanged, &two).await,
+        !can_authenticate(&unchanged, &two).await,
         "a node that still has the old certificates must be rejected"
     );
 }

@@ -6,34 +6,39 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_mysql_wire::ServerError;
-use quorate_mysqld::{AlterError, FoundTable, OwnSchema, Session, TableCopy, TableName, Trial};
+use quorate_mysqld::{
+    AdminSession, AlterDryRun, AlterError, AlterWorkSchemas, ExistingTable, ShadowTableCopy,
+    TableName,
+};
 use quorate_net::Net;
-use quorate_types::{Alteration, LogIndex};
+use quorate_types::{LogIndex, SchemaChangeSpec};
 use tokio::time::{Instant, sleep};
 
-use super::change::{Change, Copied, Ending, Failure, Place};
-use super::finish::stopped_after;
-use super::worker::Worker;
-use super::{LOCK_WAIT, LOOK};
+use super::state::{
+    CopiedRange, LogCheckpoint, SchemaChangeError, SchemaChangeOutcome, SchemaChangeState,
+};
+use super::table_lock::kill_after;
+use super::worker::SchemaChangeWorker;
+use super::{LOCK_TIMEOUT, POLL_INTERVAL};
 
 /// How many times a metadata-only `ALTER TABLE` is attempted while other transactions hold the
 /// table.
-const TRIES: u32 = 20;
+const DIRECT_ALTER_ATTEMPTS: u32 = 20;
 /// The timeout for each wait before the first row is copied: for prepared XA transactions to commit
 /// or roll back, and for mysqld to execute the accepted transactions.
-const DECIDED_MAX: Duration = Duration::from_secs(10);
+const START_WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The result of trying to start an online schema change.
-pub(super) enum Begun {
+pub(super) enum StartOutcome {
     /// The shadow table was created, and the copy can begin.
-    Runs(Box<Change>),
+    Running(Box<SchemaChangeState>),
     /// The table was altered directly, without a shadow table.
-    AtOnce,
+    AlteredDirectly,
     /// Only a plain `ALTER TABLE` can make the change. The message gives the reason and the cost.
-    Unsuitable(String),
+    Unsupported(String),
 }
 
-impl<N: Net> Worker<N> {
+impl<N: Net> SchemaChangeWorker<N> {
     /// Starts a schema change. An empty `ticket` means an admin request, which is executed directly
     /// if it needs no copy.
     ///
@@ -41,19 +46,24 @@ impl<N: Net> Worker<N> {
     /// needs a copy. If a plain `ALTER TABLE` is required, the client's own session runs it.
     pub(super) async fn begin(
         &self,
-        alteration: &Alteration,
+        alteration: &SchemaChangeSpec,
         ticket: &str,
-        earlier: Vec<(String, Ending)>,
-    ) -> Result<Begun, Failure> {
-        let mut session = self.copying_session().await?;
-        let found = FoundTable::find(&mut session, &TableName::of(alteration)).await?;
-        let table = &found.name;
-        let is_operator_s = ticket.is_empty();
-        if is_operator_s && self.needs_no_copy(&mut session, &found, alteration).await? {
-            return Ok(Begun::AtOnce);
+        earlier: Vec<(String, SchemaChangeOutcome)>,
+    ) -> Result<StartOutcome, SchemaChangeError> {
+        let mut session = self.open_copy_session().await?;
+        let existing =
+            ExistingTable::find(&mut session, &TableName::from_alteration(alteration)).await?;
+        let table = &existing.name;
+        let is_admin_request = ticket.is_empty();
+        if is_admin_request
+            && self
+                .try_metadata_only_alter(&mut session, &existing, alteration)
+                .await?
+        {
+            return Ok(StartOutcome::AlteredDirectly);
         }
         let started_ms = self.context.clock.wall_ms();
-        let begun = Change {
+        let state = SchemaChangeState {
             id: started_ms,
             ticket: ticket.to_owned(),
             cluster: self.context.cluster.0,
@@ -62,119 +72,123 @@ impl<N: Net> Worker<N> {
             change: alteration.change.clone(),
             settings: alteration.settings.clone(),
             started_s: started_ms / 1000,
-            followed: Place::default(),
+            followed: LogCheckpoint::default(),
             made: false,
-            copied: Copied::None,
+            copied: CopiedRange::None,
             rows: 0,
-            rows_in_all: found.rows,
+            rows_in_all: existing.rows,
             paused: false,
             ended: None,
             earlier,
         };
-        self.holds.store(0, Ordering::Relaxed);
-        match self.make_new_table(&mut session, begun).await? {
-            Ok((begun, _)) => Ok(Begun::Runs(Box::new(begun))),
+        self.interrupted_locks.store(0, Ordering::Relaxed);
+        match self.create_shadow_table(&mut session, state).await? {
+            Ok((state, _)) => Ok(StartOutcome::Running(Box::new(state))),
             Err(AlterError::Server(error)) => Err(error.into()),
-            Err(_) if is_operator_s && found.is_small() => {
-                found.change_plainly(&mut session, alteration).await?;
-                Ok(Begun::AtOnce)
+            Err(_) if is_admin_request && existing.is_small() => {
+                existing.alter_directly(&mut session, alteration).await?;
+                Ok(StartOutcome::AlteredDirectly)
             }
-            Err(why) => Ok(Begun::Unsuitable(format!(
-                "{table} cannot be altered online: {why}. A plain ALTER TABLE would write about {} \
+            Err(reason) => Ok(StartOutcome::Unsupported(format!(
+                "{table} cannot be altered online: {reason}. A plain ALTER TABLE would write about {} \
                  MiB on each server, and no replica could take over until it has finished",
-                found.bytes >> 20
+                existing.bytes >> 20
             ))),
         }
     }
 
     /// Alters the table directly if that changes only metadata. Returns whether it did.
-    async fn needs_no_copy(
+    async fn try_metadata_only_alter(
         &self,
-        session: &mut Session,
-        found: &FoundTable,
-        alteration: &Alteration,
-    ) -> Result<bool, Failure> {
-        if Trial::names_algorithm(alteration) {
+        session: &mut AdminSession,
+        existing: &ExistingTable,
+        alteration: &SchemaChangeSpec,
+    ) -> Result<bool, SchemaChangeError> {
+        if AlterDryRun::has_algorithm_clause(alteration) {
             return Ok(false);
         }
         Ok(self
-            .change_at_once(session, found, (alteration, "INSTANT"))
+            .alter_with_retries(session, existing, (alteration, "INSTANT"))
             .await?
-            || Trial::touches_no_row(&mut self.session().await?, alteration).await?
+            || AlterDryRun::is_metadata_only(&mut self.session().await?, alteration).await?
                 && self
-                    .change_at_once(session, found, (alteration, "INPLACE"))
+                    .alter_with_retries(session, existing, (alteration, "INPLACE"))
                     .await?)
     }
 
     /// Runs the `ALTER TABLE` with the given `ALGORITHM`, and returns false if the server does not
-    /// support that. An attempt is killed after [`LOCK_WAIT`] and retried, so that other statements
+    /// support that. An attempt is killed after [`LOCK_TIMEOUT`] and retried, so that other statements
     /// are blocked only briefly.
-    async fn change_at_once(
+    async fn alter_with_retries(
         &self,
-        session: &mut Session,
-        found: &FoundTable,
-        (alteration, algorithm): (&Alteration, &str),
-    ) -> Result<bool, Failure> {
-        let mut other = self.session().await?;
-        for tries in 0..TRIES {
+        session: &mut AdminSession,
+        existing: &ExistingTable,
+        (alteration, algorithm): (&SchemaChangeSpec, &str),
+    ) -> Result<bool, SchemaChangeError> {
+        let mut killer = self.session().await?;
+        for attempt in 0..DIRECT_ALTER_ATTEMPTS {
             let id = session.id();
-            let changes = pin!(found.change_by(session, alteration, algorithm));
-            match stopped_after(LOCK_WAIT, (&mut other, id), changes).await? {
+            let statement = pin!(existing.alter_with_algorithm(session, alteration, algorithm));
+            match kill_after(LOCK_TIMEOUT, (&mut killer, id), statement).await? {
                 Err(error) if error.server_code() == Some(ServerError::INTERRUPTED) => {
-                    sleep(LOCK_WAIT * (tries + 1)).await;
+                    sleep(LOCK_TIMEOUT * (attempt + 1)).await;
                 }
-                done => return Ok(done?),
+                result => return Ok(result?),
             }
         }
-        let why = format!(
+        let reason = format!(
             "failed to lock {}: a transaction held it during every attempt; commit or roll back \
              that transaction first",
-            found.name
+            existing.name
         );
-        Err(Failure::given_up(why))
+        Err(SchemaChangeError::fatal(reason))
     }
 
     /// Creates the shadow table and resets the progress, replacing any earlier shadow table. The
     /// inner error means that the table could not be created.
-    pub(super) async fn make_new_table(
+    pub(super) async fn create_shadow_table(
         &self,
-        session: &mut Session,
-        mut change: Change,
-    ) -> Result<Result<(Change, TableCopy), AlterError>, Failure> {
-        (change.made, change.copied, change.rows) = (false, Copied::None, 0);
-        change.followed = Place {
-            next: self.executed(session).await?.next().0,
-            ..Place::default()
+        session: &mut AdminSession,
+        mut change: SchemaChangeState,
+    ) -> Result<Result<(SchemaChangeState, ShadowTableCopy), AlterError>, SchemaChangeError> {
+        (change.made, change.copied, change.rows) = (false, CopiedRange::None, 0);
+        change.followed = LogCheckpoint {
+            next: self.wait_for_applied_log(session).await?.next().0,
+            ..LogCheckpoint::default()
         };
-        decided(session).await?;
-        change.followed.known_from = self.executed(session).await?.next().0;
+        wait_for_prepared_xa(session).await?;
+        change.followed.known_from = self.wait_for_applied_log(session).await?.next().0;
         let alteration = change.alteration();
-        let made = TableCopy::begin(session, &alteration, change.started_s, &change.note()).await;
-        let copy = match made {
+        let result =
+            ShadowTableCopy::begin(session, &alteration, change.started_s, &change.to_json()).await;
+        let copy = match result {
             Ok(copy) => copy,
             Err(error) => return Ok(Err(error)),
         };
         change.made = true;
-        OwnSchema::write_note(session, &change.note())
+        AlterWorkSchemas::write_progress(session, &change.to_json())
             .await
-            .map_err(Failure::unclear)?;
+            .map_err(SchemaChangeError::interrupted)?;
         session
             .run("commit the start of the online schema change", "COMMIT")
             .await
-            .map_err(Failure::unclear)?;
+            .map_err(SchemaChangeError::interrupted)?;
         Ok(Ok((change, copy)))
     }
 
     /// Returns the index of the last applied log entry, after waiting until mysqld has executed all
     /// transactions up to it.
-    async fn executed(&self, session: &mut Session) -> Result<LogIndex, Failure> {
+    async fn wait_for_applied_log(
+        &self,
+        session: &mut AdminSession,
+    ) -> Result<LogIndex, SchemaChangeError> {
         let state = self.context.applied_state();
         match session
-            .executes(&state.accepted, DECIDED_MAX.as_secs_f64())
+            .wait_for_gtids(&state.accepted, START_WAIT_TIMEOUT.as_secs_f64())
             .await?
         {
             true => Ok(state.index()),
-            false => Err(Failure::Interrupted(
+            false => Err(SchemaChangeError::Interrupted(
                 "timed out waiting for mysqld to execute the accepted transactions".to_owned(),
             )),
         }
@@ -182,20 +196,20 @@ impl<N: Net> Worker<N> {
 }
 
 /// Waits until all XA transactions that are currently prepared have been committed or rolled back.
-async fn decided(session: &mut Session) -> Result<(), Failure> {
-    let what = "list prepared XA transactions";
-    let first = session.run(what, "XA RECOVER").await?.rows;
-    let until = Instant::now() + DECIDED_MAX;
+async fn wait_for_prepared_xa(session: &mut AdminSession) -> Result<(), SchemaChangeError> {
+    let action = "list prepared XA transactions";
+    let initial = session.run(action, "XA RECOVER").await?.rows;
+    let deadline = Instant::now() + START_WAIT_TIMEOUT;
     loop {
-        let now = session.run(what, "XA RECOVER").await?.rows;
-        if !now.iter().any(|row| first.contains(row)) {
+        let current = session.run(action, "XA RECOVER").await?.rows;
+        if !current.iter().any(|row| initial.contains(row)) {
             return Ok(());
         }
-        if Instant::now() > until {
-            let why = "a prepared XA transaction blocks the online schema change; commit it or \
+        if Instant::now() > deadline {
+            let reason = "a prepared XA transaction blocks the online schema change; commit it or \
                  roll it back first";
-            return Err(Failure::given_up(why));
+            return Err(SchemaChangeError::fatal(reason));
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }

@@ -5,75 +5,77 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
 use std::time::Duration;
 
-use quorate_mysqld::{AlterError, Host, OwnSchema, Session, TableCopy, Trial};
+use quorate_mysqld::{
+    AdminSession, AlterDryRun, AlterError, AlterWorkSchemas, Host, ShadowTableCopy,
+};
 use quorate_net::Net;
 use quorate_proxy::RoleWatch;
-use quorate_types::{Alteration, Epoch, TableChange, chain};
+use quorate_types::{Epoch, SchemaChangeProgress, SchemaChangeSpec, error_chain};
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
-use super::begin::Begun;
-use super::change::{Change, Ending, Failure};
-use super::orders::{Answer, Asked, Order};
-use super::work::Work;
-use crate::context::Context;
-use crate::findings::set_if_changed;
-use crate::log::Log;
-use crate::server::Server;
-use crate::server::logins::Logins;
+use super::begin::StartOutcome;
+use super::job::SchemaChangeJob;
+use super::requests::{AlterCommand, AlterResponse, AlterWorkerRequest};
+use super::state::{SchemaChangeError, SchemaChangeOutcome, SchemaChangeState};
+use crate::context::NodeContext;
+use crate::log::FeedLog;
+use crate::server::ManagedServer;
+use crate::server::connector::ServerConnector;
+use crate::shared_state::set_if_changed;
 
 /// The delay before the worker resumes after a transient failure.
-const AGAIN: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How long the outcome of a finished change is kept, so that the requester can still query it.
-const KEPT: Duration = Duration::from_secs(60);
+const OUTCOME_RETENTION: Duration = Duration::from_secs(60);
 
 /// Runs online schema changes, one at a time, while this node is the primary.
-pub(super) struct Worker<N> {
-    pub(super) context: Arc<Context>,
-    pub(super) log: Log,
+pub(super) struct SchemaChangeWorker<N> {
+    pub(super) context: Arc<NodeContext>,
+    pub(super) log: FeedLog,
     net: N,
-    logins: Logins,
+    logins: ServerConnector,
     /// `Some` while clients cannot write, because the cluster follows an external source.
-    closed: watch::Receiver<Option<Epoch>>,
+    writes_disabled: watch::Receiver<Option<Epoch>>,
     /// The number of consecutive steps under the table lock that were interrupted, usually by the
     /// time limit.
-    pub(super) holds: AtomicU32,
-    pub(super) known: watch::Sender<Known>,
+    pub(super) interrupted_locks: AtomicU32,
+    pub(super) latest: watch::Sender<LatestSchemaChange>,
 }
 
 /// The latest online schema change, as the worker publishes it to the requests that wait for its
 /// outcome.
 #[derive(Clone, Debug, Default)]
-pub(super) enum Known {
+pub(super) enum LatestSchemaChange {
     /// This node is not serving as the primary, or has not read the progress row yet.
     #[default]
-    NotYet,
+    Unavailable,
     /// The change that is running or ended recently, if any.
-    Last(Option<Box<Change>>),
+    Loaded(Option<Box<SchemaChangeState>>),
 }
 
-impl<N: Net> Worker<N> {
-    pub(super) fn new<H: Host>(context: &Arc<Context>, server: &Server<N, H>) -> Self {
+impl<N: Net> SchemaChangeWorker<N> {
+    pub(super) fn new<H: Host>(context: &Arc<NodeContext>, server: &ManagedServer<N, H>) -> Self {
         Self {
             context: context.clone(),
-            log: Log::new(context.consensus.clone()),
+            log: FeedLog::new(context.consensus.clone()),
             net: server.net.clone(),
-            logins: server.logins.clone(),
-            closed: server.closed.subscribe(),
-            holds: AtomicU32::new(0),
-            known: watch::Sender::default(),
+            logins: server.connector.clone(),
+            writes_disabled: server.no_client_writes_epoch.subscribe(),
+            interrupted_locks: AtomicU32::new(0),
+            latest: watch::Sender::default(),
         }
     }
 
-    pub(super) async fn run(self: Arc<Self>, mut orders: mpsc::Receiver<Asked>) {
-        let mut serving = self.context.roles.serving();
+    pub(super) async fn run(self: Arc<Self>, mut requests: mpsc::Receiver<AlterWorkerRequest>) {
+        let mut serving = self.context.serving.serving_epoch();
         loop {
             let epoch = *serving.borrow_and_update();
             let Some(epoch) = epoch else {
                 tokio::select! {
                     changed = serving.changed() => if changed.is_err() { return },
-                    Some(asked) = orders.recv() => {
-                        asked.answer(Answer::Unclear("this node is not currently serving as the primary".to_owned()));
+                    Some(request) = requests.recv() => {
+                        request.respond(AlterResponse::Unknown("this node is not currently serving as the primary".to_owned()));
                     }
                 }
                 continue;
@@ -83,17 +85,17 @@ impl<N: Net> Worker<N> {
             };
             // Cancelling is safe: work in flight on mysqld either stops with its session or is
             // never accepted.
-            let why = tokio::select! {
+            let error = tokio::select! {
                 biased;
                 () = ended => None,
-                why = self.serve(&mut orders) => Some(why),
+                error = self.serve(&mut requests) => Some(error),
             };
-            self.known.send_replace(Known::NotYet);
-            match why {
-                None => self.tell(None),
-                Some(why) => {
-                    tracing::info!(error = %why, "online schema change interrupted, will retry");
-                    tokio::time::sleep(AGAIN).await;
+            self.latest.send_replace(LatestSchemaChange::Unavailable);
+            match error {
+                None => self.publish_status(None),
+                Some(error) => {
+                    tracing::info!(error = %error, "online schema change interrupted, will retry");
+                    tokio::time::sleep(RETRY_DELAY).await;
                 }
             }
         }
@@ -101,23 +103,25 @@ impl<N: Net> Worker<N> {
 
     /// Resumes any unfinished change and handles requests until an error occurs. Returns that
     /// error.
-    async fn serve(&self, orders: &mut mpsc::Receiver<Asked>) -> Failure {
-        self.until_clients_write(orders).await;
-        let mut change = match self.left().await {
-            Ok(left) => left,
+    async fn serve(&self, requests: &mut mpsc::Receiver<AlterWorkerRequest>) -> SchemaChangeError {
+        self.wait_until_writable(requests).await;
+        let mut change = match self.recover_state().await {
+            Ok(recovered) => recovered,
             Err(failure) => return failure,
         };
         loop {
-            self.know(change.as_ref());
+            self.publish_latest(change.as_ref());
             let next = match change {
-                Some(open) if open.ended.is_none() => {
-                    match Work::resume(self, open.clone()).await {
-                        Ok(work) => work.run(orders).await.map(Some),
-                        Err(Failure::Final(why)) => self.give_up(open, &why).await.map(Some),
+                Some(running) if running.ended.is_none() => {
+                    match SchemaChangeJob::resume(self, running.clone()).await {
+                        Ok(job) => job.run(requests).await.map(Some),
+                        Err(SchemaChangeError::Fatal(error)) => {
+                            self.abort_change(running, &error).await.map(Some)
+                        }
                         Err(failure) => Err(failure),
                     }
                 }
-                ended => self.wait(ended, orders).await,
+                ended => self.wait_for_request(ended, requests).await,
             };
             change = match next {
                 Ok(next) => next,
@@ -128,15 +132,15 @@ impl<N: Net> Worker<N> {
 
     /// Rejects requests for as long as the cluster follows an external source. A progress row on
     /// such a cluster was replicated from the source, and must not be touched.
-    async fn until_clients_write(&self, orders: &mut mpsc::Receiver<Asked>) {
-        let mut closed = self.closed.clone();
-        while closed.borrow_and_update().is_some() {
-            self.know(None);
+    async fn wait_until_writable(&self, requests: &mut mpsc::Receiver<AlterWorkerRequest>) {
+        let mut writes_disabled = self.writes_disabled.clone();
+        while writes_disabled.borrow_and_update().is_some() {
+            self.publish_latest(None);
             tokio::select! {
                 biased;
-                changed = closed.changed() => if changed.is_err() { return },
-                Some(asked) = orders.recv() => {
-                    asked.answer(Answer::Unsuitable("the cluster is following an external source \
+                changed = writes_disabled.changed() => if changed.is_err() { return },
+                Some(request) = requests.recv() => {
+                    request.respond(AlterResponse::Unsupported("the cluster is following an external source \
                          and does not accept writes".to_owned()));
                 }
             }
@@ -144,45 +148,47 @@ impl<N: Net> Worker<N> {
     }
 
     /// Waits for the next request while no change is running, and starts the requested change. The
-    /// outcome of the `ended` change remains available until no request has arrived for [`KEPT`].
-    async fn wait(
+    /// outcome of the `ended` change remains available until no request has arrived for [`OUTCOME_RETENTION`].
+    async fn wait_for_request(
         &self,
-        ended: Option<Change>,
-        orders: &mut mpsc::Receiver<Asked>,
-    ) -> Result<Option<Change>, Failure> {
-        self.tell(ended.as_ref().map(|ended| ended.told("")));
-        let asked = match timeout(KEPT, orders.recv()).await {
-            Ok(Some(asked)) => asked,
+        ended: Option<SchemaChangeState>,
+        requests: &mut mpsc::Receiver<AlterWorkerRequest>,
+    ) -> Result<Option<SchemaChangeState>, SchemaChangeError> {
+        self.publish_status(ended.as_ref().map(|ended| ended.to_status("")));
+        let request = match timeout(OUTCOME_RETENTION, requests.recv()).await {
+            Ok(Some(request)) => request,
             // The node is shutting down.
             Ok(None) => return std::future::pending().await,
             Err(_) if ended.is_some() => {
-                let mut session = self.copying_session().await?;
-                OwnSchema::remove(&mut session).await?;
+                let mut session = self.open_copy_session().await?;
+                AlterWorkSchemas::drop_all(&mut session).await?;
                 return Ok(None);
             }
-            Err(_) => return self.left().await,
+            Err(_) => return self.recover_state().await,
         };
-        let Order::Start { alteration, ticket } = &asked.order else {
-            asked.answer(Answer::NotNow("no online schema change is running".to_owned()));
+        let AlterCommand::Start { alteration, ticket } = &request.command else {
+            request.respond(AlterResponse::Rejected(
+                "no online schema change is running".to_owned(),
+            ));
             return Ok(ended);
         };
         // A proxy that has stopped waiting may have reported to its client that nothing was
         // started.
-        if asked.answer.is_closed() {
+        if request.responder.is_closed() {
             return Ok(ended);
         }
         match self.start(alteration, ticket, ended).await {
-            Ok((answer, next)) => {
+            Ok((response, next)) => {
                 // Publish before responding, because the requester will ask for the progress next.
-                self.know(next.as_ref());
-                asked.answer(answer);
+                self.publish_latest(next.as_ref());
+                request.respond(response);
                 Ok(next)
             }
             // The change may be partly set up on mysqld. In that case the worker resumes it after
             // the retry delay.
             Err(interrupted) => {
-                self.known.send_replace(Known::NotYet);
-                asked.answer(Answer::Unclear(interrupted.to_string()));
+                self.latest.send_replace(LatestSchemaChange::Unavailable);
+                request.respond(AlterResponse::Unknown(interrupted.to_string()));
                 Err(interrupted)
             }
         }
@@ -192,109 +198,131 @@ impl<N: Net> Worker<N> {
     /// afterwards.
     async fn start(
         &self,
-        alteration: &Alteration,
+        alteration: &SchemaChangeSpec,
         ticket: &str,
-        last: Option<Change>,
-    ) -> Result<(Answer, Option<Change>), Failure> {
-        let known = last.as_ref().and_then(|last| last.ending_of(ticket));
-        if let Some(ending) = known.filter(|_| !ticket.is_empty()) {
-            return Ok((Answer::Ended(ending), last));
+        last: Option<SchemaChangeState>,
+    ) -> Result<(AlterResponse, Option<SchemaChangeState>), SchemaChangeError> {
+        let previous_outcome = last.as_ref().and_then(|last| last.outcome_of(ticket));
+        if let Some(outcome) = previous_outcome.filter(|_| !ticket.is_empty()) {
+            return Ok((AlterResponse::Ended(outcome), last));
         }
-        let earlier = last.as_ref().map(Change::endings).unwrap_or_default();
-        let answer = match self.begin(alteration, ticket, earlier).await {
-            Ok(Begun::Runs(next)) => {
+        let earlier = last
+            .as_ref()
+            .map(SchemaChangeState::outcomes)
+            .unwrap_or_default();
+        let response = match self.begin(alteration, ticket, earlier).await {
+            Ok(StartOutcome::Running(next)) => {
                 let (id, ticket) = (next.id, next.ticket.clone());
-                return Ok((Answer::Runs { id, ticket }, Some(*next)));
+                return Ok((AlterResponse::Running { id, ticket }, Some(*next)));
             }
-            Ok(Begun::AtOnce) => Answer::Ended(Ending::Changed),
-            Ok(Begun::Unsuitable(why)) => Answer::Unsuitable(why),
-            Err(Failure::Final(why) | Failure::Duplicate(why)) => {
-                Answer::Ended(Ending::failed(&why, &alteration.schema))
+            Ok(StartOutcome::AlteredDirectly) => AlterResponse::Ended(SchemaChangeOutcome::Changed),
+            Ok(StartOutcome::Unsupported(error)) => AlterResponse::Unsupported(error),
+            Err(SchemaChangeError::Fatal(error) | SchemaChangeError::DuplicateKey(error)) => {
+                AlterResponse::Ended(SchemaChangeOutcome::failed(&error, &alteration.schema))
             }
-            Err(passing @ (Failure::Interrupted(_) | Failure::Anew(_))) => return Err(passing),
+            Err(
+                transient @ (SchemaChangeError::Interrupted(_) | SchemaChangeError::RestartCopy(_)),
+            ) => return Err(transient),
         };
-        Ok((answer, last))
+        Ok((response, last))
     }
 
-    fn know(&self, last: Option<&Change>) {
-        self.known
-            .send_replace(Known::Last(last.cloned().map(Box::new)));
+    fn publish_latest(&self, last: Option<&SchemaChangeState>) {
+        self.latest
+            .send_replace(LatestSchemaChange::Loaded(last.cloned().map(Box::new)));
     }
 
     /// Recovers the change that an earlier primary or session left on mysqld, if any. Drops
     /// leftovers that cannot be resumed.
-    async fn left(&self) -> Result<Option<Change>, Failure> {
-        let mut looks = self.session().await?;
-        Trial::remove_leftovers(&mut looks).await?;
-        if OwnSchema::leftovers(&mut looks).await?.is_none() {
+    async fn recover_state(&self) -> Result<Option<SchemaChangeState>, SchemaChangeError> {
+        let mut probe = self.session().await?;
+        AlterDryRun::remove_leftovers(&mut probe).await?;
+        if AlterWorkSchemas::read_leftovers(&mut probe)
+            .await?
+            .is_none()
+        {
             return Ok(None);
         }
-        drop(looks);
+        drop(probe);
         // An earlier session may still be executing the cutover. Take the copy lock, which waits
         // for that session to close, and read the state again.
-        let mut session = self.copying_session().await?;
-        let Some(left) = OwnSchema::leftovers(&mut session).await? else {
+        let mut session = self.open_copy_session().await?;
+        let Some(leftovers) = AlterWorkSchemas::read_leftovers(&mut session).await? else {
             return Ok(None);
         };
-        let change = left.note.and_then(|note| Change::read(&note));
+        let change = leftovers
+            .progress
+            .and_then(|note| SchemaChangeState::from_json(&note));
         let Some(mut change) = change.filter(|change| change.cluster == self.context.cluster.0)
         else {
             tracing::info!("dropping the leftovers of an unrecognized online schema change");
-            OwnSchema::remove(&mut session).await?;
+            AlterWorkSchemas::drop_all(&mut session).await?;
             return Ok(None);
         };
-        if left.is_renamed {
-            change.ended.get_or_insert(Ending::Changed);
+        if leftovers.is_cut_over {
+            change.ended.get_or_insert(SchemaChangeOutcome::Changed);
         }
         if change.ended.is_some() {
-            self.clear(&mut session, &change).await?;
+            self.clean_up(&mut session, &change).await?;
         }
         Ok(Some(change))
     }
 
-    async fn give_up(&self, mut change: Change, why: &AlterError) -> Result<Change, Failure> {
-        tracing::info!(table = %change.name(), error = %chain(why), "online schema change aborted; the table was not changed");
-        change.ended = Some(Ending::failed(why, &change.schema));
-        self.clear(&mut self.session().await?, &change).await?;
+    async fn abort_change(
+        &self,
+        mut change: SchemaChangeState,
+        error: &AlterError,
+    ) -> Result<SchemaChangeState, SchemaChangeError> {
+        tracing::info!(
+            table = %change.table_name(),
+            error = %error_chain(error),
+            "online schema change aborted; the table was not changed"
+        );
+        change.ended = Some(SchemaChangeOutcome::failed(error, &change.schema));
+        self.clean_up(&mut self.session().await?, &change).await?;
         Ok(change)
     }
 
     /// Records the outcome of a finished change, and drops the shadow table or the replaced
     /// original.
-    pub(super) async fn clear(
+    pub(super) async fn clean_up(
         &self,
-        session: &mut Session,
-        change: &Change,
-    ) -> Result<(), Failure> {
+        session: &mut AdminSession,
+        change: &SchemaChangeState,
+    ) -> Result<(), SchemaChangeError> {
         // Commit the outcome first, because a missing table does not show whether the change
         // succeeded.
-        OwnSchema::write_note(session, &change.note()).await?;
-        session.run("commit the outcome of the online schema change", "COMMIT").await?;
-        OwnSchema::drop_tables(session, &change.name()).await?;
+        AlterWorkSchemas::write_progress(session, &change.to_json()).await?;
+        session
+            .run("commit the outcome of the online schema change", "COMMIT")
+            .await?;
+        AlterWorkSchemas::drop_tables(session, &change.table_name()).await?;
         Ok(())
     }
 
-    pub(super) async fn session(&self) -> Result<Session, Failure> {
-        let session = self.logins.control(&self.net).await;
-        session.map_err(|error| Failure::Interrupted(chain(&error)))
+    pub(super) async fn session(&self) -> Result<AdminSession, SchemaChangeError> {
+        let session = self.logins.control_session(&self.net).await;
+        session.map_err(|error| SchemaChangeError::Interrupted(error_chain(&error)))
     }
 
     /// Opens a session for copying rows. A user lock ensures that each mysqld has only one such
     /// session at a time.
-    pub(super) async fn copying_session(&self) -> Result<Session, Failure> {
+    pub(super) async fn open_copy_session(&self) -> Result<AdminSession, SchemaChangeError> {
         let mut session = self.session().await?;
-        let what = "acquire the online schema change lock";
+        let action = "acquire the online schema change lock";
         let locked = session
-            .run(what, "SELECT GET_LOCK('quorate_alter', 10)")
+            .run(action, "SELECT GET_LOCK('quorate_alter', 10)")
             .await?;
         if locked.scalar().as_deref() != Some("1") {
-            return Err(Failure::Interrupted(format!("failed to {what}: an earlier session still holds it")));
+            return Err(SchemaChangeError::Interrupted(format!(
+                "failed to {action}: an earlier session still holds it"
+            )));
         }
-        TableCopy::prepare(&mut session).await?;
+        ShadowTableCopy::prepare_session(&mut session).await?;
         Ok(session)
     }
 
-    pub(super) fn tell(&self, change: Option<TableChange>) {
-        set_if_changed(&self.context.latest.table_change, change);
+    pub(super) fn publish_status(&self, change: Option<SchemaChangeProgress>) {
+        set_if_changed(&self.context.shared.schema_change, change);
     }
 }

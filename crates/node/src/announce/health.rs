@@ -17,75 +17,77 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use quorate_net::{BoxIo, Listener};
 use quorate_proxy::RoleWatch;
-use quorate_types::{NodeView, Role, Writer};
+use quorate_types::{ClusterWriter, NodeView, Role};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, timeout};
 
-use super::question::{Misunderstood, PATHS, Question};
-use crate::context::Context;
+use super::probe::{HealthProbe, PATHS, ProbeParseError};
+use crate::context::NodeContext;
 use crate::lock::lock;
-use crate::tasks::Tasks;
+use crate::tasks::BackgroundTasks;
 
 /// The maximum lifetime of a connection, which carries a single short request.
-const CONNECTION_MAX: Duration = Duration::from_secs(2);
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(2);
 /// The connection limit. A new connection evicts the oldest one, so idle clients cannot lock out a
 /// load balancer.
 const CONNECTIONS_MAX: usize = 64;
 /// The interval between checks of whether this node is in contact with a Raft leader.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A callback that returns whether a health probe passes.
-type Judge = Arc<dyn Fn(Question) -> bool + Send + Sync>;
+type ProbeHandler = Arc<dyn Fn(HealthProbe) -> bool + Send + Sync>;
 
-pub(super) fn start(context: &Arc<Context>, listener: Listener, tasks: &mut Tasks) {
-    let known = Arc::new(Known {
+pub(super) fn start(context: &Arc<NodeContext>, listener: Listener, tasks: &mut BackgroundTasks) {
+    let evaluator = Arc::new(ProbeEvaluator {
         context: context.clone(),
-        heard_at: Mutex::new(None),
+        leader_contact_at: Mutex::new(None),
     });
-    tasks.spawn(known.clone().listen_for_a_leader());
+    tasks.spawn(evaluator.clone().track_leader_contact());
     tasks.spawn(serve(
         listener,
-        Arc::new(move |question| known.answer(question)),
+        Arc::new(move |probe| evaluator.passes(probe)),
     ));
 }
 
 /// Evaluates health probes from this node's lease and its latest view of the cluster.
-struct Known {
-    context: Arc<Context>,
+struct ProbeEvaluator {
+    context: Arc<NodeContext>,
     /// The last time at which this node was in contact with a Raft leader.
-    heard_at: Mutex<Option<Instant>>,
+    leader_contact_at: Mutex<Option<Instant>>,
 }
 
-impl Known {
-    async fn listen_for_a_leader(self: Arc<Self>) {
-        let mut look = tokio::time::interval(LOOK);
+impl ProbeEvaluator {
+    async fn track_leader_contact(self: Arc<Self>) {
+        let mut ticker = tokio::time::interval(POLL_INTERVAL);
         loop {
-            look.tick().await;
-            if self.context.participation.is_heard() {
-                *lock(&self.heard_at) = Some(Instant::now());
+            ticker.tick().await;
+            if self.context.participation.has_leader_contact() {
+                *lock(&self.leader_contact_at) = Some(Instant::now());
             }
         }
     }
 
-    fn answer(&self, question: Question) -> bool {
-        match question {
-            Question::Primary => self.is_primary(),
-            Question::Replica { max_lag } => {
-                self.context.roles.may_serve_reads()
+    fn passes(&self, probe: HealthProbe) -> bool {
+        match probe {
+            HealthProbe::Primary => self.is_primary(),
+            HealthProbe::Replica { max_lag } => {
+                self.context.serving.may_serve_reads()
                     && max_lag.is_none_or(|max| self.lag().is_some_and(|lag| lag <= max))
             }
-            Question::ReadWrite => {
-                self.takes_writes()
-                    && self.context.applied_state().settings.writer == Writer::Clients
+            HealthProbe::ReadWrite => {
+                self.accepts_writes()
+                    && self.context.applied_state().settings.writer == ClusterWriter::Clients
             }
-            Question::ReadOnly => self.context.roles.may_serve_reads() || self.leads_to_a_reader(),
+            HealthProbe::ReadOnly => {
+                self.context.serving.may_serve_reads() || self.can_route_reads()
+            }
         }
     }
 
     /// Returns whether this node's gate is open and its leader lease is valid.
     fn is_primary(&self) -> bool {
-        let roles = &self.context.roles;
-        let epoch = *roles.serving().borrow();
+        let roles = &self.context.serving;
+        let epoch = *roles.serving_epoch().borrow();
         epoch.is_some_and(|epoch| roles.may_serve(epoch, self.context.clock.boot_time()))
     }
 
@@ -94,37 +96,39 @@ impl Known {
     fn lag(&self) -> Option<Duration> {
         // This node cannot know what was committed since its last contact with a leader, so that
         // time counts as lag.
-        let silent = lock(&self.heard_at).map(|at| at.elapsed())?;
+        let since_contact = lock(&self.leader_contact_at).map(|at| at.elapsed())?;
         let view = self.context.cluster_view();
         let own = view.nodes.get(&self.context.node())?;
-        let unheard = silent.checked_sub(2 * LOOK).unwrap_or_default();
-        Some(Duration::from_millis(own.lag_ms) + unheard)
+        let unobserved = since_contact
+            .checked_sub(2 * POLL_INTERVAL)
+            .unwrap_or_default();
+        Some(Duration::from_millis(own.lag_ms) + unobserved)
     }
 
-    fn takes_writes(&self) -> bool {
+    fn accepts_writes(&self) -> bool {
         let view = self.context.cluster_view();
-        let says = view.safety.as_ref();
-        self.context.participation.is_heard()
-            && says.is_some_and(|safety| safety.no_writes.is_empty())
+        let assessment = view.safety.as_ref();
+        self.context.participation.has_leader_contact()
+            && assessment.is_some_and(|safety| safety.no_writes.is_empty())
     }
 
     /// Returns whether the read-only port can route a session to a healthy replica, or fall back to
     /// the primary.
-    fn leads_to_a_reader(&self) -> bool {
+    fn can_route_reads(&self) -> bool {
         let config = &self.context.config.read_only;
-        let reads = |node: &NodeView| {
+        let serves_reads = |node: &NodeView| {
             let lags = node.is_stale || node.lag_transactions > config.max_lag_transactions;
             node.role == Role::Replica && node.healthy && !lags
         };
         let view = self.context.cluster_view();
-        let is_heard = self.context.participation.is_heard();
-        (is_heard && view.nodes.values().any(reads))
-            || (config.fall_back_to_primary && self.takes_writes())
+        let has_leader_contact = self.context.participation.has_leader_contact();
+        (has_leader_contact && view.nodes.values().any(serves_reads))
+            || (config.fall_back_to_primary && self.accepts_writes())
     }
 }
 
 /// Serves health probes until the future is dropped.
-async fn serve(mut listener: Listener, judge: Judge) {
+async fn serve(mut listener: Listener, handler: ProbeHandler) {
     let mut connections = JoinSet::new();
     let mut by_age: VecDeque<AbortHandle> = VecDeque::new();
     loop {
@@ -139,43 +143,49 @@ async fn serve(mut listener: Listener, judge: Judge) {
                     {
                         oldest.abort();
                     }
-                    by_age.push_back(connections.spawn(connection(io, judge.clone())));
+                    by_age.push_back(connections.spawn(handle_connection(io, handler.clone())));
                 }
-                Some(Err(error)) => tracing::debug!(%error, "failed to accept a health probe connection"),
+                Some(Err(error)) => tracing::debug!(
+                    %error,
+                    "failed to accept a health probe connection"
+                ),
                 None => return,
             },
         }
     }
 }
 
-async fn connection(io: BoxIo, judge: Judge) {
-    let answer = service_fn(move |request| {
-        let response = respond(&request, &judge);
+async fn handle_connection(io: BoxIo, handler: ProbeHandler) {
+    let service = service_fn(move |request| {
+        let response = respond(&request, &handler);
         async { Ok::<_, Infallible>(response) }
     });
     let served = hyper::server::conn::http1::Builder::new()
         .timer(TokioTimer::new())
         .keep_alive(false)
         .half_close(true)
-        .serve_connection(TokioIo::new(io), answer);
-    if let Ok(Err(error)) = timeout(CONNECTION_MAX, served).await {
+        .serve_connection(TokioIo::new(io), service);
+    if let Ok(Err(error)) = timeout(CONNECTION_TIMEOUT, served).await {
         tracing::debug!(%error, "failed to serve a health probe connection");
     }
 }
 
-fn respond<B>(request: &Request<B>, judge: &Judge) -> Response<Full<Bytes>> {
+fn respond<B>(request: &Request<B>, handler: &ProbeHandler) -> Response<Full<Bytes>> {
     let (path, query) = (request.uri().path(), request.uri().query());
-    let question = Question::parse(path, query);
-    let is_asked = [Method::GET, Method::HEAD, Method::OPTIONS].contains(request.method());
-    let (code, text) = match question {
-        _ if !is_asked => (
+    let probe = HealthProbe::parse(path, query);
+    let is_method_allowed = [Method::GET, Method::HEAD, Method::OPTIONS].contains(request.method());
+    let (code, text) = match probe {
+        _ if !is_method_allowed => (
             StatusCode::METHOD_NOT_ALLOWED,
             "method not allowed; use GET, HEAD or OPTIONS".to_owned(),
         ),
-        Ok(question) if judge(question) => (StatusCode::OK, "yes".to_owned()),
+        Ok(probe) if handler(probe) => (StatusCode::OK, "yes".to_owned()),
         Ok(_) => (StatusCode::SERVICE_UNAVAILABLE, "no".to_owned()),
-        Err(Misunderstood::Path) => (StatusCode::NOT_FOUND, format!("unknown path; the health endpoints are {PATHS}")),
-        Err(Misunderstood::Query(why)) => (StatusCode::BAD_REQUEST, why),
+        Err(ProbeParseError::UnknownPath) => (
+            StatusCode::NOT_FOUND,
+            format!("unknown path; the health endpoints are {PATHS}"),
+        ),
+        Err(ProbeParseError::InvalidQuery(reason)) => (StatusCode::BAD_REQUEST, reason),
     };
     let mut response = Response::new(Full::new(Bytes::from(text + "\n")));
     *response.status_mut() = code;

@@ -18,18 +18,18 @@ use tokio::process::Command;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use crate::config::Hooks;
-use crate::context::Context;
-use crate::tasks::Tasks;
+use crate::config::HooksConfig;
+use crate::context::NodeContext;
+use crate::tasks::BackgroundTasks;
 
 /// The maximum number of events queued behind a slow hook. Further events are dropped with a
 /// warning.
-const WAITING_MAX: usize = 64;
+const EVENT_QUEUE_CAPACITY: usize = 64;
 
 /// The event that hooks receive when this node becomes the primary. It is also the JSON body of the
 /// webhook.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-struct Change {
+struct PrimaryChangeEvent {
     event: &'static str,
     /// The cluster name from the configuration file.
     cluster: String,
@@ -40,25 +40,25 @@ struct Change {
     epoch: String,
 }
 
-pub(super) fn start<N: Net>(context: &Arc<Context>, net: &N, tasks: &mut Tasks) {
+pub(super) fn start<N: Net>(context: &Arc<NodeContext>, net: &N, tasks: &mut BackgroundTasks) {
     let hooks = context.config.hooks.clone();
     if hooks.on_primary_change.is_none() && hooks.webhook.is_none() {
         return;
     }
-    let (to_tell, changes) = mpsc::channel(WAITING_MAX);
-    tasks.spawn(watch(context.clone(), to_tell));
-    tasks.spawn(tell(hooks, net.clone(), changes));
+    let (sender, changes) = mpsc::channel(EVENT_QUEUE_CAPACITY);
+    tasks.spawn(watch_primary(context.clone(), sender));
+    tasks.spawn(deliver_events(hooks, net.clone(), changes));
 }
 
 /// Queues an event each time this node becomes the primary. Never waits for a hook, so that it
 /// misses no change.
-async fn watch(context: Arc<Context>, changes: mpsc::Sender<Change>) {
-    let mut set_primary = context.consensus.set_primary();
-    let mut opened = context.roles.opened();
-    let mut history = History::new(context.node());
+async fn watch_primary(context: Arc<NodeContext>, changes: mpsc::Sender<PrimaryChangeEvent>) {
+    let mut set_primary = context.consensus.last_set_primary();
+    let mut opened = context.serving.opened_epoch();
+    let mut tracker = PrimaryTracker::new(context.node());
     loop {
         if let Some(primary) = context.applied_state().primary {
-            history.note(primary);
+            tracker.record_primary(primary);
         }
         let epoch = tokio::select! {
             biased;
@@ -66,10 +66,10 @@ async fn watch(context: Arc<Context>, changes: mpsc::Sender<Change>) {
             Ok(()) = opened.changed() => *opened.borrow(),
             else => return,
         };
-        let Some((epoch, old)) = epoch.and_then(|epoch| history.open(epoch)) else {
+        let Some((epoch, old)) = epoch.and_then(|epoch| tracker.on_gate_opened(epoch)) else {
             continue;
         };
-        let change = Change {
+        let change = PrimaryChangeEvent {
             event: "primary_changed",
             cluster: context.config.cluster_name.clone().unwrap_or_default(),
             old_primary: old.map(|node| node.0),
@@ -85,76 +85,80 @@ async fn watch(context: Arc<Context>, changes: mpsc::Sender<Change>) {
 /// Tracks the previous primary, to decide whether a promotion of this node is a change that hooks
 /// must receive.
 #[derive(Debug)]
-struct History {
-    own: NodeId,
+struct PrimaryTracker {
+    own_id: NodeId,
     /// The last other node that was the primary since the previous event.
-    other: Option<NodeId>,
+    previous: Option<NodeId>,
     /// True if this process has sent no event yet, or another node has been the primary since the
     /// last one.
-    is_news: bool,
+    must_notify: bool,
 }
 
-impl History {
-    fn new(own: NodeId) -> Self {
+impl PrimaryTracker {
+    fn new(own_id: NodeId) -> Self {
         Self {
-            own,
-            other: None,
-            is_news: true,
+            own_id,
+            previous: None,
+            must_notify: true,
         }
     }
 
     /// Records the primary that the Raft log currently names.
-    fn note(&mut self, primary: NodeId) {
-        if primary != self.own {
-            self.other = Some(primary);
-            self.is_news = true;
+    fn record_primary(&mut self, primary: NodeId) {
+        if primary != self.own_id {
+            self.previous = Some(primary);
+            self.must_notify = true;
         }
     }
 
     /// Records that this node started serving as the primary in `epoch`. Returns the epoch and the
     /// previous primary if hooks must be notified.
-    fn open(&mut self, epoch: Epoch) -> Option<(Epoch, Option<NodeId>)> {
-        let is_news = std::mem::replace(&mut self.is_news, false);
-        is_news.then(|| (epoch, self.other.take()))
+    fn on_gate_opened(&mut self, epoch: Epoch) -> Option<(Epoch, Option<NodeId>)> {
+        let must_notify = std::mem::replace(&mut self.must_notify, false);
+        must_notify.then(|| (epoch, self.previous.take()))
     }
 }
 
 /// Delivers the events in order. The command and the webhook run concurrently for each event.
-async fn tell<N: Net>(hooks: Hooks, net: N, mut changes: mpsc::Receiver<Change>) {
+async fn deliver_events<N: Net>(
+    hooks: HooksConfig,
+    net: N,
+    mut changes: mpsc::Receiver<PrimaryChangeEvent>,
+) {
     while let Some(change) = changes.recv().await {
         let command = async {
-            if let Some(words) = &hooks.on_primary_change {
-                say_failure(&words[0], run(words, &change, hooks.timeout).await);
+            if let Some(args) = &hooks.on_primary_change {
+                log_result(&args[0], run_command(args, &change, hooks.timeout).await);
             }
         };
         let webhook = async {
-            if let Some(to) = &hooks.webhook {
-                let posted = timeout(hooks.timeout, post(&net, to, &change)).await;
-                let posted = posted.unwrap_or_else(|_| Err(late(hooks.timeout)));
-                say_failure(&to.to_string(), posted);
+            if let Some(url) = &hooks.webhook {
+                let posted = timeout(hooks.timeout, post_webhook(&net, url, &change)).await;
+                let posted = posted.unwrap_or_else(|_| Err(timeout_error(hooks.timeout)));
+                log_result(&url.to_string(), posted);
             }
         };
         tokio::join!(command, webhook);
     }
 }
 
-type Told = Result<(), Box<dyn Error + Send + Sync>>;
+type HookResult = Result<(), Box<dyn Error + Send + Sync>>;
 
-fn late(after: Duration) -> Box<dyn Error + Send + Sync> {
+fn timeout_error(after: Duration) -> Box<dyn Error + Send + Sync> {
     format!("timed out after {after:?} (hooks.timeout_s)").into()
 }
 
-fn say_failure(hook: &str, told: Told) {
-    match told {
+fn log_result(hook: &str, result: HookResult) {
+    match result {
         Ok(()) => tracing::info!(hook, "notified hook of the new primary"),
         Err(error) => tracing::warn!(hook, error, "primary change hook failed"),
     }
 }
 
 /// Kills the process group of a running hook command when dropped.
-struct Group(Option<Pid>);
+struct ProcessGroupGuard(Option<Pid>);
 
-impl Drop for Group {
+impl Drop for ProcessGroupGuard {
     fn drop(&mut self) {
         if let Some(group) = self.0 {
             let _ = kill_process_group(group, Signal::KILL);
@@ -164,10 +168,14 @@ impl Drop for Group {
 
 /// Runs a hook command in its own process group, and kills the entire group on timeout. The command
 /// inherits this process's stdout and stderr.
-async fn run(words: &[String], change: &Change, longest: Duration) -> Told {
+async fn run_command(
+    args: &[String],
+    change: &PrimaryChangeEvent,
+    time_limit: Duration,
+) -> HookResult {
     let old = change.old_primary.map(|node| node.to_string());
-    let mut child = Command::from(quorate_mysqld::child(&words[0]))
-        .args(&words[1..])
+    let mut child = Command::from(quorate_mysqld::child_command(&args[0]))
+        .args(&args[1..])
         .env("QUORATE_CLUSTER", &change.cluster)
         .env("QUORATE_OLD_PRIMARY", old.unwrap_or_default())
         .env("QUORATE_NEW_PRIMARY", change.new_primary.to_string())
@@ -176,9 +184,9 @@ async fn run(words: &[String], change: &Change, longest: Duration) -> Told {
         .process_group(0)
         .spawn()?;
     let id = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
-    let mut group = Group(id);
-    let ended = timeout(longest, child.wait()).await;
-    let status: ExitStatus = ended.map_err(|_| late(longest))??;
+    let mut group = ProcessGroupGuard(id);
+    let result = timeout(time_limit, child.wait()).await;
+    let status: ExitStatus = result.map_err(|_| timeout_error(time_limit))??;
     // The command exited by itself, so any background processes that it started may keep running.
     group.0 = None;
     match status.success() {
@@ -187,34 +195,38 @@ async fn run(words: &[String], change: &Change, longest: Duration) -> Told {
     }
 }
 
-async fn post<N: Net>(net: &N, to: &Uri, change: &Change) -> Told {
-    let host = to.host().ok_or("the webhook URL has no host")?;
-    let port = to.port_u16().unwrap_or(80);
+async fn post_webhook<N: Net>(net: &N, url: &Uri, change: &PrimaryChangeEvent) -> HookResult {
+    let host = url.host().ok_or("the webhook URL has no host")?;
+    let port = url.port_u16().unwrap_or(80);
     let io = net
         .connect(&Endpoint::Tcp(format!("{host}:{port}")))
         .await?;
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(io)).await?;
-    let path = to.path_and_query().map_or("/", |path| path.as_str());
-    let authority = to.authority().map_or(host, |authority| authority.as_str());
+    let path = url.path_and_query().map_or("/", |path| path.as_str());
+    let authority = url.authority().map_or(host, |authority| authority.as_str());
     let request = Request::post(path)
         .header("host", authority)
         .header("content-type", "application/json")
         .header("connection", "close")
         .body(Full::new(Bytes::from(serde_json::to_vec(change)?)))?;
-    let answer = sender.send_request(request);
-    tokio::pin!(answer);
+    let pending = sender.send_request(request);
+    tokio::pin!(pending);
     // hyper makes progress on the request only while the connection future is polled.
     let response = tokio::select! {
         biased;
-        response = &mut answer => response?,
-        ended = connection => {
-            ended?;
-            answer.await?
+        response = &mut pending => response?,
+        result = connection => {
+            result?;
+            pending.await?
         }
     };
     match response.status().is_success() {
         true => Ok(()),
-        false => Err(format!("the webhook responded with HTTP status {}", response.status()).into()),
+        false => Err(format!(
+            "the webhook responded with HTTP status {}",
+            response.status()
+        )
+        .into()),
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quorate_net::Caller;
+use quorate_net::CallerIdentity;
 use quorate_proxy::ProxyHandle;
 use quorate_types::{GtidSet, Incarnation, Member, NodeId};
 use quorate_wire::v1::admin_server::Admin;
@@ -18,118 +18,129 @@ use tokio::time::{Instant, sleep};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
+use crate::api::audit::{
+    describe_alter_request, describe_follow_request, describe_requester, identify_requester,
+};
 use crate::api::backup::BackupService;
-use crate::api::export::{Export, Exported};
-use crate::api::orders::{in_words, ordered_by, who, writer_in_words};
-use crate::api::server_check::Check;
-use crate::context::Context;
-use crate::jobs::new_connections;
-use crate::known_passwords::OwnAccounts;
-use crate::leader::accept_errant::ErrantAcceptance;
-use crate::leader::clone_permits::{Ask, ClonePermits, Granted, PermitError};
-use crate::leader::membership::{JoinError, Membership};
+use crate::api::export::{ExportHandler, ExportStreamItem};
+use crate::api::server_check::CheckHandler;
+use crate::context::NodeContext;
+use crate::jobs::connection_hold;
+use crate::leader::accept_errant::ErrantRecovery;
+use crate::leader::clone_permits::{ClonePermitError, ClonePermits, GrantedPermit, PermitRequest};
+use crate::leader::membership::{MemberJoinError, MembershipController};
 use crate::leader::switchover::{RETRY_INTERVAL, RetryBudget, Switchover, SwitchoverError};
-use crate::leadership::leader;
+use crate::leadership::current_leader;
+use crate::password_cache::LocalAccountLookup;
 use crate::peers::clients::AdminConnection;
-use crate::rpc::{Handler, Reply, invalid, must_be_ours, of_a_node, unavailable};
-use crate::server::errant::JudgeOwn;
+use crate::rpc::{
+    RpcHandler, RpcResult, invalid, require_node_caller, require_same_cluster, unavailable,
+};
+use crate::server::errant::ServerConditionFn;
 use crate::server::statement_settings::StatementsService;
-use crate::verify::{Checksummed, CompareTables, Verified};
-use crate::view::own::OwnView;
+use crate::verify::{ChecksumResult, ConsistencyService, VerifyResult};
+use crate::view::own::SelfReporter;
 
 /// Implementation of the gRPC admin service for a node that belongs to a cluster.
 pub(crate) struct AdminService {
-    pub(crate) context: Arc<Context>,
-    pub(crate) own: OwnView,
-    pub(crate) membership: Arc<Membership>,
+    pub(crate) context: Arc<NodeContext>,
+    pub(crate) own_view: SelfReporter,
+    pub(crate) membership: Arc<MembershipController>,
     pub(crate) permits: Arc<ClonePermits>,
     pub(crate) proxy: ProxyHandle,
-    pub(crate) questions: Questions,
+    pub(crate) handlers: LocalHandlers,
 }
 
 /// Handlers for the requests that involve the local mysqld. The `Net` and `Host` type parameters
 /// are erased, so that the admin service is compiled only once.
-pub(crate) struct Questions {
+pub(crate) struct LocalHandlers {
     pub(crate) backup: BackupService,
-    pub(crate) export: Export,
-    pub(crate) check: Check,
-    pub(crate) accounts: OwnAccounts,
-    pub(crate) tables: Arc<dyn CompareTables>,
-    pub(crate) judge: JudgeOwn,
+    pub(crate) export: ExportHandler,
+    pub(crate) check: CheckHandler,
+    pub(crate) accounts: LocalAccountLookup,
+    pub(crate) tables: Arc<dyn ConsistencyService>,
+    pub(crate) server_validator: ServerConditionFn,
     pub(crate) statements: StatementsService,
     /// Handles a request to start, pause, resume or stop an online schema change, or forwards it to
     /// the primary.
-    pub(crate) alter: Handler<AlterTableRequest, AlterTableReply>,
+    pub(crate) alter: RpcHandler<AlterTableRequest, AlterTableReply>,
     /// Reports or changes who writes to the cluster (clients, an external source or nobody), or
     /// forwards the request to the primary.
-    pub(crate) follow: Handler<FollowRequest, FollowReply>,
+    pub(crate) follow: RpcHandler<FollowRequest, FollowReply>,
 }
 
 impl AdminService {
     /// Returns a connection to the Raft leader for forwarding a request, or `None` if this node is
     /// the leader.
-    pub(crate) fn leads_elsewhere(&self) -> Result<Option<AdminConnection>, String> {
-        let leader = leader(&self.context.consensus).ok_or("there is currently no Raft leader")?;
+    pub(crate) fn remote_leader(&self) -> Result<Option<AdminConnection>, String> {
+        let leader =
+            current_leader(&self.context.consensus).ok_or("there is currently no Raft leader")?;
         if leader == self.context.node() {
             return Ok(None);
         }
-        let client = self.context.clients.of(leader);
+        let client = self.context.clients.admin(leader);
         let unknown = || format!("the address of the Raft leader, node {leader}, is unknown");
         client.map(Some).ok_or_else(unknown)
     }
 
-    pub(crate) fn hint(&self) -> Option<LeaderHint> {
-        let node = leader(&self.context.consensus)?;
+    pub(crate) fn leader_hint(&self) -> Option<LeaderHint> {
+        let node = current_leader(&self.context.consensus)?;
         Some(LeaderHint {
             node: node.0,
-            address: self.context.book.for_people(node),
+            address: self.context.address_book.display_address(node),
         })
     }
 }
 
 /// Checks that the caller has a node certificate, and records the caller's identity in the request
 /// field that `by` selects.
-fn order<T>(request: Request<T>, by: fn(&mut T) -> &mut Option<OrderedBy>) -> Result<T, Status> {
-    let caller = Caller::of(&request);
-    let mut request = of_a_node(request)?;
+fn authorize_admin_request<T>(
+    request: Request<T>,
+    by: fn(&mut T) -> &mut Option<OrderedBy>,
+) -> Result<T, Status> {
+    let caller = CallerIdentity::from_request(&request);
+    let mut request = require_node_caller(request)?;
     let by = by(&mut request);
-    *by = ordered_by(&caller, by.take());
+    *by = identify_requester(&caller, by.take());
     Ok(request)
 }
 
-fn must_speak_for(caller: &Caller, node: NodeId) -> Result<(), Status> {
-    match caller.speaks_for(node) {
+fn require_node_identity(caller: &CallerIdentity, node: NodeId) -> Result<(), Status> {
+    match caller.may_act_as(node) {
         true => Ok(()),
         false => {
-            let why = format!("the client certificate does not belong to node {node}");
-            Err(Status::permission_denied(why))
+            let reason = format!("the client certificate does not belong to node {node}");
+            Err(Status::permission_denied(reason))
         }
     }
 }
 
 #[tonic::async_trait]
 impl Admin for AdminService {
-    async fn status(&self, _: Request<StatusRequest>) -> Reply<StatusReply> {
-        self.context.latest.status_refresh.wait().await;
+    async fn status(&self, _: Request<StatusRequest>) -> RpcResult<StatusReply> {
+        self.context.shared.status_refresh.wait().await;
         let view = self.context.cluster_view();
         let reply = quorate_wire::status_reply(self.context.node(), &view);
         Ok(Response::new(reply))
     }
 
-    async fn node_status(&self, _: Request<NodeStatusRequest>) -> Reply<NodeStatusReply> {
-        Ok(Response::new((&self.own.report()).into()))
+    async fn node_status(&self, _: Request<NodeStatusRequest>) -> RpcResult<NodeStatusReply> {
+        Ok(Response::new((&self.own_view.report()).into()))
     }
 
-    async fn switchover(&self, request: Request<SwitchoverRequest>) -> Reply<SwitchoverReply> {
-        let request = order(request, |request| &mut request.by)?;
-        let (asked_for, requester) = (request.to.map(NodeId), who(request.by.as_ref()));
-        let mut switchover = Switchover::new(&self.context, asked_for, requester);
+    async fn switchover(&self, request: Request<SwitchoverRequest>) -> RpcResult<SwitchoverReply> {
+        let request = authorize_admin_request(request, |request| &mut request.by)?;
+        let (target, requester) = (
+            request.to.map(NodeId),
+            describe_requester(request.by.as_ref()),
+        );
+        let mut switchover = Switchover::new(&self.context, target, requester);
         let mut budget = RetryBudget::new(Instant::now());
         let switched = loop {
-            let result = match self.leads_elsewhere() {
+            let result = match self.remote_leader() {
                 Ok(None) => switchover.attempt(&budget).await,
                 Ok(Some(mut leader)) => return leader.switchover(request).await,
-                Err(why) => Err(SwitchoverError::NoLeader(why)),
+                Err(reason) => Err(SwitchoverError::NoLeader(reason)),
             };
             match result {
                 Err(error) if budget.allows_retry(&error, Instant::now()) => {
@@ -144,25 +155,30 @@ impl Admin for AdminService {
             reason: switched.err().unwrap_or_default(),
             primary: primary.map(|primary| primary.0),
             epoch: epoch.flatten().map(Into::into),
-            leader: self.hint(),
+            leader: self.leader_hint(),
         }))
     }
 
-    async fn hold(&self, request: Request<HoldRequest>) -> Reply<HoldReply> {
-        let request = of_a_node(request)?;
-        let epoch = request.epoch.ok_or_else(|| invalid("the request has no epoch"))?.into();
-        self.context.recent.on_hold(epoch, request.longest_ms);
-        let quiet = new_connections::obey(&self.proxy, epoch, request).await;
+    async fn hold(&self, request: Request<HoldRequest>) -> RpcResult<HoldReply> {
+        let request = require_node_caller(request)?;
+        let epoch = request
+            .epoch
+            .ok_or_else(|| invalid("the request has no epoch"))?
+            .into();
+        self.context
+            .recent
+            .on_connections_paused(epoch, request.longest_ms);
+        let quiet = connection_hold::handle_hold_request(&self.proxy, epoch, request).await;
         Ok(Response::new(HoldReply { quiet }))
     }
 
-    async fn join(&self, request: Request<JoinRequest>) -> Reply<JoinReply> {
-        let caller = Caller::of(&request);
-        let request = of_a_node(request)?;
+    async fn join(&self, request: Request<JoinRequest>) -> RpcResult<JoinReply> {
+        let caller = CallerIdentity::from_request(&request);
+        let request = require_node_caller(request)?;
         let reply = |accepted, reason: String| JoinReply {
             accepted,
             reason,
-            leader: self.hint(),
+            leader: self.leader_hint(),
             cluster_id: Some(self.context.cluster.0),
             removed: false,
         };
@@ -170,185 +186,217 @@ impl Admin for AdminService {
             .cluster_id
             .is_some_and(|id| id != self.context.cluster.0)
         {
-            let reason = format!("cluster id mismatch: this node belongs to cluster {}", self.context.cluster);
+            let reason = format!(
+                "cluster id mismatch: this node belongs to cluster {}",
+                self.context.cluster
+            );
             return Ok(Response::new(reply(false, reason)));
         }
-        let member = request.member.ok_or_else(|| invalid("the request has no member"))?;
+        let member = request
+            .member
+            .ok_or_else(|| invalid("the request has no member"))?;
         let (node, member) = <(NodeId, Member)>::try_from(member).map_err(invalid)?;
-        must_speak_for(&caller, node)?;
+        require_node_identity(&caller, node)?;
         let joined = self.membership.join(node, member).await;
         Ok(Response::new(match joined {
             Ok(()) => reply(true, String::new()),
-            Err(error @ JoinError::Removed(_)) => JoinReply {
+            Err(error @ MemberJoinError::Removed(_)) => JoinReply {
                 removed: true,
                 ..reply(false, error.to_string())
             },
-            Err(JoinError::NotLeader) => reply(false, "this node is not the Raft leader".to_owned()),
-            Err(error) => reply(false, quorate_types::chain(&error)),
+            Err(MemberJoinError::NotLeader) => {
+                reply(false, "this node is not the Raft leader".to_owned())
+            }
+            Err(error) => reply(false, quorate_types::error_chain(&error)),
         }))
     }
 
-    async fn clone_server(&self, request: Request<CloneRequest>) -> Reply<CloneReply> {
-        let caller = Caller::of(&request);
-        let request = of_a_node(request)?;
-        must_be_ours(self.context.cluster, request.cluster_id)?;
+    async fn clone_server(&self, request: Request<CloneRequest>) -> RpcResult<CloneReply> {
+        let caller = CallerIdentity::from_request(&request);
+        let request = require_node_caller(request)?;
+        require_same_cluster(self.context.cluster, request.cluster_id)?;
         let node = NodeId(request.node);
-        must_speak_for(&caller, node)?;
-        let answer = match request.sequence {
+        require_node_identity(&caller, node)?;
+        let result = match request.sequence {
             None => {
-                let ask = Ask {
+                let permit_request = PermitRequest {
                     node,
                     incarnation: Incarnation(request.incarnation),
                     server_version: request.server_version,
-                    not_from: request.not_from.into_iter().map(NodeId).collect(),
+                    failed_donors: request.not_from.into_iter().map(NodeId).collect(),
                 };
-                self.permits.ask(&ask).await.map(Some)
+                self.permits.grant(&permit_request).await.map(Some)
             }
             Some(sequence) => {
                 let (progress, finished) = (request.progress, request.finished);
                 self.permits
-                    .report(node, sequence, progress, finished)
+                    .report_progress(node, sequence, progress, finished)
                     .await
             }
         };
-        let reply = |granted: Option<Granted>, reason: String| CloneReply {
+        let reply = |granted: Option<GrantedPermit>, reason: String| CloneReply {
             sequence: granted.map(|granted| granted.sequence),
             donor: granted.map_or(0, |granted| granted.donor.0),
             reason,
-            leader: self.hint(),
+            leader: self.leader_hint(),
         };
-        match answer {
-            Ok(granted) => Ok(Response::new(reply(granted, "no such clone permit".to_owned()))),
-            Err(error @ PermitError::NotLeader) => Err(unavailable(error)),
+        match result {
+            Ok(granted) => Ok(Response::new(reply(
+                granted,
+                "no such clone permit".to_owned(),
+            ))),
+            Err(error @ ClonePermitError::NotLeader) => Err(unavailable(error)),
             Err(error) => Ok(Response::new(reply(None, error.to_string()))),
         }
     }
 
-    type ExportBinlogStream = ReceiverStream<Exported>;
+    type ExportBinlogStream = ReceiverStream<ExportStreamItem>;
 
     async fn export_binlog(
         &self,
         request: Request<ExportRequest>,
-    ) -> Reply<Self::ExportBinlogStream> {
-        let executed =
-            GtidSet::try_from_wire(&of_a_node(request)?.executed_gtid_set).map_err(invalid)?;
-        Ok(Response::new((self.questions.export)(executed)))
+    ) -> RpcResult<Self::ExportBinlogStream> {
+        let executed = GtidSet::try_from_wire(&require_node_caller(request)?.executed_gtid_set)
+            .map_err(invalid)?;
+        Ok(Response::new((self.handlers.export)(executed)))
     }
 
-    type VerifyStream = ReceiverStream<Verified>;
-    type ChecksumTableStream = ReceiverStream<Checksummed>;
+    type VerifyStream = ReceiverStream<VerifyResult>;
+    type ChecksumTableStream = ReceiverStream<ChecksumResult>;
 
-    async fn verify(&self, request: Request<VerifyRequest>) -> Reply<Self::VerifyStream> {
-        of_a_node(request)?;
-        Ok(Response::new(self.questions.tables.compare_all()))
+    async fn verify(&self, request: Request<VerifyRequest>) -> RpcResult<Self::VerifyStream> {
+        require_node_caller(request)?;
+        Ok(Response::new(self.handlers.tables.compare_all()))
     }
 
     async fn checksum_table(
         &self,
         request: Request<ChecksumTableRequest>,
-    ) -> Reply<Self::ChecksumTableStream> {
-        let request = of_a_node(request)?;
-        Ok(Response::new(self.questions.tables.checksum(request)))
+    ) -> RpcResult<Self::ChecksumTableStream> {
+        let request = require_node_caller(request)?;
+        Ok(Response::new(self.handlers.tables.checksum(request)))
     }
 
-    async fn tell_verdict(&self, request: Request<VerdictRequest>) -> Reply<VerdictReply> {
-        self.questions.tables.on_verdict(of_a_node(request)?);
+    async fn tell_verdict(&self, request: Request<VerdictRequest>) -> RpcResult<VerdictReply> {
+        self.handlers
+            .tables
+            .on_comparison_result(require_node_caller(request)?);
         Ok(Response::new(VerdictReply {}))
     }
 
-    async fn check(&self, _: Request<CheckRequest>) -> Reply<CheckReply> {
-        Ok(Response::new((self.questions.check)().await?))
+    async fn check(&self, _: Request<CheckRequest>) -> RpcResult<CheckReply> {
+        Ok(Response::new((self.handlers.check)().await?))
     }
 
     async fn change_member(
         &self,
         request: Request<ChangeMemberRequest>,
-    ) -> Reply<ChangeMemberReply> {
-        let request = order(request, |request| &mut request.by)?;
-        Ok(Response::new(self.change(request).await?))
+    ) -> RpcResult<ChangeMemberReply> {
+        let request = authorize_admin_request(request, |request| &mut request.by)?;
+        Ok(Response::new(self.handle_member_change(request).await?))
     }
 
-    async fn judge_server(&self, request: Request<JudgeServerRequest>) -> Reply<JudgeServerReply> {
-        let request = of_a_node(request)?;
-        must_be_ours(self.context.cluster, request.cluster_id)?;
-        Ok(Response::new((self.questions.judge)(request).await))
+    async fn judge_server(
+        &self,
+        request: Request<JudgeServerRequest>,
+    ) -> RpcResult<JudgeServerReply> {
+        let request = require_node_caller(request)?;
+        require_same_cluster(self.context.cluster, request.cluster_id)?;
+        Ok(Response::new(
+            (self.handlers.server_validator)(request).await,
+        ))
     }
 
     async fn accept_errant(
         &self,
         request: Request<AcceptErrantRequest>,
-    ) -> Reply<AcceptErrantReply> {
-        let request = order(request, |request| &mut request.by)?;
-        let refused = |why: String| AcceptErrantReply {
-            text: why,
-            leader: self.hint(),
+    ) -> RpcResult<AcceptErrantReply> {
+        let request = authorize_admin_request(request, |request| &mut request.by)?;
+        let refused = |reason: String| AcceptErrantReply {
+            text: reason,
+            leader: self.leader_hint(),
             ..AcceptErrantReply::default()
         };
-        match self.leads_elsewhere() {
+        match self.remote_leader() {
             Ok(None) => {}
             Ok(Some(mut leader)) => return leader.accept_errant(request).await,
-            Err(why) => return Ok(Response::new(refused(why))),
+            Err(reason) => return Ok(Response::new(refused(reason))),
         }
         let expected = request.executed_gtid_set.as_deref();
         let expected = expected.map(GtidSet::try_from_wire).transpose();
         let expected = expected.map_err(invalid)?;
-        let is_order = expected.is_some();
-        let acceptance = ErrantAcceptance {
+        let is_confirmed = expected.is_some();
+        let acceptance = ErrantRecovery {
             context: &self.context,
-            judge_own: &self.questions.judge,
+            assess_own: &self.handlers.server_validator,
         };
         let node = NodeId(request.node);
-        let done = acceptance.accept(node, request.do_not_wait, expected).await;
-        if is_order && done.is_ok() {
-            let what = format!("admin request: clone all other servers from node {node}");
+        let result = acceptance.accept(node, request.do_not_wait, expected).await;
+        if is_confirmed && result.is_ok() {
+            let description = format!("admin request: clone all other servers from node {node}");
             let recent = &self.context.recent;
-            recent.note_order(node, what, who(request.by.as_ref()));
+            recent.record_admin_request(node, description, describe_requester(request.by.as_ref()));
         }
-        Ok(Response::new(done.unwrap_or_else(refused)))
+        Ok(Response::new(result.unwrap_or_else(refused)))
     }
 
-    async fn force_server(&self, request: Request<ForceServerRequest>) -> Reply<ForceServerReply> {
-        let request = order(request, |request| &mut request.by)?;
+    async fn force_server(
+        &self,
+        request: Request<ForceServerRequest>,
+    ) -> RpcResult<ForceServerReply> {
+        let request = authorize_admin_request(request, |request| &mut request.by)?;
         let refused = |refusal: String| ForceServerReply {
             refusal,
             ..ForceServerReply::default()
         };
-        match self.leads_elsewhere() {
+        match self.remote_leader() {
             Ok(None) => {}
             Ok(Some(mut leader)) => return leader.force_server(request).await,
-            Err(why) => return Ok(Response::new(refused(why))),
+            Err(reason) => return Ok(Response::new(refused(reason))),
         }
-        let acceptance = ErrantAcceptance {
+        let acceptance = ErrantRecovery {
             context: &self.context,
-            judge_own: &self.questions.judge,
+            assess_own: &self.handlers.server_validator,
         };
         let reply = acceptance.force(&request).await;
         Ok(Response::new(reply.unwrap_or_else(refused)))
     }
 
-    async fn alter_table(&self, request: Request<AlterTableRequest>) -> Reply<AlterTableReply> {
-        let request = order(request, |request| &mut request.by)?;
-        let (what, by) = (in_words(&request), who(request.by.as_ref()));
-        let reply = (self.questions.alter)(request).await?;
+    async fn alter_table(&self, request: Request<AlterTableRequest>) -> RpcResult<AlterTableReply> {
+        let request = authorize_admin_request(request, |request| &mut request.by)?;
+        let (description, requester) = (
+            describe_alter_request(&request),
+            describe_requester(request.by.as_ref()),
+        );
+        let reply = (self.handlers.alter)(request).await?;
         let node = self.context.node();
         if reply.accepted && self.context.cluster_view().primary == Some(node) {
-            self.context.recent.note_order(node, what, by);
+            self.context
+                .recent
+                .record_admin_request(node, description, requester);
         }
         Ok(Response::new(reply))
     }
 
-    async fn follow(&self, request: Request<FollowRequest>) -> Reply<FollowReply> {
-        let request = order(request, |request| &mut request.by)?;
-        let (what, by) = (writer_in_words(&request), who(request.by.as_ref()));
-        let reply = (self.questions.follow)(request).await?;
+    async fn follow(&self, request: Request<FollowRequest>) -> RpcResult<FollowReply> {
+        let request = authorize_admin_request(request, |request| &mut request.by)?;
+        let (description, requester) = (
+            describe_follow_request(&request),
+            describe_requester(request.by.as_ref()),
+        );
+        let reply = (self.handlers.follow)(request).await?;
         let node = self.context.node();
-        if let Some(what) = what.filter(|_| self.context.cluster_view().primary == Some(node)) {
-            self.context.recent.note_order(node, what, by);
+        if let Some(description) =
+            description.filter(|_| self.context.cluster_view().primary == Some(node))
+        {
+            self.context
+                .recent
+                .record_admin_request(node, description, requester);
         }
         Ok(Response::new(reply))
     }
 
-    async fn members(&self, _: Request<MembersRequest>) -> Reply<MembersReply> {
+    async fn members(&self, _: Request<MembersRequest>) -> RpcResult<MembersReply> {
         let members = self.context.members();
         let list = quorate_wire::v1::MemberList::from(&*members);
         Ok(Response::new(MembersReply {

@@ -4,9 +4,9 @@
 //! transactions. It also records when the last backup finished and how far the archive reaches, for
 //! the status and the metrics.
 
+mod checksums;
 mod copy;
 mod files;
-mod proof;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use quorate_mysqld::Host;
 use quorate_net::Net;
 use quorate_replication::CommittedLog;
 use quorate_types::GtidSet;
-use quorate_wire::NoBinlog;
+use quorate_wire::NoBinlogReason;
 use quorate_wire::v1::backup_server::Backup;
 use quorate_wire::v1::{
     AcceptedUntil, CopyDataRequest, FollowBinlogReply, FollowBinlogRequest, NoteArchiveReply,
@@ -26,41 +26,42 @@ use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use self::copy::{Copied, Copier};
-use crate::api::export::{Follow, Followed};
-use crate::context::Context;
-use crate::log::Log;
-use crate::rpc::{Reply, invalid, must_be_ours, of_a_node};
-use crate::server::Server;
+use self::copy::{BackupCopier, BackupStreamItem};
+use crate::api::export::{FollowBinlogHandler, FollowStreamItem};
+use crate::context::NodeContext;
+use crate::log::FeedLog;
+use crate::rpc::{RpcResult, invalid, require_node_caller, require_same_cluster};
+use crate::server::ManagedServer;
 
 /// Capacity of the response channel. A message holds at most one chunk of an event, and a slow
 /// client applies backpressure here.
-const REPLIES: usize = 4;
+const REPLY_CHANNEL_CAPACITY: usize = 4;
 /// Interval between two reports of the cluster's accepted GTID set to an archiving client.
-const SAY: Duration = Duration::from_secs(1);
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for the Raft read barrier. A node that cannot reach a majority may be missing
 /// transactions that the other nodes have accepted.
-const MAJORITY_MAX: Duration = Duration::from_secs(3);
+const BARRIER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Callback that starts a physical copy of the local mysqld's data and returns the response stream.
-type CopyData = Arc<dyn Fn(CopyDataRequest) -> ReceiverStream<Copied> + Send + Sync>;
+type CopyDataHandler =
+    Arc<dyn Fn(CopyDataRequest) -> ReceiverStream<BackupStreamItem> + Send + Sync>;
 
 /// Implementation of the gRPC backup service. The `Net` and `Host` type parameters are erased, so
 /// that it is compiled only once.
 #[derive(Clone)]
 pub(crate) struct BackupService {
-    context: Arc<Context>,
-    copy: CopyData,
-    follow: Follow,
+    context: Arc<NodeContext>,
+    copy: CopyDataHandler,
+    follow: FollowBinlogHandler,
 }
 
 impl BackupService {
     pub(crate) fn new<N: Net, H: Host>(
-        context: &Arc<Context>,
-        server: &Arc<Server<N, H>>,
-        follow: Follow,
+        context: &Arc<NodeContext>,
+        server: &Arc<ManagedServer<N, H>>,
+        follow: FollowBinlogHandler,
     ) -> Self {
-        let copier = Copier::new(context, server);
+        let copier = BackupCopier::new(context, server);
         Self {
             context: context.clone(),
             copy: Arc::new(move |request| copier.clone().start(request)),
@@ -71,11 +72,14 @@ impl BackupService {
 
 #[tonic::async_trait]
 impl Backup for BackupService {
-    type CopyDataStream = ReceiverStream<Copied>;
-    type FollowBinlogStream = ReceiverStream<Followed>;
+    type CopyDataStream = ReceiverStream<BackupStreamItem>;
+    type FollowBinlogStream = ReceiverStream<FollowStreamItem>;
 
-    async fn copy_data(&self, request: Request<CopyDataRequest>) -> Reply<Self::CopyDataStream> {
-        let request = of_a_node(request)?;
+    async fn copy_data(
+        &self,
+        request: Request<CopyDataRequest>,
+    ) -> RpcResult<Self::CopyDataStream> {
+        let request = require_node_caller(request)?;
         if self.context.config.witness {
             return Err(Status::failed_precondition(
                 "this node is a witness and has no data to back up",
@@ -87,37 +91,42 @@ impl Backup for BackupService {
     async fn follow_binlog(
         &self,
         request: Request<FollowBinlogRequest>,
-    ) -> Reply<Self::FollowBinlogStream> {
-        let request = of_a_node(request)?;
-        must_be_ours(self.context.cluster, request.cluster_id)?;
+    ) -> RpcResult<Self::FollowBinlogStream> {
+        let request = require_node_caller(request)?;
+        require_same_cluster(self.context.cluster, request.cluster_id)?;
         if self.context.config.witness {
-            // Older releases recognize this error by the words "it has no feed": see `NoBinlog`.
+            // Older releases recognize this error by the words "it has no feed": see `NoBinlogReason`.
             let text = "this node is a witness: it has no feed";
-            return Err(NoBinlog::Witness.to_status(text));
+            return Err(NoBinlogReason::Witness.to_status(text));
         }
         let executed = GtidSet::try_from_wire(&request.executed_gtid_set).map_err(invalid)?;
-        let (replies, receiver) = mpsc::channel(REPLIES);
+        let (replies, receiver) = mpsc::channel(REPLY_CHANNEL_CAPACITY);
         (self.follow)(executed, replies.clone());
-        tokio::spawn(say_accepted(self.context.clone(), replies));
+        tokio::spawn(report_accepted_set(self.context.clone(), replies));
         Ok(Response::new(ReceiverStream::new(receiver)))
     }
 
-    async fn note_archive(&self, request: Request<NoteArchiveRequest>) -> Reply<NoteArchiveReply> {
-        let (request, context) = (of_a_node(request)?, &self.context);
-        must_be_ours(context.cluster, request.cluster_id)?;
+    async fn note_archive(
+        &self,
+        request: Request<NoteArchiveRequest>,
+    ) -> RpcResult<NoteArchiveReply> {
+        let (request, context) = (require_node_caller(request)?, &self.context);
+        require_same_cluster(context.cluster, request.cluster_id)?;
         let now_ms = context.clock.wall_ms();
         context
             .memory
-            .note_archive(Some(request.reached_ms), now_ms);
+            .record_archive(Some(request.reached_ms), now_ms);
         Ok(Response::new(NoteArchiveReply {}))
     }
 
-    async fn note_backup(&self, request: Request<NoteBackupRequest>) -> Reply<NoteBackupReply> {
-        let (request, context) = (of_a_node(request)?, &self.context);
-        must_be_ours(context.cluster, request.cluster_id)?;
+    async fn note_backup(&self, request: Request<NoteBackupRequest>) -> RpcResult<NoteBackupReply> {
+        let (request, context) = (require_node_caller(request)?, &self.context);
+        require_same_cluster(context.cluster, request.cluster_id)?;
         let now_ms = context.clock.wall_ms();
-        context.memory.note_backup(Some(request.ended_ms), now_ms);
-        context.memory.note_proof(request.proved_ms, now_ms);
+        context.memory.record_backup(Some(request.ended_ms), now_ms);
+        context
+            .memory
+            .record_verification(request.proved_ms, now_ms);
         Ok(Response::new(NoteBackupReply {}))
     }
 }
@@ -125,11 +134,11 @@ impl Backup for BackupService {
 /// Sends the cluster's accepted GTID set once a second until the client disconnects. If this node
 /// cannot reach a majority, it ends the stream with an error, so that the client switches to
 /// another node.
-async fn say_accepted(context: Arc<Context>, replies: mpsc::Sender<Followed>) {
-    let log = Log::new(context.consensus.clone());
+async fn report_accepted_set(context: Arc<NodeContext>, replies: mpsc::Sender<FollowStreamItem>) {
+    let log = FeedLog::new(context.consensus.clone());
     loop {
         let at_ms = context.clock.wall_ms();
-        let reply = match timeout(MAJORITY_MAX, log.barrier()).await {
+        let reply = match timeout(BARRIER_TIMEOUT, log.barrier()).await {
             Ok(Ok(())) => Ok(FollowBinlogReply {
                 accepted: Some(AcceptedUntil {
                     at_ms,
@@ -137,12 +146,14 @@ async fn say_accepted(context: Arc<Context>, replies: mpsc::Sender<Followed>) {
                 }),
                 ..FollowBinlogReply::default()
             }),
-            _ => Err(Status::unavailable("this node cannot reach a majority of the cluster")),
+            _ => Err(Status::unavailable(
+                "this node cannot reach a majority of the cluster",
+            )),
         };
-        let ends = reply.is_err();
-        if replies.send(reply).await.is_err() || ends {
+        let is_last = reply.is_err();
+        if replies.send(reply).await.is_err() || is_last {
             return;
         }
-        tokio::time::sleep(SAY).await;
+        tokio::time::sleep(REPORT_INTERVAL).await;
     }
 }

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_binlog::{
-    Assembler, ChecksumAlgorithm, Event, EventHeader, EventType, FLAG_ARTIFICIAL, MAGIC, Rotate,
-    Step, note_event,
+    ChecksumAlgorithm, Event, EventHeader, EventType, FLAG_ARTIFICIAL, MAGIC, RotateEvent,
+    TransactionBoundaryParser, TransactionStep, annotation_event,
 };
 use quorate_mysql_wire::{
     ChecksumRequest, ConnectOptions, Connection, DumpPacket, DumpReader, EventChunk,
@@ -18,77 +18,82 @@ use quorate_mysql_wire::{
 };
 use quorate_mysqld::SettingsHistory;
 use quorate_net::{Endpoint, Net};
-use quorate_replication::{PURGED_STATE, stable_identity};
-use quorate_types::{Gtid, GtidSet, Secret, Uuid, chain};
-use quorate_wire::NoBinlog;
+use quorate_replication::{PURGED_SQLSTATE, feed_identity};
+use quorate_types::{Gtid, GtidSet, Secret, Uuid, error_chain};
+use quorate_wire::NoBinlogReason;
 use quorate_wire::v1::{ExportReply, FollowBinlogReply};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use crate::context::Context;
+use crate::context::NodeContext;
 use crate::server::feed::export_login;
 
 /// Capacity of the response channel. A message holds at most one chunk of an event, and a slow
 /// client applies backpressure here.
-const REPLIES: usize = 4;
+const REPLY_CHANNEL_CAPACITY: usize = 4;
 /// The `server_id` with which the exporter connects to the feed. The feed never exposes it, so any
 /// value works except 0, which `mysqlbinlog` uses to request a dump that stops at the end of the
 /// log.
 const SERVER_ID: u32 = 1;
-const SILENCE: Duration = Duration::from_secs(1);
+const HEARTBEAT_PERIOD: Duration = Duration::from_secs(1);
 
 /// An item of the binlog export stream: a message, or the error that ends the stream.
-pub(crate) type Exported = Result<ExportReply, Status>;
+pub(crate) type ExportStreamItem = Result<ExportReply, Status>;
 /// Callback that starts an export of all accepted transactions that are not in the given GTID set.
-pub(crate) type Export = Arc<dyn Fn(GtidSet) -> ReceiverStream<Exported> + Send + Sync>;
+pub(crate) type ExportHandler =
+    Arc<dyn Fn(GtidSet) -> ReceiverStream<ExportStreamItem> + Send + Sync>;
 /// Callback that starts a continuous export of the transactions that are not in the given GTID set.
 /// It runs until the channel's receiver is dropped.
-pub(crate) type Follow = Arc<dyn Fn(GtidSet, mpsc::Sender<Followed>) + Send + Sync>;
-pub(crate) type Followed = Result<FollowBinlogReply, Status>;
+pub(crate) type FollowBinlogHandler =
+    Arc<dyn Fn(GtidSet, mpsc::Sender<FollowStreamItem>) + Send + Sync>;
+pub(crate) type FollowStreamItem = Result<FollowBinlogReply, Status>;
 
 /// The next chunk of bytes in a stream of binlog files.
 #[derive(Default)]
-struct Piece {
+struct BinlogChunk {
     /// If not empty, the name of a new binlog file that starts with this chunk.
     file: String,
     data: Bytes,
     /// The GTID of the transaction that ends with this chunk, if any.
-    ended: Option<Gtid>,
+    completed_gtid: Option<Gtid>,
 }
 
-impl From<Piece> for ExportReply {
-    fn from(piece: Piece) -> Self {
+impl From<BinlogChunk> for ExportReply {
+    fn from(file_chunk: BinlogChunk) -> Self {
         Self {
-            file: piece.file,
-            data: piece.data,
+            file: file_chunk.file,
+            data: file_chunk.data,
         }
     }
 }
 
-impl From<Piece> for FollowBinlogReply {
-    fn from(piece: Piece) -> Self {
+impl From<BinlogChunk> for FollowBinlogReply {
+    fn from(file_chunk: BinlogChunk) -> Self {
         Self {
-            file: piece.file,
-            data: piece.data,
-            gtid: piece.ended.map(|gtid| gtid.to_string()).unwrap_or_default(),
+            file: file_chunk.file,
+            data: file_chunk.data,
+            gtid: file_chunk
+                .completed_gtid
+                .map(|gtid| gtid.to_string())
+                .unwrap_or_default(),
             accepted: None,
         }
     }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Until {
+enum ExportMode {
     /// Stop when all transactions accepted so far have been sent.
-    Now,
+    OneTime,
     /// Keep streaming until the client disconnects.
-    Left,
+    Continuous,
 }
 
 /// Reads binlog events from this node's feed, to which it connects like a MySQL replica.
 #[derive(Clone)]
-struct Exporter<N> {
+struct BinlogExporter<N> {
     net: N,
     feed: Endpoint,
     login: (&'static str, Secret),
@@ -100,77 +105,86 @@ struct Exporter<N> {
 }
 
 /// Returns the callbacks that start a one-time export and a continuous export.
-pub(crate) fn exporter<N: Net>(context: &Context, net: &N, feed: Endpoint) -> (Export, Follow) {
-    let (mut uuid, _) = stable_identity(context.cluster);
+pub(crate) fn export_handlers<N: Net>(
+    context: &NodeContext,
+    net: &N,
+    feed: Endpoint,
+) -> (ExportHandler, FollowBinlogHandler) {
+    let (mut uuid, _) = feed_identity(context.cluster);
     // Derive a UUID that differs from those of the feed and of capture.
     uuid.0[14] ^= 0x80;
-    let exporter = Exporter {
+    let exporter = BinlogExporter {
         net: net.clone(),
         feed,
         login: export_login(&context.secrets),
         uuid,
-        settings: context.latest.settings_history.subscribe(),
+        settings: context.shared.settings_history.subscribe(),
         runtime: Handle::current(),
     };
     let follower = exporter.clone();
     let export = move |executed| {
-        let (replies, receiver) = mpsc::channel(REPLIES);
-        exporter.start(executed, Until::Now, replies);
+        let (replies, receiver) = mpsc::channel(REPLY_CHANNEL_CAPACITY);
+        exporter.start(executed, ExportMode::OneTime, replies);
         ReceiverStream::new(receiver)
     };
-    let follow = move |executed, replies| follower.start(executed, Until::Left, replies);
+    let follow = move |executed, replies| follower.start(executed, ExportMode::Continuous, replies);
     (Arc::new(export), Arc::new(follow))
 }
 
-impl<N: Net> Exporter<N> {
-    fn start<T: From<Piece> + Send + 'static>(
+impl<N: Net> BinlogExporter<N> {
+    fn start<T: From<BinlogChunk> + Send + 'static>(
         &self,
         executed: GtidSet,
-        until: Until,
+        mode: ExportMode,
         replies: mpsc::Sender<Result<T, Status>>,
     ) {
         let exporter = self.clone();
         self.runtime.spawn(async move {
-            if let Err(status) = exporter.run(executed, until, &replies).await {
+            if let Err(status) = exporter.run(executed, mode, &replies).await {
                 // The client may have disconnected.
                 let _ = replies.send(Err(status)).await;
             }
         });
     }
 
-    async fn run<T: From<Piece>>(
+    async fn run<T: From<BinlogChunk>>(
         &self,
         executed: GtidSet,
-        until: Until,
+        mode: ExportMode,
         replies: &mpsc::Sender<Result<T, Status>>,
     ) -> Result<(), Status> {
-        let mut dump = self.dump(&executed, until).await?;
-        let mut pieces = Pieces::default();
+        let mut dump = self.dump(&executed, mode).await?;
+        let mut builder = BinlogFileBuilder::default();
         let mut settings = self.settings.clone();
         // An idle feed sends a heartbeat every second, so a disconnected client is noticed.
         while !replies.is_closed() {
-            let packet = dump.next().await.map_err(failed)?;
+            let packet = dump.next().await.map_err(feed_error)?;
             let chunk = match packet {
                 DumpPacket::Eof => return Ok(()),
-                DumpPacket::Error(error) if error.state == PURGED_STATE => {
-                    return Err(NoBinlog::Purged.to_status(&error.message));
+                DumpPacket::Error(error) if error.state == PURGED_SQLSTATE => {
+                    return Err(NoBinlogReason::Purged.to_status(&error.message));
                 }
                 DumpPacket::Error(error) => {
                     return Err(Status::failed_precondition(error.message));
                 }
                 DumpPacket::Event(chunk) => chunk,
             };
-            let piece = pieces.next(chunk)?;
-            if !piece.file.is_empty() {
+            let file_chunk = builder.next(chunk)?;
+            if !file_chunk.file.is_empty() {
                 settings.mark_changed();
             }
-            let is_empty = piece.file.is_empty() && piece.data.is_empty();
-            let noted = until == Until::Left
-                && pieces.is_between
+            let is_empty = file_chunk.file.is_empty() && file_chunk.data.is_empty();
+            let settings_chunk = mode == ExportMode::Continuous
+                && builder.at_boundary
                 && settings.has_changed().unwrap_or_default();
-            let noted = noted.then(|| note_settings(&settings.borrow_and_update()));
-            for piece in (!is_empty).then_some(piece).into_iter().chain(noted) {
-                if replies.send(Ok(piece.into())).await.is_err() {
+            let settings_chunk =
+                settings_chunk.then(|| settings_event(&settings.borrow_and_update()));
+            for file_chunk in (!is_empty)
+                .then_some(file_chunk)
+                .into_iter()
+                .chain(settings_chunk)
+            {
+                if replies.send(Ok(file_chunk.into())).await.is_err() {
                     return Ok(());
                 }
             }
@@ -178,53 +192,55 @@ impl<N: Net> Exporter<N> {
         Ok(())
     }
 
-    async fn dump(&self, executed: &GtidSet, until: Until) -> Result<DumpReader, Status> {
-        let io = self.net.connect(&self.feed).await.map_err(failed)?;
+    async fn dump(&self, executed: &GtidSet, mode: ExportMode) -> Result<DumpReader, Status> {
+        let io = self.net.connect(&self.feed).await.map_err(feed_error)?;
         let options = ConnectOptions {
             user: self.login.0.to_owned(),
             password: self.login.1.clone(),
             ..ConnectOptions::default()
         };
-        let connection = Connection::connect(io, &options).await.map_err(failed)?;
+        let connection = Connection::connect(io, &options)
+            .await
+            .map_err(feed_error)?;
         let replica = ReplicaOptions {
             server_id: SERVER_ID,
             server_uuid: self.uuid,
-            heartbeat_period: SILENCE,
-            checksum: ChecksumRequest::AsSource,
+            heartbeat_period: HEARTBEAT_PERIOD,
+            checksum: ChecksumRequest::SameAsSource,
             semi_sync: false,
         };
         let connection = ReplicaConnection::prepare(connection, &replica).await;
-        let connection = connection.map_err(failed)?;
-        let dump = match until {
-            Until::Now => connection.dump_gtid_to_the_end(executed).await,
-            Until::Left => connection.dump_gtid(executed).await,
+        let connection = connection.map_err(feed_error)?;
+        let dump = match mode {
+            ExportMode::OneTime => connection.dump_gtid_non_blocking(executed).await,
+            ExportMode::Continuous => connection.dump_gtid(executed).await,
         };
-        Ok(dump.map_err(failed)?.0)
+        Ok(dump.map_err(feed_error)?.0)
     }
 }
 
 /// Converts the events of a binlog dump into chunks of binlog files.
 #[derive(Default)]
-struct Pieces {
+struct BinlogFileBuilder {
     /// Whether the current event is a heartbeat or an artificial event, which are not written to
     /// files.
     skipping: bool,
-    transactions: Assembler,
-    open: Option<Gtid>,
+    transactions: TransactionBoundaryParser,
+    current_gtid: Option<Gtid>,
     /// Whether the current event is the last one of its transaction.
-    ends: bool,
+    ends_transaction: bool,
     /// Whether the current event is `PREVIOUS_GTIDS`, the last event before a file's transactions.
-    ends_head: bool,
+    ends_file_header: bool,
     /// Whether the stream is at a transaction boundary: the next event starts a transaction or a
     /// new file.
-    is_between: bool,
+    at_boundary: bool,
 }
 
-impl Pieces {
-    fn next(&mut self, chunk: EventChunk) -> Result<Piece, Status> {
-        let mut piece = Piece::default();
+impl BinlogFileBuilder {
+    fn next(&mut self, chunk: EventChunk) -> Result<BinlogChunk, Status> {
+        let mut file_chunk = BinlogChunk::default();
         if chunk.first {
-            let header = EventHeader::parse(&chunk.bytes).map_err(failed)?;
+            let header = EventHeader::parse(&chunk.bytes).map_err(feed_error)?;
             let artificial = header.flags & FLAG_ARTIFICIAL != 0;
             self.skipping = artificial
                 || matches!(
@@ -232,23 +248,23 @@ impl Pieces {
                     EventType::HEARTBEAT | EventType::HEARTBEAT_V2
                 );
             if artificial && header.event_type == EventType::ROTATE {
-                piece = begin_file(&chunk)?;
-                self.is_between = false;
+                file_chunk = begin_file(&chunk)?;
+                self.at_boundary = false;
             }
             if !self.skipping {
                 self.begin_event(&header, &chunk)?;
             }
         }
         if self.skipping {
-            return Ok(piece);
+            return Ok(file_chunk);
         }
-        if chunk.last && self.ends {
-            (piece.ended, self.ends) = (self.open.take(), false);
-            self.is_between = true;
+        if chunk.last && self.ends_transaction {
+            (file_chunk.completed_gtid, self.ends_transaction) = (self.current_gtid.take(), false);
+            self.at_boundary = true;
         }
-        self.is_between |= chunk.last && std::mem::take(&mut self.ends_head);
-        piece.data = chunk.bytes;
-        Ok(piece)
+        self.at_boundary |= chunk.last && std::mem::take(&mut self.ends_file_header);
+        file_chunk.data = chunk.bytes;
+        Ok(file_chunk)
     }
 
     fn begin_event(&mut self, header: &EventHeader, chunk: &EventChunk) -> Result<(), Status> {
@@ -258,14 +274,16 @@ impl Pieces {
             body = &body[..body.len().saturating_sub(checksum)];
         }
         let step = self.transactions.push_head(header, body);
-        match step.map_err(failed)? {
-            Step::Begin(event) => {
-                self.open = Some(event.gtid);
-                self.is_between = false;
+        match step.map_err(feed_error)? {
+            TransactionStep::Begin(event) => {
+                self.current_gtid = Some(event.gtid);
+                self.at_boundary = false;
             }
-            Step::End(_) => self.ends = true,
-            Step::Outside => self.ends_head = header.event_type == EventType::PREVIOUS_GTIDS,
-            Step::Within => {}
+            TransactionStep::End(_) => self.ends_transaction = true,
+            TransactionStep::Outside => {
+                self.ends_file_header = header.event_type == EventType::PREVIOUS_GTIDS
+            }
+            TransactionStep::Within => {}
         }
         Ok(())
     }
@@ -273,26 +291,29 @@ impl Pieces {
 
 /// Starts a new binlog file, named by the artificial `ROTATE` event in `chunk`. That event is not
 /// written to any file.
-fn begin_file(chunk: &EventChunk) -> Result<Piece, Status> {
+fn begin_file(chunk: &EventChunk) -> Result<BinlogChunk, Status> {
     let event = Event::parse(chunk.bytes.clone(), ChecksumAlgorithm::Crc32);
-    let rotate = Rotate::parse(&event.map_err(failed)?);
-    Ok(Piece {
-        file: rotate.map_err(failed)?.file,
+    let rotate = RotateEvent::parse(&event.map_err(feed_error)?);
+    Ok(BinlogChunk {
+        file: rotate.map_err(feed_error)?.file,
         data: Bytes::from_static(&MAGIC),
-        ended: None,
+        completed_gtid: None,
     })
 }
 
 /// Encodes the history of the cluster's MySQL settings as a binlog event, so that a restore can
 /// replay the archive with the same settings.
-fn note_settings(history: &SettingsHistory) -> Piece {
+fn settings_event(history: &SettingsHistory) -> BinlogChunk {
     let text = serde_json::to_vec(history).expect("settings serialize to JSON");
-    Piece {
-        data: note_event(&text),
-        ..Piece::default()
+    BinlogChunk {
+        data: annotation_event(&text),
+        ..BinlogChunk::default()
     }
 }
 
-fn failed(error: impl std::error::Error) -> Status {
-    Status::unavailable(format!("failed to read from this node's feed: {}", chain(&error)))
+fn feed_error(error: impl std::error::Error) -> Status {
+    Status::unavailable(format!(
+        "failed to read from this node's feed: {}",
+        error_chain(&error)
+    ))
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::{Stream, StreamExt};
 use quorate_consensus::{RaftService, grpc_server};
-use quorate_net::{BoxIo, Listener, Tls};
+use quorate_net::{BoxIo, ClusterTls, Listener};
 use quorate_wire::v1::admin_server::AdminServer;
 use quorate_wire::v1::backup_server::BackupServer;
 use quorate_wire::v1::outcomes_server::OutcomesServer;
@@ -22,23 +22,23 @@ use tonic::service::Routes;
 use tonic::transport::server::Connected;
 
 use crate::api::admin::AdminService;
-use crate::fresh::ReadsService;
-use crate::known_passwords::PasswordsService;
+use crate::fresh_reads::ReadsService;
 use crate::outcome::service::OutcomeService;
-use crate::peers::handshakes::secure;
+use crate::password_cache::PasswordsService;
+use crate::peers::handshakes::accept_tls;
 
 /// How long in-flight requests may take to finish at shutdown.
-const STOP_MAX: Duration = Duration::from_secs(1);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Capacity of the channel that passes accepted connections of command-line clients to their
 /// server. There are few such clients.
-const COMMANDS_WAIT_MAX: usize = 16;
+const CLI_CONNECTION_BACKLOG: usize = 16;
 
-type Connections = Pin<Box<dyn Stream<Item = std::io::Result<BoxIo>> + Send>>;
+type ConnectionStream = Pin<Box<dyn Stream<Item = std::io::Result<BoxIo>> + Send>>;
 
 /// The node's gRPC server, split into one server for other nodes and one for command-line clients.
 pub(crate) struct GrpcServer {
-    nodes: Part,
-    commands: Part,
+    nodes: GrpcServerTask,
+    commands: GrpcServerTask,
 }
 
 impl GrpcServer {
@@ -48,16 +48,16 @@ impl GrpcServer {
     pub(crate) fn start(
         (raft_service, admin): (RaftService, AdminService),
         listener: Listener,
-        tls: Option<Tls>,
+        tls: Option<ClusterTls>,
         raft: &Handle,
     ) -> Self {
-        let backup = BackupServer::new(admin.questions.backup.clone());
+        let backup = BackupServer::new(admin.handlers.backup.clone());
         let outcomes = OutcomesServer::new(OutcomeService::new(&admin.context));
         let context = admin.context.clone();
         let reads = ReadsServer::new(ReadsService { context });
-        let statements = StatementsServer::new(admin.questions.statements.clone());
+        let statements = StatementsServer::new(admin.handlers.statements.clone());
         let passwords =
-            PasswordsService::new(&admin.context, &admin.proxy, &admin.questions.accounts);
+            PasswordsService::new(&admin.context, &admin.proxy, &admin.handlers.accounts);
         let routes = Routes::new(raft_service)
             .add_service(AdminServer::new(admin))
             .add_service(backup)
@@ -65,23 +65,23 @@ impl GrpcServer {
             .add_service(reads)
             .add_service(statements)
             .add_service(PasswordsServer::new(passwords));
-        let (to_commands, commands) = mpsc::channel(COMMANDS_WAIT_MAX);
-        let nodes = secure(listener.incoming, tls).filter_map(move |io| {
-            let of_a_node = match io {
+        let (to_commands, commands) = mpsc::channel(CLI_CONNECTION_BACKLOG);
+        let nodes = accept_tls(listener.incoming, tls).filter_map(move |io| {
+            let node_connection = match io {
                 // If the channel is full, or closed during shutdown, serve the connection on the
                 // Raft runtime.
-                Ok(io) if io.connect_info().is_command() => {
+                Ok(io) if io.connect_info().is_cli() => {
                     let refused = to_commands.try_send(Ok(io)).err();
                     refused.map(TrySendError::into_inner)
                 }
                 io => Some(io),
             };
-            std::future::ready(of_a_node)
+            std::future::ready(node_connection)
         });
         let commands = Box::pin(ReceiverStream::new(commands));
         Self {
-            nodes: Part::start(routes.clone(), Box::pin(nodes), raft),
-            commands: Part::start(routes, commands, &Handle::current()),
+            nodes: GrpcServerTask::start(routes.clone(), Box::pin(nodes), raft),
+            commands: GrpcServerTask::start(routes, commands, &Handle::current()),
         }
     }
 
@@ -93,15 +93,15 @@ impl GrpcServer {
 
 /// A gRPC server that runs on one tokio runtime. Each connection has its own task, so the server
 /// must be stopped explicitly: dropping it is not enough.
-struct Part {
+struct GrpcServerTask {
     stop: oneshot::Sender<()>,
     task: JoinHandle<()>,
 }
 
-impl Part {
+impl GrpcServerTask {
     /// Spawns the server on `runtime`. This function is not generic, so that the gRPC servers are
     /// compiled only once, in this crate.
-    fn start(routes: Routes, connections: Connections, runtime: &Handle) -> Self {
+    fn start(routes: Routes, connections: ConnectionStream, runtime: &Handle) -> Self {
         let (stop, stopped) = oneshot::channel::<()>();
         let serve = grpc_server().add_routes(routes);
         let serve = serve.serve_with_incoming_shutdown(connections, async {
@@ -118,7 +118,7 @@ impl Part {
     async fn stop(self) {
         let _ = self.stop.send(());
         let mut task = self.task;
-        if timeout(STOP_MAX, &mut task).await.is_err() {
+        if timeout(SHUTDOWN_TIMEOUT, &mut task).await.is_err() {
             task.abort();
         }
     }

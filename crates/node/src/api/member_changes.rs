@@ -3,35 +3,38 @@
 
 use std::time::Duration;
 
-use quorate_types::{NodeId, chain};
+use quorate_types::{NodeId, error_chain};
 use quorate_wire::v1::change_member_request::Change;
 use quorate_wire::v1::{ChangeMemberReply, ChangeMemberRequest};
 use tokio::time::timeout;
 use tonic::Status;
 
 use crate::api::admin::AdminService;
-use crate::api::orders::who;
-use crate::leader::membership::Refused;
-use crate::leader::switchover::{choose, switch};
+use crate::api::audit::describe_requester;
+use crate::leader::membership::MemberChangeError;
+use crate::leader::switchover::{choose_target, switch_over_once};
 use crate::rpc::invalid;
 
 /// How long to wait for the new Raft leader to become known after a switchover.
-const HANDED_OVER_MAX: Duration = Duration::from_secs(10);
+const NEW_LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl AdminService {
     /// Performs a membership change if this node is the Raft leader, and otherwise forwards the
     /// request to the leader.
-    pub(crate) async fn change(
+    pub(crate) async fn handle_member_change(
         &self,
         request: ChangeMemberRequest,
     ) -> Result<ChangeMemberReply, Status> {
-        let change = request.change.clone().ok_or_else(|| invalid("the request has no membership change"))?;
-        match self.leads_elsewhere() {
+        let change = request
+            .change
+            .clone()
+            .ok_or_else(|| invalid("the request has no membership change"))?;
+        match self.remote_leader() {
             Ok(None) => {}
             Ok(Some(mut leader)) => return Ok(leader.change_member(request).await?.into_inner()),
-            Err(why) => return Ok(self.reply(Err(why))),
+            Err(reason) => return Ok(self.member_change_reply(Err(reason))),
         }
-        let (node, what, done) = match change {
+        let (node, description, result) = match change {
             Change::Add(add) => {
                 let node = NodeId(add.node);
                 let added = self.membership.add(node, add.address, add.gate_address);
@@ -48,49 +51,59 @@ impl AdminService {
                 (node, format!("remove node {node}"), removed)
             }
         };
-        if matches!(done, Err(Refused::Leads(_))) {
-            return self.hand_over_and_pass_on(request).await;
+        if matches!(result, Err(MemberChangeError::IsLeader(_))) {
+            return self.switch_over_and_forward(request).await;
         }
-        if done.is_ok() {
-            let (recent, by) = (&self.context.recent, who(request.by.as_ref()));
-            recent.note_order(node, format!("admin request: {what}"), by);
+        if result.is_ok() {
+            let (recent, requester) = (
+                &self.context.recent,
+                describe_requester(request.by.as_ref()),
+            );
+            recent.record_admin_request(node, format!("admin request: {description}"), requester);
         }
-        Ok(self.reply(done.map_err(|refused| chain(&refused))))
+        Ok(self.member_change_reply(result.map_err(|refused| error_chain(&refused))))
     }
 
     /// Handles a request to remove the Raft leader itself: switches over to another node, then
     /// forwards the request to that node.
-    async fn hand_over_and_pass_on(
+    async fn switch_over_and_forward(
         &self,
         request: ChangeMemberRequest,
     ) -> Result<ChangeMemberReply, Status> {
-        let to = match choose(&self.context.cluster_view(), &self.context.members(), None) {
+        let to = match choose_target(&self.context.cluster_view(), &self.context.members(), None) {
             Ok(to) => to,
-            Err(why) => return Ok(self.reply(Err(format!("no other node can take over as primary: {why}")))),
+            Err(reason) => {
+                return Ok(self.member_change_reply(Err(format!(
+                    "no other node can take over as primary: {reason}"
+                ))));
+            }
         };
-        if let Err(why) = switch(&self.context, to).await {
-            let why = format!("the node is the Raft leader, and the switchover to another node \
-                 failed: {why}");
-            return Ok(self.reply(Err(why)));
+        if let Err(reason) = switch_over_once(&self.context, to).await {
+            let reason = format!(
+                "the node is the Raft leader, and the switchover to another node \
+                 failed: {reason}"
+            );
+            return Ok(self.member_change_reply(Err(reason)));
         }
-        let (own, mut view) = (self.context.node(), self.context.consensus.view());
-        let another = view.wait_for(|view| {
+        let (local_node, mut view) = (self.context.node(), self.context.consensus.view());
+        let new_leader = view.wait_for(|view| {
             let leader = view.leader.map(|leader| leader.node);
-            leader.is_some_and(|leader| leader != own)
+            leader.is_some_and(|leader| leader != local_node)
         });
-        let _ = timeout(HANDED_OVER_MAX, another).await;
-        match self.leads_elsewhere() {
+        let _ = timeout(NEW_LEADER_TIMEOUT, new_leader).await;
+        match self.remote_leader() {
             Ok(Some(mut leader)) => Ok(leader.change_member(request).await?.into_inner()),
-            Ok(None) => Ok(self.reply(Err("no other node has become the Raft leader".to_owned()))),
-            Err(why) => Ok(self.reply(Err(why))),
+            Ok(None) => Ok(self
+                .member_change_reply(Err("no other node has become the Raft leader".to_owned()))),
+            Err(reason) => Ok(self.member_change_reply(Err(reason))),
         }
     }
 
-    fn reply(&self, done: Result<String, String>) -> ChangeMemberReply {
+    fn member_change_reply(&self, result: Result<String, String>) -> ChangeMemberReply {
         ChangeMemberReply {
-            accepted: done.is_ok(),
-            text: done.unwrap_or_else(|why| why),
-            leader: self.hint(),
+            accepted: result.is_ok(),
+            text: result.unwrap_or_else(|reason| reason),
+            leader: self.leader_hint(),
         }
     }
 }

@@ -8,12 +8,12 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeGaugeValue, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::{Registry, Unit};
-use quorate_net::Tls;
+use quorate_net::ClusterTls;
 use quorate_proxy::RoleWatch;
-use quorate_types::{ClusterView, FollowingView, NodeId, NodeView, Role};
+use quorate_types::{ClusterView, FollowStatus, NodeId, NodeView, Role};
 use tokio::sync::watch;
 
-use crate::context::Context;
+use crate::context::NodeContext;
 use crate::telemetry;
 
 /// Number of arbitrary node failures that the cluster can currently survive without losing a commit
@@ -51,7 +51,7 @@ const LAG_TIME: &str = "quorate_lag";
 const DIFFERING: &str = "quorate_differing_tables";
 /// Expiry time of this node's certificate, in seconds since the Unix epoch. Omitted without
 /// `[tls]`.
-const CERTIFICATE_END: &str = "quorate_certificate_end_timestamp";
+const CERTIFICATE_EXPIRY: &str = "quorate_certificate_end_timestamp";
 /// Number of log messages that this process dropped because the log output was too slow or failed.
 const MESSAGES_LOST: &str = "quorate_messages_lost";
 /// 1 while the local replica exceeds the replication lag limit and serves no reads.
@@ -75,73 +75,86 @@ const KEPT_CUTS: &str = "quorate_kept_cuts";
 struct StatusMetrics {
     node: NodeId,
     view: watch::Receiver<Arc<ClusterView>>,
-    certificate_end: watch::Receiver<Option<u64>>,
+    certificate_expiry: watch::Receiver<Option<u64>>,
 }
 
-pub(crate) fn register_status(context: &Context, registry: &mut Registry) {
+pub(crate) fn register_status(context: &NodeContext, registry: &mut Registry) {
     let tls = context.tls.as_ref();
     registry.register_collector(Box::new(StatusMetrics {
         node: context.node(),
-        view: context.roles.view(),
-        certificate_end: tls.map_or_else(|| watch::channel(None).1, Tls::certificate_end),
+        view: context.serving.view(),
+        certificate_expiry: tls
+            .map_or_else(|| watch::channel(None).1, ClusterTls::certificate_expiry),
     }));
 }
 
 impl Collector for StatusMetrics {
     fn encode(&self, encoder: DescriptorEncoder) -> Result<(), Error> {
-        let mut out = Out(encoder);
+        let mut writer = MetricWriter(encoder);
         let view = self.view.borrow().clone();
         if let Some(safety) = &view.safety {
             let (survives, at_best) = (safety.survives, safety.survives_at_best);
             let takes_writes = u32::from(safety.no_writes.is_empty() && view.following().is_none());
-            out.gauge(
+            writer.gauge(
                 SURVIVES,
                 "Number of node failures that the cluster can currently survive without data loss \
                  or operator action.",
                 survives,
             )?;
-            out.gauge(SURVIVES_AT_BEST, "Number of node failures that the cluster could survive if \
-                 all nodes were healthy.", at_best)?;
-            out.gauge(
+            writer.gauge(
+                SURVIVES_AT_BEST,
+                "Number of node failures that the cluster could survive if \
+                 all nodes were healthy.",
+                at_best,
+            )?;
+            writer.gauge(
                 TAKES_WRITES,
                 "1 if the primary accepts writes, otherwise 0.",
                 takes_writes,
             )?;
         }
-        out.failover_delay(&view)?;
+        writer.failover_delay(&view)?;
         if let Some(following) = view.following() {
-            out.following(following)?;
+            writer.following(following)?;
         }
-        out.gauge(TERM, "Current Raft term.", view.term.0)?;
+        writer.gauge(TERM, "Current Raft term.", view.term.0)?;
         let leader = view.leader.map_or(0, |leader| leader.0);
-        out.gauge(LEADER, "Node id of the Raft leader, or 0 if none is known.", leader)?;
-        if let Some(end) = *self.certificate_end.borrow() {
-            out.seconds(CERTIFICATE_END, "Expiry time of this node's TLS certificate, as a Unix \
-                 timestamp.", end)?;
+        writer.gauge(
+            LEADER,
+            "Node id of the Raft leader, or 0 if none is known.",
+            leader,
+        )?;
+        if let Some(end) = *self.certificate_expiry.borrow() {
+            writer.seconds(
+                CERTIFICATE_EXPIRY,
+                "Expiry time of this node's TLS certificate, as a Unix \
+                 timestamp.",
+                end,
+            )?;
         }
-        out.gauge(
+        writer.gauge(
             OLDER_NODES,
             "Number of nodes whose older Quorate version keeps the cluster from using newer features.",
             view.held_up.len(),
         )?;
         if let Some(age) = view.archive_age_s {
             let help = "Age of the point in time up to which the binlog archive is complete.";
-            out.seconds(ARCHIVE_AGE, help, age)?;
+            writer.seconds(ARCHIVE_AGE, help, age)?;
         }
         if let Some(age) = view.backup_age_s {
-            out.seconds(BACKUP_AGE, "Age of the last complete backup.", age)?;
+            writer.seconds(BACKUP_AGE, "Age of the last complete backup.", age)?;
         }
         if let Some(age) = view.backup_proof_age_s {
             let help = "Time since a backup was last verified by a test restore.";
-            out.seconds(BACKUP_PROOF_AGE, help, age)?;
+            writer.seconds(BACKUP_PROOF_AGE, help, age)?;
         }
-        out.counter(
+        writer.counter(
             MESSAGES_LOST,
             "Number of log messages dropped because the log output was too slow or failed.",
-            telemetry::lost(),
+            telemetry::dropped_messages(),
         )?;
         match view.nodes.get(&self.node) {
-            Some(own) => out.own(own),
+            Some(node_view) => writer.local_node(node_view),
             None => Ok(()),
         }
     }
@@ -149,20 +162,20 @@ impl Collector for StatusMetrics {
 
 /// Returns the metrics of a node that has not joined a cluster yet, so that alerts can see that it
 /// is unhealthy.
-pub(crate) fn of_waiting(node: NodeId, view: ClusterView) -> Registry {
+pub(crate) fn waiting_node_registry(node: NodeId, view: ClusterView) -> Registry {
     let mut registry = Registry::default();
     registry.register_collector(Box::new(StatusMetrics {
         node,
         view: watch::Sender::new(Arc::new(view)).subscribe(),
-        certificate_end: watch::channel(None).1,
+        certificate_expiry: watch::channel(None).1,
     }));
     registry
 }
 
 /// Wrapper around the Prometheus encoder with one method per metric type or group of metrics.
-struct Out<'a>(DescriptorEncoder<'a>);
+struct MetricWriter<'a>(DescriptorEncoder<'a>);
 
-impl Out<'_> {
+impl MetricWriter<'_> {
     fn gauge(&mut self, name: &str, help: &str, value: impl EncodeGaugeValue) -> Result<(), Error> {
         let mut metric = self
             .0
@@ -207,7 +220,7 @@ impl Out<'_> {
         family.encode_family(&labels)?.encode_gauge(&delay)
     }
 
-    fn following(&mut self, view: &FollowingView) -> Result<(), Error> {
+    fn following(&mut self, view: &FollowStatus) -> Result<(), Error> {
         let follows = u32::from(!view.source.is_empty() && view.trouble.is_empty());
         self.gauge(
             FOLLOWING,
@@ -223,16 +236,24 @@ impl Out<'_> {
         )
     }
 
-    fn own(&mut self, own: &NodeView) -> Result<(), Error> {
+    fn local_node(&mut self, own: &NodeView) -> Result<(), Error> {
         let lag = own.lag_ms as f64 / 1000.0;
         self.gauge(
             HEALTHY,
             "1 if this node is healthy, otherwise 0.",
             u32::from(own.healthy),
         )?;
-        self.gauge(LAG, "Number of accepted transactions that the local mysqld has not executed yet.", own.lag_transactions)?;
-        self.seconds(LAG_TIME, "Age of the oldest accepted transaction that the local mysqld has \
-             not executed yet.", lag)?;
+        self.gauge(
+            LAG,
+            "Number of accepted transactions that the local mysqld has not executed yet.",
+            own.lag_transactions,
+        )?;
+        self.seconds(
+            LAG_TIME,
+            "Age of the oldest accepted transaction that the local mysqld has \
+             not executed yet.",
+            lag,
+        )?;
         self.gauge(
             STALE,
             "1 if replication lag exceeds the configured limit and the replica serves no reads.",
@@ -248,12 +269,15 @@ impl Out<'_> {
             "Number of tables on this node that differ from the primary.",
             own.differs.len(),
         )?;
-        let (help, gauge) = ("1 for the current role of this node, 0 for all other roles.", MetricType::Gauge);
+        let (help, gauge) = (
+            "1 for the current role of this node, 0 for all other roles.",
+            MetricType::Gauge,
+        );
         let mut roles = self.0.encode_descriptor(ROLE, help, None, gauge)?;
         for role in Role::ALL {
             let labels = [("role", role.to_string())];
-            let is_it = u32::from(own.role == role);
-            roles.encode_family(&labels)?.encode_gauge(&is_it)?;
+            let is_current = u32::from(own.role == role);
+            roles.encode_family(&labels)?.encode_gauge(&is_current)?;
         }
         Ok(())
     }
@@ -261,12 +285,12 @@ impl Out<'_> {
 
 #[cfg(test)]
 mod tests {
-    use quorate_types::{Safety, Term};
+    use quorate_types::{FaultTolerance, Term};
 
     use super::*;
 
     #[test]
-    fn metrics_say_what_the_status_says() {
+    fn metrics_match_status() {
         let own = NodeView {
             role: Role::Replica,
             healthy: true,
@@ -281,10 +305,10 @@ mod tests {
             term: Term(4),
             leader: Some(NodeId(3)),
             nodes: [(NodeId(2), own)].into(),
-            safety: Some(Safety {
+            safety: Some(FaultTolerance {
                 survives: 1,
                 survives_at_best: 2,
-                ..Safety::default()
+                ..FaultTolerance::default()
             }),
             archive_age_s: Some(40),
             backup_age_s: Some(3700),
@@ -294,7 +318,7 @@ mod tests {
         let metrics = StatusMetrics {
             node: NodeId(2),
             view: watch::Sender::new(Arc::new(view)).subscribe(),
-            certificate_end: watch::channel(Some(1_800_000_000)).1,
+            certificate_expiry: watch::channel(Some(1_800_000_000)).1,
         };
         let mut registry = Registry::default();
         registry.register_collector(Box::new(metrics));

@@ -3,19 +3,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_consensus::{AppliedState, Consensus, ProposalFate, RaftView};
+use quorate_consensus::{AppliedState, Consensus, ProposalOutcome, RaftView};
 use quorate_proxy::RoleWatch;
 use quorate_types::{ClusterView, Command, Epoch};
 use tokio::sync::watch;
 
-use crate::leadership::Leadership;
-use crate::roles::Roles;
+use crate::leadership::LeaderHandle;
+use crate::serving_state::ServingState;
 
 /// A handle for inspecting a running node from outside. The simulation uses it to check invariants.
 #[derive(Clone)]
 pub struct Probe {
     pub(crate) consensus: Consensus,
-    pub(crate) roles: Roles,
+    pub(crate) roles: ServingState,
 }
 
 impl Probe {
@@ -39,8 +39,8 @@ impl Probe {
 
     /// Proposes an arbitrary command to the Raft log, so that tests can check which commands the
     /// state machine rejects. Returns `None` if this node is not the Raft leader.
-    pub async fn propose(&self, command: Command) -> Option<ProposalFate> {
-        let leadership = Leadership::current(&self.consensus)?;
+    pub async fn propose(&self, command: Command) -> Option<ProposalOutcome> {
+        let leadership = LeaderHandle::current(&self.consensus)?;
         Some(leadership.propose(command).await.await)
     }
 
@@ -49,7 +49,7 @@ impl Probe {
     /// `Net::boot_time`.
     #[must_use]
     pub fn serves(&self, now: Duration) -> Option<Epoch> {
-        let open: watch::Receiver<Option<Epoch>> = self.roles.serving();
+        let open: watch::Receiver<Option<Epoch>> = self.roles.serving_epoch();
         let epoch = (*open.borrow())?;
         self.roles.may_serve(epoch, now).then_some(epoch)
     }

@@ -31,7 +31,7 @@ const LOOKUP_AGE_MAX: Duration = Duration::from_secs(5);
 const TABLES_MAX: usize = 10_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Operation {
+pub(super) enum ChangeKind {
     Insert,
     UpdateOrDelete,
     /// Short DDL and account statements. All share one empty table name.
@@ -42,7 +42,7 @@ pub(super) enum Operation {
 #[derive(Clone, Debug)]
 pub(super) struct TableLoad {
     pub(super) table: TableName,
-    pub(super) operation: Operation,
+    pub(super) operation: ChangeKind,
     pub(super) rows: u64,
     pub(super) bytes: u64,
     pub(super) events: u64,
@@ -56,7 +56,7 @@ pub(super) struct WorkClass {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Cost {
+pub(super) struct ApplyCost {
     pub(super) class: WorkClass,
     pub(super) nominal_s: f64,
     pub(super) estimated_s: f64,
@@ -87,22 +87,22 @@ impl Default for CostModel {
 }
 
 impl CostModel {
-    pub(super) fn cost(&self, load: &TableLoad) -> Cost {
+    pub(super) fn cost(&self, load: &TableLoad) -> ApplyCost {
         let profile = self.tables.get(&load.table);
         let lookup = profile.map(|profile| profile.lookup).unwrap_or_default();
         let (rows, bytes, events) = (load.rows as f64, load.bytes as f64, load.events as f64);
         let rows_s = events * EVENT_S + rows * ROW_S + bytes * BYTE_S;
         let (change_s, scan_s) = match load.operation {
-            Operation::Insert => (rows_s, 0.0),
-            Operation::UpdateOrDelete => (rows_s, scan_seconds(load, lookup)),
-            Operation::Statement => (events * STATEMENT_S, 0.0),
+            ChangeKind::Insert => (rows_s, 0.0),
+            ChangeKind::UpdateOrDelete => (rows_s, scan_seconds(load, lookup)),
+            ChangeKind::Statement => (events * STATEMENT_S, 0.0),
         };
         let nominal_s = change_s + scan_s;
         let class = WorkClass {
             is_scan: scan_s > change_s,
             is_large: nominal_s >= LARGE_S,
         };
-        Cost {
+        ApplyCost {
             class,
             nominal_s,
             estimated_s: nominal_s * self.factor(profile, class),

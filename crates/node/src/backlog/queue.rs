@@ -10,7 +10,7 @@ use quorate_mysqld::{RowLookup, TableName};
 use quorate_types::{Gtid, GtidSet};
 use tokio::time::Instant;
 
-use super::cost::{CostModel, Operation, TableLoad, WorkClass};
+use super::cost::{ChangeKind, CostModel, TableLoad, WorkClass};
 
 /// The queue length from which small transactions are merged into shared items, up to [`MERGED_S`]
 /// of nominal cost each.
@@ -30,7 +30,7 @@ const PROGRESS_AFTER: Duration = Duration::from_secs(1);
 const STALL_S: f64 = 5.0;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Estimate {
+pub(super) struct BacklogEstimate {
     pub(super) remaining: Duration,
     /// The table that causes most of the remaining time.
     pub(super) table: Option<TableName>,
@@ -48,7 +48,7 @@ pub(super) struct TransactionCost {
 
 /// One transaction, or several consecutive small ones.
 #[derive(Debug)]
-struct Item {
+struct BacklogItem {
     last: Gtid,
     queued_at: Instant,
     /// The nominal cost in seconds at the time the item was queued.
@@ -62,32 +62,32 @@ struct Item {
 
 /// Work that was completed since the last calibration.
 #[derive(Debug, Default)]
-struct Window {
+struct MeasurementWindow {
     estimated_s: BTreeMap<(TableName, WorkClass), f64>,
     elapsed_s: f64,
     had_idle_time: bool,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Backlog {
+pub(super) struct ApplyBacklog {
     model: CostModel,
-    items: VecDeque<Item>,
+    items: VecDeque<BacklogItem>,
     last_applied: Option<Gtid>,
     /// When the server last committed something, or was last seen not to be applying.
     progressed_at: Option<Instant>,
     /// The number of rows of the first queued transaction that were applied, and the seconds that
     /// this took.
     head_progress: Option<(u64, f64)>,
-    window: Window,
+    window: MeasurementWindow,
 }
 
-impl Backlog {
+impl ApplyBacklog {
     pub(super) fn len(&self) -> usize {
         self.items.len()
     }
 
     pub(super) fn push(&mut self, gtid: Gtid, work: ApplyWork, now: Instant) -> TransactionCost {
-        let mut item = Item::new(gtid, work, now);
+        let mut item = BacklogItem::new(gtid, work, now);
         let mut estimated_s = 0.0;
         for cost in item.loads.iter().map(|load| self.model.cost(load)) {
             item.nominal_s += cost.nominal_s;
@@ -123,9 +123,9 @@ impl Backlog {
     /// Removes the executed transactions. The time that they took counts only if the server `is_applying`.
     pub(super) fn advance(&mut self, executed: &GtidSet, is_applying: bool, now: Instant) {
         let elapsed_s = self.head_elapsed(now).as_secs_f64();
-        let is_done = |item: &&Item| executed.contains(item.last);
+        let is_done = |item: &&BacklogItem| executed.contains(item.last);
         let done = self.items.iter().take_while(is_done).count();
-        let done: Vec<Item> = self.items.drain(..done).collect();
+        let done: Vec<BacklogItem> = self.items.drain(..done).collect();
         if let Some(last) = done.last() {
             self.last_applied = Some(last.last);
         }
@@ -133,7 +133,7 @@ impl Backlog {
             (self.progressed_at, self.head_progress) = (Some(now), None);
         }
         if !is_applying || done.iter().any(|item| item.long_statements_s > 0.0) {
-            self.window = Window::default();
+            self.window = MeasurementWindow::default();
         } else if !done.is_empty() {
             self.measure(done, elapsed_s, now);
         }
@@ -141,11 +141,11 @@ impl Backlog {
 
     /// Records that the applier was keeping up, so the current measurement is only an upper bound
     /// of its apply time.
-    pub(super) fn note_idle(&mut self) {
+    pub(super) fn record_idle(&mut self) {
         self.window.had_idle_time = true;
     }
 
-    fn measure(&mut self, done: Vec<Item>, elapsed_s: f64, now: Instant) {
+    fn measure(&mut self, done: Vec<BacklogItem>, elapsed_s: f64, now: Instant) {
         let (mut waited_s, mut total_s) = (0.0, 0.0);
         for item in done {
             let has_waited = now.duration_since(item.queued_at) >= POLLING_DELAY;
@@ -174,9 +174,9 @@ impl Backlog {
         started_at.map_or(Duration::ZERO, |at| now.duration_since(at))
     }
 
-    pub(super) fn estimate(&self, now: Instant) -> Estimate {
+    pub(super) fn estimate(&self, now: Instant) -> BacklogEstimate {
         let Some(head) = self.items.front() else {
-            return Estimate::default();
+            return BacklogEstimate::default();
         };
         let elapsed_s = self.head_elapsed(now).as_secs_f64();
         let head_s: f64 = self.costs(head).map(|(_, cost_s)| cost_s).sum();
@@ -200,7 +200,7 @@ impl Backlog {
         let heaviest = by_table.into_iter().max_by(|a, b| a.1.total_cmp(&b.1));
         let table = heaviest.and_then(|(table, _)| table);
         let is_stalled = head.long_statements_s > 0.0 || elapsed_s > STALL_S + 4.0 * head_s;
-        Estimate {
+        BacklogEstimate {
             remaining: seconds(remaining_s),
             table: table.filter(|name| !name.table.is_empty()).cloned(),
             reducible: match is_stalled {
@@ -211,14 +211,17 @@ impl Backlog {
     }
 
     /// Returns the estimated seconds of each part of an item, with the table that it concerns.
-    fn costs<'a>(&'a self, item: &'a Item) -> impl Iterator<Item = (Option<&'a TableName>, f64)> {
+    fn costs<'a>(
+        &'a self,
+        item: &'a BacklogItem,
+    ) -> impl Iterator<Item = (Option<&'a TableName>, f64)> {
         let cost = |load: &'a TableLoad| (Some(&load.table), self.model.cost(load).estimated_s);
         let statements = (item.long_statement_table.as_ref(), item.long_statements_s);
         item.loads.iter().map(cost).chain([statements])
     }
 
     /// Returns the total time of the head transaction, extrapolated from the rows applied so far.
-    fn extrapolate_head(&self, head: &Item, modelled_s: f64) -> Option<f64> {
+    fn extrapolate_head(&self, head: &BacklogItem, modelled_s: f64) -> Option<f64> {
         /// The completed share of the work from which the measurement replaces the model
         /// completely.
         const TRUSTED_SHARE: f64 = 0.1;
@@ -259,13 +262,13 @@ impl Backlog {
     /// Returns up to `count` tables with pending updates or deletes whose keys and size are unknown
     /// or outdated.
     pub(super) fn tables_to_inspect(&self, count: usize, now: Instant) -> Vec<TableName> {
-        let is_old = |head: &Item| now.duration_since(head.queued_at) >= INSPECT_AFTER;
+        let is_old = |head: &BacklogItem| now.duration_since(head.queued_at) >= INSPECT_AFTER;
         if !self.items.front().is_some_and(is_old) {
             return Vec::new();
         }
         let loads = self.items.iter().flat_map(|item| &item.loads);
         let mut tables = BTreeSet::new();
-        for load in loads.filter(|load| load.operation == Operation::UpdateOrDelete) {
+        for load in loads.filter(|load| load.operation == ChangeKind::UpdateOrDelete) {
             if tables.len() < count && self.model.needs_inspection(&load.table, now) {
                 tables.insert(&load.table);
             }
@@ -282,14 +285,14 @@ impl Backlog {
     }
 }
 
-impl Item {
+impl BacklogItem {
     fn new(gtid: Gtid, work: ApplyWork, queued_at: Instant) -> Self {
         let name = |(schema, table)| TableName { schema, table };
         let loads = work.changes.into_iter().map(|changes| TableLoad {
             table: name((changes.schema, changes.table)),
             operation: match changes.needs_lookup {
-                true => Operation::UpdateOrDelete,
-                false => Operation::Insert,
+                true => ChangeKind::UpdateOrDelete,
+                false => ChangeKind::Insert,
             },
             rows: changes.rows,
             bytes: changes.bytes,
@@ -297,7 +300,7 @@ impl Item {
         });
         let statement = work.is_standalone_statement.then(|| TableLoad {
             table: TableName::new("", ""),
-            operation: Operation::Statement,
+            operation: ChangeKind::Statement,
             rows: 0,
             bytes: 0,
             events: 1,

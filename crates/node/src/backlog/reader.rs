@@ -2,7 +2,7 @@
 
 use quorate_binlog::{ApplyWork, ApplyWorkScanner, ChecksumAlgorithm};
 use quorate_replication::CommittedLog;
-use quorate_types::{AcceptedTransaction, ReadError};
+use quorate_types::{AcceptedTransaction, LogReadError};
 
 /// The number of bytes scanned before yielding to other tasks. It is small because compressed data
 /// can expand enormously.
@@ -13,17 +13,17 @@ const PIECE_BYTES: usize = 64 << 10;
 pub(super) async fn measure(
     log: &impl CommittedLog,
     transaction: &AcceptedTransaction,
-) -> Result<ApplyWork, ReadError> {
+) -> Result<ApplyWork, LogReadError> {
     // The required server settings fix the checksum algorithm.
     let mut scanner = ApplyWorkScanner::new(ChecksumAlgorithm::Crc32);
     match transaction {
-        AcceptedTransaction::Whole(whole) => {
+        AcceptedTransaction::Complete(whole) => {
             scan(&mut scanner, &whole.events).await;
         }
-        AcceptedTransaction::Parts(parts) => {
+        AcceptedTransaction::Fragmented(parts) => {
             let mut unread = *parts;
             'parts: while !unread.is_empty() {
-                for part in log.read_parts(&mut unread).await? {
+                for part in log.read_fragments(&mut unread).await? {
                     if !scan(&mut scanner, &part).await {
                         break 'parts;
                     }

@@ -36,7 +36,7 @@ fn assert_within_factor(factor: f64, estimate: Duration, expected_s: f64) {
 
 #[test]
 fn keyless_table_costs_one_scan_per_event() {
-    let (mut backlog, start) = (Backlog::default(), Instant::now());
+    let (mut backlog, start) = (ApplyBacklog::default(), Instant::now());
     let log = TableName::new("app", "log");
     backlog.push(gtid(1), deletes("keyed", 100_000, 1400), start);
     backlog.push(gtid(2), deletes("log", 50_000, 700), start);
@@ -66,7 +66,7 @@ fn keyless_table_costs_one_scan_per_event() {
 #[test]
 fn learns_the_speed_of_slow_and_fast_appliers() {
     for transaction_s in [0.1, 0.005] {
-        let (mut backlog, start) = (Backlog::default(), Instant::now());
+        let (mut backlog, start) = (ApplyBacklog::default(), Instant::now());
         for number in 1..=5000 {
             backlog.push(gtid(number), deletes("t", 2000, 1), start);
         }
@@ -83,7 +83,7 @@ fn learns_the_speed_of_slow_and_fast_appliers() {
 
 #[test]
 fn idle_time_is_not_mistaken_for_slow_apply() {
-    let (mut backlog, start) = (Backlog::default(), Instant::now());
+    let (mut backlog, start) = (ApplyBacklog::default(), Instant::now());
     let first = backlog.push(gtid(1), deletes("t", 1, 1), start).estimated;
     for number in 1..100 {
         let now = after(start, number as f64 * 0.2);
@@ -95,11 +95,11 @@ fn idle_time_is_not_mistaken_for_slow_apply() {
 
 #[test]
 fn late_reports_of_a_distant_replica_are_not_mistaken_for_slow_apply() {
-    let (mut backlog, start) = (Backlog::default(), Instant::now());
+    let (mut backlog, start) = (ApplyBacklog::default(), Instant::now());
     let first = backlog.push(gtid(1), deletes("t", 1, 1), start).estimated;
     for number in 1..20 {
         let now = after(start, number as f64);
-        backlog.note_idle();
+        backlog.record_idle();
         backlog.advance(&up_to(number), true, now);
         let cost = backlog.push(gtid(number + 1), deletes("t", 1, 1), now);
         assert_eq!(cost.estimated, first);
@@ -108,7 +108,7 @@ fn late_reports_of_a_distant_replica_are_not_mistaken_for_slow_apply() {
 
 #[test]
 fn progress_within_a_transaction_corrects_the_model() {
-    let (mut backlog, start) = (Backlog::default(), Instant::now());
+    let (mut backlog, start) = (ApplyBacklog::default(), Instant::now());
     backlog.push(gtid(1), deletes("t", 1_000_000, 400), start);
     let now = after(start, 10.0);
     assert_eq!(backlog.slow_head(now), Some(gtid(1)));
@@ -118,7 +118,7 @@ fn progress_within_a_transaction_corrects_the_model() {
 
 #[test]
 fn lock_wait_after_the_first_row_is_not_extrapolated() {
-    let (mut backlog, start) = (Backlog::default(), Instant::now());
+    let (mut backlog, start) = (ApplyBacklog::default(), Instant::now());
     backlog.push(gtid(1), deletes("t", 10_000, 4), start);
     let now = after(start, 5.0);
     backlog.set_progress(gtid(1), 1, now);
@@ -128,7 +128,7 @@ fn lock_wait_after_the_first_row_is_not_extrapolated() {
 
 #[test]
 fn long_statement_takes_as_long_as_on_the_primary_and_suspends_flow_control() {
-    let (mut backlog, start) = (Backlog::default(), Instant::now());
+    let (mut backlog, start) = (ApplyBacklog::default(), Instant::now());
     let alter = ApplyWork {
         long_statements_s: 90,
         long_statement_table: Some(("app".to_owned(), "t".to_owned())),
@@ -146,7 +146,7 @@ fn long_statement_takes_as_long_as_on_the_primary_and_suspends_flow_control() {
 
 #[test]
 fn stalled_applier_suspends_flow_control() {
-    let (mut backlog, start) = (Backlog::default(), Instant::now());
+    let (mut backlog, start) = (ApplyBacklog::default(), Instant::now());
     for number in 1..=100 {
         backlog.push(gtid(number), deletes("t", 2000, 1), start);
     }

@@ -3,14 +3,14 @@
 
 use std::path::{Path, PathBuf};
 
-use quorate_proxy::Network;
+use quorate_proxy::IpNetwork;
 use serde::Deserialize;
 
 /// The `[applications]` section: how the application ports handle client connections. `N` is
 /// `String` until the file has been validated.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Applications<N = Network> {
+pub struct ApplicationsConfig<N = IpNetwork> {
     /// PEM file with the TLS certificate that the application ports present, the same on all nodes.
     /// Default: none, and clients see the certificate of the mysqld that they reach.
     pub cert: Option<PathBuf>,
@@ -21,7 +21,7 @@ pub struct Applications<N = Network> {
     #[serde(alias = "keep_sessions")]
     pub migrate_sessions: bool,
     /// How to execute an `ALTER TABLE` on a large table.
-    pub alter_table: AlterTable,
+    pub alter_table: AlterTablePolicy,
     /// Networks of load balancers that start each connection with a PROXY protocol header. Default:
     /// none.
     pub balancers: Vec<N>,
@@ -31,7 +31,7 @@ pub struct Applications<N = Network> {
 /// a large table.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum AlterTable {
+pub enum AlterTablePolicy {
     /// Pass the statement to mysqld unchanged.
     #[default]
     Plain,
@@ -44,51 +44,53 @@ pub enum AlterTable {
     OnlineOrPlain,
 }
 
-impl<N> Default for Applications<N> {
+impl<N> Default for ApplicationsConfig<N> {
     fn default() -> Self {
         Self {
             cert: None,
             key: None,
             migrate_sessions: true,
-            alter_table: AlterTable::Plain,
+            alter_table: AlterTablePolicy::Plain,
             balancers: Vec::new(),
         }
     }
 }
 
-impl Applications<String> {
+impl ApplicationsConfig<String> {
     /// Returns the problems in this section, as pairs of config key and message.
-    pub(super) fn findings(&self) -> Vec<(&'static str, String)> {
-        let networks = self.balancers.iter().map(|text| text.parse::<Network>());
-        let wrong = networks.filter_map(Result::err);
-        let mut found: Vec<_> = wrong
+    pub(super) fn problems(&self) -> Vec<(&'static str, String)> {
+        let networks = self.balancers.iter().map(|text| text.parse::<IpNetwork>());
+        let errors = networks.filter_map(Result::err);
+        let mut problems: Vec<_> = errors
             .map(|error| ("applications.balancers", error.to_string()))
             .collect();
         match (&self.cert, &self.key) {
             (Some(_), None) => {
-                found.push(("applications.cert", "requires applications.key".to_owned()))
+                problems.push(("applications.cert", "requires applications.key".to_owned()))
             }
             (None, Some(_)) => {
-                found.push(("applications.key", "requires applications.cert".to_owned()))
+                problems.push(("applications.key", "requires applications.cert".to_owned()))
             }
             _ => {}
         }
-        if self.alter_table != AlterTable::Plain && !(self.cert.is_some() && self.migrate_sessions) {
-            let why = "requires `applications.cert` and `applications.key`, and \
+        if self.alter_table != AlterTablePolicy::Plain
+            && !(self.cert.is_some() && self.migrate_sessions)
+        {
+            let message = "requires `applications.cert` and `applications.key`, and \
                  `applications.migrate_sessions` must not be false: the port has to parse client \
                  statements";
-            found.push(("applications.alter_table", why.to_owned()));
+            problems.push(("applications.alter_table", message.to_owned()));
         }
-        found
+        problems
     }
 
-    /// Returns the parsed section, with paths resolved against `folder` and invalid networks
+    /// Returns the parsed section, with paths resolved against `base_dir` and invalid networks
     /// dropped.
-    pub(super) fn checked(self, folder: &Path) -> Applications {
+    pub(super) fn resolve(self, base_dir: &Path) -> ApplicationsConfig {
         let networks = self.balancers.iter().map(|text| text.parse());
-        Applications {
-            cert: self.cert.map(|path| folder.join(path)),
-            key: self.key.map(|path| folder.join(path)),
+        ApplicationsConfig {
+            cert: self.cert.map(|path| base_dir.join(path)),
+            key: self.key.map(|path| base_dir.join(path)),
             migrate_sessions: self.migrate_sessions,
             alter_table: self.alter_table,
             balancers: networks.filter_map(Result::ok).collect(),

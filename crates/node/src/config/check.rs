@@ -10,20 +10,21 @@ use quorate_types::NodeId;
 use serde::Deserialize;
 use toml::de::{DeTable, DeValue};
 
-use super::finding::line_column;
+use super::problem::line_column;
 use super::{
-    Applications, Config, Dial, Finding, FlowControl, Hooks, Listen, Log, Mysqld, Peer, ReadOnly,
-    Repair, Retention, Timing, Tls, Verify,
+    ApplicationsConfig, Config, ConfigProblem, DialOverride, FlowControlConfig, HooksConfig,
+    ListenConfig, LogConfig, MysqldConfig, PeerConfig, ReadOnlyConfig, RepairConfig,
+    RetentionConfig, TimingConfig, TlsConfig, VerifyConfig,
 };
 
 /// Upper limit for `flow_control.delay_max_ms`, the time by which a commit may be delayed.
-const HELD_BACK_MAX: Duration = Duration::from_secs(1);
+const MAX_COMMIT_DELAY: Duration = Duration::from_secs(1);
 
 /// The config file as deserialized, before addresses are parsed and values are validated against
 /// each other.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Raw {
+struct RawConfig {
     node: u64,
     dir: PathBuf,
     cluster_name: Option<String>,
@@ -32,76 +33,76 @@ struct Raw {
     witness: bool,
     #[serde(default)]
     learner: bool,
-    listen: Listen<String>,
-    mysqld: Option<Mysqld>,
+    listen: ListenConfig<String>,
+    mysqld: Option<MysqldConfig>,
     #[serde(default)]
-    peers: BTreeMap<String, Peer<String>>,
-    tls: Option<Tls>,
+    peers: BTreeMap<String, PeerConfig<String>>,
+    tls: Option<TlsConfig>,
     #[serde(default)]
-    applications: Applications<String>,
+    applications: ApplicationsConfig<String>,
     #[serde(default)]
-    timing: Timing,
+    timing: TimingConfig,
     #[serde(default)]
-    read_only: ReadOnly,
+    read_only: ReadOnlyConfig,
     #[serde(default)]
-    flow_control: FlowControl,
+    flow_control: FlowControlConfig,
     #[serde(default)]
-    repair: Repair,
+    repair: RepairConfig,
     #[serde(default)]
-    retention: Retention,
+    retention: RetentionConfig,
     #[serde(default)]
-    verify: Verify,
+    verify: VerifyConfig,
     #[serde(default)]
-    hooks: Hooks<String>,
+    hooks: HooksConfig<String>,
     #[serde(default)]
-    log: Log,
+    log: LogConfig,
 }
 
 /// Validator that collects the problems in a config file and looks up the position of each
 /// offending key.
-struct Check<'a> {
+struct ConfigValidator<'a> {
     text: &'a str,
     tree: DeTable<'a>,
-    findings: Vec<Finding>,
+    problems: Vec<ConfigProblem>,
 }
 
-pub(super) fn parse(text: &str, folder: &Path) -> Result<Config, Vec<Finding>> {
-    let (raw, findings) = super::read::read::<Raw>(text);
+pub(super) fn parse(text: &str, base_dir: &Path) -> Result<Config, Vec<ConfigProblem>> {
+    let (raw, problems) = super::read::deserialize_leniently::<RawConfig>(text);
     let Some(raw) = raw else {
-        return Err(findings);
+        return Err(problems);
     };
     let (tree, _) = DeTable::parse_recoverable(text);
-    let mut check = Check {
+    let mut validator = ConfigValidator {
         text,
         tree: tree.into_inner(),
-        findings,
+        problems,
     };
-    let config = check.config(raw, folder);
+    let config = validator.build_config(raw, base_dir);
     match config {
-        Some(config) if check.findings.is_empty() => Ok(config),
-        _ => Err(check.findings),
+        Some(config) if validator.problems.is_empty() => Ok(config),
+        _ => Err(validator.problems),
     }
 }
 
-/// Resolves the executable of `command` against `folder`. A name without a slash is left unchanged,
+/// Resolves the executable of `command` against `base_dir`. A name without a slash is left unchanged,
 /// to be looked up in `PATH`.
-pub(super) fn make_absolute(command: &mut Option<Vec<String>>, folder: &Path) {
-    let program = command.as_mut().and_then(|words| words.first_mut());
-    if let Some(program) = program.filter(|program| program.contains('/'))
-        && let Some(path) = folder.join(&program).to_str()
+pub(super) fn make_absolute(command: &mut Option<Vec<String>>, base_dir: &Path) {
+    let executable = command.as_mut().and_then(|args| args.first_mut());
+    if let Some(executable) = executable.filter(|executable| executable.contains('/'))
+        && let Some(path) = base_dir.join(&executable).to_str()
     {
-        *program = path.to_owned();
+        *executable = path.to_owned();
     }
 }
 
-impl Check<'_> {
+impl ConfigValidator<'_> {
     /// Records a problem with the config key `key`.
-    fn find(&mut self, key: &str, message: impl Into<String>) {
+    fn report(&mut self, key: &str, message: impl Into<String>) {
         let at = self
             .offset(key)
             .map(|offset| line_column(self.text, offset));
-        self.findings.push(Finding {
-            at,
+        self.problems.push(ConfigProblem {
+            position: at,
             key: key.to_owned(),
             message: message.into(),
         });
@@ -126,71 +127,74 @@ impl Check<'_> {
     }
 
     /// Validates the values that need no parsed addresses or resolved paths.
-    fn values(&mut self, raw: &Raw) {
-        self.timing(&raw.timing);
+    fn check_values(&mut self, raw: &RawConfig) {
+        self.check_timing(&raw.timing);
         if raw.verify.table_max.is_zero() {
-            self.find("verify.table_max_s", "must be greater than 0");
+            self.report("verify.table_max_s", "must be greater than 0");
         }
         if !(1..=100).contains(&raw.verify.duty_percent) {
-            self.find("verify.duty_percent", "must be between 1 and 100");
+            self.report("verify.duty_percent", "must be between 1 and 100");
         }
-        if raw.flow_control.delay_max > Some(HELD_BACK_MAX) {
-            self.find(
+        if raw.flow_control.delay_max > Some(MAX_COMMIT_DELAY) {
+            self.report(
                 "flow_control.delay_max_ms",
                 "must be at most 1000: with longer delays, clients may assume that the primary is down",
             );
         }
-        let found = [raw.retention.findings(), raw.applications.findings()];
-        for (key, message) in found.concat() {
-            self.find(key, message);
+        let problems = [raw.retention.problems(), raw.applications.problems()];
+        for (key, message) in problems.concat() {
+            self.report(key, message);
         }
         let applications = &raw.applications;
         let keeps_sessions = applications.cert.is_some() && applications.migrate_sessions;
         if raw.listen.read_write_split.is_some() && !keeps_sessions {
-            self.find(
+            self.report(
                 "listen.read_write_split",
                 "requires `applications.cert` and `applications.key`, and \
                  `applications.migrate_sessions` must not be false: the port has to parse client \
                  statements and log in to replicas",
             );
         }
-        for (key, message) in raw.hooks.findings() {
-            self.find(key, message);
+        for (key, message) in raw.hooks.problems() {
+            self.report(key, message);
         }
         if raw.log.cache_bytes < 1 << 20 {
-            self.find("log.cache_bytes", "must be at least 1 MiB (two log entries)");
+            self.report(
+                "log.cache_bytes",
+                "must be at least 1 MiB (two log entries)",
+            );
         }
         if let Err(error) = raw.log.parsed_filter() {
-            self.find("log.filter", format!("is not a valid log filter: {error}"));
+            self.report("log.filter", format!("is not a valid log filter: {error}"));
         }
     }
 
-    fn config(&mut self, raw: Raw, folder: &Path) -> Option<Config> {
+    fn build_config(&mut self, raw: RawConfig, base_dir: &Path) -> Option<Config> {
         if raw.node == 0 {
-            self.find("node", "is 0, but node ids start at 1");
+            self.report("node", "is 0, but node ids start at 1");
         }
-        let listen = self.listen(&raw.listen);
-        let mut peers = self.peers(&raw.peers);
+        let listen = self.parse_listen(&raw.listen);
+        let mut peers = self.parse_peers(&raw.peers);
         let own = peers.remove(&NodeId(raw.node));
         match (&raw.mysqld, raw.witness) {
-            (Some(mysqld), false) => self.mysqld(mysqld, listen.as_ref()),
-            (None, false) => self.find("mysqld", "is missing: only a witness may omit it"),
-            (Some(_), true) => self.find("mysqld", "is not allowed on a witness"),
+            (Some(mysqld), false) => self.check_mysqld(mysqld, listen.as_ref()),
+            (None, false) => self.report("mysqld", "is missing: only a witness may omit it"),
+            (Some(_), true) => self.report("mysqld", "is not allowed on a witness"),
             (None, true) => {}
         }
-        self.values(&raw);
+        self.check_values(&raw);
         if raw.tls.is_none() {
-            self.loopback(listen.as_ref(), &peers);
+            self.require_loopback(listen.as_ref(), &peers);
         }
-        let dir = folder.join(raw.dir);
+        let dir = base_dir.join(raw.dir);
         let mut mysqld = raw.mysqld.unwrap_or_default();
         let (key, socket) = match mysqld.socket.as_os_str().is_empty() {
             true => ("dir", dir.join("mysql.sock")),
-            false => ("mysqld.socket", folder.join(&mysqld.socket)),
+            false => ("mysqld.socket", base_dir.join(&mysqld.socket)),
         };
         mysqld.socket = socket;
         if mysqld.socket.as_os_str().len() > SOCKET_PATH_BYTES_MAX {
-            self.find(
+            self.report(
                 key,
                 format!(
                     "results in the socket path `{}`, which exceeds the limit of \
@@ -199,52 +203,52 @@ impl Check<'_> {
                 ),
             );
         }
-        mysqld.binary = mysqld.binary.map(|program| folder.join(program));
+        mysqld.binary = mysqld.binary.map(|executable| base_dir.join(executable));
         for command in [&mut mysqld.start, &mut mysqld.stop, &mut mysqld.kill] {
-            make_absolute(command, folder);
+            make_absolute(command, base_dir);
         }
         let listen = listen?;
         Some(Config {
             node: NodeId(raw.node),
             cluster_name: raw.cluster_name,
-            secrets: folder.join(raw.secrets),
+            secrets: base_dir.join(raw.secrets),
             witness: raw.witness,
             learner: raw.learner,
-            reached_at: reached_at(&listen, own),
+            advertised: advertised_addresses(&listen, own),
             listen,
             mysqld,
             peers,
-            tls: raw.tls.map(|tls| Tls {
-                ca: folder.join(tls.ca),
-                cert: folder.join(tls.cert),
-                key: folder.join(tls.key),
+            tls: raw.tls.map(|tls| TlsConfig {
+                ca: base_dir.join(tls.ca),
+                cert: base_dir.join(tls.cert),
+                key: base_dir.join(tls.key),
             }),
-            applications: raw.applications.checked(folder),
+            applications: raw.applications.resolve(base_dir),
             timing: raw.timing,
             read_only: raw.read_only,
             flow_control: raw.flow_control,
             repair: raw.repair,
             retention: raw.retention,
             verify: raw.verify,
-            hooks: raw.hooks.checked(folder),
-            log: Log {
-                file: raw.log.file.map(|file| folder.join(file)),
+            hooks: raw.hooks.resolve(base_dir),
+            log: LogConfig {
+                file: raw.log.file.map(|file| base_dir.join(file)),
                 ..raw.log
             },
             dir,
         })
     }
 
-    fn endpoint(&mut self, key: &str, text: &str) -> Option<Endpoint> {
+    fn parse_endpoint(&mut self, key: &str, text: &str) -> Option<Endpoint> {
         match text.parse() {
             Ok(Endpoint::Unix(_)) => {
-                self.find(key, format!("is `{text}`, but must be HOST:PORT"));
+                self.report(key, format!("is `{text}`, but must be HOST:PORT"));
                 None
             }
             Ok(endpoint) => Some(endpoint),
             Err(_) => {
                 let example = "for example 127.0.0.1:7003";
-                self.find(
+                self.report(
                     key,
                     format!("is `{text}`, but must be HOST:PORT, {example}"),
                 );
@@ -253,21 +257,21 @@ impl Check<'_> {
         }
     }
 
-    fn listen(&mut self, raw: &Listen<String>) -> Option<Listen> {
+    fn parse_listen(&mut self, raw: &ListenConfig<String>) -> Option<ListenConfig> {
         let mut taken: BTreeMap<&str, &str> = BTreeMap::new();
-        for (name, address) in raw.each() {
+        for (name, address) in raw.addresses() {
             // With port 0 the system picks a free port, so two such addresses do not conflict.
             if address.ends_with(":0") {
                 continue;
             }
             if let Some(other) = taken.insert(address, name) {
                 let message = format!("is `{address}`, which `listen.{other}` already uses");
-                self.find(&format!("listen.{name}"), message);
+                self.report(&format!("listen.{name}"), message);
             }
         }
         // Parse all addresses before returning early, so that every invalid one is reported.
         let mut parse =
-            |name: &str, address: &String| self.endpoint(&format!("listen.{name}"), address);
+            |name: &str, address: &String| self.parse_endpoint(&format!("listen.{name}"), address);
         let (read_write, read_only) = (
             parse("read_write", &raw.read_write),
             parse("read_only", &raw.read_only),
@@ -277,7 +281,7 @@ impl Check<'_> {
         let split = raw.read_write_split.as_ref();
         let split = split.map(|split| parse("read_write_split", split));
         let health = raw.health.as_ref().map(|health| parse("health", health));
-        Some(Listen {
+        Some(ListenConfig {
             read_write: read_write?,
             read_only: read_only?,
             feed: feed?,
@@ -295,44 +299,47 @@ impl Check<'_> {
         })
     }
 
-    fn peers(&mut self, raw: &BTreeMap<String, Peer<String>>) -> BTreeMap<NodeId, Peer> {
+    fn parse_peers(
+        &mut self,
+        raw: &BTreeMap<String, PeerConfig<String>>,
+    ) -> BTreeMap<NodeId, PeerConfig> {
         let mut peers = BTreeMap::new();
         for (id, peer) in raw {
             let key = format!("peers.{id}");
             let number = match id.parse::<u64>() {
                 Ok(number) if number > 0 => number,
                 _ => {
-                    self.find(&key, "must be named after a node id, as in [peers.2]");
+                    self.report(&key, "must be named after a node id, as in [peers.2]");
                     continue;
                 }
             };
-            let grpc = self.endpoint(&format!("{key}.grpc"), &peer.grpc);
-            let gate = self.endpoint(&format!("{key}.gate"), &peer.gate);
-            let mut dialled = |name: &str, text: &Option<String>| {
-                self.endpoint(&format!("{key}.dial.{name}"), text.as_ref()?)
+            let grpc = self.parse_endpoint(&format!("{key}.grpc"), &peer.grpc);
+            let gate = self.parse_endpoint(&format!("{key}.gate"), &peer.gate);
+            let mut parse_dial = |name: &str, text: &Option<String>| {
+                self.parse_endpoint(&format!("{key}.dial.{name}"), text.as_ref()?)
             };
-            let dial = peer.dial.as_ref().map(|dial| Dial {
-                grpc: dialled("grpc", &dial.grpc),
-                gate: dialled("gate", &dial.gate),
+            let dial = peer.dial.as_ref().map(|dial| DialOverride {
+                grpc: parse_dial("grpc", &dial.grpc),
+                gate: parse_dial("gate", &dial.gate),
             });
             if let (Some(grpc), Some(gate)) = (grpc, gate) {
-                peers.insert(NodeId(number), Peer { grpc, gate, dial });
+                peers.insert(NodeId(number), PeerConfig { grpc, gate, dial });
             }
         }
         peers
     }
 
-    fn mysqld(&mut self, mysqld: &Mysqld, listen: Option<&Listen>) {
+    fn check_mysqld(&mut self, mysqld: &MysqldConfig, listen: Option<&ListenConfig>) {
         if mysqld.port == 0 {
-            self.find(
+            self.report(
                 "mysqld.port",
                 "is 0, but the other nodes must know the port: set a fixed port",
             );
         }
-        for (name, endpoint) in listen.iter().flat_map(|listen| listen.each()) {
+        for (name, endpoint) in listen.iter().flat_map(|listen| listen.addresses()) {
             if endpoint.port() == Some(mysqld.port) && mysqld.port != 0 {
                 let message = format!("is {}, which `listen.{name}` already uses", mysqld.port);
-                self.find("mysqld.port", message);
+                self.report("mysqld.port", message);
             }
         }
         // This is the range that MySQL allows.
@@ -340,48 +347,48 @@ impl Check<'_> {
             .replica_parallel_workers
             .is_some_and(|workers| !(1..=1024).contains(&workers))
         {
-            self.find("mysqld.replica_parallel_workers", "must be between 1 and 1024");
+            self.report(
+                "mysqld.replica_parallel_workers",
+                "must be between 1 and 1024",
+            );
         }
-        self.service_manager(mysqld);
+        self.check_service_manager(mysqld);
         for option in &mysqld.extra {
             if !option.starts_with("--") {
                 let message = format!("contains `{option}`, but options must start with `--`");
-                self.find("mysqld.extra", message);
+                self.report("mysqld.extra", message);
                 continue;
             }
-            if quorate_mysqld::is_owned(option) {
+            if quorate_mysqld::is_reserved_option(option) {
                 let message = format!(
                     "contains `{option}`, but Quorate manages this option, because replication or \
                      durability depends on it: remove it"
                 );
-                self.find("mysqld.extra", message);
+                self.report("mysqld.extra", message);
             }
         }
     }
 
-    fn service_manager(&mut self, mysqld: &Mysqld) {
+    fn check_service_manager(&mut self, mysqld: &MysqldConfig) {
         let commands = [
             ("mysqld.start", &mysqld.start),
             ("mysqld.stop", &mysqld.stop),
             ("mysqld.kill", &mysqld.kill),
         ];
         for (key, command) in commands {
-            match command.as_ref().map(|words| words.first()) {
-                Some(None) => self.find(key, "must name an executable and its arguments"),
+            match command.as_ref().map(|args| args.first()) {
+                Some(None) => self.report(key, "must name an executable and its arguments"),
                 Some(Some(_)) if mysqld.start.is_none() => {
-                    self.find(
-                        key,
-                        "requires `mysqld.start`, which is not set",
-                    );
+                    self.report(key, "requires `mysqld.start`, which is not set");
                 }
                 _ => {}
             }
         }
     }
 
-    fn timing(&mut self, timing: &Timing) {
+    fn check_timing(&mut self, timing: &TimingConfig) {
         if timing.heartbeat.is_zero() {
-            self.find("timing.heartbeat_ms", "must be greater than 0");
+            self.report("timing.heartbeat_ms", "must be greater than 0");
         }
         if timing.election_min < timing.heartbeat * 2 {
             let message = format!(
@@ -390,7 +397,7 @@ impl Check<'_> {
                 timing.election_min.as_millis(),
                 timing.heartbeat.as_millis()
             );
-            self.find("timing.election_min_ms", message);
+            self.report("timing.election_min_ms", message);
         }
         if timing.election_max <= timing.election_min {
             let message = format!(
@@ -399,7 +406,7 @@ impl Check<'_> {
                 timing.election_max.as_millis(),
                 timing.election_min.as_millis()
             );
-            self.find("timing.election_max_ms", message);
+            self.report("timing.election_max_ms", message);
         }
         // The lease lasts as long as the maximum election timeout, and openraft requires that both
         // have elapsed.
@@ -410,20 +417,20 @@ impl Check<'_> {
                 timing.quorum_loss_probe.as_millis(),
                 timing.election_max.as_millis()
             );
-            self.find("timing.quorum_loss_probe_ms", message);
+            self.report("timing.quorum_loss_probe_ms", message);
         }
         if timing.probe_timeout < timing.probe_interval {
             let message = "must be at least probe_interval_ms: otherwise probes would overlap";
-            self.find("timing.probe_timeout_ms", message);
+            self.report("timing.probe_timeout_ms", message);
         }
-        let at_least = [
+        let minimums = [
             ("probe_interval_ms", timing.probe_interval, 10),
             ("demote_bound_ms", timing.demote_bound, 1000),
         ];
-        for (name, value, least) in at_least {
-            if value < Duration::from_millis(least) {
-                let message = format!("is {}, but must be at least {least}", value.as_millis());
-                self.find(&format!("timing.{name}"), message);
+        for (name, value, min) in minimums {
+            if value < Duration::from_millis(min) {
+                let message = format!("is {}, but must be at least {min}", value.as_millis());
+                self.report(&format!("timing.{name}"), message);
             }
         }
     }
@@ -432,20 +439,28 @@ impl Check<'_> {
     /// authenticated without TLS. The application ports may be public, since MySQL's own TLS and
     /// authentication protect them. So may the health port, which reveals only whether the node is
     /// healthy.
-    fn loopback(&mut self, listen: Option<&Listen>, peers: &BTreeMap<NodeId, Peer>) {
-        let why = "but only loopback addresses are allowed without a [tls] section (`quorate \
+    fn require_loopback(
+        &mut self,
+        listen: Option<&ListenConfig>,
+        peers: &BTreeMap<NodeId, PeerConfig>,
+    ) {
+        let reason = "but only loopback addresses are allowed without a [tls] section (`quorate \
              certs` generates the certificates)";
-        for (name, endpoint) in listen.iter().flat_map(|listen| listen.each()) {
-            let is_open = ["read_write", "read_only", "read_write_split", "health"].contains(&name);
-            if !is_open && !endpoint.is_local() {
-                self.find(&format!("listen.{name}"), format!("is `{endpoint}`, {why}"));
+        for (name, endpoint) in listen.iter().flat_map(|listen| listen.addresses()) {
+            let may_be_public =
+                ["read_write", "read_only", "read_write_split", "health"].contains(&name);
+            if !may_be_public && !endpoint.is_local() {
+                self.report(
+                    &format!("listen.{name}"),
+                    format!("is `{endpoint}`, {reason}"),
+                );
             }
         }
         for (id, peer) in peers {
             for (name, endpoint) in [("grpc", &peer.grpc), ("gate", &peer.gate)] {
                 if !endpoint.is_local() {
                     let key = format!("peers.{id}.{name}");
-                    self.find(&key, format!("is `{endpoint}`, {why}"));
+                    self.report(&key, format!("is `{endpoint}`, {reason}"));
                 }
             }
         }
@@ -454,13 +469,13 @@ impl Check<'_> {
 
 /// Returns the addresses to advertise to other nodes. They cannot connect to a wildcard listen
 /// address, so this node's own `[peers]` entry replaces it.
-fn reached_at(listen: &Listen, own: Option<Peer>) -> Peer {
+fn advertised_addresses(listen: &ListenConfig, own: Option<PeerConfig>) -> PeerConfig {
     let usable = |listens: &Endpoint, named: Option<Endpoint>| match named {
-        Some(named) if !listens.is_reachable() => named,
+        Some(named) if !listens.is_advertisable() => named,
         _ => listens.clone(),
     };
     let (grpc, gate) = own.map(|own| (own.grpc, own.gate)).unzip();
-    Peer {
+    PeerConfig {
         grpc: usable(&listen.grpc, grpc),
         gate: usable(&listen.gate, gate),
         dial: None,

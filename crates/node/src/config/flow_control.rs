@@ -9,7 +9,7 @@ use serde::{Deserialize, Deserializer};
 /// primary throttles writes to stay within them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct FlowControl {
+pub struct FlowControlConfig {
     /// Maximum replication lag in transactions, or 0 for no limit. Default: 5000.
     pub max_behind_transactions: u64,
     /// Maximum replication lag as the estimated time to apply the backlog, or 0 for no limit. See
@@ -22,7 +22,7 @@ pub struct FlowControl {
     pub delay_max: Option<Duration>,
 }
 
-impl Default for FlowControl {
+impl Default for FlowControlConfig {
     fn default() -> Self {
         Self {
             max_behind_transactions: 5000,
@@ -32,7 +32,7 @@ impl Default for FlowControl {
     }
 }
 
-impl FlowControl {
+impl FlowControlConfig {
     /// Returns the limit on the estimated time to apply the backlog. The default is one second,
     /// unless `max_behind_transactions = 0` disables flow control.
     #[must_use]

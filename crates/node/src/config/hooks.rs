@@ -10,7 +10,7 @@ use serde::Deserialize;
 /// `String` until the file has been validated.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Hooks<U = Uri> {
+pub struct HooksConfig<U = Uri> {
     /// A command (executable and arguments) to run directly, without a shell. Default: none.
     pub on_primary_change: Option<Vec<String>>,
     /// An `http://` URL that receives a POST request with a JSON body. Default: none.
@@ -20,7 +20,7 @@ pub struct Hooks<U = Uri> {
     pub timeout: Duration,
 }
 
-impl<U> Default for Hooks<U> {
+impl<U> Default for HooksConfig<U> {
     fn default() -> Self {
         Self {
             on_primary_change: None,
@@ -30,46 +30,46 @@ impl<U> Default for Hooks<U> {
     }
 }
 
-impl Hooks<String> {
+impl HooksConfig<String> {
     /// Returns the problems in this section, as pairs of config key and message.
-    pub(super) fn findings(&self) -> Vec<(&'static str, String)> {
-        let mut found = Vec::new();
-        let program = self.on_primary_change.as_ref().map(|words| words.first());
-        if program.is_some_and(|program| program.is_none_or(String::is_empty)) {
+    pub(super) fn problems(&self) -> Vec<(&'static str, String)> {
+        let mut problems = Vec::new();
+        let executable = self.on_primary_change.as_ref().map(|args| args.first());
+        if executable.is_some_and(|executable| executable.is_none_or(String::is_empty)) {
             let message = "must name an executable and its arguments";
-            found.push(("hooks.on_primary_change", message.to_owned()));
+            problems.push(("hooks.on_primary_change", message.to_owned()));
         }
-        if let Some(Err(why)) = self.webhook.as_deref().map(address) {
-            found.push(("hooks.webhook", why));
+        if let Some(Err(message)) = self.webhook.as_deref().map(parse_webhook_url) {
+            problems.push(("hooks.webhook", message));
         }
         if self.timeout.is_zero() {
             let message = "must be greater than 0";
-            found.push(("hooks.timeout_s", message.to_owned()));
+            problems.push(("hooks.timeout_s", message.to_owned()));
         }
-        found
+        problems
     }
 
-    /// Returns the parsed section, with the executable's path resolved against `folder` and an
+    /// Returns the parsed section, with the executable's path resolved against `base_dir` and an
     /// invalid webhook URL dropped.
-    pub(super) fn checked(self, folder: &Path) -> Hooks {
+    pub(super) fn resolve(self, base_dir: &Path) -> HooksConfig {
         let mut command = self.on_primary_change;
-        super::check::make_absolute(&mut command, folder);
-        Hooks {
+        super::check::make_absolute(&mut command, base_dir);
+        HooksConfig {
             on_primary_change: command,
-            webhook: self.webhook.and_then(|text| address(&text).ok()),
+            webhook: self.webhook.and_then(|text| parse_webhook_url(&text).ok()),
             timeout: self.timeout,
         }
     }
 }
 
-fn address(text: &str) -> Result<Uri, String> {
+fn parse_webhook_url(text: &str) -> Result<Uri, String> {
     let example = "must be http://HOST:PORT/PATH";
     let uri: Uri = text
         .parse()
         .map_err(|error| format!("is `{text}`, but {example} ({error})"))?;
-    let is_plain = uri.authority().is_some_and(|at| !at.as_str().contains('@'));
+    let has_no_userinfo = uri.authority().is_some_and(|at| !at.as_str().contains('@'));
     match uri.scheme_str() {
-        Some("http") if is_plain => Ok(uri),
+        Some("http") if has_no_userinfo => Ok(uri),
         Some("https") => Err(format!(
             "is `{text}`, but {example}: for HTTPS, run curl from hooks.on_primary_change"
         )),
@@ -81,30 +81,30 @@ fn address(text: &str) -> Result<Uri, String> {
 mod tests {
     use super::*;
     use crate::config::Config;
-    use crate::config::tests::GOOD;
+    use crate::config::tests::VALID_CONFIG;
 
-    fn hooks(lines: &str) -> Result<Hooks, String> {
-        let text = format!("{GOOD}[hooks]\n{lines}\n");
+    fn hooks(lines: &str) -> Result<HooksConfig, String> {
+        let text = format!("{VALID_CONFIG}[hooks]\n{lines}\n");
         match Config::parse(&text, Path::new("/demo")) {
             Ok(config) => Ok(config.hooks),
-            Err(findings) => Err(findings[0].to_string()),
+            Err(problems) => Err(problems[0].to_string()),
         }
     }
 
     #[test]
-    fn hooks_are_programs_and_addresses_of_plain_http() {
-        assert_eq!(hooks("").unwrap(), Hooks::default());
+    fn validates_hook_command_and_webhook_url() {
+        assert_eq!(hooks("").unwrap(), HooksConfig::default());
         let all = hooks(
             "on_primary_change = [\"./told\", \"./as it is\"]\nwebhook = \"http://[::1]:80/a?b=c\"\n\
              timeout_s = 3",
         );
-        let wanted = Hooks {
+        let expected = HooksConfig {
             on_primary_change: Some(vec!["/demo/./told".to_owned(), "./as it is".to_owned()]),
             webhook: Some(Uri::from_static("http://[::1]:80/a?b=c")),
             timeout: Duration::from_secs(3),
         };
-        assert_eq!(all.unwrap(), wanted);
-        for (lines, what) in [
+        assert_eq!(all.unwrap(), expected);
+        for (lines, expected_text) in [
             ("on_primary_change = []", "must name an executable"),
             ("on_primary_change = [\"\"]", "must name an executable"),
             ("webhook = \"https://a/\"", "run curl"),
@@ -113,10 +113,10 @@ mod tests {
             ("webhook = \"http:///a\"", "must be http://"),
             ("timeout_s = 0", "must be greater than 0"),
         ] {
-            let finding = hooks(lines).unwrap_err();
+            let problem = hooks(lines).unwrap_err();
             assert!(
-                finding.contains(what) && finding.contains("line "),
-                "{finding}"
+                problem.contains(expected_text) && problem.contains("line "),
+                "{problem}"
             );
         }
     }

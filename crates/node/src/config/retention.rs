@@ -8,7 +8,7 @@ use serde::Deserialize;
 /// because the Raft leader applies its own values.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Retention {
+pub struct RetentionConfig {
     /// Log size in bytes above which the oldest entries are purged, once enough servers have
     /// executed them. 0 means no limit. Default: 4294967296 (4 GiB).
     pub log_bytes: u64,
@@ -25,7 +25,7 @@ pub struct Retention {
     pub max_transaction_bytes: Option<u64>,
 }
 
-impl Default for Retention {
+impl Default for RetentionConfig {
     fn default() -> Self {
         Self {
             log_bytes: 4 << 30,
@@ -49,16 +49,16 @@ const TRANSACTION_BYTES_MIN: u64 = BUDGET_BYTES_MIN / 8;
 /// Maximum for `max_transaction_bytes`. Replicas reject larger transactions.
 const TRANSACTION_BYTES_MAX: u64 = 2 << 30;
 
-impl Retention {
+impl RetentionConfig {
     /// Returns the log size in bytes at which the primary stops accepting writes.
     #[must_use]
-    pub fn full_bytes(&self) -> u64 {
+    pub fn stop_writes_bytes(&self) -> u64 {
         self.budget_bytes / 5 * 4
     }
 
     /// Returns the log size in bytes below which the primary accepts writes again.
     #[must_use]
-    pub fn room_bytes(&self) -> u64 {
+    pub fn resume_writes_bytes(&self) -> u64 {
         self.budget_bytes / 10 * 7
     }
 
@@ -77,15 +77,15 @@ impl Retention {
     }
 
     /// Returns the problems in this section, as pairs of config key and message.
-    pub(super) fn findings(&self) -> Vec<(&'static str, String)> {
-        let mut found = Vec::new();
+    pub(super) fn problems(&self) -> Vec<(&'static str, String)> {
+        let mut problems = Vec::new();
         if self.budget_bytes < BUDGET_BYTES_MIN {
             let message = format!(
                 "is {}, but must be at least 8 MiB: a transaction may take at most an eighth of \
                  the budget",
                 self.budget_bytes
             );
-            found.push(("retention.budget_bytes", message));
+            problems.push(("retention.budget_bytes", message));
         }
         let allowed = TRANSACTION_BYTES_MIN..=self.transaction_capacity();
         if let Some(bytes) = self
@@ -97,11 +97,14 @@ impl Retention {
                  retention.budget_bytes",
                 allowed.end()
             );
-            found.push(("retention.max_transaction_bytes", message));
+            problems.push(("retention.max_transaction_bytes", message));
         }
         if (1..LOG_BYTES_MIN).contains(&self.log_bytes) {
-            let message = format!("is {}, but must be 0 or at least 1 MiB (two log entries)", self.log_bytes);
-            found.push(("retention.log_bytes", message));
+            let message = format!(
+                "is {}, but must be 0 or at least 1 MiB (two log entries)",
+                self.log_bytes
+            );
+            problems.push(("retention.log_bytes", message));
         }
         if self.log_bytes > self.budget_bytes / 2 {
             let message = format!(
@@ -109,14 +112,14 @@ impl Retention {
                  would stop before enough of the log is purged",
                 self.log_bytes, self.budget_bytes
             );
-            found.push(("retention.log_bytes", message));
+            problems.push(("retention.log_bytes", message));
         }
         if self.log_bytes == 0 && self.log_age.is_zero() {
             let message = "and `retention.log_age_s` are both 0: the log would never be purged, \
                  and writes would stop permanently at 80 % of retention.budget_bytes";
-            found.push(("retention.log_bytes", message.to_owned()));
+            problems.push(("retention.log_bytes", message.to_owned()));
         }
-        found
+        problems
     }
 }
 
@@ -125,16 +128,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn transaction_limit_defaults_to_the_capacity_of_the_log_and_cannot_exceed_it() {
+    fn transaction_limit_is_bounded_by_log_capacity() {
         let limit = |budget_bytes: u64, max_transaction_bytes| {
-            let retention = Retention {
+            let retention = RetentionConfig {
                 log_bytes: 0,
                 budget_bytes,
                 max_transaction_bytes,
-                ..Retention::default()
+                ..RetentionConfig::default()
             };
-            let findings = retention.findings();
-            findings
+            let problems = retention.problems();
+            problems
                 .is_empty()
                 .then(|| retention.transaction_bytes_max())
         };

@@ -6,7 +6,7 @@ use std::io::{Error as IoError, Read, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use quorate_mysqld::Accounts;
+use quorate_mysqld::NodeAccounts;
 use quorate_types::Secret;
 use serde::Deserialize;
 
@@ -25,7 +25,7 @@ pub struct Secrets {
     pub clone: Secret,
 }
 
-impl From<&Secrets> for Accounts {
+impl From<&Secrets> for NodeAccounts {
     fn from(secrets: &Secrets) -> Self {
         Self {
             control: secrets.control.clone(),
@@ -61,7 +61,7 @@ pub enum SecretsError {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Raw {
+struct RawSecrets {
     control: String,
     capture: String,
     feed: String,
@@ -79,10 +79,10 @@ impl Secrets {
     /// Generates new passwords with the operating system's random number generator.
     pub fn generate() -> Result<Self, SecretsError> {
         Ok(Self {
-            control: draw()?,
-            capture: draw()?,
-            feed: draw()?,
-            clone: draw()?,
+            control: random_password()?,
+            capture: random_password()?,
+            feed: random_password()?,
+            clone: random_password()?,
         })
     }
 
@@ -114,14 +114,14 @@ impl Secrets {
 
     /// Reads the secrets file. Fails if anyone but its owner has permissions on it.
     pub fn load(file: &Path) -> Result<Self, SecretsError> {
-        let open = |source| SecretsError::Open {
+        let open_error = |source| SecretsError::Open {
             file: file.to_owned(),
             source,
         };
-        let mut input = std::fs::File::open(file).map_err(open)?;
+        let mut input = std::fs::File::open(file).map_err(open_error)?;
         // Check the mode of the open file, not of the path, so that the file cannot be swapped in
         // between.
-        let mode = input.metadata().map_err(open)?.mode() & 0o7777;
+        let mode = input.metadata().map_err(open_error)?.mode() & 0o7777;
         if mode & 0o077 != 0 {
             return Err(SecretsError::ReadableByOthers {
                 file: file.to_owned(),
@@ -129,12 +129,12 @@ impl Secrets {
             });
         }
         let mut text = String::new();
-        input.read_to_string(&mut text).map_err(open)?;
+        input.read_to_string(&mut text).map_err(open_error)?;
         let invalid = |offset: usize| SecretsError::Invalid {
             file: file.to_owned(),
-            line: super::finding::line_column(&text, offset).0,
+            line: super::problem::line_column(&text, offset).0,
         };
-        let raw: Raw = toml::from_str(&text)
+        let raw: RawSecrets = toml::from_str(&text)
             .map_err(|error| invalid(error.span().map_or(0, |span| span.start)))?;
         if [&raw.control, &raw.capture, &raw.feed, &raw.clone]
             .iter()
@@ -151,7 +151,7 @@ impl Secrets {
     }
 }
 
-fn draw() -> Result<Secret, SecretsError> {
+fn random_password() -> Result<Secret, SecretsError> {
     let mut bytes = [0; RANDOM_BYTES];
     std::fs::File::open("/dev/urandom")
         .and_then(|mut random| random.read_exact(&mut bytes))

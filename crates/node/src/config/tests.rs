@@ -3,10 +3,12 @@
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use super::{Config, Finding, FlowControl, Peer, Secrets, SecretsError, Timing};
+use super::{
+    Config, ConfigProblem, FlowControlConfig, PeerConfig, Secrets, SecretsError, TimingConfig,
+};
 
 /// A minimal valid config file.
-pub(crate) const GOOD: &str = r#"
+pub(crate) const VALID_CONFIG: &str = r#"
 node = 1
 dir = "n1"
 secrets = "secrets.toml"
@@ -28,7 +30,7 @@ gate = "127.0.0.1:7026"
 dial = { grpc = "127.0.0.1:9001" }
 "#;
 
-fn findings(text: &str) -> Vec<Finding> {
+fn problems(text: &str) -> Vec<ConfigProblem> {
     Config::parse(text, Path::new("/demo")).expect_err("the config should be invalid")
 }
 
@@ -40,12 +42,12 @@ fn line_of(text: &str, needle: &str) -> usize {
 }
 
 #[test]
-fn a_small_file_is_enough_and_the_rest_has_defaults() {
-    let config = Config::parse(GOOD, Path::new("/demo")).unwrap();
+fn minimal_config_uses_defaults() {
+    let config = Config::parse(VALID_CONFIG, Path::new("/demo")).unwrap();
     assert_eq!(config.dir, Path::new("/demo/n1"));
     assert_eq!(config.mysqld.socket, Path::new("/demo/n1/mysql.sock"));
     assert_eq!(config.secrets, Path::new("/demo/secrets.toml"));
-    assert_eq!(config.timing, Timing::default());
+    assert_eq!(config.timing, TimingConfig::default());
     assert_eq!(config.mysqld.buffer_pool, 128 << 20);
     assert!(config.read_only.fall_back_to_primary);
 }
@@ -53,19 +55,19 @@ fn a_small_file_is_enough_and_the_rest_has_defaults() {
 /// Loads the same file by a relative and by an absolute path. The manual's example uses a relative
 /// one.
 #[test]
-fn relative_paths_are_against_the_file_from_any_working_directory() {
+fn resolves_relative_paths_against_config_dir() {
     let home = tempfile::tempdir_in(".").unwrap();
-    let folder = home.path().canonicalize().unwrap();
-    let text = GOOD.replace(
+    let dir = home.path().canonicalize().unwrap();
+    let text = VALID_CONFIG.replace(
         "port = 7015\n",
         "port = 7015\nsocket = \"s/mysql.sock\"\nprogram = \"bin/mysqld\"\n\
          start = [\"./start\", \"./now\"]\nstop = [\"systemctl\"]\n",
     );
     let text = text + "[tls]\nca = \"ca\"\ncert = \"cert\"\nkey = \"key\"\n[log]\nfile = \"log\"\n";
-    std::fs::write(folder.join("node.toml"), text).unwrap();
+    std::fs::write(dir.join("node.toml"), text).unwrap();
     let here = std::env::current_dir().unwrap().canonicalize().unwrap();
-    let relative = folder.strip_prefix(&here).unwrap().join("node.toml");
-    for file in [&relative, &folder.join("node.toml")] {
+    let relative = dir.strip_prefix(&here).unwrap().join("node.toml");
+    for file in [&relative, &dir.join("node.toml")] {
         let config = Config::load(file).unwrap();
         let tls = config.tls.clone().unwrap();
         let service = config.service_manager().unwrap();
@@ -81,7 +83,7 @@ fn relative_paths_are_against_the_file_from_any_working_directory() {
             (config.log.file.unwrap(), "log"),
         ];
         for (path, name) in paths {
-            assert_eq!(path, folder.join(name), "{}", file.display());
+            assert_eq!(path, dir.join(name), "{}", file.display());
         }
         assert_eq!(
             service.start[1], "./now",
@@ -89,33 +91,40 @@ fn relative_paths_are_against_the_file_from_any_working_directory() {
         );
         assert_eq!(service.stop, Some(vec!["systemctl".to_owned()]));
     }
-    let alone = super::folder_of(Path::new("node.toml")).unwrap();
-    assert_eq!(alone, here);
+    let parent = super::absolute_parent_dir(Path::new("node.toml")).unwrap();
+    assert_eq!(parent, here);
 }
 
 #[test]
-fn a_witness_has_no_server_and_every_other_node_has_one() {
-    let without = GOOD.replace("[mysqld]\nport = 7015\n", "");
-    let found = findings(&without);
+fn requires_mysqld_section_unless_witness() {
+    let without = VALID_CONFIG.replace("[mysqld]\nport = 7015\n", "");
+    let found = problems(&without);
     assert_eq!(found[0].key, "mysqld");
     assert!(found[0].message.contains("is missing"), "{found:?}");
     let config = Config::parse(&format!("witness = true\n{without}"), Path::new("/demo")).unwrap();
     assert!(config.witness && config.mysql_address().is_empty());
-    let found = findings(&format!("witness = true\n{GOOD}"));
+    let found = problems(&format!("witness = true\n{VALID_CONFIG}"));
     assert_eq!(found[0].key, "mysqld");
-    let config = Config::parse(&format!("learner = true\n{GOOD}"), Path::new("/demo")).unwrap();
+    let config = Config::parse(
+        &format!("learner = true\n{VALID_CONFIG}"),
+        Path::new("/demo"),
+    )
+    .unwrap();
     assert!(config.learner && !config.witness);
     assert_eq!(config.mysql_address(), "127.0.0.1:7015");
 }
 
 #[test]
-fn commands_of_a_service_manager_are_programs_and_belong_together() {
-    let with = |lines: &str| GOOD.replace("port = 7015\n", &format!("port = 7015\n{lines}"));
+fn validates_service_manager_commands() {
+    let with =
+        |lines: &str| VALID_CONFIG.replace("port = 7015\n", &format!("port = 7015\n{lines}"));
     let text = with("start = [\"systemctl\", \"start\", \"db\"]\nkill = [\"true\"]\n");
     let config = Config::parse(&text, Path::new("/demo")).unwrap();
-    let manager = config.service_manager().expect("a service manager is configured");
+    let manager = config
+        .service_manager()
+        .expect("a service manager is configured");
     assert_eq!(manager.start, ["systemctl", "start", "db"]);
-    assert_eq!(manager.order_file, Path::new("/demo/n1/mysqld.order"));
+    assert_eq!(manager.request_file, Path::new("/demo/n1/mysqld.order"));
     assert_eq!(
         (manager.stop, manager.kill),
         (None, Some(vec!["true".to_owned()]))
@@ -126,75 +135,76 @@ fn commands_of_a_service_manager_are_programs_and_belong_together() {
         ("kill = [\"true\"]\n", "mysqld.kill"),
     ] {
         let text = with(lines);
-        let found = findings(&text);
+        let found = problems(&text);
         assert_eq!(found.len(), 1, "{found:?}");
         assert_eq!(found[0].key, key);
         let line = line_of(&text, key.trim_start_matches("mysqld."));
-        assert_eq!(found[0].at.map(|(line, _)| line), Some(line), "{found:?}");
+        assert_eq!(
+            found[0].position.map(|(line, _)| line),
+            Some(line),
+            "{found:?}"
+        );
     }
-    let config = Config::parse(GOOD, Path::new("/demo")).unwrap();
+    let config = Config::parse(VALID_CONFIG, Path::new("/demo")).unwrap();
     assert_eq!(config.service_manager(), None);
 }
 
 #[test]
-fn limits_of_the_log_that_cannot_work_are_found() {
+fn rejects_invalid_retention_limits() {
     let found = |lines: &str| {
-        let text = format!("{GOOD}[retention]\n{lines}");
+        let text = format!("{VALID_CONFIG}[retention]\n{lines}");
         match Config::parse(&text, Path::new("/demo")) {
             Ok(config) => Ok(config.retention),
-            Err(findings) => Err(findings[0].to_string()),
+            Err(problems) => Err(problems[0].to_string()),
         }
     };
     let small = found("log_bytes = 1048576\nlog_age_s = 60\nbudget_bytes = 8388608\n").unwrap();
     assert_eq!(small.log_age, std::time::Duration::from_secs(60));
     assert_eq!(small.transaction_bytes_max(), 1 << 20);
     assert_eq!(found("").unwrap().transaction_bytes_max(), 2 << 30);
-    for (lines, what) in [
+    for (lines, expected) in [
         ("log_bytes = 1000\n", "at least 1 MiB"),
         ("budget_bytes = 1000\nlog_bytes = 0\n", "at least 8 MiB"),
         ("log_bytes = 9663676416\n", "at most half"),
-        (
-            "log_bytes = 0\nlog_age_s = 0\n",
-            "would never be purged",
-        ),
+        ("log_bytes = 0\nlog_age_s = 0\n", "would never be purged"),
     ] {
-        let finding = found(lines).unwrap_err();
-        assert!(finding.contains(what), "{finding}");
+        let problem = found(lines).unwrap_err();
+        assert!(problem.contains(expected), "{problem}");
     }
     // An age limit alone is sufficient.
     assert!(found("log_bytes = 0\n").is_ok());
 }
 
 #[test]
-fn tables_are_compared_in_the_background_by_default() {
+fn consistency_check_is_enabled_by_default() {
     let seconds = std::time::Duration::from_secs;
-    let config = Config::parse(GOOD, Path::new("/demo")).unwrap();
+    let config = Config::parse(VALID_CONFIG, Path::new("/demo")).unwrap();
     assert_eq!(config.verify.every, seconds(60));
-    let text = format!("{GOOD}[verify]\nduty_percent = 0\n");
+    let text = format!("{VALID_CONFIG}[verify]\nduty_percent = 0\n");
     assert!(Config::parse(&text, Path::new("/demo")).is_err());
     assert_eq!(config.verify.table_max, seconds(3600));
-    let text = format!("{GOOD}[verify]\nevery_s = 86400\n");
+    let text = format!("{VALID_CONFIG}[verify]\nevery_s = 86400\n");
     let config = Config::parse(&text, Path::new("/demo")).unwrap();
     assert_eq!(config.verify.every, seconds(86400));
     assert_eq!(config.verify.table_max, seconds(3600));
-    let text = format!("{GOOD}[verify]\ntable_max_s = 0\n");
+    let text = format!("{VALID_CONFIG}[verify]\ntable_max_s = 0\n");
     assert!(Config::parse(&text, Path::new("/demo")).is_err());
 }
 
 #[test]
-fn a_primary_is_slowed_down_by_default_and_never_for_long() {
-    let config = Config::parse(GOOD, Path::new("/demo")).unwrap();
-    assert_eq!(config.flow_control, FlowControl::default());
-    let text = format!("{GOOD}[flow_control]\nmax_behind_transactions = 0\n");
+fn flow_control_has_defaults_and_bounded_delay() {
+    let config = Config::parse(VALID_CONFIG, Path::new("/demo")).unwrap();
+    assert_eq!(config.flow_control, FlowControlConfig::default());
+    let text = format!("{VALID_CONFIG}[flow_control]\nmax_behind_transactions = 0\n");
     let config = Config::parse(&text, Path::new("/demo")).unwrap();
     assert_eq!(config.flow_control.max_behind_transactions, 0);
-    let text = format!("{GOOD}[flow_control]\ndelay_max_ms = 1001\n");
+    let text = format!("{VALID_CONFIG}[flow_control]\ndelay_max_ms = 1001\n");
     assert!(Config::parse(&text, Path::new("/demo")).is_err());
 }
 
 #[test]
-fn the_own_entry_is_ignored_and_a_relay_is_dialled_only_where_one_is_named() {
-    let config = Config::parse(GOOD, Path::new("/demo")).unwrap();
+fn ignores_own_peer_entry_and_applies_dial_override() {
+    let config = Config::parse(VALID_CONFIG, Path::new("/demo")).unwrap();
     assert_eq!(config.peers.len(), 1);
     let peer = config.peers.values().next().unwrap();
     assert_eq!(peer.dial_grpc().to_string(), "127.0.0.1:9001");
@@ -202,18 +212,18 @@ fn the_own_entry_is_ignored_and_a_relay_is_dialled_only_where_one_is_named() {
 }
 
 #[test]
-fn a_node_on_every_interface_is_reached_as_its_own_entry_says() {
+fn wildcard_listener_advertises_own_peer_entry() {
     let reached = |text: &str| {
         let config = Config::parse(text, Path::new("/demo")).unwrap();
-        let Peer { grpc, gate, dial } = config.reached_at;
+        let PeerConfig { grpc, gate, dial } = config.advertised;
         assert_eq!(dial, None);
         (grpc.to_string(), gate.to_string())
     };
-    let named = GOOD.replace(
+    let named = VALID_CONFIG.replace(
         "[peers.1]\ngrpc = \"127.0.0.1:7013\"",
         "[peers.1]\ngrpc = \"db1.example:7013\"",
     );
-    assert_ne!(named, GOOD);
+    assert_ne!(named, VALID_CONFIG);
     let pair = |grpc: &str, gate: &str| (grpc.to_owned(), gate.to_owned());
     assert_eq!(reached(&named), pair("127.0.0.1:7013", "127.0.0.1:7016"));
     let tls = "[tls]\nca = \"ca\"\ncert = \"cert\"\nkey = \"key\"\n";
@@ -224,24 +234,30 @@ fn a_node_on_every_interface_is_reached_as_its_own_entry_says() {
 }
 
 #[test]
-fn an_unknown_key_is_named_with_its_line_and_column() {
-    let text = GOOD.replace("port = 7015", "port = 7015\n  prot = 7016");
-    let found = findings(&text);
-    assert_eq!(found[0].at, Some((line_of(&text, "prot"), 3)));
+fn reports_position_of_unknown_key() {
+    let text = VALID_CONFIG.replace("port = 7015", "port = 7015\n  prot = 7016");
+    let found = problems(&text);
+    assert_eq!(found[0].position, Some((line_of(&text, "prot"), 3)));
     assert!(found[0].message.contains("prot"), "{found:?}");
 }
 
 #[test]
-fn a_wrong_type_and_broken_text_are_named_with_their_line() {
-    let text = GOOD.replace("port = 7015", "port = \"many\"");
-    assert_eq!(findings(&text)[0].at.unwrap().0, line_of(&text, "many"));
-    let text = GOOD.replace("port = 7015", "port = = 7015");
-    assert_eq!(findings(&text)[0].at.unwrap().0, line_of(&text, "= ="));
+fn reports_line_of_type_and_syntax_errors() {
+    let text = VALID_CONFIG.replace("port = 7015", "port = \"many\"");
+    assert_eq!(
+        problems(&text)[0].position.unwrap().0,
+        line_of(&text, "many")
+    );
+    let text = VALID_CONFIG.replace("port = 7015", "port = = 7015");
+    assert_eq!(
+        problems(&text)[0].position.unwrap().0,
+        line_of(&text, "= =")
+    );
 }
 
 #[test]
-fn everything_that_is_wrong_is_found_at_once() {
-    let text = GOOD
+fn reports_all_invalid_values_at_once() {
+    let text = VALID_CONFIG
         .replace("node = 1", "node = 0")
         .replace("feed = \"127.0.0.1:7012\"", "feed = \"0.0.0.0:7012\"")
         .replace("http = \"127.0.0.1:7014\"", "http = \"127.0.0.1:7013\"")
@@ -252,10 +268,15 @@ fn everything_that_is_wrong_is_found_at_once() {
         )
         + "[timing]\nelection_min_ms = 60\nelection_max_ms = 60\n\
            quorum_loss_probe_ms = 119\n[log]\nfilter = \"a=b=c\"\n";
-    let found = findings(&text);
-    let places: Vec<(&str, usize)> = found
+    let found = problems(&text);
+    let positions: Vec<(&str, usize)> = found
         .iter()
-        .map(|finding| (finding.key.as_str(), finding.at.expect("has a position").0))
+        .map(|problem| {
+            (
+                problem.key.as_str(),
+                problem.position.expect("has a position").0,
+            )
+        })
         .collect();
     for (key, needle) in [
         ("node", "node = 0"),
@@ -270,7 +291,7 @@ fn everything_that_is_wrong_is_found_at_once() {
         ("log.filter", "filter"),
     ] {
         assert!(
-            places.contains(&(key, line_of(&text, needle))),
+            positions.contains(&(key, line_of(&text, needle))),
             "{key}: {found:#?}"
         );
     }
@@ -278,8 +299,8 @@ fn everything_that_is_wrong_is_found_at_once() {
 
 /// Checks that no kind of error hides the other errors in the file.
 #[test]
-fn keys_that_are_unknown_missing_or_of_a_wrong_type_are_found_at_once() {
-    let text = GOOD
+fn reports_unknown_missing_and_mistyped_keys_at_once() {
+    let text = VALID_CONFIG
         .replace("node = 1", "node = \"one\"\nbogus = 3")
         .replace("feed = \"127.0.0.1:7012\"\n", "")
         .replace(
@@ -288,10 +309,10 @@ fn keys_that_are_unknown_missing_or_of_a_wrong_type_are_found_at_once() {
         )
         .replace("gate = \"127.0.0.1:7026\"", "gate = \"7026\"")
         + "[timing]\nheartbeat_ms = true\nelection_min_ms = 9000\n";
-    let found = findings(&text);
-    let said: Vec<String> = found.iter().map(ToString::to_string).collect();
+    let found = problems(&text);
+    let messages: Vec<String> = found.iter().map(ToString::to_string).collect();
     let line = |needle| format!("line {}, ", line_of(&text, needle));
-    for (place, what) in [
+    for (position, expected) in [
         (line("\"one\""), "expected u64"),
         (line("bogus"), "unknown field `bogus`"),
         (line("[listen]"), "missing field `feed`"),
@@ -303,46 +324,46 @@ fn keys_that_are_unknown_missing_or_of_a_wrong_type_are_found_at_once() {
         (line("heartbeat_ms"), "expected u64"),
         (line("[timing]"), "greater than election_min_ms"),
     ] {
-        let named = |text: &&String| text.starts_with(&place) && text.contains(what);
+        let named = |text: &&String| text.starts_with(&position) && text.contains(expected);
         assert!(
-            said.iter().any(|text| named(&text)),
-            "{place}{what}: {said:#?}"
+            messages.iter().any(|text| named(&text)),
+            "{position}{expected}: {messages:#?}"
         );
     }
-    let broken = GOOD
+    let broken = VALID_CONFIG
         .replace("node = 1", "node = = 1")
         .replace("7015", "7015 x");
-    let said: Vec<String> = findings(&broken).iter().map(ToString::to_string).collect();
-    for place in [line_of(&broken, "node = ="), line_of(&broken, "7015 x")] {
-        let named = |text: &String| text.starts_with(&format!("line {place}, "));
-        assert!(said.iter().any(named), "{place}: {said:#?}");
+    let messages: Vec<String> = problems(&broken).iter().map(ToString::to_string).collect();
+    for position in [line_of(&broken, "node = ="), line_of(&broken, "7015 x")] {
+        let named = |text: &String| text.starts_with(&format!("line {position}, "));
+        assert!(messages.iter().any(named), "{position}: {messages:#?}");
     }
     for (missing, names) in [("[listen]", "listen"), ("dir = \"n1\"", "dir")] {
-        let found = findings(&GOOD.replace(missing, ""));
+        let found = problems(&VALID_CONFIG.replace(missing, ""));
         assert!(
             found
                 .iter()
-                .any(|one| one.message.contains(&format!("`{names}`"))),
+                .any(|problem| problem.message.contains(&format!("`{names}`"))),
             "{found:?}"
         );
     }
 }
 
 #[test]
-fn without_tls_only_the_application_ports_may_be_open_to_the_network() {
-    let open = GOOD.replace("127.0.0.1:7010", "0.0.0.0:7010");
+fn only_application_ports_may_be_public_without_tls() {
+    let open = VALID_CONFIG.replace("127.0.0.1:7010", "0.0.0.0:7010");
     Config::parse(&open, Path::new("/demo")).unwrap();
     for port in ["7012", "7013", "7014", "7016", "7023", "7026"] {
         let address = format!("127.0.0.1:{port}");
-        let open = GOOD.replace(&address, &format!("10.0.0.1:{port}"));
-        assert!(findings(&open)[0].message.contains("[tls]"));
+        let open = VALID_CONFIG.replace(&address, &format!("10.0.0.1:{port}"));
+        assert!(problems(&open)[0].message.contains("[tls]"));
         let tls = "[tls]\nca = \"ca.pem\"\ncert = \"c.pem\"\nkey = \"k.pem\"\n";
         Config::parse(&(open + tls), Path::new("/demo")).unwrap();
     }
 }
 
 #[test]
-fn options_that_decide_about_durability_cannot_be_given_under_any_spelling() {
+fn rejects_managed_mysqld_options_in_any_spelling() {
     for option in [
         "--innodb-flush-log-at-trx-commit=0",
         "--innodb_flush_log_at_trx_commit=0",
@@ -351,13 +372,13 @@ fn options_that_decide_about_durability_cannot_be_given_under_any_spelling() {
         "--rpl_semi_sync_source_enabled=1",
         "port=1",
     ] {
-        let text = GOOD.replace(
+        let text = VALID_CONFIG.replace(
             "port = 7015",
             &format!("port = 7015\nextra = [\"{option}\"]"),
         );
-        assert_eq!(findings(&text)[0].key, "mysqld.extra", "{option}");
+        assert_eq!(problems(&text)[0].key, "mysqld.extra", "{option}");
     }
-    let text = GOOD.replace(
+    let text = VALID_CONFIG.replace(
         "port = 7015",
         "port = 7015\nextra = [\"--max-connections=50\"]",
     );
@@ -365,15 +386,15 @@ fn options_that_decide_about_durability_cannot_be_given_under_any_spelling() {
 }
 
 #[test]
-fn a_socket_path_that_the_kernel_would_refuse_is_found_before_mysqld_is_started() {
-    let text = GOOD.replace("dir = \"n1\"", &format!("dir = \"{}\"", "d".repeat(110)));
-    assert_eq!(findings(&text)[0].key, "dir");
+fn rejects_too_long_socket_path() {
+    let text = VALID_CONFIG.replace("dir = \"n1\"", &format!("dir = \"{}\"", "d".repeat(110)));
+    assert_eq!(problems(&text)[0].key, "dir");
 }
 
 #[test]
-fn secrets_come_back_as_saved_and_a_file_that_others_can_read_is_refused() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("secrets.toml");
+fn secrets_round_trip_and_require_private_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("secrets.toml");
     let secrets = Secrets::generate().unwrap();
     assert_ne!(secrets.control, secrets.feed);
     secrets.save(&file).unwrap();
@@ -389,15 +410,15 @@ fn secrets_come_back_as_saved_and_a_file_that_others_can_read_is_refused() {
 }
 
 #[test]
-fn no_error_about_secrets_quotes_them() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("secrets.toml");
+fn secrets_errors_do_not_leak_passwords() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("secrets.toml");
     Secrets::generate().unwrap().save(&file).unwrap();
     std::fs::write(&file, "control = \"hunter2\"\nhunter3 = 1\n").unwrap();
     let error = Secrets::load(&file).unwrap_err();
-    let shown = format!("{error} {error:?}");
-    assert!(!shown.contains("hunter"), "{shown}");
-    assert!(shown.contains("line: "), "{shown}");
+    let output = format!("{error} {error:?}");
+    assert!(!output.contains("hunter"), "{output}");
+    assert!(output.contains("line: "), "{output}");
 }
 
 proptest::proptest! {
@@ -405,15 +426,15 @@ proptest::proptest! {
     #[test]
     fn parser_never_panics(text in "(\\PC|[\\[\\]=\"\n.{}]){0,80}") {
         let _ = Config::parse(&text, Path::new("/demo"));
-        let _ = Config::parse(&format!("{GOOD}\n{text}"), Path::new("/demo"));
+        let _ = Config::parse(&format!("{VALID_CONFIG}\n{text}"), Path::new("/demo"));
     }
 }
 
 #[test]
-fn one_port_for_both_needs_to_read_what_clients_say() {
+fn split_port_requires_certificate_and_session_migration() {
     let with = |address: &str, applications: &str| {
         let lines = format!("[listen]\nread_write_split = \"{address}\"\n");
-        let text = GOOD.replace("[listen]\n", &lines);
+        let text = VALID_CONFIG.replace("[listen]\n", &lines);
         let text = format!("{text}\n[applications]\n{applications}");
         Config::parse(&text, Path::new("/demo"))
     };
@@ -422,7 +443,7 @@ fn one_port_for_both_needs_to_read_what_clients_say() {
     let split = config.listen.read_write_split;
     assert_eq!(split, Some("0.0.0.0:7018".parse().unwrap()));
     let keeps_none = format!("{files}migrate_sessions = false\n");
-    for (address, applications, what) in [
+    for (address, applications, expected) in [
         ("127.0.0.1:7018", "", "requires `applications.cert`"),
         (
             "127.0.0.1:7018",
@@ -434,25 +455,28 @@ fn one_port_for_both_needs_to_read_what_clients_say() {
     ] {
         let found = with(address, applications).unwrap_err();
         let text = found.iter().map(ToString::to_string).collect::<String>();
-        assert!(text.contains(what), "{address}: {text}");
+        assert!(text.contains(expected), "{address}: {text}");
     }
 }
 
 #[test]
-fn balancers_may_ask_from_the_network_without_certificates() {
+fn health_port_may_be_public_without_tls() {
     let with = |address: &str| {
         let lines = format!("[listen]\nhealth = \"{address}\"\n");
-        Config::parse(&GOOD.replace("[listen]\n", &lines), Path::new("/demo"))
+        Config::parse(
+            &VALID_CONFIG.replace("[listen]\n", &lines),
+            Path::new("/demo"),
+        )
     };
     let config = with("0.0.0.0:7017").unwrap();
     assert_eq!(config.listen.health, Some("0.0.0.0:7017".parse().unwrap()));
-    for (address, what) in [
+    for (address, expected) in [
         ("127.0.0.1:7010", "`listen.read_write` already uses"),
         ("0.0.0.0:7015", "`listen.health` already uses"),
         ("7017", "must be HOST:PORT"),
     ] {
         let found = with(address).unwrap_err();
         let text = found.iter().map(ToString::to_string).collect::<String>();
-        assert!(text.contains(what), "{address}: {text}");
+        assert!(text.contains(expected), "{address}: {text}");
     }
 }

@@ -10,10 +10,10 @@ use quorate_proxy::Throttle;
 use quorate_replication::AckDelay;
 use tokio::time::Instant;
 
-use crate::config::FlowControl;
+use crate::config::FlowControlConfig;
 
 /// The nominal apply cost from which a transaction counts as heavy: about 250 narrow rows or 80 kB.
-const HEAVY: Duration = Duration::from_millis(2);
+const HEAVY_COST: Duration = Duration::from_millis(2);
 /// Pacing ends once the backlog has been small for this long.
 const CALM_PERIOD: Duration = Duration::from_secs(5);
 
@@ -37,8 +37,8 @@ pub(crate) struct ReplicaLag {
     pub(crate) apply_time: Duration,
 }
 
-pub(crate) struct Flow {
-    config: FlowControl,
+pub(crate) struct FlowController {
+    config: FlowControlConfig,
     ack_delay: AckDelay,
     throttle: Throttle,
     updated_at: Instant,
@@ -54,8 +54,8 @@ pub(crate) struct Flow {
     last_level: f64,
 }
 
-impl Flow {
-    pub(crate) fn new(config: FlowControl, ack_delay: AckDelay, throttle: Throttle) -> Self {
+impl FlowController {
+    pub(crate) fn new(config: FlowControlConfig, ack_delay: AckDelay, throttle: Throttle) -> Self {
         Self {
             config,
             ack_delay,
@@ -80,8 +80,8 @@ impl Flow {
         if !self.has_successor || self.config.max_backlog().is_zero() {
             return;
         }
-        let note_cost = |id| self.throttle.note_cost(id, cost, nominal >= HEAVY);
-        if !connection.is_some_and(note_cost) {
+        let record_cost = |id| self.throttle.record_cost(id, cost, nominal >= HEAVY_COST);
+        if !connection.is_some_and(record_cost) {
             self.unpaced += cost;
         }
     }
@@ -140,7 +140,7 @@ impl Flow {
 
 /// Returns the ACK delay for a lag in transactions. It grows from zero at the limit to its maximum
 /// at twice the limit.
-fn count_delay(config: &FlowControl, behind: u64) -> Duration {
+fn count_delay(config: &FlowControlConfig, behind: u64) -> Duration {
     let bound = config.max_behind_transactions;
     if bound == 0 || behind <= bound {
         return Duration::ZERO;
@@ -155,13 +155,18 @@ mod tests {
 
     const TICK: Duration = Duration::from_millis(50);
 
-    fn flow(config: &str) -> Flow {
+    fn flow(config: &str) -> FlowController {
         let config = toml::from_str(config).unwrap();
-        Flow::new(config, AckDelay::default(), Throttle::default())
+        FlowController::new(config, AckDelay::default(), Throttle::default())
     }
 
     /// Runs one tick in which unpaced connections caused `work`, and returns the ACK delay.
-    fn tick(flow: &mut Flow, transactions: u64, backlog_s: f64, work: Duration) -> Duration {
+    fn tick(
+        flow: &mut FlowController,
+        transactions: u64,
+        backlog_s: f64,
+        work: Duration,
+    ) -> Duration {
         flow.on_accepted(None, work, work);
         let lag = ReplicaLag {
             transactions,

@@ -4,37 +4,37 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use quorate_binlog::Effects;
+use quorate_binlog::TransactionEffects;
 use quorate_consensus::Consensus;
 use quorate_mysqld::Host;
 use quorate_net::{Endpoint, Listener, Net};
 use quorate_proxy::{
-    Gate, GateHandle, GateParts, Outcomes, Proxy, ProxyHandle, ProxyParts, ProxySettings,
-    TableChanges,
+    CommitOutcomes, Gate, GateDependencies, GateHandle, OnlineSchemaChanges, Proxy,
+    ProxyDependencies, ProxyHandle, ProxySettings,
 };
 use quorate_types::{Epoch, Gtid, LogIndex, NodeId, Rule};
 use tokio::sync::watch;
 
-use crate::context::Context;
-use crate::known_passwords::{self, AccountChecks, OwnAccounts};
-use crate::log::Log;
-use crate::outcome::{accepted_by, effects_of, is_over};
-use crate::server::Server;
-use crate::tasks::Tasks;
+use crate::context::NodeContext;
+use crate::log::FeedLog;
+use crate::outcome::{accepted_by_connection, effects_of, is_epoch_over};
+use crate::password_cache::{self, AccountChecker, LocalAccountLookup};
+use crate::server::ManagedServer;
+use crate::tasks::BackgroundTasks;
 
 /// Looks up in the Raft log whether a commit was accepted, for clients whose server was lost before
 /// it responded.
-struct LogOutcomes {
+struct RaftLogOutcomes {
     consensus: Consensus,
     applied: watch::Receiver<LogIndex>,
 }
 
-impl Outcomes for LogOutcomes {
-    fn applied(&self) -> LogIndex {
+impl CommitOutcomes for RaftLogOutcomes {
+    fn applied_index(&self) -> LogIndex {
         *self.applied.borrow()
     }
 
-    fn accepted(
+    fn accepted_gtids(
         &self,
         epoch: Epoch,
         connection: u32,
@@ -45,20 +45,25 @@ impl Outcomes for LogOutcomes {
             if !Rule::LostCommitsAreLookedUp.holds() {
                 return Some(Vec::new());
             }
-            while !is_over(epoch, &self.consensus) {
+            while !is_epoch_over(epoch, &self.consensus) {
                 applied.changed().await.ok()?;
             }
-            let log = Log::new(self.consensus.clone());
-            let found = accepted_by(&log, epoch, connection, LogIndex(after.0 + 1)).await;
+            let log = FeedLog::new(self.consensus.clone());
+            let found = accepted_by_connection(&log, epoch, connection, LogIndex(after.0 + 1)).await;
             let found = found.inspect_err(|error| {
-                tracing::warn!(%epoch, connection, %error, "failed to determine the outcome of a commit");
+                tracing::warn!(
+                    %epoch,
+                    connection,
+                    %error,
+                    "failed to determine the outcome of a commit"
+                );
             });
             Some(found.ok()?.into_iter().map(|(_, gtid)| gtid).collect())
         }
         .boxed()
     }
 
-    fn until_accepted(&self, gtid: Gtid) -> BoxFuture<'_, ()> {
+    fn wait_until_accepted(&self, gtid: Gtid) -> BoxFuture<'_, ()> {
         let mut state = self.consensus.applied_state();
         async move {
             let is_stopped = state
@@ -72,12 +77,16 @@ impl Outcomes for LogOutcomes {
         .boxed()
     }
 
-    fn effects(&self, gtid: Gtid, after: LogIndex) -> BoxFuture<'_, Option<Effects>> {
-        let log = Log::new(self.consensus.clone());
+    fn effects(&self, gtid: Gtid, after: LogIndex) -> BoxFuture<'_, Option<TransactionEffects>> {
+        let log = FeedLog::new(self.consensus.clone());
         async move {
             let found = effects_of(&log, gtid, after).await;
             let found = found.inspect_err(|error| {
-                tracing::debug!(%gtid, %error, "failed to read the effects of a statement from the log");
+                tracing::debug!(
+                    %gtid,
+                    %error,
+                    "failed to read the effects of a statement from the log"
+                );
             });
             found.ok()?
         }
@@ -87,10 +96,10 @@ impl Outcomes for LogOutcomes {
 
 /// Starts the gate, through which the proxies of all members reach this node's mysqld.
 pub(crate) fn start_gate<N: Net, H: Host>(
-    context: &Arc<Context>,
-    server: &Arc<Server<N, H>>,
+    context: &Arc<NodeContext>,
+    server: &Arc<ManagedServer<N, H>>,
     listener: Listener,
-    tasks: &mut Tasks,
+    tasks: &mut BackgroundTasks,
 ) -> GateHandle {
     let (members, own) = (context.consensus.clone(), context.node());
     let is_member = move |node: NodeId| {
@@ -103,11 +112,13 @@ pub(crate) fn start_gate<N: Net, H: Host>(
     let may_clone = move |node: NodeId| {
         let permit = state.borrow().permits.open;
         permit.is_some_and(|permit| (permit.recipient, permit.donor) == (node, own))
-            && donor.taken_gtids.is_clean(donor.ready_process().as_ref())
+            && donor
+                .gtid_reuse_check
+                .is_clean(donor.ready_process().as_ref())
     };
-    let (gate, handle) = Gate::new(GateParts {
-        net: Arc::new(server.client_sessions.entrance.door.clone()),
-        role: Arc::new(context.roles.clone()),
+    let (gate, handle) = Gate::new(GateDependencies {
+        net: Arc::new(server.client_sessions.login_probe.limiter.clone()),
+        role: Arc::new(context.serving.clone()),
         tls: context.tls.clone(),
         node: own,
         is_member: Arc::new(is_member),
@@ -125,34 +136,34 @@ pub(crate) fn start_gate<N: Net, H: Host>(
 
 /// Starts the read-write and read-only ports, and the read/write split port if it is configured.
 pub(crate) fn start_proxy<N: Net>(
-    context: &Arc<Context>,
+    context: &Arc<NodeContext>,
     net: &N,
-    (accounts, table_changes): (&OwnAccounts, Option<Arc<dyn TableChanges>>),
+    (accounts, table_changes): (&LocalAccountLookup, Option<Arc<dyn OnlineSchemaChanges>>),
     own_gate: &GateHandle,
     (read_write, read_only, split): (Listener, Listener, Option<Listener>),
-    tasks: &mut Tasks,
+    tasks: &mut BackgroundTasks,
 ) -> ProxyHandle {
-    let (config, book) = (context.config.clone(), context.book.clone());
+    let (config, address_book) = (context.config.clone(), context.address_book.clone());
     let dialer = move |node: NodeId| match node == config.node {
         true => Some(config.listen.gate.clone()),
-        false => book.gate(node),
+        false => address_book.gate(node),
     };
     let config = &context.config;
-    let accounts = Arc::new(AccountChecks::new(context, accounts));
-    let (proxy, handle) = Proxy::new(ProxyParts {
+    let accounts = Arc::new(AccountChecker::new(context, accounts));
+    let (proxy, handle) = Proxy::new(ProxyDependencies {
         net: Arc::new(net.clone()),
-        role: Arc::new(context.roles.clone()),
-        dialer: Arc::new(dialer),
+        role: Arc::new(context.serving.clone()),
+        gate_resolver: Arc::new(dialer),
         tls: context.tls.clone(),
-        reception: context.reception.clone(),
+        frontend: context.reception.clone(),
         node: config.node,
-        own_gate: Some(own_gate.clone()),
+        local_gate: Some(own_gate.clone()),
         settings: ProxySettings {
-            wait_max: config.timing.connection_wait,
+            connection_wait: config.timing.connection_wait,
             max_lag_transactions: config.read_only.max_lag_transactions,
             read_only_falls_back: config.read_only.fall_back_to_primary,
         },
-        outcomes: Arc::new(LogOutcomes {
+        outcomes: Arc::new(RaftLogOutcomes {
             consensus: context.consensus.clone(),
             applied: context.consensus.applied(),
         }),
@@ -165,7 +176,7 @@ pub(crate) fn start_proxy<N: Net>(
     }
     tasks.spawn(proxy.run(read_write, read_only));
     if context.reception.keeps_sessions {
-        tasks.spawn(known_passwords::follow(
+        tasks.spawn(password_cache::sync_passwords(
             context.clone(),
             handle.clone(),
             accounts,

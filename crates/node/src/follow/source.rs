@@ -4,119 +4,119 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use quorate_mysqld::{Session, SourceAddress};
+use quorate_mysqld::{AdminSession, SourceAddress};
 use quorate_net::Net;
-use quorate_types::{GtidSet, SourceLogin, chain};
+use quorate_types::{GtidSet, SourceLogin, error_chain};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::context::Context;
+use crate::context::NodeContext;
 
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Delay before reconnecting to the source, which counts failed logins against the client.
-const AGAIN: Duration = Duration::from_secs(1);
-const ANSWER_MAX: Duration = Duration::from_secs(3);
+const RECONNECT_DELAY: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum number of stored samples. At the limit every second sample is dropped, so a long lag is
 /// measured less precisely.
-const ANSWERS_MAX: usize = 512;
+const MAX_SAMPLES: usize = 512;
 
 /// The results of polling the external source: its recent `gtid_executed` values and whether it is
 /// reachable.
 #[derive(Clone, Debug)]
-pub(super) struct Heard {
+pub(super) struct SourceProgress {
     /// The address of the source that responded most recently.
     pub(super) address: Option<SourceAddress>,
     /// The error from the most recent poll, or an empty string if it succeeded.
-    pub(super) trouble: String,
-    began: Instant,
+    pub(super) error: String,
+    started_at: Instant,
     /// Timestamped samples of the source's `gtid_executed`, oldest first. The most recent sample is
     /// always kept.
-    answers: VecDeque<(Instant, GtidSet)>,
+    samples: VecDeque<(Instant, GtidSet)>,
 }
 
-impl Heard {
+impl SourceProgress {
     pub(super) fn new() -> Self {
         Self {
             address: None,
-            trouble: String::new(),
-            began: Instant::now(),
-            answers: VecDeque::new(),
+            error: String::new(),
+            started_at: Instant::now(),
+            samples: VecDeque::new(),
         }
     }
 
     pub(super) fn executed(&self) -> Option<&GtidSet> {
-        self.answers.back().map(|(_, executed)| executed)
+        self.samples.back().map(|(_, executed)| executed)
     }
 
     /// Returns the time since the source last responded, or since polling began if it never has.
-    pub(super) fn silent(&self) -> Duration {
-        let last = self.answers.back().map_or(self.began, |(at, _)| *at);
+    pub(super) fn since_last_response(&self) -> Duration {
+        let last = self.samples.back().map_or(self.started_at, |(at, _)| *at);
         last.elapsed()
     }
 
     /// Returns the replication lag: the age of the oldest sample that contains a transaction which
     /// the cluster has not accepted.
     pub(super) fn lag(&self, accepted: &GtidSet) -> Duration {
-        let mut answers = self.answers.iter();
-        let first = answers.find(|(_, executed)| !accepted.contains_set(executed));
+        let mut samples = self.samples.iter();
+        let first = samples.find(|(_, executed)| !accepted.contains_set(executed));
         first.map(|(at, _)| at.elapsed()).unwrap_or_default()
     }
 
-    fn note(&mut self, mut executed: GtidSet, accepted: &GtidSet) {
+    fn record_sample(&mut self, mut executed: GtidSet, accepted: &GtidSet) {
         // Another address of the source may lag behind the one that was polled before.
         if let Some(before) = self.executed() {
             executed.union(before);
         }
-        self.answers
+        self.samples
             .retain(|(_, executed)| !accepted.contains_set(executed));
-        if self.answers.len() >= ANSWERS_MAX {
-            self.answers = self.answers.drain(..).step_by(2).collect();
+        if self.samples.len() >= MAX_SAMPLES {
+            self.samples = self.samples.drain(..).step_by(2).collect();
         }
-        self.answers.push_back((Instant::now(), executed));
+        self.samples.push_back((Instant::now(), executed));
     }
 }
 
-/// Polls the source and publishes the results in `heard`, reconnecting after errors. Runs until the
+/// Polls the source and publishes the results in `progress`, reconnecting after errors. Runs until the
 /// future is dropped.
-pub(super) async fn ask(
-    context: &Context,
+pub(super) async fn poll(
+    context: &NodeContext,
     net: &impl Net,
     mut login: SourceLogin,
-    heard: &watch::Sender<Heard>,
+    progress: &watch::Sender<SourceProgress>,
 ) {
     loop {
-        let trouble = match Session::of_source(net, &login).await {
-            Ok((session, address)) => keep_asking(context, session, address, heard).await,
-            Err(error) => chain(&error),
+        let failure = match AdminSession::connect_to_source(net, &login).await {
+            Ok((session, address)) => poll_until_error(context, session, address, progress).await,
+            Err(error) => error_chain(&error),
         };
-        heard.send_modify(|heard| heard.trouble = trouble);
+        progress.send_modify(|progress| progress.error = failure);
         // Rotate the addresses, so that the next attempt starts with a different one.
         if !login.addresses.is_empty() {
             login.addresses.rotate_left(1);
         }
-        sleep(AGAIN).await;
+        sleep(RECONNECT_DELAY).await;
     }
 }
 
 /// Polls the source on one session until a query fails or times out, and returns the error message.
-async fn keep_asking(
-    context: &Context,
-    mut session: Session,
+async fn poll_until_error(
+    context: &NodeContext,
+    mut session: AdminSession,
     address: SourceAddress,
-    heard: &watch::Sender<Heard>,
+    progress: &watch::Sender<SourceProgress>,
 ) -> String {
     loop {
-        let executed = match timeout(ANSWER_MAX, session.gtid_executed()).await {
+        let executed = match timeout(RESPONSE_TIMEOUT, session.gtid_executed()).await {
             Ok(Ok(executed)) => executed,
-            Ok(Err(error)) => return chain(&error),
+            Ok(Err(error)) => return error_chain(&error),
             Err(_) => return format!("source {address} is not responding"),
         };
-        heard.send_modify(|heard| {
-            heard.note(executed, &context.accepted());
-            heard.address = Some(address.clone());
-            heard.trouble.clear();
+        progress.send_modify(|progress| {
+            progress.record_sample(executed, &context.accepted());
+            progress.address = Some(address.clone());
+            progress.error.clear();
         });
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -126,18 +126,18 @@ mod tests {
     use crate::testing::up_to;
 
     #[tokio::test(start_paused = true)]
-    async fn the_lag_is_the_age_of_the_first_answer_that_is_not_accepted() {
-        let mut heard = Heard::new();
-        let many = 3 * ANSWERS_MAX as u64;
+    async fn lag_is_age_of_oldest_unaccepted_sample() {
+        let mut progress = SourceProgress::new();
+        let many = 3 * MAX_SAMPLES as u64;
         for last in 1..=many {
-            heard.note(up_to(last), &up_to(1));
-            tokio::time::advance(LOOK).await;
+            progress.record_sample(up_to(last), &up_to(1));
+            tokio::time::advance(POLL_INTERVAL).await;
         }
-        assert!(heard.answers.len() <= ANSWERS_MAX);
-        assert_eq!(heard.lag(&up_to(1)), LOOK * (many as u32 - 1));
-        assert_eq!(heard.lag(&up_to(many - 1)), LOOK);
-        assert_eq!(heard.lag(&up_to(many)), Duration::ZERO);
-        assert_eq!(heard.executed(), Some(&up_to(many)));
-        assert_eq!(heard.silent(), LOOK);
+        assert!(progress.samples.len() <= MAX_SAMPLES);
+        assert_eq!(progress.lag(&up_to(1)), POLL_INTERVAL * (many as u32 - 1));
+        assert_eq!(progress.lag(&up_to(many - 1)), POLL_INTERVAL);
+        assert_eq!(progress.lag(&up_to(many)), Duration::ZERO);
+        assert_eq!(progress.executed(), Some(&up_to(many)));
+        assert_eq!(progress.since_last_response(), POLL_INTERVAL);
     }
 }

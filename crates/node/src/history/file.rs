@@ -6,7 +6,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use crate::http::{HistoryEvent, Sample};
+use crate::http::{ChartSample, HistoryEvent};
 
 /// The maximum number of bytes read from the history file. It is far above the normal size, and
 /// guards against an unrelated file at that path.
@@ -14,48 +14,48 @@ const BYTES_MAX: u64 = 8 << 20;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum Record {
-    Sample(Sample),
+pub(super) enum HistoryRecord {
+    Sample(ChartSample),
     Event(HistoryEvent),
 }
 
 /// Returns the readable records, and whether the entire file was readable. A crash may have torn
 /// the last line, and a newer version may have written unknown kinds of records.
-pub(super) fn read(path: &Path) -> (Vec<Record>, bool) {
+pub(super) fn read(path: &Path) -> (Vec<HistoryRecord>, bool) {
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|file| file.take(BYTES_MAX).read_to_end(&mut bytes));
     let lines = bytes.split_inclusive(|byte| *byte == b'\n');
     let records = lines.map(|line| {
-        let is_whole = line.ends_with(b"\n");
-        serde_json::from_slice(line).ok().filter(|_| is_whole)
+        let is_complete = line.ends_with(b"\n");
+        serde_json::from_slice(line).ok().filter(|_| is_complete)
     });
-    let records: Vec<Option<Record>> = records.collect();
-    let is_whole = read.is_ok() && records.iter().all(Option::is_some);
-    (records.into_iter().flatten().collect(), is_whole)
+    let records: Vec<Option<HistoryRecord>> = records.collect();
+    let is_complete = read.is_ok() && records.iter().all(Option::is_some);
+    (records.into_iter().flatten().collect(), is_complete)
 }
 
 /// Appends records without syncing, to leave the disk's bandwidth to commits. A power loss may lose
 /// the last few seconds.
-pub(super) fn append(path: &Path, records: &[Record]) -> Result<(), Error> {
+pub(super) fn append(path: &Path, records: &[HistoryRecord]) -> Result<(), Error> {
     let mut file = OpenOptions::new().create(true).append(true).open(path)?;
-    file.write_all(&lines(records)?)
+    file.write_all(&encode_lines(records)?)
 }
 
 /// Replaces the file atomically. If that fails, for example on a full disk, the old file remains.
-pub(super) fn replace(path: &Path, records: &[Record]) -> Result<(), Error> {
-    let next = path.with_extension("next");
+pub(super) fn replace(path: &Path, records: &[HistoryRecord]) -> Result<(), Error> {
+    let temp_path = path.with_extension("next");
     let write = || {
-        let mut file = File::create(&next)?;
-        file.write_all(&lines(records)?)?;
+        let mut file = File::create(&temp_path)?;
+        file.write_all(&encode_lines(records)?)?;
         file.sync_data()?;
-        std::fs::rename(&next, path)
+        std::fs::rename(&temp_path, path)
     };
     write().inspect_err(|_| {
-        let _ = std::fs::remove_file(&next);
+        let _ = std::fs::remove_file(&temp_path);
     })
 }
 
-fn lines(records: &[Record]) -> Result<Vec<u8>, Error> {
+fn encode_lines(records: &[HistoryRecord]) -> Result<Vec<u8>, Error> {
     let mut bytes = Vec::new();
     for record in records {
         serde_json::to_writer(&mut bytes, record)?;
@@ -67,12 +67,12 @@ fn lines(records: &[Record]) -> Result<Vec<u8>, Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::http::EventKind;
+    use crate::http::HistoryEventKind;
 
-    fn record(at_ms: u64) -> Record {
-        Record::Event(HistoryEvent {
+    fn record(at_ms: u64) -> HistoryRecord {
+        HistoryRecord::Event(HistoryEvent {
             at_ms,
-            kind: EventKind::Note,
+            kind: HistoryEventKind::Note,
             node: Some(2),
             role: None,
             healthy: None,
@@ -82,9 +82,9 @@ mod tests {
     }
 
     #[test]
-    fn what_was_appended_is_read_and_a_torn_end_costs_one_record() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("history");
+    fn torn_tail_loses_only_last_record() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("history");
         assert_eq!(read(&path), (vec![], false));
         append(&path, &[record(1), record(2)]).unwrap();
         append(&path, &[record(3)]).unwrap();
@@ -100,11 +100,11 @@ mod tests {
     }
 
     #[test]
-    fn a_file_of_anything_else_is_no_history() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("history");
+    fn skips_garbage_and_unknown_records() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("history");
         let later = r#"{"event":{"at_ms":1,"kind":"of a later version","what":""}}"#;
-        let known = String::from_utf8(lines(&[record(1)]).unwrap()).unwrap();
+        let known = String::from_utf8(encode_lines(&[record(1)]).unwrap()).unwrap();
         for (bytes, records) in [
             (vec![0; 4096], vec![]),
             (vec![0xff, b'\n', b'{'], vec![]),
@@ -113,6 +113,6 @@ mod tests {
             std::fs::write(&path, bytes).unwrap();
             assert_eq!(read(&path), (records, false));
         }
-        assert_eq!(read(folder.path()), (vec![], false));
+        assert_eq!(read(dir.path()), (vec![], false));
     }
 }

@@ -6,159 +6,168 @@ use std::path::PathBuf;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use quorate_types::{Epoch, NodeId, Order};
+use quorate_types::{AdminEvent, Epoch, NodeId};
 use tokio::time::Instant;
 
 use crate::clock::Clock;
-use crate::history::{History, push};
-use crate::http::{EventKind, HistoryEvent, RecentEvent};
+use crate::history::{ClusterHistory, push_bounded};
+use crate::http::{HistoryEvent, HistoryEventKind, RecentEvent};
 use crate::lock::lock;
 
 /// The number of recent events in the status. The history retains more.
-const RECENT_MAX: usize = 50;
+const RECENT_EVENTS_MAX: usize = 50;
 /// The number of executed admin requests that this node includes in its status reports to peers.
-const ORDERS_MAX: usize = 8;
+const ADMIN_REQUESTS_MAX: usize = 8;
 /// How long an admin request is reported, so that a peer that is down learns of it if it returns
 /// within an hour.
-const ORDER_TOLD_FOR_MS: u64 = 3_600_000;
+const REQUEST_REPORT_PERIOD_MS: u64 = 3_600_000;
 /// The number of planned switchovers that are remembered. It exceeds what can happen in the seconds
 /// before the timeline classifies the first one.
-const HANDED_OVER_MAX: usize = 64;
+const SWITCHOVER_EPOCHS_MAX: usize = 64;
 
 /// Records the events that this node observes, for the status and for the dashboard's history.
-pub(crate) struct Recent {
+pub(crate) struct EventRecorder {
     events: Mutex<VecDeque<RecentEvent>>,
-    history: History,
+    history: ClusterHistory,
     /// The last epochs whose primaries announced a planned switchover.
-    handed_over: Mutex<VecDeque<Epoch>>,
+    switchover_epochs: Mutex<VecDeque<Epoch>>,
     /// The last admin requests that this node executed.
-    orders: Mutex<VecDeque<Order>>,
+    admin_requests: Mutex<VecDeque<AdminEvent>>,
     clock: Clock,
 }
 
-impl Recent {
+impl EventRecorder {
     /// Creates the recorder and records the start of the node. The history is persisted in `file`.
     pub(crate) fn new(node: NodeId, clock: Clock, file: Option<PathBuf>) -> Self {
-        let recent = Self {
+        let recorder = Self {
             events: Mutex::default(),
-            history: History::open(file),
-            handed_over: Mutex::default(),
-            orders: Mutex::default(),
+            history: ClusterHistory::open(file),
+            switchover_epochs: Mutex::default(),
+            admin_requests: Mutex::default(),
             clock,
         };
-        recent.add(EventKind::Start, Some(node), format!("node {node} started"));
-        recent
+        recorder.add_to_history(
+            HistoryEventKind::Start,
+            Some(node),
+            format!("node {node} started"),
+        );
+        recorder
     }
 
     /// Records a general event in both the status and the history.
-    pub(crate) fn note(&self, what: String) {
-        self.note_as(EventKind::Note, what);
+    pub(crate) fn record(&self, text: String) {
+        self.record_as(HistoryEventKind::Note, text);
     }
 
-    pub(crate) fn note_as(&self, kind: EventKind, what: String) {
-        self.add(kind, None, what.clone());
-        self.note_step(what);
+    pub(crate) fn record_as(&self, kind: HistoryEventKind, text: String) {
+        self.add_to_history(kind, None, text.clone());
+        self.record_in_status(text);
     }
 
-    fn add(&self, kind: EventKind, node: Option<NodeId>, what: String) {
-        let event = HistoryEvent::new(self.clock.wall_ms(), kind, node, what);
+    fn add_to_history(&self, kind: HistoryEventKind, node: Option<NodeId>, text: String) {
+        let event = HistoryEvent::new(self.clock.wall_ms(), kind, node, text);
         self.history.add_event(event);
     }
 
     /// Records an admin request that this node executes. The request concerns `node`, and `by`
     /// describes its sender.
-    pub(crate) fn note_order(&self, node: NodeId, what: String, by: String) {
-        tracing::info!(request = %what, by, "executing admin request");
-        let order = Order {
+    pub(crate) fn record_admin_request(&self, node: NodeId, text: String, by: String) {
+        tracing::info!(request = %text, by, "executing admin request");
+        let request = AdminEvent {
             at_ms: self.clock.wall_ms(),
             node,
-            what,
+            what: text,
             by,
         };
-        self.hear_order(&order);
-        push(&mut lock(&self.orders), order, ORDERS_MAX);
+        self.merge_admin_request(&request);
+        push_bounded(&mut lock(&self.admin_requests), request, ADMIN_REQUESTS_MAX);
     }
 
     /// Records an admin request that any node executed. Duplicates are ignored, because peers
     /// repeat their requests in every report.
-    pub(crate) fn hear_order(&self, order: &Order) {
-        let (what, by) = (&order.what, &order.by);
-        let (at_ms, node) = (order.at_ms, Some(order.node));
-        let is_news = self.history.add_once(HistoryEvent {
+    pub(crate) fn merge_admin_request(&self, request: &AdminEvent) {
+        let (text, by) = (&request.what, &request.by);
+        let (at_ms, node) = (request.at_ms, Some(request.node));
+        let is_new = self.history.add_unique_event(HistoryEvent {
             by: Some(by.clone()),
-            ..HistoryEvent::new(at_ms, EventKind::Order, node, what.clone())
+            ..HistoryEvent::new(at_ms, HistoryEventKind::Order, node, text.clone())
         });
-        if is_news {
-            self.note_step(format!("{what} ({by})"));
+        if is_new {
+            self.record_in_status(format!("{text} ({by})"));
         }
     }
 
     /// Returns the admin requests that this node executed in the last hour, for its reports to
     /// peers.
-    pub(crate) fn orders(&self) -> Vec<Order> {
-        let since = self.clock.wall_ms().saturating_sub(ORDER_TOLD_FOR_MS);
-        let orders = lock(&self.orders);
-        let lately = orders.iter().filter(|order| order.at_ms >= since);
-        lately.cloned().collect()
+    pub(crate) fn admin_requests(&self) -> Vec<AdminEvent> {
+        let since = self
+            .clock
+            .wall_ms()
+            .saturating_sub(REQUEST_REPORT_PERIOD_MS);
+        let admin_requests = lock(&self.admin_requests);
+        let unexpired = admin_requests
+            .iter()
+            .filter(|request| request.at_ms >= since);
+        unexpired.cloned().collect()
     }
 
-    pub(crate) fn history(&self) -> &History {
+    pub(crate) fn history(&self) -> &ClusterHistory {
         &self.history
     }
 
     /// Tracks whether the primary of `epoch` is planning a switchover. A primary pauses new
-    /// connections for up to `longest_ms` before a switchover, and sends zero if it abandons the
+    /// connections for up to `pause_ms` before a switchover, and sends zero if it abandons the
     /// switchover.
-    pub(crate) fn on_hold(&self, epoch: Epoch, longest_ms: u32) {
-        let mut epochs = lock(&self.handed_over);
+    pub(crate) fn on_connections_paused(&self, epoch: Epoch, pause_ms: u32) {
+        let mut epochs = lock(&self.switchover_epochs);
         epochs.retain(|known| *known != epoch);
-        if longest_ms > 0 {
-            push(&mut epochs, epoch, HANDED_OVER_MAX);
+        if pause_ms > 0 {
+            push_bounded(&mut epochs, epoch, SWITCHOVER_EPOCHS_MAX);
         }
     }
 
     /// Returns the recent epochs whose primaries announced a planned switchover.
-    pub(crate) fn handed_over(&self) -> Vec<Epoch> {
-        lock(&self.handed_over).iter().copied().collect()
+    pub(crate) fn switchover_epochs(&self) -> Vec<Epoch> {
+        lock(&self.switchover_epochs).iter().copied().collect()
     }
 
     /// Records an event in the status only. Steps of a role change use this, because the timeline
     /// already adds the role changes of all nodes to the history.
-    pub(crate) fn note_step(&self, what: String) {
+    pub(crate) fn record_in_status(&self, text: String) {
         let at_ms = self.clock.wall_ms();
-        let event = RecentEvent { at_ms, what };
-        push(&mut lock(&self.events), event, RECENT_MAX);
+        let event = RecentEvent { at_ms, what: text };
+        push_bounded(&mut lock(&self.events), event, RECENT_EVENTS_MAX);
     }
 
-    pub(crate) fn list(&self) -> Vec<RecentEvent> {
+    pub(crate) fn recent_events(&self) -> Vec<RecentEvent> {
         lock(&self.events).iter().cloned().collect()
     }
 }
 
 /// How long a message must stay the same before it is reported. An election or a switchover is
 /// shorter.
-const LASTS: Duration = Duration::from_secs(3);
+const DEBOUNCE_PERIOD: Duration = Duration::from_secs(3);
 
-/// Reports a message only when it has changed and then stayed the same for [`LASTS`].
+/// Reports a message only when it has changed and then stayed the same for [`DEBOUNCE_PERIOD`].
 #[derive(Debug, Default)]
-pub(crate) struct Lasting {
-    told: String,
+pub(crate) struct MessageDebouncer {
+    last_reported: String,
     /// The current message, and the time since which it has been unchanged.
-    now: Option<(String, Instant)>,
+    current: Option<(String, Instant)>,
 }
 
-impl Lasting {
+impl MessageDebouncer {
     /// Records the current message. Returns it once when it has become stable, unless it is empty
     /// or was the last one reported.
-    pub(crate) fn look(&mut self, text: String, now: Instant) -> Option<String> {
-        let same = self.now.take().filter(|(before, _)| *before == text);
+    pub(crate) fn observe(&mut self, text: String, now: Instant) -> Option<String> {
+        let same = self.current.take().filter(|(before, _)| *before == text);
         let since = same.map_or(now, |(_, since)| since);
-        let is_news = text != self.told && now.duration_since(since) >= LASTS;
-        if is_news {
-            self.told.clone_from(&text);
+        let is_new = text != self.last_reported && now.duration_since(since) >= DEBOUNCE_PERIOD;
+        if is_new {
+            self.last_reported.clone_from(&text);
         }
-        self.now = Some((text.clone(), since));
-        (is_news && !text.is_empty()).then_some(text)
+        self.current = Some((text.clone(), since));
+        (is_new && !text.is_empty()).then_some(text)
     }
 }
 
@@ -171,38 +180,40 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_one_node_was_ordered_all_nodes_show_once() {
-        let recent = |node| Recent::new(NodeId(node), Clock::new(Arc::new(|| 5), TokioNet), None);
-        let (giver, other) = (recent(1), recent(2));
-        let what = "admin request: remove node 3".to_owned();
-        giver.note_order(NodeId(3), what, "alice".to_owned());
-        for order in [giver.orders(), giver.orders()].concat() {
-            giver.hear_order(&order);
-            other.hear_order(&order);
+    fn admin_request_appears_once_on_every_node() {
+        let recorder =
+            |node| EventRecorder::new(NodeId(node), Clock::new(Arc::new(|| 5), TokioNet), None);
+        let (executor, other) = (recorder(1), recorder(2));
+        let text = "admin request: remove node 3".to_owned();
+        executor.record_admin_request(NodeId(3), text, "alice".to_owned());
+        for request in [executor.admin_requests(), executor.admin_requests()].concat() {
+            executor.merge_admin_request(&request);
+            other.merge_admin_request(&request);
         }
-        for recent in [&giver, &other] {
-            let mut events = recent.history().json(0).events;
-            events.retain(|event| event.kind == EventKind::Order);
+        for recorder in [&executor, &other] {
+            let mut events = recorder.history().json(0).events;
+            events.retain(|event| event.kind == HistoryEventKind::Order);
             let by: Vec<_> = events.iter().map(|event| event.by.as_deref()).collect();
             assert_eq!(by, [Some("alice")]);
-            assert_eq!(recent.list().len(), 1);
+            assert_eq!(recorder.recent_events().len(), 1);
         }
         // Only the node that executed a request reports it.
-        assert_eq!(other.orders(), []);
+        assert_eq!(other.admin_requests(), []);
     }
 
     #[test]
-    fn what_passes_is_no_news() {
+    fn debouncer_ignores_transient_messages() {
         let start = Instant::now();
-        let mut lasting = Lasting::default();
-        let looks = [
+        let mut debouncer = MessageDebouncer::default();
+        let messages = [
             "", "a", "b", "b", "b", "b", "b", "c", "b", "b", "b", "b", "c", "c", "c", "c",
         ];
-        let news = (0..).zip(looks).filter_map(|(second, text)| {
-            let news = lasting.look(text.to_owned(), start + LASTS / 3 * second)?;
-            Some((second, news))
+        let reported = (0..).zip(messages).filter_map(|(second, text)| {
+            let reported =
+                debouncer.observe(text.to_owned(), start + DEBOUNCE_PERIOD / 3 * second)?;
+            Some((second, reported))
         });
-        let wanted = [(5, "b".to_owned()), (15, "c".to_owned())];
-        assert_eq!(news.collect::<Vec<_>>(), wanted);
+        let expected = [(5, "b".to_owned()), (15, "c".to_owned())];
+        assert_eq!(reported.collect::<Vec<_>>(), expected);
     }
 }

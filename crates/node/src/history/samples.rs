@@ -6,29 +6,29 @@ use std::time::Duration;
 use quorate_types::{ClusterView, NodeView, Role};
 use tokio::time::Instant;
 
-use crate::http::Sample;
+use crate::http::ChartSample;
 
 /// The interval between the samples that are retained for a day.
-pub(crate) const MINUTE: Duration = Duration::from_secs(60);
+pub(crate) const DAY_SAMPLE_INTERVAL: Duration = Duration::from_secs(60);
 /// The interval between the samples of the last five minutes. It is short so that a failover of
 /// about one second is visible.
-pub(crate) const MOMENT: Duration = Duration::from_secs(2);
+pub(crate) const LIVE_SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Aggregates the cluster views of each interval into one chart sample.
-pub(crate) struct Sampler {
-    every: Duration,
-    begun: Instant,
+pub(crate) struct ChartSampler {
+    interval: Duration,
+    interval_start: Instant,
     /// The primary's count of executed transactions at the last sample, and the time of that
     /// reading.
     executed: Option<(u64, Instant)>,
     lag_ms: BTreeMap<u64, u64>,
 }
 
-impl Sampler {
-    pub(crate) fn new(every: Duration, now: Instant) -> Self {
+impl ChartSampler {
+    pub(crate) fn new(interval: Duration, now: Instant) -> Self {
         Self {
-            every,
-            begun: now,
+            interval,
+            interval_start: now,
             executed: None,
             lag_ms: BTreeMap::new(),
         }
@@ -36,7 +36,7 @@ impl Sampler {
 
     /// Adds a view to the current interval. Returns a sample when the interval is over. The caller
     /// sets its timestamp.
-    pub(crate) fn look(&mut self, view: &ClusterView, now: Instant) -> Option<Sample> {
+    pub(crate) fn observe(&mut self, view: &ClusterView, now: Instant) -> Option<ChartSample> {
         for (id, node) in &view.nodes {
             if has_lag(node) {
                 let longest = self.lag_ms.entry(id.0).or_default();
@@ -50,11 +50,11 @@ impl Sampler {
         if self.executed.is_none() {
             self.executed = primary.map(|primary| (primary.executed.count(), now));
         }
-        if now.duration_since(self.begun) < self.every {
+        if now.duration_since(self.interval_start) < self.interval {
             return None;
         }
-        self.begun = now;
-        Some(Sample {
+        self.interval_start = now;
+        Some(ChartSample {
             at_ms: 0,
             transactions_per_s: primary.map(|primary| self.rate(primary.executed.count(), now)),
             commit_us: primary
@@ -99,9 +99,9 @@ mod tests {
     }
 
     #[test]
-    fn a_failover_shows_in_the_samples_of_the_last_minutes() {
+    fn live_samples_show_failover() {
         let start = Instant::now();
-        let mut sampler = Sampler::new(MOMENT, start);
+        let mut sampler = ChartSampler::new(LIVE_SAMPLE_INTERVAL, start);
         let rates = (0..=80).filter_map(|tenth| {
             let primary = match tenth {
                 30..=50 => node(Role::Down, 1, 0),
@@ -109,38 +109,39 @@ mod tests {
             };
             let view = cluster([primary]);
             let now = start + Duration::from_millis(100 * tenth);
-            Some(sampler.look(&view, now)?.transactions_per_s)
+            Some(sampler.observe(&view, now)?.transactions_per_s)
         });
         let rates: Vec<_> = rates.collect();
         assert_eq!(rates, [Some(100.0), None, Some(100.0), Some(100.0)]);
     }
 
     #[test]
-    fn a_sample_has_the_rate_and_the_worst_lag_of_its_minute() {
+    fn sample_has_rate_and_maximum_lag() {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
-        let mut sampler = Sampler::new(MINUTE, start);
-        let mut look = |second, nodes: [NodeView; 3]| sampler.look(&cluster(nodes), at(second));
+        let mut sampler = ChartSampler::new(DAY_SAMPLE_INTERVAL, start);
+        let mut observe =
+            |second, nodes: [NodeView; 3]| sampler.observe(&cluster(nodes), at(second));
         let (primary, replica) = (Role::Primary, Role::Replica);
         let down = || node(Role::Down, 1, 0);
         assert_eq!(
-            look(0, [node(primary, 100, 0), node(replica, 90, 0), down()]),
+            observe(0, [node(primary, 100, 0), node(replica, 90, 0), down()]),
             None
         );
         assert_eq!(
-            look(30, [node(primary, 400, 0), node(replica, 90, 7000), down()]),
+            observe(30, [node(primary, 400, 0), node(replica, 90, 7000), down()]),
             None
         );
-        let sample = look(60, [node(primary, 700, 0), node(replica, 700, 0), down()]).unwrap();
+        let sample = observe(60, [node(primary, 700, 0), node(replica, 700, 0), down()]).unwrap();
         assert_eq!(sample.transactions_per_s, Some(10.0));
         assert_eq!(sample.commit_us, Some(1900));
         assert_eq!(sample.lag_ms, [(1, 0), (2, 7000)].into());
 
         // There is no primary for a minute, and then another node takes over.
-        let sample = look(120, [down(), node(replica, 700, 0), down()]).unwrap();
+        let sample = observe(120, [down(), node(replica, 700, 0), down()]).unwrap();
         assert_eq!((sample.transactions_per_s, sample.commit_us), (None, None));
         assert_eq!(sample.lag_ms, [(2, 0)].into());
-        let sample = look(180, [down(), node(primary, 820, 0), down()]).unwrap();
+        let sample = observe(180, [down(), node(primary, 820, 0), down()]).unwrap();
         assert_eq!(sample.transactions_per_s, Some(1.0));
     }
 }

@@ -13,7 +13,7 @@ use super::StatusJson;
 
 /// An error from fetching a node's status over HTTP.
 #[derive(Debug, thiserror::Error)]
-pub enum FetchError {
+pub enum FetchStatusError {
     #[error("failed to connect to {at}")]
     Connect {
         at: Endpoint,
@@ -24,10 +24,12 @@ pub enum FetchError {
         at: Endpoint,
         source: Box<dyn Error + Send + Sync>,
     },
-    #[error("{at} responded with HTTP status {status}; check that this is the HTTP address of a node")]
-    Refused { at: Endpoint, status: StatusCode },
+    #[error(
+        "{at} responded with HTTP status {status}; check that this is the HTTP address of a node"
+    )]
+    HttpStatus { at: Endpoint, status: StatusCode },
     #[error("failed to parse the status from {at}; check that this is the HTTP address of a node")]
-    Invalid {
+    InvalidJson {
         at: Endpoint,
         source: serde_json::Error,
     },
@@ -38,30 +40,29 @@ pub enum FetchError {
 const STATUS_BYTES_MAX: usize = 16 << 20;
 
 /// Fetches `/api/status` from a node. The caller must apply a timeout.
-pub async fn fetch_status<N: Net>(net: &N, at: &Endpoint) -> Result<StatusJson, FetchError> {
+pub async fn fetch_status<N: Net>(net: &N, at: &Endpoint) -> Result<StatusJson, FetchStatusError> {
     let at = at.clone();
     let io = match net.connect(&at).await {
         Ok(io) => io,
-        Err(source) => return Err(FetchError::Connect { at, source }),
+        Err(source) => return Err(FetchStatusError::Connect { at, source }),
     };
-    match ask(io, &at).await {
-        Ok(Ok(body)) => {
-            serde_json::from_slice(&body).map_err(|source| FetchError::Invalid { at, source })
-        }
-        Ok(Err(status)) => Err(FetchError::Refused { at, status }),
-        Err(source) => Err(FetchError::Exchange { at, source }),
+    match request_status(io, &at).await {
+        Ok(Ok(body)) => serde_json::from_slice(&body)
+            .map_err(|source| FetchStatusError::InvalidJson { at, source }),
+        Ok(Err(status)) => Err(FetchStatusError::HttpStatus { at, status }),
+        Err(source) => Err(FetchStatusError::Exchange { at, source }),
     }
 }
 
 /// Sends the request. Returns the response body, or the HTTP status code if it is not 200.
-async fn ask(
+async fn request_status(
     io: BoxIo,
     at: &Endpoint,
 ) -> Result<Result<Bytes, StatusCode>, Box<dyn Error + Send + Sync>> {
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(io)).await?;
     let request = Request::get("/api/status").header("host", at.to_string());
     let request = request.body(Empty::<Bytes>::new())?;
-    let mut answer = pin!(async {
+    let mut exchange = pin!(async {
         let response = sender.send_request(request).await?;
         if response.status() != StatusCode::OK {
             return Ok(Err(response.status()));
@@ -73,10 +74,10 @@ async fn ask(
     // completes first.
     tokio::select! {
         biased;
-        answer = &mut answer => answer,
-        ended = connection => {
-            ended?;
-            answer.await
+        exchange = &mut exchange => exchange,
+        closed = connection => {
+            closed?;
+            exchange.await
         }
     }
 }

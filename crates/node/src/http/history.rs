@@ -14,7 +14,7 @@ pub struct HistoryJson {
     pub now_ms: u64,
     /// One sample per minute for the last day, oldest first. There is a gap wherever the node was
     /// not running.
-    pub samples: Vec<Sample>,
+    pub samples: Vec<ChartSample>,
     /// The recorded events, oldest first.
     pub events: Vec<HistoryEvent>,
 }
@@ -22,19 +22,19 @@ pub struct HistoryJson {
 /// The response of `/api/live`: high-resolution chart samples of the last minutes. Fields may be
 /// added, but never renamed.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct LiveJson {
+pub struct LiveSamplesJson {
     /// The current time on the responding node, in milliseconds since the Unix epoch.
     pub now_ms: u64,
     /// The interval between two samples, in milliseconds.
     pub every_ms: u64,
     /// The samples of the last five minutes, oldest first. They do not survive a restart of the
     /// node.
-    pub samples: Vec<Sample>,
+    pub samples: Vec<ChartSample>,
 }
 
 /// Throughput, commit latency and replication lag in the sampling interval that ends at `at_ms`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Sample {
+pub struct ChartSample {
     /// The end of the sampling interval, in milliseconds since the Unix epoch.
     pub at_ms: u64,
     /// The primary's throughput. Omitted if there was no healthy primary.
@@ -54,7 +54,7 @@ pub struct Sample {
 pub struct HistoryEvent {
     /// The time of the event, in milliseconds since the Unix epoch.
     pub at_ms: u64,
-    pub kind: EventKind,
+    pub kind: HistoryEventKind,
     /// The id of the node that the event concerns, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<u64>,
@@ -74,14 +74,19 @@ pub struct HistoryEvent {
 
 impl HistoryEvent {
     /// Creates an event without the fields that are specific to one kind of event.
-    pub(crate) fn new(at_ms: u64, kind: EventKind, node: Option<NodeId>, what: String) -> Self {
+    pub(crate) fn new(
+        at_ms: u64,
+        kind: HistoryEventKind,
+        node: Option<NodeId>,
+        text: String,
+    ) -> Self {
         Self {
             at_ms,
             kind,
             node: node.map(|node| node.0),
             role: None,
             healthy: None,
-            what,
+            what: text,
             by: None,
         }
     }
@@ -90,7 +95,7 @@ impl HistoryEvent {
 /// The category of a [`HistoryEvent`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum EventKind {
+pub enum HistoryEventKind {
     /// This node started. Events between its previous record and this one were not observed.
     Start,
     /// The role or the health of a node changed.

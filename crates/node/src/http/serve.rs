@@ -17,7 +17,7 @@ use prometheus_client::registry::Registry;
 use quorate_net::{BoxIo, Listener};
 use tokio::task::JoinSet;
 
-use super::{HistoryJson, LiveJson, StatusJson};
+use super::{HistoryJson, LiveSamplesJson, StatusJson};
 
 /// The source of the data that the HTTP routes serve. Its methods are called on every request, so
 /// they must be cheap and must not block.
@@ -37,12 +37,12 @@ pub trait StatusSource: Send + Sync + 'static {
 
     /// Returns the high-resolution chart samples of the last minutes. Empty while this node is not
     /// in a cluster.
-    fn live(&self) -> LiveJson {
-        LiveJson::default()
+    fn live(&self) -> LiveSamplesJson {
+        LiveSamplesJson::default()
     }
 
     /// Returns `Ok` if this node is healthy, and otherwise a human-readable reason.
-    fn healthy(&self) -> Result<(), String>;
+    fn check_health(&self) -> Result<(), String>;
 
     /// Returns a one-line summary of the cluster's fault tolerance, or an empty string if it is
     /// unknown.
@@ -54,7 +54,7 @@ pub trait StatusSource: Send + Sync + 'static {
 const CONNECTIONS_MAX: usize = 64;
 /// The time within which a client must send a complete request header, so that idle clients cannot
 /// use up the connection limit.
-const HEADER_WAIT: Duration = Duration::from_secs(10);
+const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub const METRICS_CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
@@ -94,11 +94,11 @@ async fn live(State(source): State<Arc<dyn StatusSource>>) -> impl IntoResponse 
 /// balancer must not remove a node for a problem on another one. The second line summarizes the
 /// cluster.
 async fn health(State(source): State<Arc<dyn StatusSource>>) -> impl IntoResponse {
-    let (code, own) = match source.healthy() {
+    let (code, own_line) = match source.check_health() {
         Ok(()) => (StatusCode::OK, "ok".to_owned()),
         Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, reason),
     };
-    let lines = [own, source.summary()];
+    let lines = [own_line, source.summary()];
     let lines = lines.iter().filter(|line| !line.is_empty());
     (
         code,
@@ -109,12 +109,15 @@ async fn health(State(source): State<Arc<dyn StatusSource>>) -> impl IntoRespons
 /// Serves HTTP until the future is dropped, which closes every connection. The future is boxed so
 /// that it is compiled once in this crate, and not in each crate that instantiates a `Net`.
 pub fn serve(listener: Listener, router: Router) -> BoxFuture<'static, ()> {
-    Box::pin(serve_on(listener.incoming, router))
+    Box::pin(serve_incoming(listener.incoming, router))
 }
 
 /// Like [`serve`], but accepts connections from a stream, so that the caller can add TLS and reuse
 /// the listener afterwards.
-pub(crate) async fn serve_on(incoming: impl Stream<Item = std::io::Result<BoxIo>>, router: Router) {
+pub(crate) async fn serve_incoming(
+    incoming: impl Stream<Item = std::io::Result<BoxIo>>,
+    router: Router,
+) {
     let mut incoming = std::pin::pin!(incoming);
     let mut connections = JoinSet::new();
     loop {
@@ -123,7 +126,7 @@ pub(crate) async fn serve_on(incoming: impl Stream<Item = std::io::Result<BoxIo>
             Some(_) = connections.join_next(), if !connections.is_empty() => {}
             next = incoming.next(), if connections.len() < CONNECTIONS_MAX => match next {
                 Some(Ok(io)) => {
-                    connections.spawn(connection(io, router.clone()));
+                    connections.spawn(handle_connection(io, router.clone()));
                 }
                 Some(Err(error)) => tracing::debug!(%error, "failed to accept an HTTP connection"),
                 None => return,
@@ -132,10 +135,10 @@ pub(crate) async fn serve_on(incoming: impl Stream<Item = std::io::Result<BoxIo>
     }
 }
 
-async fn connection(io: BoxIo, router: Router) {
+async fn handle_connection(io: BoxIo, router: Router) {
     let served = hyper::server::conn::http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(HEADER_WAIT)
+        .header_read_timeout(HEADER_READ_TIMEOUT)
         .serve_connection(TokioIo::new(io), TowerToHyperService::new(router))
         .await;
     if let Err(error) = served {

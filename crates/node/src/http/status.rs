@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use quorate_types::{
-    ClusterView, FollowingView, HeldUp, KeptCut, LogState, NodeId, NodeView, TableChange,
+    ClusterView, DiscardedTransactions, FollowStatus, NodeId, NodeView, OutdatedNode, RaftLogStats,
+    SchemaChangeProgress,
 };
 use serde::{Deserialize, Serialize};
 
@@ -18,7 +19,7 @@ pub struct StatusJson {
     /// The current primary epoch, as the `TERM-INDEX` of the Raft log entry that began it.
     pub epoch: Option<String>,
     pub primary: Option<u64>,
-    pub committed: Committed,
+    pub committed: CommittedPositionJson,
     /// All nodes of the cluster, sorted by id.
     pub nodes: Vec<NodeJson>,
     /// The most recent events that this node observed, oldest first.
@@ -52,7 +53,7 @@ pub struct StatusJson {
     /// The nodes whose older Quorate version blocks new features for the cluster, sorted by id.
     /// Omitted if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub held_up: Vec<HeldUpJson>,
+    pub held_up: Vec<OutdatedNodeJson>,
     /// The age in seconds of the point in time up to which `quorate archive` is complete. Omitted
     /// if no node knows of an archive.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -74,13 +75,13 @@ pub struct StatusJson {
     /// The state of replication from an external source. Omitted if clients write to this cluster,
     /// or if there is no primary.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub following: Option<FollowingJson>,
+    pub following: Option<ExternalSourceJson>,
 }
 
 /// The state of replication from an external source (`quorate follow`). Present only while clients
 /// cannot write to the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FollowingJson {
+pub struct ExternalSourceJson {
     /// The address of the external source. Empty if there is none, in which case the cluster
     /// receives no writes at all.
     pub source: String,
@@ -96,8 +97,8 @@ pub struct FollowingJson {
     pub trouble: String,
 }
 
-impl From<&FollowingView> for FollowingJson {
-    fn from(view: &FollowingView) -> Self {
+impl From<&FollowStatus> for ExternalSourceJson {
+    fn from(view: &FollowStatus) -> Self {
         Self {
             source: view.source.clone(),
             lag_transactions: view.lag_transactions,
@@ -110,7 +111,7 @@ impl From<&FollowingView> for FollowingJson {
 
 /// A node whose older Quorate version blocks new features for the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HeldUpJson {
+pub struct OutdatedNodeJson {
     pub id: u64,
     pub features: Vec<String>,
     /// A human-readable explanation that includes the remedy.
@@ -125,19 +126,19 @@ pub struct RetentionJson {
     /// The log index up to which entries exceed the size or age limit and should be purged.
     pub wanted: u64,
     /// The nodes for whose sake entries beyond the limits are still retained.
-    pub held_by: Vec<HolderJson>,
+    pub held_by: Vec<PurgeBlockerJson>,
 }
 
 /// A node that delays purging the Raft log, and the reason.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HolderJson {
+pub struct PurgeBlockerJson {
     pub id: u64,
     pub why: String,
 }
 
 /// The extent and disk usage of a node's Raft log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LogJson {
+pub struct RaftLogJson {
     pub first: u64,
     pub last: u64,
     /// The total size of the log entries, in bytes.
@@ -154,7 +155,7 @@ pub struct LogJson {
 
 /// The position up to which the responding node has applied the Raft log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Committed {
+pub struct CommittedPositionJson {
     pub index: u64,
     /// The GTIDs of all accepted transactions.
     pub gtid_set: String,
@@ -177,14 +178,14 @@ pub struct NodeJson {
     /// server has not executed.
     #[serde(default)]
     pub lag_ms: u64,
-    pub raft: RaftJson,
+    pub raft: RaftRoleJson,
     /// The size of the node's Raft log. Omitted if unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub log: Option<LogJson>,
+    pub log: Option<RaftLogJson>,
     /// The saved copies of unaccepted transactions that repairs discarded from the node's binlog,
     /// oldest first. Omitted if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub kept_cuts: Vec<KeptCutJson>,
+    pub kept_cuts: Vec<DiscardedTransactionsJson>,
     /// The tables in which a consistency check found a mismatch with the primary. Omitted if there
     /// are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -210,12 +211,12 @@ pub struct NodeJson {
     /// The online schema change that the primary is running or has recently finished. Omitted if
     /// there is none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub table_change: Option<TableChangeJson>,
+    pub table_change: Option<SchemaChangeJson>,
 }
 
 /// The progress of an online schema change.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TableChangeJson {
+pub struct SchemaChangeJson {
     /// The id of the schema change. Later changes have higher ids.
     pub id: u64,
     /// The table name, qualified with its schema.
@@ -236,7 +237,7 @@ pub struct TableChangeJson {
 /// A copy of the transactions that a repair discarded from a binlog, saved for an operator to
 /// inspect.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KeptCutJson {
+pub struct DiscardedTransactionsJson {
     /// The name of the copy's subdirectory in the node's `cut/` directory.
     pub name: String,
     pub bytes: u64,
@@ -247,14 +248,14 @@ pub struct KeptCutJson {
 /// A node's Raft role.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum RaftJson {
+pub enum RaftRoleJson {
     Leader,
     #[default]
     Follower,
     Learner,
 }
 
-impl std::fmt::Display for RaftJson {
+impl std::fmt::Display for RaftRoleJson {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.pad(match self {
             Self::Leader => "leader",
@@ -273,24 +274,24 @@ pub struct RecentEvent {
     pub what: String,
 }
 
-fn kept_cut(cut: &KeptCut) -> KeptCutJson {
-    KeptCutJson {
+fn discarded_transactions_json(cut: &DiscardedTransactions) -> DiscardedTransactionsJson {
+    DiscardedTransactionsJson {
         name: cut.name.clone(),
         bytes: cut.bytes,
         at_ms: cut.at_ms,
     }
 }
 
-fn held_up((id, held_up): (&NodeId, &HeldUp)) -> HeldUpJson {
-    HeldUpJson {
+fn outdated_node_json((id, held_up): (&NodeId, &OutdatedNode)) -> OutdatedNodeJson {
+    OutdatedNodeJson {
         id: id.0,
         features: held_up.features.clone(),
         why: held_up.why.clone(),
     }
 }
 
-fn log(log: &LogState) -> LogJson {
-    LogJson {
+fn raft_log_json(log: &RaftLogStats) -> RaftLogJson {
+    RaftLogJson {
         first: log.first.0,
         last: log.last.0,
         bytes: log.bytes,
@@ -301,8 +302,8 @@ fn log(log: &LogState) -> LogJson {
     }
 }
 
-fn table_change(change: &TableChange) -> TableChangeJson {
-    TableChangeJson {
+fn schema_change_json(change: &SchemaChangeProgress) -> SchemaChangeJson {
+    SchemaChangeJson {
         id: change.id,
         table: change.table.clone(),
         change: change.change.clone(),
@@ -325,21 +326,25 @@ fn node_json(view: &ClusterView, id: &NodeId, node: &NodeView) -> NodeJson {
         lag_transactions: node.lag_transactions,
         lag_ms: node.lag_ms,
         raft: if view.leader == Some(*id) {
-            RaftJson::Leader
+            RaftRoleJson::Leader
         } else if node.learner {
-            RaftJson::Learner
+            RaftRoleJson::Learner
         } else {
-            RaftJson::Follower
+            RaftRoleJson::Follower
         },
-        kept_cuts: node.kept_cuts.iter().map(kept_cut).collect(),
-        log: (node.log != LogState::default()).then(|| log(&node.log)),
+        kept_cuts: node
+            .kept_cuts
+            .iter()
+            .map(discarded_transactions_json)
+            .collect(),
+        log: (node.log != RaftLogStats::default()).then(|| raft_log_json(&node.log)),
         differs: node.differs.clone(),
         not_compared: !node.computed_late.is_empty(),
         host: node.host.clone(),
         commit_us: Some(node.commit_us).filter(|time| *time > 0),
         version: node.program_version.clone(),
         bound_sessions: node.bound_sessions.clone(),
-        table_change: node.table_change.as_ref().map(table_change),
+        table_change: node.table_change.as_ref().map(schema_change_json),
     }
 }
 
@@ -348,7 +353,7 @@ impl StatusJson {
     #[must_use]
     pub fn from_view(view: &ClusterView) -> Self {
         let node = |(id, node)| node_json(view, id, node);
-        let holder = |(id, why): (&NodeId, &String)| HolderJson {
+        let blocker = |(id, why): (&NodeId, &String)| PurgeBlockerJson {
             id: id.0,
             why: why.clone(),
         };
@@ -369,7 +374,7 @@ impl StatusJson {
             leader: view.leader.map(|id| id.0),
             epoch: view.epoch.map(|epoch| epoch.to_string()),
             primary: view.primary.map(|id| id.0),
-            committed: Committed {
+            committed: CommittedPositionJson {
                 index: view.applied.0,
                 gtid_set: view.accepted.to_string(),
             },
@@ -377,14 +382,14 @@ impl StatusJson {
             recent: Vec::new(),
             node: None,
             name: String::new(),
-            held_up: view.held_up.iter().map(held_up).collect(),
+            held_up: view.held_up.iter().map(outdated_node_json).collect(),
             archive_age_s: view.archive_age_s,
             backup_age_s: view.backup_age_s,
             backup_proof_age_s: view.backup_proof_age_s,
             retention: RetentionJson {
                 purged: view.retention.purged.0,
                 wanted: view.retention.wanted.0,
-                held_by: view.retention.held_by.iter().map(holder).collect(),
+                held_by: view.retention.held_by.iter().map(blocker).collect(),
             },
         }
     }

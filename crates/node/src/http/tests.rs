@@ -6,22 +6,24 @@ use std::sync::atomic::AtomicU64;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
 use quorate_net::{Endpoint, Net, TokioNet};
-use quorate_types::{ClusterId, ClusterView, HeldUp, LogIndex, LogState, NodeId, NodeView};
-use quorate_types::{Retention, Role, Safety, Term};
+use quorate_types::{
+    ClusterId, ClusterView, LogIndex, NodeId, NodeView, OutdatedNode, RaftLogStats,
+};
+use quorate_types::{FaultTolerance, LogRetention, Role, Term};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::{
-    EventKind, HistoryEvent, HistoryJson, LiveJson, RecentEvent, Sample, StatusJson, StatusSource,
-    fetch_status, router, serve,
+    ChartSample, HistoryEvent, HistoryEventKind, HistoryJson, LiveSamplesJson, RecentEvent,
+    StatusJson, StatusSource, fetch_status, router, serve,
 };
 use crate::testing::epoch;
 
-struct Fake {
+struct FakeStatusSource {
     view: ClusterView,
-    sick: Option<String>,
+    unhealthy: Option<String>,
 }
 
-impl StatusSource for Fake {
+impl StatusSource for FakeStatusSource {
     fn status(&self) -> StatusJson {
         let mut status = StatusJson::from_view(&self.view);
         status.recent.push(RecentEvent {
@@ -36,43 +38,46 @@ impl StatusSource for Fake {
         let role = HistoryEvent {
             role: Some("replica".to_owned()),
             healthy: Some(false),
-            ..event(EventKind::Role, "node 2 is a replica and unhealthy")
+            ..event(HistoryEventKind::Role, "node 2 is a replica and unhealthy")
         };
-        let order = HistoryEvent {
+        let request = HistoryEvent {
             by: Some("certificate ops, from 10.0.0.7".to_owned()),
-            ..event(EventKind::Order, "admin request: switchover to node 2")
+            ..event(
+                HistoryEventKind::Order,
+                "admin request: switchover to node 2",
+            )
         };
-        let start = event(EventKind::Start, "node 2 started");
-        let sample = Sample {
+        let start = event(HistoryEventKind::Start, "node 2 started");
+        let sample = ChartSample {
             at_ms: 9,
             transactions_per_s: Some(1.5),
             commit_us: Some(1900),
             lag_ms: [(2, 70)].into(),
         };
-        let without = Sample {
+        let empty_sample = ChartSample {
             at_ms: 10,
-            ..Sample::default()
+            ..ChartSample::default()
         };
         HistoryJson {
             now_ms: 11,
-            samples: vec![sample, without],
-            events: vec![start, role, order],
+            samples: vec![sample, empty_sample],
+            events: vec![start, role, request],
         }
     }
 
-    fn live(&self) -> LiveJson {
-        LiveJson {
+    fn live(&self) -> LiveSamplesJson {
+        LiveSamplesJson {
             now_ms: 11,
             every_ms: 2000,
-            samples: vec![Sample {
+            samples: vec![ChartSample {
                 at_ms: 10,
-                ..Sample::default()
+                ..ChartSample::default()
             }],
         }
     }
 
-    fn healthy(&self) -> Result<(), String> {
-        self.sick.clone().map_or(Ok(()), Err)
+    fn check_health(&self) -> Result<(), String> {
+        self.unhealthy.clone().map_or(Ok(()), Err)
     }
 
     fn summary(&self) -> String {
@@ -106,8 +111,8 @@ fn view() -> ClusterView {
             (NodeId(2), node(Role::Repairing, false, true)),
         ]
         .into(),
-        retention: Retention::default(),
-        safety: Some(Safety {
+        retention: LogRetention::default(),
+        safety: Some(FaultTolerance {
             survives: 0,
             survives_at_best: 1,
             reasons: vec!["node 2 has no vote yet".to_owned()],
@@ -117,36 +122,36 @@ fn view() -> ClusterView {
     }
 }
 
-async fn started(sick: Option<&str>) -> Endpoint {
-    let at = "127.0.0.1:0".parse().unwrap();
-    let listener = TokioNet.listen(&at).await.unwrap();
+async fn start_server(unhealthy: Option<&str>) -> Endpoint {
+    let endpoint = "127.0.0.1:0".parse().unwrap();
+    let listener = TokioNet.listen(&endpoint).await.unwrap();
     let local = listener.local.clone();
     let mut registry = Registry::default();
     let commits = Counter::<u64, AtomicU64>::default();
     commits.inc_by(3);
     registry.register("quorate_commits", "Commits", commits);
-    let source = Arc::new(Fake {
+    let source = Arc::new(FakeStatusSource {
         view: view(),
-        sick: sick.map(str::to_owned),
+        unhealthy: unhealthy.map(str::to_owned),
     });
     tokio::spawn(serve(listener, router(source, Arc::new(registry))));
     local
 }
 
-async fn get(at: &Endpoint, path: &str) -> String {
-    let mut io = TokioNet.connect(at).await.unwrap();
+async fn get(endpoint: &Endpoint, path: &str) -> String {
+    let mut io = TokioNet.connect(endpoint).await.unwrap();
     let request = format!("GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
     io.write_all(request.as_bytes()).await.unwrap();
-    let mut answer = String::new();
-    io.read_to_string(&mut answer).await.unwrap();
-    answer
+    let mut response = String::new();
+    io.read_to_string(&mut response).await.unwrap();
+    response
 }
 
 #[test]
-fn the_status_says_how_large_the_log_is_and_who_holds_it() {
+fn status_has_log_size_and_purge_blockers() {
     let mut view = view();
     let own = view.nodes.get_mut(&NodeId(1)).unwrap();
-    own.log = LogState {
+    own.log = RaftLogStats {
         first: LogIndex(5),
         last: LogIndex(123),
         bytes: 7000,
@@ -155,7 +160,7 @@ fn the_status_says_how_large_the_log_is_and_who_holds_it() {
         age_ms: 61_500,
         is_full: false,
     };
-    view.retention = Retention {
+    view.retention = LogRetention {
         purged: LogIndex(4),
         wanted: LogIndex(50),
         held_by: [(NodeId(2), "is repairing".to_owned())].into(),
@@ -174,7 +179,7 @@ fn the_status_says_how_large_the_log_is_and_who_holds_it() {
 }
 
 #[test]
-fn the_status_has_exactly_the_fields_that_scripts_rely_on() {
+fn status_has_exactly_the_released_fields() {
     let json = serde_json::to_value(StatusJson::from_view(&view())).unwrap();
     let expected = serde_json::json!({
         "cluster": "00000000000000ab", "term": 4, "leader": 1, "epoch": "4-17", "primary": 1,
@@ -195,10 +200,10 @@ fn the_status_has_exactly_the_fields_that_scripts_rely_on() {
 }
 
 #[test]
-fn the_status_says_which_programs_run_and_what_waits_for_another_one() {
+fn status_has_versions_and_blocked_features() {
     let mut view = view();
     view.nodes.get_mut(&NodeId(1)).unwrap().program_version = "0.2.0".to_owned();
-    let held_up = HeldUp {
+    let held_up = OutdatedNode {
         features: vec!["backups".to_owned()],
         why: "node 2 blocks: backups".to_owned(),
     };
@@ -219,7 +224,7 @@ fn the_status_says_which_programs_run_and_what_waits_for_another_one() {
 }
 
 #[test]
-fn a_replica_that_lags_for_too_long_is_not_healthy() {
+fn stale_replica_is_unhealthy() {
     let mut view = view();
     let replica = view.nodes.get_mut(&NodeId(2)).unwrap();
     (replica.healthy, replica.is_stale, replica.lag_ms) = (true, true, 31_000);
@@ -228,7 +233,7 @@ fn a_replica_that_lags_for_too_long_is_not_healthy() {
 }
 
 #[test]
-fn a_node_without_a_cluster_has_a_status_too() {
+fn node_without_cluster_has_status() {
     let json = serde_json::to_value(StatusJson::from_view(&ClusterView::default())).unwrap();
     assert_eq!(json["cluster"], "");
     assert_eq!(json["primary"], serde_json::Value::Null);
@@ -236,17 +241,17 @@ fn a_node_without_a_cluster_has_a_status_too() {
 }
 
 #[tokio::test]
-async fn the_client_reads_what_the_server_tells() {
-    let at = started(None).await;
-    let status = fetch_status(&TokioNet, &at).await.unwrap();
+async fn client_fetches_status() {
+    let endpoint = start_server(None).await;
+    let status = fetch_status(&TokioNet, &endpoint).await.unwrap();
     assert_eq!(status.nodes.len(), 2);
     assert_eq!(status.recent[0].what, "node 1 became primary");
 }
 
 #[tokio::test]
-async fn the_history_has_exactly_the_fields_that_scripts_rely_on() {
-    let answer = get(&started(None).await, "/api/history").await;
-    let body = answer.split_once("\r\n\r\n").unwrap().1;
+async fn history_has_exactly_the_released_fields() {
+    let response = get(&start_server(None).await, "/api/history").await;
+    let body = response.split_once("\r\n\r\n").unwrap().1;
     let json: serde_json::Value = serde_json::from_str(body).unwrap();
     let expected = serde_json::json!({
         "now_ms": 11,
@@ -266,9 +271,9 @@ async fn the_history_has_exactly_the_fields_that_scripts_rely_on() {
 }
 
 #[tokio::test]
-async fn the_last_minutes_have_exactly_the_fields_that_scripts_rely_on() {
-    let answer = get(&started(None).await, "/api/live").await;
-    let body = answer.split_once("\r\n\r\n").unwrap().1;
+async fn live_samples_have_exactly_the_released_fields() {
+    let response = get(&start_server(None).await, "/api/live").await;
+    let body = response.split_once("\r\n\r\n").unwrap().1;
     let json: serde_json::Value = serde_json::from_str(body).unwrap();
     let sample = serde_json::json!({"at_ms": 10, "lag_ms": {}});
     let expected = serde_json::json!({"now_ms": 11, "every_ms": 2000, "samples": [sample]});
@@ -276,31 +281,31 @@ async fn the_last_minutes_have_exactly_the_fields_that_scripts_rely_on() {
 }
 
 #[tokio::test]
-async fn health_is_503_with_the_reason_and_then_says_how_safe_the_cluster_is() {
+async fn healthz_reports_own_health_then_cluster_summary() {
     // A healthy node responds with 200 whatever the problems of the other nodes.
     let safety = "the cluster would not survive a failure: node 2 has no vote yet\n";
-    let ok = get(&started(None).await, "/healthz").await;
+    let ok = get(&start_server(None).await, "/healthz").await;
     assert!(ok.starts_with("HTTP/1.1 200"), "{ok}");
     assert!(ok.ends_with(&format!("\r\n\r\nok\n{safety}")), "{ok}");
-    let sick = get(&started(Some("no leader")).await, "/healthz").await;
-    assert!(sick.starts_with("HTTP/1.1 503"), "{sick}");
+    let unhealthy = get(&start_server(Some("no leader")).await, "/healthz").await;
+    assert!(unhealthy.starts_with("HTTP/1.1 503"), "{unhealthy}");
     assert!(
-        sick.ends_with(&format!("\r\n\r\nno leader\n{safety}")),
-        "{sick}"
+        unhealthy.ends_with(&format!("\r\n\r\nno leader\n{safety}")),
+        "{unhealthy}"
     );
 }
 
 #[tokio::test]
-async fn metrics_are_in_the_text_format_that_monitoring_reads() {
-    let text = get(&started(None).await, "/metrics").await;
+async fn metrics_use_openmetrics_format() {
+    let text = get(&start_server(None).await, "/metrics").await;
     assert!(text.contains("application/openmetrics-text"), "{text}");
     assert!(text.contains("quorate_commits_total 3"), "{text}");
     assert!(text.trim_end().ends_with("# EOF"), "{text}");
 }
 
 #[tokio::test]
-async fn the_dashboard_needs_nothing_from_elsewhere() {
-    let page = get(&started(None).await, "/").await;
+async fn dashboard_loads_no_external_resources() {
+    let page = get(&start_server(None).await, "/").await;
     assert!(page.contains("<title>"), "{page}");
     for foreign in ["https://", "http://", "src=", "@import"] {
         assert!(!page.contains(foreign), "{foreign}");
@@ -308,12 +313,12 @@ async fn the_dashboard_needs_nothing_from_elsewhere() {
 }
 
 #[tokio::test]
-async fn idle_connections_do_not_keep_others_out_for_ever() {
-    let at = started(None).await;
+async fn idle_connections_do_not_block_requests() {
+    let endpoint = start_server(None).await;
     let mut idle = Vec::new();
     for _ in 0..80 {
-        idle.push(TokioNet.connect(&at).await.unwrap());
+        idle.push(TokioNet.connect(&endpoint).await.unwrap());
     }
     drop(idle.split_off(10));
-    assert!(get(&at, "/healthz").await.starts_with("HTTP/1.1 200"));
+    assert!(get(&endpoint, "/healthz").await.starts_with("HTTP/1.1 200"));
 }

@@ -5,14 +5,14 @@
 
 use std::time::Duration;
 
-use quorate_mysqld::{Host, Session};
+use quorate_mysqld::{AdminSession, Host};
 use quorate_net::Net;
 use quorate_role::JobId;
 use quorate_types::GtidSet;
 use tokio::time::{Instant, timeout};
 
-use super::promote::{STEP_MAX, late};
-use super::{JobError, Jobs};
+use super::promote::{PROMOTION_STEP_TIMEOUT, step_timeout};
+use super::{JobError, JobRunner};
 
 /// Timeout of one `WAIT_FOR_EXECUTED_GTID_SET` call.
 const POLL_TIMEOUT_S: f64 = 0.1;
@@ -24,7 +24,7 @@ pub(super) const APPLIER_ERROR_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The result of waiting for the applier.
 #[derive(Debug)]
-pub(super) enum CatchUp {
+pub(super) enum CatchUpResult {
     Complete,
     /// The applier keeps failing with this error, and no workaround is left.
     Blocked {
@@ -32,38 +32,38 @@ pub(super) enum CatchUp {
     },
 }
 
-impl<N: Net, H: Host> Jobs<N, H> {
+impl<N: Net, H: Host> JobRunner<N, H> {
     /// Waits without a time limit while the applier runs, and for `error_timeout` while it fails.
     /// Progress is reported to role control for `promotion`.
     pub(super) async fn catch_up(
         &self,
-        session: &mut Session,
+        session: &mut AdminSession,
         accepted: &GtidSet,
         error_timeout: Duration,
         promotion: Option<JobId>,
-    ) -> Result<CatchUp, JobError> {
+    ) -> Result<CatchUpResult, JobError> {
         let sql = format!("SELECT WAIT_FOR_EXECUTED_GTID_SET('{accepted}', {POLL_TIMEOUT_S})");
         let mut missing = u64::MAX;
         let mut next_retry = Instant::now();
         let mut failing_since = None;
         loop {
             let wait = session.run("wait for the accepted transactions", &sql);
-            let reached = timeout(STEP_MAX, wait)
+            let reached = timeout(PROMOTION_STEP_TIMEOUT, wait)
                 .await
-                .map_err(|_| late("waiting for the applier to catch up"))??;
+                .map_err(|_| step_timeout("waiting for the applier to catch up"))??;
             if reached.scalar().as_deref() == Some("0") {
-                return Ok(CatchUp::Complete);
+                return Ok(CatchUpResult::Complete);
             }
             let status = session.replication_status().await?;
-            let left = accepted.difference(&status.executed).count();
-            if left < missing {
+            let remaining = accepted.difference(&status.executed).count();
+            if remaining < missing {
                 (missing, next_retry, failing_since) =
-                    (left, Instant::now() + RETRY_INTERVAL, None);
+                    (remaining, Instant::now() + RETRY_INTERVAL, None);
                 if let Some(id) = promotion {
-                    self.advanced(id).await;
+                    self.report_promotion_progress(id).await;
                 }
             }
-            let has_failed = status.applier_ended && !status.apply_error.is_empty();
+            let has_failed = status.applier_stopped && !status.apply_error.is_empty();
             if has_failed && self.server.retry_with_workaround(session, &status).await? {
                 failing_since = None;
                 continue;
@@ -71,7 +71,7 @@ impl<N: Net, H: Host> Jobs<N, H> {
             if has_failed
                 && failing_since.get_or_insert_with(Instant::now).elapsed() >= error_timeout
             {
-                return Ok(CatchUp::Blocked {
+                return Ok(CatchUpResult::Blocked {
                     error: status.apply_error,
                 });
             }
@@ -80,15 +80,15 @@ impl<N: Net, H: Host> Jobs<N, H> {
             }
             next_retry = Instant::now() + RETRY_INTERVAL;
             // The applier may be waiting for a reader's lock. A promotion closes these sessions anyway.
-            session.end_client_sessions().await?;
+            session.kill_client_sessions().await?;
             let activity = session.applier_activity().await?;
             if let Some(deadlock) = session.find_xa_deadlock(&activity).await? {
                 session.interrupt_applier(deadlock).await?;
             }
-            if status.receiver_ended {
+            if status.receiver_stopped {
                 session.start_receiver(&self.server.feed).await?;
             }
-            if status.applier_ended {
+            if status.applier_stopped {
                 session.start_applier().await?;
             }
         }

@@ -6,60 +6,61 @@
 
 mod copy;
 mod donor;
-mod hidden;
+mod isolated_server;
 mod permit;
 mod progress;
 mod recipient;
 
-pub(super) use recipient::Recipient;
+pub(super) use recipient::CloneRecipient;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_mysqld::{
-    Beside, Host, Marker, Signal, ensure_stopped, remove_lost_schemas, wait_until_free,
+    DatadirMarker, Host, SiblingDir, Signal, ensure_stopped, remove_orphaned_schema_dirs,
+    wait_until_free,
 };
 use quorate_net::Net;
-use quorate_role::Phase;
-use quorate_types::{GtidSet, chain};
+use quorate_role::ServerPhase;
+use quorate_types::{GtidSet, error_chain};
 use tokio::time::{Instant, timeout};
 
-use self::hidden::Hidden;
-use self::progress::Progress;
-use super::{JobError, Jobs};
-use crate::leader::clone_permits::Granted;
+use self::isolated_server::IsolatedServer;
+use self::progress::CloneProgressCounter;
+use super::{JobError, JobRunner};
+use crate::leader::clone_permits::GrantedPermit;
 use crate::server::applier::has_donor;
-use crate::server::health::never_accepted;
+use crate::server::health::errant_message;
 use crate::server::state::ServerState;
-use crate::verify::late;
+use crate::verify::late_values;
 
-const SHUTDOWN_MAX: Duration = Duration::from_secs(60);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to wait for a donor before giving up. Longer than a normal failover, during which there
 /// is briefly no donor.
 const NO_DONOR_TIMEOUT: Duration = Duration::from_secs(3);
 const DONOR_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-impl<N: Net, H: Host> Jobs<N, H> {
+impl<N: Net, H: Host> JobRunner<N, H> {
     /// Clones the server from a donor. The old data directory stays in place until the copy has
     /// been verified.
     pub(super) async fn clone_server(&self, state: &mut ServerState<N, H>) -> Result<(), JobError> {
-        self.doing("requesting a clone permit");
+        self.set_progress("requesting a clone permit");
         let permit = tokio::select! {
             biased;
-            permit = self.recipient.obtain(|reason| self.doing(reason)) => permit,
-            () = self.needed_without_donor() => {
-                let why = "no donor is available to clone from, so this server keeps its data";
-                return Err(JobError::Abandoned(why.to_owned()));
+            permit = self.recipient.acquire_permit(|reason| self.set_progress(reason)) => permit,
+            () = self.wait_until_no_donor() => {
+                let reason = "no donor is available to clone from, so this server keeps its data";
+                return Err(JobError::Abandoned(reason.to_owned()));
             }
         };
-        let progress = Progress::default();
+        let progress = CloneProgressCounter::default();
         let copied = tokio::select! {
             biased;
             copied = self.replace_data(state, permit, &progress) => copied,
-            why = self.recipient.lost(permit, &progress) => Err(why),
+            reason = self.recipient.report_until_revoked(permit, &progress) => Err(reason),
         };
         // Whatever the result, stop any temporary mysqld that the clone started.
-        clear_beside(&state.host).await?;
+        clean_up_clone_dirs(&state.host).await?;
         match copied {
             Ok(accepted) => {
                 self.recipient.on_cloned(permit, accepted);
@@ -67,22 +68,22 @@ impl<N: Net, H: Host> Jobs<N, H> {
                 Ok(())
             }
             Err(error) => {
-                let why = chain(&error);
-                self.recipient.on_failure(permit.donor, &why);
-                self.doing("");
-                let why = format!("donor node {}: {why}", permit.donor);
-                Err(JobError::Failed(why))
+                let reason = error_chain(&error);
+                self.recipient.on_failure(permit.donor, &reason);
+                self.set_progress("");
+                let reason = format!("donor node {}: {reason}", permit.donor);
+                Err(JobError::Failed(reason))
             }
         }
     }
 
     /// Returns when no donor is left and this server, which could still catch up from the log, must do without a clone.
-    async fn needed_without_donor(&self) {
+    async fn wait_until_no_donor(&self) {
         let mut donor_seen_at = Instant::now();
         loop {
             let is_usable = matches!(
                 self.context.phase(),
-                Phase::MustClone { defect, .. } if defect.is_usable_without_donor()
+                ServerPhase::MustClone { defect, .. } if defect.is_usable_without_donor()
             );
             if !is_usable || has_donor(&self.context.cluster_view(), self.context.node()) {
                 donor_seen_at = Instant::now();
@@ -98,78 +99,89 @@ impl<N: Net, H: Host> Jobs<N, H> {
     async fn replace_data(
         &self,
         state: &mut ServerState<N, H>,
-        permit: Granted,
-        progress: &Progress,
+        permit: GrantedPermit,
+        progress: &CloneProgressCounter,
     ) -> Result<Arc<GtidSet>, JobError> {
-        self.doing("stopping mysqld");
+        self.set_progress("stopping mysqld");
         state.kill().await?;
         ensure_stopped(&state.host).await?;
         wait_until_free(&state.host).await?;
-        clear_beside(&state.host).await?;
-        let hidden = Hidden::new(state);
-        let donor = self.copy(&state.host, &hidden, permit, progress).await?;
-        self.doing("verifying the cloned data");
-        let cloned = state.host.beside(Beside::Cloned);
-        let (accepted, named) = self.verify(&cloned, &hidden).await?;
+        clean_up_clone_dirs(&state.host).await?;
+        let isolated = IsolatedServer::new(state);
+        let donor = self
+            .copy_from_donor(&state.host, &isolated, permit, progress)
+            .await?;
+        self.set_progress("verifying the cloned data");
+        let cloned = state.host.sibling(SiblingDir::Cloned);
+        let (accepted, copy_executed) = self.verify_clone(&cloned, &isolated).await?;
         let [before, after] = donor;
-        let executed = before.executed_by_copy(&after, &named);
+        let executed = before.executed_by_copy(&after, &copy_executed);
         let executed = executed.map_err(JobError::Failed)?;
-        self.doing("replacing the data directory with the clone");
+        self.set_progress("replacing the data directory with the clone");
         // The copy has never been a primary, so its marker names no epoch.
-        cloned.write_marker(&Marker {
+        cloned.write_marker(&DatadirMarker {
             executed: Some(executed),
             ..self.context.new_marker()
         })?;
-        if !self.recipient.has(permit) {
-            return Err(JobError::Failed("the clone permit is no longer valid".to_owned()));
+        if !self.recipient.holds_permit(permit) {
+            return Err(JobError::Failed(
+                "the clone permit is no longer valid".to_owned(),
+            ));
         }
-        state.host.replace_by(&cloned).await?;
-        late::on_cloned(&self.context, permit.donor);
+        state.host.replace_datadir(&cloned).await?;
+        late_values::on_cloned(&self.context, permit.donor);
         Ok(accepted)
     }
 
     /// Starts mysqld on the copy and verifies it. It must start, have the node's accounts, contain
     /// only accepted transactions, and be able to catch up from the log. Returns the accepted set
     /// and the copy's `gtid_executed`.
-    async fn verify(
+    async fn verify_clone(
         &self,
         cloned: &H,
-        hidden: &Hidden<N>,
+        isolated: &IsolatedServer<N>,
     ) -> Result<(Arc<GtidSet>, GtidSet), JobError> {
-        let failed = |why: String| JobError::Failed(why);
+        let failed = |reason: String| JobError::Failed(reason);
         if !cloned.claim()? {
-            return Err(failed("another process has locked the cloned data directory".to_owned()));
+            return Err(failed(
+                "another process has locked the cloned data directory".to_owned(),
+            ));
         }
         let members = self.context.members();
-        let own = members.get(&self.context.node());
-        if let Some(uuid) = own.and_then(|member| member.server_uuid) {
+        let member_info = members.get(&self.context.node());
+        if let Some(uuid) = member_info.and_then(|member| member.server_uuid) {
             cloned.write_server_uuid(uuid)?;
         }
-        let process = hidden.start(cloned).await?;
-        let mut session = hidden.logins.control(&hidden.net).await?;
-        let removed = remove_lost_schemas(cloned, &mut session).await;
-        removed.map_err(|error| failed(chain(&error)))?;
+        let process = isolated.start(cloned).await?;
+        let mut session = isolated.connector.control_session(&isolated.net).await?;
+        let removed = remove_orphaned_schema_dirs(cloned, &mut session).await;
+        removed.map_err(|error| failed(error_chain(&error)))?;
         let executed = session.gtid_executed().await?;
         // A GTID set may be validated only after applying a read index that was obtained after the
         // set was read (A23).
-        self.settle(None).await;
+        self.wait_until_applied(None).await;
         let accepted = self.context.accepted();
         let errant = executed.difference(&accepted);
         if !errant.is_empty() {
-            return Err(failed(never_accepted(&errant)));
+            return Err(failed(errant_message(&errant)));
         }
         let seek = self.context.consensus.accepted_log().seek(&executed).await;
-        seek.map_err(|error| failed(format!("the cloned data cannot catch up from the log: {}", chain(&error))))?;
+        seek.map_err(|error| {
+            failed(format!(
+                "the cloned data cannot catch up from the log: {}",
+                error_chain(&error)
+            ))
+        })?;
         let signal = match session.is_safe_replica().await? {
             true => Signal::Terminate,
             false => Signal::Kill,
         };
         drop(session);
         cloned.signal(&process, signal)?;
-        let exited = timeout(SHUTDOWN_MAX, cloned.exited(&process)).await;
+        let exited = timeout(SHUTDOWN_TIMEOUT, cloned.wait_for_exit(&process)).await;
         if exited.is_err() {
             cloned.signal(&process, Signal::Kill)?;
-            cloned.exited(&process).await;
+            cloned.wait_for_exit(&process).await;
         }
         wait_until_free(cloned).await?;
         Ok((accepted, executed))
@@ -178,12 +190,12 @@ impl<N: Net, H: Host> Jobs<N, H> {
 
 /// Stops any mysqld that an earlier clone left running, and removes the clone's temporary
 /// directories. Does not remove the data directory.
-pub(super) async fn clear_beside<H: Host>(host: &H) -> Result<(), JobError> {
+pub(super) async fn clean_up_clone_dirs<H: Host>(host: &H) -> Result<(), JobError> {
     host.finish_replacement()?;
-    for which in [Beside::Scratch, Beside::Cloned] {
-        let beside = host.beside(which);
-        ensure_stopped(&beside).await?;
-        beside.wipe().await?;
+    for kind in [SiblingDir::Scratch, SiblingDir::Cloned] {
+        let sibling = host.sibling(kind);
+        ensure_stopped(&sibling).await?;
+        sibling.remove_datadir().await?;
     }
     Ok(host.remove_replaced().await?)
 }

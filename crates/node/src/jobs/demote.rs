@@ -3,40 +3,42 @@
 
 use std::time::Duration;
 
-use quorate_mysqld::{Host, Session, on_a_replica};
+use quorate_mysqld::{AdminSession, Host, with_replica_overrides};
 use quorate_net::Net;
 use quorate_types::{GtidSet, Rule};
 use tokio::time::timeout;
 
-use super::{JobError, Jobs};
+use super::{JobError, JobRunner};
 use crate::server::state::ServerState;
 
 /// The timeout for becoming a replica. It is generous, because another server is already the
 /// primary and a slow server is not a broken one.
-const STEP_MAX: Duration = Duration::from_secs(30);
+const DEMOTE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long to wait for the log to accept commits that were acknowledged to clients too early.
-const SALVAGE_MAX: Duration = Duration::from_secs(2);
-/// The part of `SALVAGE_MAX` that may be spent waiting for in-flight commits. No variable can be
+const SALVAGE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The part of `SALVAGE_TIMEOUT` that may be spent waiting for in-flight commits. No variable can be
 /// set while mysqld turns semi-sync off, which takes up to a second.
-const SALVAGE_END_MAX: Duration = Duration::from_millis(1_500);
-const SALVAGE_LOOK: Duration = Duration::from_millis(10);
+const SALVAGE_STOP_TIMEOUT: Duration = Duration::from_millis(1_500);
+const SALVAGE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-impl<N: Net, H: Host> Jobs<N, H> {
+impl<N: Net, H: Host> JobRunner<N, H> {
     /// Waits, with a timeout, until the log has accepted everything that mysqld executed. Used when
     /// commits bypassed the log, because clients may already have received an OK for them.
     pub(super) async fn salvage(&self, state: &mut ServerState<N, H>) -> Result<(), JobError> {
-        self.doing("waiting for acknowledged commits to reach the log");
+        self.set_progress("waiting for acknowledged commits to reach the log");
         let salvage = async {
             // Commits no longer wait for an ACK, so stop writes first. Anything that the sessions
             // of the closed gate commit after the last check can be undone only by a clone.
-            let end = async {
+            let stop = async {
                 let session = state.session().await?;
                 self.stop_writes(session, 1).await
             };
-            if !matches!(timeout(SALVAGE_END_MAX, end).await, Ok(Ok(()))) {
-                tracing::warn!("failed to stop writes; commits may still be in flight when mysqld \
-                     is killed");
+            if !matches!(timeout(SALVAGE_STOP_TIMEOUT, stop).await, Ok(Ok(()))) {
+                tracing::warn!(
+                    "failed to stop writes; commits may still be in flight when mysqld \
+                     is killed"
+                );
             }
             let session = state.session().await?;
             while !self
@@ -44,13 +46,15 @@ impl<N: Net, H: Host> Jobs<N, H> {
                 .accepted()
                 .contains_set(&session.gtid_executed().await?)
             {
-                tokio::time::sleep(SALVAGE_LOOK).await;
+                tokio::time::sleep(SALVAGE_POLL_INTERVAL).await;
             }
             Ok::<_, JobError>(())
         };
-        timeout(SALVAGE_MAX, salvage).await.unwrap_or_else(|_| {
-            tracing::error!("commits that were acknowledged to clients did not reach the log and \
-                 are lost");
+        timeout(SALVAGE_TIMEOUT, salvage).await.unwrap_or_else(|_| {
+            tracing::error!(
+                "commits that were acknowledged to clients did not reach the log and \
+                 are lost"
+            );
             Ok(())
         })
     }
@@ -58,29 +62,29 @@ impl<N: Net, H: Host> Jobs<N, H> {
     /// Sets `super_read_only=ON`. Only the success of that statement proves that no commit is in
     /// flight (A9).
     pub(super) async fn end_writes(&self, state: &mut ServerState<N, H>) -> Result<(), JobError> {
-        self.doing("stopping writes");
+        self.set_progress("stopping writes");
         if !Rule::WritesEndBeforeTheEpoch.holds() {
             return Ok(());
         }
         let lock_wait_s = self.context.config.timing.demote_bound.as_secs().max(1) as u32;
-        let bound = self.context.config.timing.demote_bound + Duration::from_secs(1);
-        let end = async {
+        let time_limit = self.context.config.timing.demote_bound + Duration::from_secs(1);
+        let stop = async {
             let session = state.session().await?;
             self.stop_writes(session, lock_wait_s).await
         };
-        timeout(bound, end)
-            .await
-            .map_err(|_| JobError::Failed("timed out while setting super_read_only=ON".to_owned()))?
+        timeout(time_limit, stop).await.map_err(|_| {
+            JobError::Failed("timed out while setting super_read_only=ON".to_owned())
+        })?
     }
 
     /// Stops the writes of clients and of replication from an external source. The latter is
     /// stopped separately, because `super_read_only` does not block an applier.
     pub(super) async fn stop_writes(
         &self,
-        session: &mut Session,
+        session: &mut AdminSession,
         lock_wait_s: u32,
     ) -> Result<(), JobError> {
-        if self.server.closed.borrow().is_some() {
+        if self.server.no_client_writes_epoch.borrow().is_some() {
             session.stop_following().await?;
         }
         Ok(session.set_read_only(lock_wait_s).await?)
@@ -89,36 +93,36 @@ impl<N: Net, H: Host> Jobs<N, H> {
     /// Completes a demotion once the end of the epoch has been applied: turns semi-sync off and
     /// starts replication.
     pub(super) async fn demote(&self, state: &mut ServerState<N, H>) -> Result<(), JobError> {
-        self.doing("demoting to replica");
+        self.set_progress("demoting to replica");
         let feed = self.server.feed.clone();
         let accepted = self.context.accepted();
         let revert = async {
             let session = state.session().await?;
-            within(&session.gtid_executed().await?, &accepted)?;
+            ensure_all_accepted(&session.gtid_executed().await?, &accepted)?;
             if Rule::ReplicasDoNotWait.holds() {
                 session.disable_semi_sync_source().await?;
             }
-            within(&session.gtid_executed().await?, &accepted)?;
+            ensure_all_accepted(&session.gtid_executed().await?, &accepted)?;
             let stream = self.server.replica_mode.stream();
-            let settings = on_a_replica(&self.context.latest.settings.borrow());
-            session.take_over_shared(&settings).await?;
+            let settings = with_replica_overrides(&self.context.shared.settings.borrow());
+            session.apply_shared_settings(&settings).await?;
             Ok::<_, JobError>(session.start_replication(&feed, stream).await?)
         };
-        let late = |_| JobError::Failed("timed out while demoting to replica".to_owned());
-        timeout(STEP_MAX, revert).await.map_err(late)??;
+        let timed_out = |_| JobError::Failed("timed out while demoting to replica".to_owned());
+        timeout(DEMOTE_TIMEOUT, revert).await.map_err(timed_out)??;
         // Capture was this server's semi-sync replica, which is no longer needed.
         state.capture = None;
-        self.doing("");
+        self.set_progress("");
         Ok(())
     }
 }
 
-fn within(executed: &GtidSet, accepted: &GtidSet) -> Result<(), JobError> {
+fn ensure_all_accepted(executed: &GtidSet, accepted: &GtidSet) -> Result<(), JobError> {
     if accepted.contains_set(executed) {
         return Ok(());
     }
-    let more = executed.difference(accepted);
+    let unaccepted = executed.difference(accepted);
     Err(JobError::Failed(format!(
-        "the server executed transactions that were not accepted: {more}"
+        "the server executed transactions that were not accepted: {unaccepted}"
     )))
 }

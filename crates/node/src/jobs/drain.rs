@@ -8,41 +8,48 @@ use quorate_net::Net;
 use quorate_types::Epoch;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use super::Jobs;
+use super::JobRunner;
 
 /// How long clients run between two attempts to pause them. Longer than a pause, so clients run
 /// most of the time during a long drain.
-const BETWEEN: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-impl<N: Net, H: Host> Jobs<N, H> {
+impl<N: Net, H: Host> JobRunner<N, H> {
     /// Pauses clients until none is in a command or a transaction, for at most
     /// `timing.switchover_drain_ms`.
     ///
     /// A long transaction causes repeated short pauses for the other clients, and is cut off at the
     /// deadline. Short transactions on a slow server are allowed to finish.
     pub(super) async fn drain(&self, epoch: Epoch) {
-        self.doing("draining running transactions");
-        let begun = Instant::now();
-        let end = begun + self.context.config.timing.switchover_drain;
-        let (mut blind, mut is_server_quiet) = (BTreeSet::new(), false);
+        self.set_progress("draining running transactions");
+        let started_at = Instant::now();
+        let deadline = started_at + self.context.config.timing.switchover_drain;
+        let (mut opaque_nodes, mut is_server_idle) = (BTreeSet::new(), false);
         loop {
-            let is_last = Instant::now() >= end;
-            let are_quiet = self.connections.are_quiet(epoch, is_last, &mut blind).await;
-            let is_done = are_quiet && (blind.is_empty() || is_server_quiet);
+            let is_last = Instant::now() >= deadline;
+            let are_idle = self
+                .connections
+                .hold_until_idle(epoch, is_last, &mut opaque_nodes)
+                .await;
+            let is_done = are_idle && (opaque_nodes.is_empty() || is_server_idle);
             if is_done || is_last {
-                tracing::debug!(is_done, after = ?begun.elapsed(), "finished draining; client sessions are paused");
+                tracing::debug!(
+                    is_done,
+                    after = ?started_at.elapsed(),
+                    "finished draining; client sessions are paused"
+                );
                 return;
             }
-            self.connections.go_on(epoch, &blind);
-            if blind.is_empty() {
-                sleep_until(end.min(Instant::now() + BETWEEN)).await;
+            self.connections.resume(epoch, &opaque_nodes);
+            if opaque_nodes.is_empty() {
+                sleep_until(deadline.min(Instant::now() + RETRY_INTERVAL)).await;
                 continue;
             }
             // The proxies cannot inspect these sessions, so ask mysqld. Under load, some of them
             // are always in a transaction.
             let sessions = &self.server.client_sessions;
-            let rests = async { while !sessions.open_transactions().await.is_empty() {} };
-            is_server_quiet = timeout_at(end, rests).await.is_ok();
+            let wait_until_idle = async { while !sessions.open_transactions().await.is_empty() {} };
+            is_server_idle = timeout_at(deadline, wait_until_idle).await.is_ok();
         }
     }
 }

@@ -10,12 +10,12 @@
 
 use quorate_mysqld::{Host, HostError, StateFile};
 use quorate_net::Net;
-use quorate_replication::failed_transaction;
-use quorate_role::Defect;
+use quorate_replication::parse_failed_gtid;
+use quorate_role::ServerDefect;
 use quorate_types::{Gtid, GtidSet, Uuid};
 
-use super::catch_up::{APPLIER_ERROR_TIMEOUT, CatchUp, RETRY_INTERVAL};
-use super::{JobError, Jobs};
+use super::catch_up::{APPLIER_ERROR_TIMEOUT, CatchUpResult, RETRY_INTERVAL};
+use super::{JobError, JobRunner};
 use crate::server::state::ServerState;
 
 /// The content of [`StateFile::ForcedRecovery`].
@@ -57,34 +57,37 @@ impl ForcedRecovery {
     }
 }
 
-impl<N: Net, H: Host> Jobs<N, H> {
+impl<N: Net, H: Host> JobRunner<N, H> {
     /// Never returns `Ok`: on success the server is errant, and waits for the leader to accept its new GTID.
     pub(super) async fn force_recovery(
         &self,
         state: &mut ServerState<N, H>,
     ) -> Result<(), JobError> {
-        self.own_marker(state)?;
+        self.read_own_marker(state)?;
         let mut recovery = ForcedRecovery::read(&state.host)?.unwrap_or_else(|| ForcedRecovery {
             new_gtid: self.unique_gtid(),
             skipped: GtidSet::new(),
         });
         recovery.write(&state.host)?;
-        self.bring_up(state, false).await?;
+        self.ensure_running(state, false).await?;
         let executed = state.session().await?.gtid_executed().await?;
         let errant = executed.difference(&self.context.accepted());
-        self.server.own_transactions.tolerate(&errant);
-        self.follow(state, true).await?;
+        self.server.local_transactions.tolerate(&errant);
+        self.start_replica(state, true).await?;
         self.apply_or_skip(state, &mut recovery).await?;
         let session = state.session().await?;
         session.stop_replication_and_reset().await?;
         // An earlier attempt may have added it.
         if !executed.contains(recovery.new_gtid) {
             session
-                .count_as_executed(&GtidSet::from_iter([recovery.new_gtid]))
+                .mark_as_executed(&GtidSet::from_iter([recovery.new_gtid]))
                 .await?;
         }
-        self.doing("");
-        Err(JobError::MustClone(Defect::Errant, recovery.summary()))
+        self.set_progress("");
+        Err(JobError::MustClone(
+            ServerDefect::Errant,
+            recovery.summary(),
+        ))
     }
 
     async fn apply_or_skip(
@@ -95,23 +98,27 @@ impl<N: Net, H: Host> Jobs<N, H> {
         let (host, accepted) = (state.host.clone(), self.context.accepted());
         let session = state.session().await?;
         let mut error_timeout = APPLIER_ERROR_TIMEOUT;
-        while let CatchUp::Blocked { error } = self
+        while let CatchUpResult::Blocked { error } = self
             .catch_up(session, &accepted, error_timeout, None)
             .await?
         {
             // Many later transactions may depend on the skipped one, so each gets only one retry.
             error_timeout = RETRY_INTERVAL;
-            let Some(gtid) = failed_transaction(&error) else {
+            let Some(gtid) = parse_failed_gtid(&error) else {
                 return Err(JobError::Failed(format!(
                     "failed to apply the log: {error}"
                 )));
             };
-            tracing::error!(%gtid, error, "forced recovery skips an accepted transaction; its changes are lost");
+            tracing::error!(
+                %gtid,
+                error,
+                "forced recovery skips an accepted transaction; its changes are lost"
+            );
             recovery.skipped.insert(gtid);
             recovery.write(&host)?;
             session.stop_replication_and_reset().await?;
             session
-                .count_as_executed(&GtidSet::from_iter([gtid]))
+                .mark_as_executed(&GtidSet::from_iter([gtid]))
                 .await?;
             session
                 .start_replication(&self.server.feed, self.server.replica_mode.stream())
@@ -126,16 +133,19 @@ impl<N: Net, H: Host> Jobs<N, H> {
         &self,
         state: &ServerState<N, H>,
     ) -> Result<(), JobError> {
-        if state.is_forced || !state.host.data_folder_exists() {
+        if state.is_forced || !state.host.datadir_exists() {
             return Ok(());
         }
         let Some(recovery) = ForcedRecovery::read(&state.host)? else {
             return Ok(());
         };
-        self.settle(None).await;
+        self.wait_until_applied(None).await;
         if !self.context.accepted().contains(recovery.new_gtid) {
-            let why = "a forced recovery of this server did not finish".to_owned();
-            return Err(JobError::MustClone(Defect::IrreversibleChange, why));
+            let reason = "a forced recovery of this server did not finish".to_owned();
+            return Err(JobError::MustClone(
+                ServerDefect::IrreversibleChange,
+                reason,
+            ));
         }
         Ok(state
             .host

@@ -8,10 +8,10 @@ use quorate_net::Net;
 use quorate_types::Epoch;
 use tokio::time::timeout;
 
-use super::{JobError, Jobs};
+use super::{JobError, JobRunner};
 use crate::server::state::ServerState;
 
-impl<N: Net, H: Host> Jobs<N, H> {
+impl<N: Net, H: Host> JobRunner<N, H> {
     /// Stops or resumes writes on the primary without demoting it. In-flight commits finish
     /// normally, because `super_read_only=ON` waits for them.
     pub(super) async fn limit_writes(
@@ -21,29 +21,31 @@ impl<N: Net, H: Host> Jobs<N, H> {
         stop: bool,
     ) -> Result<(), JobError> {
         let lock_wait_s = self.context.config.timing.demote_bound.as_secs().max(1) as u32;
-        let bound = self.context.config.timing.demote_bound + Duration::from_secs(1);
+        let time_limit = self.context.config.timing.demote_bound + Duration::from_secs(1);
         // Recorded first, so it also holds if this job is cancelled. The next job configures mysqld
         // as it needs.
-        let stopped = &self.server.writes_stopped;
+        let stopped = &self.server.log_full_epoch;
         stopped.send_replace(stop.then_some(epoch));
         let limit = async {
             let session = state.session().await?;
             if stop {
                 self.stop_writes(session, lock_wait_s).await?;
-            } else if !self.server.is_closed_in(epoch) {
+            } else if !self.server.forbids_client_writes(epoch) {
                 // Verify that every commit will wait for its ACK, as a promotion does.
                 session.verify_semi_sync_source().await?;
-                self.still_ours(epoch)?;
+                self.ensure_epoch_current(epoch)?;
                 session.set_writable().await?;
             }
             Ok::<_, JobError>(())
         };
-        timeout(bound, limit)
-            .await
-            .map_err(|_| JobError::Failed(format!("mysqld did not respond within {bound:?}")))??;
+        timeout(time_limit, limit).await.map_err(|_| {
+            JobError::Failed(format!("mysqld did not respond within {time_limit:?}"))
+        })??;
         match stop {
-            true => tracing::warn!("the primary is now read-only because the Raft log is near its \
-                 disk budget"),
+            true => tracing::warn!(
+                "the primary is now read-only because the Raft log is near its \
+                 disk budget"
+            ),
             false => tracing::info!("the primary accepts writes again"),
         }
         Ok(())

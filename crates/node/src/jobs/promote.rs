@@ -3,30 +3,30 @@
 use std::time::Duration;
 
 use quorate_mysql_wire::ReplicaConnection;
-use quorate_mysqld::{Host, Marker, Session};
+use quorate_mysqld::{AdminSession, DatadirMarker, Host};
 use quorate_net::Net;
-use quorate_replication::{Capture, CaptureOptions, stable_identity};
-use quorate_role::{Defect, Input, JobId};
-use quorate_types::{Epoch, GtidSet, Rule, Uuid, Writer};
+use quorate_replication::{Capture, CaptureOptions, feed_identity};
+use quorate_role::{JobId, RoleInput, ServerDefect};
+use quorate_types::{ClusterWriter, Epoch, GtidSet, Rule, Uuid};
 use tokio::time::timeout;
 
-use super::catch_up::{APPLIER_ERROR_TIMEOUT, CatchUp};
+use super::catch_up::{APPLIER_ERROR_TIMEOUT, CatchUpResult};
 use super::proposer::EpochProposer;
-use super::{JobError, Jobs};
+use super::{JobError, JobRunner};
+use crate::server::reused_gtids::GtidReuseResult;
 use crate::server::state::ServerState;
-use crate::server::statement_settings::agree_on_settings;
-use crate::server::taken_gtids::Looked;
+use crate::server::statement_settings::new_settings_sync;
 
 /// The timeout for each step of a promotion. A server that exceeds it is unusable as a primary. If
 /// it is merely slow, leadership has moved to another node before then, which is faster than
 /// restarting mysqld.
-pub(super) const STEP_MAX: Duration = Duration::from_secs(10);
-const SESSIONS_LOOK: Duration = Duration::from_millis(1);
+pub(super) const PROMOTION_STEP_TIMEOUT: Duration = Duration::from_secs(10);
+const SESSION_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// How long mysqld may take to start the binlog dump for capture. It does so at once unless it is
 /// overloaded.
-const ATTACH_MAX: Duration = Duration::from_secs(5);
+const ATTACH_TIMEOUT: Duration = Duration::from_secs(5);
 
-impl<N: Net, H: Host> Jobs<N, H> {
+impl<N: Net, H: Host> JobRunner<N, H> {
     /// Promotes the server to primary (protocol 4.1), up to and including `super_read_only=OFF`.
     pub(super) async fn promote(
         &self,
@@ -34,10 +34,10 @@ impl<N: Net, H: Host> Jobs<N, H> {
         id: JobId,
         epoch: Epoch,
     ) -> Result<(), JobError> {
-        self.still_ours(epoch)?;
+        self.ensure_epoch_current(epoch)?;
         // Nothing is accepted in this epoch before capture proposes, so the set cannot change.
         let accepted = self.context.accepted();
-        self.doing("waiting for replication to catch up");
+        self.set_progress("waiting for replication to catch up");
         let connection = self.open_capture(state);
         let catch_up = async {
             match Rule::CatchUpBeforePromotion.holds() {
@@ -51,37 +51,40 @@ impl<N: Net, H: Host> Jobs<N, H> {
         // Log capture in before commits start to wait for ACKs: a waiting account statement blocks
         // every login.
         let (connection, ()) = tokio::try_join!(connection, catch_up)?;
-        self.doing("enabling the semi-sync source");
-        self.advanced(id).await;
+        self.set_progress("enabling the semi-sync source");
+        self.report_promotion_progress(id).await;
         let switch = self.become_source(state, id, connection.connection_id());
-        timeout(STEP_MAX, switch)
+        timeout(PROMOTION_STEP_TIMEOUT, switch)
             .await
-            .map_err(|_| late("enabling the semi-sync source"))??;
-        let taken = &self.server.taken_gtids;
-        let taken = taken.look(&self.context, &state.host, state.process());
-        if let Looked::Taken(why) = taken.await.map_err(JobError::Failed)? {
-            return Err(JobError::MustClone(Defect::Damaged, why));
+            .map_err(|_| step_timeout("enabling the semi-sync source"))??;
+        let reuse_check = &self.server.gtid_reuse_check;
+        let reuse_check = reuse_check.check(&self.context, &state.host, state.process());
+        if let GtidReuseResult::Reused(reason) = reuse_check.await.map_err(JobError::Failed)? {
+            return Err(JobError::MustClone(ServerDefect::Damaged, reason));
         }
-        let (accepted, first_number) = timeout(STEP_MAX, self.share_inert(state, epoch, &accepted))
-            .await
-            .map_err(|_| late("replicating local transactions that change no data"))??;
-        self.advanced(id).await;
+        let (accepted, first_number) = timeout(
+            PROMOTION_STEP_TIMEOUT,
+            self.share_inert(state, epoch, &accepted),
+        )
+        .await
+        .map_err(|_| step_timeout("replicating local transactions that change no data"))??;
+        self.report_promotion_progress(id).await;
         tracing::debug!("commits now wait for the Raft log");
         // Start the binlog dump and reload the accounts while the marker is being synced.
         let host = state.host.clone();
         let session = state.session().await?;
         let reload = async {
-            let reload = timeout(STEP_MAX, session.reload_accounts()).await;
-            Ok(reload.map_err(|_| late("reloading the accounts"))??)
+            let reload = timeout(PROMOTION_STEP_TIMEOUT, session.reload_accounts()).await;
+            Ok(reload.map_err(|_| step_timeout("reloading the accounts"))??)
         };
         let (capture, (), ()) = tokio::try_join!(
-            self.attach(connection, epoch, &accepted, first_number),
+            self.attach_capture(connection, epoch, &accepted, first_number),
             async { mark_primary(&host, epoch) },
             reload,
         )?;
         tracing::debug!("capture is attached");
-        self.advanced(id).await;
-        let go = async {
+        self.report_promotion_progress(id).await;
+        let activate = async {
             let session = state.session().await?;
             let executed = session.gtid_executed().await?;
             if executed != accepted && Rule::CatchUpBeforePromotion.holds() {
@@ -91,27 +94,34 @@ impl<N: Net, H: Host> Jobs<N, H> {
                     accepted.difference(&executed)
                 )));
             }
-            self.still_ours(epoch)?;
+            self.ensure_epoch_current(epoch)?;
             capture.release();
-            self.let_write(state.session().await?, epoch).await
+            self.enable_writes(state.session().await?, epoch).await
         };
-        timeout(STEP_MAX, go)
+        timeout(PROMOTION_STEP_TIMEOUT, activate)
             .await
-            .map_err(|_| late("enabling writes"))??;
+            .map_err(|_| step_timeout("enabling writes"))??;
         self.watch_capture(&capture, epoch);
         state.capture = Some(capture);
-        self.doing("");
+        self.set_progress("");
         Ok(())
     }
 
     /// Makes the server writable, unless the cluster's settings name a writer other than the
     /// clients.
-    async fn let_write(&self, session: &mut Session, epoch: Epoch) -> Result<(), JobError> {
+    async fn enable_writes(
+        &self,
+        session: &mut AdminSession,
+        epoch: Epoch,
+    ) -> Result<(), JobError> {
         let bytes_max = self.context.config.retention.transaction_bytes_max();
-        session.limit_transactions(bytes_max).await?;
-        let is_closed = self.context.applied_state().settings.writer != Writer::Clients;
-        self.server.closed.send_replace(is_closed.then_some(epoch));
-        if !is_closed {
+        session.limit_transaction_size(bytes_max).await?;
+        let clients_read_only =
+            self.context.applied_state().settings.writer != ClusterWriter::Clients;
+        self.server
+            .no_client_writes_epoch
+            .send_replace(clients_read_only.then_some(epoch));
+        if !clients_read_only {
             session.set_writable().await?;
         }
         Ok(())
@@ -122,10 +132,10 @@ impl<N: Net, H: Host> Jobs<N, H> {
         state: &ServerState<N, H>,
     ) -> impl Future<Output = Result<ReplicaConnection, JobError>> + use<N, H> {
         let (server_id, server_uuid) = self.capture_identity();
-        let (net, logins) = (state.net.clone(), state.logins.clone());
+        let (net, logins) = (state.net.clone(), state.connector.clone());
         let runtime = self.context.raft_runtime.clone();
         async move {
-            let login = logins.replica(&net, server_id, server_uuid);
+            let login = logins.replica_connection(&net, server_id, server_uuid);
             Ok(on_runtime(&runtime, login).await?)
         }
     }
@@ -138,7 +148,7 @@ impl<N: Net, H: Host> Jobs<N, H> {
         id: JobId,
         capture: u32,
     ) -> Result<(), JobError> {
-        let spare = state.spare.as_ref().map(Session::id);
+        let spare = state.spare.as_ref().map(AdminSession::id);
         let guards = *self.server.guard_sessions.borrow();
         let keep: Vec<u64> = spare
             .into_iter()
@@ -148,16 +158,16 @@ impl<N: Net, H: Host> Jobs<N, H> {
         let session = state.session().await?;
         // Let the sessions close while replication stops. Any that connect meanwhile are closed
         // below.
-        session.end_foreign_sessions(&keep).await?;
-        self.advanced(id).await;
+        session.kill_other_sessions(&keep).await?;
+        self.report_promotion_progress(id).await;
         session.stop_replication().await?;
-        self.advanced(id).await;
+        self.report_promotion_progress(id).await;
         tracing::debug!("replication is stopped");
-        let cluster = self.context.latest.settings.borrow().clone();
+        let cluster_settings = self.context.shared.settings.borrow().clone();
         // Apply the shared settings now, so that the very first client sees them.
-        session.take_over_shared(&cluster).await?;
-        while session.end_foreign_sessions(&keep).await? > 0 {
-            tokio::time::sleep(SESSIONS_LOOK).await;
+        session.apply_shared_settings(&cluster_settings).await?;
+        while session.kill_other_sessions(&keep).await? > 0 {
+            tokio::time::sleep(SESSION_POLL_INTERVAL).await;
         }
         if Rule::CommitsWait.holds() {
             session.enable_semi_sync_source().await?;
@@ -167,23 +177,23 @@ impl<N: Net, H: Host> Jobs<N, H> {
 
     /// Reports progress to role control, which transfers leadership to a more up-to-date node
     /// unless it receives this regularly.
-    pub(super) async fn advanced(&self, id: JobId) {
-        let advanced = Input::PromotionAdvanced { id };
-        self.context.tell_control(advanced).await;
+    pub(super) async fn report_promotion_progress(&self, id: JobId) {
+        let advanced = RoleInput::PromotionAdvanced { id };
+        self.context.notify_control(advanced).await;
     }
 
     /// Runs the steps of a promotion that clients need not wait for. Called after the gate has
     /// opened.
     pub(crate) async fn finish_promotion(&self, epoch: Epoch) {
-        let forget = async {
+        let reset_channel = async {
             // Hold the job lock, because the next job may start replication.
             let mut state = self.state.lock().await;
-            self.still_ours(epoch)?;
-            Ok::<_, JobError>(state.session().await?.forget_feed().await?)
+            self.ensure_epoch_current(epoch)?;
+            Ok::<_, JobError>(state.session().await?.remove_feed_channel().await?)
         };
-        match timeout(STEP_MAX, forget).await {
-            Ok(Err(error)) if self.still_ours(epoch).is_ok() => {
-                let error = quorate_types::chain(&error);
+        match timeout(PROMOTION_STEP_TIMEOUT, reset_channel).await {
+            Ok(Err(error)) if self.ensure_epoch_current(epoch).is_ok() => {
+                let error = quorate_types::error_chain(&error);
                 tracing::warn!(
                     error,
                     "failed to remove the unused replication source from the primary"
@@ -199,7 +209,7 @@ impl<N: Net, H: Host> Jobs<N, H> {
     /// primary, and is not killed either.
     async fn catch_up_for_promotion(
         &self,
-        session: &mut Session,
+        session: &mut AdminSession,
         id: JobId,
         accepted: &GtidSet,
     ) -> Result<(), JobError> {
@@ -207,15 +217,15 @@ impl<N: Net, H: Host> Jobs<N, H> {
             .catch_up(session, accepted, APPLIER_ERROR_TIMEOUT, Some(id))
             .await?
         {
-            CatchUp::Complete => Ok(()),
-            CatchUp::Blocked { error } => Err(JobError::Abandoned(format!(
+            CatchUpResult::Complete => Ok(()),
+            CatchUpResult::Blocked { error } => Err(JobError::Abandoned(format!(
                 "cannot apply an accepted transaction: {error}"
             ))),
         }
     }
 
     /// Starts capture on `connection`, and waits until mysqld has begun the binlog dump.
-    async fn attach(
+    async fn attach_capture(
         &self,
         connection: ReplicaConnection,
         epoch: Epoch,
@@ -225,9 +235,9 @@ impl<N: Net, H: Host> Jobs<N, H> {
         let propose = EpochProposer {
             consensus: self.context.consensus.clone(),
             epoch,
-            due: self.context.latest.due.clone(),
-            views: self.context.roles.views.clone(),
-            agree: agree_on_settings(&self.context, &self.server),
+            pending_checks: self.context.shared.pending_checks.clone(),
+            views: self.context.serving.views.clone(),
+            sync_settings: new_settings_sync(&self.context, &self.server),
             throttle: self.context.throttle.clone(),
         };
         let metrics = self.context.metrics.capture.clone();
@@ -245,55 +255,59 @@ impl<N: Net, H: Host> Jobs<N, H> {
         );
         let mut capture = on_runtime(&self.context.raft_runtime, start)
             .await
-            .map_err(|error| JobError::Failed(quorate_types::chain(&error)))?;
-        match timeout(ATTACH_MAX, capture.attached()).await {
+            .map_err(|error| JobError::Failed(quorate_types::error_chain(&error)))?;
+        match timeout(ATTACH_TIMEOUT, capture.wait_attached()).await {
             Ok(true) => Ok(capture),
             Ok(false) => {
-                let why = capture.ended().borrow().as_ref().map(ToString::to_string);
+                let reason = capture
+                    .stop_reason()
+                    .borrow()
+                    .as_ref()
+                    .map(ToString::to_string);
                 Err(JobError::Failed(
-                    why.unwrap_or_else(|| "capture stopped".to_owned()),
+                    reason.unwrap_or_else(|| "capture stopped".to_owned()),
                 ))
             }
-            Err(_) => Err(late("attaching capture")),
+            Err(_) => Err(step_timeout("attaching capture")),
         }
     }
 
     /// Fails unless this node is still the Raft leader that began `epoch`, and the epoch is still
     /// current.
-    pub(super) fn still_ours(&self, epoch: Epoch) -> Result<(), JobError> {
+    pub(super) fn ensure_epoch_current(&self, epoch: Epoch) -> Result<(), JobError> {
         let view = self.context.consensus.view();
         let leading = view.borrow().is_leader && view.borrow().leader == Some(epoch.0.leader);
         let current = self.context.consensus.applied_state().borrow().epoch == Some(epoch);
         if leading && current {
             Ok(())
         } else {
-            Err(JobError::EpochOver)
+            Err(JobError::EpochEnded)
         }
     }
 
     /// Returns the server id and UUID with which capture registers as a replica. They differ from
     /// those of any server, and differ slightly from those that the feed uses as a source.
     fn capture_identity(&self) -> (u32, Uuid) {
-        let (Uuid(mut uuid), server_id) = stable_identity(self.context.cluster);
+        let (Uuid(mut uuid), server_id) = feed_identity(self.context.cluster);
         let node = self.context.node().0;
         uuid[15] ^= 0x80 | node as u8;
         (server_id ^ (node as u32) << 1, Uuid(uuid))
     }
 
     fn watch_capture(&self, capture: &Capture, epoch: Epoch) {
-        let (mut ended, inputs) = (capture.ended(), self.context.inputs.clone());
+        let (mut ended, inputs) = (capture.stop_reason(), self.context.control_inputs.clone());
         tokio::spawn(async move {
             match ended.wait_for(Option::is_some).await {
-                Ok(why) => {
-                    let why = why.as_ref().map(ToString::to_string).unwrap_or_default();
-                    tracing::warn!(%epoch, error = %why, "capture stopped");
+                Ok(reason) => {
+                    let reason = reason.as_ref().map(ToString::to_string).unwrap_or_default();
+                    tracing::warn!(%epoch, error = %reason, "capture stopped");
                 }
                 // Either a job dropped capture and ends the epoch itself, or capture crashed, which
                 // nothing else reports.
                 Err(_) => tracing::debug!(%epoch, "capture was dropped or crashed"),
             }
             if Rule::EpochEndsWithCapture.holds() {
-                let _ = inputs.send(Input::CaptureStopped { epoch }).await;
+                let _ = inputs.send(RoleInput::CaptureStopped { epoch }).await;
             }
         });
     }
@@ -310,19 +324,21 @@ async fn on_runtime<F: Future>(runtime: &tokio::runtime::Handle, future: F) -> F
     .await
 }
 
-pub(super) fn late(what: &str) -> JobError {
-    JobError::Failed(format!("timed out while {what}"))
+pub(super) fn step_timeout(step: &str) -> JobError {
+    JobError::Failed(format!("timed out while {step}"))
 }
 
 /// Syncs `epoch` to the marker. This must precede the first commit, because a repair needs to know
 /// which epoch's end to wait for.
 fn mark_primary<H: Host>(host: &H, epoch: Epoch) -> Result<(), JobError> {
     let marker = host.read_marker()?;
-    let marker = marker.ok_or_else(|| JobError::Failed("the marker file is missing from the data directory".to_owned()))?;
-    host.write_marker(&Marker {
+    let marker = marker.ok_or_else(|| {
+        JobError::Failed("the marker file is missing from the data directory".to_owned())
+    })?;
+    host.write_marker(&DatadirMarker {
         last_epoch: Some(epoch),
         // `promote` has already checked for reused GTIDs.
-        owed: GtidSet::new(),
+        missing_own_gtids: GtidSet::new(),
         ..marker
     })?;
     Ok(())

@@ -3,16 +3,16 @@
 
 use std::sync::Arc;
 
-use quorate_binlog::{ChecksumAlgorithm, Origin, Recomputed};
+use quorate_binlog::{ChecksumAlgorithm, RecomputedData, TransactionOrigin};
 use quorate_consensus::Consensus;
 use quorate_proxy::Throttle;
 use quorate_replication::Propose;
-use quorate_types::{Command, Epoch, FRAGMENT_FIRST, Gtid, ProposalFate};
+use quorate_types::{Command, Epoch, FRAGMENT_FIRST, Gtid, ProposalOutcome};
 use tokio::sync::{oneshot, watch};
 
-use crate::findings::due::Due;
-use crate::findings::views::ServerViews;
-use crate::server::statement_settings::{AgreeOnSettings, Statement};
+use crate::server::statement_settings::{ReplicatedStatement, SyncSettingsFn};
+use crate::shared_state::pending_checks::PendingChecks;
+use crate::shared_state::views::SqlViewCache;
 
 /// Submits the Raft proposals of one epoch. They are appended only by the leader that began the
 /// epoch.
@@ -21,57 +21,58 @@ pub(crate) struct EpochProposer {
     pub(crate) consensus: Consensus,
     pub(crate) epoch: Epoch,
     /// Records the tables that will need a consistency check.
-    pub(crate) due: watch::Sender<Due>,
-    pub(crate) views: Arc<ServerViews>,
-    pub(crate) agree: AgreeOnSettings,
+    pub(crate) pending_checks: watch::Sender<PendingChecks>,
+    pub(crate) views: Arc<SqlViewCache>,
+    pub(crate) sync_settings: SyncSettingsFn,
     pub(crate) throttle: Throttle,
 }
 
 impl EpochProposer {
     /// Notifies the throttle of a commit before its client can learn of it, so that a pause falls between transactions.
-    fn note_commit(&self, events: &[u8]) {
+    fn notify_throttle(&self, events: &[u8]) {
         if self.throttle.has_heavy_connections()
-            && let Ok(origin) = Origin::read(events, ChecksumAlgorithm::Crc32)
+            && let Ok(origin) = TransactionOrigin::parse(events, ChecksumAlgorithm::Crc32)
             && let Some(connection) = origin.connection
         {
-            self.throttle.note_commit(connection);
+            self.throttle.record_commit(connection);
         }
     }
 
     /// Records each transaction of `command` in the view cache, the throttle and the pending
     /// checks. Returns the statements that every server executes itself instead of applying row
     /// events.
-    fn note_definitions(&self, command: &Command) -> Vec<Statement> {
-        let mut clients = Vec::new();
-        let mut note = |gtid: Gtid, events: &[u8]| {
-            self.views.note(gtid, events);
-            self.note_commit(events);
-            let found = Recomputed::of(events);
-            clients.extend(Statement::of(gtid, events));
-            if !found.is_nothing() {
-                self.due
-                    .send_modify(|due| due.on_proposal(self.epoch, gtid, &found));
+    fn inspect_command(&self, command: &Command) -> Vec<ReplicatedStatement> {
+        let mut statements = Vec::new();
+        let mut inspect = |gtid: Gtid, events: &[u8]| {
+            self.views.record_transaction(gtid, events);
+            self.notify_throttle(events);
+            let recomputed = RecomputedData::from_events(events);
+            statements.extend(ReplicatedStatement::from_events(gtid, events));
+            if !recomputed.is_empty() {
+                self.pending_checks.send_modify(|pending_checks| {
+                    pending_checks.on_proposal(self.epoch, gtid, &recomputed)
+                });
             }
         };
         match command {
             Command::Transactions(batch) => {
                 for transaction in &batch.transactions {
-                    note(transaction.gtid, &transaction.events);
+                    inspect(transaction.gtid, &transaction.events);
                 }
             }
             Command::Fragment(fragment) if fragment.part == FRAGMENT_FIRST => {
-                note(fragment.gtid, &fragment.bytes);
+                inspect(fragment.gtid, &fragment.bytes);
             }
             _ => {}
         }
-        clients
+        statements
     }
 }
 
 impl Propose for EpochProposer {
-    async fn propose(&self, command: Command) -> oneshot::Receiver<ProposalFate> {
-        for statement in self.note_definitions(&command) {
-            (self.agree)(statement).await;
+    async fn propose(&self, command: Command) -> oneshot::Receiver<ProposalOutcome> {
+        for statement in self.inspect_command(&command) {
+            (self.sync_settings)(statement).await;
         }
         self.consensus.propose(self.epoch.0.leader, command).await
     }

@@ -10,32 +10,32 @@ use std::time::Duration;
 
 use quorate_binlog::CloneReason;
 use quorate_mysqld::{
-    Host, Marker, RepairReport, Repaired, SOURCE_CHANNEL, Session, ensure_stopped, finish_resume,
-    forget_lost_inert, give_up_binlog, is_shared, known_to_agree, on_a_replica,
-    remove_lost_schemas, wait_until_free,
+    AdminSession, DatadirMarker, Host, RepairOutcome, RepairReport, SOURCE_CHANNEL, ensure_stopped,
+    finish_resume, forget_lost_inert, is_shared_setting, load_scan_summary,
+    remove_orphaned_schema_dirs, reset_binlog, wait_until_free, with_replica_overrides,
 };
 use quorate_net::Net;
-use quorate_role::{Defect, Input, ServerEvent};
-use quorate_types::{Epoch, GtidSet, LogIndex, Rule, chain};
+use quorate_role::{RoleInput, ServerDefect, ServerEvent};
+use quorate_types::{Epoch, GtidSet, LogIndex, Rule, error_chain};
 use tokio::time::timeout;
 
-use super::closed_start::Passwords;
-use super::passed_over::unreadable;
-use super::{JobError, Jobs};
-use crate::log::Index;
-use crate::server::applier::primary_serves;
-use crate::server::health::never_accepted;
-use crate::server::state::{Running, ServerState};
-use crate::server::taken_gtids;
-use crate::verify::late;
+use super::read_only_start::PasswordAction;
+use super::unrecorded_gtids::log_read_error;
+use super::{JobError, JobRunner};
+use crate::log::AcceptedSnapshot;
+use crate::server::applier::has_serving_primary;
+use crate::server::health::errant_message;
+use crate::server::reused_gtids;
+use crate::server::state::{RunningServer, ServerState};
+use crate::verify::late_values;
 
 /// A running mysqld must respond within this time to be adopted. Otherwise it is killed (protocol
 /// 4.5).
-const ADOPT_MAX: Duration = Duration::from_secs(2);
+const ADOPT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The delay before requesting a read index again after a failure.
-const BARRIER_RETRY: Duration = Duration::from_millis(50);
+const READ_INDEX_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-impl<N: Net, H: Host> Jobs<N, H> {
+impl<N: Net, H: Host> JobRunner<N, H> {
     /// Turns the server, whatever its state, into a replica that replicates from the feed.
     pub(super) async fn repair(
         &self,
@@ -43,35 +43,36 @@ impl<N: Net, H: Host> Jobs<N, H> {
         adopt: bool,
     ) -> Result<(), JobError> {
         // mysqld stays up while it waits for an operator, who needs its socket to fix the problem.
-        let waited = self.waits_for_person.swap(false, Ordering::Relaxed);
+        let waited = self.awaits_operator.swap(false, Ordering::Relaxed);
         let mut started = waited && state.process().is_some();
         if !started {
-            let brought_up = self.bring_up(state, adopt).await;
-            started = brought_up.map_err(|error| self.clone_if_resume_fails(&state.host, error))?;
+            let running = self.ensure_running(state, adopt).await;
+            started = running.map_err(|error| self.clone_if_resume_fails(&state.host, error))?;
             self.resume_failures.reset();
         }
-        let followed = self.follow(state, started).await;
+        let result = self.start_replica(state, started).await;
         // An adopted mysqld may only need a restart with the right options, so it does not wait for
         // an operator.
-        let waits = started
+        let awaits_operator = started
             && matches!(
-                followed,
-                Err(JobError::Settings(_) | JobError::Unsuitable(_))
+                result,
+                Err(JobError::WrongSettings(_) | JobError::Unsuitable(_))
             );
-        self.waits_for_person.store(waits, Ordering::Relaxed);
-        followed
+        self.awaits_operator
+            .store(awaits_operator, Ordering::Relaxed);
+        result
     }
 
     /// Ensures that mysqld is running. Returns true if it was started, and false if it was adopted.
-    pub(super) async fn bring_up(
+    pub(super) async fn ensure_running(
         &self,
         state: &mut ServerState<N, H>,
         adopt: bool,
     ) -> Result<bool, JobError> {
-        state.forget_sessions();
-        super::clone::clear_beside(&state.host).await?;
-        self.server.own_transactions.forget();
-        if state.host.data_folder_exists() && !state.host.claim()? {
+        state.drop_sessions();
+        super::clone::clean_up_clone_dirs(&state.host).await?;
+        self.server.local_transactions.reset();
+        if state.host.datadir_exists() && !state.host.claim()? {
             return Err(JobError::Failed(
                 "another process has locked the data directory".to_owned(),
             ));
@@ -86,37 +87,37 @@ impl<N: Net, H: Host> Jobs<N, H> {
 
     /// Kills mysqld if it is running, validates its data, and starts it. Returns whether the node
     /// can log in.
-    pub(super) async fn start_anew(
+    pub(super) async fn recover_and_start(
         &self,
         state: &mut ServerState<N, H>,
-        passwords: Passwords,
+        passwords: PasswordAction,
     ) -> Result<bool, JobError> {
-        self.doing("stopping mysqld");
+        self.set_progress("stopping mysqld");
         state.kill().await?;
         ensure_stopped(&state.host).await?;
-        self.context.latest.durable.send_replace(GtidSet::new());
+        self.context.shared.durable.send_replace(GtidSet::new());
         wait_until_free(&state.host).await?;
-        if state.host.data_folder_exists() {
-            let report = self.give_up_binlog(state).await?;
-            self.server.own_transactions.note_repair(&report);
-            return self.start_closed(state, passwords).await;
+        if state.host.datadir_exists() {
+            let report = self.prepare_binlog(state).await?;
+            self.server.local_transactions.record_repair(&report);
+            return self.start_read_only(state, passwords).await;
         }
-        self.doing("creating the data directory");
-        state.host.plant().await?;
-        state.host.write_marker(&Marker {
+        self.set_progress("creating the data directory");
+        state.host.create_datadir().await?;
+        state.host.write_marker(&DatadirMarker {
             executed: Some(GtidSet::new()),
             ..self.context.new_marker()
         })?;
-        self.start_closed(state, Passwords::Set).await
+        self.start_read_only(state, PasswordAction::Reset).await
     }
 
     /// Adopts a mysqld that an earlier node process left running, if it is a read-only replica.
     /// Returns whether it was adopted.
     async fn adopt(&self, state: &mut ServerState<N, H>) -> Result<bool, JobError> {
-        if !state.host.data_folder_exists() {
+        if !state.host.datadir_exists() {
             return Ok(false);
         }
-        let marker = self.own_marker(state)?;
+        let marker = self.read_own_marker(state)?;
         if marker.executed.is_none() {
             // An older release may have started it, with options under which it commits out of log
             // order.
@@ -125,24 +126,24 @@ impl<N: Net, H: Host> Jobs<N, H> {
         let Some(process) = state.host.adopt().await? else {
             return Ok(false);
         };
-        state.running.send_replace(Some(Running {
+        state.running.send_replace(Some(RunningServer {
             process: process.into(),
             identity: None,
-            began_with: Arc::default(),
-            doomed: false,
+            initial_settings: Arc::default(),
+            is_being_killed: false,
         }));
-        let ask = async {
+        let check = async {
             let mut session = self.server.session().await.ok()?;
             let safe = session.is_safe_replica().await.ok()?;
             (safe || !Rule::AdoptOnlyReplicas.holds()).then_some(session)
         };
-        let Ok(Some(session)) = timeout(ADOPT_MAX, ask).await else {
+        let Ok(Some(session)) = timeout(ADOPT_TIMEOUT, check).await else {
             tracing::warn!(
                 "found a running mysqld that is not a read-only replica; killing it before repair"
             );
             return Ok(false);
         };
-        self.doing("adopting the running mysqld");
+        self.set_progress("adopting the running mysqld");
         state.control = Some(session);
         self.watch_exit(state);
         Ok(true)
@@ -150,7 +151,10 @@ impl<N: Net, H: Host> Jobs<N, H> {
 
     /// Reads the marker file, and verifies that the data directory belongs to this node, cluster
     /// and Raft directory.
-    pub(super) fn own_marker(&self, state: &ServerState<N, H>) -> Result<Marker, JobError> {
+    pub(super) fn read_own_marker(
+        &self,
+        state: &ServerState<N, H>,
+    ) -> Result<DatadirMarker, JobError> {
         let marker = state.host.read_marker()?.ok_or_else(|| {
             JobError::Failed(
                 "the data directory has no marker file, so its data does not belong to this node"
@@ -158,8 +162,8 @@ impl<N: Net, H: Host> Jobs<N, H> {
             )
         })?;
         if marker.cluster == self.context.cluster && marker.node != self.context.node() {
-            let why = format!("the data directory is a copy from node {}", marker.node);
-            return Err(JobError::MustClone(Defect::Damaged, why));
+            let reason = format!("the data directory is a copy from node {}", marker.node);
+            return Err(JobError::MustClone(ServerDefect::Damaged, reason));
         }
         if marker.cluster != self.context.cluster {
             return Err(JobError::Failed(format!(
@@ -177,7 +181,7 @@ impl<N: Net, H: Host> Jobs<N, H> {
             || marker.start_counter != self.context.identity.start_counter
         {
             return Err(JobError::MustClone(
-                Defect::Damaged,
+                ServerDefect::Damaged,
                 "the data directory does not match the Raft directory; one of them may have been \
                  restored from a disk image"
                     .to_owned(),
@@ -188,81 +192,91 @@ impl<N: Net, H: Host> Jobs<N, H> {
 
     /// Waits until it is known which transactions in the binlog are accepted, then prepares the
     /// server to start without that binlog, or with a resumed recovery.
-    async fn give_up_binlog(
+    async fn prepare_binlog(
         &self,
         state: &mut ServerState<N, H>,
     ) -> Result<RepairReport, JobError> {
-        let marker = self.own_marker(state)?;
-        self.doing("waiting for the Raft log to determine the accepted transactions");
-        self.settle(marker.last_epoch).await;
-        self.doing("reading the binlog");
-        if !marker.owed.is_empty() {
-            let taken = taken_gtids::find(&self.context, &state.host).await;
-            if let Some(why) = taken.map_err(JobError::Failed)? {
-                return Err(JobError::MustClone(Defect::Damaged, why));
+        let marker = self.read_own_marker(state)?;
+        self.set_progress("waiting for the Raft log to determine the accepted transactions");
+        self.wait_until_applied(marker.last_epoch).await;
+        self.set_progress("reading the binlog");
+        if !marker.missing_own_gtids.is_empty() {
+            let taken = reused_gtids::clone_reason(&self.context, &state.host).await;
+            if let Some(reason) = taken.map_err(JobError::Failed)? {
+                return Err(JobError::MustClone(ServerDefect::Damaged, reason));
             }
         }
         let applied = self.context.applied_state().index();
         let label = format!("{applied}-{}", self.context.identity.start_counter);
-        let known = known_to_agree(&state.host, self.context.accepted()).await?;
-        if let Some(file) = known.last_file() {
-            tracing::info!(%file, "skipping the binlog files that were already verified, up to this file");
+        let verified = load_scan_summary(&state.host, self.context.accepted()).await?;
+        if let Some(file) = verified.last_file() {
+            tracing::info!(
+                %file,
+                "skipping the binlog files that were already verified, up to this file"
+            );
         }
-        let index = Index::beyond(&known, &self.context.consensus).await;
+        let index = AcceptedSnapshot::excluding(&verified, &self.context.consensus).await;
         let mut index = index.map_err(|error| {
-            let why = chain(&error);
-            JobError::Failed(format!("failed to read the index of accepted transactions: {why}"))
+            let reason = error_chain(&error);
+            JobError::Failed(format!(
+                "failed to read the index of accepted transactions: {reason}"
+            ))
         })?;
         index.allows_irreversible = state.is_forced;
-        let resumed = self.resume_if_needed(&state.host, &marker, &label, &index, &known);
+        let resumed = self.resume_if_needed(&state.host, &marker, &label, &index, &verified);
         if let Some(report) = resumed.await? {
             return Ok(report);
         }
-        match give_up_binlog(&state.host, label, index, known).await? {
-            Repaired::MustClone(reason @ CloneReason::NotRollbackable { .. }) => Err(
-                JobError::MustClone(Defect::IrreversibleChange, reason.to_string()),
+        match reset_binlog(&state.host, label, index, verified).await? {
+            RepairOutcome::MustClone(reason @ CloneReason::NotRollbackable { .. }) => Err(
+                JobError::MustClone(ServerDefect::IrreversibleChange, reason.to_string()),
             ),
-            Repaired::MustClone(reason) => {
-                Err(JobError::MustClone(Defect::Damaged, reason.to_string()))
-            }
-            Repaired::MayStart(report) => Ok(report),
+            RepairOutcome::MustClone(reason) => Err(JobError::MustClone(
+                ServerDefect::Damaged,
+                reason.to_string(),
+            )),
+            RepairOutcome::MayStart(report) => Ok(report),
         }
     }
 
     /// Waits until this node has applied a fresh read index and the end of `last_epoch`. Until
     /// then, transactions of that epoch may still be accepted (protocol 4.6).
-    pub(super) async fn settle(&self, last_epoch: Option<Epoch>) {
+    pub(super) async fn wait_until_applied(&self, last_epoch: Option<Epoch>) {
         while let Err(error) = self.context.consensus.barrier().await {
             tracing::debug!(
                 error = &error as &dyn std::error::Error,
                 "no read index yet"
             );
-            tokio::time::sleep(BARRIER_RETRY).await;
+            tokio::time::sleep(READ_INDEX_RETRY_INTERVAL).await;
         }
         let mut applied = self.context.consensus.applied_state();
         let ended = |set_primary| last_epoch.is_none_or(|epoch| set_primary > Some(epoch.0));
         // The first entry of every new leader ends all earlier epochs.
-        let _ = applied.wait_for(|applied| ended(applied.set_primary)).await;
+        let _ = applied
+            .wait_for(|applied| ended(applied.last_set_primary))
+            .await;
     }
 
     /// Returns the reason why replaying the missing transactions could give different results than
     /// on the other servers, if there is one.
-    async fn executes_otherwise(
+    async fn replay_divergence_risk(
         &self,
         next: LogIndex,
         executed: &GtidSet,
     ) -> Result<Option<String>, JobError> {
-        let catching_up = late::before_catching_up(&self.context, next).await;
-        let catching_up = catching_up.map_err(unreadable)?;
-        if catching_up.computes && executed.is_empty() {
-            let why = "the server has no data yet, and replaying old statements could number its \
+        let catching_up = late_values::before_catching_up(&self.context, next).await;
+        let catching_up = catching_up.map_err(log_read_error)?;
+        if catching_up.computes_rows && executed.is_empty() {
+            let reason = "the server has no data yet, and replaying old statements could number its \
                  rows differently";
-            return Ok(Some(why.to_owned()));
+            return Ok(Some(reason.to_owned()));
         }
-        let other = catching_up.other_setting;
+        let other = catching_up.changed_setting;
         Ok(other.map(|name| {
-            format!("the server would replay statements that originally ran with a different value \
-                 of {name}")
+            format!(
+                "the server would replay statements that originally ran with a different value \
+                 of {name}"
+            )
         }))
     }
 
@@ -270,20 +284,24 @@ impl<N: Net, H: Host> Jobs<N, H> {
     /// removed, such as a mount point, does not fail the repair.
     async fn remove_lost_schemas(state: &mut ServerState<N, H>) -> Result<(), JobError> {
         let host = state.host.clone();
-        if let Err(error) = remove_lost_schemas(&host, state.session().await?).await {
-            tracing::warn!(error = %chain(&error), "failed to remove leftover schema directories");
+        if let Err(error) = remove_orphaned_schema_dirs(&host, state.session().await?).await {
+            tracing::warn!(
+                error = %error_chain(&error),
+                "failed to remove leftover schema directories"
+            );
         }
         Ok(())
     }
 
-    async fn remove_other_channels(session: &mut Session) -> Result<(), JobError> {
-        let removed = session.remove_other_channels().await?;
+    async fn remove_other_channels(session: &mut AdminSession) -> Result<(), JobError> {
+        let removed = session.remove_named_channels().await?;
         // A primary that followed an external source leaves that channel behind, also in its
         // clones. That needs no warning.
         for channel in removed.iter().filter(|one| one.name != SOURCE_CHANNEL) {
             tracing::warn!(
                 %channel,
-                "removed a replication channel: a cluster server may replicate only from its own node"
+                "removed a replication channel: a cluster server may replicate only from its \
+                 own node"
             );
         }
         Ok(())
@@ -291,22 +309,22 @@ impl<N: Net, H: Host> Jobs<N, H> {
 
     /// Validates the settings and data of the running mysqld, and starts replication from the feed.
     /// `started` is false if mysqld was adopted.
-    pub(super) async fn follow(
+    pub(super) async fn start_replica(
         &self,
         state: &mut ServerState<N, H>,
         started: bool,
     ) -> Result<(), JobError> {
-        self.doing("checking mysqld");
+        self.set_progress("checking mysqld");
         let process = state.process();
         let feed = self.server.feed.clone();
         let session = state.session().await?;
         let mut variables = self.server.variables.read(session).await?;
-        let findings = session.judge_settings(&variables).await?;
+        let findings = session.check_variables(&variables).await?;
         if let Some(finding) = findings.first() {
-            return Err(JobError::Settings(finding.to_string()));
+            return Err(JobError::WrongSettings(finding.to_string()));
         }
-        variables.retain(|name, _| is_shared(name));
-        let mut began_with = variables;
+        variables.retain(|name, _| is_shared_setting(name));
+        let mut initial_settings = variables;
         Self::remove_other_channels(session).await?;
         self.preflight(session).await?;
         if started {
@@ -318,47 +336,50 @@ impl<N: Net, H: Host> Jobs<N, H> {
         }
         let identity = session.identity().await?;
         let mut executed = session.gtid_executed().await?;
-        self.settle(None).await;
-        let more = executed.difference(&self.context.accepted());
+        self.wait_until_applied(None).await;
+        let unaccepted = executed.difference(&self.context.accepted());
         let errant = self
             .server
-            .own_transactions
-            .errant(&state.host, &more)
+            .local_transactions
+            .errant(&state.host, &unaccepted)
             .await?;
         if !errant.is_empty() && Rule::ErrantIsCloned.holds() {
-            return Err(JobError::MustClone(Defect::Errant, never_accepted(&errant)));
+            return Err(JobError::MustClone(
+                ServerDefect::Errant,
+                errant_message(&errant),
+            ));
         }
-        self.server.own_transactions.retain(&executed);
+        self.server.local_transactions.retain(&executed);
         forget_lost_inert(&state.host, executed.clone()).await?;
-        self.note_executed(state, &mut executed, identity.uuid, started)
+        self.reconcile_executed(state, &mut executed, identity.uuid, started)
             .await?;
         finish_resume(&state.host)?;
-        let sought = self.context.consensus.accepted_log().seek(&executed).await;
-        let next = sought.map_err(unreadable)?;
-        if let Some(why) = self.executes_otherwise(next, &executed).await?
-            && primary_serves(&self.context.cluster_view())
+        let position = self.context.consensus.accepted_log().seek(&executed).await;
+        let next = position.map_err(log_read_error)?;
+        if let Some(reason) = self.replay_divergence_risk(next, &executed).await?
+            && has_serving_primary(&self.context.cluster_view())
         {
-            return Err(JobError::MustClone(Defect::Outdated, why));
+            return Err(JobError::MustClone(ServerDefect::Outdated, reason));
         }
-        self.doing("loading foreign keys");
+        self.set_progress("loading foreign keys");
         state.session().await?.load_foreign_keys().await?;
-        self.doing("starting replication");
+        self.set_progress("starting replication");
         let session = state.session().await?;
         let stream = self.server.replica_mode.stream();
-        let settings = on_a_replica(&self.context.latest.settings.borrow());
-        began_with.extend(session.take_over_shared(&settings).await?);
+        let settings = with_replica_overrides(&self.context.shared.settings.borrow());
+        initial_settings.extend(session.apply_shared_settings(&settings).await?);
         session.start_replication(&feed, stream).await?;
-        self.recipient.keep_permit_of_earlier_start();
+        self.recipient.resume_earlier_permit();
         state.spare = Some(self.server.session().await?);
         if let Some(process) = process {
-            state.running.send_replace(Some(Running {
+            state.running.send_replace(Some(RunningServer {
                 process,
                 identity: Some(identity),
-                began_with: began_with.into(),
-                doomed: false,
+                initial_settings: initial_settings.into(),
+                is_being_killed: false,
             }));
         }
-        self.doing("");
+        self.set_progress("");
         Ok(())
     }
 
@@ -369,17 +390,17 @@ impl<N: Net, H: Host> Jobs<N, H> {
         };
         let (host, running) = (state.host.clone(), state.running.clone());
         // Do not capture the context, because this task may outlive the node.
-        let inputs = self.context.inputs.clone();
+        let inputs = self.context.control_inputs.clone();
         tokio::spawn(async move {
-            host.exited(&process).await;
-            let ours = running
+            host.wait_for_exit(&process).await;
+            let is_unexpected = running
                 .borrow()
                 .as_ref()
-                .is_some_and(|now| Arc::ptr_eq(&now.process, &process) && !now.doomed);
+                .is_some_and(|now| Arc::ptr_eq(&now.process, &process) && !now.is_being_killed);
             // An exit that a job caused is expected, and is not reported.
-            if ours {
+            if is_unexpected {
                 tracing::warn!("mysqld exited");
-                let _ = inputs.send(Input::Server(ServerEvent::Exited)).await;
+                let _ = inputs.send(RoleInput::Server(ServerEvent::Exited)).await;
             }
         });
     }

@@ -8,15 +8,16 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use quorate_mysqld::{
-    Host, Judged, Marker, RepairReport, StateFile, begin_resume, continue_resume, find_resumable,
+    DatadirMarker, Host, RepairReport, ScanSummary, StateFile, begin_resume, continue_resume,
+    find_resumable,
 };
 use quorate_net::Net;
-use quorate_role::Defect;
-use quorate_types::{GtidSet, Role, chain};
+use quorate_role::ServerDefect;
+use quorate_types::{GtidSet, Role, error_chain};
 use tokio::time::Instant;
 
-use super::{JobError, Jobs};
-use crate::log::Index;
+use super::{JobError, JobRunner};
+use crate::log::AcceptedSnapshot;
 use crate::server::applier::has_donor;
 
 /// After a normal failover, another server reports within this time that it has executed all
@@ -45,18 +46,18 @@ impl ResumeFailures {
     }
 }
 
-impl<N: Net, H: Host> Jobs<N, H> {
+impl<N: Net, H: Host> JobRunner<N, H> {
     /// Prepares the binlog of the stopped server for a crash recovery that commits its accepted transactions, if that
     /// is needed and safe. Returns `None` if the server should start with an empty binlog as usual.
     pub(super) async fn resume_if_needed(
         &self,
         host: &H,
-        marker: &Marker,
+        marker: &DatadirMarker,
         label: &str,
-        index: &Index,
-        known: &Judged,
+        index: &AcceptedSnapshot,
+        verified: &ScanSummary,
     ) -> Result<Option<RepairReport>, JobError> {
-        if let Some(report) = continue_resume(host, index.clone(), known.clone()).await? {
+        if let Some(report) = continue_resume(host, index.clone(), verified.clone()).await? {
             return Ok(Some(report));
         }
         let (Some(_), Some(executed_at_start)) = (marker.last_epoch, &marker.executed) else {
@@ -69,11 +70,12 @@ impl<N: Net, H: Host> Jobs<N, H> {
             return Ok(None);
         }
         let expected = index.accepted().difference(executed_at_start);
-        let Some(resumable) = find_resumable(host, index.clone(), known.clone(), expected).await?
+        let Some(resumable) =
+            find_resumable(host, index.clone(), verified.clone(), expected).await?
         else {
             return Ok(None);
         };
-        self.doing("waiting for another server to apply this server's last transaction");
+        self.set_progress("waiting for another server to apply this server's last transaction");
         let gtid = resumable.last_accepted;
         if self
             .executed_elsewhere(&GtidSet::from_iter([gtid]), REPLICA_WAIT, RESTART_WAIT)
@@ -81,14 +83,18 @@ impl<N: Net, H: Host> Jobs<N, H> {
         {
             return Ok(None);
         }
-        tracing::info!(%gtid, "no other server has applied the last accepted transaction; crash recovery will commit it");
+        tracing::info!(
+            %gtid,
+            "no other server has applied the last accepted transaction; crash recovery will \
+             commit it"
+        );
         if let Err(error) = begin_resume(host, label.to_owned(), resumable).await {
             tracing::warn!(
-                error = chain(&error),
+                error = error_chain(&error),
                 "failed to prepare crash recovery; replaying from the log instead"
             );
         }
-        Ok(continue_resume(host, index.clone(), known.clone()).await?)
+        Ok(continue_resume(host, index.clone(), verified.clone()).await?)
     }
 
     /// A resumed recovery cannot be undone, so a server that keeps failing to start with it is cloned
@@ -101,8 +107,8 @@ impl<N: Net, H: Host> Jobs<N, H> {
         }
         self.resume_failures.reset();
         JobError::MustClone(
-            Defect::Suspect,
-            format!("crash recovery failed: {}", chain(&error)),
+            ServerDefect::Suspect,
+            format!("crash recovery failed: {}", error_chain(&error)),
         )
     }
 

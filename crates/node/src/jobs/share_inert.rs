@@ -7,27 +7,27 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_binlog::build::EventBuilder;
-use quorate_binlog::{empty_checksum, empty_transaction};
+use quorate_binlog::{empty_transaction, empty_transaction_checksum};
 use quorate_mysqld::Host;
 use quorate_net::Net;
 use quorate_types::{
-    BinlogSource, Command, Epoch, Gtid, GtidSet, Outcome, ProposalFate, Transaction,
+    ApplyOutcome, BinlogSource, Command, Epoch, Gtid, GtidSet, ProposalOutcome, Transaction,
     TransactionBatch,
 };
 
-use super::{JobError, Jobs};
-use crate::leadership::Leadership;
+use super::{JobError, JobRunner};
+use crate::leadership::LeaderHandle;
 use crate::server::state::ServerState;
 
 /// The number of empty transactions per log entry. At a few hundred bytes each, a batch is well
 /// below the entry size limit.
-const BATCH: usize = 512;
-const REFUSED_WAIT: Duration = Duration::from_millis(10);
+const BATCH_SIZE: usize = 512;
+const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 /// The binlog file name under which they are proposed. It makes the feed start a new file, because
 /// their logical clocks belong to no real binlog.
-const FILE: &str = "quorate-inert";
+const INERT_BINLOG_NAME: &str = "quorate-inert";
 
-impl<N: Net, H: Host> Jobs<N, H> {
+impl<N: Net, H: Host> JobRunner<N, H> {
     /// Proposes the server's inert transactions (FLUSH, ANALYZE) as empty transactions at the start
     /// of the epoch, so that all servers have their GTIDs. Returns the new accepted set and the
     /// number of the epoch's next transaction.
@@ -40,36 +40,36 @@ impl<N: Net, H: Host> Jobs<N, H> {
         accepted: &GtidSet,
     ) -> Result<(GtidSet, u64), JobError> {
         let executed = state.session().await?.gtid_executed().await?;
-        let more = executed.difference(accepted);
-        if more.is_empty() {
+        let unaccepted = executed.difference(accepted);
+        if unaccepted.is_empty() {
             return Ok((accepted.clone(), 1));
         }
         let errant = self
             .server
-            .own_transactions
-            .errant(&state.host, &more)
+            .local_transactions
+            .errant(&state.host, &unaccepted)
             .await?;
         if !errant.is_empty() {
             return Err(JobError::Failed(format!(
                 "the server executed transactions that were never accepted: {errant}"
             )));
         }
-        self.doing("replicating local transactions that change no data");
+        self.set_progress("replicating local transactions that change no data");
         // In the log they follow all accepted transactions, so a server that has them must have
         // those too, even after a power loss.
         state.session().await?.sync_engine().await?;
         let version = state.session().await?.identity().await?;
         let builder = EventBuilder::new(state.settings.server_id);
         let source = BinlogSource {
-            file: FILE.into(),
+            file: INERT_BINLOG_NAME.into(),
             format: builder.format_description(&version.version_text, 0),
         };
-        let gtids: Vec<Gtid> = gtids(&more).collect();
+        let gtids: Vec<Gtid> = gtids(&unaccepted).collect();
         let mut number = 1;
-        for gtids in gtids.chunks(BATCH) {
+        for gtids in gtids.chunks(BATCH_SIZE) {
             let empty = |(gtid, number): (&Gtid, i64)| Transaction {
                 gtid: *gtid,
-                checksum: empty_checksum(*gtid),
+                checksum: empty_transaction_checksum(*gtid),
                 events: Bytes::from(empty_transaction(*gtid, number, &builder).concat()),
             };
             let batch = TransactionBatch {
@@ -78,35 +78,35 @@ impl<N: Net, H: Host> Jobs<N, H> {
                 source: source.clone(),
                 transactions: gtids.iter().zip(number as i64..).map(empty).collect(),
             };
-            self.propose_whole(batch).await?;
+            self.propose_batch(batch).await?;
             number += gtids.len() as u64;
         }
         let mut all = accepted.clone();
-        all.union(&more);
+        all.union(&unaccepted);
         Ok((all, number))
     }
 
     /// Proposes `batch`, and waits until all of its transactions are accepted.
-    async fn propose_whole(&self, batch: TransactionBatch) -> Result<(), JobError> {
+    async fn propose_batch(&self, batch: TransactionBatch) -> Result<(), JobError> {
         let (epoch, count) = (batch.epoch, batch.transactions.len());
-        let leadership = Leadership::new(&self.context.consensus, epoch.0.leader);
+        let leadership = LeaderHandle::new(&self.context.consensus, epoch.0.leader);
         loop {
             let command = Command::Transactions(batch.clone());
             match leadership.propose(command).await.await {
-                ProposalFate::Applied {
+                ProposalOutcome::Applied {
                     outcome:
-                        Outcome::Transactions {
+                        ApplyOutcome::Transactions {
                             accepted,
                             rejected: None,
                         },
                     ..
                 } if accepted as usize == count => return Ok(()),
-                ProposalFate::Refused => {
-                    self.still_ours(epoch)?;
-                    tokio::time::sleep(REFUSED_WAIT).await;
+                ProposalOutcome::Refused => {
+                    self.ensure_epoch_current(epoch)?;
+                    tokio::time::sleep(RETRY_INTERVAL).await;
                 }
-                ProposalFate::Applied { .. } | ProposalFate::Unknown => {
-                    return Err(JobError::EpochOver);
+                ProposalOutcome::Applied { .. } | ProposalOutcome::Unknown => {
+                    return Err(JobError::EpochEnded);
                 }
             }
         }

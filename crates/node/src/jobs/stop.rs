@@ -6,15 +6,15 @@ use quorate_mysqld::{Host, Signal};
 use quorate_net::Net;
 use tokio::time::timeout;
 
-use super::{JobError, Jobs};
+use super::{JobError, JobRunner};
 use crate::server::state::ServerState;
 
 /// How long mysqld may take to exit after SIGTERM. It is then killed, and recovers at its next
 /// start.
-const SHUTDOWN_MAX: Duration = Duration::from_secs(60);
-const ASK_MAX: Duration = Duration::from_secs(2);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(60);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
-impl<N: Net, H: Host> Jobs<N, H> {
+impl<N: Net, H: Host> JobRunner<N, H> {
     /// Stops mysqld without restarting it. SIGTERM is sent only if mysqld confirms that it is a
     /// read-only replica. Otherwise it gets SIGKILL, because a graceful shutdown would acknowledge
     /// commits that were never accepted (A2).
@@ -23,25 +23,28 @@ impl<N: Net, H: Host> Jobs<N, H> {
         state: &mut ServerState<N, H>,
         clean: bool,
     ) -> Result<(), JobError> {
-        self.doing("stopping mysqld");
+        self.set_progress("stopping mysqld");
         // An interrupted clone may have left its temporary mysqld running.
-        if let Err(error) = super::clone::clear_beside(&state.host).await {
-            tracing::warn!(error = %quorate_types::chain(&error), "failed to clean up an interrupted clone");
+        if let Err(error) = super::clone::clean_up_clone_dirs(&state.host).await {
+            tracing::warn!(
+                error = %quorate_types::error_chain(&error),
+                "failed to clean up an interrupted clone"
+            );
         }
         let safe = clean && self.is_safe_replica(state).await;
         if let (true, Some(process)) = (safe, state.process()) {
             state.running.send_replace(None);
-            self.end_sessions(state).await;
-            state.forget_sessions();
+            self.close_client_sessions(state).await;
+            state.drop_sessions();
             state.host.signal(&process, Signal::Terminate)?;
-            if timeout(SHUTDOWN_MAX, state.host.exited(&process))
+            if timeout(SHUTDOWN_TIMEOUT, state.host.wait_for_exit(&process))
                 .await
                 .is_ok()
             {
                 return Ok(());
             }
             state.host.signal(&process, Signal::Kill)?;
-            state.host.exited(&process).await;
+            state.host.wait_for_exit(&process).await;
             return Ok(());
         }
         Ok(state.kill().await?)
@@ -49,17 +52,17 @@ impl<N: Net, H: Host> Jobs<N, H> {
 
     /// Closes the client sessions, because on shutdown mysqld waits ten seconds for open sessions,
     /// even idle ones.
-    async fn end_sessions(&self, state: &mut ServerState<N, H>) {
-        let end = async {
+    async fn close_client_sessions(&self, state: &mut ServerState<N, H>) {
+        let close = async {
             let session = state.session().await.ok()?;
-            session.end_foreign_sessions(&[]).await.ok()
+            session.kill_other_sessions(&[]).await.ok()
         };
         // If this fails, the shutdown only takes longer.
-        let _ = timeout(ASK_MAX, end).await;
+        let _ = timeout(QUERY_TIMEOUT, close).await;
     }
 
     async fn is_safe_replica(&self, state: &mut ServerState<N, H>) -> bool {
-        let ask = async { state.session().await.ok()?.is_safe_replica().await.ok() };
-        timeout(ASK_MAX, ask).await == Ok(Some(true))
+        let query = async { state.session().await.ok()?.is_safe_replica().await.ok() };
+        timeout(QUERY_TIMEOUT, query).await == Ok(Some(true))
     }
 }

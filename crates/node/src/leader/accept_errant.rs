@@ -13,7 +13,7 @@ use futures_util::future::join_all;
 use quorate_consensus::AppliedState;
 use quorate_consensus::apply::ACCEPT_ERRANT_LEVEL;
 use quorate_types::{
-    AcceptErrant, Command, GtidSet, Incarnation, Member, Members, NodeId, Settings, Standing,
+    AcceptErrant, ClusterSettings, Command, GtidSet, Incarnation, Member, Members, NodeId, Standing,
 };
 use quorate_wire::v1::force_server_request::Step;
 use quorate_wire::v1::{
@@ -22,32 +22,34 @@ use quorate_wire::v1::{
 };
 use tokio::time::timeout;
 
-use crate::context::Context;
-use crate::leadership::{CommitError, LeadError, Leadership, STEP_MAX, all_know};
-use crate::server::errant::JudgeOwn;
+use crate::context::NodeContext;
+use crate::leadership::{
+    CommitError, LEADER_STEP_TIMEOUT, LeaderHandle, LeadershipError, require_apply_level,
+};
+use crate::server::errant::ServerConditionFn;
 
 /// The timeout for a node to assess its server. The node applies its own time limit to the
 /// assessment as well.
-const ANSWER_MAX: Duration = Duration::from_secs(15);
+const ASSESSMENT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Each node's assessment of its server, or the reason why none is available.
-type Answers = BTreeMap<NodeId, Result<Judgement, String>>;
+type ServerAssessments = BTreeMap<NodeId, Result<ServerAssessment, String>>;
 
 /// A node's report on whether its server is usable, is being repaired, or needs a clone.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Judgement {
+struct ServerAssessment {
     condition: ServerCondition,
-    why: String,
+    reason: String,
     executed: Option<GtidSet>,
     /// The reason why this server's errant transactions cannot be accepted, if there is one.
-    unfit: Option<String>,
+    obstacle: Option<String>,
     is_being_forced: bool,
 }
 
 /// The consequences of accepting one server's errant transactions, which the operator sees before
 /// confirming.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Plan {
+struct AcceptancePlan {
     executed: GtidSet,
     /// The part of the executed GTID set that would become accepted.
     errant: GtidSet,
@@ -58,12 +60,12 @@ struct Plan {
 
 /// Handles the admin requests that recover a cluster in which no server can be the primary or a
 /// clone donor.
-pub(crate) struct ErrantAcceptance<'a> {
-    pub(crate) context: &'a Context,
-    pub(crate) judge_own: &'a JudgeOwn,
+pub(crate) struct ErrantRecovery<'a> {
+    pub(crate) context: &'a NodeContext,
+    pub(crate) assess_own: &'a ServerConditionFn,
 }
 
-impl ErrantAcceptance<'_> {
+impl ErrantRecovery<'_> {
     /// Accepts the errant transactions of the `chosen` server. Must be called on the Raft leader.
     ///
     /// Without `expected`, this is a dry run that only returns the plan. Otherwise `expected` must
@@ -74,10 +76,12 @@ impl ErrantAcceptance<'_> {
         do_not_wait: bool,
         expected: Option<GtidSet>,
     ) -> Result<AcceptErrantReply, String> {
-        let (leadership, state) = self.lead_without_primary().await?;
+        let (leadership, state) = self.check_preconditions().await?;
         let prepare = expected.is_some().then_some(chosen);
-        let answers = self.judgements(&state.members, prepare, None).await;
-        let plan = decide(chosen, do_not_wait, &state.accepted, &answers)?;
+        let assessments = self
+            .collect_assessments(&state.members, prepare, None)
+            .await;
+        let plan = plan_acceptance(chosen, do_not_wait, &state.accepted, &assessments)?;
         let Some(expected) = expected else {
             return Ok(plan.reply(String::new()));
         };
@@ -89,7 +93,7 @@ impl ErrantAcceptance<'_> {
         }
         if state.settings.apply_level < ACCEPT_ERRANT_LEVEL {
             let apply_level = ACCEPT_ERRANT_LEVEL;
-            let settings = Command::Settings(Settings::at_level(apply_level));
+            let settings = Command::Settings(ClusterSettings::at_level(apply_level));
             commit(&leadership, settings).await?;
         }
         let incarnation = state.members.get(&chosen).map(|member| member.incarnation);
@@ -100,7 +104,11 @@ impl ErrantAcceptance<'_> {
         };
         commit(&leadership, Command::AcceptErrant(errant)).await?;
         let set = &plan.errant;
-        tracing::warn!(node = %chosen, errant = %set, "accepted errant transactions on an operator's request");
+        tracing::warn!(
+            node = %chosen,
+            errant = %set,
+            "accepted errant transactions on an operator's request"
+        );
         Ok(plan.reply(format!(
             "The transactions of node {chosen}'s server are now accepted. That server will \
              restart, and the others will be cloned from it. Run `quorate status` to follow the \
@@ -115,47 +123,53 @@ impl ErrantAcceptance<'_> {
         request: &ForceServerRequest,
     ) -> Result<ForceServerReply, String> {
         let chosen = NodeId(request.node);
-        let (_, state) = self.lead_without_primary().await?;
-        let mut answers = self.judgements(&state.members, None, None).await;
-        nobody_is_left(true, &answers)?;
-        if chosen_server(chosen, &answers)?.condition != ServerCondition::MustClone {
+        let (_, state) = self.check_preconditions().await?;
+        let mut assessments = self.collect_assessments(&state.members, None, None).await;
+        ensure_no_donor(true, &assessments)?;
+        if chosen_server(chosen, &assessments)?.condition != ServerCondition::MustClone {
             return Err(format!(
                 "node {chosen} is still repairing its server: wait for the result"
             ));
         }
         if request.step() == Step::Start {
-            answers = self.judgements(&state.members, None, Some(chosen)).await;
-            if !chosen_server(chosen, &answers)?.is_being_forced {
+            assessments = self
+                .collect_assessments(&state.members, None, Some(chosen))
+                .await;
+            if !chosen_server(chosen, &assessments)?.is_being_forced {
                 return Err(format!(
                     "node {chosen} did not start the forced recovery: check its status, and that it runs this version"
                 ));
             }
         }
-        let describe = |(id, answer): (&NodeId, &Result<Judgement, String>)| {
-            let (Ok(Judgement { why, .. }) | Err(why)) = answer;
+        let describe = |(id, response): (&NodeId, &Result<ServerAssessment, String>)| {
+            let (Ok(ServerAssessment { reason, .. }) | Err(reason)) = response;
             ReplacedServer {
                 node: id.0,
-                what: why.clone(),
+                what: reason.clone(),
                 lost_gtid_set: None,
             }
         };
         Ok(ForceServerReply {
             refusal: String::new(),
-            is_running: chosen_server(chosen, &answers)?.is_being_forced,
-            servers: answers.iter().map(describe).collect(),
+            is_running: chosen_server(chosen, &assessments)?.is_being_forced,
+            servers: assessments.iter().map(describe).collect(),
         })
     }
 
     /// Confirms this node's leadership, and that the cluster has no primary and no clone in progress.
-    async fn lead_without_primary(&self) -> Result<(Leadership, Arc<AppliedState>), String> {
-        let leadership = Leadership::obtain(&self.context.consensus, STEP_MAX).await;
+    async fn check_preconditions(&self) -> Result<(LeaderHandle, Arc<AppliedState>), String> {
+        let leadership = LeaderHandle::obtain(&self.context.consensus, LEADER_STEP_TIMEOUT).await;
         let leadership = leadership.map_err(|error| match error {
-            LeadError::NotLeader => "this node is no longer the Raft leader",
-            LeadError::Unconfirmed | LeadError::Late => "the Raft leader cannot reach a quorum",
+            LeadershipError::NotLeader => "this node is no longer the Raft leader",
+            LeadershipError::Unconfirmed | LeadershipError::Timeout => {
+                "the Raft leader cannot reach a quorum"
+            }
         })?;
         let state = self.context.applied_state();
         if let Some(primary) = state.primary {
-            return Err(format!("node {primary} is the primary, so the cluster needs no recovery"));
+            return Err(format!(
+                "node {primary} is the primary, so the cluster needs no recovery"
+            ));
         }
         if let Some((_, permit)) = state.permits.current() {
             let (recipient, donor) = (permit.recipient, permit.donor);
@@ -163,77 +177,84 @@ impl ErrantAcceptance<'_> {
                 "node {recipient} is being cloned from node {donor}"
             ));
         }
-        all_know(&state.members, ACCEPT_ERRANT_LEVEL)?;
+        require_apply_level(&state.members, ACCEPT_ERRANT_LEVEL)?;
         Ok((leadership, state))
     }
 
     /// Requests an assessment from every member that has a server. The node `prepare` first stops
     /// writes and syncs its engine, and the node `force` starts a forced recovery.
-    async fn judgements(
+    async fn collect_assessments(
         &self,
         members: &Members,
         prepare: Option<NodeId>,
         force: Option<NodeId>,
-    ) -> Answers {
+    ) -> ServerAssessments {
         let has_server = |member: &Member| member.standing != Standing::Removed && !member.witness;
-        let asked = members.iter().filter(|(_, member)| has_server(member));
-        let answers = asked.map(|(id, member)| async move {
+        let with_server = members.iter().filter(|(_, member)| has_server(member));
+        let assessments = with_server.map(|(id, member)| async move {
             let request = JudgeServerRequest {
                 cluster_id: self.context.cluster.0,
                 prepare: prepare == Some(*id),
                 force: force == Some(*id),
             };
-            let answer = timeout(ANSWER_MAX, self.ask_judgement(*id, request)).await;
-            let answer = match answer {
-                Ok(Ok(reply)) => judgement(reply, member.incarnation),
-                Ok(Err(why)) => Err(why),
+            let response = timeout(ASSESSMENT_TIMEOUT, self.request_assessment(*id, request)).await;
+            let response = match response {
+                Ok(Ok(reply)) => parse_assessment(reply, member.incarnation),
+                Ok(Err(reason)) => Err(reason),
                 Err(_) => Err("the node did not respond in time".to_owned()),
             };
-            (*id, answer)
+            (*id, response)
         });
-        join_all(answers).await.into_iter().collect()
+        join_all(assessments).await.into_iter().collect()
     }
 
-    async fn ask_judgement(
+    async fn request_assessment(
         &self,
         node: NodeId,
         request: JudgeServerRequest,
     ) -> Result<JudgeServerReply, String> {
         if node == self.context.node() {
-            return Ok((self.judge_own)(request).await);
+            return Ok((self.assess_own)(request).await);
         }
-        let client = self.context.clients.of(node);
+        let client = self.context.clients.admin(node);
         let mut client = client.ok_or("the node's address is unknown")?;
         let reply = client.judge_server(request).await;
-        let reply = reply.map_err(|status| format!("the node is unreachable: {}", status.message()))?;
+        let reply =
+            reply.map_err(|status| format!("the node is unreachable: {}", status.message()))?;
         Ok(reply.into_inner())
     }
 }
 
-async fn commit(leadership: &Leadership, command: Command) -> Result<(), String> {
-    let done = leadership.commit(command, STEP_MAX).await;
-    done.map_err(|error| match error {
+async fn commit(leadership: &LeaderHandle, command: Command) -> Result<(), String> {
+    let result = leadership.commit(command, LEADER_STEP_TIMEOUT).await;
+    result.map_err(|error| match error {
         CommitError::Refused => {
             "the cluster state changed in the meantime, and nothing was accepted; run the command again".to_owned()
         }
-        CommitError::Unknown | CommitError::Late => {
+        CommitError::Unknown | CommitError::Timeout => {
             "the outcome of the request is unknown; run the command again to check whether the \
              transactions were accepted".to_owned()
         }
     })
 }
 
-fn judgement(reply: JudgeServerReply, incarnation: Incarnation) -> Result<Judgement, String> {
+fn parse_assessment(
+    reply: JudgeServerReply,
+    incarnation: Incarnation,
+) -> Result<ServerAssessment, String> {
     if reply.incarnation != incarnation.0 {
-        return Err("the node's Raft directory is not the one that is registered for this member".to_owned());
+        return Err(
+            "the node's Raft directory is not the one that is registered for this member"
+                .to_owned(),
+        );
     }
     let executed = reply.executed_gtid_set.as_deref();
     let executed = executed.map(GtidSet::try_from_wire).transpose();
-    Ok(Judgement {
+    Ok(ServerAssessment {
         condition: reply.condition(),
-        why: reply.why,
+        reason: reply.why,
         executed: executed.map_err(|error| error.to_string())?,
-        unfit: (!reply.unfit.is_empty()).then_some(reply.unfit),
+        obstacle: (!reply.unfit.is_empty()).then_some(reply.unfit),
         is_being_forced: reply.is_being_forced,
     })
 }
@@ -243,26 +264,26 @@ fn judgement(reply: JudgeServerReply, incarnation: Incarnation) -> Result<Judgem
 /// No server may be left that could be a clone donor, and the chosen server must have every
 /// accepted transaction. A missing transaction might conflict with its errant ones, which would
 /// leave no usable server at all.
-fn decide(
+fn plan_acceptance(
     chosen: NodeId,
     do_not_wait: bool,
     accepted: &GtidSet,
-    answers: &Answers,
-) -> Result<Plan, String> {
-    nobody_is_left(do_not_wait, answers)?;
-    let own = chosen_server(chosen, answers)?;
-    if let Some(unfit) = &own.unfit {
+    assessments: &ServerAssessments,
+) -> Result<AcceptancePlan, String> {
+    ensure_no_donor(do_not_wait, assessments)?;
+    let candidate = chosen_server(chosen, assessments)?;
+    if let Some(obstacle) = &candidate.obstacle {
         return Err(format!(
-            "node {chosen} cannot be chosen: {unfit} ({})",
-            own.why
+            "node {chosen} cannot be chosen: {obstacle} ({})",
+            candidate.reason
         ));
     }
-    let executed = own.executed.clone();
+    let executed = candidate.executed.clone();
     let executed = executed.ok_or_else(|| format!("node {chosen}'s server is unreachable"))?;
-    let lacks = accepted.difference(&executed);
-    if !lacks.is_empty() {
+    let missing = accepted.difference(&executed);
+    if !missing.is_empty() {
         return Err(format!(
-            "node {chosen} cannot be chosen: its server is missing accepted transactions ({lacks})"
+            "node {chosen} cannot be chosen: its server is missing accepted transactions ({missing})"
         ));
     }
     let errant = executed.difference(accepted);
@@ -271,55 +292,58 @@ fn decide(
             "node {chosen}'s server has no errant transactions to accept"
         ));
     }
-    let others = answers.iter().filter(|(id, _)| **id != chosen);
-    let replaced = others.map(|(id, answer)| {
-        let (why, theirs) = match answer {
-            Ok(judgement) => (judgement.why.clone(), judgement.executed.as_ref()),
-            Err(why) => (why.clone(), None),
+    let others = assessments.iter().filter(|(id, _)| **id != chosen);
+    let replaced = others.map(|(id, response)| {
+        let (reason, theirs) = match response {
+            Ok(assessment) => (assessment.reason.clone(), assessment.executed.as_ref()),
+            Err(reason) => (reason.clone(), None),
         };
         let lost = theirs.map(|theirs| theirs.difference(&executed));
-        (*id, (why, lost))
+        (*id, (reason, lost))
     });
-    Ok(Plan {
+    Ok(AcceptancePlan {
         replaced: replaced.collect(),
         executed,
         errant,
     })
 }
 
-fn chosen_server(chosen: NodeId, answers: &Answers) -> Result<&Judgement, String> {
-    let own = answers.get(&chosen).ok_or_else(|| {
-        let nodes: Vec<String> = answers.keys().map(ToString::to_string).collect();
+fn chosen_server(
+    chosen: NodeId,
+    assessments: &ServerAssessments,
+) -> Result<&ServerAssessment, String> {
+    let candidate = assessments.get(&chosen).ok_or_else(|| {
+        let nodes: Vec<String> = assessments.keys().map(ToString::to_string).collect();
         format!(
             "node {chosen} is not a member with a MySQL server; choose one of these nodes: {}",
             nodes.join(", ")
         )
     })?;
-    let own = own.as_ref();
-    own.map_err(|why| format!("node {chosen} cannot be chosen: {why}"))
+    let candidate = candidate.as_ref();
+    candidate.map_err(|reason| format!("node {chosen} cannot be chosen: {reason}"))
 }
 
 /// Fails if any server could be a clone donor. A server that is unreachable or being repaired might
 /// become one, and is ignored only with `do_not_wait`.
-fn nobody_is_left(do_not_wait: bool, answers: &Answers) -> Result<(), String> {
-    for (id, answer) in answers {
-        let (condition, why) = match answer {
-            Ok(judgement) => (judgement.condition, &judgement.why),
-            Err(why) => (ServerCondition::Repairing, why),
+fn ensure_no_donor(do_not_wait: bool, assessments: &ServerAssessments) -> Result<(), String> {
+    for (id, response) in assessments {
+        let (condition, reason) = match response {
+            Ok(assessment) => (assessment.condition, &assessment.reason),
+            Err(reason) => (ServerCondition::Repairing, reason),
         };
         match condition {
             ServerCondition::MustClone => {}
             ServerCondition::Repairing if do_not_wait => {}
             ServerCondition::Repairing => {
                 return Err(format!(
-                    "node {id}'s server may still turn out to be usable ({why}); wait for it, or \
+                    "node {id}'s server may still turn out to be usable ({reason}); wait for it, or \
                      pass --no-wait"
                 ));
             }
             // A condition that this version does not know might mean that the server is usable.
             ServerCondition::Whole | ServerCondition::Unspecified => {
                 return Err(format!(
-                    "node {id}'s server is still usable ({why}); servers that need a clone will be \
+                    "node {id}'s server is still usable ({reason}); servers that need a clone will be \
                      cloned from it automatically"
                 ));
             }
@@ -328,14 +352,14 @@ fn nobody_is_left(do_not_wait: bool, answers: &Answers) -> Result<(), String> {
     Ok(())
 }
 
-impl Plan {
+impl AcceptancePlan {
     fn reply(&self, text: String) -> AcceptErrantReply {
         let replaced = self
             .replaced
             .iter()
-            .map(|(id, (what, lost))| ReplacedServer {
+            .map(|(id, (description, lost))| ReplacedServer {
                 node: id.0,
-                what: what.clone(),
+                what: description.clone(),
                 lost_gtid_set: lost.as_ref().map(|lost| lost.to_wire().into()),
             });
         AcceptErrantReply {

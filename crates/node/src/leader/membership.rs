@@ -11,43 +11,43 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_consensus::{ChangeError, RaftView};
+use quorate_consensus::{RaftRequestError, RaftView};
 use quorate_net::Endpoint;
-use quorate_role::Input;
+use quorate_role::RoleInput;
 use quorate_types::{
     ClusterView, Command, GtidSet, Incarnation, Member, Members, NodeId, NodeView, Role, Standing,
 };
 use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::{Instant, timeout};
 
-use crate::context::Context;
-use crate::leader::switchover::choose;
-use crate::leadership::{CommitError, LeadError, Leadership, STEP_MAX};
-use crate::tasks::Tasks;
-use rules::{Refusal, Voter, Voters};
+use crate::context::NodeContext;
+use crate::leader::switchover::choose_target;
+use crate::leadership::{CommitError, LEADER_STEP_TIMEOUT, LeaderHandle, LeadershipError};
+use crate::tasks::BackgroundTasks;
+use rules::{UnsafeChangeError, VoterState, VoterStates};
 
 /// The interval between checks for an unfinished membership change.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long an admin request waits for another membership change to finish.
-const TURN_MAX: Duration = Duration::from_secs(2);
-const HEARTBEAT_LOOK: Duration = Duration::from_millis(10);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
+const HEARTBEAT_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The maximum number of log entries that a learner may be missing when it is promoted to a voter.
 /// Under load a learner is always slightly behind, and it receives this many entries quickly.
-const BEHIND_MAX: u64 = 256;
+const PROMOTION_LAG_MAX: u64 = 256;
 /// How long joining nodes wait for their vote in a new cluster, so that the bootstrap node can
 /// become the first primary.
-const FIRST_PRIMARY_MAX: Duration = Duration::from_secs(60);
+const FIRST_PRIMARY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The reason why a node could not join the cluster, or a membership change could not be committed.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum JoinError {
+pub(crate) enum MemberJoinError {
     #[error("this node is not the Raft leader")]
     NotLeader,
     #[error(
         "node {0} is neither a configured peer of this node nor an added member; add it with \
          `quorate members add`"
     )]
-    Stranger(NodeId),
+    UnknownNode(NodeId),
     #[error("node {0} was removed from this cluster; add it again with `quorate members add`")]
     Removed(NodeId),
     #[error(
@@ -59,87 +59,89 @@ pub(crate) enum JoinError {
         "node {0} is registered as a {1} with its current Raft directory; to switch between \
          witness and server, remove the node and add it again with a new Raft directory"
     )]
-    OtherKind(NodeId, &'static str),
+    KindChanged(NodeId, &'static str),
     #[error(
         "node {0} is already running at {1}; give the joining node a different id, or stop the \
          running node first if it is being replaced"
     )]
-    Taken(NodeId, String),
+    IdInUse(NodeId, String),
     #[error("node {node} is {behind} entries behind the leader's Raft log")]
-    Behind { node: NodeId, behind: u64 },
+    Lagging { node: NodeId, behind: u64 },
     #[error("node {0} is not responding to Raft heartbeats")]
-    Silent(NodeId),
+    NoHeartbeat(NodeId),
     #[error("the cluster is new: other nodes become voters once the bootstrap node is the primary")]
-    TooEarly,
+    AwaitingFirstPrimary,
     #[error(transparent)]
-    Unsafe(#[from] Refusal),
+    Unsafe(#[from] UnsafeChangeError),
     #[error("failed to change the Raft membership")]
-    Change(#[from] ChangeError),
-    #[error("the membership change timed out after {STEP_MAX:?}; check that a quorum of voters is \
-         reachable")]
-    Late,
+    RaftChange(#[from] RaftRequestError),
+    #[error(
+        "the membership change timed out after {LEADER_STEP_TIMEOUT:?}; check that a quorum of voters is \
+         reachable"
+    )]
+    TimedOut,
 }
 
-impl From<LeadError> for JoinError {
-    fn from(error: LeadError) -> Self {
+impl From<LeadershipError> for MemberJoinError {
+    fn from(error: LeadershipError) -> Self {
         match error {
-            LeadError::NotLeader | LeadError::Unconfirmed => Self::NotLeader,
-            LeadError::Late => Self::Late,
+            LeadershipError::NotLeader | LeadershipError::Unconfirmed => Self::NotLeader,
+            LeadershipError::Timeout => Self::TimedOut,
         }
     }
 }
 
-impl From<CommitError> for JoinError {
+impl From<CommitError> for MemberJoinError {
     fn from(error: CommitError) -> Self {
         match error {
             CommitError::Refused | CommitError::Unknown => Self::NotLeader,
-            CommitError::Late => Self::Late,
+            CommitError::Timeout => Self::TimedOut,
         }
     }
 }
 
 /// The reason why an admin request to add, promote or remove a member was refused.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Refused {
+pub(crate) enum MemberChangeError {
     #[error("another membership change is in progress")]
-    InFlight,
+    ChangeInProgress,
     #[error("node {0} is not a member")]
     NotAMember(NodeId),
     #[error("node {0} is already a member")]
-    Member(NodeId),
+    AlreadyMember(NodeId),
     #[error("node ids start at 1")]
-    Zero,
+    ZeroNodeId,
     #[error("node {0} is already a voter")]
-    Voter(NodeId),
+    AlreadyVoter(NodeId),
     #[error("node {0} was added but has not joined yet; start it")]
-    NotHere(NodeId),
-    #[error("node {node} is not ready to become a voter: {why}")]
-    NotReady { node: NodeId, why: String },
+    NotJoined(NodeId),
+    #[error("node {node} is not ready to become a voter: {reason}")]
+    NotReady { node: NodeId, reason: String },
     #[error("`{0}` is not an address that other nodes can connect to (expected HOST:PORT)")]
-    Address(String),
+    InvalidAddress(String),
     /// The leader cannot remove itself. Operators never see this error, because the caller switches
     /// over and forwards the request.
     #[error("node {0} is the Raft leader")]
-    Leads(NodeId),
+    IsLeader(NodeId),
     #[error(transparent)]
-    Unsafe(#[from] Refusal),
+    Unsafe(#[from] UnsafeChangeError),
     #[error(transparent)]
-    Join(#[from] JoinError),
+    Join(#[from] MemberJoinError),
 }
 
 /// Executes cluster membership changes, one at a time, while this node is the Raft leader.
-pub(crate) struct Membership {
-    context: Arc<Context>,
-    one_at_a_time: Mutex<()>,
-    begun: Instant,
+pub(crate) struct MembershipController {
+    context: Arc<NodeContext>,
+    change_lock: Mutex<()>,
+    started_at: Instant,
 }
 
-impl Membership {
-    pub(crate) fn start(context: &Arc<Context>, tasks: &mut Tasks) -> Arc<Self> {
+impl MembershipController {
+    pub(crate) fn start(context: &Arc<NodeContext>, tasks: &mut BackgroundTasks) -> Arc<Self> {
         let membership = Arc::new(Self {
             context: context.clone(),
-            one_at_a_time: Mutex::new(()),
-            begun: Instant::now(),
+            change_lock: Mutex::new(()),
+            started_at: Instant::now(),
         });
         tasks.spawn(membership.clone().run());
         membership
@@ -147,82 +149,95 @@ impl Membership {
 
     /// Returns whether the configuration file lists `node`, which lets it join without
     /// `quorate members add`.
-    fn is_known(&self, node: NodeId) -> bool {
+    fn is_configured(&self, node: NodeId) -> bool {
         let config = &self.context.config;
         node == config.node || config.peers.contains_key(&node)
     }
 
     /// Registers `node` as a member with the details that it reports, and makes it a voter if it is
     /// meant to be one. Idempotent.
-    pub(crate) async fn join(&self, node: NodeId, mut member: Member) -> Result<(), JoinError> {
-        Leadership::current(&self.context.consensus).ok_or(JoinError::NotLeader)?;
+    pub(crate) async fn join(
+        &self,
+        node: NodeId,
+        mut member: Member,
+    ) -> Result<(), MemberJoinError> {
+        LeaderHandle::current(&self.context.consensus).ok_or(MemberJoinError::NotLeader)?;
         // An unknown node retries forever, so reject it before taking the lock or contacting a
         // quorum.
         let listed = self.context.members();
-        if !listed.contains_key(&node) && !self.is_known(node) {
-            return Err(JoinError::Stranger(node));
+        if !listed.contains_key(&node) && !self.is_configured(node) {
+            return Err(MemberJoinError::UnknownNode(node));
         }
-        let _turn = self.one_at_a_time.lock().await;
-        let (leadership, members) = self.up_to_date().await?;
-        let known = members.get(&node);
-        match known.map(|known| known.standing) {
-            Some(Standing::Removed) => return Err(JoinError::Removed(node)),
-            None if !self.is_known(node) => return Err(JoinError::Stranger(node)),
+        let _guard = self.change_lock.lock().await;
+        let (leadership, members) = self.current_members().await?;
+        let existing = members.get(&node);
+        match existing.map(|existing| existing.standing) {
+            Some(Standing::Removed) => return Err(MemberJoinError::Removed(node)),
+            None if !self.is_configured(node) => return Err(MemberJoinError::UnknownNode(node)),
             // A joining node cannot change its own standing: the value in the log wins.
             Some(standing) => member.standing = standing,
             None if member.standing == Standing::Removed => member.standing = Standing::Learner,
             None => {}
         }
-        if let Some(owner) = shared_uuid(&members, node, &member) {
-            return Err(JoinError::SharedUuid { node, owner });
+        if let Some(owner) = uuid_owner(&members, node, &member) {
+            return Err(MemberJoinError::SharedUuid { node, owner });
         }
-        let came = known.filter(|known| known.incarnation != Incarnation::default());
-        let replaced = came.is_some_and(|known| known.incarnation != member.incarnation);
-        if let Some(known) = came
+        let joined_before =
+            existing.filter(|existing| existing.incarnation != Incarnation::default());
+        let replaced =
+            joined_before.is_some_and(|existing| existing.incarnation != member.incarnation);
+        if let Some(existing) = joined_before
             && !replaced
-            && known.witness != member.witness
+            && existing.witness != member.witness
         {
-            let was = if known.witness { "witness" } else { "server" };
-            return Err(JoinError::OtherKind(node, was));
+            let kind = if existing.witness {
+                "witness"
+            } else {
+                "server"
+            };
+            return Err(MemberJoinError::KindChanged(node, kind));
         }
-        if let Some(known) = came
+        if let Some(existing) = joined_before
             && replaced
-            && serves_elsewhere(known, &member, self.seen().nodes.get(&node))
+            && serves_elsewhere(existing, &member, self.cluster_view().nodes.get(&node))
         {
-            return Err(JoinError::Taken(node, known.address.clone()));
+            return Err(MemberJoinError::IdInUse(node, existing.address.clone()));
         }
-        if replaced && is_listed(&self.raft(), node) {
-            rules::judge_replacement(&self.voters(&members), node)?;
+        if replaced && is_in_raft_config(&self.raft(), node) {
+            rules::check_replacement(&self.voters(&members), node)?;
             // A new Raft directory has lost the votes and acknowledgements of the old one, so the
             // node must not vote until it has caught up with the log again (protocol 3.7).
-            tracing::warn!(%node, "member returned with a new Raft directory, re-adding it as a learner");
-            within(self.context.consensus.remove(node)).await?;
+            tracing::warn!(
+                %node,
+                "member returned with a new Raft directory, re-adding it as a learner"
+            );
+            with_timeout(self.context.consensus.remove(node)).await?;
         }
-        let after = with(&members, node, member.clone());
-        if known != Some(&member) {
+        let after = with_member(&members, node, member.clone());
+        if existing != Some(&member) {
             self.commit(&leadership, &after).await?;
         }
-        if !is_listed(&self.raft(), node) {
+        if !is_in_raft_config(&self.raft(), node) {
             tracing::info!(%node, "adding node to Raft as a learner");
             let (address, incarnation) = (member.address.clone(), member.incarnation);
             let consensus = &self.context.consensus;
-            within(consensus.add_learner(node, address, incarnation, false)).await?;
+            with_timeout(consensus.add_learner(node, address, incarnation, false)).await?;
         }
         if member.standing == Standing::Voter && !self.raft().voters.contains(&node) {
-            let is_new = is_new(&self.context.accepted(), &self.seen());
-            if is_new && self.begun.elapsed() < FIRST_PRIMARY_MAX {
-                return Err(JoinError::TooEarly);
+            let is_new_cluster = is_new_cluster(&self.context.accepted(), &self.cluster_view());
+            if is_new_cluster && self.started_at.elapsed() < FIRST_PRIMARY_TIMEOUT {
+                return Err(MemberJoinError::AwaitingFirstPrimary);
             }
-            self.give_vote(node, &after).await?;
+            self.make_voter(node, &after).await?;
         }
         Ok(())
     }
 
     /// Acquires the membership lock for an admin request. The timeout is long enough to outlast a
     /// node's routine membership check, which holds the lock briefly, but not a real change.
-    async fn turn(&self) -> Result<MutexGuard<'_, ()>, Refused> {
-        let turn = timeout(TURN_MAX, self.one_at_a_time.lock()).await;
-        turn.map_err(|_| Refused::InFlight)
+    async fn lock_for_change(&self) -> Result<MutexGuard<'_, ()>, MemberChangeError> {
+        let guard = timeout(LOCK_TIMEOUT, self.change_lock.lock()).await;
+        guard.map_err(|_| MemberChangeError::ChangeInProgress)
     }
 
     /// Allows a node that is not in the configuration file to join as a learner.
@@ -231,21 +246,21 @@ impl Membership {
         node: NodeId,
         address: String,
         gate_address: String,
-    ) -> Result<String, Refused> {
+    ) -> Result<String, MemberChangeError> {
         for address in [&address, &gate_address] {
             let endpoint: Result<Endpoint, _> = address.parse();
-            if !endpoint.is_ok_and(|to| to.is_reachable()) {
-                return Err(Refused::Address(address.clone()));
+            if !endpoint.is_ok_and(|to| to.is_advertisable()) {
+                return Err(MemberChangeError::InvalidAddress(address.clone()));
             }
         }
-        let _turn = self.turn().await?;
-        let (leadership, members) = self.settled().await?;
-        let known = members.get(&node);
+        let _guard = self.lock_for_change().await?;
+        let (leadership, members) = self.settled_members().await?;
+        let existing = members.get(&node);
         if node == NodeId::ZERO {
-            return Err(Refused::Zero);
+            return Err(MemberChangeError::ZeroNodeId);
         }
-        if known.is_some_and(|known| known.standing != Standing::Removed) {
-            return Err(Refused::Member(node));
+        if existing.is_some_and(|existing| existing.standing != Standing::Removed) {
+            return Err(MemberChangeError::AlreadyMember(node));
         }
         // Keep the details of a node that was removed earlier, so that its join shows whether its
         // Raft directory is the same or new.
@@ -253,9 +268,9 @@ impl Membership {
             address,
             gate_address,
             standing: Standing::Learner,
-            ..known.cloned().unwrap_or_default()
+            ..existing.cloned().unwrap_or_default()
         };
-        let after = with(&members, node, member);
+        let after = with_member(&members, node, member);
         self.commit(&leadership, &after).await?;
         tracing::info!(%node, "added member, which may now join as a learner");
         Ok(format!(
@@ -265,63 +280,63 @@ impl Membership {
     }
 
     /// Promotes a learner to a voter, if it has caught up.
-    pub(crate) async fn promote(&self, node: NodeId) -> Result<String, Refused> {
-        let _turn = self.turn().await?;
-        let (leadership, members) = self.settled().await?;
+    pub(crate) async fn promote(&self, node: NodeId) -> Result<String, MemberChangeError> {
+        let _guard = self.lock_for_change().await?;
+        let (leadership, members) = self.settled_members().await?;
         let member = members.get(&node);
         let Some(member) = member.filter(|member| member.standing != Standing::Removed) else {
-            return Err(Refused::NotAMember(node));
+            return Err(MemberChangeError::NotAMember(node));
         };
         if self.raft().voters.contains(&node) {
-            return Err(Refused::Voter(node));
+            return Err(MemberChangeError::AlreadyVoter(node));
         }
-        if member.incarnation == Incarnation::default() || !is_listed(&self.raft(), node) {
-            return Err(Refused::NotHere(node));
+        if member.incarnation == Incarnation::default() || !is_in_raft_config(&self.raft(), node) {
+            return Err(MemberChangeError::NotJoined(node));
         }
-        if let Err(why) = self.is_ready(node, member) {
-            return Err(Refused::NotReady { node, why });
+        if let Err(reason) = self.check_ready(node, member) {
+            return Err(MemberChangeError::NotReady { node, reason });
         }
-        self.judge_vote(node, &members)?;
+        self.check_new_voter(node, &members)?;
         let voter = Member {
             standing: Standing::Voter,
             ..member.clone()
         };
-        let after = with(&members, node, voter);
+        let after = with_member(&members, node, voter);
         self.commit(&leadership, &after).await?;
-        self.give_vote(node, &after).await?;
+        self.make_voter(node, &after).await?;
         Ok(format!("node {node} is now a voter"))
     }
 
     /// Removes a member. The node stays listed as removed, so that it cannot rejoin without
     /// `quorate members add`.
-    pub(crate) async fn remove(&self, node: NodeId) -> Result<String, Refused> {
-        let _turn = self.turn().await?;
-        let (leadership, members) = self.settled().await?;
+    pub(crate) async fn remove(&self, node: NodeId) -> Result<String, MemberChangeError> {
+        let _guard = self.lock_for_change().await?;
+        let (leadership, members) = self.settled_members().await?;
         let member = members.get(&node);
         let raft = self.raft();
-        let Some(member) =
-            member.filter(|member| member.standing != Standing::Removed || is_listed(&raft, node))
-        else {
-            return Err(Refused::NotAMember(node));
+        let Some(member) = member.filter(|member| {
+            member.standing != Standing::Removed || is_in_raft_config(&raft, node)
+        }) else {
+            return Err(MemberChangeError::NotAMember(node));
         };
         if raft.voters.contains(&node) {
             let mut after = self.voters(&members);
             after.remove(&node);
-            rules::judge_removal(&after)?;
+            rules::check_removal(&after)?;
         }
         if node == self.context.node() {
-            return Err(Refused::Leads(node));
+            return Err(MemberChangeError::IsLeader(node));
         }
         let removed = Member {
             standing: Standing::Removed,
             ..member.clone()
         };
-        let after = with(&members, node, removed);
+        let after = with_member(&members, node, removed);
         // Commit the intent before changing Raft's configuration, so that the next leader can
         // finish the removal.
         self.commit(&leadership, &after).await?;
-        if is_listed(&self.raft(), node) {
-            within(self.context.consensus.remove(node)).await?;
+        if is_in_raft_config(&self.raft(), node) {
+            with_timeout(self.context.consensus.remove(node)).await?;
         }
         tracing::info!(%node, "removed member");
         Ok(format!("node {node} was removed"))
@@ -330,12 +345,12 @@ impl Membership {
     /// Periodically finishes interrupted membership changes while this node is the Raft leader.
     async fn run(self: Arc<Self>) {
         loop {
-            tokio::time::sleep(LOOK).await;
-            if Leadership::current(&self.context.consensus).is_none() {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            if LeaderHandle::current(&self.context.consensus).is_none() {
                 continue;
             }
-            let _turn = self.one_at_a_time.lock().await;
-            if let Err(error) = self.finish().await {
+            let _guard = self.change_lock.lock().await;
+            if let Err(error) = self.finish_interrupted().await {
                 tracing::debug!(
                     error = &error as &dyn std::error::Error,
                     "failed to finish a membership change, will retry"
@@ -344,25 +359,25 @@ impl Membership {
         }
     }
 
-    async fn finish(&self) -> Result<(), JoinError> {
+    async fn finish_interrupted(&self) -> Result<(), MemberJoinError> {
         let raft = self.raft();
         let members = self.context.members();
         if is_removed(&members, self.context.node()) {
-            self.hand_over(&members).await;
+            self.step_down(&members).await;
             return Ok(());
         }
-        let left = left_to_remove(&members, &raft, self.context.node());
-        if !raft.joint && left.is_none() {
+        let unremoved = pending_removal(&members, &raft, self.context.node());
+        if !raft.joint && unremoved.is_none() {
             return Ok(());
         }
-        let (_, members) = self.up_to_date().await?;
+        let (_, members) = self.current_members().await?;
         if self.raft().joint {
             tracing::info!("finishing an interrupted change of voters");
-            within(self.context.consensus.finish_change()).await?;
+            with_timeout(self.context.consensus.finish_membership_change()).await?;
         }
-        if let Some(node) = left_to_remove(&members, &self.raft(), self.context.node()) {
+        if let Some(node) = pending_removal(&members, &self.raft(), self.context.node()) {
             tracing::info!(%node, "finishing an interrupted member removal");
-            within(self.context.consensus.remove(node)).await?;
+            with_timeout(self.context.consensus.remove(node)).await?;
         }
         Ok(())
     }
@@ -370,26 +385,30 @@ impl Membership {
     /// Requests a switchover because this node was elected leader while its own removal was
     /// unfinished. Its successor completes the removal. Until there is one, this node keeps its
     /// role.
-    async fn hand_over(&self, members: &Members) {
-        let mut seen = (*self.seen()).clone();
-        seen.nodes.retain(|node, _| !is_removed(members, *node));
-        if let Ok(to) = choose(&seen, members, None) {
-            self.context.tell_control(Input::Switchover { to }).await;
+    async fn step_down(&self, members: &Members) {
+        let mut cluster_view = (*self.cluster_view()).clone();
+        cluster_view
+            .nodes
+            .retain(|node, _| !is_removed(members, *node));
+        if let Ok(to) = choose_target(&cluster_view, members, None) {
+            self.context
+                .notify_control(RoleInput::Switchover { to })
+                .await;
         }
     }
 
     /// Makes a learner a Raft voter, once it has caught up and if the resulting set of voters is
     /// safe.
-    async fn give_vote(&self, node: NodeId, members: &Members) -> Result<(), JoinError> {
+    async fn make_voter(&self, node: NodeId, members: &Members) -> Result<(), MemberJoinError> {
         let mut view = self.context.consensus.view();
-        let caught_up = view.wait_for(|view| behind(view, node) <= BEHIND_MAX);
-        if !matches!(timeout(STEP_MAX, caught_up).await, Ok(Ok(_))) {
-            let behind = behind(&self.raft(), node);
-            return Err(JoinError::Behind { node, behind });
+        let caught_up = view.wait_for(|view| entries_behind(view, node) <= PROMOTION_LAG_MAX);
+        if !matches!(timeout(LEADER_STEP_TIMEOUT, caught_up).await, Ok(Ok(_))) {
+            let behind = entries_behind(&self.raft(), node);
+            return Err(MemberJoinError::Lagging { node, behind });
         }
-        self.answers_heartbeats(node).await?;
-        self.judge_vote(node, members)?;
-        within(self.context.consensus.promote(BTreeSet::from([node]))).await?;
+        self.wait_for_heartbeat(node).await?;
+        self.check_new_voter(node, members)?;
+        with_timeout(self.context.consensus.promote(BTreeSet::from([node]))).await?;
         tracing::info!(%node, "promoted node to voter");
         Ok(())
     }
@@ -397,49 +416,54 @@ impl Membership {
     /// Waits until `node` responds to a new heartbeat. The leader lease may depend on the node as
     /// soon as it is a voter, and without a recent response the gate would close until the next
     /// heartbeat.
-    async fn answers_heartbeats(&self, node: NodeId) -> Result<(), JoinError> {
+    async fn wait_for_heartbeat(&self, node: NodeId) -> Result<(), MemberJoinError> {
         let lease = self.context.consensus.lease();
-        let newest = || lease.answered().get(&node).copied();
+        let newest = || lease.acked_heartbeats().get(&node).copied();
         let before = newest();
         let answered = async {
             while newest() <= before {
-                tokio::time::sleep(HEARTBEAT_LOOK).await;
+                tokio::time::sleep(HEARTBEAT_POLL_INTERVAL).await;
             }
         };
-        let answered = timeout(STEP_MAX, answered).await;
-        answered.map_err(|_| JoinError::Silent(node))
+        let answered = timeout(LEADER_STEP_TIMEOUT, answered).await;
+        answered.map_err(|_| MemberJoinError::NoHeartbeat(node))
     }
 
-    fn judge_vote(&self, node: NodeId, members: &Members) -> Result<(), Refusal> {
+    fn check_new_voter(&self, node: NodeId, members: &Members) -> Result<(), UnsafeChangeError> {
         let mut after = self.voters(members);
-        after.insert(node, voter(node, members, &self.seen()));
-        rules::judge(&after)
+        after.insert(node, voter_state(node, members, &self.cluster_view()));
+        rules::check_voters(&after)
     }
 
     /// Checks that a learner can be promoted: it has nearly all of the Raft log, and it is healthy
     /// or a witness.
-    fn is_ready(&self, node: NodeId, member: &Member) -> Result<(), String> {
-        let lacks = behind(&self.raft(), node);
-        if lacks > BEHIND_MAX {
-            return Err(format!("its Raft log is {lacks} entries behind the leader's"));
+    fn check_ready(&self, node: NodeId, member: &Member) -> Result<(), String> {
+        let missing = entries_behind(&self.raft(), node);
+        if missing > PROMOTION_LAG_MAX {
+            return Err(format!(
+                "its Raft log is {missing} entries behind the leader's"
+            ));
         }
-        let seen = self.seen();
-        let Some(report) = seen.nodes.get(&node) else {
+        let cluster_view = self.cluster_view();
+        let Some(report) = cluster_view.nodes.get(&node) else {
             return Err("no status report has been received from it".to_owned());
         };
         match report.healthy || member.witness {
             true => Ok(()),
-            false => Err(format!("its server is unhealthy ({}): {}", report.role, report.message)),
+            false => Err(format!(
+                "its server is unhealthy ({}): {}",
+                report.role, report.message
+            )),
         }
     }
 
-    fn voters(&self, members: &Members) -> Voters {
-        let (seen, raft) = (self.seen(), self.raft());
-        let voter = |node: &NodeId| (*node, voter(*node, members, &seen));
+    fn voters(&self, members: &Members) -> VoterStates {
+        let (cluster_view, raft) = (self.cluster_view(), self.raft());
+        let voter = |node: &NodeId| (*node, voter_state(*node, members, &cluster_view));
         raft.voters.iter().map(voter).collect()
     }
 
-    fn seen(&self) -> Arc<ClusterView> {
+    fn cluster_view(&self) -> Arc<ClusterView> {
         self.context.cluster_view()
     }
 
@@ -449,40 +473,46 @@ impl Membership {
 
     /// Confirms this node's leadership and returns the members, including all changes by earlier
     /// leaders. A new list that is based on an older one would undo those changes.
-    async fn up_to_date(&self) -> Result<(Leadership, Arc<Members>), JoinError> {
-        let leadership = Leadership::obtain(&self.context.consensus, STEP_MAX).await?;
+    async fn current_members(&self) -> Result<(LeaderHandle, Arc<Members>), MemberJoinError> {
+        let leadership = LeaderHandle::obtain(&self.context.consensus, LEADER_STEP_TIMEOUT).await?;
         let members = self.context.members();
         Ok((leadership, members))
     }
 
-    /// Like [`Self::up_to_date`], but fails if an earlier membership change is unfinished.
-    async fn settled(&self) -> Result<(Leadership, Arc<Members>), Refused> {
-        let (leadership, members) = self.up_to_date().await?;
+    /// Like [`Self::current_members`], but fails if an earlier membership change is unfinished.
+    async fn settled_members(&self) -> Result<(LeaderHandle, Arc<Members>), MemberChangeError> {
+        let (leadership, members) = self.current_members().await?;
         let raft = self.raft();
-        match raft.joint || left_to_remove(&members, &raft, self.context.node()).is_some() {
-            true => Err(Refused::InFlight),
+        match raft.joint || pending_removal(&members, &raft, self.context.node()).is_some() {
+            true => Err(MemberChangeError::ChangeInProgress),
             false => Ok((leadership, members)),
         }
     }
 
-    async fn commit(&self, leadership: &Leadership, members: &Members) -> Result<(), JoinError> {
+    async fn commit(
+        &self,
+        leadership: &LeaderHandle,
+        members: &Members,
+    ) -> Result<(), MemberJoinError> {
         let command = Command::Members(members.clone());
-        Ok(leadership.commit(command, STEP_MAX).await?)
+        Ok(leadership.commit(command, LEADER_STEP_TIMEOUT).await?)
     }
 }
 
-async fn within(change: impl Future<Output = Result<(), ChangeError>>) -> Result<(), JoinError> {
-    let changed = timeout(STEP_MAX, change).await;
-    Ok(changed.map_err(|_| JoinError::Late)??)
+async fn with_timeout(
+    change: impl Future<Output = Result<(), RaftRequestError>>,
+) -> Result<(), MemberJoinError> {
+    let changed = timeout(LEADER_STEP_TIMEOUT, change).await;
+    Ok(changed.map_err(|_| MemberJoinError::TimedOut)??)
 }
 
-fn with(members: &Members, node: NodeId, member: Member) -> Members {
+fn with_member(members: &Members, node: NodeId, member: Member) -> Members {
     let mut members = members.clone();
     members.insert(node, member);
     members
 }
 
-fn is_listed(raft: &RaftView, node: NodeId) -> bool {
+fn is_in_raft_config(raft: &RaftView, node: NodeId) -> bool {
     raft.voters.contains(&node) || raft.learners.contains(&node)
 }
 
@@ -493,14 +523,14 @@ fn is_removed(members: &Members, node: NodeId) -> bool {
 
 /// Returns whether the cluster was just bootstrapped. Operators expect the bootstrap node to be the
 /// first primary, but another voter would take over if its server started faster.
-fn is_new(accepted: &GtidSet, seen: &ClusterView) -> bool {
-    let mut nodes = seen.nodes.values();
+fn is_new_cluster(accepted: &GtidSet, cluster_view: &ClusterView) -> bool {
+    let mut nodes = cluster_view.nodes.values();
     accepted.is_empty() && nodes.all(|node| node.role != Role::Primary)
 }
 
 /// Returns the number of Raft log entries that `node` is missing according to this leader, or
 /// `u64::MAX` if unknown.
-fn behind(raft: &RaftView, node: NodeId) -> u64 {
+fn entries_behind(raft: &RaftView, node: NodeId) -> u64 {
     let last = raft.last_log.map_or(0, |last| last.0);
     let matched = raft.matched.get(&node).copied().flatten();
     matched.map_or(u64::MAX, |matched| last.saturating_sub(matched.0))
@@ -508,38 +538,39 @@ fn behind(raft: &RaftView, node: NodeId) -> u64 {
 
 /// Returns a removed member that is still in Raft's configuration. The leader is excluded, because
 /// it cannot remove itself.
-fn left_to_remove(members: &Members, raft: &RaftView, own: NodeId) -> Option<NodeId> {
+fn pending_removal(members: &Members, raft: &RaftView, own_id: NodeId) -> Option<NodeId> {
     let mut removed = members
         .iter()
         .filter(|(_, member)| member.standing == Standing::Removed);
-    let left = removed.find(|(node, _)| **node != own && is_listed(raft, **node));
-    left.map(|(node, _)| *node)
+    let unremoved = removed.find(|(node, _)| **node != own_id && is_in_raft_config(raft, **node));
+    unremoved.map(|(node, _)| *node)
 }
 
-fn voter(node: NodeId, members: &Members, seen: &ClusterView) -> Voter {
-    let report = seen.nodes.get(&node);
-    Voter {
-        answers: report.is_some_and(|report| report.role != Role::Down),
+fn voter_state(node: NodeId, members: &Members, cluster_view: &ClusterView) -> VoterState {
+    let report = cluster_view.nodes.get(&node);
+    VoterState {
+        is_reachable: report.is_some_and(|report| report.role != Role::Down),
         has_data: members.get(&node).is_none_or(|member| !member.witness),
-        promotable: report.is_some_and(NodeView::has_fit_server),
+        is_promotable: report.is_some_and(NodeView::has_fit_server),
     }
 }
 
 /// Returns whether the member is still healthy at its old address, which means that the joining
 /// node uses its id by mistake. Admitting that node would permanently cost the real member its
 /// vote.
-fn serves_elsewhere(known: &Member, newcomer: &Member, seen: Option<&NodeView>) -> bool {
+fn serves_elsewhere(existing: &Member, newcomer: &Member, report: Option<&NodeView>) -> bool {
     let serves =
-        |seen: &NodeView| seen.healthy && matches!(seen.role, Role::Primary | Role::Replica);
-    known.address != newcomer.address && seen.is_some_and(serves)
+        |report: &NodeView| report.healthy && matches!(report.role, Role::Primary | Role::Replica);
+    existing.address != newcomer.address && report.is_some_and(serves)
 }
 
 /// Returns another node that already owns the server UUID of `member`. A UUID must belong to one
 /// node, because a copied data directory would reuse GTIDs (threat A7).
-fn shared_uuid(members: &Members, node: NodeId, member: &Member) -> Option<NodeId> {
+fn uuid_owner(members: &Members, node: NodeId, member: &Member) -> Option<NodeId> {
     let uuid = member.server_uuid?;
-    let same =
-        |(other, known): &(&NodeId, &Member)| **other != node && known.server_uuid == Some(uuid);
+    let same = |(other, existing): &(&NodeId, &Member)| {
+        **other != node && existing.server_uuid == Some(uuid)
+    };
     members.iter().find(same).map(|(owner, _)| *owner)
 }
 
@@ -551,34 +582,34 @@ mod tests {
     use crate::testing::{cluster, node, up_to};
 
     #[test]
-    fn a_new_folder_takes_the_place_of_no_member_that_serves_at_another_address() {
+    fn detects_member_still_serving_at_old_address() {
         let at = |address: &str| Member {
             address: address.to_owned(),
             ..Member::default()
         };
-        for (address, seen, is_refused) in [
+        for (address, report, is_refused) in [
             ("db4:7013", node(Role::Replica, true), true),
             ("db4:7013", node(Role::Down, false), false),
             ("db4:7013", node(Role::Repairing, false), false),
             ("db2:7013", node(Role::Replica, true), false),
         ] {
-            let found = serves_elsewhere(&at("db2:7013"), &at(address), Some(&seen));
-            assert_eq!(found, is_refused, "{address}, {}", seen.role);
+            let found = serves_elsewhere(&at("db2:7013"), &at(address), Some(&report));
+            assert_eq!(found, is_refused, "{address}, {}", report.role);
         }
     }
 
     #[test]
-    fn a_cluster_is_new_until_it_has_a_primary_or_data() {
+    fn cluster_is_new_until_it_has_primary_or_data() {
         let view = |role| cluster([node(role, false)]);
         for role in [Role::Repairing, Role::Replica, Role::Promoting] {
-            assert!(is_new(&GtidSet::new(), &view(role)));
-            assert!(!is_new(&up_to(1), &view(role)));
+            assert!(is_new_cluster(&GtidSet::new(), &view(role)));
+            assert!(!is_new_cluster(&up_to(1), &view(role)));
         }
-        assert!(!is_new(&GtidSet::new(), &view(Role::Primary)));
+        assert!(!is_new_cluster(&GtidSet::new(), &view(Role::Primary)));
     }
 
     #[test]
-    fn a_server_s_uuid_belongs_to_one_node() {
+    fn server_uuid_belongs_to_one_node() {
         let with = |server_uuid| Member {
             incarnation: Incarnation(7),
             server_uuid,
@@ -592,8 +623,12 @@ mod tests {
             (NodeId(2), with(other)),
             (NodeId(3), with(None)),
         ]);
-        let owner = |node, uuid| shared_uuid(&members, NodeId(node), &with(uuid));
-        assert_eq!(owner(4, one), Some(NodeId(1)), "a copy of node 1's data directory");
+        let owner = |node, uuid| uuid_owner(&members, NodeId(node), &with(uuid));
+        assert_eq!(
+            owner(4, one),
+            Some(NodeId(1)),
+            "a copy of node 1's data directory"
+        );
         assert_eq!(owner(2, one), Some(NodeId(1)));
         assert_eq!(owner(1, one), None, "a node may keep its own UUID");
         assert_eq!(owner(4, Some(Uuid([3; 16]))), None);

@@ -10,132 +10,148 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_consensus::{AppliedState, DiskUse, LogMarks, MarkSpacing, RaftView, ReadError};
-use quorate_role::Input;
-use quorate_types::{ClusterView, Command, LogIndex, LogState, NodeView, Retention, Rule};
+use quorate_consensus::{
+    AppliedState, LogDiskUsage, LogReadError, LogSizeHistory, RaftView, SampleSpacing,
+};
+use quorate_role::RoleInput;
+use quorate_types::{ClusterView, Command, LogIndex, LogRetention, NodeView, RaftLogStats, Rule};
 use tokio::time::Instant;
 
-use self::plan::Plan;
+use self::plan::PurgePlan;
 use crate::config;
-use crate::context::Context;
-use crate::leadership::{Leadership, STEP_MAX};
-use crate::tasks::Tasks;
+use crate::context::NodeContext;
+use crate::leadership::{LEADER_STEP_TIMEOUT, LeaderHandle};
+use crate::tasks::BackgroundTasks;
 
 /// The interval between checks of the log's size and age.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The shorter check interval when the log is near its budget, where writes may soon have to stop
 /// or can resume.
-const LOOK_NEAR: Duration = Duration::from_millis(50);
+const FAST_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The time after which a snapshot that was requested but has not appeared is requested again.
-const SNAPSHOT_MAX: Duration = Duration::from_secs(30);
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The interval between measurements of the log's disk usage.
-const MEASURE: Duration = Duration::from_secs(5);
+const DISK_USAGE_INTERVAL: Duration = Duration::from_secs(5);
 /// The number of steps into which the size and age limits are divided. The log is purged a step at
 /// a time, because each purge costs a log entry and a snapshot.
-const STEPS: u64 = 64;
+const PURGE_STEPS: u64 = 64;
 /// The minimum interval, in milliseconds, between two marks that record the log's size at a point
 /// in time.
-const MARK_MS_MIN: u64 = 1000;
+const MARK_INTERVAL_MIN_MS: u64 = 1000;
 
 /// The background task that purges the Raft log and enforces its disk budget. It runs on every
 /// node.
-pub(crate) struct Retainer {
-    context: Arc<Context>,
+pub(crate) struct LogRetentionTask {
+    context: Arc<NodeContext>,
 }
 
 /// The state that the retention loop keeps between iterations.
 #[derive(Default)]
-struct Progress {
-    snapshot: Option<AskedSnapshot>,
+struct RetentionLoopState {
+    snapshot: Option<SnapshotRequest>,
     /// The time of the last measurement of the log's files, and their size in bytes.
     measured: Option<(Instant, u64)>,
 }
 
 /// A pending request for a Raft snapshot, which is needed before the log can be deleted up to
 /// `upto`.
-struct AskedSnapshot {
+struct SnapshotRequest {
     upto: LogIndex,
-    at: Instant,
+    requested_at: Instant,
     /// The index of the newest snapshot at the time of the request.
     newest: Option<LogIndex>,
 }
 
-impl AskedSnapshot {
+impl SnapshotRequest {
     /// Returns whether it is still worth waiting for this snapshot. Raft drops a request that
     /// arrives while a snapshot is being built, so the snapshot that appears may be too old, and
     /// must be requested again.
     fn is_awaited(&self, purged: LogIndex, newest: Option<LogIndex>) -> bool {
-        self.upto >= purged && self.newest == newest && self.at.elapsed() < SNAPSHOT_MAX
+        self.upto >= purged
+            && self.newest == newest
+            && self.requested_at.elapsed() < SNAPSHOT_TIMEOUT
     }
 }
 
-impl Retainer {
-    pub(crate) fn start(context: &Arc<Context>, tasks: &mut Tasks) {
+impl LogRetentionTask {
+    pub(crate) fn start(context: &Arc<NodeContext>, tasks: &mut BackgroundTasks) {
         let context = context.clone();
         tasks.spawn(Self { context }.run());
     }
 
     async fn run(self) {
         tokio::select! {
-            () = self.keep_limits() => {}
+            () = self.enforce_limits() => {}
             // The budget is watched separately, because a purge may wait for a quorum while a fast
             // primary fills a small budget within a second.
             () = self.watch_budget() => {}
         }
     }
 
-    async fn keep_limits(&self) {
+    async fn enforce_limits(&self) {
         let consensus = &self.context.consensus;
-        let mut progress = Progress::default();
-        let newest_ms = consensus.marks().0.newest_ms();
-        let begun_ms = begun_ms(newest_ms, self.context.clock.wall_ms(), self.spacing().ms);
-        let begun = Instant::now();
+        let mut progress = RetentionLoopState::default();
+        let newest_ms = consensus.size_history().0.last_sample_ms();
+        let initial_clock_ms =
+            initial_clock_ms(newest_ms, self.context.clock.wall_ms(), self.spacing().ms);
+        let started_at = Instant::now();
         loop {
-            let is_near = self.context.latest.log.borrow().bytes >= self.config().budget_bytes / 2;
-            tokio::time::sleep(if is_near { LOOK_NEAR } else { LOOK }).await;
-            let now_ms = begun_ms + begun.elapsed().as_millis() as u64;
-            if consensus.mark_log(now_ms, self.spacing()).await.is_err() {
+            let is_near_budget =
+                self.context.shared.log.borrow().bytes >= self.config().budget_bytes / 2;
+            tokio::time::sleep(if is_near_budget {
+                FAST_POLL_INTERVAL
+            } else {
+                POLL_INTERVAL
+            })
+            .await;
+            let now_ms = initial_clock_ms + started_at.elapsed().as_millis() as u64;
+            if consensus
+                .sample_log_size(now_ms, self.spacing())
+                .await
+                .is_err()
+            {
                 return;
             }
-            let (marks, first) = consensus.marks();
+            let (marks, first) = consensus.size_history();
             let state = self.context.applied_state();
             let retention = self.purge(&marks, first, now_ms, &state).await;
-            self.free(first, &mut progress).await;
+            self.delete_purged(first, &mut progress).await;
             let log = self.measure(now_ms, &mut progress).await;
-            self.context.latest.log.send_modify(|known| {
-                let is_full = known.is_full;
-                *known = LogState { is_full, ..log };
-                self.context.metrics.log.set(known, retention.purged);
+            self.context.shared.log.send_modify(|current| {
+                let is_full = current.is_full;
+                *current = RaftLogStats { is_full, ..log };
+                self.context.metrics.log.set(current, retention.purged);
             });
-            self.context.latest.retention.send_replace(retention);
+            self.context.shared.retention.send_replace(retention);
         }
     }
 
-    fn config(&self) -> &config::Retention {
+    fn config(&self) -> &config::RetentionConfig {
         &self.context.config.retention
     }
 
-    fn spacing(&self) -> MarkSpacing {
+    fn spacing(&self) -> SampleSpacing {
         let age_ms = u64::try_from(self.config().log_age.as_millis()).unwrap_or(u64::MAX);
         let limit = match self.config().log_bytes {
             0 => self.config().budget_bytes,
             limit => limit,
         };
-        MarkSpacing {
-            bytes: limit / STEPS,
+        SampleSpacing {
+            bytes: limit / PURGE_STEPS,
             ms: match age_ms {
                 0 => u64::MAX,
-                age => (age / STEPS).max(MARK_MS_MIN),
+                age => (age / PURGE_STEPS).max(MARK_INTERVAL_MIN_MS),
             },
         }
     }
 
     /// Returns the index up to which log entries exceed the size or age limit.
-    fn wanted(&self, marks: &LogMarks, first: LogIndex, now_ms: u64) -> LogIndex {
+    fn purge_target(&self, marks: &LogSizeHistory, first: LogIndex, now_ms: u64) -> LogIndex {
         let limit = self.config().log_bytes;
-        let by_size = (limit > 0).then(|| marks.beyond_size(first, limit));
+        let by_size = (limit > 0).then(|| marks.purge_point_by_size(first, limit));
         let age_ms = u64::try_from(self.config().log_age.as_millis()).unwrap_or(u64::MAX);
-        let by_age = (age_ms > 0).then(|| marks.beyond_age(first, now_ms.saturating_sub(age_ms)));
+        let by_age =
+            (age_ms > 0).then(|| marks.purge_point_by_age(first, now_ms.saturating_sub(age_ms)));
         by_size.max(by_age).flatten().unwrap_or(LogIndex::ZERO)
     }
 
@@ -143,46 +159,46 @@ impl Retainer {
     /// entries that exceed the limits and are safe to delete.
     async fn purge(
         &self,
-        marks: &LogMarks,
+        marks: &LogSizeHistory,
         first: LogIndex,
         now_ms: u64,
         state: &AppliedState,
-    ) -> Retention {
-        let mut retention = Retention {
-            purged: state.purged,
-            wanted: self.wanted(marks, first, now_ms).min(state.index()),
+    ) -> LogRetention {
+        let mut retention = LogRetention {
+            purged: state.last_purged,
+            wanted: self.purge_target(marks, first, now_ms).min(state.index()),
             held_by: BTreeMap::new(),
         };
-        if retention.wanted <= state.purged {
+        if retention.wanted <= state.last_purged {
             return retention;
         }
         let raft = self.context.raft_view();
         let cluster = self.context.cluster_view();
         let plan = self.plan(&raft, &cluster, state, &retention).await;
-        let is_pressed = plan.is_pressed;
-        let mut verdict = plan.judge();
+        let is_under_pressure = plan.is_under_pressure;
+        let mut decision = plan.decide();
         if !Rule::PurgeNeedsCopies.holds() {
-            verdict.upto = retention.wanted;
+            decision.upto = retention.wanted;
         }
         if let Some((_, permit)) = state.permits.current()
-            && permit.pinned < verdict.upto
+            && permit.pinned < decision.upto
         {
             // The state machine enforces the permit's pin too when it applies the purge.
-            verdict.upto = permit.pinned;
-            let why = format!("is being cloned from node {}", permit.donor);
-            verdict.held_by.insert(permit.recipient, why);
+            decision.upto = permit.pinned;
+            let reason = format!("is being cloned from node {}", permit.donor);
+            decision.blockers.insert(permit.recipient, reason);
         }
-        if let Some(open) = state.open_since {
-            verdict.upto = verdict.upto.min(LogIndex(open.0.saturating_sub(1)));
+        if let Some(open) = state.first_open_fragment {
+            decision.upto = decision.upto.min(LogIndex(open.0.saturating_sub(1)));
         }
-        retention.held_by = verdict.held_by;
+        retention.held_by = decision.blockers;
         // Never purge during a change of voters, when both the old and the new set count.
-        if verdict.upto > state.purged
+        if decision.upto > state.last_purged
             && !raft.joint
             && let Some(leadership) = self.leadership(state)
             && self.context.consensus.view().borrow().voters == raft.voters
         {
-            purge(&leadership, verdict.upto, is_pressed).await;
+            commit_purge(&leadership, decision.upto, is_under_pressure).await;
         }
         retention
     }
@@ -192,38 +208,39 @@ impl Retainer {
         raft: &RaftView,
         cluster: &ClusterView,
         state: &AppliedState,
-        retention: &Retention,
-    ) -> Plan {
+        retention: &LogRetention,
+    ) -> PurgePlan {
         let mut copies = BTreeMap::new();
         let mut followers = BTreeMap::new();
         for (node, view) in &cluster.nodes {
-            let needs = self.needs(view).await;
+            let first_needed = self.first_needed(view).await;
             let is_member = raft.voters.contains(node) || raft.learners.contains(node);
-            if let (Ok(needs), true) = (&needs, is_member) {
-                followers.insert(*node, *needs);
+            if let (Ok(first_needed), true) = (&first_needed, is_member) {
+                followers.insert(*node, *first_needed);
             }
             let member = state.members.get(node);
             let has_server = member.is_some_and(|member| member.server_uuid.is_some());
             if raft.voters.contains(node) && has_server {
-                copies.insert(*node, needs);
+                copies.insert(*node, first_needed);
             }
         }
         let limit = self.config().log_bytes;
-        let bytes = self.context.latest.log.borrow().bytes;
-        Plan {
+        let bytes = self.context.shared.log.borrow().bytes;
+        PurgePlan {
             voters: raft.voters.len(),
             copies,
             followers,
-            is_pressed: bytes >= self.config().room_bytes() || (limit > 0 && bytes >= 2 * limit),
+            is_under_pressure: bytes >= self.config().resume_writes_bytes()
+                || (limit > 0 && bytes >= 2 * limit),
             purged: retention.purged,
-            wanted: retention.wanted,
+            target: retention.wanted,
         }
     }
 
     /// Returns the first log entry that a server still needs, based on the transactions that it has
     /// synced to disk. Only a healthy primary or replica counts, since that implies the settings
     /// that make them durable. Otherwise returns the reason, phrased to follow the node's name.
-    async fn needs(&self, view: &NodeView) -> Result<LogIndex, String> {
+    async fn first_needed(&self, view: &NodeView) -> Result<LogIndex, String> {
         if !view.has_fit_server() {
             return Err(match view.message.as_str() {
                 "" => format!("has the role {}", view.role),
@@ -233,87 +250,92 @@ impl Retainer {
         let log = self.context.consensus.accepted_log();
         match log.first_needed(&view.durable).await {
             Ok(needed) => Ok(needed),
-            Err(ReadError::Purged { .. }) => Err("needs log entries that are already purged".to_owned()),
+            Err(LogReadError::Purged { .. }) => {
+                Err("needs log entries that are already purged".to_owned())
+            }
             Err(error) => {
-                let why = quorate_types::chain(&error);
-                tracing::warn!(error = why, "failed to find the first log entry that a server needs");
-                Err(why)
+                let reason = quorate_types::error_chain(&error);
+                tracing::warn!(
+                    error = reason,
+                    "failed to find the first log entry that a server needs"
+                );
+                Err(reason)
             }
         }
     }
 
     /// Returns this node's leadership, but only once its first log entry has ended the previous
     /// epoch.
-    fn leadership(&self, state: &AppliedState) -> Option<Leadership> {
-        let leadership = Leadership::current(&self.context.consensus)?;
-        let began = state.set_primary.map(|id| id.leader) == Some(leadership.id());
-        began.then_some(leadership)
+    fn leadership(&self, state: &AppliedState) -> Option<LeaderHandle> {
+        let leadership = LeaderHandle::current(&self.context.consensus)?;
+        let has_started = state.last_set_primary.map(|id| id.leader) == Some(leadership.id());
+        has_started.then_some(leadership)
     }
 
     /// Deletes the purged entries from the local disk. If no snapshot covers them yet, requests one
     /// first.
-    async fn free(&self, first: LogIndex, progress: &mut Progress) {
-        let purged = self.context.applied_state().purged;
+    async fn delete_purged(&self, first: LogIndex, progress: &mut RetentionLoopState) {
+        let purged = self.context.applied_state().last_purged;
         if purged == LogIndex::ZERO || purged < first {
             progress.snapshot = None;
             return;
         }
         let snapshot = self.context.consensus.view().borrow().snapshot;
         let newest = snapshot.map(|snapshot| snapshot.index);
-        let asked = if newest >= Some(purged) {
+        let requested = if newest >= Some(purged) {
             self.context.consensus.purge_log().await
         } else {
-            let asked = progress.snapshot.as_ref();
-            if asked.is_some_and(|asked| asked.is_awaited(purged, newest)) {
+            let requested = progress.snapshot.as_ref();
+            if requested.is_some_and(|requested| requested.is_awaited(purged, newest)) {
                 return;
             }
-            progress.snapshot = Some(AskedSnapshot {
+            progress.snapshot = Some(SnapshotRequest {
                 upto: purged,
-                at: Instant::now(),
+                requested_at: Instant::now(),
                 newest,
             });
             self.context.consensus.snapshot().await
         };
-        if let Err(error) = asked {
+        if let Err(error) = requested {
             tracing::debug!(%error, "failed to delete purged Raft log entries");
         }
     }
 
-    async fn measure(&self, now_ms: u64, progress: &mut Progress) -> LogState {
+    async fn measure(&self, now_ms: u64, progress: &mut RetentionLoopState) -> RaftLogStats {
         let files = match progress.measured {
-            Some((at, bytes)) if at.elapsed() < MEASURE => bytes,
+            Some((timestamp, bytes)) if timestamp.elapsed() < DISK_USAGE_INTERVAL => bytes,
             _ => {
-                let measured = self.context.consensus.disk_use().await;
+                let measured = self.context.consensus.disk_usage().await;
                 let measured = measured.unwrap_or_else(|error| {
                     tracing::debug!(%error, "failed to measure the disk usage of the Raft log");
-                    DiskUse::default()
+                    LogDiskUsage::default()
                 });
                 self.context.metrics.log.set_free(measured.free_bytes);
-                progress.measured = Some((Instant::now(), measured.taken_bytes));
-                measured.taken_bytes
+                progress.measured = Some((Instant::now(), measured.used_bytes));
+                measured.used_bytes
             }
         };
-        let (marks, first) = self.context.consensus.marks();
-        let written = marks.written_ms(first);
-        LogState {
+        let (marks, first) = self.context.consensus.size_history();
+        let written = marks.written_by_ms(first);
+        RaftLogStats {
             first,
             last: self.context.raft_view().last_log.unwrap_or_default(),
-            bytes: marks.retained(first),
+            bytes: marks.retained_bytes(first),
             disk_bytes: files,
             budget_bytes: self.config().budget_bytes,
-            age_ms: written.map_or(0, |at| now_ms.saturating_sub(at)),
+            age_ms: written.map_or(0, |timestamp| now_ms.saturating_sub(timestamp)),
             is_full: false,
         }
     }
 
     /// Notifies role control when the log's size requires writes to stop, and when they can resume.
     async fn watch_budget(&self) {
-        let full_bytes = self.config().full_bytes();
+        let full_bytes = self.config().stop_writes_bytes();
         loop {
-            self.context.consensus.log_takes(full_bytes).await;
+            self.context.consensus.wait_for_log_size(full_bytes).await;
             self.on_budget(true).await;
-            while self.log_bytes() >= self.config().room_bytes() {
-                tokio::time::sleep(LOOK_NEAR).await;
+            while self.log_bytes() >= self.config().resume_writes_bytes() {
+                tokio::time::sleep(FAST_POLL_INTERVAL).await;
             }
             self.on_budget(false).await;
         }
@@ -321,30 +343,37 @@ impl Retainer {
 
     /// Returns the total size of the entries in this node's Raft log.
     fn log_bytes(&self) -> u64 {
-        let (marks, first) = self.context.consensus.marks();
-        marks.retained(first)
+        let (marks, first) = self.context.consensus.size_history();
+        marks.retained_bytes(first)
     }
 
     async fn on_budget(&self, is_full: bool) {
         let bytes = self.log_bytes();
         let percent = bytes / (self.config().budget_bytes / 100).max(1);
-        let what = match is_full {
+        let text = match is_full {
             true => format!(
                 "the Raft log uses {bytes} bytes, {percent} % of its budget: the primary rejects \
                  writes until the log can be purged"
             ),
             false => format!("the Raft log is down to {percent} % of its budget: writes resume"),
         };
-        self.context.latest.log.send_modify(|log| {
+        self.context.shared.log.send_modify(|log| {
             log.is_full = is_full;
             log.bytes = bytes;
         });
         match is_full {
-            true => tracing::warn!(bytes, percent, "Raft log is near its budget, the primary rejects writes until the log can be purged"),
+            true => tracing::warn!(
+                bytes,
+                percent,
+                "Raft log is near its budget, the primary rejects writes until the log can be \
+                 purged"
+            ),
             false => tracing::info!(bytes, percent, "Raft log has room again, writes resume"),
         }
-        self.context.recent.note(what);
-        self.context.tell_control(Input::LogFull(is_full)).await;
+        self.context.recent.record(text);
+        self.context
+            .notify_control(RoleInput::LogFull(is_full))
+            .await;
     }
 }
 
@@ -353,15 +382,24 @@ impl Retainer {
 ///
 /// If the wall clock jumped forward, all entries would expire at once. It is therefore read only at
 /// startup, and trusted for at most `step_ms` beyond the newest mark.
-fn begun_ms(newest_ms: Option<u64>, wall_ms: u64, step_ms: u64) -> u64 {
+fn initial_clock_ms(newest_ms: Option<u64>, wall_ms: u64, step_ms: u64) -> u64 {
     newest_ms.map_or(wall_ms, |newest| {
         newest + wall_ms.saturating_sub(newest).min(step_ms)
     })
 }
 
-async fn purge(leadership: &Leadership, upto: LogIndex, is_pressed: bool) {
-    match leadership.commit(Command::Purge { upto }, STEP_MAX).await {
-        Ok(()) => tracing::info!(%upto, is_pressed = is_pressed, "committed a purge of the Raft log"),
+async fn commit_purge(leadership: &LeaderHandle, upto: LogIndex, is_under_pressure: bool) {
+    match leadership
+        .commit(Command::Purge { upto }, LEADER_STEP_TIMEOUT)
+        .await
+    {
+        Ok(()) => {
+            tracing::info!(
+                %upto,
+                is_pressed = is_under_pressure,
+                "committed a purge of the Raft log"
+            )
+        }
         // The next iteration retries, or the next leader does.
         Err(error) => tracing::debug!(%upto, %error, "failed to commit a purge of the Raft log"),
     }
@@ -372,29 +410,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clock_that_was_set_makes_no_entry_old() {
+    fn clock_jump_does_not_expire_entries() {
         const DAY: u64 = 24 * 3_600_000;
         let (newest, step) = (100 * DAY, DAY / 64);
-        let begun = |wall| begun_ms(Some(newest), wall, step);
-        assert_eq!(begun(newest + 5), newest + 5);
-        assert_eq!(begun(newest + 15 * DAY), newest + step);
-        assert_eq!(begun(newest - 15 * DAY), newest);
-        assert_eq!(begun_ms(None, newest, step), newest);
+        let initial = |wall| initial_clock_ms(Some(newest), wall, step);
+        assert_eq!(initial(newest + 5), newest + 5);
+        assert_eq!(initial(newest + 15 * DAY), newest + step);
+        assert_eq!(initial(newest - 15 * DAY), newest);
+        assert_eq!(initial_clock_ms(None, newest, step), newest);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_snapshot_that_came_and_is_too_old_is_asked_for_again_at_once() {
+    async fn outdated_snapshot_is_requested_again() {
         let index = |index| Some(LogIndex(index));
-        let asked = AskedSnapshot {
+        let request = SnapshotRequest {
             upto: LogIndex(20),
-            at: Instant::now(),
+            requested_at: Instant::now(),
             newest: index(5),
         };
-        assert!(asked.is_awaited(LogIndex(20), index(5)));
+        assert!(request.is_awaited(LogIndex(20), index(5)));
         // The snapshot that appeared was already being built at the time of the request.
-        assert!(!asked.is_awaited(LogIndex(20), index(12)));
-        assert!(!asked.is_awaited(LogIndex(21), index(5)));
-        tokio::time::advance(SNAPSHOT_MAX).await;
-        assert!(!asked.is_awaited(LogIndex(20), index(5)));
+        assert!(!request.is_awaited(LogIndex(20), index(12)));
+        assert!(!request.is_awaited(LogIndex(21), index(5)));
+        tokio::time::advance(SNAPSHOT_TIMEOUT).await;
+        assert!(!request.is_awaited(LogIndex(20), index(5)));
     }
 }

@@ -2,7 +2,7 @@
 
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::{Registry, Unit};
-use quorate_types::{LogIndex, LogState};
+use quorate_types::{LogIndex, RaftLogStats};
 
 /// Index of the first retained entry of the Raft log.
 const FIRST_INDEX: &str = "quorate_log_first_index";
@@ -24,7 +24,7 @@ const AGE: &str = "quorate_log_age";
 const FULL: &str = "quorate_log_full";
 
 #[derive(Debug, Default)]
-pub(crate) struct LogMetrics {
+pub(crate) struct RaftLogMetrics {
     first: Gauge,
     last: Gauge,
     purged: Gauge,
@@ -36,7 +36,7 @@ pub(crate) struct LogMetrics {
     full: Gauge,
 }
 
-impl LogMetrics {
+impl RaftLogMetrics {
     pub(crate) fn register(&self, registry: &mut Registry) {
         for (name, help, gauge) in [
             (
@@ -59,16 +59,36 @@ impl LogMetrics {
             registry.register(name, help, gauge.clone());
         }
         for (name, help, unit, gauge) in [
-            (RETAINED, "Total size of the retained Raft log entries", Unit::Bytes, &self.retained),
-            (DISK, "Size of the Raft log's files on disk", Unit::Bytes, &self.disk),
+            (
+                RETAINED,
+                "Total size of the retained Raft log entries",
+                Unit::Bytes,
+                &self.retained,
+            ),
+            (
+                DISK,
+                "Size of the Raft log's files on disk",
+                Unit::Bytes,
+                &self.disk,
+            ),
             (
                 FREE,
                 "Free space on the file system of the Raft log",
                 Unit::Bytes,
                 &self.free,
             ),
-            (BUDGET, "Size budget for Raft log entries; writes stop at 80 % of it", Unit::Bytes, &self.budget),
-            (AGE, "Age of the oldest retained Raft log entry", Unit::Seconds, &self.age),
+            (
+                BUDGET,
+                "Size budget for Raft log entries; writes stop at 80 % of it",
+                Unit::Bytes,
+                &self.budget,
+            ),
+            (
+                AGE,
+                "Age of the oldest retained Raft log entry",
+                Unit::Seconds,
+                &self.age,
+            ),
         ] {
             registry.register_with_unit(name, help, unit, gauge.clone());
         }
@@ -82,7 +102,7 @@ impl LogMetrics {
         }
     }
 
-    pub(crate) fn set(&self, log: &LogState, purged: LogIndex) {
+    pub(crate) fn set(&self, log: &RaftLogStats, purged: LogIndex) {
         for (gauge, value) in [
             (&self.first, log.first.0),
             (&self.last, log.last.0),

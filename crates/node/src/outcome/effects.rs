@@ -1,16 +1,16 @@
 //! Reads the effects of an accepted transaction from its binlog events in the Raft log, so that the
 //! proxy can reconstruct a lost response.
 
-use quorate_binlog::{Effects, FormatDescription};
+use quorate_binlog::{FormatDescription, TransactionEffects};
 use quorate_replication::CommittedLog;
-use quorate_types::{AcceptedTransaction, Gtid, LogIndex, UnreadParts};
+use quorate_types::{AcceptedTransaction, Gtid, LogIndex, UnreadFragments};
 
 use super::OutcomeError;
 
 /// Maximum number of event bytes to read from the log in one batch.
-const READ_BYTES: usize = 1 << 20;
+const READ_BATCH_BYTES: usize = 1 << 20;
 /// Maximum size of a fragmented transaction that is reassembled to determine its effects.
-const PARTS_BYTES_MAX: usize = 16 << 20;
+const MAX_REASSEMBLED_BYTES: usize = 16 << 20;
 
 /// Returns the effects of the accepted transaction `gtid`, searching the log entries after index
 /// `after`. Returns `None` if the transaction is not found, or is too large to read while a client
@@ -23,43 +23,46 @@ pub async fn effects_of<L: CommittedLog>(
     log: &L,
     gtid: Gtid,
     after: LogIndex,
-) -> Result<Option<Effects>, OutcomeError> {
+) -> Result<Option<TransactionEffects>, OutcomeError> {
     let last = *log.applied().borrow();
     let mut next = after.next();
     while next <= last {
-        let batch = log.read(next, READ_BYTES).await?;
+        let batch = log.read(next, READ_BATCH_BYTES).await?;
         next = batch.next;
         for entry in &batch.entries {
             let mut transactions = entry.transactions.iter();
             let Some(found) = transactions.find(|transaction| transaction.gtid() == gtid) else {
                 continue;
             };
-            let wrong = |source| OutcomeError::Event { gtid, source };
-            let format = FormatDescription::parse(entry.source.format.clone()).map_err(wrong)?;
+            let event_error = |source| OutcomeError::Event { gtid, source };
+            let format =
+                FormatDescription::parse(entry.source.format.clone()).map_err(event_error)?;
             let effects = match found {
-                AcceptedTransaction::Whole(whole) => Effects::read(&whole.events, format.algorithm),
-                AcceptedTransaction::Parts(parts) => match joined(log, *parts).await? {
-                    Some(events) => Effects::read(&events, format.algorithm),
+                AcceptedTransaction::Complete(whole) => {
+                    TransactionEffects::parse(&whole.events, format.algorithm)
+                }
+                AcceptedTransaction::Fragmented(parts) => match reassemble(log, *parts).await? {
+                    Some(events) => TransactionEffects::parse(&events, format.algorithm),
                     None => return Ok(None),
                 },
             };
-            return effects.map(Some).map_err(wrong);
+            return effects.map(Some).map_err(event_error);
         }
     }
     Ok(None)
 }
 
-/// Concatenates the fragments of a transaction. Returns `None` if they exceed `PARTS_BYTES_MAX`.
-async fn joined<L: CommittedLog>(
+/// Concatenates the fragments of a transaction. Returns `None` if they exceed `MAX_REASSEMBLED_BYTES`.
+async fn reassemble<L: CommittedLog>(
     log: &L,
-    mut parts: UnreadParts,
+    mut parts: UnreadFragments,
 ) -> Result<Option<Vec<u8>>, OutcomeError> {
     let mut events = Vec::new();
     while !parts.is_empty() {
-        for part in log.read_parts(&mut parts).await? {
+        for part in log.read_fragments(&mut parts).await? {
             events.extend_from_slice(&part);
         }
-        if events.len() > PARTS_BYTES_MAX {
+        if events.len() > MAX_REASSEMBLED_BYTES {
             return Ok(None);
         }
     }

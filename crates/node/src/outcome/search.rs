@@ -4,20 +4,20 @@
 use std::collections::VecDeque;
 
 use quorate_replication::CommittedLog;
-use quorate_types::{GtidSet, LogIndex, NodeId, ReadError};
+use quorate_types::{GtidSet, LogIndex, LogReadError, NodeId};
 
 use super::OutcomeError;
-use super::walk::{Walk, Written};
+use super::cursor::{TransactionCursor, TransactionMetadata};
 
 /// Maximum number of transactions in a search result. The most recent ones are kept.
-const FOUND_MAX: usize = 1000;
+const MAX_RESULTS: usize = 1000;
 /// The clock skew between two primaries that the search tolerates, in microseconds. With skew,
 /// commit timestamps in the log can go backwards at a failover.
-const CLOCKS_DIFFER_MAX_US: u64 = 60_000_000;
+const MAX_CLOCK_SKEW_US: u64 = 60_000_000;
 
 /// The search criteria: the server, connection and time range whose transactions to find.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Question {
+pub(super) struct OutcomeQuery {
     /// The node whose mysqld the client was connected to.
     pub(super) node: NodeId,
     pub(super) connection: u32,
@@ -27,14 +27,14 @@ pub(super) struct Question {
 
 /// The result of a search for a connection's transactions.
 #[derive(Debug, Default)]
-pub(super) struct Found {
+pub(super) struct OutcomeSearchResult {
     /// The most recent matching transactions, oldest first.
-    pub(super) accepted: VecDeque<Written>,
+    pub(super) accepted: VecDeque<TransactionMetadata>,
     /// Number of older matching transactions that were omitted from `accepted`.
-    pub(super) left_out: u64,
+    pub(super) omitted: u64,
     /// Number of the server's transactions that have no connection id, and so might belong to the
     /// connection.
-    pub(super) unnamed: u64,
+    pub(super) without_connection_id: u64,
     /// If part of the requested time range has been purged, the commit time of the oldest
     /// transaction that is still in the log.
     pub(super) log_since_us: Option<u64>,
@@ -43,54 +43,54 @@ pub(super) struct Found {
 /// Searches the accepted transactions, up to the last log entry that is currently applied.
 pub(super) async fn search<L: CommittedLog>(
     log: &L,
-    question: &Question,
-) -> Result<Found, OutcomeError> {
+    query: &OutcomeQuery,
+) -> Result<OutcomeSearchResult, OutcomeError> {
     let last = *log.applied().borrow();
-    let (mut first, mut cut) = match log.seek(&GtidSet::new()).await {
+    let (mut first, mut is_purged) = match log.seek(&GtidSet::new()).await {
         Ok(first) => (first, false),
-        Err(ReadError::Purged { first }) => (first, true),
+        Err(LogReadError::Purged { first }) => (first, true),
         Err(error) => return Err(error.into()),
     };
-    let mut found = Found::default();
-    if question.since_us > 0 {
-        let begin = begin(log, (first, last), question.since_us).await?;
-        cut &= begin == first;
-        first = begin;
+    let mut result = OutcomeSearchResult::default();
+    if query.since_us > 0 {
+        let start = find_start_index(log, (first, last), query.since_us).await?;
+        is_purged &= start == first;
+        first = start;
     }
-    let mut walk = Walk::new(log, first, last);
+    let mut cursor = TransactionCursor::new(log, first, last);
     loop {
-        match walk.next().await {
-            Ok(Some(one)) => {
+        match cursor.next().await {
+            Ok(Some(transaction)) => {
                 // Transactions that the node generates itself have no commit time.
-                if cut && one.origin.commit_us > 0 {
-                    let since = Some(one.origin.commit_us);
-                    found.log_since_us = since.filter(|since| *since > question.since_us);
-                    cut = false;
+                if is_purged && transaction.origin.commit_us > 0 {
+                    let since = Some(transaction.origin.commit_us);
+                    result.log_since_us = since.filter(|since| *since > query.since_us);
+                    is_purged = false;
                 }
-                found.take(one, question);
+                result.add_if_matching(transaction, query);
             }
-            Ok(None) => return Ok(found),
+            Ok(None) => return Ok(result),
             // The entry was purged during the search, or the transaction's first fragment was
             // purged earlier.
-            Err(OutcomeError::Read(ReadError::Purged { .. })) => cut = true,
+            Err(OutcomeError::Read(LogReadError::Purged { .. })) => is_purged = true,
             Err(error) => return Err(error),
         }
     }
 }
 
-impl Found {
-    fn take(&mut self, one: Written, question: &Question) {
-        let is_of_server = one.epoch.0.leader.node == question.node;
-        if !is_of_server || one.origin.commit_us < question.since_us {
+impl OutcomeSearchResult {
+    fn add_if_matching(&mut self, transaction: TransactionMetadata, query: &OutcomeQuery) {
+        let is_of_server = transaction.epoch.0.leader.node == query.node;
+        if !is_of_server || transaction.origin.commit_us < query.since_us {
             return;
         }
-        match one.origin.connection {
-            None => self.unnamed += 1,
-            Some(connection) if connection == question.connection => {
-                self.accepted.push_back(one);
-                if self.accepted.len() > FOUND_MAX {
+        match transaction.origin.connection {
+            None => self.without_connection_id += 1,
+            Some(connection) if connection == query.connection => {
+                self.accepted.push_back(transaction);
+                if self.accepted.len() > MAX_RESULTS {
                     self.accepted.pop_front();
-                    self.left_out += 1;
+                    self.omitted += 1;
                 }
             }
             Some(_) => {}
@@ -100,7 +100,7 @@ impl Found {
 
 /// Returns a log index before which no transaction was committed at or after `since_us`. It uses
 /// binary search, because the log may hold gigabytes.
-async fn begin<L: CommittedLog>(
+async fn find_start_index<L: CommittedLog>(
     log: &L,
     (first, last): (LogIndex, LogIndex),
     since_us: u64,
@@ -109,11 +109,13 @@ async fn begin<L: CommittedLog>(
     while low < high {
         let middle = LogIndex(low.0 + (high.0 - low.0) / 2);
         match next_with_time(log, middle, last).await {
-            Ok(Some(one)) if one.origin.commit_us + CLOCKS_DIFFER_MAX_US < since_us => {
-                low = one.index.next();
+            Ok(Some(transaction))
+                if transaction.origin.commit_us + MAX_CLOCK_SKEW_US < since_us =>
+            {
+                low = transaction.index.next();
             }
             // A concurrent purge can be ignored here, because the scan that follows detects it.
-            Ok(_) | Err(OutcomeError::Read(ReadError::Purged { .. })) => high = middle,
+            Ok(_) | Err(OutcomeError::Read(LogReadError::Purged { .. })) => high = middle,
             Err(error) => return Err(error),
         }
     }
@@ -124,11 +126,11 @@ async fn next_with_time<L: CommittedLog>(
     log: &L,
     from: LogIndex,
     last: LogIndex,
-) -> Result<Option<Written>, OutcomeError> {
-    let mut walk = Walk::new(log, from, last);
+) -> Result<Option<TransactionMetadata>, OutcomeError> {
+    let mut cursor = TransactionCursor::new(log, from, last);
     loop {
-        match walk.next().await? {
-            Some(one) if one.origin.commit_us == 0 => {}
+        match cursor.next().await? {
+            Some(transaction) if transaction.origin.commit_us == 0 => {}
             next => return Ok(next),
         }
     }

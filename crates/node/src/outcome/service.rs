@@ -10,7 +10,7 @@ use axum::response::{IntoResponse, Response as HttpResponse};
 use axum::routing::get;
 use axum::{Json, Router};
 use quorate_replication::CommittedLog;
-use quorate_types::{Epoch, Members, NodeId, Uuid, chain};
+use quorate_types::{Epoch, Members, NodeId, Uuid, error_chain};
 use quorate_wire::v1::outcomes_server::Outcomes;
 use quorate_wire::v1::{FoundTransaction, OutcomeReply, OutcomeRequest};
 use serde::Serialize;
@@ -20,24 +20,24 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tonic::{Code, Request, Response, Status};
 
-use super::search::{Found, Question, search};
-use super::walk::Written;
-use crate::context::Context;
-use crate::log::Log;
-use crate::rpc::Reply;
+use super::cursor::TransactionMetadata;
+use super::search::{OutcomeQuery, OutcomeSearchResult, search};
+use crate::context::NodeContext;
+use crate::log::FeedLog;
+use crate::rpc::RpcResult;
 
 /// Timeout for the Raft read barrier. A node that cannot reach a majority may be missing
 /// transactions that the other nodes have accepted.
-const MAJORITY_MAX: Duration = Duration::from_secs(3);
+const BARRIER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The service that finds the transactions committed by a given connection. Any client that may
 /// read the status may use it.
 #[derive(Clone)]
 pub(crate) struct OutcomeService {
-    context: Arc<Context>,
+    context: Arc<NodeContext>,
     /// Allows one search at a time. A search may read the entire log, and must leave disk bandwidth
     /// for commits.
-    turns: Arc<Semaphore>,
+    search_permits: Arc<Semaphore>,
     /// The runtime that runs searches. Requests may arrive on the Raft runtime, which a search must
     /// not delay.
     runtime: Handle,
@@ -46,47 +46,48 @@ pub(crate) struct OutcomeService {
 impl OutcomeService {
     /// Creates the service. Searches will run on the current runtime, so do not call this on the
     /// Raft runtime.
-    pub(crate) fn new(context: &Arc<Context>) -> Self {
+    pub(crate) fn new(context: &Arc<NodeContext>) -> Self {
         Self {
             context: context.clone(),
-            turns: Arc::new(Semaphore::new(1)),
+            search_permits: Arc::new(Semaphore::new(1)),
             runtime: Handle::current(),
         }
     }
 
-    async fn answer(&self, request: OutcomeRequest) -> Result<OutcomeReply, Status> {
-        let log = Log::new(self.context.consensus.clone());
+    async fn query(&self, request: OutcomeRequest) -> Result<OutcomeReply, Status> {
+        let log = FeedLog::new(self.context.consensus.clone());
         // Catch up first, because this node may not have applied the server's latest epoch yet.
-        if !matches!(timeout(MAJORITY_MAX, log.barrier()).await, Ok(Ok(()))) {
+        if !matches!(timeout(BARRIER_TIMEOUT, log.barrier()).await, Ok(Ok(()))) {
             return Err(Status::unavailable(
                 "this node cannot reach a majority of the cluster and may be missing accepted \
                  transactions: retry, or query another node",
             ));
         }
         let state = self.context.applied_state();
-        let node = node_of(&state.members, &request.server).map_err(Status::invalid_argument)?;
+        let node =
+            resolve_server(&state.members, &request.server).map_err(Status::invalid_argument)?;
         // The latest entries become visible to log readers shortly after they are applied.
         let mut applied = log.applied();
         let readable = applied.wait_for(|applied| *applied >= state.index());
         readable
             .await
             .map_err(|_| Status::unavailable("this node is shutting down"))?;
-        let question = Question {
+        let query = OutcomeQuery {
             node,
             connection: request.connection,
             since_us: request.since_ms.saturating_mul(1000),
         };
-        let turns = self.turns.clone();
+        let search_permits = self.search_permits.clone();
         // Dropping the `JoinSet` aborts the search if the request is cancelled.
         let mut searching = JoinSet::new();
         let work = async move {
-            let _turn = turns.acquire().await;
-            search(&log, &question).await
+            let _permit = search_permits.acquire().await;
+            search(&log, &query).await
         };
         searching.spawn_on(work, &self.runtime);
         match searching.join_next().await {
-            Some(Ok(Ok(found))) => Ok(reply(node, state.primary == Some(node), &found)),
-            Some(Ok(Err(error))) => Err(Status::internal(chain(&error))),
+            Some(Ok(Ok(found))) => Ok(to_reply(node, state.primary == Some(node), &found)),
+            Some(Ok(Err(error))) => Err(Status::internal(error_chain(&error))),
             _ => Err(Status::internal("the search task was aborted")),
         }
     }
@@ -94,7 +95,7 @@ impl OutcomeService {
 
 /// Resolves `server`, which is a node id or a `server_uuid`, to the id of a member that runs a
 /// mysqld.
-fn node_of(members: &Members, server: &str) -> Result<NodeId, String> {
+fn resolve_server(members: &Members, server: &str) -> Result<NodeId, String> {
     let server = server.trim();
     if let Ok(number) = server.parse() {
         let node = NodeId(number);
@@ -116,27 +117,27 @@ fn node_of(members: &Members, server: &str) -> Result<NodeId, String> {
     })
 }
 
-fn reply(node: NodeId, goes_on: bool, found: &Found) -> OutcomeReply {
-    let transaction = |one: &Written| FoundTransaction {
-        gtid: Some(one.gtid.into()),
-        committed_ms: one.origin.commit_us / 1000,
-        epoch: Some(one.epoch.into()),
-        index: one.index.0,
+fn to_reply(node: NodeId, is_primary: bool, found: &OutcomeSearchResult) -> OutcomeReply {
+    let transaction = |accepted: &TransactionMetadata| FoundTransaction {
+        gtid: Some(accepted.gtid.into()),
+        committed_ms: accepted.origin.commit_us / 1000,
+        epoch: Some(accepted.epoch.into()),
+        index: accepted.index.0,
     };
     OutcomeReply {
         node: node.0,
         accepted: found.accepted.iter().map(transaction).collect(),
-        left_out: found.left_out,
-        goes_on,
-        unnamed: found.unnamed,
+        left_out: found.omitted,
+        goes_on: is_primary,
+        unnamed: found.without_connection_id,
         log_since_ms: found.log_since_us.map(|since| since / 1000),
     }
 }
 
 #[tonic::async_trait]
 impl Outcomes for OutcomeService {
-    async fn outcome(&self, request: Request<OutcomeRequest>) -> Reply<OutcomeReply> {
-        self.answer(request.into_inner()).await.map(Response::new)
+    async fn outcome(&self, request: Request<OutcomeRequest>) -> RpcResult<OutcomeReply> {
+        self.query(request.into_inner()).await.map(Response::new)
     }
 }
 
@@ -181,15 +182,15 @@ pub(crate) fn router(service: OutcomeService) -> Router {
 }
 
 async fn outcome(State(service): State<OutcomeService>, RawQuery(query): RawQuery) -> HttpResponse {
-    let refused = |code, why: &str| (code, format!("{why}\n")).into_response();
-    let request = match parse(&query.unwrap_or_default()) {
+    let error_response = |code, message: &str| (code, format!("{message}\n")).into_response();
+    let request = match parse_query(&query.unwrap_or_default()) {
         Ok(request) => request,
-        Err(why) => return refused(StatusCode::BAD_REQUEST, &why),
+        Err(message) => return error_response(StatusCode::BAD_REQUEST, &message),
     };
     let connection = request.connection;
-    match service.answer(request).await {
+    match service.query(request).await {
         Ok(reply) => {
-            let json = Json(json(connection, reply));
+            let json = Json(to_json(connection, reply));
             ([(CACHE_CONTROL, "no-store")], json).into_response()
         }
         Err(status) => {
@@ -198,21 +199,22 @@ async fn outcome(State(service): State<OutcomeService>, RawQuery(query): RawQuer
                 Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
                 _ => StatusCode::INTERNAL_SERVER_ERROR,
             };
-            refused(code, status.message())
+            error_response(code, status.message())
         }
     }
 }
 
 /// Parses the query string. It does no percent-decoding, because the values are numbers and UUIDs.
-fn parse(query: &str) -> Result<OutcomeRequest, String> {
+fn parse_query(query: &str) -> Result<OutcomeRequest, String> {
     let mut request = OutcomeRequest::default();
     for pair in query.split('&').filter(|pair| !pair.is_empty()) {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-        let no_number = |_| format!("`{name}` is `{value}`, which is not a number or is too large");
+        let invalid_number =
+            |_| format!("`{name}` is `{value}`, which is not a number or is too large");
         match name {
             "server" => value.clone_into(&mut request.server),
-            "connection" => request.connection = value.parse().map_err(no_number)?,
-            "since" => request.since_ms = value.parse().map_err(no_number)?,
+            "connection" => request.connection = value.parse().map_err(invalid_number)?,
+            "since" => request.since_ms = value.parse().map_err(invalid_number)?,
             _ => {
                 return Err(format!(
                     "unknown parameter `{name}`: expected server, connection or since"
@@ -226,19 +228,19 @@ fn parse(query: &str) -> Result<OutcomeRequest, String> {
     }
 }
 
-fn json(connection: u32, reply: OutcomeReply) -> OutcomeJson {
-    let transaction = |one: FoundTransaction| {
-        let gtid = one
+fn to_json(connection: u32, reply: OutcomeReply) -> OutcomeJson {
+    let transaction = |accepted: FoundTransaction| {
+        let gtid = accepted
             .gtid
             .and_then(|gtid| quorate_types::Gtid::try_from(gtid).ok());
         TransactionJson {
             gtid: gtid.map(|gtid| gtid.to_string()).unwrap_or_default(),
-            committed_ms: one.committed_ms,
-            epoch: one
+            committed_ms: accepted.committed_ms,
+            epoch: accepted
                 .epoch
                 .map(|epoch| Epoch::from(epoch).to_string())
                 .unwrap_or_default(),
-            index: one.index,
+            index: accepted.index,
         }
     };
     OutcomeJson {
@@ -259,7 +261,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_server_is_named_by_its_node_or_its_uuid() {
+    fn resolves_server_by_node_id_or_uuid() {
         let uuid = "30b06607-e52b-11f1-b1db-02fc00000001";
         let server = Member {
             server_uuid: Some(uuid.parse().unwrap()),
@@ -270,41 +272,41 @@ mod tests {
             ..Member::default()
         };
         let members: Members = [(NodeId(1), server), (NodeId(2), witness)].into();
-        assert_eq!(node_of(&members, "1"), Ok(NodeId(1)));
+        assert_eq!(resolve_server(&members, "1"), Ok(NodeId(1)));
         assert_eq!(
-            node_of(&members, &format!(" {} ", uuid.to_uppercase())),
+            resolve_server(&members, &format!(" {} ", uuid.to_uppercase())),
             Ok(NodeId(1))
         );
-        for (server, why) in [
+        for (server, message) in [
             ("2", "is a witness"),
             ("3", "has no node 3"),
             ("", "neither"),
             ("db-1", "neither"),
             ("30b06607-e52b-11f1-b1db-02fc00000002", "no cluster member"),
         ] {
-            let refused = node_of(&members, server).unwrap_err();
-            assert!(refused.contains(why), "{refused}");
+            let error = resolve_server(&members, server).unwrap_err();
+            assert!(error.contains(message), "{error}");
         }
     }
 
     #[test]
-    fn a_question_over_http_says_what_is_wrong_with_it() {
-        let request = parse("server=2&connection=17&since=1766000000000").unwrap();
+    fn parses_query_and_explains_errors() {
+        let request = parse_query("server=2&connection=17&since=1766000000000").unwrap();
         let expected = OutcomeRequest {
             server: "2".to_owned(),
             connection: 17,
             since_ms: 1_766_000_000_000,
         };
         assert_eq!(request, expected);
-        for (query, why) in [
+        for (query, message) in [
             ("", "are required"),
             ("server=2", "are required"),
             ("server=2&connection=x", "`connection` is `x`"),
             ("server=2&connection=5000000000", "too large"),
             ("server=2&conection=17", "unknown parameter `conection`"),
         ] {
-            let refused = parse(query).unwrap_err();
-            assert!(refused.contains(why), "{refused}");
+            let error = parse_query(query).unwrap_err();
+            assert!(error.contains(message), "{error}");
         }
     }
 }

@@ -5,7 +5,7 @@ use quorate_binlog::EventHeader;
 use quorate_binlog::build::EventBuilder;
 use quorate_types::NodeId;
 
-use super::search::{Found, Question, search};
+use super::search::{OutcomeQuery, OutcomeSearchResult, search};
 use super::*;
 use crate::testing::{MemoryLog, gtid};
 
@@ -47,31 +47,34 @@ fn log() -> MemoryLog {
 }
 
 #[tokio::test]
-async fn a_connection_s_accepted_transactions_are_those_of_its_epoch() {
+async fn finds_connection_transactions_within_epoch() {
     let log = log();
-    let by = async |epoch, connection, after| {
-        let found = accepted_by(&log, epoch, connection, LogIndex(after)).await;
+    let indexes = async |epoch, connection, after| {
+        let found = accepted_by_connection(&log, epoch, connection, LogIndex(after)).await;
         found
             .unwrap()
             .iter()
             .map(|(index, _)| index.0)
             .collect::<Vec<_>>()
     };
-    assert_eq!(by(epoch(1, 10), 17, 0).await, [12, 16]);
-    assert_eq!(by(epoch(1, 10), 17, 13).await, [16]);
-    assert_eq!(by(epoch(1, 10), 17, 17).await, [0; 0]);
-    assert_eq!(by(epoch(2, 20), 18, 0).await, [23]);
-    assert_eq!(by(epoch(1, 30), 17, 0).await, [32, 36]);
-    assert_eq!(by(epoch(1, 30), 19, 0).await, [0; 0]);
+    assert_eq!(indexes(epoch(1, 10), 17, 0).await, [12, 16]);
+    assert_eq!(indexes(epoch(1, 10), 17, 13).await, [16]);
+    assert_eq!(indexes(epoch(1, 10), 17, 17).await, [0; 0]);
+    assert_eq!(indexes(epoch(2, 20), 18, 0).await, [23]);
+    assert_eq!(indexes(epoch(1, 30), 17, 0).await, [32, 36]);
+    assert_eq!(indexes(epoch(1, 30), 19, 0).await, [0; 0]);
 
     *log.first.lock().unwrap() = LogIndex(14);
-    let purged = accepted_by(&log, epoch(1, 10), 17, LogIndex(12)).await;
-    let purged = matches!(purged, Err(OutcomeError::Read(ReadError::Purged { .. })));
-    assert!(purged, "a purged range must be an error, not an empty result");
+    let purged = accepted_by_connection(&log, epoch(1, 10), 17, LogIndex(12)).await;
+    let purged = matches!(purged, Err(OutcomeError::Read(LogReadError::Purged { .. })));
+    assert!(
+        purged,
+        "a purged range must be an error, not an empty result"
+    );
 }
 
 #[tokio::test]
-async fn what_a_transaction_did_is_read_from_its_entry_or_its_parts() {
+async fn reads_effects_of_plain_and_fragmented_transactions() {
     let log = log();
     let found = async |sequence, after| {
         let effects = effects_of(&log, gtid(sequence), LogIndex(after)).await;
@@ -82,7 +85,7 @@ async fn what_a_transaction_did_is_read_from_its_entry_or_its_parts() {
 }
 
 #[test]
-fn an_epoch_is_over_when_its_end_can_be_read() {
+fn epoch_is_over_once_its_end_is_readable() {
     let (first, second) = (epoch(1, 10), epoch(2, 20));
     for (last, applied, over) in [
         (None, 10, false),
@@ -98,21 +101,25 @@ fn an_epoch_is_over_when_its_end_can_be_read() {
     }
 }
 
-async fn ask(log: &MemoryLog, node: u64, since_us: u64) -> (Vec<u64>, Found) {
-    let question = Question {
+async fn run_search(log: &MemoryLog, node: u64, since_us: u64) -> (Vec<u64>, OutcomeSearchResult) {
+    let query = OutcomeQuery {
         node: NodeId(node),
         connection: 17,
         since_us,
     };
-    let found = search(log, &question).await.unwrap();
+    let found = search(log, &query).await.unwrap();
     (
-        found.accepted.iter().map(|one| one.index.0).collect(),
+        found
+            .accepted
+            .iter()
+            .map(|transaction| transaction.index.0)
+            .collect(),
         found,
     )
 }
 
 #[tokio::test]
-async fn a_server_s_connection_is_found_in_all_its_epochs_or_since_a_time() {
+async fn search_spans_epochs_and_filters_by_time() {
     let log = log();
     let cases: [(u64, &[u64]); 6] = [
         (0, &[12, 16, 32, 36]),
@@ -123,27 +130,27 @@ async fn a_server_s_connection_is_found_in_all_its_epochs_or_since_a_time() {
         (4 * DAY_US, &[]),
     ];
     for (since, expected) in cases {
-        let (found, rest) = ask(&log, 1, since).await;
+        let (found, rest) = run_search(&log, 1, since).await;
         assert_eq!(found, expected, "{since}");
         assert_eq!(
-            (rest.log_since_us, rest.left_out, rest.unnamed),
+            (rest.log_since_us, rest.omitted, rest.without_connection_id),
             (None, 0, 0)
         );
     }
-    assert_eq!(ask(&log, 2, 0).await.0, [22, 26]);
-    assert_eq!(ask(&log, 3, 0).await.0, [0; 0]);
+    assert_eq!(run_search(&log, 2, 0).await.0, [22, 26]);
+    assert_eq!(run_search(&log, 3, 0).await.0, [0; 0]);
 }
 
 #[tokio::test]
-async fn an_answer_from_a_purged_log_says_how_far_that_reaches() {
+async fn search_reports_start_of_purged_log() {
     let log = log();
     // The first fragment of the large transaction is purged, but its last fragment is not.
     *log.first.lock().unwrap() = LogIndex(16);
-    let (found, rest) = ask(&log, 1, 0).await;
+    let (found, rest) = run_search(&log, 1, 0).await;
     assert_eq!((found, rest.log_since_us), (vec![32, 36], Some(2 * DAY_US)));
-    let (found, rest) = ask(&log, 1, DAY_US).await;
+    let (found, rest) = run_search(&log, 1, DAY_US).await;
     assert_eq!((found, rest.log_since_us), (vec![32, 36], Some(2 * DAY_US)));
     // The requested time range is entirely in the log.
-    let (found, rest) = ask(&log, 1, 2 * DAY_US + SECOND_US).await;
+    let (found, rest) = run_search(&log, 1, 2 * DAY_US + SECOND_US).await;
     assert_eq!((found, rest.log_since_us), (vec![32, 36], None));
 }

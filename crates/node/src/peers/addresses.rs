@@ -21,7 +21,7 @@ pub(crate) struct AddressBook {
     config: Arc<Config>,
     state: OnceLock<watch::Receiver<Arc<AppliedState>>>,
     /// For each node, how often the address was rotated because the current one did not respond.
-    turned: Mutex<BTreeMap<NodeId, usize>>,
+    rotations: Mutex<BTreeMap<NodeId, usize>>,
     /// Leader addresses that other nodes reported. A node that was offline may know only an
     /// outdated address.
     hints: Mutex<BTreeMap<NodeId, Endpoint>>,
@@ -32,13 +32,13 @@ impl AddressBook {
         Arc::new(Self {
             config,
             state: OnceLock::new(),
-            turned: Mutex::default(),
+            rotations: Mutex::default(),
             hints: Mutex::default(),
         })
     }
 
     /// Starts using the member addresses in the Raft log, in addition to the configured ones.
-    pub(crate) fn follow(&self, state: watch::Receiver<Arc<AppliedState>>) {
+    pub(crate) fn track_members(&self, state: watch::Receiver<Arc<AppliedState>>) {
         // A node has only one log, so later calls can be ignored.
         let _ = self.state.set(state);
     }
@@ -48,25 +48,25 @@ impl AddressBook {
     pub(crate) fn nodes(&self) -> BTreeSet<NodeId> {
         let members = self.members();
         let listed = members.keys().chain(self.config.peers.keys()).copied();
-        let gone = |node: &NodeId| {
+        let is_removed = |node: &NodeId| {
             let member = members.get(node);
             member.is_some_and(|member| member.standing == Standing::Removed)
         };
         listed
-            .filter(|node| *node != self.config.node && !gone(node))
+            .filter(|node| *node != self.config.node && !is_removed(node))
             .collect()
     }
 
     /// Returns the address to dial for a node's Raft and admin services.
     pub(crate) fn grpc(&self, node: NodeId) -> Option<Endpoint> {
         let peer = self.config.peers.get(&node);
-        let fixed = peer.and_then(|peer| peer.dial.as_ref()?.grpc.clone());
-        if fixed.is_some() {
-            return fixed;
+        let dial_override = peer.and_then(|peer| peer.dial.as_ref()?.grpc.clone());
+        if dial_override.is_some() {
+            return dial_override;
         }
         let members = self.members();
         let member = members.get(&node).map(|member| member.address.as_str());
-        let member = member.and_then(|address| self.usable(address));
+        let member = member.and_then(|address| self.parse_usable(address));
         let configured = peer.map(|peer| peer.grpc.clone());
         let hint = lock(&self.hints).get(&node).cloned();
         let mut candidates: Vec<Endpoint> = Vec::new();
@@ -75,17 +75,20 @@ impl AddressBook {
                 candidates.push(candidate);
             }
         }
-        let turn = lock(&self.turned).get(&node).copied().unwrap_or_default();
+        let rotation = lock(&self.rotations)
+            .get(&node)
+            .copied()
+            .unwrap_or_default();
         let count = candidates.len().max(1);
-        candidates.into_iter().nth(turn % count)
+        candidates.into_iter().nth(rotation % count)
     }
 
     /// Records an address for `node` that another node reported. A new address is tried first.
-    pub(crate) fn hint(&self, node: NodeId, address: &str) {
-        if let Some(endpoint) = self.usable(address) {
+    pub(crate) fn add_hint(&self, node: NodeId, address: &str) {
+        if let Some(endpoint) = self.parse_usable(address) {
             let mut hints = lock(&self.hints);
             if hints.insert(node, endpoint.clone()) != Some(endpoint) {
-                lock(&self.turned).remove(&node);
+                lock(&self.rotations).remove(&node);
             }
         }
     }
@@ -94,26 +97,26 @@ impl AddressBook {
     /// the configured `gate`, because a node that has moved reports its new address to the leader.
     pub(crate) fn gate(&self, node: NodeId) -> Option<Endpoint> {
         let peer = self.config.peers.get(&node);
-        let fixed = peer.and_then(|peer| peer.dial.as_ref()?.gate.clone());
+        let dial_override = peer.and_then(|peer| peer.dial.as_ref()?.gate.clone());
         let members = self.members();
         let member = members
             .get(&node)
             .map(|member| member.gate_address.as_str());
-        fixed
-            .or_else(|| member.and_then(|address| self.usable(address)))
+        dial_override
+            .or_else(|| member.and_then(|address| self.parse_usable(address)))
             .or_else(|| peer.map(|peer| peer.gate.clone()))
     }
 
     /// Switches to the next gRPC address of a node that does not respond, if it has more than one.
-    pub(crate) fn turn(&self, node: NodeId) {
-        *lock(&self.turned).entry(node).or_default() += 1;
+    pub(crate) fn rotate_address(&self, node: NodeId) {
+        *lock(&self.rotations).entry(node).or_default() += 1;
     }
 
     /// Returns the address of a node's admin service for display, or an empty string if it is
     /// unknown.
-    pub(crate) fn for_people(&self, node: NodeId) -> String {
+    pub(crate) fn display_address(&self, node: NodeId) -> String {
         if node == self.config.node {
-            return self.config.reached_at.grpc.to_string();
+            return self.config.advertised.grpc.to_string();
         }
         let endpoint = self.grpc(node);
         endpoint.map(|to| to.to_string()).unwrap_or_default()
@@ -126,17 +129,17 @@ impl AddressBook {
 
     /// Parses an address that a node reported. Returns `None` if other nodes cannot dial it, or if
     /// it is remote and TLS is off, since nothing would authenticate the peer.
-    fn usable(&self, address: &str) -> Option<Endpoint> {
+    fn parse_usable(&self, address: &str) -> Option<Endpoint> {
         let endpoint: Endpoint = address.parse().ok()?;
         let allowed = self.config.tls.is_some() || endpoint.is_local();
-        (allowed && endpoint.is_reachable()).then_some(endpoint)
+        (allowed && endpoint.is_advertisable()).then_some(endpoint)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::tests::GOOD;
+    use crate::config::tests::VALID_CONFIG;
 
     const THIRD: &str = r#"
 [peers.3]
@@ -167,8 +170,9 @@ dial = { grpc = "127.0.0.1:1", gate = "127.0.0.1:2" }
     }
 
     #[test]
-    fn a_node_that_moved_is_found_by_the_log_and_one_that_all_moved_by_the_configuration() {
-        let text = format!("{GOOD}{THIRD}").replace("dial = { grpc = \"127.0.0.1:9001\" }\n", "");
+    fn rotates_through_configured_logged_and_hinted_addresses() {
+        let text =
+            format!("{VALID_CONFIG}{THIRD}").replace("dial = { grpc = \"127.0.0.1:9001\" }\n", "");
         let config = Config::parse(&text, std::path::Path::new("/nowhere")).unwrap();
         let book = AddressBook::new(Arc::new(config));
         assert_eq!(book.grpc(NodeId(2)), tcp(7023));
@@ -181,19 +185,19 @@ dial = { grpc = "127.0.0.1:1", gate = "127.0.0.1:2" }
             (6, "10.0.0.6:8063"),
         ]);
         let (_sender, state) = watch::channel(members_at(&addresses));
-        book.follow(state);
+        book.track_members(state);
         assert_eq!(book.grpc(NodeId(2)), tcp(7023));
-        book.turn(NodeId(2));
+        book.rotate_address(NodeId(2));
         assert_eq!(book.grpc(NodeId(2)), tcp(8023));
-        book.turn(NodeId(2));
+        book.rotate_address(NodeId(2));
         assert_eq!(book.grpc(NodeId(2)), tcp(7023));
         assert_eq!(book.gate(NodeId(2)), tcp(8023));
         // A node that was offline learns the leader's address from its peers.
-        book.hint(NodeId(2), "127.0.0.1:9023");
+        book.add_hint(NodeId(2), "127.0.0.1:9023");
         assert_eq!(book.grpc(NodeId(2)), tcp(9023));
-        book.hint(NodeId(3), "127.0.0.1:9033");
+        book.add_hint(NodeId(3), "127.0.0.1:9033");
         // A configured `dial` address, such as a relay, is never bypassed.
-        book.turn(NodeId(3));
+        book.rotate_address(NodeId(3));
         assert_eq!(
             (book.grpc(NodeId(3)), book.gate(NodeId(3))),
             (tcp(1), tcp(2))

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
-use quorate_net::{BoxIo, Endpoint, Net, Tls, node_server_name};
+use quorate_net::{BoxIo, ClusterTls, Endpoint, Net, node_server_name};
 use quorate_types::NodeId;
 use quorate_wire::NodeReport;
 use quorate_wire::v1::NodeStatusRequest;
@@ -16,10 +16,10 @@ use tonic::transport::Channel;
 use crate::lock::lock;
 use crate::peers::addresses::AddressBook;
 
-const CONNECT_MAX: Duration = Duration::from_millis(500);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// The HTTP/2 keep-alive interval and timeout. A silent connection is replaced after twice this
 /// time, whereas TCP alone would keep retrying for 15 minutes.
-const KEEP_ALIVE: Duration = Duration::from_millis(500);
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A gRPC client for a node's admin service.
 pub type AdminConnection = AdminClient<Channel>;
@@ -30,25 +30,25 @@ pub type AdminConnection = AdminClient<Channel>;
 pub(crate) struct PeerClients {
     book: Arc<AddressBook>,
     connect: Arc<dyn Fn(NodeId) -> Channel + Send + Sync>,
-    made: Arc<Mutex<BTreeMap<NodeId, Channel>>>,
+    channels: Arc<Mutex<BTreeMap<NodeId, Channel>>>,
 }
 
 impl PeerClients {
-    pub(crate) fn new<N: Net>(net: &N, tls: Option<&Tls>, book: &Arc<AddressBook>) -> Self {
+    pub(crate) fn new<N: Net>(net: &N, tls: Option<&ClusterTls>, book: &Arc<AddressBook>) -> Self {
         let (net, tls, addresses) = (net.clone(), tls.cloned(), book.clone());
         let connect = move |node| {
             let addresses = addresses.clone();
-            following_channel(&net, tls.as_ref(), node, move || addresses.grpc(node))
+            resolving_channel(&net, tls.as_ref(), node, move || addresses.grpc(node))
         };
         Self {
             book: book.clone(),
             connect: Arc::new(connect),
-            made: Arc::default(),
+            channels: Arc::default(),
         }
     }
 
     /// Returns an admin client for `node`, or `None` if its address is unknown.
-    pub(crate) fn of(&self, node: NodeId) -> Option<AdminConnection> {
+    pub(crate) fn admin(&self, node: NodeId) -> Option<AdminConnection> {
         self.channel(node).map(AdminClient::new)
     }
 
@@ -56,8 +56,8 @@ impl PeerClients {
     /// built.
     pub(crate) fn channel(&self, node: NodeId) -> Option<Channel> {
         self.book.grpc(node)?;
-        let mut made = lock(&self.made);
-        let channel = made.entry(node).or_insert_with(|| (self.connect)(node));
+        let mut channels = lock(&self.channels);
+        let channel = channels.entry(node).or_insert_with(|| (self.connect)(node));
         Some(channel.clone())
     }
 }
@@ -65,27 +65,30 @@ impl PeerClients {
 /// Creates a client for the admin service at a fixed endpoint. It connects on first use.
 pub fn admin_client<N: Net>(
     net: &N,
-    tls: Option<&Tls>,
+    tls: Option<&ClusterTls>,
     node: NodeId,
     endpoint: &Endpoint,
 ) -> AdminConnection {
     let endpoint = endpoint.clone();
-    AdminClient::new(following_channel(net, tls, node, move || {
+    AdminClient::new(resolving_channel(net, tls, node, move || {
         Some(endpoint.clone())
     }))
 }
 
-/// Fetches a node's status report. Returns `None` unless a valid response arrives within `bound`.
-pub(crate) async fn report_of(mut client: AdminConnection, bound: Duration) -> Option<NodeReport> {
-    let answer = timeout(bound, client.node_status(NodeStatusRequest {})).await;
-    NodeReport::try_from(answer.ok()?.ok()?.into_inner()).ok()
+/// Fetches a node's status report. Returns `None` unless a valid response arrives within `time_limit`.
+pub(crate) async fn fetch_report(
+    mut client: AdminConnection,
+    time_limit: Duration,
+) -> Option<NodeReport> {
+    let response = timeout(time_limit, client.node_status(NodeStatusRequest {})).await;
+    NodeReport::try_from(response.ok()?.ok()?.into_inner()).ok()
 }
 
 /// Creates a lazy gRPC channel that calls `endpoint` for the node's current address each time it
 /// connects.
-fn following_channel<N: Net>(
+fn resolving_channel<N: Net>(
     net: &N,
-    tls: Option<&Tls>,
+    tls: Option<&ClusterTls>,
     node: NodeId,
     endpoint: impl Fn() -> Option<Endpoint> + Clone + Send + Sync + 'static,
 ) -> Channel {
@@ -103,8 +106,8 @@ fn following_channel<N: Net>(
         }
     });
     tonic::transport::Endpoint::from_static("http://quorate")
-        .connect_timeout(CONNECT_MAX)
-        .http2_keep_alive_interval(KEEP_ALIVE)
-        .keep_alive_timeout(KEEP_ALIVE)
+        .connect_timeout(CONNECT_TIMEOUT)
+        .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
+        .keep_alive_timeout(KEEP_ALIVE_INTERVAL)
         .connect_with_connector_lazy(connect)
 }

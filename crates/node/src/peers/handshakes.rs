@@ -3,25 +3,25 @@
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt};
-use quorate_net::{BoxIo, Tls};
+use quorate_net::{BoxIo, ClusterTls};
 use tokio::time::timeout;
 
 /// The timeout for the TLS handshake of an incoming connection.
-const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum number of concurrent TLS handshakes on one listener.
-const HANDSHAKES_MAX: usize = 64;
+const CONCURRENT_HANDSHAKES_MAX: usize = 64;
 
 /// Wraps incoming connections in TLS, if it is configured. Handshakes run concurrently, so a slow
 /// client does not delay the others. Connections whose handshake fails are dropped.
-pub(crate) fn secure(
+pub(crate) fn accept_tls(
     incoming: impl Stream<Item = std::io::Result<BoxIo>>,
-    tls: Option<Tls>,
+    tls: Option<ClusterTls>,
 ) -> impl Stream<Item = std::io::Result<BoxIo>> {
     let handshake = move |io: std::io::Result<BoxIo>| {
         let tls = tls.clone();
         async move {
             match (io, tls) {
-                (Ok(io), Some(tls)) => match timeout(HANDSHAKE_MAX, tls.accept(io)).await {
+                (Ok(io), Some(tls)) => match timeout(HANDSHAKE_TIMEOUT, tls.accept(io)).await {
                     Ok(Ok((io, _))) => Some(Ok(io)),
                     Ok(Err(error)) => {
                         tracing::debug!(%error, "TLS handshake of an incoming connection failed");
@@ -35,6 +35,6 @@ pub(crate) fn secure(
     };
     incoming
         .map(handshake)
-        .buffer_unordered(HANDSHAKES_MAX)
+        .buffer_unordered(CONCURRENT_HANDSHAKES_MAX)
         .filter_map(std::future::ready)
 }

@@ -7,13 +7,13 @@ use tokio::sync::watch;
 /// This node's membership and leader contact, as flags that are shared between the join loop, the
 /// status and role control.
 #[derive(Default)]
-pub(crate) struct Participation {
+pub(crate) struct MembershipStatus {
     removed: watch::Sender<bool>,
-    heard: AtomicBool,
-    left_out: AtomicBool,
+    leader_contact: AtomicBool,
+    excluded: AtomicBool,
 }
 
-impl Participation {
+impl MembershipStatus {
     /// Returns whether the Raft leader reported this node as removed. A removed node serves no
     /// clients and stands for no election.
     pub(crate) fn is_removed(&self) -> bool {
@@ -21,7 +21,7 @@ impl Participation {
     }
 
     /// Returns a receiver that follows [`Self::is_removed`].
-    pub(crate) fn removed(&self) -> watch::Receiver<bool> {
+    pub(crate) fn watch_removed(&self) -> watch::Receiver<bool> {
         self.removed.subscribe()
     }
 
@@ -31,21 +31,21 @@ impl Participation {
     }
 
     /// Returns whether this node is in contact with a Raft leader that counts it as a member.
-    pub(crate) fn is_heard(&self) -> bool {
-        self.heard.load(Ordering::Acquire)
+    pub(crate) fn has_leader_contact(&self) -> bool {
+        self.leader_contact.load(Ordering::Acquire)
     }
 
-    pub(crate) fn set_heard(&self, heard: bool) {
-        self.heard.store(heard, Ordering::Release);
+    pub(crate) fn set_leader_contact(&self, leader_contact: bool) {
+        self.leader_contact.store(leader_contact, Ordering::Release);
     }
 
     /// Returns whether a current Raft leader omits this node from its members, because the node was
     /// removed or has not joined yet.
-    pub(crate) fn is_left_out(&self) -> bool {
-        self.left_out.load(Ordering::Acquire)
+    pub(crate) fn is_excluded(&self) -> bool {
+        self.excluded.load(Ordering::Acquire)
     }
 
-    pub(crate) fn set_left_out(&self, left_out: bool) {
-        self.left_out.store(left_out, Ordering::Release);
+    pub(crate) fn set_excluded(&self, excluded: bool) {
+        self.excluded.store(excluded, Ordering::Release);
     }
 }

@@ -4,54 +4,57 @@
 //! donor. Repeated clones are rate-limited, unless the cluster has no other replica to fail over to.
 //!
 //! The status messages built here must contain MySQL's error text unchanged. Other nodes, including
-//! older releases, search them for the failed GTID with `failed_transaction`, which looks for the
+//! older releases, search them for the failed GTID with `parse_failed_gtid`, which looks for the
 //! first `transaction '`.
 
 use std::time::Duration;
 
 use quorate_mysqld::Version;
-use quorate_replication::failed_transaction;
+use quorate_replication::parse_failed_gtid;
 use quorate_types::{ClusterView, NodeId, NodeView, Role};
 use tokio::time::Instant;
 
-/// The number of clones within [`WITHIN`] that start without delay. After that, clones are
-/// [`PAUSE`] apart.
-const AT_ONCE: usize = 3;
-const WITHIN: Duration = Duration::from_secs(60 * 60);
-const PAUSE: Duration = Duration::from_secs(20 * 60);
+/// The number of clones within [`RATE_LIMIT_WINDOW`] that start without delay. After that, clones are
+/// [`CLONE_INTERVAL`] apart.
+const IMMEDIATE_CLONES: usize = 3;
+const RATE_LIMIT_WINDOW: Duration = Duration::from_secs(60 * 60);
+const CLONE_INTERVAL: Duration = Duration::from_secs(20 * 60);
 
 /// The recent times at which this server was cloned because its applier was blocked. Used for rate
 /// limiting.
 #[derive(Debug, Default)]
-pub(crate) struct GivenUp(Vec<Instant>);
+pub(crate) struct CloneRateLimiter(Vec<Instant>);
 
-impl GivenUp {
+impl CloneRateLimiter {
     /// Returns how long the next clone must be delayed.
-    pub(crate) fn pause(&mut self, now: Instant) -> Duration {
-        self.0.retain(|at| now.duration_since(*at) < WITHIN);
+    pub(crate) fn next_delay(&mut self, now: Instant) -> Duration {
+        self.0
+            .retain(|at| now.duration_since(*at) < RATE_LIMIT_WINDOW);
         match self.0.last() {
-            Some(last) if self.0.len() >= AT_ONCE => (*last + PAUSE).duration_since(now),
+            Some(last) if self.0.len() >= IMMEDIATE_CLONES => {
+                (*last + CLONE_INTERVAL).duration_since(now)
+            }
             _ => Duration::ZERO,
         }
     }
 
-    pub(crate) fn note(&mut self, now: Instant) {
+    pub(crate) fn record_clone(&mut self, now: Instant) {
         self.0.push(now);
     }
 }
 
 /// Returns the status message of a blocked replica whose clone is delayed by the rate limit.
-pub(crate) fn waiting(error: &str, pause: Duration) -> String {
-    let minutes = pause.as_secs().div_ceil(60);
+pub(crate) fn clone_delayed_message(error: &str, delay: Duration) -> String {
+    let minutes = delay.as_secs().div_ceil(60);
     format!(
-        "the server was already cloned {AT_ONCE} times after applier errors; the next clone starts \
+        "the server was already cloned {IMMEDIATE_CLONES} times after applier errors; the next clone starts \
          in {minutes} min, or when this node is restarted: {error}"
     )
 }
 
 /// Returns whether the cluster has a serving primary, which can supply the shared settings and act
 /// as a donor.
-pub(crate) fn primary_serves(view: &ClusterView) -> bool {
+pub(crate) fn has_serving_primary(view: &ClusterView) -> bool {
     let primary = view.primary.and_then(|id| view.nodes.get(&id));
     primary.is_some_and(|primary| primary.role == Role::Primary)
 }
@@ -79,11 +82,11 @@ pub(crate) fn blocked_without_donor(error: &str, own: NodeId) -> String {
 
 /// Returns the reason for cloning a blocked replica. It lists other replicas that fail on the same
 /// transaction, which suggests that the transaction is at fault and not their data.
-pub(crate) fn reason(error: &str, own: NodeId, view: &ClusterView) -> String {
+pub(crate) fn clone_reason(error: &str, own: NodeId, view: &ClusterView) -> String {
     let mut others = Vec::new();
-    if let Some(gtid) = failed_transaction(error) {
+    if let Some(gtid) = parse_failed_gtid(error) {
         let nodes = view.nodes.iter().filter(|(id, _)| **id != own);
-        let same = nodes.filter(|(_, node)| failed_transaction(&node.message) == Some(gtid));
+        let same = nodes.filter(|(_, node)| parse_failed_gtid(&node.message) == Some(gtid));
         others.extend(same.map(|(id, _)| format!("node {id}")));
     }
     match others.is_empty() {
@@ -105,35 +108,35 @@ mod tests {
                          table app.a; Duplicate entry '3' for key 'a.f'";
 
     #[test]
-    fn what_no_replica_can_apply_is_told_from_a_server_that_is_damaged() {
+    fn reason_lists_replicas_blocked_on_same_transaction() {
         let view = |message: &str| {
-            let says = NodeView {
+            let peer = NodeView {
                 message: message.to_owned(),
                 ..NodeView::default()
             };
-            cluster([NodeView::default(), says.clone(), says])
+            cluster([NodeView::default(), peer.clone(), peer])
         };
-        let both = reason(ERROR, NodeId(3), &view(ERROR));
+        let both = clone_reason(ERROR, NodeId(3), &view(ERROR));
         assert!(both.contains("nor can node 2: Worker 1"), "{both}");
-        let own = reason(ERROR, NodeId(3), &view("it lags"));
+        let own = clone_reason(ERROR, NodeId(3), &view("it lags"));
         assert!(own.starts_with("the server cannot apply an accepted transaction: Worker"));
-        let none = reason("error 1236", NodeId(3), &view("error 1236"));
+        let none = clone_reason("error 1236", NodeId(3), &view("error 1236"));
         assert!(!none.contains("node 2"), "{none}");
     }
 
     #[test]
-    fn a_server_is_cloned_at_once_a_few_times_and_then_now_and_then() {
-        let begin = Instant::now();
-        let at = |minutes: u64| begin + Duration::from_secs(minutes * 60);
-        let mut given_up = GivenUp::default();
+    fn rate_limits_clones_after_first_three() {
+        let start = Instant::now();
+        let at = |minutes: u64| start + Duration::from_secs(minutes * 60);
+        let mut limiter = CloneRateLimiter::default();
         for minute in [0, 1, 2] {
-            assert_eq!(given_up.pause(at(minute)), Duration::ZERO);
-            given_up.note(at(minute));
+            assert_eq!(limiter.next_delay(at(minute)), Duration::ZERO);
+            limiter.record_clone(at(minute));
         }
-        assert_eq!(given_up.pause(at(3)), Duration::from_secs(19 * 60));
-        assert_eq!(given_up.pause(at(22)), Duration::ZERO);
-        given_up.note(at(22));
-        assert_eq!(given_up.pause(at(23)), Duration::from_secs(19 * 60));
-        assert_eq!(given_up.pause(at(90)), Duration::ZERO);
+        assert_eq!(limiter.next_delay(at(3)), Duration::from_secs(19 * 60));
+        assert_eq!(limiter.next_delay(at(22)), Duration::ZERO);
+        limiter.record_clone(at(22));
+        assert_eq!(limiter.next_delay(at(23)), Duration::from_secs(19 * 60));
+        assert_eq!(limiter.next_delay(at(90)), Duration::ZERO);
     }
 }

@@ -10,30 +10,30 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use quorate_mysqld::{ControlError, OpenTransaction, Session};
-use quorate_net::{Net, StandIn};
-use quorate_proxy::{ServerSessions, Writing};
-use quorate_types::chain;
+use quorate_mysqld::{AdminSession, AdminSessionError, OpenTransaction};
+use quorate_net::{Net, TlsInterceptor};
+use quorate_proxy::{MysqldSessionControl, WritingRoutineKind};
+use quorate_types::error_chain;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
-use crate::server::entrance::Entrance;
-use crate::server::logins::{Logins, ServerError, in_time};
+use crate::server::connector::{ServerAccessError, ServerConnector, with_timeout};
+use crate::server::login_probe::LoginProbe;
 use crate::server::variables::ServerVariables;
 
-const ANSWER_MAX: Duration = Duration::from_secs(2);
-const ASK_AGAIN: Duration = Duration::from_millis(100);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// InnoDB refreshes its transaction list only after nobody has read it for 100 ms.
-const LOOK_AGAIN: Duration = Duration::from_millis(110);
+const TRX_LIST_RETRY_INTERVAL: Duration = Duration::from_millis(110);
 
 /// Queries and controls mysqld's client sessions, through one control session that is opened on
 /// demand.
 pub(crate) struct ClientSessions<N> {
     net: N,
-    logins: Logins,
+    connector: ServerConnector,
     variables: ServerVariables,
-    pub(crate) entrance: Entrance<N>,
-    session: Mutex<Option<Session>>,
+    pub(crate) login_probe: LoginProbe<N>,
+    session: Mutex<Option<AdminSession>>,
     /// The last list of open transactions, and the time it was requested. The lock is held during a
     /// query, because two alternating readers would keep InnoDB from refreshing the list.
     transactions: Mutex<Option<(Instant, Arc<[OpenTransaction]>)>>,
@@ -42,93 +42,105 @@ pub(crate) struct ClientSessions<N> {
 impl<N: Net> ClientSessions<N> {
     pub(crate) fn new(
         net: N,
-        logins: Logins,
+        connector: ServerConnector,
         variables: ServerVariables,
-        entrance: Entrance<N>,
+        login_probe: LoginProbe<N>,
     ) -> Self {
         Self {
             net,
-            logins,
+            connector,
             variables,
-            entrance,
+            login_probe,
             session: Mutex::default(),
             transactions: Mutex::default(),
         }
     }
 
-    /// Runs `question` on the control session, with a timeout. A session whose query was cancelled
+    /// Runs `query` on the control session, with a timeout. A session whose query was cancelled
     /// is not reused.
-    async fn ask<T>(
+    async fn with_session<T>(
         &self,
-        question: impl AsyncFnOnce(&mut Session) -> Result<T, ControlError>,
-    ) -> Result<T, ServerError> {
-        let mut kept = self.session.lock().await;
-        let ask = async {
-            let mut known = kept.take();
+        query: impl AsyncFnOnce(&mut AdminSession) -> Result<T, AdminSessionError>,
+    ) -> Result<T, ServerAccessError> {
+        let mut cached = self.session.lock().await;
+        let run = async {
+            let mut reusable = cached.take();
             // A promotion closes all sessions, so check that this one is still alive.
-            if let Some(session) = &mut known
+            if let Some(session) = &mut reusable
                 && session.probe().await.is_err()
             {
-                known = None;
+                reusable = None;
             }
-            let mut session = match known {
+            let mut session = match reusable {
                 Some(session) => session,
-                None => self.logins.control(&self.net).await?,
+                None => self.connector.control_session(&self.net).await?,
             };
-            let answer = question(&mut session).await?;
-            *kept = Some(session);
-            Ok(answer)
+            let result = query(&mut session).await?;
+            *cached = Some(session);
+            Ok(result)
         };
-        in_time("a query about client sessions", ANSWER_MAX, ask).await
+        with_timeout("a query about client sessions", RESPONSE_TIMEOUT, run).await
     }
 
     /// Returns the transactions that are open at some point after the call. Retries until mysqld
     /// returns a fresh list.
     pub(crate) async fn open_transactions(&self) -> Arc<[OpenTransaction]> {
-        let called = Instant::now();
+        let called_at = Instant::now();
         let mut last = self.transactions.lock().await;
-        if let Some((asked, found)) = &*last
-            && *asked > called
+        if let Some((requested_at, transactions)) = &*last
+            && *requested_at > called_at
         {
-            return found.clone();
+            return transactions.clone();
         }
         loop {
-            let asked = Instant::now();
-            let look = async |session: &mut Session| session.open_transactions().await;
-            match self.ask(look).await {
-                Ok(Some(found)) => {
-                    let found: Arc<[_]> = found.into();
-                    *last = Some((asked, found.clone()));
-                    return found;
+            let requested_at = Instant::now();
+            let query = async |session: &mut AdminSession| session.open_transactions().await;
+            match self.with_session(query).await {
+                Ok(Some(transactions)) => {
+                    let transactions: Arc<[_]> = transactions.into();
+                    *last = Some((requested_at, transactions.clone()));
+                    return transactions;
                 }
                 // The list is stale because it was read very recently, possibly by this task.
                 Ok(None) => {}
-                Err(error) => tracing::debug!(error = %chain(&error), "failed to list open transactions"),
+                Err(error) => {
+                    tracing::debug!(
+                        error = %error_chain(&error),
+                        "failed to list open transactions"
+                    )
+                }
             }
-            sleep(LOOK_AGAIN).await;
+            sleep(TRX_LIST_RETRY_INTERVAL).await;
         }
     }
 }
 
-impl<N: Net> ServerSessions for ClientSessions<N> {
+impl<N: Net> MysqldSessionControl for ClientSessions<N> {
     fn stop_statement(&self, id: u32) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            let stop = async |session: &mut Session| session.stop_statement(id.into()).await;
-            while let Err(error) = self.ask(stop).await {
-                tracing::debug!(id, error = %chain(&error), "failed to stop a session's statement");
-                sleep(ASK_AGAIN).await;
+            let stop = async |session: &mut AdminSession| session.kill_query(id.into()).await;
+            while let Err(error) = self.with_session(stop).await {
+                tracing::debug!(
+                    id,
+                    error = %error_chain(&error),
+                    "failed to stop a session's statement"
+                );
+                sleep(RETRY_INTERVAL).await;
             }
         })
     }
 
-    fn stop_statements(&self) -> BoxFuture<'_, ()> {
+    fn stop_all_statements(&self) -> BoxFuture<'_, ()> {
         async {
-            let stop = async |session: &mut Session| session.stop_client_statements().await;
-            match self.ask(stop).await {
+            let stop = async |session: &mut AdminSession| session.kill_client_statements().await;
+            match self.with_session(stop).await {
                 Ok(0) => {}
                 Ok(count) => tracing::info!(count, "stopped running client statements"),
                 // Usually mysqld has exited, which ended the statements too.
-                Err(error) => tracing::debug!(error = %chain(&error), "failed to stop client statements"),
+                Err(error) => tracing::debug!(
+                    error = %error_chain(&error),
+                    "failed to stop client statements"
+                ),
             }
         }
         .boxed()
@@ -138,28 +150,28 @@ impl<N: Net> ServerSessions for ClientSessions<N> {
         Box::pin(async move {
             let open = self.open_transactions().await;
             let mut open = open.iter();
-            open.any(|one| one.session == u64::from(id) && !one.rolls_back)
+            open.any(|txn| txn.session == u64::from(id) && !txn.is_rolling_back)
         })
     }
 
-    fn has_routines(&self, kind: Writing) -> BoxFuture<'_, bool> {
-        let look = async move |session: &mut Session| match kind {
-            Writing::Procedures => session.has_procedures_that_ask_to_write().await,
-            Writing::Functions => session.has_functions_that_write().await,
+    fn has_writing_routines(&self, kind: WritingRoutineKind) -> BoxFuture<'_, bool> {
+        let query = async move |session: &mut AdminSession| match kind {
+            WritingRoutineKind::Procedures => session.has_read_write_procedures().await,
+            WritingRoutineKind::Functions => session.has_writing_functions().await,
         };
-        Box::pin(async move { self.ask(look).await.unwrap_or(true) })
+        Box::pin(async move { self.with_session(query).await.unwrap_or(true) })
     }
 
-    fn lets_in(&self) -> BoxFuture<'_, Result<(), String>> {
-        self.entrance.is_open().boxed()
+    fn check_accepts_clients(&self) -> BoxFuture<'_, Result<(), String>> {
+        self.login_probe.check().boxed()
     }
 
-    fn stand_in(&self) -> io::Result<StandIn> {
+    fn load_server_tls(&self) -> io::Result<TlsInterceptor> {
         // The certificate and key paths may be relative to the data directory.
-        let folder = PathBuf::from(self.variables.get("datadir").unwrap_or_default());
-        let file = |name| self.variables.get(name).map(|file| folder.join(file));
+        let datadir = PathBuf::from(self.variables.get("datadir").unwrap_or_default());
+        let file = |name| self.variables.get(name).map(|file| datadir.join(file));
         let files = file("ssl_cert").zip(file("ssl_key"));
         let (certificate, key) = files.ok_or(io::ErrorKind::NotFound)?;
-        StandIn::load(&certificate, &key).map_err(io::Error::other)
+        TlsInterceptor::load(&certificate, &key).map_err(io::Error::other)
     }
 }

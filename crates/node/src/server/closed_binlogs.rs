@@ -6,38 +6,44 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_mysqld::{
-    BinlogFiles, Host, closed_files, judge_closed, known_to_agree, must_renumber,
+    BinlogFiles, Host, load_scan_summary, must_renumber, scan_closed_files, unscanned_closed_files,
 };
 use quorate_net::Net;
-use quorate_role::{Input, Phase, ServerEvent};
-use quorate_types::chain;
+use quorate_role::{RoleInput, ServerEvent, ServerPhase};
+use quorate_types::error_chain;
 
-use crate::context::Context;
-use crate::log::Index;
-use crate::server::Server;
+use crate::context::NodeContext;
+use crate::log::AcceptedSnapshot;
+use crate::server::ManagedServer;
 
 /// The interval between checks for newly closed binlog files.
-const LOOK: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The delay after files that do not match the log or cannot be read. They may be large, and fixing
 /// them is left to the next repair.
-const LOOK_AFTER_FAILURE: Duration = Duration::from_secs(600);
+const FAILURE_BACKOFF: Duration = Duration::from_secs(600);
 
 /// Periodically verifies the closed binlog files. Runs for the lifetime of the node.
-pub(crate) async fn judge_them<N: Net, H: Host>(context: Arc<Context>, server: Arc<Server<N, H>>) {
-    let mut pause = LOOK;
+pub(crate) async fn verify_periodically<N: Net, H: Host>(
+    context: Arc<NodeContext>,
+    server: Arc<ManagedServer<N, H>>,
+) {
+    let mut delay = POLL_INTERVAL;
     loop {
-        tokio::time::sleep(pause).await;
-        let serves = matches!(context.phase(), Phase::Replica | Phase::Primary { .. });
-        pause = match serves {
-            false => LOOK,
-            true if numbers_end(&context, &server.host).await => LOOK_AFTER_FAILURE,
-            true => match judge(&context, &server.host).await {
-                Ok(true) => LOOK,
-                Ok(false) => LOOK_AFTER_FAILURE,
+        tokio::time::sleep(delay).await;
+        let is_serving = matches!(
+            context.phase(),
+            ServerPhase::Replica | ServerPhase::Primary { .. }
+        );
+        delay = match is_serving {
+            false => POLL_INTERVAL,
+            true if restart_if_numbers_run_out(&context, &server.host).await => FAILURE_BACKOFF,
+            true => match verify_closed_files(&context, &server.host).await {
+                Ok(true) => POLL_INTERVAL,
+                Ok(false) => FAILURE_BACKOFF,
                 Err(error) => {
-                    let why = chain(&*error);
-                    tracing::warn!(error = %why, "failed to verify closed binlog files");
-                    LOOK_AFTER_FAILURE
+                    let reason = error_chain(&*error);
+                    tracing::warn!(error = %reason, "failed to verify closed binlog files");
+                    FAILURE_BACKOFF
                 }
             },
         };
@@ -46,26 +52,34 @@ pub(crate) async fn judge_them<N: Net, H: Host>(context: Arc<Context>, server: A
 
 /// Requests a restart of mysqld if it is about to run out of binlog file numbers. Returns whether
 /// it did.
-async fn numbers_end(context: &Context, host: &impl Host) -> bool {
+async fn restart_if_numbers_run_out(context: &NodeContext, host: &impl Host) -> bool {
     let files = host.with_binlogs(BinlogFiles::list).await;
     let last = files.ok().and_then(|mut files| files.pop());
     let Some(last) = last.filter(|last| must_renumber(last)) else {
         return false;
     };
-    tracing::warn!(file = %last, "restarting mysqld because it is running out of binlog file numbers");
-    context.tell_control(Input::Server(ServerEvent::Hung)).await;
+    tracing::warn!(
+        file = %last,
+        "restarting mysqld because it is running out of binlog file numbers"
+    );
+    context
+        .notify_control(RoleInput::Server(ServerEvent::Unresponsive))
+        .await;
     true
 }
 
 /// Verifies the closed files that were not verified yet. Returns whether they all match the
 /// accepted transactions.
-async fn judge(context: &Context, host: &impl Host) -> Result<bool, Box<dyn Error + Send + Sync>> {
-    let known = known_to_agree(host, context.accepted()).await?;
-    let files = closed_files(host, &known).await?;
+async fn verify_closed_files(
+    context: &NodeContext,
+    host: &impl Host,
+) -> Result<bool, Box<dyn Error + Send + Sync>> {
+    let verified = load_scan_summary(host, context.accepted()).await?;
+    let files = unscanned_closed_files(host, &verified).await?;
     if files.is_empty() {
         return Ok(true);
     }
     // Take the snapshot after listing the files, so that it includes every transaction in them.
-    let index = Index::beyond(&known, &context.consensus).await?;
-    Ok(judge_closed(host, files, index, known).await?)
+    let index = AcceptedSnapshot::excluding(&verified, &context.consensus).await?;
+    Ok(scan_closed_files(host, files, index, verified).await?)
 }

@@ -13,14 +13,14 @@ use futures_util::future::{BoxFuture, Shared};
 use quorate_binlog::TableDdl;
 use quorate_mysqld::Host;
 use quorate_net::Net;
-use quorate_replication::BeforeTransaction;
-use quorate_role::{Input, ServerEvent};
-use quorate_types::{Gtid, GtidSet, chain};
+use quorate_replication::BeforeTransactionFn;
+use quorate_role::{RoleInput, ServerEvent};
+use quorate_types::{Gtid, GtidSet, error_chain};
 
-use crate::context::Context;
+use crate::context::NodeContext;
 use crate::lock::lock;
-use crate::server::Server;
-use crate::server::logins::ServerError;
+use crate::server::ManagedServer;
+use crate::server::connector::ServerAccessError;
 use crate::server::state::is_same_process;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
@@ -31,10 +31,10 @@ type PendingLoad = (Gtid, Shared<BoxFuture<'static, ()>>);
 
 /// Adds the DDL barriers to the feed's hook `inner`.
 pub(crate) fn with_ddl_barriers<N: Net, H: Host>(
-    context: &Arc<Context>,
-    server: &Arc<Server<N, H>>,
-    inner: BeforeTransaction,
-) -> BeforeTransaction {
+    context: &Arc<NodeContext>,
+    server: &Arc<ManagedServer<N, H>>,
+    inner: BeforeTransactionFn,
+) -> BeforeTransactionFn {
     let (context, server) = (context.clone(), server.clone());
     let pending: Mutex<Option<PendingLoad>> = Mutex::default();
     Arc::new(move |gtid, sent, events| {
@@ -45,7 +45,7 @@ pub(crate) fn with_ddl_barriers<N: Net, H: Host>(
         if let Some((_, loaded)) = pending.as_ref().filter(|(ddl, _)| sent.contains(*ddl)) {
             barriers.push(loaded.clone().boxed());
         }
-        let ddl = TableDdl::of(events);
+        let ddl = TableDdl::from_events(events);
         if let Some(ddl) = ddl.filter(|ddl| ddl.adds_foreign_key) {
             let task = tokio::spawn(load_new_foreign_keys(server.clone(), gtid, ddl));
             *pending = Some((gtid, task.map(drop).boxed().shared()));
@@ -69,7 +69,7 @@ pub(crate) fn with_ddl_barriers<N: Net, H: Host>(
 ///
 /// Returns early if the server process ends, because every start loads all foreign keys.
 pub(crate) async fn load_new_foreign_keys<N: Net, H: Host>(
-    server: Arc<Server<N, H>>,
+    server: Arc<ManagedServer<N, H>>,
     statement: Gtid,
     ddl: TableDdl,
 ) {
@@ -82,14 +82,17 @@ pub(crate) async fn load_new_foreign_keys<N: Net, H: Host>(
     while process.is_some() && is_same_process(process.as_ref(), current_process().as_ref()) {
         let load = async {
             let mut session = server.session().await?;
-            while !session.executes(&statement, EXECUTED_POLL_S).await? {}
+            while !session.wait_for_gtids(&statement, EXECUTED_POLL_S).await? {}
             Ok(session.load_foreign_keys_since(ddl.started_s).await?)
         };
         match load.await {
             Ok(()) => return,
             // A retry would fail again, and must not stop replication permanently.
-            Err(ServerError::Control(error)) if error.session_is_usable() => {
-                tracing::warn!(error = chain(&error), "failed to load new foreign keys");
+            Err(ServerAccessError::Control(error)) if error.session_is_usable() => {
+                tracing::warn!(
+                    error = error_chain(&error),
+                    "failed to load new foreign keys"
+                );
                 return;
             }
             Err(_) => tokio::time::sleep(RETRY_INTERVAL).await,
@@ -99,7 +102,10 @@ pub(crate) async fn load_new_foreign_keys<N: Net, H: Host>(
 
 /// Returns if the applier uses the thread ids in the binlog. Otherwise requests a restart of the server, which closes
 /// the feed connection and so drops this future.
-async fn leave_row_format<N: Net, H: Host>(context: Arc<Context>, server: Arc<Server<N, H>>) {
+async fn leave_row_format<N: Net, H: Host>(
+    context: Arc<NodeContext>,
+    server: Arc<ManagedServer<N, H>>,
+) {
     loop {
         let requires_rows = async { Ok(server.session().await?.requires_row_format().await?) };
         match requires_rows.await {
@@ -107,12 +113,12 @@ async fn leave_row_format<N: Net, H: Host>(context: Arc<Context>, server: Arc<Se
             Ok(true) => {
                 server.replica_mode.allow_statements();
                 // Repeated, because role control ignores the event until the current repair has finished.
-                let restart = Input::Server(ServerEvent::MetStatements);
-                context.tell_control(restart).await;
+                let restart = RoleInput::Server(ServerEvent::StatementFormatNeeded);
+                context.notify_control(restart).await;
             }
-            Err(ServerError::Control(error)) if error.session_is_usable() => {
+            Err(ServerAccessError::Control(error)) if error.session_is_usable() => {
                 tracing::warn!(
-                    error = chain(&error),
+                    error = error_chain(&error),
                     "failed to read the applier's configuration"
                 );
                 return;

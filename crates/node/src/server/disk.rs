@@ -7,77 +7,79 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_role::{Input, Phase, ServerEvent};
+use quorate_role::{RoleInput, ServerEvent, ServerPhase};
 
-use crate::context::Context;
+use crate::context::NodeContext;
 use crate::server::successor::has_emergency_successor;
 
-/// The disk counts as hung if one small synced write takes this many times [`DISK_LOOK`].
+/// The disk counts as hung if one small synced write takes this many times [`DISK_PROBE_INTERVAL`].
 const SLOW_WRITE_INTERVALS: u32 = 4;
-const DISK_LOOK: Duration = Duration::from_secs(1);
+const DISK_PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of consecutive probes that must find the disk full, so that a brief shortage causes
 /// no failover.
-const FULL_LOOKS: u32 = 2;
+const FULL_PROBES_LIMIT: u32 = 2;
 const PROBE_BYTES: usize = 16 << 10;
 
 /// Triggers a failover when the primary's disk hangs or is full. Runs for the lifetime of the node.
 ///
 /// A restart cannot fix a disk, so mysqld is killed only when another server can take over.
-pub(crate) async fn probe(context: Arc<Context>) {
+pub(crate) async fn probe(context: Arc<NodeContext>) {
     let Some(path) = context.disk_probe.clone() else {
         return;
     };
-    let mut full = 0;
+    let mut full_count = 0;
     loop {
-        tokio::time::sleep(DISK_LOOK).await;
+        tokio::time::sleep(DISK_PROBE_INTERVAL).await;
         if !is_primary(&context) {
-            full = 0;
+            full_count = 0;
             continue;
         }
-        let to = path.clone();
-        let write = tokio::task::spawn_blocking(move || write_probe(&to));
+        let probe_path = path.clone();
+        let write = tokio::task::spawn_blocking(move || write_probe(&probe_path));
         let written = tokio::select! {
             biased;
             written = write => written.unwrap_or_else(|error| Err(error.into())),
             never = watch_slow_write(&context) => match never {},
         };
-        full = match &written {
-            Err(error) if is_full(error) => full + 1,
+        full_count = match &written {
+            Err(error) if is_full(error) => full_count + 1,
             _ => 0,
         };
         if let Err(error) = written {
-            let folder = path.parent().unwrap_or(&path).display();
-            tracing::warn!(%error, dir = %folder, "failed to write to mysqld's disk");
+            let dir = path.parent().unwrap_or(&path).display();
+            tracing::warn!(%error, dir = %dir, "failed to write to mysqld's disk");
         }
         // On a full disk mysqld does not exit: it waits for space, and so does every commit.
-        if full >= FULL_LOOKS {
+        if full_count >= FULL_PROBES_LIMIT {
             fail_over_if_possible(&context).await;
         }
     }
 }
 
 /// Runs while a write is outstanding. Counts intervals, so that a freeze of the whole machine counts as one at most.
-async fn watch_slow_write(context: &Context) -> Infallible {
+async fn watch_slow_write(context: &NodeContext) -> Infallible {
     for _ in 0..SLOW_WRITE_INTERVALS {
-        tokio::time::sleep(DISK_LOOK).await;
+        tokio::time::sleep(DISK_PROBE_INTERVAL).await;
     }
     tracing::warn!("mysqld's disk is not responding");
     loop {
         fail_over_if_possible(context).await;
-        tokio::time::sleep(DISK_LOOK).await;
+        tokio::time::sleep(DISK_PROBE_INTERVAL).await;
     }
 }
 
-async fn fail_over_if_possible(context: &Context) {
+async fn fail_over_if_possible(context: &NodeContext) {
     if is_primary(context) && has_emergency_successor(&context.cluster_view(), context.node()) {
-        context.tell_control(Input::Server(ServerEvent::Hung)).await;
+        context
+            .notify_control(RoleInput::Server(ServerEvent::Unresponsive))
+            .await;
     }
 }
 
-fn is_primary(context: &Context) -> bool {
+fn is_primary(context: &NodeContext) -> bool {
     matches!(
         context.phase(),
-        Phase::Primary { .. } | Phase::Draining { .. }
+        ServerPhase::Primary { .. } | ServerPhase::Draining { .. }
     )
 }
 

@@ -10,98 +10,100 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use quorate_mysqld::Host;
 use quorate_net::Net;
-use quorate_role::{Defect, Input, Phase};
-use quorate_types::{ClusterView, GtidSet, NodeView, Role, chain};
+use quorate_role::{RoleInput, ServerDefect, ServerPhase};
+use quorate_types::{ClusterView, GtidSet, NodeView, Role, error_chain};
 use quorate_wire::v1::{JudgeServerReply, JudgeServerRequest, ServerCondition};
 use tokio::time::timeout;
 
-use crate::context::Context;
-use crate::server::logins::ServerError;
-use crate::server::{ANSWER_MAX, Server};
-use crate::tasks::Tasks;
+use crate::context::NodeContext;
+use crate::server::connector::ServerAccessError;
+use crate::server::{ManagedServer, SERVER_RESPONSE_TIMEOUT};
+use crate::tasks::BackgroundTasks;
 
 /// The interval between checks whether an operator has had the errant transactions accepted.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The timeout for inspecting the server, which includes checking all settings and waiting for
 /// sessions that delay `super_read_only=ON`.
-const JUDGE_MAX: Duration = Duration::from_secs(10);
+const INSPECT_TIMEOUT: Duration = Duration::from_secs(10);
 const LOCK_WAIT_S: u32 = 3;
 
 /// Reports the condition of this node's server, after preparing or forcing it if the request says so.
-pub(crate) type JudgeOwn =
+pub(crate) type ServerConditionFn =
     Arc<dyn Fn(JudgeServerRequest) -> BoxFuture<'static, JudgeServerReply> + Send + Sync>;
 
 /// Handles the leader's recovery requests for this node's server, and watches for the acceptance of
 /// its errant transactions.
-pub(crate) struct OwnErrant<N, H: Host> {
-    context: Arc<Context>,
-    server: Arc<Server<N, H>>,
+pub(crate) struct ErrantServerHandler<N, H: Host> {
+    context: Arc<NodeContext>,
+    server: Arc<ManagedServer<N, H>>,
 }
 
-impl<N: Net, H: Host> OwnErrant<N, H> {
+impl<N: Net, H: Host> ErrantServerHandler<N, H> {
     pub(crate) fn start(
-        context: &Arc<Context>,
-        server: &Arc<Server<N, H>>,
-        tasks: &mut Tasks,
-    ) -> JudgeOwn {
-        let own = Arc::new(Self {
+        context: &Arc<NodeContext>,
+        server: &Arc<ManagedServer<N, H>>,
+        tasks: &mut BackgroundTasks,
+    ) -> ServerConditionFn {
+        let handler = Arc::new(Self {
             context: context.clone(),
             server: server.clone(),
         });
-        tasks.spawn(own.clone().watch());
+        tasks.spawn(handler.clone().watch());
         Arc::new(move |request| {
-            let own = own.clone();
-            async move { own.judge(request).await }.boxed()
+            let handler = handler.clone();
+            async move { handler.report_condition(request).await }.boxed()
         })
     }
 
     /// Notifies role control once everything that its errant server executed has been accepted.
     async fn watch(self: Arc<Self>) {
         loop {
-            tokio::time::sleep(LOOK).await;
-            if self.unfit().is_some() {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            if self.ineligible_reason().is_some() {
                 continue;
             }
-            let executed = timeout(JUDGE_MAX, self.executed()).await;
+            let executed = timeout(INSPECT_TIMEOUT, self.executed()).await;
             let Ok(Ok(executed)) = executed else { continue };
             let accepted = self.context.accepted();
             // Check again, because a clone may have started meanwhile, which makes `executed`
             // irrelevant.
-            if self.unfit().is_none() && accepted.contains_set(&executed) {
-                self.context.tell_control(Input::Absolved).await;
+            if self.ineligible_reason().is_none() && accepted.contains_set(&executed) {
+                self.context.notify_control(RoleInput::ErrantAccepted).await;
             }
         }
     }
 
     /// Asks role control for a forced recovery, and waits until it has begun. Role control may refuse.
     async fn start_forced_recovery(&self) {
-        let mut control = self.context.latest.control.subscribe();
-        self.context.tell_control(Input::ForceRecovery).await;
+        let mut control = self.context.shared.control.subscribe();
+        self.context.notify_control(RoleInput::ForceRecovery).await;
         let started = control.wait_for(|control| is_being_forced(&control.phase));
-        drop(timeout(ANSWER_MAX, started).await);
+        drop(timeout(SERVER_RESPONSE_TIMEOUT, started).await);
     }
 
-    async fn judge(&self, request: JudgeServerRequest) -> JudgeServerReply {
+    async fn report_condition(&self, request: JudgeServerRequest) -> JudgeServerReply {
         if request.force {
             self.start_forced_recovery().await;
         }
-        let control = self.context.latest.control.borrow().clone();
-        let health = self.context.latest.health.borrow().clone();
-        let (condition, why) = match control.phase {
-            Phase::Replica if health.is_blocked => (ServerCondition::MustClone, health.message),
+        let control = self.context.shared.control.borrow().clone();
+        let health = self.context.shared.health.borrow().clone();
+        let (condition, reason) = match control.phase {
+            ServerPhase::Replica if health.is_blocked => {
+                (ServerCondition::MustClone, health.message)
+            }
             _ => (condition(&control.phase), control.message),
         };
         let mut reply = JudgeServerReply {
             incarnation: self.context.identity.incarnation.0,
             condition: condition.into(),
-            why: match why.is_empty() {
+            why: match reason.is_empty() {
                 true => control.role_with_lease.to_string(),
-                false => why,
+                false => reason,
             },
             is_being_forced: is_being_forced(&control.phase),
             ..JudgeServerReply::default()
         };
-        reply.unfit = self.unfit().unwrap_or_default();
+        reply.unfit = self.ineligible_reason().unwrap_or_default();
         if condition != ServerCondition::MustClone
             || reply.is_being_forced
             || self.server.running.borrow().is_none()
@@ -110,18 +112,18 @@ impl<N: Net, H: Host> OwnErrant<N, H> {
         }
         // A server that is not eligible is only inspected, not prepared.
         match timeout(
-            JUDGE_MAX,
-            self.look(request.prepare && reply.unfit.is_empty()),
+            INSPECT_TIMEOUT,
+            self.inspect(request.prepare && reply.unfit.is_empty()),
         )
         .await
         {
-            Ok(Ok((executed, wrong))) => {
+            Ok(Ok((executed, problem))) => {
                 reply.executed_gtid_set = Some(executed.to_wire().into());
                 if reply.unfit.is_empty() {
-                    reply.unfit = wrong.unwrap_or_default();
+                    reply.unfit = problem.unwrap_or_default();
                 }
             }
-            Ok(Err(error)) => reply.unfit = chain(&error),
+            Ok(Err(error)) => reply.unfit = error_chain(&error),
             Err(_) => reply.unfit = "mysqld is not responding".to_owned(),
         }
         reply
@@ -129,26 +131,26 @@ impl<N: Net, H: Host> OwnErrant<N, H> {
 
     /// Returns why this server's errant transactions cannot be accepted, as far as is known without
     /// querying mysqld.
-    fn unfit(&self) -> Option<String> {
-        let Phase::MustClone {
-            defect: Defect::Errant,
+    fn ineligible_reason(&self) -> Option<String> {
+        let ServerPhase::MustClone {
+            defect: ServerDefect::Errant,
             ..
         } = self.context.phase()
         else {
             return Some("the server is not in the errant state".to_owned());
         };
-        let runs = self.server.running.borrow().is_some();
-        (!runs).then(|| "mysqld is not running".to_owned())
+        let is_running = self.server.running.borrow().is_some();
+        (!is_running).then(|| "mysqld is not running".to_owned())
     }
 
-    async fn executed(&self) -> Result<GtidSet, ServerError> {
+    async fn executed(&self) -> Result<GtidSet, ServerAccessError> {
         let mut session = self.server.session().await?;
         Ok(session.gtid_executed().await?)
     }
 
     /// Returns the server's `gtid_executed`, and any problem other than errant transactions. With
     /// `prepare`, it first stops writes and syncs the engine.
-    async fn look(&self, prepare: bool) -> Result<(GtidSet, Option<String>), ServerError> {
+    async fn inspect(&self, prepare: bool) -> Result<(GtidSet, Option<String>), ServerAccessError> {
         let mut session = self.server.session().await?;
         if prepare {
             // The success of this statement proves that no commit is in flight.
@@ -157,44 +159,44 @@ impl<N: Net, H: Host> OwnErrant<N, H> {
             session.sync_engine().await?;
         }
         let status = session.replication_status().await?;
-        let mut wrong = session
+        let mut problem = session
             .check_settings()
             .await?
             .first()
             .map(|finding| format!("mysqld is misconfigured: {finding}"));
         if prepare && !session.is_safe_replica().await? {
-            wrong = Some("mysqld is writable, or is a semi-sync source".to_owned());
+            problem = Some("mysqld is writable, or is a semi-sync source".to_owned());
         }
         if !status.applying && !status.apply_error.is_empty() {
-            wrong = Some(format!(
+            problem = Some(format!(
                 "the server cannot apply an accepted transaction: {}",
                 status.apply_error
             ));
         }
-        Ok((status.executed, wrong))
+        Ok((status.executed, problem))
     }
 }
 
-fn condition(phase: &Phase) -> ServerCondition {
+fn condition(phase: &ServerPhase) -> ServerCondition {
     match phase {
-        Phase::MustClone { .. } => ServerCondition::MustClone,
-        Phase::Repairing { .. } | Phase::Stopping => ServerCondition::Repairing,
+        ServerPhase::MustClone { .. } => ServerCondition::MustClone,
+        ServerPhase::Repairing { .. } | ServerPhase::Stopping => ServerCondition::Repairing,
         _ => ServerCondition::Whole,
     }
 }
 
-fn is_being_forced(phase: &Phase) -> bool {
+fn is_being_forced(phase: &ServerPhase) -> bool {
     matches!(
         phase,
-        Phase::MustClone {
-            defect: Defect::BeingForced,
+        ServerPhase::MustClone {
+            defect: ServerDefect::BeingForced,
             ..
         }
     )
 }
 
 /// Appends the remedy to the status message of a server that must be cloned, if no donor is left.
-pub(crate) fn name_way_out(message: String, phase: &Phase, view: &ClusterView) -> String {
+pub(crate) fn append_remedy(message: String, phase: &ServerPhase, view: &ClusterView) -> String {
     let may_be_donor = |node: &NodeView| match node.role {
         Role::Cloning | Role::Repairing | Role::Down | Role::Witness => false,
         Role::Replica => node.healthy,
@@ -202,15 +204,15 @@ pub(crate) fn name_way_out(message: String, phase: &Phase, view: &ClusterView) -
     };
     let remedy = match phase {
         _ if view.nodes.values().any(may_be_donor) => return message,
-        Phase::MustClone { defect, .. } => match defect {
-            Defect::Errant => "run `quorate recover --accept-errant ID`",
-            Defect::IrreversibleChange | Defect::Suspect => {
+        ServerPhase::MustClone { defect, .. } => match defect {
+            ServerDefect::Errant => "run `quorate recover --accept-errant ID`",
+            ServerDefect::IrreversibleChange | ServerDefect::Suspect => {
                 "run `quorate recover --force-server ID`"
             }
-            Defect::Damaged | Defect::Behind => {
+            ServerDefect::Damaged | ServerDefect::MissingPurged => {
                 "start a node that has a usable server, or restore a backup"
             }
-            Defect::Outdated | Defect::BeingForced => return message,
+            ServerDefect::Outdated | ServerDefect::BeingForced => return message,
         },
         _ => return message,
     };
@@ -223,23 +225,23 @@ mod tests {
     use crate::testing::{cluster, node};
 
     #[test]
-    fn the_way_out_is_named_only_where_nobody_is_left_to_clone_from() {
-        let must_clone = Phase::MustClone {
+    fn appends_remedy_only_without_donor() {
+        let must_clone = ServerPhase::MustClone {
             retry_at: Duration::ZERO,
-            defect: Defect::Errant,
+            defect: ServerDefect::Errant,
             message: String::new(),
         };
-        let named = |phase: &Phase, roles: &[Role]| {
+        let names_remedy = |phase: &ServerPhase, roles: &[Role]| {
             let view = cluster(roles.iter().map(|role| node(*role, true)));
-            let message = name_way_out("why".to_owned(), phase, &view);
+            let message = append_remedy("why".to_owned(), phase, &view);
             assert!(message.starts_with("why"), "{message}");
             message.contains("--accept-errant")
         };
         let lost = [Role::Cloning, Role::Repairing, Role::Down, Role::Witness];
-        assert!(named(&must_clone, &lost));
-        for left in [Role::Primary, Role::Replica, Role::Promoting, Role::Fenced] {
-            assert!(!named(&must_clone, &[Role::Cloning, left]));
+        assert!(names_remedy(&must_clone, &lost));
+        for remaining in [Role::Primary, Role::Replica, Role::Promoting, Role::Fenced] {
+            assert!(!names_remedy(&must_clone, &[Role::Cloning, remaining]));
         }
-        assert!(!named(&Phase::Replica, &lost));
+        assert!(!names_remedy(&ServerPhase::Replica, &lost));
     }
 }

@@ -1,23 +1,23 @@
 //! Starts the feed, the binlog server from which this node's mysqld and external consumers
 //! replicate (protocol 5).
 
-mod behind;
+mod local_server;
 
 use std::sync::Arc;
 
 use quorate_mysqld::{FEED_USER, FOLLOWER_USER, Host, ReplicationSource};
-use quorate_net::{Endpoint, Listener, Net, Tls};
-use quorate_replication::{Feed, FeedOptions, OwnReaders, stable_identity};
+use quorate_net::{ClusterTls, Endpoint, Listener, Net};
+use quorate_replication::{Feed, FeedOptions, SpecialConsumers, feed_identity};
 use quorate_types::Secret;
 
 use crate::config::Secrets;
-use crate::context::Context;
-use crate::findings::turns::before_transaction;
-use crate::log::{Applies, Log};
-use crate::server::Server;
+use crate::context::NodeContext;
+use crate::log::{FeedLog, ReadObserver};
+use crate::server::ManagedServer;
 use crate::server::ddl_barriers::with_ddl_barriers;
-use crate::tasks::Tasks;
-use behind::ServerBehind;
+use crate::shared_state::applier_barrier::before_transaction;
+use crate::tasks::BackgroundTasks;
+use local_server::LocalFeedServer;
 
 /// The accounts with which the node reads its own feed: one for log exports, and one for its
 /// mysqld, which contains only what it received from the feed. External consumers do not know the
@@ -40,13 +40,13 @@ pub(crate) fn source(feed: &Endpoint, secrets: &Secrets) -> ReplicationSource {
     }
 }
 
-/// Starts the feed. `own_feed` is a separate listener for this node's mysqld, present if it cannot
+/// Starts the feed. `local_feed` is a separate listener for this node's mysqld, present if it cannot
 /// use `feed`.
 pub(crate) fn start<N: Net, H: Host>(
-    context: &Arc<Context>,
-    server: &Arc<Server<N, H>>,
-    (feed, own_feed): (Listener, Option<Listener>),
-    tasks: &mut Tasks,
+    context: &Arc<NodeContext>,
+    server: &Arc<ManagedServer<N, H>>,
+    (feed, local_feed): (Listener, Option<Listener>),
+    tasks: &mut BackgroundTasks,
 ) {
     // A witness has no MySQL version to announce, and no mysqld to read the feed.
     if context.config.witness {
@@ -56,25 +56,25 @@ pub(crate) fn start<N: Net, H: Host>(
     let tls = tls.filter(|_| !context.config.listen.feed.is_local());
     serve(context, server, (feed, tls), tasks);
     // This listener has no TLS, and is reachable only from this machine.
-    if let Some(own_feed) = own_feed {
-        serve(context, server, (own_feed, None), tasks);
+    if let Some(local_feed) = local_feed {
+        serve(context, server, (local_feed, None), tasks);
     }
 }
 
 /// Serves the feed on `listener`. If `tls` is given, consumers must use TLS.
 fn serve<N: Net, H: Host>(
-    context: &Arc<Context>,
-    server: &Arc<Server<N, H>>,
-    (listener, tls): (Listener, Option<&Tls>),
-    tasks: &mut Tasks,
+    context: &Arc<NodeContext>,
+    server: &Arc<ManagedServer<N, H>>,
+    (listener, tls): (Listener, Option<&ClusterTls>),
+    tasks: &mut BackgroundTasks,
 ) {
-    let (server_uuid, server_id) = stable_identity(context.cluster);
-    let (consumers, own) = (
+    let (server_uuid, server_id) = feed_identity(context.cluster);
+    let (consumer_password, own) = (
         context.secrets.feed.clone(),
         context.secrets.capture.clone(),
     );
     let clock = context.clock.clone();
-    let (of_inert, of_variables) = (server.clone(), server.clone());
+    let (inert_source, variables_source) = (server.clone(), server.clone());
     let mut random = context.random;
     let options = FeedOptions {
         server_version: context.server_version.clone(),
@@ -82,40 +82,45 @@ fn serve<N: Net, H: Host>(
         server_id,
         tls: tls.cloned(),
         accounts: Arc::new(move |user: &str| match user {
-            FEED_USER | FOLLOWER_USER => Some(consumers.clone()),
+            FEED_USER | FOLLOWER_USER => Some(consumer_password.clone()),
             SERVER_USER | EXPORT_USER => Some(own.clone()),
             _ => None,
         }),
         unix_seconds: Arc::new(move || clock.wall_ms() / 1000),
-        inert: Arc::new(move || of_inert.own_transactions.inert()),
+        inert_gtids: Arc::new(move || inert_source.local_transactions.inert()),
         parallel_max: context.config.mysqld.parallel_workers(),
         seed: random.next_u64(),
         workarounds: server.workarounds.clone(),
     };
-    let log = Log::new(context.consensus.clone()).for_server(Applies {
-        views: context.roles.views.clone(),
+    let log = FeedLog::new(context.consensus.clone()).with_observer(ReadObserver {
+        views: context.serving.views.clone(),
     });
     let state = context.consensus.applied_state();
-    let servers = move || {
+    let server_uuids = move || {
         let members = state.borrow().members.clone();
-        members.values().filter_map(|one| one.server_uuid).collect()
+        members
+            .values()
+            .filter_map(|member| member.server_uuid)
+            .collect()
     };
-    let own = OwnReaders {
-        follower: (FOLLOWER_USER, Arc::new(servers)),
-        server: SERVER_USER,
-        export: EXPORT_USER,
+    let own = SpecialConsumers {
+        follower: (FOLLOWER_USER, Arc::new(server_uuids)),
+        server_user: SERVER_USER,
+        export_user: EXPORT_USER,
         before_transaction: with_ddl_barriers(
             context,
             server,
             before_transaction(
-                context.latest.settings_history.subscribe(),
-                context.latest.turn.clone(),
+                context.shared.settings_history.subscribe(),
+                context.shared.applier_barrier.clone(),
             ),
         ),
     };
     let feed = Feed::new(log, options, context.metrics.feed.clone())
-        .with_server_variables(Arc::new(move |name: &str| of_variables.variables.get(name)))
-        .with_removal(context.participation.removed())
-        .with_server(ServerBehind::new(context, server), own);
+        .with_server_variables(Arc::new(move |name: &str| {
+            variables_source.variables.get(name)
+        }))
+        .with_removal(context.participation.watch_removed())
+        .with_server(LocalFeedServer::new(context, server), own);
     tasks.spawn(feed.run(listener));
 }

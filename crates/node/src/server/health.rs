@@ -7,27 +7,27 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_mysqld::ReplicationStatus;
-use quorate_replication::failed_transaction;
-use quorate_role::{Defect, Input, ServerEvent};
+use quorate_replication::parse_failed_gtid;
+use quorate_role::{RoleInput, ServerDefect, ServerEvent};
 use quorate_types::{ClusterView, Gtid, GtidSet, NodeId};
 use tokio::time::Instant;
 
-use crate::server::applier::{self, GivenUp};
+use crate::server::applier::{self, CloneRateLimiter};
 
 /// How long a stopped replication receiver is left alone before it is restarted.
-const RECEIVER_MAX: Duration = Duration::from_secs(1);
+const RECEIVER_RESTART_DELAY: Duration = Duration::from_secs(1);
 /// The restart delay for a receiver that the source refused. That error rarely clears, and each
 /// attempt adds to mysqld's error log.
-const REFUSED_MAX: Duration = Duration::from_secs(30);
+const REFUSED_RESTART_DELAY: Duration = Duration::from_secs(30);
 /// How long a manual change to replication is tolerated. It is short because a failover may need
 /// this server.
-const CHANGED_MAX: Duration = Duration::from_secs(1);
+const MANUAL_CHANGE_GRACE: Duration = Duration::from_secs(1);
 /// How long a replica may make no progress on transactions that it has received before the cause is
 /// checked.
-const STUCK_MAX: Duration = Duration::from_secs(5);
+const STUCK_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long an applier may stay stopped with an error before the server is cloned. An operator may
 /// be investigating it, and the primary's settings arrive within this time (`shared_settings.rs`).
-const APPLIER_MAX: Duration = Duration::from_secs(5);
+const APPLIER_ERROR_GRACE: Duration = Duration::from_secs(5);
 /// How long the retry of a failed transaction may run before a clone replaces it. Row by row, a large transaction on a
 /// table without an index can take hours, only to fail again if the data really differs.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(300);
@@ -37,7 +37,7 @@ const RETRY_WITHOUT_DONOR: Duration = Duration::from_secs(10);
 
 /// The state of mysqld and the cluster at one health check.
 #[derive(Clone, Debug)]
-pub(crate) struct Snapshot {
+pub(crate) struct ServerObservation {
     /// Whether role control wanted a replica both before and after mysqld was queried.
     pub(crate) is_replica: bool,
     /// The replication status. For a server that should not replicate, only `executed` is set.
@@ -46,9 +46,9 @@ pub(crate) struct Snapshot {
     pub(crate) has_workaround: bool,
     pub(crate) wrong_settings: Option<String>,
     /// Set if the replica received a transaction that it can apply only after a repair.
-    pub(crate) refused: Option<ServerEvent>,
+    pub(crate) repair_event: Option<ServerEvent>,
     /// Whether the Raft log still contains every transaction that the server is missing.
-    pub(crate) log_has_the_rest: bool,
+    pub(crate) can_catch_up: bool,
     /// The server's errant transactions, or the reason why they could not be determined.
     pub(crate) errant: Result<GtidSet, String>,
     pub(crate) cluster: Arc<ClusterView>,
@@ -56,20 +56,20 @@ pub(crate) struct Snapshot {
 
 /// The result of evaluating one observation: the server's health and the actions to take.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Judgement {
-    pub(crate) fit: bool,
+pub(crate) struct HealthAssessment {
+    pub(crate) is_healthy: bool,
     /// The applier keeps failing on an accepted transaction, and no workaround is left.
     pub(crate) is_blocked: bool,
     pub(crate) message: String,
     /// Inputs to send to role control.
-    pub(crate) news: Vec<Input>,
+    pub(crate) inputs: Vec<RoleInput>,
     /// The fix to apply to replication, so that this server can be a failover candidate again.
-    pub(crate) mend: Option<Mend>,
+    pub(crate) fix: Option<ReplicationFix>,
 }
 
 /// An action that gets a replica to replicate again.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Mend {
+pub(crate) enum ReplicationFix {
     /// Restart an applier that stopped with an error, which mysqld's in-memory state may have
     /// caused.
     RetryApplier,
@@ -77,14 +77,14 @@ pub(crate) enum Mend {
     /// someone stopped it.
     StartReceiver,
     /// Set up replication again, because it was changed manually. The string describes the change.
-    BeginAnew(String),
+    Reconfigure(String),
     /// Restart replication if it is idle. The replica received transactions that it has not
     /// executed and will not request again, unless it is simply still applying them.
-    Remind,
+    RefetchIfIdle,
 }
 
-impl Judgement {
-    fn unfit(message: impl Into<String>) -> Self {
+impl HealthAssessment {
+    fn unhealthy(message: impl Into<String>) -> Self {
         Self {
             message: message.into(),
             ..Self::default()
@@ -92,34 +92,34 @@ impl Judgement {
     }
 
     /// Returns the result for a defect that only a clone can fix.
-    fn unmendable(defect: Defect, why: String) -> Self {
+    fn needs_clone(defect: ServerDefect, reason: String) -> Self {
         Self {
-            news: vec![Input::Unmendable(defect, why.clone())],
-            ..Self::unfit(why)
+            inputs: vec![RoleInput::NeedsClone(defect, reason.clone())],
+            ..Self::unhealthy(reason)
         }
     }
 }
 
 /// Evaluates successive observations of mysqld, and tracks how long each problem has lasted.
 #[derive(Debug, Default)]
-pub(crate) struct Judge {
+pub(crate) struct HealthEvaluator {
     node: NodeId,
     /// When the applier was first seen stopped with an error.
-    applier_stopped: Option<Instant>,
+    applier_stopped_at: Option<Instant>,
     /// When the applier began to retry the failed transaction.
-    retry_started: Option<Instant>,
+    retry_started_at: Option<Instant>,
     /// The server's `gtid_executed` when the applier was last restarted.
-    retried: Option<GtidSet>,
-    /// Whether the applier has kept failing with that set for [`APPLIER_MAX`].
+    executed_at_retry: Option<GtidSet>,
+    /// Whether the applier has kept failing with that set for [`APPLIER_ERROR_GRACE`].
     is_blocked: bool,
-    given_up: GivenUp,
+    clone_limiter: CloneRateLimiter,
     /// The transaction on which the applier failed last, with the error. The replica is unhealthy until it has
     /// executed that transaction, also while a retry runs.
     failed: Option<(Gtid, String)>,
     /// When the replication receiver was first seen stopped.
-    receiver_ended: Option<Instant>,
+    receiver_stopped_at: Option<Instant>,
     /// When replication was first seen to differ from this node's setup.
-    changed: Option<Instant>,
+    changed_at: Option<Instant>,
     /// When the replica was first seen with received but unexecuted transactions, and its
     /// `gtid_executed` at that time.
     stuck: Option<(Instant, GtidSet)>,
@@ -127,7 +127,7 @@ pub(crate) struct Judge {
     feed: String,
 }
 
-impl Judge {
+impl HealthEvaluator {
     pub(crate) fn new(node: NodeId, feed: String) -> Self {
         Self {
             node,
@@ -137,70 +137,77 @@ impl Judge {
     }
 
     /// Resets the timers after a fix was started, to give it time to take effect.
-    pub(crate) fn on_mended(&mut self) {
-        self.receiver_ended = None;
-        self.changed = None;
+    pub(crate) fn on_fix_started(&mut self) {
+        self.receiver_stopped_at = None;
+        self.changed_at = None;
         self.stuck = None;
     }
 
     /// Records a plain restart of the applier, which is tried once for each failed transaction.
     pub(crate) fn on_applier_retried(&mut self, executed: &GtidSet) {
-        self.retried = Some(executed.clone());
-        self.applier_stopped = None;
+        self.executed_at_retry = Some(executed.clone());
+        self.applier_stopped_at = None;
     }
 
     /// Evaluates one observation. Deterministic: the same observations at the same times give the
     /// same results.
-    pub(crate) fn judge(&mut self, seen: &Snapshot, now: Instant) -> Judgement {
-        self.track_failed_transaction(&seen.replication);
-        let mut judgement = match &seen.wrong_settings {
-            Some(wrong) => Judgement::unfit(wrong),
-            None if seen.is_replica => self.judge_replica(seen, now),
+    pub(crate) fn evaluate(
+        &mut self,
+        observed: &ServerObservation,
+        now: Instant,
+    ) -> HealthAssessment {
+        self.track_failed_transaction(&observed.replication);
+        let mut assessment = match &observed.wrong_settings {
+            Some(problem) => HealthAssessment::unhealthy(problem),
+            None if observed.is_replica => self.evaluate_replica(observed, now),
             None => {
-                self.applier_stopped = None;
-                self.on_mended();
-                Judgement {
-                    fit: true,
-                    ..Judgement::default()
+                self.applier_stopped_at = None;
+                self.on_fix_started();
+                HealthAssessment {
+                    is_healthy: true,
+                    ..HealthAssessment::default()
                 }
             }
         };
-        judgement.is_blocked = self.is_blocked;
-        if let Some(event) = seen.refused {
-            judgement.news.insert(0, Input::Server(event));
+        assessment.is_blocked = self.is_blocked;
+        if let Some(event) = observed.repair_event {
+            assessment.inputs.insert(0, RoleInput::Server(event));
         }
-        let worse = match &seen.errant {
-            Ok(errant) if errant.is_empty() => return judgement,
-            Ok(errant) => Judgement::unmendable(Defect::Errant, never_accepted(errant)),
-            Err(why) => Judgement::unfit(why),
+        let errant_result = match &observed.errant {
+            Ok(errant) if errant.is_empty() => return assessment,
+            Ok(errant) => {
+                HealthAssessment::needs_clone(ServerDefect::Errant, errant_message(errant))
+            }
+            Err(reason) => HealthAssessment::unhealthy(reason),
         };
-        judgement.news.extend(worse.news);
-        Judgement {
-            news: judgement.news,
-            mend: judgement.mend,
-            ..worse
+        assessment.inputs.extend(errant_result.inputs);
+        HealthAssessment {
+            inputs: assessment.inputs,
+            fix: assessment.fix,
+            ..errant_result
         }
     }
 
     fn track_failed_transaction(&mut self, status: &ReplicationStatus) {
-        if let Some(gtid) = failed_transaction(&status.apply_error) {
+        if let Some(gtid) = parse_failed_gtid(&status.apply_error) {
             self.failed = Some((gtid, status.apply_error.clone()));
         }
         self.failed
             .take_if(|(gtid, _)| status.executed.contains(*gtid));
-        self.is_blocked &= self.failed.is_some() && self.retried.as_ref() == Some(&status.executed);
+        self.is_blocked &=
+            self.failed.is_some() && self.executed_at_retry.as_ref() == Some(&status.executed);
     }
 
-    fn judge_replica(&mut self, seen: &Snapshot, now: Instant) -> Judgement {
-        let status = &seen.replication;
-        if let Some(stopped) = self.judge_applier(seen, now) {
+    fn evaluate_replica(&mut self, observed: &ServerObservation, now: Instant) -> HealthAssessment {
+        let status = &observed.replication;
+        if let Some(stopped) = self.evaluate_applier(observed, now) {
             return stopped;
         }
         // The feed can never serve transactions that were purged from the log.
-        if !status.receiving && status.is_refused && !seen.log_has_the_rest {
-            let why = "the server is too far behind: it is missing transactions that were purged \
+        if !status.receiving && status.is_refused && !observed.can_catch_up {
+            let reason = "the server is too far behind: it is missing transactions that were purged \
                  from the Raft log";
-            return Judgement::unmendable(Defect::Behind, why.to_owned());
+            return HealthAssessment::needs_clone(ServerDefect::MissingPurged, reason.to_owned());
         }
         let errors = [&status.apply_error, &status.receive_error];
         let retrying = self.failed.as_ref().map(|(_, error)| error.clone());
@@ -208,44 +215,45 @@ impl Judge {
             .into_iter()
             .chain(&retrying)
             .find(|error| !error.is_empty());
-        let fit = status.is_healthy() && retrying.is_none();
-        let forgot = self.forgot(seen, now);
-        let changed = self.changed_by_hand(status);
-        let message = match fit {
+        let is_healthy = status.is_healthy() && retrying.is_none();
+        let is_stuck = self.is_stuck_on_received(observed, now);
+        let changed = self.manual_change(status);
+        let message = match is_healthy {
             true => "",
             false => changed
                 .as_ref()
                 .or(error)
                 .map_or("replication is starting", String::as_str),
         };
-        Judgement {
-            fit,
+        HealthAssessment {
+            is_healthy,
             message: message.to_owned(),
-            mend: match changed {
-                None if forgot => Some(Mend::Remind),
-                Some(why) => {
-                    lasts(&mut self.changed, now, CHANGED_MAX).then_some(Mend::BeginAnew(why))
-                }
+            fix: match changed {
+                None if is_stuck => Some(ReplicationFix::RefetchIfIdle),
+                Some(reason) => has_lasted(&mut self.changed_at, now, MANUAL_CHANGE_GRACE)
+                    .then_some(ReplicationFix::Reconfigure(reason)),
                 None => {
-                    self.changed = None;
+                    self.changed_at = None;
                     self.needs_receiver(status, now)
-                        .then_some(Mend::StartReceiver)
+                        .then_some(ReplicationFix::StartReceiver)
                 }
             },
-            ..Judgement::default()
+            ..HealthAssessment::default()
         }
     }
 
     /// Returns whether the replica is stuck on transactions that it has already received, and
     /// therefore does not request again.
-    fn forgot(&mut self, seen: &Snapshot, now: Instant) -> bool {
-        let executed = &seen.replication.executed;
-        if !seen.replication.lacks_received {
+    fn is_stuck_on_received(&mut self, observed: &ServerObservation, now: Instant) -> bool {
+        let executed = &observed.replication.executed;
+        if !observed.replication.has_unapplied_received {
             self.stuck = None;
             return false;
         }
         match &self.stuck {
-            Some((since, then)) if then == executed => now.duration_since(*since) >= STUCK_MAX,
+            Some((since, executed_then)) if executed_then == executed => {
+                now.duration_since(*since) >= STUCK_TIMEOUT
+            }
             _ => {
                 self.stuck = Some((now, executed.clone()));
                 false
@@ -255,11 +263,13 @@ impl Judge {
 
     /// Describes how replication differs from this node's setup, if it does. Threads that stopped
     /// with an error are handled separately.
-    fn changed_by_hand(&self, status: &ReplicationStatus) -> Option<String> {
+    fn manual_change(&self, status: &ReplicationStatus) -> Option<String> {
         if let Some(channel) = &status.other_channel {
             // This includes a stopped channel, because it could bring in transactions of unknown
             // origin.
-            return Some(format!("the server has an extra replication channel, {channel}"));
+            return Some(format!(
+                "the server has an extra replication channel, {channel}"
+            ));
         }
         if !status.configured {
             return Some("the replication source was removed (RESET REPLICA ALL)".to_owned());
@@ -270,92 +280,104 @@ impl Judge {
                 status.source
             ));
         }
-        let stopped = status.applier_ended && status.apply_error.is_empty();
+        let stopped = status.applier_stopped && status.apply_error.is_empty();
         stopped.then(|| "the replication applier was stopped (STOP REPLICA)".to_owned())
     }
 
     /// Evaluates an applier that has failed. If it fails again on the same transaction after a
     /// retry, the server's data differs from what the accepted transactions produced, and only a
     /// clone can fix that.
-    fn judge_applier(&mut self, seen: &Snapshot, now: Instant) -> Option<Judgement> {
-        let error = &seen.replication.apply_error;
-        if seen.replication.applying || error.is_empty() {
-            self.applier_stopped = None;
-            return self.judge_retry(seen, now);
+    fn evaluate_applier(
+        &mut self,
+        observed: &ServerObservation,
+        now: Instant,
+    ) -> Option<HealthAssessment> {
+        let error = &observed.replication.apply_error;
+        if observed.replication.applying || error.is_empty() {
+            self.applier_stopped_at = None;
+            return self.evaluate_retry(observed, now);
         }
-        self.retry_started = None;
-        if seen.has_workaround || self.retried.as_ref() != Some(&seen.replication.executed) {
-            return Some(Judgement {
-                mend: Some(Mend::RetryApplier),
-                ..Judgement::unfit(error)
+        self.retry_started_at = None;
+        if observed.has_workaround
+            || self.executed_at_retry.as_ref() != Some(&observed.replication.executed)
+        {
+            return Some(HealthAssessment {
+                fix: Some(ReplicationFix::RetryApplier),
+                ..HealthAssessment::unhealthy(error)
             });
         }
-        let since = *self.applier_stopped.get_or_insert(now);
+        let since = *self.applier_stopped_at.get_or_insert(now);
         let stopped_for = now.duration_since(since);
-        self.is_blocked |= stopped_for >= APPLIER_MAX;
-        if !applier::has_donor(&seen.cluster, self.node) {
+        self.is_blocked |= stopped_for >= APPLIER_ERROR_GRACE;
+        if !applier::has_donor(&observed.cluster, self.node) {
             let message = match self.is_blocked {
                 true => applier::blocked_without_donor(error, self.node),
                 false => error.clone(),
             };
-            return Some(Judgement {
-                mend: (stopped_for >= RETRY_WITHOUT_DONOR).then_some(Mend::RetryApplier),
-                ..Judgement::unfit(message)
+            return Some(HealthAssessment {
+                fix: (stopped_for >= RETRY_WITHOUT_DONOR).then_some(ReplicationFix::RetryApplier),
+                ..HealthAssessment::unhealthy(message)
             });
         }
-        if stopped_for < APPLIER_MAX {
-            return Some(Judgement::unfit(error));
+        if stopped_for < APPLIER_ERROR_GRACE {
+            return Some(HealthAssessment::unhealthy(error));
         }
-        let pause = match seen.cluster.has_other_candidate(self.node) {
-            true => self.given_up.pause(now),
+        let delay = match observed.cluster.has_other_candidate(self.node) {
+            true => self.clone_limiter.next_delay(now),
             false => Duration::ZERO,
         };
-        if !pause.is_zero() {
-            return Some(Judgement::unfit(applier::waiting(error, pause)));
+        if !delay.is_zero() {
+            return Some(HealthAssessment::unhealthy(applier::clone_delayed_message(
+                error, delay,
+            )));
         }
-        self.given_up.note(now);
-        self.applier_stopped = Some(now);
-        let why = applier::reason(error, self.node, &seen.cluster);
-        Some(Judgement::unmendable(Defect::Suspect, why))
+        self.clone_limiter.record_clone(now);
+        self.applier_stopped_at = Some(now);
+        let reason = applier::clone_reason(error, self.node, &observed.cluster);
+        Some(HealthAssessment::needs_clone(ServerDefect::Suspect, reason))
     }
 
     /// Requests a clone if the retry of a failed transaction takes too long and a donor exists.
-    fn judge_retry(&mut self, seen: &Snapshot, now: Instant) -> Option<Judgement> {
+    fn evaluate_retry(
+        &mut self,
+        observed: &ServerObservation,
+        now: Instant,
+    ) -> Option<HealthAssessment> {
         let Some((_, error)) = &self.failed else {
-            self.retry_started = None;
+            self.retry_started_at = None;
             return None;
         };
-        if !lasts(&mut self.retry_started, now, RETRY_TIMEOUT)
-            || !applier::has_donor(&seen.cluster, self.node)
+        if !has_lasted(&mut self.retry_started_at, now, RETRY_TIMEOUT)
+            || !applier::has_donor(&observed.cluster, self.node)
         {
             return None;
         }
-        self.retry_started = None;
-        let why = applier::reason(error, self.node, &seen.cluster);
-        Some(Judgement::unmendable(Defect::Suspect, why))
+        self.retry_started_at = None;
+        let reason = applier::clone_reason(error, self.node, &observed.cluster);
+        Some(HealthAssessment::needs_clone(ServerDefect::Suspect, reason))
     }
 
     fn needs_receiver(&mut self, status: &ReplicationStatus, now: Instant) -> bool {
-        if !status.receiver_ended {
-            self.receiver_ended = None;
+        if !status.receiver_stopped {
+            self.receiver_stopped_at = None;
             return false;
         }
-        let pause = match status.is_refused {
-            true => REFUSED_MAX,
-            false => RECEIVER_MAX,
+        let delay = match status.is_refused {
+            true => REFUSED_RESTART_DELAY,
+            false => RECEIVER_RESTART_DELAY,
         };
-        lasts(&mut self.receiver_ended, now, pause)
+        has_lasted(&mut self.receiver_stopped_at, now, delay)
     }
 }
 
-/// Returns whether a condition has lasted for `pause`. Sets `since` to `now` if the condition is
+/// Returns whether a condition has lasted for `delay`. Sets `since` to `now` if the condition is
 /// new.
-fn lasts(since: &mut Option<Instant>, now: Instant, pause: Duration) -> bool {
-    now.duration_since(*since.get_or_insert(now)) >= pause
+fn has_lasted(since: &mut Option<Instant>, now: Instant, delay: Duration) -> bool {
+    now.duration_since(*since.get_or_insert(now)) >= delay
 }
 
 /// Returns the reason for cloning a server that has the errant transactions `errant`.
-pub(crate) fn never_accepted(errant: &GtidSet) -> String {
+pub(crate) fn errant_message(errant: &GtidSet) -> String {
     format!("the data contains errant transactions, which were never accepted: {errant}")
 }
 
@@ -366,9 +388,9 @@ mod tests {
     use super::*;
     use crate::testing::{gtid, node, up_to};
 
-    fn replica(change: impl FnOnce(&mut Snapshot)) -> Snapshot {
+    fn replica(change: impl FnOnce(&mut ServerObservation)) -> ServerObservation {
         let primary = node(Role::Primary, true);
-        let mut seen = Snapshot {
+        let mut observed = ServerObservation {
             is_replica: true,
             replication: ReplicationStatus {
                 configured: true,
@@ -378,8 +400,8 @@ mod tests {
             },
             has_workaround: false,
             wrong_settings: None,
-            refused: None,
-            log_has_the_rest: true,
+            repair_event: None,
+            can_catch_up: true,
             errant: Ok(GtidSet::default()),
             cluster: Arc::new(ClusterView {
                 primary: Some(NodeId(2)),
@@ -387,154 +409,166 @@ mod tests {
                 ..ClusterView::default()
             }),
         };
-        change(&mut seen);
-        seen
+        change(&mut observed);
+        observed
     }
 
-    fn judge() -> Judge {
-        Judge::new(NodeId(1), "127.0.0.1:7012".to_owned())
+    fn evaluator() -> HealthEvaluator {
+        HealthEvaluator::new(NodeId(1), "127.0.0.1:7012".to_owned())
     }
 
     /// Evaluates a single observation with a new evaluator.
-    fn judged(change: impl FnOnce(&mut Snapshot)) -> Judgement {
-        judge().judge(&replica(change), Instant::now())
+    fn evaluate_once(change: impl FnOnce(&mut ServerObservation)) -> HealthAssessment {
+        evaluator().evaluate(&replica(change), Instant::now())
     }
 
-    fn defect(judgement: &Judgement) -> Option<Defect> {
-        judgement.news.iter().find_map(|input| match input {
-            Input::Unmendable(defect, why) if *why == judgement.message => Some(*defect),
+    fn defect(assessment: &HealthAssessment) -> Option<ServerDefect> {
+        assessment.inputs.iter().find_map(|input| match input {
+            RoleInput::NeedsClone(defect, reason) if *reason == assessment.message => Some(*defect),
             _ => None,
         })
     }
 
     #[test]
-    fn a_replica_is_fit_while_it_replicates_and_a_primary_while_its_settings_are_right() {
-        assert!(judged(|_| ()).fit);
-        let starting = judged(|seen| seen.replication.receiving = false);
-        assert_eq!(starting, Judgement::unfit("replication is starting"));
-        let primary = |seen: &mut Snapshot| {
-            seen.is_replica = false;
-            seen.replication = ReplicationStatus::default();
+    fn health_depends_on_replication_and_settings() {
+        assert!(evaluate_once(|_| ()).is_healthy);
+        let starting = evaluate_once(|observed| observed.replication.receiving = false);
+        assert_eq!(
+            starting,
+            HealthAssessment::unhealthy("replication is starting")
+        );
+        let primary = |observed: &mut ServerObservation| {
+            observed.is_replica = false;
+            observed.replication = ReplicationStatus::default();
         };
-        assert!(judged(primary).fit);
-        let wrong = judged(|seen| {
-            primary(seen);
-            seen.wrong_settings = Some("sync_binlog=0".to_owned());
+        assert!(evaluate_once(primary).is_healthy);
+        let problem = evaluate_once(|observed| {
+            primary(observed);
+            observed.wrong_settings = Some("sync_binlog=0".to_owned());
         });
-        assert_eq!(wrong, Judgement::unfit("sync_binlog=0"));
+        assert_eq!(problem, HealthAssessment::unhealthy("sync_binlog=0"));
     }
 
     #[test]
-    fn only_a_clone_mends_what_is_errant_or_too_old() {
+    fn clones_errant_or_too_far_behind_server() {
         let set = "3e11fa47-71ca-11e1-9e33-c80aa9429562:7";
-        let errant = judged(|seen| seen.errant = Ok(set.parse().unwrap()));
-        assert_eq!(defect(&errant), Some(Defect::Errant));
-        assert!(!errant.fit && errant.message.ends_with(set), "{errant:?}");
+        let errant = evaluate_once(|observed| observed.errant = Ok(set.parse().unwrap()));
+        assert_eq!(defect(&errant), Some(ServerDefect::Errant));
+        assert!(
+            !errant.is_healthy && errant.message.ends_with(set),
+            "{errant:?}"
+        );
         // A failure to determine errant transactions may be temporary, so it causes no clone.
-        let unknown = judged(|seen| seen.errant = Err("no binlog".to_owned()));
-        assert_eq!(unknown, Judgement::unfit("no binlog"));
+        let unknown = evaluate_once(|observed| observed.errant = Err("no binlog".to_owned()));
+        assert_eq!(unknown, HealthAssessment::unhealthy("no binlog"));
 
-        let refused = |seen: &mut Snapshot| {
-            seen.replication.receiving = false;
-            seen.replication.receive_error = "fatal error 1236: purged".to_owned();
-            seen.replication.is_refused = true;
+        let refused = |observed: &mut ServerObservation| {
+            observed.replication.receiving = false;
+            observed.replication.receive_error = "fatal error 1236: purged".to_owned();
+            observed.replication.is_refused = true;
         };
-        assert_eq!(defect(&judged(refused)), None);
-        let old = judged(|seen| {
-            refused(seen);
-            seen.log_has_the_rest = false;
+        assert_eq!(defect(&evaluate_once(refused)), None);
+        let old = evaluate_once(|observed| {
+            refused(observed);
+            observed.can_catch_up = false;
         });
-        assert_eq!(defect(&old), Some(Defect::Behind));
+        assert_eq!(defect(&old), Some(ServerDefect::MissingPurged));
     }
 
     #[test]
-    fn an_applier_that_stays_stopped_is_given_up_and_one_that_goes_on_is_not() {
+    fn clones_only_if_applier_stays_stopped() {
         let start = Instant::now();
-        let stopped = replica(|seen| {
-            seen.replication.applying = false;
-            seen.replication.apply_error = "duplicate entry".to_owned();
+        let stopped = replica(|observed| {
+            observed.replication.applying = false;
+            observed.replication.apply_error = "duplicate entry".to_owned();
         });
-        let (runs, mut judge) = (replica(|_| ()), judge());
-        judge.on_applier_retried(&stopped.replication.executed);
-        let mut given_up = |seen, after| defect(&judge.judge(seen, start + after)).is_some();
-        assert!(!given_up(&stopped, Duration::ZERO));
-        assert!(!given_up(&runs, APPLIER_MAX));
-        assert!(!given_up(&stopped, APPLIER_MAX * 2));
-        assert!(given_up(&stopped, APPLIER_MAX * 3));
+        let (running, mut evaluator) = (replica(|_| ()), evaluator());
+        evaluator.on_applier_retried(&stopped.replication.executed);
+        let mut is_cloned =
+            |observed, after| defect(&evaluator.evaluate(observed, start + after)).is_some();
+        assert!(!is_cloned(&stopped, Duration::ZERO));
+        assert!(!is_cloned(&running, APPLIER_ERROR_GRACE));
+        assert!(!is_cloned(&stopped, APPLIER_ERROR_GRACE * 2));
+        assert!(is_cloned(&stopped, APPLIER_ERROR_GRACE * 3));
     }
 
-    fn failed_at_second_transaction(seen: &mut Snapshot) {
-        seen.replication.applying = false;
-        seen.replication.executed = up_to(1);
-        seen.replication.apply_error = format!("failed executing transaction '{}'", gtid(2));
+    fn failed_at_second_transaction(observed: &mut ServerObservation) {
+        observed.replication.applying = false;
+        observed.replication.executed = up_to(1);
+        observed.replication.apply_error = format!("failed executing transaction '{}'", gtid(2));
     }
 
     #[test]
     fn blocked_replica_without_donor_is_retried_and_never_cloned() {
-        let stopped = replica(|seen| {
-            failed_at_second_transaction(seen);
-            seen.cluster = Arc::default();
+        let stopped = replica(|observed| {
+            failed_at_second_transaction(observed);
+            observed.cluster = Arc::default();
         });
-        let (start, mut judge) = (Instant::now(), judge());
-        judge.on_applier_retried(&stopped.replication.executed);
-        let mut look = |after| {
-            let judgement = judge.judge(&stopped, start + after);
-            assert_eq!(defect(&judgement), None);
-            (judgement.is_blocked, judgement.mend)
+        let (start, mut evaluator) = (Instant::now(), evaluator());
+        evaluator.on_applier_retried(&stopped.replication.executed);
+        let mut check = |after| {
+            let assessment = evaluator.evaluate(&stopped, start + after);
+            assert_eq!(defect(&assessment), None);
+            (assessment.is_blocked, assessment.fix)
         };
-        assert_eq!(look(Duration::ZERO), (false, None));
-        assert_eq!(look(APPLIER_MAX), (true, None));
+        assert_eq!(check(Duration::ZERO), (false, None));
+        assert_eq!(check(APPLIER_ERROR_GRACE), (true, None));
         assert_eq!(
-            look(RETRY_WITHOUT_DONOR * 100),
-            (true, Some(Mend::RetryApplier))
+            check(RETRY_WITHOUT_DONOR * 100),
+            (true, Some(ReplicationFix::RetryApplier))
         );
     }
 
     #[test]
     fn workaround_is_tried_even_after_a_plain_retry() {
-        let stopped = replica(|seen| {
-            failed_at_second_transaction(seen);
-            seen.has_workaround = true;
+        let stopped = replica(|observed| {
+            failed_at_second_transaction(observed);
+            observed.has_workaround = true;
         });
-        let mut judge = judge();
-        judge.on_applier_retried(&stopped.replication.executed);
-        let judgement = judge.judge(&stopped, Instant::now());
-        assert_eq!(judgement.mend, Some(Mend::RetryApplier));
+        let mut evaluator = evaluator();
+        evaluator.on_applier_retried(&stopped.replication.executed);
+        let assessment = evaluator.evaluate(&stopped, Instant::now());
+        assert_eq!(assessment.fix, Some(ReplicationFix::RetryApplier));
     }
 
     #[test]
     fn replica_stays_unhealthy_until_the_failed_transaction_is_executed() {
-        let (now, mut judge) = (Instant::now(), judge());
-        assert!(!judge.judge(&replica(failed_at_second_transaction), now).fit);
-        let retrying = replica(|seen| seen.replication.executed = up_to(1));
-        assert!(!judge.judge(&retrying, now).fit);
-        let passed = replica(|seen| seen.replication.executed = up_to(2));
-        assert!(judge.judge(&passed, now).fit);
+        let (now, mut evaluator) = (Instant::now(), evaluator());
+        assert!(
+            !evaluator
+                .evaluate(&replica(failed_at_second_transaction), now)
+                .is_healthy
+        );
+        let retrying = replica(|observed| observed.replication.executed = up_to(1));
+        assert!(!evaluator.evaluate(&retrying, now).is_healthy);
+        let passed = replica(|observed| observed.replication.executed = up_to(2));
+        assert!(evaluator.evaluate(&passed, now).is_healthy);
     }
 
     #[test]
     fn clone_replaces_a_retry_that_takes_too_long() {
-        let (start, mut judge) = (Instant::now(), judge());
-        judge.judge(&replica(failed_at_second_transaction), start);
-        let retrying = replica(|seen| seen.replication.executed = up_to(1));
-        assert_eq!(defect(&judge.judge(&retrying, start)), None);
-        let late = judge.judge(&retrying, start + RETRY_TIMEOUT);
-        assert_eq!(defect(&late), Some(Defect::Suspect));
+        let (start, mut evaluator) = (Instant::now(), evaluator());
+        evaluator.evaluate(&replica(failed_at_second_transaction), start);
+        let retrying = replica(|observed| observed.replication.executed = up_to(1));
+        assert_eq!(defect(&evaluator.evaluate(&retrying, start)), None);
+        let late = evaluator.evaluate(&retrying, start + RETRY_TIMEOUT);
+        assert_eq!(defect(&late), Some(ServerDefect::Suspect));
     }
 
     #[test]
     fn clones_are_rate_limited_only_while_another_replica_can_take_over() {
         let clones_in_a_minute = |other_is_healthy| {
-            let stopped = replica(|seen| {
-                failed_at_second_transaction(seen);
-                let nodes = &mut Arc::make_mut(&mut seen.cluster).nodes;
+            let stopped = replica(|observed| {
+                failed_at_second_transaction(observed);
+                let nodes = &mut Arc::make_mut(&mut observed.cluster).nodes;
                 nodes.insert(NodeId(3), node(Role::Replica, other_is_healthy));
             });
-            let (start, mut judge) = (Instant::now(), judge());
-            judge.on_applier_retried(&stopped.replication.executed);
-            let looks = (0..=12).map(|look| judge.judge(&stopped, start + APPLIER_MAX * look));
-            looks
-                .filter(|judgement| defect(judgement).is_some())
+            let (start, mut evaluator) = (Instant::now(), evaluator());
+            evaluator.on_applier_retried(&stopped.replication.executed);
+            let results = (0..=12)
+                .map(|check| evaluator.evaluate(&stopped, start + APPLIER_ERROR_GRACE * check));
+            results
+                .filter(|assessment| defect(assessment).is_some())
                 .count()
         };
         assert_eq!(
@@ -544,26 +578,29 @@ mod tests {
     }
 
     #[test]
-    fn a_receiver_that_ended_is_started_again_and_later_if_its_source_refused_it() {
+    fn restarts_stopped_receiver_later_if_refused() {
         let start = Instant::now();
-        for (is_refused, pause) in [(false, RECEIVER_MAX), (true, REFUSED_MAX)] {
-            let ended = replica(|seen| {
-                seen.replication.receiving = false;
-                seen.replication.receiver_ended = true;
-                seen.replication.receive_error = "lost 127.0.0.1:41236".to_owned();
-                seen.replication.is_refused = is_refused;
+        for (is_refused, delay) in [
+            (false, RECEIVER_RESTART_DELAY),
+            (true, REFUSED_RESTART_DELAY),
+        ] {
+            let ended = replica(|observed| {
+                observed.replication.receiving = false;
+                observed.replication.receiver_stopped = true;
+                observed.replication.receive_error = "lost 127.0.0.1:41236".to_owned();
+                observed.replication.is_refused = is_refused;
             });
-            let mut judge = judge();
-            let mut starts = |after| judge.judge(&ended, start + after).mend.is_some();
-            let looks = [Duration::ZERO, pause / 2, pause].map(&mut starts);
-            assert_eq!(looks, [false, false, true], "{is_refused}");
-            judge.on_mended();
-            assert_eq!(judge.judge(&ended, start + pause * 2).mend, None);
+            let mut evaluator = evaluator();
+            let mut starts = |after| evaluator.evaluate(&ended, start + after).fix.is_some();
+            let results = [Duration::ZERO, delay / 2, delay].map(&mut starts);
+            assert_eq!(results, [false, false, true], "{is_refused}");
+            evaluator.on_fix_started();
+            assert_eq!(evaluator.evaluate(&ended, start + delay * 2).fix, None);
         }
     }
 
     #[test]
-    fn replication_that_was_changed_by_hand_begins_anew() {
+    fn reconfigures_manually_changed_replication() {
         let start = Instant::now();
         type Change = fn(&mut ReplicationStatus);
         let changes: [(Change, &str); 4] = [
@@ -577,80 +614,88 @@ mod tests {
                 "from db9:3306",
             ),
             (
-                |status| (status.applying, status.applier_ended) = (false, true),
+                |status| (status.applying, status.applier_stopped) = (false, true),
                 "was stopped",
             ),
         ];
-        for (change, why) in changes {
-            let changed = replica(|seen| {
-                seen.replication.source = "127.0.0.1:7012".to_owned();
-                change(&mut seen.replication);
+        for (change, reason) in changes {
+            let changed = replica(|observed| {
+                observed.replication.source = "127.0.0.1:7012".to_owned();
+                change(&mut observed.replication);
             });
-            let mut judge = judge();
-            assert_eq!(judge.judge(&changed, start).mend, None, "{why}");
-            let mend = judge.judge(&changed, start + CHANGED_MAX).mend;
+            let mut evaluator = evaluator();
+            assert_eq!(evaluator.evaluate(&changed, start).fix, None, "{reason}");
+            let fix = evaluator
+                .evaluate(&changed, start + MANUAL_CHANGE_GRACE)
+                .fix;
             assert!(
-                matches!(&mend, Some(Mend::BeginAnew(what)) if what.contains(why)),
-                "{why}: {mend:?}"
+                matches!(&fix, Some(ReplicationFix::Reconfigure(what)) if what.contains(reason)),
+                "{reason}: {fix:?}"
             );
-            judge.on_mended();
-            assert_eq!(judge.judge(&changed, start + CHANGED_MAX).mend, None);
+            evaluator.on_fix_started();
+            assert_eq!(
+                evaluator
+                    .evaluate(&changed, start + MANUAL_CHANGE_GRACE)
+                    .fix,
+                None
+            );
         }
     }
 
     #[test]
-    fn a_replica_that_forgot_what_it_has_executed_gets_it_again() {
+    fn refetches_received_but_unexecuted_transactions() {
         let [first, second] = [1, 2].map(|last| {
-            replica(|seen| {
-                seen.replication.lacks_received = true;
-                seen.replication.executed = up_to(last);
+            replica(|observed| {
+                observed.replication.has_unapplied_received = true;
+                observed.replication.executed = up_to(last);
             })
         });
-        let (start, mut judge) = (Instant::now(), judge());
-        let mut is_reminded =
-            |seen: &Snapshot, after| judge.judge(seen, start + after).mend == Some(Mend::Remind);
-        assert!(!is_reminded(&first, Duration::ZERO));
+        let (start, mut evaluator) = (Instant::now(), evaluator());
+        let mut refetches = |observed: &ServerObservation, after| {
+            evaluator.evaluate(observed, start + after).fix == Some(ReplicationFix::RefetchIfIdle)
+        };
+        assert!(!refetches(&first, Duration::ZERO));
         // Under load the newest transactions are always outstanding, but never the same ones for
         // long.
-        assert!(!is_reminded(&second, STUCK_MAX));
-        assert!(!is_reminded(&second, STUCK_MAX * 3 / 2));
-        assert!(is_reminded(&second, STUCK_MAX * 2));
+        assert!(!refetches(&second, STUCK_TIMEOUT));
+        assert!(!refetches(&second, STUCK_TIMEOUT * 3 / 2));
+        assert!(refetches(&second, STUCK_TIMEOUT * 2));
     }
 
     #[test]
-    fn an_applier_that_an_error_ended_is_not_started_over_and_over() {
-        let stopped = replica(|seen| {
-            seen.replication.applying = false;
-            seen.replication.applier_ended = true;
-            seen.replication.apply_error = "duplicate entry".to_owned();
+    fn retries_failed_applier_once_per_transaction() {
+        let stopped = replica(|observed| {
+            observed.replication.applying = false;
+            observed.replication.applier_stopped = true;
+            observed.replication.apply_error = "duplicate entry".to_owned();
         });
-        let (start, mut judge) = (Instant::now(), judge());
-        for after in [Duration::ZERO, APPLIER_MAX * 2] {
+        let (start, mut evaluator) = (Instant::now(), evaluator());
+        for after in [Duration::ZERO, APPLIER_ERROR_GRACE * 2] {
             // The retry is requested again, because a running job may have prevented it.
-            let judgement = judge.judge(&stopped, start + after);
-            assert_eq!(judgement.mend, Some(Mend::RetryApplier));
-            assert_eq!(defect(&judgement), None);
+            let assessment = evaluator.evaluate(&stopped, start + after);
+            assert_eq!(assessment.fix, Some(ReplicationFix::RetryApplier));
+            assert_eq!(defect(&assessment), None);
         }
-        judge.on_applier_retried(&stopped.replication.executed);
-        for after in [Duration::ZERO, CHANGED_MAX, APPLIER_MAX * 2] {
-            assert_eq!(judge.judge(&stopped, start + after).mend, None);
+        evaluator.on_applier_retried(&stopped.replication.executed);
+        for after in [Duration::ZERO, MANUAL_CHANGE_GRACE, APPLIER_ERROR_GRACE * 2] {
+            assert_eq!(evaluator.evaluate(&stopped, start + after).fix, None);
         }
         // The applier made progress, and then failed on another transaction.
-        let further = replica(|seen| {
-            seen.replication = stopped.replication.clone();
-            seen.replication.executed = up_to(1);
+        let further = replica(|observed| {
+            observed.replication = stopped.replication.clone();
+            observed.replication.executed = up_to(1);
         });
-        let again = judge.judge(&further, start).mend;
-        assert_eq!(again, Some(Mend::RetryApplier));
+        let again = evaluator.evaluate(&further, start).fix;
+        assert_eq!(again, Some(ReplicationFix::RetryApplier));
     }
 
     #[test]
-    fn what_a_replica_met_is_told_before_what_it_cannot_do() {
-        let judgement = judged(|seen| {
-            seen.refused = Some(ServerEvent::MetStatements);
-            seen.errant = Err("no binlog".to_owned());
+    fn reports_repair_event_when_errant_check_fails() {
+        let assessment = evaluate_once(|observed| {
+            observed.repair_event = Some(ServerEvent::StatementFormatNeeded);
+            observed.errant = Err("no binlog".to_owned());
         });
-        let news = vec![Input::Server(ServerEvent::MetStatements)];
-        assert_eq!(judgement.news, news);
+        let inputs = vec![RoleInput::Server(ServerEvent::StatementFormatNeeded)];
+        assert_eq!(assessment.inputs, inputs);
     }
 }

@@ -5,7 +5,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use quorate_mysqld::{ReplicationStatus, Stream};
+use quorate_mysqld::{ReplicationFormat, ReplicationStatus};
 use quorate_role::ServerEvent;
 
 /// The binlog formats that the replica accepts. Jobs read it when they start replication, and the
@@ -13,27 +13,28 @@ use quorate_role::ServerEvent;
 #[derive(Debug, Default)]
 pub(crate) struct ReplicaMode {
     /// Whether the replica has received a transaction in statement format.
-    statements: AtomicBool,
+    allows_statements: AtomicBool,
 }
 
 impl ReplicaMode {
-    pub(crate) fn stream(&self) -> Stream {
-        match self.statements.load(Ordering::Relaxed) {
-            true => Stream::Any,
-            false => Stream::Rows,
+    pub(crate) fn stream(&self) -> ReplicationFormat {
+        match self.allows_statements.load(Ordering::Relaxed) {
+            true => ReplicationFormat::Any,
+            false => ReplicationFormat::RowsOnly,
         }
     }
 
     /// Makes the next start of replication accept statements.
     pub(crate) fn allow_statements(&self) {
-        self.statements.store(true, Ordering::Relaxed);
+        self.allows_statements.store(true, Ordering::Relaxed);
     }
 
     /// Returns an event the first time the replica stops on a transaction in statement format. The
     /// repair that follows restarts replication with statements allowed.
-    pub(crate) fn refused(&self, status: &ReplicationStatus) -> Option<ServerEvent> {
-        let is_new = status.met_statements && !self.statements.swap(true, Ordering::Relaxed);
-        is_new.then_some(ServerEvent::MetStatements)
+    pub(crate) fn on_status(&self, status: &ReplicationStatus) -> Option<ServerEvent> {
+        let is_new = status.rejected_statement_format
+            && !self.allows_statements.swap(true, Ordering::Relaxed);
+        is_new.then_some(ServerEvent::StatementFormatNeeded)
     }
 }
 
@@ -42,18 +43,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_refused_is_taken_from_the_next_start_on() {
+    fn allows_statements_after_first_refusal() {
         let replica_mode = ReplicaMode::default();
-        assert_eq!(replica_mode.refused(&ReplicationStatus::default()), None);
-        assert_eq!(replica_mode.stream(), Stream::Rows);
-        let stated = ReplicationStatus {
-            met_statements: true,
+        assert_eq!(replica_mode.on_status(&ReplicationStatus::default()), None);
+        assert_eq!(replica_mode.stream(), ReplicationFormat::RowsOnly);
+        let stopped_on_statement = ReplicationStatus {
+            rejected_statement_format: true,
             ..ReplicationStatus::default()
         };
-        let met = replica_mode.refused(&stated);
-        assert_eq!(met, Some(ServerEvent::MetStatements));
+        let event = replica_mode.on_status(&stopped_on_statement);
+        assert_eq!(event, Some(ServerEvent::StatementFormatNeeded));
         // The error persists until replication restarts, and a second repair would not help.
-        assert_eq!(replica_mode.refused(&stated), None);
-        assert_eq!(replica_mode.stream(), Stream::Any);
+        assert_eq!(replica_mode.on_status(&stopped_on_statement), None);
+        assert_eq!(replica_mode.stream(), ReplicationFormat::Any);
     }
 }

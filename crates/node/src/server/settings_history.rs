@@ -6,122 +6,135 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::sync::Arc;
 
-use quorate_consensus::write_aside;
-use quorate_mysqld::{ControlError, Session, SettingsHistory, SharedSettings, ZONE, is_kept};
+use quorate_consensus::write_in_background;
+use quorate_mysqld::{
+    AdminSession, AdminSessionError, SettingsHistory, SharedSettings, TIME_ZONE_KEY,
+    is_recorded_setting,
+};
 use quorate_types::Gtid;
 
-use crate::context::Context;
-use crate::findings::Latest;
+use crate::context::NodeContext;
+use crate::shared_state::SharedState;
 
 /// The key under which the primary publishes the history in the settings map. No MySQL variable has
 /// this name. Other nodes and older releases look it up, so it must not change.
-pub(crate) const TOLD_AS: &str = "settings over time";
-const FILE: &str = "settings_history.json";
+pub(crate) const SETTINGS_HISTORY_KEY: &str = "settings over time";
+const HISTORY_FILE: &str = "settings_history.json";
 
 /// Loads the history that the previous run of this node saved.
-pub(super) fn load(context: &Context) {
-    let path = context.config.dir.join(FILE);
+pub(super) fn load(context: &NodeContext) {
+    let path = context.config.dir.join(HISTORY_FILE);
     let history = match std::fs::read(&path) {
         Ok(bytes) => serde_json::from_slice::<SettingsHistory>(&bytes).map_err(Into::into),
         Err(error) if error.kind() == ErrorKind::NotFound => return,
         Err(error) => Err(error),
     };
     match history {
-        Ok(history) => drop(context.latest.settings_history.send_replace(history.into())),
-        Err(error) => tracing::warn!(%error, path = %path.display(), "failed to read the settings history; ignoring the file"),
+        Ok(history) => drop(context.shared.settings_history.send_replace(history.into())),
+        Err(error) => {
+            tracing::warn!(
+                %error,
+                path = %path.display(),
+                "failed to read the settings history; ignoring the file"
+            )
+        }
     }
 }
 
 /// Returns the cluster's settings history. If the primary has published none, the current settings
 /// are taken from `variables`, the global variables of this node's server.
-pub(crate) fn of_cluster(
-    context: &Context,
+pub(crate) fn cluster_history(
+    context: &NodeContext,
     variables: &BTreeMap<String, String>,
 ) -> SettingsHistory {
-    let known = context.latest.settings_history.borrow();
-    let mut history = SettingsHistory::clone(&known);
+    let current = context.shared.settings_history.borrow();
+    let mut history = SettingsHistory::clone(&current);
     if history.now.is_empty() {
-        let mut now = variables.clone();
-        now.retain(|name, _| is_kept(name));
+        let mut values = variables.clone();
+        values.retain(|name, _| is_recorded_setting(name));
         // A replica overrides some settings, so prefer the cluster's values.
-        now.extend((**context.latest.settings.borrow()).clone());
-        history.now = now;
+        values.extend((**context.shared.settings.borrow()).clone());
+        history.now = values;
     }
     history
 }
 
 /// Records any changes in the global `variables` of the primary's mysqld.
-pub(super) async fn note(
-    context: &Arc<Context>,
-    session: &mut Session,
+pub(super) async fn record_changes(
+    context: &Arc<NodeContext>,
+    session: &mut AdminSession,
     variables: &BTreeMap<String, String>,
     zone: Option<&String>,
-) -> Result<(), ControlError> {
-    let mut now: SharedSettings = variables.clone();
-    now.retain(|name, _| is_kept(name));
-    now.extend(zone.map(|zone| (ZONE.to_owned(), zone.clone())));
-    let known = context.latest.settings_history.borrow().clone();
-    if known.now == now {
+) -> Result<(), AdminSessionError> {
+    let mut values: SharedSettings = variables.clone();
+    values.retain(|name, _| is_recorded_setting(name));
+    values.extend(zone.map(|zone| (TIME_ZONE_KEY.to_owned(), zone.clone())));
+    let current = context.shared.settings_history.borrow().clone();
+    if current.now == values {
         return Ok(());
     }
-    let mut history = SettingsHistory::clone(&known);
+    let mut history = SettingsHistory::clone(&current);
     let seen_us = context.clock.wall_ms() * 1000;
-    let is_first = known.now.is_empty();
-    let times = match known.changed(&now).next() {
-        Some(_) if !is_first => session.times_of_settings().await?,
+    let is_first = current.now.is_empty();
+    let times = match current.changed(&values).next() {
+        Some(_) if !is_first => session.setting_change_times().await?,
         _ => BTreeMap::new(),
     };
     let executed = session.gtid_executed().await?;
-    history.note(now, &executed, |name| {
+    history.record(values, &executed, |name| {
         times.get(name).copied().unwrap_or(seen_us)
     });
-    take(context, history);
+    store(context, history);
     Ok(())
 }
 
 /// Records that the primary executed `statement` with `settings`, while a new session would have
-/// `usual`. Returns the updated history as an entry for the settings map. The other nodes must
+/// `defaults`. Returns the updated history as an entry for the settings map. The other nodes must
 /// receive it before the statement can be accepted.
-pub(super) fn note_statement(
-    context: &Arc<Context>,
+pub(super) fn record_statement(
+    context: &Arc<NodeContext>,
     statement: Gtid,
     settings: &SharedSettings,
-    usual: &SharedSettings,
+    defaults: &SharedSettings,
 ) -> (String, String) {
     let at_us = context.clock.wall_ms() * 1000;
-    let mut history = SettingsHistory::clone(&context.latest.settings_history.borrow());
-    history.note_statement((statement, at_us), settings.clone(), usual);
-    let told = serde_json::to_string(&history).expect("the settings history is serializable as JSON");
-    take(context, history);
-    (TOLD_AS.to_owned(), told)
+    let mut history = SettingsHistory::clone(&context.shared.settings_history.borrow());
+    history.record_statement((statement, at_us), settings.clone(), defaults);
+    let json =
+        serde_json::to_string(&history).expect("the settings history is serializable as JSON");
+    store(context, history);
+    (SETTINGS_HISTORY_KEY.to_owned(), json)
 }
 
 /// Adopts the history in the settings map from the primary. A primary of an older release sends
 /// none.
-pub(super) fn hear(context: &Arc<Context>, told: &SharedSettings) {
-    let told = told.get(TOLD_AS).map(|told| serde_json::from_str(told));
-    if let Some(Ok(history)) = told {
-        take(context, history);
+pub(super) fn update_from_primary(context: &Arc<NodeContext>, published: &SharedSettings) {
+    let published = published
+        .get(SETTINGS_HISTORY_KEY)
+        .map(|published| serde_json::from_str(published));
+    if let Some(Ok(history)) = published {
+        store(context, history);
     }
 }
 
 /// Publishes `history`, and saves it to disk if it changed.
-fn take(context: &Arc<Context>, mut history: SettingsHistory) {
-    let known = &context.latest.settings_history;
-    let is_new = known.send_if_modified(|known| {
+fn store(context: &Arc<NodeContext>, mut history: SettingsHistory) {
+    let current = &context.shared.settings_history;
+    let is_new = current.send_if_modified(|current| {
         // The incoming history may be older than a statement that was already recorded, so keep
         // those statements.
-        history.add_statements(known.statements.iter().cloned());
-        let is_new = **known != history;
-        *known = Arc::new(history);
+        history.add_statements(current.statements.iter().cloned());
+        let is_new = **current != history;
+        *current = Arc::new(history);
         is_new
     });
     if !is_new {
         return;
     }
     let context = context.clone();
-    write_aside(move || {
-        let newest = |latest: &Latest| SettingsHistory::clone(&latest.settings_history.borrow());
-        context.keep(FILE, "settings history", newest);
+    write_in_background(move || {
+        let read_latest =
+            |shared: &SharedState| SettingsHistory::clone(&shared.settings_history.borrow());
+        context.persist_state(HISTORY_FILE, "settings history", read_latest);
     });
 }

@@ -4,8 +4,8 @@
 //! MySQL does not replicate settings. A setting that only the old primary had can change the result
 //! of statements, or keep replicas from applying them at all.
 
-mod lent;
-mod turns;
+mod applier_barrier;
+mod temporary_override;
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -13,41 +13,41 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_consensus::write_aside;
+use quorate_consensus::write_in_background;
 use quorate_mysqld::{
-    ControlError, Host, RESTORED_SETTINGS, Session, SharedSettings, ZONE, explaining,
-    is_of_appliers, is_shared, on_a_replica,
+    AdminSession, AdminSessionError, Host, RESTORED_SETTINGS_FILE, SharedSettings, TIME_ZONE_KEY,
+    is_replica_override, is_shared_setting, setting_for_apply_error, with_replica_overrides,
 };
 use quorate_net::Net;
-use quorate_role::{Input, Phase, ServerEvent};
-use quorate_types::chain;
+use quorate_role::{RoleInput, ServerEvent, ServerPhase};
+use quorate_types::error_chain;
 use tokio::sync::{Mutex, mpsc};
 use tokio::time::{Instant, timeout};
 
-pub(crate) use self::lent::ExecuteWith;
-use self::lent::{Lent, Order, orders};
+pub(crate) use self::temporary_override::OverrideSettingsFn;
+use self::temporary_override::{OverrideRequest, TemporaryOverride, override_channel};
 
-use crate::context::Context;
-use crate::findings::Latest;
-use crate::server::applier::primary_serves;
+use crate::context::NodeContext;
+use crate::server::applier::has_serving_primary;
 use crate::server::settings_history;
 use crate::server::state::{ServerState, is_same_process};
-use crate::server::{ANSWER_MAX, Server};
-use crate::tasks::Tasks;
+use crate::server::{ManagedServer, SERVER_RESPONSE_TIMEOUT};
+use crate::shared_state::SharedState;
+use crate::tasks::BackgroundTasks;
 
 /// The interval between checks. If a replica's applier fails because of a missing setting, the
 /// setting arrives before the replica is cloned (`APPLIER_ERROR_GRACE` in `health.rs`).
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The interval between checks while the feed waits at an applier barrier.
-const LOOK_SOON: Duration = Duration::from_millis(20);
-const FILE: &str = "settings.json";
+const BARRIER_POLL_INTERVAL: Duration = Duration::from_millis(20);
+const SETTINGS_FILE: &str = "settings.json";
 /// The file that `SET PERSIST` writes. The servers of a cluster do not load it.
-const PERSISTED: &str = "mysqld-auto.cnf";
+const PERSISTED_VARIABLES_FILE: &str = "mysqld-auto.cnf";
 
 /// The task that keeps the global settings of this node's mysqld in sync with those of the cluster.
-pub(crate) struct SettingsKeeper<N, H: Host> {
-    context: Arc<Context>,
-    server: Arc<Server<N, H>>,
+pub(crate) struct SettingsSynchronizer<N, H: Host> {
+    context: Arc<NodeContext>,
+    server: Arc<ManagedServer<N, H>>,
     /// Locked while a job runs, so holding the lock excludes jobs.
     state: Arc<Mutex<ServerState<N, H>>>,
 }
@@ -55,150 +55,167 @@ pub(crate) struct SettingsKeeper<N, H: Host> {
 /// The state of the settings task: the cluster's settings, the server's, and any temporary
 /// overrides.
 #[derive(Debug, Default)]
-struct Known {
+struct TrackedSettings {
     /// The cluster's settings.
-    kept: SharedSettings,
+    cluster: SharedSettings,
     /// The server's settings at the last check, or when a job validated the server.
-    seen: Option<SharedSettings>,
+    last_seen: Option<SharedSettings>,
     /// Settings that were changed on the server, and whose old values the applier may still use.
-    fresh: BTreeSet<String>,
-    lent: Option<Lent>,
+    stale_in_applier: BTreeSet<String>,
+    active_override: Option<TemporaryOverride>,
     /// The applier's previous settings, saved while it runs with the session settings of one
     /// statement.
-    usual: Option<SharedSettings>,
+    applier_defaults: Option<SharedSettings>,
     /// The server's own stopword settings, while those of one statement's session may override them.
-    own_stopwords: Option<SharedSettings>,
+    saved_stopwords: Option<SharedSettings>,
     /// When the server reached the applier barrier at which the feed is waiting.
-    turn_is_due: Option<Instant>,
+    barrier_reached_at: Option<Instant>,
     /// The messages that were already logged, such as for settings changed only on a replica or
     /// rejected by mysqld.
-    said: BTreeSet<String>,
+    logged: BTreeSet<String>,
 }
 
 /// The differences between a server's settings and the cluster's.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Findings {
+struct SettingsDiff {
     /// Cluster settings that must be applied to the server.
     missing: SharedSettings,
     /// Settings that were changed on the primary, and become the cluster's.
-    wishes: SharedSettings,
+    to_share: SharedSettings,
     /// Settings that were changed on this replica only.
-    strays: SharedSettings,
+    replica_only: SharedSettings,
 }
 
-impl Known {
-    /// Compares the primary's settings `own` with the cluster's. Any that changed since the last
+impl TrackedSettings {
+    /// Compares the primary's settings `local` with the cluster's. Any that changed since the last
     /// check apply to all servers.
-    fn judge_primary(&self, own: &SharedSettings) -> Findings {
-        let mut wishes = self.changed(own);
+    fn diff_primary(&self, local: &SharedSettings) -> SettingsDiff {
+        let mut to_share = self.changed(local);
         // The first primary determines the cluster's time zone and the settings that replicas
         // override.
-        let of_first = own.iter().filter(|(name, _)| {
-            (*name == ZONE || is_of_appliers(name)) && !self.kept.contains_key(*name)
+        let initial = local.iter().filter(|(name, _)| {
+            (*name == TIME_ZONE_KEY || is_replica_override(name))
+                && !self.cluster.contains_key(*name)
         });
-        wishes.extend(of_first.map(|(name, value)| (name.clone(), value.clone())));
-        wishes.retain(|name, value| self.kept.get(name) != Some(value));
-        let mut missing = unlike(&self.kept, own);
-        missing.retain(|name, _| !wishes.contains_key(name));
-        Findings {
+        to_share.extend(initial.map(|(name, value)| (name.clone(), value.clone())));
+        to_share.retain(|name, value| self.cluster.get(name) != Some(value));
+        let mut missing = differing(&self.cluster, local);
+        missing.retain(|name, _| !to_share.contains_key(name));
+        SettingsDiff {
             missing,
-            wishes,
-            strays: SharedSettings::new(),
+            to_share,
+            replica_only: SharedSettings::new(),
         }
     }
 
-    fn judge_replica(&self, own: &SharedSettings) -> Findings {
-        let mut strays = self.changed(own);
-        strays.retain(|name, _| !self.kept.contains_key(name));
-        Findings {
-            missing: unlike(&on_a_replica(&self.kept), own),
-            wishes: SharedSettings::new(),
-            strays,
+    fn diff_replica(&self, local: &SharedSettings) -> SettingsDiff {
+        let mut replica_only = self.changed(local);
+        replica_only.retain(|name, _| !self.cluster.contains_key(name));
+        SettingsDiff {
+            missing: differing(&with_replica_overrides(&self.cluster), local),
+            to_share: SharedSettings::new(),
+            replica_only,
         }
     }
 
-    fn changed(&self, own: &SharedSettings) -> SharedSettings {
-        let seen = self.seen.as_ref();
-        seen.map_or_else(SharedSettings::new, |seen| unlike(own, seen))
+    fn changed(&self, local: &SharedSettings) -> SharedSettings {
+        let last_seen = self.last_seen.as_ref();
+        last_seen.map_or_else(SharedSettings::new, |last_seen| differing(local, last_seen))
     }
 }
 
 /// Returns the `settings` that are missing from `others`, or have a different value there.
-fn unlike(settings: &SharedSettings, others: &SharedSettings) -> SharedSettings {
+fn differing(settings: &SharedSettings, others: &SharedSettings) -> SharedSettings {
     let mut settings = settings.clone();
     settings.retain(|name, value| others.get(name) != Some(value));
     settings
 }
 
-impl<N: Net, H: Host> SettingsKeeper<N, H> {
+impl<N: Net, H: Host> SettingsSynchronizer<N, H> {
     pub(crate) fn start(
-        context: &Arc<Context>,
-        server: &Arc<Server<N, H>>,
+        context: &Arc<NodeContext>,
+        server: &Arc<ManagedServer<N, H>>,
         state: Arc<Mutex<ServerState<N, H>>>,
-        tasks: &mut Tasks,
-    ) -> ExecuteWith {
-        let keeper = Self {
+        tasks: &mut BackgroundTasks,
+    ) -> OverrideSettingsFn {
+        let synchronizer = Self {
             context: context.clone(),
             server: server.clone(),
             state,
         };
         // Load the settings before mysqld starts, because its time zone is fixed at startup.
-        let known = keeper.begin();
-        let (execute_with, orders) = orders();
-        tasks.spawn(keeper.run(known, orders));
+        let tracked = synchronizer.initialize();
+        let (execute_with, requests) = override_channel();
+        tasks.spawn(synchronizer.run(tracked, requests));
         execute_with
     }
 
-    fn begin(&self) -> Known {
+    fn initialize(&self) -> TrackedSettings {
         settings_history::load(&self.context);
-        let known = Known {
-            kept: self.load(),
-            ..Known::default()
+        let tracked = TrackedSettings {
+            cluster: self.load(),
+            ..TrackedSettings::default()
         };
-        self.tell(&known);
-        self.use_zone(&known);
-        known
+        self.publish(&tracked);
+        self.use_zone(&tracked);
+        tracked
     }
 
-    async fn run(self, mut known: Known, mut orders: mpsc::Receiver<Order>) {
+    async fn run(
+        self,
+        mut tracked: TrackedSettings,
+        mut requests: mpsc::Receiver<OverrideRequest>,
+    ) {
         let mut running = self.server.running.subscribe();
-        let mut turn = self.context.latest.turn.subscribe();
-        let mut session: Option<Session> = None;
+        let mut barrier = self.context.shared.applier_barrier.subscribe();
+        let mut session: Option<AdminSession> = None;
         let mut process = None;
         loop {
-            let has_turn = turn.borrow_and_update().is_some();
-            let order = tokio::select! {
-                () = tokio::time::sleep(if has_turn { LOOK_SOON } else { LOOK }) => None,
+            let at_barrier = barrier.borrow_and_update().is_some();
+            let request = tokio::select! {
+                () = tokio::time::sleep(if at_barrier { BARRIER_POLL_INTERVAL } else { POLL_INTERVAL }) => None,
                 Ok(()) = running.changed() => None,
-                Ok(()) = turn.changed() => None,
-                Some(order) = orders.recv() => Some(order),
+                Ok(()) = barrier.changed() => None,
+                Some(request) = requests.recv() => Some(request),
             };
-            let now = running.borrow_and_update().as_ref().and_then(|running| {
-                let ready = running.identity.is_some() && !running.doomed;
-                ready.then(|| (running.process.clone(), running.began_with.clone()))
+            let current = running.borrow_and_update().as_ref().and_then(|running| {
+                let ready = running.identity.is_some() && !running.is_being_killed;
+                ready.then(|| (running.process.clone(), running.initial_settings.clone()))
             });
-            let (now, began_with) = now.unzip();
-            if !is_same_process(process.as_ref(), now.as_ref()) {
+            let (current, initial_settings) = current.unzip();
+            if !is_same_process(process.as_ref(), current.as_ref()) {
                 session = None;
-                known.fresh.clear();
-                (known.lent, known.usual, known.turn_is_due) = (None, None, None);
-                known.own_stopwords = None;
-                known.seen = began_with.map(|settings| self.with_zone(&settings, now.as_deref()));
+                tracked.stale_in_applier.clear();
+                (
+                    tracked.active_override,
+                    tracked.applier_defaults,
+                    tracked.barrier_reached_at,
+                ) = (None, None, None);
+                tracked.saved_stopwords = None;
+                tracked.last_seen =
+                    initial_settings.map(|settings| self.with_zone(&settings, current.as_deref()));
             }
-            process = now;
+            process = current;
             if process.is_none() {
                 continue;
             }
-            session = self.server.session_or(session).await.ok();
-            let Some(open) = &mut session else { continue };
-            if let Some(order) = order {
-                if !self.obey(order, open, &mut known).await {
+            session = self.server.reuse_or_connect(session).await.ok();
+            let Some(conn) = &mut session else { continue };
+            if let Some(request) = request {
+                if !self
+                    .handle_override_request(request, conn, &mut tracked)
+                    .await
+                {
                     session = None;
                 }
                 continue;
             }
-            let looked = timeout(ANSWER_MAX, self.look(open, &mut known)).await;
-            if !matches!(looked, Ok(Ok(()))) {
+            let result = timeout(
+                SERVER_RESPONSE_TIMEOUT,
+                self.check_settings(conn, &mut tracked),
+            )
+            .await;
+            if !matches!(result, Ok(Ok(()))) {
                 session = None;
             }
         }
@@ -209,56 +226,75 @@ impl<N: Net, H: Host> SettingsKeeper<N, H> {
     /// before the first check.
     fn with_zone(&self, settings: &SharedSettings, process: Option<&H::Process>) -> SharedSettings {
         let zone = process.and_then(|process| self.server.host.time_zone(process));
-        let zone = zone.map(|zone| (ZONE.to_owned(), zone));
+        let zone = zone.map(|zone| (TIME_ZONE_KEY.to_owned(), zone));
         settings.clone().into_iter().chain(zone).collect()
     }
 
-    async fn look(&self, session: &mut Session, known: &mut Known) -> Result<(), ControlError> {
-        self.take_turn(session, known).await?;
+    async fn check_settings(
+        &self,
+        session: &mut AdminSession,
+        tracked: &mut TrackedSettings,
+    ) -> Result<(), AdminSessionError> {
+        self.process_barrier(session, tracked).await?;
         let phase = self.context.phase();
-        self.give_back(session, known, &phase).await?;
+        self.expire_override(session, tracked, &phase).await?;
         // Compare the current values. `performance_schema.variables_info` shows who last set a
         // variable, but that may have been for a session only.
         let variables = self.server.variables.read(session).await?;
-        let mut own = variables.clone();
+        let mut local = variables.clone();
         // Ignore temporary overrides for a statement, which are not changes by an operator.
-        own.extend(known.lent.iter().flat_map(|lent| lent.own.clone()));
-        own.extend(known.own_stopwords.clone().unwrap_or_default());
-        own.retain(|name, _| is_shared(name));
+        local.extend(
+            tracked
+                .active_override
+                .iter()
+                .flat_map(|active| active.original.clone()),
+        );
+        local.extend(tracked.saved_stopwords.clone().unwrap_or_default());
+        local.retain(|name, _| is_shared_setting(name));
         // A process keeps the time zone that it was started with.
-        let zone = known.seen.as_ref().and_then(|seen| seen.get(ZONE));
-        own.extend(zone.map(|zone| (ZONE.to_owned(), zone.clone())));
-        let findings = match phase {
-            Phase::Primary { .. } => {
-                settings_history::note(&self.context, session, &variables, zone).await?;
-                known.judge_primary(&own)
+        let zone = tracked
+            .last_seen
+            .as_ref()
+            .and_then(|last_seen| last_seen.get(TIME_ZONE_KEY));
+        local.extend(zone.map(|zone| (TIME_ZONE_KEY.to_owned(), zone.clone())));
+        let diff = match phase {
+            ServerPhase::Primary { .. } => {
+                settings_history::record_changes(&self.context, session, &variables, zone).await?;
+                tracked.diff_primary(&local)
             }
-            Phase::Replica => {
-                self.hear_the_primary(known).await;
-                self.infer(session, known).await?;
-                known.judge_replica(&own)
+            ServerPhase::Replica => {
+                self.update_from_primary(tracked).await;
+                self.infer_from_applier_error(session, tracked).await?;
+                tracked.diff_replica(&local)
             }
             // The promotion waits for the applier, and restarts it itself.
-            Phase::Promoting { .. } => {
-                if let Some((name, value)) = self.infer(session, known).await? {
-                    session.set_shared(name, value).await?;
+            ServerPhase::Promoting { .. } => {
+                if let Some((name, value)) = self.infer_from_applier_error(session, tracked).await?
+                {
+                    session.set_global(name, value).await?;
                 }
                 return Ok(());
             }
             // The server's role is changing, so wait for the job to finish.
             _ => return Ok(()),
         };
-        if !findings.wishes.is_empty() {
-            for (name, value) in &findings.wishes {
-                tracing::info!(name, value, "a global setting changed on the primary; applying it \
-                     to all servers");
+        if !diff.to_share.is_empty() {
+            for (name, value) in &diff.to_share {
+                tracing::info!(
+                    name,
+                    value,
+                    "a global setting changed on the primary; applying it \
+                     to all servers"
+                );
             }
-            known.kept.extend(findings.wishes.clone());
-            self.keep(known);
-            session.compute_anew(findings.wishes.keys()).await?;
+            tracked.cluster.extend(diff.to_share.clone());
+            self.publish_and_save(tracked);
+            session
+                .refresh_generated_columns(diff.to_share.keys())
+                .await?;
         }
-        for (name, value) in &findings.strays {
-            if known.said.insert(format!("{name}={value}")) {
+        for (name, value) in &diff.replica_only {
+            if tracked.logged.insert(format!("{name}={value}")) {
                 tracing::warn!(
                     name,
                     value,
@@ -267,88 +303,100 @@ impl<N: Net, H: Host> SettingsKeeper<N, H> {
                 );
             }
         }
-        let mut missing = findings.missing;
-        if let Some(zone) = missing.remove(ZONE) {
-            self.change_zone(known, &own, &zone, &phase).await;
+        let mut missing = diff.missing;
+        if let Some(zone) = missing.remove(TIME_ZONE_KEY) {
+            self.change_zone(tracked, &local, &zone, &phase).await;
         }
-        if !missing.is_empty() || !known.fresh.is_empty() {
-            let settings = (&mut own, missing);
-            self.take_over(session, known, settings, &phase).await?;
+        if !missing.is_empty() || !tracked.stale_in_applier.is_empty() {
+            let settings = (&mut local, missing);
+            self.apply_missing(session, tracked, settings, &phase)
+                .await?;
         }
-        known.seen = Some(own);
+        tracked.last_seen = Some(local);
         Ok(())
     }
 
     /// Applies the `missing` cluster settings to mysqld, and restarts a replica's applier if it
     /// still uses old values.
-    async fn take_over(
+    async fn apply_missing(
         &self,
-        session: &mut Session,
-        known: &mut Known,
-        (own, missing): (&mut SharedSettings, SharedSettings),
-        phase: &Phase,
-    ) -> Result<(), ControlError> {
-        let is_replica = *phase == Phase::Replica;
+        session: &mut AdminSession,
+        tracked: &mut TrackedSettings,
+        (local, missing): (&mut SharedSettings, SharedSettings),
+        phase: &ServerPhase,
+    ) -> Result<(), AdminSessionError> {
+        let is_replica = *phase == ServerPhase::Replica;
         // Exclude jobs: a promotion reverts some of these settings, and needs the applier.
         let between_jobs = is_replica.then(|| self.state.try_lock());
-        let is_other = self.context.phase() != *phase;
+        let role_changed = self.context.phase() != *phase;
         // Do not restart the applier at a barrier, or it would lose the statement's session
         // settings.
-        let has_turn = known.usual.is_some();
-        if is_replica && (is_other || has_turn) || matches!(between_jobs, Some(Err(_))) {
+        let at_barrier = tracked.applier_defaults.is_some();
+        if is_replica && (role_changed || at_barrier) || matches!(between_jobs, Some(Err(_))) {
             return Ok(());
         }
         for (name, value) in missing {
-            match session.set_shared(&name, &value).await {
+            match session.set_global(&name, &value).await {
                 Ok(()) => {
                     tracing::info!(name, value, "applied a cluster setting to mysqld");
-                    own.insert(name.clone(), value);
-                    known.fresh.insert(name);
+                    local.insert(name.clone(), value);
+                    tracked.stale_in_applier.insert(name);
                 }
                 // An older MySQL release may not have this setting.
                 Err(error) if error.session_is_usable() => {
-                    if known.said.insert(name.clone()) {
-                        let error = chain(&error);
-                        tracing::warn!(name, value, error, "failed to apply a cluster setting to mysqld");
+                    if tracked.logged.insert(name.clone()) {
+                        let error = error_chain(&error);
+                        tracing::warn!(
+                            name,
+                            value,
+                            error,
+                            "failed to apply a cluster setting to mysqld"
+                        );
                     }
                 }
                 Err(error) => return Err(error),
             }
         }
-        let fresh = known.fresh.iter().map(String::as_str);
-        if is_replica && fresh.len() > 0 && session.renew_applier(fresh).await? {
+        let stale_in_applier = tracked.stale_in_applier.iter().map(String::as_str);
+        if is_replica
+            && stale_in_applier.len() > 0
+            && session.restart_applier_if_needed(stale_in_applier).await?
+        {
             tracing::info!("restarted the replication applier with the cluster's settings");
         }
         session
-            .compute_anew(&std::mem::take(&mut known.fresh))
+            .refresh_generated_columns(&std::mem::take(&mut tracked.stale_in_applier))
             .await
     }
 
     /// Infers a setting from the applier's error while no primary is serving. A primary that failed
     /// right after a change never published it, but must have had any setting that its transactions
     /// require.
-    async fn infer(
+    async fn infer_from_applier_error(
         &self,
-        session: &mut Session,
-        known: &mut Known,
-    ) -> Result<Option<(&'static str, &'static str)>, ControlError> {
-        if primary_serves(&self.context.cluster_view()) {
+        session: &mut AdminSession,
+        tracked: &mut TrackedSettings,
+    ) -> Result<Option<(&'static str, &'static str)>, AdminSessionError> {
+        if has_serving_primary(&self.context.cluster_view()) {
             return Ok(None);
         }
         let status = session.replication_status().await?;
-        let needed = explaining(status.apply_error_code).filter(|_| !status.applying);
+        let needed = setting_for_apply_error(status.apply_error_code).filter(|_| !status.applying);
         if let Some((name, value)) = needed
-            && known.kept.get(name).is_none_or(|kept| kept != value)
+            && tracked
+                .cluster
+                .get(name)
+                .is_none_or(|cluster| cluster != value)
         {
-            let why = status.apply_error;
+            let apply_error = status.apply_error;
             tracing::warn!(
                 name,
                 value,
-                why = why,
+                why = apply_error,
                 "an applier error shows that the previous primary had this setting; adopting it"
             );
-            known.kept.insert(name.to_owned(), value.to_owned());
-            self.keep(known);
+            tracked.cluster.insert(name.to_owned(), value.to_owned());
+            self.publish_and_save(tracked);
         }
         Ok(needed)
     }
@@ -357,66 +405,76 @@ impl<N: Net, H: Host> SettingsKeeper<N, H> {
     /// for a replica.
     async fn change_zone(
         &self,
-        known: &mut Known,
-        own: &SharedSettings,
+        tracked: &mut TrackedSettings,
+        local: &SharedSettings,
         zone: &str,
-        phase: &Phase,
+        phase: &ServerPhase,
     ) {
-        let Some(other) = own.get(ZONE) else { return };
-        self.server.host.use_time_zone(zone);
+        let Some(other) = local.get(TIME_ZONE_KEY) else {
+            return;
+        };
+        self.server.host.set_time_zone(zone);
         // Restart only once: if something else starts mysqld, it may come back with the same time
         // zone.
-        if *phase == Phase::Replica && known.said.insert(format!("{ZONE} {zone}")) {
+        if *phase == ServerPhase::Replica
+            && tracked.logged.insert(format!("{TIME_ZONE_KEY} {zone}"))
+        {
             tracing::info!(zone, other, "restarting mysqld in the cluster's time zone");
-            let event = Input::Server(ServerEvent::OtherTimeZone);
-            self.context.tell_control(event).await;
-        } else if known.said.insert(format!("{ZONE} {zone} {other}")) {
+            let event = RoleInput::Server(ServerEvent::TimeZoneMismatch);
+            self.context.notify_control(event).await;
+        } else if tracked
+            .logged
+            .insert(format!("{TIME_ZONE_KEY} {zone} {other}"))
+        {
             tracing::warn!(
                 zone,
                 other,
-                "mysqld's time zone differs from the cluster's; statements may compute different times"
+                "mysqld's time zone differs from the cluster's; statements may compute \
+                 different times"
             );
         }
     }
 
     /// Adopts the settings that the primary publishes. Ignores a primary of an older release, which
     /// publishes none, and one that is not serving yet, whose settings may be outdated.
-    async fn hear_the_primary(&self, known: &mut Known) {
+    async fn update_from_primary(&self, tracked: &mut TrackedSettings) {
         let view = self.context.cluster_view();
         let primary = view.primary.and_then(|primary| view.nodes.get(&primary));
-        let serves = primary_serves(&view);
-        let Some(primary) = primary.filter(|primary| serves && !primary.settings.is_empty()) else {
+        let is_serving = has_serving_primary(&view);
+        let Some(primary) = primary.filter(|primary| is_serving && !primary.settings.is_empty())
+        else {
             return;
         };
-        settings_history::hear(&self.context, &primary.settings);
-        let mut theirs = primary.settings.clone();
-        theirs.retain(|name, _| is_shared(name) || name == ZONE);
-        if theirs != known.kept {
-            known.kept = theirs;
-            self.keep(known);
+        settings_history::update_from_primary(&self.context, &primary.settings);
+        let mut published = primary.settings.clone();
+        published.retain(|name, _| is_shared_setting(name) || name == TIME_ZONE_KEY);
+        if published != tracked.cluster {
+            tracked.cluster = published;
+            self.publish_and_save(tracked);
         }
     }
 
     /// Publishes the cluster's settings, and saves them in the background. A hung disk must not
     /// block other tasks, especially those that detect it.
-    fn keep(&self, known: &Known) {
-        self.tell(known);
-        self.use_zone(known);
+    fn publish_and_save(&self, tracked: &TrackedSettings) {
+        self.publish(tracked);
+        self.use_zone(tracked);
         let context = self.context.clone();
-        write_aside(move || {
-            let newest = |latest: &Latest| SharedSettings::clone(&latest.settings.borrow());
-            context.keep(FILE, "cluster settings", newest);
+        write_in_background(move || {
+            let read_latest =
+                |shared: &SharedState| SharedSettings::clone(&shared.settings.borrow());
+            context.persist_state(SETTINGS_FILE, "cluster settings", read_latest);
         });
     }
 
-    fn tell(&self, known: &Known) {
-        let told = Arc::new(known.kept.clone());
-        self.context.latest.settings.send_replace(told);
+    fn publish(&self, tracked: &TrackedSettings) {
+        let settings = Arc::new(tracked.cluster.clone());
+        self.context.shared.settings.send_replace(settings);
     }
 
-    fn use_zone(&self, known: &Known) {
-        if let Some(zone) = known.kept.get(ZONE) {
-            self.server.host.use_time_zone(zone);
+    fn use_zone(&self, tracked: &TrackedSettings) {
+        if let Some(zone) = tracked.cluster.get(TIME_ZONE_KEY) {
+            self.server.host.set_time_zone(zone);
         }
     }
 
@@ -431,32 +489,40 @@ impl<N: Net, H: Host> SettingsKeeper<N, H> {
                 None
             }
         };
-        if let Some((path, bytes)) = read(self.context.config.dir.join(FILE)) {
+        if let Some((path, bytes)) = read(self.context.config.dir.join(SETTINGS_FILE)) {
             return serde_json::from_slice(&bytes).unwrap_or_else(|error| {
                 tracing::warn!(%error, path = %path.display(), "ignoring corrupt settings file");
                 SharedSettings::new()
             });
         }
-        let data = self.server.host.data_folder();
-        if let Some((path, bytes)) = read(data.join(RESTORED_SETTINGS)) {
+        let datadir = self.server.host.datadir();
+        if let Some((path, bytes)) = read(datadir.join(RESTORED_SETTINGS_FILE)) {
             match serde_json::from_slice::<SharedSettings>(&bytes) {
-                Ok(settings) => return self.take_restored(&path, settings),
+                Ok(settings) => return self.adopt_restored(&path, settings),
                 Err(error) => {
-                    tracing::warn!(%error, path = %path.display(), "ignoring corrupt settings file");
+                    tracing::warn!(
+                        %error,
+                        path = %path.display(),
+                        "ignoring corrupt settings file"
+                    );
                 }
             }
         }
-        let persisted = read(data.join(PERSISTED));
+        let persisted = read(datadir.join(PERSISTED_VARIABLES_FILE));
         persisted.map_or_else(SharedSettings::new, |(_, bytes)| persisted_settings(&bytes))
     }
 
     /// Moves restored settings from the data directory to this node's own file. Left in the data
     /// directory, they would be outdated by the time the data is copied elsewhere.
-    fn take_restored(&self, path: &Path, settings: SharedSettings) -> SharedSettings {
+    fn adopt_restored(&self, path: &Path, settings: SharedSettings) -> SharedSettings {
         self.context
-            .keep(FILE, "cluster settings", |_| &settings);
+            .persist_state(SETTINGS_FILE, "cluster settings", |_| &settings);
         if let Err(error) = std::fs::remove_file(path) {
-            tracing::warn!(%error, path = %path.display(), "failed to remove the restored settings file");
+            tracing::warn!(
+                %error,
+                path = %path.display(),
+                "failed to remove the restored settings file"
+            );
         }
         settings
     }
@@ -470,7 +536,7 @@ fn persisted_settings(bytes: &[u8]) -> SharedSettings {
     let settings = sections.filter_map(|(_, section)| section.as_object());
     let values = settings.flatten().filter_map(|(name, setting)| {
         let value = setting.get("Value")?.as_str()?;
-        is_shared(name).then(|| (name.clone(), value.to_owned()))
+        is_shared_setting(name).then(|| (name.clone(), value.to_owned()))
     });
     values.collect()
 }
@@ -485,75 +551,81 @@ mod tests {
     }
 
     #[test]
-    fn what_is_set_on_the_primary_is_the_clusters() {
-        let known = Known {
-            kept: settings([("sql_mode", ""), ("time_zone", "UTC")]),
-            seen: Some(settings([
+    fn changes_on_primary_become_cluster_settings() {
+        let tracked = TrackedSettings {
+            cluster: settings([("sql_mode", ""), ("time_zone", "UTC")]),
+            last_seen: Some(settings([
                 ("sql_mode", ""),
                 ("time_zone", "SYSTEM"),
                 ("wait_timeout", "5"),
                 ("max_connections", "9"),
             ])),
-            ..Known::default()
+            ..TrackedSettings::default()
         };
-        let own = settings([
+        let local = settings([
             ("sql_mode", "ANSI"),
             ("time_zone", "SYSTEM"),
             ("wait_timeout", "5"),
             ("max_connections", "7"),
         ]);
-        let expected = Findings {
+        let expected = SettingsDiff {
             missing: settings([("time_zone", "UTC")]),
-            wishes: settings([("sql_mode", "ANSI"), ("max_connections", "7")]),
-            strays: settings([]),
+            to_share: settings([("sql_mode", "ANSI"), ("max_connections", "7")]),
+            replica_only: settings([]),
         };
-        assert_eq!(known.judge_primary(&own), expected);
+        assert_eq!(tracked.diff_primary(&local), expected);
     }
 
     #[test]
-    fn a_server_that_was_started_anew_gets_what_it_lost() {
-        let known = Known {
-            kept: settings([("sql_mode", "")]),
-            ..Known::default()
+    fn restarted_server_gets_cluster_settings() {
+        let tracked = TrackedSettings {
+            cluster: settings([("sql_mode", "")]),
+            ..TrackedSettings::default()
         };
-        let findings = known.judge_primary(&settings([("sql_mode", "ANSI")]));
-        assert_eq!(findings.missing, known.kept);
-        assert_eq!(findings.wishes, settings([]));
+        let diff = tracked.diff_primary(&settings([("sql_mode", "ANSI")]));
+        assert_eq!(diff.missing, tracked.cluster);
+        assert_eq!(diff.to_share, settings([]));
     }
 
     #[test]
-    fn a_replica_takes_over_and_its_own_are_named() {
-        let known = Known {
-            kept: settings([("sql_mode", "")]),
-            seen: Some(settings([("sql_mode", ""), ("long_query_time", "10")])),
-            ..Known::default()
+    fn replica_gets_cluster_settings_and_reports_local_changes() {
+        let tracked = TrackedSettings {
+            cluster: settings([("sql_mode", "")]),
+            last_seen: Some(settings([("sql_mode", ""), ("long_query_time", "10")])),
+            ..TrackedSettings::default()
         };
-        let own = settings([("sql_mode", "ANSI"), ("long_query_time", "0")]);
-        let findings = known.judge_replica(&own);
-        assert_eq!(findings.missing, known.kept);
-        assert_eq!(findings.strays, settings([("long_query_time", "0")]));
+        let local = settings([("sql_mode", "ANSI"), ("long_query_time", "0")]);
+        let diff = tracked.diff_replica(&local);
+        assert_eq!(diff.missing, tracked.cluster);
+        assert_eq!(diff.replica_only, settings([("long_query_time", "0")]));
     }
 
     #[test]
-    fn what_refuses_statements_is_the_first_primarys_and_off_on_replicas() {
+    fn strict_mode_comes_from_first_primary_and_is_off_on_replicas() {
         let on = settings([("innodb_strict_mode", "ON"), ("sql_mode", "ANSI")]);
         let strict = settings([("innodb_strict_mode", "ON")]);
-        assert_eq!(Known::default().judge_primary(&on).wishes, strict);
+        assert_eq!(
+            TrackedSettings::default().diff_primary(&on).to_share,
+            strict
+        );
         // A replica does not override it until the cluster's value is known, which a promotion must
         // restore.
-        assert_eq!(Known::default().judge_replica(&on), Findings::default());
-        let known = Known {
-            kept: strict,
-            ..Known::default()
+        assert_eq!(
+            TrackedSettings::default().diff_replica(&on),
+            SettingsDiff::default()
+        );
+        let tracked = TrackedSettings {
+            cluster: strict,
+            ..TrackedSettings::default()
         };
-        assert_eq!(known.judge_primary(&on), Findings::default());
+        assert_eq!(tracked.diff_primary(&on), SettingsDiff::default());
         let off = settings([("innodb_strict_mode", "OFF")]);
-        assert_eq!(known.judge_replica(&on).missing, off);
-        assert_eq!(known.judge_replica(&off), Findings::default());
+        assert_eq!(tracked.diff_replica(&on).missing, off);
+        assert_eq!(tracked.diff_replica(&off), SettingsDiff::default());
     }
 
     #[test]
-    fn persisted_settings_of_a_server_are_taken_over() {
+    fn parses_persisted_shared_settings() {
         let file = br#"{"Version": 2,
             "mysql_dynamic_parse_early_variables": {"max_connections": {"Value": "77", "Metadata": {"User": "root"}}},
             "mysql_dynamic_variables": {"sql_mode": {"Value": "ANSI", "Metadata": {}}, "sync_binlog": {"Value": "0"}}}"#;

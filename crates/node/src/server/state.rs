@@ -3,30 +3,30 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_mysqld::{Host, Identity, Session, Settings, SharedSettings, Signal};
+use quorate_mysqld::{AdminSession, Host, MysqldIdentity, MysqldSettings, SharedSettings, Signal};
 use quorate_net::Net;
 use quorate_replication::Capture;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
-use crate::server::logins::{LOGIN_MAX, Logins, ServerError};
+use crate::server::connector::{LOGIN_TIMEOUT, ServerAccessError, ServerConnector};
 
 /// The longest that a start of mysqld normally takes. Crash recovery of a large redo log can be
 /// slow.
-pub(crate) const START_MAX: Duration = Duration::from_secs(600);
-pub(crate) const START_LOOK: Duration = Duration::from_millis(20);
+pub(crate) const MAX_STARTUP_TIME: Duration = Duration::from_secs(600);
+pub(crate) const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The running mysqld process, as published to the monitoring tasks.
 #[derive(Clone)]
-pub(crate) struct Running<H: Host> {
+pub(crate) struct RunningServer<H: Host> {
     pub(crate) process: Arc<H::Process>,
     /// `None` until a job has validated the server.
-    pub(crate) identity: Option<Identity>,
+    pub(crate) identity: Option<MysqldIdentity>,
     /// The server's shared settings when it was validated. Until then, only this node could change
     /// them.
-    pub(crate) began_with: Arc<SharedSettings>,
+    pub(crate) initial_settings: Arc<SharedSettings>,
     /// Set when a job is killing the process, so that its exit is not reported as a failure.
-    pub(crate) doomed: bool,
+    pub(crate) is_being_killed: bool,
 }
 
 /// Returns whether both values refer to the same mysqld process. After a restart, sessions and
@@ -40,14 +40,14 @@ pub(crate) fn is_same_process<P>(before: Option<&Arc<P>>, now: Option<&Arc<P>>) 
 pub(crate) struct ServerState<N, H: Host> {
     pub(crate) net: N,
     pub(crate) host: H,
-    pub(crate) settings: Settings,
-    pub(crate) logins: Logins,
+    pub(crate) settings: MysqldSettings,
+    pub(crate) connector: ServerConnector,
     /// `None` if no mysqld process of this node is known to be running.
-    pub(crate) running: watch::Sender<Option<Running<H>>>,
+    pub(crate) running: watch::Sender<Option<RunningServer<H>>>,
     /// The control session. It is opened before the gate opens, because a client's account
     /// statement that waits for its ACK blocks every login (A21).
-    pub(crate) control: Option<Session>,
-    pub(crate) spare: Option<Session>,
+    pub(crate) control: Option<AdminSession>,
+    pub(crate) spare: Option<AdminSession>,
     pub(crate) capture: Option<Capture>,
     /// Whether the running job is a forced recovery.
     pub(crate) is_forced: bool,
@@ -62,70 +62,73 @@ impl<N: Net, H: Host> ServerState<N, H> {
     }
 
     /// Returns a working control session: the current one, the spare one, or a new one.
-    pub(crate) async fn session(&mut self) -> Result<&mut Session, ServerError> {
+    pub(crate) async fn session(&mut self) -> Result<&mut AdminSession, ServerAccessError> {
         if let Some(session) = &mut self.control {
             // A session whose query was interrupted by a cancelled job fails this probe
             // immediately.
-            let probe = timeout(LOGIN_MAX, session.probe()).await;
+            let probe = timeout(LOGIN_TIMEOUT, session.probe()).await;
             if !matches!(probe, Ok(Ok(()))) {
                 self.control = self.spare.take();
             }
         }
         if self.control.is_none() {
-            self.control = Some(self.logins.control(&self.net).await?);
+            self.control = Some(self.connector.control_session(&self.net).await?);
         }
-        Ok(self.control.as_mut().expect("the control session was just opened"))
+        Ok(self
+            .control
+            .as_mut()
+            .expect("the control session was just opened"))
     }
 
     /// Starts mysqld, and waits without a timeout until its socket accepts connections. Killing a
     /// slow crash recovery would only restart it, so it might never finish.
-    pub(crate) async fn start(&mut self) -> Result<(), ServerError> {
+    pub(crate) async fn start(&mut self) -> Result<(), ServerAccessError> {
         let process = Arc::new(self.host.start(&self.settings).await?);
-        self.running.send_replace(Some(Running {
+        self.running.send_replace(Some(RunningServer {
             process: process.clone(),
             identity: None,
-            began_with: Arc::default(),
-            doomed: false,
+            initial_settings: Arc::default(),
+            is_being_killed: false,
         }));
         let host = self.host.clone();
-        let answers = async {
-            let mut next_message = Instant::now() + START_MAX;
-            while self.net.connect(&self.logins.socket).await.is_err() {
+        let socket_ready = async {
+            let mut next_message = Instant::now() + MAX_STARTUP_TIME;
+            while self.net.connect(&self.connector.socket).await.is_err() {
                 if Instant::now() >= next_message {
-                    next_message += START_MAX;
+                    next_message += MAX_STARTUP_TIME;
                     tracing::warn!(
                         "mysqld is taking a long time to start; see its error log for the progress \
                          of crash recovery"
                     );
                 }
-                tokio::time::sleep(START_LOOK).await;
+                tokio::time::sleep(STARTUP_POLL_INTERVAL).await;
             }
         };
         tokio::select! {
             biased;
-            () = host.exited(&process) => Err(ServerError::Ended),
-            () = answers => Ok(()),
+            () = host.wait_for_exit(&process) => Err(ServerAccessError::ExitedDuringStart),
+            () = socket_ready => Ok(()),
         }
     }
 
     /// Kills mysqld with SIGKILL, and waits until the process has exited.
-    pub(crate) async fn kill(&mut self) -> Result<(), ServerError> {
-        self.forget_sessions();
+    pub(crate) async fn kill(&mut self) -> Result<(), ServerAccessError> {
+        self.drop_sessions();
         if let Some(process) = self.process() {
             self.running.send_if_modified(|running| {
                 if let Some(running) = running {
-                    running.doomed = true;
+                    running.is_being_killed = true;
                 }
                 false
             });
             self.host.signal(&process, Signal::Kill)?;
-            self.host.exited(&process).await;
+            self.host.wait_for_exit(&process).await;
             self.running.send_replace(None);
         }
         Ok(())
     }
 
-    pub(crate) fn forget_sessions(&mut self) {
+    pub(crate) fn drop_sessions(&mut self) {
         self.capture = None;
         self.control = None;
         self.spare = None;

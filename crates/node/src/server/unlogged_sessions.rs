@@ -7,36 +7,39 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_mysqld::{ControlError, Host, Session};
+use quorate_mysqld::{AdminSession, AdminSessionError, Host};
 use quorate_net::Net;
-use quorate_role::Phase;
+use quorate_role::ServerPhase;
 use tokio::time::{Instant, timeout};
 
-use crate::context::Context;
-use crate::server::{ANSWER_MAX, Server};
+use crate::context::NodeContext;
+use crate::server::{ManagedServer, SERVER_RESPONSE_TIMEOUT};
 
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long the list of accounts that may disable the binlog is cached. Accounts and roles rarely
 /// change.
-const ACCOUNTS_LOOK: Duration = Duration::from_secs(10);
+const ACCOUNTS_CACHE_TIME: Duration = Duration::from_secs(10);
 
 /// Kills unlogged sessions and removes foreign replication channels on the primary. Runs for the
 /// lifetime of the node.
-pub(crate) async fn end_them<N: Net, H: Host>(context: Arc<Context>, server: Arc<Server<N, H>>) {
-    let mut session: Option<Session> = None;
+pub(crate) async fn kill_periodically<N: Net, H: Host>(
+    context: Arc<NodeContext>,
+    server: Arc<ManagedServer<N, H>>,
+) {
+    let mut session: Option<AdminSession> = None;
     let mut users: Option<(Vec<String>, Instant)> = None;
     loop {
-        tokio::time::sleep(LOOK).await;
-        if !matches!(context.phase(), Phase::Primary { .. }) {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        if !matches!(context.phase(), ServerPhase::Primary { .. }) {
             (session, users) = (None, None);
             continue;
         }
-        session = server.session_or(session).await.ok();
-        let Some(open) = &mut session else { continue };
-        let look = async {
-            let follows = server.closed.borrow().is_some();
-            for channel in open.remove_applying_channels(follows).await? {
-                tell(
+        session = server.reuse_or_connect(session).await.ok();
+        let Some(conn) = &mut session else { continue };
+        let check = async {
+            let follows = server.no_client_writes_epoch.borrow().is_some();
+            for channel in conn.remove_applying_channels(follows).await? {
+                report(
                     &context,
                     &format!(
                         "stopped and removed {channel}, because its writes would exist on this \
@@ -44,22 +47,25 @@ pub(crate) async fn end_them<N: Net, H: Host>(context: Arc<Context>, server: Arc
                     ),
                 );
             }
-            let known = users.take_if(|(_, at)| at.elapsed() < ACCOUNTS_LOOK);
-            let (names, at) = match known {
-                Some(known) => known,
-                None => (open.users_who_may_skip_the_binlog().await?, Instant::now()),
+            let cached = users.take_if(|(_, at)| at.elapsed() < ACCOUNTS_CACHE_TIME);
+            let (names, at) = match cached {
+                Some(cached) => cached,
+                None => (conn.users_able_to_skip_binlog().await?, Instant::now()),
             };
-            let ended = open.end_unlogged_sessions(&names).await?;
+            let killed = conn.kill_unlogged_sessions(&names).await?;
             users = Some((names, at));
-            Ok::<_, ControlError>(ended)
+            Ok::<_, AdminSessionError>(killed)
         };
-        match timeout(ANSWER_MAX, look).await {
-            Ok(Ok(ended)) => ended.iter().for_each(|account| {
-                tell(&context, &format!(
-                    "killed a session of {account} that had sql_log_bin=0, because its writes \
+        match timeout(SERVER_RESPONSE_TIMEOUT, check).await {
+            Ok(Ok(killed)) => killed.iter().for_each(|account| {
+                report(
+                    &context,
+                    &format!(
+                        "killed a session of {account} that had sql_log_bin=0, because its writes \
                      would exist on this server only. Load dumps without that line (mysqldump \
                      --set-gtid-purged=OFF)"
-                ));
+                    ),
+                );
             }),
             // Without the performance schema, these sessions cannot be detected.
             Ok(Err(error)) if error.session_is_usable() => {}
@@ -68,8 +74,8 @@ pub(crate) async fn end_them<N: Net, H: Host>(context: Arc<Context>, server: Arc
     }
 }
 
-/// Logs `what` as an error, and adds it to the cluster's event history.
-fn tell(context: &Context, what: &str) {
-    tracing::error!(action = %what, "stopped writes that bypass the binlog on the primary");
-    context.recent.note(what.to_owned());
+/// Logs `description` as an error, and adds it to the cluster's event history.
+fn report(context: &NodeContext, description: &str) {
+    tracing::error!(action = %description, "stopped writes that bypass the binlog on the primary");
+    context.recent.record(description.to_owned());
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use quorate_mysqld::{ControlError, Session};
+use quorate_mysqld::{AdminSession, AdminSessionError};
 
 use crate::lock::lock;
 
@@ -15,19 +15,19 @@ impl ServerVariables {
     /// Reads the global variables from mysqld, and updates the cache.
     pub(crate) async fn read(
         &self,
-        session: &mut Session,
-    ) -> Result<BTreeMap<String, String>, ControlError> {
+        session: &mut AdminSession,
+    ) -> Result<BTreeMap<String, String>, AdminSessionError> {
         let variables = session.global_variables().await?;
-        self.note(variables.clone());
+        self.store(variables.clone());
         Ok(variables)
     }
 
-    pub(crate) fn note(&self, variables: BTreeMap<String, String>) {
+    pub(crate) fn store(&self, variables: BTreeMap<String, String>) {
         *lock(&self.0) = variables;
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<String> {
-        let known = lock(&self.0);
-        known.get(name).cloned()
+        let cached = lock(&self.0);
+        cached.get(name).cloned()
     }
 }

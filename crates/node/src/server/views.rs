@@ -9,23 +9,26 @@ use std::time::Duration;
 
 use quorate_mysqld::Host;
 use quorate_net::Net;
-use quorate_proxy::{Programs, View};
-use quorate_types::chain;
+use quorate_proxy::{StoredPrograms, ViewDefinition};
+use quorate_types::error_chain;
 
-use crate::context::Context;
-use crate::findings::set_if_changed;
-use crate::leadership::catch_up;
-use crate::log::first_events;
-use crate::server::logins::ServerError;
+use crate::context::NodeContext;
+use crate::leadership::apply_committed;
+use crate::log::scan_transactions;
+use crate::server::connector::ServerAccessError;
 use crate::server::state::is_same_process;
-use crate::server::{ANSWER_MAX, Server};
+use crate::server::{ManagedServer, SERVER_RESPONSE_TIMEOUT};
+use crate::shared_state::set_if_changed;
 
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Lists the views after mysqld has started, and whenever it has created new ones. Runs for the
 /// lifetime of the node.
-pub(crate) async fn watch<N: Net, H: Host>(context: Arc<Context>, server: Arc<Server<N, H>>) {
-    let views = &context.roles.views;
+pub(crate) async fn watch<N: Net, H: Host>(
+    context: Arc<NodeContext>,
+    server: Arc<ManagedServer<N, H>>,
+) {
+    let views = &context.serving.views;
     let mut running = server.running.subscribe();
     let mut random = context.random;
     let first_version = random.next_u64() >> 1;
@@ -34,58 +37,62 @@ pub(crate) async fn watch<N: Net, H: Host>(context: Arc<Context>, server: Arc<Se
         let process = server.ready_process();
         let is_new = !is_same_process(listed.as_ref(), process.as_ref());
         if is_new {
-            views.forget(first_version);
+            views.invalidate(first_version);
         }
-        let is_due = is_new || views.are_old(&context.latest.health.borrow().executed);
+        let is_due = is_new || views.is_stale(&context.shared.health.borrow().executed);
         if process.is_some() && is_due {
-            match list(&context, &server, is_new).await {
+            match refresh_cache(&context, &server, is_new).await {
                 Ok(()) => listed = process,
                 Err(error) => tracing::debug!(error, "failed to list the server's views"),
             }
         }
         tokio::select! {
             _ = running.changed() => {}
-            () = tokio::time::sleep(LOOK) => {}
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
         }
     }
 }
 
-async fn list<N: Net, H: Host>(
-    context: &Context,
-    server: &Server<N, H>,
+async fn refresh_cache<N: Net, H: Host>(
+    context: &NodeContext,
+    server: &ManagedServer<N, H>,
     is_new: bool,
 ) -> Result<(), String> {
-    let views = &context.roles.views;
+    let views = &context.serving.views;
     if is_new {
         // An earlier run of this node may have sent mysqld transactions that this run has not
         // applied yet.
-        let reached = catch_up(&context.consensus, ANSWER_MAX).await;
-        reached.map_err(|error| chain(&error))?;
+        let applied = apply_committed(&context.consensus, SERVER_RESPONSE_TIMEOUT).await;
+        applied.map_err(|error| error_chain(&error))?;
     }
     let list = async {
         let mut session = server.session().await?;
         let executed = session.gtid_executed().await?;
         let listed = session.views().await?;
-        let silent = session.silent_programs().await?;
+        let silent = session.objects_with_untracked_effects().await?;
         let procedures = session.procedures().await?;
-        let programs = Programs::new(silent, procedures, session.run_by_statements().await?);
-        set_if_changed(&views.programs, programs.into());
-        Ok::<_, ServerError>((executed, listed))
+        let routines =
+            StoredPrograms::new(silent, procedures, session.stored_object_names().await?);
+        set_if_changed(&views.routines, routines.into());
+        Ok::<_, ServerAccessError>((executed, listed))
     };
-    let listed = tokio::time::timeout(ANSWER_MAX, list).await;
+    let listed = tokio::time::timeout(SERVER_RESPONSE_TIMEOUT, list).await;
     let listed = listed.map_err(|_| "mysqld is not responding")?;
-    let (executed, listed) = listed.map_err(|error| chain(&error))?;
+    let (executed, listed) = listed.map_err(|error| error_chain(&error))?;
     if is_new {
         let log = context.consensus.accepted_log();
         let last = *context.consensus.applied().borrow();
-        let next = log.seek(&executed).await.map_err(|error| chain(&error))?;
-        let noted = first_events(&context.consensus, next, last, |gtid, events| {
-            views.note(gtid, events)
+        let next = log
+            .seek(&executed)
+            .await
+            .map_err(|error| error_chain(&error))?;
+        let scanned = scan_transactions(&context.consensus, next, last, |gtid, events| {
+            views.record_transaction(gtid, events)
         });
-        noted.await.map_err(|error| chain(&error))?;
+        scanned.await.map_err(|error| error_chain(&error))?;
     }
     let listed = listed.into_iter();
-    let listed = listed.map(|(name, definition)| View { name, definition });
+    let listed = listed.map(|(name, definition)| ViewDefinition { name, definition });
     views.on_listed(executed, listed.collect());
     Ok(())
 }

@@ -7,7 +7,7 @@ use quorate_net::TlsError;
 
 use crate::identity::IdentityError;
 use crate::start::cluster_id::BootstrapError;
-use crate::start::existing_data::ExistingError;
+use crate::start::existing_data::ExistingDataError;
 
 /// An error that prevents a node from starting.
 #[derive(Debug, thiserror::Error)]
@@ -15,7 +15,7 @@ pub enum StartError {
     #[error("failed to load TLS certificates")]
     Tls(#[from] TlsError),
     #[error(transparent)]
-    Exposed(#[from] quorate_net::ExposedListener),
+    Exposed(#[from] quorate_net::ExposedListenerError),
     #[error("failed to open the Raft log")]
     Log(#[source] quorate_storage::Error),
     #[error("failed to load this node's identity")]
@@ -28,13 +28,13 @@ pub enum StartError {
     #[error(transparent)]
     Bootstrap(#[from] BootstrapError),
     #[error("failed to bootstrap the cluster from existing data")]
-    Existing(#[from] ExistingError),
+    Existing(#[from] ExistingDataError),
     #[error("failed to inspect the data directory")]
     Host(#[from] HostError),
     #[error("failed to start the consensus module")]
-    Consensus(#[from] quorate_consensus::StartError),
+    Consensus(#[from] quorate_consensus::RaftStartError),
     #[error("failed to bootstrap a new cluster")]
-    Initialize(#[from] quorate_consensus::ChangeError),
+    Initialize(#[from] quorate_consensus::RaftRequestError),
     #[error("failed to write pid file {}", file.display())]
     PidFile {
         file: PathBuf,

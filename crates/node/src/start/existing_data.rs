@@ -5,9 +5,9 @@ use std::time::Duration;
 use quorate_consensus::apply::FOLLOW_LEVEL;
 use quorate_consensus::{AppliedState, Consensus};
 use quorate_mysqld::{
-    Accounts, BinlogFiles, CONTROL_USER, ControlError, FirstSessionError, Host, HostError, Marker,
-    Session, Settings, Severity, Signal, Version, ensure_stopped, first_session,
-    unreachable_settings, wait_until_free,
+    AdminSession, AdminSessionError, BinlogFiles, CONTROL_USER, DatadirMarker, FirstSessionError,
+    Host, HostError, MysqldSettings, NodeAccounts, Severity, Signal, Version, ensure_stopped,
+    isolated_settings, open_first_session, wait_until_free,
 };
 use quorate_net::{Endpoint, Net};
 use quorate_types::{Command, GtidSet};
@@ -15,27 +15,29 @@ use quorate_wire::{decode_message, writer_from_wire};
 use tokio::time::timeout;
 
 use crate::config::Secrets;
-use crate::leadership::Leadership;
-use crate::server::logins::Logins;
-use crate::server::state::START_MAX;
+use crate::leadership::LeaderHandle;
+use crate::server::connector::ServerConnector;
+use crate::server::state::MAX_STARTUP_TIME;
 
 /// Name of the file that marks a data directory as the initial copy of an external source. It
 /// describes the source that the new cluster will follow, encoded as in the Raft log.
-pub const FIRST_SOURCE: &str = "quorate-source.bin";
+pub const INITIAL_SOURCE_FILE: &str = "quorate-source.bin";
 
 /// Timeout for becoming the Raft leader and committing an entry. This node is the only voter, so it
 /// waits only for its own disk.
-const LEAD_MAX: Duration = Duration::from_secs(30);
-const SHUTDOWN_MAX: Duration = Duration::from_secs(600);
+const LEADERSHIP_TIMEOUT: Duration = Duration::from_secs(30);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// An error from bootstrapping a cluster with existing MySQL data. No cluster was created, unless
 /// the message states otherwise.
 #[derive(Debug, thiserror::Error)]
-pub enum ExistingError {
+pub enum ExistingDataError {
     #[error("failed to access the existing data directory")]
     Host(#[from] HostError),
-    #[error("a mysqld is still using the data directory: shut it down cleanly first (mysqladmin \
-         shutdown)")]
+    #[error(
+        "a mysqld is still using the data directory: shut it down cleanly first (mysqladmin \
+         shutdown)"
+    )]
     InUse,
     #[error("failed to inspect the binlog files of the existing data")]
     Binlogs(#[source] std::io::Error),
@@ -43,43 +45,43 @@ pub enum ExistingError {
         "the existing server was not shut down cleanly (binlog {0} is still open): start it with \
          its previous configuration, then shut it down (mysqladmin shutdown)"
     )]
-    NotClosed(String),
+    UncleanShutdown(String),
     #[error("failed to start mysqld on the existing data (see its error log)")]
     Start(#[from] FirstSessionError),
     #[error("mysqld took longer than {0:?} to start or stop on the existing data")]
-    Late(Duration),
-    #[error("failed to read {FIRST_SOURCE} in the data directory")]
+    Timeout(Duration),
+    #[error("failed to read {INITIAL_SOURCE_FILE} in the data directory")]
     Source(#[source] std::io::Error),
     #[error("failed to prepare the existing data")]
-    Control(#[from] ControlError),
+    Control(#[from] AdminSessionError),
     #[error("the existing data has problems that must be fixed first:{0}")]
     Forbidden(String),
     #[error(
         "the data was replaced or modified and no longer matches the baseline in the Raft log: if \
          no other node has ever joined, remove the Raft directory and bootstrap the cluster again"
     )]
-    Changed,
+    BaselineMismatch,
     #[error(
         "this node is not the Raft leader, although it should be the only voter: was the cluster \
          bootstrapped?"
     )]
-    NoLeader,
+    NotLeader,
 }
 
 /// A fingerprint of the data that a cluster is bootstrapped from: its executed GTID set and a
 /// schema checksum.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Baseline {
+pub(crate) struct DataBaseline {
     pub(crate) executed: GtidSet,
     /// A checksum of the names and types of all columns. It identifies the data set, but does not
     /// cover the rows.
     pub(crate) checksum: u64,
 }
 
-impl Baseline {
+impl DataBaseline {
     /// Returns the command that records this baseline in the Raft log, or `None` if it is already
     /// recorded. Fails if the log has a different baseline.
-    fn begins(&self, state: &AppliedState) -> Result<Option<Command>, ExistingError> {
+    fn pending_command(&self, state: &AppliedState) -> Result<Option<Command>, ExistingDataError> {
         let Some(checksum) = state.baseline_checksum else {
             return Ok(Some(Command::Baseline {
                 gtid_set: self.executed.clone(),
@@ -90,7 +92,7 @@ impl Baseline {
         // baseline.
         match *state.accepted == self.executed && checksum == self.checksum {
             true => Ok(None),
-            false => Err(ExistingError::Changed),
+            false => Err(ExistingDataError::BaselineMismatch),
         }
     }
 
@@ -99,24 +101,24 @@ impl Baseline {
     ///
     /// The marker comes last. A repair does not examine a directory without a marker, so it cannot
     /// see the existing transactions before they are accepted.
-    pub(crate) async fn found(
+    pub(crate) async fn commit(
         self,
         state: &AppliedState,
-        leadership: &Leadership,
+        leadership: &LeaderHandle,
         host: &impl Host,
-        marker: &Marker,
-    ) -> Result<(), ExistingError> {
-        if let Some(command) = self.begins(state)? {
-            let done = leadership.commit(command, LEAD_MAX).await;
-            done.map_err(|_| ExistingError::NoLeader)?;
+        marker: &DatadirMarker,
+    ) -> Result<(), ExistingDataError> {
+        if let Some(command) = self.pending_command(state)? {
+            let result = leadership.commit(command, LEADERSHIP_TIMEOUT).await;
+            result.map_err(|_| ExistingDataError::NotLeader)?;
         }
         // Record the source before any promotion, because the initial copy must not receive writes
         // that its source does not have.
-        let source = host.data_folder().join(FIRST_SOURCE);
-        if let Some(following) = first_source(&source).map_err(ExistingError::Source)? {
-            let done = leadership.commit(following, LEAD_MAX).await;
-            done.map_err(|_| ExistingError::NoLeader)?;
-            std::fs::remove_file(&source).map_err(ExistingError::Source)?;
+        let source = host.datadir().join(INITIAL_SOURCE_FILE);
+        if let Some(following) = read_initial_source(&source).map_err(ExistingDataError::Source)? {
+            let result = leadership.commit(following, LEADERSHIP_TIMEOUT).await;
+            result.map_err(|_| ExistingDataError::NotLeader)?;
+            std::fs::remove_file(&source).map_err(ExistingDataError::Source)?;
         }
         host.write_marker(marker)?;
         let executed = &self.executed;
@@ -127,13 +129,13 @@ impl Baseline {
 
 /// Returns the command that makes the cluster follow the source described in `file`, or `None` if
 /// the file does not exist.
-fn first_source(file: &std::path::Path) -> std::io::Result<Option<Command>> {
+fn read_initial_source(file: &std::path::Path) -> std::io::Result<Option<Command>> {
     let bytes = match std::fs::read(file) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
         bytes => bytes?,
     };
     let following = decode_message(bytes.into()).map_err(std::io::Error::other)?;
-    Ok(Some(Command::Settings(quorate_types::Settings {
+    Ok(Some(Command::Settings(quorate_types::ClusterSettings {
         apply_level: FOLLOW_LEVEL,
         writer: writer_from_wire(Some(following)),
         writer_changes: 1,
@@ -145,15 +147,15 @@ fn first_source(file: &std::path::Path) -> std::io::Result<Option<Command>> {
 pub(crate) struct ExistingData<'a, N, H> {
     pub(crate) net: &'a N,
     pub(crate) host: &'a H,
-    pub(crate) settings: &'a Settings,
+    pub(crate) settings: &'a MysqldSettings,
     pub(crate) server_version: &'a str,
     pub(crate) secrets: &'a Secrets,
 }
 
 impl<N: Net, H: Host> ExistingData<'_, N, H> {
     /// Returns whether the data directory exists and has never belonged to a Quorate node.
-    pub(crate) fn are_there(&self) -> Result<bool, HostError> {
-        Ok(self.host.data_folder_exists() && self.host.read_marker()?.is_none())
+    pub(crate) fn is_present(&self) -> Result<bool, HostError> {
+        Ok(self.host.datadir_exists() && self.host.read_marker()?.is_none())
     }
 
     /// Starts a temporary mysqld on the existing data, creates Quorate's accounts, and returns the
@@ -162,22 +164,25 @@ impl<N: Net, H: Host> ExistingData<'_, N, H> {
     /// The temporary server is read-only, unreachable for clients, and runs no scheduled events.
     /// This is safe to repeat: it changes only the accounts, the binlog files and, if it was empty,
     /// `gtid_executed`.
-    pub(crate) async fn prepare(&self) -> Result<Baseline, ExistingError> {
+    pub(crate) async fn prepare(&self) -> Result<DataBaseline, ExistingDataError> {
         let host = self.host;
-        let version = Version::parse_supported(self.server_version).map_err(ControlError::from)?;
-        self.must_be_free().await?;
-        let script = Accounts::from(self.secrets).script_for_new_cluster(version);
-        host.write_init_file(&script.map_err(ControlError::Random)?)?;
-        let mut settings = unreachable_settings(self.settings);
+        let version =
+            Version::parse_supported(self.server_version).map_err(AdminSessionError::from)?;
+        self.claim_data_dir().await?;
+        let script = NodeAccounts::from(self.secrets).script_for_new_cluster(version);
+        host.write_init_file(&script.map_err(AdminSessionError::Random)?)?;
+        let mut settings = isolated_settings(self.settings);
         settings.extra.push("event-scheduler=OFF".to_owned());
         let process = host.start(&settings).await?;
         let prepared = async {
-            let options = Logins::options(CONTROL_USER, &self.secrets.control);
+            let options = ServerConnector::connect_options(CONTROL_USER, &self.secrets.control);
             let socket = Endpoint::Unix(settings.socket.clone());
-            let first = first_session(host, &process, self.net, &socket, &options);
-            let late = |_| ExistingError::Late(START_MAX);
-            let mut session = timeout(START_MAX, first).await.map_err(late)??;
-            look_and_prepare(&mut session).await
+            let first = open_first_session(host, &process, self.net, &socket, &options);
+            let timed_out = |_| ExistingDataError::Timeout(MAX_STARTUP_TIME);
+            let mut session = timeout(MAX_STARTUP_TIME, first)
+                .await
+                .map_err(timed_out)??;
+            check_and_prepare(&mut session).await
         };
         let prepared = prepared.await;
         // SIGTERM is safe because the server is read-only and not a semi-sync source. After an
@@ -187,8 +192,8 @@ impl<N: Net, H: Host> ExistingData<'_, N, H> {
             Err(_) => Signal::Kill,
         };
         host.signal(&process, signal)?;
-        let ended = timeout(SHUTDOWN_MAX, host.exited(&process)).await;
-        ended.map_err(|_| ExistingError::Late(SHUTDOWN_MAX))?;
+        let exited = timeout(SHUTDOWN_TIMEOUT, host.wait_for_exit(&process)).await;
+        exited.map_err(|_| ExistingDataError::Timeout(SHUTDOWN_TIMEOUT))?;
         wait_until_free(host).await?;
         host.remove_init_file()?;
         prepared
@@ -196,9 +201,9 @@ impl<N: Net, H: Host> ExistingData<'_, N, H> {
 
     /// Locks the data directory, and checks that no mysqld is using it and that it was shut down
     /// cleanly.
-    async fn must_be_free(&self) -> Result<(), ExistingError> {
+    async fn claim_data_dir(&self) -> Result<(), ExistingDataError> {
         if !self.host.claim()? {
-            return Err(ExistingError::InUse);
+            return Err(ExistingDataError::InUse);
         }
         if self.host.has_init_file() {
             // A previous attempt was interrupted. It had already verified the clean shutdown, so a
@@ -207,41 +212,41 @@ impl<N: Net, H: Host> ExistingData<'_, N, H> {
             ensure_stopped(self.host).await?;
             return Ok(());
         }
-        if !self.host.data_folder_is_free()? {
-            return Err(ExistingError::InUse);
+        if !self.host.is_datadir_free()? {
+            return Err(ExistingDataError::InUse);
         }
-        let open = self.host.with_binlogs(BinlogFiles::left_open).await;
-        match open.map_err(ExistingError::Binlogs)? {
-            Some(file) => Err(ExistingError::NotClosed(file)),
+        let open = self.host.with_binlogs(BinlogFiles::find_unclosed).await;
+        match open.map_err(ExistingDataError::Binlogs)? {
+            Some(file) => Err(ExistingDataError::UncleanShutdown(file)),
             None => Ok(()),
         }
     }
 }
 
-async fn look_and_prepare(session: &mut Session) -> Result<Baseline, ExistingError> {
+async fn check_and_prepare(session: &mut AdminSession) -> Result<DataBaseline, ExistingDataError> {
     let mut forbidden = String::new();
     for finding in session.preflight().await? {
         match finding.severity {
-            Severity::Forbids => forbidden.push_str(&format!("\n  {finding}")),
-            Severity::Warns | Severity::Notes => {
+            Severity::Blocking => forbidden.push_str(&format!("\n  {finding}")),
+            Severity::Warning | Severity::Info => {
                 tracing::info!(%finding, "non-fatal finding in the existing data")
             }
         }
     }
-    if let Some(finding) = session.tables_elsewhere().await? {
+    if let Some(finding) = session.check_external_tablespaces().await? {
         // For a running cluster such tables are only a warning, because it works until it needs a
         // clone. Reject them at bootstrap.
         forbidden.push_str(&format!("\n  {finding}"));
     }
     if !forbidden.is_empty() {
-        return Err(ExistingError::Forbidden(forbidden));
+        return Err(ExistingDataError::Forbidden(forbidden));
     }
     if session.gtid_executed().await?.is_empty() {
         // Without a GTID, this data could not be distinguished from that of a new, empty server.
         session.commit_empty_transaction().await?;
     }
     session.purge_old_binlogs().await?;
-    Ok(Baseline {
+    Ok(DataBaseline {
         executed: session.gtid_executed().await?,
         checksum: session.schema_checksum().await?,
     })
@@ -250,16 +255,24 @@ async fn look_and_prepare(session: &mut Session) -> Result<Baseline, ExistingErr
 /// Waits until this node, the only voter, is the Raft leader and has applied its entire log.
 /// Returns `None` if the log already has a `SetPrimary` entry, which means that it is too late for
 /// a baseline.
-pub(crate) async fn lead(consensus: &Consensus) -> Result<Option<Leadership>, ExistingError> {
+pub(crate) async fn wait_for_leadership(
+    consensus: &Consensus,
+) -> Result<Option<LeaderHandle>, ExistingDataError> {
     let mut view = consensus.view();
-    let leads = async {
+    let elected = async {
         view.wait_for(|view| view.is_leader).await.ok()?;
-        Leadership::obtain(consensus, LEAD_MAX).await.ok()
+        LeaderHandle::obtain(consensus, LEADERSHIP_TIMEOUT)
+            .await
+            .ok()
     };
-    let leadership = timeout(LEAD_MAX, leads).await.ok().flatten();
-    let leadership = leadership.ok_or(ExistingError::NoLeader)?;
-    let begun = consensus.applied_state().borrow().set_primary.is_some();
-    Ok((!begun).then_some(leadership))
+    let leadership = timeout(LEADERSHIP_TIMEOUT, elected).await.ok().flatten();
+    let leadership = leadership.ok_or(ExistingDataError::NotLeader)?;
+    let has_started = consensus
+        .applied_state()
+        .borrow()
+        .last_set_primary
+        .is_some();
+    Ok((!has_started).then_some(leadership))
 }
 
 #[cfg(test)]
@@ -269,8 +282,8 @@ mod tests {
     use super::*;
     use crate::testing::set;
 
-    fn baseline(executed: &str, checksum: u64) -> Baseline {
-        Baseline {
+    fn baseline(executed: &str, checksum: u64) -> DataBaseline {
+        DataBaseline {
             executed: set(executed),
             checksum,
         }
@@ -278,24 +291,24 @@ mod tests {
 
     /// Covers a restart after a crash between committing the baseline and writing the marker.
     #[test]
-    fn a_log_that_has_begun_is_that_of_the_same_data_only() {
+    fn recorded_baseline_must_match_data() {
         let ours = baseline("1-7", 11);
         let mut state = AppliedState::default();
         let command = Command::Baseline {
             gtid_set: ours.executed.clone(),
             checksum: 11,
         };
-        assert_eq!(ours.begins(&state).unwrap(), Some(command));
+        assert_eq!(ours.pending_command(&state).unwrap(), Some(command));
         state.accepted = Arc::new(ours.executed.clone());
         state.baseline_checksum = Some(11);
-        assert_eq!(ours.begins(&state).unwrap(), None);
+        assert_eq!(ours.pending_command(&state).unwrap(), None);
         for other in [
             baseline("1-8", 11),
             baseline("1-6", 11),
             baseline("1-7", 12),
         ] {
-            let refused = other.begins(&state).unwrap_err().to_string();
-            assert!(refused.contains("bootstrap the cluster again"), "{refused}");
+            let error = other.pending_command(&state).unwrap_err().to_string();
+            assert!(error.contains("bootstrap the cluster again"), "{error}");
         }
     }
 }

@@ -5,11 +5,13 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use futures_util::stream;
-use quorate_net::{Endpoint, Listener, Net, PortTls, Tls, TlsError, require_tls_or_loopback};
-use quorate_proxy::Reception;
+use quorate_net::{
+    ClusterTls, Endpoint, Listener, Net, PortTls, TlsError, require_tls_or_loopback,
+};
+use quorate_proxy::FrontendConfig;
 
 use crate::config::{self, Config};
-use crate::crowd::{Crowd, too_many};
+use crate::connection_counter::{ConnectionCounter, too_many_connections};
 use crate::start::error::StartError;
 
 /// All listening sockets of a node. They are bound early in startup, so that a port conflict is
@@ -21,7 +23,7 @@ pub(crate) struct Listeners {
     pub(crate) feed: Listener,
     /// An additional loopback feed listener for the local mysqld, needed if the regular feed
     /// requires certificates or is a Unix socket.
-    pub(crate) own_feed: Option<Listener>,
+    pub(crate) local_feed: Option<Listener>,
     pub(crate) http: Listener,
     pub(crate) gate: Listener,
     pub(crate) grpc: Listener,
@@ -32,74 +34,77 @@ pub(crate) struct Listeners {
 
 impl Listeners {
     /// Limits the total number of client connections on the application ports and the gate to
-    /// `most`, and rejects further ones.
-    fn limit_sessions(&mut self, most: usize) {
-        let crowd = Crowd::default();
+    /// `max_sessions`, and rejects further ones.
+    fn limit_sessions(&mut self, max_sessions: usize) {
+        let limiter = ConnectionCounter::default();
         let split = self.read_write_split.as_mut();
         // The gate closes without an error packet, because its clients are the proxies of other
         // nodes, which retry.
         let gate = (&mut self.gate, Bytes::new());
         let ports = [&mut self.read_write, &mut self.read_only];
         let ports = ports.into_iter().chain(split);
-        for (port, last) in ports.map(|port| (port, too_many())).chain([gate]) {
+        for (port, rejection) in ports
+            .map(|port| (port, too_many_connections()))
+            .chain([gate])
+        {
             let incoming = std::mem::replace(&mut port.incoming, Box::pin(stream::empty()));
-            port.incoming = crowd.clone().limit(incoming, most, last);
+            port.incoming = limiter.clone().limit(incoming, max_sessions, rejection);
         }
     }
 
     /// Returns the feed address from which the local mysqld replicates.
-    pub(crate) fn where_own_server_follows(&self) -> Endpoint {
-        self.own_feed.as_ref().unwrap_or(&self.feed).local.clone()
+    pub(crate) fn local_feed_endpoint(&self) -> Endpoint {
+        self.local_feed.as_ref().unwrap_or(&self.feed).local.clone()
     }
 }
 
 /// Loads the node's TLS certificates, if configured. A certificate that other nodes would reject is
 /// only logged, because it can be renewed while the node runs.
-pub(crate) fn own_tls(config: &Config) -> Result<Option<Tls>, StartError> {
-    for fault in certificate_faults(config) {
-        tracing::error!(error = %fault, "other nodes will reject this node's certificate");
+pub(crate) fn load_node_tls(config: &Config) -> Result<Option<ClusterTls>, StartError> {
+    for problem in certificate_problems(config) {
+        tracing::error!(error = %problem, "other nodes will reject this node's certificate");
     }
-    closed_doors(config)
+    check_listener_security(config)
 }
 
 /// Builds the settings with which the application ports accept clients: TLS, trusted load balancers
 /// and session migration.
-pub(crate) fn reception(config: &Config) -> Result<Reception, TlsError> {
+pub(crate) fn client_port_settings(config: &Config) -> Result<FrontendConfig, TlsError> {
     let applications = &config.applications;
     let files = applications.cert.as_ref().zip(applications.key.as_ref());
     let load = |(certificate, key): (&PathBuf, &PathBuf)| PortTls::load(certificate, key);
-    Ok(Reception {
+    Ok(FrontendConfig {
         tls: files.map(load).transpose()?,
         balancers: applications.balancers.clone(),
         keeps_sessions: files.is_some() && applications.migrate_sessions,
     })
 }
 
-pub(crate) fn load_tls(config: &Config) -> Result<Option<Tls>, TlsError> {
-    let load = |tls: &config::Tls| Tls::load(&tls.ca, &tls.cert, &tls.key);
+pub(crate) fn load_tls(config: &Config) -> Result<Option<ClusterTls>, TlsError> {
+    let load = |tls: &config::TlsConfig| ClusterTls::load(&tls.ca, &tls.cert, &tls.key);
     config.tls.as_ref().map(load).transpose()
 }
 
 /// Checks that no internal listener is reachable from the network without TLS. Returns the node's
 /// TLS certificates, if configured.
-pub(crate) fn closed_doors(config: &Config) -> Result<Option<Tls>, StartError> {
+pub(crate) fn check_listener_security(config: &Config) -> Result<Option<ClusterTls>, StartError> {
     let tls = load_tls(config)?;
     let listen = &config.listen;
-    let closed = [
+    let internal = [
         ("feed", &listen.feed),
         ("grpc", &listen.grpc),
         ("http", &listen.http),
         ("gate", &listen.gate),
     ];
-    require_tls_or_loopback(&closed, tls.as_ref())?;
+    require_tls_or_loopback(&internal, tls.as_ref())?;
     Ok(tls)
 }
 
 /// Returns the problems for which peers would reject this node's certificate.
-pub(crate) fn certificate_faults(config: &Config) -> Vec<String> {
+pub(crate) fn certificate_problems(config: &Config) -> Vec<String> {
     let files = config.tls.as_ref();
     files.map_or_else(Vec::new, |files| {
-        quorate_net::certificate_faults(&files.ca, &files.cert, &files.key, config.node)
+        quorate_net::certificate_problems(&files.ca, &files.cert, &files.key, config.node)
     })
 }
 
@@ -110,8 +115,8 @@ pub(crate) async fn bind<N: Net>(
     sessions_max: usize,
 ) -> Result<Listeners, StartError> {
     let listen = &config.listen;
-    let bind = async |name, at: &Endpoint| {
-        net.listen(at)
+    let bind = async |name, endpoint: &Endpoint| {
+        net.listen(endpoint)
             .await
             .map_err(|source| StartError::Listen { name, source })
     };
@@ -135,7 +140,7 @@ pub(crate) async fn bind<N: Net>(
         },
         feed: bind("feed", &listen.feed).await?,
         // A MySQL replica can connect to its source only over TCP.
-        own_feed: match listen.feed.is_local() && listen.feed.port().is_some() {
+        local_feed: match listen.feed.is_local() && listen.feed.port().is_some() {
             true => None,
             false => Some(bind("feed", &Endpoint::Tcp("127.0.0.1:0".to_owned())).await?),
         },

@@ -4,23 +4,23 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use quorate_consensus::Exec;
-use quorate_mysqld::{Host, Settings};
+use quorate_consensus::WriterMode;
+use quorate_mysqld::{Host, MysqldSettings};
 use quorate_net::Net;
 use quorate_replication::CaptureOptions;
 use quorate_storage::LogDisk;
 
 /// Callback that opens the storage of the Raft log.
-pub type OpenLog<D> = Box<dyn FnOnce() -> Result<D, quorate_storage::Error> + Send>;
+pub type LogOpener<D> = Box<dyn FnOnce() -> Result<D, quorate_storage::Error> + Send>;
 
 /// The dependencies of a node that differ between production and the simulation. All other code is
 /// the same in both.
-pub struct Parts<N: Net, H: Host, D: LogDisk> {
+pub struct NodeDependencies<N: Net, H: Host, D: LogDisk> {
     pub net: N,
     pub host: H,
-    pub open_log: OpenLog<D>,
+    pub open_log: LogOpener<D>,
     /// Whether the Raft log is written by a dedicated thread or inline.
-    pub exec: Exec,
+    pub exec: WriterMode,
     /// The runtime for Raft and for requests from peers. In production it has dedicated threads, so
     /// that a busy node does not lose its leadership.
     pub raft: tokio::runtime::Handle,
@@ -28,7 +28,7 @@ pub struct Parts<N: Net, H: Host, D: LogDisk> {
     /// operating system or from the simulation's seed.
     pub seed: u64,
     /// The settings with which mysqld is started.
-    pub settings: Settings,
+    pub settings: MysqldSettings,
     /// The MySQL version that the feed reports to its clients, which is the version of the
     /// cluster's servers.
     pub server_version: String,

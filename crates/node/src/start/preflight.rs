@@ -4,265 +4,279 @@
 use std::io::ErrorKind;
 use std::time::Duration;
 
-use quorate_mysqld::{CheckFinding, Facts, Host, Severity, compare_facts};
-use quorate_net::{Endpoint, Net, Tls, port_certificate_faults};
-use quorate_types::{ClusterId, NodeId, chain};
+use quorate_mysqld::{Host, PreflightFinding, ServerFacts, Severity, compare_facts};
+use quorate_net::{ClusterTls, Endpoint, Net, port_certificate_problems};
+use quorate_types::{ClusterId, NodeId, error_chain};
 use quorate_wire::NodeReport;
 use quorate_wire::v1::CheckRequest;
 use tokio::time::timeout;
 
 use crate::api::server_check::from_reply;
 use crate::config::{Config, Secrets};
-use crate::peers::clients::{admin_client, report_of};
-use crate::server::logins::Logins;
+use crate::peers::clients::{admin_client, fetch_report};
+use crate::server::connector::ServerConnector;
 use crate::start::error::StartError;
-use crate::start::existing_data::FIRST_SOURCE;
-use crate::start::listeners::{certificate_faults, closed_doors, reception};
+use crate::start::existing_data::INITIAL_SOURCE_FILE;
+use crate::start::listeners::{
+    certificate_problems, check_listener_security, client_port_settings,
+};
 
-const ANSWER_MAX: Duration = Duration::from_secs(2);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for checking a mysqld, which inspects all of its tables.
-const CHECK_MAX: Duration = Duration::from_secs(40);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Runs all checks that are currently possible, without changing anything. Returns the findings,
 /// most severe first.
 ///
 /// `host` gives access to the local data directory and mysqld, and is `None` if no mysqld binary
-/// was found. `own` holds the properties of the local mysqld that are known without querying it.
+/// was found. `local_facts` holds the properties of the local mysqld that are known without querying it.
 pub async fn preflight<N: Net, H: Host>(
     net: &N,
     config: &Config,
     secrets: Option<&Secrets>,
     host: Option<&H>,
-    own: Facts,
-) -> Vec<CheckFinding> {
-    let mut check = Check {
+    local_facts: ServerFacts,
+) -> Vec<PreflightFinding> {
+    let mut check = PreflightCheck {
         net,
         config,
         tls: None,
-        facts: own,
+        facts: local_facts,
         cluster: None,
         findings: Vec::new(),
     };
-    let faults = certificate_faults(config);
-    match closed_doors(config) {
+    let problems = certificate_problems(config);
+    match check_listener_security(config) {
         Ok(tls) => check.tls = tls,
         // Reported in more detail below.
-        Err(StartError::Tls(_)) if !faults.is_empty() => {}
-        Err(error) => check.find(
-            Severity::Forbids,
-            chain(&error),
+        Err(StartError::Tls(_)) if !problems.is_empty() => {}
+        Err(error) => check.add_finding(
+            Severity::Blocking,
+            error_chain(&error),
             "fix [tls] or [listen] in the config file",
         ),
     }
-    for fault in faults {
+    for problem in problems {
         let advice = "fix [tls], or other nodes will reject this node (`quorate certs` generates \
              certificates)";
-        check.find(Severity::Forbids, fault, advice);
+        check.add_finding(Severity::Blocking, problem, advice);
     }
-    if let Err(error) = reception(config) {
+    if let Err(error) = client_port_settings(config) {
         let advice = "fix [applications] in the config file";
-        check.find(Severity::Forbids, chain(&error), advice);
+        check.add_finding(Severity::Blocking, error_chain(&error), advice);
     }
     if let Some(certificate) = &config.applications.cert {
         let advice = "applications that verify the certificate will fail to connect: create a new \
              one with `quorate certs --add applications=HOST,HOST`";
-        for fault in port_certificate_faults(certificate) {
-            check.find(Severity::Warns, fault, advice);
+        for problem in port_certificate_problems(certificate) {
+            check.add_finding(Severity::Warning, problem, advice);
         }
     }
-    let runs = check.own_node(&config.listen.grpc).await;
-    if !runs {
-        check.listeners().await;
+    let is_running = check.check_running_node(&config.listen.grpc).await;
+    if !is_running {
+        check.check_listeners().await;
         if let Some(host) = host {
-            check.data_folder(host).await;
+            check.check_data_dir(host).await;
         }
         if let Some(secrets) = secrets {
-            check.own_server(secrets).await;
+            check.check_local_mysqld(secrets).await;
         }
     }
-    check.peers().await;
+    check.check_peers().await;
     check.findings.sort();
     check.findings
 }
 
 /// The state of one preflight run: what is known so far, and the findings.
-struct Check<'a, N> {
+struct PreflightCheck<'a, N> {
     net: &'a N,
     config: &'a Config,
-    tls: Option<Tls>,
+    tls: Option<ClusterTls>,
     /// The properties of the local mysqld, to be compared with those of the peers.
-    facts: Facts,
+    facts: ServerFacts,
     /// The first cluster id that was seen, and the node that it came from.
     cluster: Option<(NodeId, ClusterId)>,
-    findings: Vec<CheckFinding>,
+    findings: Vec<PreflightFinding>,
 }
 
-impl<N: Net> Check<'_, N> {
-    fn find(&mut self, severity: Severity, what: impl Into<String>, advice: impl Into<String>) {
+impl<N: Net> PreflightCheck<'_, N> {
+    fn add_finding(
+        &mut self,
+        severity: Severity,
+        description: impl Into<String>,
+        advice: impl Into<String>,
+    ) {
         self.findings
-            .push(CheckFinding::new(severity, what, advice));
+            .push(PreflightFinding::new(severity, description, advice));
     }
 
     /// If this node is running, has it check its mysqld and records the results. Returns whether it
     /// is running.
-    async fn own_node(&mut self, grpc: &Endpoint) -> bool {
+    async fn check_running_node(&mut self, grpc: &Endpoint) -> bool {
         let node = self.config.node;
-        let Some(report) = self.report(node, grpc).await else {
+        let Some(report) = self.fetch_report(node, grpc).await else {
             return false;
         };
         if report.node != node {
             // Another node uses this address, which the listener check will report.
             return false;
         }
-        self.note_cluster(&report);
-        match self.asked(node, grpc).await {
+        self.check_cluster_id(&report);
+        match self.request_check(node, grpc).await {
             Ok((facts, findings)) => {
                 self.facts.extend(facts);
                 self.findings.extend(findings);
             }
-            Err(why) => self.find(
-                Severity::Notes,
-                format!("the node is running, but its mysqld could not be checked ({why})"),
+            Err(error) => self.add_finding(
+                Severity::Info,
+                format!("the node is running, but its mysqld could not be checked ({error})"),
                 "check the node with `quorate status`",
             ),
         }
         true
     }
 
-    async fn listeners(&mut self) {
+    async fn check_listeners(&mut self) {
         let mysqld = Endpoint::Tcp(format!("127.0.0.1:{}", self.config.mysqld.port));
-        for (name, endpoint) in self.config.listen.each() {
+        for (name, endpoint) in self.config.listen.addresses() {
             if let Err(error) = self.net.listen(endpoint).await {
                 let advice = match error.kind() {
                     ErrorKind::AddrInUse => "choose another port, or stop the process that uses it",
                     ErrorKind::PermissionDenied => "choose a port of 1024 or higher",
                     _ => "use an address of this machine, or a host name that resolves to one",
                 };
-                let what = format!("failed to bind listen.{name} ({error})");
-                self.find(Severity::Forbids, what, advice);
+                let description = format!("failed to bind listen.{name} ({error})");
+                self.add_finding(Severity::Blocking, description, advice);
             }
         }
         if let Err(error) = self.net.listen(&mysqld).await {
             let advice = "if this node's own mysqld is still running on it, the node will take it \
                  over at startup; otherwise choose another port";
-            let what = format!("failed to bind mysqld.port {mysqld} ({error})");
-            self.find(Severity::Warns, what, advice);
+            let description = format!("failed to bind mysqld.port {mysqld} ({error})");
+            self.add_finding(Severity::Warning, description, advice);
         }
     }
 
-    async fn data_folder<H: Host>(&mut self, host: &H) {
-        if !host.data_folder_exists() {
-            let what = "the data directory does not exist yet";
-            self.find(Severity::Notes, what, "no action needed: the node creates it at startup");
+    async fn check_data_dir<H: Host>(&mut self, host: &H) {
+        if !host.datadir_exists() {
+            let description = "the data directory does not exist yet";
+            self.add_finding(
+                Severity::Info,
+                description,
+                "no action needed: the node creates it at startup",
+            );
             return;
         }
-        let folder = host.data_folder().display().to_string();
+        let dir = host.datadir().display().to_string();
         match host.read_marker() {
-            Ok(Some(marker)) if marker.node != self.config.node => self.find(
-                Severity::Forbids,
-                format!("data directory {folder} belongs to node {}", marker.node),
+            Ok(Some(marker)) if marker.node != self.config.node => self.add_finding(
+                Severity::Blocking,
+                format!("data directory {dir} belongs to node {}", marker.node),
                 "fix `dir` or `node`, or move the directory away so that the node clones another server",
             ),
             Ok(Some(marker)) => {
                 self.cluster
                     .get_or_insert((self.config.node, marker.cluster));
             }
-            Ok(None) if host.data_folder().join(FIRST_SOURCE).exists() => self.find(
-                Severity::Notes,
-                format!("data directory {folder} is the initial copy of an external source"),
+            Ok(None) if host.datadir().join(INITIAL_SOURCE_FILE).exists() => self.add_finding(
+                Severity::Info,
+                format!("data directory {dir} is the initial copy of an external source"),
                 "bootstrap the cluster from it, and the cluster will follow that source",
             ),
-            Ok(None) => self.find(
-                Severity::Warns,
-                format!("data directory {folder} has no marker file, so its data does not belong \
+            Ok(None) => self.add_finding(
+                Severity::Warning,
+                format!("data directory {dir} has no marker file, so its data does not belong \
                      to a Quorate node"),
                 "bootstrap a cluster from it with `quorate node --bootstrap`, or move the \
                  directory away",
             ),
-            Err(error) => self.find(
-                Severity::Forbids,
+            Err(error) => self.add_finding(
+                Severity::Blocking,
                 format!(
-                    "failed to inspect data directory {folder} ({})",
-                    chain(&error)
+                    "failed to inspect data directory {dir} ({})",
+                    error_chain(&error)
                 ),
                 "check that the current user owns its files",
             ),
         }
-        let ours = host.adopt().await.is_ok_and(|process| process.is_some());
-        if !ours && host.data_folder_is_free().is_ok_and(|free| !free) {
-            self.find(
-                Severity::Forbids,
-                format!("another process is using data directory {folder}"),
+        let is_ours = host.adopt().await.is_ok_and(|process| process.is_some());
+        if !is_ours && host.is_datadir_free().is_ok_and(|free| !free) {
+            self.add_finding(
+                Severity::Blocking,
+                format!("another process is using data directory {dir}"),
                 "stop that process, and make sure that no service manager restarts it",
             );
         }
     }
 
     /// Checks the local mysqld directly, in case it is running while its node is not.
-    async fn own_server(&mut self, secrets: &Secrets) {
-        let logins = Logins::new(self.config, secrets);
-        let look = async {
-            let mut session = logins.control(self.net).await.ok()?;
-            let facts = session.facts().await.ok()?;
+    async fn check_local_mysqld(&mut self, secrets: &Secrets) {
+        let logins = ServerConnector::new(self.config, secrets);
+        let check = async {
+            let mut session = logins.control_session(self.net).await.ok()?;
+            let facts = session.server_facts().await.ok()?;
             Some((facts, session.preflight().await.ok()?))
         };
-        match timeout(CHECK_MAX, look).await {
+        match timeout(CHECK_TIMEOUT, check).await {
             Ok(Some((facts, findings))) => {
                 self.facts.extend(facts);
                 self.findings.extend(findings);
             }
-            Ok(None) | Err(_) => self.find(
-                Severity::Notes,
+            Ok(None) | Err(_) => self.add_finding(
+                Severity::Info,
                 "mysqld is not running",
                 "no action needed: it is checked when it starts; run this check again then",
             ),
         }
     }
 
-    async fn peers(&mut self) {
+    async fn check_peers(&mut self) {
         for (node, peer) in &self.config.peers {
-            let (node, at) = (*node, peer.dial_grpc());
+            let (node, endpoint) = (*node, peer.dial_grpc());
             let key = format!("peers.{node}.grpc");
-            let Some(report) = self.report(node, at).await else {
-                self.find(
-                    Severity::Warns,
-                    format!("node {node} at {at} is unreachable"),
+            let Some(report) = self.fetch_report(node, endpoint).await else {
+                self.add_finding(
+                    Severity::Warning,
+                    format!("node {node} at {endpoint} is unreachable"),
                     format!("start that node, or fix {key}"),
                 );
                 continue;
             };
             if report.node != node {
-                self.find(
-                    Severity::Forbids,
-                    format!("the node at {at} is node {}, not node {node}", report.node),
+                self.add_finding(
+                    Severity::Blocking,
+                    format!(
+                        "the node at {endpoint} is node {}, not node {node}",
+                        report.node
+                    ),
                     format!("fix {key}"),
                 );
                 continue;
             }
-            self.note_cluster(&report);
-            match self.asked(node, at).await {
-                Ok((theirs, _)) => {
+            self.check_cluster_id(&report);
+            match self.request_check(node, endpoint).await {
+                Ok((peer_facts, _)) => {
                     let other = format!("node {node}");
-                    let findings = compare_facts(&self.facts, &other, &theirs);
+                    let findings = compare_facts(&self.facts, &other, &peer_facts);
                     self.findings.extend(findings);
                 }
-                Err(why) => self.find(
-                    Severity::Notes,
-                    format!("cannot compare MySQL settings with node {node} ({why})"),
+                Err(error) => self.add_finding(
+                    Severity::Info,
+                    format!("cannot compare MySQL settings with node {node} ({error})"),
                     "run this check again when its mysqld is running",
                 ),
             }
         }
     }
 
-    fn note_cluster(&mut self, report: &NodeReport) {
+    fn check_cluster_id(&mut self, report: &NodeReport) {
         let Some(cluster) = report.cluster else {
             return;
         };
         let (first, known) = *self.cluster.get_or_insert((report.node, cluster));
         if known != cluster {
-            self.find(
-                Severity::Forbids,
+            self.add_finding(
+                Severity::Blocking,
                 format!(
                     "node {first} belongs to cluster {known}, but node {} belongs to cluster {cluster}",
                     report.node
@@ -272,20 +286,20 @@ impl<N: Net> Check<'_, N> {
         }
     }
 
-    async fn report(&self, node: NodeId, at: &Endpoint) -> Option<NodeReport> {
-        let client = admin_client(self.net, self.tls.as_ref(), node, at);
-        report_of(client, ANSWER_MAX).await
+    async fn fetch_report(&self, node: NodeId, endpoint: &Endpoint) -> Option<NodeReport> {
+        let client = admin_client(self.net, self.tls.as_ref(), node, endpoint);
+        fetch_report(client, STATUS_TIMEOUT).await
     }
 
-    async fn asked(
+    async fn request_check(
         &self,
         node: NodeId,
-        at: &Endpoint,
-    ) -> Result<(Facts, Vec<CheckFinding>), String> {
-        let mut client = admin_client(self.net, self.tls.as_ref(), node, at);
-        let answer = timeout(CHECK_MAX, client.check(CheckRequest {})).await;
-        let answer = answer.map_err(|_| "request timed out".to_owned())?;
-        let reply = answer.map_err(|status| status.message().to_owned())?;
+        endpoint: &Endpoint,
+    ) -> Result<(ServerFacts, Vec<PreflightFinding>), String> {
+        let mut client = admin_client(self.net, self.tls.as_ref(), node, endpoint);
+        let response = timeout(CHECK_TIMEOUT, client.check(CheckRequest {})).await;
+        let response = response.map_err(|_| "request timed out".to_owned())?;
+        let reply = response.map_err(|status| status.message().to_owned())?;
         Ok(from_reply(reply.into_inner()))
     }
 }

@@ -3,14 +3,16 @@
 use std::sync::Arc;
 
 use prometheus_client::registry::Registry;
-use quorate_consensus::{Consensus, ConsensusConfig, Exec, Metrics, RaftService, Timings};
-use quorate_net::{Net, Tls};
+use quorate_consensus::{
+    Consensus, ConsensusConfig, ConsensusMetrics, RaftService, RaftTimings, WriterMode,
+};
+use quorate_net::{ClusterTls, Net};
 use quorate_storage::LogDisk;
 use quorate_types::Rule;
 use tokio::runtime::Handle;
 
 use crate::config::Config;
-use crate::identity::Identity;
+use crate::identity::RaftDirIdentity;
 use crate::peers::addresses::AddressBook;
 use crate::start::error::StartError;
 
@@ -22,7 +24,7 @@ pub(crate) async fn start<N: Net, D: LogDisk>(
     runtime: &Handle,
     registry: &mut Registry,
 ) -> Result<(Consensus, RaftService), StartError> {
-    let metrics = Metrics::default();
+    let metrics = ConsensusMetrics::default();
     metrics.register(registry);
     let settings = ConsensusConfig {
         metrics,
@@ -33,44 +35,48 @@ pub(crate) async fn start<N: Net, D: LogDisk>(
     Ok(started.map_err(|_| StartError::RaftRuntime)??)
 }
 
-pub(crate) fn settings(
+pub(crate) fn consensus_config(
     config: &Config,
-    identity: &Identity,
-    tls: Option<&Tls>,
+    identity: &RaftDirIdentity,
+    tls: Option<&ClusterTls>,
     book: &Arc<AddressBook>,
-    exec: Exec,
+    exec: WriterMode,
 ) -> ConsensusConfig {
     let timing = &config.timing;
-    let own = quorate_consensus::Identity {
-        cluster: identity.cluster.expect("the cluster id is known before Raft starts"),
+    let raft_identity = quorate_consensus::RaftIdentity {
+        cluster: identity
+            .cluster
+            .expect("the cluster id is known before Raft starts"),
         node: identity.node,
         incarnation: identity.incarnation,
         start_counter: identity.start_counter,
     };
-    let secure = tls.cloned().map(|tls| -> quorate_consensus::SecureConnect {
-        Arc::new(move |node, io| {
-            let tls = tls.clone();
-            Box::pin(async move { tls.connect(io, &quorate_net::node_server_name(node)).await })
-        })
-    });
+    let secure = tls
+        .cloned()
+        .map(|tls| -> quorate_consensus::SecureConnector {
+            Arc::new(move |node, io| {
+                let tls = tls.clone();
+                Box::pin(async move { tls.connect(io, &quorate_net::node_server_name(node)).await })
+            })
+        });
     let book = book.clone();
     ConsensusConfig {
-        timings: Timings {
+        timings: RaftTimings {
             heartbeat: timing.heartbeat,
             election_min: timing.election_min,
             election_max: timing.election_max,
             quorum_loss_probe: timing.quorum_loss_probe,
         },
-        secure,
-        exec,
+        secure_connector: secure,
+        writer_mode: exec,
         // After a restart, wait for one lease before voting. A new Raft directory cannot have
         // granted a lease, so it need not wait.
-        sit_out: (identity.start_counter > 1 && Rule::SitOutTheLease.holds())
+        startup_vote_delay: (identity.start_counter > 1 && Rule::SitOutTheLease.holds())
             .then_some(timing.election_max),
-        dial: Arc::new(move |node| book.grpc(node)),
+        endpoint_override: Arc::new(move |node| book.grpc(node)),
         start_ids: identity.start_ids,
         peers: config.peers.keys().copied().collect(),
-        ..ConsensusConfig::new(own)
+        ..ConsensusConfig::new(raft_identity)
     }
 }
 
@@ -79,21 +85,21 @@ mod tests {
     use quorate_types::{ClusterId, NodeId};
 
     use super::*;
-    use crate::config::tests::GOOD;
+    use crate::config::tests::VALID_CONFIG;
 
     #[test]
-    fn only_a_folder_that_was_never_used_sits_no_lease_out() {
-        let config = Arc::new(Config::parse(GOOD, std::path::Path::new("/")).unwrap());
+    fn only_first_start_skips_lease_wait() {
+        let config = Arc::new(Config::parse(VALID_CONFIG, std::path::Path::new("/")).unwrap());
         let book = AddressBook::new(config.clone());
         let sit_out = |start_counter| {
-            let identity = Identity {
+            let identity = RaftDirIdentity {
                 node: NodeId(1),
                 cluster: Some(ClusterId(7)),
                 incarnation: quorate_types::Incarnation(1),
                 start_counter,
-                ..Identity::default()
+                ..RaftDirIdentity::default()
             };
-            settings(&config, &identity, None, &book, Exec::Task).sit_out
+            consensus_config(&config, &identity, None, &book, WriterMode::Task).startup_vote_delay
         };
         assert_eq!(sit_out(1), None);
         assert_eq!(sit_out(2), Some(config.timing.election_max));

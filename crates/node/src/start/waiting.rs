@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use quorate_consensus::apply::APPLY_LEVEL;
-use quorate_net::Tls;
+use quorate_net::ClusterTls;
 use quorate_types::{ClusterView, Incarnation, NodeId, NodeView, Role};
 use quorate_wire::v1::admin_server::{Admin, AdminServer};
 use quorate_wire::v1::{
@@ -23,39 +23,39 @@ use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use crate::api::export::Exported;
-use crate::api::metrics::of_waiting;
+use crate::api::export::ExportStreamItem;
+use crate::api::metrics::waiting_node_registry;
 use crate::config::Config;
 use crate::http::{StatusJson, StatusSource};
-use crate::peers::handshakes::secure;
-use crate::rpc::Reply;
+use crate::peers::handshakes::accept_tls;
+use crate::rpc::RpcResult;
 use crate::start::listeners::Listeners;
-use crate::verify::{Checksummed, Verified};
-use crate::view::held_up::VERSION;
+use crate::verify::{ChecksumResult, VerifyResult};
+use crate::view::blocked_features::VERSION;
 
 /// How long in-flight requests may take to finish once the cluster has been discovered.
-const STOP_MAX: Duration = Duration::from_millis(500);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A minimal admin and HTTP service for a node that is not in a cluster yet. It reports that the
 /// node is waiting, and rejects all other requests.
 #[derive(Clone)]
-pub(crate) struct Waiting {
+pub(crate) struct WaitingNodeService {
     report: NodeReport,
 }
 
-impl Waiting {
+impl WaitingNodeService {
     pub(crate) fn new(config: &Config, incarnation: Incarnation) -> Self {
         let peers = config.peers.iter();
-        let asked: Vec<String> = peers
+        let peer_names: Vec<String> = peers
             .map(|(node, peer)| format!("node {node} ({})", peer.dial_grpc()))
             .collect();
         let view = NodeView {
             role: Role::Repairing,
             message: format!(
                 "not in a cluster yet, waiting for a peer that belongs to one: {}",
-                asked.join(", ")
+                peer_names.join(", ")
             ),
-            gate_address: config.reached_at.gate.to_string(),
+            gate_address: config.advertised.gate.to_string(),
             mysql_address: config.mysql_address(),
             learner: true,
             program_version: VERSION.to_owned(),
@@ -72,30 +72,30 @@ impl Waiting {
         Self { report }
     }
 
-    /// Serves the status over gRPC and HTTP until `found` completes. Then closes its connections,
+    /// Serves the status over gRPC and HTTP until `discovery` completes. Then closes its connections,
     /// so that none of them keeps returning the waiting status, and leaves the listeners to the
     /// node.
-    pub(crate) async fn answer_until<T>(
+    pub(crate) async fn serve_until<T>(
         &self,
         listeners: &mut Listeners,
-        tls: Option<&Tls>,
-        found: impl Future<Output = T>,
+        tls: Option<&ClusterTls>,
+        discovery: impl Future<Output = T>,
     ) -> T {
         let (stop, stopped) = oneshot::channel::<()>();
         // Fused, because it is polled again below even if it has completed.
         let mut serve = self.serve(listeners, tls, stopped).fuse();
-        let answer = async {
+        let serving = async {
             (&mut serve).await;
             std::future::pending::<T>().await
         };
-        let found = tokio::select! {
+        let discovery = tokio::select! {
             biased;
-            found = found => found,
-            never = answer => never,
+            discovery = discovery => discovery,
+            never = serving => never,
         };
         let _ = stop.send(());
-        let _ = timeout(STOP_MAX, serve).await;
-        found
+        let _ = timeout(SHUTDOWN_TIMEOUT, serve).await;
+        discovery
     }
 
     /// Serves until `stopped` fires and in-flight gRPC requests have finished. The future is boxed
@@ -103,20 +103,23 @@ impl Waiting {
     fn serve<'a>(
         &self,
         listeners: &'a mut Listeners,
-        tls: Option<&Tls>,
+        tls: Option<&ClusterTls>,
         stopped: oneshot::Receiver<()>,
     ) -> BoxFuture<'a, ()> {
         let grpc_tls = tls.cloned();
         let grpc = tonic::transport::Server::builder()
             .add_service(AdminServer::new(self.clone()))
-            .serve_with_incoming_shutdown(secure(&mut listeners.grpc.incoming, grpc_tls), async {
-                let _ = stopped.await;
-            });
+            .serve_with_incoming_shutdown(
+                accept_tls(&mut listeners.grpc.incoming, grpc_tls),
+                async {
+                    let _ = stopped.await;
+                },
+            );
         let http_tls = tls.filter(|_| !listeners.http.local.is_local()).cloned();
-        let http = secure(&mut listeners.http.incoming, http_tls);
-        let registry = Arc::new(of_waiting(self.node(), self.view()));
+        let http = accept_tls(&mut listeners.http.incoming, http_tls);
+        let registry = Arc::new(waiting_node_registry(self.node(), self.view()));
         let router = crate::http::router(Arc::new(self.clone()), registry);
-        let http = crate::http::serve_on(http, router);
+        let http = crate::http::serve_incoming(http, router);
         Box::pin(async {
             let http = async {
                 http.await;
@@ -141,101 +144,104 @@ impl Waiting {
         self.report.node
     }
 
-    fn refusal(&self) -> Status {
+    fn not_in_cluster(&self) -> Status {
         Status::unavailable(format!("node {} is not in a cluster yet", self.node()))
     }
 }
 
 #[tonic::async_trait]
-impl Admin for Waiting {
-    async fn status(&self, _: Request<StatusRequest>) -> Reply<StatusReply> {
+impl Admin for WaitingNodeService {
+    async fn status(&self, _: Request<StatusRequest>) -> RpcResult<StatusReply> {
         let reply = quorate_wire::status_reply(self.node(), &self.view());
         Ok(Response::new(reply))
     }
 
-    async fn node_status(&self, _: Request<NodeStatusRequest>) -> Reply<NodeStatusReply> {
+    async fn node_status(&self, _: Request<NodeStatusRequest>) -> RpcResult<NodeStatusReply> {
         Ok(Response::new((&self.report).into()))
     }
 
-    async fn switchover(&self, _: Request<SwitchoverRequest>) -> Reply<SwitchoverReply> {
-        Err(self.refusal())
+    async fn switchover(&self, _: Request<SwitchoverRequest>) -> RpcResult<SwitchoverReply> {
+        Err(self.not_in_cluster())
     }
 
-    async fn hold(&self, _: Request<HoldRequest>) -> Reply<HoldReply> {
-        Err(self.refusal())
+    async fn hold(&self, _: Request<HoldRequest>) -> RpcResult<HoldReply> {
+        Err(self.not_in_cluster())
     }
 
-    async fn clone_server(&self, _: Request<CloneRequest>) -> Reply<CloneReply> {
-        Err(self.refusal())
+    async fn clone_server(&self, _: Request<CloneRequest>) -> RpcResult<CloneReply> {
+        Err(self.not_in_cluster())
     }
 
-    async fn join(&self, _: Request<JoinRequest>) -> Reply<JoinReply> {
-        Err(self.refusal())
+    async fn join(&self, _: Request<JoinRequest>) -> RpcResult<JoinReply> {
+        Err(self.not_in_cluster())
     }
 
-    type ExportBinlogStream = ReceiverStream<Exported>;
+    type ExportBinlogStream = ReceiverStream<ExportStreamItem>;
 
-    async fn export_binlog(&self, _: Request<ExportRequest>) -> Reply<Self::ExportBinlogStream> {
-        Err(self.refusal())
+    async fn export_binlog(
+        &self,
+        _: Request<ExportRequest>,
+    ) -> RpcResult<Self::ExportBinlogStream> {
+        Err(self.not_in_cluster())
     }
 
-    type VerifyStream = ReceiverStream<Verified>;
-    type ChecksumTableStream = ReceiverStream<Checksummed>;
+    type VerifyStream = ReceiverStream<VerifyResult>;
+    type ChecksumTableStream = ReceiverStream<ChecksumResult>;
 
-    async fn verify(&self, _: Request<VerifyRequest>) -> Reply<Self::VerifyStream> {
-        Err(self.refusal())
+    async fn verify(&self, _: Request<VerifyRequest>) -> RpcResult<Self::VerifyStream> {
+        Err(self.not_in_cluster())
     }
 
     async fn checksum_table(
         &self,
         _: Request<ChecksumTableRequest>,
-    ) -> Reply<Self::ChecksumTableStream> {
-        Err(self.refusal())
+    ) -> RpcResult<Self::ChecksumTableStream> {
+        Err(self.not_in_cluster())
     }
 
-    async fn tell_verdict(&self, _: Request<VerdictRequest>) -> Reply<VerdictReply> {
-        Err(self.refusal())
+    async fn tell_verdict(&self, _: Request<VerdictRequest>) -> RpcResult<VerdictReply> {
+        Err(self.not_in_cluster())
     }
 
-    async fn check(&self, _: Request<CheckRequest>) -> Reply<CheckReply> {
-        Err(self.refusal())
+    async fn check(&self, _: Request<CheckRequest>) -> RpcResult<CheckReply> {
+        Err(self.not_in_cluster())
     }
 
-    async fn change_member(&self, _: Request<ChangeMemberRequest>) -> Reply<ChangeMemberReply> {
-        Err(self.refusal())
+    async fn change_member(&self, _: Request<ChangeMemberRequest>) -> RpcResult<ChangeMemberReply> {
+        Err(self.not_in_cluster())
     }
 
-    async fn judge_server(&self, _: Request<JudgeServerRequest>) -> Reply<JudgeServerReply> {
-        Err(self.refusal())
+    async fn judge_server(&self, _: Request<JudgeServerRequest>) -> RpcResult<JudgeServerReply> {
+        Err(self.not_in_cluster())
     }
 
-    async fn accept_errant(&self, _: Request<AcceptErrantRequest>) -> Reply<AcceptErrantReply> {
-        Err(self.refusal())
+    async fn accept_errant(&self, _: Request<AcceptErrantRequest>) -> RpcResult<AcceptErrantReply> {
+        Err(self.not_in_cluster())
     }
 
-    async fn force_server(&self, _: Request<ForceServerRequest>) -> Reply<ForceServerReply> {
-        Err(self.refusal())
+    async fn force_server(&self, _: Request<ForceServerRequest>) -> RpcResult<ForceServerReply> {
+        Err(self.not_in_cluster())
     }
 
-    async fn alter_table(&self, _: Request<AlterTableRequest>) -> Reply<AlterTableReply> {
-        Err(self.refusal())
+    async fn alter_table(&self, _: Request<AlterTableRequest>) -> RpcResult<AlterTableReply> {
+        Err(self.not_in_cluster())
     }
 
-    async fn follow(&self, _: Request<FollowRequest>) -> Reply<FollowReply> {
-        Err(self.refusal())
+    async fn follow(&self, _: Request<FollowRequest>) -> RpcResult<FollowReply> {
+        Err(self.not_in_cluster())
     }
 
-    async fn members(&self, _: Request<MembersRequest>) -> Reply<MembersReply> {
-        Err(self.refusal())
+    async fn members(&self, _: Request<MembersRequest>) -> RpcResult<MembersReply> {
+        Err(self.not_in_cluster())
     }
 }
 
-impl StatusSource for Waiting {
+impl StatusSource for WaitingNodeService {
     fn status(&self) -> StatusJson {
         StatusJson::from_view(&self.view())
     }
 
-    fn healthy(&self) -> Result<(), String> {
+    fn check_health(&self) -> Result<(), String> {
         Err(self.report.view.message.clone())
     }
 
@@ -250,13 +256,13 @@ mod tests {
     use quorate_net::{Endpoint, Net, TokioNet};
 
     use super::*;
-    use crate::config::tests::GOOD;
+    use crate::config::tests::VALID_CONFIG;
     use crate::http::fetch_status;
     use crate::peers::clients::admin_client;
 
     async fn listener() -> quorate_net::Listener {
-        let at = Endpoint::Tcp("127.0.0.1:0".to_owned());
-        TokioNet.listen(&at).await.unwrap()
+        let endpoint = Endpoint::Tcp("127.0.0.1:0".to_owned());
+        TokioNet.listen(&endpoint).await.unwrap()
     }
 
     async fn listeners() -> Listeners {
@@ -265,7 +271,7 @@ mod tests {
             read_only: listener().await,
             read_write_split: None,
             feed: listener().await,
-            own_feed: None,
+            local_feed: None,
             http: listener().await,
             gate: listener().await,
             grpc: listener().await,
@@ -274,18 +280,18 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_node_that_waits_for_its_cluster_says_for_whom_and_then_leaves_its_ports() {
-        let config = Config::parse(GOOD, std::path::Path::new("/nowhere")).unwrap();
-        let waiting = Waiting::new(&config, Incarnation(7));
+    async fn reports_awaited_peers_then_releases_listeners() {
+        let config = Config::parse(VALID_CONFIG, std::path::Path::new("/nowhere")).unwrap();
+        let waiting = WaitingNodeService::new(&config, Incarnation(7));
         let mut listeners = listeners().await;
         let (http, grpc) = (listeners.http.local.clone(), listeners.grpc.local.clone());
-        let ask = async {
+        let query = async {
             let status = fetch_status(&TokioNet, &http).await.unwrap();
             let mut client = admin_client(&TokioNet, None, NodeId(1), &grpc);
             let reply = client.node_status(NodeStatusRequest {}).await.unwrap();
             (status, NodeReport::try_from(reply.into_inner()).unwrap())
         };
-        let (status, report) = waiting.answer_until(&mut listeners, None, ask).await;
+        let (status, report) = waiting.serve_until(&mut listeners, None, query).await;
         let own = &status.nodes[0];
         assert_eq!((own.id, own.role.as_str()), (1, "repairing"));
         assert!(own.message.contains("node 2 (127.0.0.1:9001)"), "{own:?}");
@@ -293,8 +299,8 @@ mod tests {
 
         for listener in [&mut listeners.http, &mut listeners.grpc] {
             let connect = TokioNet.connect(&listener.local);
-            let (connected, taken) = tokio::join!(connect, listener.incoming.next());
-            assert!(connected.is_ok() && taken.is_some_and(|taken| taken.is_ok()));
+            let (connected, accepted) = tokio::join!(connect, listener.incoming.next());
+            assert!(connected.is_ok() && accepted.is_some_and(|accepted| accepted.is_ok()));
         }
     }
 }

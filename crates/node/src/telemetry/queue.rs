@@ -10,61 +10,61 @@ use crate::lock::lock;
 
 /// Capacity of the queue in bytes. It holds a few thousand messages, so a briefly slow reader loses
 /// none.
-const BYTES_MAX: usize = 1 << 20;
+const CAPACITY_BYTES: usize = 1 << 20;
 
 /// Number of log messages that this process has dropped since it started.
-static LOST: AtomicU64 = AtomicU64::new(0);
+static DROPPED_MESSAGES: AtomicU64 = AtomicU64::new(0);
 
 /// Returns the number of log messages that this process has dropped because the queue was full or a
 /// write failed.
-pub(crate) fn lost() -> u64 {
-    LOST.load(Ordering::Relaxed)
+pub(crate) fn dropped_messages() -> u64 {
+    DROPPED_MESSAGES.load(Ordering::Relaxed)
 }
 
 /// A bounded queue of log messages that wait to be written. Adding a message never waits for the
 /// output, which may be an unread pipe or a hung disk.
 #[derive(Default)]
-pub(super) struct Queue {
+pub(super) struct LogQueue {
     /// The queue's contents. The lock is never held while writing to the output.
-    state: Mutex<State>,
+    state: Mutex<LogQueueState>,
     changed: Condvar,
 }
 
 #[derive(Default)]
-struct State {
+struct LogQueueState {
     messages: VecDeque<Vec<u8>>,
     bytes: usize,
     is_writing: bool,
     /// Whether the writer thread should reopen the log file.
-    is_moved: bool,
+    reopen_requested: bool,
     /// Number of messages dropped since the last warning about dropped messages.
     lost: u64,
 }
 
-impl State {
-    fn lose(&mut self) {
+impl LogQueueState {
+    fn record_drop(&mut self) {
         self.lost += 1;
-        LOST.fetch_add(1, Ordering::Relaxed);
+        DROPPED_MESSAGES.fetch_add(1, Ordering::Relaxed);
     }
 }
 
 /// The next action of the log writer thread.
-enum Next {
+enum WriterAction {
     Reopen,
     /// Write this message. The number is how many dropped messages to report.
     Write(Vec<u8>, u64),
 }
 
-impl Queue {
+impl LogQueue {
     pub(super) fn reopen(&self) {
-        self.state().is_moved = true;
+        self.state().reopen_requested = true;
         self.changed.notify_all();
     }
 
     pub(super) fn push(&self, message: &[u8]) {
         let mut state = self.state();
-        if !state.messages.is_empty() && state.bytes + message.len() > BYTES_MAX {
-            state.lose();
+        if !state.messages.is_empty() && state.bytes + message.len() > CAPACITY_BYTES {
+            state.record_drop();
             return;
         }
         state.bytes += message.len();
@@ -75,74 +75,74 @@ impl Queue {
     /// Writes queued messages to `out` forever.
     ///
     /// `reopen` returns the new output after log rotation, or `None` to keep the current one.
-    /// `say_lost` logs the number of dropped messages, and is called once the queue has room again.
+    /// `report_dropped` logs the number of dropped messages, and is called once the queue has room again.
     pub(super) fn write_to<W: Write>(
         &self,
         mut out: W,
         reopen: impl Fn() -> Option<W>,
-        say_lost: impl Fn(u64),
+        report_dropped: impl Fn(u64),
     ) {
         loop {
-            let (message, lost) = match self.next() {
-                Next::Write(message, lost) => (message, lost),
-                Next::Reopen => {
+            let (message, lost) = match self.next_action() {
+                WriterAction::Write(message, lost) => (message, lost),
+                WriterAction::Reopen => {
                     out = reopen().unwrap_or(out);
                     continue;
                 }
             };
             if lost > 0 {
-                say_lost(lost);
+                report_dropped(lost);
             }
             let written = out.write_all(&message).and_then(|()| out.flush());
             let mut state = self.state();
             if written.is_err() {
-                state.lose();
+                state.record_drop();
             }
             state.is_writing = false;
             self.changed.notify_all();
         }
     }
 
-    fn next(&self) -> Next {
+    fn next_action(&self) -> WriterAction {
         let mut state = self.state();
         loop {
-            if std::mem::take(&mut state.is_moved) {
-                return Next::Reopen;
+            if std::mem::take(&mut state.reopen_requested) {
+                return WriterAction::Reopen;
             }
             if let Some(message) = state.messages.pop_front() {
                 state.bytes -= message.len();
                 state.is_writing = true;
-                let has_room = state.bytes < BYTES_MAX / 2;
+                let has_room = state.bytes < CAPACITY_BYTES / 2;
                 let lost = if has_room {
                     std::mem::take(&mut state.lost)
                 } else {
                     0
                 };
-                return Next::Write(message, lost);
+                return WriterAction::Write(message, lost);
             }
             let woken = self.changed.wait(state);
             state = woken.unwrap_or_else(PoisonError::into_inner);
         }
     }
 
-    /// Waits until all queued messages are written, or until `at_most` has elapsed.
-    pub(super) fn flush(&self, at_most: Duration) {
-        let is_left = |state: &mut State| state.is_writing || !state.messages.is_empty();
+    /// Waits until all queued messages are written, or until `timeout` has elapsed.
+    pub(super) fn flush(&self, timeout: Duration) {
+        let is_pending = |state: &mut LogQueueState| state.is_writing || !state.messages.is_empty();
         let waited = self
             .changed
-            .wait_timeout_while(self.state(), at_most, is_left);
+            .wait_timeout_while(self.state(), timeout, is_pending);
         drop(waited);
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, LogQueueState> {
         lock(&self.state)
     }
 }
 
 /// An `io::Write` adapter that adds each write to the log queue as one message.
-pub(super) struct Pen(pub(super) Arc<Queue>);
+pub(super) struct LogQueueWriter(pub(super) Arc<LogQueue>);
 
-impl Write for Pen {
+impl Write for LogQueueWriter {
     fn write(&mut self, message: &[u8]) -> std::io::Result<usize> {
         self.0.push(message);
         Ok(message.len())
@@ -166,37 +166,37 @@ mod tests {
     }
 
     #[test]
-    fn a_pipe_that_nobody_reads_holds_nobody_up_and_what_was_lost_is_counted() {
+    fn unread_pipe_does_not_block_and_drops_are_counted() {
         let (reader, writer) = std::io::pipe().unwrap();
-        let queue = Arc::new(Queue::default());
-        let (writing, told) = (queue.clone(), queue.clone());
-        let say_lost = move |lost| told.push(format!("lost {lost}\n").as_bytes());
+        let queue = Arc::new(LogQueue::default());
+        let (writing, report_queue) = (queue.clone(), queue.clone());
+        let report_dropped = move |lost| report_queue.push(format!("lost {lost}\n").as_bytes());
         std::thread::Builder::new()
-            .spawn(move || writing.write_to(writer, || None, say_lost))
+            .spawn(move || writing.write_to(writer, || None, report_dropped))
             .unwrap();
 
         // Far more than the pipe and the queue can hold.
-        let said = 2 * BYTES_MAX / LINE;
-        for number in 0..said {
+        let sent = 2 * CAPACITY_BYTES / LINE;
+        for number in 0..sent {
             queue.push(line(number).as_bytes());
         }
         queue.flush(Duration::from_millis(10));
-        let lost = lost();
+        let lost = dropped_messages();
         assert!(lost > 0);
 
         // Once the pipe is read, the retained messages arrive in order, followed by the number of
         // dropped ones.
         let mut lines = BufReader::new(reader).lines().map(Result::unwrap);
         let mut kept: Vec<usize> = Vec::new();
-        let news = lines.find(|line| match line.parse() {
+        let report = lines.find(|line| match line.parse() {
             Ok(number) => {
                 kept.push(number);
                 false
             }
             Err(_) => true,
         });
-        assert_eq!(news, Some(format!("lost {lost}")));
-        assert_eq!(kept.len() as u64 + lost, said as u64);
+        assert_eq!(report, Some(format!("lost {lost}")));
+        assert_eq!(kept.len() as u64 + lost, sent as u64);
         assert!(kept.is_sorted());
         queue.push(b"the last word\n");
         queue.flush(Duration::from_secs(60));
@@ -204,9 +204,9 @@ mod tests {
     }
 
     #[test]
-    fn messages_go_on_in_a_new_file_and_in_the_old_one_if_there_is_none() {
-        let folder = tempfile::tempdir().unwrap();
-        let (file, moved) = (folder.path().join("log"), folder.path().join("log.1"));
+    fn reopens_log_file_or_keeps_old_one_on_failure() {
+        let dir = tempfile::tempdir().unwrap();
+        let (file, moved) = (dir.path().join("log"), dir.path().join("log.1"));
         let open = {
             let file = file.clone();
             move || {
@@ -214,26 +214,26 @@ mod tests {
                 options.create(true).append(true).open(&file).ok()
             }
         };
-        let queue = Arc::new(Queue::default());
+        let queue = Arc::new(LogQueue::default());
         let (writing, first) = (queue.clone(), open().unwrap());
         std::thread::Builder::new()
             .spawn(move || writing.write_to(first, open, |_| {}))
             .unwrap();
-        let say = |text: &str| {
+        let log = |text: &str| {
             queue.push(text.as_bytes());
             queue.flush(Duration::from_secs(60));
         };
-        say("one\n");
+        log("one\n");
         std::fs::rename(&file, &moved).unwrap();
-        say("two\n");
+        log("two\n");
         queue.reopen();
-        say("three\n");
+        log("three\n");
         // A directory at the log file's path makes reopening fail.
-        std::fs::rename(&file, folder.path().join("log.2")).unwrap();
+        std::fs::rename(&file, dir.path().join("log.2")).unwrap();
         std::fs::create_dir(&file).unwrap();
         queue.reopen();
-        say("four\n");
-        let read = |name: &str| std::fs::read_to_string(folder.path().join(name)).unwrap();
+        log("four\n");
+        let read = |name: &str| std::fs::read_to_string(dir.path().join(name)).unwrap();
         assert_eq!(read("log.1"), "one\ntwo\n");
         assert_eq!(read("log.2"), "three\nfour\n");
     }

@@ -19,73 +19,76 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorate_mysqld::{BaseTable, Suspects};
+use quorate_mysqld::{BaseTable, SuspectTables};
 use quorate_net::Net;
 use quorate_proxy::RoleWatch;
 use quorate_types::{ClusterView, Epoch, NodeId, NodeView, Role};
 use tokio::time::{Instant, timeout};
 
-use super::verdicts::Verdict;
-use super::{BEFORE_NEXT_TRY, REST, STEP_MAX, TRIES, Verifier, remembered, within};
-use crate::findings::due::{Kept, Late};
+use super::results::ComparisonResult;
+use super::{
+    COOLDOWN_FACTOR, ConsistencyChecker, OPERATION_TIMEOUT, TABLE_ATTEMPTS, TABLE_RETRY_DELAY,
+    pending_checks, with_timeout,
+};
+use crate::shared_state::pending_checks::{LateRecomputation, PendingChecksSnapshot};
 
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The poll interval while a replica is known to differ.
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
+const FAST_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long to wait for a replica to leave the replica role after it was asked to clone.
-const TOLD: Duration = Duration::from_secs(5);
+const CLONE_START_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a replica that is being cloned may delay the checks and clones of the other replicas.
-const REPLACED_MAX: Duration = Duration::from_secs(600);
+const CLONE_WAIT_MAX: Duration = Duration::from_secs(600);
 /// The upper limit of the exponential backoff after comparisons in which no replica matched.
-const PAUSE_MAX: Duration = Duration::from_secs(60);
+const BACKOFF_MAX: Duration = Duration::from_secs(60);
 /// The longest pause before a returning replica is compared. It is not zero, because a replica may return repeatedly.
-const REST_AFTER_RETURN_MAX: Duration = Duration::from_secs(10);
+const COOLDOWN_AFTER_RETURN_MAX: Duration = Duration::from_secs(10);
 /// The maximum number of times that a replica is cloned for one statement. If it still differs, an
 /// operator must investigate.
 const CLONES_MAX: u32 = 3;
 /// Once a comparison has run this long and found a mismatch, it skips the remaining tables so that
 /// the clone can start.
-const CLONE_AFTER: Duration = Duration::from_secs(10);
+const EARLY_CLONE_AFTER: Duration = Duration::from_secs(10);
 /// The minimum interval between writes of the state file when only positions have changed, such as
 /// the log index from which a restarted node resumes its scan.
-const KEEP: Duration = Duration::from_secs(60);
+const SAVE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The state of the check after DDL, which the primary keeps for one epoch.
 #[derive(Default)]
-struct Progress {
+struct DdlCheckState {
     epoch: Option<Epoch>,
     /// For each replica, the suspect tables that still have to be compared.
-    left: BTreeMap<NodeId, Suspects>,
+    unchecked: BTreeMap<NodeId, SuspectTables>,
     /// For each replica, the suspects that it reported after computing them while catching up with
     /// the log.
-    late: BTreeMap<NodeId, Late>,
+    late: BTreeMap<NodeId, LateRecomputation>,
     /// The replicas that are known to differ, each with a table and a description of the mismatch.
     /// They are cloned one at a time.
-    different: BTreeMap<NodeId, (String, String)>,
+    mismatches: BTreeMap<NodeId, (String, String)>,
     clones: BTreeMap<NodeId, u32>,
     /// The replica that was most recently asked to clone, and the time of the request.
-    replaced: Option<(NodeId, Instant)>,
+    last_clone: Option<(NodeId, Instant)>,
     /// The number of consecutive comparisons in which no replica matched.
-    vain: u32,
+    failed_rounds: u32,
     /// The end of the retry backoff. New suspects cancel the backoff.
-    waits_until: Option<Instant>,
+    backoff_until: Option<Instant>,
     /// The end of the cooldown after a comparison. It limits the load when statement-based writes
     /// keep creating suspects.
-    rests_until: Option<Instant>,
+    cooldown_until: Option<Instant>,
     /// The replicas that were available at the previous poll.
     available: BTreeSet<NodeId>,
 }
 
-impl Progress {
+impl DdlCheckState {
     /// Shortens the backoff when a replica has become available.
     ///
     /// A comparison during which a replica failed consists mostly of timeouts. A backoff that is proportional to them
     /// would leave the returning replica unchecked for minutes.
-    fn note_available(&mut self, available: BTreeSet<NodeId>) {
+    fn update_available(&mut self, available: BTreeSet<NodeId>) {
         if !available.is_subset(&self.available) {
-            (self.vain, self.waits_until) = (0, None);
-            let latest = Instant::now() + REST_AFTER_RETURN_MAX;
-            self.rests_until = self.rests_until.map(|until| until.min(latest));
+            (self.failed_rounds, self.backoff_until) = (0, None);
+            let latest = Instant::now() + COOLDOWN_AFTER_RETURN_MAX;
+            self.cooldown_until = self.cooldown_until.map(|until| until.min(latest));
         }
         self.available = available;
     }
@@ -93,95 +96,103 @@ impl Progress {
 
 /// The result of comparing all suspect tables on a set of replicas.
 #[derive(Default)]
-struct Compared {
+struct ComparisonSummary {
     /// The replicas on which every suspect table matched the primary's.
     equal: BTreeSet<NodeId>,
     /// The replicas that differ, each with the first differing table and a description of the
     /// mismatch.
-    different: BTreeMap<NodeId, (String, String)>,
+    mismatches: BTreeMap<NodeId, (String, String)>,
     /// Replicas that were skipped from some table on, because they had failed or fallen behind.
     became_unavailable: BTreeSet<NodeId>,
 }
 
-impl<N: Net> Verifier<N> {
+impl<N: Net> ConsistencyChecker<N> {
     /// Runs the check after DDL while this node is the primary, and otherwise copies the primary's
     /// pending checks. Saves them to disk in both cases.
-    pub(super) async fn compare_after_ddl(self, mut kept: Kept) {
-        let mut kept_at = Instant::now();
-        let mut progress = Progress::default();
+    pub(super) async fn compare_after_ddl(self, mut saved: PendingChecksSnapshot) {
+        let mut saved_at = Instant::now();
+        let mut state = DdlCheckState::default();
         loop {
             // Poll faster while a replica is known to differ, so that it does not appear healthy in
             // the meantime.
-            let look = match progress.different.is_empty() {
-                true => LOOK,
-                false => LOOK_AGAIN,
+            let interval = match state.mismatches.is_empty() {
+                true => POLL_INTERVAL,
+                false => FAST_POLL_INTERVAL,
             };
-            tokio::time::sleep(look).await;
-            match self.serves() {
+            tokio::time::sleep(interval).await;
+            match self.serving_epoch() {
                 Ok(epoch) => {
-                    if let Err(why) = self.go_on(epoch, &mut progress).await {
-                        tracing::debug!(error = %why, "consistency check after DDL postponed");
+                    if let Err(error) = self.run_ddl_check_step(epoch, &mut state).await {
+                        tracing::debug!(error = %error, "consistency check after DDL postponed");
                     }
                 }
-                Err(_) => self.hear_the_primary(),
+                Err(_) => self.sync_from_primary(),
             }
-            let now = self.context.latest.due.borrow().kept();
-            let is_news = now.open != kept.open
-                || now.late != kept.late
-                || now.checkpoint.mismatch != kept.checkpoint.mismatch
-                || now.checkpoint.actions_ms != kept.checkpoint.actions_ms;
-            if is_news || now != kept && kept_at.elapsed() > KEEP {
-                kept = remembered::keep(&self.context);
-                kept_at = Instant::now();
+            let current = self.context.shared.pending_checks.borrow().snapshot();
+            let must_save_now = current.open != saved.open
+                || current.late != saved.late
+                || current.checkpoint.mismatch != saved.checkpoint.mismatch
+                || current.checkpoint.actions_ms != saved.checkpoint.actions_ms;
+            if must_save_now || current != saved && saved_at.elapsed() > SAVE_INTERVAL {
+                saved = pending_checks::save_in_background(&self.context);
+                saved_at = Instant::now();
             }
         }
     }
 
     /// Runs one iteration on the primary: collects new suspects, then either clones a differing
     /// replica or runs a comparison.
-    async fn go_on(&self, epoch: Epoch, progress: &mut Progress) -> Result<(), String> {
-        let due = &self.context.latest.due;
+    async fn run_ddl_check_step(
+        &self,
+        epoch: Epoch,
+        state: &mut DdlCheckState,
+    ) -> Result<(), String> {
+        let pending = &self.context.shared.pending_checks;
         let view = self.context.cluster_view();
-        let others = others(&view, self.context.node());
-        if progress.epoch != Some(epoch) {
-            *progress = self.begin_epoch(epoch, &others).await?;
+        let others = other_servers(&view, self.context.node());
+        if state.epoch != Some(epoch) {
+            *state = self.begin_epoch(epoch, &others).await?;
         }
         // Every relevant statement up to this index was recorded before it was accepted.
         let applied = *self.context.consensus.applied().borrow();
         let mut new = None;
-        due.send_modify(|due| {
-            due.set_looked_to(applied);
-            new = due.take_new();
+        pending.send_modify(|pending| {
+            pending.set_scanned_to(applied);
+            new = pending.take_new();
         });
         if let Some(new) = new {
             for id in &others {
-                progress.left.entry(*id).or_default().merge(&new);
+                state.unchecked.entry(*id).or_default().merge(&new);
             }
-            progress.clones.clear();
-            (progress.vain, progress.waits_until) = (0, None);
+            state.clones.clear();
+            (state.failed_rounds, state.backoff_until) = (0, None);
         }
         for id in &others {
-            self.hear_late(*id, view.nodes.get(id), progress);
+            self.schedule_late_values(*id, view.nodes.get(id), state);
         }
-        progress.different.retain(|id, _| others.contains(id));
-        progress.left.retain(|id, _| others.contains(id));
+        state.mismatches.retain(|id, _| others.contains(id));
+        state.unchecked.retain(|id, _| others.contains(id));
         // A node that is being cloned must be checked again, because its donor may differ too.
-        let open = due.borrow().open().clone();
-        let copied = |id: &&NodeId| {
+        let open = pending.borrow().unresolved().clone();
+        let is_cloning = |id: &&NodeId| {
             view.nodes
                 .get(*id)
                 .is_some_and(|node| node.role == Role::Cloning)
         };
-        for id in others.iter().filter(copied).filter(|_| !open.is_empty()) {
-            progress.left.entry(*id).or_default().merge(&open);
+        for id in others
+            .iter()
+            .filter(is_cloning)
+            .filter(|_| !open.is_empty())
+        {
+            state.unchecked.entry(*id).or_default().merge(&open);
         }
-        self.tell_open(progress);
-        progress.note_available(available(&view));
-        let ready = ready(&progress.left, &view);
-        let is_back = |id: &NodeId| ready.contains(id) || !progress.left.contains_key(id);
-        if let Some((id, since)) = &progress.replaced
+        self.publish_pending(state);
+        state.update_available(available_replicas(&view));
+        let ready = comparable_replicas(&state.unchecked, &view);
+        let is_back = |id: &NodeId| ready.contains(id) || !state.unchecked.contains_key(id);
+        if let Some((id, since)) = &state.last_clone
             && !is_back(id)
-            && since.elapsed() < REPLACED_MAX
+            && since.elapsed() < CLONE_WAIT_MAX
         {
             // The cloned replica is not replicating yet, and a second clone could leave no failover
             // candidate.
@@ -189,93 +200,108 @@ impl<N: Net> Verifier<N> {
         }
         // Prefer the replica that a switchover is waiting for, including its comparison after a
         // clone.
-        let wanted = due.borrow().wanted.filter(|id| ready.contains(id));
-        let differs = |id: &NodeId| progress.different.contains_key(id);
-        let known = wanted.or_else(|| ready.iter().copied().find(differs));
-        if let Some(node) = known.filter(differs) {
-            self.have_cloned(node, progress).await;
+        let wanted = pending
+            .borrow()
+            .priority_node
+            .filter(|id| ready.contains(id));
+        let differs = |id: &NodeId| state.mismatches.contains_key(id);
+        let next_replica = wanted.or_else(|| ready.iter().copied().find(differs));
+        if let Some(node) = next_replica.filter(differs) {
+            self.request_replica_clone(node, state).await;
             return Ok(());
         }
-        let mut until = progress.rests_until.iter().chain(&progress.waits_until);
+        let mut until = state.cooldown_until.iter().chain(&state.backoff_until);
         if ready.is_empty() || until.any(|until| Instant::now() < *until) {
             return Ok(());
         }
-        let began = Instant::now();
-        let compared = self.compare_suspects(&progress.left, &ready).await?;
+        let started = Instant::now();
+        let summary = self.compare_suspects(&state.unchecked, &ready).await?;
         // A replica may have failed and returned between two polls.
-        let lost = &compared.became_unavailable;
-        progress.available.retain(|id| !lost.contains(id));
-        self.conclude(progress, compared, began).await;
+        let lost = &summary.became_unavailable;
+        state.available.retain(|id| !lost.contains(id));
+        self.record_comparison(state, summary, started).await;
         Ok(())
     }
 
     /// Schedules every open table for all replicas: one that matched the previous primary need not match this one.
-    async fn begin_epoch(&self, epoch: Epoch, others: &[NodeId]) -> Result<Progress, String> {
-        let due = &self.context.latest.due;
-        self.look_back().await?;
-        due.send_modify(|due| due.begin_epoch());
-        let open = due.borrow().open().clone();
-        let left = others.iter().filter(|_| !open.is_empty());
-        Ok(Progress {
+    async fn begin_epoch(&self, epoch: Epoch, others: &[NodeId]) -> Result<DdlCheckState, String> {
+        let pending = &self.context.shared.pending_checks;
+        self.scan_log_for_ddl().await?;
+        pending.send_modify(|pending| pending.begin_epoch());
+        let open = pending.borrow().unresolved().clone();
+        let unchecked = others.iter().filter(|_| !open.is_empty());
+        Ok(DdlCheckState {
             epoch: Some(epoch),
-            left: left.map(|id| (*id, open.clone())).collect(),
-            ..Progress::default()
+            unchecked: unchecked.map(|id| (*id, open.clone())).collect(),
+            ..DdlCheckState::default()
         })
     }
 
     /// Schedules the suspects that a replica reports having computed while catching up, possibly
     /// after the other replicas were compared.
-    fn hear_late(&self, id: NodeId, node: Option<&NodeView>, progress: &mut Progress) {
-        let Some(late) = node.and_then(Late::told) else {
+    fn schedule_late_values(&self, id: NodeId, node: Option<&NodeView>, state: &mut DdlCheckState) {
+        let Some(late) = node.and_then(LateRecomputation::from_node_view) else {
             return;
         };
-        let is_known = progress.late.get(&id) == Some(&late);
-        if is_known || self.context.latest.due.borrow().is_compared(id, &late) {
+        let is_known = state.late.get(&id) == Some(&late);
+        if is_known
+            || self
+                .context
+                .shared
+                .pending_checks
+                .borrow()
+                .is_compared(id, &late)
+        {
             return;
         }
-        let left = progress.left.entry(id).or_default();
-        left.merge(&late.suspects);
-        progress.late.insert(id, late);
-        (progress.vain, progress.waits_until) = (0, None);
+        let unchecked = state.unchecked.entry(id).or_default();
+        unchecked.merge(&late.suspects);
+        state.late.insert(id, late);
+        (state.failed_rounds, state.backoff_until) = (0, None);
     }
 
     /// Updates the pending checks and the backoff with the result of a comparison that started at
-    /// `began`.
-    async fn conclude(&self, progress: &mut Progress, compared: Compared, began: Instant) {
-        let due = &self.context.latest.due;
-        if !due.borrow().moved() {
-            let equal = &compared.equal;
-            progress.left.retain(|id, _| !equal.contains(id));
-            progress.clones.retain(|id, _| !equal.contains(id));
-            let (is_equal, rest) = std::mem::take(&mut progress.late)
+    /// `started`.
+    async fn record_comparison(
+        &self,
+        state: &mut DdlCheckState,
+        summary: ComparisonSummary,
+        started: Instant,
+    ) {
+        let pending = &self.context.shared.pending_checks;
+        if !pending.borrow().tables_moved() {
+            let equal = &summary.equal;
+            state.unchecked.retain(|id, _| !equal.contains(id));
+            state.clones.retain(|id, _| !equal.contains(id));
+            let (is_equal, rest) = std::mem::take(&mut state.late)
                 .into_iter()
                 .partition(|(id, _)| equal.contains(id));
-            progress.late = rest;
-            due.send_modify(|due| due.set_compared(is_equal));
-            self.tell_open(progress);
+            state.late = rest;
+            pending.send_modify(|pending| pending.set_compared(is_equal));
+            self.publish_pending(state);
         }
-        progress.vain = match compared.equal.is_empty() {
-            true => progress.vain.saturating_add(1),
+        state.failed_rounds = match summary.equal.is_empty() {
+            true => state.failed_rounds.saturating_add(1),
             false => 0,
         };
-        let longer = LOOK * 2_u32.pow(progress.vain.min(8));
-        progress.waits_until = Some(Instant::now() + longer.min(PAUSE_MAX));
-        progress.rests_until = Some(Instant::now() + began.elapsed() * REST);
-        progress.different = compared.different;
-        if !progress.different.is_empty() {
+        let backoff = POLL_INTERVAL * 2_u32.pow(state.failed_rounds.min(8));
+        state.backoff_until = Some(Instant::now() + backoff.min(BACKOFF_MAX));
+        state.cooldown_until = Some(Instant::now() + started.elapsed() * COOLDOWN_FACTOR);
+        state.mismatches = summary.mismatches;
+        if !state.mismatches.is_empty() {
             // Let the nodes learn which replicas differ, so that none of those is chosen as a clone
             // donor.
-            tokio::time::sleep(LOOK * 2).await;
+            tokio::time::sleep(POLL_INTERVAL * 2).await;
         }
     }
 
     /// Asks a differing replica to clone, unless repairs are not allowed now or it has reached
     /// [`CLONES_MAX`].
-    async fn have_cloned(&self, node: NodeId, progress: &mut Progress) {
-        let Some((table, how)) = progress.different.remove(&node) else {
+    async fn request_replica_clone(&self, node: NodeId, state: &mut DdlCheckState) {
+        let Some((table, difference)) = state.mismatches.remove(&node) else {
             return;
         };
-        let is_outvoted = !self.context.latest.differs.borrow().is_empty();
+        let is_outvoted = !self.context.shared.mismatched_tables.borrow().is_empty();
         let may_clone = self.context.config.verify.repair
             && !is_outvoted
             && self.context.cluster_view().has_other_candidate(node);
@@ -283,111 +309,133 @@ impl<N: Net> Verifier<N> {
             // The difference has been reported. The next comparison finds it again.
             return;
         }
-        let clones = progress.clones.entry(node).or_default();
+        let clones = state.clones.entry(node).or_default();
         if *clones == CLONES_MAX {
-            tracing::error!(%node, table, clones = CLONES_MAX, difference = %how, "a replica's table differs even after repeated clones; not cloning it again");
+            tracing::error!(
+                %node,
+                table,
+                clones = CLONES_MAX,
+                difference = %difference,
+                "a replica's table differs even after repeated clones; not cloning it again"
+            );
             return;
         }
         *clones += 1;
-        progress.replaced = Some((node, Instant::now()));
-        tracing::warn!(%node, table, "a statement produced different data on a replica; requesting a clone");
-        self.tell_verdict(node, &table, &how, true).await;
-        let mut view = self.context.roles.view();
-        let obeys = view.wait_for(|view| {
+        state.last_clone = Some((node, Instant::now()));
+        tracing::warn!(
+            %node,
+            table,
+            "a statement produced different data on a replica; requesting a clone"
+        );
+        self.send_result(node, &table, &difference, true).await;
+        let mut view = self.context.serving.view();
+        let has_started = view.wait_for(|view| {
             let node = view.nodes.get(&node);
             node.is_none_or(|node| node.role != Role::Replica)
         });
-        let _ = timeout(TOLD, obeys).await;
-        (progress.rests_until, progress.waits_until) = (None, None);
+        let _ = timeout(CLONE_START_TIMEOUT, has_started).await;
+        (state.cooldown_until, state.backoff_until) = (None, None);
     }
 
     /// Publishes the suspects and replicas that are still unchecked. Other nodes save the suspects,
     /// and a switchover avoids those replicas.
-    fn tell_open(&self, progress: &Progress) {
-        let mut open = Suspects::default();
-        for suspects in progress.left.values() {
+    fn publish_pending(&self, state: &DdlCheckState) {
+        let mut open = SuspectTables::default();
+        for suspects in state.unchecked.values() {
             open.merge(suspects);
         }
-        let nodes = progress.left.keys().copied().collect();
+        let nodes = state.unchecked.keys().copied().collect();
         self.context
-            .latest
-            .due
-            .send_modify(|due| due.set_open(open, nodes));
+            .shared
+            .pending_checks
+            .send_modify(|pending| pending.set_unresolved(open, nodes));
     }
 
     /// Compares the suspect tables of `nodes` with the primary's.
     async fn compare_suspects(
         &self,
-        left: &BTreeMap<NodeId, Suspects>,
+        unchecked: &BTreeMap<NodeId, SuspectTables>,
         nodes: &[NodeId],
-    ) -> Result<Compared, String> {
-        let mut suspects = Suspects::default();
-        for (_, of_node) in left.iter().filter(|(id, _)| nodes.contains(id)) {
-            suspects.merge(of_node);
+    ) -> Result<ComparisonSummary, String> {
+        let mut suspects = SuspectTables::default();
+        for (_, node_suspects) in unchecked.iter().filter(|(id, _)| nodes.contains(id)) {
+            suspects.merge(node_suspects);
         }
         let mut session = self.session().await?;
-        let proposed = self.context.latest.due.borrow().proposed().clone();
-        if !within(STEP_MAX, session.executes(&proposed, 1.0)).await? {
+        let proposed = self
+            .context
+            .shared
+            .pending_checks
+            .borrow()
+            .proposed()
+            .clone();
+        if !with_timeout(OPERATION_TIMEOUT, session.wait_for_gtids(&proposed, 1.0)).await? {
             return Err("the primary's mysqld has not executed the statement yet".to_owned());
         }
-        let tables = within(STEP_MAX, session.suspects(&suspects)).await?;
+        let tables =
+            with_timeout(OPERATION_TIMEOUT, session.list_suspect_tables(&suspects)).await?;
         drop(session);
-        let began = Instant::now();
-        let mut compared = Compared {
+        let started = Instant::now();
+        let mut summary = ComparisonSummary {
             equal: nodes.iter().copied().collect(),
-            ..Compared::default()
+            ..ComparisonSummary::default()
         };
         for table in &tables {
-            self.compare_suspect(table, nodes, &mut compared).await;
-            self.serves()?;
-            if !compared.different.is_empty() && began.elapsed() > CLONE_AFTER {
-                compared.equal.clear();
+            self.compare_suspect(table, nodes, &mut summary).await;
+            self.serving_epoch()?;
+            if !summary.mismatches.is_empty() && started.elapsed() > EARLY_CLONE_AFTER {
+                summary.equal.clear();
                 break;
             }
         }
-        Ok(compared)
+        Ok(summary)
     }
 
-    async fn compare_suspect(&self, table: &BaseTable, nodes: &[NodeId], compared: &mut Compared) {
-        let mut open = nodes.to_vec();
-        for tries_left in (0..TRIES).rev() {
-            let available = available(&self.context.cluster_view());
+    async fn compare_suspect(
+        &self,
+        table: &BaseTable,
+        nodes: &[NodeId],
+        summary: &mut ComparisonSummary,
+    ) {
+        let mut remaining = nodes.to_vec();
+        for attempts_left in (0..TABLE_ATTEMPTS).rev() {
+            let available = available_replicas(&self.context.cluster_view());
             for id in nodes.iter().filter(|id| !available.contains(id)) {
-                compared.became_unavailable.insert(*id);
-                compared.equal.remove(id);
+                summary.became_unavailable.insert(*id);
+                summary.equal.remove(id);
             }
-            open.retain(|id| !compared.became_unavailable.contains(id));
-            if open.is_empty() {
+            remaining.retain(|id| !summary.became_unavailable.contains(id));
+            if remaining.is_empty() {
                 break;
             }
-            let turn = self.turns.table.lock().await;
-            let outcomes = self.table(table, &open).await;
-            drop(turn);
+            let guard = self.locks.table.lock().await;
+            let outcomes = self.compare_table(table, &remaining).await;
+            drop(guard);
             // No results at all mean that the table was dropped.
-            open.clear();
+            remaining.clear();
             for outcome in &outcomes {
-                match &outcome.verdict {
-                    Verdict::Equal => {}
-                    Verdict::Differs(how) => {
-                        compared.equal.remove(&outcome.node);
-                        let what = (outcome.table.clone(), how.clone());
-                        compared.different.entry(outcome.node).or_insert(what);
+                match &outcome.result {
+                    ComparisonResult::Equal => {}
+                    ComparisonResult::Differs(difference) => {
+                        summary.equal.remove(&outcome.node);
+                        let mismatch = (outcome.table.clone(), difference.clone());
+                        summary.mismatches.entry(outcome.node).or_insert(mismatch);
                     }
-                    Verdict::NotCompared(_) => open.push(outcome.node),
+                    ComparisonResult::NotCompared(_) => remaining.push(outcome.node),
                 }
             }
             self.report(outcomes, None).await;
-            if open.is_empty() || tries_left == 0 {
+            if remaining.is_empty() || attempts_left == 0 {
                 break;
             }
-            tokio::time::sleep(BEFORE_NEXT_TRY).await;
+            tokio::time::sleep(TABLE_RETRY_DELAY).await;
         }
-        compared.equal.retain(|id| !open.contains(id));
+        summary.equal.retain(|id| !remaining.contains(id));
     }
 }
 
 /// Returns all other nodes that have a mysqld.
-fn others(view: &ClusterView, own: NodeId) -> Vec<NodeId> {
+fn other_servers(view: &ClusterView, own: NodeId) -> Vec<NodeId> {
     let others = view.nodes.iter();
     let others = others.filter(|(id, node)| **id != own && node.role != Role::Witness);
     others.map(|(id, _)| *id).collect()
@@ -398,17 +446,20 @@ fn others(view: &ClusterView, own: NodeId) -> Vec<NodeId> {
 /// Returns none while any server is being cloned or repaired: the others must stay in service, so
 /// that a further failure still leaves a failover candidate. Lagging replicas are excluded, because
 /// they would block the writers of each table in vain, for minutes in total.
-fn ready(left: &BTreeMap<NodeId, Suspects>, view: &ClusterView) -> Vec<NodeId> {
-    let replaced = |role| matches!(role, Role::Cloning | Role::Repairing);
-    if view.nodes.values().any(|node| replaced(node.role)) {
+fn comparable_replicas(
+    unchecked: &BTreeMap<NodeId, SuspectTables>,
+    view: &ClusterView,
+) -> Vec<NodeId> {
+    let is_being_replaced = |role| matches!(role, Role::Cloning | Role::Repairing);
+    if view.nodes.values().any(|node| is_being_replaced(node.role)) {
         return Vec::new();
     }
-    let available = available(view).into_iter();
-    available.filter(|id| left.contains_key(id)).collect()
+    let available = available_replicas(view).into_iter();
+    available.filter(|id| unchecked.contains_key(id)).collect()
 }
 
 /// Returns the replicas that are healthy and not lagging.
-fn available(view: &ClusterView) -> BTreeSet<NodeId> {
+fn available_replicas(view: &ClusterView) -> BTreeSet<NodeId> {
     let nodes = view.nodes.iter();
     let nodes =
         nodes.filter(|(_, node)| node.role == Role::Replica && node.healthy && !node.is_stale);
@@ -421,24 +472,24 @@ mod tests {
     use crate::testing::{cluster, node};
 
     #[test]
-    fn a_returning_replica_shortens_the_backoff_and_a_failing_one_does_not() {
+    fn only_returning_replica_shortens_backoff() {
         let nodes = |ids: &[u64]| ids.iter().copied().map(NodeId).collect();
-        let later = Some(Instant::now() + PAUSE_MAX);
-        let mut progress = Progress {
+        let later = Some(Instant::now() + BACKOFF_MAX);
+        let mut state = DdlCheckState {
             available: nodes(&[2, 3]),
-            waits_until: later,
-            rests_until: later,
-            ..Progress::default()
+            backoff_until: later,
+            cooldown_until: later,
+            ..DdlCheckState::default()
         };
-        progress.note_available(nodes(&[3]));
-        assert_eq!((progress.waits_until, progress.rests_until), (later, later));
-        progress.note_available(nodes(&[2, 3]));
-        assert_eq!(progress.waits_until, None);
-        assert!(progress.rests_until <= Some(Instant::now() + REST_AFTER_RETURN_MAX));
+        state.update_available(nodes(&[3]));
+        assert_eq!((state.backoff_until, state.cooldown_until), (later, later));
+        state.update_available(nodes(&[2, 3]));
+        assert_eq!(state.backoff_until, None);
+        assert!(state.cooldown_until <= Some(Instant::now() + COOLDOWN_AFTER_RETURN_MAX));
     }
 
     #[test]
-    fn healthy_replicas_are_compared_and_none_while_one_is_replaced() {
+    fn compares_healthy_replicas_unless_one_is_cloning() {
         let mut view = cluster([
             node(Role::Primary, true),
             node(Role::Replica, true),
@@ -446,15 +497,17 @@ mod tests {
             node(Role::Replica, true),
         ]);
         view.primary = Some(NodeId(1));
-        let left = [2, 3].map(|id| (NodeId(id), Suspects::default())).into();
-        assert_eq!(ready(&left, &view), [NodeId(2)]);
-        let lags = NodeView {
+        let unchecked = [2, 3]
+            .map(|id| (NodeId(id), SuspectTables::default()))
+            .into();
+        assert_eq!(comparable_replicas(&unchecked, &view), [NodeId(2)]);
+        let lagging = NodeView {
             is_stale: true,
             ..node(Role::Replica, true)
         };
-        view.nodes.insert(NodeId(3), lags);
-        assert_eq!(ready(&left, &view), [NodeId(2)]);
+        view.nodes.insert(NodeId(3), lagging);
+        assert_eq!(comparable_replicas(&unchecked, &view), [NodeId(2)]);
         view.nodes.insert(NodeId(3), node(Role::Cloning, true));
-        assert_eq!(ready(&left, &view), []);
+        assert_eq!(comparable_replicas(&unchecked, &view), []);
     }
 }

@@ -9,10 +9,10 @@ use quorate_proxy::RoleWatch;
 use tokio::time::{Instant, sleep};
 
 use super::range_check::RangeResult;
-use super::throttle::Throttle;
-use super::{STEP_MAX, Verifier, within};
-use crate::context::Context;
-use crate::findings::due::{Checkpoint, PassPosition};
+use super::throttle::CheckThrottle;
+use super::{ConsistencyChecker, OPERATION_TIMEOUT, with_timeout};
+use crate::context::NodeContext;
+use crate::shared_state::pending_checks::{Checkpoint, PassPosition};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay before a new primary starts checking, so that it first serves the clients that waited
@@ -27,24 +27,26 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// The state of the background consistency check during one epoch. Anything that must outlive the
 /// epoch is in the [`Checkpoint`].
 struct BackgroundCheck<'a, N> {
-    verifier: &'a Verifier<N>,
-    throttle: Throttle,
+    checker: &'a ConsistencyChecker<N>,
+    throttle: CheckThrottle,
     /// The tables of this pass, sorted; `None` until they are listed.
     tables: Option<Vec<TableName>>,
     replica_absent_since: Option<Instant>,
     recheck_at: Instant,
 }
 
-impl<N: Net> Verifier<N> {
+impl<N: Net> ConsistencyChecker<N> {
     /// Runs the check whenever this node is the primary. The end of the epoch cancels it at once.
     pub(super) async fn check_in_background(self) {
-        let mut serving = self.context.roles.serving();
+        let mut serving = self.context.serving.serving_epoch();
         loop {
             sleep(POLL_INTERVAL).await;
-            let Ok(epoch) = self.serves() else { continue };
+            let Ok(epoch) = self.serving_epoch() else {
+                continue;
+            };
             let check = BackgroundCheck {
-                verifier: &self,
-                throttle: Throttle::new(self.context.config.verify.duty_percent),
+                checker: &self,
+                throttle: CheckThrottle::new(self.context.config.verify.duty_percent),
                 tables: None,
                 replica_absent_since: None,
                 recheck_at: Instant::now(),
@@ -71,9 +73,9 @@ impl<N: Net> BackgroundCheck<'_, N> {
     /// Performs the next unit of work of the background check. Returns false if there was nothing
     /// to do.
     async fn step(&mut self) -> bool {
-        let context = &self.verifier.context;
+        let context = &self.checker.context;
         let (now_ms, interval) = (context.clock.wall_ms(), context.config.verify.every);
-        let checkpoint = context.latest.due.borrow().checkpoint.clone();
+        let checkpoint = context.shared.pending_checks.borrow().checkpoint.clone();
         if checkpoint.pass_started_ms == 0 {
             self.update(|new| (new.pass_started_ms, new.last_complete_ms) = (now_ms, now_ms));
             return false;
@@ -102,12 +104,12 @@ impl<N: Net> BackgroundCheck<'_, N> {
     }
 
     fn update(&self, change: impl FnOnce(&mut Checkpoint)) {
-        let due = &self.verifier.context.latest.due;
-        due.send_modify(|due| change(&mut due.checkpoint));
+        let pending = &self.checker.context.shared.pending_checks;
+        pending.send_modify(|pending| change(&mut pending.checkpoint));
     }
 
     fn are_replicas_ready(&mut self) -> bool {
-        let replicas = self.verifier.member_replicas();
+        let replicas = self.checker.member_replicas();
         if replicas.available.len() == replicas.total {
             self.replica_absent_since = None;
             return true;
@@ -118,12 +120,12 @@ impl<N: Net> BackgroundCheck<'_, N> {
 
     async fn recheck(&mut self, table: &TableName, range: &KeyRange) {
         let result = self
-            .verifier
+            .checker
             .check_range(&mut self.throttle, (table, range), true);
         match result.await {
-            RangeResult::Differs(vote) => self.verifier.resolve(table, vote).await,
+            RangeResult::Differs(vote) => self.checker.resolve_mismatch(table, vote).await,
             RangeResult::Equal { replicas, .. }
-                if replicas.len() < self.verifier.member_replicas().total => {}
+                if replicas.len() < self.checker.member_replicas().total => {}
             RangeResult::Equal { .. } | RangeResult::Obsolete => {
                 self.update(|new| new.mismatch = None)
             }
@@ -142,7 +144,7 @@ impl<N: Net> BackgroundCheck<'_, N> {
         let at = tables.partition_point(|table| *table < position.table);
         let (table, next_table) = (tables.get(at).cloned(), tables.get(at + 1).cloned());
         // A single server has nothing to be compared with.
-        let Some(table) = table.filter(|_| self.verifier.member_replicas().total > 0) else {
+        let Some(table) = table.filter(|_| self.checker.member_replicas().total > 0) else {
             self.finish_pass(&position);
             return true;
         };
@@ -153,10 +155,10 @@ impl<N: Net> BackgroundCheck<'_, N> {
             if !position.is_table_in_doubt {
                 let (name, view) = (
                     position.table.to_string(),
-                    self.verifier.context.cluster_view(),
+                    self.checker.context.cluster_view(),
                 );
                 for node in view.nodes.keys() {
-                    self.verifier.mark(*node, &name, false).await;
+                    self.checker.mark_table(*node, &name, false).await;
                 }
             }
             let Some(next_table) = next_table else {
@@ -179,7 +181,7 @@ impl<N: Net> BackgroundCheck<'_, N> {
     }
 
     fn finish_pass(&mut self, position: &PassPosition) {
-        let now_ms = self.verifier.context.clock.wall_ms();
+        let now_ms = self.checker.context.clock.wall_ms();
         self.tables = None;
         self.update(|new| {
             new.position = None;
@@ -202,7 +204,7 @@ impl<N: Net> BackgroundCheck<'_, N> {
                 // A table without a key is one range, however large.
                 let (lock_first, range) = (range.is_none(), range.unwrap_or_default());
                 let check =
-                    self.verifier
+                    self.checker
                         .check_range(&mut self.throttle, (&table, &range), lock_first);
                 let result = check.await;
                 (range, result)
@@ -218,7 +220,7 @@ impl<N: Net> BackgroundCheck<'_, N> {
                 read_time,
             } => {
                 self.throttle.adapt_range_rows(read_time);
-                let is_partial = replicas.len() < self.verifier.member_replicas().total;
+                let is_partial = replicas.len() < self.checker.member_replicas().total;
                 position.is_incomplete |= is_partial;
                 position.is_table_in_doubt |= is_partial;
             }
@@ -227,7 +229,7 @@ impl<N: Net> BackgroundCheck<'_, N> {
                 // Save the range first, because the repair may be a switchover that ends this
                 // epoch.
                 self.update(|new| new.mismatch = Some((table.clone(), range.clone())));
-                self.verifier.resolve(&table, vote).await;
+                self.checker.resolve_mismatch(&table, vote).await;
                 self.recheck_at = Instant::now() + START_DELAY;
             }
             // The next range starts the table again if its key has changed, and ends it if it was dropped.
@@ -237,7 +239,7 @@ impl<N: Net> BackgroundCheck<'_, N> {
                 if !position.is_table_in_doubt {
                     tracing::info!(%table, "the consistency check skipped part of a table");
                 }
-                self.verifier
+                self.checker
                     .context
                     .metrics
                     .consistency
@@ -254,30 +256,36 @@ impl<N: Net> BackgroundCheck<'_, N> {
         &mut self,
         position: &PassPosition,
     ) -> Result<Option<KeyRange>, String> {
-        let began = self.throttle.acquire().await;
+        let started = self.throttle.acquire().await;
         let rows = self.throttle.range_rows();
         let range = async {
-            let mut session = self.verifier.session().await?;
-            within(STEP_MAX, session.begin_snapshot(STEP_MAX)).await?;
-            within(
-                STEP_MAX,
+            let mut session = self.checker.session().await?;
+            with_timeout(OPERATION_TIMEOUT, session.begin_snapshot(OPERATION_TIMEOUT)).await?;
+            with_timeout(
+                OPERATION_TIMEOUT,
                 session.next_key_range(&position.table, &position.after, rows),
             )
             .await
         };
         let range = range.await;
-        self.throttle.charge(began.elapsed());
+        self.throttle.charge(started.elapsed());
         range
     }
 
     async fn list_tables(&mut self) -> Option<Vec<TableName>> {
-        let began = self.throttle.acquire().await;
-        let tables = async { within(STEP_MAX, self.verifier.session().await?.base_tables()).await };
+        let started = self.throttle.acquire().await;
+        let tables = async {
+            with_timeout(
+                OPERATION_TIMEOUT,
+                self.checker.session().await?.base_tables(),
+            )
+            .await
+        };
         let tables = tables.await;
-        self.throttle.charge(began.elapsed());
+        self.throttle.charge(started.elapsed());
         let tables = tables.ok()?;
-        self.verifier.forget_what_is_gone(&tables).await;
-        let comparable = tables.into_iter().filter(BaseTable::has_snapshots);
+        self.checker.clear_dropped_tables(&tables).await;
+        let comparable = tables.into_iter().filter(BaseTable::supports_snapshots);
         let mut names: Vec<_> = comparable.map(|table| table.name).collect();
         names.sort();
         Some(names)
@@ -285,10 +293,15 @@ impl<N: Net> BackgroundCheck<'_, N> {
 }
 
 /// Keeps the metric for the time since the last complete pass up to date, on every node.
-pub(super) async fn report_pass_age(context: Arc<Context>) {
+pub(super) async fn report_pass_age(context: Arc<NodeContext>) {
     loop {
         sleep(POLL_INTERVAL).await;
-        let since_ms = context.latest.due.borrow().checkpoint.last_complete_ms;
+        let since_ms = context
+            .shared
+            .pending_checks
+            .borrow()
+            .checkpoint
+            .last_complete_ms;
         if since_ms != 0 {
             let age_s = context.clock.wall_ms().saturating_sub(since_ms) / 1000;
             let gauge = &context.metrics.consistency.pass_age;

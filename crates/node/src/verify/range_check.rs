@@ -10,11 +10,11 @@ use quorate_mysqld::{KeyRange, TableName};
 use quorate_net::Net;
 use quorate_types::{NodeId, Role, Standing};
 
-use super::Verifier;
-use super::freeze::{ReadScope, WriteLock};
-use super::snapshot::Content;
-use super::throttle::Throttle;
-use super::vote::Vote;
+use super::ConsistencyChecker;
+use super::snapshot::TableDigest;
+use super::table_compare::{ReadScope, WriteLockLimits};
+use super::throttle::CheckThrottle;
+use super::vote::ChecksumVote;
 
 const ATTEMPTS_MAX: u32 = 12;
 const FAILURES_MAX: u32 = 4;
@@ -32,21 +32,21 @@ pub(super) enum RangeResult {
         replicas: Vec<NodeId>,
         read_time: Duration,
     },
-    Differs(Vote),
+    Differs(ChecksumVote),
     /// The table was dropped, or its primary key has changed.
     Obsolete,
     Skipped,
 }
 
 /// The number of other servers in the cluster, and which of them can be compared now.
-pub(super) struct Replicas {
+pub(super) struct ReplicaAvailability {
     /// The replicas that are healthy and within the lag limit.
     pub(super) available: Vec<NodeId>,
     pub(super) total: usize,
 }
 
-impl<N: Net> Verifier<N> {
-    pub(super) fn member_replicas(&self) -> Replicas {
+impl<N: Net> ConsistencyChecker<N> {
+    pub(super) fn member_replicas(&self) -> ReplicaAvailability {
         let (members, view) = (self.context.members(), self.context.cluster_view());
         let servers = members.iter().filter(|(id, member)| {
             **id != self.context.node() && !member.witness && member.standing != Standing::Removed
@@ -56,7 +56,7 @@ impl<N: Net> Verifier<N> {
             let node = view.nodes.get(id);
             node.is_some_and(|node| node.role == Role::Replica && node.healthy && !node.is_stale)
         };
-        Replicas {
+        ReplicaAvailability {
             total: servers.len(),
             available: servers.into_iter().filter(is_available).collect(),
         }
@@ -66,7 +66,7 @@ impl<N: Net> Verifier<N> {
     /// unlocked attempt; use it where a second read would be expensive.
     pub(super) async fn check_range(
         &self,
-        throttle: &mut Throttle,
+        throttle: &mut CheckThrottle,
         (table, range): (&TableName, &KeyRange),
         lock_first: bool,
     ) -> RangeResult {
@@ -74,7 +74,7 @@ impl<N: Net> Verifier<N> {
         for _ in 0..ATTEMPTS_MAX {
             let scope = ReadScope {
                 range: Some(range.clone()),
-                lock: is_locked.then_some(WriteLock::BACKGROUND),
+                lock: is_locked.then_some(WriteLockLimits::BACKGROUND),
             };
             let Some(result) = self.read_range(throttle, table, &scope).await else {
                 is_locked = true;
@@ -99,16 +99,16 @@ impl<N: Net> Verifier<N> {
     /// read, which proves nothing.
     async fn read_range(
         &self,
-        throttle: &mut Throttle,
+        throttle: &mut CheckThrottle,
         table: &TableName,
         scope: &ReadScope,
     ) -> Option<RangeResult> {
-        let began = throttle.acquire().await;
+        let started = throttle.acquire().await;
         let replicas = self.member_replicas();
         if replicas.available.is_empty() {
             return Some(RangeResult::Skipped);
         }
-        // This does not take the `table` lock of `Turns`: a long scan must not delay a comparison
+        // This does not take the `table` lock of `ComparisonLocks`: a long scan must not delay a comparison
         // that a switchover waits for.
         let read = self.read_table(table, &replicas.available, scope).await;
         let lag = match &read {
@@ -117,9 +117,9 @@ impl<N: Net> Verifier<N> {
             }
             _ => Duration::ZERO,
         };
-        throttle.charge(began.elapsed().saturating_sub(lag));
+        throttle.charge(started.elapsed().saturating_sub(lag));
         let read = match read {
-            Ok(Some(read)) if read.own.rows != Content::OTHER_KEY => read,
+            Ok(Some(read)) if read.primary.rows != TableDigest::OTHER_KEY => read,
             Ok(_) => return Some(RangeResult::Obsolete),
             Err(error) => {
                 tracing::debug!(%table, error, "failed to compare a key range");
@@ -127,18 +127,18 @@ impl<N: Net> Verifier<N> {
             }
         };
         let primary = self.context.node();
-        let mut contents = vec![(primary, read.own)];
+        let mut contents = vec![(primary, read.primary)];
         for (node, reply) in read.replicas {
             match reply {
                 Ok(reply) => {
-                    contents.extend(Content::of_reply(reply).map(|content| (node, content)))
+                    contents.extend(TableDigest::from_reply(reply).map(|content| (node, content)))
                 }
                 Err(error) => {
                     tracing::debug!(%table, %node, error, "failed to compare a key range")
                 }
             }
         }
-        let vote = Vote::count(primary, &contents, replicas.total + 1);
+        let vote = ChecksumVote::count(primary, &contents, replicas.total + 1);
         if !vote.is_unanimous() {
             return scope.lock.map(|_| RangeResult::Differs(vote));
         }

@@ -3,18 +3,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_consensus::write_aside;
+use quorate_consensus::write_in_background;
 use quorate_mysqld::{RetainedDatadir, TableName};
 use quorate_net::Net;
 use quorate_proxy::RoleWatch;
-use quorate_role::{Defect, Input};
-use quorate_types::{NodeId, Role, chain};
+use quorate_role::{RoleInput, ServerDefect};
+use quorate_types::{NodeId, Role, error_chain};
 use tokio::time::timeout;
 
-use super::vote::{Obstacle, Remedy, Vote};
-use super::{STEP_MAX, Verifier, within};
-use crate::context::Context;
-use crate::leader::switchover::switch;
+use super::vote::{ChecksumVote, RepairAction, RepairObstacle};
+use super::{ConsistencyChecker, OPERATION_TIMEOUT, with_timeout};
+use crate::context::NodeContext;
+use crate::leader::switchover::switch_over_once;
 
 /// The delay before a repair, which lets the other nodes learn which servers are suspect and which
 /// range to compare again.
@@ -25,92 +25,118 @@ const CLONE_START_TIMEOUT: Duration = Duration::from_secs(10);
 const CANDIDATE_WAIT: Duration = Duration::from_secs(1);
 const RETENTION_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-impl<N: Net> Verifier<N> {
+impl<N: Net> ConsistencyChecker<N> {
     /// Handles a confirmed mismatch: marks the suspect servers in the status, and starts a repair
     /// if one is allowed.
-    pub(super) async fn resolve(&self, table: &TableName, mut vote: Vote) {
+    pub(super) async fn resolve_mismatch(&self, table: &TableName, mut vote: ChecksumVote) {
         if vote.majority_against_primary().is_some() {
             let check = async {
-                within(STEP_MAX, self.session().await?.replicas_compute_rows(table)).await
+                with_timeout(
+                    OPERATION_TIMEOUT,
+                    self.session().await?.replicas_compute_rows(table),
+                )
+                .await
             };
             match check.await {
                 Ok(true) => vote.exclude_computed_rows(),
                 Ok(false) => {}
                 Err(error) => {
-                    tracing::warn!(%table, error, "failed to inspect a table that differs; will retry");
+                    tracing::warn!(
+                        %table,
+                        error,
+                        "failed to inspect a table that differs; will retry"
+                    );
                     return;
                 }
             }
         }
         let table = &*table.to_string();
-        let due = &self.context.latest.due;
-        vote.exclude_pending(|node| due.borrow().concerns(node));
+        let pending = &self.context.shared.pending_checks;
+        vote.exclude_pending(|node| pending.borrow().may_affect(node));
         let vote = &vote;
         let suspects = vote.suspects();
         let mut is_new = false;
         for node in &suspects {
-            is_new |= self.mark(*node, table, true).await;
+            is_new |= self.mark_table(*node, table, true).await;
         }
         for node in vote.majority().into_iter().flatten() {
-            self.mark(*node, table, false).await;
+            self.mark_table(*node, table, false).await;
         }
-        if self.remedy(vote).is_ok() {
+        if self.allowed_repair(vote).is_ok() {
             tokio::time::sleep(PROPAGATION_DELAY).await;
         }
-        match self.remedy(vote) {
-            Ok(Remedy::CloneReplica(node)) => self.clone_replica(node, table).await,
-            Ok(Remedy::MovePrimary { to }) => {
-                tracing::warn!(table, %to, "the primary's table differs from the majority; switching over");
+        match self.allowed_repair(vote) {
+            Ok(RepairAction::CloneReplica(node)) => self.clone_replica(node, table).await,
+            Ok(RepairAction::MovePrimary { to }) => {
+                tracing::warn!(
+                    table,
+                    %to,
+                    "the primary's table differs from the majority; switching over"
+                );
                 self.record_action();
-                if let Err(error) = switch(&self.context, to).await {
+                if let Err(error) = switch_over_once(&self.context, to).await {
                     tracing::warn!(table, %error, "failed to move the primary role; will retry");
                 }
             }
             Err(reason) if is_new => {
-                tracing::error!(table, ?suspects, %reason, "servers have different rows; no automatic repair");
+                tracing::error!(
+                    table,
+                    ?suspects,
+                    %reason,
+                    "servers have different rows; no automatic repair"
+                );
             }
             Err(_) => {}
         }
     }
 
     /// Adds the table to a node's differing tables, or removes it. Returns whether that changed the status.
-    pub(super) async fn mark(&self, node: NodeId, table: &str, differs: bool) -> bool {
+    pub(super) async fn mark_table(&self, node: NodeId, table: &str, differs: bool) -> bool {
         let view = self.context.cluster_view();
         let marked = view.nodes.get(&node).map(|node| &node.differs);
         if marked.is_some_and(|tables| tables.iter().any(|name| name == table)) == differs {
             return false;
         }
         if node == self.context.node() {
-            self.note_differs(table, differs);
+            self.set_table_differs(table, differs);
         } else {
-            let how = if differs {
+            let difference = if differs {
                 "found by the consistency check"
             } else {
                 ""
             };
-            self.tell_verdict(node, table, how, false).await;
+            self.send_result(node, table, difference, false).await;
         }
         true
     }
 
-    fn remedy(&self, vote: &Vote) -> Result<Remedy, Obstacle> {
+    fn allowed_repair(&self, vote: &ChecksumVote) -> Result<RepairAction, RepairObstacle> {
         let view = self.context.cluster_view();
-        let remedy = vote.remedy(&view)?;
-        let due = self.context.latest.due.borrow();
+        let remedy = vote.repair_action(&view)?;
+        let pending = self.context.shared.pending_checks.borrow();
         if !self.context.config.verify.repair {
-            return Err(Obstacle::Disabled);
+            return Err(RepairObstacle::Disabled);
         }
-        match due.checkpoint.may_act(self.context.clock.wall_ms()) {
+        match pending.checkpoint.may_act(self.context.clock.wall_ms()) {
             true => Ok(remedy),
-            false => Err(Obstacle::DailyLimit),
+            false => Err(RepairObstacle::DailyLimit),
         }
     }
 
     async fn clone_replica(&self, node: NodeId, table: &str) {
-        tracing::warn!(%node, table, "a replica's table differs from the majority; requesting a clone");
-        self.tell_verdict(node, table, "outvoted by the other servers in the consistency check", true)
-            .await;
-        let mut view = self.context.roles.view();
+        tracing::warn!(
+            %node,
+            table,
+            "a replica's table differs from the majority; requesting a clone"
+        );
+        self.send_result(
+            node,
+            table,
+            "outvoted by the other servers in the consistency check",
+            true,
+        )
+        .await;
+        let mut view = self.context.serving.view();
         let has_started = view.wait_for(|view| {
             let node = view.nodes.get(&node);
             node.is_none_or(|node| node.role != Role::Replica)
@@ -124,18 +150,18 @@ impl<N: Net> Verifier<N> {
 
     fn record_action(&self) {
         let now_ms = self.context.clock.wall_ms();
-        let due = &self.context.latest.due;
-        due.send_modify(|due| due.checkpoint.record_action(now_ms));
+        let pending = &self.context.shared.pending_checks;
+        pending.send_modify(|pending| pending.checkpoint.record_action(now_ms));
     }
 }
 
 /// Replaces this node's data by a clone and keeps the old data directory. Declines if no other replica could take over
 /// meanwhile, or if the disk is too small: the server then stays in service.
-pub(super) fn replace_own_data(context: &Arc<Context>, reason: String) {
+pub(super) fn replace_own_data(context: &Arc<NodeContext>, reason: String) {
     let context = context.clone();
     tokio::spawn(async move {
         // The primary may have seen the other replica return before this node has.
-        let mut view = context.roles.view();
+        let mut view = context.serving.view();
         let has_candidate = view.wait_for(|view| view.has_other_candidate(context.node()));
         if !matches!(timeout(CANDIDATE_WAIT, has_candidate).await, Ok(Ok(_))) {
             tracing::warn!(
@@ -144,40 +170,46 @@ pub(super) fn replace_own_data(context: &Arc<Context>, reason: String) {
             );
             return;
         }
-        write_aside(move || request_clone(&context, reason));
+        write_in_background(move || request_clone(&context, reason));
     });
 }
 
-fn request_clone(context: &Context, reason: String) {
-    let retained = RetainedDatadir::of(&context.config.mysql_dir());
+fn request_clone(context: &NodeContext, reason: String) {
+    let retained = RetainedDatadir::for_datadir(&context.config.mysql_dir());
     match retained.request(context.clock.wall_ms()) {
         // A full queue is harmless, because the primary repeats its request while the table
         // differs.
         Ok(()) => drop(
             context
-                .inputs
-                .try_send(Input::Unmendable(Defect::Suspect, reason)),
+                .control_inputs
+                .try_send(RoleInput::NeedsClone(ServerDefect::Suspect, reason)),
         ),
         Err(error) => tracing::error!(
             reason,
-            error = chain(&error),
+            error = error_chain(&error),
             "not cloning this server: failed to keep its current data; check the free disk space"
         ),
     }
 }
 
 /// Deletes the retained data directory when it expires, or when the disk fills up.
-pub(super) async fn expire_retained_datadir(context: Arc<Context>) {
-    let retained = RetainedDatadir::of(&context.config.mysql_dir());
+pub(super) async fn expire_retained_datadir(context: Arc<NodeContext>) {
+    let retained = RetainedDatadir::for_datadir(&context.config.mysql_dir());
     loop {
         tokio::time::sleep(RETENTION_POLL_INTERVAL).await;
         let (retained, now_ms) = (retained.clone(), context.clock.wall_ms());
         let age_max = Duration::from_secs(86_400) * context.config.verify.keep_data_days;
         let (done, is_done) = tokio::sync::oneshot::channel();
-        write_aside(move || drop(done.send((retained.remove_if_due(now_ms, age_max), retained))));
+        write_in_background(move || {
+            drop(done.send((retained.remove_if_due(now_ms, age_max), retained)))
+        });
         match is_done.await {
             Ok((Ok(Some(reason)), retained)) => {
-                tracing::info!(path = %retained.path().display(), ?reason, "deleted the retained data directory");
+                tracing::info!(
+                    path = %retained.path().display(),
+                    ?reason,
+                    "deleted the retained data directory"
+                );
             }
             Ok((Err(error), _)) => {
                 tracing::warn!(%error, "failed to delete the retained data directory");

@@ -7,50 +7,63 @@ use quorate_types::{Epoch, GtidSet};
 use quorate_wire::v1::{ChecksumTableReply, ChecksumTableRequest};
 use tokio::sync::mpsc;
 
-use super::{Checksummed, HOLD_MAX, STEP_MAX, Verifier, within};
+use super::{ChecksumResult, ConsistencyChecker, OPERATION_TIMEOUT, WRITE_BLOCK_MAX, with_timeout};
 
-impl<N: Net> Verifier<N> {
+impl<N: Net> ConsistencyChecker<N> {
     /// Serves a checksum request with two replies: the first when the snapshot is taken, the second
     /// with the checksum. The error is a message for the user.
-    pub(super) async fn answer(
+    pub(super) async fn serve_checksum(
         &self,
         request: ChecksumTableRequest,
-        replies: &mpsc::Sender<Checksummed>,
+        replies: &mpsc::Sender<ChecksumResult>,
     ) -> Result<(), String> {
-        let Ok(_place) = self.places.try_acquire() else {
-            return Err("the replica is already running the maximum number of comparisons".to_owned());
+        let Ok(_slot) = self.snapshot_slots.try_acquire() else {
+            return Err(
+                "the replica is already running the maximum number of comparisons".to_owned(),
+            );
         };
         let executed = GtidSet::try_from_wire(&request.executed_gtid_set);
         let executed = executed.map_err(|error| error.to_string())?;
-        let epoch: Epoch = request.epoch.ok_or("the checksum request has no epoch")?.into();
+        let epoch: Epoch = request
+            .epoch
+            .ok_or("the checksum request has no epoch")?
+            .into();
         let table = TableName {
             schema: request.schema,
             table: request.table,
         };
-        let (mut session, mut watching) = (self.session().await?, self.session().await?);
-        let own = within(STEP_MAX, watching.identity()).await?.version;
-        let primary = Version::parse_supported(&request.server_version);
-        let primary = primary.map_err(|error| error.to_string())?;
-        if !own.same_series(primary) {
+        let (mut session, mut monitor) = (self.session().await?, self.session().await?);
+        let own_version = with_timeout(OPERATION_TIMEOUT, monitor.identity())
+            .await?
+            .version;
+        let primary_version = Version::parse_supported(&request.server_version);
+        let primary_version = primary_version.map_err(|error| error.to_string())?;
+        if !own_version.same_series(primary_version) {
             return Err(format!(
-                "the replica runs MySQL {own} and the primary runs {primary}; checksums are not \
+                "the replica runs MySQL {own_version} and the primary runs {primary_version}; checksums are not \
                  comparable between release series"
             ));
         }
-        let wait_s = HOLD_MAX.as_secs_f64();
-        if !within(STEP_MAX, session.executes(&executed, wait_s)).await? {
-            return Err("the replica is lagging, and did not execute the primary's transactions in time".to_owned());
+        let wait_s = WRITE_BLOCK_MAX.as_secs_f64();
+        if !with_timeout(OPERATION_TIMEOUT, session.wait_for_gtids(&executed, wait_s)).await? {
+            return Err(
+                "the replica is lagging, and did not execute the primary's transactions in time"
+                    .to_owned(),
+            );
         }
         let snapshot = self
             .server
-            .snapshot(session, watching, &table, self.table_max());
-        let snapshot = within(STEP_MAX, snapshot).await?;
+            .snapshot(session, monitor, &table, self.table_timeout());
+        let snapshot = with_timeout(OPERATION_TIMEOUT, snapshot).await?;
         // The feed sends no transaction of an epoch before the start of that epoch is applied on
         // this node. If the epoch still matches, the snapshot therefore contains nothing from a
         // later one.
         if self.context.applied_state().epoch != Some(epoch) {
-            return Err("the replica is in a different epoch than the primary that requested the \
-                 comparison".to_owned());
+            return Err(
+                "the replica is in a different epoch than the primary that requested the \
+                 comparison"
+                    .to_owned(),
+            );
         }
         let ready = ChecksumTableReply {
             missing: snapshot.is_none(),

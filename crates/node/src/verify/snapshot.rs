@@ -8,27 +8,27 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_mysqld::{ControlError, KeyRange, Session, TableName};
+use quorate_mysqld::{AdminSession, AdminSessionError, KeyRange, TableName};
 use quorate_net::Net;
-use quorate_types::{Epoch, chain};
+use quorate_types::{Epoch, error_chain};
 use quorate_wire::v1::ChecksumTableReply;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
-use super::{STEP_MAX, within};
-use crate::context::Context;
-use crate::server::logins::{Logins, ServerError};
+use super::{OPERATION_TIMEOUT, with_timeout};
+use crate::context::NodeContext;
+use crate::server::connector::{ServerAccessError, ServerConnector};
 
 /// The interval at which a running checksum checks whether it must be aborted, for example because
 /// it blocks another statement.
-const LOOK: Duration = Duration::from_millis(200);
-/// The maximum number of attempts to kill an abandoned checksum query, with a pause of [`STEP_MAX`]
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The maximum number of attempts to kill an abandoned checksum query, with a pause of [`OPERATION_TIMEOUT`]
 /// between them.
-const TRIES: u32 = 60;
+const KILL_ATTEMPTS: u32 = 60;
 
 /// A summary of a table's content that is compared between servers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Content {
+pub(crate) struct TableDigest {
     /// The row count and the checksum of the rows, as text.
     pub(crate) rows: String,
     /// Identifies the stopwords of the table's full-text indexes. Empty if it has no such index, or
@@ -36,14 +36,14 @@ pub(crate) struct Content {
     pub(crate) stop_words: String,
 }
 
-impl Content {
+impl TableDigest {
     /// The value of `rows` when the requested key range does not match the table's primary key. It
     /// is sent to other nodes and compared as a checksum, so the text must not change.
     pub(super) const OTHER_KEY: &str = "rows with another primary key";
     const NO_TABLE: &str = "no table";
 
     /// Extracts the digest from a replica's reply. Returns `None` if the reply contains no result.
-    pub(super) fn of_reply(reply: ChecksumTableReply) -> Option<Self> {
+    pub(super) fn from_reply(reply: ChecksumTableReply) -> Option<Self> {
         let rows = match reply.missing {
             true => Self::NO_TABLE.to_owned(),
             false => reply.checksum,
@@ -62,59 +62,59 @@ impl Content {
 
 /// Opens the sessions for consistency checks on this node's mysqld, and kills abandoned ones.
 #[derive(Clone)]
-pub(crate) struct Access<N> {
+pub(crate) struct CheckSessions<N> {
     pub(crate) net: N,
-    pub(crate) logins: Logins,
+    pub(crate) logins: ServerConnector,
     /// A file whose existence means that checksum queries may be running on mysqld, even after a
     /// restart of the node.
-    pub(crate) note: PathBuf,
+    pub(crate) flag_file: PathBuf,
     /// Serializes reads of stopwords, which go through a global variable of the server.
     pub(crate) stop_words_lock: Arc<Mutex<()>>,
 }
 
 /// An open snapshot of one table. If it is dropped while its checksum is being computed, the query
 /// is killed on mysqld.
-pub(super) struct Snapshot<N: Net> {
+pub(super) struct TableSnapshot<N: Net> {
     table: TableName,
-    pub(super) session: Session,
+    pub(super) session: AdminSession,
     /// A second session, which detects whether the snapshot blocks other statements.
-    watching: Session,
+    monitor: AdminSession,
     /// The time limit for computing the checksum.
-    longest: Duration,
-    server: Access<N>,
+    time_limit: Duration,
+    server: CheckSessions<N>,
 }
 
-impl<N: Net> Access<N> {
-    pub(super) async fn session(&self) -> Result<Session, ServerError> {
-        self.logins.control(&self.net).await
+impl<N: Net> CheckSessions<N> {
+    pub(super) async fn session(&self) -> Result<AdminSession, ServerAccessError> {
+        self.logins.control_session(&self.net).await
     }
 
     /// Opens a snapshot of `table`, or returns `None` if the table does not exist. DDL on the table
     /// waits until the snapshot has been read or dropped.
     pub(super) async fn snapshot(
         &self,
-        mut session: Session,
-        watching: Session,
+        mut session: AdminSession,
+        monitor: AdminSession,
         table: &TableName,
-        longest: Duration,
-    ) -> Result<Option<Snapshot<N>>, ControlError> {
-        session.begin_snapshot(longest).await?;
-        if !session.keep_definition(table).await? {
+        time_limit: Duration,
+    ) -> Result<Option<TableSnapshot<N>>, AdminSessionError> {
+        session.begin_snapshot(time_limit).await?;
+        if !session.lock_definition(table).await? {
             return Ok(None);
         }
-        Ok(Some(Snapshot {
+        Ok(Some(TableSnapshot {
             table: table.clone(),
             session,
-            watching,
-            longest,
+            monitor,
+            time_limit,
             server: self.clone(),
         }))
     }
 
     /// Returns a guard that, unless it is disarmed, kills the comparison running in `session` when
     /// it is dropped.
-    pub(super) fn ends_with_us(&self, session: &Session) -> EndOnDrop<N> {
-        EndOnDrop {
+    pub(super) fn kill_on_drop(&self, session: &AdminSession) -> KillSessionGuard<N> {
+        KillSessionGuard {
             server: self.clone(),
             id: Some(session.id()),
         }
@@ -122,53 +122,56 @@ impl<N: Net> Access<N> {
 
     /// Returns whether mysqld may still be running checksum queries that a previous process of this
     /// node started.
-    pub(crate) fn may_have_some_left(&self) -> bool {
-        self.note.exists()
+    pub(crate) fn may_have_orphans(&self) -> bool {
+        self.flag_file.exists()
     }
 
     /// Kills the comparisons that a previous process of this node left running on mysqld.
-    pub(crate) async fn end_what_is_left(self) {
-        if self.end_comparing(None).await {
-            let _ = std::fs::remove_file(&self.note);
+    pub(crate) async fn kill_orphans(self) {
+        if self.kill_comparisons(None).await {
+            let _ = std::fs::remove_file(&self.flag_file);
         }
     }
 
     /// Kills the comparison in the session `only`, or all comparisons, with retries. Returns
     /// whether mysqld confirmed that.
-    async fn end_comparing(&self, only: Option<u64>) -> bool {
-        for _ in 0..TRIES {
-            let ended = async {
+    async fn kill_comparisons(&self, only: Option<u64>) -> bool {
+        for _ in 0..KILL_ATTEMPTS {
+            let killed = async {
                 let mut session = self.session().await.ok()?;
-                session.end_comparing(only).await.ok()
+                session.kill_check_sessions(only).await.ok()
             };
-            if let Ok(Some(_)) = timeout(STEP_MAX, ended).await {
+            if let Ok(Some(_)) = timeout(OPERATION_TIMEOUT, killed).await {
                 return true;
             }
-            tokio::time::sleep(STEP_MAX).await;
+            tokio::time::sleep(OPERATION_TIMEOUT).await;
         }
         false
     }
 }
 
-impl<N: Net> Snapshot<N> {
+impl<N: Net> TableSnapshot<N> {
     /// Computes the checksum of `range`, or of the whole table. Aborts if this node leaves `epoch`.
     ///
     /// # Errors
     /// Returns a message for the user that explains why there is no checksum.
     pub(super) async fn checksum(
         mut self,
-        context: &Context,
+        context: &NodeContext,
         epoch: Epoch,
         range: Option<&KeyRange>,
-    ) -> Result<Content, String> {
+    ) -> Result<TableDigest, String> {
         // Create the flag file before the query starts. It is written only once, so that a stalled
         // disk does not block the runtime at every range.
-        if !self.server.note.exists() {
-            std::fs::write(&self.server.note, "")
-                .map_err(|error| format!("failed to create the file that records running \
-                     comparisons: {error}"))?;
+        if !self.server.flag_file.exists() {
+            std::fs::write(&self.server.flag_file, "").map_err(|error| {
+                format!(
+                    "failed to create the file that records running \
+                     comparisons: {error}"
+                )
+            })?;
         }
-        let end = self.server.ends_with_us(&self.session);
+        let kill_guard = self.server.kill_on_drop(&self.session);
         let read = async {
             match range {
                 Some(range) => self.session.checksum_range(&self.table, range).await,
@@ -178,25 +181,26 @@ impl<N: Net> Snapshot<N> {
         let read = tokio::select! {
             biased;
             read = read => read,
-            why = in_the_way(&mut self.watching, context, epoch) => return Err(why),
-            () = tokio::time::sleep(self.longest) => {
-                return Err(format!("reading the table took longer than {} s (verify.table_max_s)", self.longest.as_secs()));
+            reason = wait_for_abort_reason(&mut self.monitor, context, epoch) => return Err(reason),
+            () = tokio::time::sleep(self.time_limit) => {
+                return Err(format!("reading the table took longer than {} s (verify.table_max_s)", self.time_limit.as_secs()));
             }
         };
-        end.disarm();
-        let rows = read.map_err(|error| chain(&error))?;
-        let rows = rows.unwrap_or_else(|| Content::OTHER_KEY.to_owned());
+        kill_guard.disarm();
+        let rows = read.map_err(|error| error_chain(&error))?;
+        let rows = rows.unwrap_or_else(|| TableDigest::OTHER_KEY.to_owned());
         // The stopwords belong to the table's first range.
         if range.is_some_and(|range| !range.after.is_empty()) {
-            return Ok(Content {
+            return Ok(TableDigest {
                 rows,
-                ..Content::default()
+                ..TableDigest::default()
             });
         }
         let _only_reader = self.server.stop_words_lock.lock().await;
         // Not all MySQL versions report stopwords. The rows are compared regardless.
-        let stop_words = within(STEP_MAX, self.session.stop_words(&self.table)).await;
-        Ok(Content {
+        let stop_words =
+            with_timeout(OPERATION_TIMEOUT, self.session.stopword_config(&self.table)).await;
+        Ok(TableDigest {
             rows,
             stop_words: stop_words.ok().flatten().unwrap_or_default(),
         })
@@ -204,42 +208,49 @@ impl<N: Net> Snapshot<N> {
 }
 
 /// Waits until a running checksum must be aborted, and returns the reason.
-async fn in_the_way(watching: &mut Session, context: &Context, epoch: Epoch) -> String {
+async fn wait_for_abort_reason(
+    monitor: &mut AdminSession,
+    context: &NodeContext,
+    epoch: Epoch,
+) -> String {
     loop {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         if context.applied_state().epoch != Some(epoch) {
             return "the primary changed during the comparison".to_owned();
         }
-        match within(STEP_MAX, watching.somebody_waits_for_a_table()).await {
+        match with_timeout(OPERATION_TIMEOUT, monitor.has_table_lock_waiters()).await {
             Ok(false) => {}
-            Ok(true) => return "the comparison was aborted because another statement was waiting \
-                 for a table lock".to_owned(),
-            Err(why) => return why,
+            Ok(true) => {
+                return "the comparison was aborted because another statement was waiting \
+                 for a table lock"
+                    .to_owned();
+            }
+            Err(reason) => return reason,
         }
     }
 }
 
 /// A guard that kills a comparison's session on mysqld when it is dropped.
-pub(super) struct EndOnDrop<N: Net> {
-    server: Access<N>,
+pub(super) struct KillSessionGuard<N: Net> {
+    server: CheckSessions<N>,
     /// The id of the session to kill, or `None` once the guard is disarmed.
     id: Option<u64>,
 }
 
-impl<N: Net> EndOnDrop<N> {
+impl<N: Net> KillSessionGuard<N> {
     pub(super) fn disarm(mut self) {
         self.id = None;
     }
 }
 
-impl<N: Net> Drop for EndOnDrop<N> {
+impl<N: Net> Drop for KillSessionGuard<N> {
     fn drop(&mut self) {
         let (Some(id), Ok(runtime)) = (self.id, tokio::runtime::Handle::try_current()) else {
             return;
         };
         let server = self.server.clone();
         runtime.spawn(async move {
-            server.end_comparing(Some(id)).await;
+            server.kill_comparisons(Some(id)).await;
         });
     }
 }

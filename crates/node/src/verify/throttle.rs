@@ -11,13 +11,13 @@ const ROWS_MAX: u64 = 1_000_000;
 
 /// Keeps the check idle for all but `percent` of the time, and sizes its ranges.
 #[derive(Debug)]
-pub(super) struct Throttle {
+pub(super) struct CheckThrottle {
     percent: u32,
     idle_until: Instant,
     range_rows: u64,
 }
 
-impl Throttle {
+impl CheckThrottle {
     const ROWS_AT_START: u64 = 2_000;
 
     pub(super) fn new(percent: u32) -> Self {
@@ -65,20 +65,20 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn work_takes_the_configured_share_of_the_time() {
-        let mut throttle = Throttle::new(2);
+    async fn limits_work_to_configured_duty_cycle() {
+        let mut throttle = CheckThrottle::new(2);
         let start = Instant::now();
         for work_ms in [10, 4_000, 990] {
-            let began = throttle.acquire().await;
+            let started = throttle.acquire().await;
             tokio::time::sleep(Duration::from_millis(work_ms)).await;
-            throttle.charge(began.elapsed());
+            throttle.charge(started.elapsed());
         }
         assert_eq!((throttle.acquire().await - start).as_secs(), 250);
     }
 
     #[tokio::test]
-    async fn ranges_grow_gradually_and_shrink_at_once() {
-        let mut throttle = Throttle::new(2);
+    async fn ranges_grow_gradually_and_shrink_immediately() {
+        let mut throttle = CheckThrottle::new(2);
         let sizes = [0, 50, 1_000, 100_000].map(|read_ms| {
             throttle.adapt_range_rows(Duration::from_millis(read_ms));
             throttle.range_rows()

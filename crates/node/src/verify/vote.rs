@@ -5,22 +5,22 @@ use std::collections::BTreeSet;
 
 use quorate_types::{ClusterView, NodeId, NodeView, Role};
 
-use super::snapshot::Content;
+use super::snapshot::TableDigest;
 
 /// The servers that were compared, grouped by equal contents.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Vote {
+pub(super) struct ChecksumVote {
     primary: NodeId,
     groups: Vec<BTreeSet<NodeId>>,
     /// The number of servers in the cluster, including those that were not compared.
     servers: usize,
     /// The reason, if any, why a majority against the primary does not count.
-    veto: Option<Obstacle>,
+    veto: Option<RepairObstacle>,
 }
 
 /// The action that repairs an outvoted server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Remedy {
+pub(super) enum RepairAction {
     CloneReplica(NodeId),
     /// Switches over to `to`. The new primary compares the range again, and repairs the old one as
     /// a replica.
@@ -31,7 +31,7 @@ pub(super) enum Remedy {
 
 /// The reason why a mismatch is only reported, and not repaired automatically.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Obstacle {
+pub(super) enum RepairObstacle {
     #[error("no majority of the servers agrees")]
     NoMajority,
     #[error("no other replica could take over from the primary")]
@@ -43,8 +43,10 @@ pub(super) enum Obstacle {
          computes itself"
     )]
     StatementPending,
-    #[error("the replicas compute the rows of this table themselves, so they may all have made the \
-         same mistake")]
+    #[error(
+        "the replicas compute the rows of this table themselves, so they may all have made the \
+         same mistake"
+    )]
     ComputedRows,
     #[error("verify.repair is false")]
     Disabled,
@@ -52,9 +54,13 @@ pub(super) enum Obstacle {
     DailyLimit,
 }
 
-impl Vote {
-    pub(super) fn count(primary: NodeId, contents: &[(NodeId, Content)], servers: usize) -> Self {
-        let mut groups: Vec<(&Content, BTreeSet<NodeId>)> = Vec::new();
+impl ChecksumVote {
+    pub(super) fn count(
+        primary: NodeId,
+        contents: &[(NodeId, TableDigest)],
+        servers: usize,
+    ) -> Self {
+        let mut groups: Vec<(&TableDigest, BTreeSet<NodeId>)> = Vec::new();
         for (node, content) in contents {
             match groups.iter_mut().find(|(first, _)| first.matches(content)) {
                 Some((_, nodes)) => drop(nodes.insert(*node)),
@@ -79,7 +85,7 @@ impl Vote {
     pub(super) fn exclude_pending(&mut self, awaits_ddl_check: impl Fn(NodeId) -> bool) {
         let mut nodes = self.majority_against_primary().into_iter().flatten();
         if nodes.any(|node| awaits_ddl_check(*node)) {
-            self.veto = Some(Obstacle::StatementPending);
+            self.veto = Some(RepairObstacle::StatementPending);
         }
     }
 
@@ -87,7 +93,7 @@ impl Vote {
     /// same events, so their agreement is no independent evidence.
     pub(super) fn exclude_computed_rows(&mut self) {
         if self.majority_against_primary().is_some() {
-            self.veto = Some(Obstacle::ComputedRows);
+            self.veto = Some(RepairObstacle::ComputedRows);
         }
     }
 
@@ -113,27 +119,27 @@ impl Vote {
         others.flatten().copied().collect()
     }
 
-    pub(super) fn remedy(&self, view: &ClusterView) -> Result<Remedy, Obstacle> {
+    pub(super) fn repair_action(&self, view: &ClusterView) -> Result<RepairAction, RepairObstacle> {
         if let Some(veto) = self.veto {
             return Err(veto);
         }
-        let majority = self.majority().ok_or(Obstacle::NoMajority)?;
+        let majority = self.majority().ok_or(RepairObstacle::NoMajority)?;
         let is_repaired = |node: &NodeView| matches!(node.role, Role::Cloning | Role::Repairing);
         if view.nodes.values().any(is_repaired) {
-            return Err(Obstacle::RepairInProgress);
+            return Err(RepairObstacle::RepairInProgress);
         }
         let mut candidates = majority.iter().copied();
         let candidate = |id: &NodeId| view.nodes.get(id).is_some_and(NodeView::is_candidate);
         let to = candidates
             .find(candidate)
-            .ok_or(Obstacle::NoOtherCandidate)?;
+            .ok_or(RepairObstacle::NoOtherCandidate)?;
         if majority.contains(&self.primary) {
             let replica = self.suspects().first().copied();
             return replica
-                .map(Remedy::CloneReplica)
-                .ok_or(Obstacle::NoMajority);
+                .map(RepairAction::CloneReplica)
+                .ok_or(RepairObstacle::NoMajority);
         }
-        Ok(Remedy::MovePrimary { to })
+        Ok(RepairAction::MovePrimary { to })
     }
 }
 
@@ -144,10 +150,10 @@ mod tests {
 
     /// Builds a vote from one letter for each server's checksum, starting with the primary's. `-`
     /// is a server that was not compared.
-    fn vote(checksums: &str) -> (Vote, ClusterView) {
-        let content = |letter: char| Content {
+    fn vote(checksums: &str) -> (ChecksumVote, ClusterView) {
+        let content = |letter: char| TableDigest {
             rows: letter.to_string(),
-            ..Content::default()
+            ..TableDigest::default()
         };
         let servers = (1..).map(NodeId).zip(checksums.chars());
         let compared = servers.filter(|(_, letter)| *letter != '-');
@@ -160,34 +166,37 @@ mod tests {
             }
         };
         let view = cluster((0..checksums.len()).map(|at| node(role(at), true)));
-        (Vote::count(NodeId(1), &contents, checksums.len()), view)
+        (
+            ChecksumVote::count(NodeId(1), &contents, checksums.len()),
+            view,
+        )
     }
 
     #[test]
-    fn only_a_majority_of_all_servers_causes_a_repair() {
-        let clone = |id| Ok(Remedy::CloneReplica(NodeId(id)));
-        let move_to = |id| Ok(Remedy::MovePrimary { to: NodeId(id) });
+    fn repairs_only_with_majority_of_all_servers() {
+        let clone = |id| Ok(RepairAction::CloneReplica(NodeId(id)));
+        let move_to = |id| Ok(RepairAction::MovePrimary { to: NodeId(id) });
         for (checksums, suspects, remedy) in [
             ("aab", &[3][..], clone(3)),
             ("aba", &[2], clone(2)),
             ("abb", &[1], move_to(2)),
             ("aabbb", &[1, 2], move_to(3)),
             ("abaca", &[2, 4], clone(2)),
-            ("ab", &[2], Err(Obstacle::NoMajority)),
-            ("ab-", &[2], Err(Obstacle::NoMajority)),
-            ("abc", &[2, 3], Err(Obstacle::NoMajority)),
-            ("aabb", &[3, 4], Err(Obstacle::NoMajority)),
-            ("aab--", &[3], Err(Obstacle::NoMajority)),
+            ("ab", &[2], Err(RepairObstacle::NoMajority)),
+            ("ab-", &[2], Err(RepairObstacle::NoMajority)),
+            ("abc", &[2, 3], Err(RepairObstacle::NoMajority)),
+            ("aabb", &[3, 4], Err(RepairObstacle::NoMajority)),
+            ("aab--", &[3], Err(RepairObstacle::NoMajority)),
         ] {
             let (vote, view) = vote(checksums);
             let found: Vec<_> = vote.suspects().iter().map(|id| id.0).collect();
             assert_eq!(found, suspects, "{checksums}");
-            assert_eq!(vote.remedy(&view), remedy, "{checksums}");
+            assert_eq!(vote.repair_action(&view), remedy, "{checksums}");
         }
     }
 
     #[test]
-    fn the_last_candidate_is_not_repaired() {
+    fn never_repairs_last_failover_candidate() {
         let learner = NodeView {
             learner: true,
             ..node(Role::Replica, true)
@@ -197,28 +206,34 @@ mod tests {
             assert!(view.has_other_candidate(NodeId(3)));
             view.nodes.insert(NodeId(2), other);
             assert!(!view.has_other_candidate(NodeId(3)));
-            assert_eq!(vote.remedy(&view), Err(Obstacle::NoOtherCandidate));
+            assert_eq!(
+                vote.repair_action(&view),
+                Err(RepairObstacle::NoOtherCandidate)
+            );
         }
     }
 
     #[test]
-    fn computed_rows_protect_the_primary_but_not_a_replica() {
+    fn computed_rows_protect_only_primary() {
         for (checksums, remedy) in [
-            ("abb", Err(Obstacle::ComputedRows)),
-            ("aab", Ok(Remedy::CloneReplica(NodeId(3)))),
+            ("abb", Err(RepairObstacle::ComputedRows)),
+            ("aab", Ok(RepairAction::CloneReplica(NodeId(3)))),
         ] {
             let (mut vote, view) = vote(checksums);
             vote.exclude_computed_rows();
-            assert_eq!(vote.remedy(&view), remedy, "{checksums}");
+            assert_eq!(vote.repair_action(&view), remedy, "{checksums}");
             assert!(!vote.suspects().contains(&NodeId(1)), "{checksums}");
         }
     }
 
     #[test]
-    fn replicas_do_not_outvote_the_result_of_a_statement() {
+    fn pending_ddl_check_vetoes_replica_majority() {
         let (mut vote, view) = vote("abb");
         vote.exclude_pending(|id| id == NodeId(3));
-        assert_eq!(vote.remedy(&view), Err(Obstacle::StatementPending));
+        assert_eq!(
+            vote.repair_action(&view),
+            Err(RepairObstacle::StatementPending)
+        );
         assert_eq!(vote.suspects(), [NodeId(2), NodeId(3)]);
     }
 }

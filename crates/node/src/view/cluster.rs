@@ -8,88 +8,90 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use quorate_consensus::RaftView;
-use quorate_types::{ClusterView, Members, NodeId, NodeView, Role, Safety, Standing};
+use quorate_types::{ClusterView, FaultTolerance, Members, NodeId, NodeView, Role, Standing};
 use quorate_wire::RaftRole;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::context::Context;
-use crate::control::decisions::Decisions;
-use crate::findings::Control;
-use crate::history::recent::Lasting;
-use crate::history::samples::{MINUTE, MOMENT, Sampler};
-use crate::history::timeline::Timeline;
-use crate::history::{self, memory};
+use crate::context::NodeContext;
+use crate::control::decisions::ViewDecisions;
+use crate::history::recent::MessageDebouncer;
+use crate::history::samples::{ChartSampler, DAY_SAMPLE_INTERVAL, LIVE_SAMPLE_INTERVAL};
+use crate::history::timeline::EventTimeline;
+use crate::history::{self, facts};
 use crate::http::{
-    EventKind, HistoryEvent, HistoryJson, LiveJson, Sample, StatusJson, StatusSource,
+    ChartSample, HistoryEvent, HistoryEventKind, HistoryJson, LiveSamplesJson, StatusJson,
+    StatusSource,
 };
-use crate::tasks::Tasks;
-use crate::view::followers::Followers;
-use crate::view::held_up::held_up;
-use crate::view::own::OwnView;
-use crate::view::reports::{PeerReport, REPORT_MAX, Reports};
-use crate::view::safety::{Known, judge, more_cautious};
+use crate::shared_state::ControlSnapshot;
+use crate::tasks::BackgroundTasks;
+use crate::view::blocked_features::find_outdated_nodes;
+use crate::view::followers::FollowerLogLag;
+use crate::view::own::SelfReporter;
+use crate::view::reports::{PeerReport, PeerReports, REPORT_AGE_MAX};
+use crate::view::safety::{NodeSafetyInput, assess_safety, more_cautious};
 
 /// The interval at which the view is rebuilt, to pick up changes that cause no notification, such
 /// as lag or a silent peer.
-const LOOK: Duration = Duration::from_millis(50);
+const REFRESH_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The state against which each new view is compared, to produce log lines, events and chart
 /// samples.
-struct News {
+struct ChangeTracker {
     primary: Option<NodeId>,
     is_stale: bool,
-    safety: Lasting,
-    timeline: Timeline,
+    safety: MessageDebouncer,
+    timeline: EventTimeline,
     /// The samplers for the last day and for the last five minutes.
-    samplers: [Sampler; 2],
+    samplers: [ChartSampler; 2],
 }
 
 /// The task that builds and publishes the cluster view. It also supplies the data for the HTTP
 /// status.
 #[derive(Clone)]
-pub(crate) struct ViewMaker {
-    context: Arc<Context>,
-    own: OwnView,
-    reports: watch::Receiver<Reports>,
+pub(crate) struct ClusterViewBuilder {
+    context: Arc<NodeContext>,
+    own: SelfReporter,
+    reports: watch::Receiver<PeerReports>,
 }
 
-impl ViewMaker {
+impl ClusterViewBuilder {
     pub(crate) fn start(
-        own: OwnView,
-        reports: watch::Receiver<Reports>,
-        context: &Arc<Context>,
-        tasks: &mut Tasks,
+        own: SelfReporter,
+        reports: watch::Receiver<PeerReports>,
+        context: &Arc<NodeContext>,
+        tasks: &mut BackgroundTasks,
     ) -> Self {
-        let maker = Self {
+        let builder = Self {
             context: context.clone(),
             own,
             reports,
         };
-        let control = context.latest.control.subscribe();
-        tasks.spawn(maker.clone().run(control));
-        tasks.spawn(history::keep(context.recent.clone()));
-        tasks.spawn(memory::keep(context.memory.clone()));
-        maker
+        let control = context.shared.control.subscribe();
+        tasks.spawn(builder.clone().run(control));
+        tasks.spawn(history::persist(context.recent.clone()));
+        tasks.spawn(facts::persist(context.memory.clone()));
+        builder
     }
 
-    async fn run(self, mut control: watch::Receiver<Control>) {
-        let mut look = tokio::time::interval(LOOK);
-        look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
-        let mut set_primary = self.context.consensus.set_primary();
+    async fn run(self, mut control: watch::Receiver<ControlSnapshot>) {
+        let mut ticker = tokio::time::interval(REFRESH_INTERVAL);
+        ticker.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
+        let mut set_primary = self.context.consensus.last_set_primary();
         let mut raft = self.context.consensus.view();
-        let refresh = &self.context.latest.status_refresh;
+        let refresh = &self.context.shared.status_refresh;
         let (mut status_requests, mut reports) = (refresh.requests(), self.reports.clone());
         let mut leader = None;
-        let mut decisions = Decisions::new(&self.context);
-        let mut followers = Followers::default();
+        let mut decisions = ViewDecisions::new(&self.context);
+        let mut followers = FollowerLogLag::default();
         let now = Instant::now();
-        let mut news = News {
+        let mut tracker = ChangeTracker {
             primary: None,
             is_stale: false,
-            safety: Lasting::default(),
-            timeline: Timeline::default(),
-            samplers: [MINUTE, MOMENT].map(|every| Sampler::new(every, now)),
+            safety: MessageDebouncer::default(),
+            timeline: EventTimeline::default(),
+            samplers: [DAY_SAMPLE_INTERVAL, LIVE_SAMPLE_INTERVAL]
+                .map(|every| ChartSampler::new(every, now)),
         };
         loop {
             // The Raft state changes thousands of times per second. Rebuild the view at once only
@@ -102,7 +104,7 @@ impl ViewMaker {
                     before != leader
                 }
                 Ok(()) = control.changed() => true,
-                _ = look.tick() => true,
+                _ = ticker.tick() => true,
                 Ok(()) = status_requests.changed() => true,
                 Ok(()) = reports.changed() => refresh.is_pending(),
                 else => return,
@@ -111,13 +113,13 @@ impl ViewMaker {
                 continue;
             }
             let confirmed_at = self.oldest_poll();
-            let view = self.make(&mut followers);
+            let view = self.build_view(&mut followers);
             let participation = &self.context.participation;
-            participation.set_heard(self.hears_a_leader());
-            participation.set_left_out(self.is_left_out());
+            participation.set_leader_contact(self.has_leader_contact());
+            participation.set_excluded(self.is_excluded());
             decisions.on_view(&view).await;
-            self.tell(&mut news, &view);
-            self.context.roles.publish(view);
+            self.report_changes(&mut tracker, &view);
+            self.context.serving.publish(view);
             refresh.confirm(confirmed_at);
         }
     }
@@ -134,16 +136,16 @@ impl ViewMaker {
     }
 
     /// Logs, counts and records the changes since the previous view.
-    fn tell(&self, news: &mut News, view: &ClusterView) {
-        let next = view.primary.or(news.primary);
-        let before = std::mem::replace(&mut news.primary, next);
+    fn report_changes(&self, tracker: &mut ChangeTracker, view: &ClusterView) {
+        let next = view.primary.or(tracker.primary);
+        let before = std::mem::replace(&mut tracker.primary, next);
         if before.is_some() && before != next {
             self.context.metrics.primary_changes.inc();
         }
         let id = self.context.node();
         let is_stale = view.nodes.get(&id).is_some_and(|own| own.is_stale);
-        let was_stale = std::mem::replace(&mut news.is_stale, is_stale);
-        let reads = match (was_stale, is_stale) {
+        let was_stale = std::mem::replace(&mut tracker.is_stale, is_stale);
+        let lag_change = match (was_stale, is_stale) {
             (false, true) => Some(format!(
                 "the replication lag of node {id} exceeds the limit: reads are routed to other nodes"
             )),
@@ -152,40 +154,42 @@ impl ViewMaker {
             )),
             _ => None,
         };
-        let safety = news.safety.look(view.safety_line(), Instant::now());
-        for what in [reads, safety].into_iter().flatten() {
-            tracing::info!(status = %what, "cluster health changed");
-            self.context.recent.note_as(EventKind::Safety, what);
+        let safety = tracker.safety.observe(view.safety_line(), Instant::now());
+        for text in [lag_change, safety].into_iter().flatten() {
+            tracing::info!(status = %text, "cluster health changed");
+            self.context
+                .recent
+                .record_as(HistoryEventKind::Safety, text);
         }
-        self.record(news, view);
+        self.record(tracker, view);
     }
 
     /// Adds samples and events to the history.
-    fn record(&self, news: &mut News, view: &ClusterView) {
+    fn record(&self, tracker: &mut ChangeTracker, view: &ClusterView) {
         let (context, now) = (&self.context, Instant::now());
         let (recent, wall_ms) = (&context.recent, context.clock.wall_ms());
         for PeerReport { report, .. } in self.reports.borrow().values() {
-            for order in &report.orders {
-                recent.hear_order(order);
+            for request in &report.admin_events {
+                recent.merge_admin_request(request);
             }
         }
-        let [day, live] = &mut news.samplers;
-        let timed = |sample: Sample| Sample {
+        let [day, live] = &mut tracker.samplers;
+        let timed = |sample: ChartSample| ChartSample {
             at_ms: wall_ms,
             ..sample
         };
-        if let Some(sample) = day.look(view, now) {
+        if let Some(sample) = day.observe(view, now) {
             recent.history().add_sample(timed(sample));
         }
-        if let Some(sample) = live.look(view, now) {
-            recent.history().add_live(timed(sample));
+        if let Some(sample) = live.observe(view, now) {
+            recent.history().add_live_sample(timed(sample));
         }
         let members = context.members();
-        let events = news
+        let events = tracker
             .timeline
-            .look(view, &members, &recent.handed_over(), now);
+            .observe(view, &members, &recent.switchover_epochs(), now);
         for (event, since) in events {
-            if event.kind == EventKind::Failover {
+            if event.kind == HistoryEventKind::Failover {
                 context.metrics.failovers.inc();
             }
             let age = u64::try_from(now.duration_since(since).as_millis()).unwrap_or_default();
@@ -196,29 +200,29 @@ impl ViewMaker {
         }
     }
 
-    fn make(&self, followers: &mut Followers) -> ClusterView {
+    fn build_view(&self, followers: &mut FollowerLogLag) -> ClusterView {
         let state = self.context.applied_state();
         let raft = self.context.raft_view();
         let reports = self.reports.borrow().clone();
-        if let Some(leader) = raft.leader.filter(|_| self.hears_a_leader())
+        if let Some(leader) = raft.leader.filter(|_| self.has_leader_contact())
             && let Some(PeerReport { report, .. }) = reports.get(&leader.node)
         {
-            self.own.on_leader(report.applied);
+            self.own.record_leader_applied(report.applied);
         }
         let own = self.context.node();
-        let mut ids = self.context.book.nodes();
+        let mut ids = self.context.address_book.nodes();
         ids.insert(own);
         let node = |id: NodeId| {
             let mut view = match reports.get(&id) {
                 _ if id == own => self.own.view(),
                 Some(peer) if peer.is_current() => peer.report.view.clone(),
-                silent => {
+                last => {
                     let member = state.members.get(&id).cloned().unwrap_or_default();
                     NodeView {
-                        message: silence(silent.map(|peer| peer.received_at.elapsed())),
+                        message: unreachable_message(last.map(|peer| peer.received_at.elapsed())),
                         gate_address: member.gate_address,
                         mysql_address: member.mysql_address,
-                        host: silent.map_or_else(String::new, |peer| peer.report.view.host.clone()),
+                        host: last.map_or_else(String::new, |peer| peer.report.view.host.clone()),
                         program_version: self.context.memory.version(id),
                         ..NodeView::default()
                     }
@@ -233,19 +237,19 @@ impl ViewMaker {
             (id, view)
         };
         let nodes = ids.into_iter().map(node).collect();
-        let (known, now_ms) = (&self.context.memory, self.context.clock.wall_ms());
-        known.note_versions(&nodes);
+        let (facts, now_ms) = (&self.context.memory, self.context.clock.wall_ms());
+        facts.record_versions(&nodes);
         for PeerReport { report, .. } in reports.values() {
-            known.note_archive(report.last_archive_ms, now_ms);
-            known.note_backup(report.last_backup_ms, now_ms);
-            known.note_proof(report.last_proof_ms, now_ms);
+            facts.record_archive(report.last_archive_ms, now_ms);
+            facts.record_backup(report.last_backup_ms, now_ms);
+            facts.record_verification(report.last_trial_restore_ms, now_ms);
         }
         ClusterView {
-            held_up: held_up(&nodes, &state.members),
-            archive_age_s: memory::age_s(known.last_archive_ms(now_ms), now_ms),
-            backup_age_s: memory::age_s(known.last_backup_ms(now_ms), now_ms),
-            backup_proof_age_s: memory::age_s(known.last_proof_ms(now_ms), now_ms),
-            safety: self.safety(&nodes, &raft, &state.members, followers),
+            held_up: find_outdated_nodes(&nodes, &state.members),
+            archive_age_s: facts::age_s(facts.last_archive_ms(now_ms), now_ms),
+            backup_age_s: facts::age_s(facts.last_backup_ms(now_ms), now_ms),
+            backup_proof_age_s: facts::age_s(facts.last_verification_ms(now_ms), now_ms),
+            safety: self.assess_safety(&nodes, &raft, &state.members, followers),
             cluster: Some(self.context.cluster),
             term: raft.term,
             leader: raft.leader.map(|leader| leader.node),
@@ -254,66 +258,67 @@ impl ViewMaker {
             applied: state.index(),
             accepted: (*state.accepted).clone(),
             nodes,
-            retention: self.context.latest.retention.borrow().clone(),
+            retention: self.context.shared.retention.borrow().clone(),
         }
     }
 
     /// Computes the cluster's fault tolerance from the given nodes. A follower also takes the
     /// leader's result into account, because only the leader knows how far the other logs are.
     /// Returns `None` if this node is not a member.
-    fn safety(
+    fn assess_safety(
         &self,
         nodes: &BTreeMap<NodeId, NodeView>,
         raft: &RaftView,
         members: &Members,
-        followers: &mut Followers,
-    ) -> Option<Safety> {
+        followers: &mut FollowerLogLag,
+    ) -> Option<FaultTolerance> {
         let now = Instant::now();
-        followers.look(raft, now);
+        followers.observe(raft, now);
         if raft.voters.is_empty() || (self.context.participation.is_removed() && !raft.is_leader) {
             return None;
         }
         let leader = raft
             .leader
-            .filter(|_| !raft.is_leader && self.hears_a_leader());
+            .filter(|_| !raft.is_leader && self.has_leader_contact());
         let reports = self.reports.borrow();
-        let answered = self.context.consensus.lease().answered();
+        let answered = self.context.consensus.lease().acked_heartbeats();
         let boot_time = self.context.clock.boot_time();
-        let silent = |id| Some(boot_time.saturating_sub(*answered.get(&id)?));
-        let known = nodes.iter().map(|(id, view)| {
+        let heartbeat_age = |id| Some(boot_time.saturating_sub(*answered.get(&id)?));
+        let inputs = nodes.iter().map(|(id, view)| {
             let member = members.get(id);
             let is_learner = member.is_some_and(|member| member.standing == Standing::Learner);
-            let known = Known {
+            let inputs = NodeSafetyInput {
                 view,
-                is_to_vote: !is_learner || !view.learner,
+                is_intended_voter: !is_learner || !view.learner,
                 has_server: member.map_or(view.role != Role::Witness, |member| !member.witness),
-                is_refused: raft.is_leader && self.context.consensus.is_refused(*id),
+                is_rejected: raft.is_leader && self.context.consensus.is_peer_rejected(*id),
                 is_overdue: reports.get(id).is_some_and(PeerReport::is_overdue),
-                late: followers.late(*id, raft, silent(*id), now),
+                log_lag: followers.lag(*id, raft, heartbeat_age(*id), now),
             };
-            (*id, known)
+            (*id, inputs)
         });
-        let own = judge(&known.collect());
-        let of_leader = leader.and_then(|leader| reports.get(&leader.node)?.report.safety.clone());
-        Some(more_cautious(own, of_leader))
+        let own = assess_safety(&inputs.collect());
+        let from_leader =
+            leader.and_then(|leader| reports.get(&leader.node)?.report.safety.clone());
+        Some(more_cautious(own, from_leader))
     }
 
     /// Returns whether this node is in contact with a Raft leader that counts it as a member:
     /// either this node with a valid lease, or a peer whose recent report confirms it. Raft's own
     /// state is not enough: a node that was removed during a partition is never notified, and its
     /// state would look current forever.
-    fn hears_a_leader(&self) -> bool {
+    fn has_leader_contact(&self) -> bool {
         let context = &self.context;
         let Some(leader) = context.raft_view().leader else {
             return false;
         };
         if leader.node == context.node() {
-            return context.roles.lease_holds(context.clock.boot_time());
+            return context.serving.has_valid_lease(context.clock.boot_time());
         }
         let reports = self.reports.borrow();
         reports.get(&leader.node).is_some_and(|peer| {
             let report = &peer.report;
-            peer.received_at.elapsed() < REPORT_MAX
+            peer.received_at.elapsed() < REPORT_AGE_MAX
                 && report.raft == RaftRole::Leader
                 && (report.members.is_empty() || report.members.contains(&context.node()))
                 && report.term == leader.term
@@ -322,13 +327,13 @@ impl ViewMaker {
 
     /// Returns whether a recent report from a leader of the current or a later term omits this node
     /// from the members.
-    fn is_left_out(&self) -> bool {
+    fn is_excluded(&self) -> bool {
         let raft = self.context.raft_view();
         let reports = self.reports.borrow();
         !raft.is_leader
             && reports.values().any(|peer| {
                 let report = &peer.report;
-                peer.received_at.elapsed() < REPORT_MAX
+                peer.received_at.elapsed() < REPORT_AGE_MAX
                     && report.raft == RaftRole::Leader
                     && report.term >= raft.term
                     && !report.members.is_empty()
@@ -338,8 +343,8 @@ impl ViewMaker {
 }
 
 /// Returns the status message for an unreachable node, given the age of its last report.
-fn silence(lasts: Option<Duration>) -> String {
-    match lasts.map(|lasts| lasts.as_secs()) {
+fn unreachable_message(age: Option<Duration>) -> String {
+    match age.map(|age| age.as_secs()) {
         None => "no response since the reporting node started".to_owned(),
         Some(0..2) => "the connection to the node failed".to_owned(),
         Some(seconds @ 2..120) => format!("no response for {seconds} s"),
@@ -348,14 +353,14 @@ fn silence(lasts: Option<Duration>) -> String {
     }
 }
 
-impl StatusSource for ViewMaker {
+impl StatusSource for ClusterViewBuilder {
     fn refresh(&self) -> BoxFuture<'_, ()> {
-        self.context.latest.status_refresh.wait().boxed()
+        self.context.shared.status_refresh.wait().boxed()
     }
 
     fn status(&self) -> StatusJson {
         let mut status = StatusJson::from_view(&self.context.cluster_view());
-        status.recent = self.context.recent.list();
+        status.recent = self.context.recent.recent_events();
         status.node = Some(self.context.node().0);
         let name = &self.context.config.cluster_name;
         status.name = name.clone().unwrap_or_default();
@@ -367,12 +372,12 @@ impl StatusSource for ViewMaker {
         context.recent.history().json(context.clock.wall_ms())
     }
 
-    fn live(&self) -> LiveJson {
+    fn live(&self) -> LiveSamplesJson {
         let context = &self.context;
-        context.recent.history().live(context.clock.wall_ms())
+        context.recent.history().live_json(context.clock.wall_ms())
     }
 
-    fn healthy(&self) -> Result<(), String> {
+    fn check_health(&self) -> Result<(), String> {
         let view = self.context.cluster_view();
         match view.nodes.get(&self.context.node()) {
             Some(own) if own.healthy && !own.is_stale => Ok(()),

@@ -9,26 +9,26 @@ use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 use tokio::time::Instant;
 
-use crate::history::samples::MOMENT;
+use crate::history::samples::LIVE_SAMPLE_INTERVAL;
 use crate::lock::lock;
 
 /// The interval between readings of the commit histogram. It matches the resolution of the live
 /// charts.
-const LOOK: Duration = MOMENT;
+const READING_INTERVAL: Duration = LIVE_SAMPLE_INTERVAL;
 /// The number of readings that the mean covers, which add up to one minute.
-const LOOKS: usize = 30;
+const WINDOW_READINGS: usize = 30;
 
 /// A reading of the commit histogram: the total latency in seconds, and the number of commits.
-type Totals = (f64, u64);
+type HistogramTotals = (f64, u64);
 
 /// The mean commit latency of the last minute, derived from a cumulative histogram.
 #[derive(Clone, Default)]
-pub(crate) struct CommitLatency(Arc<Mutex<Looks>>);
+pub(crate) struct CommitLatency(Arc<Mutex<LatencyWindow>>);
 
 #[derive(Default)]
-struct Looks {
-    totals: VecDeque<Totals>,
-    at: Option<Instant>,
+struct LatencyWindow {
+    totals: VecDeque<HistogramTotals>,
+    last_read_at: Option<Instant>,
     mean_us: u64,
 }
 
@@ -36,23 +36,26 @@ impl CommitLatency {
     /// Returns the mean commit latency of the last minute in microseconds, or 0 if there were no
     /// commits.
     pub(crate) fn mean_us(&self, commits: &Histogram, now: Instant) -> u64 {
-        let mut looks = lock(&self.0);
-        if looks.at.is_none_or(|at| now.duration_since(at) >= LOOK) {
-            looks.at = Some(now);
-            looks.add(totals(commits).unwrap_or_default());
+        let mut window = lock(&self.0);
+        if window
+            .last_read_at
+            .is_none_or(|last_read_at| now.duration_since(last_read_at) >= READING_INTERVAL)
+        {
+            window.last_read_at = Some(now);
+            window.add(read_totals(commits).unwrap_or_default());
         }
-        looks.mean_us
+        window.mean_us
     }
 }
 
-impl Looks {
-    fn add(&mut self, (sum, count): Totals) {
+impl LatencyWindow {
+    fn add(&mut self, (sum, count): HistogramTotals) {
         let (sum_before, count_before) = self.totals.front().copied().unwrap_or((sum, count));
         self.mean_us = match count.saturating_sub(count_before) {
             0 => 0,
             commits => ((sum - sum_before) * 1e6 / commits as f64) as u64,
         };
-        if self.totals.len() == LOOKS {
+        if self.totals.len() == WINDOW_READINGS {
             self.totals.pop_front();
         }
         self.totals.push_back((sum, count));
@@ -61,7 +64,7 @@ impl Looks {
 
 /// Reads the sum and the count of a histogram. `prometheus_client` exposes them only in its text
 /// encoding.
-fn totals(commits: &Histogram) -> Option<Totals> {
+fn read_totals(commits: &Histogram) -> Option<HistogramTotals> {
     let mut registry = Registry::default();
     registry.register("commits", "", commits.clone());
     let mut text = String::new();
@@ -76,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_mean_is_of_the_last_minute() {
+    fn mean_covers_last_minute() {
         let start = Instant::now();
         let commits = Histogram::new([0.001]);
         let latency = CommitLatency::default();
@@ -86,7 +89,7 @@ mod tests {
         commits.observe(0.004);
         assert_eq!((mean(1), mean(2)), (0, 3000));
         commits.observe(0.009);
-        let means: Vec<_> = (2..=32).map(|look| mean(2 * look)).collect();
+        let means: Vec<_> = (2..=32).map(|reading| mean(2 * reading)).collect();
         assert_eq!(means, [vec![5000; 29], vec![9000, 0]].concat());
     }
 }

@@ -10,113 +10,118 @@ use quorate_types::{GtidSet, LogIndex, NodeView, Role};
 use quorate_wire::{NodeReport, RaftRole};
 use tokio::time::Instant;
 
-use crate::context::Context;
-use crate::findings::due::TOLD_AS;
-use crate::findings::{Control, Health};
-use crate::server::errant::name_way_out;
-use crate::server::pulse::UNRESPONSIVE;
+use crate::context::NodeContext;
+use crate::server::errant::append_remedy;
 use crate::server::settings_history;
+use crate::server::watchdog::UNRESPONSIVE;
+use crate::shared_state::pending_checks::PENDING_CHECKS_KEY;
+use crate::shared_state::{ControlSnapshot, ServerHealth};
+use crate::view::blocked_features::VERSION;
 use crate::view::commit_latency::CommitLatency;
-use crate::view::held_up::VERSION;
-use crate::view::lag::{Lag, Progress};
+use crate::view::lag::{ReplicationLagTracker, ReplicationProgress};
 
-const REMOVED: &str = "this node was removed from the cluster and serves no clients; add it again \
+const REMOVED_MESSAGE: &str = "this node was removed from the cluster and serves no clients; add it again \
      with `quorate members add`, or delete its directories";
 
-const JUST_STARTED: &str = "this node has just started and briefly does not vote in elections";
+const JUST_STARTED_MESSAGE: &str =
+    "this node has just started and briefly does not vote in elections";
 
-const STALE: &str = "replication lag exceeds the limit; this replica serves no reads until it has \
+const STALE_MESSAGE: &str = "replication lag exceeds the limit; this replica serves no reads until it has \
      caught up";
-const CATCHES_UP: &str =
-    "catching up; this replica serves no reads until the primary has checked its tables for consistency";
-const NOT_COMPARED: &str = "this replica has applied statements whose results each server computes \
+const CATCHING_UP_MESSAGE: &str = "catching up; this replica serves no reads until the primary has checked its tables for consistency";
+const UNCHECKED_MESSAGE: &str = "this replica has applied statements whose results each server computes \
      itself, and serves no reads until the primary has checked the tables for consistency";
 
 /// The time after a start during which the status does not claim that no clone donor is left. The
 /// peers may not have reported yet, and their servers may be starting too.
-const UNREPORTED_MAX: Duration = Duration::from_secs(10);
+const STARTUP_GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 /// Builds this node's [`NodeView`] for the status, and the [`NodeReport`] that its peers poll.
 #[derive(Clone)]
-pub(crate) struct OwnView {
-    context: Arc<Context>,
+pub(crate) struct SelfReporter {
+    context: Arc<NodeContext>,
     gate: GateHandle,
     proxy: ProxyHandle,
     started_at: Instant,
-    lag: Lag,
+    lag: ReplicationLagTracker,
     commit_latency: CommitLatency,
 }
 
-impl OwnView {
-    pub(crate) fn new(context: &Arc<Context>, gate: GateHandle, proxy: ProxyHandle) -> Self {
+impl SelfReporter {
+    pub(crate) fn new(context: &Arc<NodeContext>, gate: GateHandle, proxy: ProxyHandle) -> Self {
         Self {
             context: context.clone(),
             gate,
             proxy,
             started_at: Instant::now(),
-            lag: Lag::default(),
+            lag: ReplicationLagTracker::default(),
             commit_latency: CommitLatency::default(),
         }
     }
 
     /// Records the index up to which the Raft leader has applied its log, for measuring this node's
     /// lag.
-    pub(crate) fn on_leader(&self, applied: LogIndex) {
-        self.lag.on_leader(applied, Instant::now());
+    pub(crate) fn record_leader_applied(&self, applied: LogIndex) {
+        self.lag.record_leader_applied(applied, Instant::now());
     }
 
     pub(crate) fn view(&self) -> NodeView {
-        let (context, latest) = (&self.context, &self.context.latest);
+        let (context, latest) = (&self.context, &self.context.shared);
         let control = latest.control.borrow().clone();
         let health = self.health();
-        let holds = context.roles.lease_holds(context.clock.boot_time());
+        let has_lease = context.serving.has_valid_lease(context.clock.boot_time());
         let raft = context.raft_view();
-        let leads = raft.is_leader;
-        let removed = context.participation.is_removed() && !leads;
-        let role = match holds {
+        let is_leader = raft.is_leader;
+        let removed = context.participation.is_removed() && !is_leader;
+        let role = match has_lease {
             // Whatever the state of its server, a removed node lets nothing through its gate and no
             // replica follows it.
             _ if removed => Role::Fenced,
             true => control.role_with_lease,
             false => control.role_without_lease,
         };
-        let sits_out =
-            matches!(role, Role::Replica | Role::Witness) && context.consensus.sits_out();
-        let out = context.consensus.folder().why_out();
+        let is_abstaining =
+            matches!(role, Role::Replica | Role::Witness) && context.consensus.is_in_vote_delay();
+        let raft_dir_problem = context.consensus.raft_dir_state().exclusion_reason();
         let healthy = match role {
-            _ if sits_out || out.is_some() => false,
-            Role::Primary | Role::Replica => health.fit,
-            Role::Witness => leads || context.participation.is_heard(),
+            _ if is_abstaining || raft_dir_problem.is_some() => false,
+            Role::Primary | Role::Replica => health.is_healthy,
+            Role::Witness => is_leader || context.participation.has_leader_contact(),
             _ => false,
         };
         let message = match role {
-            _ if removed => Some(REMOVED.to_owned()),
-            _ if out.is_some() => out.map(str::to_owned),
-            _ if sits_out => Some(JUST_STARTED.to_owned()),
-            Role::Witness if !healthy => Some("this witness has no contact with a Raft leader".to_owned()),
-            role => self.at_work(role, &control, &health.message),
+            _ if removed => Some(REMOVED_MESSAGE.to_owned()),
+            _ if raft_dir_problem.is_some() => raft_dir_problem.map(str::to_owned),
+            _ if is_abstaining => Some(JUST_STARTED_MESSAGE.to_owned()),
+            Role::Witness if !healthy => {
+                Some("this witness has no contact with a Raft leader".to_owned())
+            }
+            role => self.unhealthy_message(role, &control, &health.message),
         };
-        let message = message.map(|message| match self.started_at.elapsed() < UNREPORTED_MAX {
-            true => message,
-            false => name_way_out(message, &control.phase, &context.cluster_view()),
-        });
+        let message =
+            message.map(
+                |message| match self.started_at.elapsed() < STARTUP_GRACE_PERIOD {
+                    true => message,
+                    false => append_remedy(message, &control.phase, &context.cluster_view()),
+                },
+            );
         let progress = self.progress(&health.executed);
         let lag_max = context.config.read_only.max_lag;
-        let (lag, is_late) = self.lag.look(progress, lag_max, Instant::now());
-        let is_stale = is_late && role == Role::Replica;
-        let computed_late = latest.due.borrow().told_late();
+        let (lag, exceeds_max_lag) = self.lag.observe(progress, lag_max, Instant::now());
+        let is_stale = exceeds_max_lag && role == Role::Replica;
+        let computed_late = latest.pending_checks.borrow().late_as_json();
         let backlog = latest.backlog.borrow().clone();
         let commits = &context.metrics.capture.acknowledged;
         NodeView {
             role,
             healthy,
             message: match healthy {
-                true => why_no_reads(is_stale, &computed_late, progress).to_owned(),
+                true => no_reads_message(is_stale, &computed_late, progress).to_owned(),
                 false => message.unwrap_or_default(),
             },
-            gate_address: context.config.reached_at.gate.to_string(),
+            gate_address: context.config.advertised.gate.to_string(),
             mysql_address: context.config.mysql_address(),
-            lag_transactions: progress.lacks,
+            lag_transactions: progress.missing,
             lag_ms: u64::try_from(lag.as_millis()).unwrap_or(u64::MAX),
             is_stale,
             busy_ms: u64::try_from(backlog.remaining.as_millis()).unwrap_or(u64::MAX),
@@ -126,26 +131,26 @@ impl OwnView {
             server_version: health.version,
             learner: raft.learners.contains(&context.node()),
             sessions: self.gate.read_only_sessions(),
-            kept_cuts: latest.kept_cuts.borrow().clone(),
+            kept_cuts: latest.discarded_transactions.borrow().clone(),
             log: *latest.log.borrow(),
-            differs: latest.differs.borrow().iter().cloned().collect(),
+            differs: latest.mismatched_tables.borrow().iter().cloned().collect(),
             computed_late,
             settings: self.settings(),
             host: context.host_name.clone(),
             commit_us: self.commit_latency.mean_us(commits, Instant::now()),
             program_version: VERSION.to_owned(),
-            bound_sessions: self.proxy.bound_sessions(),
-            table_change: latest.table_change.borrow().clone(),
+            bound_sessions: self.proxy.pinned_sessions(),
+            table_change: latest.schema_change.borrow().clone(),
             following: latest.following.borrow().clone(),
         }
     }
 
     /// Returns the last health check, overridden by the watchdog, which notices a hang sooner.
-    fn health(&self) -> Health {
-        let latest = &self.context.latest;
+    fn health(&self) -> ServerHealth {
+        let latest = &self.context.shared;
         let mut health = latest.health.borrow().clone();
-        if health.fit && *latest.unresponsive.borrow() {
-            (health.fit, health.message) = (false, UNRESPONSIVE.to_owned());
+        if health.is_healthy && *latest.unresponsive.borrow() {
+            (health.is_healthy, health.message) = (false, UNRESPONSIVE.to_owned());
         }
         health
     }
@@ -154,25 +159,26 @@ impl OwnView {
     /// the pending consistency checks and the settings history. A node without settings reports an
     /// empty map, as older versions do.
     fn settings(&self) -> SharedSettings {
-        let latest = &self.context.latest;
+        let latest = &self.context.shared;
         let mut settings = (**latest.settings.borrow()).clone();
         if !settings.is_empty() {
-            let due = latest.due.borrow().kept();
-            let due = serde_json::to_string(&due).expect("pending checks always serialize to JSON");
-            settings.insert(TOLD_AS.to_owned(), due);
+            let pending_checks = latest.pending_checks.borrow().snapshot();
+            let pending_checks = serde_json::to_string(&pending_checks)
+                .expect("pending checks always serialize to JSON");
+            settings.insert(PENDING_CHECKS_KEY.to_owned(), pending_checks);
             let history = serde_json::to_string(&**latest.settings_history.borrow());
             let history = history.expect("the settings history always serializes to JSON");
-            settings.insert(settings_history::TOLD_AS.to_owned(), history);
+            settings.insert(settings_history::SETTINGS_HISTORY_KEY.to_owned(), history);
         }
         settings
     }
 
-    fn progress(&self, executed: &GtidSet) -> Progress {
+    fn progress(&self, executed: &GtidSet) -> ReplicationProgress {
         let context = &self.context;
         let accepted = context.accepted();
-        Progress {
+        ReplicationProgress {
             accepted: accepted.count(),
-            lacks: match context.config.witness {
+            missing: match context.config.witness {
                 true => 0,
                 false => accepted.difference(executed).count(),
             },
@@ -182,16 +188,21 @@ impl OwnView {
 
     /// Returns the status message of an unhealthy node: the reason for its state, or the progress
     /// of its current job. A clone shows both.
-    fn at_work(&self, role: Role, control: &Control, health: &str) -> Option<String> {
-        let doing = self.context.latest.doing.borrow().clone();
-        let why = &control.message;
+    fn unhealthy_message(
+        &self,
+        role: Role,
+        control: &ControlSnapshot,
+        health: &str,
+    ) -> Option<String> {
+        let job_progress = self.context.shared.job_progress.borrow().clone();
+        let reason = &control.message;
         if role == Role::Cloning {
-            return Some(match doing.is_empty() {
-                true => why.clone(),
-                false => format!("{doing}; reason for the clone: {why}"),
+            return Some(match job_progress.is_empty() {
+                true => reason.clone(),
+                false => format!("{job_progress}; reason for the clone: {reason}"),
             });
         }
-        let texts = [why, health, &doing, meaning(role)];
+        let texts = [reason, health, &job_progress, default_message(role)];
         texts
             .into_iter()
             .find(|text| !text.is_empty())
@@ -212,39 +223,47 @@ impl OwnView {
                 _ => RaftRole::Learner,
             },
             incarnation: context.identity.incarnation,
-            server_uuid: context.latest.health.borrow().uuid,
+            server_uuid: context.shared.health.borrow().uuid,
             term: raft.term,
             leader: raft.leader.map(|leader| leader.node),
-            last: raft.last_log.unwrap_or(LogIndex::ZERO),
+            last_index: raft.last_log.unwrap_or(LogIndex::ZERO),
             applied: *context.consensus.applied().borrow(),
             apply_level: APPLY_LEVEL,
             members: raft.voters.union(&raft.learners).copied().collect(),
             safety: context.cluster_view().safety.clone(),
             last_archive_ms: context.memory.last_archive_ms(now_ms),
             last_backup_ms: context.memory.last_backup_ms(now_ms),
-            last_proof_ms: context.memory.last_proof_ms(now_ms),
-            orders: context.recent.orders(),
+            last_trial_restore_ms: context.memory.last_verification_ms(now_ms),
+            admin_events: context.recent.admin_requests(),
         }
     }
 }
 
 /// Returns the reason why a healthy node serves no reads, or an empty string if it serves them.
-fn why_no_reads(is_stale: bool, computed_late: &str, progress: Progress) -> &'static str {
+fn no_reads_message(
+    is_stale: bool,
+    computed_late: &str,
+    progress: ReplicationProgress,
+) -> &'static str {
     match (is_stale, computed_late.is_empty()) {
-        (true, _) => STALE,
-        (false, false) if progress.lacks > 0 => CATCHES_UP,
-        (false, false) => NOT_COMPARED,
+        (true, _) => STALE_MESSAGE,
+        (false, false) if progress.missing > 0 => CATCHING_UP_MESSAGE,
+        (false, false) => UNCHECKED_MESSAGE,
         (false, true) => "",
     }
 }
 
 /// Returns the default status message for an unhealthy node in this role, which is used if no
 /// specific one is available.
-fn meaning(role: Role) -> &'static str {
+fn default_message(role: Role) -> &'static str {
     match role {
-        Role::Fenced => "this node cannot reach a majority: writes are blocked, and its server \
-             serves no reads",
-        Role::Promoting => "being promoted to primary: writes are blocked until the promotion completes",
+        Role::Fenced => {
+            "this node cannot reach a majority: writes are blocked, and its server \
+             serves no reads"
+        }
+        Role::Promoting => {
+            "being promoted to primary: writes are blocked until the promotion completes"
+        }
         Role::Demoting => {
             "being demoted to a replica: writes are blocked until the next primary is ready"
         }

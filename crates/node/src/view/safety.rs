@@ -11,43 +11,45 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_types::{NodeId, NodeView, Role, Safety};
+use quorate_types::{FaultTolerance, NodeId, NodeView, Role};
 
 /// The Raft log lag above which a follower counts as not keeping up. Every follower lags briefly in
 /// a burst of writes or after a large transaction.
-const LATE_MAX: Duration = Duration::from_secs(5);
+const LOG_LAG_MAX: Duration = Duration::from_secs(5);
 
 /// The facts about one node from which the cluster's fault tolerance is computed.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Known<'a> {
+pub(crate) struct NodeSafetyInput<'a> {
     /// The node's latest description of itself, which includes whether it votes.
     pub(crate) view: &'a NodeView,
     /// Whether the node is a voter or will become one automatically, as opposed to a learner that
     /// an operator added.
-    pub(crate) is_to_vote: bool,
+    pub(crate) is_intended_voter: bool,
     pub(crate) has_server: bool,
     /// Whether the node's votes and acknowledgements are rejected, because its Raft directory is
     /// unregistered or outdated.
-    pub(crate) is_refused: bool,
+    pub(crate) is_rejected: bool,
     /// Whether the node has missed several polls, but not enough to be shown as down.
     pub(crate) is_overdue: bool,
     /// How long the node's Raft log has been behind, as far as the leader knows.
-    pub(crate) late: Duration,
+    pub(crate) log_lag: Duration,
 }
 
-impl Known<'_> {
+impl NodeSafetyInput<'_> {
     fn votes(&self) -> bool {
         !self.view.learner
     }
 
     /// Returns the reason why this node does not count towards a majority, or `None` if it does.
-    fn vote_lacks(&self) -> Option<&'static str> {
+    fn quorum_problem(&self) -> Option<&'static str> {
         match self.view.role {
             Role::Down => Some("is unreachable"),
             _ if !self.votes() => Some("is not a voter yet"),
-            _ if self.is_refused => Some("has a Raft directory that the cluster rejects: see its \
-                 status message"),
-            _ if self.late > LATE_MAX => {
+            _ if self.is_rejected => Some(
+                "has a Raft directory that the cluster rejects: see its \
+                 status message",
+            ),
+            _ if self.log_lag > LOG_LAG_MAX => {
                 Some("is falling behind the leader's Raft log: its disk or the network is slow")
             }
             _ => None,
@@ -55,11 +57,13 @@ impl Known<'_> {
     }
 
     /// Returns the reason why this node's server could not be the primary, or `None` if it could.
-    fn server_lacks(&self) -> Option<&'static str> {
+    fn server_problem(&self) -> Option<&'static str> {
         match self.view.role {
             _ if !self.has_server => Some("has no MySQL server"),
-            _ if self.view.log.is_full => Some("cannot accept writes: its Raft log is near its \
-                 disk budget"),
+            _ if self.view.log.is_full => Some(
+                "cannot accept writes: its Raft log is near its \
+                 disk budget",
+            ),
             Role::Replica if self.view.may_differ() => {
                 Some("has a server whose data may differ from the primary's")
             }
@@ -76,12 +80,12 @@ impl Known<'_> {
         }
     }
 
-    fn is_heard(&self) -> bool {
-        self.vote_lacks().is_none()
+    fn counts_for_quorum(&self) -> bool {
+        self.quorum_problem().is_none()
     }
 
     fn is_intact(&self) -> bool {
-        self.is_heard() && self.view.healthy && !self.is_overdue
+        self.counts_for_quorum() && self.view.healthy && !self.is_overdue
     }
 
     /// Returns the reason why a reachable voter is not fully healthy. A promotion has none here,
@@ -89,65 +93,67 @@ impl Known<'_> {
     fn impairment(&self) -> Option<&'static str> {
         match self.view.healthy {
             true => self.is_overdue.then_some("is slow to respond"),
-            false if self.has_server => self.server_lacks(),
+            false if self.has_server => self.server_problem(),
             false => Some("is unhealthy"),
         }
     }
 
     fn could_be_primary(&self) -> bool {
-        self.is_heard() && self.server_lacks().is_none()
+        self.counts_for_quorum() && self.server_problem().is_none()
     }
 }
 
 /// Computes how many node failures the cluster survives, whether it accepts writes, and the reasons
 /// for any shortfall.
-pub(crate) fn judge(nodes: &BTreeMap<NodeId, Known<'_>>) -> Safety {
-    let count = |wanted: fn(&Known<'_>) -> bool| nodes.values().filter(|node| wanted(node)).count();
+pub(crate) fn assess_safety(nodes: &BTreeMap<NodeId, NodeSafetyInput<'_>>) -> FaultTolerance {
+    let count = |predicate: fn(&NodeSafetyInput<'_>) -> bool| {
+        nodes.values().filter(|node| predicate(node)).count()
+    };
     let voters = count(|node| node.votes());
     let needed = voters / 2 + 1;
-    let (heard, servers) = (
-        count(|node| node.is_heard()),
+    let (available, servers) = (
+        count(|node| node.counts_for_quorum()),
         count(|node| node.could_be_primary()),
     );
-    let by_votes = heard.saturating_sub(needed);
+    let by_votes = available.saturating_sub(needed);
     let by_servers = servers.saturating_sub(1);
     let by_health = count(|node| node.is_intact()).saturating_sub(needed);
     let survives = by_health.min(by_servers);
-    let at_best = at_best(
-        count(|node| node.is_to_vote),
-        count(|node| node.is_to_vote && node.has_server),
+    let at_best = best_case_tolerance(
+        count(|node| node.is_intended_voter),
+        count(|node| node.is_intended_voter && node.has_server),
     );
 
-    let has_majority = heard >= needed;
+    let has_majority = available >= needed;
     let few_votes = by_votes < at_best || !has_majority;
     // Without a majority the state of the servers is irrelevant.
     let few_servers = has_majority && (by_servers < at_best || servers == 0);
     let few_intact = has_majority && by_health < at_best;
     let mut reasons = Vec::new();
-    for (id, node) in nodes.iter().filter(|(_, node)| node.is_to_vote) {
-        let lacks = match node.vote_lacks() {
+    for (id, node) in nodes.iter().filter(|(_, node)| node.is_intended_voter) {
+        let problem = match node.quorum_problem() {
             // The node's server is unavailable too, but one reason per node is enough.
-            Some(why) => {
-                Some(why).filter(|_| few_votes || few_intact || (few_servers && node.has_server))
+            Some(reason) => {
+                Some(reason).filter(|_| few_votes || few_intact || (few_servers && node.has_server))
             }
             None => node
-                .server_lacks()
+                .server_problem()
                 .filter(|_| few_servers && node.has_server)
                 .or(node.impairment().filter(|_| few_intact)),
         };
-        reasons.extend(lacks.map(|why| format!("node {id} {why}")));
+        reasons.extend(problem.map(|reason| format!("node {id} {reason}")));
     }
     if at_best == 0 {
-        reasons.extend(by_configuration(nodes));
+        reasons.extend(configuration_limits(nodes));
     }
     let no_writes = match has_majority {
-        true => no_writes(nodes, servers),
+        true => write_block_reason(nodes, servers),
         false => format!(
-            "no majority: writes are blocked, and reads will stop too ({heard} of {voters} voters \
+            "no majority: writes are blocked, and reads will stop too ({available} of {voters} voters \
              are available, {needed} are needed)"
         ),
     };
-    Safety {
+    FaultTolerance {
         survives: u32::try_from(survives).unwrap_or(u32::MAX),
         survives_at_best: u32::try_from(at_best.max(survives)).unwrap_or(u32::MAX),
         reasons,
@@ -156,9 +162,12 @@ pub(crate) fn judge(nodes: &BTreeMap<NodeId, Known<'_>>) -> Safety {
 }
 
 /// Returns the leader's assessment, unless it promises more than this node's own view of the nodes supports.
-pub(crate) fn more_cautious(own: Safety, of_leader: Option<Safety>) -> Safety {
+pub(crate) fn more_cautious(
+    own: FaultTolerance,
+    from_leader: Option<FaultTolerance>,
+) -> FaultTolerance {
     let (survives, takes_writes) = (own.survives, own.no_writes.is_empty());
-    of_leader
+    from_leader
         .filter(|leader| {
             leader.survives <= survives && (takes_writes || !leader.no_writes.is_empty())
         })
@@ -167,23 +176,28 @@ pub(crate) fn more_cautious(own: Safety, of_leader: Option<Safety>) -> Safety {
 
 /// Returns the number of failures that this many voters and servers survive if all of them are
 /// healthy.
-fn at_best(voters: usize, servers: usize) -> usize {
+fn best_case_tolerance(voters: usize, servers: usize) -> usize {
     let by_votes = voters.saturating_sub(1) / 2;
     by_votes.min(servers.saturating_sub(1))
 }
 
 /// Returns the reasons why the cluster, as configured, survives no failure even when all nodes are
 /// healthy.
-fn by_configuration(nodes: &BTreeMap<NodeId, Known<'_>>) -> Vec<String> {
-    let learners = nodes.iter().filter(|(_, node)| !node.is_to_vote);
+fn configuration_limits(nodes: &BTreeMap<NodeId, NodeSafetyInput<'_>>) -> Vec<String> {
+    let learners = nodes.iter().filter(|(_, node)| !node.is_intended_voter);
     let mut reasons: Vec<String> = learners
-        .map(|(id, _)| format!("node {id} is a learner: make it a voter with `quorate members promote`"))
+        .map(|(id, _)| {
+            format!("node {id} is a learner: make it a voter with `quorate members promote`")
+        })
         .collect();
-    let voters = nodes.values().filter(|node| node.is_to_vote).count();
+    let voters = nodes.values().filter(|node| node.is_intended_voter).count();
     reasons.push(match voters {
         0 | 1 => "the cluster has only one voter: three are needed to survive a failure".to_owned(),
-        2 => "the cluster has two voters, and a majority needs both: three are needed to survive a \
-             failure".to_owned(),
+        2 => {
+            "the cluster has two voters, and a majority needs both: three are needed to survive a \
+             failure"
+                .to_owned()
+        }
         _ => "only one voter has a MySQL server".to_owned(),
     });
     reasons
@@ -191,20 +205,24 @@ fn by_configuration(nodes: &BTreeMap<NodeId, Known<'_>>) -> Vec<String> {
 
 /// Returns the reason why writes are unavailable although a majority is reachable, or an empty
 /// string if the primary accepts them.
-fn no_writes(nodes: &BTreeMap<NodeId, Known<'_>>, servers: usize) -> String {
-    let with = |role| nodes.iter().find(|(_, node)| node.view.role == role);
-    if let Some((id, node)) = with(Role::Primary) {
+fn write_block_reason(nodes: &BTreeMap<NodeId, NodeSafetyInput<'_>>, servers: usize) -> String {
+    let with_role = |role| nodes.iter().find(|(_, node)| node.view.role == role);
+    if let Some((id, node)) = with_role(Role::Primary) {
         return match node.view.log.is_full {
-            true => format!("the Raft log of node {id} is near its disk budget: writes are rejected"),
+            true => {
+                format!("the Raft log of node {id} is near its disk budget: writes are rejected")
+            }
             false => String::new(),
         };
     }
-    if let Some((id, _)) = with(Role::Promoting) {
+    if let Some((id, _)) = with_role(Role::Promoting) {
         return format!("node {id} is being promoted to primary: writes are blocked");
     }
-    match with(Role::Fenced) {
-        Some((id, _)) => format!("node {id} was the primary and cannot reach a majority: writes \
-             are blocked"),
+    match with_role(Role::Fenced) {
+        Some((id, _)) => format!(
+            "node {id} was the primary and cannot reach a majority: writes \
+             are blocked"
+        ),
         None if servers == 0 => "no server can become the primary: writes are blocked".to_owned(),
         None => "no node is the primary yet: writes are blocked".to_owned(),
     }
@@ -240,27 +258,30 @@ mod tests {
         view
     }
 
-    fn judged(letters: &str) -> Safety {
-        let views: Vec<(char, NodeView)> = letters.chars().map(|one| (one, view(one))).collect();
-        let known = |(letter, view)| Known {
+    fn assess(letters: &str) -> FaultTolerance {
+        let views: Vec<(char, NodeView)> = letters
+            .chars()
+            .map(|letter| (letter, view(letter)))
+            .collect();
+        let to_input = |(letter, view)| NodeSafetyInput {
             view,
-            is_to_vote: letter != 'L',
+            is_intended_voter: letter != 'L',
             has_server: !"Wwd".contains(letter),
-            is_refused: letter == 'O',
+            is_rejected: letter == 'O',
             is_overdue: letter == 'T',
-            late: match letter {
-                'S' => LATE_MAX * 2,
-                _ => LATE_MAX,
+            log_lag: match letter {
+                'S' => LOG_LAG_MAX * 2,
+                _ => LOG_LAG_MAX,
             },
         };
-        let nodes = views.iter().map(|(letter, view)| known((*letter, view)));
-        judge(&(1..).map(NodeId).zip(nodes).collect())
+        let nodes = views.iter().map(|(letter, view)| to_input((*letter, view)));
+        assess_safety(&(1..).map(NodeId).zip(nodes).collect())
     }
 
-    const SILENT: &str = "is unreachable";
+    const UNREACHABLE: &str = "is unreachable";
     const CLONED: &str = "has a server that is being cloned";
     const SLOW: &str = "is falling behind the leader's Raft log: its disk or the network is slow";
-    const OLD: &str = "has a Raft directory that the cluster rejects: see its status message";
+    const REJECTED: &str = "has a Raft directory that the cluster rejects: see its status message";
     const FULL: &str = "cannot accept writes: its Raft log is near its disk budget";
 
     /// Each letter is a node:
@@ -272,7 +293,7 @@ mod tests {
     ///   directory;
     /// - F a primary and f a replica with a full log.
     #[test]
-    fn failures_that_are_survived_and_the_reasons_against_more() {
+    fn computes_survived_failures_and_reasons() {
         type Case<'a> = (&'a str, u32, u32, &'a [(u64, &'a str)]);
         let cases: &[Case<'_>] = &[
             ("PRR", 1, 1, &[]),
@@ -282,16 +303,16 @@ mod tests {
             ("PRRL", 1, 1, &[]),
             ("MRR", 0, 1, &[]),
             // A node that was allowed to fail has failed.
-            ("PRD", 0, 1, &[(3, SILENT)]),
-            ("PRd", 0, 1, &[(3, SILENT)]),
-            ("PRRD", 0, 1, &[(4, SILENT)]),
-            ("PRRRD", 1, 2, &[(5, SILENT)]),
-            ("PDD", 0, 1, &[(2, SILENT), (3, SILENT)]),
-            ("XDD", 0, 1, &[(2, SILENT), (3, SILENT)]),
+            ("PRD", 0, 1, &[(3, UNREACHABLE)]),
+            ("PRd", 0, 1, &[(3, UNREACHABLE)]),
+            ("PRRD", 0, 1, &[(4, UNREACHABLE)]),
+            ("PRRRD", 1, 2, &[(5, UNREACHABLE)]),
+            ("PDD", 0, 1, &[(2, UNREACHABLE), (3, UNREACHABLE)]),
+            ("XDD", 0, 1, &[(2, UNREACHABLE), (3, UNREACHABLE)]),
             // These nodes do not count towards a majority, however healthy their servers are.
             ("PRJ", 0, 1, &[(3, "is not a voter yet")]),
             ("PRS", 0, 1, &[(3, SLOW)]),
-            ("PRO", 0, 1, &[(3, OLD)]),
+            ("PRO", 0, 1, &[(3, REJECTED)]),
             // An unhealthy voter counts as a failure.
             ("PRC", 0, 1, &[(3, CLONED)]),
             ("PRU", 0, 1, &[(3, "has a server that is not replicating")]),
@@ -324,11 +345,13 @@ mod tests {
             ("FRR", 1, 1, &[]),
         ];
         for (letters, survives, at_best, reasons) in cases {
-            let told = judged(letters);
-            let reasons = reasons.iter().map(|(id, why)| format!("node {id} {why}"));
-            let wanted = (*survives, *at_best, reasons.collect::<Vec<_>>());
-            let found = (told.survives, told.survives_at_best, told.reasons);
-            assert_eq!(found, wanted, "{letters}");
+            let safety = assess(letters);
+            let reasons = reasons
+                .iter()
+                .map(|(id, reason)| format!("node {id} {reason}"));
+            let expected = (*survives, *at_best, reasons.collect::<Vec<_>>());
+            let found = (safety.survives, safety.survives_at_best, safety.reasons);
+            assert_eq!(found, expected, "{letters}");
         }
     }
 
@@ -339,29 +362,33 @@ mod tests {
             ("PRR", "PRS", "PRS"),
             ("DRR", "PRS", "DRR"),
         ] {
-            let found = more_cautious(judged(own), Some(judged(leader)));
-            assert_eq!(found, judged(expected), "{own} {leader}");
+            let found = more_cautious(assess(own), Some(assess(leader)));
+            assert_eq!(found, assess(expected), "{own} {leader}");
         }
     }
 
     #[test]
-    fn what_was_configured_to_survive_nothing_says_so_and_lacks_nothing() {
+    fn explains_configuration_without_fault_tolerance() {
         for (letters, reason) in [
             ("P", "one voter"),
             ("PR", "two voters"),
             ("PL", "node 2 is a learner"),
         ] {
-            let told = judged(letters);
-            assert_eq!((told.survives, told.survives_at_best), (0, 0), "{letters}");
-            assert!(told.reasons[0].contains(reason), "{letters}: {told:?}");
-            assert_eq!(told.no_writes, "", "{letters}");
+            let safety = assess(letters);
+            assert_eq!(
+                (safety.survives, safety.survives_at_best),
+                (0, 0),
+                "{letters}"
+            );
+            assert!(safety.reasons[0].contains(reason), "{letters}: {safety:?}");
+            assert_eq!(safety.no_writes, "", "{letters}");
         }
-        assert_eq!(judged("PD").reasons[0], format!("node 2 {SILENT}"));
+        assert_eq!(assess("PD").reasons[0], format!("node 2 {UNREACHABLE}"));
     }
 
     #[test]
-    fn whoever_waits_with_a_write_is_told_for_what() {
-        for (letters, why) in [
+    fn explains_why_writes_are_blocked() {
+        for (letters, reason) in [
             ("PRR", ""),
             ("PUW", ""),
             ("XDD", "no majority"),
@@ -373,9 +400,9 @@ mod tests {
             ("CZW", "no server can become the primary"),
             ("RRD", "no node is the primary yet"),
         ] {
-            let told = judged(letters).no_writes;
-            assert!(told.starts_with(why), "{letters}: {told}");
-            assert_eq!(told.is_empty(), why.is_empty(), "{letters}: {told}");
+            let safety = assess(letters).no_writes;
+            assert!(safety.starts_with(reason), "{letters}: {safety}");
+            assert_eq!(safety.is_empty(), reason.is_empty(), "{letters}: {safety}");
         }
     }
 }

@@ -18,63 +18,68 @@ use quorate_types::NodeId;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 
-use crate::LocalNames;
-use crate::fresh::{FreshPort, Freshness, NEW_SESSION_WAIT_MAX, READ_WAIT_MAX};
+use crate::ServerLocalViews;
+use crate::fresh::{
+    FRESH_READ_TIMEOUT, FreshReadCoordinator, NEW_SESSION_READ_TIMEOUT, ReadFreshness,
+};
 use crate::locked::locked;
-use crate::packets::frames::{HEADER_BYTES, LOGIN_BYTES_MAX, payload_length};
+use crate::packets::frames::{HEADER_BYTES, MAX_LOGIN_BYTES, payload_length};
 
 /// The connection attribute with which a client selects its freshness level.
-const ATTRIBUTE: &str = "quorate_read";
+const FRESHNESS_ATTRIBUTE: &str = "quorate_read";
 
 /// A session's freshness requirement, which applies to every replica that it reads from.
-pub(crate) struct Terms {
-    port: Arc<FreshPort>,
+pub(crate) struct SessionFreshness {
+    coordinator: Arc<FreshReadCoordinator>,
     /// Whether requests must be checked at all. Read for every chunk, hence atomic.
-    waits: AtomicBool,
+    must_wait: AtomicBool,
     /// The requested level, or the error message for the client if its attribute was invalid.
-    asked: Mutex<Result<Freshness, String>>,
+    requested: Mutex<Result<ReadFreshness, String>>,
     /// The error from the last freshness wait that timed out.
-    late: Mutex<Option<String>>,
+    timeout_error: Mutex<Option<String>>,
     /// Whether the session has already read from a server.
     has_read: AtomicBool,
 }
 
-impl Terms {
-    pub(crate) fn new(port: Arc<FreshPort>) -> Self {
-        let freshness = port.by_default();
+impl SessionFreshness {
+    pub(crate) fn new(coordinator: Arc<FreshReadCoordinator>) -> Self {
+        let freshness = coordinator.default_freshness();
         Self {
-            port,
-            waits: AtomicBool::new(freshness.waits()),
-            asked: Mutex::new(Ok(freshness)),
-            late: Mutex::default(),
+            coordinator,
+            must_wait: AtomicBool::new(freshness.needs_read_index()),
+            requested: Mutex::new(Ok(freshness)),
+            timeout_error: Mutex::default(),
             has_read: AtomicBool::new(false),
         }
     }
 
     /// Applies the `quorate_read` attribute of the client's login packet, if the packet can be
     /// parsed and has one.
-    pub(crate) fn read(&self, login: &[u8]) {
-        let Some(value) = attribute(login, ATTRIBUTE) else {
+    pub(crate) fn apply_login(&self, login: &[u8]) {
+        let Some(value) = attribute(login, FRESHNESS_ATTRIBUTE) else {
             return;
         };
-        let asked = value.parse::<Freshness>();
-        let asked = asked.map_err(|error| format!("connection attribute quorate_read: {error}"));
-        let waits = asked.as_ref().map_or(true, |freshness| freshness.waits());
-        *locked(&self.asked) = asked;
-        self.waits.store(waits, Ordering::Release);
+        let requested = value.parse::<ReadFreshness>();
+        let requested =
+            requested.map_err(|error| format!("connection attribute quorate_read: {error}"));
+        let must_wait = requested
+            .as_ref()
+            .map_or(true, |freshness| freshness.needs_read_index());
+        *locked(&self.requested) = requested;
+        self.must_wait.store(must_wait, Ordering::Release);
     }
 
     /// Takes the error of the last freshness wait that timed out, if any. Fails if the requested
     /// level is invalid, in which case no other server can serve the session either.
-    pub(crate) fn take_late(&self) -> Result<Option<String>, String> {
-        self.asked()?;
-        Ok(locked(&self.late).take())
+    pub(crate) fn take_timeout_error(&self) -> Result<Option<String>, String> {
+        self.requested()?;
+        Ok(locked(&self.timeout_error).take())
     }
 
     /// Returns the message for the client if the session was closed because of its freshness
     /// requirement.
-    pub(crate) fn why_ended(&self) -> Option<String> {
-        self.take_late().unwrap_or_else(Some)
+    pub(crate) fn close_reason(&self) -> Option<String> {
+        self.take_timeout_error().unwrap_or_else(Some)
     }
 
     /// Checks whether a replica is recent enough to take this session. If it is not, the caller
@@ -82,12 +87,12 @@ impl Terms {
     ///
     /// A session that has already read requires fully up-to-date data, so that it never sees older
     /// data after a migration.
-    pub(crate) async fn are_met_by(&self, node: NodeId) -> Result<(), String> {
-        let asked = match self.has_read.load(Ordering::Relaxed) {
-            true => Freshness::Within(Duration::ZERO),
-            false => self.asked().unwrap_or_default(),
+    pub(crate) async fn check_replica(&self, node: NodeId) -> Result<(), String> {
+        let requested = match self.has_read.load(Ordering::Relaxed) {
+            true => ReadFreshness::Within(Duration::ZERO),
+            false => self.requested().unwrap_or_default(),
         };
-        self.wait(node, Instant::now(), asked, NEW_SESSION_WAIT_MAX)
+        self.wait(node, Instant::now(), requested, NEW_SESSION_READ_TIMEOUT)
             .await
     }
 
@@ -96,41 +101,45 @@ impl Terms {
     pub(crate) async fn wait(
         &self,
         node: NodeId,
-        since: Instant,
-        freshness: Freshness,
-        longest: Duration,
+        connected_at: Instant,
+        freshness: ReadFreshness,
+        max_wait: Duration,
     ) -> Result<(), String> {
-        match freshness.waits() {
-            true => self.port.wait(node, since, freshness, longest).await,
+        match freshness.needs_read_index() {
+            true => {
+                self.coordinator
+                    .wait(node, connected_at, freshness, max_wait)
+                    .await
+            }
             false => Ok(()),
         }
     }
 
-    pub(crate) async fn local_names(&self, node: NodeId) -> Result<Arc<LocalNames>, String> {
-        self.port.local_names(node).await
+    pub(crate) async fn local_views(&self, node: NodeId) -> Result<Arc<ServerLocalViews>, String> {
+        self.coordinator.local_views(node).await
     }
 
     /// Records that the session has read from a server.
-    pub(crate) fn reads(&self) {
+    pub(crate) fn mark_has_read(&self) {
         self.has_read.store(true, Ordering::Relaxed);
     }
 
     /// Returns the requested freshness level, or the error message for the client if it is invalid.
-    pub(crate) fn asked(&self) -> Result<Freshness, String> {
-        locked(&self.asked).clone()
+    pub(crate) fn requested(&self) -> Result<ReadFreshness, String> {
+        locked(&self.requested).clone()
     }
 
     /// Wraps a connection to a replica so that each request waits until the replica is recent
     /// enough.
-    pub(crate) fn guard(self: &Arc<Self>, node: NodeId, gate: BoxIo) -> BoxIo {
-        BoxIo::new(Guarded {
+    pub(crate) fn wrap_connection(self: &Arc<Self>, node: NodeId, gate: BoxIo) -> BoxIo {
+        BoxIo::new(FreshReadStream {
             gate,
             node,
-            since: Instant::now(),
-            terms: self.clone(),
+            connected_at: Instant::now(),
+            requirement: self.clone(),
             login: Some(Vec::new()),
-            waiting: Mutex::new(None),
-            may_pass: false,
+            pending_wait: Mutex::new(None),
+            is_wait_done: false,
         })
     }
 }
@@ -140,68 +149,79 @@ impl Terms {
 fn attribute(login: &[u8], name: &str) -> Option<String> {
     let payload = Bytes::copy_from_slice(login.get(HEADER_BYTES..)?);
     let login = HandshakeResponse::parse(&payload).ok()?;
-    let mut all = login.attributes.into_iter();
-    all.find_map(|(known, value)| (known == name).then_some(value))
+    let mut attributes = login.attributes.into_iter();
+    attributes.find_map(|(key, value)| (key == name).then_some(value))
 }
 
 /// A backend connection whose writes wait until the replica is recent enough.
-struct Guarded {
+struct FreshReadStream {
     gate: BoxIo,
     node: NodeId,
-    since: Instant,
-    terms: Arc<Terms>,
+    connected_at: Instant,
+    requirement: Arc<SessionFreshness>,
     /// Buffers the client's login packet until it is complete, then becomes `None`.
     login: Option<Vec<u8>>,
     /// The freshness wait in progress. Only the session's task accesses it, so the mutex is never
     /// contended.
-    waiting: Mutex<Option<BoxFuture<'static, Result<(), String>>>>,
+    pending_wait: Mutex<Option<BoxFuture<'static, Result<(), String>>>>,
     /// Whether the wait for the next chunk has already succeeded.
-    may_pass: bool,
+    is_wait_done: bool,
 }
 
-impl Guarded {
+impl FreshReadStream {
     /// Polls until the replica is recent enough for the bytes that the client is sending now.
     fn poll_fresh(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if self.may_pass || self.login.is_some() || !self.terms.waits.load(Ordering::Acquire) {
+        if self.is_wait_done
+            || self.login.is_some()
+            || !self.requirement.must_wait.load(Ordering::Acquire)
+        {
             return Poll::Ready(Ok(()));
         }
-        let waiting = self.waiting.get_mut();
-        let waiting = waiting.unwrap_or_else(PoisonError::into_inner);
-        let wait = match waiting {
+        let pending_wait = self.pending_wait.get_mut();
+        let pending_wait = pending_wait.unwrap_or_else(PoisonError::into_inner);
+        let wait = match pending_wait {
             Some(wait) => wait,
             None => {
-                let freshness = self.terms.asked().map_err(Error::other)?;
-                let (port, node, since) = (self.terms.port.clone(), self.node, self.since);
-                let wait = async move { port.wait(node, since, freshness, READ_WAIT_MAX).await };
-                waiting.insert(Box::pin(wait))
+                let freshness = self.requirement.requested().map_err(Error::other)?;
+                let (coordinator, node, connected_at) = (
+                    self.requirement.coordinator.clone(),
+                    self.node,
+                    self.connected_at,
+                );
+                let wait = async move {
+                    coordinator
+                        .wait(node, connected_at, freshness, FRESH_READ_TIMEOUT)
+                        .await
+                };
+                pending_wait.insert(Box::pin(wait))
             }
         };
-        let reached = ready!(wait.as_mut().poll(cx));
-        *waiting = None;
-        self.may_pass = reached.is_ok();
-        Poll::Ready(reached.map_err(|why| {
-            *locked(&self.terms.late) = Some(why.clone());
-            Error::other(why)
+        let result = ready!(wait.as_mut().poll(cx));
+        *pending_wait = None;
+        self.is_wait_done = result.is_ok();
+        Poll::Ready(result.map_err(|error| {
+            *locked(&self.requirement.timeout_error) = Some(error.clone());
+            Error::other(error)
         }))
     }
 
     /// Records bytes written to the server, and parses the login packet once it is complete.
-    fn passed(&mut self, bytes: &[u8]) {
-        self.may_pass = false;
+    fn on_written(&mut self, bytes: &[u8]) {
+        self.is_wait_done = false;
         let Some(login) = &mut self.login else {
             return;
         };
         login.extend_from_slice(bytes);
         if let Some(length) = payload_length(login)
-            && (length > LOGIN_BYTES_MAX || login.len() >= HEADER_BYTES + length as usize)
+            && (length > MAX_LOGIN_BYTES || login.len() >= HEADER_BYTES + length as usize)
         {
-            self.terms.read(login);
+            self.requirement.apply_login(login);
             self.login = None;
         }
     }
 }
 
-impl AsyncRead for Guarded {
+impl AsyncRead for FreshReadStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -211,7 +231,7 @@ impl AsyncRead for Guarded {
     }
 }
 
-impl AsyncWrite for Guarded {
+impl AsyncWrite for FreshReadStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -219,7 +239,7 @@ impl AsyncWrite for Guarded {
     ) -> Poll<io::Result<usize>> {
         ready!(self.poll_fresh(cx))?;
         let count = ready!(Pin::new(&mut self.gate).poll_write(cx, bytes))?;
-        self.passed(&bytes[..count]);
+        self.on_written(&bytes[..count]);
         Poll::Ready(Ok(count))
     }
 

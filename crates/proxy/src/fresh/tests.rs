@@ -6,29 +6,29 @@ use futures_util::FutureExt;
 use futures_util::future::join_all;
 
 use super::*;
-use crate::fresh::answers::Telling;
+use crate::fresh::commit_tracker::CommitNotifier;
 
 const NODE: NodeId = NodeId(2);
 const ROUND_TRIP: Duration = Duration::from_millis(10);
 
 /// A fake source whose read index grows with each request, and whose replicas catch up immediately.
 #[derive(Default)]
-pub(crate) struct FakeReads {
-    pub(crate) freshness: Freshness,
+pub(crate) struct FakeReadSource {
+    pub(crate) freshness: ReadFreshness,
     pub(crate) barriers: AtomicU64,
-    pub(crate) shown: AtomicU64,
-    pub(crate) is_cut_off: AtomicBool,
+    pub(crate) visibility_checks: AtomicU64,
+    pub(crate) is_partitioned: AtomicBool,
 }
 
-impl FreshReads for FakeReads {
-    fn by_default(&self) -> Freshness {
+impl FreshReadSource for FakeReadSource {
+    fn default_freshness(&self) -> ReadFreshness {
         self.freshness
     }
 
-    fn accepted(&self) -> BoxFuture<'_, Result<LogIndex, String>> {
+    fn read_index(&self) -> BoxFuture<'_, Result<LogIndex, String>> {
         async {
             sleep(ROUND_TRIP).await;
-            match self.is_cut_off.load(Ordering::SeqCst) {
+            match self.is_partitioned.load(Ordering::SeqCst) {
                 true => Err("no majority is reachable".to_owned()),
                 false => Ok(LogIndex(self.barriers.fetch_add(1, Ordering::SeqCst) + 1)),
             }
@@ -36,45 +36,49 @@ impl FreshReads for FakeReads {
         .boxed()
     }
 
-    fn shown(&self, _: NodeId, upto: LogIndex) -> BoxFuture<'_, Result<LogIndex, String>> {
+    fn wait_until_visible(
+        &self,
+        _: NodeId,
+        index: LogIndex,
+    ) -> BoxFuture<'_, Result<LogIndex, String>> {
         async move {
-            self.shown.fetch_add(1, Ordering::SeqCst);
-            Ok(upto)
+            self.visibility_checks.fetch_add(1, Ordering::SeqCst);
+            Ok(index)
         }
         .boxed()
     }
 }
 
-fn port() -> (Arc<FakeReads>, FreshPort, Telling) {
-    let source = Arc::new(FakeReads::default());
-    let answers = Arc::default();
-    let port = FreshPort::new(source.clone(), Arc::clone(&answers));
-    (source, port, Telling::new(&answers))
+fn new_coordinator() -> (Arc<FakeReadSource>, FreshReadCoordinator, CommitNotifier) {
+    let source = Arc::new(FakeReadSource::default());
+    let tracker = Arc::default();
+    let coordinator = FreshReadCoordinator::new(source.clone(), Arc::clone(&tracker));
+    (source, coordinator, CommitNotifier::new(&tracker))
 }
 
 /// Returns the number of read index requests and of replica progress requests so far.
-fn asked(source: &FakeReads) -> (u64, u64) {
+fn request_counts(source: &FakeReadSource) -> (u64, u64) {
     let load = |count: &AtomicU64| count.load(Ordering::SeqCst);
-    (load(&source.barriers), load(&source.shown))
+    (load(&source.barriers), load(&source.visibility_checks))
 }
 
-const LINEARIZABLE: Freshness = Freshness::Within(Duration::ZERO);
+const LINEARIZABLE: ReadFreshness = ReadFreshness::Within(Duration::ZERO);
 
 #[test]
-fn what_is_asked_for_is_a_word_or_a_time() {
+fn parses_level_names_and_durations() {
     for (text, freshness) in [
-        ("none", Freshness::None),
-        ("Session", Freshness::Session),
-        (" node ", Freshness::Node),
+        ("none", ReadFreshness::None),
+        ("Session", ReadFreshness::Session),
+        (" node ", ReadFreshness::Node),
         ("LINEARIZABLE", LINEARIZABLE),
-        ("500ms", Freshness::Within(Duration::from_millis(500))),
-        ("500 ms", Freshness::Within(Duration::from_millis(500))),
-        ("5s", Freshness::Within(Duration::from_secs(5))),
+        ("500ms", ReadFreshness::Within(Duration::from_millis(500))),
+        ("500 ms", ReadFreshness::Within(Duration::from_millis(500))),
+        ("5s", ReadFreshness::Within(Duration::from_secs(5))),
     ] {
         assert_eq!(text.parse(), Ok(freshness), "{text}");
     }
     for text in ["", "strict", "500", "-1ms", "ms", "1.5ms"] {
-        let error = text.parse::<Freshness>().unwrap_err().to_string();
+        let error = text.parse::<ReadFreshness>().unwrap_err().to_string();
         assert!(
             error.starts_with(&format!("invalid read freshness `{text}`: expected none")),
             "{error}"
@@ -83,81 +87,102 @@ fn what_is_asked_for_is_a_word_or_a_time() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn reads_that_wait_together_ask_once() {
-    let (source, port, _) = port();
-    let since = Instant::now();
-    let all = (0..100).map(|_| port.wait(NODE, since, LINEARIZABLE, READ_WAIT_MAX));
+async fn concurrent_reads_share_one_request() {
+    let (source, coordinator, _) = new_coordinator();
+    let connected_at = Instant::now();
+    let all =
+        (0..100).map(|_| coordinator.wait(NODE, connected_at, LINEARIZABLE, FRESH_READ_TIMEOUT));
     assert!(join_all(all).await.iter().all(Result::is_ok));
-    assert_eq!(asked(&source), (1, 1));
+    assert_eq!(request_counts(&source), (1, 1));
 
     // Reads that arrive while a request is in flight share one new request.
-    let first = port.wait(NODE, since, LINEARIZABLE, READ_WAIT_MAX);
+    let first = coordinator.wait(NODE, connected_at, LINEARIZABLE, FRESH_READ_TIMEOUT);
     let late = async {
         sleep(ROUND_TRIP / 2).await;
-        join_all((0..100).map(|_| port.wait(NODE, since, LINEARIZABLE, READ_WAIT_MAX))).await
+        join_all(
+            (0..100)
+                .map(|_| coordinator.wait(NODE, connected_at, LINEARIZABLE, FRESH_READ_TIMEOUT)),
+        )
+        .await
     };
     let (first, late) = tokio::join!(first, late);
     assert!(first.is_ok() && late.iter().all(Result::is_ok));
-    assert_eq!(asked(&source), (3, 3));
+    assert_eq!(request_counts(&source), (3, 3));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_read_asks_again_only_for_what_it_may_lack() {
-    let (source, port, mut writer) = port();
-    let since = Instant::now();
+async fn reuses_read_index_while_level_allows_it() {
+    let (source, coordinator, mut writer) = new_coordinator();
+    let connected_at = Instant::now();
     let wait = async |freshness| {
         sleep(Duration::from_secs(1)).await;
-        port.wait(NODE, since, freshness, READ_WAIT_MAX)
+        coordinator
+            .wait(NODE, connected_at, freshness, FRESH_READ_TIMEOUT)
             .await
             .unwrap();
-        asked(&source).0
+        request_counts(&source).0
     };
-    assert_eq!(wait(Freshness::Node).await, 1);
-    assert_eq!(wait(Freshness::Node).await, 1, "no client received a response");
-    writer.begins();
-    assert_eq!(wait(Freshness::Node).await, 2, "an OK may be in flight");
-    writer.ends(1);
-    assert_eq!(wait(Freshness::Node).await, 3);
-    writer.begins();
-    writer.ends(1);
-    assert_eq!(wait(Freshness::Node).await, 3, "the response was not a commit");
-
-    assert_eq!(wait(Freshness::Within(Duration::from_secs(3))).await, 3);
+    assert_eq!(wait(ReadFreshness::Node).await, 1);
     assert_eq!(
-        wait(Freshness::Within(Duration::from_millis(1500))).await,
+        wait(ReadFreshness::Node).await,
+        1,
+        "no client received a response"
+    );
+    writer.begin_write();
+    assert_eq!(wait(ReadFreshness::Node).await, 2, "an OK may be in flight");
+    writer.end_write(1);
+    assert_eq!(wait(ReadFreshness::Node).await, 3);
+    writer.begin_write();
+    writer.end_write(1);
+    assert_eq!(
+        wait(ReadFreshness::Node).await,
+        3,
+        "the response was not a commit"
+    );
+
+    assert_eq!(wait(ReadFreshness::Within(Duration::from_secs(3))).await, 3);
+    assert_eq!(
+        wait(ReadFreshness::Within(Duration::from_millis(1500))).await,
         4
     );
     assert_eq!(wait(LINEARIZABLE).await, 5);
 }
 
 #[tokio::test(start_paused = true)]
-async fn another_server_is_asked_for_what_the_last_one_showed() {
-    let (source, port, _) = port();
-    let wait = |node| port.wait(node, Instant::now(), Freshness::Node, READ_WAIT_MAX);
+async fn rechecks_progress_for_new_session_or_replica() {
+    let (source, coordinator, _) = new_coordinator();
+    let wait = |node| {
+        coordinator.wait(
+            node,
+            Instant::now(),
+            ReadFreshness::Node,
+            FRESH_READ_TIMEOUT,
+        )
+    };
     wait(NODE).await.unwrap();
     sleep(ROUND_TRIP).await;
     wait(NODE).await.unwrap();
-    assert_eq!(asked(&source), (1, 2));
+    assert_eq!(request_counts(&source), (1, 2));
     wait(NodeId(3)).await.unwrap();
-    assert_eq!(asked(&source), (1, 3));
+    assert_eq!(request_counts(&source), (1, 3));
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_a_majority_a_read_fails_in_a_second_and_the_next_one_may_not() {
-    let (source, port, _) = port();
-    source.is_cut_off.store(true, Ordering::SeqCst);
-    let began = Instant::now();
-    let wait = || port.wait(NODE, began, LINEARIZABLE, READ_WAIT_MAX);
-    let failed = wait().await.unwrap_err();
-    let took = began.elapsed();
+async fn read_times_out_without_majority_then_recovers() {
+    let (source, coordinator, _) = new_coordinator();
+    source.is_partitioned.store(true, Ordering::SeqCst);
+    let start = Instant::now();
+    let wait = || coordinator.wait(NODE, start, LINEARIZABLE, FRESH_READ_TIMEOUT);
+    let error = wait().await.unwrap_err();
+    let elapsed = start.elapsed();
     assert!(
-        took >= READ_WAIT_MAX && took < READ_WAIT_MAX + ROUND_TRIP,
-        "{took:?}"
+        elapsed >= FRESH_READ_TIMEOUT && elapsed < FRESH_READ_TIMEOUT + ROUND_TRIP,
+        "{elapsed:?}"
     );
     assert!(
-        failed.ends_with("within 1s: no majority is reachable"),
-        "{failed}"
+        error.ends_with("within 1s: no majority is reachable"),
+        "{error}"
     );
-    source.is_cut_off.store(false, Ordering::SeqCst);
+    source.is_partitioned.store(false, Ordering::SeqCst);
     assert_eq!(wait().await, Ok(()));
 }

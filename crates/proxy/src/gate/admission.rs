@@ -5,30 +5,30 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
-use quorate_net::{BoxIo, Tls};
+use quorate_net::{BoxIo, ClusterTls};
 use quorate_types::{Epoch, NodeId, Rule};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::lost::{Lost, LostSessions};
-use super::sessions::{Entered, Sessions};
-use super::{GateParts, LOOK_AGAIN};
-use crate::gate::protocol::{Hello, Purpose, Refusal, RefusalReason};
+use super::orphans::{OrphanGuard, OrphanedSessions};
+use super::session_counts::{SessionCountGuard, SessionCounts};
+use super::{GateDependencies, POLL_INTERVAL};
+use crate::gate::protocol::{ConnectionPurpose, GateRefusal, GateRequest, RefusalReason};
 use crate::locked::locked;
 
 /// Upper limit on how long a handshake request may ask the gate to wait until its node can serve.
-const WAIT_MAX: Duration = Duration::from_secs(30);
+const MAX_ADMISSION_WAIT: Duration = Duration::from_secs(30);
 
 /// How long to wait for mysqld to kill all statements when the gate closes. After that, sessions
 /// are closed anyway.
-const STOPPING_MAX: Duration = Duration::from_secs(1);
+const STOP_STATEMENTS_TIMEOUT: Duration = Duration::from_secs(1);
 
-type Stopping = Shared<BoxFuture<'static, ()>>;
+type StopStatementsFuture = Shared<BoxFuture<'static, ()>>;
 
 /// The basis on which the gate serves a session. The session is closed when the grant no longer
 /// holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Grant {
+pub(super) enum SessionGrant {
     /// This node is the primary and holds the lease.
     Primary { epoch: Epoch, read_only: bool },
     /// This node is a healthy replica.
@@ -38,7 +38,7 @@ pub(super) enum Grant {
     Clone(NodeId),
 }
 
-impl Grant {
+impl SessionGrant {
     pub(super) fn epoch(&self) -> Option<Epoch> {
         match self {
             Self::Primary { epoch, .. } => Some(*epoch),
@@ -52,27 +52,27 @@ impl Grant {
 /// Owns the counts of open and orphaned sessions, and the pause on new sessions. A connection that
 /// is dropped while it waits leaves no state behind. Neither does a crash: the next process serves
 /// only after it has repaired its mysqld or found it running as a replica.
-pub(super) struct Admission {
-    parts: Arc<GateParts>,
-    pub(super) open: Sessions<Grant>,
+pub(super) struct AdmissionControl {
+    parts: Arc<GateDependencies>,
+    pub(super) open: SessionCounts<SessionGrant>,
     /// The epoch in which no new sessions are admitted, set during a switchover.
-    pub(super) held: watch::Sender<Option<Epoch>>,
-    lost: LostSessions,
+    pub(super) paused_epoch: watch::Sender<Option<Epoch>>,
+    orphans: OrphanedSessions,
     /// The shared future that kills all running statements after the node has closed the gate for
     /// this epoch.
-    stopping: Mutex<Option<(Epoch, Stopping)>>,
+    stopping: Mutex<Option<(Epoch, StopStatementsFuture)>>,
     /// The latest result of [`RoleWatch::may_serve_reads`], shared by all sessions.
-    fit_for_reads: watch::Sender<bool>,
+    can_serve_reads: watch::Sender<bool>,
 }
 
-impl Admission {
-    pub(super) fn new(parts: Arc<GateParts>) -> Self {
+impl AdmissionControl {
+    pub(super) fn new(parts: Arc<GateDependencies>) -> Self {
         Self {
-            open: Sessions::new(),
-            held: watch::Sender::default(),
-            lost: LostSessions::new(parts.role.clone(), parts.server_sessions.clone()),
+            open: SessionCounts::new(),
+            paused_epoch: watch::Sender::default(),
+            orphans: OrphanedSessions::new(parts.role.clone(), parts.server_sessions.clone()),
             stopping: Mutex::default(),
-            fit_for_reads: watch::Sender::new(parts.role.may_serve_reads()),
+            can_serve_reads: watch::Sender::new(parts.role.may_serve_reads()),
             parts,
         }
     }
@@ -83,31 +83,34 @@ impl Admission {
     /// This must happen before any backend connection is closed. Otherwise a statement waiting for
     /// a lock would acquire it when the holder's session closes, and run without the protection
     /// that the lock was meant to give.
-    pub(super) async fn statements_are_stopped(&self, epoch: Epoch) {
+    pub(super) async fn stop_statements_once(&self, epoch: Epoch) {
         let stopping = {
-            let mut known = locked(&self.stopping);
-            match &*known {
-                Some((of, stopping)) if *of == epoch => stopping.clone(),
+            let mut current = locked(&self.stopping);
+            match &*current {
+                Some((stopped_epoch, stopping)) if *stopped_epoch == epoch => stopping.clone(),
                 _ => {
                     let sessions = self.parts.server_sessions.clone();
-                    let stop = async move { sessions.stop_statements().await };
-                    known.insert((epoch, stop.boxed().shared())).1.clone()
+                    let stop = async move { sessions.stop_all_statements().await };
+                    current.insert((epoch, stop.boxed().shared())).1.clone()
                 }
             }
         };
-        let _ = timeout(STOPPING_MAX, stopping).await;
+        let _ = timeout(STOP_STATEMENTS_TIMEOUT, stopping).await;
     }
 
     /// Admits a connection, waiting for a grant for as long as its handshake request allows.
-    pub(super) async fn admit(&self, hello: &Hello) -> Result<Entered<Grant>, Refusal> {
-        self.check(hello)?;
-        let wait = Duration::from_millis(hello.wait_ms.into()).min(WAIT_MAX);
-        let granted = timeout(wait, self.granted(hello)).await;
-        granted.map_err(|_| self.not_serving(hello))
+    pub(super) async fn admit(
+        &self,
+        hello: &GateRequest,
+    ) -> Result<SessionCountGuard<SessionGrant>, GateRefusal> {
+        self.check_identity(hello)?;
+        let wait = Duration::from_millis(hello.wait_ms.into()).min(MAX_ADMISSION_WAIT);
+        let result = timeout(wait, self.wait_for_grant(hello)).await;
+        result.map_err(|_| self.not_serving(hello))
     }
 
     /// Checks that the request comes from a cluster member and is addressed to this node.
-    fn check(&self, hello: &Hello) -> Result<(), Refusal> {
+    fn check_identity(&self, hello: &GateRequest) -> Result<(), GateRefusal> {
         let node = self.parts.node;
         let cluster = self.parts.role.view().borrow().cluster;
         let (reason, text) = if cluster != Some(hello.cluster) {
@@ -122,113 +125,128 @@ impl Admission {
         } else {
             return Ok(());
         };
-        Err(Refusal { reason, text })
+        Err(GateRefusal { reason, text })
     }
 
     /// Builds the refusal for a connection that got no grant in time.
-    fn not_serving(&self, hello: &Hello) -> Refusal {
+    fn not_serving(&self, hello: &GateRequest) -> GateRefusal {
         let (node, from) = (self.parts.node, hello.from);
-        let serves = self.parts.role.serving().borrow().is_some();
+        let serves = self.parts.role.serving_epoch().borrow().is_some();
         let text = match hello.purpose {
-            Purpose::ReadWrite if serves && self.lost.by_epoch.count(|_| true) > 0 => {
-                format!("node {node} is waiting for the commits of sessions that were closed when \
-                     its lease expired")
+            ConnectionPurpose::ReadWrite if serves && self.orphans.by_epoch.count(|_| true) > 0 => {
+                format!(
+                    "node {node} is waiting for the commits of sessions that were closed when \
+                     its lease expired"
+                )
             }
-            Purpose::ReadWrite => format!("node {node} is not the primary or does not hold the lease"),
-            Purpose::ReadOnly | Purpose::Reads => {
-                format!("node {node} is neither a healthy replica nor a primary that holds the lease")
+            ConnectionPurpose::ReadWrite => {
+                format!("node {node} is not the primary or does not hold the lease")
             }
-            Purpose::Clone => {
+            ConnectionPurpose::ReadOnly | ConnectionPurpose::SplitReads => {
+                format!(
+                    "node {node} is neither a healthy replica nor a primary that holds the lease"
+                )
+            }
+            ConnectionPurpose::Clone => {
                 format!("node {from} has no permit to clone node {node}")
             }
         };
-        Refusal {
+        GateRefusal {
             reason: RefusalReason::NotServing,
             text,
         }
     }
 
     /// Waits until the connection can be admitted.
-    async fn granted(&self, hello: &Hello) -> Entered<Grant> {
-        let mut serving = self.parts.role.serving();
-        let mut held = self.held.subscribe();
-        let mut lost = self.lost.by_epoch.numbers();
+    async fn wait_for_grant(&self, hello: &GateRequest) -> SessionCountGuard<SessionGrant> {
+        let mut serving = self.parts.role.serving_epoch();
+        let mut paused_epoch = self.paused_epoch.subscribe();
+        let mut orphans = self.orphans.by_epoch.subscribe();
         loop {
             serving.mark_unchanged();
-            held.mark_unchanged();
-            lost.mark_unchanged();
-            if let Some(entered) = self.enter(hello) {
-                return entered;
+            paused_epoch.mark_unchanged();
+            orphans.mark_unchanged();
+            if let Some(guard) = self.try_admit(hello) {
+                return guard;
             }
             tokio::select! {
                 _ = serving.changed() => {}
-                _ = held.changed() => {}
-                _ = lost.changed() => {}
-                () = sleep(LOOK_AGAIN) => {}
+                _ = paused_epoch.changed() => {}
+                _ = orphans.changed() => {}
+                () = sleep(POLL_INTERVAL) => {}
             }
         }
     }
 
     /// Admits the connection if a grant for its purpose is available right now.
-    fn enter(&self, hello: &Hello) -> Option<Entered<Grant>> {
+    fn try_admit(&self, hello: &GateRequest) -> Option<SessionCountGuard<SessionGrant>> {
         let role = &self.parts.role;
-        if hello.purpose == Purpose::Clone {
-            let grant = Grant::Clone(hello.from);
-            return self.holds(grant).then(|| self.open.enter(grant));
+        if hello.purpose == ConnectionPurpose::Clone {
+            let grant = SessionGrant::Clone(hello.from);
+            return self.is_valid(grant).then(|| self.open.register(grant));
         }
-        let read_only = matches!(hello.purpose, Purpose::ReadOnly | Purpose::Reads);
-        if read_only && self.holds(Grant::Replica) {
-            self.note_fitness(true);
-            return Some(self.open.enter(Grant::Replica));
+        let read_only = matches!(
+            hello.purpose,
+            ConnectionPurpose::ReadOnly | ConnectionPurpose::SplitReads
+        );
+        if read_only && self.is_valid(SessionGrant::Replica) {
+            self.set_can_serve_reads(true);
+            return Some(self.open.register(SessionGrant::Replica));
         }
-        let serving = role.serving();
+        let serving = role.serving_epoch();
         let epoch = (*serving.borrow())?;
-        if *self.held.borrow() == Some(epoch) {
+        if *self.paused_epoch.borrow() == Some(epoch) {
             return None;
         }
-        let grant = Grant::Primary { epoch, read_only };
+        let grant = SessionGrant::Primary { epoch, read_only };
         // Count the session before rechecking the epoch, so that a gate that closes afterwards
         // waits for it.
-        let entered = self.open.enter(grant);
-        let still = *serving.borrow() == Some(epoch);
-        if !still || !self.holds(grant) {
+        let guard = self.open.register(grant);
+        let is_still_serving = *serving.borrow() == Some(epoch);
+        if !is_still_serving || !self.is_valid(grant) {
             return None;
         }
         // Read this after the lease check: by now, the sessions orphaned by a lease expiry have
         // been counted.
-        let must_wait = self.lost.by_epoch.count(|lost| *lost == epoch) > 0;
-        (!must_wait || !Rule::LostSessionsEndFirst.holds()).then_some(entered)
+        let must_wait = self
+            .orphans
+            .by_epoch
+            .count(|orphan_epoch| *orphan_epoch == epoch)
+            > 0;
+        (!must_wait || !Rule::LostSessionsEndFirst.holds()).then_some(guard)
     }
 
     /// Returns whether the grant is valid right now. Cheap enough to call for every chunk.
-    pub(super) fn holds(&self, grant: Grant) -> bool {
+    pub(super) fn is_valid(&self, grant: SessionGrant) -> bool {
         let parts = &self.parts;
         match grant {
-            Grant::Primary { epoch, .. } => parts.role.may_serve(epoch, parts.net.since_boot()),
-            Grant::Replica => parts.role.may_serve_reads(),
-            Grant::Clone(recipient) => (parts.may_clone)(recipient),
+            SessionGrant::Primary { epoch, .. } => {
+                parts.role.may_serve(epoch, parts.net.since_boot())
+            }
+            SessionGrant::Replica => parts.role.may_serve_reads(),
+            SessionGrant::Clone(recipient) => (parts.may_clone)(recipient),
         }
     }
 
     /// Waits until the grant is revoked. Returns an orphan guard if the cause is an expired lease,
     /// because the epoch may then resume.
-    pub(super) async fn revoked(&self, grant: Grant) -> Option<Lost<'_>> {
+    pub(super) async fn wait_for_revocation(&self, grant: SessionGrant) -> Option<OrphanGuard<'_>> {
         match grant {
-            Grant::Primary { epoch, .. } => {
-                let mut opened = self.parts.role.opened();
+            SessionGrant::Primary { epoch, .. } => {
+                let mut opened = self.parts.role.opened_epoch();
                 tokio::select! {
                     _ = opened.wait_for(|opened| *opened != Some(epoch)) => None,
-                    lost = self.lost.lease_stays_away(epoch) => Some(lost),
+                    orphan = self.orphans.wait_for_lease_loss(epoch) => Some(orphan),
                 }
             }
-            Grant::Replica => {
-                let mut fit = self.fit_for_reads.subscribe();
-                let _ = fit.wait_for(|fit| !fit).await;
+            SessionGrant::Replica => {
+                let mut is_healthy = self.can_serve_reads.subscribe();
+                let _ = is_healthy.wait_for(|is_healthy| !is_healthy).await;
                 None
             }
-            Grant::Clone(_) => {
-                while self.holds(grant) {
-                    sleep(LOOK_AGAIN).await;
+            SessionGrant::Clone(_) => {
+                while self.is_valid(grant) {
+                    sleep(POLL_INTERVAL).await;
                 }
                 None
             }
@@ -237,22 +255,25 @@ impl Admission {
 
     /// Polls whether this node may serve reads, on behalf of all replica sessions, until the future
     /// is dropped.
-    pub(super) async fn watch_reads(&self) {
+    pub(super) async fn poll_read_health(&self) {
         loop {
-            self.note_fitness(self.holds(Grant::Replica));
-            sleep(LOOK_AGAIN).await;
+            self.set_can_serve_reads(self.is_valid(SessionGrant::Replica));
+            sleep(POLL_INTERVAL).await;
         }
     }
 
-    fn note_fitness(&self, fit: bool) {
-        self.fit_for_reads
-            .send_if_modified(|known| std::mem::replace(known, fit) != fit);
+    fn set_can_serve_reads(&self, is_healthy: bool) {
+        self.can_serve_reads
+            .send_if_modified(|current| std::mem::replace(current, is_healthy) != is_healthy);
     }
 }
 
 /// Performs the TLS handshake and reads the proxy's handshake request. Returns `None`, without
 /// replying, if the peer fails authentication or violates the protocol.
-pub(super) async fn greet(io: BoxIo, tls: Option<Tls>) -> Option<(BoxIo, Hello)> {
+pub(super) async fn accept_handshake(
+    io: BoxIo,
+    tls: Option<ClusterTls>,
+) -> Option<(BoxIo, GateRequest)> {
     let (mut client, certificate) = match tls {
         Some(tls) => match tls.accept(io).await {
             Ok((client, certificate)) => (client, Some(certificate)),
@@ -263,7 +284,7 @@ pub(super) async fn greet(io: BoxIo, tls: Option<Tls>) -> Option<(BoxIo, Hello)>
         },
         None => (io, None),
     };
-    let hello = match Hello::read(&mut client).await {
+    let hello = match GateRequest::read(&mut client).await {
         Ok(hello) => hello,
         Err(error) => {
             tracing::info!(%error, "gate rejected connection: failed to read handshake request");

@@ -10,63 +10,63 @@ use bytes::{Buf, TryGetError};
 use quorate_types::{ClusterId, Epoch, LeaderId, LogId, LogIndex, NodeId, Term};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-use crate::packets::error_packet::clip;
+use crate::packets::error_packet::truncate_utf8;
 
 const MAGIC: [u8; 4] = *b"QRGT";
 const VERSION: u8 = 1;
-const HEAD_BYTES: usize = 7;
+const HEADER_BYTES: usize = 7;
 /// Maximum body size, which is enough for a refusal with its text. A peer that announces more is
 /// rejected before the body is read.
-const BODY_BYTES_MAX: usize = 1024;
-const TEXT_BYTES_MAX: usize = 512;
+const MAX_BODY_BYTES: usize = 1024;
+const MAX_TEXT_BYTES: usize = 512;
 
 /// The kind of session that a proxy requests from a gate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Purpose {
+pub(crate) enum ConnectionPurpose {
     /// Served only by the primary, while it holds the lease.
     ReadWrite,
     /// Served by a healthy replica, or by the primary while it holds the lease.
     ReadOnly,
     /// Like `ReadOnly`, for reads that the split port sends to a replica. The gate closes the
     /// session before its server gets a new view whose rows depend on the server or the session.
-    Reads,
+    SplitReads,
     /// Clone traffic, served by the donor named in an open permit. No lease is required.
     Clone,
 }
 
 /// The handshake request that a proxy sends to a gate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Hello {
+pub(crate) struct GateRequest {
     pub(crate) cluster: ClusterId,
     pub(crate) from: NodeId,
     /// The node that the proxy expects to reach. The gate checks it, because an address can be
     /// reassigned to another node.
     pub(crate) to: NodeId,
-    pub(crate) purpose: Purpose,
+    pub(crate) purpose: ConnectionPurpose,
     /// How long the gate may wait for its node to become able to serve, in milliseconds.
     pub(crate) wait_ms: u32,
 }
 
 /// The gate's handshake reply. After `Open`, the connection carries only the MySQL protocol.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Reply {
+pub(crate) enum GateReply {
     /// The connection is admitted. `epoch` is set if the session is only valid during that epoch,
     /// as on a primary.
     Open {
         epoch: Option<Epoch>,
     },
-    Refused(Refusal),
+    Refused(GateRefusal),
 }
 
 /// The gate's explanation of why it rejected a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Refusal {
+pub(crate) struct GateRefusal {
     pub(crate) reason: RefusalReason,
     /// A human-readable message, which may be passed on to the client.
     pub(crate) text: String,
 }
 
-/// The category of a [`Refusal`]. The discriminants are sent on the wire, so do not reorder the
+/// The category of a [`GateRefusal`]. The discriminants are sent on the wire, so do not reorder the
 /// variants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RefusalReason {
@@ -103,40 +103,42 @@ impl RefusalReason {
 
 /// An error while exchanging or decoding gate handshake messages.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum HandshakeError {
+pub(crate) enum GateHandshakeError {
     #[error("the peer does not speak the gate protocol")]
-    Magic,
+    BadMagic,
     #[error("the peer uses gate protocol version {0}, but this node uses version {VERSION}")]
-    Version(u8),
+    UnsupportedVersion(u8),
     #[error("handshake message of {0} bytes is too long")]
     TooLong(usize),
     #[error("handshake message is truncated")]
-    Short(#[from] TryGetError),
+    Truncated(#[from] TryGetError),
     #[error("handshake message has unknown {0} {1}")]
-    Unknown(&'static str, u8),
+    UnknownValue(&'static str, u8),
     #[error("failed to send or receive a handshake message")]
     Io(#[from] io::Error),
 }
 
-impl Hello {
+impl GateRequest {
     pub(crate) async fn write(&self, io: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
         let mut body = Vec::with_capacity(29);
         body.extend_from_slice(&self.cluster.0.to_le_bytes());
         body.extend_from_slice(&self.from.0.to_le_bytes());
         body.extend_from_slice(&self.to.0.to_le_bytes());
         body.push(match self.purpose {
-            Purpose::ReadWrite => 0,
-            Purpose::ReadOnly | Purpose::Reads => 1,
-            Purpose::Clone => 2,
+            ConnectionPurpose::ReadWrite => 0,
+            ConnectionPurpose::ReadOnly | ConnectionPurpose::SplitReads => 1,
+            ConnectionPurpose::Clone => 2,
         });
         body.extend_from_slice(&self.wait_ms.to_le_bytes());
         // Older gates ignore this byte. That is safe: their nodes do not report server-local views,
         // so they never receive split reads.
-        body.push(u8::from(self.purpose == Purpose::Reads));
+        body.push(u8::from(self.purpose == ConnectionPurpose::SplitReads));
         write_message(io, &body).await
     }
 
-    pub(crate) async fn read(io: &mut (impl AsyncRead + Unpin)) -> Result<Self, HandshakeError> {
+    pub(crate) async fn read(
+        io: &mut (impl AsyncRead + Unpin),
+    ) -> Result<Self, GateHandshakeError> {
         let body = read_message(io).await?;
         let mut fields = &body[..];
         let mut hello = Self {
@@ -144,15 +146,17 @@ impl Hello {
             from: NodeId(fields.try_get_u64_le()?),
             to: NodeId(fields.try_get_u64_le()?),
             purpose: match fields.try_get_u8()? {
-                0 => Purpose::ReadWrite,
-                1 => Purpose::ReadOnly,
-                2 => Purpose::Clone,
-                value => return Err(HandshakeError::Unknown("purpose", value)),
+                0 => ConnectionPurpose::ReadWrite,
+                1 => ConnectionPurpose::ReadOnly,
+                2 => ConnectionPurpose::Clone,
+                value => return Err(GateHandshakeError::UnknownValue("purpose", value)),
             },
             wait_ms: fields.try_get_u32_le()?,
         };
-        if hello.purpose == Purpose::ReadOnly && fields.try_get_u8().is_ok_and(|reads| reads == 1) {
-            hello.purpose = Purpose::Reads;
+        if hello.purpose == ConnectionPurpose::ReadOnly
+            && fields.try_get_u8().is_ok_and(|reads| reads == 1)
+        {
+            hello.purpose = ConnectionPurpose::SplitReads;
         }
         Ok(hello)
     }
@@ -162,7 +166,7 @@ const REPLY_OPEN: u8 = 0;
 const REPLY_OPEN_IN_EPOCH: u8 = 1;
 const REPLY_REFUSED: u8 = 2;
 
-impl Reply {
+impl GateReply {
     pub(crate) async fn write(&self, io: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
         let mut body = Vec::with_capacity(32);
         match self {
@@ -175,16 +179,18 @@ impl Reply {
                 body.extend_from_slice(&leader.node.0.to_le_bytes());
                 body.extend_from_slice(&index.0.to_le_bytes());
             }
-            Self::Refused(Refusal { reason, text }) => {
+            Self::Refused(GateRefusal { reason, text }) => {
                 body.push(REPLY_REFUSED);
                 body.push(*reason as u8);
-                body.extend_from_slice(clip(text, TEXT_BYTES_MAX).as_bytes());
+                body.extend_from_slice(truncate_utf8(text, MAX_TEXT_BYTES).as_bytes());
             }
         }
         write_message(io, &body).await
     }
 
-    pub(crate) async fn read(io: &mut (impl AsyncRead + Unpin)) -> Result<Self, HandshakeError> {
+    pub(crate) async fn read(
+        io: &mut (impl AsyncRead + Unpin),
+    ) -> Result<Self, GateHandshakeError> {
         let body = read_message(io).await?;
         let mut fields = &body[..];
         match fields.try_get_u8()? {
@@ -202,21 +208,22 @@ impl Reply {
             REPLY_REFUSED => {
                 let value = fields.try_get_u8()?;
                 let reason = RefusalReason::ALL.get(usize::from(value));
-                let reason = *reason.ok_or(HandshakeError::Unknown("refusal reason", value))?;
+                let reason =
+                    *reason.ok_or(GateHandshakeError::UnknownValue("refusal reason", value))?;
                 // The text ends up in a client's error message, so strip control characters that a
                 // terminal would interpret.
                 let text = String::from_utf8_lossy(fields);
                 let text = text.chars().filter(|c| !c.is_control()).collect();
-                Ok(Self::Refused(Refusal { reason, text }))
+                Ok(Self::Refused(GateRefusal { reason, text }))
             }
-            value => Err(HandshakeError::Unknown("reply type", value)),
+            value => Err(GateHandshakeError::UnknownValue("reply type", value)),
         }
     }
 }
 
 async fn write_message(io: &mut (impl AsyncWrite + Unpin), body: &[u8]) -> io::Result<()> {
     let length = u16::try_from(body.len()).expect("handshake bodies are shorter than 64 KiB");
-    let mut message = Vec::with_capacity(HEAD_BYTES + body.len());
+    let mut message = Vec::with_capacity(HEADER_BYTES + body.len());
     message.extend_from_slice(&MAGIC);
     message.push(VERSION);
     message.extend_from_slice(&length.to_le_bytes());
@@ -225,19 +232,19 @@ async fn write_message(io: &mut (impl AsyncWrite + Unpin), body: &[u8]) -> io::R
     io.flush().await
 }
 
-async fn read_message(io: &mut (impl AsyncRead + Unpin)) -> Result<Vec<u8>, HandshakeError> {
-    let mut head = [0; HEAD_BYTES];
-    io.read_exact(&mut head).await?;
-    let [m0, m1, m2, m3, version, length @ ..] = head;
+async fn read_message(io: &mut (impl AsyncRead + Unpin)) -> Result<Vec<u8>, GateHandshakeError> {
+    let mut header = [0; HEADER_BYTES];
+    io.read_exact(&mut header).await?;
+    let [m0, m1, m2, m3, version, length @ ..] = header;
     if [m0, m1, m2, m3] != MAGIC {
-        return Err(HandshakeError::Magic);
+        return Err(GateHandshakeError::BadMagic);
     }
     if version != VERSION {
-        return Err(HandshakeError::Version(version));
+        return Err(GateHandshakeError::UnsupportedVersion(version));
     }
     let length = usize::from(u16::from_le_bytes(length));
-    if length > BODY_BYTES_MAX {
-        return Err(HandshakeError::TooLong(length));
+    if length > MAX_BODY_BYTES {
+        return Err(GateHandshakeError::TooLong(length));
     }
     let mut body = vec![0; length];
     io.read_exact(&mut body).await?;

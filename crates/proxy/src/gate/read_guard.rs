@@ -11,19 +11,19 @@ use std::io::{Error, ErrorKind, Result};
 use quorate_net::BoxIo;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::login::{Between, Certificate, greeting_of};
-use crate::packets::answer::{LENGTH_MAX, status};
-use crate::packets::ask::say;
+use crate::login::{LoginRelay, TlsCertificateSource, read_greeting};
 use crate::packets::error_packet;
 use crate::packets::frames::{HEADER_BYTES, query, read_frame, write};
-use crate::packets::framing::{Framing, Turn};
+use crate::packets::framing::{NextSender, ProtocolTracker};
+use crate::packets::internal_query::send_command;
 use crate::packets::protocol::{
     COM_QUERY, COM_STMT_EXECUTE, COM_STMT_PREPARE, HEADER_OK, SERVER_STATUS_IN_TRANS,
     SERVER_STATUS_IN_TRANS_READONLY,
 };
-use crate::pump::{End, Watch};
-use crate::sql::statement::Statement;
-use crate::{ServerSessions, Writing};
+use crate::packets::response::{MAX_PAYLOAD_LENGTH, status_flags};
+use crate::pump::{PumpExit, PumpHooks};
+use crate::sql::read_only_check::GuardedStatement;
+use crate::{MysqldSessionControl, WritingRoutineKind};
 
 const BUFFER_BYTES: usize = 16 * 1024;
 
@@ -32,74 +32,74 @@ const BUFFER_BYTES: usize = 16 * 1024;
 pub(crate) async fn serve(
     client: &mut BoxIo,
     server: &mut BoxIo,
-    watch: &mut impl Watch,
-    sessions: &dyn ServerSessions,
-) -> End {
-    let end = log_in(client, server, watch, sessions).await;
-    end.unwrap_or_else(|error| {
+    hooks: &mut impl PumpHooks,
+    sessions: &dyn MysqldSessionControl,
+) -> PumpExit {
+    let exit = log_in(client, server, hooks, sessions).await;
+    exit.unwrap_or_else(|error| {
         tracing::debug!(%error, "read-only session on the primary closed with an error");
-        End::ServerClosed
+        PumpExit::ServerClosed
     })
 }
 
 async fn log_in(
     client: &mut BoxIo,
     server: &mut BoxIo,
-    watch: &mut impl Watch,
-    sessions: &dyn ServerSessions,
-) -> Result<End> {
-    let between = Between {
-        tls: Some(Certificate::Mysqld(sessions)),
+    hooks: &mut impl PumpHooks,
+    sessions: &dyn MysqldSessionControl,
+) -> Result<PumpExit> {
+    let relay = LoginRelay {
+        tls: Some(TlsCertificateSource::Mysqld(sessions)),
         balancers: None,
     };
-    let Some(greeting) = greeting_of(server).await else {
-        return Ok(End::ServerClosed);
+    let Some(greeting) = read_greeting(server).await else {
+        return Ok(PumpExit::ServerClosed);
     };
-    let greeted = between.greet(client, server, watch, greeting, None);
-    let greeted = match greeted.await? {
-        Ok(greeted) => greeted,
-        Err(end) => return Ok(end),
+    let handshake = relay.exchange_greeting(client, server, hooks, greeting, None);
+    let handshake = match handshake.await? {
+        Ok(handshake) => handshake,
+        Err(exit) => return Ok(exit),
     };
-    if !pass_on(&greeted.login, server, watch).await? {
-        return Ok(End::Barred);
+    if !forward_to_server(&handshake.login, server, hooks).await? {
+        return Ok(PumpExit::Denied);
     }
-    let mut framing = Framing::default();
-    framing.server_sent(&greeted.greeting);
-    framing.client_sent(&greeted.in_the_open());
-    let session = Session {
+    let mut framing = ProtocolTracker::default();
+    framing.server_sent(&handshake.greeting);
+    framing.client_sent(&handshake.plaintext_login());
+    let session = GuardedSession {
         client,
         server,
-        watch,
+        hooks,
         sessions,
         framing,
         buffer: vec![0; BUFFER_BYTES],
     };
-    let end = session.run().await;
-    if greeted.has_tls {
+    let exit = session.run().await;
+    if handshake.has_tls {
         // Send a TLS `close_notify`, so that the client sees a clean shutdown.
         let _ = client.shutdown().await;
     }
-    end
+    exit
 }
 
 /// A read-only session on the primary, after the client's handshake response. Both streams yield
 /// plaintext.
-struct Session<'s, W> {
+struct GuardedSession<'s, W> {
     client: &'s mut BoxIo,
     server: &'s mut BoxIo,
-    watch: &'s mut W,
-    sessions: &'s dyn ServerSessions,
-    framing: Framing,
+    hooks: &'s mut W,
+    sessions: &'s dyn MysqldSessionControl,
+    framing: ProtocolTracker,
     buffer: Vec<u8>,
 }
 
-impl<W: Watch> Session<'_, W> {
-    async fn run(mut self) -> Result<End> {
+impl<W: PumpHooks> GuardedSession<'_, W> {
+    async fn run(mut self) -> Result<PumpExit> {
         loop {
-            let turn = self.framing.turn();
-            if turn == Turn::Server {
-                if self.pass_answer().await? == 0 {
-                    return Ok(End::ServerClosed);
+            let sender = self.framing.next_sender();
+            if sender == NextSender::Server {
+                if self.forward_response().await? == 0 {
+                    return Ok(PumpExit::ServerClosed);
                 }
                 continue;
             }
@@ -110,85 +110,92 @@ impl<W: Watch> Session<'_, W> {
                 // error packet.
                 count = self.server.read(&mut self.buffer) => {
                     write(self.client, &self.buffer[..count?]).await?;
-                    return Ok(End::ServerClosed);
+                    return Ok(PumpExit::ServerClosed);
                 }
             };
             let Some(frame) = frame else {
-                return Ok(End::ClientClosed);
+                return Ok(PumpExit::ClientClosed);
             };
-            if turn == Turn::Command && !self.admits(&frame).await? {
-                self.refuse(frame).await?;
+            if sender == NextSender::Command && !self.prepare_command(&frame).await? {
+                self.reject_command(frame).await?;
                 continue;
             }
-            if !pass_on(&frame, self.server, self.watch).await? {
-                return Ok(End::Barred);
+            if !forward_to_server(&frame, self.server, self.hooks).await? {
+                return Ok(PumpExit::Denied);
             }
             self.framing.client_sent(&frame);
         }
     }
 
-    async fn pass_answer(&mut self) -> Result<usize> {
+    async fn forward_response(&mut self) -> Result<usize> {
         let count = self.server.read(&mut self.buffer).await?;
         let bytes = &self.buffer[..count];
         write(self.client, bytes).await?;
         self.framing.server_sent(bytes);
-        self.watch.passed_to_client(bytes);
+        self.hooks.on_sent_to_client(bytes);
         Ok(count)
     }
 
     /// Returns whether the command may be forwarded to mysqld. If so, the session has been set up
     /// so that the command cannot write.
-    async fn admits(&mut self, frame: &[u8]) -> Result<bool> {
+    async fn prepare_command(&mut self, frame: &[u8]) -> Result<bool> {
         let (command, rest) = frame[HEADER_BYTES..]
             .split_first()
             .ok_or(ErrorKind::InvalidData)?;
         let statement = match *command {
-            COM_QUERY | COM_STMT_PREPARE => Statement::new(rest),
-            COM_STMT_EXECUTE => Statement::default(),
+            COM_QUERY | COM_STMT_PREPARE => GuardedStatement::new(rest),
+            COM_STMT_EXECUTE => GuardedStatement::default(),
             _ => return Ok(true),
         };
-        let escapes = statement.asks_to_write()
-            || statement.calls() && self.sessions.has_routines(Writing::Procedures).await;
-        if escapes {
+        let may_write = statement.requests_write_access()
+            || statement.may_call_procedure()
+                && self
+                    .sessions
+                    .has_writing_routines(WritingRoutineKind::Procedures)
+                    .await;
+        if may_write {
             return Ok(false);
         }
-        if *command == COM_STMT_PREPARE || statement.asks_about_the_last() {
+        if *command == COM_STMT_PREPARE || statement.reads_diagnostics() {
             return Ok(true);
         }
         // A read-only transaction cannot create temporary tables, but a replica can. Allow the same
         // here, unless a stored function could use the statement to write.
-        let mode = match statement.is_of_temporary_table()
-            && !self.sessions.has_routines(Writing::Functions).await
+        let mode = match statement.is_temporary_table_ddl()
+            && !self
+                .sessions
+                .has_writing_routines(WritingRoutineKind::Functions)
+                .await
         {
             true => "SET SESSION TRANSACTION READ WRITE",
             false => "SET SESSION TRANSACTION READ ONLY",
         };
-        let status = self.say(mode).await?;
-        let writes =
+        let status = self.execute(mode).await?;
+        let is_read_write =
             status & SERVER_STATUS_IN_TRANS != 0 && status & SERVER_STATUS_IN_TRANS_READONLY == 0;
-        if writes {
+        if is_read_write {
             // The open transaction is read-write, but has not written anything yet.
-            self.say("ROLLBACK").await?;
+            self.execute("ROLLBACK").await?;
         }
-        Ok(!writes)
+        Ok(!is_read_write)
     }
 
     /// Executes a statement of the gate's own and returns the session's status flags.
-    async fn say(&mut self, sql: &str) -> Result<u16> {
+    async fn execute(&mut self, sql: &str) -> Result<u16> {
         let query = query(sql, self.framing.has_query_attributes());
-        let answer = say(self.server, &query).await?;
-        match answer.first() {
-            Some(&HEADER_OK) => Ok(status(&answer, false)),
+        let response = send_command(self.server, &query).await?;
+        match response.first() {
+            Some(&HEADER_OK) => Ok(status_flags(&response, false)),
             _ => Err(Error::other(format!("mysqld rejected the statement {sql}"))),
         }
     }
 
     /// Discards the command that starts with this packet, including any continuation packets, and
     /// responds with an error.
-    async fn refuse(&mut self, mut frame: Vec<u8>) -> Result<()> {
-        while frame.len() == HEADER_BYTES + LENGTH_MAX as usize {
-            let more = read_frame(self.client).await?;
-            frame = more.ok_or(ErrorKind::UnexpectedEof)?;
+    async fn reject_command(&mut self, mut frame: Vec<u8>) -> Result<()> {
+        while frame.len() == HEADER_BYTES + MAX_PAYLOAD_LENGTH as usize {
+            let next = read_frame(self.client).await?;
+            frame = next.ok_or(ErrorKind::UnexpectedEof)?;
         }
         let sequence = frame[HEADER_BYTES - 1].wrapping_add(1);
         write(self.client, &error_packet::read_only_port(sequence)).await
@@ -197,12 +204,16 @@ impl<W: Watch> Session<'_, W> {
 
 /// Writes a client packet to mysqld if the grant still allows it. Returns whether the packet was
 /// written.
-async fn pass_on(frame: &[u8], server: &mut BoxIo, watch: &mut impl Watch) -> Result<bool> {
-    if !poll_fn(|cx| watch.poll_pass(cx)).await {
+async fn forward_to_server(
+    frame: &[u8],
+    server: &mut BoxIo,
+    hooks: &mut impl PumpHooks,
+) -> Result<bool> {
+    if !poll_fn(|cx| hooks.poll_may_forward(cx)).await {
         return Ok(false);
     }
     write(server, frame).await?;
-    watch.passed_to_server(frame);
+    hooks.on_sent_to_server(frame);
     Ok(true)
 }
 

@@ -8,65 +8,66 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use quorate_net::{BoxIo, Tls};
+use quorate_net::{BoxIo, ClusterTls};
 use tokio::io::AsyncWriteExt;
 use tokio::sync::watch;
 use tokio::time::{Instant, Sleep, sleep, timeout};
 
-use super::GateParts;
-use super::admission::{Admission, Grant, greet};
-use super::sessions::Entered;
-use crate::gate::protocol::{Purpose, Refusal, RefusalReason, Reply};
+use super::GateDependencies;
+use super::admission::{AdmissionControl, SessionGrant, accept_handshake};
+use super::session_counts::SessionCountGuard;
+use crate::gate::protocol::{ConnectionPurpose, GateRefusal, GateReply, RefusalReason};
 use crate::gate::read_guard;
 use crate::metrics::PortMetrics;
-use crate::packets::greeting::Greeting;
-use crate::pump::{End, Watch, pump};
+use crate::packets::greeting::GreetingBuffer;
+use crate::pump::{PumpExit, PumpHooks, pump};
 
 /// Timeout for the TLS handshake and the gate request together. A cluster member needs one or two
 /// round trips.
-pub(super) const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
+pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for connecting to mysqld. It runs on this machine, so it accepts immediately or not at
 /// all.
-const CONNECT_MAX: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// When the gate closes, the closing of its mysqld connections is spread over this many
 /// milliseconds.
-const ENDS_SPREAD_MS: u64 = 200;
+const CLOSE_SPREAD_MS: u64 = 200;
 /// How often a blocked request checks whether the lease has been regained.
-const LEASE_BACK_LOOK: Duration = Duration::from_millis(5);
+const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Serves the connections that a gate accepts.
 ///
-/// Each session is owned by the task that runs [`Self::session`]. Dropping the task closes both
+/// Each session is owned by the task that runs [`Self::handle_connection`]. Dropping the task closes both
 /// connections immediately, and nothing is written afterwards.
-pub(super) struct Service {
-    pub(super) parts: Arc<GateParts>,
-    pub(super) admission: Admission,
+pub(super) struct GateService {
+    pub(super) parts: Arc<GateDependencies>,
+    pub(super) admission: AdmissionControl,
     pub(super) metrics: PortMetrics,
 }
 
-impl Service {
-    pub(super) async fn session(&self, io: BoxIo, tls: Option<Tls>) {
-        let greeted = timeout(HANDSHAKE_MAX, greet(io, tls)).await;
-        let Ok(Some((mut client, hello))) = greeted else {
-            self.metrics.refused("handshake");
+impl GateService {
+    pub(super) async fn handle_connection(&self, io: BoxIo, tls: Option<ClusterTls>) {
+        let handshake = timeout(HANDSHAKE_TIMEOUT, accept_handshake(io, tls)).await;
+        let Ok(Some((mut client, hello))) = handshake else {
+            self.metrics.record_refusal("handshake");
             return;
         };
         let admitted = match self.admission.admit(&hello).await {
             // Reject the session if the replica does not accept clients, so that the proxy tries
             // another server.
-            Ok(entered) if entered.key == Grant::Replica => {
-                let lets_in = self.parts.server_sessions.lets_in().await;
-                lets_in.map(|()| entered).map_err(|why| {
+            Ok(guard) if guard.key == SessionGrant::Replica => {
+                let accepts_clients = self.parts.server_sessions.check_accepts_clients().await;
+                accepts_clients.map(|()| guard).map_err(|cause| {
                     let node = self.parts.node;
-                    let text = format!("mysqld on node {node} is not accepting connections: {why}");
+                    let text =
+                        format!("mysqld on node {node} is not accepting connections: {cause}");
                     let reason = RefusalReason::NotServing;
-                    Refusal { reason, text }
+                    GateRefusal { reason, text }
                 })
             }
             admitted => admitted,
         };
         let refusal = match admitted {
-            Ok(entered) => match self.serve(client, entered, hello.purpose).await {
+            Ok(guard) => match self.serve(client, guard, hello.purpose).await {
                 Ok(()) => return,
                 Err((returned, refusal)) => {
                     client = returned;
@@ -75,9 +76,9 @@ impl Service {
             },
             Err(refusal) => refusal,
         };
-        self.metrics.refused(refusal.reason.label());
-        let _ = timeout(HANDSHAKE_MAX, async {
-            Reply::Refused(refusal).write(&mut client).await?;
+        self.metrics.record_refusal(refusal.reason.label());
+        let _ = timeout(HANDSHAKE_TIMEOUT, async {
+            GateReply::Refused(refusal).write(&mut client).await?;
             client.shutdown().await
         })
         .await;
@@ -88,57 +89,60 @@ impl Service {
     async fn serve(
         &self,
         mut client: BoxIo,
-        entered: Entered<Grant>,
-        purpose: Purpose,
-    ) -> Result<(), (BoxIo, Refusal)> {
-        let names = || self.parts.role.local_names();
-        let mut checked = Checked {
+        guard: SessionCountGuard<SessionGrant>,
+        purpose: ConnectionPurpose,
+    ) -> Result<(), (BoxIo, GateRefusal)> {
+        let local_views = || self.parts.role.local_views_version();
+        let mut hooks = GateHooks {
             service: self,
-            grant: entered.key,
-            greeting: Greeting::default(),
-            names: (purpose == Purpose::Reads).then(names),
-            is_answered: true,
-            next_look: None,
+            grant: guard.key,
+            greeting: GreetingBuffer::default(),
+            local_views: (purpose == ConnectionPurpose::SplitReads).then(local_views),
+            has_responded: true,
+            lease_poll_timer: None,
             throttled: None,
         };
-        let (mut server, mut lost) = (None, None);
-        let ended = tokio::select! {
+        let (mut server, mut orphan) = (None, None);
+        let result = tokio::select! {
             biased;
-            by_lease = self.admission.revoked(entered.key) => {
-                lost = by_lease;
-                Ok(End::Barred)
+            revoked_orphan = self.admission.wait_for_revocation(guard.key) => {
+                orphan = revoked_orphan;
+                Ok(PumpExit::Denied)
             }
-            ended = self.run(&mut client, &mut server, &mut checked) => ended,
+            result = self.run(&mut client, &mut server, &mut hooks) => result,
         };
-        let end = match ended {
-            Ok(end) => end,
-            Err(why) => {
-                let text = format!("failed to connect to mysqld on node {}: {why}", self.parts.node);
+        let exit = match result {
+            Ok(exit) => exit,
+            Err(cause) => {
+                let text = format!(
+                    "failed to connect to mysqld on node {}: {cause}",
+                    self.parts.node
+                );
                 let reason = RefusalReason::ServerDown;
-                return Err((client, Refusal { reason, text }));
+                return Err((client, GateRefusal { reason, text }));
             }
         };
-        let is_barred = matches!(end, End::Barred);
-        self.metrics.closed(match end {
-            End::ClientClosed => "client",
-            End::ServerClosed => "server",
-            End::Barred | End::TakenOver => "fenced",
+        let is_denied = matches!(exit, PumpExit::Denied);
+        self.metrics.record_close(match exit {
+            PumpExit::ClientClosed => "client",
+            PumpExit::ServerClosed => "server",
+            PumpExit::Denied | PumpExit::Intercepted => "fenced",
         });
         // The order matters: the client connection must be closed before the session stops being
         // counted.
         drop(client);
-        drop(entered);
-        let id = checked.greeting.session_id();
-        match (lost, server) {
-            (Some(lost), Some(server)) => lost.end(server, id).await,
-            (None, Some(_server)) if is_barred => {
-                if let Some(epoch) = checked.grant.epoch() {
-                    self.admission.statements_are_stopped(epoch).await;
+        drop(guard);
+        let id = hooks.greeting.session_id();
+        match (orphan, server) {
+            (Some(orphan), Some(server)) => orphan.terminate(server, id).await,
+            (None, Some(_server)) if is_denied => {
+                if let Some(epoch) = hooks.grant.epoch() {
+                    self.admission.stop_statements_once(epoch).await;
                 }
                 // mysqld closes each session in its own thread, and a thousand at once would delay
                 // the demotion.
-                let later = u64::from(id.unwrap_or_default()) % ENDS_SPREAD_MS;
-                sleep(Duration::from_millis(later)).await;
+                let delay_ms = u64::from(id.unwrap_or_default()) % CLOSE_SPREAD_MS;
+                sleep(Duration::from_millis(delay_ms)).await;
             }
             _ => {}
         }
@@ -151,55 +155,55 @@ impl Service {
         &self,
         client: &mut BoxIo,
         server: &mut Option<BoxIo>,
-        checked: &mut Checked<'_>,
-    ) -> Result<End, String> {
+        hooks: &mut GateHooks<'_>,
+    ) -> Result<PumpExit, String> {
         let parts = &self.parts;
-        let connected = timeout(CONNECT_MAX, parts.net.open_stream(&parts.server)).await;
+        let connected = timeout(CONNECT_TIMEOUT, parts.net.open_stream(&parts.server)).await;
         let server = match connected {
             Ok(Ok(connected)) => server.insert(connected),
             Ok(Err(error)) => return Err(error.to_string()),
             Err(_) => return Err("connection timed out".to_owned()),
         };
-        let open = Reply::Open {
-            epoch: checked.grant.epoch(),
+        let open = GateReply::Open {
+            epoch: hooks.grant.epoch(),
         };
         if open.write(client).await.is_err() {
-            return Ok(End::ClientClosed);
+            return Ok(PumpExit::ClientClosed);
         }
-        let _open = self.metrics.open();
-        let end = match checked.grant {
+        let _open = self.metrics.track_session();
+        let exit = match hooks.grant {
             // Only the primary is writable, so read-only sessions need a guard only there.
-            Grant::Primary {
+            SessionGrant::Primary {
                 read_only: true, ..
-            } => read_guard::serve(client, server, checked, &*parts.server_sessions).await,
-            _ => pump(client, server, checked).await,
+            } => read_guard::serve(client, server, hooks, &*parts.server_sessions).await,
+            _ => pump(client, server, hooks).await,
         };
-        if matches!(end, End::ServerClosed) {
-            let _ = timeout(CONNECT_MAX, client.shutdown()).await;
+        if matches!(exit, PumpExit::ServerClosed) {
+            let _ = timeout(CONNECT_TIMEOUT, client.shutdown()).await;
         }
-        Ok(end)
+        Ok(exit)
     }
 }
 
 /// Pump hooks that check the grant and flow control for each client chunk, and count forwarded
 /// bytes.
-struct Checked<'s> {
-    service: &'s Service,
-    grant: Grant,
-    greeting: Greeting,
+struct GateHooks<'s> {
+    service: &'s GateService,
+    grant: SessionGrant,
+    greeting: GreetingBuffer,
     /// Signals a change to this server's list of server-local views. Set only for split reads.
-    names: Option<watch::Receiver<u64>>,
+    local_views: Option<watch::Receiver<u64>>,
     /// Whether the server has started responding to the last command, and so has already opened
     /// every table and view that it uses.
-    is_answered: bool,
+    has_responded: bool,
     /// Timer for the next lease check, set while the client's bytes are blocked by an expired
     /// lease.
-    next_look: Option<Pin<Box<Sleep>>>,
+    lease_poll_timer: Option<Pin<Box<Sleep>>>,
     /// Set while flow control pauses the client's request.
     throttled: Option<BoxFuture<'static, ()>>,
 }
 
-impl Checked<'_> {
+impl GateHooks<'_> {
     /// Pending while flow control pauses the client's request.
     fn poll_throttle(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let throttle = &self.service.parts.throttle;
@@ -208,13 +212,13 @@ impl Checked<'_> {
             && let Some(epoch) = self.grant.epoch()
             && let Some(resumed) = self.greeting.session_id().and_then(|id| throttle.admit(id))
         {
-            let mut held = self.service.admission.held.subscribe();
+            let mut paused = self.service.admission.paused_epoch.subscribe();
             let wait = async move {
                 tokio::select! {
                     biased;
                     _ = resumed => {}
                     // A switchover waits for running requests, and would have to abort a paused one.
-                    _ = held.wait_for(|held| *held == Some(epoch)) => {}
+                    _ = paused.wait_for(|paused| *paused == Some(epoch)) => {}
                 }
             };
             self.throttled = Some(wait.boxed());
@@ -226,46 +230,47 @@ impl Checked<'_> {
         Poll::Ready(())
     }
 
-    fn names_hold(&self) -> bool {
-        let names = self.names.as_ref();
-        names.is_none_or(|names| names.has_changed().is_ok_and(|changed| !changed))
+    fn are_views_unchanged(&self) -> bool {
+        let local_views = self.local_views.as_ref();
+        local_views
+            .is_none_or(|local_views| local_views.has_changed().is_ok_and(|changed| !changed))
     }
 }
 
-impl Watch for Checked<'_> {
-    fn poll_pass(&mut self, cx: &mut Context<'_>) -> Poll<bool> {
+impl PumpHooks for GateHooks<'_> {
+    fn poll_may_forward(&mut self, cx: &mut Context<'_>) -> Poll<bool> {
         // The lease must be checked after the pause.
         ready!(self.poll_throttle(cx));
-        if !self.names_hold() {
+        if !self.are_views_unchanged() {
             return Poll::Ready(false);
         }
-        while !self.service.admission.holds(self.grant) {
+        while !self.service.admission.is_valid(self.grant) {
             if self.grant.epoch().is_none() {
                 return Poll::Ready(false);
             }
             // The lease may be regained. If it is not, the grant is revoked, which cancels this
             // wait.
-            let look = self
-                .next_look
-                .get_or_insert_with(|| Box::pin(sleep(LEASE_BACK_LOOK)));
-            ready!(look.as_mut().poll(cx));
-            look.as_mut().reset(Instant::now() + LEASE_BACK_LOOK);
+            let timer = self
+                .lease_poll_timer
+                .get_or_insert_with(|| Box::pin(sleep(LEASE_POLL_INTERVAL)));
+            ready!(timer.as_mut().poll(cx));
+            timer.as_mut().reset(Instant::now() + LEASE_POLL_INTERVAL);
         }
-        self.next_look = None;
+        self.lease_poll_timer = None;
         Poll::Ready(true)
     }
 
-    fn may_answer(&mut self) -> bool {
-        self.is_answered || self.names_hold()
+    fn may_respond(&mut self) -> bool {
+        self.has_responded || self.are_views_unchanged()
     }
 
-    fn passed_to_server(&mut self, bytes: &[u8]) {
-        self.is_answered = false;
+    fn on_sent_to_server(&mut self, bytes: &[u8]) {
+        self.has_responded = false;
         self.service.metrics.to_server.inc_by(bytes.len() as u64);
     }
 
-    fn passed_to_client(&mut self, bytes: &[u8]) {
-        self.is_answered = true;
+    fn on_sent_to_client(&mut self, bytes: &[u8]) {
+        self.has_responded = true;
         self.greeting.server_sent(bytes);
         self.service.metrics.to_client.inc_by(bytes.len() as u64);
     }

@@ -1,7 +1,7 @@
 //! Paces connections that commit heavy transactions, without slowing the others.
 //!
 //! A connection waits only before its first request after a commit, so it normally holds no row locks meanwhile. The
-//! gate cannot see commits in an encrypted session. It relies on [`Throttle::note_commit`] being called before the
+//! gate cannot see commits in an encrypted session. It relies on [`Throttle::record_commit`] being called before the
 //! commit is acknowledged.
 
 use std::collections::BTreeMap;
@@ -18,34 +18,34 @@ use tokio::time::Instant;
 use crate::locked::locked;
 
 /// The longest wait of one request. Common client timeouts start at 30 s.
-const WAIT_MAX: Duration = Duration::from_secs(20);
+const MAX_PAUSE: Duration = Duration::from_secs(20);
 /// A connection whose transactions cost less than this on average is no longer paced.
 const LIGHT_COST: Duration = Duration::from_micros(500);
 /// A connection is no longer tracked after this long without a transaction.
-const IDLE_MAX: Duration = Duration::from_secs(30);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Unused credit is kept up to this amount, or up to the cost of the heaviest connection.
 const BURST: Duration = Duration::from_millis(100);
 
 /// A token bucket of apply time, shared by the heavy connections of the primary. All clones share one state.
 #[derive(Clone, Debug, Default)]
-pub struct Throttle(Arc<Shared>);
+pub struct Throttle(Arc<ThrottleInner>);
 
 /// The state shared by all clones of a [`Throttle`].
 #[derive(Debug, Default)]
-struct Shared {
+struct ThrottleInner {
     /// Lets commits and requests skip the lock while no connection is heavy.
     has_heavy: AtomicBool,
-    state: Mutex<State>,
+    state: Mutex<TokenBucket>,
     waiting: Gauge,
     waited: Counter<f64, AtomicU64>,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct TokenBucket {
     heavy: BTreeMap<u32, HeavyConnection>,
     /// The apply time that connections may still cause. None while there is no limit.
     credit: Option<Duration>,
-    waiters: Vec<Waiter>,
+    waiters: Vec<PausedRequest>,
 }
 
 #[derive(Debug)]
@@ -61,7 +61,7 @@ struct HeavyConnection {
 
 /// A request that is paused until there is enough credit.
 #[derive(Debug)]
-struct Waiter {
+struct PausedRequest {
     cost: Duration,
     since: Instant,
     /// Dropping it lets the request continue.
@@ -72,15 +72,15 @@ impl Throttle {
     /// Records the apply time of an accepted transaction. `is_heavy` starts the pacing of its connection.
     ///
     /// Returns whether the gate is able to pace this connection.
-    pub fn note_cost(&self, connection: u32, cost: Duration, is_heavy: bool) -> bool {
+    pub fn record_cost(&self, connection: u32, cost: Duration, is_heavy: bool) -> bool {
         if !is_heavy && !self.has_heavy_connections() {
             return false;
         }
         let active_at = Instant::now();
         let mut state = locked(&self.0.state);
-        if let Some(known) = state.heavy.get_mut(&connection) {
-            (known.cost, known.active_at) = (known.cost / 2 + cost / 2, active_at);
-            return known.uses_gate && known.commits <= 1;
+        if let Some(tracked) = state.heavy.get_mut(&connection) {
+            (tracked.cost, tracked.active_at) = (tracked.cost / 2 + cost / 2, active_at);
+            return tracked.uses_gate && tracked.commits <= 1;
         }
         if is_heavy {
             let heavy = HeavyConnection {
@@ -95,14 +95,14 @@ impl Throttle {
         false
     }
 
-    /// Whether [`Self::note_commit`] can have an effect. Costs one atomic load.
+    /// Whether [`Self::record_commit`] can have an effect. Costs one atomic load.
     #[must_use]
     pub fn has_heavy_connections(&self) -> bool {
         self.0.has_heavy.load(Ordering::Acquire)
     }
 
     /// Marks the connection's next request as the first after a commit.
-    pub fn note_commit(&self, connection: u32) {
+    pub fn record_commit(&self, connection: u32) {
         if let Some(heavy) = locked(&self.0.state).heavy.get_mut(&connection) {
             heavy.commits = heavy.commits.saturating_add(1);
         }
@@ -114,7 +114,7 @@ impl Throttle {
         let now = Instant::now();
         let mut state = locked(&self.0.state);
         state.heavy.retain(|_, heavy| {
-            heavy.cost >= LIGHT_COST && now.duration_since(heavy.active_at) < IDLE_MAX
+            heavy.cost >= LIGHT_COST && now.duration_since(heavy.active_at) < IDLE_TIMEOUT
         });
         let has_heavy = !state.heavy.is_empty();
         self.0.has_heavy.store(has_heavy, Ordering::Release);
@@ -144,7 +144,7 @@ impl Throttle {
             return None;
         }
         let (resume, resumed) = oneshot::channel();
-        state.waiters.push(Waiter {
+        state.waiters.push(PausedRequest {
             cost: heavy.cost,
             since: Instant::now(),
             resume,
@@ -171,7 +171,7 @@ impl Throttle {
     }
 }
 
-impl State {
+impl TokenBucket {
     fn total_wait(&self, now: Instant) -> Duration {
         let waits = self.waiters.iter();
         waits.map(|waiter| now.duration_since(waiter.since)).sum()
@@ -180,10 +180,11 @@ impl State {
     /// Serves the waiter with the highest ratio of wait to cost first. Connections of equal cost thus take turns, and
     /// cheaper ones wait less without starving the others.
     fn spend(&mut self, amount: Duration, now: Instant) {
-        let waited = |waiter: &Waiter| now.duration_since(waiter.since);
-        let ratio = |waiter: &Waiter| waited(waiter).div_duration_f64(waiter.cost.max(LIGHT_COST));
+        let waited = |waiter: &PausedRequest| now.duration_since(waiter.since);
+        let ratio =
+            |waiter: &PausedRequest| waited(waiter).div_duration_f64(waiter.cost.max(LIGHT_COST));
         let waiters = &mut self.waiters;
-        waiters.retain(|waiter| !waiter.resume.is_closed() && waited(waiter) < WAIT_MAX);
+        waiters.retain(|waiter| !waiter.resume.is_closed() && waited(waiter) < MAX_PAUSE);
         waiters.sort_by(|a, b| ratio(a).total_cmp(&ratio(b)));
         let mut credit = self.credit.unwrap_or_default().saturating_add(amount);
         while let Some(resumed) = waiters.pop_if(|next| next.cost <= credit) {
@@ -206,8 +207,8 @@ mod tests {
 
     /// Commits a heavy transaction and sends the next request, which must be paused.
     fn pause(throttle: &Throttle, connection: u32, cost: Duration) -> oneshot::Receiver<()> {
-        throttle.note_cost(connection, cost, true);
-        throttle.note_commit(connection);
+        throttle.record_cost(connection, cost, true);
+        throttle.record_commit(connection);
         throttle.admit(connection).expect("the request is paused")
     }
 
@@ -224,16 +225,16 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn pauses_only_heavy_connections_and_only_after_a_commit() {
         let throttle = without_credit();
-        throttle.note_cost(1, COST, true);
+        throttle.record_cost(1, COST, true);
         assert!(throttle.admit(1).is_none());
-        throttle.note_cost(2, COST, false);
-        throttle.note_commit(2);
+        throttle.record_cost(2, COST, false);
+        throttle.record_commit(2);
         assert!(throttle.admit(2).is_none());
 
         let mut request = pause(&throttle, 1, COST);
         throttle.refill(None);
         assert!(!is_paused(&mut request));
-        throttle.note_commit(1);
+        throttle.record_commit(1);
         assert!(throttle.admit(1).is_none());
     }
 
@@ -258,10 +259,10 @@ mod tests {
     async fn wait_is_bounded_and_idle_connections_are_forgotten() {
         let throttle = without_credit();
         let mut request = pause(&throttle, 1, Duration::from_secs(100));
-        advance(WAIT_MAX).await;
+        advance(MAX_PAUSE).await;
         throttle.refill(Some(Duration::ZERO));
         assert!(!is_paused(&mut request));
-        advance(IDLE_MAX).await;
+        advance(IDLE_TIMEOUT).await;
         throttle.refill(None);
         assert!(!throttle.has_heavy_connections());
     }
@@ -269,11 +270,11 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn connection_that_commits_without_requests_is_not_paced() {
         let throttle = Throttle::default();
-        assert!(!throttle.note_cost(1, COST, true));
+        assert!(!throttle.record_cost(1, COST, true));
         throttle.admit(1);
-        throttle.note_commit(1);
-        assert!(throttle.note_cost(1, COST, true));
-        throttle.note_commit(1);
-        assert!(!throttle.note_cost(1, COST, true));
+        throttle.record_commit(1);
+        assert!(throttle.record_cost(1, COST, true));
+        throttle.record_commit(1);
+        assert!(!throttle.record_cost(1, COST, true));
     }
 }

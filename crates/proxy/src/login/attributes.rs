@@ -1,8 +1,8 @@
 //! Adds connection attributes to a client's handshake response, for example to pass the client's IP
 //! address to mysqld.
 
-use crate::packets::answer::{counted, until_zero};
 use crate::packets::frames::HEADER_BYTES;
+use crate::packets::response::{lenenc_bytes, split_at_nul};
 
 const CONNECT_WITH_DB: u32 = 1 << 3;
 const SECURE_CONNECTION: u32 = 1 << 15;
@@ -11,7 +11,7 @@ const CONNECT_ATTRS: u32 = 1 << 20;
 const PLUGIN_AUTH_LENENC: u32 = 1 << 21;
 /// Size of the fixed part of a handshake response: capabilities, maximum packet size, character set
 /// and zero padding.
-const FRONT_BYTES: usize = 4 + 4 + 1 + 23;
+const FIXED_PART_BYTES: usize = 4 + 4 + 1 + 23;
 
 /// The attribute for the client's IP address, named as in MySQL Router. It appears in
 /// `performance_schema.session_connect_attrs`.
@@ -20,11 +20,11 @@ pub(crate) const CLIENT_IP: &str = "_client_ip";
 /// Appends a connection attribute to a login packet. Returns the packet unchanged if it has no
 /// attribute section or cannot be parsed, leaving it to mysqld to validate.
 pub(crate) fn with_attribute(login: Vec<u8>, name: &str, value: &str) -> Vec<u8> {
-    let Some(at) = attributes_at(&login[HEADER_BYTES..]) else {
+    let Some(offset) = attributes_offset(&login[HEADER_BYTES..]) else {
         return login;
     };
-    let at = HEADER_BYTES + at;
-    let Some((own, [])) = counted(&login[at..]) else {
+    let offset = HEADER_BYTES + offset;
+    let Some((existing, [])) = lenenc_bytes(&login[offset..]) else {
         return login;
     };
     let mut added = Vec::new();
@@ -33,43 +33,43 @@ pub(crate) fn with_attribute(login: Vec<u8>, name: &str, value: &str) -> Vec<u8>
         added.push(text.len() as u8);
         added.extend(text.as_bytes());
     }
-    let mut changed = login[..at].to_vec();
-    put_integer(&mut changed, (own.len() + added.len()) as u64);
-    changed.extend(own);
-    changed.extend(added);
-    let payload = (changed.len() - HEADER_BYTES) as u32;
-    changed[..3].copy_from_slice(&payload.to_le_bytes()[..3]);
-    changed
+    let mut modified = login[..offset].to_vec();
+    put_lenenc_int(&mut modified, (existing.len() + added.len()) as u64);
+    modified.extend(existing);
+    modified.extend(added);
+    let payload = (modified.len() - HEADER_BYTES) as u32;
+    modified[..3].copy_from_slice(&payload.to_le_bytes()[..3]);
+    modified
 }
 
 /// Returns the offset in the payload of the length field of the connection attributes.
-fn attributes_at(payload: &[u8]) -> Option<usize> {
+fn attributes_offset(payload: &[u8]) -> Option<usize> {
     let capabilities = u32::from_le_bytes(*payload.first_chunk()?);
     if capabilities & CONNECT_ATTRS == 0 {
         return None;
     }
     let has = |flag| capabilities & flag != 0;
-    let mut rest = payload.get(FRONT_BYTES..)?;
-    rest = until_zero(rest)?.1;
+    let mut rest = payload.get(FIXED_PART_BYTES..)?;
+    rest = split_at_nul(rest)?.1;
     rest = if has(PLUGIN_AUTH_LENENC) {
-        counted(rest)?.1
+        lenenc_bytes(rest)?.1
     } else if has(SECURE_CONNECTION) {
         let (length, rest) = rest.split_first()?;
         rest.get(usize::from(*length)..)?
     } else {
-        until_zero(rest)?.1
+        split_at_nul(rest)?.1
     };
     if has(CONNECT_WITH_DB) {
-        rest = until_zero(rest)?.1;
+        rest = split_at_nul(rest)?.1;
     }
     if has(PLUGIN_AUTH) {
-        rest = until_zero(rest)?.1;
+        rest = split_at_nul(rest)?.1;
     }
     Some(payload.len() - rest.len())
 }
 
 /// Appends a length-encoded integer of up to 24 bits.
-fn put_integer(out: &mut Vec<u8>, value: u64) {
+fn put_lenenc_int(out: &mut Vec<u8>, value: u64) {
     match value {
         0..=0xfa => out.push(value as u8),
         // Three bytes are enough for any length within a login packet.
@@ -85,47 +85,48 @@ mod tests {
     use super::*;
     use crate::testing::packet;
 
-    const USUAL: u32 = CONNECT_ATTRS | PLUGIN_AUTH | PLUGIN_AUTH_LENENC | SECURE_CONNECTION;
+    const TYPICAL_CAPABILITIES: u32 =
+        CONNECT_ATTRS | PLUGIN_AUTH | PLUGIN_AUTH_LENENC | SECURE_CONNECTION;
 
     fn login(capabilities: u32, attributes: &[u8]) -> Vec<u8> {
         let mut payload = capabilities.to_le_bytes().to_vec();
-        payload.resize(FRONT_BYTES, 0);
+        payload.resize(FIXED_PART_BYTES, 0);
         payload.extend(b"app\0\x03pwd");
         if capabilities & CONNECT_WITH_DB != 0 {
             payload.extend(b"shop\0");
         }
         payload.extend(b"caching_sha2_password\0");
-        put_integer(&mut payload, attributes.len() as u64);
+        put_lenenc_int(&mut payload, attributes.len() as u64);
         payload.extend(attributes);
         packet(1, &payload)
     }
 
     #[test]
-    fn the_address_stands_behind_the_client_s_own_attributes() {
-        let own = b"\x03_os\x05Linux";
+    fn appends_client_ip_after_existing_attributes() {
+        let existing = b"\x03_os\x05Linux";
         let long = [b"\x04name\xfc\x2c\x01".as_slice(), &[b'x'; 300]].concat();
-        for attributes in [&own[..], b"", &long] {
-            for capabilities in [USUAL, USUAL | CONNECT_WITH_DB] {
+        for attributes in [&existing[..], b"", &long] {
+            for capabilities in [TYPICAL_CAPABILITIES, TYPICAL_CAPABILITIES | CONNECT_WITH_DB] {
                 let expected = [attributes, b"\x0a_client_ip\x09192.0.2.7"].concat();
-                let changed =
+                let modified =
                     with_attribute(login(capabilities, attributes), CLIENT_IP, "192.0.2.7");
-                assert_eq!(changed, login(capabilities, &expected));
+                assert_eq!(modified, login(capabilities, &expected));
             }
         }
     }
 
     #[test]
-    fn what_is_not_understood_stays_as_it_is() {
-        let whole = login(USUAL, b"\x03_os\x05Linux");
-        for end in HEADER_BYTES..whole.len() {
-            let cut = packet(1, &whole[HEADER_BYTES..end]);
+    fn leaves_unparsable_login_unchanged() {
+        let complete = login(TYPICAL_CAPABILITIES, b"\x03_os\x05Linux");
+        for end in HEADER_BYTES..complete.len() {
+            let truncated = packet(1, &complete[HEADER_BYTES..end]);
             assert_eq!(
-                with_attribute(cut.clone(), CLIENT_IP, "192.0.2.7"),
-                cut,
+                with_attribute(truncated.clone(), CLIENT_IP, "192.0.2.7"),
+                truncated,
                 "{end}"
             );
         }
-        let without = login(USUAL & !CONNECT_ATTRS, b"");
+        let without = login(TYPICAL_CAPABILITIES & !CONNECT_ATTRS, b"");
         assert_eq!(
             with_attribute(without.clone(), CLIENT_IP, "192.0.2.7"),
             without

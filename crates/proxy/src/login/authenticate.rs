@@ -7,88 +7,92 @@ use std::io::{Error, ErrorKind, Result};
 use std::pin::Pin;
 
 use bytes::Bytes;
-use quorate_mysql_wire::{AuthSwitch, CACHING_SHA2, Greeting, HandshakeResponse, encrypt_password};
+use quorate_mysql_wire::{
+    AuthSwitchRequest, CACHING_SHA2, HandshakeResponse, ServerGreeting, encrypt_password,
+};
 use quorate_net::BoxIo;
 use quorate_types::Secret;
 use tokio::time::timeout;
 
-use crate::login::Greeted;
-use crate::login::key::KEY_WANTED;
-use crate::login::passwords::{Passwords, Proof};
-use crate::packets::answer::{error_code, without_changes};
+use crate::login::ClientHandshake;
+use crate::login::passwords::{PasswordCache, PasswordProof};
+use crate::login::rsa_key::PUBLIC_KEY_REQUEST;
 use crate::packets::error_packet;
-use crate::packets::frames::{HEADER_BYTES, STEP_MAX, packet, read_login, write};
+use crate::packets::frames::{HEADER_BYTES, LOGIN_STEP_TIMEOUT, packet, read_login_frame, write};
 use crate::packets::protocol::{
     AUTH_FAST_OK, CLIENT_SESSION_TRACK, HEADER_AUTH_MORE_DATA, HEADER_ERR, HEADER_OK,
 };
-use crate::pump::{End, Watch};
+use crate::packets::response::{error_code, strip_session_track};
+use crate::pump::{PumpExit, PumpHooks};
 
 /// Follows [`HEADER_AUTH_MORE_DATA`] when the server requests full authentication, which needs the
 /// password itself.
-const WANTED: u8 = 4;
+const FULL_AUTH_REQUIRED: u8 = 4;
 
 /// Error codes that are specific to one server and do not indicate a wrong password: too many
 /// connections (in total or for this user), `offline_mode`, or the account is locked on this
 /// server.
-const KEEPS_OUT: [u16; 5] = [1040, 1203, 1226, 3032, 3118];
+const SERVER_SPECIFIC_ERRORS: [u16; 5] = [1040, 1203, 1226, 3032, 3118];
 
 /// The login data that a session keeps so that it can log in to another server.
 #[derive(Clone, Debug)]
-pub(crate) struct Account {
+pub(crate) struct ClientAccount {
     pub(crate) login: HandshakeResponse,
-    pub(crate) proof: Proof,
+    pub(crate) proof: PasswordProof,
     pub(crate) has_tls: bool,
     /// The connection ID that the session's first server assigned.
-    pub(crate) connection: u32,
+    pub(crate) connection_id: u32,
 }
 
-impl Account {
-    fn of(greeted: &Greeted) -> Result<Self> {
+impl ClientAccount {
+    fn from_handshake(handshake: &ClientHandshake) -> Result<Self> {
         let invalid = |error| std::io::Error::new(ErrorKind::InvalidData, error);
-        let login = HandshakeResponse::parse(&payload(&greeted.in_the_open())).map_err(invalid)?;
-        let greeting = Greeting::parse(&payload(&greeted.greeting)).map_err(invalid)?;
+        let login =
+            HandshakeResponse::parse(&payload(&handshake.plaintext_login())).map_err(invalid)?;
+        let greeting = ServerGreeting::parse(&payload(&handshake.greeting)).map_err(invalid)?;
         Ok(Self {
-            proof: Proof {
+            proof: PasswordProof {
                 scramble: greeting.scramble,
                 response: login.auth.to_vec(),
             },
             login,
-            has_tls: greeted.has_tls,
-            connection: greeting.connection_id,
+            has_tls: handshake.has_tls,
+            connection_id: greeting.connection_id,
         })
     }
 
     /// Returns whether the client can be asked for its password. That requires TLS, or a client
     /// library that requests the server's RSA public key automatically.
-    fn may_send(&self) -> bool {
+    fn can_send_password(&self) -> bool {
         let attributes = &self.login.attributes;
         let name = attributes.iter().find(|(name, _)| name == "_client_name");
-        let asks = name.is_some_and(|(_, name)| ["libmariadb", "mysqlnd"].contains(&name.as_str()));
-        self.has_tls || asks
+        let requests_key =
+            name.is_some_and(|(_, name)| ["libmariadb", "mysqlnd"].contains(&name.as_str()));
+        self.has_tls || requests_key
     }
 
     /// Returns whether the password is empty or is in the cache.
-    pub(crate) fn is_known(&self, passwords: &Passwords) -> bool {
+    pub(crate) fn is_password_known(&self, passwords: &PasswordCache) -> bool {
         self.proof.response.is_empty() || passwords.find(&self.login.user, &self.proof).is_some()
     }
 }
 
 /// The result of relaying a client's authentication to a server.
-pub(crate) enum Authenticated {
+pub(crate) enum AuthOutcome {
     /// The server accepted the login.
-    Session(Account),
+    Success(ClientAccount),
     /// The server was lost during authentication, so the login has to be completed elsewhere.
-    Unfinished(Unfinished),
+    ServerLost(PendingLogin),
     /// The server declined the client for a reason that may not apply to other servers. The error
     /// packet has not been sent to the client.
-    KeptOut(Unfinished, Vec<u8>),
+    Declined(PendingLogin, Vec<u8>),
     /// The session closed, for example because the server rejected the password.
-    Over(End),
+    Closed(PumpExit),
 }
 
 /// A login in progress, in which the client has sent its credentials and is waiting for the server.
-pub(crate) struct Unfinished {
-    pub(crate) account: Account,
+pub(crate) struct PendingLogin {
+    pub(crate) account: ClientAccount,
     /// The client's password, if known. It has been verified against the client's challenge
     /// response.
     pub(crate) password: Option<Secret>,
@@ -100,40 +104,44 @@ pub(crate) struct Unfinished {
     sequence: u8,
 }
 
-impl Unfinished {
+impl PendingLogin {
     /// Records the client's reply to an authentication packet from the server.
-    fn hear(&mut self, frame: &[u8], reply: &[u8]) {
-        self.sequence = after(reply);
-        if let Ok(switch) = AuthSwitch::parse(&payload(frame)) {
+    fn on_client_reply(&mut self, frame: &[u8], reply: &[u8]) {
+        self.sequence = next_sequence(reply);
+        if let Ok(switch) = AuthSwitchRequest::parse(&payload(frame)) {
             self.is_sha2 = switch.plugin == CACHING_SHA2;
             self.account.proof.scramble = switch.scramble;
             self.account.proof.response = reply[HEADER_BYTES..].to_vec();
         } else if self.is_sha2 && self.account.has_tls {
-            self.password = proved(reply, &self.account.proof);
+            self.password = verified_password(reply, &self.account.proof);
             self.awaits_ok = true;
         }
     }
 
     /// Requests full authentication from the client to learn its password, if it uses TLS and has
     /// not sent the password yet.
-    pub(crate) async fn ask(&mut self, client: &mut BoxIo, watch: &mut impl Watch) -> Result<()> {
+    pub(crate) async fn request_password(
+        &mut self,
+        client: &mut BoxIo,
+        hooks: &mut impl PumpHooks,
+    ) -> Result<()> {
         if self.is_sha2 && self.account.has_tls && !self.awaits_ok {
-            let question = packet(self.sequence, &[HEADER_AUTH_MORE_DATA, WANTED]);
-            let reply = ask(client, watch, &question).await?;
-            self.hear(&question, &reply.ok_or(ErrorKind::UnexpectedEof)?);
+            let request = packet(self.sequence, &[HEADER_AUTH_MORE_DATA, FULL_AUTH_REQUIRED]);
+            let reply = prompt_client(client, hooks, &request).await?;
+            self.on_client_reply(&request, &reply.ok_or(ErrorKind::UnexpectedEof)?);
         }
         Ok(())
     }
 
     /// Gives an error packet the sequence ID that the client expects next.
-    pub(crate) fn refusal(&self, mut error: Vec<u8>) -> Vec<u8> {
+    pub(crate) fn renumber_error(&self, mut error: Vec<u8>) -> Vec<u8> {
         error[HEADER_BYTES - 1] = self.sequence;
         error
     }
 
     /// Builds the packets that complete the login for the client, as if the first server had
     /// accepted the password.
-    pub(crate) fn end(&self) -> Vec<Vec<u8>> {
+    pub(crate) fn final_packets(&self) -> Vec<Vec<u8>> {
         const AUTOCOMMIT: u16 = 2;
         let mut sequence = self.sequence;
         let mut packets = Vec::new();
@@ -147,85 +155,89 @@ impl Unfinished {
 }
 
 /// Relays the authentication packets between a client and mysqld, and captures the password.
-pub(crate) struct Authentication<'a, W, O> {
+pub(crate) struct AuthRelay<'a, W, O> {
     pub(crate) client: &'a mut BoxIo,
     pub(crate) server: &'a mut BoxIo,
-    pub(crate) watch: &'a mut W,
-    pub(crate) passwords: &'a Passwords,
+    pub(crate) hooks: &'a mut W,
+    pub(crate) passwords: &'a PasswordCache,
     /// Whether another server could take the client if this one declines it.
-    pub(crate) is_one_of_many: bool,
+    pub(crate) has_alternatives: bool,
     /// Resolves when the server is known to be lost, which its connection may not reveal.
-    pub(crate) lost: Pin<&'a mut O>,
+    pub(crate) server_lost: Pin<&'a mut O>,
 }
 
-impl<W: Watch, O: Future<Output = ()>> Authentication<'_, W, O> {
+impl<W: PumpHooks, O: Future<Output = ()>> AuthRelay<'_, W, O> {
     /// Forwards the client's handshake response to mysqld, then relays packets until authentication
     /// finishes.
-    pub(crate) async fn run(mut self, greeted: &Greeted) -> Result<Authenticated> {
+    pub(crate) async fn run(mut self, handshake: &ClientHandshake) -> Result<AuthOutcome> {
         // If the write fails, the next read reports the server as lost.
-        let _ = write(self.server, &greeted.login).await;
-        self.watch.passed_to_server(&greeted.in_the_open());
-        let account = Account::of(greeted)?;
-        let mut login = Unfinished {
+        let _ = write(self.server, &handshake.login).await;
+        self.hooks.on_sent_to_server(&handshake.plaintext_login());
+        let account = ClientAccount::from_handshake(handshake)?;
+        let mut login = PendingLogin {
             is_sha2: account.login.plugin == CACHING_SHA2,
             account,
             password: None,
             awaits_ok: false,
-            sequence: after(&greeted.login),
+            sequence: next_sequence(&handshake.login),
         };
         loop {
-            let Some(mut frame) = self.hear().await else {
-                return Ok(Authenticated::Unfinished(login));
+            let Some(mut frame) = self.read_from_server().await else {
+                return Ok(AuthOutcome::ServerLost(login));
             };
             // The client's sequence IDs differ from the server's once the proxy has inserted
             // packets.
             frame[HEADER_BYTES - 1] = login.sequence;
             let (is_sha2, has_tls) = (login.is_sha2, login.account.has_tls);
-            if self.answer(&frame, &mut login).await? {
+            if self.answer_from_cache(&frame, &mut login).await? {
                 continue;
             }
-            let is_known = || login.account.is_known(self.passwords);
+            let is_known = || login.account.is_password_known(self.passwords);
             match frame[HEADER_BYTES..] {
                 [HEADER_OK, ..] => {
-                    write(self.client, &for_client(&frame, greeted.asked)).await?;
-                    self.watch.passed_to_client(&frame);
+                    write(
+                        self.client,
+                        &ok_for_client(&frame, handshake.client_capabilities),
+                    )
+                    .await?;
+                    self.hooks.on_sent_to_client(&frame);
                     if let Some(password) = &login.password {
                         let user = &login.account.login.user;
-                        self.passwords.learn(user, password.expose());
+                        self.passwords.insert(user, password.expose());
                     }
-                    return Ok(Authenticated::Session(login.account));
+                    return Ok(AuthOutcome::Success(login.account));
                 }
-                [HEADER_ERR, ..] => return self.refuse(login, frame).await,
+                [HEADER_ERR, ..] => return self.handle_error(login, frame).await,
                 [HEADER_AUTH_MORE_DATA, AUTH_FAST_OK]
-                    if is_sha2 && (!login.account.may_send() || is_known()) =>
+                    if is_sha2 && (!login.account.can_send_password() || is_known()) =>
                 {
-                    self.tell(&frame).await?;
-                    login.sequence = after(&frame);
+                    self.send_to_client(&frame).await?;
+                    login.sequence = next_sequence(&frame);
                     login.awaits_ok = true;
                 }
                 _ => {
                     // After fast authentication mysqld is satisfied, but the proxy still needs the
                     // password.
-                    let is_for_port =
+                    let is_for_proxy =
                         is_sha2 && frame[HEADER_BYTES..] == [HEADER_AUTH_MORE_DATA, AUTH_FAST_OK];
-                    if is_for_port {
-                        frame[HEADER_BYTES + 1] = WANTED;
+                    if is_for_proxy {
+                        frame[HEADER_BYTES + 1] = FULL_AUTH_REQUIRED;
                     }
-                    let Some(reply) = ask(self.client, self.watch, &frame).await? else {
-                        return Ok(Authenticated::Over(End::ClientClosed));
+                    let Some(reply) = prompt_client(self.client, self.hooks, &frame).await? else {
+                        return Ok(AuthOutcome::Closed(PumpExit::ClientClosed));
                     };
-                    if is_sha2 && !has_tls && reply[HEADER_BYTES..] == KEY_WANTED {
-                        self.decrypt(&reply, &mut login).await?;
-                        if !is_for_port {
-                            self.encrypt(&reply, &login).await?;
+                    if is_sha2 && !has_tls && reply[HEADER_BYTES..] == PUBLIC_KEY_REQUEST {
+                        self.read_encrypted_password(&reply, &mut login).await?;
+                        if !is_for_proxy {
+                            self.send_encrypted_password(&reply, &login).await?;
                         }
                         continue;
                     }
-                    if !is_for_port {
+                    if !is_for_proxy {
                         let _ = write(self.server, &reply).await;
                     }
-                    login.hear(&frame, &reply);
-                    login.awaits_ok |= is_for_port;
+                    login.on_client_reply(&frame, &reply);
+                    login.awaits_ok |= is_for_proxy;
                 }
             }
         }
@@ -234,9 +246,13 @@ impl<W: Watch, O: Future<Output = ()>> Authentication<'_, W, O> {
     /// Answers mysqld's request for full authentication from the password cache, on behalf of a
     /// client without TLS whose challenge response matches a cached password. Returns false if the
     /// packet is not such a request or the password is not cached.
-    async fn answer(&mut self, question: &[u8], login: &mut Unfinished) -> Result<bool> {
-        let is_wanted = question[HEADER_BYTES..] == [HEADER_AUTH_MORE_DATA, WANTED];
-        if !is_wanted || !login.is_sha2 || login.account.has_tls {
+    async fn answer_from_cache(
+        &mut self,
+        request: &[u8],
+        login: &mut PendingLogin,
+    ) -> Result<bool> {
+        let is_full_auth = request[HEADER_BYTES..] == [HEADER_AUTH_MORE_DATA, FULL_AUTH_REQUIRED];
+        if !is_full_auth || !login.is_sha2 || login.account.has_tls {
             return Ok(false);
         }
         let (user, proof) = (&login.account.login.user, &login.account.proof);
@@ -244,95 +260,115 @@ impl<W: Watch, O: Future<Output = ()>> Authentication<'_, W, O> {
             return Ok(false);
         };
         login.password = Some(password);
-        let wanted = packet(after(question), &KEY_WANTED);
-        self.encrypt(&wanted, login).await?;
-        let is_right = packet(login.sequence, &[HEADER_AUTH_MORE_DATA, AUTH_FAST_OK]);
-        self.tell(&is_right).await?;
-        login.sequence = after(&is_right);
+        let key_request = packet(next_sequence(request), &PUBLIC_KEY_REQUEST);
+        self.send_encrypted_password(&key_request, login).await?;
+        let fast_auth_ok = packet(login.sequence, &[HEADER_AUTH_MORE_DATA, AUTH_FAST_OK]);
+        self.send_to_client(&fast_auth_ok).await?;
+        login.sequence = next_sequence(&fast_auth_ok);
         login.awaits_ok = true;
         Ok(true)
     }
 
     /// Forwards a login error to the client, unless another server may still accept the client.
-    async fn refuse(&mut self, login: Unfinished, error: Vec<u8>) -> Result<Authenticated> {
+    async fn handle_error(&mut self, login: PendingLogin, error: Vec<u8>) -> Result<AuthOutcome> {
         let code = error_code(&error[HEADER_BYTES..]);
-        let keeps_out = code.is_some_and(|code| KEEPS_OUT.contains(&code));
-        if self.is_one_of_many && keeps_out {
-            return Ok(Authenticated::KeptOut(login, error));
+        let is_server_specific = code.is_some_and(|code| SERVER_SPECIFIC_ERRORS.contains(&code));
+        if self.has_alternatives && is_server_specific {
+            return Ok(AuthOutcome::Declined(login, error));
         }
-        self.tell(&error).await?;
-        Ok(Authenticated::Over(End::ServerClosed))
+        self.send_to_client(&error).await?;
+        Ok(AuthOutcome::Closed(PumpExit::ServerClosed))
     }
 
     /// Sends the proxy's RSA public key to a client that requested the server's, and decrypts the
     /// password in its reply.
-    async fn decrypt(&mut self, question: &[u8], login: &mut Unfinished) -> Result<()> {
+    async fn read_encrypted_password(
+        &mut self,
+        request: &[u8],
+        login: &mut PendingLogin,
+    ) -> Result<()> {
         let key = &self.passwords.login_key;
-        let mut shown = vec![HEADER_AUTH_MORE_DATA];
-        shown.extend_from_slice(key.get().await?.public().as_bytes());
-        let reply = ask(self.client, self.watch, &packet(after(question), &shown)).await?;
+        let mut key_packet = vec![HEADER_AUTH_MORE_DATA];
+        key_packet.extend_from_slice(key.get().await?.public_pem().as_bytes());
+        let reply = prompt_client(
+            self.client,
+            self.hooks,
+            &packet(next_sequence(request), &key_packet),
+        )
+        .await?;
         let reply = reply.ok_or(ErrorKind::UnexpectedEof)?;
         let proof = &login.account.proof;
         let encrypted = reply[HEADER_BYTES..].to_vec();
-        let password = key.open(encrypted, &proof.scramble).await?;
-        login.password = proof.is_of(&password).then_some(password);
-        login.sequence = after(&reply);
+        let password = key.decrypt(encrypted, &proof.scramble).await?;
+        login.password = proof.matches(&password).then_some(password);
+        login.sequence = next_sequence(&reply);
         login.awaits_ok = true;
         Ok(())
     }
 
     /// Requests mysqld's RSA public key and sends the encrypted password, as the client would. If
     /// the server is lost, the next read reports it.
-    async fn encrypt(&mut self, question: &[u8], login: &Unfinished) -> Result<()> {
-        let _ = write(self.server, question).await;
-        let Some(shown) = self.hear().await else {
+    async fn send_encrypted_password(
+        &mut self,
+        request: &[u8],
+        login: &PendingLogin,
+    ) -> Result<()> {
+        let _ = write(self.server, request).await;
+        let Some(key_packet) = self.read_from_server().await else {
             return Ok(());
         };
-        let key = payload(&shown);
+        let key = payload(&key_packet);
         let key = key.get(1..).unwrap_or_default();
         // If the password did not match the challenge response, send an empty one so that mysqld
         // rejects the login.
         let password = login.password.clone().unwrap_or_default();
         let encrypted = encrypt_password(&password, &login.account.proof.scramble, key);
         let encrypted = encrypted.ok_or_else(|| {
-            Error::new(ErrorKind::InvalidData, "failed to encrypt the password with mysqld's public key")
+            Error::new(
+                ErrorKind::InvalidData,
+                "failed to encrypt the password with mysqld's public key",
+            )
         })?;
-        let _ = write(self.server, &packet(after(&shown), &encrypted)).await;
+        let _ = write(self.server, &packet(next_sequence(&key_packet), &encrypted)).await;
         Ok(())
     }
 
     /// Reads the server's next packet, or returns `None` if the server is lost.
-    async fn hear(&mut self) -> Option<Vec<u8>> {
+    async fn read_from_server(&mut self) -> Option<Vec<u8>> {
         tokio::select! {
             biased;
-            frame = timeout(STEP_MAX, read_login(self.server)) => frame.ok()?.ok()?,
-            () = &mut self.lost => None,
+            frame = timeout(LOGIN_STEP_TIMEOUT, read_login_frame(self.server)) => frame.ok()?.ok()?,
+            () = &mut self.server_lost => None,
         }
     }
 
-    async fn tell(&mut self, frame: &[u8]) -> Result<()> {
+    async fn send_to_client(&mut self, frame: &[u8]) -> Result<()> {
         write(self.client, frame).await?;
-        self.watch.passed_to_client(frame);
+        self.hooks.on_sent_to_client(frame);
         Ok(())
     }
 }
 
 /// Sends a packet to the client and reads its reply. The hooks see the reply with its payload
 /// zeroed, because it may contain the password.
-async fn ask(client: &mut BoxIo, watch: &mut impl Watch, frame: &[u8]) -> Result<Option<Vec<u8>>> {
+async fn prompt_client(
+    client: &mut BoxIo,
+    hooks: &mut impl PumpHooks,
+    frame: &[u8],
+) -> Result<Option<Vec<u8>>> {
     write(client, frame).await?;
-    watch.passed_to_client(frame);
-    let reply = timeout(STEP_MAX, read_login(client)).await??;
+    hooks.on_sent_to_client(frame);
+    let reply = timeout(LOGIN_STEP_TIMEOUT, read_login_frame(client)).await??;
     if let Some(reply) = &reply {
         let mut masked = vec![0; reply.len()];
         masked[..HEADER_BYTES].copy_from_slice(&reply[..HEADER_BYTES]);
-        watch.passed_to_server(&masked);
+        hooks.on_sent_to_server(&masked);
     }
     Ok(reply)
 }
 
 /// Returns the sequence ID of the packet that follows this one.
-fn after(frame: &[u8]) -> u8 {
+fn next_sequence(frame: &[u8]) -> u8 {
     frame[HEADER_BYTES - 1].wrapping_add(1)
 }
 
@@ -341,17 +377,19 @@ fn payload(frame: &[u8]) -> Bytes {
 }
 
 /// Removes session tracking data from an OK packet if the client did not request it.
-fn for_client(frame: &[u8], asked: u32) -> Vec<u8> {
-    match without_changes(&frame[HEADER_BYTES..]) {
-        Some(short) if asked & CLIENT_SESSION_TRACK == 0 => packet(frame[HEADER_BYTES - 1], &short),
+fn ok_for_client(frame: &[u8], client_capabilities: u32) -> Vec<u8> {
+    match strip_session_track(&frame[HEADER_BYTES..]) {
+        Some(stripped) if client_capabilities & CLIENT_SESSION_TRACK == 0 => {
+            packet(frame[HEADER_BYTES - 1], &stripped)
+        }
         _ => frame.to_vec(),
     }
 }
 
 /// Extracts the cleartext password from a client's reply, if it matches the earlier challenge
 /// response.
-fn proved(reply: &[u8], proof: &Proof) -> Option<Secret> {
+fn verified_password(reply: &[u8], proof: &PasswordProof) -> Option<Secret> {
     let text = reply[HEADER_BYTES..].strip_suffix(&[0])?;
     let password = Secret::new(str::from_utf8(text).ok()?.to_owned());
-    proof.is_of(&password).then_some(password)
+    proof.matches(&password).then_some(password)
 }

@@ -7,12 +7,12 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 /// Maximum length of a version 1 header, including the line ending.
-const LINE_BYTES_MAX: usize = 107;
-const LINE_START: &[u8] = b"PROXY ";
-const SIGNATURE: &[u8; 12] = b"\r\n\r\n\0\r\nQUIT\n";
+const MAX_V1_BYTES: usize = 107;
+const V1_PREFIX: &[u8] = b"PROXY ";
+const V2_SIGNATURE: &[u8; 12] = b"\r\n\r\n\0\r\nQUIT\n";
 /// Size of the fixed part of a version 2 header: the signature, followed by version, command,
 /// address family and length.
-const HEAD_BYTES: usize = SIGNATURE.len() + 4;
+const V2_FIXED_BYTES: usize = V2_SIGNATURE.len() + 4;
 /// Version 2 with the command `LOCAL`, which marks the load balancer's own connections, such as
 /// health checks.
 const LOCAL: u8 = 0x20;
@@ -22,48 +22,52 @@ const INET6: u8 = 2;
 
 /// An IP network in CIDR notation, such as `10.0.0.0/8`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Network {
+pub struct IpNetwork {
     address: IpAddr,
     prefix: u8,
 }
 
-impl Network {
+impl IpNetwork {
     #[must_use]
     pub fn contains(&self, address: IpAddr) -> bool {
-        let (own, other, width) = match (self.address, address.to_canonical()) {
-            (IpAddr::V4(own), IpAddr::V4(other)) => (
-                u128::from(own.to_bits()),
+        let (network, other, width) = match (self.address, address.to_canonical()) {
+            (IpAddr::V4(network), IpAddr::V4(other)) => (
+                u128::from(network.to_bits()),
                 u128::from(other.to_bits()),
                 u32::BITS,
             ),
-            (IpAddr::V6(own), IpAddr::V6(other)) => (own.to_bits(), other.to_bits(), u128::BITS),
+            (IpAddr::V6(network), IpAddr::V6(other)) => {
+                (network.to_bits(), other.to_bits(), u128::BITS)
+            }
             _ => return false,
         };
         let rest = width - u32::from(self.prefix);
-        (own ^ other).checked_shr(rest).unwrap_or(0) == 0
+        (network ^ other).checked_shr(rest).unwrap_or(0) == 0
     }
 }
 
 /// The error returned when a string is neither an IP address nor a network in CIDR notation.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("invalid network `{0}`: expected CIDR notation such as 10.0.0.0/8 or 2001:db8::/32, or a \
-     single IP address")]
-pub struct NetworkError(String);
+#[error(
+    "invalid network `{0}`: expected CIDR notation such as 10.0.0.0/8 or 2001:db8::/32, or a \
+     single IP address"
+)]
+pub struct ParseIpNetworkError(String);
 
-impl std::str::FromStr for Network {
-    type Err = NetworkError;
+impl std::str::FromStr for IpNetwork {
+    type Err = ParseIpNetworkError;
 
-    fn from_str(text: &str) -> std::result::Result<Self, NetworkError> {
-        let wrong = || NetworkError(text.to_owned());
+    fn from_str(text: &str) -> std::result::Result<Self, ParseIpNetworkError> {
+        let wrong = || ParseIpNetworkError(text.to_owned());
         let (address, prefix) = text
             .split_once('/')
             .map_or((text, None), |(address, bits)| (address, Some(bits)));
         let address: IpAddr = address.parse().map_err(|_| wrong())?;
-        let longest = if address.is_ipv4() { 32 } else { 128 };
+        let max_prefix = if address.is_ipv4() { 32 } else { 128 };
         let prefix = prefix
-            .map_or(Ok(longest), str::parse)
+            .map_or(Ok(max_prefix), str::parse)
             .map_err(|_| wrong())?;
-        if prefix > longest {
+        if prefix > max_prefix {
             return Err(wrong());
         }
         Ok(Self { address, prefix })
@@ -73,22 +77,24 @@ impl std::str::FromStr for Network {
 /// Reads the PROXY header, without consuming any bytes after it. Returns the client's IP address,
 /// or `None` for the load balancer's own connection or an unsupported address family.
 pub(crate) async fn read(io: &mut (impl AsyncRead + Unpin)) -> Result<Option<IpAddr>> {
-    let mut start = [0; LINE_START.len()];
+    let mut start = [0; V1_PREFIX.len()];
     io.read_exact(&mut start).await?;
-    if start == LINE_START {
-        return read_line(io).await;
+    if start == V1_PREFIX {
+        return read_v1(io).await;
     }
-    if start[..] != SIGNATURE[..start.len()] {
+    if start[..] != V2_SIGNATURE[..start.len()] {
         return Err(invalid("connection does not start with a PROXY header"));
     }
-    let mut head = [0; HEAD_BYTES];
+    let mut head = [0; V2_FIXED_BYTES];
     head[..start.len()].copy_from_slice(&start);
     io.read_exact(&mut head[start.len()..]).await?;
-    let [command, family, l0, l1] = head[SIGNATURE.len()..] else {
+    let [command, family, l0, l1] = head[V2_SIGNATURE.len()..] else {
         return Err(invalid("PROXY header is truncated"));
     };
-    if head[..SIGNATURE.len()] != SIGNATURE[..] || (command != LOCAL && command != PROXY) {
-        return Err(invalid("PROXY header has an invalid signature, version or command"));
+    if head[..V2_SIGNATURE.len()] != V2_SIGNATURE[..] || (command != LOCAL && command != PROXY) {
+        return Err(invalid(
+            "PROXY header has an invalid signature, version or command",
+        ));
     }
     let mut rest = vec![0; u16::from_be_bytes([l0, l1]).into()];
     io.read_exact(&mut rest).await?;
@@ -111,20 +117,20 @@ pub(crate) async fn read(io: &mut (impl AsyncRead + Unpin)) -> Result<Option<IpA
 
 /// Reads the rest of a version 1 header after `PROXY `: either `TCP4 SOURCE DESTINATION PORT PORT`
 /// (or `TCP6`), or `UNKNOWN` followed by anything.
-async fn read_line(io: &mut (impl AsyncRead + Unpin)) -> Result<Option<IpAddr>> {
+async fn read_v1(io: &mut (impl AsyncRead + Unpin)) -> Result<Option<IpAddr>> {
     let mut line = Vec::new();
     while line.last() != Some(&b'\n') {
-        if LINE_START.len() + line.len() == LINE_BYTES_MAX {
+        if V1_PREFIX.len() + line.len() == MAX_V1_BYTES {
             return Err(invalid("PROXY header line is too long"));
         }
         line.push(io.read_u8().await?);
     }
     let line = String::from_utf8_lossy(&line);
-    let mut words = line.trim_ascii_end().split(' ');
-    match words.next() {
+    let mut fields = line.trim_ascii_end().split(' ');
+    match fields.next() {
         Some("UNKNOWN") => Ok(None),
         Some("TCP4" | "TCP6") => {
-            let source = words.next().and_then(|source| source.parse().ok());
+            let source = fields.next().and_then(|source| source.parse().ok());
             let source: IpAddr =
                 source.ok_or_else(|| invalid("PROXY header has no valid source address"))?;
             Ok(Some(source.to_canonical()))
@@ -133,8 +139,8 @@ async fn read_line(io: &mut (impl AsyncRead + Unpin)) -> Result<Option<IpAddr>> 
     }
 }
 
-fn invalid(what: &'static str) -> Error {
-    Error::new(ErrorKind::InvalidData, what)
+fn invalid(message: &'static str) -> Error {
+    Error::new(ErrorKind::InvalidData, message)
 }
 
 #[cfg(test)]
@@ -146,8 +152,8 @@ mod tests {
         Ok((client, bytes.len()))
     }
 
-    fn second(command: u8, family: u8, body: &[u8]) -> Vec<u8> {
-        let mut header = SIGNATURE.to_vec();
+    fn v2_header(command: u8, family: u8, body: &[u8]) -> Vec<u8> {
+        let mut header = V2_SIGNATURE.to_vec();
         header.extend([command, family]);
         header.extend((body.len() as u16).to_be_bytes());
         header.extend(body);
@@ -156,35 +162,35 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn both_versions_tell_the_client_and_leave_what_follows() {
+    async fn parses_both_versions_without_consuming_more() {
         let client = |text: &str| Ok((Some(text.parse().unwrap()), 5));
         let line = b"PROXY TCP4 192.0.2.7 10.0.0.1 40000 7010\r\nlogin";
         assert_eq!(read_all(line).await, client("192.0.2.7"));
         let line = b"PROXY TCP6 2001:db8::7 2001:db8::1 40000 7010\r\nlogin";
         assert_eq!(read_all(line).await, client("2001:db8::7"));
         assert_eq!(read_all(b"PROXY UNKNOWN\r\nlogin").await, Ok((None, 5)));
-        let four = [192, 0, 2, 7, 10, 0, 0, 1, 0x9c, 0x40, 0x1b, 0x62];
+        let ipv4 = [192, 0, 2, 7, 10, 0, 0, 1, 0x9c, 0x40, 0x1b, 0x62];
         assert_eq!(
-            read_all(&second(PROXY, 0x11, &four)).await,
+            read_all(&v2_header(PROXY, 0x11, &ipv4)).await,
             client("192.0.2.7")
         );
         // An extension field follows the addresses.
-        let more = [&four[..], &[4, 0, 1, 9]].concat();
+        let extended = [&ipv4[..], &[4, 0, 1, 9]].concat();
         assert_eq!(
-            read_all(&second(PROXY, 0x11, &more)).await,
+            read_all(&v2_header(PROXY, 0x11, &extended)).await,
             client("192.0.2.7")
         );
         let mapped = Ipv4Addr::new(192, 0, 2, 7).to_ipv6_mapped().octets();
-        let six = [&mapped[..], &[0; 20]].concat();
+        let ipv6 = [&mapped[..], &[0; 20]].concat();
         assert_eq!(
-            read_all(&second(PROXY, 0x21, &six)).await,
+            read_all(&v2_header(PROXY, 0x21, &ipv6)).await,
             client("192.0.2.7")
         );
-        assert_eq!(read_all(&second(LOCAL, 0, &[])).await, Ok((None, 5)));
+        assert_eq!(read_all(&v2_header(LOCAL, 0, &[])).await, Ok((None, 5)));
     }
 
     #[tokio::test]
-    async fn anything_else_is_an_error() {
+    async fn rejects_malformed_headers() {
         let login = b"\x20\0\0\x01\x85\xa6\xff\x01 a client's login";
         let endless = [b"PROXY TCP4 ".as_slice(), &[b'1'; 200]].concat();
         let invalid = [
@@ -192,8 +198,8 @@ mod tests {
             endless,
             b"PROXY TCP4 nobody 10.0.0.1 1 2\r\n".to_vec(),
             b"PROXY SCTP 192.0.2.7\r\n".to_vec(),
-            second(0x31, 0x11, &[0; 12]),
-            second(PROXY, 0x11, &[192, 0])[..18].to_vec(),
+            v2_header(0x31, 0x11, &[0; 12]),
+            v2_header(PROXY, 0x11, &[192, 0])[..18].to_vec(),
         ];
         for bytes in invalid {
             assert_eq!(
@@ -202,13 +208,13 @@ mod tests {
                 "{bytes:?}"
             );
         }
-        let cut = b"PROXY TCP4 192.0";
-        assert_eq!(read_all(cut).await, Err(ErrorKind::UnexpectedEof));
+        let truncated = b"PROXY TCP4 192.0";
+        assert_eq!(read_all(truncated).await, Err(ErrorKind::UnexpectedEof));
     }
 
     #[test]
-    fn a_network_has_the_addresses_that_begin_like_it() {
-        let network = |text: &str| text.parse::<Network>().unwrap();
+    fn network_contains_addresses_with_its_prefix() {
+        let network = |text: &str| text.parse::<IpNetwork>().unwrap();
         let has = |text, address: &str| network(text).contains(address.parse().unwrap());
         assert!(has("10.0.0.0/8", "10.200.3.4") && !has("10.0.0.0/8", "11.0.0.1"));
         assert!(has("10.1.2.3", "10.1.2.3") && !has("10.1.2.3", "10.1.2.2"));
@@ -223,7 +229,7 @@ mod tests {
             "db.example",
             "10.0.0.0/-1",
         ] {
-            assert!(wrong.parse::<Network>().is_err(), "{wrong}");
+            assert!(wrong.parse::<IpNetwork>().is_err(), "{wrong}");
         }
     }
 }

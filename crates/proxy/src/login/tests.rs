@@ -3,22 +3,22 @@
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 
 use super::*;
-use crate::packets::framing::{COMPRESSION, Ending, Framing};
-use crate::testing::{certificate, greeting, login_packet, offered, packet};
+use crate::packets::framing::{COMPRESSION, ErrorDelivery, ProtocolTracker};
+use crate::testing::{certificate, greeting, login_packet, offered_capabilities, packet};
 
 const CONNECT_ATTRS: u32 = 1 << 20;
 const HEADER: &[u8] = b"PROXY TCP4 192.0.2.7 10.0.0.1 40000 7010\r\n";
 
 /// Pump hooks that allow everything and track the protocol state.
 #[derive(Default)]
-struct Open(Framing);
+struct TrackingHooks(ProtocolTracker);
 
-impl Watch for Open {
-    fn passed_to_server(&mut self, bytes: &[u8]) {
+impl PumpHooks for TrackingHooks {
+    fn on_sent_to_server(&mut self, bytes: &[u8]) {
         self.0.client_sent(bytes);
     }
 
-    fn passed_to_client(&mut self, bytes: &[u8]) {
+    fn on_sent_to_client(&mut self, bytes: &[u8]) {
         self.0.server_sent(bytes);
     }
 }
@@ -28,14 +28,14 @@ const APP: &[u8] = b"app\0\0\0";
 
 /// A client that connects from 10.0.0.2, a server, and a task that relays the handshake between
 /// them.
-struct Between {
+struct RelayFixture {
     client: DuplexStream,
     server: DuplexStream,
-    port: tokio::task::JoinHandle<(Result<Option<End>>, BoxIo, BoxIo, Framing)>,
+    port: tokio::task::JoinHandle<(Result<Option<PumpExit>>, BoxIo, BoxIo, ProtocolTracker)>,
 }
 
-fn receive(tls: Option<PortTls>, balancers: &str) -> Between {
-    let reception = Reception {
+fn start_relay(tls: Option<PortTls>, balancers: &str) -> RelayFixture {
+    let config = FrontendConfig {
         keeps_sessions: false,
         tls,
         balancers: vec![balancers.parse().unwrap()],
@@ -44,11 +44,13 @@ fn receive(tls: Option<PortTls>, balancers: &str) -> Between {
     let (far, server) = duplex(1 << 16);
     let port = tokio::spawn(async move {
         let mut near = BoxIo::from_peer(near, "10.0.0.2".parse().unwrap());
-        let (mut far, mut watch) = (BoxIo::new(far), Open::default());
-        let end = reception.log_in(&mut near, &mut far, &mut watch).await;
-        (end, near, far, watch.0)
+        let (mut far, mut hooks) = (BoxIo::new(far), TrackingHooks::default());
+        let exit = config
+            .relay_handshake(&mut near, &mut far, &mut hooks)
+            .await;
+        (exit, near, far, hooks.0)
     });
-    Between {
+    RelayFixture {
         client,
         server,
         port,
@@ -56,15 +58,15 @@ fn receive(tls: Option<PortTls>, balancers: &str) -> Between {
 }
 
 #[tokio::test]
-async fn tls_ends_at_the_port_and_begins_again_behind_it() {
-    const ASKED: u32 = CLIENT_SSL | CONNECT_ATTRS;
-    let ((at_port, only_that), (_, mysqld)) = (certificate(), certificate());
-    let mut between = receive(Some(at_port), "10.0.0.0/8");
+async fn terminates_client_tls_and_reencrypts_to_server() {
+    const CAPABILITIES: u32 = CLIENT_SSL | CONNECT_ATTRS;
+    let ((proxy_tls, client_tls), (_, mysqld)) = (certificate(), certificate());
+    let mut fixture = start_relay(Some(proxy_tls), "10.0.0.0/8");
     let server = tokio::spawn(async move {
-        let mut io = between.server;
+        let mut io = fixture.server;
         write(&mut io, &greeting()).await.unwrap();
         let first = read_frame(&mut io).await.unwrap().unwrap();
-        assert_eq!(first, login_packet(1, ASKED, b""));
+        assert_eq!(first, login_packet(1, CAPABILITIES, b""));
         let mut io = mysqld.accept(io).await.unwrap();
         let login = read_frame(&mut io).await.unwrap().unwrap();
         write(&mut io, &packet(3, &[0, 0, 0, 2, 0, 0, 0]))
@@ -73,14 +75,14 @@ async fn tls_ends_at_the_port_and_begins_again_behind_it() {
         login
     });
 
-    let greeting = read_frame(&mut between.client).await.unwrap().unwrap();
-    assert_eq!(offered(&greeting), !COMPRESSION);
-    between.client.write_all(HEADER).await.unwrap();
+    let greeting = read_frame(&mut fixture.client).await.unwrap().unwrap();
+    assert_eq!(offered_capabilities(&greeting), !COMPRESSION);
+    fixture.client.write_all(HEADER).await.unwrap();
     // A login packet with only its fixed part is a TLS request.
-    let asks = login_packet(1, ASKED, b"");
-    between.client.write_all(&asks).await.unwrap();
-    let mut client = only_that.connect(between.client).await.unwrap();
-    let sent = login_packet(2, ASKED, APP);
+    let tls_request = login_packet(1, CAPABILITIES, b"");
+    fixture.client.write_all(&tls_request).await.unwrap();
+    let mut client = client_tls.connect(fixture.client).await.unwrap();
+    let sent = login_packet(2, CAPABILITIES, APP);
     write(&mut client, &sent).await.unwrap();
 
     let received = server.await.unwrap();
@@ -89,30 +91,30 @@ async fn tls_ends_at_the_port_and_begins_again_behind_it() {
         "{received:?}"
     );
     assert_eq!(received[3..HEADER_BYTES + 36], sent[3..HEADER_BYTES + 36]);
-    let (end, mut near, mut far, mut framing) = between.port.await.unwrap();
-    assert!(matches!(end, Ok(None)));
+    let (exit, mut near, mut far, mut framing) = fixture.port.await.unwrap();
+    assert!(matches!(exit, Ok(None)));
     // The proxy can read the packets that follow, so it can send a final error even to a TLS
     // client.
     let ok = read_frame(&mut far).await.unwrap().unwrap();
     framing.server_sent(&ok);
     write(&mut near, &ok).await.unwrap();
     assert_eq!(read_frame(&mut client).await.unwrap(), Some(ok));
-    assert_eq!(framing.ending(), Ending::Packet(1));
+    assert_eq!(framing.error_delivery(), ErrorDelivery::Packet(1));
 }
 
 #[tokio::test]
-async fn who_is_no_balancer_begins_without_a_header() {
+async fn direct_client_needs_no_proxy_header() {
     for tls in [None, Some(certificate().0)] {
         let has_tls = tls.is_some();
-        let mut between = receive(tls, "10.9.0.0/16");
-        write(&mut between.server, &greeting()).await.unwrap();
+        let mut fixture = start_relay(tls, "10.9.0.0/16");
+        write(&mut fixture.server, &greeting()).await.unwrap();
         let sent = login_packet(1, CONNECT_ATTRS, APP);
-        write(&mut between.client, &sent).await.unwrap();
-        let (end, _near, far, _) = between.port.await.unwrap();
-        assert!(matches!(end, Ok(None)));
+        write(&mut fixture.client, &sent).await.unwrap();
+        let (exit, _near, far, _) = fixture.port.await.unwrap();
+        assert!(matches!(exit, Ok(None)));
         drop(far);
         let mut received = Vec::new();
-        between.server.read_to_end(&mut received).await.unwrap();
+        fixture.server.read_to_end(&mut received).await.unwrap();
         match has_tls {
             // The handshake was not inspected, so forwarding the login is left to the pump.
             false => assert_eq!(received, b""),
@@ -125,14 +127,14 @@ async fn who_is_no_balancer_begins_without_a_header() {
 }
 
 #[tokio::test]
-async fn a_balancer_without_a_header_gets_no_session() {
-    let mut between = receive(None, "10.0.0.2");
-    write(&mut between.server, &greeting()).await.unwrap();
+async fn rejects_balancer_without_proxy_header() {
+    let mut fixture = start_relay(None, "10.0.0.2");
+    write(&mut fixture.server, &greeting()).await.unwrap();
     let login = login_packet(1, 0, b"");
-    write(&mut between.client, &login).await.unwrap();
-    let (end, ..) = between.port.await.unwrap();
-    assert_eq!(end.unwrap_err().kind(), std::io::ErrorKind::InvalidData);
+    write(&mut fixture.client, &login).await.unwrap();
+    let (exit, ..) = fixture.port.await.unwrap();
+    assert_eq!(exit.unwrap_err().kind(), std::io::ErrorKind::InvalidData);
     let mut received = Vec::new();
-    between.server.read_to_end(&mut received).await.unwrap();
+    fixture.server.read_to_end(&mut received).await.unwrap();
     assert_eq!(received, b"");
 }

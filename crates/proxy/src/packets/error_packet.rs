@@ -7,16 +7,16 @@ use crate::packets::protocol::{HEADER_ERR, SERVER_SESSION_STATE_CHANGED};
 /// replace its message with their own.
 const ER_SERVER_SHUTDOWN: u16 = 1053;
 /// The error code for closing an established session. Connectors and pools recognize a lost
-/// connection by code, SQLSTATE or message. This code, [`SQLSTATE`] and [`LOST`] are on all of
+/// connection by code, SQLSTATE or message. This code, [`CONNECTION_SQLSTATE`] and [`LOST_CONNECTION_TEXT`] are on all of
 /// their lists, whereas 1053 is not.
 const CR_SERVER_LOST: u16 = 2013;
 const ER_LOCK_DEADLOCK: u16 = 1213;
-const SQLSTATE: &[u8] = b"#08S01";
+const CONNECTION_SQLSTATE: &[u8] = b"#08S01";
 /// The C client library's message for error 2013. Clients match on it, so it must not change.
-const LOST: &str = "Lost connection to MySQL server during query";
+const LOST_CONNECTION_TEXT: &str = "Lost connection to MySQL server during query";
 /// Maximum length of an error message. It fits in one packet and in a client's 512-byte message
 /// buffer.
-const TEXT_BYTES_MAX: usize = 480;
+const MAX_MESSAGE_BYTES: usize = 480;
 
 /// Builds an error to send in place of the server's greeting. It has no SQLSTATE, because
 /// capabilities have not been negotiated yet.
@@ -25,9 +25,9 @@ pub(crate) fn instead_of_greeting(text: &str) -> Vec<u8> {
 }
 
 /// Builds the "lost connection" error that closes an established session.
-pub(crate) fn connection_ends(sequence: u8, text: &str) -> Vec<u8> {
-    let text = format!("{LOST}. {text}");
-    error(sequence, CR_SERVER_LOST, SQLSTATE, &text)
+pub(crate) fn connection_lost(sequence: u8, text: &str) -> Vec<u8> {
+    let text = format!("{LOST_CONNECTION_TEXT}. {text}");
+    error(sequence, CR_SERVER_LOST, CONNECTION_SQLSTATE, &text)
 }
 
 /// Builds the error for a command that may write and was sent to the read-only port.
@@ -67,15 +67,15 @@ pub(crate) fn not_retried(sequence: u8) -> Vec<u8> {
 
 /// Builds an OK packet with these status flags and no affected rows.
 pub(crate) fn ok(sequence: u8, status: u16) -> Vec<u8> {
-    ok_with(sequence, status, 0, 0)
+    ok_with_counts(sequence, status, 0, 0)
 }
 
 /// Builds an OK packet with an affected row count and a last insert ID. It carries no session
 /// tracking data, so `SERVER_SESSION_STATE_CHANGED` is cleared from `status`.
-pub(crate) fn ok_with(sequence: u8, status: u16, rows: u64, id: u64) -> Vec<u8> {
+pub(crate) fn ok_with_counts(sequence: u8, status: u16, rows: u64, id: u64) -> Vec<u8> {
     let mut payload = vec![0];
-    put_integer(&mut payload, rows);
-    put_integer(&mut payload, id);
+    put_lenenc_int(&mut payload, rows);
+    put_lenenc_int(&mut payload, id);
     payload.extend((status & !SERVER_SESSION_STATE_CHANGED).to_le_bytes());
     // Warning count.
     payload.extend([0, 0]);
@@ -83,7 +83,7 @@ pub(crate) fn ok_with(sequence: u8, status: u16, rows: u64, id: u64) -> Vec<u8> 
 }
 
 /// Appends a length-encoded integer.
-fn put_integer(out: &mut Vec<u8>, value: u64) {
+fn put_lenenc_int(out: &mut Vec<u8>, value: u64) {
     let (first, bytes) = match value {
         0..=0xfa => return out.push(value as u8),
         0xfb..=0xffff => (0xfc, 2),
@@ -95,14 +95,14 @@ fn put_integer(out: &mut Vec<u8>, value: u64) {
 }
 
 fn error(sequence: u8, code: u16, sqlstate: &[u8], text: &str) -> Vec<u8> {
-    let text = clip(text, TEXT_BYTES_MAX).as_bytes();
+    let text = truncate_utf8(text, MAX_MESSAGE_BYTES).as_bytes();
     let payload = [&[HEADER_ERR][..], &code.to_le_bytes(), sqlstate, text];
     packet(sequence, &payload.concat())
 }
 
 /// Truncates the text to at most `max_bytes` bytes, at a character boundary.
-pub(crate) fn clip(text: &str, bytes_max: usize) -> &str {
-    let mut end = text.len().min(bytes_max);
+pub(crate) fn truncate_utf8(text: &str, max_bytes: usize) -> &str {
+    let mut end = text.len().min(max_bytes);
     while !text.is_char_boundary(end) {
         end -= 1;
     }
@@ -114,34 +114,34 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_forms_are_what_the_protocol_says() {
+    fn encodes_errors_with_and_without_sqlstate() {
         assert_eq!(
             instead_of_greeting("no"),
             [5, 0, 0, 0, 0xff, 0x1d, 0x04, b'n', b'o']
         );
         let lost =
             b"\x39\0\0\x07\xff\xdd\x07#08S01Lost connection to MySQL server during query. no";
-        assert_eq!(connection_ends(7, "no"), lost);
+        assert_eq!(connection_lost(7, "no"), lost);
     }
 
     #[test]
-    fn an_ok_tells_rows_and_id_and_no_changes() {
+    fn encodes_ok_counts_and_clears_tracking_flag() {
         assert_eq!(ok(3, 0x4002), [7, 0, 0, 3, 0, 0, 0, 2, 0, 0, 0]);
         for id in [250, 251, 0xffff, 0x1_0000, 0xff_ffff, 1 << 24, u64::MAX] {
-            let packet = ok_with(1, 2, 300, id);
+            let packet = ok_with_counts(1, 2, 300, id);
             assert_eq!(
                 packet[..8],
                 [packet.len() as u8 - 4, 0, 0, 1, 0, 0xfc, 44, 1]
             );
-            let (found, rest) = crate::packets::answer::integer(&packet[8..]).unwrap();
+            let (found, rest) = crate::packets::response::lenenc_int(&packet[8..]).unwrap();
             assert_eq!((found, rest), (id, &[2, 0, 0, 0][..]));
         }
     }
 
     #[test]
-    fn a_long_text_is_cut_at_a_character() {
+    fn truncates_long_message_at_char_boundary() {
         let packet = instead_of_greeting(&"é".repeat(400));
-        assert_eq!(packet.len(), 4 + 3 + TEXT_BYTES_MAX);
+        assert_eq!(packet.len(), 4 + 3 + MAX_MESSAGE_BYTES);
         let length = usize::from(packet[0]) | usize::from(packet[1]) << 8;
         assert_eq!(length + 4, packet.len());
     }

@@ -6,17 +6,17 @@ use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-use crate::packets::answer::LENGTH_MAX;
 use crate::packets::framing::COMPRESSION;
 use crate::packets::protocol::COM_QUERY;
+use crate::packets::response::MAX_PAYLOAD_LENGTH;
 
 /// Timeout for each step of a login. It matches mysqld's default `connect_timeout`.
-pub(crate) const STEP_MAX: Duration = Duration::from_secs(10);
+pub(crate) const LOGIN_STEP_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) const HEADER_BYTES: usize = 4;
 /// Maximum payload size of a login packet: twice what the longest names, password and attributes
 /// need.
-pub(crate) const LOGIN_BYTES_MAX: u32 = 256 << 10;
+pub(crate) const MAX_LOGIN_BYTES: u32 = 256 << 10;
 
 /// Writes all bytes and flushes them, because a TLS stream would otherwise buffer them.
 pub(crate) async fn write(io: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> Result<()> {
@@ -53,17 +53,17 @@ pub(crate) fn query(sql: impl AsRef<[u8]>, has_attributes: bool) -> Vec<u8> {
 
 /// Reads exactly one packet, including its header. Returns `None` at the end of the stream.
 pub(crate) async fn read_frame(io: &mut (impl AsyncRead + Unpin)) -> Result<Option<Vec<u8>>> {
-    read_frame_up_to(LENGTH_MAX, io).await
+    read_frame_up_to(MAX_PAYLOAD_LENGTH, io).await
 }
 
 /// Reads one packet during login, with a size limit so that an unauthenticated peer cannot exhaust
 /// memory.
-pub(crate) async fn read_login(io: &mut (impl AsyncRead + Unpin)) -> Result<Option<Vec<u8>>> {
-    read_frame_up_to(LOGIN_BYTES_MAX, io).await
+pub(crate) async fn read_login_frame(io: &mut (impl AsyncRead + Unpin)) -> Result<Option<Vec<u8>>> {
+    read_frame_up_to(MAX_LOGIN_BYTES, io).await
 }
 
 async fn read_frame_up_to(
-    longest: u32,
+    max_length: u32,
     io: &mut (impl AsyncRead + Unpin),
 ) -> Result<Option<Vec<u8>>> {
     let mut frame = vec![0; HEADER_BYTES];
@@ -72,7 +72,7 @@ async fn read_frame_up_to(
     }
     io.read_exact(&mut frame[1..]).await?;
     let length = u32::from_le_bytes([frame[0], frame[1], frame[2], 0]);
-    if length > longest {
+    if length > max_length {
         return Err(ErrorKind::InvalidData.into());
     }
     // Grow the buffer as data arrives, instead of trusting the announced length.
@@ -87,9 +87,9 @@ async fn read_frame_up_to(
 /// compression, which the proxy does not offer.
 pub(crate) fn capabilities(login: &[u8]) -> Result<u32> {
     let first = login.get(HEADER_BYTES..).and_then(<[u8]>::first_chunk);
-    let asked = u32::from_le_bytes(*first.ok_or(ErrorKind::InvalidData)?);
-    match asked & COMPRESSION {
-        0 => Ok(asked),
+    let requested = u32::from_le_bytes(*first.ok_or(ErrorKind::InvalidData)?);
+    match requested & COMPRESSION {
+        0 => Ok(requested),
         _ => Err(ErrorKind::InvalidData.into()),
     }
 }

@@ -4,33 +4,33 @@
 //! an ERR packet that the client will understand. Only packet headers and the first bytes of
 //! payloads are inspected.
 
-use crate::packets::Packets;
-use crate::packets::answer::{Expected, LENGTH_MAX};
+use crate::packets::PacketScanner;
 use crate::packets::protocol::{CLIENT_QUERY_ATTRIBUTES, CLIENT_SSL};
+use crate::packets::response::{ExpectedPacket, MAX_PAYLOAD_LENGTH};
 
 const CLIENT_COMPRESS: u32 = 1 << 5;
 const CLIENT_ZSTD_COMPRESSION_ALGORITHM: u32 = 1 << 26;
 pub(crate) const COMPRESSION: u32 = CLIENT_COMPRESS | CLIENT_ZSTD_COMPRESSION_ALGORITHM;
 /// Client capabilities that make the session's packets unreadable to a proxy.
-const HIDING: u32 = CLIENT_SSL | COMPRESSION;
+const OPAQUE_CAPABILITIES: u32 = CLIENT_SSL | COMPRESSION;
 /// The connection attribute with which MariaDB Connector/C identifies itself in a login packet.
 const MARIADB_CLIENT: &[u8] = b"_client_name\x0alibmariadb";
 
 /// How an error can be delivered to the client if its session has to be closed now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Ending {
+pub(crate) enum ErrorDelivery {
     /// The client has received nothing yet, so the error replaces the greeting.
     InsteadOfGreeting,
     /// The stream is at a packet boundary, so an error packet with this sequence ID can be sent.
     Packet(u8),
     /// No error can be sent: a packet is incomplete, TLS or compression is in use, the session is
     /// already closing, or the sequence ID that the client expects is unknown.
-    Silent,
+    Impossible,
 }
 
 /// The side of a session that is expected to send the next packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Turn {
+pub(crate) enum NextSender {
     Server,
     /// The client, continuing a login, a multi-packet command or a file upload.
     Client,
@@ -38,112 +38,122 @@ pub(crate) enum Turn {
     Command,
 }
 
-/// Receives the commands and response packets that a [`Framing`] scans.
-pub(crate) trait Follow {
+/// Receives the commands and response packets that a [`ProtocolTracker`] scans.
+pub(crate) trait PacketObserver {
     /// Called for each piece of a command's payload. The first flag marks the command's first
     /// piece, and the second marks the last piece of its first packet.
-    fn command(&mut self, _begins: bool, _bytes: &[u8], _is_whole: bool) {}
+    fn on_command(&mut self, _is_first: bool, _bytes: &[u8], _is_complete: bool) {}
 
     /// Called for each server packet, with the start of its payload and the expected packet before
     /// and after it.
-    fn answer(&mut self, _head: &[u8], _before: Expected, _after: Expected) {}
+    fn on_response(&mut self, _head: &[u8], _before: ExpectedPacket, _after: ExpectedPacket) {}
 }
 
-impl Follow for () {}
+impl PacketObserver for () {}
 
 /// Tracks the MySQL protocol state of a session from the bytes forwarded in both directions.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Framing {
-    server: Packets,
-    client: Packets,
+pub(crate) struct ProtocolTracker {
+    server: PacketScanner,
+    client: PacketScanner,
     /// Whether the most recent packet header came from the client.
-    client_spoke_last: bool,
-    expected: Expected,
+    client_sent_last: bool,
+    expected: ExpectedPacket,
     /// Whether the server's last packet was an error that closes the session, as opposed to one
     /// that only fails a command.
-    is_over: bool,
+    is_closed: bool,
     /// Whether the client's current packet is part of a command.
     in_command: bool,
-    /// Whether [`Expected::is_plain`] holds for the last command.
-    is_plain: bool,
+    /// Whether [`ExpectedPacket::is_request_response`] holds for the last command.
+    is_request_response: bool,
     /// The client's capability flags, known once its first packet is complete.
     capabilities: Option<u32>,
     /// Whether tracking has stopped, because TLS or compression hides the packets or because a
     /// command was sent before the previous response ended.
-    hidden: bool,
+    is_opaque: bool,
     is_mariadb_client: bool,
 }
 
-impl Framing {
+impl ProtocolTracker {
     /// Records bytes that were forwarded to the server.
     pub(crate) fn client_sent(&mut self, bytes: &[u8]) {
-        self.client_sent_before(bytes, &mut ());
+        self.observe_client_bytes(bytes, &mut ());
     }
 
     /// Records bytes that were forwarded to the server, and reports commands to the observer.
-    pub(crate) fn client_sent_before(&mut self, bytes: &[u8], follow: &mut impl Follow) {
-        if self.hidden {
+    pub(crate) fn observe_client_bytes(
+        &mut self,
+        bytes: &[u8],
+        observer: &mut impl PacketObserver,
+    ) {
+        if self.is_opaque {
             return;
         }
         let (expected, capabilities) = (&mut self.expected, &mut self.capabilities);
-        let (in_command, is_plain) = (&mut self.in_command, &mut self.is_plain);
+        let (in_command, is_request_response) =
+            (&mut self.in_command, &mut self.is_request_response);
         let is_mariadb_client = &mut self.is_mariadb_client;
-        let mut hidden = false;
+        let mut is_opaque = false;
         let new_packet = self.client.advance(bytes, |packet, piece| {
-            let begins = packet.begins_with(piece);
-            if begins {
-                *in_command =
-                    capabilities.is_some() && packet.sequence == 0 && *expected != Expected::File;
+            let is_first = packet.is_message_start(piece);
+            if is_first {
+                *in_command = capabilities.is_some()
+                    && packet.sequence == 0
+                    && *expected != ExpectedPacket::LocalFile;
             }
             if *in_command {
-                follow.command(begins, piece, packet.is_whole());
+                observer.on_command(is_first, piece, packet.is_complete());
             } else if capabilities.is_none() {
                 let mut parts = piece.windows(MARIADB_CLIENT.len());
                 *is_mariadb_client |= parts.any(|part| part == MARIADB_CLIENT);
             }
-            if !packet.is_whole() {
+            if !packet.is_complete() {
                 return;
             }
             if capabilities.is_none() {
-                let known = packet.head().first_chunk().copied().unwrap_or_default();
-                let known = u32::from_le_bytes(known);
-                hidden |= known & HIDING != 0;
-                *capabilities = Some(known);
+                let flags = packet.head().first_chunk().copied().unwrap_or_default();
+                let flags = u32::from_le_bytes(flags);
+                is_opaque |= flags & OPAQUE_CAPABILITIES != 0;
+                *capabilities = Some(flags);
             } else if *in_command {
-                hidden |= !expected.is_over();
+                is_opaque |= !expected.is_response_complete();
                 let command = packet.head().first().copied().unwrap_or_default();
-                *expected = Expected::after_command(command);
-                *is_plain = Expected::is_plain(command);
+                *expected = ExpectedPacket::after_command(command);
+                *is_request_response = ExpectedPacket::is_request_response(command);
             }
         });
-        self.hidden = hidden;
+        self.is_opaque = is_opaque;
         if new_packet {
-            self.client_spoke_last = true;
+            self.client_sent_last = true;
         }
     }
 
     /// Records bytes that were forwarded to the client.
     pub(crate) fn server_sent(&mut self, bytes: &[u8]) {
-        self.server_sent_before(bytes, &mut ());
+        self.observe_server_bytes(bytes, &mut ());
     }
 
     /// Records bytes that were forwarded to the client, and reports packets to the observer.
-    pub(crate) fn server_sent_before(&mut self, bytes: &[u8], follow: &mut impl Follow) {
-        if self.hidden {
+    pub(crate) fn observe_server_bytes(
+        &mut self,
+        bytes: &[u8],
+        observer: &mut impl PacketObserver,
+    ) {
+        if self.is_opaque {
             return;
         }
-        let (expected, is_over) = (&mut self.expected, &mut self.is_over);
+        let (expected, is_closed) = (&mut self.expected, &mut self.is_closed);
         let capabilities = self.capabilities.unwrap_or_default();
         let new_packet = self.server.advance(bytes, |packet, _| {
-            if packet.is_whole() {
+            if packet.is_complete() {
                 let before = *expected;
-                *is_over = before.ends_session(packet.head());
+                *is_closed = before.is_fatal_error(packet.head());
                 *expected = before.after_packet(packet.head(), packet.length, capabilities);
-                follow.answer(packet.head(), before, *expected);
+                observer.on_response(packet.head(), before, *expected);
             }
         });
         if new_packet {
-            self.client_spoke_last = false;
+            self.client_sent_last = false;
         }
     }
 
@@ -152,46 +162,53 @@ impl Framing {
     ///
     /// The server executes commands one at a time anyway. Holding back pipelined commands makes it
     /// clear which command each response belongs to.
-    pub(crate) fn may_pass(&self, bytes: &[u8]) -> usize {
-        if self.hidden || self.capabilities.is_none() {
+    pub(crate) fn forwardable_len(&self, bytes: &[u8]) -> usize {
+        if self.is_opaque || self.capabilities.is_none() {
             return bytes.len();
         }
-        let is_early = self.is_plain && self.client.at_boundary() && self.turn() == Turn::Server;
+        let is_early = self.is_request_response
+            && self.client.at_boundary()
+            && self.next_sender() == NextSender::Server;
         match is_early {
             true => 0,
-            false => self.client.rest_of_one(bytes),
+            false => self.client.bytes_to_packet_end(bytes),
         }
     }
 
     /// Returns whether the client may send a new command and has not started one.
     pub(crate) fn is_between_commands(&self) -> bool {
-        !self.hidden && self.turn() == Turn::Command && self.client.header_bytes == 0
+        !self.is_opaque
+            && self.next_sender() == NextSender::Command
+            && self.client.header_bytes == 0
     }
 
     /// Returns whether a complete command was sent and its response has not started.
-    pub(crate) fn awaits_an_answer(&self) -> bool {
-        !self.hidden
-            && self.client_spoke_last
+    pub(crate) fn is_awaiting_response(&self) -> bool {
+        !self.is_opaque
+            && self.client_sent_last
             && self.client.at_boundary()
             && self.server.at_boundary()
             && matches!(
                 self.expected,
-                Expected::Result | Expected::Prepared | Expected::Rows | Expected::Last(_)
+                ExpectedPacket::Result
+                    | ExpectedPacket::PrepareResponse
+                    | ExpectedPacket::Rows
+                    | ExpectedPacket::Trailing(_)
             )
     }
 
     /// Returns which side sends next. Only meaningful while the packets are being tracked.
-    pub(crate) fn turn(&self) -> Turn {
-        let last = self.client_spoke_last.then_some(self.client.length);
+    pub(crate) fn next_sender(&self) -> NextSender {
+        let last = self.client_sent_last.then_some(self.client.length);
         if !self.server.at_boundary() {
-            return Turn::Server;
+            return NextSender::Server;
         }
         match self.expected {
-            _ if last == Some(LENGTH_MAX) => Turn::Client,
-            Expected::Command | Expected::Nothing => Turn::Command,
-            Expected::LoginReply if last.is_none() => Turn::Client,
-            Expected::File if last != Some(0) => Turn::Client,
-            _ => Turn::Server,
+            _ if last == Some(MAX_PAYLOAD_LENGTH) => NextSender::Client,
+            ExpectedPacket::Command | ExpectedPacket::CommandOrClose => NextSender::Command,
+            ExpectedPacket::LoginReply if last.is_none() => NextSender::Client,
+            ExpectedPacket::LocalFile if last != Some(0) => NextSender::Client,
+            _ => NextSender::Server,
         }
     }
 
@@ -199,7 +216,7 @@ impl Framing {
     ///
     /// MariaDB Connector/C treats any client-side error code as a malformed packet. It reports 2013
     /// by itself if the connection just closes.
-    pub(crate) fn knows_lost_connections(&self) -> bool {
+    pub(crate) fn accepts_lost_connection_error(&self) -> bool {
         !self.is_mariadb_client
     }
 
@@ -210,30 +227,33 @@ impl Framing {
     }
 
     /// Returns how an error could be delivered to the client if the session were closed now.
-    pub(crate) fn ending(&self) -> Ending {
+    pub(crate) fn error_delivery(&self) -> ErrorDelivery {
         if !self.server.started && self.server.header_bytes == 0 {
-            return Ending::InsteadOfGreeting;
+            return ErrorDelivery::InsteadOfGreeting;
         }
-        if self.hidden || !self.server.at_boundary() {
-            return Ending::Silent;
+        if self.is_opaque || !self.server.at_boundary() {
+            return ErrorDelivery::Impossible;
         }
-        if self.client_spoke_last {
+        if self.client_sent_last {
             let client = &self.client;
-            let uploads = self.expected == Expected::File && client.length > 0;
-            if uploads || client.length == LENGTH_MAX || self.expected == Expected::Nothing {
-                return Ending::Silent;
+            let is_uploading = self.expected == ExpectedPacket::LocalFile && client.length > 0;
+            if is_uploading
+                || client.length == MAX_PAYLOAD_LENGTH
+                || self.expected == ExpectedPacket::CommandOrClose
+            {
+                return ErrorDelivery::Impossible;
             }
-            return Ending::Packet(client.sequence.wrapping_add(1));
+            return ErrorDelivery::Packet(client.sequence.wrapping_add(1));
         }
         let next = self.server.sequence.wrapping_add(1);
         match self.expected {
-            Expected::File => Ending::Silent,
-            Expected::Nothing if self.is_over => Ending::Silent,
+            ExpectedPacket::LocalFile => ErrorDelivery::Impossible,
+            ExpectedPacket::CommandOrClose if self.is_closed => ErrorDelivery::Impossible,
             // The client's reply uses the next sequence ID, so the error needs the one after it.
-            Expected::LoginReply => Ending::Packet(next.wrapping_add(1)),
+            ExpectedPacket::LoginReply => ErrorDelivery::Packet(next.wrapping_add(1)),
             // The client's next command has sequence ID 0, and it expects 1 in the response.
-            Expected::Command | Expected::Nothing => Ending::Packet(1),
-            _ => Ending::Packet(next),
+            ExpectedPacket::Command | ExpectedPacket::CommandOrClose => ErrorDelivery::Packet(1),
+            _ => ErrorDelivery::Packet(next),
         }
     }
 }

@@ -24,7 +24,7 @@ pub(crate) const COM_RESET_CONNECTION: u8 = 0x1f;
 
 pub(crate) const HEADER_OK: u8 = 0;
 pub(crate) const HEADER_AUTH_MORE_DATA: u8 = 1;
-pub(crate) const HEADER_FILE: u8 = 0xfb;
+pub(crate) const HEADER_LOCAL_INFILE: u8 = 0xfb;
 /// The first byte of an EOF packet. During login, the same value marks an authentication switch
 /// request.
 pub(crate) const HEADER_EOF: u8 = 0xfe;
@@ -37,7 +37,7 @@ pub(crate) const CLIENT_SESSION_TRACK: u32 = 1 << 23;
 pub(crate) const CLIENT_DEPRECATE_EOF: u32 = 1 << 24;
 /// The capabilities that the proxy adds for sessions that can migrate. With them, the server
 /// reports every change of session state, even after a result set.
-pub(crate) const ASKED_BY_PORT: u32 = CLIENT_SESSION_TRACK | CLIENT_DEPRECATE_EOF;
+pub(crate) const MIGRATION_CAPABILITIES: u32 = CLIENT_SESSION_TRACK | CLIENT_DEPRECATE_EOF;
 pub(crate) const CLIENT_QUERY_ATTRIBUTES: u32 = 1 << 27;
 
 pub(crate) const SERVER_STATUS_IN_TRANS: u16 = 1;

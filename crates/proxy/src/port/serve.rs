@@ -7,137 +7,168 @@ use std::sync::Arc;
 
 use quorate_net::{BoxIo, Listener};
 
-use crate::accept::serve_each;
-use crate::fresh::answers::Telling;
-use crate::fresh::session::Terms;
+use crate::accept::accept_loop;
+use crate::backend::find_primary::find_primary;
+use crate::backend::find_read_backend::{ReadSearchMode, find_read_backend};
+use crate::backend::port_kind::PortKind;
+use crate::backend::proxy::Proxy;
+use crate::backend::{BackendConnection, BackendIdentity};
+use crate::fresh::commit_tracker::CommitNotifier;
+use crate::fresh::session::SessionFreshness;
 use crate::metrics::{PortMetrics, SPLIT_PORT};
-use crate::packets::framing::Framing;
-use crate::packets::last_word::{PRIMARY_LOST, REPLICA_LOST, refuse, say_why};
-use crate::pump::{End, Watch, pump};
-use crate::session::carry;
-use crate::way::find_primary::find_primary;
-use crate::way::find_reader::{Search, find_reader};
-use crate::way::port::Port;
-use crate::way::proxy::Proxy;
-use crate::way::{ServedBy, Way};
+use crate::packets::disconnect::{PRIMARY_LOST, REPLICA_LOST, close_with_error, reject_connection};
+use crate::packets::framing::ProtocolTracker;
+use crate::pump::{PumpExit, PumpHooks, pump};
+use crate::session::migration;
 
 impl Proxy {
     /// Serves the read-write and read-only ports until the future is dropped, which closes every
     /// session.
     pub async fn run(self: Arc<Self>, read_write: Listener, read_only: Listener) {
-        let read_write = serve_each(read_write.incoming, "read_write", |client| {
-            Arc::clone(&self).write(client, Port::ReadWrite)
+        let read_write = accept_loop(read_write.incoming, "read_write", |client| {
+            Arc::clone(&self).serve_writer(client, PortKind::ReadWrite)
         });
-        let read_only = serve_each(read_only.incoming, "read_only", |client| {
-            Arc::clone(&self).read(client)
+        let read_only = accept_loop(read_only.incoming, "read_only", |client| {
+            Arc::clone(&self).serve_reader(client)
         });
         tokio::select! {
-            () = self.follow_view() => {}
-            () = self.keep_warm() => {}
+            () = self.watch_view() => {}
+            () = self.warm_auth_caches() => {}
             () = read_write => {}
             () = read_only => {}
         }
     }
 
     /// Serves the read/write split port until the future is dropped. Reads go to replicas and
-    /// everything else to the primary. Requires [`Reception::keeps_sessions`].
+    /// everything else to the primary. Requires [`FrontendConfig::keeps_sessions`].
     pub async fn run_split(self: Arc<Self>, listener: Listener) {
-        serve_each(listener.incoming, SPLIT_PORT, |client| {
-            let terms = self.readers.terms(&*self.parts.role, &self.answers);
-            Arc::clone(&self).write(client, Port::Split(terms))
+        accept_loop(listener.incoming, SPLIT_PORT, |client| {
+            let freshness = self
+                .read_balancer
+                .new_session_freshness(&*self.parts.role, &self.commit_tracker);
+            Arc::clone(&self).serve_writer(client, PortKind::Split(freshness))
         })
         .await;
     }
 
     /// Serves one connection to the read-write port or the split port.
-    async fn write(self: Arc<Self>, client: BoxIo, port: Port) {
+    async fn serve_writer(self: Arc<Self>, client: BoxIo, port: PortKind) {
         match find_primary(&self).await {
-            Ok(way) => {
-                if self.parts.reception.keeps_sessions {
-                    return carry::session(&self, client, way, port).await;
+            Ok(backend) => {
+                if self.parts.frontend.keeps_sessions {
+                    return migration::serve_session(&self, client, backend, port).await;
                 }
-                let _unseen = self.holding.unseen();
-                self.pass(&self.read_write, client, way, None).await;
+                let _opaque = self.switchover_pause.track_opaque_session();
+                self.forward_session(&self.read_write, client, backend, None)
+                    .await;
             }
-            Err(why) => {
-                self.metrics_of(&port).refused("no_primary");
-                let seconds = self.parts.settings.wait_max.as_secs_f32();
+            Err(reason) => {
+                self.port_metrics(&port).record_refusal("no_primary");
+                let seconds = self.parts.settings.connection_wait.as_secs_f32();
                 let text = format!(
-                    "Quorate: no primary to serve this connection within {seconds} s: {why}. \
+                    "Quorate: no primary to serve this connection within {seconds} s: {reason}. \
                      Reconnect to try again; if the problem persists, run `quorate status`."
                 );
-                refuse(client, &text).await;
+                reject_connection(client, &text).await;
             }
         }
     }
 
     /// Serves one connection to the read-only port.
-    async fn read(self: Arc<Self>, client: BoxIo) {
-        let terms = self.readers.terms(&*self.parts.role, &self.answers);
-        match find_reader(&self, client.peer(), terms.as_ref(), Search::Patient).await {
-            Ok(server) if self.parts.reception.keeps_sessions => {
-                carry::session(&self, client, server, Port::ReadOnly(terms)).await;
+    async fn serve_reader(self: Arc<Self>, client: BoxIo) {
+        let freshness = self
+            .read_balancer
+            .new_session_freshness(&*self.parts.role, &self.commit_tracker);
+        match find_read_backend(
+            &self,
+            client.peer(),
+            freshness.as_ref(),
+            ReadSearchMode::PreferReplica,
+        )
+        .await
+        {
+            Ok(server) if self.parts.frontend.keeps_sessions => {
+                migration::serve_session(&self, client, server, PortKind::ReadOnly(freshness))
+                    .await;
             }
-            Ok(server) => self.pass(&self.read_only, client, server, terms).await,
-            Err(why) => {
-                self.read_only.refused("no_replica");
-                let text =
-                    format!("Quorate: {why}. Reconnect to try again; if the problem persists, run \
-                         `quorate status`.");
-                refuse(client, &text).await;
+            Ok(server) => {
+                self.forward_session(&self.read_only, client, server, freshness)
+                    .await
+            }
+            Err(reason) => {
+                self.read_only.record_refusal("no_replica");
+                let text = format!(
+                    "Quorate: {reason}. Reconnect to try again; if the problem persists, run \
+                         `quorate status`."
+                );
+                reject_connection(client, &text).await;
             }
         }
     }
 
     /// Forwards a session's bytes until it closes, then sends the client an error with the reason
     /// if possible.
-    async fn pass(
+    async fn forward_session(
         &self,
         port: &PortMetrics,
         mut client: BoxIo,
-        way: Way,
-        terms: Option<Arc<Terms>>,
+        backend: BackendConnection,
+        freshness: Option<Arc<SessionFreshness>>,
     ) {
-        let Way {
+        let BackendConnection {
             mut gate,
             served_by,
-            seat: _seat,
-        } = way;
-        let mut followed = Counted {
-            framing: Framing::default(),
+            slot: _slot,
+        } = backend;
+        let mut hooks = PassThroughHooks {
+            framing: ProtocolTracker::default(),
             port,
             // Sessions with a freshness requirement are read-only, so they acknowledge no commits.
-            telling: terms.is_none().then(|| Telling::new(&self.answers)),
-            terms: terms.as_deref(),
+            commit_notifier: freshness
+                .is_none()
+                .then(|| CommitNotifier::new(&self.commit_tracker)),
+            freshness: freshness.as_deref(),
         };
-        let open = port.open();
-        let end = tokio::select! {
+        let open = port.track_session();
+        let exit = tokio::select! {
             biased;
-            () = self.served_no_more(served_by) => None,
-            end = self.serve(&mut client, &mut gate, &mut followed) => Some(end),
+            () = self.wait_until_backend_lost(served_by) => None,
+            exit = self.serve(&mut client, &mut gate, &mut hooks) => Some(exit),
         };
         drop((gate, open));
-        let (unserved, text) = match served_by {
-            ServedBy::Epoch(_) => ("primary_changed", PRIMARY_LOST),
-            ServedBy::Replica(_) => ("replica_unfit", REPLICA_LOST),
+        let (lost_label, text) = match served_by {
+            BackendIdentity::Primary(_) => ("primary_changed", PRIMARY_LOST),
+            BackendIdentity::Replica(_) => ("replica_unfit", REPLICA_LOST),
         };
-        match end {
-            Some(End::ClientClosed | End::Barred | End::TakenOver) => return port.closed("client"),
-            Some(End::ServerClosed) => port.closed("server"),
-            None => port.closed(unserved),
+        match exit {
+            Some(PumpExit::ClientClosed | PumpExit::Denied | PumpExit::Intercepted) => {
+                return port.record_close("client");
+            }
+            Some(PumpExit::ServerClosed) => port.record_close("server"),
+            None => port.record_close(lost_label),
         }
-        let why = followed.terms.and_then(Terms::why_ended);
-        let why = why.map(|why| format!("Quorate: {why}. Reconnect to try again."));
-        say_why(client, &followed.framing, why.as_deref().unwrap_or(text)).await;
+        let reason = hooks.freshness.and_then(SessionFreshness::close_reason);
+        let reason = reason.map(|reason| format!("Quorate: {reason}. Reconnect to try again."));
+        close_with_error(client, &hooks.framing, reason.as_deref().unwrap_or(text)).await;
     }
 
-    async fn serve(&self, client: &mut BoxIo, gate: &mut BoxIo, watch: &mut Counted<'_>) -> End {
-        match self.parts.reception.log_in(client, gate, watch).await {
-            Ok(None) => pump(client, gate, watch).await,
-            Ok(Some(end)) => end,
+    async fn serve(
+        &self,
+        client: &mut BoxIo,
+        gate: &mut BoxIo,
+        hooks: &mut PassThroughHooks<'_>,
+    ) -> PumpExit {
+        match self
+            .parts
+            .frontend
+            .relay_handshake(client, gate, hooks)
+            .await
+        {
+            Ok(None) => pump(client, gate, hooks).await,
+            Ok(Some(exit)) => exit,
             Err(error) => {
                 tracing::debug!(%error, "client login failed at the proxy");
-                End::ClientClosed
+                PumpExit::ClientClosed
             }
         }
     }
@@ -145,39 +176,39 @@ impl Proxy {
 
 /// Pump hooks for a pass-through session. They track the protocol state, count bytes and report
 /// possible commits.
-struct Counted<'a> {
-    framing: Framing,
+struct PassThroughHooks<'a> {
+    framing: ProtocolTracker,
     port: &'a PortMetrics,
-    telling: Option<Telling>,
-    terms: Option<&'a Terms>,
+    commit_notifier: Option<CommitNotifier>,
+    freshness: Option<&'a SessionFreshness>,
 }
 
-impl Watch for Counted<'_> {
-    fn may_pass(&self, bytes: &[u8]) -> usize {
-        self.framing.may_pass(bytes)
+impl PumpHooks for PassThroughHooks<'_> {
+    fn forwardable_len(&self, bytes: &[u8]) -> usize {
+        self.framing.forwardable_len(bytes)
     }
 
-    fn logs_in(&mut self, login: &[u8]) {
-        if let Some(terms) = self.terms {
-            terms.read(login);
+    fn on_client_login(&mut self, login: &[u8]) {
+        if let Some(freshness) = self.freshness {
+            freshness.apply_login(login);
         }
     }
 
-    fn passed_to_server(&mut self, bytes: &[u8]) {
+    fn on_sent_to_server(&mut self, bytes: &[u8]) {
         self.framing.client_sent(bytes);
         self.port.to_server.inc_by(bytes.len() as u64);
     }
 
-    fn passes_to_client(&mut self) {
-        if let Some(telling) = &mut self.telling {
-            telling.begins();
+    fn before_send_to_client(&mut self) {
+        if let Some(commit_notifier) = &mut self.commit_notifier {
+            commit_notifier.begin_write();
         }
     }
 
-    fn passed_to_client(&mut self, bytes: &[u8]) {
+    fn on_sent_to_client(&mut self, bytes: &[u8]) {
         self.framing.server_sent(bytes);
-        if let Some(telling) = &mut self.telling {
-            telling.ends_unclear();
+        if let Some(commit_notifier) = &mut self.commit_notifier {
+            commit_notifier.end_write_assuming_commit();
         }
         self.port.to_client.inc_by(bytes.len() as u64);
     }

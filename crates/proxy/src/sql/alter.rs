@@ -1,9 +1,9 @@
 //! Parses `ALTER TABLE` and `CREATE INDEX` into the target table and the requested change.
 
-use crate::sql::phrases::{has_part, nesting};
-use crate::sql::{Token, Tokens};
+use crate::sql::syntax::{contains_ignore_case, depth_change};
+use crate::sql::{SqlToken, SqlTokenizer};
 
-const KINDS_OF_INDEXES: [&str; 3] = ["unique", "fulltext", "spatial"];
+const INDEX_KINDS: [&str; 3] = ["unique", "fulltext", "spatial"];
 
 /// A parsed `ALTER TABLE` or `CREATE INDEX`. A statement that cannot be parsed is sent to the
 /// server unchanged.
@@ -20,18 +20,17 @@ pub(crate) struct AlterStatement<'t> {
 
 /// Returns whether a statement with these first two tokens may be an `ALTER TABLE` or
 /// `CREATE INDEX`.
-pub(crate) fn begins(first: Token<'_>, second: Option<Token<'_>>) -> bool {
+pub(crate) fn starts_alter(first: SqlToken<'_>, second: Option<SqlToken<'_>>) -> bool {
     second.is_some_and(|second| {
         first.is_word("alter") && second.is_word("table")
-            || first.is_word("create")
-                && (second.is_word("index") || second.is_any(&KINDS_OF_INDEXES))
+            || first.is_word("create") && (second.is_word("index") || second.is_any(&INDEX_KINDS))
     })
 }
 
 /// Returns whether executing these statements one at a time is equivalent to sending them as one
 /// command. It is not if they form the body of a stored program, or include `LOAD DATA`, which may
 /// request a file from the client.
-pub(crate) fn stand_alone(statements: &[&[u8]], escapes: bool) -> bool {
+pub(crate) fn can_run_separately(statements: &[&[u8]], escapes: bool) -> bool {
     const PROGRAMS: [&str; 4] = ["procedure", "function", "trigger", "event"];
     const OTHERS: [&str; 7] = [
         "table",
@@ -44,7 +43,7 @@ pub(crate) fn stand_alone(statements: &[&[u8]], escapes: bool) -> bool {
     ];
     let has_backslash = statements.iter().any(|text| text.contains(&b'\\'));
     statements.iter().all(|text| {
-        let tokens: Vec<_> = Tokens::new(text, escapes).collect();
+        let tokens: Vec<_> = SqlTokenizer::new(text, escapes).collect();
         let Some((first, rest)) = tokens.split_first() else {
             return false;
         };
@@ -53,8 +52,9 @@ pub(crate) fn stand_alone(statements: &[&[u8]], escapes: bool) -> bool {
             .find(|token| token.is_any(&PROGRAMS) || token.is_any(&OTHERS));
         let is_program =
             first.is_any(&["create", "alter"]) && kind.is_some_and(|kind| kind.is_any(&PROGRAMS));
-        let changes_escapes = has_backslash && first.is_word("set") && has_part(text, b"sql_mode");
-        let is_certain = Tokens::new(text, escapes).are_certain();
+        let changes_escapes =
+            has_backslash && first.is_word("set") && contains_ignore_case(text, b"sql_mode");
+        let is_certain = SqlTokenizer::new(text, escapes).is_unambiguous();
         is_certain && !(is_program || changes_escapes || first.is_word("load"))
     })
 }
@@ -62,22 +62,23 @@ pub(crate) fn stand_alone(statements: &[&[u8]], escapes: bool) -> bool {
 impl<'t> AlterStatement<'t> {
     /// Parses a single statement, given without its semicolon.
     pub(crate) fn parse(text: &'t [u8], escapes: bool) -> Option<Self> {
-        let whole = str::from_utf8(text).ok()?;
-        let mut tokens = Tokens::new(text, escapes);
-        let at = |tokens: &Tokens<'_>| text.len() - tokens.left();
+        let sql = str::from_utf8(text).ok()?;
+        let mut tokens = SqlTokenizer::new(text, escapes);
+        let at = |tokens: &SqlTokenizer<'_>| text.len() - tokens.remaining_len();
         let first = tokens.next()?;
-        if !begins(first, tokens.next()) || !Tokens::new(text, escapes).are_certain() {
+        if !starts_alter(first, tokens.next()) || !SqlTokenizer::new(text, escapes).is_unambiguous()
+        {
             return None;
         }
         let mut index = None;
         if first.is_word("create") {
             // Rebuild this part from its tokens, so that a comment in it cannot extend into the
             // text that follows.
-            let words = Tokens::new(text, escapes).skip(1);
+            let words = SqlTokenizer::new(text, escapes).skip(1);
             let words = words
                 .take_while(|token| !token.is_word("on"))
                 .map(|token| match token {
-                    Token::Word(word) | Token::Quoted(word) => str::from_utf8(word).ok(),
+                    SqlToken::Word(word) | SqlToken::Quoted(word) => str::from_utf8(word).ok(),
                     _ => None,
                 });
             index = Some(words.collect::<Option<Vec<_>>>()?.join(" "));
@@ -86,21 +87,22 @@ impl<'t> AlterStatement<'t> {
             // needs.
             let mut depth = 0;
             for token in tokens.clone() {
-                depth += nesting(&token);
+                depth += depth_change(&token);
                 if depth == 0 && token.is_any(&["algorithm", "lock"]) {
                     return None;
                 }
             }
         }
-        let name = |tokens: &mut Tokens<'_>| String::from_utf8(tokens.next()?.name()?).ok();
+        let name =
+            |tokens: &mut SqlTokenizer<'_>| String::from_utf8(tokens.next()?.identifier()?).ok();
         let (mut schema, mut table) = (None, name(&mut tokens)?);
-        if tokens.clone().next() == Some(Token::Symbol(b'.')) {
+        if tokens.clone().next() == Some(SqlToken::Symbol(b'.')) {
             tokens.next();
             schema = Some(std::mem::replace(&mut table, name(&mut tokens)?));
         }
-        let (head, rest) = whole.split_at_checked(at(&tokens))?;
+        let (head, rest) = sql.split_at_checked(at(&tokens))?;
         // An executable comment that starts before the table name may end after it.
-        (!has_part(head.as_bytes(), b"/*!")).then_some(Self {
+        (!contains_ignore_case(head.as_bytes(), b"/*!")).then_some(Self {
             schema,
             table,
             index,
@@ -109,7 +111,7 @@ impl<'t> AlterStatement<'t> {
     }
 
     /// Returns the change in the form that follows `ALTER TABLE name`.
-    pub(crate) fn change(&self) -> String {
+    pub(crate) fn alter_clause(&self) -> String {
         let rest = self.rest.trim_ascii();
         match &self.index {
             Some(index) => format!("ADD {index} {rest}"),
@@ -120,9 +122,9 @@ impl<'t> AlterStatement<'t> {
     /// Returns the statement with `ALGORITHM=INSTANT`, for the table with the quoted `name`. The
     /// server either executes it instantly or rejects it, and requires the same privileges as for
     /// the original.
-    pub(crate) fn instant(&self, name: &str) -> String {
+    pub(crate) fn to_instant_sql(&self, name: &str) -> String {
         let rest = self.rest;
-        let first = Tokens::new(rest.as_bytes(), true).next();
+        let first = SqlTokenizer::new(rest.as_bytes(), true).next();
         match &self.index {
             Some(index) => format!("CREATE {index} ON {name} {rest}\nALGORITHM=INSTANT"),
             None if first.is_some_and(|first| first.is_any(&["partition", "remove"])) => {
@@ -142,12 +144,12 @@ mod tests {
     }
 
     #[test]
-    fn a_statement_names_its_table_and_its_change() {
+    fn parses_table_and_change() {
         let alter = parse("/* step 3 */ alter table `a``b` . \"ä\"ADD c INT -- why").unwrap();
         assert_eq!((alter.schema.as_deref(), &*alter.table), (Some("a`b"), "ä"));
-        assert_eq!(alter.change(), "ADD c INT -- why");
+        assert_eq!(alter.alter_clause(), "ADD c INT -- why");
         assert_eq!(
-            alter.instant("t"),
+            alter.to_instant_sql("t"),
             "ALTER TABLE t ALGORITHM=INSTANT, ADD c INT -- why"
         );
 
@@ -155,22 +157,22 @@ mod tests {
             parse("CREATE UNIQUE INDEX `on` USING BTREE ON t(`lock`, algorithm) -- why").unwrap();
         assert_eq!((&index.schema, &*index.table), (&None, "t"));
         assert_eq!(
-            index.change(),
+            index.alter_clause(),
             "ADD UNIQUE INDEX `on` USING BTREE (`lock`, algorithm) -- why"
         );
         assert_eq!(
-            index.instant("s.t"),
+            index.to_instant_sql("s.t"),
             "CREATE UNIQUE INDEX `on` USING BTREE ON s.t (`lock`, algorithm) -- why\nALGORITHM=INSTANT"
         );
         let parts = parse("ALTER TABLE t PARTITION BY KEY ()").unwrap();
         assert_eq!(
-            parts.instant("t"),
+            parts.to_instant_sql("t"),
             "ALTER TABLE t ALGORITHM=INSTANT  PARTITION BY KEY ()"
         );
     }
 
     #[test]
-    fn what_is_not_plainly_such_a_statement_is_none() {
+    fn rejects_other_or_ambiguous_statements() {
         for text in [
             "ALTER USER a",
             "CREATE TABLE t (a INT)",
@@ -193,12 +195,12 @@ mod tests {
     }
 
     #[test]
-    fn statements_of_a_program_do_not_stand_alone() {
-        let alone = |text: &str| {
+    fn stored_program_body_cannot_run_separately() {
+        let separable = |text: &str| {
             let statements: Vec<_> = text.split(';').map(str::as_bytes).collect();
-            stand_alone(&statements, true)
+            can_run_separately(&statements, true)
         };
-        assert!(alone(
+        assert!(separable(
             "CREATE TABLE event (a INT); SET sql_mode=''; ALTER TABLE event FORCE"
         ));
         for text in [
@@ -207,7 +209,7 @@ mod tests {
             r"SET sql_mode='NO_BACKSLASH_ESCAPES'; ALTER TABLE t COMMENT 'a\'",
             "/*!50000 DO 0; ALTER TABLE t FORCE */",
         ] {
-            assert!(!alone(text), "{text}");
+            assert!(!separable(text), "{text}");
         }
     }
 }

@@ -1,30 +1,30 @@
 //! Parses `KILL` statements in the forms that clients send.
 
-use crate::sql::Token;
+use crate::sql::SqlToken;
 
 /// A parsed `KILL`: the target connection id, and whether only its running query is killed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Kill {
+pub(crate) struct KillStatement {
     pub(crate) only_query: bool,
     pub(crate) id: u32,
 }
 
-impl Kill {
+impl KillStatement {
     /// Parses the tokens after `KILL`. Returns `None` unless the target is a numeric literal.
-    pub(super) fn parse<'t>(tokens: impl Iterator<Item = Token<'t>>) -> Option<Self> {
-        let mut tokens = tokens.filter(|token| !matches!(token, Token::Symbol(b'(' | b')')));
+    pub(super) fn parse<'t>(tokens: impl Iterator<Item = SqlToken<'t>>) -> Option<Self> {
+        let mut tokens = tokens.filter(|token| !matches!(token, SqlToken::Symbol(b'(' | b')')));
         let mut next = tokens.next()?;
         let only_query = next.is_word("query");
         if only_query || next.is_word("connection") {
             next = tokens.next()?;
         }
         // Some clients store the id as a signed integer. The server interprets it modulo 2^32.
-        let is_negative = next == Token::Symbol(b'-');
+        let is_negative = next == SqlToken::Symbol(b'-');
         if is_negative {
             next = tokens.next()?;
         }
         let id = match next {
-            Token::Word(id) | Token::Quoted([b'\'' | b'"', id @ .., _]) => {
+            SqlToken::Word(id) | SqlToken::Quoted([b'\'' | b'"', id @ .., _]) => {
                 str::from_utf8(id).ok()?
             }
             _ => return None,
@@ -38,11 +38,11 @@ impl Kill {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sql::reading::Reading;
+    use crate::sql::analysis::StatementInfo;
 
     #[test]
-    fn a_session_to_end_is_named_in_many_ways() {
-        let of = |text: &str| Reading::of(text.as_bytes(), true).kill;
+    fn parses_kill_variants() {
+        let parse = |text: &str| StatementInfo::analyze(text.as_bytes(), true).kill;
         let id = 0x8000_0005;
         for (text, only_query) in [
             (format!("KILL QUERY {id}"), true),
@@ -54,7 +54,11 @@ mod tests {
             (format!("kill query '{id}'"), true),
             (format!("/*!50000 KILL QUERY */ {id}"), true),
         ] {
-            assert_eq!(of(&text), Some(Kill { only_query, id }), "{text}");
+            assert_eq!(
+                parse(&text),
+                Some(KillStatement { only_query, id }),
+                "{text}"
+            );
         }
         for text in [
             "KILL QUERY @a",
@@ -63,7 +67,7 @@ mod tests {
             "KILL 2147483653 + 1",
             "/*!50000 KILL",
         ] {
-            assert_eq!(of(text), None, "{text}");
+            assert_eq!(parse(text), None, "{text}");
         }
     }
 }

@@ -2,110 +2,115 @@
 
 use std::collections::BTreeSet;
 
-use crate::sql::{Token, Tokens};
+use crate::sql::{SqlToken, SqlTokenizer};
 
 /// A set of object names that matches conservatively, however a client spells them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Names {
+pub(crate) struct NameSet {
     /// The names with only one spelling apart from case, in lowercase.
-    clear: BTreeSet<Vec<u8>>,
+    exact: BTreeSet<Vec<u8>>,
     /// Whether the set also has names that can be spelled in several ways, such as those with
     /// non-ASCII characters.
-    have_unclear: bool,
+    has_ambiguous: bool,
 }
 
-impl Names {
+impl NameSet {
     pub(crate) fn is_empty(&self) -> bool {
-        self.clear.is_empty() && !self.have_unclear
+        self.exact.is_empty() && !self.has_ambiguous
     }
 
     pub(crate) fn add(&mut self, name: &[u8]) {
-        match is_clear(name) {
-            true => drop(self.clear.insert(name.to_ascii_lowercase())),
-            false => self.have_unclear = true,
+        match is_unambiguous(name) {
+            true => drop(self.exact.insert(name.to_ascii_lowercase())),
+            false => self.has_ambiguous = true,
         }
     }
 
     /// Returns whether `name` may be in the set. An ambiguous name matches any other ambiguous
     /// name.
-    pub(crate) fn have(&self, name: &[u8]) -> bool {
-        match is_clear(name) {
-            true => self.clear.contains(&name.to_ascii_lowercase()),
-            false => self.have_unclear,
+    pub(crate) fn may_contain(&self, name: &[u8]) -> bool {
+        match is_unambiguous(name) {
+            true => self.exact.contains(&name.to_ascii_lowercase()),
+            false => self.has_ambiguous,
         }
     }
 
     /// Returns whether every name in this set is also in `others`.
-    pub(crate) fn are_within(&self, others: &Self) -> bool {
-        self.clear.is_subset(&others.clear) && self.have_unclear <= others.have_unclear
+    pub(crate) fn is_subset(&self, others: &Self) -> bool {
+        self.exact.is_subset(&others.exact) && self.has_ambiguous <= others.has_ambiguous
     }
 
     /// Returns a list of names from which an equal set can be built.
-    pub(crate) fn to_tell(&self) -> Vec<Vec<u8>> {
-        let unclear = self.have_unclear.then(|| b"?".to_vec());
-        self.clear.iter().cloned().chain(unclear).collect()
+    pub(crate) fn to_list(&self) -> Vec<Vec<u8>> {
+        let placeholder = self.has_ambiguous.then(|| b"?".to_vec());
+        self.exact.iter().cloned().chain(placeholder).collect()
     }
 }
 
-impl<N: AsRef<[u8]>> FromIterator<N> for Names {
+impl<N: AsRef<[u8]>> FromIterator<N> for NameSet {
     fn from_iter<I: IntoIterator<Item = N>>(names: I) -> Self {
-        let mut found = Self::default();
+        let mut set = Self::default();
         for name in names {
-            found.add(name.as_ref());
+            set.add(name.as_ref());
         }
-        found
+        set
     }
 }
 
 /// Returns whether a name can be spelled in only one way, apart from case.
-pub(crate) fn is_clear(name: &[u8]) -> bool {
+pub(crate) fn is_unambiguous(name: &[u8]) -> bool {
     // `?` is the placeholder for ambiguous names in `to_list`.
-    let is_unclear = |byte: &u8| matches!(byte, b'`' | b'"' | b'\\' | 0x80.. | b'?');
-    !name.iter().any(is_unclear)
+    let is_ambiguous = |byte: &u8| matches!(byte, b'`' | b'"' | b'\\' | 0x80.. | b'?');
+    !name.iter().any(is_ambiguous)
 }
 
 /// Returns the identifier in a token, without its quotes.
-pub(crate) fn name_of(token: Token<'_>) -> Option<&[u8]> {
+pub(crate) fn unquoted_name(token: SqlToken<'_>) -> Option<&[u8]> {
     match token {
-        Token::Word(name) | Token::Quoted([b'`' | b'"', name @ .., _]) => Some(name),
+        SqlToken::Word(name) | SqlToken::Quoted([b'`' | b'"', name @ .., _]) => Some(name),
         _ => None,
     }
 }
 
 /// Returns the names that a DDL statement may give to a view or a stored program, including schema
 /// names. For a trigger, returns the name of its table.
-pub(crate) fn named_anew(text: &[u8]) -> Vec<&[u8]> {
+pub(crate) fn defined_names(text: &[u8]) -> Vec<&[u8]> {
     const KINDS: [&str; 4] = ["function", "procedure", "trigger", "view"];
-    let mut tokens = Tokens::new(text, true);
+    let mut tokens = SqlTokenizer::new(text, true);
     let kind = tokens.find(|token| token.is_any(&KINDS));
     if kind.is_none() {
         // A view can also be renamed with `RENAME TABLE`.
-        tokens = Tokens::new(text, true);
+        tokens = SqlTokenizer::new(text, true);
     } else if kind.is_some_and(|kind| kind.is_word("trigger")) {
         tokens.find(|token| token.is_word("on"));
     }
-    let goes_on =
-        |token: &Token<'_>| *token != Token::Symbol(b'(') && !token.is_any(&["as", "for"]);
-    tokens.take_while(goes_on).filter_map(name_of).collect()
+    let is_before_body =
+        |token: &SqlToken<'_>| *token != SqlToken::Symbol(b'(') && !token.is_any(&["as", "for"]);
+    tokens
+        .take_while(is_before_body)
+        .filter_map(unquoted_name)
+        .collect()
 }
 
 /// A table name as it appears in a statement.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Table {
+pub(crate) struct TableName {
     /// The schema, or `None` for the session's default database.
     pub(crate) schema: Option<Vec<u8>>,
     pub(crate) name: Vec<u8>,
 }
 
 /// Parses a table name, and returns it with the remaining tokens.
-pub(super) fn table<'a, 't>(tokens: &'a [Token<'t>]) -> Option<(Table, &'a [Token<'t>])> {
+pub(super) fn parse_table_name<'a, 't>(
+    tokens: &'a [SqlToken<'t>],
+) -> Option<(TableName, &'a [SqlToken<'t>])> {
     let (schema, name_at) = match tokens {
-        [schema, Token::Symbol(b'.'), ..] => (Some(schema.name()?), 2),
+        [schema, SqlToken::Symbol(b'.'), ..] => (Some(schema.identifier()?), 2),
         _ => (None, 0),
     };
-    let table = Table {
+    let table = TableName {
         schema,
-        name: tokens.get(name_at)?.name()?,
+        name: tokens.get(name_at)?.identifier()?,
     };
     Some((table, &tokens[name_at + 1..]))
 }

@@ -3,61 +3,61 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::sql::Token;
-use crate::sql::names::name_of;
-use crate::sql::phrases::parts;
+use crate::sql::SqlToken;
+use crate::sql::analysis::{SessionEffect, scan_effect};
+use crate::sql::names::unquoted_name;
 use crate::sql::pin_reason::PinReason;
-use crate::sql::reading::{Leaves, state_within};
+use crate::sql::syntax::split_at_commas;
 
 /// The session variables that one statement sets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Setting {
+pub(crate) struct SessionSetting {
     /// The expression assigned to each variable, or `None` if only the complete statement describes
     /// the value.
-    pub(crate) targets: BTreeMap<Vec<u8>, Option<Value>>,
+    pub(crate) targets: BTreeMap<Vec<u8>, Option<SetExpression>>,
 }
 
 /// The expression that a `SET` assigns, as a list of tokens.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Value(pub(crate) Vec<Part>);
+pub(crate) struct SetExpression(pub(crate) Vec<ExpressionToken>);
 
 /// One token of an expression.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Part {
+pub(crate) enum ExpressionToken {
     Text(Vec<u8>),
     /// A reference to a variable, spelled like the keys of [`SessionSetting::targets`].
     Variable(Vec<u8>),
 }
 
-impl Value {
+impl SetExpression {
     /// Adds the implicit dependencies of a value that is assigned to a user variable: it is
     /// evaluated in the current character set, SQL mode and time zone.
-    fn read_now(mut self) -> Self {
-        let is_fixed = |part: &Part| match part {
-            Part::Variable(_) => true,
-            Part::Text(text) => match text.as_slice() {
+    fn with_implicit_dependencies(mut self) -> Self {
+        let is_context_free = |part: &ExpressionToken| match part {
+            ExpressionToken::Variable(_) => true,
+            ExpressionToken::Text(text) => match text.as_slice() {
                 [symbol] => b"+-*(),.".contains(symbol) || symbol.is_ascii_digit(),
                 text => text
                     .iter()
                     .all(|byte| byte.is_ascii_digit() || *byte == b'.'),
             },
         };
-        if !self.0.iter().all(is_fixed) {
-            let all = OF_VALUES
+        if !self.0.iter().all(is_context_free) {
+            let all = EVALUATION_SETTINGS
                 .iter()
-                .map(|name| Part::Variable(name.as_bytes().to_vec()));
+                .map(|name| ExpressionToken::Variable(name.as_bytes().to_vec()));
             self.0.extend(all);
         }
         self
     }
 }
 
-impl Setting {
-    pub(crate) fn of(target: &str) -> Self {
-        Self::of_all(&[target])
+impl SessionSetting {
+    pub(crate) fn for_target(target: &str) -> Self {
+        Self::for_targets(&[target])
     }
 
-    fn of_all(targets: &[&str]) -> Self {
+    fn for_targets(targets: &[&str]) -> Self {
         let targets = targets.iter().map(|name| (name.as_bytes().to_vec(), None));
         Self {
             targets: targets.collect(),
@@ -69,20 +69,20 @@ impl Setting {
     }
 
     /// Returns the variables that the assigned values depend on.
-    pub(crate) fn reads(&self) -> impl Iterator<Item = &[u8]> {
+    pub(crate) fn dependencies(&self) -> impl Iterator<Item = &[u8]> {
         let parts = self.targets.values().flatten().flat_map(|value| &value.0);
         parts.filter_map(|part| match part {
-            Part::Variable(name) => Some(&**name),
-            Part::Text(_) => None,
+            ExpressionToken::Variable(name) => Some(&**name),
+            ExpressionToken::Text(_) => None,
         })
     }
 }
 
-const UNKNOWN: Leaves = Leaves::State(PinReason::UnknownSet);
+const UNSUPPORTED: SessionEffect = SessionEffect::Pin(PinReason::UnknownSet);
 
 /// Variables that must not be replayed: their values would be wrong the second time, or are
 /// consumed by the next statement.
-const NOT_AGAIN: [&[u8]; 11] = [
+const NOT_REPLAYABLE: [&[u8]; 11] = [
     b"gtid_next",
     b"identity",
     b"insert_id",
@@ -96,16 +96,16 @@ const NOT_AGAIN: [&[u8]; 11] = [
     b"timestamp",
 ];
 /// Variables for which `SET @@name`, without `SESSION`, affects only the next transaction.
-const OF_TRANSACTION: [&[u8]; 2] = [b"transaction_isolation", b"transaction_read_only"];
+const TRANSACTION_VARIABLES: [&[u8]; 2] = [b"transaction_isolation", b"transaction_read_only"];
 /// The variables that `SET NAMES` and `SET CHARACTER SET` change.
-const OF_CHARACTERS: [&str; 4] = [
+const CHARSET_VARIABLES: [&str; 4] = [
     "character_set_client",
     "character_set_connection",
     "character_set_results",
     "collation_connection",
 ];
 /// The settings that affect the value of an expression with strings, times or divisions.
-const OF_VALUES: [&str; 6] = [
+const EVALUATION_SETTINGS: [&str; 6] = [
     "character_set_client",
     "character_set_connection",
     "collation_connection",
@@ -115,10 +115,10 @@ const OF_VALUES: [&str; 6] = [
 ];
 /// Name prefixes of the character sets in which a quote or backslash byte can be part of a
 /// multibyte character.
-const HIDING: [&[u8]; 4] = [b"big5", b"cp932", b"gb", b"sjis"];
+const UNSAFE_CHARSETS: [&[u8]; 4] = [b"big5", b"cp932", b"gb", b"sjis"];
 /// System variables that a replayed expression may read, because they are equal on all servers
 /// until a session changes them.
-const READABLE: [&[u8]; 16] = [
+const SHARED_VARIABLES: [&[u8]; 16] = [
     b"autocommit",
     b"character_set_client",
     b"character_set_connection",
@@ -137,7 +137,7 @@ const READABLE: [&[u8]; 16] = [
     b"unique_checks",
 ];
 /// Deterministic functions, which a replayed expression may call.
-const FUNCTIONS: [&str; 13] = [
+const DETERMINISTIC_FUNCTIONS: [&str; 13] = [
     "cast",
     "coalesce",
     "concat",
@@ -154,44 +154,48 @@ const FUNCTIONS: [&str; 13] = [
 ];
 
 /// Returns the effect of a `SET` statement, given the tokens after `SET`.
-pub(crate) fn setting<'t>(tokens: impl Iterator<Item = Token<'t>>) -> Leaves {
+pub(crate) fn analyze_set<'t>(tokens: impl Iterator<Item = SqlToken<'t>>) -> SessionEffect {
     let mut tokens: Vec<_> = tokens.collect();
-    if tokens.last() == Some(&Token::Symbol(b';')) {
+    if tokens.last() == Some(&SqlToken::Symbol(b';')) {
         tokens.pop();
     }
-    if tokens.contains(&Token::Executed) || tokens.iter().any(hides_ascii) {
-        return UNKNOWN;
+    if tokens.contains(&SqlToken::ConditionalComment) || tokens.iter().any(is_unsafe_charset) {
+        return UNSUPPORTED;
     }
     let is = |at: usize, word| tokens.get(at).is_some_and(|token| token.is_word(word));
-    let is_assigned =
-        |at: usize| matches!(tokens.get(at), Some(Token::Symbol(b'=') | Token::Assign));
+    let is_assigned = |at: usize| {
+        matches!(
+            tokens.get(at),
+            Some(SqlToken::Symbol(b'=') | SqlToken::Assign)
+        )
+    };
     // These statements change an account, not the session, and must not be replayed.
     if is(0, "password") || is(0, "default") && is(1, "role") {
-        return Leaves::Nothing;
+        return SessionEffect::Nothing;
     }
-    if is_assigned(1) || is_assigned(2) || tokens.len() < 2 || sets_characters(&tokens) {
-        return assignments(&tokens);
+    if is_assigned(1) || is_assigned(2) || tokens.len() < 2 || sets_charset(&tokens) {
+        return analyze_assignments(&tokens);
     }
     if is(0, "transaction") {
-        return Leaves::ForNext(PinReason::NextTransaction);
+        return SessionEffect::TransientPin(PinReason::NextTransaction);
     }
     if is(1, "transaction") {
         return match is(0, "global") {
-            true => Leaves::Nothing,
-            false => of_transactions(&tokens),
+            true => SessionEffect::Nothing,
+            false => analyze_set_transaction(&tokens),
         };
     }
     if is(0, "role") {
-        return Leaves::Setting(Setting::of("role"));
+        return SessionEffect::Setting(SessionSetting::for_target("role"));
     }
-    UNKNOWN
+    UNSUPPORTED
 }
 
 /// Returns whether a token names a character set in which a quote or backslash byte can be part of
 /// a multibyte character.
-fn hides_ascii(token: &Token<'_>) -> bool {
+fn is_unsafe_charset(token: &SqlToken<'_>) -> bool {
     let name = match token {
-        Token::Word(name) | Token::Quoted(name) => name.to_ascii_lowercase(),
+        SqlToken::Word(name) | SqlToken::Quoted(name) => name.to_ascii_lowercase(),
         _ => return false,
     };
     let name = name.trim_ascii_start();
@@ -199,159 +203,169 @@ fn hides_ascii(token: &Token<'_>) -> bool {
         .strip_prefix(b"'")
         .or(name.strip_prefix(b"\""))
         .unwrap_or(name);
-    HIDING.iter().any(|hiding| name.starts_with(hiding))
+    UNSAFE_CHARSETS
+        .iter()
+        .any(|prefix| name.starts_with(prefix))
 }
 
 /// Returns the effect of `SET SESSION TRANSACTION`, which sets the isolation level, the access
 /// mode, or both.
-fn of_transactions(tokens: &[Token<'_>]) -> Leaves {
+fn analyze_set_transaction(tokens: &[SqlToken<'_>]) -> SessionEffect {
     let has = |word| tokens.iter().any(|token| token.is_word(word));
     let targets: &[&str] = match (has("isolation"), has("only") || has("write")) {
         (true, true) => &["transaction_isolation", "transaction_read_only"],
         (true, false) => &["transaction_isolation"],
         (false, true) => &["transaction_read_only"],
-        (false, false) => return UNKNOWN,
+        (false, false) => return UNSUPPORTED,
     };
-    Leaves::Setting(Setting::of_all(targets))
+    SessionEffect::Setting(SessionSetting::for_targets(targets))
 }
 
-fn assignments(tokens: &[Token<'_>]) -> Leaves {
-    let mut found = Setting::default();
+fn analyze_assignments(tokens: &[SqlToken<'_>]) -> SessionEffect {
+    let mut setting = SessionSetting::default();
     let mut unknown = BTreeSet::new();
     let mut global = false;
-    for assignment in parts(tokens) {
-        if sets_characters(assignment) {
-            found
+    for assignment in split_at_commas(tokens) {
+        if sets_charset(assignment) {
+            setting
                 .targets
-                .extend(Setting::of_all(&OF_CHARACTERS).targets);
+                .extend(SessionSetting::for_targets(&CHARSET_VARIABLES).targets);
             continue;
         }
-        match target(assignment) {
-            Some((Scope::Global, _, _)) => global = true,
-            Some((Scope::Session, name, tokens)) => {
-                let value = value(tokens).map(|value| match name.starts_with(b"@") {
-                    true => value.read_now(),
+        match parse_assignment(assignment) {
+            Some((VariableScope::Global, _, _)) => global = true,
+            Some((VariableScope::Session, name, tokens)) => {
+                let value = parse_expression(tokens).map(|value| match name.starts_with(b"@") {
+                    true => value.with_implicit_dependencies(),
                     false => value,
                 });
                 if value.is_none() {
-                    match state_within(tokens.iter().copied()) {
+                    match scan_effect(tokens.iter().copied()) {
                         None => {}
-                        Some(Leaves::Variables(more)) => unknown.extend(more),
-                        Some(_) => return UNKNOWN,
+                        Some(SessionEffect::Variables(more)) => unknown.extend(more),
+                        Some(_) => return UNSUPPORTED,
                     }
                     unknown.insert(name.clone());
                 }
-                found.targets.insert(name, value);
+                setting.targets.insert(name, value);
             }
-            None => return UNKNOWN,
+            None => return UNSUPPORTED,
         }
     }
     if !unknown.is_empty() {
         let is_variable = |name: &Vec<u8>| name.starts_with(b"@");
-        unknown.extend(found.targets.into_keys());
+        unknown.extend(setting.targets.into_keys());
         return match !global && unknown.iter().all(is_variable) {
-            true => Leaves::Variables(unknown),
-            false => UNKNOWN,
+            true => SessionEffect::Variables(unknown),
+            false => UNSUPPORTED,
         };
     }
-    match (global, found.targets.is_empty()) {
-        (true, true) => Leaves::Nothing,
-        (false, false) => Leaves::Setting(found),
-        _ => UNKNOWN,
+    match (global, setting.targets.is_empty()) {
+        (true, true) => SessionEffect::Nothing,
+        (false, false) => SessionEffect::Setting(setting),
+        _ => UNSUPPORTED,
     }
 }
 
 /// Returns whether the tokens start with `NAMES`, `CHARACTER SET` or `CHARSET`, which may appear in
 /// a list of assignments.
-fn sets_characters(tokens: &[Token<'_>]) -> bool {
+fn sets_charset(tokens: &[SqlToken<'_>]) -> bool {
     let is = |at: usize, word| tokens.get(at).is_some_and(|token| token.is_word(word));
     is(0, "names") || is(0, "charset") || is(0, "character") && is(1, "set")
 }
 
 #[derive(PartialEq, Eq)]
-enum Scope {
+enum VariableScope {
     Session,
     Global,
 }
 
 /// Splits an assignment into scope, variable name and value tokens. Returns `None` if it cannot be
 /// replayed.
-fn target<'a, 't>(assignment: &'a [Token<'t>]) -> Option<(Scope, Vec<u8>, &'a [Token<'t>])> {
+fn parse_assignment<'a, 't>(
+    assignment: &'a [SqlToken<'t>],
+) -> Option<(VariableScope, Vec<u8>, &'a [SqlToken<'t>])> {
     let at = assignment
         .iter()
-        .position(|token| matches!(token, Token::Symbol(b'=') | Token::Assign))?;
+        .position(|token| matches!(token, SqlToken::Symbol(b'=') | SqlToken::Assign))?;
     let value = &assignment[at + 1..];
     let (scope, name) = match &assignment[..at] {
-        [Token::Variable(name)] => match name.strip_prefix(b"@") {
+        [SqlToken::Variable(name)] => match name.strip_prefix(b"@") {
             None => {
                 let name = [b"@", *name].concat().to_ascii_lowercase();
-                return Some((Scope::Session, name, value));
+                return Some((VariableScope::Session, name, value));
             }
             Some(name) => {
                 let name = name.to_ascii_lowercase();
                 match name.iter().position(|byte| *byte == b'.') {
                     Some(dot) => (Some(name[..dot].to_vec()), name[dot + 1..].to_vec()),
-                    None if OF_TRANSACTION.contains(&&*name) => return None,
+                    None if TRANSACTION_VARIABLES.contains(&&*name) => return None,
                     None => (None, name),
                 }
             }
         },
-        [name] => (None, named(name)?),
-        [Token::Word(scope), name] => (Some(scope.to_ascii_lowercase()), named(name)?),
+        [name] => (None, lowercase_name(name)?),
+        [SqlToken::Word(scope), name] => (Some(scope.to_ascii_lowercase()), lowercase_name(name)?),
         _ => return None,
     };
     let scope = match scope.as_deref() {
-        None | Some(b"session" | b"local") => Scope::Session,
-        Some(b"global" | b"persist" | b"persist_only") => Scope::Global,
+        None | Some(b"session" | b"local") => VariableScope::Session,
+        Some(b"global" | b"persist" | b"persist_only") => VariableScope::Global,
         Some(_) => return None,
     };
-    let is_known = scope == Scope::Global || !NOT_AGAIN.contains(&&*name);
-    is_known.then_some((scope, name, value))
+    let is_supported = scope == VariableScope::Global || !NOT_REPLAYABLE.contains(&&*name);
+    is_supported.then_some((scope, name, value))
 }
 
-fn named(name: &Token<'_>) -> Option<Vec<u8>> {
-    name_of(*name).map(<[u8]>::to_ascii_lowercase)
+fn lowercase_name(name: &SqlToken<'_>) -> Option<Vec<u8>> {
+    unquoted_name(*name).map(<[u8]>::to_ascii_lowercase)
 }
 
 /// Parses an assigned expression. Returns `None` if it might evaluate differently when it is
 /// replayed.
-fn value(tokens: &[Token<'_>]) -> Option<Value> {
+fn parse_expression(tokens: &[SqlToken<'_>]) -> Option<SetExpression> {
     let mut parts = Vec::with_capacity(tokens.len());
     for (at, token) in tokens.iter().enumerate() {
-        let calls = tokens.get(at + 1) == Some(&Token::Symbol(b'('));
+        let calls = tokens.get(at + 1) == Some(&SqlToken::Symbol(b'('));
         match token {
-            Token::Word(_) if calls => {
-                FUNCTIONS.iter().find(|name| token.is_word(name))?;
+            SqlToken::Word(_) if calls => {
+                DETERMINISTIC_FUNCTIONS
+                    .iter()
+                    .find(|name| token.is_word(name))?;
             }
             // A subquery reads table data.
-            Token::Word(_) if token.is_word("from") || token.is_word("table") => return None,
+            SqlToken::Word(_) if token.is_word("from") || token.is_word("table") => return None,
             // `CURRENT_TIMESTAMP` and similar functions can be called without parentheses.
-            Token::Word(word) if word.len() > 7 && word[..7].eq_ignore_ascii_case(b"current") => {
+            SqlToken::Word(word)
+                if word.len() > 7 && word[..7].eq_ignore_ascii_case(b"current") =>
+            {
                 return None;
             }
-            Token::Variable(name) => {
+            SqlToken::Variable(name) => {
                 let name = name.to_ascii_lowercase();
                 let name = match name.strip_prefix(b"@") {
                     Some(name) => {
                         let name = name.strip_prefix(b"session.").unwrap_or(name);
-                        let own = name.strip_prefix(b"global.").unwrap_or(name);
-                        READABLE.iter().find(|known| **known == own)?;
+                        let unscoped = name.strip_prefix(b"global.").unwrap_or(name);
+                        SHARED_VARIABLES
+                            .iter()
+                            .find(|shared| **shared == unscoped)?;
                         name.to_vec()
                     }
                     None => [b"@", &*name].concat(),
                 };
-                parts.push(Part::Variable(name));
+                parts.push(ExpressionToken::Variable(name));
                 continue;
             }
             _ => {}
         }
-        parts.push(Part::Text(match token {
-            Token::Word(text) | Token::Quoted(text) => text.to_vec(),
-            Token::Symbol(symbol) => vec![*symbol],
-            Token::Variable(_) | Token::Executed | Token::Assign => return None,
+        parts.push(ExpressionToken::Text(match token {
+            SqlToken::Word(text) | SqlToken::Quoted(text) => text.to_vec(),
+            SqlToken::Symbol(symbol) => vec![*symbol],
+            SqlToken::Variable(_) | SqlToken::ConditionalComment | SqlToken::Assign => return None,
         }));
     }
-    Some(Value(parts))
+    Some(SetExpression(parts))
 }
 
 #[cfg(test)]

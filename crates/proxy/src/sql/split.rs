@@ -5,102 +5,106 @@
 //! whose rows may differ between servers.
 
 pub(super) mod functions;
-pub(crate) mod names;
+pub(crate) mod local_views;
 
-use crate::sql::names::name_of;
-use crate::sql::reading::{COUNTS_OF_ERRORS, OF_THE_LAST};
-use crate::sql::{Token, Tokens};
-use functions::{is_pure, may_precede_brackets, needs_its_bracket};
+use crate::sql::analysis::{DIAGNOSTIC_KEYWORDS, DIAGNOSTIC_VARIABLES};
+use crate::sql::names::unquoted_name;
+use crate::sql::{SqlToken, SqlTokenizer};
+use functions::{is_pure, is_space_sensitive, may_precede_parenthesis};
 
 /// The server that a statement on the split port may be sent to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Place {
+pub(crate) enum RouteTarget {
     Primary,
     /// Any replica, because the statement only reads tables.
     Replica,
     /// The server that executed the previous statement, because this one only retrieves its
     /// diagnostics or row count.
-    AsBefore,
+    PreviousServer,
 }
 
 /// System schemas, whose tables describe the server that they are read on.
-const OF_SERVERS: [&str; 4] = ["information_schema", "mysql", "performance_schema", "sys"];
+const SYSTEM_SCHEMAS: [&str; 4] = ["information_schema", "mysql", "performance_schema", "sys"];
 /// Reserved words with which a query locks rows, or writes to a file or a variable. `WITH` can also
 /// start an `UPDATE` or a `DELETE`.
-pub(crate) const MORE_THAN_READS: [&str; 4] = ["delete", "into", "lock", "update"];
+pub(crate) const WRITE_KEYWORDS: [&str; 4] = ["delete", "into", "lock", "update"];
 
 /// Chooses the server for a statement, based on its SQL text.
-pub(crate) fn place(text: &[u8], escapes: bool) -> Place {
-    let mut tokens = Tokens::new(text, escapes);
-    let Some(first) = tokens.find(|token| *token != Token::Symbol(b'(')) else {
-        return Place::Primary;
+pub(crate) fn route_statement(text: &[u8], escapes: bool) -> RouteTarget {
+    let mut tokens = SqlTokenizer::new(text, escapes);
+    let Some(first) = tokens.find(|token| *token != SqlToken::Symbol(b'(')) else {
+        return RouteTarget::Primary;
     };
-    let found = if first.is_any(&["select", "with", "table", "values"]) {
-        of_query(first, tokens)
+    let target = if first.is_any(&["select", "with", "table", "values"]) {
+        route_query(first, tokens)
     } else if first.is_word("show") {
-        of_show(tokens)
+        route_show(tokens)
     } else {
         None
     };
-    found.unwrap_or(Place::Primary)
+    target.unwrap_or(RouteTarget::Primary)
 }
 
 /// Chooses the server for a query. Returns `None` unless the query certainly only reads.
-fn of_query<'t>(first: Token<'t>, mut tokens: Tokens<'t>) -> Option<Place> {
+fn route_query<'t>(first: SqlToken<'t>, mut tokens: SqlTokenizer<'t>) -> Option<RouteTarget> {
     let mut reads_tables = first.is_word("table");
-    let mut asks_about_last = false;
-    let mut before = [Token::Symbol(b' '), first];
-    let mut is_apart = false;
+    let mut reads_diagnostics = false;
+    let mut before = [SqlToken::Symbol(b' '), first];
+    let mut has_gap = false;
     while let Some(token) = tokens.next() {
         match token {
-            Token::Symbol(b';') if tokens.next().is_some() => return None,
-            Token::Symbol(b'.') if is_of_servers(before[1]) => return None,
-            Token::Symbol(b'(') if before[1].is_any(&["found_rows", "row_count"]) => {
-                asks_about_last = true
+            SqlToken::Symbol(b';') if tokens.next().is_some() => return None,
+            SqlToken::Symbol(b'.') if is_system_schema(before[1]) => return None,
+            SqlToken::Symbol(b'(') if before[1].is_any(&["found_rows", "row_count"]) => {
+                reads_diagnostics = true
             }
-            Token::Symbol(b'(') if !is_harmless(before) => return None,
-            Token::Symbol(b'(') if is_apart && needs_its_bracket(before[1]) => return None,
-            Token::Variable(_) if token.is_of_server(&COUNTS_OF_ERRORS) => asks_about_last = true,
-            Token::Variable(_) | Token::Assign | Token::Executed => return None,
-            Token::Word([b'$', ..]) => return None,
-            Token::Word(_) if token.is_any(&MORE_THAN_READS) => return None,
-            Token::Word(_) if token.is_word("share") && before[1].is_word("for") => return None,
-            Token::Word(_) if token.is_word("from") => reads_tables = true,
+            SqlToken::Symbol(b'(') if !is_safe_parenthesis(before) => return None,
+            SqlToken::Symbol(b'(') if has_gap && is_space_sensitive(before[1]) => return None,
+            SqlToken::Variable(_) if token.is_system_variable(&DIAGNOSTIC_VARIABLES) => {
+                reads_diagnostics = true
+            }
+            SqlToken::Variable(_) | SqlToken::Assign | SqlToken::ConditionalComment => return None,
+            SqlToken::Word([b'$', ..]) => return None,
+            SqlToken::Word(_) if token.is_any(&WRITE_KEYWORDS) => return None,
+            SqlToken::Word(_) if token.is_word("share") && before[1].is_word("for") => return None,
+            SqlToken::Word(_) if token.is_word("from") => reads_tables = true,
             _ => {}
         }
         before = [before[1], token];
-        is_apart = !tokens.rest().starts_with(b"(");
+        has_gap = !tokens.rest().starts_with(b"(");
     }
-    match (reads_tables, asks_about_last) {
-        (true, false) => Some(Place::Replica),
-        (false, true) => Some(Place::AsBefore),
+    match (reads_tables, reads_diagnostics) {
+        (true, false) => Some(RouteTarget::Replica),
+        (false, true) => Some(RouteTarget::PreviousServer),
         // A query that reads no table takes no load off the primary.
-        _ => Some(Place::Primary),
+        _ => Some(RouteTarget::Primary),
     }
 }
 
-fn of_show<'t>(mut tokens: impl Iterator<Item = Token<'t>>) -> Option<Place> {
-    let about = tokens.next()?;
-    let is_lone = tokens
-        .skip_while(|token| *token != Token::Symbol(b';'))
+fn route_show<'t>(mut tokens: impl Iterator<Item = SqlToken<'t>>) -> Option<RouteTarget> {
+    let subject = tokens.next()?;
+    let is_single = tokens
+        .skip_while(|token| *token != SqlToken::Symbol(b';'))
         .nth(1)
         .is_none();
-    (is_lone && about.is_any(&OF_THE_LAST)).then_some(Place::AsBefore)
+    (is_single && subject.is_any(&DIAGNOSTIC_KEYWORDS)).then_some(RouteTarget::PreviousServer)
 }
 
-fn is_of_servers(token: Token<'_>) -> bool {
-    name_of(token).is_some_and(|name| Token::Word(name).is_any(&OF_SERVERS))
+fn is_system_schema(token: SqlToken<'_>) -> bool {
+    unquoted_name(token).is_some_and(|name| SqlToken::Word(name).is_any(&SYSTEM_SCHEMAS))
 }
 
 /// Returns whether a `(` after these two tokens is certainly not the call of a function with side
 /// effects.
-fn is_harmless(before: [Token<'_>; 2]) -> bool {
+fn is_safe_parenthesis(before: [SqlToken<'_>; 2]) -> bool {
     match before {
         // The name of a common table expression, followed by its column list.
-        [with, Token::Word(_) | Token::Quoted(_)] if with.is_any(&["with", "recursive"]) => true,
+        [with, SqlToken::Word(_) | SqlToken::Quoted(_)] if with.is_any(&["with", "recursive"]) => {
+            true
+        }
         // A schema-qualified or quoted name may refer to a stored function.
-        [Token::Symbol(b'.'), Token::Word(_)] | [_, Token::Quoted(_)] => false,
-        [_, Token::Word(name)] => is_pure(name) || may_precede_brackets(name),
+        [SqlToken::Symbol(b'.'), SqlToken::Word(_)] | [_, SqlToken::Quoted(_)] => false,
+        [_, SqlToken::Word(name)] => is_pure(name) || may_precede_parenthesis(name),
         _ => true,
     }
 }

@@ -2,41 +2,41 @@
 
 use std::path::Path;
 
-use crate::replay::plan::Sources;
-use crate::say::size::size;
-use crate::say::table::columns;
-use crate::say::time::show;
-use crate::store::{Backup, Store};
+use crate::output::size::format_size;
+use crate::output::table::format_table;
+use crate::output::time::format_time;
+use crate::replay::plan::RestoreSources;
+use crate::store::{BackupStore, StoredBackup};
 
-/// Prints the backups and the restorable time ranges of each cluster under `folder`.
-pub(super) fn print(folder: &Path) -> anyhow::Result<()> {
-    for store in Store::find(folder)? {
-        store.say_unread();
-        println!("{}\n", store.folder.display());
-        let sources = Sources::new(store.backups, store.archive)?;
+/// Prints the backups and the restorable time ranges of each cluster under `dir`.
+pub(super) fn print(dir: &Path) -> anyhow::Result<()> {
+    for store in BackupStore::find_all(dir)? {
+        store.warn_unreadable();
+        println!("{}\n", store.dir.display());
+        let sources = RestoreSources::new(store.backups, store.archive)?;
         if sources.backups.is_empty() {
             println!("Found an archive but no complete backup: nothing can be restored.\n");
             continue;
         }
-        let heads = ["TAKEN", "NODE", "MYSQL", "SIZE", "BACKUP"];
-        let rows = sources.backups.iter().map(row);
-        println!("{}", columns(heads, rows));
-        for path in sources.lost()? {
+        let headers = ["TAKEN", "NODE", "MYSQL", "SIZE", "BACKUP"];
+        let rows = sources.backups.iter().map(backup_row);
+        println!("{}", format_table(headers, rows));
+        for path in sources.missing_files()? {
             println!("{} is missing or truncated.", path.display());
         }
-        println!("{}.\n", sources.range()?);
+        println!("{}.\n", sources.describe_ranges()?);
     }
     Ok(())
 }
 
-fn row(backup: &Backup) -> [String; 5] {
+fn backup_row(backup: &StoredBackup) -> [String; 5] {
     let manifest = &backup.manifest;
-    let name = backup.folder.file_name().unwrap_or_default();
+    let name = backup.dir.file_name().unwrap_or_default();
     [
-        show(manifest.ended),
+        format_time(manifest.ended),
         manifest.node.to_string(),
         manifest.server_version.clone(),
-        size(manifest.bytes()),
+        format_size(manifest.total_bytes()),
         name.to_string_lossy().into_owned(),
     ]
 }

@@ -9,187 +9,208 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context, bail, ensure};
 use chrono::{DateTime, TimeDelta, Utc};
-use quorate_mysqld::{FileLock, sync_folder};
+use quorate_mysqld::{FileLock, sync_dir};
 
-use super::keep::Keep;
-use super::sink::LOCK;
-use crate::say::interrupt::interruptible;
-use crate::say::size::size;
-use crate::say::time::now;
-use crate::store::manifest::{MANIFEST, Manifest};
-use crate::store::reading::Deleting;
-use crate::store::surplus::{forget_deleted, surplus};
-use crate::store::{ARCHIVE, Backup, Store, cluster_of, leftovers};
+use super::retention::RetentionPolicy;
+use super::sink::BACKUP_LOCK_FILE;
+use crate::output::interrupt::run_interruptible;
+use crate::output::size::format_size;
+use crate::output::time::now;
+use crate::store::expired::{expired_archive_files, sync_catalog_after_prune};
+use crate::store::locks::StoreDeleteLock;
+use crate::store::manifest::{BackupManifest, MANIFEST_FILE};
+use crate::store::{ARCHIVE_DIR, BackupStore, StoredBackup, cluster_id_from_dir, partial_backups};
 
 /// Safety margin for deleting archive files. The next backup may come from a replica that lags
 /// behind the source of the previous one, and then needs older transactions.
-const LAG_MAX: TimeDelta = TimeDelta::hours(1);
+const REPLICA_LAG_MARGIN: TimeDelta = TimeDelta::hours(1);
 
 /// The result of an attempt to prune a cluster's backup directory.
-pub(super) enum Pruned {
+pub(super) enum PruneOutcome {
     /// Nothing was deleted, because a backup or restore is using the directory. Holds the reason.
     Busy(String),
-    Done(Surplus),
+    Done(PrunePlan),
 }
 
 /// The backups and archive files of one cluster that the retention policy no longer needs.
 #[derive(Default)]
-pub(super) struct Surplus {
-    backups: Vec<Backup>,
+pub(super) struct PrunePlan {
+    backups: Vec<StoredBackup>,
     /// Expired archive files with their sizes in bytes, oldest first.
     files: Vec<(PathBuf, u64)>,
     /// One message for each backup that is exempt from deletion, with the reason.
-    stays: Vec<String>,
+    exemptions: Vec<String>,
 }
 
 /// Runs `quorate backup --prune`, which applies the retention policy without taking a backup.
-pub(super) async fn run(folder: &Path, keep: Keep, dry_run: bool) -> anyhow::Result<()> {
-    let is_backup = folder.join(MANIFEST).exists();
+pub(super) async fn run(dir: &Path, policy: RetentionPolicy, dry_run: bool) -> anyhow::Result<()> {
+    let is_backup = dir.join(MANIFEST_FILE).exists();
     ensure!(
         !is_backup,
         "{} is a single backup: pass its parent directory to --prune",
-        folder.display()
+        dir.display()
     );
-    let folder = Store::find_one(folder)?.folder;
-    let said = match dry_run {
-        true => Surplus::find(&folder, keep, now())?.say("would delete"),
-        false => match interruptible(move |stopped| prune(&folder, keep, stopped)).await?? {
-            Pruned::Busy(why) => bail!("{why}: nothing was deleted, try again later"),
-            Pruned::Done(surplus) => surplus.say("deleted"),
+    let dir = BackupStore::find_one(dir)?.dir;
+    let summary = match dry_run {
+        true => PrunePlan::find(&dir, policy, now())?.summary("would delete"),
+        false => match run_interruptible(move |cancelled| prune(&dir, policy, cancelled)).await?? {
+            PruneOutcome::Busy(reason) => bail!("{reason}: nothing was deleted, try again later"),
+            PruneOutcome::Done(plan) => plan.summary("deleted"),
         },
     };
-    match said.is_empty() {
+    match summary.is_empty() {
         true => println!("nothing to delete"),
-        false => print!("{said}"),
+        false => print!("{summary}"),
     }
     Ok(())
 }
 
 /// Applies the retention policy to the cluster's directory after a successful backup.
-pub(super) async fn after_backup(folder: PathBuf, keep: Keep) -> anyhow::Result<()> {
-    match interruptible(move |stopped| prune(&folder, keep, stopped)).await?? {
-        Pruned::Busy(why) => eprintln!("{why}: expired backups are kept until the next backup"),
-        Pruned::Done(surplus) => eprint!("{}", surplus.say("deleted")),
+pub(super) async fn after_backup(dir: PathBuf, policy: RetentionPolicy) -> anyhow::Result<()> {
+    match run_interruptible(move |cancelled| prune(&dir, policy, cancelled)).await?? {
+        PruneOutcome::Busy(reason) => {
+            eprintln!("{reason}: expired backups are kept until the next backup")
+        }
+        PruneOutcome::Done(plan) => eprint!("{}", plan.summary("deleted")),
     }
     Ok(())
 }
 
-/// Deletes the expired backups and archive files in a cluster's directory. Fails early if `stopped`
+/// Deletes the expired backups and archive files in a cluster's directory. Fails early if `cancelled`
 /// is set.
-pub(super) fn prune(folder: &Path, keep: Keep, stopped: &AtomicBool) -> anyhow::Result<Pruned> {
-    cluster_of(folder)?;
-    let lock = FileLock::try_acquire(&folder.join(LOCK));
-    let Some(_lock) = lock.with_context(|| format!("failed to lock backup directory {}", folder.display()))? else {
-        let why = format!("a backup is currently being written to {}", folder.display());
-        return Ok(Pruned::Busy(why));
+pub(super) fn prune(
+    dir: &Path,
+    policy: RetentionPolicy,
+    cancelled: &AtomicBool,
+) -> anyhow::Result<PruneOutcome> {
+    cluster_id_from_dir(dir)?;
+    let lock = FileLock::try_acquire(&dir.join(BACKUP_LOCK_FILE));
+    let Some(_lock) =
+        lock.with_context(|| format!("failed to lock backup directory {}", dir.display()))?
+    else {
+        let reason = format!("a backup is currently being written to {}", dir.display());
+        return Ok(PruneOutcome::Busy(reason));
     };
-    remove(leftovers(folder)?, stopped)?;
-    let archive = folder.join(ARCHIVE);
-    let Some(deleting) = Deleting::begin(&[folder.to_owned(), archive.clone()])? else {
-        let why = format!("a restore is currently reading from {}", folder.display());
-        return Ok(Pruned::Busy(why));
+    remove_dirs(partial_backups(dir)?, cancelled)?;
+    let archive = dir.join(ARCHIVE_DIR);
+    let Some(delete_lock) = StoreDeleteLock::try_acquire(&[dir.to_owned(), archive.clone()])?
+    else {
+        let reason = format!("a restore is currently reading from {}", dir.display());
+        return Ok(PruneOutcome::Busy(reason));
     };
-    let surplus = Surplus::find(folder, keep, now())?;
-    for backup in &surplus.backups {
-        let hidden = backup.hidden();
-        std::fs::rename(&backup.folder, &hidden)
-            .with_context(|| format!("failed to rename {}", backup.folder.display()))?;
+    let plan = PrunePlan::find(dir, policy, now())?;
+    for backup in &plan.backups {
+        let partial_path = backup.partial_path();
+        std::fs::rename(&backup.dir, &partial_path)
+            .with_context(|| format!("failed to rename {}", backup.dir.display()))?;
     }
-    sync_folder(folder).with_context(|| format!("failed to sync {}", folder.display()))?;
-    for (path, _) in &surplus.files {
-        go_on(stopped)?;
-        std::fs::remove_file(path).with_context(|| format!("failed to delete {}", path.display()))?;
+    sync_dir(dir).with_context(|| format!("failed to sync {}", dir.display()))?;
+    for (path, _) in &plan.files {
+        check_cancelled(cancelled)?;
+        std::fs::remove_file(path)
+            .with_context(|| format!("failed to delete {}", path.display()))?;
     }
-    forget_deleted(&archive)?;
+    sync_catalog_after_prune(&archive)?;
     // Release the lock now: removing the renamed backups is slow, and readers no longer see them.
-    drop(deleting);
-    remove(leftovers(folder)?, stopped)?;
-    Ok(Pruned::Done(surplus))
+    drop(delete_lock);
+    remove_dirs(partial_backups(dir)?, cancelled)?;
+    Ok(PruneOutcome::Done(plan))
 }
 
-fn remove(folders: Vec<PathBuf>, stopped: &AtomicBool) -> anyhow::Result<()> {
-    for folder in folders {
-        go_on(stopped)?;
-        std::fs::remove_dir_all(&folder).with_context(|| format!("failed to delete {}", folder.display()))?;
+fn remove_dirs(dirs: Vec<PathBuf>, cancelled: &AtomicBool) -> anyhow::Result<()> {
+    for dir in dirs {
+        check_cancelled(cancelled)?;
+        std::fs::remove_dir_all(&dir)
+            .with_context(|| format!("failed to delete {}", dir.display()))?;
     }
     Ok(())
 }
 
-fn go_on(stopped: &AtomicBool) -> anyhow::Result<()> {
-    match stopped.load(Ordering::Relaxed) {
+fn check_cancelled(cancelled: &AtomicBool) -> anyhow::Result<()> {
+    match cancelled.load(Ordering::Relaxed) {
         true => bail!("interrupted: the next prune will delete the remaining files"),
         false => Ok(()),
     }
 }
 
-impl Surplus {
-    /// Determines what `keep` allows to be deleted from a cluster's directory, without changing
+impl PrunePlan {
+    /// Determines what `policy` allows to be deleted from a cluster's directory, without changing
     /// anything.
-    pub(super) fn find(folder: &Path, keep: Keep, now: DateTime<Utc>) -> anyhow::Result<Self> {
-        let cluster = cluster_of(folder)?;
-        let store = Store::open(folder)?;
-        let mut surplus = Self::default();
+    pub(super) fn find(
+        dir: &Path,
+        policy: RetentionPolicy,
+        now: DateTime<Utc>,
+    ) -> anyhow::Result<Self> {
+        let cluster = cluster_id_from_dir(dir)?;
+        let store = BackupStore::open(dir)?;
+        let mut plan = Self::default();
         let (own, foreign): (Vec<_>, Vec<_>) =
             (store.backups.into_iter()).partition(|backup| backup.manifest.cluster == cluster);
         for backup in foreign {
-            surplus.stay(&backup.folder, "the backup belongs to a different cluster");
+            plan.exempt(&backup.dir, "the backup belongs to a different cluster");
         }
-        let whole = own.iter().filter(|backup| backup.lacks().is_none());
-        let whole: Vec<_> = whole.map(|backup| backup.manifest.ended).collect();
-        let Some(since) = keep.since(&whole, now) else {
-            return Ok(surplus);
+        let intact = own
+            .iter()
+            .filter(|backup| backup.first_missing_file().is_none());
+        let intact: Vec<_> = intact.map(|backup| backup.manifest.ended).collect();
+        let Some(cutoff) = policy.cutoff(&intact, now) else {
+            return Ok(plan);
         };
         // Restoring to the cutoff needs the newest backup taken at or before it.
-        let first = whole.iter().rfind(|ended| **ended <= since);
-        let first = *first.unwrap_or(&whole[0]);
-        let (mut sets, mut until) = (Vec::new(), since);
+        let oldest_needed = intact.iter().rfind(|ended| **ended <= cutoff);
+        let oldest_needed = *oldest_needed.unwrap_or(&intact[0]);
+        let (mut backup_sets, mut until) = (Vec::new(), cutoff);
         for backup in own {
-            let Manifest { ended, begun, .. } = backup.manifest;
-            if ended < first && backup.has_its_name() {
-                surplus.backups.push(backup);
+            let BackupManifest { ended, begun, .. } = backup.manifest;
+            if ended < oldest_needed && backup.has_original_name() {
+                plan.backups.push(backup);
                 continue;
             }
-            if ended < first {
-                surplus.stay(&backup.folder, "the backup was renamed or is a symbolic link");
+            if ended < oldest_needed {
+                plan.exempt(&backup.dir, "the backup was renamed or is a symbolic link");
             }
-            sets.push(backup.manifest.surely_has()?);
-            until = until.min(begun - LAG_MAX);
+            backup_sets.push(backup.manifest.guaranteed_gtids()?);
+            until = until.min(begun - REPLICA_LAG_MARGIN);
         }
         // A backup with an unreadable manifest (from a newer Quorate version, for example) may need
         // any archive file.
-        let unread = store.unread.iter();
-        let unread: Vec<_> = unread
-            .filter(|(folder, _)| folder.join(MANIFEST).exists())
+        let unreadable = store.unreadable.iter();
+        let unreadable: Vec<_> = unreadable
+            .filter(|(dir, _)| dir.join(MANIFEST_FILE).exists())
             .collect();
-        for (folder, why) in &unread {
-            surplus.stay(folder, &format!("{why}. The entire archive is kept too"));
+        for (dir, reason) in &unreadable {
+            plan.exempt(dir, &format!("{reason}. The entire archive is kept too"));
         }
-        if unread.is_empty() {
-            surplus.files = self::surplus(&store.archive, &sets, until)?;
+        if unreadable.is_empty() {
+            plan.files = self::expired_archive_files(&store.archive, &backup_sets, until)?;
         }
-        Ok(surplus)
+        Ok(plan)
     }
 
-    fn stay(&mut self, what: &Path, why: &str) {
-        self.stays.push(format!("keeping {}: {why}", what.display()));
+    fn exempt(&mut self, path: &Path, reason: &str) {
+        self.exemptions
+            .push(format!("keeping {}: {reason}", path.display()));
     }
 
-    /// Returns a human-readable summary. `deleted` is the verb to use: "deleted" or "would delete".
-    pub(super) fn say(&self, deleted: &str) -> String {
+    /// Returns a human-readable summary. `verb` is the verb to use: "deleted" or "would delete".
+    pub(super) fn summary(&self, verb: &str) -> String {
         let mut lines = Vec::new();
         for backup in &self.backups {
-            let (folder, bytes) = (backup.folder.display(), size(backup.manifest.bytes()));
-            lines.push(format!("{deleted} {folder} ({bytes})"));
+            let (dir, bytes) = (
+                backup.dir.display(),
+                format_size(backup.manifest.total_bytes()),
+            );
+            lines.push(format!("{verb} {dir} ({bytes})"));
         }
         if let Some((last, _)) = self.files.last() {
-            let bytes = size(self.files.iter().map(|(_, bytes)| bytes).sum());
+            let bytes = format_size(self.files.iter().map(|(_, bytes)| bytes).sum());
             let count = self.files.len();
             let last = last.display();
             lines.push(format!(
-                "{deleted} {count} archive files, up to {last} ({bytes})"
+                "{verb} {count} archive files, up to {last} ({bytes})"
             ));
         }
-        lines.extend(self.stays.iter().cloned());
+        lines.extend(self.exemptions.iter().cloned());
         lines.iter().map(|line| format!("{line}\n")).collect()
     }
 }

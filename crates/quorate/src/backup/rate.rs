@@ -7,37 +7,39 @@ use tokio::time::{Instant, sleep_until};
 
 /// How far the throttle may catch up after falling behind its schedule. This compensates for sleeps
 /// that overshoot, without allowing large bursts.
-const CATCH_UP: Duration = Duration::from_millis(100);
+const MAX_CATCH_UP: Duration = Duration::from_millis(100);
 
 /// The maximum number of bytes per second that a backup transfers from its node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Rate {
-    pub(super) bytes: u64,
+pub(crate) struct TransferRate {
+    pub(super) bytes_per_second: u64,
 }
 
-impl std::str::FromStr for Rate {
+impl std::str::FromStr for TransferRate {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let plain = text.trim().to_ascii_uppercase();
-        let plain = plain.strip_suffix("/S").unwrap_or(&plain);
-        let has_unit = plain.ends_with(|c: char| c.is_ascii_alphabetic());
-        match parse_size(plain, 1000).filter(|bytes| has_unit && *bytes >= 1000) {
-            Some(bytes) => Ok(Self { bytes }),
+        let normalized = text.trim().to_ascii_uppercase();
+        let normalized = normalized.strip_suffix("/S").unwrap_or(&normalized);
+        let has_unit = normalized.ends_with(|c: char| c.is_ascii_alphabetic());
+        match parse_size(normalized, 1000).filter(|bytes| has_unit && *bytes >= 1000) {
+            Some(bytes) => Ok(Self {
+                bytes_per_second: bytes,
+            }),
             None => Err("expected bytes per second with a unit, such as 100MB or 1.5GB".to_owned()),
         }
     }
 }
 
 /// Delays a transfer so that it does not exceed a rate limit.
-pub(super) struct Pace {
-    rate: Option<Rate>,
+pub(super) struct TransferThrottle {
+    rate: Option<TransferRate>,
     /// The time at which the bytes transferred so far are within the rate limit.
     due: Instant,
 }
 
-impl Pace {
-    pub(super) fn new(rate: Option<Rate>) -> Self {
+impl TransferThrottle {
+    pub(super) fn new(rate: Option<TransferRate>) -> Self {
         Self {
             rate,
             due: Instant::now(),
@@ -45,12 +47,12 @@ impl Pace {
     }
 
     /// Accounts for `bytes` transferred bytes, and sleeps until the rate limit allows more.
-    pub(super) async fn passed(&mut self, bytes: u64) {
+    pub(super) async fn consume(&mut self, bytes: u64) {
         let Some(rate) = self.rate else { return };
         let now = Instant::now();
-        let earliest = now.checked_sub(CATCH_UP).unwrap_or(now);
-        self.due =
-            self.due.max(earliest) + Duration::from_secs_f64(bytes as f64 / rate.bytes as f64);
+        let earliest = now.checked_sub(MAX_CATCH_UP).unwrap_or(now);
+        self.due = self.due.max(earliest)
+            + Duration::from_secs_f64(bytes as f64 / rate.bytes_per_second as f64);
         if self.due > now {
             sleep_until(self.due).await;
         }
@@ -62,8 +64,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_rate_is_a_number_with_its_unit() {
-        let parse = |text: &str| text.parse::<Rate>().map(|rate| rate.bytes);
+    fn parses_rate_with_unit() {
+        let parse = |text: &str| {
+            text.parse::<TransferRate>()
+                .map(|rate| rate.bytes_per_second)
+        };
         for (text, bytes) in [
             ("100MB", 100_000_000),
             ("100 mb/s", 100_000_000),
@@ -81,24 +86,24 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn no_more_passes_than_is_allowed() {
-        let began = Instant::now();
-        let mut pace = Pace::new("1MB".parse().ok());
+    async fn throttle_enforces_rate() {
+        let started = Instant::now();
+        let mut throttle = TransferThrottle::new("1MB".parse().ok());
         for _ in 0..40 {
-            pace.passed(250_000).await;
+            throttle.consume(250_000).await;
         }
-        let took = began.elapsed();
+        let elapsed = started.elapsed();
         assert!(
-            (Duration::from_secs(9)..Duration::from_secs(11)).contains(&took),
-            "{took:?}"
+            (Duration::from_secs(9)..Duration::from_secs(11)).contains(&elapsed),
+            "{elapsed:?}"
         );
         // Idle time does not accumulate credit for a burst.
         tokio::time::sleep(Duration::from_secs(60)).await;
-        let began = Instant::now();
-        pace.passed(1_000_000).await;
-        assert!(began.elapsed() >= Duration::from_millis(900));
-        let began = Instant::now();
-        Pace::new(None).passed(u64::MAX).await;
-        assert_eq!(began.elapsed(), Duration::ZERO);
+        let started = Instant::now();
+        throttle.consume(1_000_000).await;
+        assert!(started.elapsed() >= Duration::from_millis(900));
+        let started = Instant::now();
+        TransferThrottle::new(None).consume(u64::MAX).await;
+        assert_eq!(started.elapsed(), Duration::ZERO);
     }
 }

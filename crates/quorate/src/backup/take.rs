@@ -16,39 +16,39 @@ use tokio::time::{sleep, timeout};
 use tonic::Streaming;
 
 use super::BackupArgs;
-use super::note::note;
-use super::rate::{Pace, Rate};
-use super::sink::{Place, Sink};
-use crate::cluster::address::Address;
-use crate::cluster::admin::{self, broken};
-use crate::say::interrupt::unless_interrupted;
-use crate::say::progress::Progress;
-use crate::say::size::size;
-use crate::say::time::from_ms;
-use crate::store::manifest::{FORMAT, Manifest, SavedFile, must_stay_inside};
-use crate::store::proof::Proof;
+use super::notify::report_backup;
+use super::rate::{TransferRate, TransferThrottle};
+use super::sink::{BackupDestination, BackupSink};
+use crate::cluster::address::NodeAddressArgs;
+use crate::cluster::admin::{self, stream_error};
+use crate::output::interrupt::unless_interrupted;
+use crate::output::progress::ProgressReporter;
+use crate::output::size::format_size;
+use crate::output::time::from_unix_ms;
+use crate::store::checksums::BackupChecksums;
+use crate::store::manifest::{BackupFileEntry, BackupManifest, MANIFEST_FORMAT, ensure_safe_path};
 
 /// Maximum time without a message from the source node. It reports progress every second while
 /// cloning and then streams continuously, but its disk may be slow.
-const SILENCE_MAX: Duration = Duration::from_secs(120);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Maximum number of attempts, since the source node may fail or change its role during a backup.
-const TRIES: u32 = 10;
+const MAX_ATTEMPTS: u32 = 10;
 /// Delay between attempts, which gives the cluster time to get healthy replicas again.
-const PAUSE: Duration = Duration::from_secs(6);
+const RETRY_DELAY: Duration = Duration::from_secs(6);
 
 /// A retryable backup error: the source node failed or its role changed. Another node may be able
 /// to provide the backup.
 #[derive(Debug)]
-struct NodeFailed(anyhow::Error);
+struct SourceNodeError(anyhow::Error);
 
-impl fmt::Display for NodeFailed {
+impl fmt::Display for SourceNodeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:#}", self.0)
     }
 }
 
-impl std::error::Error for NodeFailed {}
+impl std::error::Error for SourceNodeError {}
 
 /// Takes a backup into `out` and returns the ID of the cluster that was backed up.
 pub(super) async fn run(args: &BackupArgs, out: &Path) -> anyhow::Result<String> {
@@ -59,153 +59,177 @@ pub(super) async fn run(args: &BackupArgs, out: &Path) -> anyhow::Result<String>
         );
     }
     // An interrupt drops the sink, which removes the partial backup.
-    let why = "interrupted: no backup was created, unless it was already reported as complete";
-    unless_interrupted(why, Box::pin(take_from_any(args, out))).await
+    let message = "interrupted: no backup was created, unless it was already reported as complete";
+    unless_interrupted(message, Box::pin(take_with_retries(args, out))).await
 }
 
-/// Takes a backup, selecting a source node again after each `NodeFailed` error.
-async fn take_from_any(args: &BackupArgs, out: &Path) -> anyhow::Result<String> {
-    let mut tries = 0;
+/// Takes a backup, selecting a source node again after each `SourceNodeError` error.
+async fn take_with_retries(args: &BackupArgs, out: &Path) -> anyhow::Result<String> {
+    let mut attempts = 0;
     loop {
-        let error = match choose(args).await {
-            Ok(at) => match take(&at, out, args.rate).await {
-                Ok(()) => return Ok(at.1),
-                Err(error) if error.is::<NodeFailed>() => error,
+        let error = match choose_source(args).await {
+            Ok(source) => match take_from_node(&source, out, args.rate).await {
+                Ok(()) => return Ok(source.1),
+                Err(error) if error.is::<SourceNodeError>() => error,
                 Err(error) => return Err(error),
             },
             // Fail immediately if the cluster was already unhealthy when the backup started.
-            Err(error) if tries == 0 => return Err(error),
+            Err(error) if attempts == 0 => return Err(error),
             Err(error) => error,
         };
-        tries += 1;
-        if tries == TRIES {
+        attempts += 1;
+        if attempts == MAX_ATTEMPTS {
             return Err(error);
         }
-        eprintln!("{error:#}\nRestarting the backup in {PAUSE:?}");
-        sleep(PAUSE).await;
+        eprintln!("{error:#}\nRestarting the backup in {RETRY_DELAY:?}");
+        sleep(RETRY_DELAY).await;
     }
 }
 
 /// Selects the source node. Returns its address and the cluster ID.
-async fn choose(args: &BackupArgs) -> anyhow::Result<(Address, String)> {
-    let seen = args.nodes.look().await?;
-    let node = seen.choose(args.node)?;
-    let at = seen.address_of(node).await?;
-    eprintln!("taking a backup from node {node} at {}", at.addr);
-    Ok((at, seen.status.cluster))
+async fn choose_source(args: &BackupArgs) -> anyhow::Result<(NodeAddressArgs, String)> {
+    let snapshot = args.nodes.fetch_status().await?;
+    let node = snapshot.choose_backup_source(args.node)?;
+    let address = snapshot.address_of(node).await?;
+    eprintln!("taking a backup from node {node} at {}", address.addr);
+    Ok((address, snapshot.status.cluster))
 }
 
-async fn take(
-    (at, cluster): &(Address, String),
+async fn take_from_node(
+    (address, cluster): &(NodeAddressArgs, String),
     out: &Path,
-    rate: Option<Rate>,
+    rate: Option<TransferRate>,
 ) -> anyhow::Result<()> {
-    let place = Place::take(out, cluster)?;
+    let destination = BackupDestination::reserve(out, cluster)?;
     let request = CopyDataRequest {
-        bytes_per_second: rate.map_or(0, |rate| rate.bytes),
+        bytes_per_second: rate.map_or(0, |rate| rate.bytes_per_second),
     };
-    let begun = async {
-        let mut client = BackupClient::new(admin::channel(at).await?);
+    let open_stream = async {
+        let mut client = BackupClient::new(admin::open_channel(address).await?);
         let replies = client.copy_data(request).await;
-        admin::answer(at, replies).await
+        admin::check_response(address, replies).await
     };
-    let mut replies = Replies {
-        at,
-        stream: begun.await.map_err(NodeFailed)?,
-        pace: Pace::new(rate),
+    let mut replies = BackupStream {
+        address,
+        stream: open_stream.await.map_err(SourceNodeError)?,
+        throttle: TransferThrottle::new(rate),
     };
-    let mut progress = Progress::new();
-    let head = loop {
+    let mut progress = ProgressReporter::new();
+    let header = loop {
         match replies.next().await? {
-            Reply::Doing(doing) => progress.say(|| doing),
-            Reply::Head(head) => break head,
-            _ => bail!("protocol error: {} sent file data before the backup header", at.addr),
+            Reply::Doing(activity) => progress.report(|| activity),
+            Reply::Head(header) => break header,
+            _ => bail!(
+                "protocol error: {} sent file data before the backup header",
+                address.addr
+            ),
         }
     };
-    let complete = NoteBackupRequest {
-        cluster_id: head.cluster_id,
-        ended_ms: head.ended_ms,
+    let report = NoteBackupRequest {
+        cluster_id: header.cluster_id,
+        ended_ms: header.ended_ms,
         proved_ms: None,
     };
-    let saved = save(&mut replies, head, place, &mut progress).await;
+    let saved = receive_backup(&mut replies, header, destination, &mut progress).await;
     saved.map_err(
-        |error| match out == Path::new("-") && error.is::<NodeFailed>() {
+        |error| match out == Path::new("-") && error.is::<SourceNodeError>() {
             // Output that was already written to the pipe cannot be retracted, so do not retry.
-            true => anyhow!("{error:#}. The output written so far is not a valid backup: run the \
-                 backup again"),
+            true => anyhow!(
+                "{error:#}. The output written so far is not a valid backup: run the \
+                 backup again"
+            ),
             false => error,
         },
     )?;
-    note(at, complete).await;
+    report_backup(address, report).await;
     Ok(())
 }
 
-/// Receives the files that follow the backup header, and writes them and the manifest to `place`.
-async fn save(
-    replies: &mut Replies<'_>,
-    head: CopyHead,
-    place: Place,
-    progress: &mut Progress,
+/// Receives the files that follow the backup header, and writes them and the manifest to `destination`.
+async fn receive_backup(
+    replies: &mut BackupStream<'_>,
+    header: CopyHead,
+    destination: BackupDestination,
+    progress: &mut ProgressReporter,
 ) -> anyhow::Result<()> {
-    let all = head.bytes;
-    let mut manifest = begin(head)?;
-    let mut sink = place.sink(&manifest, all)?;
+    let total_bytes = header.bytes;
+    let mut manifest = manifest_from_header(header)?;
+    let mut sink = destination.into_sink(&manifest, total_bytes)?;
     let mut received = 0;
     loop {
         match replies.next().await? {
             Reply::File(file) => {
-                must_stay_inside(&file.path)?;
-                sink.begin(&file.path, file.bytes)?;
-                let saved = replies.file(&mut *sink, &file.path, |bytes| {
+                ensure_safe_path(&file.path)?;
+                sink.start_file(&file.path, file.bytes)?;
+                let saved = replies.receive_file(&mut *sink, &file.path, |bytes| {
                     received += bytes;
-                    progress.say(|| format!("received {} of {}", size(received), size(all)));
+                    progress.report(|| {
+                        format!(
+                            "received {} of {}",
+                            format_size(received),
+                            format_size(total_bytes)
+                        )
+                    });
                 });
                 manifest.files.push(saved.await?);
             }
             Reply::End(end) => {
-                manifest.proof = Proof::received(end)?;
+                manifest.proof = BackupChecksums::from_copy_end(end)?;
                 break;
             }
-            _ => bail!("protocol error: {} sent an unexpected message between backup files", replies.at.addr),
+            _ => bail!(
+                "protocol error: {} sent an unexpected message between backup files",
+                replies.address.addr
+            ),
         }
     }
     let name = sink.finish(&manifest)?;
     eprintln!(
         "backup {name} is complete: {}, {} files",
-        size(manifest.bytes()),
+        format_size(manifest.total_bytes()),
         manifest.files.len()
     );
     Ok(())
 }
 
 /// The throttled stream of backup messages from the source node.
-struct Replies<'a> {
-    at: &'a Address,
+struct BackupStream<'a> {
+    address: &'a NodeAddressArgs,
     stream: Streaming<CopyDataReply>,
-    pace: Pace,
+    throttle: TransferThrottle,
 }
 
-impl Replies<'_> {
-    async fn next(&mut self) -> Result<Reply, NodeFailed> {
-        self.receive().await.map_err(NodeFailed)
+impl BackupStream<'_> {
+    async fn next(&mut self) -> Result<Reply, SourceNodeError> {
+        self.receive().await.map_err(SourceNodeError)
     }
 
     async fn receive(&mut self) -> anyhow::Result<Reply> {
-        let silent = || format!("timed out: {} sent no data for {SILENCE_MAX:?}", self.at.addr);
-        let reply = timeout(SILENCE_MAX, self.stream.message()).await;
-        let reply = reply.with_context(silent)?;
-        let reply = reply.map_err(|status| broken(self.at, &status))?;
+        let timeout_message = || {
+            format!(
+                "timed out: {} sent no data for {IDLE_TIMEOUT:?}",
+                self.address.addr
+            )
+        };
+        let reply = timeout(IDLE_TIMEOUT, self.stream.message()).await;
+        let reply = reply.with_context(timeout_message)?;
+        let reply = reply.map_err(|status| stream_error(self.address, &status))?;
         let reply = reply.and_then(|reply| reply.reply);
-        reply.with_context(|| format!("{} closed the stream before the backup was complete", self.at.addr))
+        reply.with_context(|| {
+            format!(
+                "{} closed the stream before the backup was complete",
+                self.address.addr
+            )
+        })
     }
 
     /// Receives the contents of the current file into `sink` and verifies its checksum.
-    async fn file(
+    async fn receive_file(
         &mut self,
-        sink: &mut dyn Sink,
+        sink: &mut dyn BackupSink,
         path: &str,
         mut on_bytes: impl FnMut(u64),
-    ) -> anyhow::Result<SavedFile> {
+    ) -> anyhow::Result<BackupFileEntry> {
         let (mut bytes, mut crc32) = (0, crc32fast::Hasher::new());
         loop {
             match self.next().await? {
@@ -215,49 +239,57 @@ impl Replies<'_> {
                     bytes += data.len() as u64;
                     on_bytes(data.len() as u64);
                     // Backpressure makes the node read its files no faster than we receive them.
-                    self.pace.passed(data.len() as u64).await;
+                    self.throttle.consume(data.len() as u64).await;
                 }
                 Reply::FileCrc32(expected) => {
-                    sink.end()?;
+                    sink.finish_file()?;
                     let crc32 = crc32.finalize();
-                    ensure!(crc32 == expected, "{path} was corrupted in transit: checksum mismatch");
+                    ensure!(
+                        crc32 == expected,
+                        "{path} was corrupted in transit: checksum mismatch"
+                    );
                     let path = path.to_owned();
-                    return Ok(SavedFile { path, bytes, crc32 });
+                    return Ok(BackupFileEntry { path, bytes, crc32 });
                 }
-                _ => bail!("protocol error: {} stopped sending {path} before the file was complete", self.at.addr),
+                _ => bail!(
+                    "protocol error: {} stopped sending {path} before the file was complete",
+                    self.address.addr
+                ),
             }
         }
     }
 }
 
 /// Builds a manifest from the backup header. The file list and the table checksums are added later.
-fn begin(head: CopyHead) -> anyhow::Result<Manifest> {
+fn manifest_from_header(header: CopyHead) -> anyhow::Result<BackupManifest> {
     let set = |bytes: &[u8]| GtidSet::try_from_wire(bytes).map(|set| set.to_string());
-    for path in &head.folders {
-        must_stay_inside(path)?;
+    for path in &header.folders {
+        ensure_safe_path(path)?;
     }
     // Nodes that run an older version send no settings history.
-    let history = match head.settings_history.as_str() {
+    let history = match header.settings_history.as_str() {
         "" => SettingsHistory::default(),
-        text => serde_json::from_str(text).context("failed to parse the cluster's settings history")?,
+        text => {
+            serde_json::from_str(text).context("failed to parse the cluster's settings history")?
+        }
     };
-    let settings = head
+    let settings = header
         .settings
         .into_iter()
-        .map(|fact| (fact.name, fact.value));
-    Ok(Manifest {
-        format: FORMAT,
-        cluster: ClusterId(head.cluster_id).to_string(),
-        node: head.node,
-        server_version: head.server_version,
-        begun: from_ms(head.begun_ms),
-        ended: from_ms(head.ended_ms),
-        gtid_set: set(&head.executed_before)?,
-        gtid_set_at_most: set(&head.executed_after)?,
+        .map(|setting| (setting.name, setting.value));
+    Ok(BackupManifest {
+        format: MANIFEST_FORMAT,
+        cluster: ClusterId(header.cluster_id).to_string(),
+        node: header.node,
+        server_version: header.server_version,
+        begun: from_unix_ms(header.begun_ms),
+        ended: from_unix_ms(header.ended_ms),
+        gtid_set: set(&header.executed_before)?,
+        gtid_set_at_most: set(&header.executed_after)?,
         settings: settings.collect(),
         settings_history: history,
         proof: None,
-        folders: head.folders,
+        folders: header.folders,
         files: Vec::new(),
     })
 }

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use quorate_net::Endpoint;
 
 #[derive(Clone, Debug, clap::Args)]
-pub(crate) struct Address {
+pub(crate) struct NodeAddressArgs {
     /// The gRPC address of any node. In the demo, node i uses port BASE_PORT + 10*i + 3.
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) addr: Endpoint,

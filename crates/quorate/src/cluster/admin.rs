@@ -6,50 +6,47 @@ use std::time::Duration;
 
 use anyhow::{Context, Error, anyhow, bail};
 use hyper_util::rt::TokioIo;
-use quorate_net::{Net, Tls, TokioNet};
+use quorate_net::{ClusterTls, Net, TokioNet};
 use quorate_wire::v1::OrderedBy;
 use quorate_wire::v1::admin_client::AdminClient;
 use tokio::time::timeout;
 use tonic::transport::{Channel, Endpoint, Uri};
 use tonic::{Response, Status};
 
-use crate::cluster::address::Address;
-use crate::cluster::stranger;
+use crate::cluster::address::NodeAddressArgs;
+use crate::cluster::protocol_probe;
 use crate::machine::parts::host_name;
 
-const CONNECT_WAIT: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(crate) async fn connect(at: &Address) -> anyhow::Result<AdminClient<Channel>> {
-    channel(at).await.map(AdminClient::new)
+pub(crate) async fn connect(address: &NodeAddressArgs) -> anyhow::Result<AdminClient<Channel>> {
+    open_channel(address).await.map(AdminClient::new)
 }
 
 /// Opens a gRPC channel to a node, usable for any of its services.
-pub(crate) async fn channel(at: &Address) -> anyhow::Result<Channel> {
-    let tls = at.certs.as_deref().map(tls).transpose()?;
-    let to = at.addr.clone();
-    let open = tower::service_fn(move |_: Uri| {
-        let (to, tls) = (to.clone(), tls.clone());
+pub(crate) async fn open_channel(address: &NodeAddressArgs) -> anyhow::Result<Channel> {
+    let tls = address.certs.as_deref().map(load_tls).transpose()?;
+    let target = address.addr.clone();
+    let connector = tower::service_fn(move |_: Uri| {
+        let (target, tls) = (target.clone(), tls.clone());
         async move {
-            let io = TokioNet.connect(&to).await?;
+            let io = TokioNet.connect(&target).await?;
             let io = match tls {
-                Some(tls) => tls.connect_as_command(io, &host(&to)).await?,
+                Some(tls) => tls.connect_as_cli(io, &tls_server_name(&target)).await?,
                 None => io,
             };
             Ok::<_, std::io::Error>(TokioIo::new(io))
         }
     });
-    let endpoint = Endpoint::from_static("http://quorate").connect_timeout(CONNECT_WAIT);
-    match endpoint.connect_with_connector(open).await {
-        Ok(channel) => Ok(channel),
-        Err(error) => Err(match explain(at).await {
-            Some(why) => anyhow!(
-                "failed to connect to {}: {why}",
-                at.addr
-            ),
+    let endpoint = Endpoint::from_static("http://quorate").connect_timeout(CONNECT_TIMEOUT);
+    match endpoint.connect_with_connector(connector).await {
+        Ok(connected) => Ok(connected),
+        Err(error) => Err(match diagnose_connection(address).await {
+            Some(reason) => anyhow!("failed to connect to {}: {reason}", address.addr),
             None => Error::new(error).context(format!(
                 "failed to connect to {} (check that this is a node's gRPC address and that the \
                  node is running)",
-                at.addr
+                address.addr
             )),
         }),
     }
@@ -57,7 +54,7 @@ pub(crate) async fn channel(at: &Address) -> anyhow::Result<Channel> {
 
 /// Returns the local `user@host`, which the cluster's timeline records for an admin request. Under
 /// sudo, this is the invoking user.
-pub(crate) fn ordered_by() -> OrderedBy {
+pub(crate) fn requester() -> OrderedBy {
     let names = ["SUDO_USER", "USER", "LOGNAME"];
     let user = names
         .iter()
@@ -70,37 +67,37 @@ pub(crate) fn ordered_by() -> OrderedBy {
 }
 
 /// Opens a new connection and makes one call to the node's admin service.
-pub(crate) async fn ask<T>(
-    at: &Address,
-    call: impl AsyncFnOnce(&mut AdminClient<Channel>) -> Result<Response<T>, Status>,
+pub(crate) async fn call<T>(
+    address: &NodeAddressArgs,
+    rpc: impl AsyncFnOnce(&mut AdminClient<Channel>) -> Result<Response<T>, Status>,
 ) -> anyhow::Result<T> {
-    let mut client = connect(at).await?;
-    answer(at, call(&mut client).await).await
+    let mut client = connect(address).await?;
+    check_response(address, rpc(&mut client).await).await
 }
 
 /// Returns the body of a gRPC response, or an error that explains why the request failed.
-pub(crate) async fn answer<T>(
-    at: &Address,
-    answer: Result<Response<T>, Status>,
+pub(crate) async fn check_response<T>(
+    address: &NodeAddressArgs,
+    response: Result<Response<T>, Status>,
 ) -> anyhow::Result<T> {
-    let status = match answer {
-        Ok(answer) => return Ok(answer.into_inner()),
+    let status = match response {
+        Ok(response) => return Ok(response.into_inner()),
         Err(status) => status,
     };
     // Only transport errors have a source. A status sent by the node needs no diagnosis.
     if status.source().is_some()
-        && let Some(why) = explain(at).await
+        && let Some(reason) = diagnose_connection(address).await
     {
-        bail!("request to {} failed: {why}", at.addr);
+        bail!("request to {} failed: {reason}", address.addr);
     }
-    Err(refusal(at, &status))
+    Err(status_error(address, &status))
 }
 
 /// Converts the gRPC status of a failed request or stream into an error that names the node.
-pub(crate) fn refusal(at: &Address, status: &Status) -> Error {
+pub(crate) fn status_error(address: &NodeAddressArgs, status: &Status) -> Error {
     anyhow!(
         "request to {} failed with status {:?}: {}",
-        at.addr,
+        address.addr,
         status.code(),
         status.message()
     )
@@ -108,46 +105,55 @@ pub(crate) fn refusal(at: &Address, status: &Status) -> Error {
 
 /// Converts the gRPC status of an aborted stream into an error, distinguishing a lost connection
 /// from an error sent by the node.
-pub(crate) fn broken(at: &Address, status: &tonic::Status) -> anyhow::Error {
+pub(crate) fn stream_error(address: &NodeAddressArgs, status: &tonic::Status) -> anyhow::Error {
     match status.source() {
         // A status without a source was sent by the node.
-        None => refusal(at, status),
-        Some(_) => anyhow!("lost the connection to {}: the node stopped or the network failed", at.addr),
+        None => status_error(address, status),
+        Some(_) => anyhow!(
+            "lost the connection to {}: the node stopped or the network failed",
+            address.addr
+        ),
     }
 }
 
 /// Probes the address to find out why a gRPC connection failed. Returns the cause and remedy, if
 /// they can be determined.
-async fn explain(at: &Address) -> Option<&'static str> {
-    let tls = at.certs.as_deref().and_then(|folder| tls(folder).ok());
-    let io = timeout(CONNECT_WAIT, TokioNet.connect(&at.addr))
+async fn diagnose_connection(address: &NodeAddressArgs) -> Option<&'static str> {
+    let tls = address.certs.as_deref().and_then(|dir| load_tls(dir).ok());
+    let io = timeout(CONNECT_TIMEOUT, TokioNet.connect(&address.addr))
         .await
         .ok()?;
-    stranger::explain(io.ok()?, &host(&at.addr), tls.as_ref()).await
+    protocol_probe::diagnose_port(io.ok()?, &tls_server_name(&address.addr), tls.as_ref()).await
 }
 
 /// Returns the host name that the node's certificate must be valid for.
-fn host(at: &quorate_net::Endpoint) -> String {
-    at.host().unwrap_or_default().to_owned()
+fn tls_server_name(endpoint: &quorate_net::Endpoint) -> String {
+    endpoint.host().unwrap_or_default().to_owned()
 }
 
 /// Loads the CA certificate and a client certificate from the `--certs` directory.
-fn tls(folder: &Path) -> anyhow::Result<Tls> {
-    let files = folder.read_dir();
-    let files = files.with_context(|| format!("failed to read certificate directory {}", folder.display()))?;
-    let named = files.flatten().filter_map(|file| {
+fn load_tls(dir: &Path) -> anyhow::Result<ClusterTls> {
+    let files = dir.read_dir();
+    let files =
+        files.with_context(|| format!("failed to read certificate directory {}", dir.display()))?;
+    let key_names = files.flatten().filter_map(|file| {
         let name = file.file_name().into_string().ok()?;
         name.strip_suffix("-key.pem").map(str::to_owned)
     });
-    let named = named.filter(|name| name != "ca");
+    let key_names = key_names.filter(|name| name != "ca");
     // Prefer the first node certificate, which authorizes every request. Otherwise use any other
     // one, which may be read-only.
-    let name = named.min_by_key(|name| (!name.starts_with("node-"), name.clone()));
-    let name = name.with_context(|| format!("no client key found in {}: expected a file such as \
-         node-N-key.pem or admin-key.pem", folder.display()))?;
-    let file = |end| folder.join(name.clone() + end);
-    Ok(Tls::load(
-        &folder.join("ca.pem"),
+    let name = key_names.min_by_key(|name| (!name.starts_with("node-"), name.clone()));
+    let name = name.with_context(|| {
+        format!(
+            "no client key found in {}: expected a file such as \
+         node-N-key.pem or admin-key.pem",
+            dir.display()
+        )
+    })?;
+    let file = |suffix| dir.join(name.clone() + suffix);
+    Ok(ClusterTls::load(
+        &dir.join("ca.pem"),
         &file(".pem"),
         &file("-key.pem"),
     )?)

@@ -2,16 +2,16 @@
 
 use anyhow::{Context, bail, ensure};
 use quorate_net::Endpoint;
-use quorate_node::http::{NodeJson, RaftJson, StatusJson};
+use quorate_node::http::{NodeJson, RaftRoleJson, StatusJson};
 use quorate_wire::v1::MembersRequest;
 
-use crate::cluster::address::Address;
+use crate::cluster::address::NodeAddressArgs;
 use crate::cluster::admin;
 use crate::cluster::status;
 
 /// The `--addr` and `--certs` arguments of commands that accept several node addresses.
 #[derive(Clone, Debug, clap::Args)]
-pub(crate) struct Nodes {
+pub(crate) struct NodeListArgs {
     /// Comma-separated gRPC addresses of nodes. The first reachable node is queried for the other
     /// members.
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
@@ -23,52 +23,54 @@ pub(crate) struct Nodes {
 }
 
 /// The cluster status as reported by the first reachable node.
-pub(crate) struct Seen {
+pub(crate) struct ClusterSnapshot {
     /// The node that reported the status.
-    pub(crate) by: Address,
+    pub(crate) responder: NodeAddressArgs,
     pub(crate) status: StatusJson,
 }
 
-impl Nodes {
-    pub(crate) fn addresses(&self) -> impl Iterator<Item = Address> {
-        self.addr.iter().map(|addr| Address {
+impl NodeListArgs {
+    pub(crate) fn addresses(&self) -> impl Iterator<Item = NodeAddressArgs> {
+        self.addr.iter().map(|addr| NodeAddressArgs {
             addr: addr.clone(),
             certs: self.certs.clone(),
         })
     }
 
     /// Fetches the status from the first node that is reachable and belongs to a cluster.
-    pub(crate) async fn look(&self) -> anyhow::Result<Seen> {
-        let mut failed = Vec::new();
-        for by in self.addresses() {
-            match status::fetch(&by).await {
-                Ok(status) if !status.cluster.is_empty() => return Ok(Seen { by, status }),
-                Ok(_) => failed.push(format!("{} has not joined a cluster yet", by.addr)),
-                Err(error) => failed.push(format!("{error:#}")),
+    pub(crate) async fn fetch_status(&self) -> anyhow::Result<ClusterSnapshot> {
+        let mut errors = Vec::new();
+        for responder in self.addresses() {
+            match status::fetch(&responder).await {
+                Ok(status) if !status.cluster.is_empty() => {
+                    return Ok(ClusterSnapshot { responder, status });
+                }
+                Ok(_) => errors.push(format!("{} has not joined a cluster yet", responder.addr)),
+                Err(error) => errors.push(format!("{error:#}")),
             }
         }
-        bail!("no node returned the cluster status: {}", failed.join("; "))
+        bail!("no node returned the cluster status: {}", errors.join("; "))
     }
 }
 
-impl Seen {
-    /// Returns the ID of the node to take a backup from: `wanted` if given, otherwise the node
+impl ClusterSnapshot {
+    /// Returns the ID of the node to take a backup from: `requested` if given, otherwise the node
     /// where a backup has the least impact.
     ///
     /// That is a healthy replica with no mismatch and no pending consistency check, preferring
     /// learners and then the least lag. The primary is chosen only if it is the only server.
-    pub(crate) fn choose(&self, wanted: Option<u64>) -> anyhow::Result<u64> {
+    pub(crate) fn choose_backup_source(&self, requested: Option<u64>) -> anyhow::Result<u64> {
         let nodes = &self.status.nodes;
-        if let Some(wanted) = wanted {
-            let known = nodes.iter().any(|node| node.id == wanted);
-            ensure!(known, "the cluster has no node {wanted}");
-            return Ok(wanted);
+        if let Some(requested) = requested {
+            let known = nodes.iter().any(|node| node.id == requested);
+            ensure!(known, "the cluster has no node {requested}");
+            return Ok(requested);
         }
         let replicas = nodes
             .iter()
-            .filter(|one| one.healthy && one.role == "replica")
-            .filter(|one| one.differs.is_empty() && !one.not_compared);
-        let cost = |node: &&NodeJson| (node.raft != RaftJson::Learner, node.lag_transactions);
+            .filter(|node| node.healthy && node.role == "replica")
+            .filter(|node| node.differs.is_empty() && !node.not_compared);
+        let cost = |node: &&NodeJson| (node.raft != RaftRoleJson::Learner, node.lag_transactions);
         if let Some(replica) = replicas.min_by_key(cost) {
             return Ok(replica.id);
         }
@@ -85,18 +87,19 @@ impl Seen {
     }
 
     /// Returns the gRPC address that the cluster membership lists for `node`.
-    pub(crate) async fn address_of(&self, node: u64) -> anyhow::Result<Address> {
-        let ask = admin::ask(&self.by, async |client| {
+    pub(crate) async fn address_of(&self, node: u64) -> anyhow::Result<NodeAddressArgs> {
+        let response = admin::call(&self.responder, async |client| {
             client.members(MembersRequest {}).await
         });
-        let members = ask.await?.members;
+        let members = response.await?.members;
         let member = members.iter().find(|member| member.node == node);
-        let member = member.with_context(|| format!("node {node} is not a member of the cluster"))?;
+        let member =
+            member.with_context(|| format!("node {node} is not a member of the cluster"))?;
         let address = &member.address;
-        let unfit = || format!("node {node} has an invalid gRPC address: `{address}`");
-        Ok(Address {
-            addr: address.parse().ok().with_context(unfit)?,
-            certs: self.by.certs.clone(),
+        let invalid_address = || format!("node {node} has an invalid gRPC address: `{address}`");
+        Ok(NodeAddressArgs {
+            addr: address.parse().ok().with_context(invalid_address)?,
+            certs: self.responder.certs.clone(),
         })
     }
 }
@@ -105,7 +108,7 @@ impl Seen {
 mod tests {
     use super::*;
 
-    fn seen(nodes: &[(u64, &str, bool, RaftJson, u64)]) -> Seen {
+    fn snapshot(nodes: &[(u64, &str, bool, RaftRoleJson, u64)]) -> ClusterSnapshot {
         let nodes = nodes.iter().map(|(id, role, healthy, raft, lag)| NodeJson {
             id: *id,
             role: (*role).to_owned(),
@@ -114,8 +117,8 @@ mod tests {
             lag_transactions: *lag,
             ..NodeJson::default()
         });
-        Seen {
-            by: Address {
+        ClusterSnapshot {
+            responder: NodeAddressArgs {
                 addr: "127.0.0.1:1".parse().unwrap(),
                 certs: None,
             },
@@ -127,29 +130,32 @@ mod tests {
     }
 
     #[test]
-    fn a_backup_comes_from_the_node_that_it_costs_the_least() {
-        use RaftJson::{Follower, Leader, Learner};
+    fn chooses_backup_source_with_least_impact() {
+        use RaftRoleJson::{Follower, Leader, Learner};
         let primary = (1, "primary", true, Leader, 0);
         let mut nodes = vec![primary, (2, "replica", true, Follower, 9)];
         nodes.push((3, "replica", true, Follower, 2));
-        assert_eq!(seen(&nodes).choose(None).unwrap(), 3);
-        assert_eq!(seen(&nodes).choose(Some(2)).unwrap(), 2);
-        assert!(seen(&nodes).choose(Some(7)).is_err());
+        assert_eq!(snapshot(&nodes).choose_backup_source(None).unwrap(), 3);
+        assert_eq!(snapshot(&nodes).choose_backup_source(Some(2)).unwrap(), 2);
+        assert!(snapshot(&nodes).choose_backup_source(Some(7)).is_err());
         nodes.push((4, "replica", true, Learner, 50));
-        assert_eq!(seen(&nodes).choose(None).unwrap(), 4);
+        assert_eq!(snapshot(&nodes).choose_backup_source(None).unwrap(), 4);
 
-        for spoil in [
+        for disqualify in [
             (|node| node.differs.push("app.t".to_owned())) as fn(&mut NodeJson),
             |node| node.not_compared = true,
         ] {
-            let mut seen = seen(&nodes);
-            spoil(&mut seen.status.nodes[3]);
-            assert_eq!(seen.choose(None).unwrap(), 3);
+            let mut snapshot = snapshot(&nodes);
+            disqualify(&mut snapshot.status.nodes[3]);
+            assert_eq!(snapshot.choose_backup_source(None).unwrap(), 3);
         }
 
-        let sick = [primary, (2, "replica", false, Follower, 0)];
-        let refused = seen(&sick).choose(None).unwrap_err().to_string();
-        assert!(refused.contains("--node 1"), "{refused}");
-        assert_eq!(seen(&[primary]).choose(None).unwrap(), 1);
+        let unhealthy = [primary, (2, "replica", false, Follower, 0)];
+        let error = snapshot(&unhealthy)
+            .choose_backup_source(None)
+            .unwrap_err()
+            .to_string();
+        assert!(error.contains("--node 1"), "{error}");
+        assert_eq!(snapshot(&[primary]).choose_backup_source(None).unwrap(), 1);
     }
 }

@@ -3,14 +3,18 @@
 use quorate_net::Endpoint;
 use quorate_node::config::Config;
 
-/// Infers the peer's counterpart of the local endpoint `own`, given the peer's gRPC endpoint
+/// Infers the peer's counterpart of the local endpoint `local`, given the peer's gRPC endpoint
 /// `grpc`.
 ///
 /// Assumes that the port has the same offset from the gRPC port on both nodes. Hosts of one cluster
 /// normally use identical ports, and each demo node uses a consecutive range.
-pub(crate) fn peer_port(config: &Config, grpc: &Endpoint, own: &Endpoint) -> Option<Endpoint> {
+pub(crate) fn infer_peer_endpoint(
+    config: &Config,
+    grpc: &Endpoint,
+    local: &Endpoint,
+) -> Option<Endpoint> {
     let number = |endpoint: &Endpoint| endpoint.port().map(i32::from);
-    let port = number(grpc)? + number(own)? - number(&config.listen.grpc)?;
+    let port = number(grpc)? + number(local)? - number(&config.listen.grpc)?;
     let grpc = grpc.to_string();
     let (host, _) = grpc.rsplit_once(':')?;
     let port = u16::try_from(port).ok().filter(|port| *port > 0)?;
@@ -22,13 +26,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_peer_has_its_ports_in_the_same_order() {
+    fn infers_peer_port_from_grpc_offset() {
         let text = "node = 1\ndir = \"n1\"\nsecrets = \"s\"\n[listen]\nread_write = \"127.0.0.1:7010\"\n\
                     read_only = \"127.0.0.1:7011\"\nfeed = \"127.0.0.1:7012\"\ngrpc = \"127.0.0.1:7013\"\n\
                     http = \"127.0.0.1:7014\"\ngate = \"127.0.0.1:7016\"\n[mysqld]\nport = 7015\n";
         let config = Config::parse(text, "/".as_ref()).unwrap();
-        let port = |grpc: &str, own: &Endpoint| {
-            let found = peer_port(&config, &grpc.parse().unwrap(), own);
+        let port = |grpc: &str, local: &Endpoint| {
+            let found = infer_peer_endpoint(&config, &grpc.parse().unwrap(), local);
             found.map(|endpoint| endpoint.to_string())
         };
         let (write, feed) = (&config.listen.read_write, &config.listen.feed);

@@ -7,44 +7,44 @@ use std::time::Duration;
 use anyhow::Context;
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::folder::Folder;
+use super::dir::DemoDir;
 
 /// How long a node may take to hand over and shut down its mysqld before it is killed.
-const STOP_WAIT: Duration = Duration::from_secs(20);
+const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
-struct Process {
+struct NodeProcess {
     id: u16,
     child: Child,
-    ended: Option<ExitStatus>,
+    exit_status: Option<ExitStatus>,
 }
 
 /// The node processes that the demo started. Dropping this kills those that are still running.
-pub(super) struct Nodes {
-    processes: Vec<Process>,
+pub(super) struct DemoNodes {
+    processes: Vec<NodeProcess>,
 }
 
-impl Nodes {
+impl DemoNodes {
     /// Starts every node as a child process. If `bootstrap` is set, the first node bootstraps the
     /// cluster.
-    pub(super) fn start(folder: &Folder, ids: &[u16], bootstrap: bool) -> anyhow::Result<Self> {
-        let program = std::env::current_exe().context("failed to locate the quorate binary")?;
+    pub(super) fn start(demo_dir: &DemoDir, ids: &[u16], bootstrap: bool) -> anyhow::Result<Self> {
+        let binary = std::env::current_exe().context("failed to locate the quorate binary")?;
         // If a later node fails to start, dropping `nodes` kills those already started.
         let mut nodes = Self {
             processes: Vec::new(),
         };
         for id in ids {
-            let home = folder.node(*id);
-            let log = home.join("quorate.log");
-            let out = OpenOptions::new()
+            let node_dir = demo_dir.node_dir(*id);
+            let log = node_dir.join("quorate.log");
+            let log_file = OpenOptions::new()
                 .create(true)
                 .append(true)
                 .open(&log)
                 .with_context(|| format!("failed to open {}", log.display()))?;
-            let mut command = Command::new(&program);
+            let mut command = Command::new(&binary);
             command
                 .arg("node")
                 .arg("--config")
-                .arg(home.join("node.toml"));
+                .arg(node_dir.join("node.toml"));
             if bootstrap && *id == ids[0] {
                 command.arg("--bootstrap");
             }
@@ -54,35 +54,35 @@ impl Nodes {
             command.arg("--own-session");
             let child = command
                 .stdin(Stdio::null())
-                .stdout(out.try_clone()?)
-                .stderr(out)
+                .stdout(log_file.try_clone()?)
+                .stderr(log_file)
                 .spawn()
                 .with_context(|| format!("failed to start node {id}"))?;
-            nodes.processes.push(Process {
+            nodes.processes.push(NodeProcess {
                 id: *id,
                 child,
-                ended: None,
+                exit_status: None,
             });
         }
         Ok(nodes)
     }
 
     /// Returns the nodes that have exited since the last call.
-    pub(super) fn newly_ended(&mut self) -> Vec<(u16, ExitStatus)> {
-        let mut ended = Vec::new();
+    pub(super) fn poll_exited(&mut self) -> Vec<(u16, ExitStatus)> {
+        let mut exited = Vec::new();
         for process in self.running() {
             // Ignore errors: they would mean that the child was already reaped elsewhere.
             if let Ok(Some(status)) = process.child.try_wait() {
-                process.ended = Some(status);
-                ended.push((process.id, status));
+                process.exit_status = Some(status);
+                exited.push((process.id, status));
             }
         }
-        ended
+        exited
     }
 
-    fn running(&mut self) -> impl DoubleEndedIterator<Item = &mut Process> {
+    fn running(&mut self) -> impl DoubleEndedIterator<Item = &mut NodeProcess> {
         let all = self.processes.iter_mut();
-        all.filter(|process| process.ended.is_none())
+        all.filter(|process| process.exit_status.is_none())
     }
 
     /// Stops the nodes one at a time in reverse order, so that leadership moves towards node 1
@@ -91,11 +91,11 @@ impl Nodes {
         for process in self.running().rev() {
             // The process may have just exited. The loop below reaps it.
             let _ = kill_process(Pid::from_child(&process.child), Signal::TERM);
-            let deadline = tokio::time::Instant::now() + STOP_WAIT;
+            let deadline = tokio::time::Instant::now() + STOP_TIMEOUT;
             loop {
                 if let Ok(Some(status)) = process.child.try_wait() {
                     println!("  node {} stopped ({status})", process.id);
-                    process.ended = Some(status);
+                    process.exit_status = Some(status);
                     break;
                 }
                 if tokio::time::Instant::now() > deadline {
@@ -108,7 +108,7 @@ impl Nodes {
     }
 }
 
-impl Drop for Nodes {
+impl Drop for DemoNodes {
     fn drop(&mut self) {
         for process in self.running() {
             // The child has not been reaped yet, so its PID cannot have been reused.

@@ -9,41 +9,44 @@ use quorate_net::{Endpoint, TokioNet};
 use quorate_node::http::{StatusJson, fetch_status};
 use quorate_types::NodeView;
 
-use super::{Port, Ports};
-use crate::say::shell::shell;
-use crate::say::table::columns;
+use super::{NodePorts, PortKind};
+use crate::output::shell::shell_quote;
+use crate::output::table::format_table;
 
 /// Timeout of one status request. Nodes are polled four times a second, so a hung node must not
 /// delay the others.
-const ANSWER_WAIT: Duration = Duration::from_millis(500);
+const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The status that each node reported, by node ID. `None` if the node did not respond.
-pub(super) type Views = BTreeMap<u16, Option<StatusJson>>;
+pub(super) type NodeStatuses = BTreeMap<u16, Option<StatusJson>>;
 
 /// Fetches the status of all nodes concurrently.
-pub(super) async fn ask_all(base: u16, nodes: u16) -> Views {
-    let mut asked = tokio::task::JoinSet::new();
+pub(super) async fn fetch_all(base: u16, nodes: u16) -> NodeStatuses {
+    let mut requests = tokio::task::JoinSet::new();
     for id in 1..=nodes {
-        let at = Endpoint::Tcp(Ports::of(base, id).at(Port::Http));
-        asked.spawn(async move {
-            let answer = tokio::time::timeout(ANSWER_WAIT, fetch_status(&TokioNet, &at)).await;
-            (id, answer.ok().and_then(Result::ok))
+        let endpoint = Endpoint::Tcp(NodePorts::for_node(base, id).address(PortKind::Http));
+        requests.spawn(async move {
+            let response =
+                tokio::time::timeout(STATUS_TIMEOUT, fetch_status(&TokioNet, &endpoint)).await;
+            (id, response.ok().and_then(Result::ok))
         });
     }
-    asked.join_all().await.into_iter().collect()
+    requests.join_all().await.into_iter().collect()
 }
 
 /// Returns the ID of the primary if there is one, and every node responds and reports itself as
 /// healthy.
-pub(super) fn all_up(views: &Views) -> Option<u16> {
+pub(super) fn primary_if_all_healthy(statuses: &NodeStatuses) -> Option<u16> {
     let mut primary = None;
-    for (id, view) in views {
+    for (id, view) in statuses {
         let status = view.as_ref()?;
-        let own = status.nodes.iter().find(|node| node.id == u64::from(*id))?;
-        if !own.healthy || !matches!(own.role.as_str(), "primary" | "replica" | "witness") {
+        let own_entry = status.nodes.iter().find(|node| node.id == u64::from(*id))?;
+        if !own_entry.healthy
+            || !matches!(own_entry.role.as_str(), "primary" | "replica" | "witness")
+        {
             return None;
         }
-        if own.role == "primary" {
+        if own_entry.role == "primary" {
             primary = Some(*id);
         }
     }
@@ -51,7 +54,7 @@ pub(super) fn all_up(views: &Views) -> Option<u16> {
 }
 
 /// Describes the state of node `id` in one line, based on the status that it reported itself.
-fn doing(id: u16, view: Option<&StatusJson>) -> String {
+fn describe_node(id: u16, view: Option<&StatusJson>) -> String {
     let Some(status) = view else {
         return "starting".to_owned();
     };
@@ -75,51 +78,51 @@ fn doing(id: u16, view: Option<&StatusJson>) -> String {
 
 /// Displays one status line per node. On a terminal the lines are updated in place; otherwise each
 /// change is printed once.
-pub(super) struct Progress {
-    terminal: bool,
+pub(super) struct StartupProgress {
+    update_in_place: bool,
     shown: BTreeMap<u16, String>,
     primary: Option<u64>,
 }
 
-impl Progress {
+impl StartupProgress {
     pub(super) fn new() -> Self {
         Self {
-            terminal: std::io::stdout().is_terminal(),
+            update_in_place: std::io::stdout().is_terminal(),
             shown: BTreeMap::new(),
             primary: None,
         }
     }
 
-    pub(super) fn show(&mut self, views: &Views) {
-        let now: BTreeMap<u16, String> = views
+    pub(super) fn show(&mut self, statuses: &NodeStatuses) {
+        let lines: BTreeMap<u16, String> = statuses
             .iter()
-            .map(|(id, view)| (*id, doing(*id, view.as_ref())))
+            .map(|(id, view)| (*id, describe_node(*id, view.as_ref())))
             .collect();
-        if now == self.shown {
+        if lines == self.shown {
             return;
         }
-        if self.terminal && !self.shown.is_empty() {
+        if self.update_in_place && !self.shown.is_empty() {
             // Move the cursor up to the first of the previously printed lines.
             print!("\x1b[{}A", self.shown.len());
         }
-        for (id, text) in &now {
-            if self.terminal {
+        for (id, text) in &lines {
+            if self.update_in_place {
                 println!("\x1b[2K  node {id}: {text}");
             } else if self.shown.get(id) != Some(text) {
                 println!("  node {id}: {text}");
             }
         }
         let _ = std::io::stdout().flush();
-        self.shown = now;
+        self.shown = lines;
     }
 
     /// Stops updating lines in place. Later changes are printed as new lines.
-    pub(super) fn done(&mut self) {
-        self.terminal = false;
+    pub(super) fn finish(&mut self) {
+        self.update_in_place = false;
     }
 
-    pub(super) fn show_changes(&mut self, views: &Views) {
-        let newest = views
+    pub(super) fn show_changes(&mut self, statuses: &NodeStatuses) {
+        let newest = statuses
             .values()
             .flatten()
             .max_by_key(|status| status.committed.index);
@@ -127,33 +130,33 @@ impl Progress {
             && self
                 .primary
                 .replace(primary)
-                .is_some_and(|before| before != primary)
+                .is_some_and(|previous| previous != primary)
         {
             println!("Node {primary} is now the primary.");
         }
-        self.show(views);
+        self.show(statuses);
     }
 }
 
 pub(super) fn print_endpoints(
     (base, nodes): (u16, u16),
     primary: u16,
-    folder: &Path,
+    dir: &Path,
     has_client: bool,
 ) {
     let rows = (1..=nodes).map(|id| {
-        let ports = Ports::of(base, id);
+        let ports = NodePorts::for_node(base, id);
         [
             id.to_string(),
-            ports.at(Port::ReadWrite),
-            ports.at(Port::ReadOnly),
-            ports.at(Port::Feed),
-            ports.at(Port::Grpc),
-            format!("http://{}/", ports.at(Port::Http)),
+            ports.address(PortKind::ReadWrite),
+            ports.address(PortKind::ReadOnly),
+            ports.address(PortKind::Feed),
+            ports.address(PortKind::Grpc),
+            format!("http://{}/", ports.address(PortKind::Http)),
         ]
     });
     println!("\nThe cluster is up. The read-write port of any node routes to the primary.\n");
-    let head = [
+    let header = [
         "NODE",
         "READ-WRITE",
         "READ-ONLY",
@@ -161,22 +164,22 @@ pub(super) fn print_endpoints(
         "GRPC",
         "DASHBOARD",
     ];
-    print!("{}", columns(head, rows));
-    let status = Ports::of(base, 1).at(Port::Grpc);
+    print!("{}", format_table(header, rows));
+    let grpc_address = NodePorts::for_node(base, 1).address(PortKind::Grpc);
     println!("\nUser app, password app, database app. To try it, in another terminal:");
-    println!("  cd {}", shell(&folder.display().to_string()));
+    println!("  cd {}", shell_quote(&dir.display().to_string()));
     match has_client {
         true => println!("  ./mysql"),
         false => {
             println!("  ./mysql              (install the MySQL client first; it was not found)")
         }
     }
-    println!("  ./quorate status --addr {status}");
+    println!("  ./quorate status --addr {grpc_address}");
     println!("Kill the primary and watch another node take over:");
     println!("  kill -9 $(cat n{primary}/quorate.pid)");
     println!(
         "Ctrl-C stops the cluster. The data is kept in {}.\n",
-        folder.display()
+        dir.display()
     );
 }
 
@@ -185,9 +188,9 @@ mod tests {
     use quorate_node::http::{NodeJson, StatusJson};
     use quorate_types::NodeView;
 
-    use super::{Views, all_up, doing};
+    use super::{NodeStatuses, describe_node, primary_if_all_healthy};
 
-    fn views(roles: [&str; 2], healthy: bool) -> Views {
+    fn make_statuses(roles: [&str; 2], healthy: bool) -> NodeStatuses {
         let nodes: Vec<NodeJson> = (1..)
             .zip(roles)
             .map(|(id, role)| NodeJson {
@@ -205,27 +208,42 @@ mod tests {
     }
 
     #[test]
-    fn the_cluster_is_up_only_with_a_primary_and_every_node_well() {
-        assert_eq!(all_up(&views(["replica", "primary"], true)), Some(2));
-        assert_eq!(all_up(&views(["replica", "primary"], false)), None);
-        assert_eq!(all_up(&views(["replica", "replica"], true)), None);
-        assert_eq!(all_up(&views(["promoting", "primary"], true)), None);
-        let mut silent = views(["replica", "primary"], true);
-        silent.insert(1, None);
-        assert_eq!(all_up(&silent), None);
-        assert_eq!(doing(1, None), "starting");
+    fn cluster_is_up_only_with_primary_and_all_healthy() {
+        assert_eq!(
+            primary_if_all_healthy(&make_statuses(["replica", "primary"], true)),
+            Some(2)
+        );
+        assert_eq!(
+            primary_if_all_healthy(&make_statuses(["replica", "primary"], false)),
+            None
+        );
+        assert_eq!(
+            primary_if_all_healthy(&make_statuses(["replica", "replica"], true)),
+            None
+        );
+        assert_eq!(
+            primary_if_all_healthy(&make_statuses(["promoting", "primary"], true)),
+            None
+        );
+        let mut one_unreachable = make_statuses(["replica", "primary"], true);
+        one_unreachable.insert(1, None);
+        assert_eq!(primary_if_all_healthy(&one_unreachable), None);
+        assert_eq!(describe_node(1, None), "starting");
     }
 
     #[test]
-    fn a_first_start_sounds_like_one() {
-        let mut views = views(["repairing", "replica"], false);
-        let status = views.get_mut(&1).unwrap().as_mut().unwrap();
+    fn describes_first_start_states() {
+        let mut statuses = make_statuses(["repairing", "replica"], false);
+        let status = statuses.get_mut(&1).unwrap().as_mut().unwrap();
         status.nodes[0].message = "waiting to join a cluster".to_owned();
-        assert_eq!(doing(1, Some(status)), "joining");
+        assert_eq!(describe_node(1, Some(status)), "joining");
         status.cluster = "28b2a3082be322fb".to_owned();
         status.nodes[0].message = NodeView::STARTING.to_owned();
-        assert_eq!(doing(1, Some(status)), "starting");
+        assert_eq!(describe_node(1, Some(status)), "starting");
         status.nodes[0].message = "reading the binlog. It has 3 files".to_owned();
-        assert_eq!(doing(1, Some(status)), "repairing: reading the binlog");
+        assert_eq!(
+            describe_node(1, Some(status)),
+            "repairing: reading the binlog"
+        );
     }
 }

@@ -12,40 +12,40 @@ use quorate_node::config::Config;
 use rustix::process::Signal;
 use tokio::time::{Instant, sleep};
 
-use super::How;
-use super::cut::Cut;
-use super::process::{Process, Start};
+use super::FaultKind;
+use super::partition::NetworkPartition;
+use super::process::{LaunchSpec, LocalProcess};
 
 /// How long to wait for a killed node to exit, which can be slow on a busy disk, or for its service
 /// manager to restart it.
-const GONE_WAIT: Duration = Duration::from_secs(30);
-const LOOK: Duration = Duration::from_millis(20);
+const RESTART_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long after the planned end of a hang the fallback process sends SIGCONT, in case the drill
 /// was killed.
-const SPARE: Duration = Duration::from_secs(5);
+const RESUME_GRACE: Duration = Duration::from_secs(5);
 
 /// A fault that has been validated and is ready to be injected.
-pub(super) enum Fault {
-    Kill(Node, Start),
-    Hang(Node, Duration),
-    Cut(Cut),
+pub(super) enum PreparedFault {
+    Kill(NodeProcesses, LaunchSpec),
+    Hang(NodeProcesses, Duration),
+    Partition(NetworkPartition),
 }
 
 /// The sidecar and mysqld processes of the local node.
-pub(super) struct Node {
-    sidecar: Process,
+pub(super) struct NodeProcesses {
+    sidecar: LocalProcess,
     /// The mysqld process. `None` on a witness.
-    server: Option<Process>,
+    server: Option<LocalProcess>,
     pid_file: PathBuf,
 }
 
-impl Node {
+impl NodeProcesses {
     fn find(config: &Config) -> anyhow::Result<Self> {
         let pid_file = config.pid_file();
-        let sidecar = Process::find(&pid_file, OsStr::new("node"))?;
+        let sidecar = LocalProcess::find(&pid_file, OsStr::new("node"))?;
         let sidecar = sidecar.context("the node is not running on this machine")?;
-        let folder = config.mysql_dir();
-        let server = Process::find(&config.mysqld_pid_file(), folder.as_os_str())?;
+        let datadir = config.mysql_dir();
+        let server = LocalProcess::find(&config.mysqld_pid_file(), datadir.as_os_str())?;
         ensure!(
             server.is_some() || config.witness,
             "the node's mysqld is not running; see `quorate status`"
@@ -66,48 +66,52 @@ impl Node {
     }
 
     /// Returns whether a new sidecar process has been started in place of the original one.
-    fn is_back(&self) -> bool {
-        let found = Process::find(&self.pid_file, OsStr::new("node"));
+    fn was_restarted(&self) -> bool {
+        let found = LocalProcess::find(&self.pid_file, OsStr::new("node"));
         found.is_ok_and(|found| found.is_some_and(|found| found.id != self.sidecar.id))
     }
 }
 
-impl Fault {
+impl PreparedFault {
     /// Returns whether a service manager is known to restart the node, which ends the fault early.
-    pub(super) fn ends_by_itself(&self) -> bool {
-        matches!(self, Self::Kill(_, start) if start.is_service)
+    pub(super) fn is_restarted_by_service(&self) -> bool {
+        matches!(self, Self::Kill(_, launch) if launch.is_service)
     }
 
     /// Checks that the fault can be injected, without changing anything.
-    pub(super) fn prepare(how: How, config: &Config, lasts: Duration) -> anyhow::Result<Self> {
-        let node = Node::find(config)?;
-        Ok(match how {
-            How::Kill => {
-                let start = Start::of(&node.sidecar)?;
-                Self::Kill(node, start)
+    pub(super) fn prepare(
+        kind: FaultKind,
+        config: &Config,
+        duration: Duration,
+    ) -> anyhow::Result<Self> {
+        let node = NodeProcesses::find(config)?;
+        Ok(match kind {
+            FaultKind::Kill => {
+                let launch = LaunchSpec::from_process(&node.sidecar)?;
+                Self::Kill(node, launch)
             }
-            How::Hang => Self::Hang(node, lasts),
-            How::Partition => Self::Cut(Cut::prepare(config, lasts)?),
+            FaultKind::Hang => Self::Hang(node, duration),
+            FaultKind::Partition => Self::Partition(NetworkPartition::prepare(config, duration)?),
         })
     }
 
-    pub(super) fn begin(self) -> anyhow::Result<Failed> {
+    pub(super) fn inject(self) -> anyhow::Result<ActiveFault> {
         match self {
-            Self::Kill(node, start) => {
+            Self::Kill(node, launch) => {
                 node.signal(Signal::KILL)?;
-                Ok(Failed::Killed(node, start))
+                Ok(ActiveFault::Killed(node, launch))
             }
-            Self::Hang(node, lasts) => {
-                let waker = wake_later(&node, lasts + SPARE)?;
+            Self::Hang(node, duration) => {
+                let resumer = spawn_resumer(&node, duration + RESUME_GRACE)?;
                 if let Err(error) = node.signal(Signal::STOP) {
                     node.signal(Signal::CONT)?;
                     return Err(error);
                 }
-                Ok(Failed::Stopped(node, waker))
+                Ok(ActiveFault::Frozen(node, resumer))
             }
-            Self::Cut(cut) => {
-                cut.begin()?;
-                Ok(Failed::Cut(cut))
+            Self::Partition(partition) => {
+                partition.install()?;
+                Ok(ActiveFault::Partitioned(partition))
             }
         }
     }
@@ -115,77 +119,79 @@ impl Fault {
 
 /// Spawns a shell that sends SIGCONT to the node's processes after a delay, so that they resume
 /// even if the drill is killed.
-fn wake_later(node: &Node, after: Duration) -> anyhow::Result<Child> {
-    let ids = [Some(&node.sidecar), node.server.as_ref()]
+fn spawn_resumer(node: &NodeProcesses, delay: Duration) -> anyhow::Result<Child> {
+    let pids = [Some(&node.sidecar), node.server.as_ref()]
         .into_iter()
         .flatten();
-    let ids = ids.map(|process| process.id.as_raw_nonzero().to_string());
+    let pids = pids.map(|process| process.id.as_raw_nonzero().to_string());
     let script = "trap '' HUP INT TERM; sleep \"$1\"; shift; kill -CONT \"$@\"";
     Command::new("sh")
         .args(["-c", script, "sh"])
-        .arg(format!("{:.3}", after.as_secs_f64()))
-        .args(ids)
+        .arg(format!("{:.3}", delay.as_secs_f64()))
+        .args(pids)
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .spawn()
-        .context("failed to start the fallback process that resumes the node if the drill is killed")
+        .context(
+            "failed to start the fallback process that resumes the node if the drill is killed",
+        )
 }
 
 /// A fault that has been injected and not yet undone.
-pub(super) enum Failed {
-    Killed(Node, Start),
-    Stopped(Node, Child),
-    Cut(Cut),
+pub(super) enum ActiveFault {
+    Killed(NodeProcesses, LaunchSpec),
+    Frozen(NodeProcesses, Child),
+    Partitioned(NetworkPartition),
 }
 
-impl Failed {
+impl ActiveFault {
     /// Resolves when something else has restarted the killed node, for example a service manager
     /// that was not detected. Never resolves for other faults.
-    pub(super) async fn ended(&self) {
+    pub(super) async fn wait_for_restart(&self) {
         match self {
             Self::Killed(node, _) => {
-                while !node.is_back() {
-                    sleep(LOOK).await;
+                while !node.was_restarted() {
+                    sleep(POLL_INTERVAL).await;
                 }
             }
-            Self::Stopped(..) | Self::Cut(_) => pending().await,
+            Self::Frozen(..) | Self::Partitioned(_) => pending().await,
         }
     }
 
     pub(super) async fn heal(self) -> anyhow::Result<()> {
         match self {
-            Self::Killed(node, start) => start_again(&node, start).await,
-            Self::Stopped(node, mut waker) => {
+            Self::Killed(node, launch) => restart_node(&node, launch).await,
+            Self::Frozen(node, mut resumer) => {
                 // Resume both processes, even if signalling one of them fails.
                 let sidecar = node.sidecar.signal(Signal::CONT);
                 if let Some(server) = &node.server {
                     // The sidecar may already have killed the hung mysqld.
                     let _ = server.signal(Signal::CONT);
                 }
-                let _ = waker.kill();
-                let _ = waker.wait();
+                let _ = resumer.kill();
+                let _ = resumer.wait();
                 sidecar
             }
-            Self::Cut(cut) => cut.end(),
+            Self::Partitioned(partition) => partition.remove(),
         }
     }
 }
 
-async fn start_again(node: &Node, start: Start) -> anyhow::Result<()> {
-    let deadline = Instant::now() + GONE_WAIT;
-    while !node.is_back() && (node.sidecar.is_alive() || start.is_service) {
+async fn restart_node(node: &NodeProcesses, launch: LaunchSpec) -> anyhow::Result<()> {
+    let deadline = Instant::now() + RESTART_TIMEOUT;
+    while !node.was_restarted() && (node.sidecar.is_alive() || launch.is_service) {
         ensure!(
             Instant::now() < deadline,
-            match start.is_service {
+            match launch.is_service {
                 true => "the service manager did not restart the node; start its unit manually",
                 false => "the killed node process did not exit",
             }
         );
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
-    match node.is_back() {
+    match node.was_restarted() {
         true => Ok(()),
-        false => start.start(),
+        false => launch.spawn(),
     }
 }

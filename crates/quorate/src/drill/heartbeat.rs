@@ -9,26 +9,26 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail};
 use quorate_mysql_wire::{ConnectOptions, Connection, QueryResult};
 use quorate_net::{Endpoint, Net, TokioNet};
-use quorate_types::chain;
+use quorate_types::error_chain;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::DrillArgs;
-use crate::files::password::password;
+use crate::files::password::read_password_file;
 
 /// Delay between two commits, and after an error.
-const PAUSE: Duration = Duration::from_millis(20);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(20);
 /// How long the client waits for a response before it gives up, as the application ports also do.
-const ANSWER_MAX: Duration = Duration::from_secs(15);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long to retry the statements that read or drop the heartbeat table, since the primary may
 /// just have changed.
-const TABLE_MAX: Duration = Duration::from_secs(30);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 /// MySQL's "Duplicate entry" error code.
-const DUPLICATE: u16 = 1062;
+const ER_DUP_ENTRY: u16 = 1062;
 
 /// Statements that create the heartbeat table and lock it for this drill. Row 0 is the lock. It
 /// expires after an hour, so that a killed drill does not block later ones forever. Rows from 1
 /// upwards are heartbeats.
-const BEGIN: [&str; 3] = [
+const SETUP_STATEMENTS: [&str; 3] = [
     "CREATE TABLE IF NOT EXISTS quorate_drill (id BIGINT PRIMARY KEY, \
      at TIMESTAMP NOT NULL DEFAULT CURRENT_TIMESTAMP)",
     "DELETE FROM quorate_drill WHERE id = 0 AND at < CURRENT_TIMESTAMP - INTERVAL 1 HOUR",
@@ -36,18 +36,18 @@ const BEGIN: [&str; 3] = [
 ];
 
 /// The address and credentials of the database that heartbeats are written to.
-pub(super) struct Database {
-    at: Endpoint,
+pub(super) struct HeartbeatDatabase {
+    endpoint: Endpoint,
     options: ConnectOptions,
 }
 
-impl Database {
-    pub(super) fn new(args: &DrillArgs, at: Endpoint) -> anyhow::Result<Self> {
+impl HeartbeatDatabase {
+    pub(super) fn new(args: &DrillArgs, endpoint: Endpoint) -> anyhow::Result<Self> {
         Ok(Self {
-            at,
+            endpoint,
             options: ConnectOptions {
                 user: args.user.clone(),
-                password: password(&args.password_file()?)?,
+                password: read_password_file(&args.password_file()?)?,
                 database: Some(args.database.clone()),
                 ..ConnectOptions::default()
             },
@@ -56,71 +56,80 @@ impl Database {
 
     async fn connect(&self) -> anyhow::Result<Connection> {
         let connect = async {
-            let io = TokioNet.connect(&self.at).await?;
+            let io = TokioNet.connect(&self.endpoint).await?;
             anyhow::Ok(Connection::connect(io, &self.options).await?)
         };
-        timeout(ANSWER_MAX, connect)
+        timeout(RESPONSE_TIMEOUT, connect)
             .await
             .context("timed out connecting to the heartbeat database")?
             .with_context(|| {
                 // The cause can be misleading: for an unknown account, MySQL may request any
                 // authentication method.
-                let (user, at) = (&self.options.user, &self.at);
-                format!("failed to log in as `{user}` at {at} (check the account and its password)")
+                let (user, endpoint) = (&self.options.user, &self.endpoint);
+                format!("failed to log in as `{user}` at {endpoint} (check the account and its password)")
             })
     }
 
     async fn run(&self, statement: &str) -> anyhow::Result<QueryResult> {
         let mut connection = self.connect().await?;
-        let answer = timeout(ANSWER_MAX, connection.query(statement)).await;
-        Ok(answer.context("timed out waiting for the query result")??)
+        let response = timeout(RESPONSE_TIMEOUT, connection.query(statement)).await;
+        Ok(response.context("timed out waiting for the query result")??)
     }
 
-    /// Runs an idempotent statement, retrying on errors for up to `TABLE_MAX`.
-    async fn insist(&self, statement: &str) -> anyhow::Result<QueryResult> {
-        let deadline = Instant::now() + TABLE_MAX;
+    /// Runs an idempotent statement, retrying on errors for up to `RETRY_TIMEOUT`.
+    async fn run_with_retries(&self, statement: &str) -> anyhow::Result<QueryResult> {
+        let deadline = Instant::now() + RETRY_TIMEOUT;
         loop {
             match self.run(statement).await {
-                Err(_) if Instant::now() < deadline => sleep(10 * PAUSE).await,
-                done => return done,
+                Err(_) if Instant::now() < deadline => sleep(10 * HEARTBEAT_INTERVAL).await,
+                result => return result,
             }
         }
     }
 
     /// Creates and locks the heartbeat table. Fails if another drill holds the lock.
-    pub(super) async fn begin(&self) -> anyhow::Result<()> {
+    pub(super) async fn set_up_table(&self) -> anyhow::Result<()> {
         let mut connection = self.connect().await?;
-        for statement in BEGIN {
-            let answer = timeout(ANSWER_MAX, connection.query(statement)).await;
-            match answer.context("timed out setting up the heartbeat table")? {
+        for statement in SETUP_STATEMENTS {
+            let response = timeout(RESPONSE_TIMEOUT, connection.query(statement)).await;
+            match response.context("timed out setting up the heartbeat table")? {
                 Ok(_) => {}
-                Err(error) if error.server().is_some_and(|error| error.code == DUPLICATE) => bail!(
-                    "refused: another drill is running, or was killed less than an hour ago. If \
+                Err(error)
+                    if error
+                        .server_error()
+                        .is_some_and(|error| error.code == ER_DUP_ENTRY) =>
+                {
+                    bail!(
+                        "refused: another drill is running, or was killed less than an hour ago. If \
                      none is running, execute DROP TABLE quorate_drill"
-                ),
+                    )
+                }
                 Err(error) => {
-                    return Err(error).context("failed to create the heartbeat table quorate_drill");
+                    return Err(error)
+                        .context("failed to create the heartbeat table quorate_drill");
                 }
             }
         }
         // Remove heartbeats that a killed drill left behind.
-        let answer = connection.query("DELETE FROM quorate_drill WHERE id > 0");
-        timeout(ANSWER_MAX, answer).await??;
+        let response = connection.query("DELETE FROM quorate_drill WHERE id > 0");
+        timeout(RESPONSE_TIMEOUT, response).await??;
         Ok(())
     }
 
     /// Returns the number of acknowledged commits that are missing from the table.
-    pub(super) async fn lost(&self, record: &Record) -> anyhow::Result<usize> {
+    pub(super) async fn count_lost(&self, recorder: &HeartbeatRecorder) -> anyhow::Result<usize> {
         let rows = self
-            .insist("SELECT id FROM quorate_drill WHERE id > 0")
+            .run_with_retries("SELECT id FROM quorate_drill WHERE id > 0")
             .await?;
         let ids = rows.rows.iter().filter_map(|row| row.text(0)?.parse().ok());
         let found: BTreeSet<u64> = ids.collect();
-        Ok(record.0.borrow().acknowledged.difference(&found).count())
+        Ok(recorder.0.borrow().acknowledged.difference(&found).count())
     }
 
-    pub(super) async fn end(&self) -> anyhow::Result<()> {
-        let dropped = self.insist("DROP TABLE IF EXISTS quorate_drill").await;
+    pub(super) async fn drop_table(&self) -> anyhow::Result<()> {
+        let dropped = self
+            .run_with_retries("DROP TABLE IF EXISTS quorate_drill")
+            .await;
         dropped.context("failed to drop table quorate_drill (drop it manually)")?;
         Ok(())
     }
@@ -128,90 +137,96 @@ impl Database {
 
 /// Records the commits and errors that the heartbeat client observes.
 #[derive(Default)]
-pub(super) struct Record(RefCell<Seen>);
+pub(super) struct HeartbeatRecorder(RefCell<HeartbeatStats>);
 
 #[derive(Default)]
-struct Seen {
+struct HeartbeatStats {
     acknowledged: BTreeSet<u64>,
     errors: usize,
     last_error: String,
     last_commit: Option<Instant>,
-    longest: Duration,
+    longest_gap: Duration,
 }
 
-impl Record {
-    fn acknowledged(&self, id: u64) {
-        let seen = &mut *self.0.borrow_mut();
-        seen.acknowledged.insert(id);
+impl HeartbeatRecorder {
+    fn record_commit(&self, id: u64) {
+        let stats = &mut *self.0.borrow_mut();
+        stats.acknowledged.insert(id);
         let now = Instant::now();
-        let before = seen.last_commit.replace(now).unwrap_or(now);
-        seen.longest = seen.longest.max(now - before);
+        let previous = stats.last_commit.replace(now).unwrap_or(now);
+        stats.longest_gap = stats.longest_gap.max(now - previous);
     }
 
-    fn failed(&self, error: &anyhow::Error) {
-        let seen = &mut *self.0.borrow_mut();
-        seen.errors += 1;
-        seen.last_error = chain(&**error);
+    fn record_error(&self, error: &anyhow::Error) {
+        let stats = &mut *self.0.borrow_mut();
+        stats.errors += 1;
+        stats.last_error = error_chain(&**error);
     }
 
     /// Waits until at least `commits` commits have been acknowledged.
-    pub(super) async fn has(&self, commits: usize) {
+    pub(super) async fn wait_for_commits(&self, commits: usize) {
         while self.0.borrow().acknowledged.len() < commits {
-            sleep(PAUSE).await;
+            sleep(HEARTBEAT_INTERVAL).await;
         }
     }
 
     /// Returns an error that explains why heartbeats are not being committed.
-    pub(super) fn explain(&self, database: &Database) -> anyhow::Error {
+    pub(super) fn no_progress_error(&self, database: &HeartbeatDatabase) -> anyhow::Error {
         let error = self.0.borrow().last_error.clone();
         anyhow!(
             "refused: failed to commit heartbeats through {}: {error}",
-            database.at
+            database.endpoint
         )
     }
 
     pub(super) fn report(&self, lost: usize) -> String {
-        let seen = self.0.borrow();
+        let stats = self.0.borrow();
         // Include the current gap: the drill may have finished before the next commit.
-        let since = seen.last_commit.map(|at| at.elapsed()).unwrap_or_default();
-        let longest = seen.longest.max(since).as_secs_f64();
-        let errors = match seen.errors {
+        let current_gap = stats
+            .last_commit
+            .map(|endpoint| endpoint.elapsed())
+            .unwrap_or_default();
+        let longest_gap = stats.longest_gap.max(current_gap).as_secs_f64();
+        let errors = match stats.errors {
             0 => String::new(),
-            _ => format!(", last error: {}", seen.last_error),
+            _ => format!(", last error: {}", stats.last_error),
         };
         format!(
-            "Longest write outage  {longest:.2} s\nClient errors         {}{errors}\n\
+            "Longest write outage  {longest_gap:.2} s\nClient errors         {}{errors}\n\
              Commits acknowledged  {}, lost {lost}\n",
-            seen.errors,
-            seen.acknowledged.len(),
+            stats.errors,
+            stats.acknowledged.len(),
         )
     }
 }
 
 /// Commits one heartbeat row after another, until the future is dropped.
-pub(super) async fn beat(database: &Database, record: &Record) -> Infallible {
-    let mut next = 1;
+pub(super) async fn run_heartbeat(
+    database: &HeartbeatDatabase,
+    recorder: &HeartbeatRecorder,
+) -> Infallible {
+    let mut next_id = 1;
     let mut connection = None;
     loop {
-        let id = next;
-        next += 1;
+        let id = next_id;
+        next_id += 1;
         let commit = async {
             let connection = match &mut connection {
                 Some(connection) => connection,
                 none => none.insert(database.connect().await?),
             };
             let statement = format!("INSERT INTO quorate_drill (id) VALUES ({id})");
-            let answer = timeout(ANSWER_MAX, connection.execute(&statement)).await;
-            anyhow::Ok(answer.context("timed out waiting for a heartbeat to commit")??)
+            let response = timeout(RESPONSE_TIMEOUT, connection.execute(&statement)).await;
+            anyhow::Ok(response.context("timed out waiting for a heartbeat to commit")??)
         };
         match commit.await {
-            Ok(_) => record.acknowledged(id),
+            Ok(_) => recorder.record_commit(id),
             Err(error) => {
-                record.failed(&error);
+                recorder.record_error(&error);
                 connection = None;
             }
         }
-        sleep(PAUSE).await;
+        sleep(HEARTBEAT_INTERVAL).await;
     }
 }
 
@@ -220,21 +235,21 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn the_longest_break_counts_also_at_the_end() {
-        let record = Record::default();
+    async fn longest_outage_includes_trailing_gap() {
+        let recorder = HeartbeatRecorder::default();
         let seconds = Duration::from_secs;
         for (id, pause) in [(1, 1), (2, 3), (4, 1)] {
-            record.acknowledged(id);
+            recorder.record_commit(id);
             sleep(seconds(pause)).await;
         }
-        record.failed(&anyhow!("gone"));
-        let report = record.report(0);
+        recorder.record_error(&anyhow!("gone"));
+        let report = recorder.report(0);
         assert!(
             report.contains("3.00 s") && report.contains("1, last error: gone"),
             "{report}"
         );
         assert!(report.contains("acknowledged  3, lost 0"), "{report}");
         sleep(seconds(7)).await;
-        assert!(record.report(0).contains("8.00 s"));
+        assert!(recorder.report(0).contains("8.00 s"));
     }
 }

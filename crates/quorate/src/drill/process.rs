@@ -12,57 +12,59 @@ use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 
 /// Environment variable that systemd sets for every service. Processes started from within a
 /// service, such as from a shell, inherit it.
-const OF_A_SERVICE: &[u8] = b"INVOCATION_ID=";
+const INVOCATION_ID_VAR: &[u8] = b"INVOCATION_ID=";
 /// Environment variable with the PID of the process that systemd itself started (systemd 248 and
 /// later).
-const SERVICE: &[u8] = b"SYSTEMD_EXEC_PID=";
+const EXEC_PID_VAR: &[u8] = b"SYSTEMD_EXEC_PID=";
 
 #[derive(Clone, Debug)]
-pub(super) struct Process {
+pub(super) struct LocalProcess {
     pub(super) id: Pid,
 }
 
-impl Process {
+impl LocalProcess {
     /// Returns the running process whose PID is in `pid_file`, if one of its arguments ends with
     /// `arg_suffix`. The argument check guards against a stale PID file.
-    pub(super) fn find(pid_file: &Path, word: &OsStr) -> anyhow::Result<Option<Self>> {
+    pub(super) fn find(pid_file: &Path, arg_suffix: &OsStr) -> anyhow::Result<Option<Self>> {
         let text = std::fs::read_to_string(pid_file).unwrap_or_default();
         let Some(id) = text.trim().parse().ok().and_then(Pid::from_raw) else {
             return Ok(None);
         };
         let process = Self { id };
-        let has_word = |words: Vec<OsString>| {
-            let mut words = words.into_iter();
-            words.any(|found| found.as_bytes().ends_with(word.as_bytes()))
+        let has_arg = |args: Vec<OsString>| {
+            let mut args = args.into_iter();
+            args.any(|found| found.as_bytes().ends_with(arg_suffix.as_bytes()))
         };
-        if !process.is_alive() || !process.words("cmdline").is_ok_and(has_word) {
+        if !process.is_alive() || !process.read_strings("cmdline").is_ok_and(has_arg) {
             return Ok(None);
         }
         test_kill_process(id).with_context(|| {
-            format!("failed to signal process {id:?} (run this command as the node's user or as root)")
+            format!(
+                "failed to signal process {id:?} (run this command as the node's user or as root)"
+            )
         })?;
         Ok(Some(process))
     }
 
-    fn path(&self, name: &str) -> PathBuf {
+    fn proc_path(&self, name: &str) -> PathBuf {
         PathBuf::from(format!("/proc/{}/{name}", self.id.as_raw_nonzero()))
     }
 
     /// Reads a file of NUL-terminated strings from the process's `/proc` directory.
-    fn words(&self, name: &str) -> std::io::Result<Vec<OsString>> {
-        let bytes = std::fs::read(self.path(name))?;
-        let mut words: Vec<_> = bytes.split(|byte| *byte == 0).collect();
-        words.pop();
-        Ok(words
+    fn read_strings(&self, name: &str) -> std::io::Result<Vec<OsString>> {
+        let bytes = std::fs::read(self.proc_path(name))?;
+        let mut strings: Vec<_> = bytes.split(|byte| *byte == 0).collect();
+        strings.pop();
+        Ok(strings
             .into_iter()
-            .map(|word| OsString::from_vec(word.into()))
+            .map(|string| OsString::from_vec(string.into()))
             .collect())
     }
 
     /// Returns whether the process is running. An exited process stays in `/proc` as a zombie until
     /// its parent reaps it.
     pub(super) fn is_alive(&self) -> bool {
-        let stat = std::fs::read_to_string(self.path("stat")).unwrap_or_default();
+        let stat = std::fs::read_to_string(self.proc_path("stat")).unwrap_or_default();
         let state = stat
             .rsplit_once(") ")
             .and_then(|(_, rest)| rest.chars().next());
@@ -70,35 +72,45 @@ impl Process {
     }
 
     pub(super) fn signal(&self, signal: Signal) -> anyhow::Result<()> {
-        kill_process(self.id, signal).with_context(|| format!("failed to signal process {:?}", self.id))
+        kill_process(self.id, signal)
+            .with_context(|| format!("failed to signal process {:?}", self.id))
     }
 }
 
 /// Everything needed to restart a sidecar as it was launched: binary, arguments, environment,
 /// working directory and output files.
 #[derive(Debug)]
-pub(super) struct Start {
-    program: PathBuf,
+pub(super) struct LaunchSpec {
+    binary: PathBuf,
     arguments: Vec<OsString>,
     environment: Vec<OsString>,
-    folder: PathBuf,
+    working_dir: PathBuf,
     output: [Option<File>; 2],
     /// Whether a service manager runs the process, and will restart it.
     pub(super) is_service: bool,
 }
 
-impl Start {
-    pub(super) fn of(process: &Process) -> anyhow::Result<Self> {
+impl LaunchSpec {
+    pub(super) fn from_process(process: &LocalProcess) -> anyhow::Result<Self> {
         let read = || {
-            let program = std::fs::read_link(process.path("exe"))?;
-            let environment = process.words("environ")?;
-            let folder = std::fs::read_link(process.path("cwd"))?;
-            std::io::Result::Ok((program, process.words("cmdline")?, environment, folder))
+            let binary = std::fs::read_link(process.proc_path("exe"))?;
+            let environment = process.read_strings("environ")?;
+            let working_dir = std::fs::read_link(process.proc_path("cwd"))?;
+            std::io::Result::Ok((
+                binary,
+                process.read_strings("cmdline")?,
+                environment,
+                working_dir,
+            ))
         };
-        let (program, mut arguments, environment, folder) = read()
-            .context("failed to read how the node was launched (run this command as the node's \
-                 user or as root)")?;
-        ensure!(arguments.len() > 1, "the node process has no command line arguments");
+        let (binary, mut arguments, environment, working_dir) = read().context(
+            "failed to read how the node was launched (run this command as the node's \
+                 user or as root)",
+        )?;
+        ensure!(
+            arguments.len() > 1,
+            "the node process has no command line arguments"
+        );
         arguments.remove(0);
         // `--bootstrap` applies only to the first start.
         arguments.retain(|argument| argument != "--bootstrap");
@@ -107,65 +119,65 @@ impl Start {
         }
         let output = ["fd/1", "fd/2"].map(|name| {
             let mut options = OpenOptions::new();
-            options.append(true).open(process.path(name)).ok()
+            options.append(true).open(process.proc_path(name)).ok()
         });
         let value = |name| {
-            let mut words = environment.iter();
-            words.find_map(|word| word.as_bytes().strip_prefix(name))
+            let mut variables = environment.iter();
+            variables.find_map(|variable| variable.as_bytes().strip_prefix(name))
         };
-        let own = process.id.as_raw_nonzero().to_string();
-        let is_service = value(OF_A_SERVICE).is_some()
-            && value(SERVICE).is_none_or(|service| service == own.as_bytes());
+        let pid = process.id.as_raw_nonzero().to_string();
+        let is_service = value(INVOCATION_ID_VAR).is_some()
+            && value(EXEC_PID_VAR).is_none_or(|service| service == pid.as_bytes());
         Ok(Self {
             // After an upgrade, the running binary has been deleted and a new one is at its path.
-            program: undeleted(program),
+            binary: strip_deleted_suffix(binary),
             arguments,
             is_service,
             environment,
-            folder,
+            working_dir,
             output,
         })
     }
 
-    pub(super) fn start(self) -> anyhow::Result<()> {
+    pub(super) fn spawn(self) -> anyhow::Result<()> {
         let [stdout, stderr] = self
             .output
             .map(|file| file.map_or_else(Stdio::null, Stdio::from));
-        let pairs = self.environment.iter().filter_map(|word| {
-            let at = word.as_bytes().iter().position(|byte| *byte == b'=')?;
-            let (name, value) = word.as_bytes().split_at(at);
+        let pairs = self.environment.iter().filter_map(|entry| {
+            let at = entry.as_bytes().iter().position(|byte| *byte == b'=')?;
+            let (name, value) = entry.as_bytes().split_at(at);
             Some((OsStr::from_bytes(name), OsStr::from_bytes(&value[1..])))
         });
-        let started = Command::new(&self.program)
+        let spawned = Command::new(&self.binary)
             .args(&self.arguments)
             .env_clear()
             .envs(pairs)
-            .current_dir(&self.folder)
+            .current_dir(&self.working_dir)
             .stdin(Stdio::null())
             .stdout(stdout)
             .stderr(stderr)
             .spawn();
-        if let Err(error) = started {
-            let words: Vec<_> = self
+        if let Err(error) = spawned {
+            let args: Vec<_> = self
                 .arguments
                 .iter()
-                .map(|word| word.to_string_lossy())
+                .map(|entry| entry.to_string_lossy())
                 .collect();
             bail!(
                 "failed to restart the node: {error}. Start it manually: {} {}",
-                self.program.display(),
-                words.join(" ")
+                self.binary.display(),
+                args.join(" ")
             );
         }
         Ok(())
     }
 }
 
-fn undeleted(program: PathBuf) -> PathBuf {
-    let bytes = program.as_os_str().as_bytes();
+fn strip_deleted_suffix(binary: PathBuf) -> PathBuf {
+    let bytes = binary.as_os_str().as_bytes();
     match bytes.strip_suffix(b" (deleted)") {
         Some(bytes) => PathBuf::from(OsStr::from_bytes(bytes)),
-        None => program,
+        None => binary,
     }
 }
 
@@ -177,23 +189,23 @@ mod tests {
 
     /// Waits until the child's arguments appear in `/proc`, which can be shortly after `spawn`
     /// returns.
-    fn started(child: &Child) -> Process {
+    fn wait_until_started(child: &Child) -> LocalProcess {
         let id = Pid::from_raw(child.id().cast_signed()).unwrap();
-        let process = Process { id };
-        while process.words("cmdline").unwrap().is_empty() {
+        let process = LocalProcess { id };
+        while process.read_strings("cmdline").unwrap().is_empty() {
             std::thread::yield_now();
         }
         process
     }
 
     #[test]
-    fn a_process_is_found_by_its_file_only_if_it_is_that_one() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("pid");
-        let find = |word: &str| Process::find(&file, OsStr::new(word)).unwrap();
+    fn find_ignores_stale_pid_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("pid");
+        let find = |arg_suffix: &str| LocalProcess::find(&file, OsStr::new(arg_suffix)).unwrap();
         assert!(find("60.5").is_none(), "the PID file is missing");
         let mut child = Command::new("sleep").arg("60.5").spawn().unwrap();
-        started(&child);
+        wait_until_started(&child);
         std::fs::write(&file, format!("{}\n", child.id())).unwrap();
         assert!(find("node").is_none(), "the PID belongs to another command");
         let process = find("60.5").expect("the process is running");
@@ -206,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn only_its_own_process_is_a_service() {
+    fn only_systemd_main_process_is_service() {
         let is_service = |service: Option<&str>| {
             // The shell uses `exec`, like the process that systemd forks.
             let script = "export SYSTEMD_EXEC_PID=${SYSTEMD_EXEC_PID-$$}; exec sleep 60.6";
@@ -215,14 +227,18 @@ mod tests {
             command.env_remove("SYSTEMD_EXEC_PID");
             command.envs(service.map(|service| ("SYSTEMD_EXEC_PID", service)));
             let mut child = command.spawn().unwrap();
-            let process = started(&child);
-            while !process.words("cmdline").unwrap().contains(&"60.6".into()) {
+            let process = wait_until_started(&child);
+            while !process
+                .read_strings("cmdline")
+                .unwrap()
+                .contains(&"60.6".into())
+            {
                 std::thread::yield_now();
             }
-            let start = Start::of(&process).unwrap();
+            let launch = LaunchSpec::from_process(&process).unwrap();
             child.kill().unwrap();
             child.wait().unwrap();
-            start.is_service
+            launch.is_service
         };
         assert!(is_service(None));
         // A process started from a user's shell inside a service.
@@ -230,34 +246,37 @@ mod tests {
     }
 
     #[test]
-    fn a_process_is_started_again_as_it_was() {
-        let folder = tempfile::tempdir().unwrap();
-        let log = File::create(folder.path().join("log")).unwrap();
+    fn restart_preserves_args_env_and_output() {
+        let dir = tempfile::tempdir().unwrap();
+        let log = File::create(dir.path().join("log")).unwrap();
         // The script blocks on standard input. The restarted process has none, so it exits.
         let script = "echo \"$A|$PWD|$*\"; read -r _";
         let mut child = Command::new("sh")
             .args(["-c", script, "sh", "--bootstrap", "x y"])
             .env("A", "b=c")
-            .current_dir(folder.path())
+            .current_dir(dir.path())
             .stdin(Stdio::piped())
             .stdout(log)
             .spawn()
             .unwrap();
-        let start = Start::of(&started(&child)).unwrap();
+        let launch = LaunchSpec::from_process(&wait_until_started(&child)).unwrap();
         let arguments = ["-c", script, "sh", "x y", "--own-session"];
-        assert_eq!(start.arguments, arguments);
-        let said = || std::fs::read_to_string(folder.path().join("log")).unwrap();
-        while said().lines().count() < 1 {
+        assert_eq!(launch.arguments, arguments);
+        let read_log = || std::fs::read_to_string(dir.path().join("log")).unwrap();
+        while read_log().lines().count() < 1 {
             std::thread::yield_now();
         }
         child.kill().unwrap();
         child.wait().unwrap();
-        start.start().unwrap();
-        while said().lines().count() < 2 {
+        launch.spawn().unwrap();
+        while read_log().lines().count() < 2 {
             std::thread::yield_now();
         }
-        let home = folder.path().canonicalize().unwrap();
-        let line = |words: &str| format!("b=c|{}|{words}\n", home.display());
-        assert_eq!(said(), line("--bootstrap x y") + &line("x y --own-session"));
+        let home = dir.path().canonicalize().unwrap();
+        let line = |args: &str| format!("b=c|{}|{args}\n", home.display());
+        assert_eq!(
+            read_log(),
+            line("--bootstrap x y") + &line("x y --own-session")
+        );
     }
 }

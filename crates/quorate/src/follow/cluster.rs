@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use anyhow::{anyhow, bail};
-use quorate_types::{Gtid, GtidSet, Writer};
+use quorate_types::{ClusterWriter, Gtid, GtidSet};
 use quorate_wire::v1::admin_client::AdminClient;
 use quorate_wire::v1::{FollowReply, FollowRequest, WriterChange};
 use quorate_wire::writer_to_wire;
@@ -12,46 +12,50 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::Code;
 use tonic::transport::Channel;
 
-use super::standing::{Count, Follows, Handover, Inside, Standing};
-use crate::cluster::address::Address;
+use super::state::{PendingWork, ReplicationStatus, SideState, TransactionScope, WriteHandover};
+use crate::cluster::address::NodeAddressArgs;
 use crate::cluster::admin;
 
 /// Timeout of one request. After it, the request is retried on the next node.
-const ANSWER_MAX: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to keep retrying, for example while the cluster has no primary.
-const AWAY_MAX: Duration = Duration::from_secs(30);
-const AGAIN: Duration = Duration::from_millis(50);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Admin API client for a cluster that acts as source or follower. Tries the nodes in turn until
 /// one responds.
-pub(super) struct Cluster {
+pub(super) struct ClusterSide {
     /// The addresses of the nodes. Requests go to the first; the list is rotated after a failure.
-    nodes: Vec<Address>,
+    nodes: Vec<NodeAddressArgs>,
     client: Option<AdminClient<Channel>>,
 }
 
-impl Cluster {
-    pub(super) fn new(nodes: Vec<Address>) -> Self {
-        assert!(!nodes.is_empty(), "a cluster needs at least one node address");
+impl ClusterSide {
+    pub(super) fn new(nodes: Vec<NodeAddressArgs>) -> Self {
+        assert!(
+            !nodes.is_empty(),
+            "a cluster needs at least one node address"
+        );
         Self {
             nodes,
             client: None,
         }
     }
 
-    pub(super) async fn look(&mut self) -> anyhow::Result<Standing> {
-        let reply = self.ask().await?;
-        let has_source = reply.following.as_ref();
+    pub(super) async fn fetch_state(&mut self) -> anyhow::Result<SideState> {
+        let reply = self.fetch_status().await?;
+        let active_source = reply.following.as_ref();
         // After the source has refused replication, `source` is empty but the error must still be
         // reported.
-        let has_source = has_source.filter(|one| !one.source.is_empty() || reply.is_stuck);
-        Ok(Standing {
+        let active_source =
+            active_source.filter(|following| !following.source.is_empty() || reply.is_stuck);
+        Ok(SideState {
             executed: GtidSet::try_from_wire(&reply.accepted_gtid_set)?,
-            takes_writes: reply.following.is_none(),
-            follows: has_source.map(|following| Follows {
+            accepts_writes: reply.following.is_none(),
+            replication: active_source.map(|following| ReplicationStatus {
                 is_receiving: reply.is_receiving,
                 is_stuck: reply.is_stuck,
-                trouble: following.trouble.clone(),
+                error: following.trouble.clone(),
                 is_applying: reply.is_applying,
                 is_refused: following.source.is_empty(),
                 source_uuid: reply.source_uuid.clone(),
@@ -61,15 +65,15 @@ impl Cluster {
 
     /// Changes who may write to the cluster: clients, an external source, or nobody. Returns once
     /// the primary's server has been reconfigured.
-    pub(super) async fn let_write(
+    pub(super) async fn set_writer(
         &mut self,
-        writer: &Writer,
-        handover: &Handover,
+        writer: &ClusterWriter,
+        handover: &WriteHandover,
     ) -> anyhow::Result<()> {
         let change = WriterChange {
-            after: self.ask().await?.writer_changes,
+            after: self.fetch_status().await?.writer_changes,
             following: writer_to_wire(writer),
-            needed_gtid_set: handover.needed.to_wire().into(),
+            needed_gtid_set: handover.required_gtids.to_wire().into(),
             disabled_events: handover.disabled_events.clone(),
         };
         self.request(FollowRequest {
@@ -80,14 +84,17 @@ impl Cluster {
         .map(drop)
     }
 
-    pub(super) async fn inside(&mut self, count: Count) -> anyhow::Result<Inside> {
+    pub(super) async fn fetch_pending_work(
+        &mut self,
+        scope: TransactionScope,
+    ) -> anyhow::Result<PendingWork> {
         let request = FollowRequest {
             asks_server: true,
-            ends_transactions: count == Count::OpenAndEnd,
+            ends_transactions: scope == TransactionScope::OpenAndKill,
             ..FollowRequest::default()
         };
         let reply = self.request(request).await?;
-        Ok(Inside {
+        Ok(PendingWork {
             may_commit: reply.may_commit,
             disabled_events: reply.disabled_events,
         })
@@ -103,40 +110,44 @@ impl Cluster {
         .map(drop)
     }
 
-    pub(super) async fn ask(&mut self) -> anyhow::Result<FollowReply> {
+    pub(super) async fn fetch_status(&mut self) -> anyhow::Result<FollowReply> {
         self.request(FollowRequest::default()).await
     }
 
     /// Sends `request`, retrying until a primary responds. This is safe because a request takes
     /// effect only once, however often it is sent.
     async fn request(&mut self, mut request: FollowRequest) -> anyhow::Result<FollowReply> {
-        request.by = Some(admin::ordered_by());
-        let began = Instant::now();
+        request.by = Some(admin::requester());
+        let started_at = Instant::now();
         loop {
-            let why = match timeout(ANSWER_MAX, self.ask_once(request.clone())).await {
+            let last_error = match timeout(REQUEST_TIMEOUT, self.request_once(request.clone()))
+                .await
+            {
                 Ok(Ok(Ok(reply))) => return Ok(reply),
                 Ok(Ok(Err(status))) => match status.code() {
                     Code::FailedPrecondition | Code::Aborted => bail!("{}", status.message()),
                     Code::Unimplemented => {
-                        bail!("a node runs an older Quorate version that does not support this request")
+                        bail!(
+                            "a node runs an older Quorate version that does not support this request"
+                        )
                     }
                     Code::PermissionDenied | Code::InvalidArgument => {
-                        return Err(admin::refusal(&self.nodes[0], &status));
+                        return Err(admin::status_error(&self.nodes[0], &status));
                     }
-                    _ => admin::refusal(&self.nodes[0], &status),
+                    _ => admin::status_error(&self.nodes[0], &status),
                 },
                 Ok(Err(error)) => error,
                 Err(_) => anyhow!("request to {} timed out", self.nodes[0].addr),
             };
-            if began.elapsed() > AWAY_MAX {
-                return Err(why);
+            if started_at.elapsed() > RETRY_TIMEOUT {
+                return Err(last_error);
             }
             self.nodes.rotate_left(1);
-            sleep(AGAIN).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 
-    async fn ask_once(
+    async fn request_once(
         &mut self,
         request: FollowRequest,
     ) -> anyhow::Result<Result<FollowReply, tonic::Status>> {

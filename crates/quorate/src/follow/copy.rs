@@ -5,25 +5,25 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use quorate_mysqld::{CopyProgress, FirstCopy, OpenSession, Session};
+use quorate_mysqld::{AdminSession, CopyProgress, InitialCopy, SessionFactory};
 use quorate_net::TokioNet;
 use quorate_node::config::Config;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::file::{Login, SideFile};
-use super::scratch::{self, Scratch};
-use super::server::{connect, try_binlog};
+use super::server::{check_binlog_login, connect};
 use super::side::Side;
+use super::side_config::{SideConfig, SideLogin};
 use super::start::follow;
-use crate::say::interrupt::unless_interrupted;
-use crate::say::progress::Progress;
-use crate::say::size::size;
+use super::temp_server::{self, TempServer};
+use crate::output::interrupt::unless_interrupted;
+use crate::output::progress::ProgressReporter;
+use crate::output::size::format_size;
 
-const LOOK: Duration = Duration::from_millis(500);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 /// Server variables that affect application behaviour. A difference between source and follower is
 /// reported.
-const NOTICED: [&str; 9] = [
+const COMPARED_VARIABLES: [&str; 9] = [
     "sql_mode",
     "innodb_strict_mode",
     "time_zone",
@@ -63,36 +63,41 @@ pub(crate) struct CopyArgs {
 }
 
 pub(super) async fn run(args: &CopyArgs) -> anyhow::Result<()> {
-    let source = SideFile::read(&args.source)?;
+    let source = SideConfig::read(&args.source)?;
     // Detect an unsuitable source now, instead of after hours of copying.
     if source.nodes.is_empty() {
-        Side::read(&args.source)?.look().await?;
+        Side::read(&args.source)?.fetch_state().await?;
     }
-    try_binlog(&source).await?;
+    check_binlog_login(&source).await?;
     match (&args.config, &args.follower) {
-        (Some(config), _) => for_cluster(args, &source, config).await,
-        (None, Some(follower)) => for_server(args, &source, follower).await,
+        (Some(config), _) => copy_to_new_cluster(args, &source, config).await,
+        (None, Some(follower)) => copy_to_server(args, &source, follower).await,
         (None, None) => bail!("specify either --config or --follower"),
     }
 }
 
-async fn for_cluster(args: &CopyArgs, source: &SideFile, config: &Path) -> anyhow::Result<()> {
-    let scratch = Scratch::new(&Config::load(config)?).await?;
-    let socket = scratch.socket.clone();
-    let target: OpenSession = Arc::new(move || {
+async fn copy_to_new_cluster(
+    args: &CopyArgs,
+    source: &SideConfig,
+    config: &Path,
+) -> anyhow::Result<()> {
+    let temp = TempServer::new(&Config::load(config)?).await?;
+    let socket = temp.socket.clone();
+    let target: SessionFactory = Arc::new(move || {
         let socket = socket.clone();
-        Box::pin(async move { Session::open(&TokioNet, &socket, &scratch::login()).await })
+        Box::pin(
+            async move { AdminSession::open(&TokioNet, &socket, &temp_server::root_login()).await },
+        )
     });
     let work = async {
-        let (process, mut session) = scratch.start().await?;
+        let (process, mut session) = temp.start().await?;
         copy(args, source, target, &mut session).await?;
-        scratch
-            .finish((process, session), &source.binlog()?.login)
+        temp.finish((process, session), &source.binlog()?.login)
             .await
     };
-    let done = unless_interrupted("interrupted", Box::pin(work)).await;
-    scratch.remove().await?;
-    done?;
+    let result = unless_interrupted("interrupted", Box::pin(work)).await;
+    temp.remove().await?;
+    result?;
     println!(
         "The data directory is ready. Start this node with --bootstrap, then start the other \
          nodes. The cluster will be read-only and follow the source; `quorate status` shows its \
@@ -101,34 +106,38 @@ async fn for_cluster(args: &CopyArgs, source: &SideFile, config: &Path) -> anyho
     Ok(())
 }
 
-async fn for_server(args: &CopyArgs, source: &SideFile, follower: &Path) -> anyhow::Result<()> {
+async fn copy_to_server(
+    args: &CopyArgs,
+    source: &SideConfig,
+    follower: &Path,
+) -> anyhow::Result<()> {
     let mut follower = Side::read(follower)?;
     ensure!(
-        follower.file.nodes.is_empty(),
+        follower.config.nodes.is_empty(),
         "the initial copy for a cluster must be taken before the cluster is bootstrapped; pass the \
          config file of its first node as --config"
     );
-    let has = follower.look().await?.executed;
+    let executed = follower.fetch_state().await?.executed;
     ensure!(
-        has.is_empty(),
-        "{follower} has already executed transactions ({has}). If it holds no data, clear them \
+        executed.is_empty(),
+        "{follower} has already executed transactions ({executed}). If it holds no data, clear them \
          with RESET BINARY LOGS AND GTIDS (RESET MASTER on MySQL 8.0)"
     );
-    let login = follower.file.sql()?.clone();
+    let login = follower.config.sql()?.clone();
     let mut session = connect(&login).await?;
-    let copied = copy(args, source, sessions(&login).await?, &mut session).await;
+    let copied = copy(args, source, session_factory(&login).await?, &mut session).await;
     copied.context("the initial copy failed (drop the partially copied data before retrying)")?;
     follow(&mut Side::read(&args.source)?, &mut follower).await
 }
 
 /// Returns a factory that opens all sessions at the first reachable address, because a consistent
 /// snapshot requires a single server.
-async fn sessions(login: &Login) -> anyhow::Result<OpenSession> {
-    let (_, address) = Session::of_source(&TokioNet, &login.login).await?;
-    let (endpoint, options) = address.way(&login.login)?;
+async fn session_factory(login: &SideLogin) -> anyhow::Result<SessionFactory> {
+    let (_, address) = AdminSession::connect_to_source(&TokioNet, &login.login).await?;
+    let (endpoint, options) = address.connect_params(&login.login)?;
     Ok(Arc::new(move || {
         let (endpoint, options) = (endpoint.clone(), options.clone());
-        Box::pin(async move { Session::open(&TokioNet, &endpoint, &options).await })
+        Box::pin(async move { AdminSession::open(&TokioNet, &endpoint, &options).await })
     }))
 }
 
@@ -137,14 +146,14 @@ async fn sessions(login: &Login) -> anyhow::Result<OpenSession> {
 /// changed the target's accounts.
 async fn copy(
     args: &CopyArgs,
-    source: &SideFile,
-    target: OpenSession,
-    own: &mut Session,
+    source: &SideConfig,
+    target: SessionFactory,
+    target_session: &mut AdminSession,
 ) -> anyhow::Result<()> {
-    let began = Instant::now();
-    let source = sessions(source.sql()?).await?;
-    compare_settings(&mut source().await?, own, args.config.is_some()).await?;
-    let copy = FirstCopy {
+    let started_at = Instant::now();
+    let source = session_factory(source.sql()?).await?;
+    compare_settings(&mut source().await?, target_session, args.config.is_some()).await?;
+    let copy = InitialCopy {
         source,
         target,
         threads: args.threads.into(),
@@ -154,12 +163,12 @@ async fn copy(
     let copied = tokio::select! {
         biased;
         copied = Box::pin(copy.run(&progress)) => copied?,
-        never = say(&progress) => match never {},
+        never = print_progress(&progress) => match never {},
     };
     if !copied.executed.is_empty() {
-        own.count_as_executed(&copied.executed).await?;
+        target_session.mark_as_executed(&copied.executed).await?;
     }
-    let executed = own.gtid_executed().await?;
+    let executed = target_session.gtid_executed().await?;
     ensure!(
         executed == copied.executed,
         "the copy has executed transactions that are not in the source's snapshot: {}",
@@ -168,61 +177,65 @@ async fn copy(
     for note in &copied.notes {
         eprintln!("note: {note}");
     }
-    let (done, seconds) = (progress.borrow().clone(), began.elapsed().as_secs());
+    let (totals, seconds) = (progress.borrow().clone(), started_at.elapsed().as_secs());
     println!(
         "Copied and verified {} rows ({}) in {seconds} s.",
-        done.rows,
-        size(done.bytes)
+        totals.rows,
+        format_size(totals.bytes)
     );
     Ok(())
 }
 
-async fn say(progress: &watch::Sender<CopyProgress>) -> std::convert::Infallible {
-    let mut lines = Progress::new();
+async fn print_progress(progress: &watch::Sender<CopyProgress>) -> std::convert::Infallible {
+    let mut printer = ProgressReporter::new();
     loop {
-        sleep(LOOK).await;
-        let now = progress.borrow().clone();
-        let (doing, rows, bytes) = (now.doing, now.rows, size(now.bytes));
-        let about = now.rows_in_all.max(rows);
-        lines.say(|| format!("{doing}: {rows} of about {about} rows, {bytes}"));
+        sleep(PROGRESS_INTERVAL).await;
+        let current = progress.borrow().clone();
+        let (phase, rows, bytes) = (current.phase, current.rows, format_size(current.bytes));
+        let estimated_rows = current.total_rows.max(rows);
+        printer.report(|| format!("{phase}: {rows} of about {estimated_rows} rows, {bytes}"));
     }
 }
 
 /// Requires row-based logging on the source, and prints a note for each setting that is unsafe or
 /// differs between the sides.
 async fn compare_settings(
-    source: &mut Session,
-    target: &mut Session,
-    is_scratch: bool,
+    source: &mut AdminSession,
+    target: &mut AdminSession,
+    is_temp_server: bool,
 ) -> anyhow::Result<()> {
-    let (theirs, mut ours) = (
+    let (on_source, mut on_target) = (
         source.global_variables().await?,
         target.global_variables().await?,
     );
     ensure!(
-        theirs
+        on_source
             .get("binlog_format")
             .is_none_or(|format| format == "ROW"),
         "the source does not use row-based logging, so its statements could have different effects \
          on the follower; set binlog_format=ROW on the source and make the applications reconnect"
     );
     // A Quorate cluster does not need `sync_binlog=1`: its Raft log provides durability.
-    if theirs.get("sync_binlog").is_some_and(|every| every != "1") && !source.has_a_node().await? {
+    if on_source
+        .get("sync_binlog")
+        .is_some_and(|value| value != "1")
+        && !source.is_managed_by_node().await?
+    {
         eprintln!(
             "note: set sync_binlog=1 on the source; otherwise a power loss can make it lose \
              transactions that the follower has already applied"
         );
     }
-    if is_scratch {
+    if is_temp_server {
         // The temporary server disables the event scheduler only for the duration of the copy.
-        ours.insert("event_scheduler".to_owned(), "ON".to_owned());
+        on_target.insert("event_scheduler".to_owned(), "ON".to_owned());
     }
-    for name in NOTICED {
-        if let (Some(theirs), Some(ours)) = (theirs.get(name), ours.get(name))
-            && theirs != ours
+    for name in COMPARED_VARIABLES {
+        if let (Some(on_source), Some(on_target)) = (on_source.get(name), on_target.get(name))
+            && on_source != on_target
         {
             eprintln!(
-                "note: {name} is '{theirs}' on the source but '{ours}' on the follower. Settings \
+                "note: {name} is '{on_source}' on the source but '{on_target}' on the follower. Settings \
                  are not copied; see mysqld.extra"
             );
         }

@@ -4,51 +4,58 @@
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
-use quorate_mysqld::{ControlError, SOURCE_CHANNEL, Session, SourceChannel, Version};
+use quorate_mysqld::{AdminSession, AdminSessionError, SOURCE_CHANNEL, SourceChannel, Version};
 use quorate_net::{Endpoint, TokioNet};
-use quorate_types::{Gtid, GtidSet, chain};
+use quorate_types::{Gtid, GtidSet, error_chain};
 use tokio::time::timeout;
 
-use super::file::{Login, SideFile};
-use super::standing::{Count, Follows, Handover, Inside, Standing, transactions};
+use super::side_config::{SideConfig, SideLogin};
+use super::state::{
+    PendingWork, ReplicationStatus, SideState, TransactionScope, WriteHandover, describe_gtids,
+};
 
 /// Timeout of one operation. It is long because a replication channel stops only after its open
 /// transactions have finished.
-const ANSWER_MAX: Duration = Duration::from_secs(60);
+const OPERATION_TIMEOUT: Duration = Duration::from_secs(60);
 /// MySQL's "Access denied; you need the privilege" error code, which managed cloud servers return.
-const NOT_ALLOWED: u16 = 1227;
-const TO_SET: [&str; 1] = ["SYSTEM_VARIABLES_ADMIN"];
-const TO_FOLLOW: [&str; 2] = ["REPLICATION_SLAVE_ADMIN", "RELOAD"];
+const ER_SPECIFIC_ACCESS_DENIED: u16 = 1227;
+const SET_GLOBAL_PRIVILEGES: [&str; 1] = ["SYSTEM_VARIABLES_ADMIN"];
+const REPLICATION_PRIVILEGES: [&str; 2] = ["REPLICATION_SLAVE_ADMIN", "RELOAD"];
 
 /// SQL client for a standalone server that acts as source or follower.
-pub(super) struct Server {
-    login: Login,
+pub(super) struct ServerSide {
+    login: SideLogin,
     /// The cached session. It is taken out during a call, so that a cancelled call does not leave a
     /// half-used session behind.
-    session: Option<Session>,
+    session: Option<AdminSession>,
 }
 
-pub(super) async fn connect(login: &Login) -> anyhow::Result<Session> {
-    Ok(Session::of_source(&TokioNet, &login.login).await?.0)
+pub(super) async fn connect(login: &SideLogin) -> anyhow::Result<AdminSession> {
+    Ok(AdminSession::connect_to_source(&TokioNet, &login.login)
+        .await?
+        .0)
 }
 
 /// Checks that the other side could log in to replicate from `side`. Privileges are checked only on
 /// a standalone server, because a cluster's feed has none.
-pub(super) async fn try_binlog(side: &SideFile) -> anyhow::Result<()> {
+pub(super) async fn check_binlog_login(side: &SideConfig) -> anyhow::Result<()> {
     let log_in = async {
         let mut session = connect(side.binlog()?).await?;
         if side.nodes.is_empty() {
-            must_have(&mut session, &["REPLICATION SLAVE"]).await?;
+            require_privileges(&mut session, &["REPLICATION SLAVE"]).await?;
         }
         anyhow::Ok(())
     };
-    log_in
-        .await
-        .with_context(|| format!("failed to log in to {} with the replication account", side.name))
+    log_in.await.with_context(|| {
+        format!(
+            "failed to log in to {} with the replication account",
+            side.name
+        )
+    })
 }
 
-impl Server {
-    pub(super) fn new(login: Login) -> Self {
+impl ServerSide {
+    pub(super) fn new(login: SideLogin) -> Self {
         Self {
             login,
             session: None,
@@ -57,82 +64,101 @@ impl Server {
 
     /// Runs `work` with a timeout on the cached session, first connecting and validating the server
     /// if necessary.
-    async fn with<T>(
+    async fn with_session<T>(
         &mut self,
-        work: impl AsyncFnOnce(&mut Session) -> anyhow::Result<T>,
+        work: impl AsyncFnOnce(&mut AdminSession) -> anyhow::Result<T>,
     ) -> anyhow::Result<T> {
         let mut session = match self.session.take() {
             Some(session) => session,
             None => {
                 let mut session = connect(&self.login).await?;
-                must_be_alone(&mut session).await?;
+                validate_standalone(&mut session).await?;
                 session
             }
         };
-        let done = timeout(ANSWER_MAX, work(&mut session)).await;
-        let done = done.map_err(|_| anyhow!("timed out waiting for the server"))??;
+        let result = timeout(OPERATION_TIMEOUT, work(&mut session)).await;
+        let result = result.map_err(|_| anyhow!("timed out waiting for the server"))??;
         self.session = Some(session);
-        Ok(done)
+        Ok(result)
     }
 
-    pub(super) async fn look(&mut self) -> anyhow::Result<Standing> {
-        self.with(async |session| {
-            let follows = match session.channel_status().await? {
-                Some(channel) => Some(Follows {
+    pub(super) async fn fetch_state(&mut self) -> anyhow::Result<SideState> {
+        self.with_session(async |session| {
+            let replication = match session.source_channel_status().await? {
+                Some(channel) => Some(ReplicationStatus {
                     is_receiving: channel.receiving,
                     is_stuck: channel.is_stuck() || channel.is_refused,
-                    trouble: channel.trouble(),
+                    error: channel.error_message(),
                     is_applying: channel.applying,
                     is_refused: channel.is_refused,
                     source_uuid: channel.source_uuid,
                 }),
                 // Managed cloud services set up replication with their own procedures, on another
                 // channel.
-                None => session.applying_channels().await?.first().map(|_| Follows {
-                    is_receiving: true,
-                    is_applying: true,
-                    ..Follows::default()
-                }),
+                None => session
+                    .applying_channels()
+                    .await?
+                    .first()
+                    .map(|_| ReplicationStatus {
+                        is_receiving: true,
+                        is_applying: true,
+                        ..ReplicationStatus::default()
+                    }),
             };
-            Ok(Standing {
-                takes_writes: !session.is_read_only().await?,
+            Ok(SideState {
+                accepts_writes: !session.is_read_only().await?,
                 executed: session.gtid_executed().await?,
-                follows,
+                replication,
             })
         })
         .await
     }
 
     /// Returns the GTIDs received from the source, whether applied or not.
-    pub(super) async fn received(&mut self) -> anyhow::Result<GtidSet> {
-        self.with(async |session| Ok(session.channel_status().await?.unwrap_or_default().received))
-            .await
+    pub(super) async fn received_gtids(&mut self) -> anyhow::Result<GtidSet> {
+        self.with_session(async |session| {
+            Ok(session
+                .source_channel_status()
+                .await?
+                .unwrap_or_default()
+                .received)
+        })
+        .await
     }
 
     /// Makes the server read-only, also across restarts. Returns once no commit is in flight.
     pub(super) async fn stop_writes(&mut self) -> anyhow::Result<()> {
-        self.with(async |session| match session.stay_read_only().await {
-            Err(error) if error.server_code() == Some(NOT_ALLOWED) => {
+        self.with_session(async |session| match session.persist_read_only().await {
+            Err(error) if error.server_code() == Some(ER_SPECIFIC_ACCESS_DENIED) => {
                 if session.is_read_only().await? {
-                    eprintln!("The server has read_only set, which does not block accounts with \
-                         SUPER or CONNECTION_ADMIN.");
+                    eprintln!(
+                        "The server has read_only set, which does not block accounts with \
+                         SUPER or CONNECTION_ADMIN."
+                    );
                     return Ok(());
                 }
                 bail!(
                     "the account does not have the privilege to stop writes ({}). Set read_only=ON \
                      through the cloud provider, or stop the applications and pass \
                      --writes-are-stopped",
-                    chain(&error)
+                    error_chain(&error)
                 )
             }
-            Err(ControlError::InFlight) => {
+            Err(AdminSessionError::CommitsInFlight) => {
                 bail!("a long-running statement or LOCK TABLES is blocking super_read_only")
             }
             stopped => {
                 stopped?;
-                if session.variable("persisted_globals_load").await?.as_deref() == Some("0") {
-                    eprintln!("The server would accept writes again after a restart; add \
-                         super_read_only=ON to its options.");
+                if session
+                    .global_variable("persisted_globals_load")
+                    .await?
+                    .as_deref()
+                    == Some("0")
+                {
+                    eprintln!(
+                        "The server would accept writes again after a restart; add \
+                         super_read_only=ON to its options."
+                    );
                 }
                 Ok(())
             }
@@ -141,63 +167,80 @@ impl Server {
     }
 
     pub(super) async fn variable(&mut self, name: &'static str) -> anyhow::Result<String> {
-        self.with(async |session| Ok(session.variable(name).await?.unwrap_or_default()))
-            .await
+        self.with_session(async |session| {
+            Ok(session.global_variable(name).await?.unwrap_or_default())
+        })
+        .await
     }
 
-    pub(super) async fn set(&mut self, name: &'static str, value: u64) -> anyhow::Result<()> {
+    pub(super) async fn set_variable(
+        &mut self,
+        name: &'static str,
+        value: u64,
+    ) -> anyhow::Result<()> {
         let sql = format!("SET GLOBAL {name}={value}");
-        self.with(async |session| Ok(session.run("set a variable", &sql).await.map(drop)?))
-            .await
+        self.with_session(async |session| {
+            Ok(session.run("set a variable", &sql).await.map(drop)?)
+        })
+        .await
     }
 
     pub(super) async fn has_schemas(&mut self) -> anyhow::Result<bool> {
         let sql = "SELECT 1 FROM information_schema.SCHEMATA \
                    WHERE SCHEMA_NAME NOT IN ('mysql', 'sys', 'information_schema', 'performance_schema') LIMIT 1";
-        self.with(async |session| Ok(!session.run("list the schemas", sql).await?.rows.is_empty()))
-            .await
-    }
-
-    pub(super) async fn skip(&mut self, gtid: Gtid) -> anyhow::Result<()> {
-        self.with(async |session| {
-            let channel = session.channel_status().await?.unwrap_or_default();
-            ensure!(
-                channel.is_stuck_at(gtid),
-                "replication on the server is not stuck at {gtid}; see `quorate follow status`"
-            );
-            session.commit_empty(gtid).await?;
-            Ok(session.apply_again().await?)
+        self.with_session(async |session| {
+            Ok(!session.run("list the schemas", sql).await?.rows.is_empty())
         })
         .await
     }
 
-    pub(super) async fn inside(&mut self, count: Count) -> anyhow::Result<Inside> {
-        self.with(async |session| {
-            let lacks = lacking(session, &["XA_RECOVER_ADMIN", "CONNECTION_ADMIN"]).await?;
-            let may = |privilege| !lacks.contains(&privilege);
-            let end = count == Count::OpenAndEnd && may("CONNECTION_ADMIN");
+    pub(super) async fn skip(&mut self, gtid: Gtid) -> anyhow::Result<()> {
+        self.with_session(async |session| {
+            let channel = session.source_channel_status().await?.unwrap_or_default();
+            ensure!(
+                channel.is_stuck_at(gtid),
+                "replication on the server is not stuck at {gtid}; see `quorate follow status`"
+            );
+            session.commit_empty_with_gtid(gtid).await?;
+            Ok(session.restart_source_applier().await?)
+        })
+        .await
+    }
+
+    pub(super) async fn fetch_pending_work(
+        &mut self,
+        scope: TransactionScope,
+    ) -> anyhow::Result<PendingWork> {
+        self.with_session(async |session| {
+            let missing =
+                missing_privileges(session, &["XA_RECOVER_ADMIN", "CONNECTION_ADMIN"]).await?;
+            let has_privilege = |privilege| !missing.contains(&privilege);
+            let kill_sessions =
+                scope == TransactionScope::OpenAndKill && has_privilege("CONNECTION_ADMIN");
             // Check open transactions before prepared ones, because an open one may become prepared
             // in between.
-            let is_open = count != Count::Prepared && session.has_open_writes(end).await?;
-            Ok(Inside {
+            let is_open = scope != TransactionScope::Prepared
+                && session.has_open_writes(kill_sessions).await?;
+            Ok(PendingWork {
                 // Without XA_RECOVER_ADMIN, rely on the other side, which has the same prepared
                 // transactions.
-                may_commit: is_open || may("XA_RECOVER_ADMIN") && session.has_prepared().await?,
+                may_commit: is_open
+                    || has_privilege("XA_RECOVER_ADMIN") && session.has_prepared_xa().await?,
                 disabled_events: session.disabled_events(true).await?,
             })
         })
         .await
     }
 
-    /// Checks that the account has the privileges for [`Self::open`], so that it does not fail
+    /// Checks that the account has the privileges for [`Self::enable_writes`], so that it does not fail
     /// halfway.
-    pub(super) async fn may_open(&mut self) -> anyhow::Result<()> {
-        self.with(async |session| {
+    pub(super) async fn check_can_enable_writes(&mut self) -> anyhow::Result<()> {
+        self.with_session(async |session| {
             if session.is_read_only().await? {
-                must_have(session, &TO_SET).await?;
+                require_privileges(session, &SET_GLOBAL_PRIVILEGES).await?;
             }
-            if session.channel_status().await?.is_some() {
-                must_have(session, &TO_FOLLOW).await?;
+            if session.source_channel_status().await?.is_some() {
+                require_privileges(session, &REPLICATION_PRIVILEGES).await?;
             }
             Ok(())
         })
@@ -205,30 +248,38 @@ impl Server {
     }
 
     /// Checks that the account has the privileges for [`Self::follow`].
-    pub(super) async fn may_follow(&mut self) -> anyhow::Result<()> {
-        self.with(async |session| must_have(session, &[&TO_SET[..], &TO_FOLLOW].concat()).await)
+    pub(super) async fn check_can_follow(&mut self) -> anyhow::Result<()> {
+        self.with_session(async |session| {
+            require_privileges(
+                session,
+                &[&SET_GLOBAL_PRIVILEGES[..], &REPLICATION_PRIVILEGES].concat(),
+            )
             .await
+        })
+        .await
     }
 
     /// Stops replication and enables writes. Fails if the server is missing a transaction that
     /// `handover` requires.
-    pub(super) async fn open(&mut self, handover: &Handover) -> anyhow::Result<()> {
-        self.with(async |session| {
-            let lacks = handover.needed.difference(&session.gtid_executed().await?);
-            if !lacks.is_empty() {
-                bail!("the server is missing {}", transactions(&lacks));
+    pub(super) async fn enable_writes(&mut self, handover: &WriteHandover) -> anyhow::Result<()> {
+        self.with_session(async |session| {
+            let missing = handover
+                .required_gtids
+                .difference(&session.gtid_executed().await?);
+            if !missing.is_empty() {
+                bail!("the server is missing {}", describe_gtids(&missing));
             }
-            let has_followed = session.channel_status().await?.is_some();
-            if has_followed {
-                session.forget_followed().await?;
+            let had_channel = session.source_channel_status().await?.is_some();
+            if had_channel {
+                session.remove_source_channel().await?;
             }
             if session.is_read_only().await? {
-                session.stay_writable().await?;
+                session.persist_writable().await?;
             }
-            if has_followed && let Err(error) = tidy_up(session, handover).await {
+            if had_channel && let Err(error) = clean_up_after_following(session, handover).await {
                 eprintln!(
                     "Check the scheduled events, which may still be disabled: {}",
-                    chain(&error)
+                    error_chain(&error)
                 );
             }
             Ok(())
@@ -236,69 +287,95 @@ impl Server {
         .await
     }
 
-    pub(super) async fn follow(&mut self, source: &Login) -> anyhow::Result<()> {
-        let (_, address) = Session::of_source(&TokioNet, &source.login).await?;
-        let place = |address: &String| {
+    pub(super) async fn follow(&mut self, source: &SideLogin) -> anyhow::Result<()> {
+        let (_, address) = AdminSession::connect_to_source(&TokioNet, &source.login).await?;
+        let host_and_port = |address: &String| {
             let endpoint = Endpoint::Tcp(address.clone());
             Some((endpoint.host()?.to_owned(), endpoint.port()?))
         };
-        let all: Vec<_> = source.login.addresses.iter().filter_map(place).collect();
+        let all_addresses: Vec<_> = source
+            .login
+            .addresses
+            .iter()
+            .filter_map(host_and_port)
+            .collect();
         let channel = SourceChannel {
             login: &source.login,
             address: &address,
             files: &source.files,
         };
         self.stop_writes().await?;
-        self.with(async |session| {
-            let followed = session.follow_source_alone(channel, &all).await;
-            followed.with_context(|| format!("failed to set up replication channel {SOURCE_CHANNEL}"))
+        self.with_session(async |session| {
+            let followed = session
+                .follow_source_standalone(channel, &all_addresses)
+                .await;
+            followed
+                .with_context(|| format!("failed to set up replication channel {SOURCE_CHANNEL}"))
         })
         .await
     }
 }
 
-async fn tidy_up(session: &mut Session, handover: &Handover) -> Result<(), ControlError> {
+async fn clean_up_after_following(
+    session: &mut AdminSession,
+    handover: &WriteHandover,
+) -> Result<(), AdminSessionError> {
     session.take_over_events(&handover.disabled_events).await?;
-    session.forget_other_addresses().await
+    session.remove_failover_addresses().await
 }
 
-async fn lacking(
-    session: &mut Session,
+async fn missing_privileges(
+    session: &mut AdminSession,
     wanted: &[&'static str],
 ) -> anyhow::Result<Vec<&'static str>> {
-    let held = session.global_privileges().await?;
-    let has = |name: &str| held.iter().any(|one| one == name);
-    let by_super = |name: &str| name.ends_with("_ADMIN") && !name.starts_with("XA") && has("SUPER");
+    let granted = session.global_privileges().await?;
+    let has = |name: &str| granted.iter().any(|privilege| privilege == name);
+    let implied_by_super =
+        |name: &str| name.ends_with("_ADMIN") && !name.starts_with("XA") && has("SUPER");
     Ok(wanted
         .iter()
         .copied()
-        .filter(|name| !has(name) && !by_super(name))
+        .filter(|name| !has(name) && !implied_by_super(name))
         .collect())
 }
 
-async fn must_have(session: &mut Session, wanted: &[&'static str]) -> anyhow::Result<()> {
-    let lacks = lacking(session, wanted).await?;
-    ensure!(lacks.is_empty(), "the account is missing these privileges: {}", lacks.join(", "));
+async fn require_privileges(
+    session: &mut AdminSession,
+    wanted: &[&'static str],
+) -> anyhow::Result<()> {
+    let missing = missing_privileges(session, wanted).await?;
+    ensure!(
+        missing.is_empty(),
+        "the account is missing these privileges: {}",
+        missing.join(", ")
+    );
     Ok(())
 }
 
 /// Checks that the server is a supported standalone MySQL with GTIDs enabled. A server that belongs
 /// to a cluster is rejected, because its node would revert any change and the cluster would accept
 /// writes again.
-async fn must_be_alone(session: &mut Session) -> anyhow::Result<()> {
-    if session.has_a_node().await? {
-        bail!("the server belongs to a Quorate cluster; list the cluster's nodes in a [cluster] section");
+async fn validate_standalone(session: &mut AdminSession) -> anyhow::Result<()> {
+    if session.is_managed_by_node().await? {
+        bail!(
+            "the server belongs to a Quorate cluster; list the cluster's nodes in a [cluster] section"
+        );
     }
-    let version = Version::parse(&session.variable("version").await?.unwrap_or_default())?;
+    let version = Version::parse(
+        &session
+            .global_variable("version")
+            .await?
+            .unwrap_or_default(),
+    )?;
     ensure!(
         version.major >= 8,
         "the server runs MySQL {version}; upgrade it to 8.0 first"
     );
-    if let Some(filter) = session.filters(version).await? {
+    if let Some(filter) = session.check_filters(version).await? {
         bail!("the server filters replication: {filter}");
     }
-    must_have(session, &["PROCESS"]).await?;
-    match session.variable("gtid_mode").await?.as_deref() {
+    require_privileges(session, &["PROCESS"]).await?;
+    match session.global_variable("gtid_mode").await?.as_deref() {
         Some("ON") => Ok(()),
         _ => bail!(
             "the server must have gtid_mode=ON; see \"Enabling GTID Transactions Online\" in the \

@@ -7,8 +7,8 @@ use quorate_types::Gtid;
 
 use super::side::Side;
 
-const LOOK: Duration = Duration::from_millis(200);
-const LOOKS: u32 = 50;
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const MAX_POLLS: u32 = 50;
 
 /// Skip a transaction that the follower cannot apply, and resume replication.
 ///
@@ -28,18 +28,29 @@ pub(crate) struct SkipArgs {
 
 pub(super) async fn run(args: &SkipArgs) -> anyhow::Result<()> {
     let (mut follower, gtid) = (Side::read(&args.follower)?, args.gtid);
-    let before = follower.look().await?.follows.unwrap_or_default().trouble;
+    let old_error = follower
+        .fetch_state()
+        .await?
+        .replication
+        .unwrap_or_default()
+        .error;
     follower.skip(gtid).await?;
-    println!("Skipped {gtid}: it is marked as executed, but its changes are missing on the \
-         follower. The error was: {before}");
+    println!(
+        "Skipped {gtid}: it is marked as executed, but its changes are missing on the \
+         follower. The error was: {old_error}"
+    );
     // A cluster takes a few seconds to restart its applier. Wait for that, so that later commands
     // do not see the old error.
-    for _ in 0..LOOKS {
-        let now = follower.look().await?.follows.unwrap_or_default();
-        if !now.is_stuck || now.trouble != before {
+    for _ in 0..MAX_POLLS {
+        let replication = follower
+            .fetch_state()
+            .await?
+            .replication
+            .unwrap_or_default();
+        if !replication.is_stuck || replication.error != old_error {
             break;
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }

@@ -5,8 +5,8 @@ use anyhow::{Context, bail, ensure};
 use quorate_types::GtidSet;
 
 use super::server::connect;
-use super::side::{Side, Sides};
-use super::standing::transactions;
+use super::side::{Side, SidesArgs};
+use super::state::describe_gtids;
 
 /// Start replication on a cluster or server that already has an earlier state of the source's data.
 ///
@@ -16,7 +16,7 @@ use super::standing::transactions;
 #[derive(Debug, clap::Args)]
 pub(crate) struct StartArgs {
     #[command(flatten)]
-    sides: Sides,
+    sides: SidesArgs,
     /// Ignore these transactions, which exist only on the follower and changed no data (such as
     /// FLUSH).
     #[arg(long, value_name = "GTIDS")]
@@ -31,38 +31,38 @@ pub(super) async fn run(args: &StartArgs) -> anyhow::Result<()> {
     let (mut source, mut follower) = args.sides.read().await?;
     let ignored = args.ignore.clone().unwrap_or_default();
     ensure!(
-        !follower.has_unnamed_data().await?,
+        !follower.has_data_without_gtids().await?,
         "{follower} has schemas but no GTIDs, probably from an interrupted copy; drop the schemas \
          and run `quorate follow copy`"
     );
-    let standing = follower.look().await?;
-    if let Some(refused) = standing
-        .follows
-        .filter(|one| one.is_refused && !args.assume_no_data_loss)
+    let state = follower.fetch_state().await?;
+    if let Some(refused) = state
+        .replication
+        .filter(|replication| replication.is_refused && !args.assume_no_data_loss)
     {
         bail!(
             "cannot safely resume replication on {follower}: {}. A source that has lost \
              transactions reuses their GTIDs, which no check can detect. Take a new copy, or pass \
              --assume-no-data-loss",
-            refused.trouble
+            refused.error
         );
     }
-    let takes_writes = standing.takes_writes;
+    let accepts_writes = state.accepts_writes;
     // Otherwise, swapping the two files by mistake would stop the only side that accepts writes.
     ensure!(
-        !takes_writes || source.look().await?.takes_writes,
+        !accepts_writes || source.fetch_state().await?.accepts_writes,
         "{follower} accepts writes, but {source} does not. Swap --source and --follower, or move \
          the writes with `quorate follow switch`"
     );
-    must_fit(&mut source, &mut follower, &ignored).await?;
-    follower.may_follow(&mut source).await?;
-    if takes_writes {
-        let closed = async {
+    check_gtids_compatible(&mut source, &mut follower, &ignored).await?;
+    follower.check_can_follow(&mut source).await?;
+    if accepts_writes {
+        let stop_and_recheck = async {
             follower.stop_writes().await?;
-            must_fit(&mut source, &mut follower, &ignored).await
+            check_gtids_compatible(&mut source, &mut follower, &ignored).await
         };
-        if let Err(error) = closed.await {
-            return Err(follower.reopen(error).await);
+        if let Err(error) = stop_and_recheck.await {
+            return Err(follower.undo_stop_writes(error).await);
         }
     }
     follow(&mut source, &mut follower).await
@@ -79,34 +79,38 @@ pub(super) async fn follow(source: &mut Side, follower: &mut Side) -> anyhow::Re
 
 /// Checks that the follower has no transactions that the source is missing (apart from `ignored`),
 /// and that the source's binlogs still contain every transaction that the follower needs.
-pub(super) async fn must_fit(
+pub(super) async fn check_gtids_compatible(
     source: &mut Side,
     follower: &mut Side,
     ignored: &GtidSet,
 ) -> anyhow::Result<()> {
     // Read the follower first, so that it cannot appear to be ahead of the source.
-    let has = follower.look().await?.executed;
-    let of_source = source.look().await?.executed;
-    let own = has.difference(&of_source).difference(ignored);
-    if !own.is_empty() {
+    let follower_gtids = follower.fetch_state().await?.executed;
+    let source_gtids = source.fetch_state().await?.executed;
+    let errant = follower_gtids.difference(&source_gtids).difference(ignored);
+    if !errant.is_empty() {
         bail!(
             "{follower} cannot follow {source}: it has {} that the source does not have. Keep \
              applications away from the follower, save these transactions (with mysqlbinlog, or \
              `quorate binlog export --exclude-gtids {}`), and start over with `quorate follow copy`. If \
              they changed no data, pass them to --ignore",
-            transactions(&own),
-            has.intersection(&of_source)
+            describe_gtids(&errant),
+            follower_gtids.intersection(&source_gtids)
         );
     }
-    let log_in = connect(source.file.binlog()?).await;
-    let mut session = log_in.with_context(|| format!("failed to log in to {source} with the \
-         replication account"))?;
-    let purged = session.gtid_purged().await?.difference(&has);
+    let connected = connect(source.config.binlog()?).await;
+    let mut session = connected.with_context(|| {
+        format!(
+            "failed to log in to {source} with the \
+         replication account"
+        )
+    })?;
+    let purged = session.gtid_purged().await?.difference(&follower_gtids);
     ensure!(
         purged.is_empty(),
         "{follower} is missing {} that {source} no longer has in its binlogs; take a new copy with \
          `quorate follow copy`",
-        transactions(&purged)
+        describe_gtids(&purged)
     );
     Ok(())
 }

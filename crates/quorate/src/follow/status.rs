@@ -2,7 +2,7 @@
 
 use anyhow::ensure;
 
-use super::side::Sides;
+use super::side::SidesArgs;
 
 /// Show which side accepts writes, and how far the follower lags behind.
 ///
@@ -11,29 +11,33 @@ use super::side::Sides;
 #[derive(Debug, clap::Args)]
 pub(crate) struct StatusArgs {
     #[command(flatten)]
-    sides: Sides,
+    sides: SidesArgs,
 }
 
 pub(super) async fn run(args: &StatusArgs) -> anyhow::Result<()> {
     let (mut source, mut follower) = args.sides.read().await?;
-    let (of_source, of_follower) = (source.look().await?, follower.look().await?);
-    for (side, standing) in [(&source, &of_source), (&follower, &of_follower)] {
-        let writes = if standing.takes_writes {
+    let (source_state, follower_state) =
+        (source.fetch_state().await?, follower.fetch_state().await?);
+    for (side, state) in [(&source, &source_state), (&follower, &follower_state)] {
+        let writes = if state.accepts_writes {
             "accepts"
         } else {
             "rejects"
         };
-        let follows = if standing.follows.is_some() {
+        let follows = if state.replication.is_some() {
             "a"
         } else {
             "no"
         };
         println!("{side} {writes} writes and follows {follows} source");
     }
-    let lacks = of_source.executed.difference(&of_follower.executed).count();
-    println!("the follower is {lacks} transactions behind the source");
-    let follows = of_follower.follows.unwrap_or_default();
-    ensure!(follows.trouble.is_empty(), "{}", follows.trouble);
+    let missing = source_state
+        .executed
+        .difference(&follower_state.executed)
+        .count();
+    println!("the follower is {missing} transactions behind the source");
+    let follows = follower_state.replication.unwrap_or_default();
+    ensure!(follows.error.is_empty(), "{}", follows.error);
     ensure!(
         follows.is_receiving,
         "{follower} is not receiving transactions; see `quorate follow start`"

@@ -6,24 +6,24 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail, ensure};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::brake::Brake;
-use super::side::{Side, Sides};
-use super::standing::{Count, Handover, transactions};
+use super::side::{Side, SidesArgs};
 use super::start::follow;
-use crate::say::interrupt::{Interrupt, unless_interrupted};
-use crate::say::progress::Progress;
-use crate::say::time::duration;
+use super::state::{TransactionScope, WriteHandover, describe_gtids};
+use super::throttle::SourceThrottle;
+use crate::output::interrupt::{InterruptListener, unless_interrupted};
+use crate::output::progress::ProgressReporter;
+use crate::output::time::parse_duration_arg;
 
 /// With `--writes-are-stopped`, how long the source must commit nothing before the operator's claim
 /// is trusted.
-const QUIET: Duration = Duration::from_secs(1);
+const QUIET_PERIOD: Duration = Duration::from_secs(1);
 /// Delay between checks for open transactions. InnoDB refreshes `INNODB_TRX` only after it has not
 /// been read for 100 ms.
-const AGAIN: Duration = Duration::from_millis(110);
+const TRX_POLL_INTERVAL: Duration = Duration::from_millis(110);
 /// How long clients get to roll back their open transactions, which can no longer commit, before
 /// their sessions are killed.
-const PATIENCE: Duration = Duration::from_millis(300);
-const LAST_LOOK_MAX: Duration = Duration::from_secs(5);
+const KILL_GRACE_PERIOD: Duration = Duration::from_millis(300);
+const FINAL_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Switch writes from the source to the follower without losing a commit, then reverse the
 /// replication.
@@ -35,10 +35,10 @@ const LAST_LOOK_MAX: Duration = Duration::from_secs(5);
 #[derive(Debug, clap::Args)]
 pub(crate) struct SwitchArgs {
     #[command(flatten)]
-    sides: Sides,
+    sides: SidesArgs,
     /// Maximum write pause. Abort if the follower has not caught up this long after writes were
     /// stopped.
-    #[arg(long, value_name = "TIME", value_parser = duration, default_value = "4s")]
+    #[arg(long, value_name = "TIME", value_parser = parse_duration_arg, default_value = "4s")]
     pause: Duration,
     /// Do not throttle commits on the source server if the follower is not keeping up. The command
     /// may then wait indefinitely.
@@ -57,110 +57,131 @@ pub(crate) struct SwitchArgs {
 pub(super) async fn run(args: &SwitchArgs) -> anyhow::Result<()> {
     let (mut source, mut follower) = args.sides.read().await?;
     if !args.no_reverse_replication {
-        let may = source.may_follow(&mut follower).await;
-        may.context("reverse replication is not possible, so nothing was changed (fix the cause, \
-             or pass --no-reverse-replication)")?;
+        let checked = source.check_can_follow(&mut follower).await;
+        checked.context(
+            "reverse replication is not possible, so nothing was changed (fix the cause, \
+             or pass --no-reverse-replication)",
+        )?;
     }
-    let (of_source, of_follower) = (source.look().await?, follower.look().await?);
-    let is_open = of_source.takes_writes && !args.writes_are_stopped;
-    if of_follower.takes_writes && of_follower.follows.is_none() {
+    let (source_state, follower_state) =
+        (source.fetch_state().await?, follower.fetch_state().await?);
+    let is_writable = source_state.accepts_writes && !args.writes_are_stopped;
+    if follower_state.accepts_writes && follower_state.replication.is_none() {
         ensure!(
-            !is_open,
+            !is_writable,
             "{source} and {follower} both accept writes; see `quorate follow start`"
         );
-        let lacks = of_source
+        let missing = source_state
             .executed
-            .difference(&follower.look().await?.executed);
+            .difference(&follower.fetch_state().await?.executed);
         ensure!(
-            lacks.is_empty(),
+            missing.is_empty(),
             "{follower} accepts writes, but is missing {} from {source}",
-            transactions(&lacks)
+            describe_gtids(&missing)
         );
         println!("Writes already go to {follower}.");
     } else {
         // True if a switch in the opposite direction was interrupted, and this command undoes it.
-        let is_undone =
-            of_follower.follows.is_none() && source.follows(&follower).await? == Some(true);
+        let is_undo = follower_state.replication.is_none()
+            && source.is_following(&follower).await? == Some(true);
         ensure!(
-            of_source.follows.is_none() || is_undone,
+            source_state.replication.is_none() || is_undo,
             "{source} itself replicates from another source, which has the writes; switch from \
              that source, or stop that replication first"
         );
-        follower.must_follow(&source).await?;
-        follower.may_open().await.context("nothing was changed")?;
+        follower.ensure_no_other_source(&source).await?;
+        follower
+            .check_can_enable_writes()
+            .await
+            .context("nothing was changed")?;
         // From here on, signals are caught, so that the source is not left throttled or read-only.
-        let mut interrupt = Interrupt::new()?;
-        let mut brake = Brake::of(&source).filter(|_| !args.no_throttle);
-        let moved = async {
+        let mut interrupt = InterruptListener::new()?;
+        let mut throttle = SourceThrottle::for_source(&source).filter(|_| !args.no_throttle);
+        let switched = async {
             // An interrupted switch may have stopped the follower's replication already.
-            if of_source.takes_writes || !of_follower.executed.contains_set(&of_source.executed) {
-                get_close((&mut source, &mut follower), brake.as_mut(), &mut interrupt).await?;
+            if source_state.accepts_writes
+                || !follower_state.executed.contains_set(&source_state.executed)
+            {
+                wait_until_near(
+                    (&mut source, &mut follower),
+                    throttle.as_mut(),
+                    &mut interrupt,
+                )
+                .await?;
             }
-            follower.must_follow(&source).await?;
-            move_writes(args, (&mut source, is_open), &mut follower, &mut interrupt).await
+            follower.ensure_no_other_source(&source).await?;
+            move_writes(
+                args,
+                (&mut source, is_writable),
+                &mut follower,
+                &mut interrupt,
+            )
+            .await
         };
-        let moved = Box::pin(moved).await;
-        if let Some(brake) = brake {
-            brake.release().await;
+        let switched = Box::pin(switched).await;
+        if let Some(throttle) = throttle {
+            throttle.release().await;
         }
-        moved?;
+        switched?;
     }
     if args.no_reverse_replication {
         return Ok(());
     }
     // Signal handlers were installed above, so a signal no longer terminates the process by itself.
-    let back =
+    let reversed =
         unless_interrupted("interrupted", Box::pin(follow(&mut follower, &mut source))).await;
-    back.context("writes were switched, but reverse replication is not running yet (fix the cause \
-         and run the command again)")
+    reversed.context(
+        "writes were switched, but reverse replication is not running yet (fix the cause \
+         and run the command again)",
+    )
 }
 
 /// Waits until the follower has nearly caught up, throttling the source if a throttle is given.
-async fn get_close(
+async fn wait_until_near(
     (source, follower): (&mut Side, &mut Side),
-    brake: Option<&mut Brake>,
-    interrupt: &mut Interrupt,
+    throttle: Option<&mut SourceThrottle>,
+    interrupt: &mut InterruptListener,
 ) -> anyhow::Result<()> {
-    let watched = Side::of(follower.file.clone())?;
-    let slows = async {
-        match brake {
-            Some(brake) => brake.apply(watched).await,
+    let monitor = Side::from_config(follower.config.clone())?;
+    let throttling = async {
+        match throttle {
+            Some(throttle) => throttle.run(monitor).await,
             None => std::future::pending().await,
         }
     };
     tokio::select! {
         biased;
-        () = interrupt.came() => bail!("interrupted; writes were not switched"),
-        close = follower.catch_up(source) => close,
-        never = slows => match never {},
+        () = interrupt.recv() => bail!("interrupted; writes were not switched"),
+        caught_up = follower.catch_up(source) => caught_up,
+        never = throttling => match never {},
     }
 }
 
 async fn move_writes(
     args: &SwitchArgs,
-    (source, was_open): (&mut Side, bool),
+    (source, was_writable): (&mut Side, bool),
     follower: &mut Side,
-    interrupt: &mut Interrupt,
+    interrupt: &mut InterruptListener,
 ) -> anyhow::Result<()> {
-    let began = Instant::now();
+    let started_at = Instant::now();
     let drained = async {
         if !args.writes_are_stopped {
             // Do not cancel this call: the source could become read-only after the attempt to
             // re-enable writes.
             source.stop_writes().await?;
         }
-        let mut waits_for = "the follower did not apply the remaining transactions";
-        let left = args.pause.saturating_sub(began.elapsed());
+        let mut timeout_reason = "the follower did not apply the remaining transactions";
+        let remaining = args.pause.saturating_sub(started_at.elapsed());
         let drained = tokio::select! {
             biased;
-            () = interrupt.came() => bail!("interrupted"),
-            drained = timeout(left, drain(args, (source, follower), &mut waits_for)) => drained,
+            () = interrupt.recv() => bail!("interrupted"),
+            drained = timeout(remaining, drain(args, (source, follower), &mut timeout_reason)) => drained,
         };
-        drained.map_err(|_| anyhow!("{waits_for} within the maximum write pause (--pause)"))?
+        drained.map_err(|_| anyhow!("{timeout_reason} within the maximum write pause (--pause)"))?
     };
-    let all = match drained.await {
-        Ok(all) => all,
-        Err(error) if was_open => return Err(source.reopen(error).await),
+    let handover = match drained.await {
+        Ok(handover) => handover,
+        Err(error) if was_writable => return Err(source.undo_stop_writes(error).await),
         Err(error) => {
             return Err(error.context(format!(
                 "neither side accepts writes (run the command again, or enable writes on {source} \
@@ -168,22 +189,22 @@ async fn move_writes(
             )));
         }
     };
-    follower.open(&all).await.with_context(|| {
+    follower.enable_writes(&handover).await.with_context(|| {
         format!(
             "{source} is read-only, and {follower} has all its transactions but may not accept \
              writes yet. Run the command again, or swap the two files to fail back. If the \
              follower is lost, enable writes on the source with `quorate follow take-over`. Cause"
         )
     })?;
-    let pause = began.elapsed().as_secs_f64();
+    let pause = started_at.elapsed().as_secs_f64();
     // Skip this final check if the source has just become unreachable.
-    if let Ok(Ok(now)) = timeout(LAST_LOOK_MAX, source.look()).await {
-        let more = now.executed.difference(&all.needed);
+    if let Ok(Ok(state)) = timeout(FINAL_CHECK_TIMEOUT, source.fetch_state()).await {
+        let extra = state.executed.difference(&handover.required_gtids);
         ensure!(
-            more.is_empty() && (!now.takes_writes || args.writes_are_stopped),
+            extra.is_empty() && (!state.accepts_writes || args.writes_are_stopped),
             "{follower} now accepts writes, but writes were also re-enabled on {source}, which has \
              committed {} since; stop writes there",
-            transactions(&more)
+            describe_gtids(&extra)
         );
     }
     println!(
@@ -198,42 +219,53 @@ async fn move_writes(
 async fn drain(
     args: &SwitchArgs,
     (source, follower): (&mut Side, &mut Side),
-    waits_for: &mut &'static str,
-) -> anyhow::Result<Handover> {
-    let began = Instant::now();
-    let (all, disabled_events) = loop {
-        let ends = began.elapsed() > PATIENCE && !args.writes_are_stopped;
+    timeout_reason: &mut &'static str,
+) -> anyhow::Result<WriteHandover> {
+    let started_at = Instant::now();
+    let (source_gtids, disabled_events) = loop {
+        let should_kill = started_at.elapsed() > KILL_GRACE_PERIOD && !args.writes_are_stopped;
         // `super_read_only` does not block `XA PREPARE` and `XA COMMIT`, so wait until no open or
         // prepared transaction is left.
-        let inside = source
-            .inside(if ends { Count::OpenAndEnd } else { Count::Open })
+        let pending = source
+            .fetch_pending_work(if should_kill {
+                TransactionScope::OpenAndKill
+            } else {
+                TransactionScope::Open
+            })
             .await?;
-        let all = source.look().await?.executed;
-        follower.wait_for(&all, false, &mut Progress::new()).await?;
-        if !inside.may_commit && !follower.inside(Count::Prepared).await?.may_commit {
-            break (all, inside.disabled_events);
+        let source_gtids = source.fetch_state().await?.executed;
+        follower
+            .wait_for_gtids(&source_gtids, false, &mut ProgressReporter::new())
+            .await?;
+        if !pending.may_commit
+            && !follower
+                .fetch_pending_work(TransactionScope::Prepared)
+                .await?
+                .may_commit
+        {
+            break (source_gtids, pending.disabled_events);
         }
-        *waits_for =
+        *timeout_reason =
             "an open or prepared transaction on the source (see XA RECOVER) did not finish";
-        sleep(AGAIN).await;
+        sleep(TRX_POLL_INTERVAL).await;
     };
     if args.writes_are_stopped {
-        sleep(QUIET).await;
+        sleep(QUIET_PERIOD).await;
     }
     // Check the source again, because `read_only` does not block administrators.
-    let after = source.look().await?;
-    let more = after.executed.difference(&all);
+    let final_state = source.fetch_state().await?;
+    let extra = final_state.executed.difference(&source_gtids);
     ensure!(
-        more.is_empty(),
+        extra.is_empty(),
         "{source} has committed {} since its writes were stopped",
-        transactions(&more)
+        describe_gtids(&extra)
     );
     ensure!(
-        !after.takes_writes || args.writes_are_stopped,
+        !final_state.accepts_writes || args.writes_are_stopped,
         "writes were re-enabled on {source} during the switch"
     );
-    Ok(Handover {
-        needed: all,
+    Ok(WriteHandover {
+        required_gtids: source_gtids,
         disabled_events,
     })
 }

@@ -4,19 +4,19 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use quorate_types::{GtidSet, Writer};
+use quorate_types::{ClusterWriter, GtidSet};
 use quorate_wire::v1::FollowReply;
 use tokio::time::sleep;
 
-use super::cluster::Cluster;
-use super::file::SideFile;
-use super::server::Server;
+use super::cluster::ClusterSide;
+use super::server::ServerSide;
 use super::side::Side;
-use super::standing::transactions;
-use super::start::{follow, must_fit};
-use crate::say::progress::Progress;
+use super::side_config::SideConfig;
+use super::start::{check_gtids_compatible, follow};
+use super::state::describe_gtids;
+use crate::output::progress::ProgressReporter;
 
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Promote a follower to accept writes after its source was lost.
 ///
@@ -38,131 +38,136 @@ pub(crate) struct TakeOverArgs {
 }
 
 /// The state of a follower after it has applied everything that it can.
-struct Drained {
+struct DrainedFollower {
     executed: GtidSet,
     /// Transactions that the source is known to have committed, whether or not the follower
     /// received them.
     known: GtidSet,
     /// Message that explains whether the source may have committed further, unknown transactions.
-    later: String,
+    loss_warning: String,
 }
 
 pub(super) async fn run(args: &TakeOverArgs) -> anyhow::Result<()> {
-    let file = SideFile::read(&args.follower)?;
-    let lost = args.source.as_deref().map(Side::read).transpose()?;
-    if file.nodes.is_empty() {
-        let mut server = Server::new(file.sql()?.clone());
+    let config = SideConfig::read(&args.follower)?;
+    let old_source = args.source.as_deref().map(Side::read).transpose()?;
+    if config.nodes.is_empty() {
+        let mut server = ServerSide::new(config.sql()?.clone());
         if let Some(drained) = drain_server(&mut server).await? {
             confirm(args, &drained)?;
-            server.open(&drained.executed.into()).await?;
+            server.enable_writes(&drained.executed.into()).await?;
         }
     } else {
-        let mut cluster = Cluster::new(file.nodes);
+        let mut cluster = ClusterSide::new(config.nodes);
         if let Some(drained) = drain_cluster(&mut cluster).await? {
             confirm(args, &drained)?;
-            let opened = cluster
-                .let_write(&Writer::Clients, &drained.executed.into())
+            let result = cluster
+                .set_writer(&ClusterWriter::Clients, &drained.executed.into())
                 .await;
-            opened.context(
+            result.context(
                 "failed to confirm the take-over (the cluster may have received the request and \
                  enable writes later; run the command again)",
             )?;
         }
     }
     println!("The former follower now accepts writes and no longer follows a source.");
-    match lost {
-        Some(lost) => take_back(lost, Side::read(&args.follower)?).await,
+    match old_source {
+        Some(old_source) => demote_old_source(old_source, Side::read(&args.follower)?).await,
         None => Ok(()),
     }
 }
 
 /// Waits for the lost source to return, stops writes on it, and makes it follow the promoted side.
 /// If it cannot follow, it stays read-only.
-async fn take_back(mut lost: Side, mut new: Side) -> anyhow::Result<()> {
-    println!("Waiting for {lost} to return, in order to stop writes on it. Ctrl-C only cancels \
-         this wait.");
-    let mut progress = Progress::new();
+async fn demote_old_source(mut old_source: Side, mut promoted: Side) -> anyhow::Result<()> {
+    println!(
+        "Waiting for {old_source} to return, in order to stop writes on it. Ctrl-C only cancels \
+         this wait."
+    );
+    let mut progress = ProgressReporter::new();
     loop {
         let stop = async {
-            let (of_lost, of_new) = (lost.identity().await?, new.identity().await?);
+            let (old_id, promoted_id) = (old_source.identity().await?, promoted.identity().await?);
             // Days may have passed, and an operator may have switched the writes back in the
             // meantime.
-            if of_lost == of_new || !new.look().await?.takes_writes {
+            if old_id == promoted_id || !promoted.fetch_state().await?.accepts_writes {
                 return Ok(false);
             }
-            lost.stop_writes().await.map(|()| true)
+            old_source.stop_writes().await.map(|()| true)
         };
         match stop.await {
             Ok(true) => break,
             Ok(false) => bail!(
-                "{new} is the same as {lost}, or no longer accepts writes; nothing was stopped"
+                "{promoted} is the same as {old_source}, or no longer accepts writes; nothing was stopped"
             ),
-            Err(error) => progress.say(|| format!("waiting: {error:#}")),
+            Err(error) => progress.report(|| format!("waiting: {error:#}")),
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
     println!("The former source is back and is now read-only.");
-    must_fit(&mut new, &mut lost, &GtidSet::new()).await?;
-    follow(&mut new, &mut lost).await
+    check_gtids_compatible(&mut promoted, &mut old_source, &GtidSet::new()).await?;
+    follow(&mut promoted, &mut old_source).await
 }
 
-fn confirm(args: &TakeOverArgs, drained: &Drained) -> anyhow::Result<()> {
-    println!("The follower has {}.", transactions(&drained.executed));
-    let lacks = drained.known.difference(&drained.executed);
-    match lacks.is_empty() {
+fn confirm(args: &TakeOverArgs, drained: &DrainedFollower) -> anyhow::Result<()> {
+    println!("The follower has {}.", describe_gtids(&drained.executed));
+    let missing = drained.known.difference(&drained.executed);
+    match missing.is_empty() {
         true => println!("No known transactions of the source are missing."),
-        false => println!("The follower is missing {}.", transactions(&lacks)),
+        false => println!("The follower is missing {}.", describe_gtids(&missing)),
     }
-    println!("{}", drained.later);
+    println!("{}", drained.loss_warning);
     if !args.force {
-        bail!("nothing was changed. Pass --force to accept the loss of these transactions and \
-             enable writes");
+        bail!(
+            "nothing was changed. Pass --force to accept the loss of these transactions and \
+             enable writes"
+        );
     }
     Ok(())
 }
 
 /// Waits until the cluster has applied what it has received, or stops applying. Returns `None` if
 /// it already accepts writes.
-async fn drain_cluster(cluster: &mut Cluster) -> anyhow::Result<Option<Drained>> {
-    let mut progress = Progress::new();
+async fn drain_cluster(cluster: &mut ClusterSide) -> anyhow::Result<Option<DrainedFollower>> {
+    let mut progress = ProgressReporter::new();
     let mut known = GtidSet::new();
     let mut received = None;
     loop {
-        let reply = cluster.ask().await?;
+        let reply = cluster.fetch_status().await?;
         if reply.following.is_none() {
             return Ok(None);
         }
         let executed = GtidSet::try_from_wire(&reply.accepted_gtid_set)?;
-        let has_now = GtidSet::try_from_wire(&reply.received_gtid_set)?;
-        known.union(&has_now);
+        let received_now = GtidSet::try_from_wire(&reply.received_gtid_set)?;
+        known.union(&received_now);
         if let Some(at_source) = &reply.source_gtid_set {
             known.union(&GtidSet::try_from_wire(at_source)?);
         }
         // Wait only for what had been received at the start and still is: a live source keeps
         // sending more, and after a failover the new primary has received nothing.
         let wanted = received
-            .get_or_insert_with(|| has_now.clone())
-            .intersection(&has_now);
-        let left = wanted.difference(&executed).count();
-        if left == 0 || !reply.is_applying {
-            let later = later(&reply);
-            return Ok(Some(Drained {
+            .get_or_insert_with(|| received_now.clone())
+            .intersection(&received_now);
+        let remaining = wanted.difference(&executed).count();
+        if remaining == 0 || !reply.is_applying {
+            let loss_warning = describe_possible_loss(&reply);
+            return Ok(Some(DrainedFollower {
                 executed,
                 known,
-                later,
+                loss_warning,
             }));
         }
-        progress.say(|| format!("applying received transactions: {left} remaining"));
-        sleep(LOOK).await;
+        progress.report(|| format!("applying received transactions: {remaining} remaining"));
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-fn later(reply: &FollowReply) -> String {
+fn describe_possible_loss(reply: &FollowReply) -> String {
     let view = reply.following.clone().unwrap_or_default();
-    let silent = view.silent_ms as f64 / 1000.0;
+    let silent_secs = view.silent_ms as f64 / 1000.0;
     if view.source.is_empty() {
         "The follower has no source. If a switch was interrupted, the other side may be accepting \
-         writes.".to_owned()
+         writes."
+            .to_owned()
     } else if reply.source_gtid_set.is_none() {
         "Any later transaction may be missing: the source has never responded to the current primary.".to_owned()
     } else if view.silent_ms < 1000 && view.trouble.is_empty() {
@@ -171,7 +176,7 @@ fn later(reply: &FollowReply) -> String {
             .to_owned()
     } else {
         format!(
-            "Transactions that the source committed after its last response, {silent:.1} s ago, \
+            "Transactions that the source committed after its last response, {silent_secs:.1} s ago, \
              may be missing."
         )
     }
@@ -179,23 +184,27 @@ fn later(reply: &FollowReply) -> String {
 
 /// Waits until the server has applied what it has received, or stops applying. Returns `None` if it
 /// already accepts writes and has no source.
-async fn drain_server(server: &mut Server) -> anyhow::Result<Option<Drained>> {
-    let mut progress = Progress::new();
-    let known = server.received().await?;
+async fn drain_server(server: &mut ServerSide) -> anyhow::Result<Option<DrainedFollower>> {
+    let mut progress = ProgressReporter::new();
+    let known = server.received_gtids().await?;
     loop {
-        let standing = server.look().await?;
-        if standing.takes_writes && standing.follows.is_none() {
+        let state = server.fetch_state().await?;
+        if state.accepts_writes && state.replication.is_none() {
             return Ok(None);
         }
-        let left = known.difference(&standing.executed).count();
-        if left == 0 || standing.follows.is_none_or(|follows| !follows.is_applying) {
-            return Ok(Some(Drained {
-                executed: standing.executed,
+        let remaining = known.difference(&state.executed).count();
+        if remaining == 0
+            || state
+                .replication
+                .is_none_or(|replication| !replication.is_applying)
+        {
+            return Ok(Some(DrainedFollower {
+                executed: state.executed,
                 known,
-                later: "Any later transaction of the source may be missing.".to_owned(),
+                loss_warning: "Any later transaction of the source may be missing.".to_owned(),
             }));
         }
-        progress.say(|| format!("applying received transactions: {left} remaining"));
-        sleep(LOOK).await;
+        progress.report(|| format!("applying received transactions: {remaining} remaining"));
+        sleep(POLL_INTERVAL).await;
     }
 }

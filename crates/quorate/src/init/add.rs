@@ -1,72 +1,74 @@
 //! `quorate init --add`: generates the files for new nodes, based on the cluster directory that
 //! `quorate init` wrote.
 
-mod node_file;
-mod steps;
+mod instructions;
+mod node_config;
 
 use std::path::Path;
 
 use anyhow::{Context, ensure};
 use quorate_node::config::Config;
 
-use super::{Folder, InitArgs, write};
-use crate::files::authority::{Authority, File};
-use crate::files::hosts::{self, Machine};
-use crate::files::known::{self, Known};
-use crate::files::password::PASSWORD_FILE;
-use crate::files::replace::{Replacement, replace};
+use super::{GeneratedDir, InitArgs, write};
+use crate::files::ca::{CertificateAuthority, GeneratedFile};
+use crate::files::hosts::{self, PlannedNode};
+use crate::files::init_dir::{self, InitDirectory};
+use crate::files::password::DRILL_PASSWORD_FILE;
+use crate::files::replace::{FileReplacement, replace_files};
 
 pub(super) fn run(args: &InitArgs) -> anyhow::Result<()> {
-    let known = Known::read(&args.out)?;
+    let cluster = InitDirectory::read(&args.out)?;
     let witness = args.add_witness.as_deref();
-    let machines = hosts::joining(&args.add, witness, known.next_id, &known.hosts())?;
-    add(&args.out, &known, &machines)?;
-    print!("{}", steps::text(&args.out, &known, &machines));
+    let machines =
+        hosts::parse_joining_nodes(&args.add, witness, cluster.next_id, &cluster.hosts())?;
+    add(&args.out, &cluster, &machines)?;
+    print!("{}", instructions::render(&args.out, &cluster, &machines));
     Ok(())
 }
 
-fn add(out: &Path, known: &Known, machines: &[Machine]) -> anyhow::Result<()> {
-    let authority = Authority::open(out)?;
-    let secrets = known.secrets()?;
-    let ports = authority.applications(known.port_names(machines)?)?;
-    let folders = folders(out, known, machines, &authority, &ports)?;
-    let written = write(out, &[], &folders).and_then(|()| {
+fn add(out: &Path, cluster: &InitDirectory, machines: &[PlannedNode]) -> anyhow::Result<()> {
+    let authority = CertificateAuthority::load(out)?;
+    let secrets = cluster.secrets()?;
+    let app_cert = authority.issue_applications(cluster.port_cert_names(machines)?)?;
+    let dirs = new_node_dirs(out, cluster, machines, &authority, &app_cert)?;
+    let written = write(out, &[], &dirs).and_then(|()| {
         for machine in machines {
-            secrets.save(&out.join(machine.folder()).join("secrets.toml"))?;
+            secrets.save(&out.join(machine.dir_name()).join("secrets.toml"))?;
         }
         // Replace the existing nodes' certificates last, so that they are unchanged if an earlier
         // step fails.
-        replace(&new_certificates(known, &ports))
+        replace_files(&new_certificates(cluster, &app_cert))
     });
     if written.is_err() {
         // These directories did not exist before, so removing them loses nothing.
-        for (name, _) in &folders {
+        for (name, _) in &dirs {
             let _ = std::fs::remove_dir_all(out.join(name));
         }
     }
     written
 }
 
-fn folders(
+fn new_node_dirs(
     out: &Path,
-    known: &Known,
-    machines: &[Machine],
-    authority: &Authority,
-    ports: &[File; 2],
-) -> anyhow::Result<Vec<Folder>> {
+    cluster: &InitDirectory,
+    machines: &[PlannedNode],
+    authority: &CertificateAuthority,
+    app_cert: &[GeneratedFile; 2],
+) -> anyhow::Result<Vec<GeneratedDir>> {
     let ca = out.join("ca.pem");
-    let ca = std::fs::read_to_string(&ca).with_context(|| format!("failed to read {}", ca.display()))?;
-    let mut folders = Vec::new();
+    let ca =
+        std::fs::read_to_string(&ca).with_context(|| format!("failed to read {}", ca.display()))?;
+    let mut dirs = Vec::new();
     for machine in machines {
-        let folder = out.join(machine.folder());
-        ensure!(!folder.exists(), "{} already exists", folder.display());
-        let like = known.like(machine);
-        let text = node_file::text(like, machine, &known.addresses(machines))?;
-        let config = Config::parse(&text, &folder).map_err(|findings| {
+        let dir = out.join(machine.dir_name());
+        ensure!(!dir.exists(), "{} already exists", dir.display());
+        let template = cluster.template_for(machine);
+        let text = node_config::render(template, machine, &cluster.addresses(machines))?;
+        let config = Config::parse(&text, &dir).map_err(|findings| {
             let findings: Vec<String> = findings.iter().map(ToString::to_string).collect();
             anyhow::anyhow!(
                 "the config derived from {} is not valid for {}: {}",
-                like.folder.join("node.toml").display(),
+                template.dir.join("node.toml").display(),
                 machine.host,
                 findings.join("; ")
             )
@@ -75,30 +77,36 @@ fn folders(
             ("node.toml".to_owned(), text, 0o644),
             ("ca.pem".to_owned(), ca.clone(), 0o644),
         ];
-        if let Ok(password) = std::fs::read_to_string(like.folder.join(PASSWORD_FILE)) {
-            files.push((PASSWORD_FILE.to_owned(), password, 0o600));
+        if let Ok(password) = std::fs::read_to_string(template.dir.join(DRILL_PASSWORD_FILE)) {
+            files.push((DRILL_PASSWORD_FILE.to_owned(), password, 0o600));
         }
-        files.extend(authority.node(machine.id, &machine.host.to_string())?);
-        if let Some(names) = known::port_files(&config) {
-            files.extend(renamed(&names, ports));
+        files.extend(authority.issue_node(machine.id, &machine.host.to_string())?);
+        if let Some(names) = init_dir::port_cert_files(&config) {
+            files.extend(with_file_names(&names, app_cert));
         }
-        folders.push((machine.folder(), files));
+        dirs.push((machine.dir_name(), files));
     }
-    Ok(folders)
+    Ok(dirs)
 }
 
 /// Returns the file replacements that give the existing nodes the new application certificate.
-fn new_certificates(known: &Known, ports: &[File; 2]) -> Vec<Replacement> {
-    let each = known.with_port_files();
-    let files = each.flat_map(|(node, names)| {
-        let files = renamed(&names, ports);
-        files.map(|(name, text, mode)| (node.folder.join(name), text, mode))
+fn new_certificates(
+    cluster: &InitDirectory,
+    app_cert: &[GeneratedFile; 2],
+) -> Vec<FileReplacement> {
+    let nodes = cluster.nodes_with_port_certs();
+    let files = nodes.flat_map(|(node, names)| {
+        let files = with_file_names(&names, app_cert);
+        files.map(|(name, text, mode)| (node.dir.join(name), text, mode))
     });
     files.collect()
 }
 
 /// Returns the certificate and the key under the file names that a node's config uses.
-fn renamed(names: &known::PortFiles, [certificate, key]: &[File; 2]) -> [File; 2] {
+fn with_file_names(
+    names: &init_dir::PortCertFiles,
+    [certificate, key]: &[GeneratedFile; 2],
+) -> [GeneratedFile; 2] {
     [
         (
             names.certificate.clone(),

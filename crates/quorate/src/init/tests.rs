@@ -2,34 +2,37 @@
 
 use std::os::unix::fs::PermissionsExt;
 
-use quorate_net::certificate_faults;
+use quorate_net::certificate_problems;
 use quorate_node::config::Config;
 use quorate_types::NodeId;
 
 use super::*;
 
-fn parse(hosts: &[&str], witness: Option<&str>) -> anyhow::Result<Vec<Machine>> {
+fn parse(hosts: &[&str], witness: Option<&str>) -> anyhow::Result<Vec<PlannedNode>> {
     let hosts: Vec<String> = hosts.iter().map(|host| (*host).to_owned()).collect();
-    hosts::machines(&hosts, witness)
+    hosts::parse_new_cluster(&hosts, witness)
 }
 
 #[test]
-fn every_node_gets_what_it_starts_with() {
-    let folder = tempfile::tempdir().unwrap();
-    let out = folder.path().join("new/cluster");
+fn generates_valid_files_for_every_node() {
+    let dir = tempfile::tempdir().unwrap();
+    let out = dir.path().join("new/cluster");
     let hosts = ["db1.example", "10.0.0.2", "[2001:DB8::3]"];
-    make(&out, &parse(&hosts, None).unwrap(), false).unwrap();
+    generate(&out, &parse(&hosts, None).unwrap(), false).unwrap();
     for id in 1..=3 {
         let node = out.join(format!("node-{id}"));
         let config = Config::load(&node.join("node.toml")).unwrap();
         assert_eq!(config.node, NodeId(id));
         assert_eq!(config.peers.len(), 2);
         let tls = config.tls.unwrap();
-        let faults = certificate_faults(&tls.ca, &tls.cert, &tls.key, NodeId(id));
+        let faults = certificate_problems(&tls.ca, &tls.cert, &tls.key, NodeId(id));
         assert_eq!(faults, [] as [String; 0]);
         let secrets = Secrets::load(&config.secrets).unwrap();
         let first = Secrets::load(&out.join("node-1/secrets.toml")).unwrap();
-        assert!(secrets == first, "the secrets must be identical on all nodes");
+        assert!(
+            secrets == first,
+            "the secrets must be identical on all nodes"
+        );
         let mode = node
             .join("applications-key.pem")
             .metadata()
@@ -44,7 +47,7 @@ fn every_node_gets_what_it_starts_with() {
             config.listen.grpc.to_string(),
         )
     };
-    let pair = |one: &str, two: &str| (one.to_owned(), two.to_owned());
+    let pair = |first: &str, second: &str| (first.to_owned(), second.to_owned());
     assert_eq!(listen(1), pair("0.0.0.0:7010", "0.0.0.0:7013"));
     assert_eq!(listen(2), pair("0.0.0.0:7010", "10.0.0.2:7013"));
     assert_eq!(listen(3), pair("[::]:7010", "[2001:db8::3]:7013"));
@@ -53,11 +56,11 @@ fn every_node_gets_what_it_starts_with() {
 }
 
 #[test]
-fn two_servers_get_a_witness() {
-    let folder = tempfile::tempdir().unwrap();
+fn two_servers_get_witness() {
+    let dir = tempfile::tempdir().unwrap();
     let machines = parse(&["db1", "db2"], Some("small")).unwrap();
-    make(folder.path(), &machines, false).unwrap();
-    let witness = folder.path().join("node-3");
+    generate(dir.path(), &machines, false).unwrap();
+    let witness = dir.path().join("node-3");
     let config = Config::load(&witness.join("node.toml")).unwrap();
     assert!(config.witness);
     assert!(config.applications.cert.unwrap().exists());
@@ -74,15 +77,15 @@ fn two_servers_get_a_witness() {
         let is_first = question.contains("separated");
         Ok(if is_first { "db1, db2" } else { "small" }.to_owned())
     };
-    let (hosts, witness) = ask_for_missing(&args(&[]), answer).unwrap();
+    let (hosts, witness) = prompt_for_missing(&args(&[]), answer).unwrap();
     assert_eq!((hosts.len(), witness.as_deref()), (2, Some("small")));
-    let nothing = |question: &str| -> anyhow::Result<String> { panic!("{question}") };
-    let (hosts, witness) = ask_for_missing(&args(&["a", "b", "c"]), nothing).unwrap();
+    let never_prompts = |question: &str| -> anyhow::Result<String> { panic!("{question}") };
+    let (hosts, witness) = prompt_for_missing(&args(&["a", "b", "c"]), never_prompts).unwrap();
     assert_eq!((hosts.len(), witness), (3, None));
 }
 
 #[test]
-fn mistakes_are_named_all_at_once() {
+fn reports_all_host_errors_at_once() {
     for (hosts, witness, expected) in [
         (&["a", "b", "A."][..], None, &["`a` is named twice"][..]),
         (&["a", "b", "c", "d"], None, &["no more failures than 3"]),
@@ -120,55 +123,58 @@ fn mistakes_are_named_all_at_once() {
 }
 
 #[test]
-fn a_folder_with_files_is_left_alone_and_a_failure_leaves_nothing() {
-    let folder = tempfile::tempdir().unwrap();
-    let precious = folder.path().join("precious");
-    std::fs::write(&precious, "data").unwrap();
-    let error = is_free(folder.path()).unwrap_err().to_string();
+fn rejects_nonempty_dir_and_cleans_up_on_failure() {
+    let dir = tempfile::tempdir().unwrap();
+    let user_file = dir.path().join("precious");
+    std::fs::write(&user_file, "data").unwrap();
+    let error = ensure_empty(dir.path()).unwrap_err().to_string();
     assert!(error.contains("is not empty"), "{error}");
-    assert!(is_free(&precious).is_err(), "a regular file must be rejected");
+    assert!(
+        ensure_empty(&user_file).is_err(),
+        "a regular file must be rejected"
+    );
 
     // Block the creation of the last node's directory.
     let machines = parse(&["a", "b", "c"], None).unwrap();
-    std::fs::write(folder.path().join("node-3"), "").unwrap();
-    assert!(make(folder.path(), &machines, false).is_err());
-    assert!(!folder.path().join("ca-key.pem").exists());
-    assert!(!folder.path().join("node-1").exists());
-    assert_eq!(std::fs::read(&precious).unwrap(), b"data");
+    std::fs::write(dir.path().join("node-3"), "").unwrap();
+    assert!(generate(dir.path(), &machines, false).is_err());
+    assert!(!dir.path().join("ca-key.pem").exists());
+    assert!(!dir.path().join("node-1").exists());
+    assert_eq!(std::fs::read(&user_file).unwrap(), b"data");
 }
 
 #[test]
-fn the_commands_name_every_machine() {
+fn instructions_cover_every_machine() {
     let machines = parse(&["db1", "2001:db8::2", "db3"], None).unwrap();
-    let text = commands::text(Path::new("my cluster"), &machines, false);
+    let text = instructions::render(Path::new("my cluster"), &machines, false);
     for line in [
         "  scp -r 'my cluster/node-1' db1:",
         "  scp -r 'my cluster/node-2' '[2001:db8::2]:'",
         "    sudo systemctl enable --now quorate",
         "  quorate status --addr db1:7013 --certs 'my cluster' --watch",
     ] {
-        assert!(text.lines().any(|one| one == line), "{line} in\n{text}");
+        assert!(text.lines().any(|found| found == line), "{line} in\n{text}");
     }
     assert_eq!(text.matches("start quorate-bootstrap").count(), 1);
 }
 
 #[test]
-fn the_manual_shows_the_configuration_that_is_written() {
+fn manual_matches_generated_config() {
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/use/install.md");
     let page = std::fs::read_to_string(page).unwrap();
     let machines = parse(&["10.0.0.1", "10.0.0.2", "10.0.0.3"], None).unwrap();
-    let text = node_file::text(&machines[0], &machines, false);
+    let text = node_config::render(&machines[0], &machines, false);
     let lines = text.split_inclusive('\n');
     let text: String = lines.filter(|line| !line.starts_with('#')).collect();
     assert!(page.contains(&format!("```toml\n{text}```\n")), "{text}");
 }
 
 #[test]
-fn prometheus_and_backups_get_what_they_read_the_nodes_with() {
-    let folder = tempfile::tempdir().unwrap();
+fn generates_prometheus_and_backup_files() {
+    let dir = tempfile::tempdir().unwrap();
     let machines = parse(&["db1", "2001:db8::2"], Some("small")).unwrap();
-    make(folder.path(), &machines, true).unwrap();
-    let read = |name: &str| std::fs::read_to_string(folder.path().join(name)).unwrap();
+    generate(dir.path(), &machines, true).unwrap();
+    let read = |name: &str| std::fs::read_to_string(dir.path().join(name)).unwrap();
     let servers = "\nNODES=db1:7013,[2001:db8::2]:7013\n";
     let backup = read("backup/backup.env");
     assert!(
@@ -192,8 +198,8 @@ fn prometheus_and_backups_get_what_they_read_the_nodes_with() {
     ] {
         assert!(prometheus.contains(name) && !read(&format!("prometheus/{name}")).is_empty());
     }
-    let config = Config::load(&folder.path().join("node-2/node.toml")).unwrap();
+    let config = Config::load(&dir.path().join("node-2/node.toml")).unwrap();
     assert_eq!(config.listen.http.to_string(), "[2001:db8::2]:7014");
-    let config = Config::load(&folder.path().join("node-1/node.toml")).unwrap();
-    assert_eq!(config.reached_at.grpc.to_string(), "db1:7013");
+    let config = Config::load(&dir.path().join("node-1/node.toml")).unwrap();
+    assert_eq!(config.advertised.grpc.to_string(), "db1:7013");
 }

@@ -3,77 +3,77 @@
 
 use std::io::{self, BufRead, BufReader, Read};
 
-const READ_BYTES: usize = 1 << 20;
+const READ_BUFFER_BYTES: usize = 1 << 20;
 
 /// Strips the dump's byte order mark and converts UTF-16 to UTF-8. A dump without a byte order mark
 /// is returned unchanged.
-pub(super) fn as_utf8(mut dump: Box<dyn BufRead>) -> io::Result<Box<dyn BufRead>> {
-    let (mark, order) = match dump.fill_buf()? {
+pub(super) fn decode_to_utf8(mut dump: Box<dyn BufRead>) -> io::Result<Box<dyn BufRead>> {
+    let (bom_len, decode_unit) = match dump.fill_buf()? {
         [0xef, 0xbb, 0xbf, ..] => (3, None),
         [0xff, 0xfe, ..] => (2, Some(u16::from_le_bytes as fn([u8; 2]) -> u16)),
         [0xfe, 0xff, ..] => (2, Some(u16::from_be_bytes as fn([u8; 2]) -> u16)),
         _ => return Ok(dump),
     };
-    dump.consume(mark);
-    Ok(match order {
+    dump.consume(bom_len);
+    Ok(match decode_unit {
         None => dump,
-        Some(order) => Box::new(BufReader::with_capacity(
-            READ_BYTES,
-            Utf16 {
+        Some(decode_unit) => Box::new(BufReader::with_capacity(
+            READ_BUFFER_BYTES,
+            Utf16Reader {
                 dump,
-                order,
-                first_half: None,
-                read: io::Cursor::default(),
+                decode_unit,
+                high_surrogate: None,
+                decoded: io::Cursor::default(),
             },
         )),
     })
 }
 
 /// A reader that converts UTF-16 input to UTF-8.
-struct Utf16 {
+struct Utf16Reader {
     dump: Box<dyn BufRead>,
-    order: fn([u8; 2]) -> u16,
+    decode_unit: fn([u8; 2]) -> u16,
     /// A high surrogate at the end of the previous chunk, whose pair starts the next one.
-    first_half: Option<u16>,
+    high_surrogate: Option<u16>,
     /// Decoded UTF-8 bytes that have not been returned yet.
-    read: io::Cursor<Vec<u8>>,
+    decoded: io::Cursor<Vec<u8>>,
 }
 
-impl Utf16 {
+impl Utf16Reader {
     fn refill(&mut self) -> io::Result<()> {
         let mut bytes = Vec::new();
         (&mut self.dump)
-            .take(READ_BYTES as u64)
+            .take(READ_BUFFER_BYTES as u64)
             .read_to_end(&mut bytes)?;
         let (pairs, rest) = bytes.as_chunks();
-        let units = self.first_half.take().into_iter();
+        let units = self.high_surrogate.take().into_iter();
         let mut units: Vec<u16> = units
-            .chain(pairs.iter().map(|pair| (self.order)(*pair)))
+            .chain(pairs.iter().map(|pair| (self.decode_unit)(*pair)))
             .collect();
         // A full chunk may end inside a surrogate pair. A shorter one is the end of the input.
-        if bytes.len() == READ_BYTES {
-            self.first_half = units.pop_if(|last| (0xd800..0xdc00).contains(last));
+        if bytes.len() == READ_BUFFER_BYTES {
+            self.high_surrogate = units.pop_if(|last| (0xd800..0xdc00).contains(last));
         }
         let text: Result<String, _> = char::decode_utf16(units).collect();
         let text = text.ok().filter(|_| rest.is_empty());
         let text = text.ok_or_else(|| {
-            let why = "the dump has a UTF-16 byte order mark but is not valid UTF-16: create it \
+            let message = "the dump has a UTF-16 byte order mark but is not valid UTF-16: create it \
                  again with `mysqldump --result-file`";
-            io::Error::new(io::ErrorKind::InvalidData, why)
+            io::Error::new(io::ErrorKind::InvalidData, message)
         })?;
-        self.read = io::Cursor::new(text.into_bytes());
+        self.decoded = io::Cursor::new(text.into_bytes());
         Ok(())
     }
 }
 
-impl Read for Utf16 {
+impl Read for Utf16Reader {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        let read = self.read.read(into)?;
+        let read = self.decoded.read(into)?;
         if read > 0 || into.is_empty() {
             return Ok(read);
         }
         self.refill()?;
-        self.read.read(into)
+        self.decoded.read(into)
     }
 }
 
@@ -83,14 +83,15 @@ mod tests {
 
     fn read(bytes: Vec<u8>) -> io::Result<String> {
         let mut text = String::new();
-        as_utf8(Box::new(io::Cursor::new(bytes)))?.read_to_string(&mut text)?;
+        decode_to_utf8(Box::new(io::Cursor::new(bytes)))?.read_to_string(&mut text)?;
         Ok(text)
     }
 
     #[test]
-    fn a_dump_is_read_in_each_encoding_that_has_a_mark() {
+    fn decodes_each_encoding_with_bom() {
         // The text is longer than one chunk, with a surrogate pair at the chunk boundary.
-        let text = "INSERT INTO `t` VALUES ('ü');\r\n".repeat(READ_BYTES / 62) + &"𝄞".repeat(100);
+        let text =
+            "INSERT INTO `t` VALUES ('ü');\r\n".repeat(READ_BUFFER_BYTES / 62) + &"𝄞".repeat(100);
         let units = || text.encode_utf16();
         let little = [0xff, 0xfe]
             .into_iter()
@@ -98,11 +99,11 @@ mod tests {
         let big = [0xfe, 0xff]
             .into_iter()
             .chain(units().flat_map(u16::to_be_bytes));
-        let marked = [&[0xef, 0xbb, 0xbf], text.as_bytes()].concat();
+        let utf8_with_bom = [&[0xef, 0xbb, 0xbf], text.as_bytes()].concat();
         for bytes in [
             little.collect(),
             big.collect(),
-            marked,
+            utf8_with_bom,
             text.clone().into_bytes(),
         ] {
             assert_eq!(read(bytes).expect("failed to decode the dump"), text);
@@ -110,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn half_a_character_is_an_error() {
+    fn rejects_truncated_utf16_character() {
         for bytes in [&b"\xff\xfea"[..], b"\xff\xfe\x00\xd8"] {
             assert!(read(bytes.to_vec()).is_err());
         }

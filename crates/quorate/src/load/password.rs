@@ -14,7 +14,7 @@ use anyhow::Context;
 use rustix::pipe::{PipeFlags, pipe_with};
 
 /// Returns the password from a `-pSECRET` or `--password=SECRET` option.
-fn password(option: &OsStr) -> Option<&[u8]> {
+fn extract_password(option: &OsStr) -> Option<&[u8]> {
     let option = option.as_bytes();
     let value = option
         .strip_prefix(b"--password=")
@@ -23,22 +23,22 @@ fn password(option: &OsStr) -> Option<&[u8]> {
 }
 
 /// Returns the contents of a MySQL option file that sets the client's password.
-fn line(password: &[u8]) -> Vec<u8> {
-    let mut line = b"[client]\npassword=\"".to_vec();
+fn option_file(password: &[u8]) -> Vec<u8> {
+    let mut contents = b"[client]\npassword=\"".to_vec();
     for byte in password {
         if matches!(byte, b'\\' | b'"') {
-            line.push(b'\\');
+            contents.push(b'\\');
         }
-        line.push(*byte);
+        contents.push(*byte);
     }
-    line.extend(b"\"\n");
-    line
+    contents.extend(b"\"\n");
+    contents
 }
 
 /// Re-executes this binary without the password if the client options contain one. In that case it
 /// returns only on error.
-pub(super) fn hide(client: &[OsString]) -> anyhow::Result<()> {
-    let Some(secret) = client.iter().find_map(|option| password(option)) else {
+pub(super) fn hide_from_process_list(client: &[OsString]) -> anyhow::Result<()> {
+    let Some(secret) = client.iter().find_map(|option| extract_password(option)) else {
         return Ok(());
     };
     // A `--defaults-*` option must come first and may appear only once, so we cannot add ours.
@@ -49,22 +49,25 @@ pub(super) fn hide(client: &[OsString]) -> anyhow::Result<()> {
         return Ok(());
     }
     // Without `O_CLOEXEC`, the pipe stays open across `exec`.
-    let (reader, writer) = pipe_with(PipeFlags::empty()).context("failed to create a pipe for the password")?;
+    let (reader, writer) =
+        pipe_with(PipeFlags::empty()).context("failed to create a pipe for the password")?;
     std::fs::File::from(writer)
-        .write_all(&line(secret))
+        .write_all(&option_file(secret))
         .context("failed to write the password to a pipe")?;
     let file = format!("--defaults-extra-file=/dev/fd/{}", reader.as_raw_fd());
     let _ = reader.into_raw_fd();
-    let own = std::env::args_os().skip(1);
-    let before = own.take_while(|word| word != "--");
-    let rest = client.iter().filter(|option| password(option).is_none());
-    let program = std::env::current_exe().context("failed to locate the quorate binary")?;
-    let failed = Command::new(program)
+    let own_args = std::env::args_os().skip(1);
+    let before = own_args.take_while(|arg| arg != "--");
+    let rest = client
+        .iter()
+        .filter(|option| extract_password(option).is_none());
+    let binary = std::env::current_exe().context("failed to locate the quorate binary")?;
+    let error = Command::new(binary)
         .args(before)
         .args(["--".into(), OsString::from_vec(file.into_bytes())])
         .args(rest)
         .exec();
-    Err(failed).context("failed to re-execute quorate to hide the password")
+    Err(error).context("failed to re-execute quorate to hide the password")
 }
 
 #[cfg(test)]
@@ -72,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_password_is_found_and_written_as_an_option_file_has_it() {
+    fn extracts_password_and_escapes_option_file() {
         for (option, found) in [
             ("-psecret", Some(&b"secret"[..])),
             ("--password=s e", Some(b"s e")),
@@ -81,10 +84,10 @@ mod tests {
             ("--port=7010", None),
             ("--protocol=tcp", None),
         ] {
-            assert_eq!(password(OsStr::new(option)), found, "{option}");
+            assert_eq!(extract_password(OsStr::new(option)), found, "{option}");
         }
         assert_eq!(
-            line(br#"a"\b"#),
+            option_file(br#"a"\b"#),
             br#"[client]
 password="a\"\\b"
 "#

@@ -5,22 +5,23 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use quorate_mysqld::{
-    CheckFinding, FindOptions, Host, HostError, Installation, LocalHost, LocalHostOptions, Seed,
-    Settings, Version, confinement, default_cache, find_or_fetch, prepare_seed_with,
+    FindOptions, Host, HostError, Installation, LocalHost, LocalHostOptions, MysqldSettings,
+    PreflightFinding, SeedDatadir, Version, check_apparmor, default_cache, find_or_fetch,
+    prepare_seed_with,
 };
 use quorate_net::TokioNet;
-use quorate_node::Parts;
+use quorate_node::NodeDependencies;
 use quorate_node::config::Config;
-use quorate_storage::{Options, SledDisk};
+use quorate_storage::{SledDisk, SledOptions};
 use quorate_types::NodeId;
 use tokio::runtime::Handle;
 
 use crate::machine::open_files;
-use crate::say::time::{now, to_ms};
+use crate::output::time::{now, to_unix_ms};
 
 /// Returns the working directory of `quorate follow copy`. It is next to the data directory, so
 /// that a rename can move the finished copy into place.
-pub(crate) fn first_copy_dir(config: &Config) -> PathBuf {
+pub(crate) fn initial_copy_dir(config: &Config) -> PathBuf {
     config.dir.join("first-copy")
 }
 
@@ -28,11 +29,11 @@ pub(crate) fn first_copy_dir(config: &Config) -> PathBuf {
 pub(crate) fn witness_parts(
     config: &Config,
     raft: &Handle,
-) -> anyhow::Result<Parts<TokioNet, LocalHost, SledDisk>> {
+) -> anyhow::Result<NodeDependencies<TokioNet, LocalHost, SledDisk>> {
     let host = LocalHost::without_server(&config.dir);
-    let settings = Settings::new(server_id(config), 0, config.mysqld.socket.clone());
-    let parts = parts(config, raft, host, settings, String::new())?;
-    Ok(Parts {
+    let settings = MysqldSettings::new(server_id(config), 0, config.mysqld.socket.clone());
+    let parts = assemble_parts(config, raft, host, settings, String::new())?;
+    Ok(NodeDependencies {
         disk_probe: None,
         ..parts
     })
@@ -41,9 +42,9 @@ pub(crate) fn witness_parts(
 /// Returns where to search for the mysqld binary: `mysqld.binary`, then `$QUORATE_MYSQLD`, then
 /// the default locations.
 pub(crate) fn find_options(config: &Config) -> FindOptions {
-    let named = config.mysqld.binary.clone();
+    let configured = config.mysqld.binary.clone();
     FindOptions {
-        explicit: named.or_else(|| std::env::var_os("QUORATE_MYSQLD").map(PathBuf::from)),
+        explicit: configured.or_else(|| std::env::var_os("QUORATE_MYSQLD").map(PathBuf::from)),
         cache: default_cache(),
     }
 }
@@ -51,49 +52,52 @@ pub(crate) fn find_options(config: &Config) -> FindOptions {
 /// Returns an error message if starting a downloaded MySQL would silently upgrade the data. That
 /// happens when the data is from another release series, and its own mysqld was skipped because
 /// that release is not supported.
-pub(crate) fn unasked_upgrade(host: &LocalHost) -> Result<Option<String>, HostError> {
+pub(crate) fn check_implicit_upgrade(host: &LocalHost) -> Result<Option<String>, HostError> {
     let installation = &host.options().installation;
     let found = installation.version;
     if !installation.executable().starts_with(default_cache()) {
         return Ok(None);
     }
-    let other = |old: &Version| (old.major, old.minor) != (found.major, found.minor);
-    let Some(old) = host.data_version()?.filter(other) else {
+    let is_other_series = |old: &Version| (old.major, old.minor) != (found.major, found.minor);
+    let Some(old) = host.data_version()?.filter(is_other_series) else {
         return Ok(None);
     };
-    let refused = Version::parse_supported(&old.to_string()).err();
-    Ok(refused.map(|refused| {
+    let unsupported = Version::parse_supported(&old.to_string()).err();
+    Ok(unsupported.map(|unsupported| {
         format!(
-            "{refused}. The data in {} was written by that version, and MySQL {found}, which was \
+            "{unsupported}. The data in {} was written by that version, and MySQL {found}, which was \
              found instead, would upgrade it irreversibly. Set mysqld.binary to the mysqld that \
              you want to run",
-            host.data_folder().display()
+            host.datadir().display()
         )
     }))
 }
 
 /// Returns a finding if AppArmor denies mysqld access to the node's directory or to the cache,
 /// where new data directories are initialized.
-pub(crate) fn confined(config: &Config, installation: &Installation) -> Option<CheckFinding> {
-    let folders = [config.dir.as_path(), &default_cache()];
-    confinement(Path::new("/"), installation.executable(), &folders)
+pub(crate) fn check_confinement(
+    config: &Config,
+    installation: &Installation,
+) -> Option<PreflightFinding> {
+    let dirs = [config.dir.as_path(), &default_cache()];
+    check_apparmor(Path::new("/"), installation.executable(), &dirs)
 }
 
 /// Creates the `LocalHost` that manages this node's mysqld process and files.
 pub(crate) fn host(
     config: &Config,
     installation: Installation,
-    seed: Seed,
+    seed: SeedDatadir,
 ) -> anyhow::Result<LocalHost> {
     Ok(LocalHost::new(LocalHostOptions {
         installation,
         seed,
         launcher: std::env::current_exe().context("failed to locate the quorate binary")?,
-        data_folder: config.mysql_dir(),
-        cut_folder: config.dir.join("cut"),
+        datadir: config.mysql_dir(),
+        discarded_dir: config.dir.join("cut"),
         log_file: config.dir.join("mysqld.log"),
         pid_file: config.mysqld_pid_file(),
-        manager: config.service_manager(),
+        service_manager: config.service_manager(),
     }))
 }
 
@@ -101,30 +105,33 @@ pub(crate) fn host(
 pub(crate) async fn server_parts(
     config: &Config,
     raft: &Handle,
-) -> anyhow::Result<Parts<TokioNet, LocalHost, SledDisk>> {
+) -> anyhow::Result<NodeDependencies<TokioNet, LocalHost, SledDisk>> {
     let cache = default_cache();
-    let find = find_options(config);
-    let installation =
-        find_or_fetch(&find, &|what| tracing::info!(step = %what, "locating MySQL")).await?;
+    let search = find_options(config);
+    let installation = find_or_fetch(
+        &search,
+        &|step| tracing::info!(step = %step, "locating MySQL"),
+    )
+    .await?;
     let settings = settings(config)?;
-    let seed = prepare_seed_with(&installation, &cache, &settings.fixed_in_data()).await;
-    let seed = seed.map_err(|error| match confined(config, &installation) {
+    let seed = prepare_seed_with(&installation, &cache, &settings.options_fixed_at_init()).await;
+    let seed = seed.map_err(|error| match check_confinement(config, &installation) {
         Some(finding) => anyhow::Error::new(error).context(finding.to_string()),
         None => error.into(),
     })?;
     let server_version = installation.version.to_string();
     let host = host(config, installation, seed)?;
-    if find.explicit.is_none()
-        && let Some(why) = unasked_upgrade(&host)?
+    if search.explicit.is_none()
+        && let Some(reason) = check_implicit_upgrade(&host)?
     {
-        anyhow::bail!(why);
+        anyhow::bail!(reason);
     }
-    parts(config, raft, host, settings, server_version)
+    assemble_parts(config, raft, host, settings, server_version)
 }
 
 /// Returns the settings that the node's mysqld is started with.
-pub(crate) fn settings(config: &Config) -> anyhow::Result<Settings> {
-    let mut settings = Settings::new(
+pub(crate) fn settings(config: &Config) -> anyhow::Result<MysqldSettings> {
+    let mut settings = MysqldSettings::new(
         server_id(config),
         config.mysqld.port,
         config.mysqld.socket.clone(),
@@ -132,35 +139,36 @@ pub(crate) fn settings(config: &Config) -> anyhow::Result<Settings> {
     settings.buffer_pool_bytes = config.mysqld.buffer_pool;
     settings.replica_parallel_workers = config.mysqld.parallel_workers();
     settings.extra.clone_from(&config.mysqld.extra);
-    if let Some(refused) = settings.refused_extra() {
-        anyhow::bail!("mysqld.extra: {refused} is managed by Quorate and cannot be overridden");
+    if let Some(option) = settings.first_reserved_option() {
+        anyhow::bail!("mysqld.extra: {option} is managed by Quorate and cannot be overridden");
     }
     Ok(settings)
 }
 
-fn parts(
+fn assemble_parts(
     config: &Config,
     raft: &Handle,
     host: LocalHost,
-    settings: Settings,
+    settings: MysqldSettings,
     server_version: String,
-) -> anyhow::Result<Parts<TokioNet, LocalHost, SledDisk>> {
+) -> anyhow::Result<NodeDependencies<TokioNet, LocalHost, SledDisk>> {
     let raft_dir = config.raft_dir();
-    let options = Options {
+    let options = SledOptions {
         cache_bytes: config.log.cache_bytes,
-        ..Options::default()
+        ..SledOptions::default()
     };
-    std::fs::create_dir_all(&raft_dir).with_context(|| format!("failed to create directory {}", raft_dir.display()))?;
-    Ok(Parts {
+    std::fs::create_dir_all(&raft_dir)
+        .with_context(|| format!("failed to create directory {}", raft_dir.display()))?;
+    Ok(NodeDependencies {
         net: TokioNet,
         host,
         open_log: Box::new(move || SledDisk::open(&raft_dir, &options)),
-        exec: quorate_consensus::Exec::WriterThread,
+        exec: quorate_consensus::WriterMode::WriterThread,
         raft: raft.clone(),
-        seed: seed_of_the_system()?,
+        seed: random_seed()?,
         settings,
         server_version,
-        wall_clock: Arc::new(|| to_ms(now())),
+        wall_clock: Arc::new(|| to_unix_ms(now())),
         sessions_max: open_files::sessions_max(),
         capture: quorate_node::CaptureOptions::default(),
         disk_probe: Some(config.mysql_dir().join("disk-probe")),
@@ -185,7 +193,7 @@ pub(crate) fn server_id_of(node: NodeId) -> u32 {
     1000 + node.0 as u32
 }
 
-fn seed_of_the_system() -> anyhow::Result<u64> {
+fn random_seed() -> anyhow::Result<u64> {
     use std::io::Read;
     let mut seed = [0; 8];
     std::fs::File::open("/dev/urandom")

@@ -15,20 +15,20 @@ use tokio::time::{Instant, timeout};
 
 /// After this time the node reports readiness even if it is still waiting for its cluster, a clone
 /// or a repair, so that it never blocks other units from starting.
-const LONGEST: Duration = Duration::from_secs(60);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// After this time a node that cannot reach a majority reports readiness: it can only wait, and its
 /// peers may be started after it.
-const ALONE_MAX: Duration = Duration::from_secs(10);
+const NO_QUORUM_TIMEOUT: Duration = Duration::from_secs(10);
 
-type Views = watch::Receiver<Arc<ClusterView>>;
+type ViewReceiver = watch::Receiver<Arc<ClusterView>>;
 
 /// Spawns the task that notifies systemd, if `NOTIFY_SOCKET` is set. The caller sends the node's
 /// cluster view through the returned channel once the node has started.
-pub(super) fn tell_when_ready(node: NodeId) -> oneshot::Sender<Views> {
-    let (runs, views) = oneshot::channel();
+pub(super) fn notify_when_ready(node: NodeId) -> oneshot::Sender<ViewReceiver> {
+    let (views_tx, views) = oneshot::channel();
     if let Some(socket) = std::env::var_os("NOTIFY_SOCKET") {
         tokio::spawn(async move {
-            if let Ok(None) = timeout(LONGEST, ready(node, views)).await {
+            if let Ok(None) = timeout(READY_TIMEOUT, wait_until_ready(node, views)).await {
                 return;
             }
             if let Err(error) = send(&socket, b"READY=1") {
@@ -36,19 +36,19 @@ pub(super) fn tell_when_ready(node: NodeId) -> oneshot::Sender<Views> {
             }
         });
     }
-    runs
+    views_tx
 }
 
-/// Waits until the node is healthy, or has run for `ALONE_MAX` and cannot reach a majority. Returns
+/// Waits until the node is healthy, or has run for `NO_QUORUM_TIMEOUT` and cannot reach a majority. Returns
 /// `None` if the node stopped first.
-async fn ready(node: NodeId, views: oneshot::Receiver<Views>) -> Option<()> {
+async fn wait_until_ready(node: NodeId, views: oneshot::Receiver<ViewReceiver>) -> Option<()> {
     let mut views = views.await.ok()?;
     let started_at = Instant::now();
     let is_ready = |view: &Arc<ClusterView>| {
         let healthy = view.nodes.get(&node).is_some_and(|own| own.healthy);
-        let answer = view.nodes.values().filter(|one| one.role != Role::Down);
-        let is_alone = answer.count() * 2 <= view.nodes.len();
-        healthy || (is_alone && started_at.elapsed() >= ALONE_MAX)
+        let reachable = view.nodes.values().filter(|peer| peer.role != Role::Down);
+        let no_quorum = reachable.count() * 2 <= view.nodes.len();
+        healthy || (no_quorum && started_at.elapsed() >= NO_QUORUM_TIMEOUT)
     };
     views.wait_for(is_ready).await.ok().map(drop)
 }
@@ -71,27 +71,30 @@ mod tests {
     const NODE: NodeId = NodeId(2);
 
     #[test]
-    fn systemd_is_told_at_a_path_and_at_an_abstract_address() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("notify");
+    fn notifies_path_and_abstract_sockets() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("notify");
         let name = format!("quorate-test-{}", std::process::id());
-        let hidden = SocketAddr::from_abstract_name(&name).unwrap();
+        let abstract_addr = SocketAddr::from_abstract_name(&name).unwrap();
         let sockets = [
             (UnixDatagram::bind(&path), path.into_os_string()),
-            (UnixDatagram::bind_addr(&hidden), format!("@{name}").into()),
+            (
+                UnixDatagram::bind_addr(&abstract_addr),
+                format!("@{name}").into(),
+            ),
         ];
         for (socket, address) in sockets {
             send(&address, b"READY=1").unwrap();
-            let mut said = [0; 16];
-            let len = socket.unwrap().recv(&mut said).unwrap();
-            assert_eq!(&said[..len], b"READY=1");
+            let mut buffer = [0; 16];
+            let len = socket.unwrap().recv(&mut buffer).unwrap();
+            assert_eq!(&buffer[..len], b"READY=1");
         }
         assert!(send(OsStr::new("/nowhere/notify"), b"READY=1").is_err());
     }
 
     /// Returns how long a node with an unchanging cluster view takes to become ready. `others` are
     /// the roles of its two peers.
-    async fn waits(others: [Role; 2], healthy: bool) -> Option<Duration> {
+    async fn time_until_ready(others: [Role; 2], healthy: bool) -> Option<Duration> {
         let node = |role, healthy| NodeView {
             role,
             healthy,
@@ -104,30 +107,36 @@ mod tests {
             ..ClusterView::default()
         };
         let publish = watch::Sender::new(Arc::new(view));
-        let (runs, views) = oneshot::channel();
-        runs.send(publish.subscribe()).unwrap();
-        let again = async {
+        let (views_tx, views) = oneshot::channel();
+        views_tx.send(publish.subscribe()).unwrap();
+        let republish = async {
             loop {
                 tokio::time::sleep(Duration::from_secs(1)).await;
                 publish.send_modify(|_| {});
             }
         };
-        let began = Instant::now();
+        let started_at = Instant::now();
         tokio::select! {
             biased;
-            Some(()) = ready(NODE, views) => Some(began.elapsed()),
-            _ = timeout(LONGEST, again) => None,
+            Some(()) = wait_until_ready(NODE, views) => Some(started_at.elapsed()),
+            _ = timeout(READY_TIMEOUT, republish) => None,
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_node_is_ready_when_it_is_healthy_or_can_only_wait_for_others() {
+    async fn ready_when_healthy_or_without_quorum() {
         let (up, down) = (Role::Primary, Role::Down);
-        assert_eq!(waits([down, down], true).await, Some(Duration::ZERO));
-        assert_eq!(waits([down, down], false).await, Some(ALONE_MAX));
-        assert_eq!(waits([up, down], false).await, None);
+        assert_eq!(
+            time_until_ready([down, down], true).await,
+            Some(Duration::ZERO)
+        );
+        assert_eq!(
+            time_until_ready([down, down], false).await,
+            Some(NO_QUORUM_TIMEOUT)
+        );
+        assert_eq!(time_until_ready([up, down], false).await, None);
         let (start_failed, views) = oneshot::channel();
         drop(start_failed);
-        assert_eq!(ready(NODE, views).await, None);
+        assert_eq!(wait_until_ready(NODE, views).await, None);
     }
 }

@@ -3,31 +3,31 @@
 use super::*;
 
 #[test]
-fn all_folders_get_the_same_new_passwords_and_keep_the_old() {
+fn new_updates_all_nodes_and_keeps_old_files() {
     let home = tempfile::tempdir().unwrap();
     let out = home.path().join("cluster");
     crate::init::test_cluster(&out, &["db1", "db2", "2001:db8::3"]);
     let load = |name: &str| Secrets::load(&out.join(name)).unwrap();
     let old = load("node-1/secrets.toml");
-    new(&out).unwrap();
-    let drawn = load("node-1/secrets.toml");
-    assert!(drawn != old && load("node-3/secrets.toml") == drawn);
+    write_new_secrets(&out).unwrap();
+    let generated = load("node-1/secrets.toml");
+    assert!(generated != old && load("node-3/secrets.toml") == generated);
     assert!(load("node-2/secrets.toml.1") == old);
 
-    let said = steps::text(&out, Some(&Known::read(&out).unwrap()));
+    let output = instructions::render(&out, Some(&InitDirectory::read(&out).unwrap()));
     for part in [
         "node-3/secrets.toml '[2001:db8::3]:'\n",
         "--addr db2:7013 --certs /etc/quorate",
     ] {
-        assert!(said.contains(part), "{part} in\n{said}");
+        assert!(output.contains(part), "{part} in\n{output}");
     }
-    let missing = new(home.path()).unwrap_err().to_string();
-    assert!(missing.contains("--out"), "{missing}");
+    let error = write_new_secrets(home.path()).unwrap_err().to_string();
+    assert!(error.contains("--out"), "{error}");
 }
 
 #[test]
-fn a_password_is_what_policies_ask_for() {
-    let (one, other) = (draw().unwrap(), draw().unwrap());
+fn passwords_satisfy_mysql_policy() {
+    let (one, other) = (generate_secrets().unwrap(), generate_secrets().unwrap());
     assert!(one.control != other.control && one.control != one.feed);
     let text = one.clone.expose();
     assert_eq!(text.len(), 32);
@@ -44,10 +44,13 @@ fn a_password_is_what_policies_ask_for() {
 }
 
 #[test]
-fn a_feed_is_named_with_its_node() {
-    let (id, at) = feeds::named("2=db2.example:7012").unwrap();
-    assert_eq!((id, at.to_string()), (2, "db2.example:7012".to_owned()));
-    for wrong in ["db2.example:7012", "x=db2:1", "2=db2"] {
-        assert!(feeds::named(wrong).is_err(), "{wrong}");
+fn parses_feed_argument() {
+    let (id, endpoint) = feed_check::parse_feed_arg("2=db2.example:7012").unwrap();
+    assert_eq!(
+        (id, endpoint.to_string()),
+        (2, "db2.example:7012".to_owned())
+    );
+    for invalid in ["db2.example:7012", "x=db2:1", "2=db2"] {
+        assert!(feed_check::parse_feed_arg(invalid).is_err(), "{invalid}");
     }
 }

@@ -9,8 +9,8 @@ use quorate_wire::v1::force_server_request::Step;
 use quorate_wire::v1::{ForceServerReply, ForceServerRequest};
 use tokio::time::timeout;
 
-use super::ANSWER_WAIT;
-use crate::cluster::address::Address;
+use super::REQUEST_TIMEOUT;
+use crate::cluster::address::NodeAddressArgs;
 use crate::cluster::admin;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -22,7 +22,7 @@ clones of it, including those that are unreachable now, and consumers of the fee
 If the former primary can still be started, start it instead: that loses nothing.";
 
 /// Returns when the server of `node` has reached the end of the log.
-pub(super) async fn run(at: &Address, node: u64, confirmed: bool) -> anyhow::Result<()> {
+pub(super) async fn run(at: &NodeAddressArgs, node: u64, confirmed: bool) -> anyhow::Result<()> {
     eprintln!("{WARNING}\n");
     for server in request(at, node, Step::Unspecified).await?.servers {
         println!("node {}: {}", server.node, server.what);
@@ -42,20 +42,22 @@ pub(super) async fn run(at: &Address, node: u64, confirmed: bool) -> anyhow::Res
     Ok(())
 }
 
-async fn request(at: &Address, node: u64, step: Step) -> anyhow::Result<ForceServerReply> {
+async fn request(at: &NodeAddressArgs, node: u64, step: Step) -> anyhow::Result<ForceServerReply> {
     let request = ForceServerRequest {
         node,
         step: step.into(),
-        by: Some(admin::ordered_by()),
+        by: Some(admin::requester()),
     };
-    let call = admin::ask(at, async |client| client.force_server(request).await);
+    let call = admin::call(at, async |client| client.force_server(request).await);
     let timed_out = || {
         format!(
             "request to {} timed out; it is safe to repeat the command",
             at.addr
         )
     };
-    let reply = timeout(ANSWER_WAIT, call).await.with_context(timed_out)??;
+    let reply = timeout(REQUEST_TIMEOUT, call)
+        .await
+        .with_context(timed_out)??;
     ensure!(reply.refusal.is_empty(), "refused: {}", reply.refusal);
     Ok(reply)
 }

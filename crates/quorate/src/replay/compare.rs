@@ -4,56 +4,56 @@ use std::fmt;
 use std::time::Duration;
 
 use anyhow::ensure;
-use quorate_mysqld::Session;
+use quorate_mysqld::AdminSession;
 
-use crate::say::progress::Progress;
-use crate::store::proof::Proof;
+use crate::output::progress::ProgressReporter;
+use crate::store::checksums::BackupChecksums;
 
 /// Timeout for computing a table's checksum. It can be long because nothing else uses this mysqld.
-const TABLE_MAX: Duration = Duration::from_secs(24 * 3600);
+const CHECKSUM_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
 /// The result of comparing restored tables with the backup's checksums.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Compared {
-    pub(crate) equal: usize,
+pub(crate) struct ChecksumComparison {
+    pub(crate) matching: usize,
     /// The name, expected checksum and actual checksum of each mismatched table.
-    pub(crate) different: Vec<String>,
+    pub(crate) mismatches: Vec<String>,
     /// Number of tables that differ but prove nothing, because the server is not at the GTID set at
     /// which the checksums were taken.
-    pub(crate) unknown: usize,
+    pub(crate) inconclusive: usize,
 }
 
-impl Compared {
+impl ChecksumComparison {
     /// Fails with a list of the mismatched tables, if there are any.
-    pub(crate) fn judge(&self) -> anyhow::Result<()> {
+    pub(crate) fn ensure_no_mismatch(&self) -> anyhow::Result<()> {
         ensure!(
-            self.different.is_empty(),
+            self.mismatches.is_empty(),
             "these restored tables do not match the checksums recorded in the backup:\n  {}",
-            self.different.join("\n  ")
+            self.mismatches.join("\n  ")
         );
         Ok(())
     }
 }
 
-impl fmt::Display for Compared {
+impl fmt::Display for ChecksumComparison {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
-            equal,
-            different,
-            unknown,
+            matching,
+            mismatches,
+            inconclusive,
         } = self;
-        match equal + different.len() + unknown {
+        match matching + mismatches.len() + inconclusive {
             0 => f.write_str("the backup has no table checksums to compare"),
-            all => {
+            total => {
                 write!(
                     f,
-                    "{equal} of {all} tables match the checksums recorded in the backup"
+                    "{matching} of {total} tables match the checksums recorded in the backup"
                 )?;
-                match unknown {
+                match inconclusive {
                     0 => Ok(()),
                     _ => write!(
                         f,
-                        "; {unknown} could not be compared because they changed after their \
+                        "; {inconclusive} could not be compared because they changed after their \
                          checksums were taken"
                     ),
                 }
@@ -62,31 +62,34 @@ impl fmt::Display for Compared {
     }
 }
 
-/// Computes the checksum of each table in `proof`, in one snapshot, and compares it with the
+/// Computes the checksum of each table in `checksums`, in one snapshot, and compares it with the
 /// recorded one.
-pub(crate) async fn compare(mut session: Session, proof: &Proof) -> anyhow::Result<Compared> {
-    let same_moment = session.gtid_executed().await? == proof.executed()?;
-    session.begin_snapshot(TABLE_MAX).await?;
-    let (mut compared, mut progress) = (Compared::default(), Progress::new());
-    for (number, table) in proof.tables.iter().enumerate() {
-        progress.say(|| format!("compared {number} of {} tables", proof.tables.len()));
+pub(crate) async fn compare_checksums(
+    mut session: AdminSession,
+    checksums: &BackupChecksums,
+) -> anyhow::Result<ChecksumComparison> {
+    let same_gtid_set = session.gtid_executed().await? == checksums.executed()?;
+    session.begin_snapshot(CHECKSUM_TIMEOUT).await?;
+    let (mut comparison, mut progress) = (ChecksumComparison::default(), ProgressReporter::new());
+    for (number, table) in checksums.tables.iter().enumerate() {
+        progress.report(|| format!("compared {number} of {} tables", checksums.tables.len()));
         let name = table.name();
-        let found = match session.checksum_in_turn(&name).await {
+        let actual = match session.checksum_and_release(&name).await {
             // The table does not exist in the restored data.
             Err(error) if error.session_is_usable() => None,
-            found => Some(found?),
+            actual => Some(actual?),
         };
-        if found.as_ref() == Some(&table.rows) {
-            compared.equal += 1;
-        } else if same_moment {
-            let found = found.as_deref().unwrap_or("no such table");
-            let was = &table.rows;
-            compared
-                .different
-                .push(format!("{name} (expected {was}; found {found})"));
+        if actual.as_ref() == Some(&table.rows) {
+            comparison.matching += 1;
+        } else if same_gtid_set {
+            let actual = actual.as_deref().unwrap_or("no such table");
+            let expected = &table.rows;
+            comparison
+                .mismatches
+                .push(format!("{name} (expected {expected}; found {actual})"));
         } else {
-            compared.unknown += 1;
+            comparison.inconclusive += 1;
         }
     }
-    Ok(compared)
+    Ok(comparison)
 }

@@ -9,78 +9,79 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use quorate_mysql_wire::ConnectOptions;
 use quorate_mysqld::{
-    Accounts, CONTROL_USER, FEED_USER, Host, Installation, LocalHost, LocalHostOptions,
-    ReplicationSource, ReplicationStatus, Seed, ServerProcess, Session, Settings, SharedSettings,
-    Signal, Stream, ZONE, decides_results, ensure_stopped, first_session, given_at_start,
-    is_shared, on_a_replica, remove_lost_schemas, unreachable_settings, wait_until_free,
+    AdminSession, CONTROL_USER, FEED_USER, Host, Installation, LocalHost, LocalHostOptions,
+    MysqldSettings, NodeAccounts, ReplicationFormat, ReplicationSource, ReplicationStatus,
+    SeedDatadir, ServerProcess, SharedSettings, Signal, TIME_ZONE_KEY, affects_apply,
+    ensure_stopped, is_shared_setting, isolated_settings, open_first_session,
+    remove_orphaned_schema_dirs, startup_options, wait_until_free, with_replica_overrides,
 };
 use quorate_net::{Endpoint, Net, TokioNet};
 use quorate_node::config::Secrets;
 use quorate_replication::{ApplierWorkarounds, Feed, FeedMetrics, FeedOptions};
 use quorate_storage::free_bytes;
-use quorate_types::{GtidSet, Secret, Uuid, chain};
+use quorate_types::{GtidSet, Secret, Uuid, error_chain};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use super::compare::{Compared, compare};
-use super::log::ArchiveLog;
-use super::stages::{Stage, Stages};
-use super::zone::must_be_known;
-use crate::say::progress::Progress;
-use crate::store::manifest::Manifest;
+use super::archive_log::ArchiveLog;
+use super::compare::{ChecksumComparison, compare_checksums};
+use super::stages::{ReplayStage, ReplayStages};
+use super::time_zone::ensure_time_zone_exists;
+use crate::output::progress::ProgressReporter;
+use crate::store::manifest::BackupManifest;
 
 /// The `server_id` of the temporary mysqld. It only has to differ from the feed's.
 const SERVER_ID: u32 = 1;
-const FEED_ID: u32 = 2;
+const FEED_SERVER_ID: u32 = 2;
 const BUFFER_POOL_BYTES: u64 = 512 << 20;
-const LOOK: Duration = Duration::from_millis(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// Time without an applied transaction after which the restore checks for a full disk.
-const STUCK: Duration = Duration::from_secs(10);
+const STALL_THRESHOLD: Duration = Duration::from_secs(10);
 /// Free space below which the disk counts as full, since mysqld extends some files in large steps.
-const FULL_BYTES: u64 = 64 << 20;
+const MIN_FREE_BYTES: u64 = 64 << 20;
 /// Limit on the relay log, which could otherwise grow to the size of the entire archive.
-const RELAY_LOG_BYTES: u64 = 1 << 30;
+const MAX_RELAY_LOG_BYTES: u64 = 1 << 30;
 /// Lock wait timeout, in seconds, for setting `super_read_only=ON`. No other session exists that
 /// could block it.
-const LOCK_WAIT_S: u32 = 5;
+const LOCK_WAIT_SECS: u32 = 5;
 
 /// Controls the temporary mysqld that replays the archive during a restore.
-pub(crate) struct Server {
+pub(crate) struct RestoreServer {
     host: LocalHost,
-    settings: Settings,
+    settings: MysqldSettings,
     secrets: Secrets,
 }
 
 /// A started mysqld process and its control session.
-struct Running {
+struct RunningMysqld {
     process: ServerProcess,
-    session: Session,
+    session: AdminSession,
     /// The time zone and options that mysqld was started with. Changing them requires a restart.
-    began_with: (Option<String>, Vec<String>),
+    startup_settings: (Option<String>, Vec<String>),
 }
 
 /// The result of applying the archive to a backup.
 #[derive(Debug)]
-pub(crate) struct Applied {
+pub(crate) struct RestoreResult {
     pub(crate) executed: GtidSet,
     /// Number of transactions applied from the archive, excluding those already in the backup.
     pub(crate) transactions: u64,
-    pub(crate) compared: Compared,
+    pub(crate) comparison: ChecksumComparison,
     /// The cluster's settings at the restore target that a new cluster would not have by default.
     pub(crate) settings: SharedSettings,
     /// Startup options that the servers of the new cluster need, as `name=value`.
     pub(crate) options: Vec<String>,
 }
 
-impl Server {
+impl RestoreServer {
     /// Prepares a mysqld with the data directory `work/mysql`. Its socket, log and PID file are in
     /// `work` too.
     pub(crate) fn new(
         work: &Path,
         installation: Installation,
-        manifest: &Manifest,
+        manifest: &BackupManifest,
     ) -> anyhow::Result<Self> {
-        let mut settings = Settings::new(SERVER_ID, 0, work.join("mysqld.sock"));
+        let mut settings = MysqldSettings::new(SERVER_ID, 0, work.join("mysqld.sock"));
         settings.buffer_pool_bytes = BUFFER_POOL_BYTES;
         let fixed = manifest.settings.iter();
         settings
@@ -88,25 +89,25 @@ impl Server {
             .extend(fixed.map(|(name, value)| format!("{name}={value}")));
         let host = LocalHost::new(LocalHostOptions {
             installation,
-            seed: Seed::at(work.join("no-seed")),
+            seed: SeedDatadir::from_dir(work.join("no-seed")),
             launcher: std::env::current_exe().context("failed to locate the quorate binary")?,
-            data_folder: work.join("mysql"),
-            cut_folder: work.join("cut"),
+            datadir: work.join("mysql"),
+            discarded_dir: work.join("cut"),
             log_file: work.join("mysqld.log"),
             pid_file: work.join("mysqld.pid"),
-            manager: None,
+            service_manager: None,
         });
         Ok(Self {
             host,
-            settings: unreachable_settings(&settings),
+            settings: isolated_settings(&settings),
             secrets: Secrets::generate()?,
         })
     }
 
     /// Stops any mysqld that is running on the data directory, including one started by an earlier
     /// process.
-    pub(crate) async fn end(&self) -> anyhow::Result<()> {
-        if self.host.data_folder_exists() {
+    pub(crate) async fn stop_any(&self) -> anyhow::Result<()> {
+        if self.host.datadir_exists() {
             ensure_stopped(&self.host).await?;
         }
         Ok(())
@@ -116,27 +117,32 @@ impl Server {
     /// cleanly.
     pub(crate) async fn apply(
         &self,
-        manifest: &Manifest,
-        stages: Stages,
-    ) -> anyhow::Result<Applied> {
-        let at_most = manifest.has_at_most()?;
-        let first = stages.all.first().context("the restore plan has no stages")?;
+        manifest: &BackupManifest,
+        stages: ReplayStages,
+    ) -> anyhow::Result<RestoreResult> {
+        let backup_upper_bound = manifest.possible_gtids()?;
+        let first = stages
+            .stages
+            .first()
+            .context("the restore plan has no stages")?;
         let mut running = self.start(&first.settings).await?;
-        let own = running.session.global_variables().await?;
-        let begun_with = running.session.gtid_executed().await?;
+        let defaults = running.session.global_variables().await?;
+        let initial_gtids = running.session.gtid_executed().await?;
         // A schema that was dropped during the backup leaves an empty directory, which would make a
         // replayed `CREATE DATABASE` fail.
-        remove_lost_schemas(&self.host, &mut running.session).await?;
-        let mut compared = Compared::default();
-        for stage in &stages.all {
-            if running.began_with != terms(&stage.settings) {
+        remove_orphaned_schema_dirs(&self.host, &mut running.session).await?;
+        let mut comparison = ChecksumComparison::default();
+        for stage in &stages.stages {
+            if running.startup_settings != restart_only_settings(&stage.settings) {
                 self.stop(running).await?;
                 running = self.start(&stage.settings).await?;
             }
-            self.run(&mut running.session, stage, &at_most).await?;
-            if let Some(proof) = manifest.proof.as_ref().filter(|_| stage.proves) {
-                let session = Session::open(&TokioNet, &self.socket(), &self.login()).await?;
-                compared = compare(session, proof).await?;
+            self.apply_stage(&mut running.session, stage, &backup_upper_bound)
+                .await?;
+            if let Some(checksums) = manifest.proof.as_ref().filter(|_| stage.compare_checksums) {
+                let session =
+                    AdminSession::open(&TokioNet, &self.socket(), &self.connect_options()).await?;
+                comparison = compare_checksums(session, checksums).await?;
             }
         }
         let executed = running.session.gtid_executed().await?;
@@ -146,32 +152,36 @@ impl Server {
         let running = self.start(&stages.settings).await?;
         self.stop(running).await?;
         self.host.remove_init_file()?;
-        Ok(Applied {
-            transactions: executed.difference(&begun_with).count(),
+        Ok(RestoreResult {
+            transactions: executed.difference(&initial_gtids).count(),
             executed,
-            compared,
-            options: given_at_start(&stages.settings).collect(),
-            settings: unlike_own(stages.settings, &own),
+            comparison,
+            options: startup_options(&stages.settings).collect(),
+            settings: non_default_settings(stages.settings, &defaults),
         })
     }
 
     /// Applies one stage: sets its settings, then replicates its transactions from the archive.
-    async fn run(
+    async fn apply_stage(
         &self,
-        session: &mut Session,
-        stage: &Stage,
-        at_most: &GtidSet,
+        session: &mut AdminSession,
+        stage: &ReplayStage,
+        backup_upper_bound: &GtidSet,
     ) -> anyhow::Result<()> {
-        take_over(session, &stage.settings).await?;
+        apply_shared_settings(session, &stage.settings).await?;
         if stage.files.is_empty() {
             return Ok(());
         }
-        let mut accepted = at_most.clone();
-        accepted.union(&stage.wanted);
+        let mut accepted = backup_upper_bound.clone();
+        accepted.union(&stage.required_gtids);
         let log = ArchiveLog::new(stage.files.clone(), accepted.clone());
-        let feed = FeedTask::start(log.clone(), &self.secrets.feed).await?;
-        session.start_replication(&feed.source, Stream::Any).await?;
-        let executed = self.follow(session, &stage.wanted, &log, &feed).await?;
+        let feed = ArchiveFeed::start(log.clone(), &self.secrets.feed).await?;
+        session
+            .start_replication(&feed.source, ReplicationFormat::Any)
+            .await?;
+        let executed = self
+            .wait_until_applied(session, &stage.required_gtids, &log, &feed)
+            .await?;
         session.stop_replication_and_reset().await?;
         let later = executed.difference(&accepted);
         ensure!(
@@ -185,7 +195,7 @@ impl Server {
         Endpoint::Unix(self.settings.socket.clone())
     }
 
-    fn login(&self) -> ConnectOptions {
+    fn connect_options(&self) -> ConnectOptions {
         ConnectOptions {
             user: CONTROL_USER.to_owned(),
             password: self.secrets.control.clone(),
@@ -196,89 +206,95 @@ impl Server {
 
     /// Starts mysqld with throwaway passwords and with the cluster's time zone and startup options.
     /// Scheduled events are disabled.
-    async fn start(&self, cluster: &SharedSettings) -> anyhow::Result<Running> {
-        let accounts = Accounts::from(&self.secrets);
-        ensure!(self.host.claim()?, "another process is using the data directory of this restore");
+    async fn start(&self, cluster: &SharedSettings) -> anyhow::Result<RunningMysqld> {
+        let accounts = NodeAccounts::from(&self.secrets);
+        ensure!(
+            self.host.claim()?,
+            "another process is using the data directory of this restore"
+        );
         let version = self.host.options().installation.version;
         self.host
             .write_init_file(&accounts.script_for_new_cluster(version)?)?;
-        let (zone, given) = terms(cluster);
+        let (zone, startup_options) = restart_only_settings(cluster);
         if let Some(zone) = &zone {
-            must_be_known(zone)?;
-            self.host.use_time_zone(zone);
+            ensure_time_zone_exists(zone)?;
+            self.host.set_time_zone(zone);
         }
         let mut settings = self.settings.clone();
-        settings.extra.extend(given.iter().cloned());
+        settings.extra.extend(startup_options.iter().cloned());
         settings.extra.extend([
             "event-scheduler=OFF".to_owned(),
-            format!("relay-log-space-limit={RELAY_LOG_BYTES}"),
+            format!("relay-log-space-limit={MAX_RELAY_LOG_BYTES}"),
         ]);
         let process = self.host.start(&settings).await?;
-        let (socket, login) = (self.socket(), self.login());
-        let session = first_session(&self.host, &process, &TokioNet, &socket, &login).await;
+        let (socket, options) = (self.socket(), self.connect_options());
+        let session = open_first_session(&self.host, &process, &TokioNet, &socket, &options).await;
         let mut session = session.context("failed to start mysqld on the copy of the backup")?;
         session.set_writable().await?;
         session.disable_events().await?;
-        session.set_read_only(LOCK_WAIT_S).await?;
+        session.set_read_only(LOCK_WAIT_SECS).await?;
         session.load_tables_for_replay().await?;
-        Ok(Running {
+        Ok(RunningMysqld {
             process,
             session,
-            began_with: (zone, given),
+            startup_settings: (zone, startup_options),
         })
     }
 
-    async fn stop(&self, running: Running) -> anyhow::Result<()> {
+    async fn stop(&self, running: RunningMysqld) -> anyhow::Result<()> {
         drop(running.session);
         self.host.signal(&running.process, Signal::Terminate)?;
-        self.host.exited(&running.process).await;
+        self.host.wait_for_exit(&running.process).await;
         wait_until_free(&self.host).await?;
         Ok(())
     }
 
-    /// Waits until mysqld has applied all of `wanted`, and returns its executed GTID set.
-    async fn follow(
+    /// Waits until mysqld has applied all of `required`, and returns its executed GTID set.
+    async fn wait_until_applied(
         &self,
-        session: &mut Session,
-        wanted: &GtidSet,
+        session: &mut AdminSession,
+        required: &GtidSet,
         log: &ArchiveLog,
-        feed: &FeedTask,
+        feed: &ArchiveFeed,
     ) -> anyhow::Result<GtidSet> {
-        let mut progress = Progress::new();
-        let (mut all, mut last, mut since) = (None, u64::MAX, Instant::now());
+        let mut progress = ProgressReporter::new();
+        let (mut total, mut last_remaining, mut last_progress) = (None, u64::MAX, Instant::now());
         loop {
             let status = session.replication_status().await?;
-            let left = wanted.difference(&status.executed).count();
-            if left == 0 {
+            let remaining = required.difference(&status.executed).count();
+            if remaining == 0 {
                 return Ok(status.executed);
             }
             if !status.apply_error.is_empty() {
                 feed.retry_failed_transaction(session, &status).await?;
             }
-            if status.receiver_ended && !status.receive_error.is_empty() {
-                bail!("mysqld stopped receiving archived transactions: {}", status.receive_error);
+            if status.receiver_stopped && !status.receive_error.is_empty() {
+                bail!(
+                    "mysqld stopped receiving archived transactions: {}",
+                    status.receive_error
+                );
             }
-            if let Some(why) = log.failure() {
-                bail!("failed to read the archive: {why}");
+            if let Some(reason) = log.failure() {
+                bail!("failed to read the archive: {reason}");
             }
-            if left < last {
-                (last, since) = (left, Instant::now());
+            if remaining < last_remaining {
+                (last_remaining, last_progress) = (remaining, Instant::now());
             }
-            if since.elapsed() >= STUCK {
-                self.must_have_room()?;
+            if last_progress.elapsed() >= STALL_THRESHOLD {
+                self.ensure_disk_not_full()?;
             }
-            let all = *all.get_or_insert(left);
-            progress.say(|| format!("applied {} of {all} transactions", all - left));
-            tokio::time::sleep(LOOK).await;
+            let total = *total.get_or_insert(remaining);
+            progress.report(|| format!("applied {} of {total} transactions", total - remaining));
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Fails if the disk is full, because mysqld would silently wait for free space forever.
-    fn must_have_room(&self) -> anyhow::Result<()> {
-        let data = self.host.data_folder();
+    fn ensure_disk_not_full(&self) -> anyhow::Result<()> {
+        let data = self.host.datadir();
         let free = free_bytes(data).context("failed to determine the free disk space")?;
         ensure!(
-            free >= FULL_BYTES,
+            free >= MIN_FREE_BYTES,
             "the disk that holds {} is full: free up space or choose another --out",
             data.display()
         );
@@ -287,24 +303,30 @@ impl Server {
 }
 
 /// Returns the time zone and the options that can only be set by restarting mysqld.
-fn terms(settings: &SharedSettings) -> (Option<String>, Vec<String>) {
-    let given = given_at_start(settings);
-    (settings.get(ZONE).cloned(), given.collect())
+fn restart_only_settings(settings: &SharedSettings) -> (Option<String>, Vec<String>) {
+    let startup_options = startup_options(settings);
+    (
+        settings.get(TIME_ZONE_KEY).cloned(),
+        startup_options.collect(),
+    )
 }
 
 /// Sets the cluster's global variables that affect how transactions are applied.
-async fn take_over(session: &mut Session, cluster: &SharedSettings) -> anyhow::Result<()> {
-    let own = session.global_variables().await?;
-    for (name, value) in on_a_replica(cluster) {
-        let is_missing = is_shared(&name) && own.get(&name) != Some(&value);
-        if !is_missing || !decides_results(&name) {
+async fn apply_shared_settings(
+    session: &mut AdminSession,
+    cluster: &SharedSettings,
+) -> anyhow::Result<()> {
+    let current = session.global_variables().await?;
+    for (name, value) in with_replica_overrides(cluster) {
+        let is_missing = is_shared_setting(&name) && current.get(&name) != Some(&value);
+        if !is_missing || !affects_apply(&name) {
             continue;
         }
-        match session.set_shared(&name, &value).await {
+        match session.set_global(&name, &value).await {
             Err(error) if error.session_is_usable() => eprintln!(
                 "quorate: failed to set {name}={value}, which the original cluster used: {}. Check \
                  restored values that depend on this setting",
-                chain(&error)
+                error_chain(&error)
             ),
             set => set?,
         }
@@ -312,48 +334,52 @@ async fn take_over(session: &mut Session, cluster: &SharedSettings) -> anyhow::R
     Ok(())
 }
 
-/// Keeps the time zone and the shared settings that differ from `own`, the values of a freshly
+/// Keeps the time zone and the shared settings that differ from `defaults`, the values of a freshly
 /// started mysqld. The rest is left to the new cluster's configuration.
-fn unlike_own(mut settings: SharedSettings, own: &BTreeMap<String, String>) -> SharedSettings {
+fn non_default_settings(
+    mut settings: SharedSettings,
+    defaults: &BTreeMap<String, String>,
+) -> SharedSettings {
     settings.retain(|name, value| match name.as_str() {
-        ZONE => true,
+        TIME_ZONE_KEY => true,
         // The scheduler is off only during the restore, so compare with its default.
         "event_scheduler" => value != "ON",
-        _ => is_shared(name) && own.get(name) != Some(value),
+        _ => is_shared_setting(name) && defaults.get(name) != Some(value),
     });
     settings
 }
 
 /// A feed that serves the archive on a loopback port until it is dropped.
-struct FeedTask {
+struct ArchiveFeed {
     source: ReplicationSource,
     workarounds: ApplierWorkarounds,
     task: JoinHandle<()>,
 }
 
-impl FeedTask {
+impl ArchiveFeed {
     async fn start(log: ArchiveLog, password: &Secret) -> anyhow::Result<Self> {
-        let anywhere = Endpoint::Tcp("127.0.0.1:0".to_owned());
-        let listener = TokioNet.listen(&anywhere).await;
-        let listener = listener.context("failed to listen on a loopback port for the archive feed")?;
+        let any_port = Endpoint::Tcp("127.0.0.1:0".to_owned());
+        let listener = TokioNet.listen(&any_port).await;
+        let listener =
+            listener.context("failed to listen on a loopback port for the archive feed")?;
         let source = ReplicationSource {
             host: "127.0.0.1".to_owned(),
             port: listener.local.port().unwrap_or_default(),
             user: FEED_USER.to_owned(),
             password: password.clone(),
         };
-        let known = password.clone();
+        let feed_password = password.clone();
         let workarounds = ApplierWorkarounds::default();
         let options = FeedOptions {
             server_version: "8.0.30".to_owned(),
             server_uuid: Uuid([0x5a; 16]),
-            server_id: FEED_ID,
+            server_id: FEED_SERVER_ID,
             tls: None,
-            accounts: Arc::new(move |user| (user == FEED_USER).then(|| known.clone())),
+            accounts: Arc::new(move |user| (user == FEED_USER).then(|| feed_password.clone())),
             unix_seconds: Arc::new(|| {
-                u64::try_from(crate::say::time::now().timestamp()).unwrap_or_default()
+                u64::try_from(crate::output::time::now().timestamp()).unwrap_or_default()
             }),
-            inert: Arc::new(GtidSet::new),
+            inert_gtids: Arc::new(GtidSet::new),
             parallel_max: quorate_mysqld::default_parallel_workers(),
             // A weak seed is enough: it only salts the logins of one mysqld, whose password is
             // random.
@@ -371,7 +397,7 @@ impl FeedTask {
     /// Restarts replication with a workaround for the applier's error. Fails if none is left.
     async fn retry_failed_transaction(
         &self,
-        session: &mut Session,
+        session: &mut AdminSession,
         status: &ReplicationStatus,
     ) -> anyhow::Result<()> {
         // The worker's message is available only after the coordinator has stopped.
@@ -384,11 +410,13 @@ impl FeedTask {
             workaround.is_some(),
             "failed to apply an archived transaction: {error}"
         );
-        Ok(session.start_replication(&self.source, Stream::Any).await?)
+        Ok(session
+            .start_replication(&self.source, ReplicationFormat::Any)
+            .await?)
     }
 }
 
-impl Drop for FeedTask {
+impl Drop for ArchiveFeed {
     fn drop(&mut self) {
         self.task.abort();
     }

@@ -6,52 +6,57 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
-use quorate_binlog::notes;
-use quorate_mysqld::{ChangePlace, SettingChange, SettingsHistory, SharedSettings};
+use quorate_binlog::read_annotations;
+use quorate_mysqld::{ChangePosition, SettingChange, SettingsHistory, SharedSettings};
 use quorate_types::{Gtid, GtidSet};
 
-use super::plan::{Plan, PlannedFile};
-use crate::store::archive::closed_since;
-use crate::store::examine::{Place, examine_all};
-use crate::store::moment::Moment;
-use crate::store::proof::Proof;
+use super::plan::{PlannedFile, RestorePlan};
+use crate::store::archive::current_path;
+use crate::store::checksums::BackupChecksums;
+use crate::store::restore_target::RestoreTarget;
+use crate::store::scan::{TransactionSpan, scan_past_corruption};
 
 /// A run of transactions that mysqld applies with one set of settings.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Stage {
+pub(crate) struct ReplayStage {
     pub(crate) settings: SharedSettings,
     pub(crate) files: Vec<PlannedFile>,
     /// Transactions that mysqld must have at the end of the stage.
-    pub(crate) wanted: GtidSet,
+    pub(crate) required_gtids: GtidSet,
     /// Whether to compare the tables with the backup's checksums at the end of this stage.
-    pub(crate) proves: bool,
+    pub(crate) compare_checksums: bool,
 }
 
 /// Merges the settings history from the backup, from the archive files to apply, and from the file
 /// after them, which may be the only record of a primary's last change.
-pub(crate) fn read_history(
+pub(crate) fn read_settings_history(
     backup: &SettingsHistory,
     archive: &Path,
     files: &[PlannedFile],
 ) -> anyhow::Result<SettingsHistory> {
     let mut history = backup.clone();
-    let mut take = |path: &Path| {
-        let found = std::fs::File::open(path).and_then(notes);
-        for text in found.with_context(|| format!("failed to read the settings history from {}", path.display()))? {
+    let mut merge_from = |path: &Path| {
+        let file_notes = std::fs::File::open(path).and_then(read_annotations);
+        for text in file_notes.with_context(|| {
+            format!(
+                "failed to read the settings history from {}",
+                path.display()
+            )
+        })? {
             // Ignore notes of another kind or from a newer version.
-            if let Ok(told) = serde_json::from_slice(&text) {
-                history = SettingsHistory::joined([std::mem::take(&mut history), told]);
+            if let Ok(recorded) = serde_json::from_slice(&text) {
+                history = SettingsHistory::merge([std::mem::take(&mut history), recorded]);
             }
         }
         anyhow::Ok(())
     };
     for file in files {
-        take(&closed_since(&file.path))?;
+        merge_from(&current_path(&file.path))?;
     }
-    let last = files.last().map(|file| closed_since(&file.path));
+    let last = files.last().map(|file| current_path(&file.path));
     if let Some(next) = last.and_then(|last| file_after(archive, &last)) {
         // Ignore errors, because the archiver may be renaming this file right now.
-        let _ = take(&next);
+        let _ = merge_from(&next);
     }
     Ok(history)
 }
@@ -69,180 +74,202 @@ fn file_after(archive: &Path, last: &Path) -> Option<PathBuf> {
 }
 
 /// A position in the transaction stream at which a stage must end.
-struct Mark {
+struct StageBoundary {
     /// The index of the setting change in the history, or `None` for the checksum comparison.
     change: Option<usize>,
-    place: MarkPlace,
+    position: BoundaryPosition,
 }
 
-enum MarkPlace {
-    Change(ChangePlace),
+enum BoundaryPosition {
+    Change(ChangePosition),
     /// The boundary comes before the first transaction that is not in this set.
     After(GtidSet),
 }
 
-impl Mark {
-    fn precedes(&self, place: &Place) -> bool {
-        match &self.place {
-            MarkPlace::Change(change) => {
-                let committed_us = place.committed.timestamp_micros();
-                change.precedes(place.gtid, u64::try_from(committed_us).unwrap_or_default())
+impl StageBoundary {
+    fn precedes(&self, span: &TransactionSpan) -> bool {
+        match &self.position {
+            BoundaryPosition::Change(change) => {
+                let committed_us = span.committed.timestamp_micros();
+                change.precedes(span.gtid, u64::try_from(committed_us).unwrap_or_default())
             }
-            MarkPlace::After(set) => !set.contains(place.gtid),
+            BoundaryPosition::After(set) => !set.contains(span.gtid),
         }
     }
 }
 
 /// All stages of a restore, from the backup to the restore target.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Stages {
+pub(crate) struct ReplayStages {
     /// The stages in order. There is at least one.
-    pub(crate) all: Vec<Stage>,
+    pub(crate) stages: Vec<ReplayStage>,
     /// The cluster's settings at the restore target.
     pub(crate) settings: SharedSettings,
 }
 
 /// Walks through the planned transactions and splits them into stages.
-struct Cutter<'a> {
+struct StageSplitter<'a> {
     history: &'a SettingsHistory,
     /// For each change in `history`, whether it is in effect at the current position.
-    made: Vec<bool>,
+    in_effect: Vec<bool>,
     /// Boundaries that have not been reached yet.
-    open: Vec<Mark>,
+    pending: Vec<StageBoundary>,
     /// Session settings that apply only to individual transactions, by GTID.
-    of_statements: BTreeMap<Gtid, SharedSettings>,
+    statement_settings: BTreeMap<Gtid, SharedSettings>,
     /// The session settings of the transactions in the current stage.
-    own: SharedSettings,
-    surely: &'a GtidSet,
+    session_settings: SharedSettings,
+    in_backup: &'a GtidSet,
     /// Transactions in the backup or assigned to a stage so far.
-    has: GtidSet,
+    covered: GtidSet,
     files: Vec<PlannedFile>,
     /// Whether the current stage has any transaction to apply.
-    is_new: bool,
-    stages: Vec<Stage>,
+    has_transactions: bool,
+    stages: Vec<ReplayStage>,
 }
 
-impl Stages {
-    pub(crate) fn of(plan: &Plan, moment: Moment) -> anyhow::Result<Self> {
-        let (manifest, history) = (&plan.backup.manifest, &plan.history);
-        let surely = manifest.surely_has()?;
-        let places: Vec<_> = history.changes.iter().map(SettingChange::place).collect();
-        // Changes that precede the backup are in effect from the start.
-        let made: Vec<_> = places
+impl ReplayStages {
+    pub(crate) fn from_plan(plan: &RestorePlan, target: RestoreTarget) -> anyhow::Result<Self> {
+        let (manifest, history) = (&plan.backup.manifest, &plan.settings_history);
+        let in_backup = manifest.guaranteed_gtids()?;
+        let places: Vec<_> = history
+            .changes
             .iter()
-            .map(|place| place.is_behind(&surely))
+            .map(SettingChange::position)
+            .collect();
+        // Changes that precede the backup are in effect from the start.
+        let in_effect: Vec<_> = places
+            .iter()
+            .map(|place| place.is_covered_by(&in_backup))
             .collect();
         let changes = places.into_iter().enumerate();
-        let changes = changes.filter(|(i, _)| !made[*i]).map(|(i, place)| Mark {
-            change: Some(i),
-            place: MarkPlace::Change(place),
-        });
-        let proof = manifest.proof.as_ref().map(Proof::executed).transpose()?;
-        let proof = proof.map(|executed| Mark {
+        let changes = changes
+            .filter(|(i, _)| !in_effect[*i])
+            .map(|(i, place)| StageBoundary {
+                change: Some(i),
+                position: BoundaryPosition::Change(place),
+            });
+        let proof = manifest
+            .proof
+            .as_ref()
+            .map(BackupChecksums::executed)
+            .transpose()?;
+        let proof = proof.map(|executed| StageBoundary {
             change: None,
-            place: MarkPlace::After(executed),
+            position: BoundaryPosition::After(executed),
         });
-        let open = changes.chain(proof).collect();
-        let mut of_statements = history.of_statements();
-        of_statements.retain(|gtid, _| plan.wanted.contains(*gtid) && !surely.contains(*gtid));
-        let mut cutter = Cutter {
+        let pending = changes.chain(proof).collect();
+        let mut statement_settings = history.statement_settings();
+        statement_settings
+            .retain(|gtid, _| plan.required_gtids.contains(*gtid) && !in_backup.contains(*gtid));
+        let mut splitter = StageSplitter {
             history,
-            made,
-            open,
-            of_statements,
-            own: SharedSettings::new(),
-            surely: &surely,
-            has: surely.clone(),
+            in_effect,
+            pending,
+            statement_settings,
+            session_settings: SharedSettings::new(),
+            in_backup: &in_backup,
+            covered: in_backup.clone(),
             files: Vec::new(),
-            is_new: false,
+            has_transactions: false,
             stages: Vec::new(),
         };
         for file in &plan.files {
-            cutter.add(file)?;
+            splitter.add_file(file)?;
         }
-        Ok(cutter.finish(plan.wanted.clone(), moment))
+        Ok(splitter.finish(plan.required_gtids.clone(), target))
     }
 }
 
-impl Cutter<'_> {
-    fn add(&mut self, file: &PlannedFile) -> anyhow::Result<()> {
+impl StageSplitter<'_> {
+    fn add_file(&mut self, file: &PlannedFile) -> anyhow::Result<()> {
         let mut rest = file.clone();
-        if self.open.is_empty() && self.of_statements.is_empty() && self.own.is_empty() {
-            self.is_new = true;
+        if self.pending.is_empty()
+            && self.statement_settings.is_empty()
+            && self.session_settings.is_empty()
+        {
+            self.has_transactions = true;
         } else {
-            let mut is_begun = false;
-            examine_all(&closed_since(&file.path), |place| {
-                if place.end > file.end || self.surely.contains(place.gtid) {
+            let mut has_prefix = false;
+            scan_past_corruption(&current_path(&file.path), |span| {
+                if span.end > file.end || self.in_backup.contains(span.gtid) {
                     return;
                 }
-                let passed = self.open.extract_if(.., |mark| mark.precedes(place));
-                let passed: Vec<_> = passed.map(|mark| mark.change).collect();
-                let own = self.of_statements.remove(&place.gtid).unwrap_or_default();
-                if !passed.is_empty() || own != self.own {
-                    if std::mem::take(&mut is_begun) {
+                let crossed = self
+                    .pending
+                    .extract_if(.., |boundary| boundary.precedes(span));
+                let crossed: Vec<_> = crossed.map(|boundary| boundary.change).collect();
+                let session_settings = self
+                    .statement_settings
+                    .remove(&span.gtid)
+                    .unwrap_or_default();
+                if !crossed.is_empty() || session_settings != self.session_settings {
+                    if std::mem::take(&mut has_prefix) {
                         self.files.push(PlannedFile {
-                            end: place.start,
+                            end: span.start,
                             ..rest.clone()
                         });
                     }
-                    rest.start = place.start;
-                    let proves = passed.contains(&None);
-                    if self.is_new || proves {
-                        self.end_stage(proves, self.has.clone());
+                    rest.start = span.start;
+                    let compare_checksums = crossed.contains(&None);
+                    if self.has_transactions || compare_checksums {
+                        self.end_stage(compare_checksums, self.covered.clone());
                     }
-                    for change in passed.into_iter().flatten() {
-                        self.made[change] = true;
+                    for change in crossed.into_iter().flatten() {
+                        self.in_effect[change] = true;
                     }
-                    self.own = own;
+                    self.session_settings = session_settings;
                 }
-                self.has.insert(place.gtid);
-                (self.is_new, is_begun) = (true, true);
+                self.covered.insert(span.gtid);
+                (self.has_transactions, has_prefix) = (true, true);
             })?;
         }
         self.files.push(rest);
         Ok(())
     }
 
-    fn end_stage(&mut self, proves: bool, wanted: GtidSet) {
+    fn end_stage(&mut self, compare_checksums: bool, required_gtids: GtidSet) {
         let mut files = std::mem::take(&mut self.files);
-        if !std::mem::take(&mut self.is_new) {
+        if !std::mem::take(&mut self.has_transactions) {
             // These files contain only transactions that the backup already has.
             files.clear();
         }
         let mut settings = self.settings();
-        settings.extend(self.own.clone());
-        self.stages.push(Stage {
+        settings.extend(self.session_settings.clone());
+        self.stages.push(ReplayStage {
             settings,
             files,
-            wanted,
-            proves,
+            required_gtids,
+            compare_checksums,
         });
     }
 
     fn settings(&self) -> SharedSettings {
-        self.history.without(|change| !self.made[change])
+        self.history.with_undone(|change| !self.in_effect[change])
     }
 
-    fn finish(mut self, wanted: GtidSet, moment: Moment) -> Stages {
-        let proves = self.open.iter().any(|mark| mark.change.is_none());
-        if self.is_new || proves || self.stages.is_empty() {
-            self.end_stage(proves, wanted);
+    fn finish(mut self, required_gtids: GtidSet, target: RestoreTarget) -> ReplayStages {
+        let compare_checksums = self
+            .pending
+            .iter()
+            .any(|boundary| boundary.change.is_none());
+        if self.has_transactions || compare_checksums || self.stages.is_empty() {
+            self.end_stage(compare_checksums, required_gtids);
         }
         // No restored transaction follows these changes, so the target decides whether they are in
         // effect.
-        for change in self.open.iter().filter_map(|mark| mark.change) {
+        for change in self.pending.iter().filter_map(|boundary| boundary.change) {
             let at_us = self.history.changes[change].at_us;
-            self.made[change] = match moment {
-                Moment::Latest => true,
-                Moment::Time(at) => {
+            self.in_effect[change] = match target {
+                RestoreTarget::Latest => true,
+                RestoreTarget::Time(at) => {
                     at.timestamp_micros() >= i64::try_from(at_us).unwrap_or(i64::MAX)
                 }
-                Moment::Gtid(_) => false,
+                RestoreTarget::Gtid(_) => false,
             };
         }
-        Stages {
+        ReplayStages {
             settings: self.settings(),
-            all: self.stages,
+            stages: self.stages,
         }
     }
 }
@@ -252,9 +279,9 @@ mod tests {
     use std::fs;
 
     use super::*;
-    use crate::store::Backup;
+    use crate::store::StoredBackup;
     use crate::store::manifest::tests::manifest;
-    use crate::store::testing::{file, gtid, set};
+    use crate::store::testing::{binlog_file, gtid, set};
 
     /// Builds a history in which `sql_mode` changes to each value just before the numbered
     /// transaction. Transaction N commits at second N.
@@ -263,59 +290,62 @@ mod tests {
         for (number, value) in changes {
             let now = [("sql_mode".to_owned(), (*value).to_owned())].into();
             let executed = set(&format!("1-{}", number.saturating_sub(1).max(1)));
-            history.note(now, &executed, |_| number * 1_000_000 - 500_000);
+            history.record(now, &executed, |_| number * 1_000_000 - 500_000);
         }
         history
     }
 
     /// A stage's last transaction, `sql_mode`, number of files, and whether checksums are compared
     /// after it.
-    type Line = (String, String, usize, bool);
+    type StageSummary = (String, String, usize, bool);
 
     /// Computes the stages for a backup with transactions up to 2 and an archive with those up to
     /// 8.
-    fn stages(history: SettingsHistory, proved: Option<&str>) -> Vec<Line> {
+    fn stages(history: SettingsHistory, checksummed: Option<&str>) -> Vec<StageSummary> {
         let archive = tempfile::tempdir().unwrap();
         let mut files = Vec::new();
         for (name, before, numbers) in [("a", "1", 2..=5), ("b", "1-5", 6..=8)] {
             let path = archive.path().join(name);
-            let (bytes, _) = file(&set(before), numbers);
+            let (bytes, _) = binlog_file(&set(before), numbers);
             fs::write(&path, &bytes).unwrap();
             let (start, end) = (0, bytes.len() as u64);
             files.push(PlannedFile { path, start, end });
         }
         let mut manifest = manifest(&[]);
         manifest.gtid_set = set("1-2").to_string();
-        manifest.proof = proved.map(|proved| Proof::for_tests(&set(proved)));
-        let plan = Plan {
-            backup: Backup {
-                folder: archive.path().to_owned(),
+        manifest.proof =
+            checksummed.map(|checksummed| BackupChecksums::for_tests(&set(checksummed)));
+        let plan = RestorePlan {
+            backup: StoredBackup {
+                dir: archive.path().to_owned(),
                 manifest,
             },
-            history,
+            settings_history: history,
             files,
-            wanted: set("1-8"),
-            at_most: set("1-8"),
-            last: None,
-            faults: Vec::new(),
-            way_out: None,
+            required_gtids: set("1-8"),
+            allowed_gtids: set("1-8"),
+            last_transaction: None,
+            problems: Vec::new(),
+            advice: None,
         };
-        let stages = Stages::of(&plan, Moment::Gtid(gtid(8))).unwrap().all;
-        let line = |stage: Stage| {
-            let wanted = stage.wanted.to_string();
-            let last = wanted.rsplit(['-', ':']).next().unwrap().to_owned();
+        let stages = ReplayStages::from_plan(&plan, RestoreTarget::Gtid(gtid(8)))
+            .unwrap()
+            .stages;
+        let summarize = |stage: ReplayStage| {
+            let required_gtids = stage.required_gtids.to_string();
+            let last = required_gtids.rsplit(['-', ':']).next().unwrap().to_owned();
             let mode = stage.settings.get("sql_mode").cloned().unwrap_or_default();
-            (last, mode, stage.files.len(), stage.proves)
+            (last, mode, stage.files.len(), stage.compare_checksums)
         };
-        stages.into_iter().map(line).collect()
+        stages.into_iter().map(summarize).collect()
     }
 
-    fn stage(last: &str, mode: &str, files: usize, proves: bool) -> Line {
-        (last.to_owned(), mode.to_owned(), files, proves)
+    fn stage(last: &str, mode: &str, files: usize, compare_checksums: bool) -> StageSummary {
+        (last.to_owned(), mode.to_owned(), files, compare_checksums)
     }
 
     #[test]
-    fn each_stage_has_the_settings_of_its_transactions() {
+    fn splits_stages_at_setting_changes() {
         assert_eq!(
             stages(history(&[(1, "a")]), None),
             [stage("8", "a", 2, false)]
@@ -330,11 +360,15 @@ mod tests {
     }
 
     #[test]
-    fn a_statement_has_the_settings_of_its_session() {
+    fn applies_session_settings_per_statement() {
         let mut history = history(&[(1, "a"), (6, "b")]);
         for number in [2, 4, 5, 7] {
-            let own = [("sql_mode".to_owned(), "own".to_owned())].into();
-            history.note_statement((gtid(number), number), own, &SharedSettings::new());
+            let session_settings = [("sql_mode".to_owned(), "own".to_owned())].into();
+            history.record_statement(
+                (gtid(number), number),
+                session_settings,
+                &SharedSettings::new(),
+            );
         }
         let expected = [
             stage("3", "a", 1, false),
@@ -347,13 +381,13 @@ mod tests {
     }
 
     #[test]
-    fn the_tables_are_compared_at_the_moment_of_their_checksums() {
-        let proved = |at| stages(history(&[(1, "a")]), Some(at));
+    fn compares_tables_at_checksum_position() {
+        let checksummed = |at| stages(history(&[(1, "a")]), Some(at));
         let expected = [stage("2", "a", 0, true), stage("8", "a", 2, false)];
-        assert_eq!(proved("1-2"), expected);
+        assert_eq!(checksummed("1-2"), expected);
         let expected = [stage("5", "a", 1, true), stage("8", "a", 1, false)];
-        assert_eq!(proved("1-5"), expected);
-        assert_eq!(proved("1-8"), [stage("8", "a", 2, true)]);
-        assert_eq!(proved("1-9"), [stage("8", "a", 2, true)]);
+        assert_eq!(checksummed("1-5"), expected);
+        assert_eq!(checksummed("1-8"), [stage("8", "a", 2, true)]);
+        assert_eq!(checksummed("1-9"), [stage("8", "a", 2, true)]);
     }
 }

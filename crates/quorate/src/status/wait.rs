@@ -6,34 +6,34 @@ use anyhow::bail;
 use quorate_node::http::StatusJson;
 use tokio::time::{Instant, sleep};
 
-use crate::cluster::address::Address;
+use crate::cluster::address::NodeAddressArgs;
 use crate::cluster::status::fetch;
 
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum replication lag of a healthy cluster. With more, a replica could not take over quickly;
 /// a server that lost its disk may be missing everything.
 const LAG_MAX_MS: u64 = 5000;
 
-pub(super) async fn until_whole(at: &Address, longest: Duration) -> anyhow::Result<()> {
-    let deadline = Instant::now() + longest;
+pub(super) async fn until_healthy(at: &NodeAddressArgs, timeout: Duration) -> anyhow::Result<()> {
+    let deadline = Instant::now() + timeout;
     loop {
-        let why = match fetch(at).await {
-            Ok(status) => match missing(&status) {
+        let reason = match fetch(at).await {
+            Ok(status) => match unhealthy_reason(&status) {
                 None => return Ok(()),
-                Some(why) => why,
+                Some(reason) => reason,
             },
             Err(error) => format!("{error:#}"),
         };
         if Instant::now() >= deadline {
-            bail!("timed out after {longest:?} waiting for all nodes to be healthy: {why}");
+            bail!("timed out after {timeout:?} waiting for all nodes to be healthy: {reason}");
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Returns the reason why the next node must not be stopped yet, or `None` if the cluster is fully
 /// healthy.
-fn missing(status: &StatusJson) -> Option<String> {
+fn unhealthy_reason(status: &StatusJson) -> Option<String> {
     if status.cluster.is_empty() || status.survives != status.survives_at_best {
         return Some(status.summary.clone());
     }
@@ -44,9 +44,9 @@ fn missing(status: &StatusJson) -> Option<String> {
                 Some(format!("node {id} is {role}. {message}"))
             }
             _ if node.lag_ms > LAG_MAX_MS => {
-                let lacks = node.lag_transactions;
+                let lag = node.lag_transactions;
                 Some(format!(
-                    "node {id} is {lacks} transactions behind and is catching up"
+                    "node {id} is {lag} transactions behind and is catching up"
                 ))
             }
             _ => None,
@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cluster_is_whole_when_each_node_is_healthy_and_all_failures_count() {
+    fn requires_healthy_nodes_and_full_fault_tolerance() {
         let node = |id, healthy| NodeJson {
             id,
             healthy,
@@ -77,23 +77,26 @@ mod tests {
             nodes,
             ..StatusJson::default()
         };
-        let whole = vec![node(1, true), node(2, true)];
-        assert_eq!(missing(&status("c", 1, whole.clone())), None);
-        let unfounded = missing(&status("", 1, whole.clone()));
-        assert_eq!(unfounded.as_deref(), Some("writes wait"));
+        let healthy_nodes = vec![node(1, true), node(2, true)];
         assert_eq!(
-            missing(&status("c", 0, whole)).as_deref(),
+            unhealthy_reason(&status("c", 1, healthy_nodes.clone())),
+            None
+        );
+        let not_bootstrapped = unhealthy_reason(&status("", 1, healthy_nodes.clone()));
+        assert_eq!(not_bootstrapped.as_deref(), Some("writes wait"));
+        assert_eq!(
+            unhealthy_reason(&status("c", 0, healthy_nodes)).as_deref(),
             Some("writes wait")
         );
         // A learner does not affect fault tolerance, but it may be the node that was restarted.
-        let sick = missing(&status("c", 1, vec![node(1, true), node(2, false)]));
-        assert_eq!(sick.as_deref(), Some("node 2 is replica. it waits"));
+        let unhealthy = unhealthy_reason(&status("c", 1, vec![node(1, true), node(2, false)]));
+        assert_eq!(unhealthy.as_deref(), Some("node 2 is replica. it waits"));
         let empty = NodeJson {
             lag_ms: LAG_MAX_MS + 1,
             lag_transactions: 9,
             ..node(2, true)
         };
-        let late = missing(&status("c", 1, vec![node(1, true), empty]));
-        assert!(late.is_some_and(|why| why.contains("9 transactions behind")));
+        let lagging = unhealthy_reason(&status("c", 1, vec![node(1, true), empty]));
+        assert!(lagging.is_some_and(|reason| reason.contains("9 transactions behind")));
     }
 }

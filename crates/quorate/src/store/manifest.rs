@@ -12,20 +12,20 @@ use quorate_mysqld::SettingsHistory;
 use quorate_types::GtidSet;
 use serde::{Deserialize, Serialize};
 
-use super::proof::Proof;
+use super::checksums::BackupChecksums;
 
 /// Name of the manifest file. A directory counts as a backup only if it has one.
-pub(crate) const MANIFEST: &str = "manifest.json";
+pub(crate) const MANIFEST_FILE: &str = "manifest.json";
 /// Name of the backup's subdirectory that holds the copy of the MySQL data directory.
-pub(crate) const DATA: &str = "data";
+pub(crate) const DATA_DIR: &str = "data";
 /// Current manifest format. Format 1 had no settings history, so a version that knows only format 1
 /// would restore different rows and must reject this one.
-pub(crate) const FORMAT: u32 = 2;
-const READ_BYTES: usize = 1 << 20;
+pub(crate) const MANIFEST_FORMAT: u32 = 2;
+const READ_BUFFER_BYTES: usize = 1 << 20;
 
 /// The description of a backup: its origin, GTID sets, settings and files.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Manifest {
+pub(crate) struct BackupManifest {
     pub(crate) format: u32,
     /// The cluster's id.
     pub(crate) cluster: String,
@@ -45,76 +45,77 @@ pub(crate) struct Manifest {
     #[serde(default)]
     pub(crate) settings_history: SettingsHistory,
     #[serde(default)]
-    pub(crate) proof: Option<Proof>,
+    pub(crate) proof: Option<BackupChecksums>,
     pub(crate) folders: Vec<String>,
-    pub(crate) files: Vec<SavedFile>,
+    pub(crate) files: Vec<BackupFileEntry>,
 }
 
 /// The path, size and checksum of one file in a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct SavedFile {
+pub(crate) struct BackupFileEntry {
     pub(crate) path: String,
     pub(crate) bytes: u64,
     pub(crate) crc32: u32,
 }
 
-impl Manifest {
+impl BackupManifest {
     /// Reads and validates the manifest in the directory `backup`.
     ///
     /// # Errors
     /// Fails if the manifest is missing, corrupt or of an unsupported format.
     pub(crate) fn read(backup: &Path) -> anyhow::Result<Self> {
-        let path = backup.join(MANIFEST);
-        let text = std::fs::read(&path).with_context(|| format!("failed to read {}", path.display()))?;
+        let path = backup.join(MANIFEST_FILE);
+        let text =
+            std::fs::read(&path).with_context(|| format!("failed to read {}", path.display()))?;
         let manifest: Self = serde_json::from_slice(&text)
             .with_context(|| format!("backup manifest {} is corrupt", path.display()))?;
         ensure!(
-            (1..=FORMAT).contains(&manifest.format),
+            (1..=MANIFEST_FORMAT).contains(&manifest.format),
             "backup manifest {} was written by a newer version of Quorate",
             path.display()
         );
-        manifest.surely_has()?;
-        manifest.has_at_most()?;
+        manifest.guaranteed_gtids()?;
+        manifest.possible_gtids()?;
         let paths = manifest.files.iter().map(|file| &file.path);
         for path in paths.chain(&manifest.folders) {
-            must_stay_inside(path)?;
+            ensure_safe_path(path)?;
         }
         Ok(manifest)
     }
 
-    pub(crate) fn surely_has(&self) -> anyhow::Result<GtidSet> {
-        parse(&self.gtid_set)
+    pub(crate) fn guaranteed_gtids(&self) -> anyhow::Result<GtidSet> {
+        parse_gtid_set(&self.gtid_set)
     }
 
-    pub(crate) fn has_at_most(&self) -> anyhow::Result<GtidSet> {
-        parse(&self.gtid_set_at_most)
+    pub(crate) fn possible_gtids(&self) -> anyhow::Result<GtidSet> {
+        parse_gtid_set(&self.gtid_set_at_most)
     }
 
-    pub(crate) fn bytes(&self) -> u64 {
+    pub(crate) fn total_bytes(&self) -> u64 {
         self.files.iter().map(|file| file.bytes).sum()
     }
 
     /// Returns the directory that holds the data files of the backup at `backup`.
-    pub(crate) fn data(backup: &Path) -> PathBuf {
-        backup.join(DATA)
+    pub(crate) fn data_dir(backup: &Path) -> PathBuf {
+        backup.join(DATA_DIR)
     }
 
     /// Verifies the size and checksum of every file, and returns a message for each one that is
-    /// missing or corrupt. Stops early if `ended` is set. Calls `on_read` with the size of each
+    /// missing or corrupt. Stops early if `cancelled` is set. Calls `on_read` with the size of each
     /// chunk read.
-    pub(crate) fn faults(
+    pub(crate) fn verify_files(
         &self,
         backup: &Path,
-        ended: &AtomicBool,
+        cancelled: &AtomicBool,
         mut on_read: impl FnMut(u64),
     ) -> Vec<String> {
-        let mut faults = Vec::new();
+        let mut problems = Vec::new();
         for file in &self.files {
-            if ended.load(Ordering::Relaxed) {
+            if cancelled.load(Ordering::Relaxed) {
                 break;
             }
-            let path = Self::data(backup).join(&file.path);
-            let fault = match checksum(&path, &mut on_read) {
+            let path = Self::data_dir(backup).join(&file.path);
+            let problem = match checksum(&path, &mut on_read) {
                 Ok(found) if found == (file.bytes, file.crc32) => continue,
                 Ok((bytes, _)) if bytes != file.bytes => {
                     format!("has {bytes} bytes, expected {}", file.bytes)
@@ -125,13 +126,13 @@ impl Manifest {
                 }
                 Err(error) => error.to_string(),
             };
-            faults.push(format!("{} {fault}", path.display()));
+            problems.push(format!("{} {problem}", path.display()));
         }
-        faults
+        problems
     }
 }
 
-pub(crate) fn parse(set: &str) -> anyhow::Result<GtidSet> {
+pub(crate) fn parse_gtid_set(set: &str) -> anyhow::Result<GtidSet> {
     let parsed = set.parse().ok();
     parsed.with_context(|| format!("`{set}` is not a valid GTID set"))
 }
@@ -140,7 +141,7 @@ pub(crate) fn parse(set: &str) -> anyhow::Result<GtidSet> {
 fn checksum(path: &Path, on_read: &mut impl FnMut(u64)) -> std::io::Result<(u64, u32)> {
     let mut file = File::open(path)?;
     let (mut bytes, mut crc32) = (0, crc32fast::Hasher::new());
-    let mut buffer = vec![0; READ_BYTES];
+    let mut buffer = vec![0; READ_BUFFER_BYTES];
     loop {
         let len = file.read(&mut buffer)?;
         if len == 0 {
@@ -153,11 +154,14 @@ fn checksum(path: &Path, on_read: &mut impl FnMut(u64)) -> std::io::Result<(u64,
 }
 
 /// Rejects a path from a manifest or from the network that could escape the data directory.
-pub(crate) fn must_stay_inside(path: &str) -> anyhow::Result<()> {
+pub(crate) fn ensure_safe_path(path: &str) -> anyhow::Result<()> {
     let mut parts = Path::new(path).components();
     let inside = !path.is_empty() && parts.all(|part| matches!(part, Component::Normal(_)));
-    ensure!(inside, "invalid path `{path}` in the backup: it must be a relative path inside the \
-         data directory");
+    ensure!(
+        inside,
+        "invalid path `{path}` in the backup: it must be a relative path inside the \
+         data directory"
+    );
     Ok(())
 }
 
@@ -165,14 +169,14 @@ pub(crate) fn must_stay_inside(path: &str) -> anyhow::Result<()> {
 pub(crate) mod tests {
     use super::*;
 
-    pub(crate) fn manifest(files: &[(&str, &[u8])]) -> Manifest {
-        let files = files.iter().map(|(path, bytes)| SavedFile {
+    pub(crate) fn manifest(files: &[(&str, &[u8])]) -> BackupManifest {
+        let files = files.iter().map(|(path, bytes)| BackupFileEntry {
             path: (*path).to_owned(),
             bytes: bytes.len() as u64,
             crc32: crc32fast::hash(bytes),
         });
-        Manifest {
-            format: FORMAT,
+        BackupManifest {
+            format: MANIFEST_FORMAT,
             cluster: "00000000000000ab".to_owned(),
             node: 2,
             server_version: "9.7.4".to_owned(),
@@ -189,9 +193,9 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn damaged_and_missing_files_are_named() {
+    fn reports_corrupt_and_missing_files() {
         let backup = tempfile::tempdir().unwrap();
-        let data = backup.path().join(DATA);
+        let data = backup.path().join(DATA_DIR);
         std::fs::create_dir_all(data.join("app")).unwrap();
         let files: [(&str, &[u8]); 4] = [
             ("good", b"1"),
@@ -204,16 +208,20 @@ pub(crate) mod tests {
         std::fs::write(data.join("app/other"), "2x").unwrap();
         std::fs::write(data.join("short"), "33").unwrap();
         let mut read = 0;
-        let faults = manifest.faults(backup.path(), &AtomicBool::new(false), |bytes| {
+        let problems = manifest.verify_files(backup.path(), &AtomicBool::new(false), |bytes| {
             read += bytes
         });
         assert_eq!(read, 5);
-        let named: Vec<_> = faults
+        let messages: Vec<_> = problems
             .iter()
-            .map(|fault| fault.strip_prefix(&format!("{}/", data.display())).unwrap())
+            .map(|problem| {
+                problem
+                    .strip_prefix(&format!("{}/", data.display()))
+                    .unwrap()
+            })
             .collect();
         assert_eq!(
-            named,
+            messages,
             [
                 "app/other is corrupt: checksum mismatch",
                 "short has 2 bytes, expected 3",
@@ -223,27 +231,27 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn backups_of_earlier_programs_are_read_and_those_of_later_ones_refused() {
+    fn reads_older_formats_and_rejects_unknown_ones() {
         let backup = tempfile::tempdir().unwrap();
         let mut value = serde_json::to_value(manifest(&[("ibdata1", b"1")])).unwrap();
         let fields = value.as_object_mut().unwrap();
         fields.remove("settings_history");
         fields.remove("proof");
-        for (format, is_known) in [(0, false), (1, true), (2, true), (3, false)] {
+        for (format, is_supported) in [(0, false), (1, true), (2, true), (3, false)] {
             value["format"] = format.into();
-            std::fs::write(backup.path().join(MANIFEST), value.to_string()).unwrap();
-            let read = Manifest::read(backup.path());
-            assert_eq!(read.is_ok(), is_known, "{read:?}");
+            std::fs::write(backup.path().join(MANIFEST_FILE), value.to_string()).unwrap();
+            let read = BackupManifest::read(backup.path());
+            assert_eq!(read.is_ok(), is_supported, "{read:?}");
         }
     }
 
     #[test]
-    fn a_manifest_leads_to_no_file_outside() {
+    fn rejects_paths_outside_data_directory() {
         let backup = tempfile::tempdir().unwrap();
         let write = |path: &str| {
             let text = serde_json::to_vec(&manifest(&[(path, b"")])).unwrap();
-            std::fs::write(backup.path().join(MANIFEST), text).unwrap();
-            Manifest::read(backup.path())
+            std::fs::write(backup.path().join(MANIFEST_FILE), text).unwrap();
+            BackupManifest::read(backup.path())
         };
         assert_eq!(write("app/t.ibd").unwrap(), manifest(&[("app/t.ibd", b"")]));
         for path in ["", "/etc/passwd", "../x", "app/../../x", "."] {

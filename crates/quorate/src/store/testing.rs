@@ -5,22 +5,22 @@ use std::path::Path;
 use quorate_binlog::build::{EventBuilder, FileBuilder};
 use quorate_types::{Gtid, GtidSet};
 
-use crate::files::access::make_folder;
-use crate::store::archive::List;
+use crate::files::access::create_private_dir;
+use crate::store::archive::ArchiveCatalog;
 
-const SOURCE: &str = "30b06607-e52b-11f1-b1db-02fc00000001";
+const SOURCE_UUID: &str = "30b06607-e52b-11f1-b1db-02fc00000001";
 
 pub(crate) fn gtid(sequence: u64) -> Gtid {
-    format!("{SOURCE}:{sequence}").parse().unwrap()
+    format!("{SOURCE_UUID}:{sequence}").parse().unwrap()
 }
 
 pub(crate) fn set(sequences: &str) -> GtidSet {
-    format!("{SOURCE}:{sequences}").parse().unwrap()
+    format!("{SOURCE_UUID}:{sequences}").parse().unwrap()
 }
 
 /// Builds a binlog file in which transaction N commits at second N. Also returns the end offsets of
 /// the header and of each transaction.
-pub(crate) fn file(
+pub(crate) fn binlog_file(
     before: &GtidSet,
     sequences: impl IntoIterator<Item = u64>,
 ) -> (Vec<u8>, Vec<usize>) {
@@ -37,9 +37,9 @@ pub(crate) fn file(
 
 /// Records `gtids` as skipped in the archive's catalog, as the archiver does when it resumes after
 /// a backup.
-pub(crate) fn leave_out(folder: &Path, gtids: &GtidSet) {
-    make_folder(folder).unwrap();
-    let mut list = List::read(folder).unwrap();
-    list.leave_out(gtids).unwrap();
-    list.save(folder).unwrap();
+pub(crate) fn record_gap(dir: &Path, gtids: &GtidSet) {
+    create_private_dir(dir).unwrap();
+    let mut catalog = ArchiveCatalog::read(dir).unwrap();
+    catalog.skip(gtids).unwrap();
+    catalog.save(dir).unwrap();
 }

@@ -5,36 +5,36 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use crc32fast::Hasher;
-use quorate_binlog::{EventType, Heartbeat, Rotate, Step};
+use quorate_binlog::{EventType, HeartbeatEvent, RotateEvent, TransactionStep};
 use quorate_mysql_wire::{DumpPacket, DumpReader, EventChunk};
 use quorate_types::{BinlogPosition, BinlogSource, FRAGMENT_FIRST, FragmentEnd, Gtid};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::Instant;
 
-use super::event_stream::{EventStream, EventStreamError, Seen};
-use super::position::Position;
-use super::{CaptureEnd, chain};
+use super::event_stream::{EventStream, EventStreamError, ParsedChunk};
+use super::position::PositionTracker;
+use super::{CaptureStopReason, error_chain};
 use crate::metrics::CaptureMetrics;
 
 /// Bytes of the memory budget that one semaphore permit represents. Every captured transaction
 /// holds at least one permit.
-pub(super) const BUDGET_UNIT: usize = 1 << 10;
+pub(super) const BUDGET_UNIT_BYTES: usize = 1 << 10;
 
 /// An error in assembling transactions from the primary's binlog dump.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum ReadStopped {
+pub(super) enum AssemblyError {
     #[error("failed to parse the binlog dump")]
     Stream(#[from] EventStreamError),
     #[error("received a transaction before the format description and the binlog file name")]
-    NoSource,
+    MissingFormat,
 }
 
 /// A captured transaction, or one fragment of a large transaction, as passed from the reader task
 /// to the proposer.
-pub(super) struct Captured {
+pub(super) struct CapturedTransaction {
     pub(super) gtid: Gtid,
     pub(super) source: BinlogSource,
-    pub(super) extent: Extent,
+    pub(super) extent: CapturedExtent,
     pub(super) bytes: Bytes,
     /// The binlog position at which the transaction ends. `None` for all fragments but the last.
     pub(super) end: Option<BinlogPosition>,
@@ -46,50 +46,54 @@ pub(super) struct Captured {
 }
 
 /// Whether captured bytes are a complete transaction or one fragment of a large transaction.
-pub(super) enum Extent {
-    Whole { checksum: u32 },
-    Part { part: u32, end: Option<FragmentEnd> },
+pub(super) enum CapturedExtent {
+    Complete { checksum: u32 },
+    Fragment { part: u32, end: Option<FragmentEnd> },
 }
 
 /// Reads the binlog dump and forwards its transactions to the proposer. Returns the reason why the
 /// dump ended, or `None` if the proposer stopped first.
-pub(super) async fn read(
+pub(super) async fn read_dump(
     mut reader: DumpReader,
-    mut assembly: Assembly,
+    mut assembler: TransactionAssembler,
     budget: Arc<Semaphore>,
-    to_proposer: mpsc::Sender<Captured>,
+    captured_tx: mpsc::Sender<CapturedTransaction>,
     attached: watch::Sender<bool>,
-) -> Option<CaptureEnd> {
+) -> Option<CaptureStopReason> {
     let budget_max = budget.available_permits().max(1);
     loop {
         let chunk = match reader.next().await {
             Ok(DumpPacket::Event(chunk)) => chunk,
             Ok(DumpPacket::Eof) => {
-                return Some(CaptureEnd::Dump("the server sent an EOF packet".to_owned()));
+                return Some(CaptureStopReason::DumpEnded(
+                    "the server sent an EOF packet".to_owned(),
+                ));
             }
-            Ok(DumpPacket::Error(error)) => return Some(CaptureEnd::Dump(error.to_string())),
-            Err(error) => return Some(CaptureEnd::Dump(chain(&error))),
+            Ok(DumpPacket::Error(error)) => {
+                return Some(CaptureStopReason::DumpEnded(error.to_string()));
+            }
+            Err(error) => return Some(CaptureStopReason::DumpEnded(error_chain(&error))),
         };
         attached.send_if_modified(|attached| !std::mem::replace(attached, true));
         let mut ready = Vec::new();
-        if let Err(error) = assembly.push(&chunk, &mut ready) {
-            return Some(CaptureEnd::Dump(chain(&error)));
+        if let Err(error) = assembler.push(&chunk, &mut ready) {
+            return Some(CaptureStopReason::DumpEnded(error_chain(&error)));
         }
         for mut captured in ready {
             // An item that is larger than the budget takes the entire budget, so it is processed
             // alone.
-            let units = captured.bytes.len().div_ceil(BUDGET_UNIT);
+            let units = captured.bytes.len().div_ceil(BUDGET_UNIT_BYTES);
             let units = units.clamp(1, budget_max) as u32;
             // While this waits, the socket is not read, which applies backpressure to the primary's
             // dump thread.
             captured.permit = budget.clone().acquire_many_owned(units).await.ok();
-            to_proposer.send(captured).await.ok()?;
+            captured_tx.send(captured).await.ok()?;
         }
     }
 }
 
 /// The state of the transaction that is currently being assembled.
-struct Open {
+struct OpenTransaction {
     gtid: Gtid,
     source: BinlogSource,
     parts: u32,
@@ -99,29 +103,29 @@ struct Open {
 
 /// Assembles chunks of the binlog dump into complete transactions, or into fragments of large
 /// transactions.
-pub(super) struct Assembly {
+pub(super) struct TransactionAssembler {
     stream: EventStream,
-    position: Position,
+    position: PositionTracker,
     /// The current binlog file and its format. All transactions of a file share this value, which
     /// makes comparisons cheap.
     source: Option<BinlogSource>,
-    open: Option<Open>,
+    open: Option<OpenTransaction>,
     buffer: BytesMut,
     /// Whether the large event that is being received is the last event of its transaction.
-    ends: bool,
+    ends_transaction: bool,
     part_bytes_max: usize,
     metrics: Arc<CaptureMetrics>,
 }
 
-impl Assembly {
+impl TransactionAssembler {
     pub(super) fn new(part_bytes_max: usize, metrics: Arc<CaptureMetrics>) -> Self {
         Self {
             stream: EventStream::default(),
-            position: Position::default(),
+            position: PositionTracker::default(),
             source: None,
             open: None,
             buffer: BytesMut::new(),
-            ends: false,
+            ends_transaction: false,
             part_bytes_max,
             metrics,
         }
@@ -130,42 +134,44 @@ impl Assembly {
     pub(super) fn push(
         &mut self,
         chunk: &EventChunk,
-        ready: &mut Vec<Captured>,
-    ) -> Result<(), ReadStopped> {
+        ready: &mut Vec<CapturedTransaction>,
+    ) -> Result<(), AssemblyError> {
         let ended = match self.stream.push(chunk)? {
-            Seen::Event { event, step } => {
-                self.locate(&event)?;
-                if matches!(step, Step::Outside) {
+            ParsedChunk::Event { event, step } => {
+                self.track_position(&event)?;
+                if matches!(step, TransactionStep::Outside) {
                     // A heartbeat can arrive in the middle of a transaction, but is not part of it.
                     return Ok(());
                 }
-                self.begin_if(step)?;
-                matches!(step, Step::End(_))
+                self.begin_on_gtid(step)?;
+                matches!(step, TransactionStep::End(_))
             }
-            Seen::Head { header, step } => {
+            ParsedChunk::First { header, step } => {
                 self.position.advance(&header);
-                self.begin_if(step)?;
-                self.ends = matches!(step, Step::End(_));
+                self.begin_on_gtid(step)?;
+                self.ends_transaction = matches!(step, TransactionStep::End(_));
                 false
             }
-            Seen::More { last } => last && std::mem::take(&mut self.ends),
+            ParsedChunk::Continuation { last } => {
+                last && std::mem::take(&mut self.ends_transaction)
+            }
         };
         if self.open.is_none() {
             return Ok(());
         }
-        self.take(&chunk.bytes, ready);
+        self.append(&chunk.bytes, ready);
         if ended {
-            self.end(chunk.ack_wanted, ready);
+            self.finish_transaction(chunk.ack_requested, ready);
         }
         Ok(())
     }
 
     /// Updates the current binlog file and position from an event.
-    fn locate(&mut self, event: &quorate_binlog::Event) -> Result<(), ReadStopped> {
-        let stopped = |error| ReadStopped::Stream(EventStreamError::Event(error));
+    fn track_position(&mut self, event: &quorate_binlog::Event) -> Result<(), AssemblyError> {
+        let event_error = |error| AssemblyError::Stream(EventStreamError::Event(error));
         match event.event_type() {
             EventType::ROTATE => {
-                let rotate = Rotate::parse(event).map_err(stopped)?;
+                let rotate = RotateEvent::parse(event).map_err(event_error)?;
                 self.position.rotate(&rotate.file, rotate.position);
                 self.source = None;
             }
@@ -176,7 +182,7 @@ impl Assembly {
             EventType::HEARTBEAT | EventType::HEARTBEAT_V2 => {
                 // A heartbeat carries the primary's current position, past any events that the dump
                 // skipped.
-                let heartbeat = Heartbeat::parse(event).map_err(stopped)?;
+                let heartbeat = HeartbeatEvent::parse(event).map_err(event_error)?;
                 self.position.rotate(&heartbeat.file, heartbeat.position);
             }
             _ => self.position.advance(event.header()),
@@ -184,14 +190,14 @@ impl Assembly {
         Ok(())
     }
 
-    fn begin_if(&mut self, step: Step) -> Result<(), ReadStopped> {
-        let Step::Begin(event) = step else {
+    fn begin_on_gtid(&mut self, step: TransactionStep) -> Result<(), AssemblyError> {
+        let TransactionStep::Begin(event) = step else {
             return Ok(());
         };
         let source = match &self.source {
             Some(source) => source.clone(),
             None => {
-                let format = self.stream.format().ok_or(ReadStopped::NoSource)?;
+                let format = self.stream.format().ok_or(AssemblyError::MissingFormat)?;
                 let source = BinlogSource {
                     file: self.position.file().clone(),
                     format: format.raw.clone(),
@@ -199,7 +205,7 @@ impl Assembly {
                 self.source.insert(source).clone()
             }
         };
-        self.open = Some(Open {
+        self.open = Some(OpenTransaction {
             gtid: event.gtid,
             source,
             parts: 0,
@@ -211,31 +217,35 @@ impl Assembly {
 
     /// Appends bytes to the current transaction. Emits a fragment only when the buffer would exceed
     /// the fragment size, so that the last fragment is never empty.
-    fn take(&mut self, mut bytes: &[u8], ready: &mut Vec<Captured>) {
+    fn append(&mut self, mut bytes: &[u8], ready: &mut Vec<CapturedTransaction>) {
         while self.buffer.len() + bytes.len() > self.part_bytes_max {
             let (fits, rest) = bytes.split_at(self.part_bytes_max - self.buffer.len());
             self.buffer.extend_from_slice(fits);
             bytes = rest;
-            ready.extend(self.cut(None, false));
+            ready.extend(self.take_buffered(None, false));
         }
         self.buffer.extend_from_slice(bytes);
     }
 
-    fn end(&mut self, ack_wanted: bool, ready: &mut Vec<Captured>) {
+    fn finish_transaction(&mut self, ack_wanted: bool, ready: &mut Vec<CapturedTransaction>) {
         let checksum = self.stream.finish_content();
-        ready.extend(self.cut(Some(checksum), ack_wanted));
+        ready.extend(self.take_buffered(Some(checksum), ack_wanted));
         self.open = None;
         self.metrics.transactions.inc();
     }
 
     /// Takes the buffered bytes as a complete transaction or as its next fragment. `checksum` is
     /// given only at the end of the transaction.
-    fn cut(&mut self, checksum: Option<u32>, ack_wanted: bool) -> Option<Captured> {
+    fn take_buffered(
+        &mut self,
+        checksum: Option<u32>,
+        ack_wanted: bool,
+    ) -> Option<CapturedTransaction> {
         let bytes = self.buffer.split().freeze();
         self.metrics.bytes.inc_by(bytes.len() as u64);
         let open = self.open.as_mut()?;
         let extent = match checksum {
-            Some(checksum) if open.parts == 0 => Extent::Whole { checksum },
+            Some(checksum) if open.parts == 0 => CapturedExtent::Complete { checksum },
             _ => {
                 open.length += bytes.len() as u64;
                 open.bytes_crc32.update(&bytes);
@@ -246,15 +256,15 @@ impl Assembly {
                     bytes_crc32: open.bytes_crc32.clone().finalize(),
                     checksum,
                 });
-                Extent::Part { part, end }
+                CapturedExtent::Fragment { part, end }
             }
         };
-        Some(Captured {
+        Some(CapturedTransaction {
             gtid: open.gtid,
             source: open.source.clone(),
             extent,
             bytes,
-            end: checksum.map(|_| self.position.here()),
+            end: checksum.map(|_| self.position.current()),
             ack_wanted,
             captured_at: Instant::now(),
             permit: None,

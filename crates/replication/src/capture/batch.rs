@@ -4,7 +4,7 @@ use quorate_types::{Command, Epoch, Fragment, Transaction, TransactionBatch};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
-use super::assemble::{Captured, Extent};
+use super::assemble::{CapturedExtent, CapturedTransaction};
 
 /// A Raft proposal of captured transactions. It is kept until it is accepted, so that it can be
 /// retried.
@@ -20,7 +20,7 @@ pub(super) struct Proposal {
 
 /// Batches captured transactions into Raft proposals and assigns their sequence numbers within the
 /// epoch.
-pub(super) struct Batching {
+pub(super) struct ProposalBatcher {
     epoch: Epoch,
     next_number: u64,
     entry_bytes_max: usize,
@@ -28,9 +28,9 @@ pub(super) struct Batching {
 
 /// Upper bound on the bytes that the encoding adds to each transaction: the GTID with its tag, the
 /// checksum and length fields.
-const OVERHEAD_BYTES: usize = 96;
+const ENCODING_OVERHEAD_BYTES: usize = 96;
 
-impl Batching {
+impl ProposalBatcher {
     pub(super) fn new(epoch: Epoch, first_number: u64, entry_bytes_max: usize) -> Self {
         Self {
             epoch,
@@ -41,10 +41,12 @@ impl Batching {
 
     /// Adds a captured transaction to the last of `proposals`, or starts a new proposal if it does
     /// not fit. Each fragment gets a proposal of its own.
-    pub(super) fn add(&mut self, captured: Captured, proposals: &mut Vec<Proposal>) {
+    pub(super) fn add(&mut self, captured: CapturedTransaction, proposals: &mut Vec<Proposal>) {
         match captured.extent {
-            Extent::Whole { checksum } => self.add_whole(captured, checksum, proposals),
-            Extent::Part { part, end } => {
+            CapturedExtent::Complete { checksum } => {
+                self.add_complete(captured, checksum, proposals)
+            }
+            CapturedExtent::Fragment { part, end } => {
                 let number = self.next_number;
                 // All fragments of a transaction share one sequence number, which the last fragment
                 // consumes.
@@ -68,10 +70,15 @@ impl Batching {
         }
     }
 
-    fn add_whole(&mut self, captured: Captured, checksum: u32, proposals: &mut Vec<Proposal>) {
+    fn add_complete(
+        &mut self,
+        captured: CapturedTransaction,
+        checksum: u32,
+        proposals: &mut Vec<Proposal>,
+    ) {
         let number = self.next_number;
         self.next_number += 1;
-        let bytes = captured.bytes.len() + OVERHEAD_BYTES;
+        let bytes = captured.bytes.len() + ENCODING_OVERHEAD_BYTES;
         let transaction = Transaction {
             gtid: captured.gtid,
             checksum,

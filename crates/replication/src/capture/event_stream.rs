@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use crc32fast::Hasher;
 use quorate_binlog::{
-    AssembleError, Assembler, ChecksumAlgorithm, Checksummer, Event, EventError, EventHeader,
-    EventType, FormatDescription, HEAD_BYTES, Step,
+    BoundaryError, ChecksumAlgorithm, ContentChecksummer, Event, EventError, EventHeader,
+    EventType, FormatDescription, HEAD_BYTES, TransactionBoundaryParser, TransactionStep,
 };
 use quorate_mysql_wire::EventChunk;
 
@@ -14,20 +14,23 @@ pub(super) enum EventStreamError {
     #[error(transparent)]
     Event(#[from] EventError),
     #[error(transparent)]
-    Assemble(#[from] AssembleError),
+    Assemble(#[from] BoundaryError),
     #[error("invalid first chunk of {1} bytes for an event of {0} bytes")]
-    Head(u32, usize),
+    InvalidFirstChunk(u32, usize),
 }
 
 /// The result of parsing one chunk of the binlog dump.
-pub(super) enum Seen {
+pub(super) enum ParsedChunk {
     /// A complete event that was small enough to arrive in one chunk.
-    Event { event: Event, step: Step },
+    Event { event: Event, step: TransactionStep },
     /// The first chunk of a large event.
-    Head { header: EventHeader, step: Step },
+    First {
+        header: EventHeader,
+        step: TransactionStep,
+    },
     /// A later chunk of a large event. `last` is true once the event is complete and its checksum
     /// is verified.
-    More { last: bool },
+    Continuation { last: bool },
 }
 
 /// Streaming parser for binlog events. It verifies event checksums, detects transaction boundaries
@@ -36,18 +39,18 @@ pub(super) enum Seen {
 #[derive(Default)]
 pub(super) struct EventStream {
     format: Option<FormatDescription>,
-    assembler: Assembler,
-    content: Checksummer,
-    large: Option<Large>,
+    assembler: TransactionBoundaryParser,
+    content: ContentChecksummer,
+    partial: Option<PartialEvent>,
 }
 
 /// The state of a large event that has been received only in part.
-struct Large {
+struct PartialEvent {
     crc: Option<Hasher>,
     /// Bytes of the event that have not arrived yet, including its checksum.
-    left: usize,
+    remaining_bytes: usize,
     /// The bytes of the event's trailing checksum that have arrived so far.
-    tail: Vec<u8>,
+    checksum_bytes: Vec<u8>,
 }
 
 impl EventStream {
@@ -62,11 +65,11 @@ impl EventStream {
         self.content.finish()
     }
 
-    pub(super) fn push(&mut self, chunk: &EventChunk) -> Result<Seen, EventStreamError> {
+    pub(super) fn push(&mut self, chunk: &EventChunk) -> Result<ParsedChunk, EventStreamError> {
         match (chunk.first, chunk.last) {
-            (true, true) => self.whole(&chunk.bytes),
-            (true, false) => self.head(&chunk.bytes),
-            _ => self.more(chunk),
+            (true, true) => self.push_complete(&chunk.bytes),
+            (true, false) => self.push_first_chunk(&chunk.bytes),
+            _ => self.push_continuation(chunk),
         }
     }
 
@@ -76,10 +79,10 @@ impl EventStream {
             .map_or(ChecksumAlgorithm::Off, |format| format.algorithm)
     }
 
-    fn whole(&mut self, bytes: &Bytes) -> Result<Seen, EventStreamError> {
+    fn push_complete(&mut self, bytes: &Bytes) -> Result<ParsedChunk, EventStreamError> {
         let event = match &self.format {
             Some(format) => Event::parse(bytes.clone(), format.algorithm)?,
-            None => unannounced(bytes)?,
+            None => parse_without_format(bytes)?,
         };
         if event.event_type() == EventType::FORMAT_DESCRIPTION {
             self.format = Some(FormatDescription::parse(bytes.clone())?);
@@ -87,82 +90,90 @@ impl EventStream {
             event.verify_checksum()?;
         }
         let step = self.assembler.push(&event)?;
-        if !matches!(step, Step::Outside) {
+        if !matches!(step, TransactionStep::Outside) {
             self.content.update(&event);
         }
-        Ok(Seen::Event { event, step })
+        Ok(ParsedChunk::Event { event, step })
     }
 
-    fn head(&mut self, bytes: &Bytes) -> Result<Seen, EventStreamError> {
+    fn push_first_chunk(&mut self, bytes: &Bytes) -> Result<ParsedChunk, EventStreamError> {
         let header = EventHeader::parse(bytes)?;
         let size = header.event_size as usize;
         let checksum = self.algorithm().len();
         if bytes.len() < EventHeader::LEN + HEAD_BYTES + checksum || size <= bytes.len() {
-            return Err(EventStreamError::Head(header.event_size, bytes.len()));
+            return Err(EventStreamError::InvalidFirstChunk(
+                header.event_size,
+                bytes.len(),
+            ));
         }
         let (body_head, rest) = bytes[EventHeader::LEN..].split_at(HEAD_BYTES);
         let step = self.assembler.push_head(&header, body_head)?;
         // An event outside a transaction is not part of the content checksum, and neither are its
         // later chunks.
-        if !matches!(step, Step::Outside) {
-            self.content.start(header.event_type, body_head);
+        if !matches!(step, TransactionStep::Outside) {
+            self.content.start_event(header.event_type, body_head);
         }
         let crc = (checksum > 0).then(|| {
             let mut crc = Hasher::new();
             crc.update(&bytes[..EventHeader::LEN + HEAD_BYTES]);
             crc
         });
-        let large = Large {
+        let partial = PartialEvent {
             crc,
-            left: size - EventHeader::LEN - HEAD_BYTES,
-            tail: Vec::new(),
+            remaining_bytes: size - EventHeader::LEN - HEAD_BYTES,
+            checksum_bytes: Vec::new(),
         };
-        self.large = Some(large);
-        self.feed(rest)?;
-        Ok(Seen::Head { header, step })
+        self.partial = Some(partial);
+        self.consume(rest)?;
+        Ok(ParsedChunk::First { header, step })
     }
 
-    fn more(&mut self, chunk: &EventChunk) -> Result<Seen, EventStreamError> {
+    fn push_continuation(&mut self, chunk: &EventChunk) -> Result<ParsedChunk, EventStreamError> {
         // If the last frame of a packet has the maximum size, an empty frame follows the end of the
         // event.
-        if self.large.is_none() && chunk.bytes.is_empty() {
-            return Ok(Seen::More { last: false });
+        if self.partial.is_none() && chunk.bytes.is_empty() {
+            return Ok(ParsedChunk::Continuation { last: false });
         }
-        let last = self.feed(&chunk.bytes)?;
+        let last = self.consume(&chunk.bytes)?;
         if chunk.last && !last {
-            return Err(EventError::Short.into());
+            return Err(EventError::Truncated.into());
         }
-        Ok(Seen::More { last })
+        Ok(ParsedChunk::Continuation { last })
     }
 
     /// Processes the next bytes of the current large event. Returns whether they complete the
     /// event.
-    fn feed(&mut self, bytes: &[u8]) -> Result<bool, EventStreamError> {
+    fn consume(&mut self, bytes: &[u8]) -> Result<bool, EventStreamError> {
         let checksum = self.algorithm().len();
-        let large = self.large.as_mut().ok_or(EventError::Short)?;
-        large.left = large
-            .left
+        let partial = self.partial.as_mut().ok_or(EventError::Truncated)?;
+        partial.remaining_bytes = partial
+            .remaining_bytes
             .checked_sub(bytes.len())
             .ok_or(EventError::Malformed("size"))?;
         // All bytes except the trailing checksum belong to the event body.
-        let body = (large.left + bytes.len())
+        let body = (partial.remaining_bytes + bytes.len())
             .saturating_sub(checksum)
             .min(bytes.len());
-        self.content.go_on(&bytes[..body]);
-        if let Some(crc) = &mut large.crc {
+        self.content.append_body(&bytes[..body]);
+        if let Some(crc) = &mut partial.crc {
             crc.update(&bytes[..body]);
-            large.tail.extend_from_slice(&bytes[body..]);
+            partial.checksum_bytes.extend_from_slice(&bytes[body..]);
         }
-        if large.left > 0 {
+        if partial.remaining_bytes > 0 {
             return Ok(false);
         }
-        if let Some(large) = self.large.take()
-            && let Some(crc) = large.crc
+        if let Some(partial) = self.partial.take()
+            && let Some(crc) = partial.crc
         {
-            let found = u32::from_le_bytes(*large.tail.first_chunk().ok_or(EventError::Short)?);
+            let found = u32::from_le_bytes(
+                *partial
+                    .checksum_bytes
+                    .first_chunk()
+                    .ok_or(EventError::Truncated)?,
+            );
             let expected = crc.finalize();
             if found != expected {
-                return Err(EventError::Checksum { found, expected }.into());
+                return Err(EventError::ChecksumMismatch { found, expected }.into());
             }
         }
         Ok(true)
@@ -172,9 +183,9 @@ impl EventStream {
 /// Parses an event that precedes the first format description, which in practice is the fake Rotate
 /// event. The checksum algorithm is not known yet, so the event is assumed to have a checksum if
 /// its last bytes verify as one.
-fn unannounced(bytes: &Bytes) -> Result<Event, EventError> {
-    let with = Event::parse(bytes.clone(), ChecksumAlgorithm::Crc32);
-    match with {
+fn parse_without_format(bytes: &Bytes) -> Result<Event, EventError> {
+    let with_checksum = Event::parse(bytes.clone(), ChecksumAlgorithm::Crc32);
+    match with_checksum {
         Ok(event) if event.verify_checksum().is_ok() => Ok(event),
         _ => Event::parse(bytes.clone(), ChecksumAlgorithm::Off),
     }

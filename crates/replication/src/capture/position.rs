@@ -8,12 +8,12 @@ use quorate_types::BinlogPosition;
 
 /// The current file and 64-bit offset of the dump in the primary's binlog.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Position {
+pub(super) struct PositionTracker {
     file: Arc<str>,
     offset: u64,
 }
 
-impl Position {
+impl PositionTracker {
     /// Moves to `offset` in `file`, as announced by a Rotate or heartbeat event.
     pub(super) fn rotate(&mut self, file: &str, offset: u64) {
         if *self.file != *file {
@@ -40,7 +40,7 @@ impl Position {
         &self.file
     }
 
-    pub(super) fn here(&self) -> BinlogPosition {
+    pub(super) fn current(&self) -> BinlogPosition {
         BinlogPosition {
             file: self.file.clone(),
             offset: self.offset,
@@ -67,26 +67,26 @@ mod tests {
 
     /// Covers threat A29.
     #[test]
-    fn a_position_past_four_gib_keeps_growing() {
-        let mut position = Position::default();
+    fn position_keeps_growing_past_4_gib() {
+        let mut position = PositionTracker::default();
         position.rotate("binlog.000001", 4);
         for log_pos in [100, u32::MAX - 10, 20, 3_000_000_000, 5] {
             position.advance(&header(log_pos));
         }
-        assert_eq!(position.here().offset, (2 << 32) + 5);
+        assert_eq!(position.current().offset, (2 << 32) + 5);
         position.rotate("binlog.000002", 4);
         position.advance(&header(120));
         assert_eq!(
-            (&**position.file(), position.here().offset),
+            (&**position.file(), position.current().offset),
             ("binlog.000002", 120)
         );
     }
 
     #[test]
-    fn an_artificial_event_has_no_position() {
-        let mut position = Position::default();
+    fn artificial_event_does_not_move_position() {
+        let mut position = PositionTracker::default();
         position.rotate("binlog.000001", 700);
         position.advance(&header(0));
-        assert_eq!(position.here().offset, 700);
+        assert_eq!(position.current().offset, 700);
     }
 }

@@ -8,26 +8,26 @@ use std::time::Duration;
 use quorate_mysql_wire::{ColumnKind, Row, ServerError};
 use quorate_types::GtidSet;
 
-use super::variables::{names, system_variable};
+use super::variables::{system_variable, variable_names};
 use super::virtual_file::{END_FILE, START_FILE};
-use super::{FeedOptions, ServerVariable};
+use super::{FeedOptions, ServerVariableLookup};
 
 /// MySQL's error code for "You have an error in your SQL syntax".
-const SYNTAX: u16 = 1064;
+const ER_PARSE_ERROR: u16 = 1064;
 /// Limits on the number of user variables per session and on the size of each. Consumers set only a
 /// few.
 const USER_VARIABLES_MAX: usize = 64;
 const USER_VARIABLE_BYTES_MAX: usize = 256;
 /// Maximum number of session setup statements that are remembered for replay when the connection is
 /// handed over to mysqld.
-const SETTINGS_MAX: usize = 64;
+const SETUP_STATEMENTS_MAX: usize = 64;
 /// Maximum length of a statement that the feed parses. All replication statements are shorter, and
 /// longer ones are treated as unsupported.
 const STATEMENT_BYTES_MAX: usize = 64 << 10;
 
 /// The feed's response to a SQL statement.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Answer {
+pub(super) enum QueryResponse {
     Ok,
     Rows {
         columns: Vec<(String, ColumnKind)>,
@@ -36,101 +36,110 @@ pub(super) enum Answer {
     Error(ServerError),
     /// The feed does not support the statement. It is forwarded to the local mysqld if there is
     /// one, and otherwise fails with this error.
-    Unknown(ServerError),
+    Unsupported(ServerError),
 }
 
 /// The values from which the feed builds its responses to SQL statements.
-pub(super) struct Facts<'a> {
+pub(super) struct QueryContext<'a> {
     pub(super) options: &'a FeedOptions,
     pub(super) connection_id: u32,
     /// The GTID set to report as `gtid_executed`. Valid only for statements for which
-    /// [`asks_for_position`] is true.
-    pub(super) position: Arc<GtidSet>,
-    pub(super) server_variable: &'a ServerVariable,
+    /// [`needs_gtid_executed`] is true.
+    pub(super) gtid_executed: Arc<GtidSet>,
+    pub(super) server_variable: &'a ServerVariableLookup,
 }
 
 /// Handles the SQL statements of one feed session and holds its session state. This is not a SQL
 /// parser: it recognizes, regardless of case and whitespace, a fixed set of statements that
 /// replicas, tools and libraries send before they request a dump.
 #[derive(Debug, Default)]
-pub(super) struct Statements {
+pub(super) struct QueryHandler {
     user_variables: BTreeMap<String, String>,
     /// The successful `SET`, `USE` and `BEGIN` statements, which are replayed when the connection
     /// is handed over to mysqld.
-    settings: Vec<String>,
+    setup_statements: Vec<String>,
 }
 
-impl Statements {
-    pub(super) fn answer(&mut self, text: &str, facts: &Facts<'_>) -> Answer {
+impl QueryHandler {
+    pub(super) fn handle(&mut self, text: &str, context: &QueryContext<'_>) -> QueryResponse {
         if text.len() > STATEMENT_BYTES_MAX {
-            return unknown(text);
+            return unsupported(text);
         }
-        let text = plain(text);
-        let (word, rest) = split_word(&text);
-        let word = word.to_ascii_lowercase();
-        let answer = match word.as_str() {
-            "select" => self.select(rest, facts),
-            "set" => self.set(rest, facts),
-            "show" => self.show(rest, facts).unwrap_or_else(|| unknown(&text)),
-            "use" | "commit" | "rollback" | "begin" => Answer::Ok,
-            _ => unknown(&text),
+        let text = trim_statement(text);
+        let (keyword, rest) = split_word(&text);
+        let keyword = keyword.to_ascii_lowercase();
+        let response = match keyword.as_str() {
+            "select" => self.select(rest, context),
+            "set" => self.set(rest, context),
+            "show" => self
+                .show(rest, context)
+                .unwrap_or_else(|| unsupported(&text)),
+            "use" | "commit" | "rollback" | "begin" => QueryResponse::Ok,
+            _ => unsupported(&text),
         };
-        match word.as_str() {
+        match keyword.as_str() {
             // Remember `BEGIN` too, because the handover to mysqld may happen inside the
             // transaction.
-            "set" | "use" | "begin" if answer == Answer::Ok => self.note(text),
-            "commit" | "rollback" => self.settings.retain(|sql| !is_begin(sql)),
+            "set" | "use" | "begin" if response == QueryResponse::Ok => {
+                self.record_setup_statement(text)
+            }
+            "commit" | "rollback" => self.setup_statements.retain(|sql| !is_begin(sql)),
             _ => {}
         }
-        answer
+        response
     }
 
-    pub(super) fn note_database(&mut self, name: &str) {
-        self.note(format!("USE `{}`", name.replace('`', "``")));
+    pub(super) fn record_database(&mut self, name: &str) {
+        self.record_setup_statement(format!("USE `{}`", name.replace('`', "``")));
     }
 
-    fn note(&mut self, sql: String) {
-        if self.settings.len() < SETTINGS_MAX && sql.len() <= USER_VARIABLE_BYTES_MAX {
-            self.settings.push(sql);
+    fn record_setup_statement(&mut self, sql: String) {
+        if self.setup_statements.len() < SETUP_STATEMENTS_MAX
+            && sql.len() <= USER_VARIABLE_BYTES_MAX
+        {
+            self.setup_statements.push(sql);
         }
     }
 
-    pub(super) fn settings(&self) -> &[String] {
-        &self.settings
+    pub(super) fn setup_statements(&self) -> &[String] {
+        &self.setup_statements
     }
 
     /// Returns whether the consumer announced that it supports CRC32 event checksums.
     pub(super) fn wants_checksums(&self) -> bool {
-        let said = self.either("source_binlog_checksum", "master_binlog_checksum");
-        said.is_some_and(|value| value.eq_ignore_ascii_case("CRC32"))
+        let setting = self.variable_or_legacy("source_binlog_checksum", "master_binlog_checksum");
+        setting.is_some_and(|value| value.eq_ignore_ascii_case("CRC32"))
     }
 
     /// Returns the heartbeat period that the consumer requested, or `None` if it wants no
     /// heartbeats.
     pub(super) fn heartbeat_period(&self) -> Option<Duration> {
-        let said = self.either("source_heartbeat_period", "master_heartbeat_period")?;
-        let nanoseconds: u64 = said.parse().ok()?;
+        let setting =
+            self.variable_or_legacy("source_heartbeat_period", "master_heartbeat_period")?;
+        let nanoseconds: u64 = setting.parse().ok()?;
         // Enforce a minimum, so that a consumer cannot keep the feed busy with heartbeats.
-        const SHORTEST: Duration = Duration::from_millis(1);
-        (nanoseconds > 0).then(|| Duration::from_nanos(nanoseconds).max(SHORTEST))
+        const MIN_PERIOD: Duration = Duration::from_millis(1);
+        (nanoseconds > 0).then(|| Duration::from_nanos(nanoseconds).max(MIN_PERIOD))
     }
 
-    fn either(&self, new: &str, old: &str) -> Option<&String> {
+    fn variable_or_legacy(&self, new: &str, old: &str) -> Option<&String> {
         let variables = &self.user_variables;
         variables.get(new).or_else(|| variables.get(old))
     }
 
-    fn select(&self, rest: &str, facts: &Facts<'_>) -> Answer {
+    fn select(&self, rest: &str, context: &QueryContext<'_>) -> QueryResponse {
         let mut columns = Vec::new();
         let mut values = Vec::new();
-        for item in split_list(without_limit(rest)) {
-            let (expression, name) = aliased(item);
-            let value = match self.value(expression, facts) {
+        for item in split_list(strip_limit(rest)) {
+            let (expression, name) = split_alias(item);
+            let value = match self.evaluate(expression, context) {
                 Ok(value) => value,
-                Err(error) if error.code == SYNTAX => return Answer::Unknown(error),
-                Err(error) => return Answer::Error(error),
+                Err(error) if error.code == ER_PARSE_ERROR => {
+                    return QueryResponse::Unsupported(error);
+                }
+                Err(error) => return QueryResponse::Error(error),
             };
-            let is_text = quoted(expression).is_some() || is_user_variable(expression);
+            let is_text = unquote(expression).is_some() || is_user_variable(expression);
             let is_number = value
                 .as_ref()
                 .is_some_and(|value| value.parse::<u64>().is_ok());
@@ -142,11 +151,15 @@ impl Statements {
             values.push(value);
         }
         let rows = vec![Row::from_iter(values)];
-        Answer::Rows { columns, rows }
+        QueryResponse::Rows { columns, rows }
     }
 
     /// Evaluates a simple SQL expression. `None` stands for NULL.
-    fn value(&self, expression: &str, facts: &Facts<'_>) -> Result<Option<String>, ServerError> {
+    fn evaluate(
+        &self,
+        expression: &str,
+        context: &QueryContext<'_>,
+    ) -> Result<Option<String>, ServerError> {
         let lower = expression.to_ascii_lowercase();
         if let Some(name) = lower.strip_prefix("@@") {
             let name = ["global.", "session.", "local."]
@@ -154,56 +167,57 @@ impl Statements {
                 .find_map(|scope| name.strip_prefix(scope))
                 .unwrap_or(name)
                 .trim_matches('`');
-            let value = system_variable(name, facts).ok_or_else(|| no_variable(name))?;
+            let value =
+                system_variable(name, context).ok_or_else(|| unknown_variable_error(name))?;
             return Ok(Some(value));
         }
         if let Some(name) = lower.strip_prefix('@') {
             return Ok(self.user_variables.get(name.trim_matches('`')).cloned());
         }
-        if let Some(text) = quoted(expression) {
+        if let Some(text) = unquote(expression) {
             return Ok(Some(text.to_owned()));
         }
         let is_number = !lower.is_empty() && lower.bytes().all(|byte| byte.is_ascii_digit());
-        let squeezed: String = lower.chars().filter(|c| !c.is_whitespace()).collect();
-        match squeezed.as_str() {
-            "unix_timestamp()" => Ok(Some((facts.options.unix_seconds)().to_string())),
-            "version()" => Ok(Some(facts.options.server_version.clone())),
-            "connection_id()" => Ok(Some(facts.connection_id.to_string())),
+        let compact: String = lower.chars().filter(|c| !c.is_whitespace()).collect();
+        match compact.as_str() {
+            "unix_timestamp()" => Ok(Some((context.options.unix_seconds)().to_string())),
+            "version()" => Ok(Some(context.options.server_version.clone())),
+            "connection_id()" => Ok(Some(context.connection_id.to_string())),
             "null" | "database()" | "schema()" => Ok(None),
             "true" => Ok(Some("1".to_owned())),
             "false" => Ok(Some("0".to_owned())),
             number if is_number => Ok(Some(number.to_owned())),
-            _ => Err(syntax(expression)),
+            _ => Err(syntax_error(expression)),
         }
     }
 
-    fn set(&mut self, rest: &str, facts: &Facts<'_>) -> Answer {
-        let mut remembered = Vec::new();
+    fn set(&mut self, rest: &str, context: &QueryContext<'_>) -> QueryResponse {
+        let mut assignments = Vec::new();
         for item in split_list(rest) {
             let lower = item.to_ascii_lowercase();
-            let (word, _) = split_word(&lower);
-            if matches!(word, "global" | "persist" | "persist_only" | "password")
+            let (keyword, _) = split_word(&lower);
+            if matches!(keyword, "global" | "persist" | "persist_only" | "password")
                 || lower.starts_with("@@global.")
                 || lower.starts_with("@@persist")
             {
                 let text = "Access denied; global settings cannot be changed through the \
                      replication feed";
-                return Answer::Error(ServerError::new(1227, "42000", text));
+                return QueryResponse::Error(ServerError::new(1227, "42000", text));
             }
             if !lower.starts_with('@') || lower.starts_with("@@") {
                 // Session variables, such as character sets and timeouts, do not affect the feed.
                 continue;
             }
             let Some((name, value)) = item.split_once('=') else {
-                return Answer::Error(syntax(item));
+                return QueryResponse::Error(syntax_error(item));
             };
             let name = lower[1..name.len()].trim_end_matches(':').trim();
-            match self.value(value.trim(), facts) {
-                Ok(value) => remembered.push((name.trim_matches('`').to_owned(), value)),
-                Err(error) => return Answer::Error(error),
+            match self.evaluate(value.trim(), context) {
+                Ok(value) => assignments.push((name.trim_matches('`').to_owned(), value)),
+                Err(error) => return QueryResponse::Error(error),
             }
         }
-        for (name, value) in remembered {
+        for (name, value) in assignments {
             let value = value.unwrap_or_default();
             let is_new = !self.user_variables.contains_key(&name);
             if name.len() + value.len() > USER_VARIABLE_BYTES_MAX
@@ -211,39 +225,40 @@ impl Statements {
             {
                 let text = "Too many user variables, or a user variable is too long for the \
                      replication feed";
-                return Answer::Error(ServerError::new(1105, "HY000", text));
+                return QueryResponse::Error(ServerError::new(1105, "HY000", text));
             }
             self.user_variables.insert(name, value);
         }
-        Answer::Ok
+        QueryResponse::Ok
     }
 
-    fn show(&self, rest: &str, facts: &Facts<'_>) -> Option<Answer> {
+    fn show(&self, rest: &str, context: &QueryContext<'_>) -> Option<QueryResponse> {
         let lower = rest.to_ascii_lowercase();
-        let words: Vec<&str> = lower.split_whitespace().collect();
+        let tokens: Vec<&str> = lower.split_whitespace().collect();
         let rows = |columns: &[&str], rows: Vec<Vec<String>>| {
-            Some(Answer::Rows {
-                columns: columns.iter().map(|name| shown_column(name)).collect(),
+            Some(QueryResponse::Rows {
+                columns: columns.iter().map(|name| show_column(name)).collect(),
                 rows: rows
                     .into_iter()
                     .map(|row| Row::from_iter(row.into_iter().map(Some)))
                     .collect(),
             })
         };
-        match words[..] {
+        match tokens[..] {
             ["variables", ..] | ["global" | "session" | "local", "variables", ..] => {
-                let like = pattern(rest)?;
-                let found = names().filter(|name| matches_like(name, &like));
-                let found = found.filter_map(|name| {
+                let like = name_pattern(rest)?;
+                let matching = variable_names().filter(|name| matches_like(name, &like));
+                let matching = matching.filter_map(|name| {
                     Some(vec![
                         name.to_owned(),
-                        shown(system_variable(name, facts)?, name),
+                        format_for_show(system_variable(name, context)?, name),
                     ])
                 });
-                rows(&["Variable_name", "Value"], found.collect())
+                rows(&["Variable_name", "Value"], matching.collect())
             }
             ["master", "status"] | ["binary", "log", "status"] => {
-                let row = [END_FILE, "4", "", "", &facts.position.to_string()].map(str::to_owned);
+                let row =
+                    [END_FILE, "4", "", "", &context.gtid_executed.to_string()].map(str::to_owned);
                 let columns = [
                     "File",
                     "Position",
@@ -268,7 +283,7 @@ impl Statements {
 }
 
 /// Returns the name of a `SHOW` result column together with the type that mysqld gives it.
-fn shown_column(name: &str) -> (String, ColumnKind) {
+fn show_column(name: &str) -> (String, ColumnKind) {
     let kind = match name {
         "Position" | "File_size" | "Server_Id" | "Port" | "Source_Id" => ColumnKind::Integer,
         _ => ColumnKind::Text,
@@ -282,10 +297,10 @@ fn is_user_variable(expression: &str) -> bool {
 
 /// Returns whether the response to a statement may contain the executed GTID set. Every supported
 /// statement that returns the set contains one of the keywords below.
-pub(super) fn asks_for_position(text: &str) -> bool {
+pub(super) fn needs_gtid_executed(text: &str) -> bool {
     let text = text.to_ascii_lowercase();
-    let words = ["gtid_executed", "variables", "status"];
-    words.iter().any(|word| text.contains(word))
+    let keywords = ["gtid_executed", "variables", "status"];
+    keywords.iter().any(|keyword| text.contains(keyword))
 }
 
 fn is_begin(sql: &str) -> bool {
@@ -294,7 +309,7 @@ fn is_begin(sql: &str) -> bool {
 
 /// Formats a value for `SHOW VARIABLES`, which prints booleans as `ON` and `OFF` where `SELECT`
 /// returns 1 and 0.
-fn shown(value: String, name: &str) -> String {
+fn format_for_show(value: String, name: &str) -> String {
     match name {
         "autocommit" | "log_bin" | "read_only" | "super_read_only" | "performance_schema" => {
             if value == "1" { "ON" } else { "OFF" }.to_owned()
@@ -304,7 +319,7 @@ fn shown(value: String, name: &str) -> String {
 }
 
 /// Strips leading comments, surrounding whitespace and trailing semicolons from a statement.
-fn plain(text: &str) -> String {
+fn trim_statement(text: &str) -> String {
     let mut text = text.trim();
     while let Some(rest) = text.strip_prefix("/*") {
         match rest.split_once("*/") {
@@ -318,7 +333,7 @@ fn plain(text: &str) -> String {
 
 fn split_word(text: &str) -> (&str, &str) {
     match text.split_once(char::is_whitespace) {
-        Some((word, rest)) => (word, rest.trim_start()),
+        Some((keyword, rest)) => (keyword, rest.trim_start()),
         None => (text, ""),
     }
 }
@@ -327,11 +342,11 @@ fn split_word(text: &str) -> (&str, &str) {
 fn split_list(text: &str) -> Vec<&str> {
     let mut items = Vec::new();
     let (mut start, mut depth, mut quote) = (0, 0_usize, None);
-    for (at, letter) in text.char_indices() {
-        match (letter, quote) {
-            (letter, Some(open)) if letter == open => quote = None,
+    for (at, ch) in text.char_indices() {
+        match (ch, quote) {
+            (ch, Some(open)) if ch == open => quote = None,
             (_, Some(_)) => {}
-            ('\'' | '"' | '`', None) => quote = Some(letter),
+            ('\'' | '"' | '`', None) => quote = Some(ch),
             ('(', None) => depth += 1,
             (')', None) => depth = depth.saturating_sub(1),
             (',', None) if depth == 0 => {
@@ -345,7 +360,7 @@ fn split_list(text: &str) -> Vec<&str> {
     items
 }
 
-fn without_limit(text: &str) -> &str {
+fn strip_limit(text: &str) -> &str {
     let lower = text.to_ascii_lowercase();
     match lower.rfind(" limit ") {
         Some(at) if lower[at + 7..].trim().bytes().all(|b| b.is_ascii_digit()) => &text[..at],
@@ -355,7 +370,7 @@ fn without_limit(text: &str) -> &str {
 
 /// Splits a `SELECT` item into its expression and its column name, which is the alias if there is
 /// one.
-fn aliased(item: &str) -> (&str, &str) {
+fn split_alias(item: &str) -> (&str, &str) {
     let lower = item.to_ascii_lowercase();
     match lower.rfind(" as ") {
         Some(at) => {
@@ -366,7 +381,7 @@ fn aliased(item: &str) -> (&str, &str) {
     }
 }
 
-fn quoted(text: &str) -> Option<&str> {
+fn unquote(text: &str) -> Option<&str> {
     ['\'', '"'].iter().find_map(|quote| {
         let inner = text.strip_prefix(*quote)?.strip_suffix(*quote)?;
         (!inner.contains(*quote)).then_some(inner)
@@ -376,14 +391,14 @@ fn quoted(text: &str) -> Option<&str> {
 /// Extracts the name pattern from `SHOW VARIABLES LIKE 'x'` or
 /// `SHOW VARIABLES WHERE variable_name = 'x'`. Without such a clause, the pattern matches all
 /// names.
-fn pattern(rest: &str) -> Option<String> {
+fn name_pattern(rest: &str) -> Option<String> {
     let lower = rest.to_ascii_lowercase();
     let after = lower.split_once("variables")?.1.trim();
     if after.is_empty() {
         return Some("%".to_owned());
     }
-    let (word, rest) = split_word(after);
-    let value = match word {
+    let (keyword, rest) = split_word(after);
+    let value = match keyword {
         "like" => rest,
         "where" => {
             let (name, value) = rest
@@ -393,7 +408,7 @@ fn pattern(rest: &str) -> Option<String> {
         }
         _ => return None,
     };
-    quoted(value.trim()).map(str::to_owned)
+    unquote(value.trim()).map(str::to_owned)
 }
 
 /// Returns whether `text` matches a SQL `LIKE` pattern. Both arguments must be in lowercase.
@@ -412,7 +427,7 @@ fn matches_like(text: &str, pattern: &str) -> bool {
                 at += 1;
                 like += 2;
             }
-            Some(letter) if *letter == b'_' || *letter == text[at] => {
+            Some(ch) if *ch == b'_' || *ch == text[at] => {
                 at += 1;
                 like += 1;
             }
@@ -426,24 +441,24 @@ fn matches_like(text: &str, pattern: &str) -> bool {
             },
         }
     }
-    pattern[like..].iter().all(|letter| *letter == b'%')
+    pattern[like..].iter().all(|ch| *ch == b'%')
 }
 
-fn no_variable(name: &str) -> ServerError {
+fn unknown_variable_error(name: &str) -> ServerError {
     let text = format!("Unknown system variable '{name}'");
     ServerError::new(ServerError::UNKNOWN_SYSTEM_VARIABLE, "HY000", text)
 }
 
-fn syntax(near: &str) -> ServerError {
+fn syntax_error(near: &str) -> ServerError {
     let near: String = near.chars().take(80).collect();
     let text = format!(
         "Unsupported statement near '{near}': this is a replication feed, not a MySQL server"
     );
-    ServerError::new(SYNTAX, "42000", text)
+    ServerError::new(ER_PARSE_ERROR, "42000", text)
 }
 
-fn unknown(text: &str) -> Answer {
-    Answer::Unknown(syntax(text))
+fn unsupported(text: &str) -> QueryResponse {
+    QueryResponse::Unsupported(syntax_error(text))
 }
 
 #[cfg(test)]

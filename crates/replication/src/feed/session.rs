@@ -6,56 +6,58 @@ use std::time::Duration;
 
 use quorate_binlog::ChecksumAlgorithm;
 use quorate_mysql_wire::{
-    AcceptError, BinlogDump, Command, CommandError, Connection, DUMP_HEARTBEAT_V2, DUMP_NON_BLOCK,
-    PacketError, Scramble, ServerConnection, ServerError, ServerOptions,
+    AcceptError, BinlogDump, ClientCommand, Connection, DUMP_HEARTBEAT_V2, DUMP_NON_BLOCK,
+    PacketError, ReadCommandError, Scramble, ServerConnection, ServerError, ServerOptions,
 };
-use quorate_net::{BoxIo, Tls};
+use quorate_net::{BoxIo, ClusterTls};
 use quorate_types::GtidSet;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::dump::{Dump, DumpEnd, Request};
-use super::query::{Answer, Facts, Statements, asks_for_position};
-use super::sink::{Agreed, Sink, SinkError};
-use super::told::{self, Reading, Told};
+use super::dump::{ConsumerDump, DumpError, DumpRequest};
+use super::query::{QueryContext, QueryHandler, QueryResponse, needs_gtid_executed};
+use super::sink::{EventSink, NegotiatedOptions, SinkError};
 use super::virtual_file::{FIRST_POSITION, START_FILE};
-use super::{BeforeTransaction, FeedOptions, OwnReaders, ServerVariable, Servers};
+use super::visibility::{self, SqlSessionGuard, VisibilityTracker};
+use super::{
+    BeforeTransactionFn, FeedOptions, ServerUuidsFn, ServerVariableLookup, SpecialConsumers,
+};
 use crate::contract::CommittedLog;
 use crate::metrics::FeedMetrics;
 
 /// Time that a client has to complete its login.
-const LOGIN_WAIT: Duration = Duration::from_secs(10);
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum idle time between two commands, equal to MySQL's default `wait_timeout`.
-const COMMAND_WAIT: Duration = Duration::from_secs(8 * 3600);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(8 * 3600);
 
 /// The state of one client connection to the feed.
-pub(super) struct Session<L> {
+pub(super) struct FeedSession<L> {
     pub(super) connection_id: u32,
     pub(super) log: L,
     pub(super) options: Arc<FeedOptions>,
     pub(super) metrics: Arc<FeedMetrics>,
-    pub(super) server_variable: ServerVariable,
+    pub(super) server_variable: ServerVariableLookup,
     /// Keeps this consumer consistent with the local mysqld. `None` if the feed has no local
     /// mysqld, or for the node's internal consumers.
-    pub(super) told: Option<Arc<Told>>,
-    pub(super) own: Option<OwnReaders>,
+    pub(super) visibility: Option<Arc<VisibilityTracker>>,
+    pub(super) special_consumers: Option<SpecialConsumers>,
     /// Whether the node was removed from its cluster. `None` if the consumer is the local mysqld,
     /// which has no other source.
     pub(super) removed: Option<watch::Receiver<bool>>,
     /// The callback to run before each transaction. Set only if the consumer is the local mysqld.
-    pub(super) before_transaction: Option<BeforeTransaction>,
+    pub(super) before_transaction: Option<BeforeTransactionFn>,
     /// Lists the cluster's server UUIDs. Set only if the consumer is a following cluster.
-    pub(super) servers: Option<Servers>,
+    pub(super) server_uuids: Option<ServerUuidsFn>,
     /// Whether the consumer is the local mysqld, or the server that is being restored.
-    pub(super) is_own_server: bool,
+    pub(super) is_local_server: bool,
 }
 
-impl<L: CommittedLog> Session<L> {
+impl<L: CommittedLog> FeedSession<L> {
     pub(super) async fn serve(mut self, io: BoxIo, scramble: Scramble) {
         let connection_id = self.connection_id;
-        let connection = match timeout(LOGIN_WAIT, self.login(io, scramble)).await {
+        let connection = match timeout(LOGIN_TIMEOUT, self.login(io, scramble)).await {
             Ok(Ok(connection)) => connection,
-            Ok(Err(AcceptError::Denied { user })) => {
+            Ok(Err(AcceptError::AccessDenied { user })) => {
                 self.metrics.refused.inc();
                 tracing::info!(connection_id, user, "denied a login to the feed");
                 return;
@@ -67,30 +69,42 @@ impl<L: CommittedLog> Session<L> {
             Err(_) => return,
         };
         let user = connection.user().to_owned();
-        let follower = self.own.as_ref().map(|own| &own.follower);
+        let follower = self
+            .special_consumers
+            .as_ref()
+            .map(|special_consumers| &special_consumers.follower);
         let follower = follower.filter(|(name, _)| *name == user);
-        self.servers = follower.map(|(_, servers)| servers.clone());
-        let is_own = |own: &mut OwnReaders| [own.server, own.export].contains(&user.as_str());
-        if let Some(own) = self.own.take_if(is_own) {
-            self.told = None;
-            self.is_own_server = user == own.server;
-            self.removed.take_if(|_| user == own.server);
-            self.before_transaction = (user == own.server).then_some(own.before_transaction);
+        self.server_uuids = follower.map(|(_, server_uuids)| server_uuids.clone());
+        let is_internal = |special_consumers: &mut SpecialConsumers| {
+            [special_consumers.server_user, special_consumers.export_user].contains(&user.as_str())
+        };
+        if let Some(special_consumers) = self.special_consumers.take_if(is_internal) {
+            self.visibility = None;
+            self.is_local_server = user == special_consumers.server_user;
+            self.removed
+                .take_if(|_| user == special_consumers.server_user);
+            self.before_transaction = (user == special_consumers.server_user)
+                .then_some(special_consumers.before_transaction);
         }
-        match self.answer(connection).await {
+        match self.run_commands(connection).await {
             Ok(None) => {}
-            Ok(Some(DumpEnd::Refused(error))) => {
+            Ok(Some(DumpError::Refused(error))) => {
                 tracing::info!(connection_id, user, %error, "refused to serve a feed consumer");
             }
-            Ok(Some(DumpEnd::Sink(SinkError::Packet(error)))) | Err(error) => {
+            Ok(Some(DumpError::Sink(SinkError::Packet(error)))) | Err(error) => {
                 tracing::debug!(connection_id, user, %error, "feed consumer connection closed");
             }
-            Ok(Some(DumpEnd::Left(_))) => {
+            Ok(Some(DumpError::Disconnected(_))) => {
                 tracing::debug!(connection_id, user, "feed consumer disconnected");
             }
-            Ok(Some(end @ DumpEnd::Sink(_))) => {
-                let error = quorate_types::chain(&end);
-                tracing::error!(connection_id, user, error, "failed to send the Raft log to a feed consumer");
+            Ok(Some(dump_error @ DumpError::Sink(_))) => {
+                let error = quorate_types::error_chain(&dump_error);
+                tracing::error!(
+                    connection_id,
+                    user,
+                    error,
+                    "failed to send the Raft log to a feed consumer"
+                );
             }
         }
     }
@@ -101,7 +115,7 @@ impl<L: CommittedLog> Session<L> {
             version: self.options.server_version.clone(),
             connection_id: self.connection_id,
             scramble,
-            tls: self.options.tls.as_ref().map(Tls::server_config),
+            tls: self.options.tls.as_ref().map(ClusterTls::server_config),
             tls_required: self.options.tls.is_some(),
             authenticate: &*self.options.accounts,
         };
@@ -110,16 +124,16 @@ impl<L: CommittedLog> Session<L> {
 
     /// Handles commands until the connection closes. If a dump was started and ended abnormally,
     /// returns the reason.
-    async fn answer(
+    async fn run_commands(
         self,
         mut connection: ServerConnection,
-    ) -> Result<Option<DumpEnd>, PacketError> {
-        let mut statements = Statements::default();
+    ) -> Result<Option<DumpError>, PacketError> {
+        let mut handler = QueryHandler::default();
         if let Some(database) = connection.database() {
-            statements.note_database(database);
+            handler.record_database(database);
         }
         loop {
-            let Ok(command) = timeout(COMMAND_WAIT, connection.next_command()).await else {
+            let Ok(command) = timeout(IDLE_TIMEOUT, connection.next_command()).await else {
                 return Ok(None);
             };
             if command.is_ok()
@@ -129,46 +143,52 @@ impl<L: CommittedLog> Session<L> {
                     .is_some_and(|removed| *removed.borrow())
             {
                 self.metrics.refused.inc();
-                connection.err(&node_removed()).await?;
-                return Ok(Some(DumpEnd::Refused(node_removed())));
+                connection.send_error(&node_removed_error()).await?;
+                return Ok(Some(DumpError::Refused(node_removed_error())));
             }
             match command {
-                Err(CommandError::Packet(error)) => return Err(error),
-                Err(CommandError::Parse(error)) => {
+                Err(ReadCommandError::Packet(error)) => return Err(error),
+                Err(ReadCommandError::Parse(error)) => {
                     let text = format!("Malformed communication packet: {error}");
                     let error = ServerError::new(1835, "HY000", text);
-                    connection.err(&error).await?;
+                    connection.send_error(&error).await?;
                 }
-                Ok(Command::Quit) => return Ok(None),
-                Ok(Command::Ping | Command::RegisterReplica(_)) => connection.ok().await?,
-                Ok(Command::InitDb(database)) => {
-                    statements.note_database(&database);
-                    connection.ok().await?;
+                Ok(ClientCommand::Quit) => return Ok(None),
+                Ok(ClientCommand::Ping | ClientCommand::RegisterReplica(_)) => {
+                    connection.send_ok().await?
                 }
-                Ok(Command::Query(text)) => {
-                    let position = self.position(&text).await;
-                    match statements.answer(&text, &self.facts(position)) {
-                        Answer::Unknown(error) => match self.server(&statements, error).await {
-                            Ok(server) => return hand_over(connection, server).await,
-                            Err(error) => connection.err(&error).await?,
-                        },
-                        answer => reply(&mut connection, answer).await?,
+                Ok(ClientCommand::InitDb(database)) => {
+                    handler.record_database(&database);
+                    connection.send_ok().await?;
+                }
+                Ok(ClientCommand::Query(text)) => {
+                    let position = self.gtid_executed_for(&text).await;
+                    match handler.handle(&text, &self.query_context(position)) {
+                        QueryResponse::Unsupported(error) => {
+                            match self.open_server_session(&handler, error).await {
+                                Ok(server) => return hand_over(connection, server).await,
+                                Err(error) => connection.send_error(&error).await?,
+                            }
+                        }
+                        response => send_response(&mut connection, response).await?,
                     }
                 }
-                Ok(Command::BinlogDumpGtid(dump)) => {
-                    let request = request(dump.executed, dump.flags, dump.server_id, &statements);
+                Ok(ClientCommand::BinlogDumpGtid(dump)) => {
+                    let request = dump_request(dump.executed, dump.flags, dump.server_id, &handler);
                     return Ok(self.dump(connection, request).await);
                 }
-                Ok(Command::BinlogDump(dump)) => match file_request(&dump, &statements) {
-                    Some(request) => return Ok(self.dump(connection, request).await),
-                    None => connection.err(&use_gtids()).await?,
-                },
-                Ok(Command::Other(code)) => {
+                Ok(ClientCommand::BinlogDump(dump)) => {
+                    match dump_request_from_file(&dump, &handler) {
+                        Some(request) => return Ok(self.dump(connection, request).await),
+                        None => connection.send_error(&gtids_required_error()).await?,
+                    }
+                }
+                Ok(ClientCommand::Other(code)) => {
                     let text = format!("The replication feed does not support command {code:#04x}");
                     let error = ServerError::new(ServerError::UNKNOWN_COMMAND, "08S01", text);
-                    match self.server(&statements, error).await {
+                    match self.open_server_session(&handler, error).await {
                         Ok(server) => return hand_over(connection, server).await,
-                        Err(error) => connection.err(&error).await?,
+                        Err(error) => connection.send_error(&error).await?,
                     }
                 }
             }
@@ -176,43 +196,47 @@ impl<L: CommittedLog> Session<L> {
     }
 
     /// Opens a session on the local mysqld and replays the consumer's setup statements in it. If
-    /// the feed has no local mysqld, fails with the error `none`.
-    async fn server(
+    /// the feed has no local mysqld, fails with the error `unsupported_error`.
+    async fn open_server_session(
         &self,
-        statements: &Statements,
-        none: ServerError,
-    ) -> Result<(Connection, Reading), ServerError> {
-        let told = self.told.as_ref().ok_or(none)?;
-        let (mut server, reading) = told.reader().await?;
-        for sql in statements.settings() {
+        handler: &QueryHandler,
+        unsupported_error: ServerError,
+    ) -> Result<(Connection, SqlSessionGuard), ServerError> {
+        let visibility = self.visibility.as_ref().ok_or(unsupported_error)?;
+        let (mut server, guard) = visibility.open_sql_session().await?;
+        for sql in handler.setup_statements() {
             // The consumer already received OK for this statement, so ignore a SQL error from
             // mysqld.
             if let Err(error) = server.query(sql).await
                 && !error.connection_is_usable()
             {
-                return Err(told::away());
+                return Err(visibility::server_unavailable_error());
             }
         }
-        Ok((server, reading))
+        Ok((server, guard))
     }
 
     /// Returns the GTID set that a statement may report as `gtid_executed`. Queries the local
     /// mysqld only if the statement needs the set.
-    async fn position(&self, text: &str) -> Arc<GtidSet> {
-        match &self.told {
+    async fn gtid_executed_for(&self, text: &str) -> Arc<GtidSet> {
+        match &self.visibility {
             None => self.log.accepted(),
-            Some(told) if asks_for_position(text) => told.position(|| self.log.accepted()).await,
+            Some(visibility) if needs_gtid_executed(text) => {
+                visibility
+                    .publish_gtid_executed(|| self.log.accepted())
+                    .await
+            }
             Some(_) => Arc::default(),
         }
     }
 
-    async fn dump(self, connection: ServerConnection, request: Request) -> Option<DumpEnd> {
+    async fn dump(self, connection: ServerConnection, request: DumpRequest) -> Option<DumpError> {
         let (commands, writer) = connection.split();
-        let dump = Dump {
+        let dump = ConsumerDump {
             log: self.log,
-            sink: Sink::new(
+            sink: EventSink::new(
                 writer,
-                request.agreed,
+                request.negotiated,
                 self.options.clone(),
                 self.metrics.clone(),
             ),
@@ -220,19 +244,19 @@ impl<L: CommittedLog> Session<L> {
             request,
             options: self.options,
             metrics: self.metrics,
-            told: self.told,
+            visibility: self.visibility,
             before_transaction: self.before_transaction,
-            servers: self.servers,
-            is_own_server: self.is_own_server,
+            server_uuids: self.server_uuids,
+            is_local_server: self.is_local_server,
         };
         dump.run(commands, until_removed(self.removed)).await
     }
 
-    fn facts(&self, position: Arc<GtidSet>) -> Facts<'_> {
-        Facts {
+    fn query_context(&self, position: Arc<GtidSet>) -> QueryContext<'_> {
+        QueryContext {
             options: &self.options,
             connection_id: self.connection_id,
-            position,
+            gtid_executed: position,
             server_variable: &self.server_variable,
         }
     }
@@ -243,14 +267,14 @@ async fn until_removed(removed: Option<watch::Receiver<bool>>) -> ServerError {
     if let Some(mut removed) = removed
         && removed.wait_for(|removed| *removed).await.is_ok()
     {
-        return node_removed();
+        return node_removed_error();
     }
     std::future::pending().await
 }
 
 /// Builds the error for consumers of a removed node. It avoids error 1236, after which a replica
 /// stops retrying, because a load balancer may send the next connection to another node.
-fn node_removed() -> ServerError {
+fn node_removed_error() -> ServerError {
     ServerError::new(
         ServerError::SERVER_SHUTDOWN,
         "08S01",
@@ -261,37 +285,47 @@ fn node_removed() -> ServerError {
 /// Forwards the rest of the connection, including the current command, to the local mysqld.
 async fn hand_over(
     connection: ServerConnection,
-    (server, _reading): (Connection, Reading),
-) -> Result<Option<DumpEnd>, PacketError> {
-    connection.hand_over(server).await.map(|()| None)
+    (server, _guard): (Connection, SqlSessionGuard),
+) -> Result<Option<DumpError>, PacketError> {
+    connection.relay_to(server).await.map(|()| None)
 }
 
-async fn reply(connection: &mut ServerConnection, answer: Answer) -> Result<(), PacketError> {
-    match answer {
-        Answer::Ok => connection.ok().await,
-        Answer::Rows { columns, rows } => {
+async fn send_response(
+    connection: &mut ServerConnection,
+    response: QueryResponse,
+) -> Result<(), PacketError> {
+    match response {
+        QueryResponse::Ok => connection.send_ok().await,
+        QueryResponse::Rows { columns, rows } => {
             let columns = columns.iter().map(|(name, kind)| (name.as_str(), *kind));
             connection
-                .typed_rows(&columns.collect::<Vec<_>>(), &rows)
+                .send_typed_rows(&columns.collect::<Vec<_>>(), &rows)
                 .await
         }
-        Answer::Error(error) | Answer::Unknown(error) => connection.err(&error).await,
+        QueryResponse::Error(error) | QueryResponse::Unsupported(error) => {
+            connection.send_error(&error).await
+        }
     }
 }
 
 /// Converts a dump request by file and position. Returns `None` unless it starts at the very
 /// beginning, the only position that all feeds agree on.
-fn file_request(dump: &BinlogDump, statements: &Statements) -> Option<Request> {
+fn dump_request_from_file(dump: &BinlogDump, handler: &QueryHandler) -> Option<DumpRequest> {
     let is_start = u64::from(dump.position) <= FIRST_POSITION
         && (dump.file.is_empty() || dump.file == START_FILE);
-    is_start.then(|| request(GtidSet::new(), dump.flags, dump.server_id, statements))
+    is_start.then(|| dump_request(GtidSet::new(), dump.flags, dump.server_id, handler))
 }
 
-fn request(executed: GtidSet, flags: u16, server_id: u32, statements: &Statements) -> Request {
-    Request {
+fn dump_request(
+    executed: GtidSet,
+    flags: u16,
+    server_id: u32,
+    handler: &QueryHandler,
+) -> DumpRequest {
+    DumpRequest {
         executed,
-        agreed: Agreed {
-            algorithm: if statements.wants_checksums() {
+        negotiated: NegotiatedOptions {
+            algorithm: if handler.wants_checksums() {
                 ChecksumAlgorithm::Crc32
             } else {
                 ChecksumAlgorithm::Off
@@ -301,11 +335,11 @@ fn request(executed: GtidSet, flags: u16, server_id: u32, statements: &Statement
         // A replica always has a server id. A client without one is mysqlbinlog, which then expects
         // a non-blocking dump.
         non_block: flags & DUMP_NON_BLOCK != 0 || server_id == 0,
-        heartbeat_period: statements.heartbeat_period(),
+        heartbeat_period: handler.heartbeat_period(),
     }
 }
 
-fn use_gtids() -> ServerError {
+fn gtids_required_error() -> ServerError {
     ServerError::new(
         ServerError::FATAL_BINLOG_READ,
         "HY000",

@@ -3,8 +3,8 @@
 use bytes::{Bytes, BytesMut};
 use quorate_binlog::build::EventBuilder;
 use quorate_binlog::{
-    ChecksumAlgorithm, Event, EventType, FormatDescription, GtidEvent, Heartbeat, Rotate,
-    previous_gtids,
+    ChecksumAlgorithm, Event, EventType, FormatDescription, GtidEvent, HeartbeatEvent, RotateEvent,
+    parse_previous_gtids,
 };
 use quorate_mysql_wire::{
     ConnectOptions, Connection, DumpPacket, DumpReader, PacketStream, ServerError,
@@ -15,7 +15,7 @@ use tokio::io::duplex;
 use tokio::sync::mpsc;
 
 use super::*;
-use crate::testing::{SERVER, epoch, gtid};
+use crate::testing::{SERVER_UUID, epoch, gtid};
 use fake_log::FakeLog;
 use fake_server::FakeServer;
 
@@ -24,10 +24,10 @@ mod fake_log;
 mod fake_server;
 mod refusals;
 mod stream;
-mod told;
+mod visibility;
 
 /// The user name with which the local mysqld connects to the feed.
-const OWN: &str = "own";
+const LOCAL_SERVER: &str = "own";
 const EXPORT: &str = "export";
 const FOLLOWER: &str = "follower";
 
@@ -38,12 +38,12 @@ pub(super) fn options() -> FeedOptions {
         server_id: 99,
         tls: None,
         accounts: Arc::new(|user| match user {
-            "repl" | OWN | EXPORT | FOLLOWER => Some(Secret::new("secret".to_owned())),
+            "repl" | LOCAL_SERVER | EXPORT | FOLLOWER => Some(Secret::new("secret".to_owned())),
             "open" => Some(Secret::default()),
             _ => None,
         }),
         unix_seconds: Arc::new(|| 1_700_000_000),
-        inert: Arc::new(GtidSet::new),
+        inert_gtids: Arc::new(GtidSet::new),
         parallel_max: 16,
         seed: 1,
         workarounds: ApplierWorkarounds::default(),
@@ -54,7 +54,7 @@ fn set(text: &str) -> GtidSet {
     if text.is_empty() {
         return GtidSet::new();
     }
-    format!("{SERVER}:{text}").parse().unwrap()
+    format!("{SERVER_UUID}:{text}").parse().unwrap()
 }
 
 fn builder(algorithm: ChecksumAlgorithm) -> EventBuilder {
@@ -65,30 +65,30 @@ fn builder(algorithm: ChecksumAlgorithm) -> EventBuilder {
 }
 
 fn source(file: &str) -> BinlogSource {
-    source_of(file, ChecksumAlgorithm::Crc32)
+    source_with_checksum(file, ChecksumAlgorithm::Crc32)
 }
 
-fn source_of(file: &str, algorithm: ChecksumAlgorithm) -> BinlogSource {
+fn source_with_checksum(file: &str, algorithm: ChecksumAlgorithm) -> BinlogSource {
     BinlogSource {
         file: file.into(),
         format: builder(algorithm).format_description("9.7.4", 1),
     }
 }
 
-fn joined(events: &[Bytes]) -> Bytes {
+fn concat_events(events: &[Bytes]) -> Bytes {
     events.concat().into()
 }
 
 /// Builds an insert transaction with a row of `bytes` bytes.
-fn insert_of(sequence: u64, bytes: usize) -> (Gtid, Bytes) {
+fn insert_with_size(sequence: u64, bytes: usize) -> (Gtid, Bytes) {
     let row: Vec<u8> = (0..bytes).map(|at| (at as u64 * sequence) as u8).collect();
     let events = builder(ChecksumAlgorithm::Crc32);
     let events = events.insert(gtid(sequence), sequence as i64, sequence, &row);
-    (gtid(sequence), joined(&events))
+    (gtid(sequence), concat_events(&events))
 }
 
 fn insert(sequence: u64) -> (Gtid, Bytes) {
-    insert_of(sequence, 10)
+    insert_with_size(sequence, 10)
 }
 
 /// A running feed that tests reach through in-memory connections.
@@ -100,7 +100,7 @@ struct TestFeed {
 
 impl TestFeed {
     /// Starts a feed on a new log in which `transactions` are accepted.
-    fn with(transactions: impl IntoIterator<Item = (Gtid, Bytes)>) -> (FakeLog, Self) {
+    fn with_transactions(transactions: impl IntoIterator<Item = (Gtid, Bytes)>) -> (FakeLog, Self) {
         let log = FakeLog::new();
         log.accept(transactions);
         let feed = Self::start(&log);
@@ -111,7 +111,7 @@ impl TestFeed {
         Self::start_with(log, |feed| feed)
     }
 
-    fn start_with(log: &FakeLog, more: impl FnOnce(Feed<FakeLog>) -> Feed<FakeLog>) -> Self {
+    fn start_with(log: &FakeLog, configure: impl FnOnce(Feed<FakeLog>) -> Feed<FakeLog>) -> Self {
         let (connect, mut incoming) = mpsc::unbounded_channel();
         let incoming = futures_util::stream::poll_fn(move |cx| incoming.poll_recv(cx));
         let listener = Listener {
@@ -119,7 +119,7 @@ impl TestFeed {
             incoming: Box::pin(incoming),
         };
         let metrics = Arc::new(FeedMetrics::default());
-        let feed = more(Feed::new(log.clone(), options(), metrics.clone()));
+        let feed = configure(Feed::new(log.clone(), options(), metrics.clone()));
         let mut task = JoinSet::new();
         task.spawn(feed.run(listener));
         Self {
@@ -151,11 +151,11 @@ impl TestFeed {
 }
 
 #[test]
-fn the_identity_is_the_cluster_s_and_no_server_s() {
-    let (uuid, server_id) = stable_identity(ClusterId(0x1234));
-    assert_eq!(stable_identity(ClusterId(0x1234)), (uuid, server_id));
-    assert_ne!(stable_identity(ClusterId(0x1235)).0, uuid);
-    assert_ne!(stable_identity(ClusterId(0x1235)).1, server_id);
+fn identity_is_stable_and_unique_per_cluster() {
+    let (uuid, server_id) = feed_identity(ClusterId(0x1234));
+    assert_eq!(feed_identity(ClusterId(0x1234)), (uuid, server_id));
+    assert_ne!(feed_identity(ClusterId(0x1235)).0, uuid);
+    assert_ne!(feed_identity(ClusterId(0x1235)).1, server_id);
     assert_eq!(&uuid.to_string()[14..15], "8");
     assert!(server_id >= 1 << 31);
     // The identity must never change between releases.

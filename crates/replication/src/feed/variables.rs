@@ -1,38 +1,40 @@
 //! The MySQL system variables that the feed reports to consumers.
 
-use super::query::Facts;
+use super::query::QueryContext;
 
 /// Returns the value of a system variable, or `None` if the feed does not have it. The feed has
 /// only the variables that consumers need, and does not expose the other variables of the local
 /// mysqld.
-pub(super) fn system_variable(name: &str, facts: &Facts<'_>) -> Option<String> {
-    let options = facts.options;
+pub(super) fn system_variable(name: &str, context: &QueryContext<'_>) -> Option<String> {
+    let options = context.options;
     Some(match name {
         "server_id" => options.server_id.to_string(),
         "server_uuid" => options.server_uuid.to_string(),
-        "gtid_executed" => facts.position.to_string(),
+        "gtid_executed" => context.gtid_executed.to_string(),
         "version" => options.server_version.clone(),
         other => {
-            let (name, value) = FIXED.iter().find(|(name, _)| *name == other)?;
-            let known = OF_SERVERS
+            let (name, value) = FIXED_VARIABLES.iter().find(|(name, _)| *name == other)?;
+            let server_value = SERVER_VARIABLES
                 .contains(name)
-                .then(|| (facts.server_variable)(name));
-            known.flatten().unwrap_or_else(|| (*value).to_owned())
+                .then(|| (context.server_variable)(name));
+            server_value
+                .flatten()
+                .unwrap_or_else(|| (*value).to_owned())
         }
     })
 }
 
 /// Returns the names of all system variables of the feed, for `SHOW VARIABLES`.
-pub(super) fn names() -> impl Iterator<Item = &'static str> {
-    const CHANGING: [&str; 4] = ["gtid_executed", "server_id", "server_uuid", "version"];
-    CHANGING
+pub(super) fn variable_names() -> impl Iterator<Item = &'static str> {
+    const COMPUTED_VARIABLES: [&str; 4] = ["gtid_executed", "server_id", "server_uuid", "version"];
+    COMPUTED_VARIABLES
         .into_iter()
-        .chain(FIXED.iter().map(|(name, _)| *name))
+        .chain(FIXED_VARIABLES.iter().map(|(name, _)| *name))
 }
 
 /// Variables that consumers need to interpret binlog events. The feed reports the values of the
 /// local mysqld for them.
-const OF_SERVERS: &[&str] = &[
+const SERVER_VARIABLES: &[&str] = &[
     "binlog_row_image",
     "binlog_row_metadata",
     "binlog_row_value_options",
@@ -44,9 +46,9 @@ const OF_SERVERS: &[&str] = &[
     "time_zone",
 ];
 
-/// Variables with fixed values. For those in [`OF_SERVERS`], the value here is a fallback until the
+/// Variables with fixed values. For those in [`SERVER_VARIABLES`], the value here is a fallback until the
 /// value of the local mysqld is known.
-const FIXED: &[(&str, &str)] = &[
+const FIXED_VARIABLES: &[(&str, &str)] = &[
     ("auto_increment_increment", "1"),
     ("autocommit", "1"),
     ("binlog_checksum", "CRC32"),

@@ -30,13 +30,13 @@ pub(super) struct VirtualFile {
     pub(super) source_algorithm: ChecksumAlgorithm,
     /// The epoch and the primary's binlog file whose transactions this file contains. `None` for
     /// the placeholder start file.
-    of: Option<(Epoch, BinlogSource)>,
+    origin: Option<(Epoch, BinlogSource)>,
 }
 
 /// A consumer's position in the Raft log, which determines the name of its next virtual binlog
 /// file.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Place<'a> {
+pub(super) struct ConsumerPosition<'a> {
     /// Whether the consumer connected with an empty GTID set, and therefore receives every
     /// transaction of each file.
     pub(super) from_scratch: bool,
@@ -53,24 +53,24 @@ impl VirtualFile {
         current: Option<&Self>,
         epoch: Epoch,
         source: &BinlogSource,
-        place: Place<'_>,
+        consumer: ConsumerPosition<'_>,
         bytes_max: u64,
     ) -> Result<Option<(Self, FormatDescription)>, EventError> {
         let same = current.filter(|file| {
-            file.of
+            file.origin
                 .as_ref()
-                .is_some_and(|(of, file)| *of == epoch && file == source)
+                .is_some_and(|(file_epoch, file)| *file_epoch == epoch && file == source)
         });
         if same.is_some_and(|file| file.position < bytes_max) {
             return Ok(None);
         }
-        let is_whole = place.from_scratch && same.is_none();
+        let is_complete = consumer.from_scratch && same.is_none();
         let format = FormatDescription::parse(source.format.clone())?;
         let file = Self {
-            name: name(epoch, &source.file, (!is_whole).then_some(place)),
+            name: file_name(epoch, &source.file, (!is_complete).then_some(consumer)),
             position: FIRST_POSITION,
             source_algorithm: format.algorithm,
-            of: Some((epoch, source.clone())),
+            origin: Some((epoch, source.clone())),
         };
         Ok(Some((file, format)))
     }
@@ -81,7 +81,7 @@ impl VirtualFile {
             name: START_FILE.to_owned(),
             position: FIRST_POSITION,
             source_algorithm: ChecksumAlgorithm::Crc32,
-            of: None,
+            origin: None,
         }
     }
 }
@@ -91,21 +91,21 @@ impl VirtualFile {
 ///
 /// Names sort in log order as long as their numbers have the same length. As in mysqld's file
 /// names, a number follows the last dot, because some consumers fail otherwise.
-fn name(epoch: Epoch, source_file: &str, begins_at: Option<Place<'_>>) -> String {
+fn file_name(epoch: Epoch, source_file: &str, begins_at: Option<ConsumerPosition<'_>>) -> String {
     let number: String = source_file
         .rsplit('.')
         .next()
         .unwrap_or_default()
         .chars()
-        .filter(|letter| letter.is_ascii_alphanumeric())
+        .filter(|ch| ch.is_ascii_alphanumeric())
         .take(32)
         .collect();
-    let Some(place) = begins_at else {
+    let Some(consumer) = begins_at else {
         return format!("quorate.{epoch}.{number}");
     };
-    let left_out = crc32fast::hash(place.executed.to_string().as_bytes());
-    let index = place.index.0;
-    format!("quorate.{epoch}.{number}-{index:012}.{left_out:010}")
+    let skipped_hash = crc32fast::hash(consumer.executed.to_string().as_bytes());
+    let index = consumer.index.0;
+    format!("quorate.{epoch}.{number}-{index:012}.{skipped_hash:010}")
 }
 
 #[cfg(test)]
@@ -123,18 +123,18 @@ mod tests {
     }
 
     fn next(current: Option<&VirtualFile>, epoch: Epoch, file: &str) -> Option<VirtualFile> {
-        let place = Place {
+        let consumer = ConsumerPosition {
             from_scratch: true,
             index: LogIndex(5),
             executed: &GtidSet::new(),
         };
-        VirtualFile::next(current, epoch, &source(file), place, 1000)
+        VirtualFile::next(current, epoch, &source(file), consumer, 1000)
             .unwrap()
             .map(|(file, _)| file)
     }
 
     #[test]
-    fn a_file_begins_with_each_epoch_source_file_and_too_many_bytes() {
+    fn rotates_on_new_epoch_source_file_or_size_limit() {
         let mut first = next(None, epoch(4, 17), "binlog.000003").unwrap();
         assert_eq!(first.name, "quorate.4-17.000003");
         assert!(next(Some(&first), epoch(4, 17), "binlog.000003").is_none());

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use quorate_binlog::{EventError, decompress_transaction, delete_first, split_row_events};
+use quorate_binlog::{EventError, decompress_transaction, reorder_deletes, split_row_events};
 use quorate_types::{Gtid, GtidSet};
 
 /// Maximum number of transactions, and of tables, for which workarounds are remembered. A forgotten
@@ -44,18 +44,18 @@ impl std::fmt::Display for Workaround {
 /// The transaction rewrites that are enabled for one mysqld because its applier failed. Clones
 /// share their state.
 #[derive(Clone, Debug, Default)]
-pub struct ApplierWorkarounds(Arc<Mutex<Enabled>>);
+pub struct ApplierWorkarounds(Arc<Mutex<EnabledWorkarounds>>);
 
 #[derive(Debug, Default)]
-struct Enabled {
-    failed_transactions: BTreeMap<Gtid, Tables>,
+struct EnabledWorkarounds {
+    failed_transactions: BTreeMap<Gtid, TableRewrites>,
     /// Tables whose small transactions are all split, so that a repeated statement stops the applier only once. Large
     /// ones are split only after they fail: without a selective index, every event costs a scan.
     order_sensitive_tables: BTreeSet<String>,
 }
 
 #[derive(Clone, Debug, Default)]
-struct Tables {
+struct TableRewrites {
     delete_first: Vec<String>,
     split: BTreeSet<String>,
 }
@@ -70,7 +70,7 @@ impl ApplierWorkarounds {
         if enabled.failed_transactions.len() >= ENTRIES_MAX
             || enabled.order_sensitive_tables.len() >= ENTRIES_MAX
         {
-            *enabled = Enabled::default();
+            *enabled = EnabledWorkarounds::default();
         }
         let tables = enabled.failed_transactions.entry(gtid).or_default();
         match workaround.clone() {
@@ -92,7 +92,7 @@ impl ApplierWorkarounds {
     /// Disables all workarounds. Call this when the server's data is replaced, which means that
     /// they did not help.
     pub fn clear(&self) {
-        *self.lock() = Enabled::default();
+        *self.lock() = EnabledWorkarounds::default();
     }
 
     /// Returns whether this transaction has stopped the applier before.
@@ -124,14 +124,14 @@ impl ApplierWorkarounds {
         })
     }
 
-    fn lock(&self) -> MutexGuard<'_, Enabled> {
+    fn lock(&self) -> MutexGuard<'_, EnabledWorkarounds> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Enabled {
+impl EnabledWorkarounds {
     fn next(&self, code: u16, message: &str) -> Option<(Gtid, Workaround)> {
-        let gtid = failed_transaction(message).filter(|_| ORDER_ERRORS.contains(&code))?;
+        let gtid = parse_failed_gtid(message).filter(|_| ORDER_ERRORS.contains(&code))?;
         let (event, rest) = message.split_once(" event on table ")?;
         let table = rest.split_once("; ")?.0.to_owned();
         if event.ends_with("Write_rows") {
@@ -147,23 +147,23 @@ impl Enabled {
     }
 }
 
-impl Tables {
+impl TableRewrites {
     fn rewrite(&self, events: &Bytes) -> Result<Option<Bytes>, EventError> {
-        let plain = decompress_transaction(events)?;
+        let decompressed = decompress_transaction(events)?;
         let reordered = match self.delete_first.is_empty() {
             true => None,
-            false => delete_first(&plain, &self.delete_first),
+            false => reorder_deletes(&decompressed, &self.delete_first),
         };
         let is_selected =
             |name: &[u8]| str::from_utf8(name).is_ok_and(|name| self.split.contains(name));
-        let split = split_row_events(reordered.as_ref().unwrap_or(&plain), is_selected)?;
+        let split = split_row_events(reordered.as_ref().unwrap_or(&decompressed), is_selected)?;
         Ok(split.or(reordered))
     }
 }
 
 /// Extracts the GTID from the error message of an applier worker.
 #[must_use]
-pub fn failed_transaction(message: &str) -> Option<Gtid> {
+pub fn parse_failed_gtid(message: &str) -> Option<Gtid> {
     let (_, rest) = message.split_once("transaction '")?;
     let set: GtidSet = rest.split_once('\'')?.0.parse().ok()?;
     let (source, interval) = set.iter().next()?;
@@ -220,7 +220,7 @@ mod tests {
 
     #[test]
     fn tagged_gtid_is_extracted() {
-        let gtid = failed_transaction(&format!("failed executing transaction '{UUID}:batch:7' at"));
+        let gtid = parse_failed_gtid(&format!("failed executing transaction '{UUID}:batch:7' at"));
         assert_eq!(gtid, Some(format!("{UUID}:batch:7").parse().unwrap()));
     }
 }

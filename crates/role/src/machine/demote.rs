@@ -2,13 +2,13 @@
 
 use quorate_types::Epoch;
 
-use crate::input::{Effect, Job, Tick};
-use crate::machine::Machine;
-use crate::phase::Phase;
+use crate::input::{Job, RoleEffect, Tick};
+use crate::machine::RoleMachine;
+use crate::phase::ServerPhase;
 
 /// The next demotion step for a server that is the primary or is being promoted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Demotion {
+pub(crate) enum DemotionStep {
     /// Nothing to do: the server keeps its role, or a job or a log entry must complete first.
     Wait,
     /// Let running transactions finish before a requested leadership transfer.
@@ -23,7 +23,7 @@ pub(crate) enum Demotion {
         epoch: Epoch,
     },
     /// Turn the server into a replica, now that the end of its epoch is applied.
-    Follow {
+    BecomeReplica {
         epoch: Epoch,
     },
     /// Stop waiting for commits that bypassed the log, because the epoch has ended and no more can
@@ -31,70 +31,78 @@ pub(crate) enum Demotion {
     EndSalvage,
 }
 
-impl Machine {
-    pub(crate) fn demote(&mut self, now: Tick, effects: &mut Vec<Effect>) {
-        self.forget_unfit_target();
+impl RoleMachine {
+    pub(crate) fn demote(&mut self, now: Tick, effects: &mut Vec<RoleEffect>) {
+        self.cancel_unhealthy_switchover();
         match self.next_demotion() {
-            Demotion::Wait => {}
-            Demotion::Drain { epoch } => {
-                self.abort(effects);
-                self.phase = Phase::Draining { epoch };
-                effects.push(Effect::Hold { epoch });
-                self.start(Job::Drain { epoch }, effects);
+            DemotionStep::Wait => {}
+            DemotionStep::Drain { epoch } => {
+                self.abort_job(effects);
+                self.phase = ServerPhase::Draining { epoch };
+                effects.push(RoleEffect::PauseConnections { epoch });
+                self.start_job(Job::Drain { epoch }, effects);
             }
-            Demotion::Resume { epoch } => {
-                self.abort(effects);
-                self.phase = Phase::Primary { epoch };
-                effects.push(Effect::Release { epoch });
+            DemotionStep::Resume { epoch } => {
+                self.abort_job(effects);
+                self.phase = ServerPhase::Primary { epoch };
+                effects.push(RoleEffect::ResumeConnections { epoch });
             }
-            Demotion::EndWrites { epoch } => self.end_writes(epoch, effects),
-            Demotion::Follow { epoch } => {
-                self.phase = Phase::Demoting { epoch };
-                self.start(Job::Demote { epoch }, effects);
+            DemotionStep::EndWrites { epoch } => self.end_writes(epoch, effects),
+            DemotionStep::BecomeReplica { epoch } => {
+                self.phase = ServerPhase::Demoting { epoch };
+                self.start_job(Job::Demote { epoch }, effects);
             }
-            Demotion::EndSalvage => self.end_salvage(now, effects),
+            DemotionStep::EndSalvage => self.end_salvage(now, effects),
         }
     }
 
-    pub(crate) fn next_demotion(&self) -> Demotion {
+    pub(crate) fn next_demotion(&self) -> DemotionStep {
         match self.phase {
-            Phase::Primary { epoch } | Phase::Draining { epoch }
-                if self.is_over(epoch) || self.gave_away() =>
+            ServerPhase::Primary { epoch } | ServerPhase::Draining { epoch }
+                if self.has_ended(epoch) || self.is_transferring() =>
             {
-                Demotion::EndWrites { epoch }
+                DemotionStep::EndWrites { epoch }
             }
-            Phase::Primary { epoch } if self.is_ordered() => Demotion::Drain { epoch },
-            Phase::Draining { epoch } if !self.is_ordered() => Demotion::Resume { epoch },
-            Phase::Promoting { epoch, .. } if self.is_over(epoch) || self.is_leaving() => {
-                Demotion::EndWrites { epoch }
+            ServerPhase::Primary { epoch } if self.is_handover_requested() => {
+                DemotionStep::Drain { epoch }
             }
-            Phase::Bypassed { epoch, .. } if self.is_over(epoch) => Demotion::EndSalvage,
-            Phase::EndingEpoch { epoch, .. } if self.applied.set_primary > Some(epoch.0) => {
-                Demotion::Follow { epoch }
+            ServerPhase::Draining { epoch } if !self.is_handover_requested() => {
+                DemotionStep::Resume { epoch }
             }
-            _ => Demotion::Wait,
+            ServerPhase::Promoting { epoch, .. }
+                if self.has_ended(epoch) || self.is_stepping_down() =>
+            {
+                DemotionStep::EndWrites { epoch }
+            }
+            ServerPhase::Bypassed { epoch, .. } if self.has_ended(epoch) => {
+                DemotionStep::EndSalvage
+            }
+            ServerPhase::EndingEpoch { epoch, .. } if self.applied.set_primary > Some(epoch.0) => {
+                DemotionStep::BecomeReplica { epoch }
+            }
+            _ => DemotionStep::Wait,
         }
     }
 
     /// Cancels a switchover if its target becomes unhealthy while transactions are draining.
     /// Nothing has happened at that point that requires a new primary.
-    fn forget_unfit_target(&mut self) {
-        if let Phase::Draining { epoch } = self.phase
-            && !self.is_over(epoch)
+    fn cancel_unhealthy_switchover(&mut self) {
+        if let ServerPhase::Draining { epoch } = self.phase
+            && !self.has_ended(epoch)
             && self.switchover.is_some_and(|to| !self.is_candidate(to))
         {
             self.switchover = None;
         }
     }
 
-    pub(crate) fn end_writes(&mut self, epoch: Epoch, effects: &mut Vec<Effect>) {
-        self.abort(effects);
+    pub(crate) fn end_writes(&mut self, epoch: Epoch, effects: &mut Vec<RoleEffect>) {
+        self.abort_job(effects);
         self.close_gate(effects);
-        self.phase = Phase::EndingWrites { epoch };
-        self.start(Job::EndWrites { epoch }, effects);
+        self.phase = ServerPhase::EndingWrites { epoch };
+        self.start_job(Job::EndWrites { epoch }, effects);
     }
 
-    pub(crate) fn end_salvage(&mut self, now: Tick, effects: &mut Vec<Effect>) {
+    pub(crate) fn end_salvage(&mut self, now: Tick, effects: &mut Vec<RoleEffect>) {
         let message = self.message().to_owned();
         self.begin_repair(now, message, effects);
     }

@@ -3,13 +3,13 @@
 
 use quorate_types::{Epoch, LeaderId, LogId};
 
-use crate::input::{Effect, Job, Tick};
-use crate::machine::Machine;
-use crate::phase::Phase;
+use crate::input::{Job, RoleEffect, Tick};
+use crate::machine::RoleMachine;
+use crate::phase::ServerPhase;
 
 /// A `SetPrimary` proposal that is in flight.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Proposing {
+pub(crate) struct PendingProposal {
     pub(crate) leader: LeaderId,
     /// The log id of the resulting entry, once it is known.
     pub(crate) applied_as: Option<LogId>,
@@ -17,7 +17,7 @@ pub(crate) struct Proposing {
 
 /// The next action that the Raft leader must take to establish a primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Duty {
+pub(crate) enum LeaderDuty {
     Nothing,
     /// Propose `SetPrimary{none}`.
     EndEpoch,
@@ -29,9 +29,9 @@ pub(crate) enum Duty {
     },
 }
 
-impl Machine {
-    pub(crate) fn lead(&mut self, now: Tick, effects: &mut Vec<Effect>) {
-        self.forget_old_transfers(effects);
+impl RoleMachine {
+    pub(crate) fn lead(&mut self, now: Tick, effects: &mut Vec<RoleEffect>) {
+        self.clear_stale_transfers(effects);
         let Some(leader) = self.leading else { return };
         self.hand_over(now, leader, effects);
         let set_primary = self.applied.set_primary;
@@ -43,65 +43,69 @@ impl Machine {
         if self.proposing.is_some() || now < self.propose_at {
             return;
         }
-        let node = match self.duty(now, leader) {
-            Duty::Nothing => return,
-            Duty::Promote { epoch } => {
+        let node = match self.next_duty(now, leader) {
+            LeaderDuty::Nothing => return,
+            LeaderDuty::Promote { epoch } => {
                 self.promote(now, epoch, effects);
                 return;
             }
-            Duty::EndEpoch => None,
-            Duty::BeginEpoch => Some(self.node),
+            LeaderDuty::EndEpoch => None,
+            LeaderDuty::BeginEpoch => Some(self.node),
         };
-        self.proposing = Some(Proposing {
+        self.proposing = Some(PendingProposal {
             leader,
             applied_as: None,
         });
-        effects.push(Effect::Propose { leader, node });
+        effects.push(RoleEffect::Propose { leader, node });
     }
 
-    pub(crate) fn duty(&self, now: Tick, leader: LeaderId) -> Duty {
+    pub(crate) fn next_duty(&self, now: Tick, leader: LeaderId) -> LeaderDuty {
         let set_primary = self.applied.set_primary;
         if set_primary.is_none_or(|id| id.leader != leader) {
             // Every new leader first ends the previous epoch, whatever the state of its mysqld
             // (protocol 3.2, R1).
-            return Duty::EndEpoch;
+            return LeaderDuty::EndEpoch;
         }
-        let own = |(epoch, node): (Epoch, _)| {
+        let own_epoch = |(epoch, node): (Epoch, _)| {
             (node == self.node && epoch.0.leader == leader).then_some(epoch)
         };
-        match (self.applied.epoch.and_then(own), &self.phase) {
-            (None, _) if self.should_be_primary(now) => Duty::BeginEpoch,
-            (None, _) => Duty::Nothing,
-            (Some(epoch), Phase::Replica) if !self.is_over(epoch) && !self.is_leaving() => {
-                Duty::Promote { epoch }
+        match (self.applied.epoch.and_then(own_epoch), &self.phase) {
+            (None, _) if self.should_be_primary(now) => LeaderDuty::BeginEpoch,
+            (None, _) => LeaderDuty::Nothing,
+            (Some(epoch), ServerPhase::Replica)
+                if !self.has_ended(epoch) && !self.is_stepping_down() =>
+            {
+                LeaderDuty::Promote { epoch }
             }
             // Commits may still be waiting for their ACK, so the epoch must continue until they
             // complete.
             (
                 Some(_),
-                Phase::Promoting { .. }
-                | Phase::Primary { .. }
-                | Phase::Draining { .. }
-                | Phase::Bypassed { .. },
-            ) => Duty::Nothing,
-            (Some(_), Phase::EndingWrites { epoch }) if !self.is_over(*epoch) => Duty::Nothing,
-            (Some(_), _) => Duty::EndEpoch,
+                ServerPhase::Promoting { .. }
+                | ServerPhase::Primary { .. }
+                | ServerPhase::Draining { .. }
+                | ServerPhase::Bypassed { .. },
+            ) => LeaderDuty::Nothing,
+            (Some(_), ServerPhase::EndingWrites { epoch }) if !self.has_ended(*epoch) => {
+                LeaderDuty::Nothing
+            }
+            (Some(_), _) => LeaderDuty::EndEpoch,
         }
     }
 
-    fn promote(&mut self, now: Tick, epoch: Epoch, effects: &mut Vec<Effect>) {
-        self.phase = Phase::Promoting {
+    fn promote(&mut self, now: Tick, epoch: Epoch, effects: &mut Vec<RoleEffect>) {
+        self.phase = ServerPhase::Promoting {
             epoch,
             advanced_at: now,
         };
-        self.name_older(effects);
-        self.start(Job::Promote { epoch }, effects);
+        self.warn_about_older_peers(effects);
+        self.start_job(Job::Promote { epoch }, effects);
     }
 
-    fn name_older(&self, effects: &mut Vec<Effect>) {
+    fn warn_about_older_peers(&self, effects: &mut Vec<RoleEffect>) {
         let Some(own) = self.series else { return };
         for peer in self.peers.iter().filter(|peer| peer.series < own) {
-            effects.push(Effect::Report(format!(
+            effects.push(RoleEffect::Report(format!(
                 "promoting a MySQL {}.{} server although node {} runs {}.{}, which may be unable \
                  to apply its transactions",
                 own.0, own.1, peer.node, peer.series.0, peer.series.1

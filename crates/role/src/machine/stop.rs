@@ -1,12 +1,12 @@
 //! Node shutdown: transfer leadership first, then stop mysqld.
 
-use crate::input::{Effect, Job, Tick};
-use crate::machine::Machine;
-use crate::phase::Phase;
+use crate::input::{Job, RoleEffect, Tick};
+use crate::machine::RoleMachine;
+use crate::phase::ServerPhase;
 
 /// The next step in shutting down a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Ending {
+pub(crate) enum ShutdownStep {
     Wait,
     /// There is no server to stop.
     Done,
@@ -15,45 +15,47 @@ pub(crate) enum Ending {
     },
 }
 
-impl Machine {
-    pub(crate) fn stop(&mut self, now: Tick, effects: &mut Vec<Effect>) {
-        match self.next_ending(now) {
-            Ending::Wait => {}
-            Ending::Done => {
+impl RoleMachine {
+    pub(crate) fn stop(&mut self, now: Tick, effects: &mut Vec<RoleEffect>) {
+        match self.next_shutdown_step(now) {
+            ShutdownStep::Wait => {}
+            ShutdownStep::Done => {
                 self.stopped = true;
-                effects.push(Effect::Stopped);
+                effects.push(RoleEffect::Stopped);
             }
-            Ending::StopServer { clean } => {
+            ShutdownStep::StopServer { clean } => {
                 self.close_gate(effects);
-                self.abort(effects);
-                self.phase = Phase::Stopping;
-                self.start(Job::StopServer { clean }, effects);
+                self.abort_job(effects);
+                self.phase = ServerPhase::Stopping;
+                self.start_job(Job::StopServer { clean }, effects);
             }
         }
     }
 
-    pub(crate) fn next_ending(&self, now: Tick) -> Ending {
-        let Some(stop_by) = self.stop_by else {
-            return Ending::Wait;
+    pub(crate) fn next_shutdown_step(&self, now: Tick) -> ShutdownStep {
+        let Some(deadline) = self.shutdown_deadline else {
+            return ShutdownStep::Wait;
         };
-        let late = now >= stop_by;
-        if self.stopped || self.must_hand_over() && !late {
-            return Ending::Wait;
+        let is_overdue = now >= deadline;
+        if self.stopped || self.must_hand_over() && !is_overdue {
+            return ShutdownStep::Wait;
         }
         match self.phase {
-            Phase::Stopping => Ending::Wait,
-            Phase::Witness => Ending::Done,
-            Phase::Replica => Ending::StopServer { clean: true },
-            Phase::Repairing { .. } | Phase::MustClone { .. } => {
-                Ending::StopServer { clean: false }
+            ServerPhase::Stopping => ShutdownStep::Wait,
+            ServerPhase::Witness => ShutdownStep::Done,
+            ServerPhase::Replica => ShutdownStep::StopServer { clean: true },
+            ServerPhase::Repairing { .. } | ServerPhase::MustClone { .. } => {
+                ShutdownStep::StopServer { clean: false }
             }
             // No commit is in flight, so killing the server loses nothing. If all nodes are
             // shutting down, no majority may be left to end the last epoch.
-            Phase::EndingEpoch { since, .. } if now >= since + self.timing.epoch_end_bound => {
-                Ending::StopServer { clean: false }
+            ServerPhase::EndingEpoch { since, .. }
+                if now >= since + self.timing.epoch_end_timeout =>
+            {
+                ShutdownStep::StopServer { clean: false }
             }
-            _ if late => Ending::StopServer { clean: false },
-            _ => Ending::Wait,
+            _ if is_overdue => ShutdownStep::StopServer { clean: false },
+            _ => ShutdownStep::Wait,
         }
     }
 }

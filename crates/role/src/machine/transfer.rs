@@ -3,178 +3,202 @@
 
 use quorate_types::{LeaderId, NodeId};
 
-use crate::input::{Candidate, Effect, Tick};
-use crate::machine::Machine;
-use crate::phase::Phase;
+use crate::input::{FailoverCandidate, RoleEffect, Tick};
+use crate::machine::RoleMachine;
+use crate::phase::ServerPhase;
 
 /// A leadership transfer that is in progress.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Transfer {
+pub(crate) struct LeadershipTransfer {
     /// The term as leader that this node is giving up.
     leader: LeaderId,
     to: NodeId,
-    at: Tick,
-    attempt: Attempt,
+    started_at: Tick,
+    attempt: TransferAttempt,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Attempt {
+enum TransferAttempt {
     First,
     /// The first attempt timed out, so another candidate is tried.
     Second,
     /// The transfer failed. This leader stops sending heartbeats, so that the other nodes elect a
     /// new one.
-    Silence,
+    HeartbeatsStopped,
 }
 
 /// Whether the Raft leader should keep leadership, based on the state of its mysqld.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Claim {
+pub(crate) enum LeadershipClaim {
     /// The leader's server is serving or will be soon, or its epoch must first be ended in this
     /// term.
-    Keeps,
+    Keep,
     /// The promotion has stalled, but the server can still catch up. Only a candidate with no lag
     /// and no data mismatch is preferred.
-    Lags,
+    Lagging,
     /// Another healthy server can serve sooner, or should be the primary for another reason.
-    Yields,
+    Yield,
     /// The leader's server is down, possibly for a long time, so any healthy candidate can serve
     /// sooner.
-    HasNoServer,
+    NoServer,
 }
 
-impl Machine {
+impl RoleMachine {
     /// Starts a leadership transfer if another node should lead, or monitors the transfer in
     /// progress.
-    pub(crate) fn hand_over(&mut self, now: Tick, leader: LeaderId, effects: &mut Vec<Effect>) {
+    pub(crate) fn hand_over(&mut self, now: Tick, leader: LeaderId, effects: &mut Vec<RoleEffect>) {
         if let Some(transfer) = self.transfer {
-            self.watch_transfer(now, transfer, effects);
+            self.monitor_transfer(now, transfer, effects);
             return;
         }
-        if self.nearest(None).is_none() {
+        if self.best_candidate(None).is_none() {
             // No healthy candidate is left, so cancel the switchover and remain the leader.
             self.switchover = None;
         }
         if let Some(to) = self.next_leader(now) {
             self.last_transfer_at = Some(now);
-            self.transfer_to(now, leader, to, Attempt::First, effects);
+            self.transfer_to(now, leader, to, TransferAttempt::First, effects);
         }
     }
 
     /// Returns the node to which leadership should be transferred now, if any.
     fn next_leader(&self, now: Tick) -> Option<NodeId> {
-        let nearest = self.nearest(None)?;
-        let interval = match self.claim(now) {
-            Claim::Keeps => return None,
-            Claim::Lags if nearest.behind > 0 || (nearest.differs && !self.differs) => return None,
-            Claim::Lags | Claim::Yields => self.timing.transfer_interval,
-            Claim::HasNoServer => self.timing.serverless_transfer_interval,
+        let best = self.best_candidate(None)?;
+        let interval = match self.leadership_claim(now) {
+            LeadershipClaim::Keep => return None,
+            LeadershipClaim::Lagging
+                if best.lag > 0 || (best.has_mismatch && !self.has_mismatch) =>
+            {
+                return None;
+            }
+            LeadershipClaim::Lagging | LeadershipClaim::Yield => self.timing.transfer_interval,
+            LeadershipClaim::NoServer => self.timing.serverless_transfer_interval,
         };
-        let too_soon = self.last_transfer_at.is_some_and(|at| now < at + interval);
-        if too_soon && !self.is_ordered() {
+        let too_soon = self
+            .last_transfer_at
+            .is_some_and(|started_at| now < started_at + interval);
+        if too_soon && !self.is_handover_requested() {
             return None;
         }
         let chosen = self.switchover.filter(|chosen| self.is_candidate(*chosen));
-        Some(chosen.unwrap_or(nearest.node))
+        Some(chosen.unwrap_or(best.node))
     }
 
-    pub(crate) fn claim(&self, now: Tick) -> Claim {
+    pub(crate) fn leadership_claim(&self, now: Tick) -> LeadershipClaim {
         match &self.phase {
-            Phase::Primary { .. } | Phase::Draining { .. } | Phase::Bypassed { .. } => Claim::Keeps,
-            Phase::EndingWrites { epoch } | Phase::EndingEpoch { epoch, .. }
-                if !self.is_over(*epoch) =>
+            ServerPhase::Primary { .. }
+            | ServerPhase::Draining { .. }
+            | ServerPhase::Bypassed { .. } => LeadershipClaim::Keep,
+            ServerPhase::EndingWrites { epoch } | ServerPhase::EndingEpoch { epoch, .. }
+                if !self.has_ended(*epoch) =>
             {
-                Claim::Keeps
+                LeadershipClaim::Keep
             }
-            Phase::Promoting { advanced_at, .. }
+            ServerPhase::Promoting { advanced_at, .. }
                 if now < *advanced_at + self.timing.promotion_stall =>
             {
-                Claim::Keeps
+                LeadershipClaim::Keep
             }
-            Phase::Promoting { .. } => Claim::Lags,
-            Phase::Replica if self.should_be_primary(now) => Claim::Keeps,
-            Phase::Replica
-            | Phase::EndingWrites { .. }
-            | Phase::EndingEpoch { .. }
-            | Phase::Demoting { .. }
-            | Phase::Stopping => Claim::Yields,
-            Phase::Repairing { .. } | Phase::MustClone { .. } | Phase::Witness => {
-                Claim::HasNoServer
-            }
+            ServerPhase::Promoting { .. } => LeadershipClaim::Lagging,
+            ServerPhase::Replica if self.should_be_primary(now) => LeadershipClaim::Keep,
+            ServerPhase::Replica
+            | ServerPhase::EndingWrites { .. }
+            | ServerPhase::EndingEpoch { .. }
+            | ServerPhase::Demoting { .. }
+            | ServerPhase::Stopping => LeadershipClaim::Yield,
+            ServerPhase::Repairing { .. }
+            | ServerPhase::MustClone { .. }
+            | ServerPhase::Witness => LeadershipClaim::NoServer,
         }
     }
 
     fn transfer_to(
         &mut self,
-        at: Tick,
+        started_at: Tick,
         leader: LeaderId,
         to: NodeId,
-        attempt: Attempt,
-        effects: &mut Vec<Effect>,
+        attempt: TransferAttempt,
+        effects: &mut Vec<RoleEffect>,
     ) {
-        self.transfer = Some(Transfer {
+        self.transfer = Some(LeadershipTransfer {
             leader,
             to,
-            at,
+            started_at,
             attempt,
         });
-        effects.push(Effect::Transfer { leader, to });
+        effects.push(RoleEffect::Transfer { leader, to });
     }
 
     /// Retries a transfer once, with the next candidate, if it has not completed within two leases.
     /// After that, stops sending heartbeats, because a Raft leader cannot simply step down
     /// (protocol 4.3, R3).
-    fn watch_transfer(&mut self, now: Tick, transfer: Transfer, effects: &mut Vec<Effect>) {
-        if now < transfer.at + self.timing.lease * 2 || transfer.attempt == Attempt::Silence {
+    fn monitor_transfer(
+        &mut self,
+        now: Tick,
+        transfer: LeadershipTransfer,
+        effects: &mut Vec<RoleEffect>,
+    ) {
+        if now < transfer.started_at + self.timing.lease * 2
+            || transfer.attempt == TransferAttempt::HeartbeatsStopped
+        {
             return;
         }
-        match self.nearest(Some(transfer.to)) {
-            Some(next) if transfer.attempt == Attempt::First => {
-                self.transfer_to(now, transfer.leader, next.node, Attempt::Second, effects);
+        match self.best_candidate(Some(transfer.to)) {
+            Some(next) if transfer.attempt == TransferAttempt::First => {
+                self.transfer_to(
+                    now,
+                    transfer.leader,
+                    next.node,
+                    TransferAttempt::Second,
+                    effects,
+                );
             }
             _ => {
-                self.transfer = Some(Transfer {
-                    attempt: Attempt::Silence,
+                self.transfer = Some(LeadershipTransfer {
+                    attempt: TransferAttempt::HeartbeatsStopped,
                     ..transfer
                 });
-                effects.push(Effect::Heartbeats(false));
+                effects.push(RoleEffect::Heartbeats(false));
             }
         }
     }
 
     /// Clears a transfer whose term has ended, and a requested switchover if this node is not the
     /// leader.
-    pub(crate) fn forget_old_transfers(&mut self, effects: &mut Vec<Effect>) {
+    pub(crate) fn clear_stale_transfers(&mut self, effects: &mut Vec<RoleEffect>) {
         let leading = self.leading;
-        let over = self
+        let ended = self
             .transfer
             .take_if(|transfer| leading != Some(transfer.leader));
         if leading.is_none() {
             self.switchover = None;
         }
-        if over.is_some_and(|transfer| transfer.attempt == Attempt::Silence) {
-            effects.push(Effect::Heartbeats(true));
+        if ended.is_some_and(|transfer| transfer.attempt == TransferAttempt::HeartbeatsStopped) {
+            effects.push(RoleEffect::Heartbeats(true));
         }
     }
 
     /// Returns whether this node has started a leadership transfer in its current term as leader.
-    pub(crate) fn gave_away(&self) -> bool {
+    pub(crate) fn is_transferring(&self) -> bool {
         self.transfer.is_some()
     }
 
     /// Returns whether a node that is shutting down should keep mysqld running until another node
     /// is the leader.
     pub(crate) fn must_hand_over(&self) -> bool {
-        let silent = |transfer: Transfer| transfer.attempt == Attempt::Silence;
-        self.leading.is_some() && !self.transfer.is_some_and(silent) && self.nearest(None).is_some()
+        let has_given_up =
+            |transfer: LeadershipTransfer| transfer.attempt == TransferAttempt::HeartbeatsStopped;
+        self.leading.is_some()
+            && !self.transfer.is_some_and(has_given_up)
+            && self.best_candidate(None).is_some()
     }
 
     /// Returns whether this node's mysqld is a replica that this leader should promote.
     pub(crate) fn should_be_primary(&self, now: Tick) -> bool {
-        self.phase == Phase::Replica
+        self.phase == ServerPhase::Replica
             && self.replica_healthy
-            && !self.is_leaving()
-            && !self.yields(now)
+            && !self.is_stepping_down()
+            && !self.has_better_peer(now)
     }
 
     /// Returns whether a peer would be a better primary. In order of priority, that is a peer
@@ -184,20 +208,20 @@ impl Machine {
     ///
     /// Returns `false` if leadership came back soon after a transfer, so that the cluster still
     /// gets a primary if that peer cannot be elected.
-    fn yields(&self, now: Tick) -> bool {
-        let came_back = self
+    fn has_better_peer(&self, now: Tick) -> bool {
+        let was_reelected = self
             .last_transfer_at
-            .is_some_and(|at| now < at + self.timing.transfer_interval);
-        !came_back
-            && self.nearest(None).is_some_and(|nearest| {
-                (nearest.differs, Some(nearest.series), false)
-                    < (self.differs, self.series, self.lags_behind_peer)
+            .is_some_and(|started_at| now < started_at + self.timing.transfer_interval);
+        !was_reelected
+            && self.best_candidate(None).is_some_and(|best| {
+                (best.has_mismatch, Some(best.series), false)
+                    < (self.has_mismatch, self.series, self.lags_behind_peer)
             })
     }
 
     /// Returns whether `node` runs a newer release series than this server or a healthy peer, which
     /// should be the primary instead.
-    pub(crate) fn is_newer(&self, node: NodeId) -> bool {
+    pub(crate) fn has_newer_series(&self, node: NodeId) -> bool {
         let healthy = self.peers.iter().filter(|peer| peer.healthy);
         let oldest = healthy.map(|peer| peer.series).chain(self.series).min();
         let peer = self.peers.iter().find(|peer| peer.node == node);
@@ -210,8 +234,8 @@ impl Machine {
             .any(|peer| peer.node == node && peer.healthy)
     }
 
-    fn nearest(&self, except: Option<NodeId>) -> Option<Candidate> {
+    fn best_candidate(&self, except: Option<NodeId>) -> Option<FailoverCandidate> {
         let others = self.peers.iter();
-        Candidate::nearest(others.filter(|peer| Some(peer.node) != except))
+        FailoverCandidate::best(others.filter(|peer| Some(peer.node) != except))
     }
 }

@@ -1,19 +1,19 @@
 //! Decision tables: the result of each decision function in every phase.
 
 use super::*;
-use crate::machine::demote::Demotion;
-use crate::machine::lead::Duty;
-use crate::machine::transfer::Claim;
+use crate::machine::demote::DemotionStep;
+use crate::machine::lead::LeaderDuty;
+use crate::machine::transfer::LeadershipClaim;
 
 fn epoch(index: u64) -> Epoch {
     Epoch(log_id(leader(3, ME), index))
 }
 
 /// Returns a leader in the given phase, whose own epoch is the last entry of the log.
-fn leader_in(phase: Phase) -> Machine {
-    let mut machine = Machine::new(ME, Timing::default(), false);
+fn leader_in(phase: ServerPhase) -> RoleMachine {
+    let mut machine = RoleMachine::new(ME, RoleTiming::default(), false);
     machine.leading = Some(leader(3, ME));
-    machine.applied = Applied {
+    machine.applied = AppliedPrimary {
         set_primary: Some(epoch(7).0),
         epoch: Some((epoch(7), ME)),
     };
@@ -23,9 +23,9 @@ fn leader_in(phase: Phase) -> Machine {
 }
 
 /// Returns a leader in the given phase, whose epoch a later entry has ended.
-fn leader_without_epoch_in(phase: Phase) -> Machine {
+fn leader_without_epoch_in(phase: ServerPhase) -> RoleMachine {
     let mut machine = leader_in(phase);
-    machine.applied = Applied {
+    machine.applied = AppliedPrimary {
         set_primary: Some(epoch(8).0),
         epoch: None,
     };
@@ -33,75 +33,90 @@ fn leader_without_epoch_in(phase: Phase) -> Machine {
 }
 
 /// Returns the phases that form the columns of the tables below.
-fn phases() -> [Phase; 10] {
+fn phases() -> [ServerPhase; 10] {
     let (epoch, now) = (epoch(7), ms(0));
     let message = String::new();
     let (advanced_at, since, retry_at) = (now, now, now);
-    let why = message.clone();
+    let reason = message.clone();
     [
-        Phase::Replica,
-        Phase::Promoting { epoch, advanced_at },
-        Phase::Primary { epoch },
-        Phase::Draining { epoch },
-        Phase::Bypassed { epoch, why },
-        Phase::EndingWrites { epoch },
-        Phase::EndingEpoch { epoch, since },
-        Phase::Demoting { epoch },
-        Phase::Repairing { retry_at, message },
-        Phase::Witness,
+        ServerPhase::Replica,
+        ServerPhase::Promoting { epoch, advanced_at },
+        ServerPhase::Primary { epoch },
+        ServerPhase::Draining { epoch },
+        ServerPhase::Bypassed { epoch, reason },
+        ServerPhase::EndingWrites { epoch },
+        ServerPhase::EndingEpoch { epoch, since },
+        ServerPhase::Demoting { epoch },
+        ServerPhase::Repairing { retry_at, message },
+        ServerPhase::Witness,
     ]
 }
 
 #[test]
-fn a_leader_ends_its_epoch_only_after_the_last_answered_commit() {
-    let (go, end, no) = (
-        Duty::Promote { epoch: epoch(7) },
-        Duty::EndEpoch,
-        Duty::Nothing,
+fn leader_ends_epoch_only_after_last_commit() {
+    let (promote, end, no) = (
+        LeaderDuty::Promote { epoch: epoch(7) },
+        LeaderDuty::EndEpoch,
+        LeaderDuty::Nothing,
     );
-    let duty = |machine: Machine| machine.duty(ms(0), leader(3, ME));
-    let lasting = phases().map(|phase| duty(leader_in(phase)));
-    assert_eq!(lasting, [go, no, no, no, no, no, end, end, end, end]);
+    let duty = |machine: RoleMachine| machine.next_duty(ms(0), leader(3, ME));
+    let in_epoch = phases().map(|phase| duty(leader_in(phase)));
+    assert_eq!(in_epoch, [promote, no, no, no, no, no, end, end, end, end]);
     let ended = phases().map(|phase| duty(leader_without_epoch_in(phase)));
-    let begin = Duty::BeginEpoch;
+    let begin = LeaderDuty::BeginEpoch;
     assert_eq!(ended, [begin, no, no, no, no, no, no, no, no, no]);
-    let of_another = phases().map(|phase| leader_in(phase).duty(ms(0), leader(4, ME)));
-    assert_eq!(of_another, [end; 10]);
+    let in_new_term = phases().map(|phase| leader_in(phase).next_duty(ms(0), leader(4, ME)));
+    assert_eq!(in_new_term, [end; 10]);
 }
 
 #[test]
-fn leadership_stays_until_the_end_of_the_epoch_is_applied() {
-    let (keep, give, down) = (Claim::Keeps, Claim::Yields, Claim::HasNoServer);
-    let lasting = phases().map(|phase| leader_in(phase).claim(ms(0)));
+fn keeps_leadership_until_epoch_end_is_applied() {
+    let (keep, transfer, down) = (
+        LeadershipClaim::Keep,
+        LeadershipClaim::Yield,
+        LeadershipClaim::NoServer,
+    );
+    let in_epoch = phases().map(|phase| leader_in(phase).leadership_claim(ms(0)));
     assert_eq!(
-        lasting,
-        [keep, keep, keep, keep, keep, keep, keep, give, down, down]
+        in_epoch,
+        [
+            keep, keep, keep, keep, keep, keep, keep, transfer, down, down
+        ]
     );
     let [.., ending_writes, ending_epoch, _, _, _] =
-        phases().map(|phase| leader_without_epoch_in(phase).claim(ms(0)));
-    assert_eq!([ending_writes, ending_epoch], [give, give]);
+        phases().map(|phase| leader_without_epoch_in(phase).leadership_claim(ms(0)));
+    assert_eq!([ending_writes, ending_epoch], [transfer, transfer]);
 
     let [_, promoting, ..] = phases();
-    let stalled = leader_in(promoting).claim(Timing::default().promotion_stall);
-    assert_eq!(stalled, Claim::Lags);
+    let stalled = leader_in(promoting).leadership_claim(RoleTiming::default().promotion_stall);
+    assert_eq!(stalled, LeadershipClaim::Lagging);
 }
 
 #[test]
-fn a_primary_lets_transactions_end_only_while_its_epoch_lasts() {
-    let (no, epoch) = (Demotion::Wait, epoch(7));
-    let resume = Demotion::Resume { epoch };
-    let lasting = phases().map(|phase| leader_in(phase).next_demotion());
-    assert_eq!(lasting, [no, no, no, resume, no, no, no, no, no, no]);
+fn primary_drains_only_during_its_epoch() {
+    let (no, epoch) = (DemotionStep::Wait, epoch(7));
+    let resume = DemotionStep::Resume { epoch };
+    let in_epoch = phases().map(|phase| leader_in(phase).next_demotion());
+    assert_eq!(in_epoch, [no, no, no, resume, no, no, no, no, no, no]);
 
-    let ordered = phases().map(|phase| {
+    let in_switchover = phases().map(|phase| {
         let mut machine = leader_in(phase);
         machine.switchover = Some(OTHER);
         machine.next_demotion()
     });
-    let (drain, end) = (Demotion::Drain { epoch }, Demotion::EndWrites { epoch });
-    assert_eq!(ordered, [no, end, drain, no, no, no, no, no, no, no]);
+    let (drain, end) = (
+        DemotionStep::Drain { epoch },
+        DemotionStep::EndWrites { epoch },
+    );
+    assert_eq!(in_switchover, [no, end, drain, no, no, no, no, no, no, no]);
 
-    let over = phases().map(|phase| leader_without_epoch_in(phase).next_demotion());
-    let (kill, follow) = (Demotion::EndSalvage, Demotion::Follow { epoch });
-    assert_eq!(over, [no, end, end, end, kill, no, follow, no, no, no]);
+    let after_epoch = phases().map(|phase| leader_without_epoch_in(phase).next_demotion());
+    let (kill, follow) = (
+        DemotionStep::EndSalvage,
+        DemotionStep::BecomeReplica { epoch },
+    );
+    assert_eq!(
+        after_epoch,
+        [no, end, end, end, kill, no, follow, no, no, no]
+    );
 }

@@ -2,10 +2,10 @@
 
 use super::*;
 
-const NEWER: Series = (9, 7, 0);
+const NEWER: ReleaseSeries = (9, 7, 0);
 
-fn peer(node: NodeId, healthy: bool, series: Series) -> Candidate {
-    Candidate {
+fn peer(node: NodeId, healthy: bool, series: ReleaseSeries) -> FailoverCandidate {
+    FailoverCandidate {
         healthy,
         series,
         ..candidate(node, 0)
@@ -13,18 +13,18 @@ fn peer(node: NodeId, healthy: bool, series: Series) -> Candidate {
 }
 
 #[test]
-fn a_newer_server_leaves_leadership_to_an_older_one_until_it_comes_back() {
-    let mut node = Node::replica();
-    node.step(Input::Series(NEWER));
-    node.step(Input::Peers(vec![
+fn newer_server_yields_to_older_unless_reelected() {
+    let mut node = TestNode::replica();
+    node.step(RoleInput::Series(NEWER));
+    node.step(RoleInput::Peers(vec![
         peer(NodeId(3), true, NEWER),
         peer(OTHER, false, SERIES),
     ]));
-    node.step(Input::Peers(vec![
+    node.step(RoleInput::Peers(vec![
         peer(NodeId(3), true, NEWER),
         peer(OTHER, true, SERIES),
     ]));
-    let transfer = Effect::Transfer {
+    let transfer = RoleEffect::Transfer {
         leader: leader(3, ME),
         to: OTHER,
     };
@@ -39,33 +39,35 @@ fn a_newer_server_leaves_leadership_to_an_older_one_until_it_comes_back() {
     assert_eq!(effects, [propose(5, Some(ME))]);
     let (_, effects) = node.apply(leader(5, ME), Some(ME));
     assert!(
-        matches!(&effects[0], Effect::Report(why) if why.contains("node 2 runs 8.4")),
+        matches!(&effects[0], RoleEffect::Report(message) if message.contains("node 2 runs 8.4")),
         "{effects:?}"
     );
-    assert!(matches!(starts(&effects), Some(Job::Promote { .. })));
+    assert!(matches!(started_job(&effects), Some(Job::Promote { .. })));
 }
 
 #[test]
-fn an_older_server_is_promoted_and_takes_no_order_to_make_a_newer_one_primary() {
-    let (mut node, _) = Node::primary();
-    node.step(Input::Series(SERIES));
-    node.step(Input::Peers(vec![peer(OTHER, true, NEWER)]));
-    assert_eq!(node.step(Input::Switchover { to: OTHER }), []);
+fn ignores_switchover_to_newer_series() {
+    let (mut node, _) = TestNode::primary();
+    node.step(RoleInput::Series(SERIES));
+    node.step(RoleInput::Peers(vec![peer(OTHER, true, NEWER)]));
+    assert_eq!(node.step(RoleInput::Switchover { to: OTHER }), []);
     // The newer server still gets leadership if it is the only one left.
-    assert!(transfers(&node.step(Input::Server(ServerEvent::Exited))));
+    assert!(has_transfer(
+        &node.step(RoleInput::Server(ServerEvent::Exited))
+    ));
 }
 
 #[test]
-fn leadership_goes_to_the_oldest_series_before_it_goes_to_the_nearest() {
-    let (mut node, _) = Node::primary();
-    node.step(Input::Series(NEWER));
-    let far = Candidate {
-        behind: 9,
+fn prefers_oldest_series_over_least_lag() {
+    let (mut node, _) = TestNode::primary();
+    node.step(RoleInput::Series(NEWER));
+    let lagging = FailoverCandidate {
+        lag: 9,
         ..peer(NodeId(3), true, SERIES)
     };
-    node.step(Input::Peers(vec![peer(OTHER, true, NEWER), far]));
-    let effects = node.step(Input::Server(ServerEvent::Exited));
-    assert!(effects.contains(&Effect::Transfer {
+    node.step(RoleInput::Peers(vec![peer(OTHER, true, NEWER), lagging]));
+    let effects = node.step(RoleInput::Server(ServerEvent::Exited));
+    assert!(effects.contains(&RoleEffect::Transfer {
         leader: leader(3, ME),
         to: NodeId(3)
     }));
@@ -74,8 +76,8 @@ fn leadership_goes_to_the_oldest_series_before_it_goes_to_the_nearest() {
 #[test]
 fn new_leader_with_a_long_backlog_yields_to_an_equally_suitable_peer() {
     let ahead = peer(OTHER, true, SERIES);
-    let differing = Candidate {
-        differs: true,
+    let differing = FailoverCandidate {
+        has_mismatch: true,
         ..ahead
     };
     for (lags, peer, yields) in [
@@ -83,52 +85,52 @@ fn new_leader_with_a_long_backlog_yields_to_an_equally_suitable_peer() {
         (false, ahead, false),
         (true, differing, false),
     ] {
-        let mut node = Node::replica();
-        node.step(Input::Series(SERIES));
-        node.step(Input::LagsBehindPeer(lags));
-        node.step(Input::Peers(vec![peer]));
-        assert_eq!(transfers(&node.lead(3)), yields);
+        let mut node = TestNode::replica();
+        node.step(RoleInput::Series(SERIES));
+        node.step(RoleInput::LagsBehindPeer(lags));
+        node.step(RoleInput::Peers(vec![peer]));
+        assert_eq!(has_transfer(&node.lead(3)), yields);
     }
 }
 
 #[test]
 fn slow_promotion_is_not_abandoned_for_a_replica_that_differs() {
-    for differs in [false, true] {
-        let mut node = Node::replica();
-        let other = Candidate {
-            differs,
+    for has_mismatch in [false, true] {
+        let mut node = TestNode::replica();
+        let other = FailoverCandidate {
+            has_mismatch,
             ..peer(OTHER, true, SERIES)
         };
-        node.step(Input::Peers(vec![other]));
+        node.step(RoleInput::Peers(vec![other]));
         node.lead(3);
         node.apply(leader(3, ME), None);
         node.apply(leader(3, ME), Some(ME));
-        node.now += Timing::default().promotion_stall;
-        assert_eq!(transfers(&node.step(Input::Tick)), !differs);
+        node.now += RoleTiming::default().promotion_stall;
+        assert_eq!(has_transfer(&node.step(RoleInput::Tick)), !has_mismatch);
     }
 }
 
 #[test]
-fn a_server_whose_rows_differ_is_primary_only_if_there_is_no_other() {
-    let mut node = Node::replica();
-    node.step(Input::Differs(true));
-    let right = peer(OTHER, true, SERIES);
-    let far = Candidate { behind: 9, ..right };
-    let wrong = Candidate {
+fn mismatched_server_is_promoted_only_as_last_resort() {
+    let mut node = TestNode::replica();
+    node.step(RoleInput::DataMismatch(true));
+    let matching = peer(OTHER, true, SERIES);
+    let lagging = FailoverCandidate { lag: 9, ..matching };
+    let mismatched = FailoverCandidate {
         node: NodeId(3),
-        differs: true,
-        ..right
+        has_mismatch: true,
+        ..matching
     };
-    node.step(Input::Peers(vec![far, wrong]));
+    node.step(RoleInput::Peers(vec![lagging, mismatched]));
     let effects = node.lead(3);
-    let to_the_right_one = Effect::Transfer {
+    let to_matching = RoleEffect::Transfer {
         leader: leader(3, ME),
         to: OTHER,
     };
-    assert!(effects.contains(&to_the_right_one), "{effects:?}");
+    assert!(effects.contains(&to_matching), "{effects:?}");
 
-    let mut node = Node::replica();
-    node.step(Input::Differs(true));
-    node.step(Input::Peers(vec![wrong]));
-    assert!(!transfers(&node.lead(3)));
+    let mut node = TestNode::replica();
+    node.step(RoleInput::DataMismatch(true));
+    node.step(RoleInput::Peers(vec![mismatched]));
+    assert!(!has_transfer(&node.lead(3)));
 }

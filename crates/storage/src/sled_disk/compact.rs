@@ -5,10 +5,10 @@ use std::path::Path;
 
 use quorate_types::LogIndex;
 
-use super::birth;
-use super::failure::Failure;
-use super::values::ALL;
-use super::{Options, SledDisk};
+use super::copy_detection;
+use super::failure::StoreFailure;
+use super::meta_tree::META_KEYS;
+use super::{SledDisk, SledOptions};
 use crate::{Error, LogDisk, LogRead, Write};
 
 /// The maximum amount of data to read from the old store into memory at a time.
@@ -16,7 +16,7 @@ const BATCH_BYTES: usize = 4 << 20;
 
 /// The size of a Raft log store on disk, in bytes, before and after compaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Compacted {
+pub struct CompactionStats {
     pub before: u64,
     pub after: u64,
 }
@@ -31,15 +31,23 @@ impl SledDisk {
     /// # Errors
     /// [`Error::InUse`] if a process has `from` open, or an error of either store. The contents of
     /// `to` must then be discarded.
-    pub fn copy(from: &Path, to: &Path, options: &Options) -> Result<Compacted, Error> {
-        fs::create_dir(to).map_err(|error| Failure::from(error).at("create the compacted Raft log", to))?;
+    pub fn copy_compacted(
+        from: &Path,
+        to: &Path,
+        options: &SledOptions,
+    ) -> Result<CompactionStats, Error> {
+        fs::create_dir(to).map_err(|error| {
+            StoreFailure::from(error).into_error("create the compacted Raft log", to)
+        })?;
         let old = Self::open(from, options)?;
         let mut new = Self::open(to, options)?;
         if old.is_copy() {
-            birth::write_of_another(to).map_err(|error| error.at("write the Raft log's copy detection file", to))?;
+            copy_detection::mark_copy(to).map_err(|error| {
+                error.into_error("write the Raft log's copy detection file", to)
+            })?;
         }
         let reader = old.reader();
-        for key in ALL {
+        for key in META_KEYS {
             if let Some(value) = reader.meta(key)? {
                 new.write(vec![Write::SetMeta(key, value)])?;
             }
@@ -48,7 +56,7 @@ impl SledDisk {
             let mut next = first;
             while next <= last {
                 let records = reader.read(next..last.next(), BATCH_BYTES)?;
-                next = after(&records, from)?;
+                next = next_index(&records, from)?;
                 new.write(vec![Write::Append(records)])?;
                 new.sync()?;
                 new.tidy()?;
@@ -60,30 +68,35 @@ impl SledDisk {
             if records.is_empty() {
                 break;
             }
-            next = after(&records, from)?;
+            next = next_index(&records, from)?;
             new.write(vec![Write::PutAccepted(records)])?;
             new.sync()?;
             new.tidy()?;
         }
         new.sync()?;
-        compare(&reader, &new.reader(), to)?;
-        Ok(Compacted {
+        verify_copy(&reader, &new.reader(), to)?;
+        Ok(CompactionStats {
             before: reader.disk_bytes()?,
             after: new.reader().disk_bytes()?,
         })
     }
 }
 
-fn after(records: &[crate::Record], dir: &Path) -> Result<LogIndex, Error> {
+fn next_index(records: &[crate::Record], dir: &Path) -> Result<LogIndex, Error> {
     let last = records.last().map(|record| record.index.next());
-    last.ok_or_else(|| Failure::Damage("a log entry is missing").at("copy the Raft log", dir))
+    last.ok_or_else(|| {
+        StoreFailure::Corrupt("a log entry is missing").into_error("copy the Raft log", dir)
+    })
 }
 
 /// Verifies that both stores have identical contents.
-fn compare(old: &impl LogRead, new: &impl LogRead, dir: &Path) -> Result<(), Error> {
-    let differs = || Failure::Damage("the compacted copy differs from the original").at("verify the compacted Raft log", dir);
-    let same = |same: bool| same.then_some(()).ok_or_else(differs);
-    for key in ALL {
+fn verify_copy(old: &impl LogRead, new: &impl LogRead, dir: &Path) -> Result<(), Error> {
+    let mismatch = || {
+        StoreFailure::Corrupt("the compacted copy differs from the original")
+            .into_error("verify the compacted Raft log", dir)
+    };
+    let same = |same: bool| same.then_some(()).ok_or_else(mismatch);
+    for key in META_KEYS {
         same(old.meta(key)? == new.meta(key)?)?;
     }
     let bounds = old.bounds()?;
@@ -93,7 +106,7 @@ fn compare(old: &impl LogRead, new: &impl LogRead, dir: &Path) -> Result<(), Err
         while next <= last {
             let records = old.read(next..last.next(), BATCH_BYTES)?;
             same(records == new.read(next..last.next(), BATCH_BYTES)?)?;
-            next = after(&records, dir)?;
+            next = next_index(&records, dir)?;
         }
     }
     let mut next = LogIndex::ZERO;

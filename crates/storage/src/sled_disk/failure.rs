@@ -4,17 +4,17 @@ use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
-use super::frame::Damage;
+use super::frame::Corruption;
 use crate::Error;
 
 /// The texts by which the operating system and the standard library report a full disk.
-const NO_ROOM: [&str; 2] = ["No space left on device", "StorageFull"];
+const DISK_FULL_TEXTS: [&str; 2] = ["No space left on device", "StorageFull"];
 
-/// An internal error of the sled store. [`Failure::at`] adds context and converts it to the public
+/// An internal error of the sled store. [`StoreFailure::into_error`] adds context and converts it to the public
 /// [`Error`].
 #[derive(Debug)]
-pub(super) enum Failure {
-    Damage(&'static str),
+pub(super) enum StoreFailure {
+    Corrupt(&'static str),
     Sled(sled::Error),
     Io(io::Error),
     /// Another process has the store open.
@@ -23,30 +23,30 @@ pub(super) enum Failure {
     Panic(String),
 }
 
-impl From<sled::Error> for Failure {
+impl From<sled::Error> for StoreFailure {
     fn from(error: sled::Error) -> Self {
         Self::Sled(error)
     }
 }
 
-impl From<io::Error> for Failure {
+impl From<io::Error> for StoreFailure {
     fn from(error: io::Error) -> Self {
         Self::Io(error)
     }
 }
 
-impl From<Damage> for Failure {
-    fn from(damage: Damage) -> Self {
-        Self::Damage(damage.0)
+impl From<Corruption> for StoreFailure {
+    fn from(damage: Corruption) -> Self {
+        Self::Corrupt(damage.0)
     }
 }
 
-impl Failure {
+impl StoreFailure {
     /// Returns whether the cause is a full disk. sled may report that as an I/O error, inside one
     /// of its own errors, or in a panic message.
-    pub(super) fn is_for_want_of_room(&self) -> bool {
+    pub(super) fn is_disk_full(&self) -> bool {
         let text = match self {
-            Self::Damage(_) | Self::InUse => return false,
+            Self::Corrupt(_) | Self::InUse => return false,
             Self::Io(error) | Self::Sled(sled::Error::Io(error)) => {
                 if error.kind() == io::ErrorKind::StorageFull {
                     return true;
@@ -54,24 +54,24 @@ impl Failure {
                 error.to_string()
             }
             Self::Sled(error) => error.to_string(),
-            Self::Panic(what) => what.clone(),
+            Self::Panic(message) => message.clone(),
         };
-        NO_ROOM.iter().any(|no_room| text.contains(no_room))
+        DISK_FULL_TEXTS.iter().any(|marker| text.contains(marker))
     }
 
-    pub(super) fn at(self, action: &'static str, dir: &Path) -> Error {
+    pub(super) fn into_error(self, action: &'static str, dir: &Path) -> Error {
         let dir = dir.to_path_buf();
-        if self.is_for_want_of_room() {
+        if self.is_disk_full() {
             return Error::Full { dir };
         }
         let source = match self {
-            Self::Damage(what) => {
-                let what = what.to_owned();
-                return Error::Corrupt { dir, what };
+            Self::Corrupt(message) => {
+                let message = message.to_owned();
+                return Error::Corrupt { dir, what: message };
             }
             Self::Sled(error @ sled::Error::Corruption { .. }) => {
-                let what = error.to_string();
-                return Error::Corrupt { dir, what };
+                let message = error.to_string();
+                return Error::Corrupt { dir, what: message };
             }
             Self::InUse => return Error::InUse { dir },
             // sled has no error variant for a failure to lock its file.
@@ -82,7 +82,7 @@ impl Failure {
             }
             Self::Io(error) | Self::Sled(sled::Error::Io(error)) => error,
             Self::Sled(error) => io::Error::other(error),
-            Self::Panic(what) => io::Error::other(format!("sled panicked: {what}")),
+            Self::Panic(message) => io::Error::other(format!("sled panicked: {message}")),
         };
         Error::Io {
             action,
@@ -95,10 +95,14 @@ impl Failure {
 /// Runs an operation and converts a panic to an error, because sled panics on corruption or a full
 /// disk. Any inconsistent state that the panic leaves is harmless, because every error is fatal to
 /// the node.
-pub(super) fn guarded<T>(step: impl FnOnce() -> Result<T, Failure>) -> Result<T, Failure> {
-    catch_unwind(AssertUnwindSafe(step)).unwrap_or_else(|panic| {
+pub(super) fn catch_panic<T>(
+    operation: impl FnOnce() -> Result<T, StoreFailure>,
+) -> Result<T, StoreFailure> {
+    catch_unwind(AssertUnwindSafe(operation)).unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().map(String::as_str);
         let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
-        Err(Failure::Panic(text.unwrap_or("no panic message").to_owned()))
+        Err(StoreFailure::Panic(
+            text.unwrap_or("no panic message").to_owned(),
+        ))
     })
 }

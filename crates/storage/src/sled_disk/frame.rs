@@ -17,68 +17,68 @@ pub(super) const VALUE_BYTES_MAX: usize = 16 << 10;
 const MAGIC: u8 = 0x51;
 const VERSION: u8 = 1;
 const HEADER_BYTES: usize = 12;
-const CHECKSUM_AT: std::ops::Range<usize> = 4..8;
+const CHECKSUM_RANGE: std::ops::Range<usize> = 4..8;
 pub(super) const PAYLOAD_BYTES_MAX: usize = VALUE_BYTES_MAX - HEADER_BYTES;
 const LENGTH_BYTES: usize = 4;
 
 /// The type of payload in a stored value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum ValueKind {
     /// Complete records with consecutive indexes. The header's count is the number of records.
     Records = 1,
     /// One piece of a record or metadata value that is too large for a single value. The header's
     /// count is the total number of pieces.
     Piece = 2,
     /// A small metadata value, stored in one piece.
-    Whole = 3,
+    Inline = 3,
     /// A reference to the pieces of a large metadata value.
     Pointer = 4,
 }
 
 /// A description of the corruption found while decoding a stored value.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Damage(pub(super) &'static str);
+pub(super) struct Corruption(pub(super) &'static str);
 
 /// A stored value whose header has been parsed and whose checksum has been verified.
-pub(super) struct Frame<'a> {
-    pub(super) kind: Kind,
+pub(super) struct ValueFrame<'a> {
+    pub(super) kind: ValueKind,
     pub(super) count: u32,
     pub(super) payload: &'a [u8],
 }
 
-pub(super) fn seal(key: &[u8], kind: Kind, count: u32, payload: &[u8]) -> Vec<u8> {
+pub(super) fn encode_value(key: &[u8], kind: ValueKind, count: u32, payload: &[u8]) -> Vec<u8> {
     let mut value = Vec::with_capacity(HEADER_BYTES + payload.len());
     value.extend_from_slice(&[MAGIC, VERSION, kind as u8, 0, 0, 0, 0, 0]);
     value.extend_from_slice(&count.to_be_bytes());
     value.extend_from_slice(payload);
     let checksum = checksum(key, &value);
-    value[CHECKSUM_AT].copy_from_slice(&checksum.to_be_bytes());
+    value[CHECKSUM_RANGE].copy_from_slice(&checksum.to_be_bytes());
     value
 }
 
-pub(super) fn unseal<'a>(key: &[u8], value: &'a [u8]) -> Result<Frame<'a>, Damage> {
+pub(super) fn decode_value<'a>(key: &[u8], value: &'a [u8]) -> Result<ValueFrame<'a>, Corruption> {
     let Some((header, payload)) = value.split_at_checked(HEADER_BYTES) else {
-        return Err(Damage("a stored value is shorter than its header"));
+        return Err(Corruption("a stored value is shorter than its header"));
     };
     if header[0] != MAGIC {
-        return Err(Damage("a stored value has an invalid magic byte"));
+        return Err(Corruption("a stored value has an invalid magic byte"));
     }
     if header[1] != VERSION {
-        return Err(Damage(
+        return Err(Corruption(
             "a stored value has a format version that this release does not support",
         ));
     }
-    if u32_at(header, CHECKSUM_AT.start) != checksum(key, value) {
-        return Err(Damage("a stored value does not match its checksum"));
+    if u32_at(header, CHECKSUM_RANGE.start) != checksum(key, value) {
+        return Err(Corruption("a stored value does not match its checksum"));
     }
     let kind = match header[2] {
-        1 => Kind::Records,
-        2 => Kind::Piece,
-        3 => Kind::Whole,
-        4 => Kind::Pointer,
-        _ => return Err(Damage("a stored value has an unknown type")),
+        1 => ValueKind::Records,
+        2 => ValueKind::Piece,
+        3 => ValueKind::Inline,
+        4 => ValueKind::Pointer,
+        _ => return Err(Corruption("a stored value has an unknown type")),
     };
-    Ok(Frame {
+    Ok(ValueFrame {
         kind,
         count: u32_at(header, 8),
         payload,
@@ -90,13 +90,18 @@ pub(super) fn unseal<'a>(key: &[u8], value: &'a [u8]) -> Result<Frame<'a>, Damag
 fn checksum(key: &[u8], value: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(key);
-    hasher.update(&value[..CHECKSUM_AT.start]);
-    hasher.update(&value[CHECKSUM_AT.end..]);
+    hasher.update(&value[..CHECKSUM_RANGE.start]);
+    hasher.update(&value[CHECKSUM_RANGE.end..]);
     hasher.finalize()
 }
 
-fn u32_at(bytes: &[u8], at: usize) -> u32 {
-    u32::from_be_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]])
+fn u32_at(bytes: &[u8], offset: usize) -> u32 {
+    u32::from_be_bytes([
+        bytes[offset],
+        bytes[offset + 1],
+        bytes[offset + 2],
+        bytes[offset + 3],
+    ])
 }
 
 /// Returns the key for a value in a record tree: the first log index in the value, followed by the
@@ -108,36 +113,43 @@ pub(super) fn record_key(index: LogIndex, piece: u32) -> [u8; 12] {
     key
 }
 
-pub(super) fn parse_record_key(key: &[u8]) -> Result<(LogIndex, u32), Damage> {
+pub(super) fn parse_record_key(key: &[u8]) -> Result<(LogIndex, u32), Corruption> {
     let key: [u8; 12] = key
         .try_into()
-        .map_err(|_| Damage("a record key has the wrong length"))?;
+        .map_err(|_| Corruption("a record key has the wrong length"))?;
     let (index, piece) = key.split_at(8);
-    let index = index.try_into().expect("the index part of the key is eight bytes long");
+    let index = index
+        .try_into()
+        .expect("the index part of the key is eight bytes long");
     Ok((LogIndex(u64::from_be_bytes(index)), u32_at(piece, 0)))
 }
 
 /// Encodes records as key-value pairs. If `packed` is set, consecutive records share a value as
 /// long as they fit.
-pub(super) fn encode(records: &[Record], packed: bool) -> Vec<([u8; 12], Vec<u8>)> {
+pub(super) fn encode_records(records: &[Record], packed: bool) -> Vec<([u8; 12], Vec<u8>)> {
     let mut values = Vec::new();
     let mut rest = records;
     while let Some(first) = rest.first() {
         let count = packed_len(rest, packed);
         if count == 0 {
-            values.extend(pieces(&first.bytes, |piece| record_key(first.index, piece)));
+            values.extend(encode_pieces(&first.bytes, |piece| {
+                record_key(first.index, piece)
+            }));
             rest = &rest[1..];
             continue;
         }
-        let (together, after) = rest.split_at(count);
+        let (batch, remaining) = rest.split_at(count);
         let mut payload = Vec::new();
-        for record in together {
-            payload.extend_from_slice(&length(record.bytes.len()).to_be_bytes());
+        for record in batch {
+            payload.extend_from_slice(&to_u32(record.bytes.len()).to_be_bytes());
             payload.extend_from_slice(&record.bytes);
         }
         let key = record_key(first.index, 0);
-        values.push((key, seal(&key, Kind::Records, length(count), &payload)));
-        rest = after;
+        values.push((
+            key,
+            encode_value(&key, ValueKind::Records, to_u32(count), &payload),
+        ));
+        rest = remaining;
     }
     values
 }
@@ -145,10 +157,10 @@ pub(super) fn encode(records: &[Record], packed: bool) -> Vec<([u8; 12], Vec<u8>
 /// Returns how many of the leading records fit into one value.
 fn packed_len(records: &[Record], packed: bool) -> usize {
     let count_max = if packed { records.len() } else { 1 };
-    let mut bytes_sum = 0;
+    let mut total_bytes = 0;
     let mut fits = |record: &&Record| {
-        bytes_sum += LENGTH_BYTES + record.bytes.len();
-        bytes_sum <= PAYLOAD_BYTES_MAX
+        total_bytes += LENGTH_BYTES + record.bytes.len();
+        total_bytes <= PAYLOAD_BYTES_MAX
     };
     records[..count_max]
         .iter()
@@ -157,15 +169,18 @@ fn packed_len(records: &[Record], packed: bool) -> usize {
 }
 
 /// Splits data that is too large for one value into pieces, and encodes each with its key.
-pub(super) fn pieces<K: AsRef<[u8]>>(bytes: &[u8], key: impl Fn(u32) -> K) -> Vec<(K, Vec<u8>)> {
-    let count = length(bytes.len().div_ceil(PAYLOAD_BYTES_MAX));
+pub(super) fn encode_pieces<K: AsRef<[u8]>>(
+    bytes: &[u8],
+    key: impl Fn(u32) -> K,
+) -> Vec<(K, Vec<u8>)> {
+    let count = to_u32(bytes.len().div_ceil(PAYLOAD_BYTES_MAX));
     let chunks = bytes.chunks(PAYLOAD_BYTES_MAX);
-    let seal_piece = |(number, chunk)| {
+    let encode_piece = |(number, chunk)| {
         let key = key(number);
-        let value = seal(key.as_ref(), Kind::Piece, count, chunk);
+        let value = encode_value(key.as_ref(), ValueKind::Piece, count, chunk);
         (key, value)
     };
-    (0..count).zip(chunks).map(seal_piece).collect()
+    (0..count).zip(chunks).map(encode_piece).collect()
 }
 
 /// Decodes the records in a value's payload.
@@ -173,20 +188,20 @@ pub(super) fn decode_records(
     first: LogIndex,
     count: u32,
     mut payload: &[u8],
-) -> Result<Vec<Record>, Damage> {
-    let short = Damage("a stored value is too short for the records that it declares");
+) -> Result<Vec<Record>, Corruption> {
+    let too_short = Corruption("a stored value is too short for the records that it declares");
     let mut records = Vec::new();
     for number in 0..u64::from(count) {
         let Some((header, rest)) = payload.split_at_checked(LENGTH_BYTES) else {
-            return Err(short);
+            return Err(too_short);
         };
         let Some((bytes, rest)) = rest.split_at_checked(u32_at(header, 0) as usize) else {
-            return Err(short);
+            return Err(too_short);
         };
         let index = first
             .0
             .checked_add(number)
-            .ok_or(Damage("a record index is out of range"))?;
+            .ok_or(Corruption("a record index is out of range"))?;
         records.push(Record {
             index: LogIndex(index),
             bytes: Bytes::copy_from_slice(bytes),
@@ -196,11 +211,13 @@ pub(super) fn decode_records(
     if payload.is_empty() {
         Ok(records)
     } else {
-        Err(Damage("a stored value has extra bytes after its records"))
+        Err(Corruption(
+            "a stored value has extra bytes after its records",
+        ))
     }
 }
 
-fn length(length: usize) -> u32 {
+fn to_u32(length: usize) -> u32 {
     u32::try_from(length).expect("stored data is always smaller than 4 GiB")
 }
 
@@ -212,7 +229,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_payload_of_any_bytes_is_records_or_damage(
+        fn decoding_arbitrary_payload_never_panics(
             first: u64,
             count: u32,
             payload in prop::collection::vec(any::<u8>(), 0..60),
@@ -223,7 +240,7 @@ mod tests {
         }
 
         #[test]
-        fn records_come_back_from_values_that_are_small_enough(
+        fn records_round_trip_within_value_size_limit(
             lengths in prop::collection::vec(prop_oneof![0..900_usize, 60_000..140_000_usize], 0..9),
             packed: bool,
         ) {
@@ -232,34 +249,34 @@ mod tests {
                 bytes: Bytes::from(vec![index as u8; length]),
             };
             let records: Vec<_> = (7..).zip(lengths).map(record).collect();
-            let mut found: Vec<Record> = Vec::new();
+            let mut decoded: Vec<Record> = Vec::new();
             let mut large = Vec::new();
-            for (key, value) in encode(&records, packed) {
+            for (key, value) in encode_records(&records, packed) {
                 prop_assert!(value.len() <= VALUE_BYTES_MAX);
                 let (index, piece) = parse_record_key(&key).unwrap();
-                let frame = unseal(&key, &value).unwrap();
-                if frame.kind == Kind::Records {
-                    found.extend(decode_records(index, frame.count, frame.payload).unwrap());
+                let frame = decode_value(&key, &value).unwrap();
+                if frame.kind == ValueKind::Records {
+                    decoded.extend(decode_records(index, frame.count, frame.payload).unwrap());
                     continue;
                 }
                 large.extend_from_slice(frame.payload);
                 if piece + 1 == frame.count {
-                    found.push(Record { index, bytes: std::mem::take(&mut large).into() });
+                    decoded.push(Record { index, bytes: std::mem::take(&mut large).into() });
                 }
             }
-            prop_assert_eq!(found, records);
+            prop_assert_eq!(decoded, records);
         }
 
         #[test]
-        fn a_value_with_one_wrong_bit_is_damage(
+        fn detects_flipped_bit_and_wrong_key(
             payload in prop::collection::vec(any::<u8>(), 0..60),
             bit: usize,
         ) {
-            let mut value = seal(b"key", Kind::Whole, 3, &payload);
-            prop_assert!(unseal(b"another", &value).is_err());
+            let mut value = encode_value(b"key", ValueKind::Inline, 3, &payload);
+            prop_assert!(decode_value(b"another", &value).is_err());
             let bit = bit % (value.len() * 8);
             value[bit / 8] ^= 1 << (bit % 8);
-            prop_assert!(unseal(b"key", &value).is_err());
+            prop_assert!(decode_value(b"key", &value).is_err());
         }
     }
 }

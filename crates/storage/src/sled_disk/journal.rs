@@ -20,18 +20,18 @@ use bytes::Bytes;
 use quorate_types::LogIndex;
 
 use super::SyncMode;
-use super::failure::Failure;
-use super::values::{ALL, tag};
+use super::failure::StoreFailure;
+use super::meta_tree::{META_KEYS, tag};
 use crate::{Error, MetaKey, Record, Write};
 
-const NAME: &str = "journal";
+const FILE_NAME: &str = "journal";
 /// The size of the journal file. It is fully written at creation, so that a later sync never has to
 /// update the file size or allocate blocks.
 const FILE_BYTES: usize = 8 << 20;
 /// The first bytes of the journal file. The file's random key and a checksum over both follow.
 const MAGIC: [u8; 8] = *b"QRTJRNL\x01";
 /// The file offset of the first frame.
-const FRAMES_AT: usize = 4096;
+const FIRST_FRAME_OFFSET: usize = 4096;
 /// The size of a frame header: the file's key, a checksum over the rest of the frame, the content
 /// length, and the frame number.
 const HEADER_BYTES: usize = 24;
@@ -49,7 +49,7 @@ pub(super) struct Journal {
     sync: SyncMode,
     key: [u8; 8],
     /// The file offset at which the next frame is written.
-    at: usize,
+    offset: usize,
     last_frame: u64,
     /// The encoded next frame, if one was prepared. The buffer is reused to avoid allocations.
     frame: Vec<u8>,
@@ -62,27 +62,27 @@ impl Journal {
         dir: &Path,
         sync: SyncMode,
         mark: u64,
-    ) -> Result<(Self, Vec<Write>), Failure> {
-        let path = dir.join(NAME);
+    ) -> Result<(Self, Vec<Write>), StoreFailure> {
+        let path = dir.join(FILE_NAME);
         if !path.exists() {
             if mark > 0 {
-                return Err(Failure::Damage("the journal file is missing"));
+                return Err(StoreFailure::Corrupt("the journal file is missing"));
             }
             create(dir)?;
         }
         let file = File::options().read(true).write(true).open(&path)?;
         let bytes = fs::read(&path)?;
         if bytes.len() != FILE_BYTES {
-            return Err(Failure::Damage("the journal file has the wrong size"));
+            return Err(StoreFailure::Corrupt("the journal file has the wrong size"));
         }
-        let key = read_head(&bytes)?;
+        let key = read_header(&bytes)?;
         let (last_frame, writes) = read_frames(key, &bytes, mark)?;
         let journal = Self {
             file,
             dir: dir.to_path_buf(),
             sync,
             key,
-            at: FRAMES_AT,
+            offset: FIRST_FRAME_OFFSET,
             last_frame,
             frame: Vec::new(),
         };
@@ -96,8 +96,8 @@ impl Journal {
 
     /// Makes the next frame start at the beginning of the file. sled must already have durably
     /// recorded that it contains the last frame.
-    pub(super) fn restart(&mut self) {
-        self.at = FRAMES_AT;
+    pub(super) fn rewind(&mut self) {
+        self.offset = FIRST_FRAME_OFFSET;
     }
 
     /// Encodes a group of writes as the next frame, and returns whether it fits into the rest of
@@ -106,12 +106,13 @@ impl Journal {
         self.frame.clear();
         self.frame.resize(HEADER_BYTES, 0);
         // Only the last write of each metadata key in a group needs to be stored.
-        let last_of = ALL.map(|key| {
-            let is_it = |write: &Write| matches!(write, Write::SetMeta(other, _) if *other == key);
-            group.iter().rposition(is_it)
+        let last_positions = META_KEYS.map(|key| {
+            let sets_key =
+                |write: &Write| matches!(write, Write::SetMeta(other, _) if *other == key);
+            group.iter().rposition(sets_key)
         });
         for (position, write) in group.iter().enumerate() {
-            if !matches!(write, Write::SetMeta(..)) || last_of.contains(&Some(position)) {
+            if !matches!(write, Write::SetMeta(..)) || last_positions.contains(&Some(position)) {
                 encode(&mut self.frame, write);
             }
         }
@@ -124,26 +125,27 @@ impl Journal {
         self.frame[16..24].copy_from_slice(&number.to_be_bytes());
         let checksum = crc32fast::hash(&self.frame[12..]);
         self.frame[8..12].copy_from_slice(&checksum.to_be_bytes());
-        self.has_room()
+        self.has_space()
     }
 
     /// Returns whether the prepared frame fits into the rest of the file.
-    pub(super) fn has_room(&self) -> bool {
-        self.at + self.frame.len() <= FILE_BYTES
+    pub(super) fn has_space(&self) -> bool {
+        self.offset + self.frame.len() <= FILE_BYTES
     }
 
     /// Writes and syncs the prepared frame.
     pub(super) fn write(&mut self) -> Result<(), Error> {
-        self.try_write()
-            .map_err(|error| Failure::from(error).at("write the Raft log journal", &self.dir))
+        self.try_write().map_err(|error| {
+            StoreFailure::from(error).into_error("write the Raft log journal", &self.dir)
+        })
     }
 
     fn try_write(&mut self) -> io::Result<()> {
-        self.file.write_all_at(&self.frame, self.at as u64)?;
+        self.file.write_all_at(&self.frame, self.offset as u64)?;
         if self.sync == SyncMode::Fdatasync {
             self.file.sync_data()?;
         }
-        self.at += self.frame.len();
+        self.offset += self.frame.len();
         self.last_frame += 1;
         Ok(())
     }
@@ -151,78 +153,91 @@ impl Journal {
 
 /// Creates the journal file under a temporary name and renames it, so that a crash never leaves an
 /// incomplete one.
-fn create(dir: &Path) -> Result<(), Failure> {
-    let fresh = dir.join("journal.new");
+fn create(dir: &Path) -> Result<(), StoreFailure> {
+    let temp_path = dir.join("journal.new");
     let mut key = [0; 8];
     File::open("/dev/urandom")?.read_exact(&mut key)?;
-    let mut file = File::create(&fresh)?;
-    file.write_all(&head(key))?;
-    file.write_all(&vec![0; FILE_BYTES - FRAMES_AT])?;
+    let mut file = File::create(&temp_path)?;
+    file.write_all(&encode_header(key))?;
+    file.write_all(&vec![0; FILE_BYTES - FIRST_FRAME_OFFSET])?;
     file.sync_all()?;
-    fs::rename(&fresh, dir.join(NAME))?;
+    fs::rename(&temp_path, dir.join(FILE_NAME))?;
     File::open(dir)?.sync_all()?;
     Ok(())
 }
 
-fn head(key: [u8; 8]) -> Vec<u8> {
-    let mut head = [MAGIC, key].concat();
-    head.extend_from_slice(&crc32fast::hash(&head).to_be_bytes());
-    head.resize(FRAMES_AT, 0);
-    head
+fn encode_header(key: [u8; 8]) -> Vec<u8> {
+    let mut header = [MAGIC, key].concat();
+    header.extend_from_slice(&crc32fast::hash(&header).to_be_bytes());
+    header.resize(FIRST_FRAME_OFFSET, 0);
+    header
 }
 
-fn read_head(file: &[u8]) -> Result<[u8; 8], Failure> {
+fn read_header(file: &[u8]) -> Result<[u8; 8], StoreFailure> {
     let mut rest = file;
-    let magic: Option<[u8; 8]> = take(&mut rest);
-    let key = take(&mut rest).filter(|_| magic == Some(MAGIC));
-    key.filter(|key| file.starts_with(&head(*key)))
-        .ok_or(Failure::Damage("the journal file has an invalid header"))
+    let magic: Option<[u8; 8]> = take_bytes(&mut rest);
+    let key = take_bytes(&mut rest).filter(|_| magic == Some(MAGIC));
+    key.filter(|key| file.starts_with(&encode_header(*key)))
+        .ok_or(StoreFailure::Corrupt(
+            "the journal file has an invalid header",
+        ))
 }
 
 /// Returns the highest frame number used so far, and the writes in all frames after frame number
 /// `mark`.
-fn read_frames(key: [u8; 8], file: &[u8], mark: u64) -> Result<(u64, Vec<Write>), Failure> {
+fn read_frames(key: [u8; 8], file: &[u8], mark: u64) -> Result<(u64, Vec<Write>), StoreFailure> {
     let mut last = None;
     let mut writes = Vec::new();
-    let mut at = FRAMES_AT;
-    while let Some((number, content)) = frame_at(key, file, at) {
+    let mut offset = FIRST_FRAME_OFFSET;
+    while let Some((number, content)) = frame_at(key, file, offset) {
         if last.is_some_and(|last| number != last + 1) {
             break;
         }
         if last.is_none() && number > mark + 1 {
-            return Err(Failure::Damage("the journal's first frames are missing"));
+            return Err(StoreFailure::Corrupt(
+                "the journal's first frames are missing",
+            ));
         }
         if number > mark {
             decode(content, &mut writes)?;
         }
         last = Some(number);
-        at += HEADER_BYTES + content.len();
+        offset += HEADER_BYTES + content.len();
     }
     let last = last.map_or(mark, |last| last.max(mark));
-    let lost = |at: &usize| frame_at(key, file, *at).is_some_and(|(number, _)| number > last);
-    if (at..file.len()).step_by(ALIGN).any(|at| lost(&at)) {
-        return Err(Failure::Damage("a synced journal frame is corrupt"));
+    let has_newer_frame =
+        |offset: &usize| frame_at(key, file, *offset).is_some_and(|(number, _)| number > last);
+    if (offset..file.len())
+        .step_by(ALIGN)
+        .any(|offset| has_newer_frame(&offset))
+    {
+        return Err(StoreFailure::Corrupt("a synced journal frame is corrupt"));
     }
     Ok((last, writes))
 }
 
 /// Returns the number and content of the frame at this offset, or `None` if no intact frame starts
 /// there.
-fn frame_at(key: [u8; 8], file: &[u8], at: usize) -> Option<(u64, &[u8])> {
-    let rest = file.get(at..)?;
+fn frame_at(key: [u8; 8], file: &[u8], offset: usize) -> Option<(u64, &[u8])> {
+    let rest = file.get(offset..)?;
     let header = rest.get(..HEADER_BYTES)?;
     if header[..8] != key {
         return None;
     }
-    let word = |at: usize| {
-        u32::from_be_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]])
+    let read_u32 = |offset: usize| {
+        u32::from_be_bytes([
+            header[offset],
+            header[offset + 1],
+            header[offset + 2],
+            header[offset + 3],
+        ])
     };
-    let length = usize::try_from(word(12)).ok()?;
+    let length = usize::try_from(read_u32(12)).ok()?;
     let content = rest.get(HEADER_BYTES..HEADER_BYTES.checked_add(length)?)?;
-    if crc32fast::hash(&rest[12..HEADER_BYTES + length]) != word(8) {
+    if crc32fast::hash(&rest[12..HEADER_BYTES + length]) != read_u32(8) {
         return None;
     }
-    let number = u64::from(word(16)) << 32 | u64::from(word(20));
+    let number = u64::from(read_u32(16)) << 32 | u64::from(read_u32(20));
     Some((number, content))
 }
 
@@ -231,12 +246,12 @@ fn frame_at(key: [u8; 8], file: &[u8], at: usize) -> Option<(u64, &[u8])> {
 /// a zero type byte, or at the end of the frame.
 fn encode(out: &mut Vec<u8>, write: &Write) {
     match write {
-        Write::Append(records) => put(out, APPEND, records),
-        Write::PutAccepted(records) => put(out, PUT_ACCEPTED, records),
+        Write::Append(records) => encode_records(out, APPEND, records),
+        Write::PutAccepted(records) => encode_records(out, PUT_ACCEPTED, records),
         Write::SetMeta(key, value) => {
             let index = LogIndex(tag(*key).into());
             let bytes = value.clone();
-            put(out, SET_META, &[Record { index, bytes }]);
+            encode_records(out, SET_META, &[Record { index, bytes }]);
         }
         // Writes that remove data are never journaled.
         Write::TruncateFrom(_)
@@ -246,7 +261,7 @@ fn encode(out: &mut Vec<u8>, write: &Write) {
     }
 }
 
-fn put(out: &mut Vec<u8>, kind: u8, records: &[Record]) {
+fn encode_records(out: &mut Vec<u8>, kind: u8, records: &[Record]) {
     out.push(kind);
     out.extend_from_slice(&(records.len() as u32).to_be_bytes());
     for record in records {
@@ -256,19 +271,25 @@ fn put(out: &mut Vec<u8>, kind: u8, records: &[Record]) {
     }
 }
 
-fn decode(mut content: &[u8], writes: &mut Vec<Write>) -> Result<(), Failure> {
-    const SHORT: Failure = Failure::Damage("a journal frame is truncated");
+fn decode(mut content: &[u8], writes: &mut Vec<Write>) -> Result<(), StoreFailure> {
+    const TRUNCATED: StoreFailure = StoreFailure::Corrupt("a journal frame is truncated");
     while let Some((&kind, rest)) = content.split_first() {
         if kind == 0 {
             break;
         }
         content = rest;
-        let count = take(&mut content).map(u32::from_be_bytes).ok_or(SHORT)?;
+        let count = take_bytes(&mut content)
+            .map(u32::from_be_bytes)
+            .ok_or(TRUNCATED)?;
         let mut records = Vec::new();
         for _ in 0..count {
-            let index = take(&mut content).map(u64::from_be_bytes).ok_or(SHORT)?;
-            let length = take(&mut content).map(u32::from_be_bytes).ok_or(SHORT)?;
-            let (bytes, rest) = content.split_at_checked(length as usize).ok_or(SHORT)?;
+            let index = take_bytes(&mut content)
+                .map(u64::from_be_bytes)
+                .ok_or(TRUNCATED)?;
+            let length = take_bytes(&mut content)
+                .map(u32::from_be_bytes)
+                .ok_or(TRUNCATED)?;
+            let (bytes, rest) = content.split_at_checked(length as usize).ok_or(TRUNCATED)?;
             content = rest;
             records.push(Record {
                 index: LogIndex(index),
@@ -281,12 +302,13 @@ fn decode(mut content: &[u8], writes: &mut Vec<Write>) -> Result<(), Failure> {
             SET_META => {
                 for record in records {
                     let key = meta_key(record.index.0);
-                    let unknown = Failure::Damage("the journal contains an unknown metadata key");
+                    let unknown =
+                        StoreFailure::Corrupt("the journal contains an unknown metadata key");
                     writes.push(Write::SetMeta(key.ok_or(unknown)?, record.bytes));
                 }
             }
             _ => {
-                return Err(Failure::Damage(
+                return Err(StoreFailure::Corrupt(
                     "the journal contains an unknown type of write",
                 ));
             }
@@ -295,11 +317,13 @@ fn decode(mut content: &[u8], writes: &mut Vec<Write>) -> Result<(), Failure> {
     Ok(())
 }
 
-fn meta_key(letter: u64) -> Option<MetaKey> {
-    ALL.into_iter().find(|key| u64::from(tag(*key)) == letter)
+fn meta_key(key_tag: u64) -> Option<MetaKey> {
+    META_KEYS
+        .into_iter()
+        .find(|key| u64::from(tag(*key)) == key_tag)
 }
 
-fn take<const N: usize>(content: &mut &[u8]) -> Option<[u8; N]> {
+fn take_bytes<const N: usize>(content: &mut &[u8]) -> Option<[u8; N]> {
     let (first, rest) = content.split_first_chunk()?;
     *content = rest;
     Some(*first)
@@ -322,7 +346,7 @@ mod tests {
     }
 
     fn file(frames: &[Vec<u8>]) -> Vec<u8> {
-        let mut file = head(KEY);
+        let mut file = encode_header(KEY);
         file.extend(frames.concat());
         file.resize(FILE_BYTES, 0);
         file
@@ -338,7 +362,7 @@ mod tests {
     }
 
     fn last_and_appended(file: &[u8], mark: u64) -> Result<(u64, Vec<u64>), String> {
-        let read = read_head(file).and_then(|key| read_frames(key, file, mark));
+        let read = read_header(file).and_then(|key| read_frames(key, file, mark));
         let (last, writes) = read.map_err(|error| format!("{error:?}"))?;
         let appended = writes.iter().filter_map(|write| match write {
             Write::Append(records) => Some(records[0].index.0),
@@ -348,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn what_counts_is_behind_the_mark_and_in_order() {
+    fn replays_frames_after_mark_in_order() {
         let frames: Vec<_> = (5..9).map(|n| frame(n, &group(n * 10))).collect();
         let found = |mark| last_and_appended(&file(&frames), mark);
         assert_eq!(found(4), Ok((8, vec![50, 60, 70, 80])));
@@ -357,12 +381,12 @@ mod tests {
         // If sled's mark is past all frames, none of them is replayed.
         assert_eq!(found(12), Ok((12, vec![])));
         assert!(found(3).is_err());
-        let again = file(&[frame(9, &group(90)), frames[1].clone()]);
-        assert_eq!(last_and_appended(&again, 8), Ok((9, vec![90])));
+        let rewound = file(&[frame(9, &group(90)), frames[1].clone()]);
+        assert_eq!(last_and_appended(&rewound, 8), Ok((9, vec![90])));
     }
 
     #[test]
-    fn a_group_is_read_as_it_was_but_for_values_that_were_replaced() {
+    fn group_round_trips_without_overwritten_metadata() {
         let (_, writes) = read_frames(KEY, &file(&[frame(1, &group(10))]), 0).unwrap();
         let mut expected = group(10);
         expected.remove(1);
@@ -370,26 +394,28 @@ mod tests {
     }
 
     #[test]
-    fn the_last_frame_may_be_torn_and_no_other() {
+    fn tolerates_corruption_only_in_last_frame() {
         let frames: Vec<_> = (1..4).map(|n| frame(n, &group(n * 10))).collect();
         let lengths: Vec<_> = frames.iter().map(Vec::len).collect();
-        let whole = file(&frames);
-        let mut torn = whole;
-        for at in (0..20).chain(FRAMES_AT..FRAMES_AT + lengths.iter().sum::<usize>()) {
-            torn[at] ^= 0x55;
+        let intact = file(&frames);
+        let mut torn = intact;
+        for offset in
+            (0..20).chain(FIRST_FRAME_OFFSET..FIRST_FRAME_OFFSET + lengths.iter().sum::<usize>())
+        {
+            torn[offset] ^= 0x55;
             let found = last_and_appended(&torn, 0);
-            torn[at] ^= 0x55;
-            if at < FRAMES_AT + lengths[0] + lengths[1] {
-                assert!(found.is_err(), "{at}: {found:?}");
+            torn[offset] ^= 0x55;
+            if offset < FIRST_FRAME_OFFSET + lengths[0] + lengths[1] {
+                assert!(found.is_err(), "{offset}: {found:?}");
             } else {
-                assert_eq!(found, Ok((2, vec![10, 20])), "{at}");
+                assert_eq!(found, Ok((2, vec![10, 20])), "{offset}");
             }
         }
         assert_eq!(last_and_appended(&file(&[]), 7), Ok((7, vec![])));
     }
 
     #[test]
-    fn what_a_client_wrote_is_never_a_frame() {
+    fn ignores_frame_forged_in_client_data() {
         let mut forged = frame(2, &group(20));
         forged[..8].copy_from_slice(b"guessed!");
         let row = Write::Append(vec![Record {

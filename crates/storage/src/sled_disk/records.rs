@@ -6,8 +6,10 @@ use bytes::Bytes;
 use quorate_types::LogIndex;
 use sled::{Batch, Tree};
 
-use super::failure::Failure;
-use super::frame::{self, Damage, Frame, Kind, parse_record_key, record_key, unseal};
+use super::failure::StoreFailure;
+use super::frame::{
+    self, Corruption, ValueFrame, ValueKind, decode_value, parse_record_key, record_key,
+};
 use crate::Record;
 
 /// The size at which a write is split into several sled batches, which are applied in order.
@@ -18,7 +20,7 @@ const BATCH_BYTES_MAX: usize = 1 << 20;
 /// Each of the 256 shards of sled's cache checks its size only once in 64 accesses, and a read or
 /// write counts as one or two accesses regardless of its size. Without the extra lookups, the cache
 /// grows by a gigabyte before it evicts anything.
-const ACCESS_BYTES: usize = 2 << 10;
+const BYTES_PER_CACHE_TOUCH: usize = 2 << 10;
 
 #[derive(Clone, Debug)]
 pub(super) struct RecordTree {
@@ -28,10 +30,10 @@ pub(super) struct RecordTree {
 }
 
 /// Reassembles records from stored values, which must be supplied in key order.
-struct Gather {
+struct RecordCollector {
     range: Range<LogIndex>,
     bytes_max: usize,
-    bytes_sum: usize,
+    total_bytes: usize,
     records: Vec<Record>,
     /// The large record being reassembled: its index, total piece count, next piece number, and the
     /// bytes so far.
@@ -43,30 +45,33 @@ impl RecordTree {
         Self { tree, packed }
     }
 
-    pub(super) fn insert(&self, records: &[Record]) -> Result<(), Failure> {
-        let values = frame::encode(records, self.packed);
+    pub(super) fn insert(&self, records: &[Record]) -> Result<(), StoreFailure> {
+        let values = frame::encode_records(records, self.packed);
         let written: Vec<_> = values
             .iter()
             .map(|(key, value)| (*key, value.len()))
             .collect();
         apply_in_batches(&self.tree, values)?;
         for (key, bytes) in written {
-            self.look_up(&key, bytes)?;
+            self.touch_cache(&key, bytes)?;
         }
         Ok(())
     }
 
     /// Repeats lookups of a value that was just read or written, so that sled accounts for the
     /// memory of its page.
-    fn look_up(&self, key: &[u8], value_bytes: usize) -> Result<(), Failure> {
-        for _ in 0..value_bytes / ACCESS_BYTES {
+    fn touch_cache(&self, key: &[u8], value_bytes: usize) -> Result<(), StoreFailure> {
+        for _ in 0..value_bytes / BYTES_PER_CACHE_TOUCH {
             self.tree.contains_key(key)?;
         }
         Ok(())
     }
 
     /// Returns the first and last index of the records at or above `floor`.
-    pub(super) fn bounds(&self, floor: LogIndex) -> Result<Option<(LogIndex, LogIndex)>, Failure> {
+    pub(super) fn bounds(
+        &self,
+        floor: LogIndex,
+    ) -> Result<Option<(LogIndex, LogIndex)>, StoreFailure> {
         let Some((key, value)) = self.tree.last()? else {
             return Ok(None);
         };
@@ -82,54 +87,58 @@ impl RecordTree {
                 return Ok(Some((first.max(floor), last)));
             }
         }
-        Err(Failure::Damage("the last record was not found by a range scan"))
+        Err(StoreFailure::Corrupt(
+            "the last record was not found by a range scan",
+        ))
     }
 
     pub(super) fn read(
         &self,
         range: Range<LogIndex>,
         bytes_max: usize,
-    ) -> Result<Vec<Record>, Failure> {
+    ) -> Result<Vec<Record>, StoreFailure> {
         let from = self.first_key_of(range.start)?;
         let to = record_key(range.end, 0);
         let records = Vec::new();
-        let mut gather = Gather {
+        let mut collector = RecordCollector {
             range,
             bytes_max,
-            bytes_sum: 0,
+            total_bytes: 0,
             records,
             partial: None,
         };
         if from >= to {
-            return Ok(gather.records);
+            return Ok(collector.records);
         }
         for entry in self.tree.range(from..to) {
             let (key, value) = entry?;
             let (index, piece) = parse_record_key(&key)?;
-            self.look_up(&key, value.len())?;
-            if !gather.take(index, piece, &unseal(&key, &value)?)? {
-                return Ok(gather.records);
+            self.touch_cache(&key, value.len())?;
+            if !collector.add_value(index, piece, &decode_value(&key, &value)?)? {
+                return Ok(collector.records);
             }
         }
-        match gather.partial {
-            None => Ok(gather.records),
-            Some(_) => Err(Failure::Damage("a large record is missing its last pieces")),
+        match collector.partial {
+            None => Ok(collector.records),
+            Some(_) => Err(StoreFailure::Corrupt(
+                "a large record is missing its last pieces",
+            )),
         }
     }
 
     /// Atomically removes the records at and after `index`.
-    pub(super) fn truncate_from(&self, index: LogIndex) -> Result<(), Failure> {
+    pub(super) fn truncate_from(&self, index: LogIndex) -> Result<(), StoreFailure> {
         let mut batch = Batch::default();
         for key in self.tree.range(record_key(index, 0)..).keys() {
             batch.remove(key?);
         }
         if let Some((key, value)) = self.tree.get_lt(record_key(index, 0))? {
-            let frame = unseal(&key, &value)?;
-            if frame.kind == Kind::Records && last_index(&key, &value)? >= index {
+            let frame = decode_value(&key, &value)?;
+            if frame.kind == ValueKind::Records && last_index(&key, &value)? >= index {
                 let (first, _) = parse_record_key(&key)?;
                 let mut kept = frame::decode_records(first, frame.count, frame.payload)?;
                 kept.retain(|record| record.index < index);
-                for (key, value) in frame::encode(&kept, true) {
+                for (key, value) in frame::encode_records(&kept, true) {
                     batch.insert(&key, value);
                 }
             }
@@ -140,7 +149,7 @@ impl RecordTree {
 
     /// Deletes up to `values_max` values whose records are all below `floor`. Returns whether more
     /// may remain.
-    pub(super) fn sweep(&self, floor: LogIndex, values_max: usize) -> Result<bool, Failure> {
+    pub(super) fn sweep(&self, floor: LogIndex, values_max: usize) -> Result<bool, StoreFailure> {
         let mut batch = Batch::default();
         let mut count = 0;
         for entry in self.tree.range(..record_key(floor, 0)).take(values_max) {
@@ -159,13 +168,13 @@ impl RecordTree {
 
     /// Removes the last record if a crash preserved only its first pieces. Such a record was never
     /// synced.
-    pub(super) fn drop_partial_tail(&self) -> Result<(), Failure> {
+    pub(super) fn drop_partial_tail(&self) -> Result<(), StoreFailure> {
         let Some((key, value)) = self.tree.last()? else {
             return Ok(());
         };
         let (index, piece) = parse_record_key(&key)?;
-        let frame = unseal(&key, &value)?;
-        if frame.kind == Kind::Piece && piece.checked_add(1) != Some(frame.count) {
+        let frame = decode_value(&key, &value)?;
+        if frame.kind == ValueKind::Piece && piece.checked_add(1) != Some(frame.count) {
             self.truncate_from(index)?;
         }
         Ok(())
@@ -173,7 +182,7 @@ impl RecordTree {
 
     /// Returns the key at which to start reading for `index`. The value that contains it may start
     /// at an earlier index.
-    fn first_key_of(&self, index: LogIndex) -> Result<[u8; 12], Failure> {
+    fn first_key_of(&self, index: LogIndex) -> Result<[u8; 12], StoreFailure> {
         if !self.packed {
             return Ok(record_key(index, 0));
         }
@@ -187,33 +196,38 @@ impl RecordTree {
     }
 }
 
-impl Gather {
+impl RecordCollector {
     /// Processes one stored value, and returns whether more are needed.
-    fn take(&mut self, index: LogIndex, piece: u32, frame: &Frame<'_>) -> Result<bool, Failure> {
-        match frame.kind {
-            Kind::Records if piece == 0 && self.partial.is_none() => {
-                let records = frame::decode_records(index, frame.count, frame.payload)?;
-                Ok(records.into_iter().all(|record| self.push(record)))
-            }
-            Kind::Piece => self.take_piece(index, piece, frame),
-            Kind::Records | Kind::Whole | Kind::Pointer => Err(Failure::Damage(
-                "a record tree contains a value of an unexpected type",
-            )),
-        }
-    }
-
-    fn take_piece(
+    fn add_value(
         &mut self,
         index: LogIndex,
         piece: u32,
-        frame: &Frame<'_>,
-    ) -> Result<bool, Failure> {
-        let (of, count, next, mut bytes) =
+        frame: &ValueFrame<'_>,
+    ) -> Result<bool, StoreFailure> {
+        match frame.kind {
+            ValueKind::Records if piece == 0 && self.partial.is_none() => {
+                let records = frame::decode_records(index, frame.count, frame.payload)?;
+                Ok(records.into_iter().all(|record| self.push(record)))
+            }
+            ValueKind::Piece => self.add_piece(index, piece, frame),
+            ValueKind::Records | ValueKind::Inline | ValueKind::Pointer => Err(
+                StoreFailure::Corrupt("a record tree contains a value of an unexpected type"),
+            ),
+        }
+    }
+
+    fn add_piece(
+        &mut self,
+        index: LogIndex,
+        piece: u32,
+        frame: &ValueFrame<'_>,
+    ) -> Result<bool, StoreFailure> {
+        let (partial_index, count, next, mut bytes) =
             self.partial
                 .take()
                 .unwrap_or((index, frame.count, 0, Vec::new()));
-        if (of, count, next) != (index, frame.count, piece) {
-            return Err(Failure::Damage(
+        if (partial_index, count, next) != (index, frame.count, piece) {
+            return Err(StoreFailure::Corrupt(
                 "the pieces of a large record are inconsistent",
             ));
         }
@@ -234,9 +248,9 @@ impl Gather {
         if record.index < self.range.start {
             return true;
         }
-        self.bytes_sum = self.bytes_sum.saturating_add(record.bytes.len());
-        let over = self.bytes_sum > self.bytes_max && !self.records.is_empty();
-        if over || record.index >= self.range.end {
+        self.total_bytes = self.total_bytes.saturating_add(record.bytes.len());
+        let is_over_limit = self.total_bytes > self.bytes_max && !self.records.is_empty();
+        if is_over_limit || record.index >= self.range.end {
             return false;
         }
         self.records.push(record);
@@ -245,17 +259,21 @@ impl Gather {
 }
 
 /// Returns the last log index of which a stored value contains data.
-fn last_index(key: &[u8], value: &[u8]) -> Result<LogIndex, Failure> {
+fn last_index(key: &[u8], value: &[u8]) -> Result<LogIndex, StoreFailure> {
     let (first, _) = parse_record_key(key)?;
-    let frame = unseal(key, value)?;
+    let frame = decode_value(key, value)?;
     match frame.kind {
-        Kind::Records => {
+        ValueKind::Records => {
             let after = u64::from(frame.count).checked_sub(1);
             let last = after.and_then(|after| first.0.checked_add(after));
-            Ok(LogIndex(last.ok_or(Damage("a stored value has an invalid record count"))?))
+            Ok(LogIndex(last.ok_or(Corruption(
+                "a stored value has an invalid record count",
+            ))?))
         }
-        Kind::Piece => Ok(first),
-        Kind::Whole | Kind::Pointer => Err(Failure::Damage("a record tree contains a metadata value")),
+        ValueKind::Piece => Ok(first),
+        ValueKind::Inline | ValueKind::Pointer => Err(StoreFailure::Corrupt(
+            "a record tree contains a metadata value",
+        )),
     }
 }
 
@@ -264,18 +282,18 @@ fn last_index(key: &[u8], value: &[u8]) -> Result<LogIndex, Failure> {
 pub(super) fn apply_in_batches<K: AsRef<[u8]>>(
     tree: &Tree,
     values: Vec<(K, Vec<u8>)>,
-) -> Result<(), Failure> {
+) -> Result<(), StoreFailure> {
     let mut batch = Batch::default();
-    let mut bytes_sum = 0;
+    let mut total_bytes = 0;
     for (key, value) in values {
-        bytes_sum += value.len();
+        total_bytes += value.len();
         batch.insert(key.as_ref(), value);
-        if bytes_sum >= BATCH_BYTES_MAX {
+        if total_bytes >= BATCH_BYTES_MAX {
             tree.apply_batch(std::mem::take(&mut batch))?;
-            bytes_sum = 0;
+            total_bytes = 0;
         }
     }
-    if bytes_sum > 0 {
+    if total_bytes > 0 {
         tree.apply_batch(batch)?;
     }
     Ok(())

@@ -8,11 +8,11 @@ use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
 use quorate_types::LogIndex;
 
-use super::{Machine, accepted, log, meta, record, records};
+use super::{CrashEnvironment, accepted, log, meta, record, records};
 use crate::{LogDisk, MetaKey, Write};
 
 #[derive(Clone, Debug)]
-enum Step {
+enum TestStep {
     Append { count: u64, bytes: usize },
     Truncate { back: u64 },
     Purge { ahead: u64 },
@@ -26,14 +26,14 @@ enum Step {
 
 /// The expected contents of a store, in a simple form that can be compared.
 #[derive(Clone, Debug, Default, PartialEq)]
-struct Model {
+struct StoreModel {
     first: u64,
     log: Vec<Bytes>,
     accepted: BTreeMap<u64, Bytes>,
     meta: BTreeMap<MetaKey, Bytes>,
 }
 
-pub(super) fn a_store_behaves_as_its_model<M: Machine>(cases: u32, make: impl Fn() -> M) {
+pub(super) fn store_matches_model<M: CrashEnvironment>(cases: u32, new_env: impl Fn() -> M) {
     let config = Config {
         failure_persistence: None,
         cases,
@@ -41,7 +41,7 @@ pub(super) fn a_store_behaves_as_its_model<M: Machine>(cases: u32, make: impl Fn
     };
     let history = prop::collection::vec(step(), 1..60);
     let outcome = TestRunner::new(config).run(&history, |history| {
-        replay(make(), &history);
+        replay(new_env(), &history);
         Ok(())
     });
     if let Err(error) = outcome {
@@ -49,52 +49,52 @@ pub(super) fn a_store_behaves_as_its_model<M: Machine>(cases: u32, make: impl Fn
     }
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn step() -> impl Strategy<Value = TestStep> {
     let bytes =
         || prop_oneof![8 => 0..400_usize, 2 => 30_000..70_000_usize, 1 => 150_000..200_000_usize];
     let key = prop::sample::select(vec![MetaKey::Vote, MetaKey::Committed, MetaKey::Snapshot]);
     prop_oneof![
-        8 => (1..8_u64, bytes()).prop_map(|(count, bytes)| Step::Append { count, bytes }),
-        2 => (0..9_u64).prop_map(|back| Step::Truncate { back }),
-        2 => (0..12_u64).prop_map(|ahead| Step::Purge { ahead }),
-        3 => (key, bytes()).prop_map(|(key, bytes)| Step::SetMeta { key, bytes }),
+        8 => (1..8_u64, bytes()).prop_map(|(count, bytes)| TestStep::Append { count, bytes }),
+        2 => (0..9_u64).prop_map(|back| TestStep::Truncate { back }),
+        2 => (0..12_u64).prop_map(|ahead| TestStep::Purge { ahead }),
+        3 => (key, bytes()).prop_map(|(key, bytes)| TestStep::SetMeta { key, bytes }),
         3 => (0..3_u64, 1..4_u64, bytes())
-            .prop_map(|(skip, count, bytes)| Step::PutAccepted { skip, count, bytes }),
-        1 => (0..40_u64).prop_map(|index| Step::PurgeAccepted { index }),
-        1 => Just(Step::ClearAccepted),
-        4 => Just(Step::Sync),
-        2 => any::<u64>().prop_map(|seed| Step::Reopen { seed }),
+            .prop_map(|(skip, count, bytes)| TestStep::PutAccepted { skip, count, bytes }),
+        1 => (0..40_u64).prop_map(|index| TestStep::PurgeAccepted { index }),
+        1 => Just(TestStep::ClearAccepted),
+        4 => Just(TestStep::Sync),
+        2 => any::<u64>().prop_map(|seed| TestStep::Reopen { seed }),
     ]
 }
 
-fn replay<M: Machine>(mut machine: M, history: &[Step]) {
-    let mut disk = machine.open();
-    let mut now = Model::default();
+fn replay<M: CrashEnvironment>(mut env: M, history: &[TestStep]) {
+    let mut disk = env.open();
+    let mut current = StoreModel::default();
     // The states that a crash may leave: the one at the last sync, and the one after each later
     // change.
-    let mut possible = vec![now.clone()];
+    let mut possible = vec![current.clone()];
     for step in history {
         match step {
-            Step::Sync => {
+            TestStep::Sync => {
                 disk.sync().expect("sync");
-                possible = vec![now.clone()];
+                possible = vec![current.clone()];
             }
-            Step::Reopen { seed } => {
-                machine.crash(disk, *seed);
-                disk = machine.open();
-                now = seen(&disk);
+            TestStep::Reopen { seed } => {
+                env.crash(disk, *seed);
+                disk = env.open();
+                current = read_model(&disk);
                 assert!(
-                    possible.contains(&now),
+                    possible.contains(&current),
                     "the contents after a crash are not a prefix of the writes"
                 );
-                possible = vec![now.clone()];
+                possible = vec![current.clone()];
             }
             step => {
-                let write = now.plan(step);
+                let write = current.to_write(step);
                 disk.write(vec![write.clone()]).expect("write");
-                now.apply(write, &mut possible);
+                current.apply(write, &mut possible);
                 assert!(
-                    seen(&disk) == now,
+                    read_model(&disk) == current,
                     "the store differs from the model after {step:?}"
                 );
             }
@@ -102,11 +102,11 @@ fn replay<M: Machine>(mut machine: M, history: &[Step]) {
     }
 }
 
-fn seen(disk: &impl LogDisk) -> Model {
+fn read_model(disk: &impl LogDisk) -> StoreModel {
     let log = log(disk);
-    let mut model = Model {
+    let mut model = StoreModel {
         first: log.first().map_or(0, |first| first.index.0),
-        ..Model::default()
+        ..StoreModel::default()
     };
     model.log = log.into_iter().map(|record| record.bytes).collect();
     model.accepted = accepted(disk)
@@ -121,27 +121,27 @@ fn seen(disk: &impl LogDisk) -> Model {
     model
 }
 
-impl Model {
+impl StoreModel {
     fn next(&self) -> u64 {
         self.first + self.log.len() as u64
     }
 
     /// Converts a step to the write that is passed to the store.
-    fn plan(&self, step: &Step) -> Write {
+    fn to_write(&self, step: &TestStep) -> Write {
         let next = self.next();
         match *step {
-            Step::Append { count, bytes } => Write::Append(records(next..next + count, bytes)),
-            Step::Truncate { back } => Write::TruncateFrom(LogIndex(next.saturating_sub(back))),
-            Step::Purge { ahead } => Write::PurgeTo(LogIndex(self.first + ahead)),
-            Step::SetMeta { key, bytes } => Write::SetMeta(key, record(next, bytes).bytes),
-            Step::PutAccepted { skip, count, bytes } => {
+            TestStep::Append { count, bytes } => Write::Append(records(next..next + count, bytes)),
+            TestStep::Truncate { back } => Write::TruncateFrom(LogIndex(next.saturating_sub(back))),
+            TestStep::Purge { ahead } => Write::PurgeTo(LogIndex(self.first + ahead)),
+            TestStep::SetMeta { key, bytes } => Write::SetMeta(key, record(next, bytes).bytes),
+            TestStep::PutAccepted { skip, count, bytes } => {
                 let last = self.accepted.last_key_value().map_or(0, |(last, _)| *last);
                 let indexes = (1..=count).map(|number| last + number * (skip + 1));
                 Write::PutAccepted(indexes.map(|index| record(index, bytes)).collect())
             }
-            Step::PurgeAccepted { index } => Write::PurgeAcceptedTo(LogIndex(index)),
-            Step::ClearAccepted => Write::ClearAccepted,
-            Step::Sync | Step::Reopen { .. } => unreachable!("this step is not a write"),
+            TestStep::PurgeAccepted { index } => Write::PurgeAcceptedTo(LogIndex(index)),
+            TestStep::ClearAccepted => Write::ClearAccepted,
+            TestStep::Sync | TestStep::Reopen { .. } => unreachable!("this step is not a write"),
         }
     }
 
@@ -163,11 +163,11 @@ impl Model {
                 self.log.truncate(kept);
             }
             Write::PurgeTo(index) => {
-                let gone = (index.0 + 1)
+                let purged = (index.0 + 1)
                     .saturating_sub(self.first)
                     .min(self.log.len() as u64);
-                self.log.drain(..gone as usize);
-                self.first += gone;
+                self.log.drain(..purged as usize);
+                self.first += purged;
             }
             Write::SetMeta(key, value) => {
                 self.meta.insert(key, value);
@@ -178,7 +178,9 @@ impl Model {
                     possible.push(self.clone());
                 }
             }
-            Write::PurgeAcceptedTo(index) => self.accepted.retain(|at, _| *at > index.0),
+            Write::PurgeAcceptedTo(index) => self
+                .accepted
+                .retain(|record_index, _| *record_index > index.0),
             Write::ClearAccepted => self.accepted.clear(),
         }
         if self.log.is_empty() {

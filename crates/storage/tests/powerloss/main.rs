@@ -13,22 +13,24 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_storage::{LogDisk, LogRead, MemoryDisk, MetaKey, Options, Record, SledDisk, SyncMode};
+use quorate_storage::{
+    LogDisk, LogRead, MemoryDisk, MetaKey, Record, SledDisk, SledOptions, SyncMode,
+};
 use quorate_types::{LogIndex, SplitMix64};
 
-use crate::workload::cut;
-use crate::writer::{Machine, Writer};
+use crate::workload::split_write;
+use crate::writer::{CrashMode, WriterProcess};
 
 const BLOCK_BYTES: usize = 4096;
 
 #[derive(Debug, PartialEq)]
-pub(crate) struct Contents {
+pub(crate) struct StoreContents {
     log: Vec<Record>,
     accepted: Vec<Record>,
     meta: Vec<Option<Bytes>>,
 }
 
-fn contents(reader: &impl LogRead) -> Result<Contents, String> {
+fn contents(reader: &impl LogRead) -> Result<StoreContents, String> {
     let text = |error: quorate_storage::Error| error.to_string();
     let log = match reader.bounds().map_err(text)? {
         Some((first, last)) => reader.read(first..last.next(), usize::MAX).map_err(text)?,
@@ -38,7 +40,7 @@ fn contents(reader: &impl LogRead) -> Result<Contents, String> {
     let accepted = reader.read_accepted(all, usize::MAX).map_err(text)?;
     let keys = [MetaKey::Vote, MetaKey::Committed, MetaKey::Snapshot];
     let meta = keys.map(|key| reader.meta(key).map_err(text));
-    Ok(Contents {
+    Ok(StoreContents {
         log,
         accepted,
         meta: meta.into_iter().collect::<Result<_, _>>()?,
@@ -47,9 +49,9 @@ fn contents(reader: &impl LogRead) -> Result<Contents, String> {
 
 /// Opens a store after a crash, and verifies that it contains all synced groups plus at most a
 /// prefix of the next one. Returns the number of synced groups, or a description of the mismatch.
-fn check(dir: &Path, writer: &Writer) -> Result<u64, String> {
+fn check(dir: &Path, writer: &WriterProcess) -> Result<u64, String> {
     let synced = writer.synced();
-    let disk = SledDisk::open(dir, &Options::default()).map_err(|error| error.to_string())?;
+    let disk = SledDisk::open(dir, &SledOptions::default()).map_err(|error| error.to_string())?;
     let found = contents(&disk.reader())?;
     let mut expected = MemoryDisk::new();
     let mut workload = writer.workload();
@@ -60,7 +62,7 @@ fn check(dir: &Path, writer: &Writer) -> Result<u64, String> {
     if contents(&expected.reader())? == found {
         return Ok(synced);
     }
-    for write in workload.next().unwrap().into_iter().flat_map(cut) {
+    for write in workload.next().unwrap().into_iter().flat_map(split_write) {
         expected.write(vec![write]).unwrap();
         if contents(&expected.reader())? == found {
             return Ok(synced);
@@ -74,12 +76,12 @@ fn check(dir: &Path, writer: &Writer) -> Result<u64, String> {
 
 /// Simulates torn writes by persisting a random half of the unsynced blocks. Returns the number of
 /// persisted blocks.
-fn tear(writer: &Writer, random: &mut SplitMix64) -> u64 {
+fn tear(writer: &WriterProcess, random: &mut SplitMix64) -> u64 {
     let files = ["db", "journal"].into_iter();
     files.map(|name| tear_file(name, writer, random)).sum()
 }
 
-fn tear_file(name: &str, writer: &Writer, random: &mut SplitMix64) -> u64 {
+fn tear_file(name: &str, writer: &WriterProcess, random: &mut SplitMix64) -> u64 {
     let Ok(live) = fs::read(writer.live().join(name)) else {
         return 0;
     };
@@ -88,12 +90,12 @@ fn tear_file(name: &str, writer: &Writer, random: &mut SplitMix64) -> u64 {
     let file = File::options().write(true).open(&path).unwrap();
     let mut torn = 0;
     for (number, block) in live.chunks(BLOCK_BYTES).enumerate() {
-        let at = number * BLOCK_BYTES;
+        let offset = number * BLOCK_BYTES;
         let old = durable
-            .get(at..durable.len().min(at + BLOCK_BYTES))
+            .get(offset..durable.len().min(offset + BLOCK_BYTES))
             .unwrap_or_default();
         if old != block && random.below(2) == 0 {
-            file.write_all_at(block, at as u64).unwrap();
+            file.write_all_at(block, offset as u64).unwrap();
             torn += 1;
         }
     }
@@ -101,57 +103,70 @@ fn tear_file(name: &str, writer: &Writer, random: &mut SplitMix64) -> u64 {
 }
 
 #[test]
-fn what_was_synced_survives_kill_9() {
+fn synced_writes_survive_sigkill() {
     let mut groups = 0;
     for round in 0..10 {
-        let mut writer = Writer::start(round, SyncMode::Fdatasync, Machine::Kernel);
+        let mut writer = WriterProcess::start(round, SyncMode::Fdatasync, CrashMode::ProcessKill);
         writer.kill_after(Duration::from_millis(SplitMix64::new(round).below(600)));
         groups +=
-            check(&writer.live(), &writer).unwrap_or_else(|why| panic!("round {round}: {why}"));
+            check(&writer.live(), &writer).unwrap_or_else(|error| panic!("round {round}: {error}"));
         check(&writer.live(), &writer).expect("the store must open a second time");
     }
     println!("kill -9: 10 rounds, {groups} synced groups, none lost");
 }
 
 #[test]
-fn what_was_synced_survives_a_power_loss() {
+fn synced_writes_survive_power_loss() {
     let (mut groups, mut blocks) = (0, 0);
     for round in 0..12 {
         let mut random = SplitMix64::new(round + 100);
-        let mut writer = Writer::start(round, SyncMode::Fdatasync, Machine::Power { room: None });
+        let mut writer = WriterProcess::start(
+            round,
+            SyncMode::Fdatasync,
+            CrashMode::PowerLoss { capacity: None },
+        );
         writer.kill_after(Duration::from_millis(random.below(2_000)));
         if round % 2 == 1 {
             blocks += tear(&writer, &mut random);
         }
-        let kept = check(&writer.durable(), &writer);
-        groups += kept.unwrap_or_else(|why| panic!("round {round}: {why}"));
+        let result = check(&writer.durable(), &writer);
+        groups += result.unwrap_or_else(|error| panic!("round {round}: {error}"));
         check(&writer.durable(), &writer).expect("the store must open a second time");
     }
     println!("power loss: 12 rounds, {groups} synced groups, {blocks} torn blocks, none lost");
 }
 
 #[test]
-fn without_our_own_sync_a_power_loss_is_noticed() {
+fn power_loss_without_fdatasync_loses_data() {
     let mut lost = 0;
     for round in 0..4 {
-        let mut writer = Writer::start(round, SyncMode::FlushOnly, Machine::Power { room: None });
+        let mut writer = WriterProcess::start(
+            round,
+            SyncMode::FlushOnly,
+            CrashMode::PowerLoss { capacity: None },
+        );
         writer.kill_after(Duration::from_millis(200));
-        if let Err(why) = check(&writer.durable(), &writer) {
-            println!("round {round}: {why}");
+        if let Err(error) = check(&writer.durable(), &writer) {
+            println!("round {round}: {error}");
             lost += 1;
         }
     }
     println!("without fdatasync: 4 rounds, {lost} with data loss");
-    assert!(lost > 0, "the power-loss test did not detect the missing fdatasync");
+    assert!(
+        lost > 0,
+        "the power-loss test did not detect the missing fdatasync"
+    );
 }
 
 #[test]
-fn a_full_disk_is_an_error_and_loses_nothing() {
-    for room in [1 << 20, 9 << 20, 30 << 20] {
-        let machine = Machine::Power { room: Some(room) };
-        let mut writer = Writer::start(room, SyncMode::Fdatasync, machine);
-        writer.fills_its_disk();
-        let groups = check(&writer.durable(), &writer).unwrap_or_else(|why| panic!("{why}"));
-        println!("full after {room} bytes: {groups} synced groups, none lost");
+fn full_disk_fails_without_data_loss() {
+    for capacity in [1 << 20, 9 << 20, 30 << 20] {
+        let machine = CrashMode::PowerLoss {
+            capacity: Some(capacity),
+        };
+        let mut writer = WriterProcess::start(capacity, SyncMode::Fdatasync, machine);
+        writer.wait_for_disk_full();
+        let groups = check(&writer.durable(), &writer).unwrap_or_else(|error| panic!("{error}"));
+        println!("full after {capacity} bytes: {groups} synced groups, none lost");
     }
 }

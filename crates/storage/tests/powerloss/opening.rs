@@ -6,23 +6,23 @@ use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use quorate_storage::{LogDisk, Options, SledDisk};
+use quorate_storage::{LogDisk, SledDisk, SledOptions};
 
 use crate::contents;
 use crate::workload::Workload;
 use crate::writer::build_shim;
 
 fn open(dir: &Path) -> Result<SledDisk, quorate_storage::Error> {
-    SledDisk::open(dir, &Options::default())
+    SledDisk::open(dir, &SledOptions::default())
 }
 
-fn copy(from: &Path, to: &Path) {
+fn copy_dir(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for entry in fs::read_dir(from).unwrap() {
         let entry = entry.unwrap();
         let to = to.join(entry.file_name());
         match entry.file_type().unwrap().is_dir() {
-            true => copy(&entry.path(), &to),
+            true => copy_dir(&entry.path(), &to),
             false => drop(fs::copy(entry.path(), to).unwrap()),
         }
     }
@@ -31,13 +31,13 @@ fn copy(from: &Path, to: &Path) {
 /// Opens a copy of `store` in a child process that is killed just before its file system change
 /// `number`. Returns whether it got that far. If so, the directory `live` has the state after a
 /// kill, and `durable` the state after a power loss.
-fn dies_at(number: u32, store: &Path, root: &Path, shim: &Path) -> bool {
+fn crash_at_change(number: u32, store: &Path, root: &Path, shim: &Path) -> bool {
     let (live, durable) = (root.join("live"), root.join("durable"));
-    for folder in [&live, &durable] {
-        if folder.exists() {
-            fs::remove_dir_all(folder).unwrap();
+    for dir in [&live, &durable] {
+        if dir.exists() {
+            fs::remove_dir_all(dir).unwrap();
         }
-        copy(store, folder);
+        copy_dir(store, dir);
     }
     let status = Command::new(std::env::current_exe().unwrap())
         .args(["--exact", "opening::opens_until_it_is_killed", "--ignored"])
@@ -54,18 +54,18 @@ fn dies_at(number: u32, store: &Path, root: &Path, shim: &Path) -> bool {
 
 /// Checks a crash at every file system change while opening `store`, and returns the number of
 /// crash points.
-fn every_cut_is_survived(store: &Path) -> u32 {
+fn check_every_crash_point(store: &Path) -> u32 {
     let root = tempfile::tempdir().unwrap();
     let root = root.path().canonicalize().unwrap();
     let shim = build_shim(&root);
     let original = root.join("original");
-    copy(store, &original);
+    copy_dir(store, &original);
     let expected = contents(&open(&original).unwrap().reader()).unwrap();
     let mut number = 1;
-    while dies_at(number, store, &root, &shim) {
-        for left in ["live", "durable"] {
-            let disk = open(&root.join(left))
-                .unwrap_or_else(|error| panic!("{left}, change {number}: {error}"));
+    while crash_at_change(number, store, &root, &shim) {
+        for dir_name in ["live", "durable"] {
+            let disk = open(&root.join(dir_name))
+                .unwrap_or_else(|error| panic!("{dir_name}, change {number}: {error}"));
             assert_eq!(contents(&disk.reader()).unwrap(), expected);
         }
         number += 1;
@@ -74,11 +74,11 @@ fn every_cut_is_survived(store: &Path) -> u32 {
 }
 
 #[test]
-fn a_kill_at_any_moment_of_an_opening_leaves_a_log_that_opens() {
+fn store_survives_kill_at_any_point_while_opening() {
     let dir = tempfile::tempdir().unwrap();
-    let cuts = every_cut_is_survived(dir.path());
-    println!("empty store: {cuts} crash points");
-    assert!(cuts > 10);
+    let crash_points = check_every_crash_point(dir.path());
+    println!("empty store: {crash_points} crash points");
+    assert!(crash_points > 10);
 
     let mut disk = open(dir.path()).unwrap();
     for writes in Workload::new(1).take(200) {
@@ -88,11 +88,11 @@ fn a_kill_at_any_moment_of_an_opening_leaves_a_log_that_opens() {
     }
     // Copy the store while it is open, as a kill would leave it, without the writes made on drop.
     let killed = tempfile::tempdir().unwrap();
-    copy(dir.path(), killed.path());
+    copy_dir(dir.path(), killed.path());
     drop(disk);
-    let cuts = every_cut_is_survived(killed.path());
-    println!("populated store: {cuts} crash points");
-    assert!(cuts > 10);
+    let crash_points = check_every_crash_point(killed.path());
+    println!("populated store: {crash_points} crash points");
+    assert!(crash_points > 10);
 }
 
 #[test]

@@ -60,8 +60,8 @@ impl Workload {
 
     fn purge(&mut self, writes: &mut Vec<Write>) {
         // Purge a large random part of the log, so that sled frees and reuses segments.
-        let gone = self.random.below(self.next - self.first + 1);
-        let index = LogIndex(self.first + gone);
+        let purged = self.random.below(self.next - self.first + 1);
+        let index = LogIndex(self.first + purged);
         self.first = (index.0 + 1).min(self.next);
         writes.push(Write::PurgeTo(index));
         writes.push(Write::PurgeAcceptedTo(index));
@@ -98,11 +98,11 @@ impl Iterator for Workload {
 }
 
 /// Splits a write into single-record writes, between any two of which a crash may happen.
-pub(crate) fn cut(write: Write) -> Vec<Write> {
-    let alone = |records: Vec<Record>| records.into_iter().map(|record| vec![record]);
+pub(crate) fn split_write(write: Write) -> Vec<Write> {
+    let singletons = |records: Vec<Record>| records.into_iter().map(|record| vec![record]);
     match write {
-        Write::Append(records) => alone(records).map(Write::Append).collect(),
-        Write::PutAccepted(records) => alone(records).map(Write::PutAccepted).collect(),
+        Write::Append(records) => singletons(records).map(Write::Append).collect(),
+        Write::PutAccepted(records) => singletons(records).map(Write::PutAccepted).collect(),
         write => vec![write],
     }
 }

@@ -6,35 +6,35 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use quorate_storage::{Error, LogDisk, Options, SledDisk, SyncMode};
+use quorate_storage::{Error, LogDisk, SledDisk, SledOptions, SyncMode};
 use tempfile::TempDir;
 
 use crate::workload::Workload;
 
 /// The exit code of a writer that received the expected disk-full error.
-const FULL: i32 = 28;
+const DISK_FULL_EXIT_CODE: i32 = 28;
 
 /// A writer child process and its directories.
-pub(crate) struct Writer {
-    folder: TempDir,
+pub(crate) struct WriterProcess {
+    temp_dir: TempDir,
     seed: u64,
     process: Child,
 }
 
 /// The kind of crash to simulate, which determines the writes that survive.
 #[derive(Clone, Copy)]
-pub(crate) enum Machine {
+pub(crate) enum CrashMode {
     /// Only the process dies, so every write that reached the kernel survives.
-    Kernel,
+    ProcessKill,
     /// The machine loses power, so only synced writes survive. The disk may be limited to a number
     /// of written bytes.
-    Power { room: Option<u64> },
+    PowerLoss { capacity: Option<u64> },
 }
 
-impl Writer {
-    pub(crate) fn start(seed: u64, sync: SyncMode, machine: Machine) -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let root = folder.path().canonicalize().unwrap();
+impl WriterProcess {
+    pub(crate) fn start(seed: u64, sync: SyncMode, mode: CrashMode) -> Self {
+        let temp_dir = tempfile::tempdir().unwrap();
+        let root = temp_dir.path().canonicalize().unwrap();
         let mut command = Command::new(std::env::current_exe().unwrap());
         command
             .args([
@@ -51,19 +51,19 @@ impl Writer {
             )
             .stdout(Stdio::null());
         fs::create_dir(root.join("live")).unwrap();
-        if let Machine::Power { room } = machine {
+        if let CrashMode::PowerLoss { capacity } = mode {
             fs::create_dir(root.join("durable")).unwrap();
             command
                 .env("LD_PRELOAD", build_shim(&root))
                 .env("PL_LIVE", root.join("live"))
                 .env("PL_DURABLE", root.join("durable"));
-            if let Some(room) = room {
-                command.env("PL_ROOM", room.to_string());
+            if let Some(capacity) = capacity {
+                command.env("PL_ROOM", capacity.to_string());
             }
         }
         let process = command.spawn().unwrap();
         Self {
-            folder,
+            temp_dir,
             seed,
             process,
         }
@@ -72,23 +72,34 @@ impl Writer {
     /// Kills the writer some time after its first sync.
     pub(crate) fn kill_after(&mut self, delay: Duration) {
         while self.synced() == 0 {
-            assert_eq!(self.process.try_wait().unwrap(), None, "the writer exited unexpectedly");
+            assert_eq!(
+                self.process.try_wait().unwrap(),
+                None,
+                "the writer exited unexpectedly"
+            );
             std::thread::sleep(Duration::from_millis(5));
         }
         std::thread::sleep(delay);
-        assert_eq!(self.process.try_wait().unwrap(), None, "the writer exited unexpectedly");
+        assert_eq!(
+            self.process.try_wait().unwrap(),
+            None,
+            "the writer exited unexpectedly"
+        );
         self.process.kill().unwrap();
         self.process.wait().unwrap();
     }
 
     /// Waits for the writer to exit because of a disk-full error.
-    pub(crate) fn fills_its_disk(&mut self) {
-        assert_eq!(self.process.wait().unwrap().code(), Some(FULL));
+    pub(crate) fn wait_for_disk_full(&mut self) {
+        assert_eq!(
+            self.process.wait().unwrap().code(),
+            Some(DISK_FULL_EXIT_CODE)
+        );
     }
 
     /// Returns the number of groups that the writer has confirmed as synced.
     pub(crate) fn synced(&self) -> u64 {
-        let acks = fs::metadata(self.folder.path().join("acks"));
+        let acks = fs::metadata(self.temp_dir.path().join("acks"));
         acks.map_or(0, |acks| acks.len())
     }
 
@@ -97,15 +108,15 @@ impl Writer {
     }
 
     pub(crate) fn live(&self) -> PathBuf {
-        self.folder.path().join("live")
+        self.temp_dir.path().join("live")
     }
 
     pub(crate) fn durable(&self) -> PathBuf {
-        self.folder.path().join("durable")
+        self.temp_dir.path().join("durable")
     }
 }
 
-impl Drop for Writer {
+impl Drop for WriterProcess {
     fn drop(&mut self) {
         // Do not leave a writer running after a failed test. Errors mean that it has already
         // exited.
@@ -139,9 +150,9 @@ fn writes_until_it_is_killed() {
     } else {
         SyncMode::Fdatasync
     };
-    let options = Options {
+    let options = SledOptions {
         sync,
-        ..Options::default()
+        ..SledOptions::default()
     };
     let mut acks = OpenOptions::new()
         .append(true)
@@ -153,10 +164,10 @@ fn writes_until_it_is_killed() {
         panic!("{outcome:?}");
     };
     // Exit without dropping the store, which would try to write its remaining data.
-    std::process::exit(FULL);
+    std::process::exit(DISK_FULL_EXIT_CODE);
 }
 
-fn write_all(dir: &Path, options: &Options, seed: u64, acks: &mut File) -> Result<(), Error> {
+fn write_all(dir: &Path, options: &SledOptions, seed: u64, acks: &mut File) -> Result<(), Error> {
     let mut disk = SledDisk::open(dir, options)?;
     for writes in Workload::new(seed) {
         let outcome = disk.write(writes).and_then(|()| disk.sync());

@@ -14,7 +14,7 @@ fn gtid() -> impl Strategy<Value = Gtid> {
         Just("b_1".parse().unwrap())
     ];
     (0..3u8, tag, 1..40u64).prop_map(|(uuid, tag, sequence)| Gtid {
-        source: SourceId {
+        source: GtidSource {
             uuid: Uuid([uuid; 16]),
             tag,
         },
@@ -32,7 +32,7 @@ fn set(gtids: &BTreeSet<Gtid>) -> GtidSet {
 
 proptest! {
     #[test]
-    fn the_algebra_is_that_of_plain_sets(a in gtids(), b in gtids(), probe in gtid()) {
+    fn operations_match_btree_set(a in gtids(), b in gtids(), probe in gtid()) {
         let (left, right) = (set(&a), set(&b));
         let mut both = left.clone();
         both.union(&right);
@@ -45,19 +45,19 @@ proptest! {
     }
 
     #[test]
-    fn text_and_wire_come_back(a in gtids()) {
+    fn text_and_binary_formats_round_trip(a in gtids()) {
         let set = set(&a);
         prop_assert_eq!(&set.to_string().parse::<GtidSet>().unwrap(), &set);
         prop_assert_eq!(&GtidSet::try_from_wire(&set.to_wire()).unwrap(), &set);
     }
 
     #[test]
-    fn hostile_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+    fn arbitrary_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
         let _ = GtidSet::try_from_wire(&bytes);
     }
 
     #[test]
-    fn hostile_changes_of_real_bytes_never_panic(a in gtids(), at in any::<usize>(), byte in any::<u8>()) {
+    fn corrupted_bytes_never_panic(a in gtids(), at in any::<usize>(), byte in any::<u8>()) {
         let mut bytes = set(&a).to_wire();
         let at = at % bytes.len();
         bytes[at] = byte;
@@ -66,13 +66,13 @@ proptest! {
     }
 
     #[test]
-    fn hostile_text_never_panics(text in "[0-9a-f:,\\- _]{0,80}") {
+    fn arbitrary_text_never_panics(text in "[0-9a-f:,\\- _]{0,80}") {
         let _ = text.parse::<GtidSet>();
     }
 }
 
 #[test]
-fn mysqls_own_text_is_understood() {
+fn parses_mysql_text_format() {
     let text = "3E11FA47-71CA-11E1-9E33-C80AA9429562:1-3:11:47-49:Tag_1:5,\n 00000000-0000-0000-0000-000000000001:1";
     let set: GtidSet = text.parse().unwrap();
     assert_eq!(
@@ -83,7 +83,7 @@ fn mysqls_own_text_is_understood() {
 }
 
 #[test]
-fn what_mysql_refuses_is_refused() {
+fn rejects_text_that_mysql_rejects() {
     for text in [
         "x",
         "3e11fa47-71ca-11e1-9e33-c80aa9429562:0",

@@ -1,7 +1,9 @@
 //! Tests of the protobuf conversions of the cluster and node status.
 
 use proptest::prelude::*;
-use quorate_types::{Epoch, HeldUp, LeaderId, LogId, LogState, Retention, TableChange};
+use quorate_types::{
+    Epoch, LeaderId, LogId, LogRetention, OutdatedNode, RaftLogStats, SchemaChangeProgress,
+};
 
 use super::*;
 
@@ -20,12 +22,12 @@ fn node_view(role: Role) -> NodeView {
         server_version: "9.7.4".to_owned(),
         learner: role == Role::Cloning,
         sessions: 12,
-        kept_cuts: vec![KeptCut {
+        kept_cuts: vec![DiscardedTransactions {
             at_ms: 1_700_000_000_000,
             name: "17-3".to_owned(),
             bytes: 4096,
         }],
-        log: LogState {
+        log: RaftLogStats {
             first: LogIndex(4),
             last: LogIndex(90),
             bytes: 5000,
@@ -44,7 +46,7 @@ fn node_view(role: Role) -> NodeView {
         program_version: "0.2.0".to_owned(),
         bound_sessions: [("a temporary table".to_owned(), 2)].into(),
         table_change: Some(table_change()),
-        following: Some(quorate_types::FollowingView {
+        following: Some(quorate_types::FollowStatus {
             source: "db0:3306".to_owned(),
             lag_transactions: 7,
             lag_ms: 900,
@@ -54,8 +56,8 @@ fn node_view(role: Role) -> NodeView {
     }
 }
 
-fn table_change() -> TableChange {
-    TableChange {
+fn table_change() -> SchemaChangeProgress {
+    SchemaChangeProgress {
         id: 7,
         table: "app.orders".to_owned(),
         change: "ADD INDEX (customer)".to_owned(),
@@ -66,8 +68,8 @@ fn table_change() -> TableChange {
     }
 }
 
-fn safety() -> Safety {
-    Safety {
+fn safety() -> FaultTolerance {
+    FaultTolerance {
         survives: 1,
         survives_at_best: 2,
         reasons: vec!["node 5 does not answer".to_owned()],
@@ -90,28 +92,28 @@ fn view() -> ClusterView {
         applied: LogIndex(123),
         accepted: "3e11fa47-71ca-11e1-9e33-c80aa9429562:1-8".parse().unwrap(),
         nodes: (1..).map(NodeId).zip(Role::ALL.map(node_view)).collect(),
-        retention: Retention {
+        retention: LogRetention {
             purged: LogIndex(3),
             wanted: LogIndex(40),
             held_by: [(NodeId(3), "is down".to_owned())].into(),
         },
         safety: Some(safety()),
-        held_up: [(NodeId(3), held_up())].into(),
+        held_up: [(NodeId(3), outdated_node())].into(),
         archive_age_s: Some(3),
         backup_age_s: Some(0),
         backup_proof_age_s: Some(86_400),
     }
 }
 
-fn held_up() -> HeldUp {
-    HeldUp {
+fn outdated_node() -> OutdatedNode {
+    OutdatedNode {
         features: vec!["backups".to_owned()],
         why: "node 3 holds up backups".to_owned(),
     }
 }
 
 #[test]
-fn a_view_survives_the_way_over_the_wire() {
+fn cluster_view_round_trips() {
     for view in [view(), ClusterView::default()] {
         let bytes = crate::encode_message(&status_reply(NodeId(3), &view));
         let reply = crate::decode_message(bytes).unwrap();
@@ -120,7 +122,7 @@ fn a_view_survives_the_way_over_the_wire() {
 }
 
 #[test]
-fn a_report_survives_the_way_over_the_wire() {
+fn node_report_round_trips() {
     let full = NodeReport {
         cluster: Some(ClusterId(7)),
         node: NodeId(2),
@@ -130,15 +132,15 @@ fn a_report_survives_the_way_over_the_wire() {
         server_uuid: Some(Uuid([9; 16])),
         term: Term(4),
         leader: Some(NodeId(1)),
-        last: LogIndex(20),
+        last_index: LogIndex(20),
         applied: LogIndex(19),
         apply_level: 1,
         members: [NodeId(1), NodeId(2)].into(),
         safety: Some(safety()),
         last_archive_ms: Some(1_700_000_060_000),
         last_backup_ms: Some(1_700_000_000_000),
-        last_proof_ms: Some(1_600_000_000_000),
-        orders: vec![Order {
+        last_trial_restore_ms: Some(1_600_000_000_000),
+        admin_events: vec![AdminEvent {
             at_ms: 9,
             node: NodeId(2),
             what: "switchover".to_owned(),
@@ -152,7 +154,7 @@ fn a_report_survives_the_way_over_the_wire() {
 }
 
 #[test]
-fn a_role_that_this_version_does_not_know_is_an_error() {
+fn rejects_unknown_role() {
     let mut reply = status_reply(NodeId(1), &view());
     reply.nodes[0].role = 99;
     let error = cluster_view(reply).unwrap_err();
@@ -161,7 +163,7 @@ fn a_role_that_this_version_does_not_know_is_an_error() {
 
 proptest! {
     #[test]
-    fn arbitrary_replies_give_a_view_or_an_error(
+    fn arbitrary_replies_never_panic(
         bytes in prop::collection::vec(any::<u8>(), 0..300),
     ) {
         if let Ok(reply) = crate::decode_message::<v1::StatusReply>(bytes.clone().into()) {
@@ -176,13 +178,13 @@ proptest! {
 /// Older nodes do not send `visible_gtid_set`. Their servers sync every commit, so all executed
 /// transactions are durable.
 #[test]
-fn what_a_node_of_before_executed_is_durable() {
+fn executed_set_of_older_node_counts_as_durable() {
     let sent = node_view(Role::Replica);
-    let mut message = node_message(NodeId(2), &sent, RaftRole::Follower);
+    let mut message = node_to_wire(NodeId(2), &sent, RaftRole::Follower);
     message.visible_gtid_set = None;
-    let (_, read, _) = node_from_message(message).unwrap();
+    let (_, received, _) = node_from_wire(message).unwrap();
     assert_eq!(
-        (&read.executed, &read.durable),
+        (&received.executed, &received.durable),
         (&sent.durable, &sent.durable)
     );
 }

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use proptest::prelude::*;
 use quorate_types::{
-    Epoch, Gtid, Incarnation, Interval, LeaderId, LogId, Member, SourceId, Standing, Tag, Term,
-    Uuid,
+    Epoch, Gtid, GtidInterval, GtidSource, Incarnation, LeaderId, LogId, Member, Standing, Tag,
+    Term, Uuid,
 };
 
 use super::*;
@@ -23,7 +23,7 @@ fn tag() -> impl Strategy<Value = Tag> {
 
 fn gtid() -> impl Strategy<Value = Gtid> {
     (uuid(), tag(), 1..=Gtid::SEQUENCE_LAST).prop_map(|(uuid, tag, sequence)| Gtid {
-        source: SourceId { uuid, tag },
+        source: GtidSource { uuid, tag },
         sequence,
     })
 }
@@ -34,7 +34,7 @@ fn gtid_set() -> impl Strategy<Value = GtidSet> {
         for (gtid, more) in starts {
             let start = gtid.sequence;
             let end = (start + 1 + more).min(Gtid::SEQUENCE_LAST + 1);
-            set.insert_interval(gtid.source, Interval { start, end });
+            set.insert_interval(gtid.source, GtidInterval { start, end });
         }
         set
     })
@@ -131,7 +131,7 @@ fn fragment() -> impl Strategy<Value = Fragment> {
     )
 }
 
-fn cloning() -> impl Strategy<Value = Cloning> {
+fn cloning() -> impl Strategy<Value = ClonePermitChange> {
     let permit =
         any::<(u64, u64, u64, u64)>().prop_map(|(recipient, incarnation, donor, pinned)| {
             ClonePermit {
@@ -142,7 +142,7 @@ fn cloning() -> impl Strategy<Value = Cloning> {
             }
         });
     (any::<u64>(), prop::option::of(permit))
-        .prop_map(|(sequence, permit)| Cloning { sequence, permit })
+        .prop_map(|(sequence, permit)| ClonePermitChange { sequence, permit })
 }
 
 fn command() -> impl Strategy<Value = Command> {
@@ -165,20 +165,21 @@ fn command() -> impl Strategy<Value = Command> {
         batch().prop_map(Command::Transactions),
         fragment().prop_map(Command::Fragment),
         prop::collection::btree_map(node, member(), 0..5).prop_map(Command::Members),
-        any::<u32>().prop_map(|apply_level| Command::Settings(Settings::at_level(apply_level))),
+        any::<u32>()
+            .prop_map(|apply_level| Command::Settings(ClusterSettings::at_level(apply_level))),
     ]
 }
 
 proptest! {
     #[test]
-    fn a_decoded_command_is_the_encoded_one(command in command()) {
+    fn command_round_trips(command in command()) {
         let bytes = encode_command(&command);
         prop_assert_eq!(bytes.len(), encoded_len(&command));
         prop_assert_eq!(decode_command(bytes).unwrap(), command);
     }
 
     #[test]
-    fn damaged_bytes_give_a_command_or_an_error(
+    fn corrupted_bytes_never_panic(
         command in command(),
         at in any::<prop::sample::Index>(),
         value in any::<u8>(),
@@ -197,13 +198,13 @@ proptest! {
     }
 
     #[test]
-    fn arbitrary_bytes_give_a_command_or_an_error(bytes in bytes(400)) {
+    fn arbitrary_bytes_never_panic(bytes in bytes(400)) {
         let _ = decode_command(bytes);
     }
 }
 
 #[test]
-fn decoding_copies_no_event() {
+fn decoding_does_not_copy_events() {
     let command = sample("transactions");
     let bytes = encode_command(&command);
     let Command::Transactions(batch) = decode_command(bytes.clone()).unwrap() else {
@@ -220,7 +221,7 @@ fn decoding_copies_no_event() {
 }
 
 #[test]
-fn a_payload_of_an_unknown_kind_is_told_from_damage() {
+fn distinguishes_unknown_payload_from_corruption() {
     // The unknown field numbers 15 and 100, and an empty payload.
     for bytes in [&[0x7a, 0x02, 0x08, 0x01][..], &[0xa2, 0x06, 0x00], &[]] {
         let error = decode_command(Bytes::copy_from_slice(bytes)).unwrap_err();
@@ -231,37 +232,37 @@ fn a_payload_of_an_unknown_kind_is_told_from_damage() {
 }
 
 #[test]
-fn values_outside_their_range_are_refused() {
+fn rejects_out_of_range_values() {
     let gtid = |tag: &str, sequence| v1::Gtid {
         uuid: Some(v1::Uuid { high: 1, low: 2 }),
         tag: tag.to_owned(),
         sequence,
     };
     assert!(Gtid::try_from(gtid("blue", 1)).is_ok());
-    for wrong in [
+    for invalid in [
         gtid("", 0),
         gtid("", u64::MAX),
         gtid("Blue", 1),
         gtid("1", 1),
     ] {
-        assert!(Gtid::try_from(wrong.clone()).is_err(), "{wrong:?}");
+        assert!(Gtid::try_from(invalid.clone()).is_err(), "{invalid:?}");
     }
-    let twice = v1::MemberList {
+    let duplicates = v1::MemberList {
         members: vec![v1::Member::default(), v1::Member::default()],
     };
-    assert!(quorate_types::Members::try_from(twice).is_err());
+    assert!(quorate_types::Members::try_from(duplicates).is_err());
 }
 
-fn sample_cloning(begins: bool) -> Command {
+fn sample_cloning(grants_permit: bool) -> Command {
     let permit = ClonePermit {
         recipient: NodeId(3),
         incarnation: Incarnation(0xfeed),
         donor: NodeId(2),
         pinned: LogIndex(299),
     };
-    Command::Cloning(Cloning {
+    Command::Cloning(ClonePermitChange {
         sequence: 5,
-        permit: begins.then_some(permit),
+        permit: grants_permit.then_some(permit),
     })
 }
 
@@ -342,7 +343,7 @@ fn sample(kind: &str) -> Command {
             bytes: Bytes::from_static(b"rest"),
         }),
         "members" => sample_members(uuid),
-        "settings" => Command::Settings(Settings::at_level(1)),
+        "settings" => Command::Settings(ClusterSettings::at_level(1)),
         "following" => sample_following(),
         other => panic!("no sample of kind {other}"),
     }
@@ -357,14 +358,14 @@ fn sample_following() -> Command {
         certificate: "C".to_owned(),
         key: quorate_types::Secret::new("K".to_owned()),
     };
-    Command::Settings(Settings {
+    Command::Settings(ClusterSettings {
         apply_level: 3,
-        writer: quorate_types::Writer::Source(Box::new(source)),
+        writer: quorate_types::ClusterWriter::Source(Box::new(source)),
         writer_changes: 4,
     })
 }
 
-const GOLDEN: [&str; 12] = [
+const GOLDEN_KINDS: [&str; 12] = [
     "following",
     "set_primary",
     "set_primary_none",
@@ -380,8 +381,8 @@ const GOLDEN: [&str; 12] = [
 ];
 
 #[test]
-fn the_bytes_of_each_kind_of_payload_never_change() {
-    for kind in GOLDEN {
+fn payload_encodings_match_golden_files() {
+    for kind in GOLDEN_KINDS {
         let file = format!("{}/testdata/{kind}.hex", env!("CARGO_MANIFEST_DIR"));
         let golden = std::fs::read_to_string(file).unwrap();
         let command = sample(kind);

@@ -6,27 +6,27 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use quorate_replication::{CommittedLog, Propose};
 use quorate_types::{
-    AcceptedEntry, AcceptedTransaction, BarrierError, Command, Fragment, GtidSet, LogIndex,
-    Outcome, ProposalFate, ReadBatch, ReadError, UnreadParts,
+    AcceptedEntry, AcceptedTransaction, ApplyOutcome, BarrierError, Command, Fragment, GtidSet,
+    LogIndex, LogReadError, ProposalOutcome, ReadBatch, UnreadFragments,
 };
 use tokio::sync::{oneshot, watch};
 
 /// A single-node, in-memory log that accepts every proposal immediately.
 #[derive(Clone)]
-pub struct Log {
-    shared: Arc<Mutex<Shared>>,
+pub struct InMemoryLog {
+    shared: Arc<Mutex<LogContents>>,
     applied: watch::Sender<LogIndex>,
 }
 
 #[derive(Default)]
-struct Shared {
+struct LogContents {
     entries: BTreeMap<LogIndex, AcceptedEntry>,
-    parts: BTreeMap<LogIndex, Fragment>,
-    first_part: Option<LogIndex>,
+    fragments: BTreeMap<LogIndex, Fragment>,
+    first_fragment: Option<LogIndex>,
     accepted: Arc<GtidSet>,
 }
 
-impl Log {
+impl InMemoryLog {
     pub fn new() -> Self {
         Self {
             shared: Arc::default(),
@@ -35,38 +35,45 @@ impl Log {
     }
 
     /// Returns the number of log entries that hold a fragment of a large transaction.
-    pub fn parts(&self) -> usize {
-        self.shared.lock().expect("the log's mutex is poisoned").parts.len()
+    pub fn fragment_count(&self) -> usize {
+        self.shared
+            .lock()
+            .expect("the log's mutex is poisoned")
+            .fragments
+            .len()
     }
 }
 
-impl Propose for Log {
-    async fn propose(&self, command: Command) -> oneshot::Receiver<ProposalFate> {
+impl Propose for InMemoryLog {
+    async fn propose(&self, command: Command) -> oneshot::Receiver<ProposalOutcome> {
         let (tx, rx) = oneshot::channel();
         let index = self.applied.borrow().next();
         let mut shared = self.shared.lock().expect("the log's mutex is poisoned");
         let mut transactions = Vec::new();
         let (epoch, source) = match command {
             Command::Transactions(batch) => {
-                let whole = batch.transactions.into_iter();
-                transactions.extend(whole.map(AcceptedTransaction::Whole));
+                let unfragmented = batch.transactions.into_iter();
+                transactions.extend(unfragmented.map(AcceptedTransaction::Complete));
                 (batch.epoch, batch.source)
             }
             Command::Fragment(part) => {
-                let first = *shared.first_part.get_or_insert(index);
+                let first = *shared.first_fragment.get_or_insert(index);
                 if part.end.is_some() {
-                    shared.first_part = None;
-                    let parts = UnreadParts::new(part.gtid, part.epoch, first..=index);
-                    transactions.push(AcceptedTransaction::Parts(parts));
+                    shared.first_fragment = None;
+                    let parts = UnreadFragments::new(part.gtid, part.epoch, first..=index);
+                    transactions.push(AcceptedTransaction::Fragmented(parts));
                 }
-                shared.parts.insert(index, part.clone());
+                shared.fragments.insert(index, part.clone());
                 (part.epoch, part.source)
             }
             other => panic!("capture proposed an unexpected command: {other:?}"),
         };
         let mut accepted = GtidSet::clone(&shared.accepted);
         for transaction in &transactions {
-            assert!(accepted.insert(transaction.gtid()), "a GTID was captured twice");
+            assert!(
+                accepted.insert(transaction.gtid()),
+                "a GTID was captured twice"
+            );
         }
         shared.accepted = Arc::new(accepted);
         let count = transactions.len() as u32;
@@ -79,34 +86,38 @@ impl Propose for Log {
         shared.entries.insert(index, entry);
         drop(shared);
         self.applied.send_replace(index);
-        let outcome = Outcome::Transactions {
+        let outcome = ApplyOutcome::Transactions {
             accepted: count,
             rejected: None,
         };
-        tx.send(ProposalFate::Applied { index, outcome })
+        tx.send(ProposalOutcome::Applied { index, outcome })
             .expect("the receiver is still in scope");
         rx
     }
 }
 
-impl CommittedLog for Log {
+impl CommittedLog for InMemoryLog {
     fn applied(&self) -> watch::Receiver<LogIndex> {
         self.applied.subscribe()
     }
 
     fn accepted(&self) -> Arc<GtidSet> {
-        self.shared.lock().expect("the log's mutex is poisoned").accepted.clone()
+        self.shared
+            .lock()
+            .expect("the log's mutex is poisoned")
+            .accepted
+            .clone()
     }
 
     async fn barrier(&self) -> Result<(), BarrierError> {
         Ok(())
     }
 
-    async fn seek(&self, _executed: &GtidSet) -> Result<LogIndex, ReadError> {
+    async fn seek(&self, _executed: &GtidSet) -> Result<LogIndex, LogReadError> {
         Ok(LogIndex(1))
     }
 
-    async fn read(&self, from: LogIndex, bytes_max: usize) -> Result<ReadBatch, ReadError> {
+    async fn read(&self, from: LogIndex, bytes_max: usize) -> Result<ReadBatch, LogReadError> {
         let shared = self.shared.lock().expect("the log's mutex is poisoned");
         let mut batch = ReadBatch {
             entries: Vec::new(),
@@ -124,9 +135,12 @@ impl CommittedLog for Log {
         Ok(batch)
     }
 
-    async fn read_parts(&self, unread: &mut UnreadParts) -> Result<Vec<Bytes>, ReadError> {
+    async fn read_fragments(
+        &self,
+        unread: &mut UnreadFragments,
+    ) -> Result<Vec<Bytes>, LogReadError> {
         let shared = self.shared.lock().expect("the log's mutex is poisoned");
-        let mut parts = shared.parts.range(unread.next..=unread.last);
+        let mut parts = shared.fragments.range(unread.next..=unread.last);
         let next = parts.find(|(_, part)| unread.is_next(part));
         unread.next = next.map_or(unread.last, |(index, _)| *index).next();
         unread.part += 1;

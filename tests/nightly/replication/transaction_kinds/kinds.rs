@@ -2,26 +2,26 @@
 //! `kinds`.
 
 /// The statements that write one kind of transaction, and the queries that check their effect.
-pub(super) struct Kind {
+pub(super) struct TransactionKind {
     pub(super) name: &'static str,
     pub(super) statements: &'static [&'static str],
     /// Pairs of a query and the value that every server must return at the end of the test.
-    pub(super) shows: &'static [(&'static str, &'static str)],
+    pub(super) checks: &'static [(&'static str, &'static str)],
 }
 
 const fn kind(
     name: &'static str,
     statements: &'static [&'static str],
-    shows: &'static [(&'static str, &'static str)],
-) -> Kind {
-    Kind {
+    checks: &'static [(&'static str, &'static str)],
+) -> TransactionKind {
+    TransactionKind {
         name,
         statements,
-        shows,
+        checks,
     }
 }
 
-pub(super) const KINDS: &[Kind] = &[
+pub(super) const KINDS: &[TransactionKind] = &[
     kind(
         "a binlog event of 20 MiB",
         &[
@@ -352,7 +352,7 @@ pub(super) const KINDS: &[Kind] = &[
 
 /// Statements that run with `binlog_format` set to `STATEMENT` or `MIXED`, if the server still
 /// supports that. They produce event types that row format does not use.
-pub(super) const AS_STATEMENTS: &[&str] = &[
+pub(super) const STATEMENT_FORMAT_WRITES: &[&str] = &[
     "INSERT INTO stated (v) VALUES ('a'), ('b')",
     "SET @word = 'from a variable'",
     "INSERT INTO stated (v) VALUES (@word)",
@@ -366,14 +366,14 @@ pub(super) const AS_STATEMENTS: &[&str] = &[
 ];
 
 /// Statements that cannot be replicated safely, each with the expected error code.
-pub(super) const REFUSED: &[(&str, u16)] = &[
+pub(super) const UNSAFE_STATEMENTS: &[(&str, u16)] = &[
     ("CREATE TABLE refused (id INT) ENGINE=MyISAM", 3161),
     ("CREATE TABLE refused (id INT) ENGINE=MEMORY", 3161),
     ("CREATE TABLE refused (id INT) ENGINE=CSV", 3161),
 ];
 
 /// Queries for object definitions and accounts, which table checksums do not cover.
-pub(super) const DEFINITIONS: &[&str] = &[
+pub(super) const DEFINITION_QUERIES: &[&str] = &[
     "SELECT routine_name, routine_type, routine_definition, definer, routine_comment \
      FROM information_schema.routines WHERE routine_schema = 'kinds' ORDER BY 1",
     "SELECT trigger_name, action_statement, definer, sql_mode FROM information_schema.triggers \

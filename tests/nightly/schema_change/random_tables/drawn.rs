@@ -4,9 +4,9 @@ use quorate_types::SplitMix64;
 
 /// A unique key: its column names, their SQL definition, and a function that maps a number to SQL
 /// values for them.
-type Key = (&'static str, &'static str, fn(u64) -> String);
+type KeySpec = (&'static str, &'static str, fn(u64) -> String);
 
-const KEYS: [Key; 7] = [
+const KEYS: [KeySpec; 7] = [
     ("id", "id INT AUTO_INCREMENT PRIMARY KEY", |id| {
         id.to_string()
     }),
@@ -46,7 +46,7 @@ const KEYS: [Key; 7] = [
 ];
 
 /// A column that a random table may have, with a generator for its values.
-struct Column {
+struct ColumnSpec {
     name: &'static str,
     definition: &'static str,
     value: fn(&mut SplitMix64) -> String,
@@ -55,8 +55,8 @@ struct Column {
     changes: &'static [&'static str],
 }
 
-const COLUMNS: [Column; 10] = [
-    Column {
+const COLUMNS: [ColumnSpec; 10] = [
+    ColumnSpec {
         name: "a",
         definition: "a INT",
         value: |random| random.below(2000).to_string(),
@@ -66,7 +66,7 @@ const COLUMNS: [Column; 10] = [
             "ADD INDEX (a)",
         ],
     },
-    Column {
+    ColumnSpec {
         name: "b",
         definition: "b VARCHAR(30)",
         value: |random| format!("'{} ß'", random.below(50)),
@@ -76,50 +76,50 @@ const COLUMNS: [Column; 10] = [
             "ADD INDEX (b(5))",
         ],
     },
-    Column {
+    ColumnSpec {
         name: "c",
         definition: "c DECIMAL(8,2)",
         value: |random| format!("{}.25", random.below(9000)),
         changes: &["MODIFY c DECIMAL(12,4)", "DROP c"],
     },
-    Column {
+    ColumnSpec {
         name: "d",
         definition: "d DATETIME(2)",
         value: |random| format!("'2026-03-04 05:06:07.{:02}'", random.below(100)),
         changes: &["MODIFY d DATETIME(4)"],
     },
-    Column {
+    ColumnSpec {
         name: "e",
         definition: "e ENUM('x', 'y', 'z')",
         value: |random| format!("'{}'", ["x", "y", "z"][random.below(3) as usize]),
         changes: &["MODIFY e ENUM('z', 'y', 'new', 'x')", "MODIFY e VARCHAR(4)"],
     },
-    Column {
+    ColumnSpec {
         name: "f",
         definition: "f FLOAT",
         value: |random| format!("{}.5", random.below(99)),
         changes: &["MODIFY f VARCHAR(40)", "MODIFY f DOUBLE"],
     },
-    Column {
+    ColumnSpec {
         name: "j",
         definition: "j JSON",
         value: |random| format!("'{{\"a\": {}, \"b\": \"{:40}\"}}'", random.below(99), ""),
         changes: &["MODIFY j LONGTEXT", "RENAME COLUMN j TO json"],
     },
     // The small range makes unique values move between rows frequently.
-    Column {
+    ColumnSpec {
         name: "u",
         definition: "u INT UNIQUE",
         value: |random| random.below(3000).to_string(),
         changes: &["MODIFY u BIGINT"],
     },
-    Column {
+    ColumnSpec {
         name: "t",
         definition: "t TIMESTAMP NULL",
         value: |random| format!("'2025-10-26 {:02}:30:00'", random.below(24)),
         changes: &["MODIFY t TIMESTAMP NULL COMMENT 'a, DROP b'"],
     },
-    Column {
+    ColumnSpec {
         name: "x",
         definition: "x BLOB, y INT AS (LENGTH(x)) VIRTUAL, z INT AS (LENGTH(x) + 1) STORED",
         value: |random| format!("REPEAT('x', {})", random.below(400)),
@@ -128,7 +128,7 @@ const COLUMNS: [Column; 10] = [
 ];
 
 /// `ALTER TABLE` clauses that apply to any table. Each schema change includes one.
-const OTHERS: [&str; 6] = [
+const TABLE_CHANGES: [&str; 6] = [
     "ADD COLUMN n1 INT NOT NULL FIRST, FORCE",
     "ADD (n2 VARCHAR(9) NOT NULL DEFAULT 'q', n3 JSON NOT NULL), ADD INDEX (n2)",
     "ADD COLUMN n4 INT AS (1 + 1) STORED",
@@ -138,71 +138,74 @@ const OTHERS: [&str; 6] = [
 ];
 
 /// A random table definition, with its schema change and the size of its key space.
-pub(super) struct Drawn {
-    key: &'static Key,
-    columns: Vec<&'static Column>,
+pub(super) struct RandomTable {
+    key: &'static KeySpec,
+    columns: Vec<&'static ColumnSpec>,
     /// The columns that keep their names in the schema change, so that writers can use them
     /// throughout.
-    written: Vec<&'static Column>,
+    stable_columns: Vec<&'static ColumnSpec>,
     pub(super) change: String,
     pub(super) rows: u64,
 }
 
-impl std::fmt::Debug for Drawn {
+impl std::fmt::Debug for RandomTable {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(
             f,
             "{} rows, {}: {}",
             self.rows,
-            self.create("t"),
+            self.create_sql("t"),
             self.change
         )
     }
 }
 
-impl Drawn {
+impl RandomTable {
     pub(super) fn new(random: &mut SplitMix64) -> Self {
         let key = &KEYS[random.below(KEYS.len() as u64) as usize];
         let columns: Vec<_> = COLUMNS.iter().filter(|_| random.below(5) < 3).collect();
-        let mut changes = vec![OTHERS[random.below(OTHERS.len() as u64) as usize]];
-        let mut written = columns.clone();
+        let mut changes = vec![TABLE_CHANGES[random.below(TABLE_CHANGES.len() as u64) as usize]];
+        let mut stable_columns = columns.clone();
         for column in &columns {
             if random.below(2) == 0 {
                 let change = column.changes[random.below(column.changes.len() as u64) as usize];
                 changes.push(change);
-                let stays = ["MODIFY", "ADD"];
-                if !stays.iter().any(|word| change.starts_with(word)) {
-                    written.retain(|one| one.name != column.name);
+                let keeps_name = ["MODIFY", "ADD"];
+                if !keeps_name.iter().any(|prefix| change.starts_with(prefix)) {
+                    stable_columns.retain(|other| other.name != column.name);
                 }
             }
         }
         Self {
             key,
             columns,
-            written,
+            stable_columns,
             change: changes.join(", "),
             rows: [300, 3000, 20_000][random.below(3) as usize],
         }
     }
 
-    pub(super) fn key(&self) -> &'static str {
+    pub(super) fn key_columns(&self) -> &'static str {
         self.key.0
     }
 
-    pub(super) fn create(&self, table: &str) -> String {
+    pub(super) fn create_sql(&self, table: &str) -> String {
         let columns = self.columns.iter().map(|column| column.definition);
         let all: Vec<_> = std::iter::once(self.key.1).chain(columns).collect();
         format!("CREATE TABLE app.{table} ({})", all.join(", "))
     }
 
     /// Returns an `INSERT IGNORE` of `rows` random rows, with the placeholder `{table}`.
-    pub(super) fn insert(&self, rows: u64, random: &mut SplitMix64) -> String {
+    pub(super) fn insert_sql(&self, rows: u64, random: &mut SplitMix64) -> String {
         let names: Vec<_> = std::iter::once(self.key.0)
-            .chain(self.written.iter().map(|column| column.name))
+            .chain(self.stable_columns.iter().map(|column| column.name))
             .collect();
         let row = |_| {
             let key = (self.key.2)(random.below(self.rows));
-            let values = self.written.iter().map(|column| (column.value)(random));
+            let values = self
+                .stable_columns
+                .iter()
+                .map(|column| (column.value)(random));
             let all: Vec<_> = std::iter::once(key).chain(values).collect();
             format!("({})", all.join(", "))
         };
@@ -216,12 +219,12 @@ impl Drawn {
 
     /// Returns a random write, with the placeholder `{table}`. It has the same effect on the table
     /// before and after the schema change.
-    pub(super) fn write(&self, random: &mut SplitMix64) -> String {
+    pub(super) fn random_write_sql(&self, random: &mut SplitMix64) -> String {
         let key = (self.key.2)(random.below(self.rows));
-        let of_row = format!("({}) = ({key})", self.key.0);
+        let condition = format!("({}) = ({key})", self.key.0);
         match random.below(10) {
-            0..4 => self.insert(1, random),
-            4 => format!("DELETE FROM {{table}} WHERE {of_row}"),
+            0..4 => self.insert_sql(1, random),
+            4 => format!("DELETE FROM {{table}} WHERE {condition}"),
             5 => {
                 let other = (self.key.2)(random.below(self.rows));
                 let columns = self.key.0.split(", ").zip(other.split(", "));
@@ -229,20 +232,21 @@ impl Drawn {
                     .map(|(name, value)| format!("{name} = {value}"))
                     .collect();
                 format!(
-                    "UPDATE IGNORE {{table}} SET {} WHERE {of_row}",
+                    "UPDATE IGNORE {{table}} SET {} WHERE {condition}",
                     set.join(", ")
                 )
             }
-            _ if self.written.is_empty() => self.insert(1, random),
+            _ if self.stable_columns.is_empty() => self.insert_sql(1, random),
             _ => {
-                let column = self.written[random.below(self.written.len() as u64) as usize];
+                let column =
+                    self.stable_columns[random.below(self.stable_columns.len() as u64) as usize];
                 let value = match column.name {
                     // With `PARTIAL_JSON`, the binlog has only the changed part of the document.
                     "j" => format!("JSON_SET(j, '$.a', {})", random.below(99)),
                     _ => (column.value)(random),
                 };
                 format!(
-                    "UPDATE IGNORE {{table}} SET {} = {value} WHERE {of_row}",
+                    "UPDATE IGNORE {{table}} SET {} = {value} WHERE {condition}",
                     column.name
                 )
             }

@@ -3,8 +3,8 @@
 //! Each node has an in-memory disk that survives restarts. Tests can crash nodes, wipe, restore or
 //! stall their disks, and throttle their connections.
 
-mod narrow_line;
 mod stalling_disk;
+mod throttled_proxy;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,26 +13,26 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_consensus::{
-    AcceptedLog, AppliedState, Consensus, ConsensusConfig, FatalError, Identity, ProposalFate,
-    RaftView, Timings, grpc_server,
+    AcceptedLog, AppliedState, Consensus, ConsensusConfig, FatalError, ProposalOutcome,
+    RaftIdentity, RaftTimings, RaftView, grpc_server,
 };
 use quorate_net::{Endpoint, Net, TokioNet};
 use quorate_storage::MemoryDisk;
 use quorate_types::{
-    BinlogSource, ClusterId, Command, Epoch, Gtid, GtidSet, Incarnation, LeaderId, LogIndex,
-    NodeId, Outcome, SourceId, Transaction, TransactionBatch, Uuid,
+    ApplyOutcome, BinlogSource, ClusterId, Command, Epoch, Gtid, GtidSet, GtidSource, Incarnation,
+    LeaderId, LogIndex, NodeId, Transaction, TransactionBatch, Uuid,
 };
 use quorate_wire::v1;
 use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
 use tokio::task::JoinHandle;
 
-use narrow_line::narrow_line;
-pub(crate) use stalling_disk::Stall;
-use stalling_disk::{StallingDisk, Stalls};
+pub(crate) use stalling_disk::StallSwitch;
+use stalling_disk::{DiskStalls, StallingDisk};
+use throttled_proxy::start_throttled_proxy;
 
 /// Raft timings for the tests. They are slower than the production defaults, because the machine
 /// may be heavily loaded.
-pub(crate) const TIMINGS: Timings = Timings {
+pub(crate) const TIMINGS: RaftTimings = RaftTimings {
     heartbeat: Duration::from_millis(50),
     election_min: Duration::from_millis(400),
     election_max: Duration::from_millis(800),
@@ -40,9 +40,9 @@ pub(crate) const TIMINGS: Timings = Timings {
 };
 
 /// Default timeout for a condition that a test waits for.
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
-pub(crate) struct Running {
+pub(crate) struct RunningNode {
     pub(crate) consensus: Consensus,
     stop: oneshot::Sender<()>,
     server: JoinHandle<()>,
@@ -51,70 +51,76 @@ pub(crate) struct Running {
 
 /// Source of unique cluster ids. Tests run in parallel and ports are reused, so a node must be able
 /// to reject messages from another test's cluster.
-static CLUSTERS: AtomicU64 = AtomicU64::new(1);
+static NEXT_CLUSTER_ID: AtomicU64 = AtomicU64::new(1);
 
-static START_ID: AtomicU64 = AtomicU64::new(1);
+static NEXT_START_ID: AtomicU64 = AtomicU64::new(1);
 
 /// Lets a timing-sensitive test run exclusively: it acquires all permits, while every other cluster
 /// acquires one.
-static ROOM: Semaphore = Semaphore::const_new(ROOM_MAX as usize);
-const ROOM_MAX: u32 = 1_000;
+static CLUSTER_SLOTS: Semaphore = Semaphore::const_new(CLUSTER_SLOTS_MAX as usize);
+const CLUSTER_SLOTS_MAX: u32 = 1_000;
 
-/// Polls `is_so` until it returns true, and panics with the message `or` after the timeout
-/// `within`.
-pub(crate) async fn wait_until(is_so: impl Fn() -> bool, within: Duration, or: &str) {
-    let end = tokio::time::Instant::now() + within;
-    while !is_so() {
-        assert!(tokio::time::Instant::now() < end, "{or}");
+/// Polls `condition` until it returns true, and panics with the message `message` after the timeout
+/// `timeout`.
+pub(crate) async fn wait_until(condition: impl Fn() -> bool, timeout: Duration, message: &str) {
+    let deadline = tokio::time::Instant::now() + timeout;
+    while !condition() {
+        assert!(tokio::time::Instant::now() < deadline, "{message}");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
 
-pub(crate) struct Cluster {
-    _room: SemaphorePermit<'static>,
+pub(crate) struct TestCluster {
+    _slots: SemaphorePermit<'static>,
     id: ClusterId,
-    nodes: BTreeMap<NodeId, Running>,
+    nodes: BTreeMap<NodeId, RunningNode>,
     disks: BTreeMap<NodeId, MemoryDisk>,
-    stalls: BTreeMap<NodeId, Stalls>,
+    stalls: BTreeMap<NodeId, DiskStalls>,
     /// Bandwidth limit for each connection to a throttled node, in bytes per second.
-    narrow: BTreeMap<NodeId, u32>,
+    bandwidth_limits: BTreeMap<NodeId, u32>,
     /// The start ids of each node's Raft directory, oldest first.
     starts: BTreeMap<NodeId, Vec<u64>>,
     incarnations: BTreeMap<NodeId, Incarnation>,
     addresses: Arc<Mutex<BTreeMap<NodeId, Endpoint>>>,
-    ask: bool,
-    unheard: bool,
+    configure_peers: bool,
+    start_unreachable: bool,
 }
 
-impl Cluster {
+impl TestCluster {
     /// Starts a cluster of `size` voters. Node 1 bootstraps it, and the others join.
     pub(crate) async fn start(size: u64) -> Self {
         Self::start_with(size, 1).await
     }
 
     /// Like [`Self::start`], but no other cluster in this test binary runs at the same time.
-    pub(crate) async fn start_alone(size: u64) -> Self {
-        Self::start_with(size, ROOM_MAX).await
+    pub(crate) async fn start_exclusive(size: u64) -> Self {
+        Self::start_with(size, CLUSTER_SLOTS_MAX).await
     }
 
-    async fn start_with(size: u64, room: u32) -> Self {
+    async fn start_with(size: u64, slots: u32) -> Self {
         let mut cluster = Self {
-            _room: ROOM.acquire_many(room).await.expect("the semaphore is never closed"),
-            id: ClusterId(CLUSTERS.fetch_add(1, Ordering::Relaxed)),
+            _slots: CLUSTER_SLOTS
+                .acquire_many(slots)
+                .await
+                .expect("the semaphore is never closed"),
+            id: ClusterId(NEXT_CLUSTER_ID.fetch_add(1, Ordering::Relaxed)),
             nodes: BTreeMap::new(),
             disks: BTreeMap::new(),
             stalls: BTreeMap::new(),
-            narrow: BTreeMap::new(),
+            bandwidth_limits: BTreeMap::new(),
             starts: BTreeMap::new(),
             incarnations: BTreeMap::new(),
             addresses: Arc::default(),
-            ask: true,
-            unheard: false,
+            configure_peers: true,
+            start_unreachable: false,
         };
         cluster.launch(NodeId(1), None).await;
         let first = cluster.node(NodeId(1));
         let address = cluster.address(NodeId(1));
-        first.initialize_single(address).await.expect("bootstrap the cluster");
+        first
+            .initialize_single(address)
+            .await
+            .expect("bootstrap the cluster");
         cluster.wait_for_leader(NodeId(1)).await;
         for id in 2..=size {
             cluster.join(id).await;
@@ -134,7 +140,7 @@ impl Cluster {
     /// Starts a new node, adds it as a learner, and promotes it to voter.
     pub(crate) async fn join(&mut self, id: u64) {
         self.launch(NodeId(id), None).await;
-        self.take_in(NodeId(id)).await;
+        self.add_voter(NodeId(id)).await;
     }
 
     /// Adds a running node to the cluster as a learner.
@@ -147,37 +153,44 @@ impl Cluster {
 
     /// Starts a node on its existing disk, or on an empty one, in which case it is not a member
     /// yet.
-    pub(crate) async fn launch(&mut self, id: NodeId, sit_out: Option<Duration>) {
+    pub(crate) async fn launch(&mut self, id: NodeId, vote_delay: Option<Duration>) {
         let disk = StallingDisk {
             disk: self.disks.entry(id).or_default().clone(),
             stalls: self.stalls.entry(id).or_default().clone(),
         };
         let incarnation = *self.incarnation(id);
         let starts = self.starts.entry(id).or_default();
-        starts.push(START_ID.fetch_add(1, Ordering::Relaxed));
-        let mut config = ConsensusConfig::new(Identity {
+        starts.push(NEXT_START_ID.fetch_add(1, Ordering::Relaxed));
+        let mut config = ConsensusConfig::new(RaftIdentity {
             cluster: self.id,
             node: id,
             incarnation,
             start_counter: starts.len() as u64,
         });
         let newest_first = config.start_ids.iter_mut().zip(starts.iter().rev());
-        newest_first.for_each(|(place, start)| *place = *start);
+        newest_first.for_each(|(slot, start)| *slot = *start);
         config.timings = TIMINGS;
-        if self.ask {
+        if self.configure_peers {
             config.peers = self.disks.keys().copied().collect();
             config.peers.remove(&id);
         }
-        config.sit_out = sit_out;
+        config.startup_vote_delay = vote_delay;
         let dial = self.addresses.clone();
-        config.dial = Arc::new(move |node| dial.lock().expect("the lock is not poisoned").get(&node).cloned());
+        config.endpoint_override = Arc::new(move |node| {
+            dial.lock()
+                .expect("the lock is not poisoned")
+                .get(&node)
+                .cloned()
+        });
         let (consensus, service) = Consensus::start(config, TokioNet, disk)
             .await
             .expect("start");
         let local = Endpoint::Tcp("127.0.0.1:0".into());
         let listener = TokioNet.listen(&local).await.expect("listen");
-        let local = match self.narrow.get(&id) {
-            Some(bytes_per_second) => narrow_line(listener.local, *bytes_per_second).await,
+        let local = match self.bandwidth_limits.get(&id) {
+            Some(bytes_per_second) => {
+                start_throttled_proxy(listener.local, *bytes_per_second).await
+            }
             None => listener.local,
         };
         let (stop, stopped) = oneshot::channel::<()>();
@@ -190,15 +203,15 @@ impl Cluster {
                 .await
                 .expect("serve");
         });
-        let running = Running {
+        let running = RunningNode {
             consensus,
             stop,
             server,
             local,
         };
         self.nodes.insert(id, running);
-        if !self.unheard {
-            self.make_heard(id);
+        if !self.start_unreachable {
+            self.make_reachable(id);
         }
     }
 
@@ -231,13 +244,13 @@ impl Cluster {
     }
 
     /// Restarts a node with a custom startup vote delay.
-    pub(crate) async fn restart_sitting_out(&mut self, id: NodeId, sit_out: Duration) {
-        self.launch(id, Some(sit_out)).await;
+    pub(crate) async fn restart_with_vote_delay(&mut self, id: NodeId, vote_delay: Duration) {
+        self.launch(id, Some(vote_delay)).await;
     }
 
     /// Resets the start history of a stopped node to its first `starts` starts, as restoring its
     /// Raft directory would.
-    pub(crate) fn put_starts_back(&mut self, id: NodeId, starts: u64) {
+    pub(crate) fn restore_start_count(&mut self, id: NodeId, starts: u64) {
         assert!(!self.nodes.contains_key(&id), "node {id} must be stopped");
         let known = self.starts.entry(id).or_default();
         known.truncate(usize::try_from(starts).expect("the start count fits in usize"));
@@ -273,20 +286,20 @@ impl Cluster {
         (self.disks[&id].copy(), self.starts[&id].len() as u64)
     }
 
-    pub(crate) fn put_disk_back(&mut self, id: NodeId, (disk, starts): (MemoryDisk, u64)) {
+    pub(crate) fn restore_disk(&mut self, id: NodeId, (disk, starts): (MemoryDisk, u64)) {
         self.disks.insert(id, disk);
-        self.put_starts_back(id, starts);
+        self.restore_start_count(id, starts);
     }
 
     /// Restarts a node without publishing its address, so that peers cannot reach it until
-    /// [`Self::make_heard`] is called.
-    pub(crate) async fn restart_unheard(&mut self, id: NodeId) {
-        self.unheard = true;
+    /// [`Self::make_reachable`] is called.
+    pub(crate) async fn restart_unreachable(&mut self, id: NodeId) {
+        self.start_unreachable = true;
         self.restart(id).await;
-        self.unheard = false;
+        self.start_unreachable = false;
     }
 
-    pub(crate) fn make_heard(&self, id: NodeId) {
+    pub(crate) fn make_reachable(&self, id: NodeId) {
         let mut addresses = self.addresses.lock().expect("the lock is not poisoned");
         let local = self.nodes[&id].local.clone();
         addresses.insert(id, local);
@@ -294,8 +307,8 @@ impl Cluster {
 
     /// Starts all further nodes without configured peers, so that they cannot check at startup
     /// whether their log is stale.
-    pub(crate) fn ask_nobody(&mut self) {
-        self.ask = false;
+    pub(crate) fn disable_peer_queries(&mut self) {
+        self.configure_peers = false;
     }
 
     /// Simulates the loss of a running node's disk. The node returns with a new Raft directory, and
@@ -309,11 +322,11 @@ impl Cluster {
         tokio::time::sleep(TIMINGS.election_max).await;
         let node = self.node(leader);
         node.remove(id).await.expect("remove the node");
-        self.take_in(id).await;
+        self.add_voter(id).await;
     }
 
     /// Adds a running node as a learner, and promotes it to voter.
-    async fn take_in(&mut self, id: NodeId) {
+    async fn add_voter(&mut self, id: NodeId) {
         self.add_learner(id).await;
         let leader = self.node(self.leader().await);
         let promoted = leader.promote(BTreeSet::from([id])).await;
@@ -321,7 +334,7 @@ impl Cluster {
     }
 
     /// Returns the identity that node `from` presents to node `to`.
-    pub(crate) fn introduce(&self, from: NodeId, to: NodeId) -> v1::Peer {
+    pub(crate) fn peer_identity(&self, from: NodeId, to: NodeId) -> v1::Peer {
         v1::Peer {
             cluster_id: self.id.0,
             from: from.0,
@@ -337,19 +350,19 @@ impl Cluster {
     }
 
     /// Returns the switch that stalls the syncs of a node's disk.
-    pub(crate) fn stall(&self, id: NodeId) -> Stall {
+    pub(crate) fn stall(&self, id: NodeId) -> StallSwitch {
         self.stalls[&id].syncs.clone()
     }
 
     /// Returns the switch that stalls reads of a node's index of accepted transactions.
-    pub(crate) fn stall_index(&self, id: NodeId) -> Stall {
+    pub(crate) fn stall_index(&self, id: NodeId) -> StallSwitch {
         self.stalls[&id].index.clone()
     }
 
     /// Limits the bandwidth of connections to a stopped node, from its next start on.
-    pub(crate) fn narrow_line_to(&mut self, id: NodeId, bytes_per_second: u32) {
+    pub(crate) fn throttle_node(&mut self, id: NodeId, bytes_per_second: u32) {
         assert!(!self.nodes.contains_key(&id), "node {id} must be stopped");
-        self.narrow.insert(id, bytes_per_second);
+        self.bandwidth_limits.insert(id, bytes_per_second);
     }
 
     pub(crate) fn others(&self, id: NodeId) -> Vec<NodeId> {
@@ -358,23 +371,25 @@ impl Cluster {
     }
 
     pub(crate) fn two_others(&self, id: NodeId) -> [NodeId; 2] {
-        self.others(id).try_into().expect("the cluster has three nodes")
+        self.others(id)
+            .try_into()
+            .expect("the cluster has three nodes")
     }
 
     /// Returns the nodes that currently believe that they are the leader.
     pub(crate) fn leaders(&self) -> Vec<NodeId> {
-        let leads = |node: &&NodeId| self.node(**node).view().borrow().is_leader;
-        self.nodes.keys().filter(leads).copied().collect()
+        let is_leader = |node: &&NodeId| self.node(**node).view().borrow().is_leader;
+        self.nodes.keys().filter(is_leader).copied().collect()
     }
 
     fn views(&self) -> Vec<Arc<RaftView>> {
         let nodes = self.nodes.values();
-        let view = |node: &Running| node.consensus.view().borrow().clone();
+        let view = |node: &RunningNode| node.consensus.view().borrow().clone();
         nodes.map(view).collect()
     }
 
     pub(crate) async fn leader(&self) -> NodeId {
-        let end = tokio::time::Instant::now() + PATIENCE;
+        let deadline = tokio::time::Instant::now() + WAIT_TIMEOUT;
         loop {
             for (id, node) in &self.nodes {
                 if node.consensus.view().borrow().is_leader
@@ -383,16 +398,16 @@ impl Cluster {
                     return *id;
                 }
             }
-            let late = tokio::time::Instant::now() >= end;
-            assert!(!late, "no leader: {:#?}", self.views());
+            let timed_out = tokio::time::Instant::now() >= deadline;
+            assert!(!timed_out, "no leader: {:#?}", self.views());
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }
 
     pub(crate) async fn wait_for_leader(&self, id: NodeId) {
         let mut view = self.node(id).view();
-        let leads = view.wait_for(|view| view.is_leader);
-        tokio::time::timeout(PATIENCE, leads)
+        let is_leader = view.wait_for(|view| view.is_leader);
+        tokio::time::timeout(WAIT_TIMEOUT, is_leader)
             .await
             .expect("the node becomes leader in time")
             .expect("Raft is running");
@@ -405,16 +420,31 @@ impl Cluster {
 
     /// Restarts `node`, and waits until it has acknowledged a heartbeat, so that `leader` has
     /// observed the new start.
-    pub(crate) async fn restart_heard(&mut self, node: NodeId, leader: NodeId) {
+    pub(crate) async fn restart_and_await_heartbeat(&mut self, node: NodeId, leader: NodeId) {
         let before = TokioNet.boot_time();
         self.restart(node).await;
         let lease = self.node(leader).lease();
-        let heard = || lease.answered().get(&node).is_some_and(|at| *at >= before);
-        wait_until(heard, PATIENCE, "the restarted node acknowledged no heartbeat").await;
+        let has_acked = || {
+            lease
+                .acked_heartbeats()
+                .get(&node)
+                .is_some_and(|at| *at >= before)
+        };
+        wait_until(
+            has_acked,
+            WAIT_TIMEOUT,
+            "the restarted node acknowledged no heartbeat",
+        )
+        .await;
     }
 
     pub(crate) async fn wait_for_lease(&self, node: NodeId, leader: LeaderId) {
-        wait_until(|| self.lease_is_valid(node, leader), PATIENCE, "the leader did not acquire a lease").await;
+        wait_until(
+            || self.lease_is_valid(node, leader),
+            WAIT_TIMEOUT,
+            "the leader did not acquire a lease",
+        )
+        .await;
     }
 
     /// Makes the leader primary, and returns its leader id and the new epoch.
@@ -423,29 +453,35 @@ impl Cluster {
         let id = node.view().borrow().leader.expect("a leader is known");
         let command = Command::SetPrimary { node: Some(leader) };
         match node.propose(id, command).await.await {
-            Ok(ProposalFate::Applied {
-                outcome: Outcome::PrimarySet { epoch: Some(epoch) },
+            Ok(ProposalOutcome::Applied {
+                outcome: ApplyOutcome::PrimarySet { epoch: Some(epoch) },
                 ..
             }) => (id, epoch),
             other => panic!("failed to start an epoch: {other:?}"),
         }
     }
 
-    pub(crate) async fn wait_for_applied(&self, node: NodeId, index: LogIndex, within: Duration) {
+    pub(crate) async fn wait_for_applied(&self, node: NodeId, index: LogIndex, timeout: Duration) {
         let mut applied = self.node(node).applied();
         let reached = applied.wait_for(|applied| *applied >= index);
-        let reached = tokio::time::timeout(within, reached).await;
-        reached.expect("the node catches up in time").expect("Raft is running");
+        let reached = tokio::time::timeout(timeout, reached).await;
+        reached
+            .expect("the node catches up in time")
+            .expect("Raft is running");
     }
 
     /// Waits until all nodes have applied everything that is committed now, and returns their
     /// states.
     pub(crate) async fn settled_states(&self) -> Vec<AppliedState> {
         let leader = self.leader().await;
-        let index = self.node(leader).barrier().await.expect("the leader has a quorum");
+        let index = self
+            .node(leader)
+            .barrier()
+            .await
+            .expect("the leader has a quorum");
         let mut states = Vec::new();
         for (id, node) in &self.nodes {
-            self.wait_for_applied(*id, index, PATIENCE).await;
+            self.wait_for_applied(*id, index, WAIT_TIMEOUT).await;
             let state = node.consensus.applied_state().borrow().clone();
             states.push((*state).clone());
         }
@@ -454,18 +490,21 @@ impl Cluster {
 
     /// Waits until all nodes have caught up, asserts that their states are equal, and returns that
     /// state.
-    pub(crate) async fn common_state(&self) -> AppliedState {
+    pub(crate) async fn converged_state(&self) -> AppliedState {
         let mut states = self.settled_states().await;
         assert!(states.iter().all(|state| *state == states[0]));
         states.swap_remove(0)
     }
 
     /// Waits until the node reports a fatal error, and returns it.
-    pub(crate) async fn fatal_error(&self, id: NodeId, within: Duration) -> FatalError {
+    pub(crate) async fn fatal_error(&self, id: NodeId, timeout: Duration) -> FatalError {
         let mut fatal = self.node(id).fatal();
-        let told = tokio::time::timeout(within, fatal.wait_for(Option::is_some)).await;
-        let why = told.expect("the node reports a fatal error in time").expect("the channel is open").clone();
-        why.expect("the error is set")
+        let reported = tokio::time::timeout(timeout, fatal.wait_for(Option::is_some)).await;
+        let error = reported
+            .expect("the node reports a fatal error in time")
+            .expect("the channel is open")
+            .clone();
+        error.expect("the error is set")
     }
 
     pub(crate) async fn stop(self) {
@@ -479,13 +518,13 @@ impl Cluster {
 /// Proposes a command and returns the index of its log entry. Panics unless it is applied.
 pub(crate) async fn commit(node: &Consensus, id: LeaderId, command: Command) -> LogIndex {
     match node.propose(id, command).await.await {
-        Ok(ProposalFate::Applied { index, .. }) => index,
+        Ok(ProposalOutcome::Applied { index, .. }) => index,
         other => panic!("{other:?}"),
     }
 }
 
 /// Returns the number of transactions whose checksums are in the log's index.
-pub(crate) async fn checksums(log: &AcceptedLog) -> usize {
+pub(crate) async fn count_checksums(log: &AcceptedLog) -> usize {
     let all = log.checksums(&GtidSet::new(), LogIndex::ZERO).await;
     all.expect("read").count()
 }
@@ -495,13 +534,13 @@ pub(crate) fn incarnation(id: NodeId) -> Incarnation {
 }
 
 /// Returns a command with one small transaction that has the given number.
-pub(crate) fn one(epoch: Epoch, number: u64) -> Command {
+pub(crate) fn one_transaction(epoch: Epoch, number: u64) -> Command {
     transactions(epoch, number, 1, 100)
 }
 
 pub(crate) fn gtid(sequence: u64) -> Gtid {
     Gtid {
-        source: SourceId::from(Uuid([1; 16])),
+        source: GtidSource::from(Uuid([1; 16])),
         sequence,
     }
 }

@@ -9,49 +9,49 @@ use quorate_types::LogIndex;
 
 /// A switch that blocks one kind of disk operation while it is set.
 #[derive(Clone, Default)]
-pub(crate) struct Stall(Arc<(Mutex<Passage>, Condvar)>);
+pub(crate) struct StallSwitch(Arc<(Mutex<StallState>, Condvar)>);
 
 #[derive(Default)]
-struct Passage {
-    is_shut: bool,
-    came: u64,
+struct StallState {
+    is_stalled: bool,
+    call_count: u64,
 }
 
-impl Stall {
-    fn passage(&self) -> MutexGuard<'_, Passage> {
+impl StallSwitch {
+    fn state(&self) -> MutexGuard<'_, StallState> {
         self.0.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn set(&self, stalled: bool) {
-        self.passage().is_shut = stalled;
+        self.state().is_stalled = stalled;
         self.0.1.notify_all();
     }
 
     /// Returns the number of operations that have started so far, including those that are blocked.
-    pub(crate) fn came(&self) -> u64 {
-        self.passage().came
+    pub(crate) fn call_count(&self) -> u64 {
+        self.state().call_count
     }
 
     fn wait(&self) {
-        let mut passage = self.passage();
-        passage.came += 1;
-        let passed = self.0.1.wait_while(passage, |passage| passage.is_shut);
-        drop(passed.unwrap_or_else(PoisonError::into_inner));
+        let mut state = self.state();
+        state.call_count += 1;
+        let guard = self.0.1.wait_while(state, |state| state.is_stalled);
+        drop(guard.unwrap_or_else(PoisonError::into_inner));
     }
 }
 
 /// The stall switches of one disk.
 #[derive(Clone, Default)]
-pub(crate) struct Stalls {
-    pub(crate) syncs: Stall,
+pub(crate) struct DiskStalls {
+    pub(crate) syncs: StallSwitch,
     /// Stalls reads of the index of accepted transactions.
-    pub(crate) index: Stall,
+    pub(crate) index: StallSwitch,
 }
 
 /// A disk that can be made to hang like a failing device.
 pub(crate) struct StallingDisk {
     pub(crate) disk: MemoryDisk,
-    pub(crate) stalls: Stalls,
+    pub(crate) stalls: DiskStalls,
 }
 
 impl LogDisk for StallingDisk {
@@ -85,7 +85,7 @@ impl LogDisk for StallingDisk {
 #[derive(Clone)]
 pub(crate) struct StallingReader {
     reader: MemoryReader,
-    index: Stall,
+    index: StallSwitch,
 }
 
 impl LogRead for StallingReader {

@@ -4,88 +4,96 @@ use quorate_types::GtidSet;
 use super::*;
 
 fn binlogs() -> (tempfile::TempDir, LocalBinlogs) {
-    let folder = tempfile::tempdir().unwrap();
-    let binlogs = LocalBinlogs::new(folder.path().join("mysql"), folder.path().join("cut"));
-    std::fs::create_dir(&binlogs.data_folder).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let binlogs = LocalBinlogs::new(dir.path().join("mysql"), dir.path().join("cut"));
+    std::fs::create_dir(&binlogs.datadir).unwrap();
     for i in 1..=3 {
         let name = format!("binlog.00000{i}");
-        std::fs::write(binlogs.data_folder.join(name), vec![i; 100]).unwrap();
+        std::fs::write(binlogs.datadir.join(name), vec![i; 100]).unwrap();
     }
     let index = "./binlog.000001\n./binlog.000002\n./binlog.000003\n";
-    std::fs::write(binlogs.data_folder.join(INDEX), index).unwrap();
-    (folder, binlogs)
+    std::fs::write(binlogs.datadir.join(INDEX_FILE), index).unwrap();
+    (dir, binlogs)
 }
 
 #[test]
-fn an_empty_file_takes_the_place_of_all_others_and_looks_like_the_last_one() {
+fn empty_file_replaces_others_and_keeps_last_header() {
     for flags in [0, FLAG_IN_USE] {
-        let (_folder, binlogs) = binlogs();
+        let (_dir, binlogs) = binlogs();
         let events = EventBuilder::new(7);
         let format = events.format_description("8.4.5-log", 0);
         let mut last = FileBuilder::with_format(events, &format, &GtidSet::new()).into_bytes();
-        last[FLAGS_AT as usize] |= flags;
-        std::fs::write(binlogs.data_folder.join("binlog.000003"), &last).unwrap();
+        last[FLAGS_OFFSET as usize] |= flags;
+        std::fs::write(binlogs.datadir.join("binlog.000003"), &last).unwrap();
         // A file with a similar name that is not a binlog file must not be removed.
-        std::fs::write(binlogs.data_folder.join("binlog.000002.bak"), "mine").unwrap();
+        std::fs::write(binlogs.datadir.join("binlog.000002.bak"), "mine").unwrap();
         for new in ["binlog.000004", "binlog.000004", "binlog.000005"] {
-            binlogs.make_empty(new).unwrap();
+            binlogs.create_empty(new).unwrap();
             binlogs.keep_only(new).unwrap();
             assert_eq!(binlogs.list().unwrap(), [new]);
-            assert_eq!(binlogs.left_open().unwrap().is_some(), flags != 0);
+            assert_eq!(binlogs.find_unclosed().unwrap().is_some(), flags != 0);
             assert_eq!(
-                binlogs.written_by(new).unwrap(),
+                binlogs.writer_version(new).unwrap(),
                 Some(Version::new(8, 4, 5))
             );
         }
-        let mut left: Vec<String> = std::fs::read_dir(&binlogs.data_folder)
+        let mut remaining: Vec<String> = std::fs::read_dir(&binlogs.datadir)
             .unwrap()
             .map(|entry| entry.unwrap().file_name().to_string_lossy().into_owned())
             .collect();
-        left.sort();
-        assert_eq!(left, ["binlog.000002.bak", "binlog.000005", INDEX]);
+        remaining.sort();
+        assert_eq!(
+            remaining,
+            ["binlog.000002.bak", "binlog.000005", INDEX_FILE]
+        );
     }
 }
 
 /// mysqld purges expired binlog files on its own.
 #[test]
-fn a_note_outlives_the_file_that_it_ends_with() {
-    let (_folder, binlogs) = binlogs();
-    std::fs::remove_file(binlogs.data_folder.join("binlog.000001")).unwrap();
+fn saves_summary_even_if_last_file_was_purged() {
+    let (_dir, binlogs) = binlogs();
+    std::fs::remove_file(binlogs.datadir.join("binlog.000001")).unwrap();
     for (last, text) in [("binlog.000001", "gone"), ("binlog.000002", "there")] {
-        binlogs.note_judged(last, text).unwrap();
-        assert_eq!(binlogs.judged().unwrap().as_deref(), Some(text));
+        binlogs.write_scan_summary(last, text).unwrap();
+        assert_eq!(binlogs.read_scan_summary().unwrap().as_deref(), Some(text));
     }
 }
 
 #[test]
-fn an_index_of_zeros_is_made_anew() {
-    let (_folder, binlogs) = binlogs();
-    std::fs::write(binlogs.data_folder.join(INDEX), [0; 60]).unwrap();
+fn rebuilds_zero_filled_index() {
+    let (_dir, binlogs) = binlogs();
+    std::fs::write(binlogs.datadir.join(INDEX_FILE), [0; 60]).unwrap();
     assert_eq!(binlogs.list().unwrap().len(), 3);
-    binlogs.make_empty("binlog.000004").unwrap();
+    binlogs.create_empty("binlog.000004").unwrap();
     binlogs.keep_only("binlog.000004").unwrap();
     assert_eq!(binlogs.list().unwrap(), ["binlog.000004"]);
 }
 
 #[test]
-fn of_torn_files_nothing_is_copied() {
-    let (_folder, binlogs) = binlogs();
+fn builds_new_header_if_all_files_are_damaged() {
+    let (_dir, binlogs) = binlogs();
     let version = Version::new(9, 7, 4);
-    let binlogs = binlogs.of_program(version);
-    binlogs.make_empty("binlog.000004").unwrap();
+    let binlogs = binlogs.with_mysqld_version(version);
+    binlogs.create_empty("binlog.000004").unwrap();
     binlogs.keep_only("binlog.000004").unwrap();
-    assert!(binlogs.left_open().unwrap().is_some());
-    assert_eq!(binlogs.written_by("binlog.000004").unwrap(), Some(version));
+    assert!(binlogs.find_unclosed().unwrap().is_some());
+    assert_eq!(
+        binlogs.writer_version("binlog.000004").unwrap(),
+        Some(version)
+    );
 }
 
 #[test]
-fn the_index_that_a_crash_left_is_read_and_foreign_folders_are_refused() {
-    let (_folder, binlogs) = binlogs();
-    let index = binlogs.data_folder.join(INDEX);
-    let left = binlogs.data_folder.join(format!("{INDEX}{OF_A_CRASH}"));
-    std::fs::rename(&index, left).unwrap();
+fn reads_temp_index_and_rejects_outside_paths() {
+    let (_dir, binlogs) = binlogs();
+    let index = binlogs.datadir.join(INDEX_FILE);
+    let temp_index = binlogs
+        .datadir
+        .join(format!("{INDEX_FILE}{MYSQLD_TEMP_SUFFIX}"));
+    std::fs::rename(&index, temp_index).unwrap();
     assert_eq!(binlogs.list().unwrap().len(), 3);
-    binlogs.make_empty("binlog.000004").unwrap();
+    binlogs.create_empty("binlog.000004").unwrap();
     binlogs.keep_only("binlog.000004").unwrap();
     assert!(index.exists());
     std::fs::write(&index, "/elsewhere/binlog.000001\n").unwrap();
@@ -93,12 +101,12 @@ fn the_index_that_a_crash_left_is_read_and_foreign_folders_are_refused() {
 }
 
 #[test]
-fn an_index_names_its_files_in_every_way_that_a_server_writes() {
-    let (folder, binlogs) = binlogs();
-    let index = binlogs.data_folder.join(INDEX);
-    let link = folder.path().join("link");
-    std::os::unix::fs::symlink(&binlogs.data_folder, &link).unwrap();
-    let (real, link) = (binlogs.data_folder.display(), link.display());
+fn accepts_relative_absolute_and_symlinked_paths() {
+    let (dir, binlogs) = binlogs();
+    let index = binlogs.datadir.join(INDEX_FILE);
+    let link = dir.path().join("link");
+    std::os::unix::fs::symlink(&binlogs.datadir, &link).unwrap();
+    let (real, link) = (binlogs.datadir.display(), link.display());
     let text = format!("{real}/binlog.000001\n./binlog.000002\r\n{link}/binlog.000003\n");
     std::fs::write(&index, text).unwrap();
     let all = ["binlog.000001", "binlog.000002", "binlog.000003"];
@@ -112,66 +120,70 @@ fn an_index_names_its_files_in_every_way_that_a_server_writes() {
 }
 
 #[test]
-fn the_binlog_of_any_server_is_found_by_its_index() {
-    let folder = tempfile::tempdir().unwrap();
-    assert!(LocalBinlogs::find(folder.path()).is_err());
-    std::fs::write(folder.path().join("host-relay-bin.index"), "").unwrap();
-    assert!(LocalBinlogs::find(folder.path()).is_err());
-    std::fs::write(folder.path().join("mysql-bin.index_crash_safe"), "").unwrap();
-    let found = LocalBinlogs::find(folder.path()).unwrap();
+fn finds_binlog_with_any_base_name() {
+    let dir = tempfile::tempdir().unwrap();
+    assert!(LocalBinlogs::find(dir.path()).is_err());
+    std::fs::write(dir.path().join("host-relay-bin.index"), "").unwrap();
+    assert!(LocalBinlogs::find(dir.path()).is_err());
+    std::fs::write(dir.path().join("mysql-bin.index_crash_safe"), "").unwrap();
+    let found = LocalBinlogs::find(dir.path()).unwrap();
     assert_eq!(found.index(), "mysql-bin.index");
-    std::fs::write(folder.path().join("other.index"), "").unwrap();
-    assert!(LocalBinlogs::find(folder.path()).is_err());
+    std::fs::write(dir.path().join("other.index"), "").unwrap();
+    assert!(LocalBinlogs::find(dir.path()).is_err());
     // The index of a managed server takes precedence over any others.
-    std::fs::write(folder.path().join(INDEX), "").unwrap();
-    assert_eq!(LocalBinlogs::find(folder.path()).unwrap().index(), INDEX);
+    std::fs::write(dir.path().join(INDEX_FILE), "").unwrap();
+    assert_eq!(LocalBinlogs::find(dir.path()).unwrap().index(), INDEX_FILE);
 }
 
 #[test]
-fn what_was_cut_is_listed_and_removed_by_its_name() {
-    let (folder, binlogs) = binlogs();
-    assert_eq!(binlogs.kept().unwrap(), []);
-    binlogs.keep_aside("4-1", "binlog.000002", 60..100).unwrap();
-    binlogs.keep_aside("4-1", "binlog.000003", 0..100).unwrap();
-    binlogs.describe_kept("4-1", "why").unwrap();
-    std::fs::write(folder.path().join("cut/3-binlog.000001-7"), "old").unwrap();
-    let mut kept = binlogs.kept().unwrap();
-    kept.sort_by(|one, other| one.name.cmp(&other.name));
-    let of: Vec<_> = kept
+fn lists_and_removes_discarded_transactions() {
+    let (dir, binlogs) = binlogs();
+    assert_eq!(binlogs.list_discarded().unwrap(), []);
+    binlogs
+        .save_discarded("4-1", "binlog.000002", 60..100)
+        .unwrap();
+    binlogs
+        .save_discarded("4-1", "binlog.000003", 0..100)
+        .unwrap();
+    binlogs.describe_discarded("4-1", "why").unwrap();
+    std::fs::write(dir.path().join("cut/3-binlog.000001-7"), "old").unwrap();
+    let mut saved = binlogs.list_discarded().unwrap();
+    saved.sort_by(|one, other| one.name.cmp(&other.name));
+    let sizes: Vec<_> = saved
         .iter()
         .map(|cut| (cut.name.as_str(), cut.bytes))
         .collect();
-    assert_eq!(of, [("3-binlog.000001-7", 3), ("4-1", 143)]);
-    assert!(kept.iter().all(|cut| cut.at_ms > 1_600_000_000_000));
+    assert_eq!(sizes, [("3-binlog.000001-7", 3), ("4-1", 143)]);
+    assert!(saved.iter().all(|cut| cut.at_ms > 1_600_000_000_000));
     for name in ["4-1", "4-1", "3-binlog.000001-7"] {
-        binlogs.forget_kept(name).unwrap();
+        binlogs.remove_discarded(name).unwrap();
     }
-    assert_eq!(binlogs.kept().unwrap(), []);
+    assert_eq!(binlogs.list_discarded().unwrap(), []);
     for outside in ["", ".", "..", "../mysql", "/etc"] {
-        assert!(binlogs.forget_kept(outside).is_err(), "{outside}");
+        assert!(binlogs.remove_discarded(outside).is_err(), "{outside}");
     }
 }
 
 #[test]
-fn a_binlog_that_was_not_closed_is_named_whatever_it_is_called() {
-    let (_folder, binlogs) = binlogs();
-    let data = &binlogs.data_folder;
+fn finds_unclosed_file_with_any_base_name() {
+    let (_dir, binlogs) = binlogs();
+    let data = &binlogs.datadir;
     let mut closed = vec![0; 100];
     std::fs::write(data.join("binlog.000003"), &closed).unwrap();
-    assert_eq!(binlogs.left_open().unwrap(), None);
+    assert_eq!(binlogs.find_unclosed().unwrap(), None);
     closed[21] = FLAG_IN_USE;
     std::fs::write(data.join("mysql-bin.000007"), &closed).unwrap();
     std::fs::write(data.join("mysql-bin.index"), "./mysql-bin.000007\n").unwrap();
     let open = Some("mysql-bin.000007".to_owned());
-    assert_eq!(binlogs.left_open().unwrap(), open);
+    assert_eq!(binlogs.find_unclosed().unwrap(), open);
     std::fs::write(data.join("mysql-bin.000007"), &closed[..10]).unwrap();
-    assert_eq!(binlogs.left_open().unwrap(), open);
+    assert_eq!(binlogs.find_unclosed().unwrap(), open);
 }
 
 #[test]
-fn who_wrote_a_file_is_read_from_its_beginning() {
-    let (_folder, binlogs) = binlogs();
-    let path = binlogs.data_folder.join("binlog.000003");
+fn reads_writer_version_from_header() {
+    let (_dir, binlogs) = binlogs();
+    let path = binlogs.datadir.join("binlog.000003");
     let events = EventBuilder::new(7);
     // Versions that Quorate does not support are recognized too.
     for (text, version) in [
@@ -181,11 +193,11 @@ fn who_wrote_a_file_is_read_from_its_beginning() {
         let format = events.format_description(text, 0);
         let file = FileBuilder::with_format(events, &format, &GtidSet::new());
         std::fs::write(&path, file.into_bytes()).unwrap();
-        let known = binlogs.written_by("binlog.000003").unwrap();
-        assert_eq!(known, Some(version));
+        let found = binlogs.writer_version("binlog.000003").unwrap();
+        assert_eq!(found, Some(version));
     }
     // A damaged or truncated header has no version.
-    assert_eq!(binlogs.written_by("binlog.000001").unwrap(), None);
+    assert_eq!(binlogs.writer_version("binlog.000001").unwrap(), None);
     std::fs::write(&path, [0xfe; 40]).unwrap();
-    assert_eq!(binlogs.written_by("binlog.000003").unwrap(), None);
+    assert_eq!(binlogs.writer_version("binlog.000003").unwrap(), None);
 }

@@ -11,12 +11,12 @@ use quorate_binlog::build::{EventBuilder, FileBuilder};
 
 use super::*;
 use crate::binlog::files::LocalBinlogs;
-use crate::binlog::judged::known;
+use crate::binlog::scan_summary::load_valid_summary;
 
 /// An accepted index that contains every GTID up to the given sequence number, for any source.
-pub(crate) struct UpTo(pub(crate) u64);
+pub(crate) struct AcceptedUpTo(pub(crate) u64);
 
-impl AcceptedIndex for UpTo {
+impl AcceptedIndex for AcceptedUpTo {
     fn is_accepted(&self, gtid: &Gtid) -> bool {
         gtid.sequence <= self.0
     }
@@ -28,49 +28,49 @@ impl AcceptedIndex for UpTo {
 
 /// The point within a repair step at which the simulated crash happens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Killed {
+enum CrashPoint {
     Before,
     /// Halfway through the step, leaving partly written files.
-    Amid,
+    During,
     After,
 }
 
 /// Binlog files that simulate a crash during a chosen modifying step.
-struct Dying {
+struct CrashingBinlogs {
     files: LocalBinlogs,
     steps: AtomicUsize,
-    dies_in: usize,
-    how: Killed,
+    crash_step: usize,
+    crash_point: CrashPoint,
 }
 
-impl Dying {
-    fn new(files: LocalBinlogs, dies_in: usize, how: Killed) -> Self {
+impl CrashingBinlogs {
+    fn new(files: LocalBinlogs, crash_step: usize, crash_point: CrashPoint) -> Self {
         Self {
             files,
             steps: AtomicUsize::new(0),
-            dies_in,
-            how,
+            crash_step,
+            crash_point,
         }
     }
 
     fn step(
         &self,
-        whole: impl FnOnce() -> io::Result<()>,
-        half: impl FnOnce() -> io::Result<()>,
+        complete: impl FnOnce() -> io::Result<()>,
+        partial: impl FnOnce() -> io::Result<()>,
     ) -> io::Result<()> {
         let step = self.steps.fetch_add(1, Ordering::Relaxed) + 1;
         let killed = || Err(io::Error::other("killed"));
-        match self.how {
-            _ if step < self.dies_in => whole(),
-            _ if step > self.dies_in => killed(),
-            Killed::Before => killed(),
-            Killed::Amid => half().and_then(|()| killed()),
-            Killed::After => whole().and_then(|()| killed()),
+        match self.crash_point {
+            _ if step < self.crash_step => complete(),
+            _ if step > self.crash_step => killed(),
+            CrashPoint::Before => killed(),
+            CrashPoint::During => partial().and_then(|()| killed()),
+            CrashPoint::After => complete().and_then(|()| killed()),
         }
     }
 }
 
-impl BinlogFiles for Dying {
+impl BinlogFiles for CrashingBinlogs {
     type File = std::fs::File;
 
     fn list(&self) -> io::Result<Vec<String>> {
@@ -85,56 +85,56 @@ impl BinlogFiles for Dying {
         self.files.length(file)
     }
 
-    fn judged(&self) -> io::Result<Option<String>> {
-        self.files.judged()
+    fn read_scan_summary(&self) -> io::Result<Option<String>> {
+        self.files.read_scan_summary()
     }
 
-    fn note_judged(&self, last: &str, text: &str) -> io::Result<()> {
-        let new = self.files.data_folder.join("quorate.judged.new");
+    fn write_scan_summary(&self, last: &str, text: &str) -> io::Result<()> {
+        let new = self.files.datadir.join("quorate.judged.new");
         self.step(
-            || self.files.note_judged(last, text),
+            || self.files.write_scan_summary(last, text),
             || std::fs::write(new, &text[..text.len() / 2]),
         )
     }
 
-    fn keep_aside(&self, label: &str, file: &str, range: Range<u64>) -> io::Result<()> {
+    fn save_discarded(&self, label: &str, file: &str, range: Range<u64>) -> io::Result<()> {
         let half = range.start..(range.start + range.end) / 2;
         self.step(
-            || self.files.keep_aside(label, file, range),
-            || self.files.keep_aside(label, file, half),
+            || self.files.save_discarded(label, file, range),
+            || self.files.save_discarded(label, file, half),
         )
     }
 
-    fn describe_kept(&self, label: &str, text: &str) -> io::Result<()> {
-        let file = self.files.cut_folder.join(label).join("repair.txt.new");
+    fn describe_discarded(&self, label: &str, text: &str) -> io::Result<()> {
+        let file = self.files.discarded_dir.join(label).join("repair.txt.new");
         self.step(
-            || self.files.describe_kept(label, text),
+            || self.files.describe_discarded(label, text),
             || {
-                std::fs::create_dir_all(self.files.cut_folder.join(label))?;
+                std::fs::create_dir_all(self.files.discarded_dir.join(label))?;
                 std::fs::write(file, "half")
             },
         )
     }
 
-    fn make_empty(&self, file: &str) -> io::Result<()> {
-        let path = self.files.data_folder.join(file);
+    fn create_empty(&self, file: &str) -> io::Result<()> {
+        let path = self.files.datadir.join(file);
         self.step(
-            || self.files.make_empty(file),
+            || self.files.create_empty(file),
             || std::fs::write(path, b"\xfebin"),
         )
     }
 
     /// The real implementation replaces the index first, and then removes the files one by one.
     fn keep_only(&self, file: &str) -> io::Result<()> {
-        let half = || {
-            let folder = &self.files.data_folder;
+        let partial = || {
+            let dir = &self.files.datadir;
             let first = self.files.list()?.swap_remove(0);
-            let bytes = std::fs::read(folder.join(&first))?;
+            let bytes = std::fs::read(dir.join(&first))?;
             self.files.keep_only(file)?;
             // Simulate an old file that was not removed yet.
-            std::fs::write(folder.join(first), bytes)
+            std::fs::write(dir.join(first), bytes)
         };
-        self.step(|| self.files.keep_only(file), half)
+        self.step(|| self.files.keep_only(file), partial)
     }
 }
 
@@ -145,18 +145,18 @@ pub(crate) fn gtid(sequence: u64) -> Gtid {
 }
 
 /// Returns the GTIDs of the test server's first `count` transactions.
-pub(crate) fn first(count: u64) -> GtidSet {
+pub(crate) fn first_gtids(count: u64) -> GtidSet {
     (1..=count).map(gtid).collect()
 }
 
 /// Creates three binlog files with two transactions each. The last transaction is truncated.
-pub(crate) fn lay_out(folder: &Path) -> LocalBinlogs {
-    let files = LocalBinlogs::new(folder.join("mysql"), folder.join("cut"));
-    std::fs::create_dir(&files.data_folder).unwrap();
+pub(crate) fn create_sample_binlogs(dir: &Path) -> LocalBinlogs {
+    let files = LocalBinlogs::new(dir.join("mysql"), dir.join("cut"));
+    std::fs::create_dir(&files.datadir).unwrap();
     let events = EventBuilder::new(1);
     let mut index = String::new();
     for number in 1..=3 {
-        let mut file = FileBuilder::new(events, &first(number * 2 - 2));
+        let mut file = FileBuilder::new(events, &first_gtids(number * 2 - 2));
         for sequence in [number * 2 - 1, number * 2] {
             file.extend(&events.insert(gtid(sequence), 1, sequence, &[0, 1, 0, 0, 0, 1, b'x']));
         }
@@ -165,17 +165,17 @@ pub(crate) fn lay_out(folder: &Path) -> LocalBinlogs {
             bytes.truncate(bytes.len() - 5);
         }
         let name = format!("binlog.00000{number}");
-        std::fs::write(files.data_folder.join(&name), bytes).unwrap();
+        std::fs::write(files.datadir.join(&name), bytes).unwrap();
         index.push_str(&format!("./{name}\n"));
     }
-    std::fs::write(files.data_folder.join("binlog.index"), index).unwrap();
+    std::fs::write(files.datadir.join("binlog.index"), index).unwrap();
     files
 }
 
 /// Returns the contents of all files under a directory, by relative path.
-fn contents(folder: &Path) -> BTreeMap<String, Vec<u8>> {
+fn contents(dir: &Path) -> BTreeMap<String, Vec<u8>> {
     let mut contents = BTreeMap::new();
-    let Ok(entries) = std::fs::read_dir(folder) else {
+    let Ok(entries) = std::fs::read_dir(dir) else {
         return contents;
     };
     for entry in entries {
@@ -193,65 +193,69 @@ fn contents(folder: &Path) -> BTreeMap<String, Vec<u8>> {
 }
 
 #[test]
-fn a_repair_that_was_killed_at_any_step_is_done_by_the_next_one_and_nothing_of_the_tail_is_lost() {
-    let folder = tempfile::tempdir().unwrap();
-    let files = lay_out(folder.path());
-    let whole = contents(&files.data_folder);
-    let undisturbed = Dying::new(files.clone(), usize::MAX, Killed::Before);
-    judge_and_give_up(&undisturbed, "1", &UpTo(1), Judged::default()).unwrap();
-    let steps = undisturbed.steps.into_inner();
+fn retry_after_crash_at_any_step_preserves_tail() {
+    let dir = tempfile::tempdir().unwrap();
+    let files = create_sample_binlogs(dir.path());
+    let original = contents(&files.datadir);
+    let no_crash = CrashingBinlogs::new(files.clone(), usize::MAX, CrashPoint::Before);
+    analyze_and_reset(&no_crash, "1", &AcceptedUpTo(1), ScanSummary::default()).unwrap();
+    let steps = no_crash.steps.into_inner();
     assert_eq!(
         steps, 7,
         "expected steps: describe, save three files, create empty file, save summary, remove old files"
     );
     assert_eq!(files.list().unwrap(), ["binlog.000004"]);
-    let kept: Vec<Vec<u8>> = contents(&files.cut_folder)
+    let saved: Vec<Vec<u8>> = contents(&files.discarded_dir)
         .into_iter()
         .filter(|(name, _)| !name.ends_with("repair.txt"))
         .map(|(_, bytes)| bytes)
         .collect();
-    assert_eq!(kept.len(), 3);
-    assert!(whole["binlog.000001"].ends_with(&kept[0]));
-    assert_eq!(kept[2], whole["binlog.000003"]);
+    assert_eq!(saved.len(), 3);
+    assert!(original["binlog.000001"].ends_with(&saved[0]));
+    assert_eq!(saved[2], original["binlog.000003"]);
 
-    for dies_in in 1..=steps {
-        for how in [Killed::Before, Killed::Amid, Killed::After] {
-            let folder = tempfile::tempdir().unwrap();
-            let files = lay_out(folder.path());
-            let dying = Dying::new(files.clone(), dies_in, how);
-            let killed = judge_and_give_up(&dying, "1", &UpTo(1), Judged::default());
-            assert!(killed.is_err(), "{dies_in} {how:?}");
+    for crash_step in 1..=steps {
+        for crash_point in [CrashPoint::Before, CrashPoint::During, CrashPoint::After] {
+            let dir = tempfile::tempdir().unwrap();
+            let files = create_sample_binlogs(dir.path());
+            let crashing = CrashingBinlogs::new(files.clone(), crash_step, crash_point);
+            let killed =
+                analyze_and_reset(&crashing, "1", &AcceptedUpTo(1), ScanSummary::default());
+            assert!(killed.is_err(), "{crash_step} {crash_point:?}");
             // The next start of the node uses a different label.
-            let known = || known(&files, &first(1)).unwrap();
-            let again = judge_and_give_up(&files, "2", &UpTo(1), known()).unwrap();
-            assert!(matches!(again, Repaired::MayStart(_)), "{again:?}");
+            let summary = || load_valid_summary(&files, &first_gtids(1)).unwrap();
+            let second = analyze_and_reset(&files, "2", &AcceptedUpTo(1), summary()).unwrap();
+            assert!(matches!(second, RepairOutcome::MayStart(_)), "{second:?}");
             let listed = files.list().unwrap();
-            let left = contents(&files.data_folder);
-            assert_eq!(listed.len(), 1, "{dies_in} {how:?}");
+            let remaining = contents(&files.datadir);
+            assert_eq!(listed.len(), 1, "{crash_step} {crash_point:?}");
             assert_eq!(
-                left.into_keys().collect::<Vec<_>>(),
+                remaining.into_keys().collect::<Vec<_>>(),
                 [listed[0].as_str(), "binlog.index", "quorate.judged"],
-                "{dies_in} {how:?}"
+                "{crash_step} {crash_point:?}"
             );
-            let copies: Vec<Vec<u8>> = contents(&files.cut_folder).into_values().collect();
-            for bytes in &kept {
-                assert!(copies.contains(bytes), "{dies_in} {how:?}: a copy of discarded \
-                     transactions is missing");
+            let copies: Vec<Vec<u8>> = contents(&files.discarded_dir).into_values().collect();
+            for bytes in &saved {
+                assert!(
+                    copies.contains(bytes),
+                    "{crash_step} {crash_point:?}: a copy of discarded \
+                     transactions is missing"
+                );
             }
-            let third = judge_and_give_up(&files, "3", &UpTo(1), known()).unwrap();
-            let nothing = Repaired::MayStart(RepairReport::default());
-            assert_eq!(third, nothing, "{dies_in} {how:?}");
+            let third = analyze_and_reset(&files, "3", &AcceptedUpTo(1), summary()).unwrap();
+            let nothing = RepairOutcome::MayStart(RepairReport::default());
+            assert_eq!(third, nothing, "{crash_step} {crash_point:?}");
         }
     }
 }
 
 #[test]
-fn a_binlog_that_must_be_cloned_is_left_as_it_is() {
-    let folder = tempfile::tempdir().unwrap();
-    let files = lay_out(folder.path());
-    let before = contents(folder.path());
-    struct Other;
-    impl AcceptedIndex for Other {
+fn leaves_binlog_unchanged_if_clone_is_required() {
+    let dir = tempfile::tempdir().unwrap();
+    let files = create_sample_binlogs(dir.path());
+    let before = contents(dir.path());
+    struct ChecksumMismatch;
+    impl AcceptedIndex for ChecksumMismatch {
         fn is_accepted(&self, _: &Gtid) -> bool {
             true
         }
@@ -260,25 +264,30 @@ fn a_binlog_that_must_be_cloned_is_left_as_it_is() {
             (gtid.sequence == 3).then_some(7)
         }
     }
-    let judged = judge_and_give_up(&files, "1", &Other, Judged::default()).unwrap();
-    assert!(matches!(judged, Repaired::MustClone(_)), "{judged:?}");
-    assert_eq!(contents(folder.path()), before);
+    let outcome =
+        analyze_and_reset(&files, "1", &ChecksumMismatch, ScanSummary::default()).unwrap();
+    assert!(
+        matches!(outcome, RepairOutcome::MustClone(_)),
+        "{outcome:?}"
+    );
+    assert_eq!(contents(dir.path()), before);
 }
 
 #[test]
-fn an_encrypted_binlog_is_refused_with_what_to_do_and_left_as_it_is() {
-    let folder = tempfile::tempdir().unwrap();
-    let files = lay_out(folder.path());
-    let path = files.data_folder.join("binlog.000002");
+fn rejects_encrypted_binlog_with_remedy() {
+    let dir = tempfile::tempdir().unwrap();
+    let files = create_sample_binlogs(dir.path());
+    let path = files.datadir.join("binlog.000002");
     let mut bytes = std::fs::read(&path).unwrap();
     bytes[0] = 0xfd;
     std::fs::write(&path, bytes).unwrap();
-    let before = contents(folder.path());
-    let error = judge_and_give_up(&files, "1", &UpTo(1), Judged::default()).unwrap_err();
+    let before = contents(dir.path());
+    let error =
+        analyze_and_reset(&files, "1", &AcceptedUpTo(1), ScanSummary::default()).unwrap_err();
     let RepairError::Scan { file, source } = &error else {
         panic!("{error:?}");
     };
     assert_eq!(file, "binlog.000002");
     assert!(source.to_string().contains("binlog_encryption=OFF"));
-    assert_eq!(contents(folder.path()), before);
+    assert_eq!(contents(dir.path()), before);
 }

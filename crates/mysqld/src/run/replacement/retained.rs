@@ -7,11 +7,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::files::replace::{replace_file, unless_gone, with_suffix};
+use crate::files::replace::{ignore_not_found, replace_file, with_suffix};
 
 /// The file that requests retention of a data directory. It holds the time of the request, in Unix
 /// milliseconds.
-const MARKER: &str = "quorate-retain";
+const REQUEST_FILE: &str = "quorate-retain";
 /// A retained directory must leave a tenth of the file system free, or this much if that is less.
 const RESERVE_BYTES_MAX: u64 = 10 << 30;
 
@@ -47,7 +47,7 @@ pub struct RetainedDatadir {
 
 impl RetainedDatadir {
     #[must_use]
-    pub fn of(datadir: &Path) -> Self {
+    pub fn for_datadir(datadir: &Path) -> Self {
         let datadir = datadir.to_owned();
         Self { datadir }
     }
@@ -78,10 +78,10 @@ impl RetainedDatadir {
             }
             self.remove()?;
         }
-        let (temporary, time) = (format!("{MARKER}.new"), now_ms.to_string());
+        let (temporary, time) = (format!("{REQUEST_FILE}.new"), now_ms.to_string());
         Ok(replace_file(
             &self.datadir,
-            MARKER,
+            REQUEST_FILE,
             &temporary,
             time.as_bytes(),
         )?)
@@ -89,7 +89,7 @@ impl RetainedDatadir {
 
     /// Moves `replaced` into place if its retention was requested. It supersedes an earlier retained directory.
     pub(super) fn keep_if_requested(&self, replaced: &Path) -> io::Result<()> {
-        if replaced.join(MARKER).is_file() {
+        if replaced.join(REQUEST_FILE).is_file() {
             self.remove()?;
             std::fs::rename(replaced, self.path())?;
             tracing::info!(path = %self.path().display(), "kept the replaced data directory");
@@ -119,7 +119,7 @@ impl RetainedDatadir {
         space: DiskSpace,
     ) -> io::Result<Option<RemovalReason>> {
         // A directory without its marker file is left over from an interrupted deletion.
-        let marker = unless_gone(std::fs::read_to_string(self.path().join(MARKER)))?;
+        let marker = ignore_not_found(std::fs::read_to_string(self.path().join(REQUEST_FILE)))?;
         let since_ms: u64 = marker.and_then(|text| text.parse().ok()).unwrap_or(0);
         let reason = if Duration::from_millis(now_ms.saturating_sub(since_ms)) >= age_max {
             RemovalReason::Expired
@@ -133,7 +133,7 @@ impl RetainedDatadir {
     }
 
     fn remove(&self) -> io::Result<()> {
-        unless_gone(std::fs::remove_dir_all(self.path())).map(drop)
+        ignore_not_found(std::fs::remove_dir_all(self.path())).map(drop)
     }
 
     fn disk_space(&self) -> io::Result<DiskSpace> {
@@ -150,9 +150,12 @@ impl RetainedDatadir {
 /// during the scan.
 fn tree_bytes(dir: &Path) -> io::Result<u64> {
     let mut bytes = 0;
-    for entry in unless_gone(std::fs::read_dir(dir))?.into_iter().flatten() {
+    for entry in ignore_not_found(std::fs::read_dir(dir))?
+        .into_iter()
+        .flatten()
+    {
         let entry = entry?;
-        match unless_gone(entry.metadata())? {
+        match ignore_not_found(entry.metadata())? {
             Some(metadata) if metadata.is_dir() => bytes += tree_bytes(&entry.path())?,
             Some(metadata) => bytes += metadata.len(),
             None => {}
@@ -178,7 +181,7 @@ mod tests {
     /// Creates a data directory of 1,000 bytes, and one of the same size that was retained on day
     /// 5.
     fn with_earlier_copy(dir: &Path) -> RetainedDatadir {
-        let retained = RetainedDatadir::of(&dir.join("mysql"));
+        let retained = RetainedDatadir::for_datadir(&dir.join("mysql"));
         let create = || {
             std::fs::create_dir_all(retained.datadir.join("app")).unwrap();
             std::fs::write(retained.datadir.join("app/t.ibd"), [0; 1000]).unwrap();
@@ -202,7 +205,7 @@ mod tests {
                 ..
             })
         ));
-        assert!(retained.path().is_dir() && !retained.datadir.join(MARKER).exists());
+        assert!(retained.path().is_dir() && !retained.datadir.join(REQUEST_FILE).exists());
         retained.request_with(0, free(1100)).unwrap();
         assert!(retained.path().is_dir());
         retained.request_with(0, free(500)).unwrap();

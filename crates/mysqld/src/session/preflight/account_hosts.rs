@@ -5,10 +5,10 @@
 
 use quorate_mysql_wire::Row;
 
-use super::{CheckFinding, Severity, some};
-use crate::session::accounts::OWN_USERS;
+use super::{PreflightFinding, Severity, abbreviate_list};
+use crate::session::accounts::NODE_USERS;
+use crate::session::admin::{AdminSession, AdminSessionError, quote};
 use crate::session::client_accounts::{host_pattern_condition, matches_gate};
-use crate::session::control::{ControlError, Session, quote};
 
 /// A way in which the host part of an account behaves unexpectedly at the application ports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,8 +20,8 @@ enum HostProblem {
 }
 
 impl HostProblem {
-    fn of(host: &str, matches_gate: bool) -> Option<Self> {
-        let is_unrestricted = host.chars().all(|letter| matches!(letter, '%' | '.'));
+    fn classify(host: &str, matches_gate: bool) -> Option<Self> {
+        let is_unrestricted = host.chars().all(|ch| matches!(ch, '%' | '.'));
         match matches_gate {
             true if is_unrestricted => None,
             true => Some(Self::MatchesEveryClient),
@@ -31,8 +31,8 @@ impl HostProblem {
         }
     }
 
-    fn finding(self, accounts: &[String]) -> CheckFinding {
-        let (what, advice) = match self {
+    fn finding(self, accounts: &[String]) -> PreflightFinding {
+        let (problem, advice) = match self {
             Self::MatchesEveryClient => (
                 "accounts for the loopback address are open to every client of the application ports",
                 "mysqld sees all these clients as 127.0.0.1. Drop or lock the accounts, or give them strong \
@@ -44,26 +44,29 @@ impl HostProblem {
                  clients with a firewall",
             ),
         };
-        let what = format!("{what}: {}", some(accounts));
-        CheckFinding::new(Severity::Warns, what, advice)
+        let problem = format!("{problem}: {}", abbreviate_list(accounts));
+        PreflightFinding::new(Severity::Warning, problem, advice)
     }
 }
 
-impl Session {
+impl AdminSession {
     /// Checks the host part of all accounts except Quorate's own and locked ones, which include roles.
-    pub(super) async fn check_account_hosts(&mut self) -> Result<Vec<CheckFinding>, ControlError> {
+    pub(super) async fn check_account_hosts(
+        &mut self,
+    ) -> Result<Vec<PreflightFinding>, AdminSessionError> {
         let sql = format!(
             "SELECT User, Host, {} FROM mysql.user WHERE account_locked = 'N' ORDER BY User, Host",
             host_pattern_condition()
         );
         let classify = |row: &Row| {
             let [user, host, pattern_matches] = row.texts();
-            let problem = HostProblem::of(&host, matches_gate(&host, pattern_matches == "1"))?;
+            let problem =
+                HostProblem::classify(&host, matches_gate(&host, pattern_matches == "1"))?;
             let account = format!("{}@{}", quote(&user), quote(&host));
-            (!OWN_USERS.contains(&user.as_str())).then_some((problem, account))
+            (!NODE_USERS.contains(&user.as_str())).then_some((problem, account))
         };
-        let what = "list the hosts of accounts";
-        let accounts: Vec<_> = self.list(what, &sql, classify).await?;
+        let action = "list the hosts of accounts";
+        let accounts: Vec<_> = self.collect_rows(action, &sql, classify).await?;
         let mut findings = Vec::new();
         for problem in [
             HostProblem::MatchesEveryClient,

@@ -3,9 +3,9 @@
 use quorate_mysql_wire::Row;
 
 use super::TableName;
-use crate::session::control::{ControlError, Session};
+use crate::session::admin::{AdminSession, AdminSessionError};
 
-impl Session {
+impl AdminSession {
     /// Returns whether all replicas could have computed the same wrong rows for this table. That is
     /// so if it has no primary key, has a stored generated column, or receives cascading updates
     /// from a table without a primary key. It is also so if an `ENUM` or `SET` label is shown with
@@ -13,9 +13,12 @@ impl Session {
     ///
     /// # Errors
     /// If the connection fails.
-    pub async fn replicas_compute_rows(&mut self, table: &TableName) -> Result<bool, ControlError> {
+    pub async fn replicas_compute_rows(
+        &mut self,
+        table: &TableName,
+    ) -> Result<bool, AdminSessionError> {
         let (schema, name) = table.literals();
-        let lacks_primary_key = |schema: &str, name: &str| {
+        let has_no_primary_key = |schema: &str, name: &str| {
             format!(
                 "NOT EXISTS (SELECT 1 FROM information_schema.COLUMNS c WHERE c.TABLE_SCHEMA = {schema} \
                  AND c.TABLE_NAME = {name} AND c.COLUMN_KEY = 'PRI')"
@@ -28,11 +31,13 @@ impl Session {
              OR EXISTS (SELECT 1 FROM information_schema.REFERENTIAL_CONSTRAINTS r \
              WHERE r.CONSTRAINT_SCHEMA = {schema} AND r.TABLE_NAME = {name} \
              AND r.UPDATE_RULE IN ('CASCADE', 'SET NULL') AND {})",
-            lacks_primary_key(&schema, &name),
-            lacks_primary_key("r.UNIQUE_CONSTRAINT_SCHEMA", "r.REFERENCED_TABLE_NAME"),
+            has_no_primary_key(&schema, &name),
+            has_no_primary_key("r.UNIQUE_CONSTRAINT_SCHEMA", "r.REFERENCED_TABLE_NAME"),
         );
         let first_column = |row: &Row| row.text(0);
-        let rows: Vec<_> = self.list("inspect the definition of a table", &sql, first_column).await?;
+        let rows: Vec<_> = self
+            .collect_rows("inspect the definition of a table", &sql, first_column)
+            .await?;
         Ok(!rows.is_empty())
     }
 }

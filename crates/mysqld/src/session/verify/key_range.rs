@@ -3,8 +3,8 @@
 use quorate_mysql_wire::Row;
 use serde::{Deserialize, Serialize};
 
-use super::{READS, TableName};
-use crate::session::control::{ControlError, Session, commas, quote_name};
+use super::{CHECK_QUERY_PREFIX, TableName};
+use crate::session::admin::{AdminSession, AdminSessionError, comma_list, quote_name};
 
 /// Makes `information_schema` list generated invisible primary keys, whatever the server's global setting is.
 const SHOW_GENERATED_KEYS: &str = "SET SESSION time_zone='+00:00' \
@@ -49,7 +49,7 @@ struct KeyColumn {
 struct ScanKey(Vec<KeyColumn>);
 
 impl KeyColumn {
-    fn of_row(row: &Row) -> Option<Self> {
+    fn from_row(row: &Row) -> Option<Self> {
         let kind = match row.text(2)?.as_str() {
             "tinyint" | "smallint" | "mediumint" | "int" | "bigint" | "decimal" | "year" => {
                 Some(LiteralKind::Number)
@@ -75,12 +75,12 @@ impl KeyColumn {
     /// from another node, is not a valid value for this column.
     fn literal(&self, hex: &str) -> Option<String> {
         let byte = |pair: &[u8]| {
-            let digit = |at: usize| char::from(*pair.get(at)?).to_digit(16);
+            let digit = |index: usize| char::from(*pair.get(index)?).to_digit(16);
             u8::try_from(digit(0)? * 16 + digit(1)?).ok()
         };
         let bytes: Vec<u8> = hex.as_bytes().chunks(2).map(byte).collect::<Option<_>>()?;
-        let digits_and = |signs: &[u8]| {
-            let is_allowed = |byte: &u8| byte.is_ascii_digit() || signs.contains(byte);
+        let digits_and = |symbols: &[u8]| {
+            let is_allowed = |byte: &u8| byte.is_ascii_digit() || symbols.contains(byte);
             let is_valid = bytes.iter().all(is_allowed) && !bytes.is_empty();
             is_valid.then(|| String::from_utf8_lossy(&bytes))
         };
@@ -142,7 +142,7 @@ impl ScanKey {
     }
 }
 
-impl Session {
+impl AdminSession {
     /// Returns the range of about `rows` rows that follows the bound `after`, or `None` if the
     /// table has no usable key. If the key has changed since `after` was read, the range starts at
     /// the beginning of the table.
@@ -154,9 +154,9 @@ impl Session {
         table: &TableName,
         after: &[String],
         rows: u64,
-    ) -> Result<Option<KeyRange>, ControlError> {
-        let what = "find the end of a key range";
-        self.run(what, SHOW_GENERATED_KEYS).await?;
+    ) -> Result<Option<KeyRange>, AdminSessionError> {
+        let action = "find the end of a key range";
+        self.run(action, SHOW_GENERATED_KEYS).await?;
         let Some(key) = self.scan_key(table).await? else {
             return Ok(None);
         };
@@ -169,21 +169,22 @@ impl Session {
         }
         let names = || key.0.iter().map(|column| quote_name(&column.name));
         let sql = format!(
-            "{READS} {} FROM {}{} ORDER BY {} LIMIT {}, 1",
-            commas(names().map(|name| format!("HEX(CAST({name} AS BINARY))"))),
+            "{CHECK_QUERY_PREFIX} {} FROM {}{} ORDER BY {} LIMIT {}, 1",
+            comma_list(names().map(|name| format!("HEX(CAST({name} AS BINARY))"))),
             table.quoted(),
-            key.filter(&range).ok_or(ControlError::Answer { what })?,
-            commas(names()),
+            key.filter(&range)
+                .ok_or(AdminSessionError::UnexpectedResponse { action })?,
+            comma_list(names()),
             rows.saturating_sub(1)
         );
-        if let Some(row) = self.run(what, &sql).await?.rows.first() {
-            let values: Option<_> = (0..key.0.len()).map(|at| row.text(at)).collect();
-            range.up_to = values.ok_or(ControlError::Answer { what })?;
+        if let Some(row) = self.run(action, &sql).await?.rows.first() {
+            let values: Option<_> = (0..key.0.len()).map(|index| row.text(index)).collect();
+            range.up_to = values.ok_or(AdminSessionError::UnexpectedResponse { action })?;
         }
         Ok(Some(range))
     }
 
-    /// Like [`Session::checksum_table`], for the rows in `range`. Returns `None` if the range belongs to another key.
+    /// Like [`AdminSession::checksum_table`], for the rows in `range`. Returns `None` if the range belongs to another key.
     ///
     /// # Errors
     /// If the server rejects the query, or does not respond.
@@ -191,7 +192,7 @@ impl Session {
         &mut self,
         table: &TableName,
         range: &KeyRange,
-    ) -> Result<Option<String>, ControlError> {
+    ) -> Result<Option<String>, AdminSessionError> {
         self.run("read a key range", SHOW_GENERATED_KEYS).await?;
         let filter = match *range == KeyRange::default() {
             true => Some(String::new()),
@@ -206,7 +207,7 @@ impl Session {
         }
     }
 
-    async fn scan_key(&mut self, table: &TableName) -> Result<Option<ScanKey>, ControlError> {
+    async fn scan_key(&mut self, table: &TableName) -> Result<Option<ScanKey>, AdminSessionError> {
         let (schema, name) = table.literals();
         let sql = format!(
             "SELECT s.INDEX_NAME, s.COLUMN_NAME, c.DATA_TYPE, c.CHARACTER_SET_NAME, c.COLLATION_NAME, s.SUB_PART, \
@@ -215,8 +216,8 @@ impl Session {
              WHERE s.TABLE_SCHEMA = {schema} AND s.TABLE_NAME = {name} AND s.NON_UNIQUE = 0 AND s.IS_VISIBLE = 'YES' \
              ORDER BY s.INDEX_NAME <> 'PRIMARY', s.INDEX_NAME, s.SEQ_IN_INDEX"
         );
-        let what = "read the primary key of a table";
-        let columns: Vec<_> = self.list(what, &sql, KeyColumn::of_row).await?;
+        let action = "read the primary key of a table";
+        let columns: Vec<_> = self.collect_rows(action, &sql, KeyColumn::from_row).await?;
         Ok(ScanKey::choose(&columns))
     }
 }

@@ -6,29 +6,29 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use super::*;
 
 /// Serves the probes of a replica that lags by one second and can route writes to a primary.
-async fn replica() -> (Endpoint, tokio::task::JoinHandle<()>) {
-    let at = "127.0.0.1:0".parse().unwrap();
-    let listener = TokioNet.listen(&at).await.unwrap();
+async fn serve_replica() -> (Endpoint, tokio::task::JoinHandle<()>) {
+    let endpoint = "127.0.0.1:0".parse().unwrap();
+    let listener = TokioNet.listen(&endpoint).await.unwrap();
     let local = listener.local.clone();
-    let judge = |question| match question {
-        Question::Primary => false,
-        Question::Replica { max_lag } => max_lag.is_none_or(|max| max >= Duration::from_secs(1)),
-        Question::ReadWrite | Question::ReadOnly => true,
+    let handler = |probe| match probe {
+        HealthProbe::Primary => false,
+        HealthProbe::Replica { max_lag } => max_lag.is_none_or(|max| max >= Duration::from_secs(1)),
+        HealthProbe::ReadWrite | HealthProbe::ReadOnly => true,
     };
-    (local, tokio::spawn(serve(listener, Arc::new(judge))))
+    (local, tokio::spawn(serve(listener, Arc::new(handler))))
 }
 
-async fn ask(at: &Endpoint, request: &str) -> String {
-    let mut io = TokioNet.connect(at).await.unwrap();
+async fn send_request(endpoint: &Endpoint, request: &str) -> String {
+    let mut io = TokioNet.connect(endpoint).await.unwrap();
     io.write_all(request.as_bytes()).await.unwrap();
-    let mut answer = String::new();
-    io.read_to_string(&mut answer).await.unwrap();
-    answer
+    let mut response = String::new();
+    io.read_to_string(&mut response).await.unwrap();
+    response
 }
 
 #[tokio::test]
-async fn balancers_get_yes_or_no_by_every_method_that_they_use() {
-    let (at, _served) = replica().await;
+async fn responds_to_get_head_and_options() {
+    let (endpoint, _served) = serve_replica().await;
     for (request, code, text) in [
         // HAProxy's default check uses OPTIONS and HTTP/1.0.
         ("OPTIONS /read-write HTTP/1.0", "200", "yes\n"),
@@ -39,45 +39,54 @@ async fn balancers_get_yes_or_no_by_every_method_that_they_use() {
         ("GET /replica?max-lag=2s HTTP/1.0", "200", "yes\n"),
         ("GET /replica?max-lag=500ms HTTP/1.0", "503", "no\n"),
     ] {
-        let answer = ask(&at, &format!("{request}\r\n\r\n")).await;
-        let (head, body) = answer.split_once("\r\n\r\n").expect("response has a header section");
-        assert_eq!(head.split(' ').nth(1), Some(code), "{request}: {answer}");
-        assert_eq!(body, text, "{request}: {answer}");
+        let response = send_request(&endpoint, &format!("{request}\r\n\r\n")).await;
+        let (head, body) = response
+            .split_once("\r\n\r\n")
+            .expect("response has a header section");
+        assert_eq!(head.split(' ').nth(1), Some(code), "{request}: {response}");
+        assert_eq!(body, text, "{request}: {response}");
     }
 }
 
 #[tokio::test]
-async fn a_wrong_question_is_told_the_right_one() {
-    let (at, _served) = replica().await;
+async fn invalid_request_gets_usage_hint() {
+    let (endpoint, _served) = serve_replica().await;
     for (request, code, text) in [
         ("GET / HTTP/1.0", " 404 ", "/read-write"),
         ("GET /replica?max-lag=soon HTTP/1.0", " 400 ", "max-lag=2s"),
         ("POST /primary HTTP/1.0", " 405 ", "GET, HEAD or OPTIONS"),
         ("no HTTP at all", " 400 ", ""),
     ] {
-        let answer = ask(&at, &format!("{request}\r\n\r\n")).await;
-        assert!(answer.contains(code) && answer.contains(text), "{answer}");
+        let response = send_request(&endpoint, &format!("{request}\r\n\r\n")).await;
+        assert!(
+            response.contains(code) && response.contains(text),
+            "{response}"
+        );
     }
 }
 
 #[tokio::test]
-async fn silent_clients_keep_nobody_out() {
-    let (at, _served) = replica().await;
-    let mut silent = Vec::new();
+async fn idle_clients_do_not_block_probes() {
+    let (endpoint, _served) = serve_replica().await;
+    let mut idle = Vec::new();
     for _ in 0..4 * CONNECTIONS_MAX {
-        silent.push(TokioNet.connect(&at).await.unwrap());
+        idle.push(TokioNet.connect(&endpoint).await.unwrap());
     }
     // This client starts a request and never completes it.
-    silent[4 * CONNECTIONS_MAX - 1]
+    idle[4 * CONNECTIONS_MAX - 1]
         .write_all(b"GET /primary HTTP/1.1\r\nA: b\r\n")
         .await
         .unwrap();
-    let asked = ask(&at, "GET /read-write HTTP/1.0\r\n\r\n");
-    let answer = timeout(Duration::from_secs(1), asked).await;
-    assert!(answer.expect("response arrives within a second").contains(" 200 "));
+    let pending = send_request(&endpoint, "GET /read-write HTTP/1.0\r\n\r\n");
+    let response = timeout(Duration::from_secs(1), pending).await;
+    assert!(
+        response
+            .expect("response arrives within a second")
+            .contains(" 200 ")
+    );
     // The oldest connections were evicted, and the others time out.
-    for io in &mut silent {
-        let end = timeout(2 * CONNECTION_MAX, io.read(&mut [0; 512])).await;
-        end.expect("idle connection is closed").ok();
+    for io in &mut idle {
+        let closed = timeout(2 * CONNECTION_TIMEOUT, io.read(&mut [0; 512])).await;
+        closed.expect("idle connection is closed").ok();
     }
 }

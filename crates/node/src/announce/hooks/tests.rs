@@ -7,8 +7,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use super::*;
 use crate::testing::epoch;
 
-fn change(old: Option<u64>) -> Change {
-    Change {
+fn change(old: Option<u64>) -> PrimaryChangeEvent {
+    PrimaryChangeEvent {
         event: "primary_changed",
         cluster: "shop; $(false)".to_owned(),
         old_primary: old,
@@ -17,58 +17,65 @@ fn change(old: Option<u64>) -> Change {
     }
 }
 
-fn hooks(command: &[&str]) -> Hooks {
-    Hooks {
-        on_primary_change: Some(command.iter().map(|word| (*word).to_owned()).collect()),
-        ..Hooks::default()
+fn hooks(command: &[&str]) -> HooksConfig {
+    HooksConfig {
+        on_primary_change: Some(command.iter().map(|arg| (*arg).to_owned()).collect()),
+        ..HooksConfig::default()
     }
 }
 
 #[test]
-fn only_another_primary_is_news() {
+fn notifies_only_when_primary_changes() {
     let epoch = |index| epoch(1, 1, index);
     let (one, two, three) = (NodeId(1), NodeId(2), NodeId(3));
-    let mut history = History::new(one);
+    let mut tracker = PrimaryTracker::new(one);
     // A process that has just started cannot know whether its predecessor notified the hooks.
-    history.note(one);
-    assert_eq!(history.open(epoch(1)), Some((epoch(1), None)));
-    history.note(one);
-    assert_eq!(history.open(epoch(2)), None, "this node was already the primary");
-    history.note(two);
-    history.note(three);
-    history.note(one);
+    tracker.record_primary(one);
+    assert_eq!(tracker.on_gate_opened(epoch(1)), Some((epoch(1), None)));
+    tracker.record_primary(one);
+    assert_eq!(
+        tracker.on_gate_opened(epoch(2)),
+        None,
+        "this node was already the primary"
+    );
+    tracker.record_primary(two);
+    tracker.record_primary(three);
+    tracker.record_primary(one);
     // An epoch of this node whose gate never opened does not count as a change.
-    history.note(one);
-    assert_eq!(history.open(epoch(6)), Some((epoch(6), Some(three))));
-    assert_eq!(history.open(epoch(7)), None);
+    tracker.record_primary(one);
+    assert_eq!(
+        tracker.on_gate_opened(epoch(6)),
+        Some((epoch(6), Some(three)))
+    );
+    assert_eq!(tracker.on_gate_opened(epoch(7)), None);
 }
 
 #[tokio::test]
-async fn a_command_gets_each_change_once_in_order_and_as_text() {
-    let folder = tempfile::tempdir().unwrap();
-    let out = folder.path().join("out");
+async fn command_receives_events_in_order_unexpanded() {
+    let dir = tempfile::tempdir().unwrap();
+    let out = dir.path().join("out");
     let script = "echo \"$QUORATE_CLUSTER|$QUORATE_OLD_PRIMARY|$QUORATE_NEW_PRIMARY|$QUORATE_EPOCH\" >> \
                   \"$1\"";
     let hooks = hooks(&["sh", "-c", script, "hook", out.to_str().unwrap()]);
-    let (to_tell, changes) = mpsc::channel(WAITING_MAX);
+    let (sender, changes) = mpsc::channel(EVENT_QUEUE_CAPACITY);
     for old in [None, Some(1), Some(3)] {
-        to_tell.try_send(change(old)).unwrap();
+        sender.try_send(change(old)).unwrap();
     }
-    drop(to_tell);
-    tell(hooks, TokioNet, changes).await;
+    drop(sender);
+    deliver_events(hooks, TokioNet, changes).await;
     let text = std::fs::read_to_string(out).unwrap();
     let line = |old: &str| format!("shop; $(false)|{old}|2|4-17\n");
     assert_eq!(text, [line(""), line("1"), line("3")].concat());
 }
 
 #[tokio::test]
-async fn a_command_that_hangs_ends_with_all_that_it_started() {
-    let folder = tempfile::tempdir().unwrap();
-    let pid = folder.path().join("pid");
+async fn timeout_kills_command_and_its_children() {
+    let dir = tempfile::tempdir().unwrap();
+    let pid = dir.path().join("pid");
     // The shell waits for its child, which would survive if only the shell were killed.
     let script = "sleep 600 & echo $! > \"$1\"; wait";
-    let words = ["sh", "-c", script, "hook", pid.to_str().unwrap()].map(str::to_owned);
-    let error = run(&words, &change(None), Duration::from_secs(1)).await;
+    let args = ["sh", "-c", script, "hook", pid.to_str().unwrap()].map(str::to_owned);
+    let error = run_command(&args, &change(None), Duration::from_secs(1)).await;
     let error = error.unwrap_err().to_string();
     assert!(error.contains("hooks.timeout_s"), "{error}");
     let pid = std::fs::read_to_string(pid).unwrap();
@@ -77,33 +84,37 @@ async fn a_command_that_hangs_ends_with_all_that_it_started() {
     // The process is either gone or a zombie, because a container may have no init process to reap
     // it.
     while std::fs::read_to_string(&state).is_ok_and(|stat| !stat.contains(") Z ")) {
-        assert!(tokio::time::Instant::now() < deadline, "{state} still exists");
+        assert!(
+            tokio::time::Instant::now() < deadline,
+            "{state} still exists"
+        );
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
 
 #[tokio::test]
-async fn a_command_that_fails_or_is_missing_is_no_success() {
-    for (command, why) in [
+async fn failing_or_missing_command_is_error() {
+    for (command, expected) in [
         ("false", "exit status: 1"),
         ("/nowhere/told", "No such file"),
     ] {
-        let told = run(&[command.to_owned()], &change(None), Duration::from_secs(9)).await;
-        let error = told.unwrap_err().to_string();
-        assert!(error.contains(why), "{error}");
+        let result =
+            run_command(&[command.to_owned()], &change(None), Duration::from_secs(9)).await;
+        let error = result.unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
     }
 }
 
 #[tokio::test]
-async fn an_address_gets_json_and_a_refusal_is_a_failure() {
+async fn webhook_posts_json_and_fails_on_error_status() {
     let listener = TokioNet.listen(&"127.0.0.1:0".parse().unwrap()).await;
     let mut listener = listener.unwrap();
-    let to: Uri = format!("http://{}/hook?a=b", listener.local)
+    let url: Uri = format!("http://{}/hook?a=b", listener.local)
         .parse()
         .unwrap();
-    let mut exchange = async |answer: &str| {
+    let mut exchange = async |response: &str| {
         let sent = change(Some(1));
-        let post = post(&TokioNet, &to, &sent);
+        let post = post_webhook(&TokioNet, &url, &sent);
         let serve = async {
             let mut io = listener.incoming.next().await.unwrap().unwrap();
             let mut request = String::new();
@@ -113,13 +124,13 @@ async fn an_address_gets_json_and_a_refusal_is_a_failure() {
                 assert!(read > 0, "{request}");
                 request.push_str(std::str::from_utf8(&bytes[..read]).unwrap());
             }
-            io.write_all(answer.as_bytes()).await.unwrap();
+            io.write_all(response.as_bytes()).await.unwrap();
             request
         };
         tokio::join!(post, serve)
     };
-    let (told, request) = exchange("HTTP/1.1 204 No Content\r\n\r\n").await;
-    told.unwrap();
+    let (result, request) = exchange("HTTP/1.1 204 No Content\r\n\r\n").await;
+    result.unwrap();
     assert!(
         request.starts_with("POST /hook?a=b HTTP/1.1\r\n"),
         "{request}"
@@ -129,6 +140,6 @@ async fn an_address_gets_json_and_a_refusal_is_a_failure() {
         body,
         r#"{"event":"primary_changed","cluster":"shop; $(false)","old_primary":1,"new_primary":2,"epoch":"4-17"}"#
     );
-    let (told, _) = exchange("HTTP/1.1 500 Oh\r\ncontent-length: 0\r\n\r\n").await;
-    assert!(told.unwrap_err().to_string().contains("500"));
+    let (result, _) = exchange("HTTP/1.1 500 Oh\r\ncontent-length: 0\r\n\r\n").await;
+    assert!(result.unwrap_err().to_string().contains("500"));
 }

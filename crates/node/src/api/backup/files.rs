@@ -11,42 +11,42 @@ use quorate_wire::v1::{CopiedFile, CopyDataReply};
 use tokio::sync::mpsc;
 use tonic::Status;
 
-use super::copy::Copied;
+use super::copy::BackupStreamItem;
 
 /// Maximum number of file bytes in one message.
-const PIECE_BYTES: usize = 256 << 10;
+const CHUNK_BYTES: usize = 256 << 10;
 /// Disk space that a backup must leave free, because mysqld and the Raft log keep writing while the
 /// temporary copy exists.
-const SPARE_BYTES: u64 = 256 << 20;
+const RESERVED_DISK_BYTES: u64 = 256 << 20;
 
 /// The subdirectories and files below a directory, with paths relative to it and file sizes in
 /// bytes.
 #[derive(Debug, Default)]
-pub(super) struct Listing {
-    pub(super) folders: Vec<String>,
+pub(super) struct DirListing {
+    pub(super) dirs: Vec<String>,
     pub(super) files: Vec<(String, u64)>,
 }
 
-impl Listing {
+impl DirListing {
     pub(super) fn read(root: &Path) -> io::Result<Self> {
         let mut listing = Self::default();
-        let mut open = vec![PathBuf::new()];
-        while let Some(folder) = open.pop() {
-            for entry in std::fs::read_dir(root.join(&folder))? {
+        let mut pending = vec![PathBuf::new()];
+        while let Some(dir) = pending.pop() {
+            for entry in std::fs::read_dir(root.join(&dir))? {
                 let entry = entry?;
-                let path = folder.join(entry.file_name());
+                let path = dir.join(entry.file_name());
                 let name = path.to_str().ok_or(io::ErrorKind::InvalidFilename)?;
                 let kind = entry.file_type()?;
                 if kind.is_dir() {
-                    listing.folders.push(name.to_owned());
-                    open.push(path);
+                    listing.dirs.push(name.to_owned());
+                    pending.push(path);
                 } else if kind.is_file() {
                     let bytes = entry.metadata()?.len();
                     listing.files.push((name.to_owned(), bytes));
                 }
             }
         }
-        listing.folders.sort();
+        listing.dirs.sort();
         listing.files.sort();
         Ok(listing)
     }
@@ -58,8 +58,9 @@ impl Listing {
 
 /// Checks that the file system has room for a copy of the data directory `data`. The error states
 /// the required and the available space.
-pub(super) fn need_room(data: &Path) -> Result<(), Status> {
-    let read = Listing::read(data).map_err(|error| failed("read the data directory", &error))?;
+pub(super) fn check_free_space(data: &Path) -> Result<(), Status> {
+    let listing = DirListing::read(data)
+        .map_err(|error| internal_error("read the data directory", &error))?;
     let is_copied = |name: &str| {
         let file = name.rsplit('/').next().unwrap_or(name);
         file.ends_with(".ibd")
@@ -67,58 +68,62 @@ pub(super) fn need_room(data: &Path) -> Result<(), Status> {
                 .iter()
                 .any(|start| file.starts_with(start))
     };
-    let copied = read.files.iter().filter(|(name, _)| is_copied(name));
-    let wanted = copied.map(|(_, bytes)| bytes).sum::<u64>() + SPARE_BYTES;
-    let free = free_bytes(data).map_err(|error| failed("determine the free disk space", &error))?;
-    match free >= wanted {
+    let copied = listing.files.iter().filter(|(name, _)| is_copied(name));
+    let required = copied.map(|(_, bytes)| bytes).sum::<u64>() + RESERVED_DISK_BYTES;
+    let free = free_bytes(data)
+        .map_err(|error| internal_error("determine the free disk space", &error))?;
+    match free >= required {
         true => Ok(()),
         false => Err(Status::failed_precondition(format!(
             "the backup needs {} MiB next to the data directory, but only {} MiB are free: free up \
              disk space, or take the backup from another node",
-            wanted >> 20,
+            required >> 20,
             free >> 20
         ))),
     }
 }
 
 /// Sends one message to the client. Blocks while the response channel is full.
-pub(super) fn say(replies: &mpsc::Sender<Copied>, reply: Reply) -> Result<(), Status> {
+pub(super) fn send_reply(
+    replies: &mpsc::Sender<BackupStreamItem>,
+    reply: Reply,
+) -> Result<(), Status> {
     let reply = CopyDataReply { reply: Some(reply) };
-    let gone = |_| Status::cancelled("the backup client disconnected");
-    replies.blocking_send(Ok(reply)).map_err(gone)
+    let disconnected = |_| Status::cancelled("the backup client disconnected");
+    replies.blocking_send(Ok(reply)).map_err(disconnected)
 }
 
 /// Sends each file as a header, data chunks and a CRC32. Blocks while the response channel is full.
-pub(super) fn send(
+pub(super) fn send_files(
     root: &Path,
     files: &[(String, u64)],
-    replies: &mpsc::Sender<Copied>,
+    replies: &mpsc::Sender<BackupStreamItem>,
 ) -> Result<(), Status> {
-    let send = |reply| say(replies, reply);
+    let send = |reply| send_reply(replies, reply);
     for (path, bytes) in files {
         send(Reply::File(CopiedFile {
             path: path.clone(),
             bytes: *bytes,
         }))?;
-        let read = |error| failed(&format!("read {path}"), &error);
+        let read = |error| internal_error(&format!("read {path}"), &error);
         let mut file = File::open(root.join(path)).map_err(read)?;
         let mut crc32 = crc32fast::Hasher::new();
         loop {
-            let mut piece = Vec::with_capacity(PIECE_BYTES);
-            let len = (&mut file).take(PIECE_BYTES as u64).read_to_end(&mut piece);
+            let mut chunk = Vec::with_capacity(CHUNK_BYTES);
+            let len = (&mut file).take(CHUNK_BYTES as u64).read_to_end(&mut chunk);
             if len.map_err(read)? == 0 {
                 break;
             }
-            crc32.update(&piece);
-            send(Reply::Data(Bytes::from(piece)))?;
+            crc32.update(&chunk);
+            send(Reply::Data(Bytes::from(chunk)))?;
         }
         send(Reply::FileCrc32(crc32.finalize()))?;
     }
     Ok(())
 }
 
-fn failed(what: &str, error: &io::Error) -> Status {
-    Status::internal(format!("failed to {what}: {error}"))
+fn internal_error(action: &str, error: &io::Error) -> Status {
+    Status::internal(format!("failed to {action}: {error}"))
 }
 
 #[cfg(test)]
@@ -126,18 +131,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_file_is_sent_whole_with_its_checksum() {
+    fn sends_complete_files_with_checksums() {
         let root = tempfile::tempdir().unwrap();
-        let large: Vec<u8> = (0..PIECE_BYTES + 5).map(|i| i as u8).collect();
+        let large: Vec<u8> = (0..CHUNK_BYTES + 5).map(|i| i as u8).collect();
         std::fs::create_dir_all(root.path().join("app/empty")).unwrap();
         std::fs::write(root.path().join("app/t.ibd"), &large).unwrap();
         std::fs::write(root.path().join("ibdata1"), "").unwrap();
-        let listing = Listing::read(root.path()).unwrap();
-        assert_eq!(listing.folders, ["app", "app/empty"]);
+        let listing = DirListing::read(root.path()).unwrap();
+        assert_eq!(listing.dirs, ["app", "app/empty"]);
         assert_eq!(listing.bytes(), large.len() as u64);
 
         let (replies, mut receiver) = mpsc::channel(100);
-        send(root.path(), &listing.files, &replies).unwrap();
+        send_files(root.path(), &listing.files, &replies).unwrap();
         drop(replies);
         let mut files = Vec::new();
         while let Some(reply) = receiver.blocking_recv() {

@@ -3,76 +3,82 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use quorate_mysqld::{Beside, CloneProgress, Host, Session, Signal};
+use quorate_mysqld::{AdminSession, CloneProgress, Host, SiblingDir, Signal};
 use quorate_net::{Endpoint, Net};
-use quorate_proxy::CloneWay;
-use quorate_types::{NodeId, chain};
+use quorate_proxy::CloneTunnel;
+use quorate_types::{NodeId, error_chain};
 use tokio::time::{Instant, timeout};
 
-use super::donor::Donor;
-use super::hidden::Hidden;
-use super::progress::Progress;
-use crate::jobs::{JobError, Jobs};
-use crate::leader::clone_permits::Granted;
+use super::donor::DonorState;
+use super::isolated_server::IsolatedServer;
+use super::progress::CloneProgressCounter;
+use crate::jobs::{JobError, JobRunner};
+use crate::leader::clone_permits::GrantedPermit;
 use crate::lock::lock;
 
-const PROGRESS_LOOK: Duration = Duration::from_millis(500);
+const PROGRESS_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The copy fails if the donor's gate is unreachable and no data has arrived for this long.
-const UNREACHABLE_MAX: Duration = Duration::from_secs(5);
+const DONOR_UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(5);
 
-impl<N: Net, H: Host> Jobs<N, H> {
+impl<N: Net, H: Host> JobRunner<N, H> {
     /// Runs `CLONE` on a scratch mysqld, which connects to the donor through the donor's gate.
     /// Returns the donor's state before and after the copy.
-    pub(super) async fn copy(
+    pub(super) async fn copy_from_donor(
         &self,
         host: &H,
-        hidden: &Hidden<N>,
-        permit: Granted,
-        progress: &Progress,
-    ) -> Result<[Donor; 2], JobError> {
-        self.doing("starting a temporary mysqld for the clone");
-        let scratch = host.beside(Beside::Scratch);
-        scratch.plant().await?;
-        let process = hidden.start(&scratch).await?;
-        let mut session = hidden.logins.root(&hidden.net).await?;
-        let mut watching = hidden.logins.root(&hidden.net).await?;
-        let anywhere = Endpoint::Tcp("127.0.0.1:0".to_owned());
-        let listener = hidden.net.listen(&anywhere).await;
-        let listener = listener.map_err(|error| JobError::Failed(chain(&error)))?;
+        isolated: &IsolatedServer<N>,
+        permit: GrantedPermit,
+        progress: &CloneProgressCounter,
+    ) -> Result<[DonorState; 2], JobError> {
+        self.set_progress("starting a temporary mysqld for the clone");
+        let scratch = host.sibling(SiblingDir::Scratch);
+        scratch.create_datadir().await?;
+        let process = isolated.start(&scratch).await?;
+        let mut session = isolated.connector.root_session(&isolated.net).await?;
+        let mut progress_session = isolated.connector.root_session(&isolated.net).await?;
+        let any_port = Endpoint::Tcp("127.0.0.1:0".to_owned());
+        let listener = isolated.net.listen(&any_port).await;
+        let listener = listener.map_err(|error| JobError::Failed(error_chain(&error)))?;
         let port = listener.local.port().unwrap_or_default();
-        let way = CloneWay {
-            net: hidden.net.clone(),
+        let tunnel = CloneTunnel {
+            net: isolated.net.clone(),
             tls: self.context.tls.clone(),
             cluster: self.context.cluster,
             recipient: self.context.node(),
             donor: permit.donor,
-            gate: self.context.book.gate(permit.donor),
-            received: progress.counter(),
+            gate: self.context.address_book.gate(permit.donor),
+            received: progress.byte_counter(),
             failure: Arc::default(),
         };
-        let failure = way.failure.clone();
-        self.doing(&format!("cloning from node {}", permit.donor));
-        progress.wait_for_donor(true);
-        let (password, folder) = (&self.context.secrets.clone, host.beside(Beside::Cloned));
+        let failure = tunnel.failure.clone();
+        self.set_progress(&format!("cloning from node {}", permit.donor));
+        progress.set_waiting_for_donor(true);
+        let (password, target) = (
+            &self.context.secrets.clone,
+            host.sibling(SiblingDir::Cloned),
+        );
         let copy = async {
-            let before = Donor::ask(&hidden.net, port, password).await?;
-            let folder = folder.data_folder();
-            session.clone_into(port, password, folder).await?;
-            Ok([before, Donor::ask(&hidden.net, port, password).await?])
+            let before = DonorState::query(&isolated.net, port, password).await?;
+            let target = target.datadir();
+            session.clone_into(port, password, target).await?;
+            Ok([
+                before,
+                DonorState::query(&isolated.net, port, password).await?,
+            ])
         };
         let copied = tokio::select! {
             biased;
             copied = copy => copied,
-            why = self.watch_copy(&mut watching, permit.donor, progress, &failure) => Err(why),
-            () = way.run(listener) => Err(JobError::Failed("the tunnel to the donor was closed".to_owned())),
+            reason = self.watch_copy(&mut progress_session, permit.donor, progress, &failure) => Err(reason),
+            () = tunnel.run(listener) => Err(JobError::Failed("the tunnel to the donor was closed".to_owned())),
         };
-        progress.wait_for_donor(false);
+        progress.set_waiting_for_donor(false);
         scratch.signal(&process, Signal::Kill)?;
-        scratch.exited(&process).await;
+        scratch.wait_for_exit(&process).await;
         copied.map_err(|error| {
             // Prefer the tunnel's error, because mysqld only sees a closed connection.
-            let why = lock(&failure).take();
-            why.map_or(error, JobError::Failed)
+            let reason = lock(&failure).take();
+            reason.map_or(error, JobError::Failed)
         })
     }
 
@@ -80,35 +86,35 @@ impl<N: Net, H: Host> Jobs<N, H> {
     /// unreachable.
     async fn watch_copy(
         &self,
-        session: &mut Session,
+        session: &mut AdminSession,
         donor: NodeId,
-        progress: &Progress,
+        progress: &CloneProgressCounter,
         failure: &Mutex<Option<String>>,
     ) -> JobError {
         let (mut received, mut since) = (0, Instant::now());
         loop {
-            tokio::time::sleep(PROGRESS_LOOK).await;
+            tokio::time::sleep(PROGRESS_POLL_INTERVAL).await;
             let now = progress.received_bytes();
             if now != received {
                 (received, since) = (now, Instant::now());
             }
-            let asked = timeout(PROGRESS_LOOK, session.clone_progress()).await;
-            if let Ok(Ok(told)) = asked {
-                progress.wait_for_donor(!told.is_local());
-                let doing = &self.context.latest.doing;
-                doing.send_replace(describe(donor, &told));
+            let response = timeout(PROGRESS_POLL_INTERVAL, session.clone_progress()).await;
+            if let Ok(Ok(clone_progress)) = response {
+                progress.set_waiting_for_donor(!clone_progress.is_syncing_locally());
+                let job_progress = &self.context.shared.job_progress;
+                job_progress.send_replace(format_progress(donor, &clone_progress));
             }
-            let why = lock(failure).clone();
-            if let Some(why) = why
-                && since.elapsed() >= UNREACHABLE_MAX
+            let reason = lock(failure).clone();
+            if let Some(reason) = reason
+                && since.elapsed() >= DONOR_UNREACHABLE_TIMEOUT
             {
-                return JobError::Failed(why);
+                return JobError::Failed(reason);
             }
         }
     }
 }
 
-fn describe(donor: NodeId, progress: &CloneProgress) -> String {
+fn format_progress(donor: NodeId, progress: &CloneProgress) -> String {
     let mib = |bytes: u64| bytes >> 20;
     let CloneProgress {
         stage,
@@ -130,14 +136,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn people_see_how_far_a_clone_is() {
-        let told = CloneProgress {
+    fn formats_clone_progress() {
+        let clone_progress = CloneProgress {
             stage: "FILE COPY".to_owned(),
             copied_bytes: 45 << 20,
             estimated_bytes: 120 << 20,
         };
         assert_eq!(
-            describe(NodeId(2), &told),
+            format_progress(NodeId(2), &clone_progress),
             "cloning from node 2: 45 of 120 MiB file copy"
         );
     }

@@ -5,16 +5,16 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// A counter that keeps increasing while a clone makes progress. It is reported to the Raft leader.
 #[derive(Default)]
-pub(super) struct Progress {
+pub(super) struct CloneProgressCounter {
     received_bytes: Arc<AtomicU64>,
     /// Seconds spent in steps that do not depend on the donor. Those steps have their own timeouts.
-    local: AtomicU64,
+    local_seconds: AtomicU64,
     waits_for_donor: AtomicBool,
 }
 
-impl Progress {
+impl CloneProgressCounter {
     /// Returns the counter to which the tunnel adds the bytes received from the donor.
-    pub(super) fn counter(&self) -> Arc<AtomicU64> {
+    pub(super) fn byte_counter(&self) -> Arc<AtomicU64> {
         self.received_bytes.clone()
     }
 
@@ -22,17 +22,17 @@ impl Progress {
         self.received_bytes.load(Ordering::Relaxed)
     }
 
-    pub(super) fn wait_for_donor(&self, waits: bool) {
+    pub(super) fn set_waiting_for_donor(&self, waits: bool) {
         self.waits_for_donor.store(waits, Ordering::Relaxed);
     }
 
     /// Returns the current value, which advances by one per call unless the clone is waiting for
     /// the donor. Must be called once per second.
-    pub(super) fn number(&self) -> u64 {
+    pub(super) fn tick(&self) -> u64 {
         if !self.waits_for_donor.load(Ordering::Relaxed) {
-            self.local.fetch_add(1, Ordering::Relaxed);
+            self.local_seconds.fetch_add(1, Ordering::Relaxed);
         }
-        self.received_bytes() + self.local.load(Ordering::Relaxed)
+        self.received_bytes() + self.local_seconds.load(Ordering::Relaxed)
     }
 }
 
@@ -41,13 +41,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn progress_changes_by_itself_only_while_no_donor_is_waited_for() {
-        let progress = Progress::default();
-        assert!(progress.number() < progress.number());
-        progress.wait_for_donor(true);
-        let before = progress.number();
-        assert_eq!(progress.number(), before);
-        progress.counter().fetch_add(1, Ordering::Relaxed);
-        assert!(progress.number() > before);
+    fn advances_with_time_unless_waiting_for_donor() {
+        let progress = CloneProgressCounter::default();
+        assert!(progress.tick() < progress.tick());
+        progress.set_waiting_for_donor(true);
+        let before = progress.tick();
+        assert_eq!(progress.tick(), before);
+        progress.byte_counter().fetch_add(1, Ordering::Relaxed);
+        assert!(progress.tick() > before);
     }
 }

@@ -3,20 +3,20 @@
 use super::*;
 use crate::testing::set;
 
-fn judged(condition: ServerCondition, executed: &str) -> Result<Judgement, String> {
-    Ok(Judgement {
+fn assessed(condition: ServerCondition, executed: &str) -> Result<ServerAssessment, String> {
+    Ok(ServerAssessment {
         condition,
-        why: "the reason".to_owned(),
+        reason: "the reason".to_owned(),
         executed: Some(set(executed)),
-        unfit: None,
+        obstacle: None,
         is_being_forced: false,
     })
 }
 
 /// Returns three servers that each have one errant transaction. Transactions 1 to 10 are accepted,
 /// and the third server is missing the last of them.
-fn answers() -> Answers {
-    let must_clone = |executed| judged(ServerCondition::MustClone, executed);
+fn assessments() -> ServerAssessments {
+    let must_clone = |executed| assessed(ServerCondition::MustClone, executed);
     [
         (NodeId(1), must_clone("1-10:101")),
         (NodeId(2), must_clone("1-10:102")),
@@ -25,29 +25,29 @@ fn answers() -> Answers {
     .into()
 }
 
-fn decided(chosen: u64, answers: &Answers) -> Result<Plan, String> {
-    decide(NodeId(chosen), false, &set("1-10"), answers)
+fn plan_for(chosen: u64, assessments: &ServerAssessments) -> Result<AcceptancePlan, String> {
+    plan_acceptance(NodeId(chosen), false, &set("1-10"), assessments)
 }
 
 #[track_caller]
-fn is_refused(chosen: u64, answers: &Answers, reason: &str) {
-    let why = decided(chosen, answers).unwrap_err();
-    assert!(why.contains(reason), "{why}");
+fn assert_refused(chosen: u64, assessments: &ServerAssessments, reason: &str) {
+    let text = plan_for(chosen, assessments).unwrap_err();
+    assert!(text.contains(reason), "{text}");
 }
 
 #[test]
-fn what_becomes_accepted_and_what_is_lost_is_said() {
-    let why = || "the reason".to_owned();
-    let expected = Plan {
+fn plan_lists_accepted_and_lost_transactions() {
+    let text = || "the reason".to_owned();
+    let expected = AcceptancePlan {
         executed: set("1-10:102"),
         errant: set("102"),
         replaced: [
-            (NodeId(1), (why(), Some(set("101")))),
-            (NodeId(3), (why(), Some(set("103")))),
+            (NodeId(1), (text(), Some(set("101")))),
+            (NodeId(3), (text(), Some(set("103")))),
         ]
         .into(),
     };
-    assert_eq!(decided(2, &answers()), Ok(expected.clone()));
+    assert_eq!(plan_for(2, &assessments()), Ok(expected.clone()));
     let reply = expected.reply(String::new());
     assert!(reply.accepted && reply.replaced.len() == 2);
     let errant = GtidSet::try_from_wire(&reply.errant_gtid_set);
@@ -55,94 +55,109 @@ fn what_becomes_accepted_and_what_is_lost_is_said() {
 }
 
 #[test]
-fn nothing_is_accepted_while_a_server_is_left_whatever_is_said() {
-    let mut answers = answers();
-    answers.insert(NodeId(3), judged(ServerCondition::Whole, "1-9"));
-    is_refused(2, &answers, "node 3's server is still usable");
-    let why = decide(NodeId(2), true, &set("1-10"), &answers).unwrap_err();
-    assert!(why.contains("node 3's server is still usable"), "{why}");
-    is_refused(3, &answers, "node 3's server is still usable");
+fn refuses_while_usable_server_exists() {
+    let mut assessments = assessments();
+    assessments.insert(NodeId(3), assessed(ServerCondition::Whole, "1-9"));
+    assert_refused(2, &assessments, "node 3's server is still usable");
+    let text = plan_acceptance(NodeId(2), true, &set("1-10"), &assessments).unwrap_err();
+    assert!(text.contains("node 3's server is still usable"), "{text}");
+    assert_refused(3, &assessments, "node 3's server is still usable");
 }
 
 #[test]
-fn a_server_that_may_turn_out_to_be_whole_is_waited_for_unless_that_is_not_wanted() {
+fn waits_for_undecided_server_unless_overridden() {
     for unknown in [
-        judged(ServerCondition::Repairing, "1-9"),
+        assessed(ServerCondition::Repairing, "1-9"),
         Err("the node is unreachable".to_owned()),
     ] {
-        let mut answers = answers();
-        answers.insert(NodeId(3), unknown.clone());
-        is_refused(2, &answers, "node 3's server may still turn out to be usable");
-        let plan = decide(NodeId(2), true, &set("1-10"), &answers).unwrap();
+        let mut assessments = assessments();
+        assessments.insert(NodeId(3), unknown.clone());
+        assert_refused(
+            2,
+            &assessments,
+            "node 3's server may still turn out to be usable",
+        );
+        let plan = plan_acceptance(NodeId(2), true, &set("1-10"), &assessments).unwrap();
         assert!(plan.replaced.contains_key(&NodeId(3)));
         // The state of the chosen server itself must be known.
-        answers.insert(NodeId(2), unknown);
-        let chosen = answers.get_mut(&NodeId(2)).unwrap();
-        if let Ok(judgement) = chosen {
-            judgement.unfit = Some("the server has another defect".to_owned());
+        assessments.insert(NodeId(2), unknown);
+        let chosen = assessments.get_mut(&NodeId(2)).unwrap();
+        if let Ok(assessment) = chosen {
+            assessment.obstacle = Some("the server has another defect".to_owned());
         }
-        let why = decide(NodeId(2), true, &set("1-10"), &answers).unwrap_err();
-        assert!(why.contains("node 2 cannot be chosen"), "{why}");
+        let text = plan_acceptance(NodeId(2), true, &set("1-10"), &assessments).unwrap_err();
+        assert!(text.contains("node 2 cannot be chosen"), "{text}");
     }
 }
 
 #[test]
-fn a_server_that_lacks_something_accepted_or_has_another_fault_is_not_chosen() {
-    is_refused(3, &answers(), "its server is missing accepted transactions");
-    is_refused(4, &answers(), "node 4 is not a member with a MySQL server");
-    type Spoil = fn(&mut Judgement);
-    let spoil: [(Spoil, &str); 3] = [
+fn refuses_incomplete_or_defective_server() {
+    assert_refused(
+        3,
+        &assessments(),
+        "its server is missing accepted transactions",
+    );
+    assert_refused(
+        4,
+        &assessments(),
+        "node 4 is not a member with a MySQL server",
+    );
+    type Mutation = fn(&mut ServerAssessment);
+    let mutate: [(Mutation, &str); 3] = [
         (
-            |judgement| judgement.unfit = Some("mysqld is not running".to_owned()),
+            |assessment| assessment.obstacle = Some("mysqld is not running".to_owned()),
             "mysqld is not running",
         ),
-        (|judgement| judgement.executed = None, "server is unreachable"),
         (
-            |judgement| judgement.executed = Some(set("1-10")),
+            |assessment| assessment.executed = None,
+            "server is unreachable",
+        ),
+        (
+            |assessment| assessment.executed = Some(set("1-10")),
             "no errant transactions to accept",
         ),
     ];
-    for (spoil, reason) in spoil {
-        let mut answers = answers();
-        spoil(answers.get_mut(&NodeId(2)).unwrap().as_mut().unwrap());
-        is_refused(2, &answers, reason);
+    for (mutate, reason) in mutate {
+        let mut assessments = assessments();
+        mutate(assessments.get_mut(&NodeId(2)).unwrap().as_mut().unwrap());
+        assert_refused(2, &assessments, reason);
     }
 }
 
 #[test]
-fn another_folder_s_answer_and_one_that_is_not_understood_make_nobody_a_choice() {
+fn rejects_wrong_incarnation_and_unknown_condition() {
     let reply = JudgeServerReply {
         incarnation: 7,
         condition: ServerCondition::MustClone.into(),
         ..JudgeServerReply::default()
     };
-    assert!(judgement(reply.clone(), Incarnation(7)).is_ok());
-    assert!(judgement(reply.clone(), Incarnation(8)).is_err());
+    assert!(parse_assessment(reply.clone(), Incarnation(7)).is_ok());
+    assert!(parse_assessment(reply.clone(), Incarnation(8)).is_err());
     let newer = JudgeServerReply {
         condition: 99,
         ..reply
     };
-    let judged = judgement(newer, Incarnation(7)).unwrap();
-    let mut answers = answers();
-    answers.insert(NodeId(3), Ok(judged));
-    let why = decide(NodeId(2), true, &set("1-10"), &answers).unwrap_err();
-    assert!(why.contains("node 3's server is still usable"), "{why}");
+    let assessed = parse_assessment(newer, Incarnation(7)).unwrap();
+    let mut assessments = assessments();
+    assessments.insert(NodeId(3), Ok(assessed));
+    let text = plan_acceptance(NodeId(2), true, &set("1-10"), &assessments).unwrap_err();
+    assert!(text.contains("node 3's server is still usable"), "{text}");
 }
 
 #[test]
-fn a_member_with_an_older_program_would_stop_so_it_is_waited_for() {
+fn requires_apply_level_on_all_members() {
     let member = |incarnation, apply_level| Member {
         incarnation: Incarnation(incarnation),
         apply_level,
         ..Member::default()
     };
     let members = |second| Members::from([(NodeId(1), member(1, 2)), (NodeId(2), second)]);
-    assert!(all_know(&members(member(1, 2)), ACCEPT_ERRANT_LEVEL).is_ok());
-    assert!(all_know(&members(member(1, 1)), ACCEPT_ERRANT_LEVEL).is_err());
-    assert!(all_know(&members(member(0, 0)), ACCEPT_ERRANT_LEVEL).is_ok());
+    assert!(require_apply_level(&members(member(1, 2)), ACCEPT_ERRANT_LEVEL).is_ok());
+    assert!(require_apply_level(&members(member(1, 1)), ACCEPT_ERRANT_LEVEL).is_err());
+    assert!(require_apply_level(&members(member(0, 0)), ACCEPT_ERRANT_LEVEL).is_ok());
     let removed = Member {
         standing: Standing::Removed,
         ..member(1, 1)
     };
-    assert!(all_know(&members(removed), ACCEPT_ERRANT_LEVEL).is_ok());
+    assert!(require_apply_level(&members(removed), ACCEPT_ERRANT_LEVEL).is_ok());
 }

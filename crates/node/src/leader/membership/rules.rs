@@ -6,28 +6,28 @@ use quorate_types::NodeId;
 
 /// The properties of a voter that decide whether a membership change is safe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Voter {
+pub(crate) struct VoterState {
     /// Whether the voter has recently responded to a status request.
-    pub(crate) answers: bool,
+    pub(crate) is_reachable: bool,
     /// Whether the voter has a MySQL server. A witness has none.
     pub(crate) has_data: bool,
     /// Whether the voter's server is a healthy replica or the healthy primary.
-    pub(crate) promotable: bool,
+    pub(crate) is_promotable: bool,
 }
 
-pub(crate) type Voters = BTreeMap<NodeId, Voter>;
+pub(crate) type VoterStates = BTreeMap<NodeId, VoterState>;
 
 /// The reason why a membership change would endanger the quorum or the data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Refusal {
+pub(crate) enum UnsafeChangeError {
     #[error("the last voter cannot be removed")]
     NoVoter,
     #[error(
-        "the change would lose the quorum: only {answering} of {voters} voters would be reachable, \
+        "the change would lose the quorum: only {reachable} of {voters} voters would be reachable, \
          and {needed} are needed"
     )]
     NoQuorum {
-        answering: usize,
+        reachable: usize,
         voters: usize,
         needed: usize,
     },
@@ -47,17 +47,19 @@ pub(crate) enum Refusal {
 /// Checks that a set of voters is safe: a majority is reachable, and enough voters have a server.
 /// If the quorum tolerates f failures, f + 1 voters need a server, because the log is purged of
 /// transactions that f + 1 servers have executed.
-pub(crate) fn judge(after: &Voters) -> Result<(), Refusal> {
+pub(crate) fn check_voters(after: &VoterStates) -> Result<(), UnsafeChangeError> {
     let voters = after.len();
     if voters == 0 {
-        return Err(Refusal::NoVoter);
+        return Err(UnsafeChangeError::NoVoter);
     }
-    let count = |wanted: fn(&Voter) -> bool| after.values().filter(|voter| wanted(voter)).count();
+    let count = |predicate: fn(&VoterState) -> bool| {
+        after.values().filter(|voter| predicate(voter)).count()
+    };
     let needed = voters / 2 + 1;
-    let answering = count(|voter| voter.answers);
-    if answering < needed {
-        return Err(Refusal::NoQuorum {
-            answering,
+    let reachable = count(|voter| voter.is_reachable);
+    if reachable < needed {
+        return Err(UnsafeChangeError::NoQuorum {
+            reachable,
             voters,
             needed,
         });
@@ -65,7 +67,7 @@ pub(crate) fn judge(after: &Voters) -> Result<(), Refusal> {
     let needed = (voters - 1) / 2 + 1;
     let data = count(|voter| voter.has_data);
     if data < needed {
-        return Err(Refusal::TooFewCopies {
+        return Err(UnsafeChangeError::TooFewCopies {
             data,
             voters,
             needed,
@@ -76,27 +78,30 @@ pub(crate) fn judge(after: &Voters) -> Result<(), Refusal> {
 
 /// Checks that the voters that remain after a removal are safe, and that one of them can be the
 /// primary.
-pub(crate) fn judge_removal(after: &Voters) -> Result<(), Refusal> {
-    judge(after)?;
+pub(crate) fn check_removal(after: &VoterStates) -> Result<(), UnsafeChangeError> {
+    check_voters(after)?;
     match after
         .values()
-        .any(|voter| voter.has_data && voter.promotable)
+        .any(|voter| voter.has_data && voter.is_promotable)
     {
         true => Ok(()),
-        false => Err(Refusal::NoServer),
+        false => Err(UnsafeChangeError::NoServer),
     }
 }
 
 /// Checks that the other voters form a quorum without `node`, which has lost its Raft directory.
-pub(crate) fn judge_replacement(before: &Voters, node: NodeId) -> Result<(), Refusal> {
+pub(crate) fn check_replacement(
+    before: &VoterStates,
+    node: NodeId,
+) -> Result<(), UnsafeChangeError> {
     let voters = before.len();
     let needed = voters / 2 + 1;
     let others = before.iter().filter(|(id, _)| **id != node);
-    let answering = others.filter(|(_, voter)| voter.answers).count();
-    match answering >= needed || !before.contains_key(&node) {
+    let reachable = others.filter(|(_, voter)| voter.is_reachable).count();
+    match reachable >= needed || !before.contains_key(&node) {
         true => Ok(()),
-        false => Err(Refusal::NoQuorum {
-            answering,
+        false => Err(UnsafeChangeError::NoQuorum {
+            reachable,
             voters,
             needed,
         }),
@@ -109,51 +114,54 @@ mod tests {
 
     /// Builds one voter per letter: `d` has a server, `w` is a witness, and `s` has a server that
     /// cannot be the primary. A capital letter is an unreachable voter.
-    fn voters(text: &str) -> Voters {
-        let voter = |letter: char| Voter {
-            answers: letter.is_lowercase(),
+    fn voters(text: &str) -> VoterStates {
+        let voter = |letter: char| VoterState {
+            is_reachable: letter.is_lowercase(),
             has_data: !letter.eq_ignore_ascii_case(&'w'),
-            promotable: letter == 'd',
+            is_promotable: letter == 'd',
         };
         (1..).map(NodeId).zip(text.chars().map(voter)).collect()
     }
 
     /// Covers threat R23.
     #[test]
-    fn a_change_that_loses_the_quorum_or_the_copies_is_refused() {
+    fn refuses_loss_of_quorum_or_data_copies() {
         for allowed in [
             "d", "dd", "ddd", "ddw", "dw", "dddd", "dDd", "dddww", "ddDDd",
         ] {
-            assert_eq!(judge(&voters(allowed)), Ok(()), "{allowed}");
+            assert_eq!(check_voters(&voters(allowed)), Ok(()), "{allowed}");
         }
-        assert_eq!(judge(&voters("")), Err(Refusal::NoVoter));
+        assert_eq!(check_voters(&voters("")), Err(UnsafeChangeError::NoVoter));
         for refused in ["dD", "dDD", "ddDD", "D", "DW", "dW"] {
-            let judged = judge(&voters(refused));
-            assert!(matches!(judged, Err(Refusal::NoQuorum { .. })), "{refused}");
+            let result = check_voters(&voters(refused));
+            assert!(
+                matches!(result, Err(UnsafeChangeError::NoQuorum { .. })),
+                "{refused}"
+            );
         }
         for refused in ["w", "dww", "ww", "ddwww"] {
-            let judged = judge(&voters(refused));
-            let few = matches!(judged, Err(Refusal::TooFewCopies { .. }));
-            assert!(few, "{refused}: {judged:?}");
+            let result = check_voters(&voters(refused));
+            let few = matches!(result, Err(UnsafeChangeError::TooFewCopies { .. }));
+            assert!(few, "{refused}: {result:?}");
         }
     }
 
     #[test]
-    fn a_removal_leaves_a_server_that_can_be_primary() {
-        assert_eq!(judge_removal(&voters("ds")), Ok(()));
+    fn removal_must_leave_promotable_server() {
+        assert_eq!(check_removal(&voters("ds")), Ok(()));
         for refused in ["s", "sw", "ssw"] {
-            let judged = judge_removal(&voters(refused));
-            assert_eq!(judged, Err(Refusal::NoServer), "{refused}");
+            let result = check_removal(&voters(refused));
+            assert_eq!(result, Err(UnsafeChangeError::NoServer), "{refused}");
         }
     }
 
     #[test]
-    fn a_member_is_replaced_only_if_the_others_are_a_quorum() {
-        assert_eq!(judge_replacement(&voters("ddd"), NodeId(3)), Ok(()));
-        assert_eq!(judge_replacement(&voters("ddD"), NodeId(3)), Ok(()));
-        assert!(judge_replacement(&voters("dDd"), NodeId(3)).is_err());
-        assert!(judge_replacement(&voters("dd"), NodeId(2)).is_err());
+    fn replacement_requires_quorum_of_other_voters() {
+        assert_eq!(check_replacement(&voters("ddd"), NodeId(3)), Ok(()));
+        assert_eq!(check_replacement(&voters("ddD"), NodeId(3)), Ok(()));
+        assert!(check_replacement(&voters("dDd"), NodeId(3)).is_err());
+        assert!(check_replacement(&voters("dd"), NodeId(2)).is_err());
         // Node 3 is not a voter, so replacing it cannot affect the quorum.
-        assert_eq!(judge_replacement(&voters("dd"), NodeId(3)), Ok(()));
+        assert_eq!(check_replacement(&voters("dd"), NodeId(3)), Ok(()));
     }
 }

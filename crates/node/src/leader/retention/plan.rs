@@ -7,7 +7,7 @@ use quorate_types::{LogIndex, NodeId};
 
 /// Cluster state needed to plan a purge.
 #[derive(Clone, Debug)]
-pub(crate) struct Plan {
+pub(crate) struct PurgePlan {
     pub(crate) voters: usize,
     /// For each voter with a server, the first log entry that the server still needs, or the reason
     /// why the server does not count as a copy. All accepted transactions before that entry are
@@ -17,20 +17,20 @@ pub(crate) struct Plan {
     /// entry would force a needless clone.
     pub(crate) followers: BTreeMap<NodeId, LogIndex>,
     /// Whether the log is so large that the purge no longer waits for lagging replicas.
-    pub(crate) is_pressed: bool,
+    pub(crate) is_under_pressure: bool,
     pub(crate) purged: LogIndex,
     /// The index up to which log entries exceed the size or age limit.
-    pub(crate) wanted: LogIndex,
+    pub(crate) target: LogIndex,
 }
 
 /// The index up to which the log may be purged, and the nodes that prevent purging further.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Verdict {
+pub(crate) struct PurgeDecision {
     pub(crate) upto: LogIndex,
-    pub(crate) held_by: BTreeMap<NodeId, String>,
+    pub(crate) blockers: BTreeMap<NodeId, String>,
 }
 
-impl Plan {
+impl PurgePlan {
     /// Returns how many servers must have executed a transaction before it is purged: one more than
     /// may fail (protocol 3.9). An even number of voters needs one more, if that many have a
     /// server, so that every majority includes a copy.
@@ -42,26 +42,26 @@ impl Plan {
 
     /// Returns the highest log index up to which enough servers have durably executed every
     /// transaction.
-    fn durable(&self) -> LogIndex {
+    fn durable_index(&self) -> LogIndex {
         let mut needs: Vec<LogIndex> = self.copies.values().flatten().copied().collect();
         needs.sort_unstable();
         let needed = self.copies_needed();
         let at = needs.len().checked_sub(needed);
-        at.map_or(LogIndex::ZERO, |at| before(needs[at]))
+        at.map_or(LogIndex::ZERO, |at| index_before(needs[at]))
     }
 
-    pub(crate) fn judge(&self) -> Verdict {
-        let durable = self.durable();
-        let mut upto = self.wanted.min(durable);
-        let mut held_by = BTreeMap::new();
-        if durable < self.wanted {
+    pub(crate) fn decide(&self) -> PurgeDecision {
+        let durable_index = self.durable_index();
+        let mut upto = self.target.min(durable_index);
+        let mut blockers = BTreeMap::new();
+        if durable_index < self.target {
             for (node, needs) in &self.copies {
                 match needs {
-                    Err(why) => {
-                        held_by.insert(*node, why.clone());
+                    Err(reason) => {
+                        blockers.insert(*node, reason.clone());
                     }
-                    Ok(needs) if *needs <= self.wanted => {
-                        held_by.insert(*node, executed(*needs));
+                    Ok(needs) if *needs <= self.target => {
+                        blockers.insert(*node, describe_progress(*needs));
                     }
                     Ok(_) => {}
                 }
@@ -73,22 +73,27 @@ impl Plan {
             .followers
             .iter()
             .filter(|(_, needs)| **needs > self.purged);
-        for (node, needs) in followers.filter(|_| !self.is_pressed) {
-            if *needs <= self.wanted {
-                upto = upto.min(before(*needs));
-                held_by.entry(*node).or_insert_with(|| executed(*needs));
+        for (node, needs) in followers.filter(|_| !self.is_under_pressure) {
+            if *needs <= self.target {
+                upto = upto.min(index_before(*needs));
+                blockers
+                    .entry(*node)
+                    .or_insert_with(|| describe_progress(*needs));
             }
         }
-        Verdict { upto, held_by }
+        PurgeDecision { upto, blockers }
     }
 }
 
-fn before(needs: LogIndex) -> LogIndex {
+fn index_before(needs: LogIndex) -> LogIndex {
     LogIndex(needs.0.saturating_sub(1))
 }
 
-fn executed(needs: LogIndex) -> String {
-    format!("has executed the log only up to index {}", before(needs))
+fn describe_progress(needs: LogIndex) -> String {
+    format!(
+        "has executed the log only up to index {}",
+        index_before(needs)
+    )
 }
 
 #[cfg(test)]
@@ -99,24 +104,24 @@ mod tests {
 
     /// Builds a plan from the first log entry that each voter's server needs. `None` is a server
     /// that is down.
-    fn plan(voters: usize, needs: &[Option<u64>], wanted: u64) -> Plan {
+    fn plan(voters: usize, needs: &[Option<u64>], target: u64) -> PurgePlan {
         let copy = |needs: &Option<u64>| needs.map(LogIndex).ok_or_else(|| "is down".to_owned());
-        Plan {
+        PurgePlan {
             voters,
             copies: (1..).map(NodeId).zip(needs.iter().map(copy)).collect(),
             followers: BTreeMap::new(),
-            is_pressed: false,
+            is_under_pressure: false,
             purged: LogIndex(0),
-            wanted: LogIndex(wanted),
+            target: LogIndex(target),
         }
     }
 
     fn upto(voters: usize, needs: &[Option<u64>]) -> u64 {
-        plan(voters, needs, 100).judge().upto.0
+        plan(voters, needs, 100).decide().upto.0
     }
 
     #[test]
-    fn nothing_goes_that_fewer_servers_have_than_may_fail_and_one_more() {
+    fn purges_only_what_enough_servers_have() {
         // One of three servers may be down or lagging.
         assert_eq!(upto(3, &[Some(200), Some(150), None]), 100);
         assert_eq!(upto(3, &[Some(200), Some(51), Some(31)]), 50);
@@ -138,35 +143,40 @@ mod tests {
     }
 
     #[test]
-    fn who_holds_the_log_is_named_with_the_reason() {
-        let held = plan(3, &[Some(200), Some(51), None], 100).judge().held_by;
+    fn names_blocking_nodes_with_reasons() {
+        let blockers = plan(3, &[Some(200), Some(51), None], 100).decide().blockers;
         let expected = [
-            (NodeId(2), "has executed the log only up to index 50".to_owned()),
+            (
+                NodeId(2),
+                "has executed the log only up to index 50".to_owned(),
+            ),
             (NodeId(3), "is down".to_owned()),
         ];
-        assert_eq!(held, expected.into());
-        let held = plan(3, &[Some(200), Some(101), None], 100).judge().held_by;
-        assert_eq!(held, BTreeMap::new());
+        assert_eq!(blockers, expected.into());
+        let blockers = plan(3, &[Some(200), Some(101), None], 100)
+            .decide()
+            .blockers;
+        assert_eq!(blockers, BTreeMap::new());
     }
 
     #[test]
-    fn a_follower_is_waited_for_until_the_log_is_pressed_or_it_is_too_late() {
+    fn waits_for_replica_unless_under_pressure_or_too_late() {
         let mut plan = plan(3, &[Some(200), Some(200), Some(71)], 100);
         plan.followers = [(NodeId(3), LogIndex(71))].into();
-        assert_eq!(plan.judge().upto, LogIndex(70));
-        assert!(plan.judge().held_by.contains_key(&NodeId(3)));
+        assert_eq!(plan.decide().upto, LogIndex(70));
+        assert!(plan.decide().blockers.contains_key(&NodeId(3)));
         plan.purged = LogIndex(80);
-        assert_eq!(plan.judge().upto, LogIndex(100));
+        assert_eq!(plan.decide().upto, LogIndex(100));
         plan.purged = LogIndex(10);
-        plan.is_pressed = true;
-        assert_eq!(plan.judge().upto, LogIndex(100));
-        assert_eq!(plan.judge().held_by, BTreeMap::new());
+        plan.is_under_pressure = true;
+        assert_eq!(plan.decide().upto, LogIndex(100));
+        assert_eq!(plan.decide().blockers, BTreeMap::new());
     }
 
     proptest! {
         /// Covers threat A4.
         #[test]
-        fn whatever_minority_is_lost_what_went_is_still_there(
+        fn purged_data_survives_loss_of_any_minority(
             voters in 1..8_usize,
             needs in prop::collection::vec(prop::option::weighted(0.8, 0..120_u64), 0..8),
         ) {
@@ -174,9 +184,9 @@ mod tests {
             let upto = upto(voters, needs);
             let failures = (voters as u32 - 1) / 2;
             for lost in (0..1_u32 << needs.len()).filter(|lost| lost.count_ones() <= failures) {
-                let mut left = (0..needs.len()).filter(|at| lost & (1 << at) == 0);
-                let there = left.any(|at| needs[at].is_some_and(|needs| needs > upto));
-                prop_assert!(upto == 0 || there);
+                let mut survivors = (0..needs.len()).filter(|at| lost & (1 << at) == 0);
+                let has_copy = survivors.any(|at| needs[at].is_some_and(|needs| needs > upto));
+                prop_assert!(upto == 0 || has_copy);
             }
         }
     }

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 /// The maximum total time that a switchover request waits for obstacles to pass. It covers a
 /// restart, a small clone or a consistency check.
-pub(super) const WAIT_MAX: Duration = Duration::from_secs(45);
+pub(super) const TOTAL_WAIT_MAX: Duration = Duration::from_secs(45);
 /// How long a switchover request waits for an obstacle that either passes within seconds or needs
 /// an operator.
 const SHORT_WAIT_MAX: Duration = Duration::from_secs(15);
@@ -94,7 +94,7 @@ impl SwitchoverError {
             | Self::Lagging { .. }
             | Self::NoLeader(_)
             | Self::Abandoned(_) => SHORT_WAIT_MAX,
-            Self::NotReplica { .. } | Self::Joining(_) | Self::NotCompared(_) => WAIT_MAX,
+            Self::NotReplica { .. } | Self::Joining(_) | Self::NotCompared(_) => TOTAL_WAIT_MAX,
         }
     }
 }
@@ -124,7 +124,7 @@ impl RetryBudget {
     }
 
     pub(super) fn is_spent(&self, now: Instant) -> bool {
-        now >= self.started_at + WAIT_MAX
+        now >= self.started_at + TOTAL_WAIT_MAX
     }
 }
 

@@ -2,35 +2,35 @@
 
 use std::time::Duration;
 
-use quorate_role::{Candidate, Series};
+use quorate_role::{FailoverCandidate, ReleaseSeries};
 use quorate_types::{ClusterView, Members, NodeId, NodeView, Role, Standing};
 
 use super::error::SwitchoverError;
-use crate::leader::candidates::{candidate, older_member};
+use crate::leader::candidates::{find_older_voter, to_candidate};
 
 /// Returns the requested switchover target if it is suitable. If none was requested, returns the
 /// healthy replica with the least lag.
-pub(crate) fn choose(
+pub(crate) fn choose_target(
     view: &ClusterView,
     members: &Members,
-    asked_for: Option<NodeId>,
+    requested_target: Option<NodeId>,
 ) -> Result<NodeId, SwitchoverError> {
-    if let Some(to) = asked_for {
+    if let Some(to) = requested_target {
         return check_target(view, members, to).map(|_| to);
     }
     let mut candidates = Vec::new();
     let mut obstacles = Vec::new();
     for id in view.nodes.keys() {
         match check_target(view, members, *id) {
-            Ok(node) => candidates.push(candidate(*id, node, Series::default())),
+            Ok(node) => candidates.push(to_candidate(*id, node, ReleaseSeries::default())),
             Err(obstacle) => obstacles.push(obstacle),
         }
     }
-    if let Some(nearest) = Candidate::nearest(&candidates) {
+    if let Some(nearest) = FailoverCandidate::best(&candidates) {
         return Ok(nearest.node);
     }
-    obstacles.retain(|one| {
-        one.wait_max() > Duration::ZERO || matches!(one, SwitchoverError::Differs { .. })
+    obstacles.retain(|obstacle| {
+        obstacle.wait_max() > Duration::ZERO || matches!(obstacle, SwitchoverError::Differs { .. })
     });
     let most_promising = obstacles.into_iter().max_by_key(SwitchoverError::wait_max);
     Err(most_promising.unwrap_or(SwitchoverError::NoCandidate))
@@ -70,7 +70,7 @@ fn check_replica<'v>(
     if node.learner && standing == Some(Standing::Learner) {
         return Err(SwitchoverError::Learner(to));
     }
-    if let Some(older) = older_member(view, node) {
+    if let Some(older) = find_older_voter(view, node) {
         let version = node.server_version.clone();
         return Err(SwitchoverError::NewerSeries { to, version, older });
     }
@@ -108,13 +108,16 @@ mod tests {
             replica(0, "10.2.0"),
         ]);
         let members = Members::new();
-        assert_eq!(choose(&view, &members, None), Ok(NodeId(3)));
-        assert_eq!(choose(&view, &members, Some(NodeId(2))), Ok(NodeId(2)));
+        assert_eq!(choose_target(&view, &members, None), Ok(NodeId(3)));
+        assert_eq!(
+            choose_target(&view, &members, Some(NodeId(2))),
+            Ok(NodeId(2))
+        );
         let differs = &mut view.nodes.get_mut(&NodeId(3)).unwrap().differs;
         differs.push("app.t".to_owned());
-        assert_eq!(choose(&view, &members, None), Ok(NodeId(2)));
+        assert_eq!(choose_target(&view, &members, None), Ok(NodeId(2)));
         for to in [1, 3, 4, 5] {
-            let refusal = choose(&view, &members, Some(NodeId(to))).unwrap_err();
+            let refusal = choose_target(&view, &members, Some(NodeId(to))).unwrap_err();
             assert_eq!(refusal.wait_max(), Duration::ZERO, "{refusal}");
         }
     }
@@ -128,11 +131,11 @@ mod tests {
         };
         let view = cluster([node(Role::Primary, true), differing]);
         let refusal = Err(SwitchoverError::Differs { to, table });
-        assert_eq!(choose(&view, &Members::new(), None), refusal);
+        assert_eq!(choose_target(&view, &Members::new(), None), refusal);
     }
 
     #[test]
-    fn only_obstacles_that_can_pass_by_themselves_are_waited_for() {
+    fn waits_only_for_transient_obstacles() {
         let learner = NodeView {
             learner: true,
             ..node(Role::Replica, true)
@@ -153,8 +156,8 @@ mod tests {
             };
             let members = [(NodeId(2), member)].into();
             let view = cluster([node(Role::Primary, true), target]);
-            for asked_for in [None, Some(NodeId(2))] {
-                let obstacle = choose(&view, &members, asked_for).unwrap_err();
+            for requested_target in [None, Some(NodeId(2))] {
+                let obstacle = choose_target(&view, &members, requested_target).unwrap_err();
                 assert_eq!(obstacle.wait_max() > Duration::ZERO, waits, "{obstacle}");
             }
         }

@@ -7,12 +7,12 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
 use tokio::time::{sleep, timeout};
 
 use super::*;
-use crate::fresh::tests::FakeReads;
+use crate::fresh::tests::FakeReadSource;
 use crate::testing::login_packet;
 
 const NODE: NodeId = NodeId(2);
 /// Longer than any request to the fake source takes.
-const SOON: Duration = Duration::from_millis(100);
+const SHORT_WAIT: Duration = Duration::from_millis(100);
 const QUERY: &[u8] = b"\x09\0\0\0\x03SELECT 1";
 
 /// Builds a login packet with these connection attributes and no default database.
@@ -25,17 +25,17 @@ fn login(attributes: &[u8]) -> Vec<u8> {
 
 /// Sends the login packet in two parts, and then a query. Returns the result of sending the query
 /// and the session's close reason.
-async fn query_after(
-    source: &Arc<FakeReads>,
+async fn login_and_query(
+    source: &Arc<FakeReadSource>,
     login: &[u8],
-    cut: usize,
+    split_at: usize,
 ) -> (io::Result<()>, Option<String>) {
-    let port = Arc::new(FreshPort::new(source.clone(), Arc::default()));
+    let coordinator = Arc::new(FreshReadCoordinator::new(source.clone(), Arc::default()));
     let (near, mut server) = duplex(1024);
     let all = [login, QUERY].concat();
-    let terms = Arc::new(Terms::new(port));
-    let mut gate = terms.guard(NODE, BoxIo::new(near));
-    for part in [&login[..cut], &login[cut..]] {
+    let requirement = Arc::new(SessionFreshness::new(coordinator));
+    let mut gate = requirement.wrap_connection(NODE, BoxIo::new(near));
+    for part in [&login[..split_at], &login[split_at..]] {
         gate.write_all(part).await.unwrap();
     }
     let sent = gate.write_all(QUERY).await;
@@ -43,11 +43,11 @@ async fn query_after(
     let count = if sent.is_ok() { all.len() } else { login.len() };
     server.read_exact(&mut received[..count]).await.unwrap();
     assert_eq!(received[..count], all[..count]);
-    (sent, terms.why_ended())
+    (sent, requirement.close_reason())
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_session_waits_as_its_login_says_and_not_for_the_login() {
+async fn login_attribute_selects_level_and_login_never_waits() {
     let cases: [(&[u8], u64); 4] = [
         (b"", 0),
         (b"\x03_os\x05Linux", 0),
@@ -56,32 +56,32 @@ async fn a_session_waits_as_its_login_says_and_not_for_the_login() {
     ];
     for (attributes, barriers) in cases {
         let login = login(attributes);
-        for cut in [0, 2, 40, login.len()] {
-            let source = Arc::new(FakeReads::default());
-            let (sent, why) = query_after(&source, &login, cut).await;
-            assert!(sent.is_ok() && why.is_none(), "{sent:?} {why:?}");
+        for split_at in [0, 2, 40, login.len()] {
+            let source = Arc::new(FakeReadSource::default());
+            let (sent, reason) = login_and_query(&source, &login, split_at).await;
+            assert!(sent.is_ok() && reason.is_none(), "{sent:?} {reason:?}");
             assert_eq!(
                 source.barriers.load(SeqCst),
                 barriers,
-                "{attributes:?} {cut}"
+                "{attributes:?} {split_at}"
             );
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_session_that_says_nothing_waits_as_the_port_is_set() {
-    let source = Arc::new(FakeReads {
-        freshness: Freshness::Node,
-        ..FakeReads::default()
+async fn uses_default_level_without_attribute() {
+    let source = Arc::new(FakeReadSource {
+        freshness: ReadFreshness::Node,
+        ..FakeReadSource::default()
     });
     let tls: u32 = 1 << 11 | 1 << 20 | 1 << 9;
     for login in [login(b""), login_packet(1, tls, b"")] {
         let before = source.barriers.load(SeqCst);
-        query_after(&source, &login, 0).await.0.unwrap();
+        login_and_query(&source, &login, 0).await.0.unwrap();
         assert_eq!(source.barriers.load(SeqCst), before + 1);
     }
-    query_after(&source, &login(b"\x0cquorate_read\x04none"), 0)
+    login_and_query(&source, &login(b"\x0cquorate_read\x04none"), 0)
         .await
         .0
         .unwrap();
@@ -89,51 +89,52 @@ async fn a_session_that_says_nothing_waits_as_the_port_is_set() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_session_that_cannot_be_served_ends_and_says_why() {
-    let source = Arc::new(FakeReads::default());
-    let (sent, why) = query_after(&source, &login(b"\x0cquorate_read\x06strict"), 0).await;
+async fn reports_invalid_level_and_timeout() {
+    let source = Arc::new(FakeReadSource::default());
+    let (sent, reason) = login_and_query(&source, &login(b"\x0cquorate_read\x06strict"), 0).await;
     assert!(sent.is_err());
-    assert!(why.is_some_and(|why| why.contains("invalid read freshness `strict`")));
+    assert!(reason.is_some_and(|reason| reason.contains("invalid read freshness `strict`")));
 
-    source.is_cut_off.store(true, SeqCst);
-    let (sent, why) = query_after(&source, &login(b"\x0cquorate_read\x0clinearizable"), 0).await;
+    source.is_partitioned.store(true, SeqCst);
+    let (sent, reason) =
+        login_and_query(&source, &login(b"\x0cquorate_read\x0clinearizable"), 0).await;
     assert!(sent.is_err());
-    assert!(why.is_some_and(|why| why.contains("no majority is reachable")));
+    assert!(reason.is_some_and(|reason| reason.contains("no majority is reachable")));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_session_that_moves_sees_no_older_data() {
-    let source = Arc::new(FakeReads::default());
-    let port = FreshPort::new(source.clone(), Arc::default());
-    let terms = Terms::new(Arc::new(port));
-    terms.are_met_by(NODE).await.unwrap();
+async fn migrated_session_never_sees_older_data() {
+    let source = Arc::new(FakeReadSource::default());
+    let coordinator = FreshReadCoordinator::new(source.clone(), Arc::default());
+    let requirement = SessionFreshness::new(Arc::new(coordinator));
+    requirement.check_replica(NODE).await.unwrap();
     assert_eq!(source.barriers.load(SeqCst), 0);
-    terms.reads();
-    terms.are_met_by(NODE).await.unwrap();
+    requirement.mark_has_read();
+    requirement.check_replica(NODE).await.unwrap();
     assert_eq!(source.barriers.load(SeqCst), 1);
-    source.is_cut_off.store(true, SeqCst);
-    assert!(terms.are_met_by(NODE).await.is_err());
+    source.is_partitioned.store(true, SeqCst);
+    assert!(requirement.check_replica(NODE).await.is_err());
 }
 
 #[tokio::test(start_paused = true)]
-async fn answers_pass_while_a_request_waits() {
-    let source = Arc::new(FakeReads {
-        freshness: Freshness::Within(Duration::ZERO),
-        ..FakeReads::default()
+async fn forwards_responses_while_request_waits() {
+    let source = Arc::new(FakeReadSource {
+        freshness: ReadFreshness::Within(Duration::ZERO),
+        ..FakeReadSource::default()
     });
-    source.is_cut_off.store(true, SeqCst);
-    let port = FreshPort::new(source.clone(), Arc::default());
+    source.is_partitioned.store(true, SeqCst);
+    let coordinator = FreshReadCoordinator::new(source.clone(), Arc::default());
     let (near, mut server) = duplex(1024);
-    let terms = Arc::new(Terms::new(Arc::new(port)));
-    let mut gate = terms.guard(NODE, BoxIo::new(near));
+    let requirement = Arc::new(SessionFreshness::new(Arc::new(coordinator)));
+    let mut gate = requirement.wrap_connection(NODE, BoxIo::new(near));
     gate.write_all(&login(b"")).await.unwrap();
-    let waits = timeout(SOON, gate.write_all(QUERY)).await;
-    assert!(waits.is_err(), "{waits:?}");
+    let result = timeout(SHORT_WAIT, gate.write_all(QUERY)).await;
+    assert!(result.is_err(), "{result:?}");
     server.write_all(b"rows").await.unwrap();
     let mut rows = [0; 4];
     gate.read_exact(&mut rows).await.unwrap();
     assert_eq!(&rows, b"rows");
-    source.is_cut_off.store(false, SeqCst);
-    sleep(SOON).await;
+    source.is_partitioned.store(false, SeqCst);
+    sleep(SHORT_WAIT).await;
     gate.write_all(QUERY).await.unwrap();
 }

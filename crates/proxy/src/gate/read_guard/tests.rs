@@ -2,31 +2,37 @@
 
 use std::sync::{Arc, Mutex};
 
-use quorate_net::StandIn;
+use quorate_net::TlsInterceptor;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::*;
 use crate::packets::frames::capabilities;
 use crate::packets::framing::COMPRESSION;
 use crate::packets::protocol::{CLIENT_SSL, COM_RESET_CONNECTION};
-use crate::testing::{FakeSessions, certificate, greeting, login_packet, offered, packet};
+use crate::testing::{
+    FakeSessions, certificate, greeting, login_packet, offered_capabilities, packet,
+};
 
 /// Pump hooks that allow everything.
-struct Open;
+struct AllowAll;
 
-impl Watch for Open {}
+impl PumpHooks for AllowAll {}
 
 /// A minimal model of a writable mysqld.
 #[derive(Default)]
-struct Mysqld {
+struct FakeMysqld {
     session_is_read_only: bool,
     /// Whether the open transaction is read-only, if there is one.
     transaction: Option<bool>,
     rows: Arc<Mutex<u32>>,
 }
 
-impl Mysqld {
-    async fn run(mut self, mut io: impl AsyncRead + AsyncWrite + Unpin, tls: Option<StandIn>) {
+impl FakeMysqld {
+    async fn run(
+        mut self,
+        mut io: impl AsyncRead + AsyncWrite + Unpin,
+        tls: Option<TlsInterceptor>,
+    ) {
         io.write_all(&greeting()).await.unwrap();
         let first = read_frame(&mut io).await.unwrap().unwrap();
         if capabilities(&first).unwrap() & CLIENT_SSL == 0 {
@@ -43,12 +49,12 @@ impl Mysqld {
         write(io, &packet(2, &[1, 3])).await.unwrap();
         write(io, &packet(3, &[0, 0, 0, 2, 0, 0, 0])).await.unwrap();
         while let Ok(Some(frame)) = read_frame(io).await {
-            let answer = self.answer(&frame[HEADER_BYTES..]);
-            write(io, &packet(1, &answer)).await.unwrap();
+            let response = self.respond(&frame[HEADER_BYTES..]);
+            write(io, &packet(1, &response)).await.unwrap();
         }
     }
 
-    fn answer(&mut self, command: &[u8]) -> Vec<u8> {
+    fn respond(&mut self, command: &[u8]) -> Vec<u8> {
         match (command[0], std::str::from_utf8(&command[1..]).unwrap()) {
             (COM_RESET_CONNECTION, _) => {
                 (self.session_is_read_only, self.transaction) = (false, None);
@@ -80,39 +86,41 @@ impl Mysqld {
 
 /// Runs the commands through the guard. Returns whether each one succeeded, and the number of rows
 /// written.
-async fn talk(commands: &[&[u8]], tls: Option<StandIn>) -> (Vec<bool>, u32) {
+async fn run_session(commands: &[&[u8]], tls: Option<TlsInterceptor>) -> (Vec<bool>, u32) {
     let (client, mut port) = tokio::io::duplex(1 << 16);
     let (gate, server) = tokio::io::duplex(1 << 16);
-    let mysqld = Mysqld::default();
+    let mysqld = FakeMysqld::default();
     let rows = Arc::clone(&mysqld.rows);
     tokio::spawn(mysqld.run(server, tls.clone()));
     let sessions = FakeSessions {
-        writing: Some(Writing::Procedures),
+        writing: Some(WritingRoutineKind::Procedures),
         tls: tls.clone(),
         ..FakeSessions::default()
     };
     let session = tokio::spawn(async move {
         let (mut client, mut gate) = (BoxIo::new(client), BoxIo::new(gate));
-        serve(&mut client, &mut gate, &mut Open, &sessions).await
+        serve(&mut client, &mut gate, &mut AllowAll, &sessions).await
     });
 
     let greeting = read_frame(&mut port).await.unwrap().unwrap();
-    assert_eq!(offered(&greeting), !COMPRESSION);
-    let answers = match tls {
-        None => converse(&mut port, 0x0205, commands).await,
+    assert_eq!(offered_capabilities(&greeting), !COMPRESSION);
+    let results = match tls {
+        None => send_commands(&mut port, 0x0205, commands).await,
         Some(tls) => {
-            let asked = 0x0205 | CLIENT_SSL;
-            port.write_all(&login_packet(1, asked, b"")).await.unwrap();
+            let requested = 0x0205 | CLIENT_SSL;
+            port.write_all(&login_packet(1, requested, b""))
+                .await
+                .unwrap();
             let mut port = tls.connect(port).await.unwrap();
-            converse(&mut port, asked, commands).await
+            send_commands(&mut port, requested, commands).await
         }
     };
-    assert!(matches!(session.await.unwrap(), End::ClientClosed));
+    assert!(matches!(session.await.unwrap(), PumpExit::ClientClosed));
     let rows = *rows.lock().unwrap();
-    (answers, rows)
+    (results, rows)
 }
 
-async fn converse(
+async fn send_commands(
     port: &mut (impl AsyncRead + AsyncWrite + Unpin),
     capabilities: u32,
     commands: &[&[u8]],
@@ -123,19 +131,19 @@ async fn converse(
         let packet = read_frame(port).await.unwrap().unwrap();
         assert_eq!(packet[HEADER_BYTES], expected);
     }
-    let mut answers = Vec::new();
+    let mut results = Vec::new();
     for command in commands {
         write(port, &packet(0, command)).await.unwrap();
-        let answer = read_frame(port).await.unwrap().unwrap();
-        assert_eq!(answer[3], 1);
-        answers.push(answer[HEADER_BYTES] == HEADER_OK);
+        let response = read_frame(port).await.unwrap().unwrap();
+        assert_eq!(response[3], 1);
+        results.push(response[HEADER_BYTES] == HEADER_OK);
     }
     port.shutdown().await.unwrap();
-    answers
+    results
 }
 
 #[tokio::test]
-async fn a_reader_writes_nothing_with_and_without_tls() {
+async fn blocks_writes_with_and_without_tls() {
     const INSERT: &[u8] = b"\x03INSERT";
     const SELECT: &[u8] = b"\x03SELECT";
     let cases: [&[(&[u8], bool)]; 6] = [
@@ -163,8 +171,8 @@ async fn a_reader_writes_nothing_with_and_without_tls() {
     for case in cases {
         let (commands, expected): (Vec<_>, Vec<_>) = case.iter().copied().unzip();
         for tls in [None, Some(certificate().1)] {
-            let found = talk(&commands, tls).await;
-            assert_eq!(found, (expected.clone(), 0), "{case:?}");
+            let actual = run_session(&commands, tls).await;
+            assert_eq!(actual, (expected.clone(), 0), "{case:?}");
         }
     }
 }

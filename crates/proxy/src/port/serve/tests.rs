@@ -6,14 +6,14 @@ use quorate_types::NodeId;
 use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::testing::{Client, TestCluster, packet};
-use crate::way::proxy::ProxySettings;
+use crate::backend::proxy::ProxySettings;
+use crate::testing::{TestClient, TestCluster, packet};
 
 mod throughput;
 
 /// The start of an ERR payload with code 1053. The next constant has code 2013.
-const REFUSED: [u8; 3] = [0xff, 0x1d, 0x04];
-const LOST: [u8; 3] = [0xff, 0xdd, 0x07];
+const REJECTED_PREFIX: [u8; 3] = [0xff, 0x1d, 0x04];
+const LOST_PREFIX: [u8; 3] = [0xff, 0xdd, 0x07];
 
 async fn cluster() -> TestCluster {
     TestCluster::start(3, ProxySettings::default()).await
@@ -28,19 +28,19 @@ async fn with_primary() -> TestCluster {
 
 /// Starts a cluster in which node 1 is the primary, and nodes 2 and 3 are replicas with no lag and
 /// the given session counts.
-async fn with_replicas(of_second: u64, of_third: u64) -> TestCluster {
+async fn with_replicas(node2_sessions: u64, node3_sessions: u64) -> TestCluster {
     let cluster = cluster().await;
     cluster.make_primary(1, 5);
-    cluster.make_replica(2, 0, of_second);
-    cluster.make_replica(3, 0, of_third);
+    cluster.make_replica(2, 0, node2_sessions);
+    cluster.make_replica(3, 0, node3_sessions);
     cluster
 }
 
 /// Checks that the bytes are a "lost connection" ERR packet with this sequence ID, and returns its
 /// message.
-fn ending(bytes: &[u8], sequence: u8) -> String {
+fn lost_connection_message(bytes: &[u8], sequence: u8) -> String {
     assert_eq!(bytes[3], sequence, "{bytes:?}");
-    assert_eq!(bytes[4..7], LOST);
+    assert_eq!(bytes[4..7], LOST_PREFIX);
     assert_eq!(&bytes[7..13], b"#08S01");
     assert_eq!(
         usize::from(bytes[0]) | usize::from(bytes[1]) << 8,
@@ -49,20 +49,20 @@ fn ending(bytes: &[u8], sequence: u8) -> String {
     String::from_utf8(bytes[13..].to_vec()).unwrap()
 }
 
-fn refusal(bytes: &[u8]) -> String {
+fn rejection_message(bytes: &[u8]) -> String {
     assert_eq!(bytes[3], 0);
-    assert_eq!(bytes[4..7], REFUSED);
+    assert_eq!(bytes[4..7], REJECTED_PREFIX);
     assert_ne!(bytes[7], b'#');
     String::from_utf8(bytes[7..].to_vec()).unwrap()
 }
 
 /// Simulates a login against the echo server, whose echo of the login packet serves as the OK.
-async fn log_in(client: &mut Client, capabilities: u32) {
+async fn log_in(client: &mut TestClient, capabilities: u32) {
     log_in_with(client, capabilities, b"").await;
 }
 
-async fn log_in_with(client: &mut Client, capabilities: u32, rest: &[u8]) {
-    client.greeted_by().await;
+async fn log_in_with(client: &mut TestClient, capabilities: u32, rest: &[u8]) {
+    client.read_greeting_node().await;
     let mut login = capabilities.to_le_bytes().to_vec();
     login.resize(36, 1);
     login.extend(rest);
@@ -71,21 +71,21 @@ async fn log_in_with(client: &mut Client, capabilities: u32, rest: &[u8]) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_write_goes_through_any_node_to_the_primary() {
+async fn routes_writes_from_any_node_to_primary() {
     let cluster = with_primary().await;
     for id in 1..=3 {
         let mut client = cluster.read_write(id).await;
-        assert_eq!(client.greeted_by().await, 2);
+        assert_eq!(client.read_greeting_node().await, 2);
         client.round_trip(b"anything").await;
     }
     assert_eq!(cluster.node(2).received.lock().unwrap().len(), 3 * 8);
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_a_primary_a_connection_waits_and_is_told_why() {
+async fn rejects_connection_after_waiting_for_primary() {
     let cluster = cluster().await;
     let start = Instant::now();
-    let text = refusal(&cluster.read_write(1).await.rest().await);
+    let text = rejection_message(&cluster.read_write(1).await.read_to_end().await);
     assert_eq!(start.elapsed(), Duration::from_secs(10));
     assert!(
         text.contains("no primary") && text.contains("within 10 s"),
@@ -95,7 +95,7 @@ async fn without_a_primary_a_connection_waits_and_is_told_why() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_waiting_connection_is_served_by_the_primary_that_comes() {
+async fn waiting_connection_reaches_new_primary() {
     let cluster = cluster().await;
     let mut client = cluster.read_write(1).await;
     sleep(Duration::from_secs(4)).await;
@@ -104,26 +104,26 @@ async fn a_waiting_connection_is_served_by_the_primary_that_comes() {
     sleep(Duration::from_secs(3)).await;
     let start = Instant::now();
     cluster.make_primary(2, 5);
-    assert_eq!(client.greeted_by().await, 2);
+    assert_eq!(client.read_greeting_node().await, 2);
     assert!(start.elapsed() < Duration::from_millis(100));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_primary_that_does_not_serve_is_named_in_the_error() {
+async fn error_names_unavailable_primary() {
     let cluster = cluster().await;
     cluster.change_view(|view| view.primary = Some(NodeId(3)));
-    let text = refusal(&cluster.read_write(1).await.rest().await);
+    let text = rejection_message(&cluster.read_write(1).await.read_to_end().await);
     assert!(
         text.contains("node 3 is not the primary or does not hold the lease"),
         "{text}"
     );
     cluster.change_view(|view| view.primary = Some(NodeId(7)));
-    let text = refusal(&cluster.read_write(1).await.rest().await);
+    let text = rejection_message(&cluster.read_write(1).await.read_to_end().await);
     assert!(text.contains("failed to connect to node 7"), "{text}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn when_the_primary_changes_a_session_ends_at_once_with_the_reason() {
+async fn closes_session_with_error_on_primary_change() {
     let cluster = with_primary().await;
     let mut client = cluster.read_write(1).await;
     log_in(&mut client, 0).await;
@@ -132,7 +132,7 @@ async fn when_the_primary_changes_a_session_ends_at_once_with_the_reason() {
     // The old primary is partitioned away: its gate stays open, and only the view changes.
     let start = Instant::now();
     cluster.make_primary(3, 6);
-    let text = ending(&client.rest().await, 1);
+    let text = lost_connection_message(&client.read_to_end().await, 1);
     assert!(text.contains("may or may not have happened"), "{text}");
     assert_eq!(start.elapsed(), Duration::ZERO);
     let proxy = &cluster.node(1).proxy;
@@ -140,29 +140,29 @@ async fn when_the_primary_changes_a_session_ends_at_once_with_the_reason() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn when_the_gate_closes_a_session_ends_at_once_with_the_reason() {
+async fn closes_session_with_error_when_gate_closes() {
     let cluster = with_primary().await;
     let mut client = cluster.read_write(1).await;
     log_in(&mut client, 0).await;
-    cluster.node(2).role.order(None);
-    let text = ending(&client.rest().await, 1);
+    cluster.node(2).role.set_open_epoch(None);
+    let text = lost_connection_message(&client.read_to_end().await, 1);
     assert!(text.contains("lost its lease"), "{text}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn amid_a_packet_a_session_ends_in_silence() {
+async fn closes_without_error_inside_partial_packet() {
     let cluster = with_primary().await;
     let mut client = cluster.read_write(1).await;
     log_in(&mut client, 0).await;
     let half = &packet(0, b"\x03SELECT 1")[..9];
     client.round_trip(half).await;
     cluster.make_primary(3, 6);
-    assert_eq!(client.rest().await, b"");
+    assert_eq!(client.read_to_end().await, b"");
 }
 
 /// That library would report a malformed packet, which no pool treats as a lost connection.
 #[tokio::test(start_paused = true)]
-async fn the_c_library_of_mariadb_finds_out_itself() {
+async fn closes_without_error_for_mariadb_client() {
     let cluster = with_primary().await;
     let mut clients = Vec::new();
     for name in [&b"\x0alibmariadb"[..], b"\x08libmysql"] {
@@ -171,69 +171,82 @@ async fn the_c_library_of_mariadb_finds_out_itself() {
         clients.push(client);
     }
     cluster.make_primary(3, 6);
-    assert_eq!(clients[0].rest().await, b"");
-    ending(&clients[1].rest().await, 1);
+    assert_eq!(clients[0].read_to_end().await, b"");
+    lost_connection_message(&clients[1].read_to_end().await, 1);
 }
 
 /// Covers threat A33.
 #[tokio::test(start_paused = true)]
-async fn under_tls_a_session_ends_in_silence() {
+async fn closes_without_error_under_tls_passthrough() {
     const CLIENT_SSL: u32 = 1 << 11;
     let cluster = with_primary().await;
     let mut client = cluster.read_write(1).await;
     log_in(&mut client, CLIENT_SSL).await;
     cluster.make_primary(3, 6);
-    assert_eq!(client.rest().await, b"");
+    assert_eq!(client.read_to_end().await, b"");
 }
 
 #[tokio::test(start_paused = true)]
-async fn while_held_new_connections_wait_and_old_ones_go_on() {
+async fn pause_delays_new_connections_only() {
     let cluster = with_primary().await;
     let mut old = cluster.read_write(1).await;
-    old.greeted_by().await;
-    let held = cluster.node(2).role.serving.borrow().unwrap();
+    old.read_greeting_node().await;
+    let epoch = cluster.node(2).role.serving.borrow().unwrap();
     let long = Duration::from_secs(60);
-    cluster.node(1).handle.hold(held, long);
+    cluster.node(1).handle.pause_writes(epoch, long);
     let mut new = cluster.read_write(1).await;
     tokio::select! {
-        _ = new.greeted_by() => panic!("a paused connection was served"),
+        _ = new.read_greeting_node() => panic!("a paused connection was served"),
         () = sleep(Duration::from_secs(3)) => {}
     }
     old.round_trip(b"still here").await;
     assert_eq!(cluster.node(1).proxy.read_write.open_sessions(), 1);
-    cluster.node(1).handle.release(held);
-    assert_eq!(new.greeted_by().await, 2);
+    cluster.node(1).handle.resume_writes(epoch);
+    assert_eq!(new.read_greeting_node().await, 2);
 
-    cluster.node(1).handle.hold(held, long);
-    let text = refusal(&cluster.read_write(1).await.rest().await);
+    cluster.node(1).handle.pause_writes(epoch, long);
+    let text = rejection_message(&cluster.read_write(1).await.read_to_end().await);
     assert!(text.contains("switchover"), "{text}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_hold_ends_with_the_next_epoch_or_with_its_time_though_nobody_releases_it() {
+async fn pause_expires_on_timeout_or_next_epoch() {
     let cluster = with_primary().await;
     let epoch = cluster.node(2).role.serving.borrow().unwrap();
     let start = Instant::now();
-    cluster.node(1).handle.hold(epoch, Duration::from_secs(2));
+    cluster
+        .node(1)
+        .handle
+        .pause_writes(epoch, Duration::from_secs(2));
     let mut client = cluster.read_write(1).await;
-    assert_eq!(client.greeted_by().await, 2, "the pause expired without a switchover");
+    assert_eq!(
+        client.read_greeting_node().await,
+        2,
+        "the pause expired without a switchover"
+    );
     assert_eq!(start.elapsed(), Duration::from_secs(2));
 
-    cluster.node(1).handle.hold(epoch, Duration::from_secs(60));
+    cluster
+        .node(1)
+        .handle
+        .pause_writes(epoch, Duration::from_secs(60));
     let mut client = cluster.read_write(1).await;
     sleep(Duration::from_secs(1)).await;
     let start = Instant::now();
     cluster.make_primary(3, 6);
-    assert_eq!(client.greeted_by().await, 3);
+    assert_eq!(client.read_greeting_node().await, 3);
     assert_eq!(start.elapsed(), Duration::ZERO);
 
     // A late pause request for an epoch that has ended has no effect.
-    cluster.node(1).handle.hold(epoch, Duration::from_secs(60));
-    assert_eq!(cluster.read_write(1).await.greeted_by().await, 3);
+    cluster
+        .node(1)
+        .handle
+        .pause_writes(epoch, Duration::from_secs(60));
+    assert_eq!(cluster.read_write(1).await.read_greeting_node().await, 3);
 }
 
 #[tokio::test(start_paused = true)]
-async fn reads_go_to_the_local_replica_and_move_on_when_it_is_unfit() {
+async fn prefers_local_replica_until_it_lags() {
     let cluster = with_replicas(7, 0).await;
     let mut client = cluster.read_only(2).await;
     log_in(&mut client, 0).await;
@@ -241,60 +254,60 @@ async fn reads_go_to_the_local_replica_and_move_on_when_it_is_unfit() {
 
     let start = Instant::now();
     cluster.make_replica(2, 1_000_000, 7);
-    let text = ending(&client.rest().await, 1);
+    let text = lost_connection_message(&client.read_to_end().await, 1);
     assert!(text.contains("unhealthy"), "{text}");
     assert_eq!(start.elapsed(), Duration::ZERO);
-    assert_eq!(cluster.read_only(2).await.greeted_by().await, 3);
+    assert_eq!(cluster.read_only(2).await.read_greeting_node().await, 3);
 }
 
 #[tokio::test(start_paused = true)]
-async fn reads_from_elsewhere_are_spread_over_the_replicas() {
+async fn balances_reads_across_remote_replicas() {
     let cluster = with_replicas(0, 0).await;
     let mut open = Vec::new();
     let mut served = Vec::new();
     for _ in 0..4 {
         let mut client = cluster.read_only(1).await;
-        served.push(client.greeted_by().await);
+        served.push(client.read_greeting_node().await);
         open.push(client);
     }
     assert_eq!(served, [2, 3, 2, 3]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_connections_of_one_client_go_to_one_server() {
+async fn routes_connections_of_one_client_to_same_replica() {
     let cluster = with_replicas(0, 0).await;
     let mut open = Vec::new();
     let mut served = Vec::new();
     for from in [7, 8, 7, 8, 8, 7] {
         let mut client = cluster.read_only_from(1, from).await;
-        served.push(client.greeted_by().await);
+        served.push(client.read_greeting_node().await);
         open.push(client);
     }
     assert_eq!(served, [2, 3, 2, 3, 3, 2]);
 
     // This also holds for concurrent connections, and when the preferred replica rejects them.
-    cluster.node(2).role.set_reads(false);
+    cluster.node(2).role.set_serves_reads(false);
     let mut pool = Vec::new();
     for _ in 0..4 {
         pool.push(cluster.read_only_from(1, 9).await);
     }
     for client in &mut pool {
-        assert_eq!(client.greeted_by().await, 3);
+        assert_eq!(client.read_greeting_node().await, 3);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_replica_whose_gate_refuses_is_passed_over() {
+async fn skips_replica_whose_gate_rejects() {
     let cluster = with_replicas(0, 9).await;
-    cluster.node(2).role.set_reads(false);
-    assert_eq!(cluster.read_only(2).await.greeted_by().await, 3);
+    cluster.node(2).role.set_serves_reads(false);
+    assert_eq!(cluster.read_only(2).await.read_greeting_node().await, 3);
 }
 
 #[tokio::test(start_paused = true)]
-async fn reads_fall_back_to_the_primary_only_if_allowed() {
+async fn reads_fall_back_to_primary_only_if_allowed() {
     let allowed = cluster().await;
     allowed.make_primary(1, 5);
-    assert_eq!(allowed.read_only(3).await.greeted_by().await, 1);
+    assert_eq!(allowed.read_only(3).await.read_greeting_node().await, 1);
 
     let settings = ProxySettings {
         read_only_falls_back: false,
@@ -303,31 +316,31 @@ async fn reads_fall_back_to_the_primary_only_if_allowed() {
     let strict = TestCluster::start(3, settings).await;
     strict.make_primary(1, 5);
     let start = Instant::now();
-    let text = refusal(&strict.read_only(3).await.rest().await);
+    let text = rejection_message(&strict.read_only(3).await.read_to_end().await);
     assert!(text.contains("no healthy replica"), "{text}");
     assert_eq!(start.elapsed(), Duration::from_secs(10));
 }
 
 /// `nc` does this, as do clients that pipe a script into a connection.
 #[tokio::test(start_paused = true)]
-async fn a_client_that_sends_no_more_still_gets_its_answer() {
+async fn half_closed_client_still_gets_response() {
     let cluster = with_primary().await;
     for id in [1, 2] {
         let mut client = cluster.read_write(id).await;
-        client.greeted_by().await;
+        client.read_greeting_node().await;
         client.send(b"INSERT").await;
         client.0.shutdown().await.unwrap();
-        assert_eq!(client.rest().await, b"INSERT", "through node {id}");
+        assert_eq!(client.read_to_end().await, b"INSERT", "through node {id}");
         sleep(Duration::from_millis(1)).await;
         assert_eq!(cluster.node(2).gate.primary_sessions(), 0);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_that_leaves_frees_its_way() {
+async fn client_disconnect_closes_backend_connection() {
     let cluster = with_primary().await;
     let mut client = cluster.read_write(1).await;
-    client.greeted_by().await;
+    client.read_greeting_node().await;
     assert_eq!(cluster.node(2).gate.primary_sessions(), 1);
     drop(client);
     sleep(Duration::from_millis(1)).await;
@@ -337,14 +350,14 @@ async fn a_client_that_leaves_frees_its_way() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_gate_that_refuses_at_once_is_dialled_no_longer_than_a_connection_waits() {
+async fn stops_retrying_unreachable_gate_at_deadline() {
     let cluster = cluster().await;
     // Nothing listens there, so each attempt fails immediately and none is in progress at the
     // deadline.
     cluster.change_view(|view| view.primary = Some(NodeId(7)));
-    let wait_max = ProxySettings::default().wait_max;
+    let wait_max = ProxySettings::default().connection_wait;
     let mut client = cluster.read_write(1).await;
-    let told = timeout(wait_max + Duration::from_secs(1), client.rest()).await;
-    let text = refusal(&told.expect("the client gets an error in time"));
+    let response = timeout(wait_max + Duration::from_secs(1), client.read_to_end()).await;
+    let text = rejection_message(&response.expect("the client gets an error in time"));
     assert!(text.contains("failed to connect to node 7"), "{text}");
 }

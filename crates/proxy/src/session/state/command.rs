@@ -4,83 +4,83 @@
 use std::sync::Arc;
 
 use super::SessionState;
-use super::found_rows::FoundRows;
+use super::found_rows::FoundRowsSource;
 use crate::packets::frames::query;
 use crate::packets::protocol::{
     COM_FIELD_LIST, COM_INIT_DB, COM_QUERY, COM_SET_OPTION, COM_STMT_EXECUTE, COM_STMT_FETCH,
     COM_STMT_PREPARE, COM_STMT_RESET,
 };
-use crate::sql::held::Held;
+use crate::sql::analysis::{CommitEffect, SessionEffect, StatementInfo, StatementKind};
 use crate::sql::pin_reason::PinReason;
-use crate::sql::programs::Programs;
-use crate::sql::reading::{Fate, Kind, Leaves, Reading};
+use crate::sql::resources::ResourceChange;
+use crate::sql::stored_programs::StoredPrograms;
 
 const SERVER_STATUS_NO_BACKSLASH_ESCAPES: u16 = 1 << 9;
 
 impl SessionState {
     /// Returns the analysis of the last command.
-    pub(crate) fn reading(&self) -> &Reading {
-        &self.reading
+    pub(crate) fn last_info(&self) -> &StatementInfo {
+        &self.info
     }
 
     /// Returns whether and how the last command can commit, which limits its possible outcomes if
     /// the response is lost.
-    pub(crate) fn fate(&self) -> Fate {
-        self.reading.fate
+    pub(crate) fn commit_effect(&self) -> CommitEffect {
+        self.info.commit_effect
     }
 
     /// Analyzes a command as the server would parse it in the session's current state.
-    pub(crate) fn read(&self, payload: &[u8]) -> Arc<Reading> {
-        let known = Reading::default();
+    pub(crate) fn analyze(&self, payload: &[u8]) -> Arc<StatementInfo> {
+        let default_info = StatementInfo::default();
         Arc::new(match payload.first().copied().unwrap_or_default() {
             COM_STMT_EXECUTE => {
                 let prepared = statement_id(payload).and_then(|id| self.prepared.get(&id));
                 match prepared {
-                    Some(prepared) => return prepared.reading.clone(),
-                    None => Reading::unknown(PinReason::QueryAttributes),
+                    Some(prepared) => return prepared.info.clone(),
+                    None => StatementInfo::unknown(PinReason::QueryAttributes),
                 }
             }
-            COM_QUERY => match self.text(payload) {
-                Some(text) => Reading::of(text, self.escapes()),
-                None => Reading::unknown(PinReason::QueryAttributes),
+            COM_QUERY => match self.sql_text(payload) {
+                Some(text) => StatementInfo::analyze(text, self.backslash_escapes()),
+                None => StatementInfo::unknown(PinReason::QueryAttributes),
             },
-            COM_INIT_DB => Reading::of_setting("database"),
-            COM_SET_OPTION => Reading::of_setting("option"),
-            COM_STMT_PREPARE | COM_STMT_RESET => Reading {
-                only_reads: true,
-                ..known
+            COM_INIT_DB => StatementInfo::for_setting("database"),
+            COM_SET_OPTION => StatementInfo::for_setting("option"),
+            COM_STMT_PREPARE | COM_STMT_RESET => StatementInfo {
+                is_read_only: true,
+                ..default_info
             },
-            COM_FIELD_LIST | COM_STMT_FETCH => Reading {
-                tells_of_tables: true,
-                ..known
+            COM_FIELD_LIST | COM_STMT_FETCH => StatementInfo {
+                reveals_data: true,
+                ..default_info
             },
-            _ => known,
+            _ => default_info,
         })
     }
 
     /// Stores the analysis of the next command, so that it is not parsed twice.
-    pub(crate) fn reads_next(&mut self, next: Option<Arc<Reading>>) {
-        self.next = next;
+    pub(crate) fn set_next_info(&mut self, next: Option<Arc<StatementInfo>>) {
+        self.next_info = next;
     }
 
     /// Returns whether the next command may need a preparatory step, depending on its SQL text.
-    pub(crate) fn is_in_doubt(&self) -> bool {
-        let has_found = self.found_rows == FoundRows::Here;
-        self.is_due() || self.is_unsure || !has_found || self.insert_id.is_behind()
+    pub(crate) fn may_need_pre_step(&self) -> bool {
+        let has_found_rows = self.found_rows == FoundRowsSource::CurrentServer;
+        self.needs_tracking() || self.is_stale || !has_found_rows || self.insert_id.needs_restore()
     }
 
-    pub(crate) fn last_command(&self) -> Option<u8> {
+    pub(crate) fn last_command_code(&self) -> Option<u8> {
         self.command.first().copied()
     }
 
     /// Returns the payload of the last command, unless it was too long to store completely.
-    pub(crate) fn whole_command(&self) -> Option<&[u8]> {
-        (!self.rest.is_there).then_some(&self.command)
+    pub(crate) fn complete_command(&self) -> Option<&[u8]> {
+        (!self.tail.is_present).then_some(&self.command)
     }
 
     /// Records that the last command is being retried on another server.
-    pub(crate) fn repeats(&mut self) {
-        self.is_repeated = true;
+    pub(crate) fn mark_retried(&mut self) {
+        self.is_retry = true;
     }
 
     /// Returns whether the last command may be sent to another server, although the lost server had
@@ -89,38 +89,40 @@ impl SessionState {
     /// Writes are not retried, because they may have been waiting for a lock that another session
     /// held on the lost server. A command is retried only once, because one that crashes its server
     /// would crash them all.
-    pub(crate) fn may_be_repeated(&self) -> bool {
-        let Reading {
-            only_reads, leaves, ..
-        } = &*self.reading;
-        let writes = !only_reads && !matches!(leaves, Leaves::Setting(_));
-        !self.is_repeated && !writes && self.is_plain()
+    pub(crate) fn may_retry(&self) -> bool {
+        let StatementInfo {
+            is_read_only: only_reads,
+            effect: leaves,
+            ..
+        } = &*self.info;
+        let writes = !only_reads && !matches!(leaves, SessionEffect::Setting(_));
+        !self.is_retry && !writes && self.is_reproducible()
     }
 
     /// Returns whether the last command neither depends on its server nor has effects that the
     /// proxy cannot reproduce.
-    pub(crate) fn is_plain(&self) -> bool {
-        const UNDERSTOOD: [u8; 5] = [
+    pub(crate) fn is_reproducible(&self) -> bool {
+        const KNOWN_COMMANDS: [u8; 5] = [
             COM_QUERY,
             COM_STMT_EXECUTE,
             COM_INIT_DB,
             COM_STMT_PREPARE,
             COM_STMT_RESET,
         ];
-        let is_understood = |command| UNDERSTOOD.contains(command);
-        self.command.first().is_some_and(is_understood)
-            && !self.reading.asks_about_the_last
+        let is_known = |command| KNOWN_COMMANDS.contains(command);
+        self.command.first().is_some_and(is_known)
+            && !self.info.reads_diagnostics
             // On another server, the same connection id refers to a different session.
-            && self.reading.kind != Kind::Kill
+            && self.info.kind != StatementKind::Kill
             && matches!(
-                self.reading.leaves,
-                Leaves::Nothing | Leaves::Setting(_) | Leaves::Held(Held::GivesBack(..))
+                self.info.effect,
+                SessionEffect::Nothing | SessionEffect::Setting(_) | SessionEffect::Resource(ResourceChange::Release(..))
             )
     }
 
     /// Returns the SQL text that a command payload executes. Returns `None` if the query has
     /// attributes, or if the command executes no SQL.
-    pub(crate) fn text<'p>(&'p self, payload: &'p [u8]) -> Option<&'p [u8]> {
+    pub(crate) fn sql_text<'p>(&'p self, payload: &'p [u8]) -> Option<&'p [u8]> {
         match payload.split_first()? {
             (&COM_QUERY, text) if self.has_attributes() => text.strip_prefix(&[0, 1]),
             (&COM_QUERY, text) => Some(text),
@@ -133,31 +135,32 @@ impl SessionState {
     }
 
     /// Returns whether a backslash is an escape character in string literals.
-    pub(crate) fn escapes(&self) -> bool {
+    pub(crate) fn backslash_escapes(&self) -> bool {
         self.status & SERVER_STATUS_NO_BACKSLASH_ESCAPES == 0
     }
 
     /// Pins the session if the command that was just sent may run a stored program whose state
     /// changes the server does not report.
-    pub(crate) fn note_programs(&mut self, programs: &Arc<Programs>) {
+    pub(crate) fn check_programs(&mut self, programs: &Arc<StoredPrograms>) {
         if !Arc::ptr_eq(&self.programs, programs) {
             self.programs = programs.clone();
         }
-        let Some(text) = self.text(&self.command) else {
+        let Some(text) = self.sql_text(&self.command) else {
             return;
         };
-        let found = if self.reading.kind == Kind::Call {
-            (!programs.is_plain_call(text, self.escapes())).then_some(PinReason::StoredProcedure)
+        let reason = if self.info.kind == StatementKind::Call {
+            (!programs.is_tracked_call(text, self.backslash_escapes()))
+                .then_some(PinReason::StoredProcedure)
         } else {
-            let may_leave = programs.may_leave_something(text, self.escapes())
-                || self.rest.is_there && programs.has_silent();
-            may_leave.then_some(PinReason::UntrackedProgram)
+            let may_change_state = programs.may_run_untracked(text, self.backslash_escapes())
+                || self.tail.is_present && programs.has_untracked();
+            may_change_state.then_some(PinReason::UntrackedProgram)
         };
-        self.state = self.state.or(found);
+        self.pin_reason = self.pin_reason.or(reason);
     }
 
     /// Builds the `COM_QUERY` payload for one of the proxy's own queries.
-    pub(crate) fn query(&self, sql: &str) -> Vec<u8> {
+    pub(crate) fn query_payload(&self, sql: &str) -> Vec<u8> {
         query(sql, self.has_attributes())
     }
 }
@@ -177,21 +180,22 @@ pub(crate) fn statement_id(payload: &[u8]) -> Option<u32> {
 /// Scanner for the part of a long statement that is not stored. That part is usually data, but is
 /// searched for `;`, `:=` and `GET_LOCK`, which may indicate a change of session state.
 #[derive(Debug, Default)]
-pub(super) struct Rest {
-    pub(super) is_there: bool,
-    last: u64,
+pub(super) struct CommandTail {
+    pub(super) is_present: bool,
+    window: u64,
     pub(super) is_suspect: bool,
 }
 
-impl Rest {
+impl CommandTail {
     /// Scans more bytes, and returns whether anything suspect has been found so far.
-    pub(super) fn look(&mut self, bytes: &[u8]) -> bool {
+    pub(super) fn scan(&mut self, bytes: &[u8]) -> bool {
         const GET_LOCK: u64 = u64::from_be_bytes(*b"get_lock");
         const ASSIGN: u64 = u16::from_be_bytes(*b":=") as u64;
         for byte in bytes {
-            self.last = self.last << 8 | u64::from(byte.to_ascii_lowercase());
-            let ends = *byte == b';' || self.last & 0xffff == ASSIGN || self.last == GET_LOCK;
-            self.is_suspect |= ends;
+            self.window = self.window << 8 | u64::from(byte.to_ascii_lowercase());
+            let is_match =
+                *byte == b';' || self.window & 0xffff == ASSIGN || self.window == GET_LOCK;
+            self.is_suspect |= is_match;
         }
         self.is_suspect
     }

@@ -2,58 +2,61 @@
 //! transaction is open nor what changed before the error.
 
 use super::SessionState;
-use super::elsewhere::{OPEN_OR_NOT, SERVER_STATUS_AUTOCOMMIT};
-use crate::packets::answer::{Expected, error_code};
+use super::replica_reads::{SERVER_STATUS_AUTOCOMMIT, TRANSACTION_FLAGS};
 use crate::packets::protocol::SERVER_STATUS_IN_TRANS;
+use crate::packets::response::{ExpectedPacket, error_code};
+use crate::sql::analysis::{CommitEffect, SessionEffect};
 use crate::sql::pin_reason::PinReason;
-use crate::sql::reading::{Fate, Leaves};
 
 const ER_PARSE_ERROR: u16 = 1064;
 
 impl SessionState {
-    pub(super) fn failed(&mut self, head: &[u8], before: Expected) {
-        if before == Expected::Prepared || self.was_not_executed(head) {
+    pub(super) fn on_error(&mut self, head: &[u8], before: ExpectedPacket) {
+        if before == ExpectedPacket::PrepareResponse || self.was_not_executed(head) {
             return;
         }
         // A failed statement may still have generated ids or committed.
-        self.note_failed_insert();
-        if self.fate() != Fate::Rows {
-            self.miss();
+        self.record_failed_insert();
+        if self.commit_effect() != CommitEffect::Transactional {
+            self.mark_missed_commit();
         }
-        let leaves = &self.reading.leaves;
+        let effect = &self.info.effect;
         // A rejected `SET` changes nothing.
-        let is_refused = matches!(leaves, Leaves::Setting(_)) && !self.in_transaction();
-        let left_nothing = self.left_nothing();
-        let ran_alone = self.status & OPEN_OR_NOT == SERVER_STATUS_AUTOCOMMIT;
-        if !(is_refused || left_nothing && ran_alone) {
-            self.may_hide_changes = !left_nothing || self.is_unsure && self.may_hide_changes;
-            self.is_unsure = true;
+        let is_rejected_setting =
+            matches!(effect, SessionEffect::Setting(_)) && !self.in_transaction();
+        let changed_only_rows = self.changed_only_rows();
+        let was_autocommit = self.status & TRANSACTION_FLAGS == SERVER_STATUS_AUTOCOMMIT;
+        if !(is_rejected_setting || changed_only_rows && was_autocommit) {
+            self.may_hide_changes = !changed_only_rows || self.is_stale && self.may_hide_changes;
+            self.is_stale = true;
         }
-        if left_nothing && !ran_alone {
+        if changed_only_rows && !was_autocommit {
             // The statement may have started or ended a transaction. Assume that one is open:
             // reporting a rollback to the client is correct in both cases.
             self.status |= SERVER_STATUS_IN_TRANS;
         }
-        self.has_lost_database |= leaves.sets_database();
-        self.leave(leaves.half_done());
+        self.is_database_unknown |= effect.sets_database();
+        self.apply_effect(effect.after_failure());
     }
 
     /// Returns whether the command was rejected as a syntax error because its first word is not a
     /// statement keyword. Other syntax errors prove nothing: a comment may contain executable SQL,
     /// and a procedure may return the same error.
     fn was_not_executed(&self, head: &[u8]) -> bool {
-        let text = self.text(&self.command).unwrap_or_default();
+        let text = self.sql_text(&self.command).unwrap_or_default();
         error_code(head) == Some(ER_PARSE_ERROR)
-            && self.reading.leaves == Leaves::State(PinReason::UnknownStatement)
+            && self.info.effect == SessionEffect::Pin(PinReason::UnknownStatement)
             && !text.windows(2).any(|begin| begin == b"/*")
     }
 
     /// Returns whether the last statement can only have changed rows: its text has no effect on the
     /// session, and it ran no stored program.
-    fn left_nothing(&self) -> bool {
-        let whole = self.whole_command().and_then(|command| self.text(command));
-        self.fate() == Fate::Rows
-            && self.reading.leaves == Leaves::Nothing
-            && whole.is_some_and(|text| self.programs.are_not_in(text, self.escapes()))
+    fn changed_only_rows(&self) -> bool {
+        let text = self
+            .complete_command()
+            .and_then(|command| self.sql_text(command));
+        self.commit_effect() == CommitEffect::Transactional
+            && self.info.effect == SessionEffect::Nothing
+            && text.is_some_and(|text| self.programs.none_run_by(text, self.backslash_escapes()))
     }
 }

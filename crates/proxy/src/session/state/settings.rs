@@ -5,91 +5,103 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use super::SessionState;
-use super::change_of_user::ChangeOfUser;
-use super::commits::Tracking;
+use super::change_user::ChangeUserCommand;
+use super::commits::TrackingState;
 use crate::packets::frames::query;
 use crate::packets::protocol::{COM_INIT_DB, COM_RESET_CONNECTION};
-use crate::sql::held::Held;
+use crate::sql::analysis::SessionEffect;
 use crate::sql::pin_reason::PinReason;
-use crate::sql::reading::Leaves;
-use crate::sql::session_setting::{Part, Setting, Value};
+use crate::sql::resources::ResourceChange;
+use crate::sql::session_setting::{ExpressionToken, SessionSetting, SetExpression};
 
 /// Maximum length of the replay log. A session with more settings is using them as data, and is
 /// pinned.
-const SETTINGS_MAX: usize = 64;
+const MAX_SETTINGS: usize = 64;
 /// Length above which the replay log is searched for values that were saved in variables and then
 /// restored.
-const SETTINGS_MANY: usize = 16;
+const COMPACTION_THRESHOLD: usize = 16;
 
 /// A command that changed a session setting, and that is replayed on another server.
 #[derive(Debug)]
-pub(super) struct Said {
+pub(super) struct RecordedSetting {
     pub(super) payload: Vec<u8>,
-    pub(super) setting: Setting,
+    pub(super) setting: SessionSetting,
     pub(super) number: u64,
 }
 
 /// Removes settings that a later one overwrites, unless another value was derived from them.
-fn drop_overwritten(all: &mut Vec<Said>) {
+fn drop_overwritten(log: &mut Vec<RecordedSetting>) {
     let mut set_later = BTreeSet::new();
-    let mut is_needed: Vec<_> = (all.iter().rev())
-        .map(|said| {
-            let targets = &said.setting.targets;
+    let mut is_needed: Vec<_> = (log.iter().rev())
+        .map(|recorded| {
+            let targets = &recorded.setting.targets;
             if !targets.is_empty() && targets.keys().all(|name| set_later.contains(&**name)) {
                 return false;
             }
             set_later.extend(targets.keys().map(|name| &**name));
-            for name in said.setting.reads() {
+            for name in recorded.setting.dependencies() {
                 set_later.remove(name);
             }
             true
         })
         .collect();
-    all.retain(|_| is_needed.pop().unwrap_or(true));
+    log.retain(|_| is_needed.pop().unwrap_or(true));
 }
 
 /// If all values are the same as after an earlier setting, removes the settings since then. Returns
 /// whether any were removed.
-fn drop_detour(all: &mut Vec<Said>) -> bool {
+fn drop_restored(log: &mut Vec<RecordedSetting>) -> bool {
     let mut values = BTreeMap::new();
-    let mut moments = Vec::new();
-    for said in all.iter() {
-        let new = said.setting.targets.iter();
+    let mut snapshots = Vec::new();
+    for recorded in log.iter() {
+        let new = recorded.setting.targets.iter();
         let new: Vec<_> = new
-            .map(|(name, value)| (&**name, identity(value.as_ref(), &said.payload, &values)))
+            .map(|(name, value)| {
+                (
+                    &**name,
+                    value_hash(value.as_ref(), &recorded.payload, &values),
+                )
+            })
             .collect();
         values.extend(new);
-        moments.push(values.clone());
+        snapshots.push(values.clone());
     }
-    let last = moments.pop();
-    let Some(earlier) = moments.iter().position(|then| Some(then) == last.as_ref()) else {
+    let last = snapshots.pop();
+    let Some(earlier) = snapshots
+        .iter()
+        .position(|snapshot| Some(snapshot) == last.as_ref())
+    else {
         return false;
     };
-    all.truncate(earlier + 1);
+    log.truncate(earlier + 1);
     true
 }
 
 /// Returns a hash that identifies a value, using the hashes in `values` for the variables that it
 /// refers to.
-fn identity(value: Option<&Value>, statement: &[u8], values: &BTreeMap<&[u8], u64>) -> u64 {
-    let of = |part: &dyn Fn(&mut DefaultHasher)| {
+fn value_hash(
+    value: Option<&SetExpression>,
+    statement: &[u8],
+    values: &BTreeMap<&[u8], u64>,
+) -> u64 {
+    let hash_with = |part: &dyn Fn(&mut DefaultHasher)| {
         let mut hasher = DefaultHasher::new();
         part(&mut hasher);
         hasher.finish()
     };
-    let of_part = |part: &Part| match part {
-        Part::Variable(name) => {
+    let hash_part = |part: &ExpressionToken| match part {
+        ExpressionToken::Variable(name) => {
             let known = values.get(&**name).copied();
-            known.unwrap_or_else(|| of(&|hasher| (1, name).hash(hasher)))
+            known.unwrap_or_else(|| hash_with(&|hasher| (1, name).hash(hasher)))
         }
-        Part::Text(text) => of(&|hasher| (2, text).hash(hasher)),
+        ExpressionToken::Text(text) => hash_with(&|hasher| (2, text).hash(hasher)),
     };
     match value.map(|value| &*value.0) {
-        None => of(&|hasher| (3, statement).hash(hasher)),
+        None => hash_with(&|hasher| (3, statement).hash(hasher)),
         // A plain copy of a variable has the same hash as that variable.
-        Some([part]) => of_part(part),
-        Some(parts) => of(&|hasher| {
-            let parts = parts.iter().map(of_part);
+        Some([part]) => hash_part(part),
+        Some(parts) => hash_with(&|hasher| {
+            let parts = parts.iter().map(hash_part);
             parts.for_each(|part| part.hash(hasher));
         }),
     }
@@ -97,59 +109,65 @@ fn identity(value: Option<&Value>, statement: &[u8], values: &BTreeMap<&[u8], u6
 
 impl SessionState {
     /// Returns the commands that recreate this session's settings on another server.
-    pub(crate) fn to_say_again(&self) -> Vec<Vec<u8>> {
-        let mut all: Vec<_> = self.said.iter().map(|said| said.payload.clone()).collect();
-        all.extend(self.say_insert_id());
-        all
+    pub(crate) fn replay_commands(&self) -> Vec<Vec<u8>> {
+        let mut commands: Vec<_> = self
+            .replay_log
+            .iter()
+            .map(|recorded| recorded.payload.clone())
+            .collect();
+        commands.extend(self.insert_id_statement());
+        commands
     }
 
     /// Applies the effect of the last command to the session state.
-    pub(super) fn leave(&mut self, leaves: Leaves) {
-        match leaves {
-            Leaves::Nothing => {}
-            Leaves::ForNext(name) => self.for_next = Some(name),
-            Leaves::State(name) => self.state = Some(name),
-            Leaves::Held(held) => self.hold(held),
-            Leaves::Variables(names) => self.assigned(names),
-            Leaves::Each(all) => {
-                for (text, leaves) in all {
+    pub(super) fn apply_effect(&mut self, effect: SessionEffect) {
+        match effect {
+            SessionEffect::Nothing => {}
+            SessionEffect::TransientPin(name) => self.transient_pin = Some(name),
+            SessionEffect::Pin(name) => self.pin_reason = Some(name),
+            SessionEffect::Resource(change) => self.track_resource(change),
+            SessionEffect::Variables(names) => self.mark_unread(names),
+            SessionEffect::Multiple(effects) => {
+                for (text, effect) in effects {
                     self.command = query(&text, self.has_attributes());
-                    self.leave(leaves);
+                    self.apply_effect(effect);
                 }
             }
-            Leaves::Setting(setting) => {
-                let tracks = |name: &Vec<u8>| name.starts_with(b"session_track_");
-                if setting.targets.keys().any(tracks) && self.tracking != Tracking::Impossible {
-                    self.tracking = Tracking::Wanted;
+            SessionEffect::Setting(setting) => {
+                let is_tracking_setting = |name: &Vec<u8>| name.starts_with(b"session_track_");
+                if setting.targets.keys().any(is_tracking_setting)
+                    && self.tracking != TrackingState::Unavailable
+                {
+                    self.tracking = TrackingState::Pending;
                 }
-                if self.is_from_unread(&setting) {
+                if self.propagate_unread(&setting) {
                     return;
                 }
-                self.has_lost_database &= !setting.sets_database();
+                self.is_database_unknown &= !setting.sets_database();
                 let payload = std::mem::take(&mut self.command);
-                self.say(payload, setting);
+                self.record_setting(payload, setting);
             }
         }
     }
 
-    pub(super) fn say(&mut self, payload: Vec<u8>, setting: Setting) {
-        let number = self.history.set(&setting);
-        self.said.push(Said {
+    pub(super) fn record_setting(&mut self, payload: Vec<u8>, setting: SessionSetting) {
+        let number = self.counters.count_setting(&setting);
+        self.replay_log.push(RecordedSetting {
             payload,
             setting,
             number,
         });
-        drop_overwritten(&mut self.said);
-        if self.said.len() > SETTINGS_MANY && drop_detour(&mut self.said) {
-            self.history.start_over();
+        drop_overwritten(&mut self.replay_log);
+        if self.replay_log.len() > COMPACTION_THRESHOLD && drop_restored(&mut self.replay_log) {
+            self.counters.invalidate_replay();
         }
-        if self.said.len() > SETTINGS_MAX {
-            self.state = Some(PinReason::TooManySettings);
+        if self.replay_log.len() > MAX_SETTINGS {
+            self.pin_reason = Some(PinReason::TooManySettings);
         }
     }
 
-    fn hold(&mut self, held: Held) {
-        let now = self.history.contexts;
+    fn track_resource(&mut self, change: ResourceChange) {
+        let now = self.counters.context_count;
         // An unqualified table name may refer to a different table after the default database
         // changes.
         let context = |kind: PinReason, name: &[u8]| match kind == PinReason::TemporaryTable
@@ -158,22 +176,23 @@ impl SessionState {
             true => now,
             false => 0,
         };
-        match held {
-            Held::Takes(kind, name) => {
+        match change {
+            ResourceChange::Acquire(kind, name) => {
                 let context = context(kind, &name);
-                *self.held.entry((kind, name, context)).or_default() += 1;
+                *self.resources.entry((kind, name, context)).or_default() += 1;
             }
-            Held::GivesBack(kind, names) if names.is_empty() => {
-                self.held.retain(|(own, ..), _| *own != kind);
+            ResourceChange::Release(kind, names) if names.is_empty() => {
+                self.resources
+                    .retain(|(held_kind, ..), _| *held_kind != kind);
             }
-            Held::GivesBack(kind, names) => {
+            ResourceChange::Release(kind, names) => {
                 for name in names {
                     let context = context(kind, &name);
                     let key = (kind, name, context);
-                    let count = self.held.remove(&key).unwrap_or_default();
+                    let count = self.resources.remove(&key).unwrap_or_default();
                     // A named lock must be released as many times as it was acquired.
                     if kind == PinReason::NamedLock && count > 1 {
-                        self.held.insert(key, count - 1);
+                        self.resources.insert(key, count - 1);
                     }
                 }
             }
@@ -183,33 +202,33 @@ impl SessionState {
     /// Applies `COM_RESET_CONNECTION`. The default database and the role are kept, and everything
     /// else returns to the server's defaults.
     pub(super) fn reset(&mut self) {
-        let mut said = std::mem::take(&mut self.said);
-        let stay = ["database", "role"].map(Setting::of);
-        said.retain(|said| stay.contains(&said.setting));
-        let reset = Said {
+        let mut recorded = std::mem::take(&mut self.replay_log);
+        let kept = ["database", "role"].map(SessionSetting::for_target);
+        recorded.retain(|recorded| kept.contains(&recorded.setting));
+        let reset = RecordedSetting {
             payload: vec![COM_RESET_CONNECTION],
-            setting: Setting::default(),
+            setting: SessionSetting::default(),
             number: 0,
         };
-        said.insert(0, reset);
-        for said in &mut said {
-            said.number = self.history.set(&said.setting);
+        recorded.insert(0, reset);
+        for recorded in &mut recorded {
+            recorded.number = self.counters.count_setting(&recorded.setting);
         }
         *self = Self {
             capabilities: self.capabilities,
             login: std::mem::take(&mut self.login),
             // A reset does not switch back to the original user.
-            is_another_s: self.is_another_s,
-            has_moved: self.has_moved,
-            last_prepared: self.last_prepared,
-            has_lost_database: self.has_lost_database,
+            user_changed: self.user_changed,
+            has_migrated: self.has_migrated,
+            last_statement_id: self.last_statement_id,
+            is_database_unknown: self.is_database_unknown,
             tracking: match self.tracking {
-                Tracking::Impossible => Tracking::Impossible,
-                _ => Tracking::Wanted,
+                TrackingState::Unavailable => TrackingState::Unavailable,
+                _ => TrackingState::Pending,
             },
             last_gtid: self.last_gtid.take(),
-            history: std::mem::take(&mut self.history),
-            said,
+            counters: std::mem::take(&mut self.counters),
+            replay_log: recorded,
             ..Self::default()
         };
     }
@@ -219,23 +238,23 @@ impl SessionState {
     pub(super) fn change_user(&mut self) {
         let payload = std::mem::take(&mut self.command);
         self.reset();
-        self.said.clear();
-        self.has_lost_database = false;
-        let change = ChangeOfUser::parse(&payload);
+        self.replay_log.clear();
+        self.is_database_unknown = false;
+        let change = ChangeUserCommand::parse(&payload);
         let change = change.filter(|change| change.user == self.login.user);
-        self.is_another_s = change.is_none();
+        self.user_changed = change.is_none();
         let Some(change) = change else {
             return;
         };
-        self.note_collation();
+        self.check_collation();
         if change.collation != Some(self.login.collation.into()) {
-            self.state = Some(PinReason::CharsetChanged);
+            self.pin_reason = Some(PinReason::CharsetChanged);
         }
         if !change.database.is_empty() {
             let payload = [&[COM_INIT_DB], change.database].concat();
-            self.say(payload, Setting::of("database"));
+            self.record_setting(payload, SessionSetting::for_target("database"));
         } else if self.login.has_database {
-            self.state = Some(PinReason::DatabaseCleared);
+            self.pin_reason = Some(PinReason::DatabaseCleared);
         }
     }
 }

@@ -1,17 +1,17 @@
 //! Tests of deciding which SET statements can be replayed.
 
 use super::*;
-use crate::sql::reading::Reading;
+use crate::sql::analysis::StatementInfo;
 
-fn of(text: &str) -> Leaves {
-    Reading::of(text.as_bytes(), true).leaves
+fn effect_of(text: &str) -> SessionEffect {
+    StatementInfo::analyze(text.as_bytes(), true).effect
 }
 
 #[test]
-fn what_connectors_set_can_be_set_again() {
+fn connector_settings_are_replayable() {
     const CHARACTERS: &str =
         "character_set_client character_set_connection character_set_results collation_connection";
-    for (text, targets, reads) in [
+    for (text, targets, dependencies) in [
         ("SET NAMES utf8mb4 COLLATE utf8mb4_bin", CHARACTERS, ""),
         ("SET CHARACTER SET latin1", CHARACTERS, ""),
         ("set autocommit=0", "autocommit", ""),
@@ -69,18 +69,18 @@ fn what_connectors_set_can_be_set_again() {
             "global.sql_mode",
         ),
     ] {
-        let Leaves::Setting(setting) = of(text) else {
+        let SessionEffect::Setting(setting) = effect_of(text) else {
             panic!("{text}");
         };
         let names: Vec<_> = setting.targets.keys().map(|name| &**name).collect();
         assert_eq!(names.join(&b' '), targets.as_bytes(), "{text}");
-        let names: Vec<_> = setting.reads().collect();
-        assert_eq!(names.join(&b' '), reads.as_bytes(), "{text}");
+        let names: Vec<_> = setting.dependencies().collect();
+        assert_eq!(names.join(&b' '), dependencies.as_bytes(), "{text}");
     }
 }
 
 #[test]
-fn what_is_done_once_is_not_done_again() {
+fn global_and_one_time_settings_are_not_replayed() {
     for text in [
         "SET GLOBAL max_connections = 5",
         "SET PERSIST x = 5, @@global.y = 6",
@@ -88,16 +88,16 @@ fn what_is_done_once_is_not_done_again() {
         "SET DEFAULT ROLE ALL TO app",
         "SET GLOBAL TRANSACTION READ ONLY",
     ] {
-        assert_eq!(of(text), Leaves::Nothing, "{text}");
+        assert_eq!(effect_of(text), SessionEffect::Nothing, "{text}");
     }
     assert!(matches!(
-        of("SET TRANSACTION READ ONLY"),
-        Leaves::ForNext(_)
+        effect_of("SET TRANSACTION READ ONLY"),
+        SessionEffect::TransientPin(_)
     ));
 }
 
 #[test]
-fn what_could_differ_the_second_time_is_not_understood() {
+fn unreplayable_set_pins_session() {
     for text in [
         "SET timestamp = 5",
         "SET @@insert_id = 5",
@@ -109,6 +109,6 @@ fn what_could_differ_the_second_time_is_not_understood() {
         "SET",
         "SET a",
     ] {
-        assert!(matches!(of(text), Leaves::State(_)), "{text}");
+        assert!(matches!(effect_of(text), SessionEffect::Pin(_)), "{text}");
     }
 }

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
-use crate::sql::Token;
+use crate::sql::SqlToken;
 
 /// Built-in functions that return the same result on every server, apart from randomness and the
 /// current time.
-const PURE: &str = "\
+const PURE_FUNCTIONS: &str = "\
     abs acos adddate addtime aes_decrypt aes_encrypt any_value ascii asin atan atan2 avg bin bin_to_uuid \
     bit_and bit_count bit_length bit_or bit_xor cast ceil ceiling char char_length character_length coalesce \
     collation concat concat_ws conv convert convert_tz cos cot count crc32 cume_dist curdate current_date \
@@ -34,7 +34,7 @@ const PURE: &str = "\
 
 /// Names that refer to a built-in function only if `(` follows immediately. Otherwise they refer to
 /// a stored function, unless `sql_mode` includes `IGNORE_SPACE`.
-const TOUCHING: &str = "\
+const SPACE_SENSITIVE_FUNCTIONS: &str = "\
     adddate bit_and bit_or bit_xor cast count curdate curtime date_add date_sub extract group_concat \
     json_arrayagg json_objectagg max mid min now position std stddev stddev_pop stddev_samp subdate substr \
     substring sum sysdate trim var_pop var_samp variance";
@@ -46,23 +46,23 @@ const KEYWORDS: &str = "\
     exists float from having in index intersect interval is join key lateral like match nchar not on or over \
     partition regexp rlike row select some straight_join then union using values varchar when where xor";
 
-type WordList = LazyLock<BTreeSet<&'static [u8]>>;
+type NameList = LazyLock<BTreeSet<&'static [u8]>>;
 
-fn words(text: &'static str) -> BTreeSet<&'static [u8]> {
+fn name_set(text: &'static str) -> BTreeSet<&'static [u8]> {
     text.split(' ').map(str::as_bytes).collect()
 }
 
 pub(in crate::sql) fn is_pure(name: &[u8]) -> bool {
-    static WORDS: WordList = LazyLock::new(|| words(PURE));
+    static WORDS: NameList = LazyLock::new(|| name_set(PURE_FUNCTIONS));
     WORDS.contains(&*name.to_ascii_lowercase())
 }
 
-pub(super) fn may_precede_brackets(name: &[u8]) -> bool {
-    static WORDS: WordList = LazyLock::new(|| words(KEYWORDS));
+pub(super) fn may_precede_parenthesis(name: &[u8]) -> bool {
+    static WORDS: NameList = LazyLock::new(|| name_set(KEYWORDS));
     WORDS.contains(&*name.to_ascii_lowercase())
 }
 
-pub(super) fn needs_its_bracket(function: Token<'_>) -> bool {
-    static WORDS: WordList = LazyLock::new(|| words(TOUCHING));
-    matches!(function, Token::Word(name) if WORDS.contains(&*name.to_ascii_lowercase()))
+pub(super) fn is_space_sensitive(function: SqlToken<'_>) -> bool {
+    static WORDS: NameList = LazyLock::new(|| name_set(SPACE_SENSITIVE_FUNCTIONS));
+    matches!(function, SqlToken::Word(name) if WORDS.contains(&*name.to_ascii_lowercase()))
 }

@@ -3,16 +3,16 @@
 use super::*;
 
 #[track_caller]
-fn all(place_of_all: Place, texts: &[&str]) {
+fn assert_routes(expected: RouteTarget, texts: &[&str]) {
     for text in texts {
-        assert_eq!(place(text.as_bytes(), true), place_of_all, "{text}");
+        assert_eq!(route_statement(text.as_bytes(), true), expected, "{text}");
     }
 }
 
 #[test]
-fn what_only_reads_tables_goes_to_a_replica() {
-    all(
-        Place::Replica,
+fn routes_plain_reads_to_replica() {
+    assert_routes(
+        RouteTarget::Replica,
         &[
             "SELECT * FROM t",
             " \n/* app:shop */ select a, 'for update' FROM t WHERE b IN (1, 2) -- into\n;",
@@ -31,9 +31,9 @@ fn what_only_reads_tables_goes_to_a_replica() {
 }
 
 #[test]
-fn what_may_write_lock_or_depend_on_its_session_stays_on_the_primary() {
-    all(
-        Place::Primary,
+fn routes_writes_locks_and_session_reads_to_primary() {
+    assert_routes(
+        RouteTarget::Primary,
         &[
             "",
             "/* nothing */ -- at all",
@@ -64,9 +64,9 @@ fn what_may_write_lock_or_depend_on_its_session_stays_on_the_primary() {
 }
 
 #[test]
-fn functions_are_known_or_stay_on_the_primary() {
-    all(
-        Place::Primary,
+fn routes_unknown_functions_to_primary() {
+    assert_routes(
+        RouteTarget::Primary,
         &[
             "SELECT charge(a) FROM t",
             "SELECT charge /**/ (a) FROM t",
@@ -87,9 +87,9 @@ fn functions_are_known_or_stay_on_the_primary() {
 }
 
 #[test]
-fn tables_that_show_their_server_are_the_primary_s() {
-    all(
-        Place::Primary,
+fn routes_system_schemas_to_primary() {
+    assert_routes(
+        RouteTarget::Primary,
         &[
             "SELECT * FROM performance_schema.threads",
             "SELECT * FROM `information_schema` . `processlist`",
@@ -100,9 +100,9 @@ fn tables_that_show_their_server_are_the_primary_s() {
 }
 
 #[test]
-fn questions_about_the_statement_before_follow_it() {
-    all(
-        Place::AsBefore,
+fn routes_diagnostics_to_previous_server() {
+    assert_routes(
+        RouteTarget::PreviousServer,
         &[
             "SHOW WARNINGS",
             "show count(*) errors;",
@@ -112,8 +112,8 @@ fn questions_about_the_statement_before_follow_it() {
             "SELECT @@session.error_count",
         ],
     );
-    all(
-        Place::Primary,
+    assert_routes(
+        RouteTarget::Primary,
         &[
             "SHOW WARNINGS; DELETE FROM t",
             "SELECT FOUND_ROWS() INTO @n",
@@ -126,13 +126,13 @@ fn questions_about_the_statement_before_follow_it() {
 
 /// Covers MySQL Router bugs 116950 and 116952.
 #[test]
-fn quotes_are_read_as_the_session_has_them() {
+fn honors_session_quoting_mode() {
     let text = br"SELECT a FROM t WHERE b = 'c\' FOR UPDATE";
-    assert_eq!(place(text, false), Place::Primary);
+    assert_eq!(route_statement(text, false), RouteTarget::Primary);
     let text = br"SELECT a FROM t WHERE b = 'c\' FOR UPDATE'";
-    assert_eq!(place(text, true), Place::Replica);
-    all(
-        Place::Primary,
+    assert_eq!(route_statement(text, true), RouteTarget::Replica);
+    assert_routes(
+        RouteTarget::Primary,
         &["SELECT * FROM \"performance_schema\".\"threads\""],
     );
 }

@@ -6,49 +6,49 @@ use std::path::Path;
 use chrono::{DateTime, TimeDelta, Utc};
 use quorate_types::{GtidSet, SplitMix64};
 
-use super::tests::{Hours, amid, until};
-use crate::replay::plan::Sources;
-use crate::store::Store;
-use crate::store::moment::Moment;
-use crate::store::testing::leave_out;
+use super::tests::{HourlyFixture, gtids_until, mid_hour};
+use crate::replay::plan::RestoreSources;
+use crate::store::BackupStore;
+use crate::store::restore_target::RestoreTarget;
+use crate::store::testing::record_gap;
 
 const SEEDS: u64 = 16;
-const KEEPS: [&str; 7] = ["1", "2", "4", "5h", "20h", "2d", "all"];
+const POLICIES: [&str; 7] = ["1", "2", "4", "5h", "20h", "2d", "all"];
 
 /// Returns the transactions that a restore to time `at` would contain, or `None` if it would fail.
-fn restored(folder: &Path, at: DateTime<Utc>) -> Option<GtidSet> {
-    let store = Store::open(folder).unwrap();
-    let sources = Sources::new(store.backups, store.archive).unwrap();
-    let plan = sources.plan(Moment::Time(at), &false.into()).ok()?;
-    let whole = plan.faults.is_empty() && plan.backup.lacks().is_none();
-    whole.then_some(plan.wanted)
+fn restored_gtids(dir: &Path, at: DateTime<Utc>) -> Option<GtidSet> {
+    let store = BackupStore::open(dir).unwrap();
+    let sources = RestoreSources::new(store.backups, store.archive).unwrap();
+    let plan = sources.plan(RestoreTarget::Time(at), &false.into()).ok()?;
+    let intact = plan.problems.is_empty() && plan.backup.first_missing_file().is_none();
+    intact.then_some(plan.required_gtids)
 }
 
 /// Two backup directories with the same random history. The first is pruned, and the second keeps
 /// everything as a reference.
-struct Twins {
+struct FixturePair {
     random: SplitMix64,
-    both: [Hours; 2],
+    fixtures: [HourlyFixture; 2],
     hour: u64,
     archived: u64,
 }
 
-impl Twins {
+impl FixturePair {
     fn one_in(&mut self, number: u64) -> bool {
         self.random.below(number) == 0
     }
 
     /// Advances time by a random number of hours, adding the same backups and archive files to both
     /// directories.
-    fn go_on(&mut self) {
+    fn advance(&mut self) {
         let last = self.hour + 1 + self.random.below(15);
         while self.hour < last {
             let begun = self.hour + self.random.below(5);
             let ended = (begun + self.random.below(3)).max(self.hour + 1);
-            let lacks = self.random.below(2);
+            let lag_hours = self.random.below(2);
             let damaged = self.one_in(6);
-            for hours in &self.both {
-                let backup = hours.backup_without(lacks, begun..=ended);
+            for fixture in &self.fixtures {
+                let backup = fixture.add_lagging_backup(lag_hours, begun..=ended);
                 if damaged {
                     fs::remove_file(backup.join("data/ibdata1")).unwrap();
                 }
@@ -65,34 +65,38 @@ impl Twins {
         };
         while self.archived < end {
             let last = end.min(self.archived + 1 + self.random.below(4));
-            for hours in &mut self.both {
-                hours.archive(self.archived + 1..=last);
+            for fixture in &mut self.fixtures {
+                fixture.add_archive_file(self.archived + 1..=last);
             }
             self.archived = last;
         }
-        let reached = format!(r#"{{"at":{:?},"gtid_set":"{}"}}"#, amid(end), until(end));
-        for hours in &self.both {
-            let archive = hours.folder.join("archive");
+        let reached = format!(
+            r#"{{"at":{:?},"gtid_set":"{}"}}"#,
+            mid_hour(end),
+            gtids_until(end)
+        );
+        for fixture in &self.fixtures {
+            let archive = fixture.dir.join("archive");
             fs::write(archive.join("reached.json"), &reached).unwrap();
             // Skipping an empty set just saves the catalog.
-            leave_out(&archive, &GtidSet::new());
+            record_gap(&archive, &GtidSet::new());
         }
     }
 
     /// Asserts that both directories restore the same data for each retained hour. Returns how many
     /// of those hours are restorable.
-    fn compare(&self, keep: &str, seed: u64) -> usize {
-        let [pruned, whole] = &self.both;
-        let since = whole.since(keep);
-        let moments = (0..=self.hour).map(|hour| amid(hour) + TimeDelta::minutes(10));
+    fn compare(&self, policy: &str, seed: u64) -> usize {
+        let [pruned, reference] = &self.fixtures;
+        let cutoff = reference.cutoff(policy);
+        let times = (0..=self.hour).map(|hour| mid_hour(hour) + TimeDelta::minutes(10));
         let mut restorable = 0;
-        for at in moments.filter(|at| *at >= since) {
-            let expected = restored(&whole.folder, at);
+        for at in times.filter(|at| *at >= cutoff) {
+            let expected = restored_gtids(&reference.dir, at);
             restorable += usize::from(expected.is_some());
             assert_eq!(
-                restored(&pruned.folder, at),
+                restored_gtids(&pruned.dir, at),
                 expected,
-                "seed {seed}, {keep}, {at}"
+                "seed {seed}, {policy}, {at}"
             );
         }
         restorable
@@ -100,24 +104,24 @@ impl Twins {
 }
 
 #[test]
-fn every_moment_that_is_to_stay_can_still_be_restored() {
+fn retained_points_in_time_remain_restorable() {
     let mut restorable = 0;
     for seed in 0..SEEDS {
-        let mut twins = Twins {
+        let mut pair = FixturePair {
             random: SplitMix64::new(seed),
-            both: [Hours::new(), Hours::new()],
+            fixtures: [HourlyFixture::new(), HourlyFixture::new()],
             hour: 0,
             archived: 0,
         };
-        let keep = KEEPS[twins.random.below(KEEPS.len() as u64) as usize];
+        let policy = POLICIES[pair.random.below(POLICIES.len() as u64) as usize];
         for _ in 0..4 {
-            twins.go_on();
-            let steps = twins.random.below(12) as usize;
-            twins.both[0].prune_some(keep, steps);
-            restorable += twins.compare(keep, seed);
-            if twins.one_in(2) {
-                twins.both[0].prune(keep);
-                restorable += twins.compare(keep, seed);
+            pair.advance();
+            let steps = pair.random.below(12) as usize;
+            pair.fixtures[0].prune_partially(policy, steps);
+            restorable += pair.compare(policy, seed);
+            if pair.one_in(2) {
+                pair.fixtures[0].prune(policy);
+                restorable += pair.compare(policy, seed);
             }
         }
     }

@@ -2,14 +2,14 @@
 
 use std::path::PathBuf;
 
-use quorate_net::port_certificate_faults;
+use quorate_net::port_certificate_problems;
 use quorate_node::config::Secrets;
 use quorate_types::NodeId;
 
 use super::*;
 use crate::init::test_cluster;
 
-fn cluster(hosts: &[&str]) -> (tempfile::TempDir, PathBuf) {
+fn make_cluster(hosts: &[&str]) -> (tempfile::TempDir, PathBuf) {
     let home = tempfile::tempdir().unwrap();
     let out = home.path().join("cluster");
     test_cluster(&out, hosts);
@@ -17,12 +17,12 @@ fn cluster(hosts: &[&str]) -> (tempfile::TempDir, PathBuf) {
 }
 
 /// Adds the hosts to the cluster directory, and returns the printed instructions.
-fn join(out: &Path, hosts: &[&str], witness: Option<&str>) -> anyhow::Result<String> {
-    let known = Known::read(out)?;
+fn add_hosts(out: &Path, hosts: &[&str], witness: Option<&str>) -> anyhow::Result<String> {
+    let cluster = InitDirectory::read(out)?;
     let hosts: Vec<String> = hosts.iter().map(|host| (*host).to_owned()).collect();
-    let machines = hosts::joining(&hosts, witness, known.next_id, &known.hosts())?;
-    add(out, &known, &machines)?;
-    Ok(steps::text(out, &known, &machines))
+    let machines = hosts::parse_joining_nodes(&hosts, witness, cluster.next_id, &cluster.hosts())?;
+    add(out, &cluster, &machines)?;
+    Ok(instructions::render(out, &cluster, &machines))
 }
 
 fn edit(file: &Path, old: &str, new: &str) {
@@ -31,14 +31,14 @@ fn edit(file: &Path, old: &str, new: &str) {
     std::fs::write(file, text.replace(old, new)).unwrap();
 }
 
-fn names(file: &Path) -> String {
-    assert_eq!(port_certificate_faults(file), [] as [String; 0]);
-    known::names_in(file).unwrap().join(" ")
+fn certificate_names(file: &Path) -> String {
+    assert_eq!(port_certificate_problems(file), [] as [String; 0]);
+    init_dir::certificate_names(file).unwrap().join(" ")
 }
 
 #[test]
-fn a_new_node_gets_the_settings_of_the_others() {
-    let (_home, out) = cluster(&["db1.example", "10.0.0.2", "db3.example"]);
+fn new_node_inherits_existing_settings() {
+    let (_home, out) = make_cluster(&["db1.example", "10.0.0.2", "db3.example"]);
     let last = out.join("node-3/node.toml");
     edit(
         &last,
@@ -46,15 +46,15 @@ fn a_new_node_gets_the_settings_of_the_others() {
         "buffer_pool = \"7G\" # of 12",
     );
     edit(&last, ":7010\"", ":3306\"");
-    let said = join(&out, &["db4.example", "10.0.0.5"], None).unwrap();
+    let output = add_hosts(&out, &["db4.example", "10.0.0.5"], None).unwrap();
 
     let load = |id: u64| Config::load(&out.join(format!("node-{id}/node.toml"))).unwrap();
     let new = load(4);
     assert_eq!((new.node, new.peers.len()), (NodeId(4), 4));
     assert_eq!(new.mysqld.buffer_pool, 7 << 30);
     assert_eq!(new.listen.read_write.to_string(), "0.0.0.0:3306");
-    assert_eq!(new.reached_at.gate.to_string(), "db4.example:7016");
-    assert_eq!(load(5).peers[&NodeId(4)], new.reached_at);
+    assert_eq!(new.advertised.gate.to_string(), "db4.example:7016");
+    assert_eq!(load(5).peers[&NodeId(4)], new.advertised);
     let text = std::fs::read_to_string(out.join("node-4/node.toml")).unwrap();
     assert!(text.starts_with("# Node 4, on db4.example."), "{text}");
     assert!(
@@ -62,19 +62,19 @@ fn a_new_node_gets_the_settings_of_the_others() {
         "{text}"
     );
     let tls = new.tls.unwrap();
-    let faults = quorate_net::certificate_faults(&tls.ca, &tls.cert, &tls.key, NodeId(4));
+    let faults = quorate_net::certificate_problems(&tls.ca, &tls.cert, &tls.key, NodeId(4));
     assert_eq!(faults, [] as [String; 0]);
     let secrets = |id: u64| Secrets::load(&load(id).secrets).unwrap();
     assert!(secrets(5) == secrets(1));
 
     for id in 1..=5 {
-        let shown = names(&load(id).applications.cert.unwrap());
+        let hosts = certificate_names(&load(id).applications.cert.unwrap());
         assert_eq!(
-            shown,
+            hosts,
             "db1.example 10.0.0.2 db3.example db4.example 10.0.0.5"
         );
     }
-    let before = names(&out.join("node-1/applications.pem.1"));
+    let before = certificate_names(&out.join("node-1/applications.pem.1"));
     assert_eq!(before, "db1.example 10.0.0.2 db3.example");
     assert!(out.join("node-1/applications-key.pem.1").exists());
     for part in [
@@ -83,22 +83,22 @@ fn a_new_node_gets_the_settings_of_the_others() {
         "sudo systemctl reload quorate",
         "\nPromote the new node to voter once",
     ] {
-        assert!(said.contains(part), "{part} in\n{said}");
+        assert!(output.contains(part), "{part} in\n{output}");
     }
 }
 
 #[test]
-fn a_witness_joins_servers() {
-    let (_home, out) = cluster(&["db1", "db2", "10.0.0.3"]);
-    let said = join(&out, &[], Some("small")).unwrap();
+fn adds_witness_to_server_nodes() {
+    let (_home, out) = make_cluster(&["db1", "db2", "10.0.0.3"]);
+    let output = add_hosts(&out, &[], Some("small")).unwrap();
     let config = Config::load(&out.join("node-4/node.toml")).unwrap();
     assert!(config.witness && config.applications.cert.unwrap().exists());
     assert!(
-        said.contains("4 voters survive no more failures than 3"),
-        "{said}"
+        output.contains("4 voters survive no more failures than 3"),
+        "{output}"
     );
     // The next server node is based on a server's config, not on the witness's.
-    join(&out, &["db5"], None).unwrap();
+    add_hosts(&out, &["db5"], None).unwrap();
     let text = std::fs::read_to_string(out.join("node-5/node.toml")).unwrap();
     assert!(
         text.contains("\"0.0.0.0:7014\"") && !text.contains("\"10.0.0.3:7014"),
@@ -108,8 +108,8 @@ fn a_witness_joins_servers() {
 }
 
 #[test]
-fn a_folder_whose_servers_have_the_certificate_works_too() {
-    let (_home, out) = cluster(&["db1", "db2", "db3"]);
+fn supports_legacy_mysqld_certificate() {
+    let (_home, out) = make_cluster(&["db1", "db2", "db3"]);
     for id in 1..=3 {
         let node = out.join(format!("node-{id}"));
         let rename = |old: &str, new: &str| std::fs::rename(node.join(old), node.join(new));
@@ -126,31 +126,31 @@ fn a_folder_whose_servers_have_the_certificate_works_too() {
                      \"--ssl-cert=/etc/quorate/mysqld.pem\",\n  \"--ssl-key=/etc/quorate/mysqld-key.pem\",\n]";
         edit(&file, "port = 7015", extra);
     }
-    let said = join(&out, &["db4"], None).unwrap();
+    let output = add_hosts(&out, &["db4"], None).unwrap();
     for id in 1..=4 {
         assert_eq!(
-            names(&out.join(format!("node-{id}/mysqld.pem"))),
+            certificate_names(&out.join(format!("node-{id}/mysqld.pem"))),
             "db1 db2 db3 db4"
         );
     }
     assert!(
-        said.contains("rm mysqld.pem mysqld-key.pem && sudo systemctl restart"),
-        "{said}"
+        output.contains("rm mysqld.pem mysqld-key.pem && sudo systemctl restart"),
+        "{output}"
     );
 }
 
 #[test]
-fn what_cannot_join_changes_nothing() {
-    let (_home, out) = cluster(&["db1", "db2", "db3"]);
-    let refused = |hosts: &[&str]| format!("{:#}", join(&out, hosts, None).unwrap_err());
-    for (hosts, why) in [
+fn failed_add_changes_nothing() {
+    let (_home, out) = make_cluster(&["db1", "db2", "db3"]);
+    let refused = |hosts: &[&str]| format!("{:#}", add_hosts(&out, hosts, None).unwrap_err());
+    for (hosts, expected) in [
         (&["DB2"][..], "`db2` is node 2 already"),
         (&["db4", "db4"], "named twice"),
         (&["db4:7013"], "has a port"),
         (&["a b"], "neither a host name"),
     ] {
         let error = refused(hosts);
-        assert!(error.contains(why), "{error}");
+        assert!(error.contains(expected), "{error}");
     }
     let secrets = out.join("node-2/secrets.toml");
     std::fs::remove_file(&secrets).unwrap();
@@ -163,6 +163,8 @@ fn what_cannot_join_changes_nothing() {
     assert!(!out.join("node-4").exists() && !out.join("node-1/applications.pem.1").exists());
 
     let empty = tempfile::tempdir().unwrap();
-    let error = join(empty.path(), &["db4"], None).unwrap_err().to_string();
+    let error = add_hosts(empty.path(), &["db4"], None)
+        .unwrap_err()
+        .to_string();
     assert!(error.contains("--out"), "{error}");
 }

@@ -6,39 +6,50 @@ use super::*;
 
 /// Covers threat R8.
 #[tokio::test]
-async fn nothing_is_proposed_before_release() {
+async fn proposes_nothing_before_release() {
     let (mut script, mut capture, mut primary) = attach(CaptureOptions::default()).await;
     primary.commit(1, 10).await;
-    assert!(timeout(SOON, capture.attached()).await.unwrap());
-    script.nothing_comes().await;
+    assert!(
+        timeout(TEST_TIMEOUT, capture.wait_attached())
+            .await
+            .unwrap()
+    );
+    script.assert_no_proposal().await;
     capture.release();
     assert_eq!(sequences(&script.next().await.0), [1]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_arrived_together_is_one_proposal_and_gets_one_ack() {
+async fn batches_transactions_into_one_proposal_and_ack() {
     let (mut script, mut capture, mut primary) = attach(CaptureOptions::default()).await;
     for sequence in 1..=50 {
         primary.insert(sequence, 10).await;
     }
     primary.flush().await;
-    assert!(timeout(SOON, capture.attached()).await.unwrap());
-    tokio::time::sleep(A_WHILE).await;
+    assert!(
+        timeout(TEST_TIMEOUT, capture.wait_attached())
+            .await
+            .unwrap()
+    );
+    tokio::time::sleep(QUIET_PERIOD).await;
     capture.release();
     let proposal = script.next().await;
     assert_eq!(sequences(&proposal.0), (1..=50).collect::<Vec<_>>());
     assert_eq!(first_number(&proposal.0), 1);
-    primary.no_ack().await;
+    primary.assert_no_ack().await;
     accept(proposal);
     let position = primary.position;
-    assert_eq!(primary.ack().await, (position, "binlog.000001".to_owned()));
-    primary.no_ack().await;
+    assert_eq!(
+        primary.next_ack().await,
+        (position, "binlog.000001".to_owned())
+    );
+    primary.assert_no_ack().await;
 }
 
 /// Covers threat A3.
 #[tokio::test]
-async fn several_are_in_flight_and_an_ack_never_passes_what_is_accepted() {
-    let (mut script, capture, mut primary) = released(CaptureOptions::default()).await;
+async fn pipelined_acks_never_pass_accepted_position() {
+    let (mut script, capture, mut primary) = attach_and_release(CaptureOptions::default()).await;
     let mut in_flight = VecDeque::new();
     let mut ends = Vec::new();
     for sequence in 1..=3 {
@@ -52,25 +63,25 @@ async fn several_are_in_flight_and_an_ack_never_passes_what_is_accepted() {
     let third = in_flight.pop_back().unwrap();
     let second = in_flight.pop_back().unwrap();
     accept(second);
-    primary.no_ack().await;
+    primary.assert_no_ack().await;
     accept(in_flight.pop_back().unwrap());
     // Expect one or two ACKs, the last of which covers both transactions.
     let mut highest = 0;
     while highest < ends[1] {
-        let (position, _) = primary.ack().await;
+        let (position, _) = primary.next_ack().await;
         assert!(position > highest && position <= ends[1]);
         highest = position;
     }
-    primary.no_ack().await;
+    primary.assert_no_ack().await;
     accept(third);
-    assert_eq!(primary.ack().await.0, ends[2]);
-    assert_eq!(*capture.ended().borrow(), None);
+    assert_eq!(primary.next_ack().await.0, ends[2]);
+    assert_eq!(*capture.stop_reason().borrow(), None);
 }
 
 /// Covers threat R10.
 #[tokio::test]
-async fn going_back_after_a_refusal_keeps_order_and_numbers() {
-    let (mut script, capture, mut primary) = released(CaptureOptions::default()).await;
+async fn retry_after_refusal_keeps_order_and_numbers() {
+    let (mut script, capture, mut primary) = attach_and_release(CaptureOptions::default()).await;
     let mut proposals = Vec::new();
     for sequence in 1..=4 {
         primary.commit(sequence, 10).await;
@@ -78,75 +89,81 @@ async fn going_back_after_a_refusal_keeps_order_and_numbers() {
     }
     let mut proposals = proposals.into_iter();
     accept(proposals.next().unwrap());
-    let first = primary.ack().await.0;
+    let first = primary.next_ack().await.0;
     refuse(proposals.next().unwrap());
     // After the refused proposal, the next one is appended but rejected as out of order, and the
     // last one is refused too.
-    let out_of_order = rejected(Rejection::OutOfOrder { expected: 2 });
+    let out_of_order = rejected(RejectReason::OutOfOrder { expected: 2 });
     proposals.next().unwrap().1.send(out_of_order).unwrap();
-    script.nothing_comes().await;
+    script.assert_no_proposal().await;
     refuse(proposals.next().unwrap());
     for number in 2..=4 {
-        let again = script.next().await;
-        assert_eq!(first_number(&again.0), number);
-        assert_eq!(sequences(&again.0), [number]);
-        accept(again);
+        let retry = script.next().await;
+        assert_eq!(first_number(&retry.0), number);
+        assert_eq!(sequences(&retry.0), [number]);
+        accept(retry);
     }
     let mut last = first;
     while last < primary.position {
-        last = primary.ack().await.0;
+        last = primary.next_ack().await.0;
     }
     assert_eq!(last, primary.position);
     primary.commit(5, 10).await;
     assert_eq!(first_number(&script.next().await.0), 5);
-    assert_eq!(*capture.ended().borrow(), None);
+    assert_eq!(*capture.stop_reason().borrow(), None);
 }
 
 /// Returns the reason why capture stops when its first proposal has the given outcome. `None` drops
 /// the outcome channel.
-async fn end_by(fate: Option<ProposalFate>) -> CaptureEnd {
-    let (mut script, capture, mut primary) = released(CaptureOptions::default()).await;
+async fn stop_reason_for(outcome: Option<ProposalOutcome>) -> CaptureStopReason {
+    let (mut script, capture, mut primary) = attach_and_release(CaptureOptions::default()).await;
     primary.commit(1, 10).await;
-    let (_, answer) = script.next().await;
-    match fate {
-        Some(fate) => answer.send(fate).unwrap(),
-        None => drop(answer),
+    let (_, outcome_tx) = script.next().await;
+    match outcome {
+        Some(outcome) => outcome_tx.send(outcome).unwrap(),
+        None => drop(outcome_tx),
     }
-    let end = end_of(&capture).await;
+    let reason = wait_for_stop(&capture).await;
     // Capture has stopped, so nothing more is proposed or acknowledged.
-    primary.no_ack().await;
-    script.nothing_comes().await;
-    end
+    primary.assert_no_ack().await;
+    script.assert_no_proposal().await;
+    reason
 }
 
 #[tokio::test]
-async fn an_unknown_fate_ends_it() {
-    let over = |end| matches!(end, CaptureEnd::EpochOver(_));
-    assert!(over(end_by(Some(ProposalFate::Unknown)).await));
-    assert!(over(end_by(None).await));
-    assert!(over(end_by(Some(rejected(Rejection::WrongEpoch))).await));
-    let out_of_order = Rejection::OutOfOrder { expected: 7 };
-    assert!(over(end_by(Some(rejected(out_of_order))).await));
-    assert!(over(
-        end_by(Some(rejected(Rejection::BrokenFragment))).await
+async fn stops_on_unknown_or_rejected_outcome() {
+    let is_epoch_end = |end| matches!(end, CaptureStopReason::EpochEnded(_));
+    assert!(is_epoch_end(
+        stop_reason_for(Some(ProposalOutcome::Unknown)).await
     ));
-    let done = ProposalFate::Applied {
+    assert!(is_epoch_end(stop_reason_for(None).await));
+    assert!(is_epoch_end(
+        stop_reason_for(Some(rejected(RejectReason::WrongEpoch))).await
+    ));
+    let out_of_order = RejectReason::OutOfOrder { expected: 7 };
+    assert!(is_epoch_end(
+        stop_reason_for(Some(rejected(out_of_order))).await
+    ));
+    assert!(is_epoch_end(
+        stop_reason_for(Some(rejected(RejectReason::InvalidFragment))).await
+    ));
+    let done = ProposalOutcome::Applied {
         index: LogIndex(1),
-        outcome: Outcome::Done,
+        outcome: ApplyOutcome::Done,
     };
-    assert!(over(end_by(Some(done)).await));
+    assert!(is_epoch_end(stop_reason_for(Some(done)).await));
 }
 
 #[tokio::test]
-async fn a_collision_ends_it_and_says_which() {
-    let collision = Rejection::Collision { gtid: gtid(1) };
-    let end = end_by(Some(rejected(collision))).await;
-    assert_eq!(end, CaptureEnd::Collision(gtid(1)));
+async fn stops_on_gtid_collision() {
+    let collision = RejectReason::Collision { gtid: gtid(1) };
+    let reason = stop_reason_for(Some(rejected(collision))).await;
+    assert_eq!(reason, CaptureStopReason::GtidCollision(gtid(1)));
 }
 
 #[tokio::test]
-async fn an_acceptance_behind_a_refusal_ends_it_without_an_ack() {
-    let (mut script, capture, mut primary) = released(CaptureOptions::default()).await;
+async fn acceptance_after_refusal_stops_without_ack() {
+    let (mut script, capture, mut primary) = attach_and_release(CaptureOptions::default()).await;
     let mut proposals = Vec::new();
     for sequence in 1..=2 {
         primary.commit(sequence, 10).await;
@@ -154,17 +171,20 @@ async fn an_acceptance_behind_a_refusal_ends_it_without_an_ack() {
     }
     accept(proposals.pop().unwrap());
     refuse(proposals.pop().unwrap());
-    assert!(matches!(end_of(&capture).await, CaptureEnd::EpochOver(_)));
-    primary.no_ack().await;
+    assert!(matches!(
+        wait_for_stop(&capture).await,
+        CaptureStopReason::EpochEnded(_)
+    ));
+    primary.assert_no_ack().await;
 }
 
 #[tokio::test]
-async fn a_full_budget_stops_reading_until_something_is_accepted() {
+async fn full_budget_pauses_reading_until_acceptance() {
     let options = CaptureOptions {
         memory_bytes_max: 64 << 10,
         ..CaptureOptions::default()
     };
-    let (mut script, capture, mut primary) = released(options).await;
+    let (mut script, capture, mut primary) = attach_and_release(options).await;
     let total: u64 = 100;
     let write = async {
         for sequence in 1..=total {
@@ -179,8 +199,8 @@ async fn a_full_budget_stops_reading_until_something_is_accepted() {
             .is_err(),
         "capture kept reading although its memory budget is exhausted"
     );
-    let held: Vec<_> = std::iter::from_fn(|| script.0.try_recv().ok()).collect();
-    let bytes: usize = held
+    let pending: Vec<_> = std::iter::from_fn(|| script.0.try_recv().ok()).collect();
+    let bytes: usize = pending
         .iter()
         .map(|(command, _)| sequences(command).len())
         .sum();
@@ -190,7 +210,7 @@ async fn a_full_budget_stops_reading_until_something_is_accepted() {
     );
     let mut last = 0;
     let accept_all = async {
-        for proposal in held {
+        for proposal in pending {
             last = *sequences(&proposal.0).last().unwrap();
             accept(proposal);
         }
@@ -201,58 +221,69 @@ async fn a_full_budget_stops_reading_until_something_is_accepted() {
         }
     };
     let (mut primary, ()) = tokio::join!(write, accept_all);
-    while primary.ack().await.0 < primary.position {}
-    assert_eq!(*capture.ended().borrow(), None);
+    while primary.next_ack().await.0 < primary.position {}
+    assert_eq!(*capture.stop_reason().borrow(), None);
 }
 
 #[tokio::test]
-async fn a_transaction_larger_than_the_budget_passes_alone() {
+async fn captures_transaction_larger_than_budget() {
     let options = CaptureOptions {
         memory_bytes_max: 8 << 10,
         ..CaptureOptions::default()
     };
-    let (mut script, _capture, mut primary) = released(options).await;
+    let (mut script, _capture, mut primary) = attach_and_release(options).await;
     primary.commit(1, 40 << 10).await;
     accept(script.next().await);
-    assert_eq!(primary.ack().await.0, primary.position);
+    assert_eq!(primary.next_ack().await.0, primary.position);
 }
 
 #[tokio::test]
-async fn a_lost_connection_ends_it() {
-    let (_script, capture, mut primary) = released(CaptureOptions::default()).await;
+async fn stops_on_lost_connection() {
+    let (_script, capture, mut primary) = attach_and_release(CaptureOptions::default()).await;
     primary.commit(1, 10).await;
     drop(primary);
-    assert!(matches!(end_of(&capture).await, CaptureEnd::Dump(_)));
+    assert!(matches!(
+        wait_for_stop(&capture).await,
+        CaptureStopReason::DumpEnded(_)
+    ));
 }
 
 #[tokio::test]
-async fn a_source_that_ends_the_dump_ends_it_with_its_reason() {
-    let (_script, capture, mut primary) = released(CaptureOptions::default()).await;
+async fn stops_with_error_sent_by_source() {
+    let (_script, capture, mut primary) = attach_and_release(CaptureOptions::default()).await;
     let reason = ServerError::new(1236, "HY000", "purged");
-    primary.events.err(&reason).await.unwrap();
-    let CaptureEnd::Dump(text) = end_of(&capture).await else {
+    primary.events.write_error(&reason).await.unwrap();
+    let CaptureStopReason::DumpEnded(text) = wait_for_stop(&capture).await else {
         panic!("capture stopped for an unexpected reason");
     };
     assert!(text.contains("purged"), "{text}");
 }
 
 #[tokio::test]
-async fn an_end_before_the_first_packet_is_no_attachment() {
+async fn not_attached_if_dump_ends_before_first_packet() {
     let (_script, mut capture, primary) = attach(CaptureOptions::default()).await;
     drop(primary);
-    assert!(!timeout(SOON, capture.attached()).await.unwrap());
+    assert!(
+        !timeout(TEST_TIMEOUT, capture.wait_attached())
+            .await
+            .unwrap()
+    );
 }
 
 /// A delayed ACK does not block later proposals, and their ACKs are merged into it.
 #[tokio::test(start_paused = true)]
-async fn an_ack_that_is_held_back_comes_later_and_covers_what_was_accepted_meanwhile() {
-    const HELD: Duration = Duration::from_millis(500);
+async fn delayed_ack_covers_later_transactions() {
+    const DELAY: Duration = Duration::from_millis(500);
     let ack_delay = AckDelay::default();
-    ack_delay.set(HELD);
+    ack_delay.set(DELAY);
     let (mut script, mut capture, mut primary) =
         attach_delayed(CaptureOptions::default(), &ack_delay).await;
     primary.flush().await;
-    assert!(timeout(SOON, capture.attached()).await.unwrap());
+    assert!(
+        timeout(TEST_TIMEOUT, capture.wait_attached())
+            .await
+            .unwrap()
+    );
     capture.release();
     let mut first_accepted = None;
     for sequence in 1..=3 {
@@ -261,19 +292,19 @@ async fn an_ack_that_is_held_back_comes_later_and_covers_what_was_accepted_meanw
         first_accepted.get_or_insert_with(Instant::now);
     }
     let end = primary.position;
-    let (position, _) = primary.ack().await;
-    let held = first_accepted.unwrap().elapsed();
+    let (position, _) = primary.next_ack().await;
+    let elapsed = first_accepted.unwrap().elapsed();
     assert_eq!(position, end);
-    assert!(held >= HELD, "{held:?}");
-    primary.no_ack().await;
+    assert!(elapsed >= DELAY, "{elapsed:?}");
+    primary.assert_no_ack().await;
     // Without a delay, the next ACK is sent as soon as its transaction is accepted, but not
     // earlier.
     ack_delay.set(Duration::ZERO);
     primary.commit(4, 10).await;
     let proposal = script.next().await;
-    primary.no_ack().await;
+    primary.assert_no_ack().await;
     let accepted = Instant::now();
     accept(proposal);
-    assert_eq!(primary.ack().await.0, primary.position);
-    assert!(accepted.elapsed() < HELD, "{:?}", accepted.elapsed());
+    assert_eq!(primary.next_ack().await.0, primary.position);
+    assert!(accepted.elapsed() < DELAY, "{:?}", accepted.elapsed());
 }

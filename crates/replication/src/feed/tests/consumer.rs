@@ -8,7 +8,7 @@ use super::*;
 
 /// A test replication client that connects like a MySQL replica and validates every event that it
 /// receives.
-pub(super) struct Consumer {
+pub(super) struct TestConsumer {
     reader: DumpReader,
     _acks: AckWriter,
     algorithm: ChecksumAlgorithm,
@@ -22,29 +22,29 @@ pub(super) struct Consumer {
 
 /// A validated item of the binlog dump that the test consumer received.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Got {
+pub(super) enum DumpItem {
     Event(EventType, Bytes),
-    Heartbeat(Heartbeat),
+    Heartbeat(HeartbeatEvent),
     Eof,
     Error(ServerError),
 }
 
-impl Consumer {
+impl TestConsumer {
     pub(super) async fn attach(feed: &TestFeed, executed: &GtidSet) -> Self {
-        Self::attach_as(feed, executed, ChecksumRequest::AsSource, 30_000).await
+        Self::attach_with(feed, executed, ChecksumRequest::SameAsSource, 30_000).await
     }
 
-    pub(super) async fn attach_as(
+    pub(super) async fn attach_with(
         feed: &TestFeed,
         executed: &GtidSet,
         checksum: ChecksumRequest,
         heartbeat_ms: u64,
     ) -> Self {
         let connection = feed.login().await;
-        Self::begin(connection, executed, checksum, heartbeat_ms).await
+        Self::start_dump(connection, executed, checksum, heartbeat_ms).await
     }
 
-    pub(super) async fn begin(
+    pub(super) async fn start_dump(
         connection: Connection,
         executed: &GtidSet,
         checksum: ChecksumRequest,
@@ -52,7 +52,7 @@ impl Consumer {
     ) -> Self {
         let options = ReplicaOptions {
             server_id: 2,
-            server_uuid: SERVER.parse().unwrap(),
+            server_uuid: SERVER_UUID.parse().unwrap(),
             heartbeat_period: Duration::from_millis(heartbeat_ms),
             checksum,
             semi_sync: false,
@@ -66,7 +66,7 @@ impl Consumer {
             reader,
             _acks: acks,
             algorithm: match checksum {
-                ChecksumRequest::AsSource => ChecksumAlgorithm::Crc32,
+                ChecksumRequest::SameAsSource => ChecksumAlgorithm::Crc32,
                 ChecksumRequest::None => ChecksumAlgorithm::Off,
             },
             format: None,
@@ -76,24 +76,24 @@ impl Consumer {
         }
     }
 
-    pub(super) async fn next(&mut self) -> Got {
+    pub(super) async fn next(&mut self) -> DumpItem {
         let mut bytes = BytesMut::new();
         loop {
             match self.reader.next().await.unwrap() {
-                DumpPacket::Eof => return Got::Eof,
-                DumpPacket::Error(error) => return Got::Error(error),
+                DumpPacket::Eof => return DumpItem::Eof,
+                DumpPacket::Error(error) => return DumpItem::Error(error),
                 DumpPacket::Event(chunk) => {
                     assert_eq!(chunk.first, bytes.is_empty());
                     bytes.extend_from_slice(&chunk.bytes);
                     if chunk.last {
-                        return self.check(bytes.freeze());
+                        return self.validate_event(bytes.freeze());
                     }
                 }
             }
         }
     }
 
-    fn check(&mut self, bytes: Bytes) -> Got {
+    fn validate_event(&mut self, bytes: Bytes) -> DumpItem {
         let event = Event::parse(bytes.clone(), self.algorithm).unwrap();
         let log_pos = u64::from(event.header().log_pos);
         let event_type = event.event_type();
@@ -102,34 +102,41 @@ impl Consumer {
         }
         match event_type {
             EventType::ROTATE => {
-                let rotate = Rotate::parse(&event).unwrap();
+                let rotate = RotateEvent::parse(&event).unwrap();
                 assert_eq!((rotate.position, log_pos), (4, 0));
                 (self.file, self.position) = (rotate.file, 4);
                 self.format = None;
-                return Got::Event(event_type, bytes);
+                return DumpItem::Event(event_type, bytes);
             }
             EventType::HEARTBEAT | EventType::HEARTBEAT_V2 => {
-                let heartbeat = Heartbeat::parse(&event).unwrap();
-                let here = (self.file.as_str(), self.position);
-                assert_eq!((heartbeat.file.as_str(), heartbeat.position), here);
-                return Got::Heartbeat(heartbeat);
+                let heartbeat = HeartbeatEvent::parse(&event).unwrap();
+                let expected = (self.file.as_str(), self.position);
+                assert_eq!((heartbeat.file.as_str(), heartbeat.position), expected);
+                return DumpItem::Heartbeat(heartbeat);
             }
             EventType::FORMAT_DESCRIPTION => {
                 assert!(self.format.is_none(), "two format descriptions in one file");
                 let format = FormatDescription::parse(bytes.clone()).unwrap();
                 assert_eq!(format.algorithm, self.algorithm);
-                assert_eq!(event.header().flags & 1, 0, "the binlog-in-use flag must be clear");
+                assert_eq!(
+                    event.header().flags & 1,
+                    0,
+                    "the binlog-in-use flag must be clear"
+                );
                 self.format = Some(format);
             }
             EventType::PREVIOUS_GTIDS => {
-                let set = previous_gtids(&event).unwrap();
+                let set = parse_previous_gtids(&event).unwrap();
                 self.files.push((self.file.clone(), set));
             }
-            _ => assert!(self.format.is_some(), "received an event before the format description"),
+            _ => assert!(
+                self.format.is_some(),
+                "received an event before the format description"
+            ),
         }
         self.position += bytes.len() as u64;
         assert_eq!(log_pos, self.position, "position of {event_type:?}");
-        Got::Event(event_type, bytes)
+        DumpItem::Event(event_type, bytes)
     }
 
     /// Reads the next complete transaction, and returns its GTID and its event bodies without
@@ -139,12 +146,12 @@ impl Consumer {
         let mut bodies = Vec::new();
         loop {
             match self.next().await {
-                Got::Heartbeat(_) => {}
-                Got::Event(
+                DumpItem::Heartbeat(_) => {}
+                DumpItem::Event(
                     EventType::ROTATE | EventType::FORMAT_DESCRIPTION | EventType::PREVIOUS_GTIDS,
                     _,
                 ) => assert!(gtid.is_none(), "a new file began inside a transaction"),
-                Got::Event(event_type, bytes) => {
+                DumpItem::Event(event_type, bytes) => {
                     let event = Event::parse(bytes, self.algorithm).unwrap();
                     if event_type == EventType::GTID {
                         gtid = Some(GtidEvent::parse(&event).unwrap().gtid);
@@ -161,22 +168,22 @@ impl Consumer {
 
     /// Reads the next `count` transactions and returns their GTID sequence numbers.
     pub(super) async fn sequences(&mut self, count: usize) -> Vec<u64> {
-        let mut found = Vec::new();
+        let mut items = Vec::new();
         for _ in 0..count {
-            found.push(self.transaction().await.0.sequence);
+            items.push(self.transaction().await.0.sequence);
         }
-        found
+        items
     }
 }
 
 /// Returns the event bodies of a transaction as it is stored in the log, without headers and
 /// checksums.
-pub(super) fn bodies(mut events: Bytes, algorithm: ChecksumAlgorithm) -> Vec<Bytes> {
-    let mut found = Vec::new();
+pub(super) fn event_bodies(mut events: Bytes, algorithm: ChecksumAlgorithm) -> Vec<Bytes> {
+    let mut items = Vec::new();
     while !events.is_empty() {
         let header = quorate_binlog::EventHeader::parse(&events).unwrap();
         let event = Event::parse(events.split_to(header.event_size as usize), algorithm).unwrap();
-        found.push(Bytes::copy_from_slice(event.body()));
+        items.push(Bytes::copy_from_slice(event.body()));
     }
-    found
+    items
 }

@@ -5,7 +5,7 @@ use std::sync::Mutex;
 
 use quorate_types::{
     AcceptedEntry, AcceptedTransaction, BarrierError, BinlogSource, Gtid, GtidSet, LogIndex,
-    ReadBatch, ReadError, Transaction, UnreadParts,
+    LogReadError, ReadBatch, Transaction, UnreadFragments,
 };
 use tokio::sync::watch;
 
@@ -14,19 +14,19 @@ use super::*;
 /// An in-memory log of accepted transactions that tests can fill and purge.
 #[derive(Clone)]
 pub(crate) struct FakeLog {
-    shared: Arc<Mutex<Shared>>,
+    shared: Arc<Mutex<FakeLogState>>,
     applied: watch::Sender<LogIndex>,
 }
 
 #[derive(Default)]
-struct Shared {
+struct FakeLogState {
     entries: BTreeMap<u64, AcceptedEntry>,
     parts: BTreeMap<u64, (Gtid, Bytes)>,
     accepted: Arc<GtidSet>,
     /// Entries that are committed in the cluster, but are applied here only by the next barrier.
-    elsewhere: Vec<AcceptedEntry>,
+    unapplied: Vec<AcceptedEntry>,
     barriers: u32,
-    leaderless: u32,
+    failing_barriers: u32,
     purged_before: u64,
 }
 
@@ -43,7 +43,7 @@ impl FakeLog {
     }
 
     /// Appends an entry that contains no accepted transaction.
-    pub(crate) fn other(&self) {
+    pub(crate) fn append_unrelated(&self) {
         self.applied.send_modify(|index| *index = index.next());
     }
 
@@ -79,45 +79,47 @@ impl FakeLog {
 
     /// Appends a transaction in fragments of `part_bytes` bytes, with an unrelated entry after each
     /// fragment.
-    pub(crate) fn append_parts(&self, gtid: Gtid, events: &Bytes, part_bytes: usize) {
+    pub(crate) fn append_fragments(&self, gtid: Gtid, events: &Bytes, part_bytes: usize) {
         let first = self.next_index();
         for bytes in events.chunks(part_bytes) {
             let index = self.next_index();
             let part = (gtid, Bytes::copy_from_slice(bytes));
             self.shared.lock().unwrap().parts.insert(index.0, part);
-            self.other();
-            self.other();
+            self.append_unrelated();
+            self.append_unrelated();
         }
         let (last, epoch) = (self.next_index(), epoch(1, 1));
         let mut entry = entry(last, epoch, &source("binlog.000001"), &[]);
-        let parts = UnreadParts::new(gtid, epoch, first..=last);
-        entry.transactions.push(AcceptedTransaction::Parts(parts));
+        let parts = UnreadFragments::new(gtid, epoch, first..=last);
+        entry
+            .transactions
+            .push(AcceptedTransaction::Fragmented(parts));
         self.add(entry);
     }
 
     /// Adds a transaction that this node applies only at the next barrier.
-    pub(crate) fn append_elsewhere(&self, transaction: (Gtid, Bytes)) {
+    pub(crate) fn append_unapplied(&self, transaction: (Gtid, Bytes)) {
         let file = source("binlog.000001");
         let entry = entry(self.next_index(), epoch(1, 1), &file, &[transaction]);
-        self.shared.lock().unwrap().elsewhere.push(entry);
+        self.shared.lock().unwrap().unapplied.push(entry);
     }
 
     pub(crate) fn purge_before(&self, index: u64) {
         self.shared.lock().unwrap().purged_before = index;
     }
 
-    pub(crate) fn barriers(&self) -> u32 {
+    pub(crate) fn barrier_count(&self) -> u32 {
         self.shared.lock().unwrap().barriers
     }
 
     pub(crate) fn lose_leader(&self, barriers: u32) {
-        self.shared.lock().unwrap().leaderless = barriers;
+        self.shared.lock().unwrap().failing_barriers = barriers;
     }
 
-    fn check(&self, from: u64) -> Result<(), ReadError> {
+    fn check_not_purged(&self, from: u64) -> Result<(), LogReadError> {
         let first = self.shared.lock().unwrap().purged_before;
         if from < first {
-            return Err(ReadError::Purged {
+            return Err(LogReadError::Purged {
                 first: LogIndex(first),
             });
         }
@@ -138,7 +140,7 @@ fn entry(
         transactions: transactions
             .iter()
             .map(|(gtid, events)| {
-                AcceptedTransaction::Whole(Transaction {
+                AcceptedTransaction::Complete(Transaction {
                     gtid: *gtid,
                     checksum: 0,
                     events: events.clone(),
@@ -160,34 +162,37 @@ impl CommittedLog for FakeLog {
     async fn barrier(&self) -> Result<(), BarrierError> {
         let mut shared = self.shared.lock().unwrap();
         shared.barriers += 1;
-        if shared.leaderless > 0 {
-            shared.leaderless -= 1;
+        if shared.failing_barriers > 0 {
+            shared.failing_barriers -= 1;
             return Err(BarrierError::NoLeader);
         }
-        let elsewhere = std::mem::take(&mut shared.elsewhere);
+        let unapplied = std::mem::take(&mut shared.unapplied);
         drop(shared);
-        for mut entry in elsewhere {
+        for mut entry in unapplied {
             entry.index = self.next_index();
             self.add(entry);
         }
         Ok(())
     }
 
-    async fn seek(&self, executed: &GtidSet) -> Result<LogIndex, ReadError> {
+    async fn seek(&self, executed: &GtidSet) -> Result<LogIndex, LogReadError> {
         let shared = self.shared.lock().unwrap();
-        let outside = |entry: &AcceptedEntry| {
+        let has_missing_gtid = |entry: &AcceptedEntry| {
             let mut gtids = entry.transactions.iter().map(AcceptedTransaction::gtid);
             gtids.any(|gtid| !executed.contains(gtid))
         };
-        let first = shared.entries.values().find(|entry| outside(entry));
+        let first = shared
+            .entries
+            .values()
+            .find(|entry| has_missing_gtid(entry));
         let index = first.map_or(shared.purged_before, |entry| entry.index.0);
         drop(shared);
-        self.check(index)?;
+        self.check_not_purged(index)?;
         Ok(LogIndex(index))
     }
 
-    async fn read(&self, from: LogIndex, bytes_max: usize) -> Result<ReadBatch, ReadError> {
-        self.check(from.0)?;
+    async fn read(&self, from: LogIndex, bytes_max: usize) -> Result<ReadBatch, LogReadError> {
+        self.check_not_purged(from.0)?;
         let shared = self.shared.lock().unwrap();
         let mut batch = ReadBatch {
             entries: Vec::new(),
@@ -205,8 +210,11 @@ impl CommittedLog for FakeLog {
         Ok(batch)
     }
 
-    async fn read_parts(&self, unread: &mut UnreadParts) -> Result<Vec<Bytes>, ReadError> {
-        self.check(unread.next.0)?;
+    async fn read_fragments(
+        &self,
+        unread: &mut UnreadFragments,
+    ) -> Result<Vec<Bytes>, LogReadError> {
+        self.check_not_purged(unread.next.0)?;
         let shared = self.shared.lock().unwrap();
         let mut parts = shared.parts.range(unread.next.0..=unread.last.0);
         // Return one fragment at a time, so that the reader must call again.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use quorate_mysql_wire::{Command, Row, ServerConnection, ServerOptions};
+use quorate_mysql_wire::{ClientCommand, Row, ServerConnection, ServerOptions};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -16,46 +16,46 @@ use super::*;
 #[derive(Clone)]
 pub(super) struct FakeServer {
     /// The server's `gtid_executed`, or `None` while the server is down.
-    pub(super) shown: watch::Sender<Option<GtidSet>>,
-    asked: Arc<Mutex<Vec<String>>>,
+    pub(super) executed: watch::Sender<Option<GtidSet>>,
+    queries: Arc<Mutex<Vec<String>>>,
 }
 
 impl FakeServer {
-    pub(super) fn new(shown: &str) -> Self {
+    pub(super) fn new(executed: &str) -> Self {
         Self {
-            shown: watch::channel(Some(set(shown))).0,
-            asked: Arc::default(),
+            executed: watch::channel(Some(set(executed))).0,
+            queries: Arc::default(),
         }
     }
 
-    pub(super) fn show(&self, shown: &str) {
-        self.shown.send_replace(Some(set(shown)));
+    pub(super) fn set_executed(&self, executed: &str) {
+        self.executed.send_replace(Some(set(executed)));
     }
 
-    pub(super) fn asked(&self) -> Vec<String> {
-        self.asked.lock().unwrap().clone()
+    pub(super) fn queries(&self) -> Vec<String> {
+        self.queries.lock().unwrap().clone()
     }
 
     /// Returns whether the server executes the GTIDs in `wanted` within the time `wait`.
-    async fn executes(&self, wanted: &GtidSet, wait: Duration) -> bool {
-        let mut shown = self.shown.subscribe();
-        let shows = |shown: &Option<GtidSet>| {
-            let shown = shown.as_ref();
-            shown.is_some_and(|shown| shown.contains_set(wanted))
+    async fn wait_for_gtids(&self, wanted: &GtidSet, wait: Duration) -> bool {
+        let mut executed = self.executed.subscribe();
+        let has_executed = |executed: &Option<GtidSet>| {
+            let executed = executed.as_ref();
+            executed.is_some_and(|executed| executed.contains_set(wanted))
         };
-        timeout(wait, shown.wait_for(shows)).await.is_ok()
+        timeout(wait, executed.wait_for(has_executed)).await.is_ok()
     }
 
     /// Serves one connection until it closes or the server goes down.
     async fn serve(self, io: BoxIo) {
-        let mut is_there = self.shown.subscribe();
+        let mut availability = self.executed.subscribe();
         tokio::select! {
-            _ = is_there.wait_for(Option::is_none) => {}
-            () = self.answer(io) => {}
+            _ = availability.wait_for(Option::is_none) => {}
+            () = self.handle_queries(io) => {}
         }
     }
 
-    async fn answer(&self, io: BoxIo) {
+    async fn handle_queries(&self, io: BoxIo) {
         let options = ServerOptions {
             deprecates_eof: false,
             version: "9.7.4".to_owned(),
@@ -66,40 +66,40 @@ impl FakeServer {
             authenticate: &|_| Some(Secret::default()),
         };
         let mut connection = ServerConnection::accept(io, &options).await.unwrap();
-        while let Ok(Command::Query(sql)) = connection.next_command().await {
+        while let Ok(ClientCommand::Query(sql)) = connection.next_command().await {
             let wait = sql.strip_prefix("SELECT WAIT_FOR_EXECUTED_GTID_SET('");
             let text = match wait.and_then(|rest| rest.split_once("', ")) {
                 Some((wanted, seconds)) => {
                     let seconds = seconds.trim_end_matches(')').parse().unwrap();
                     let wait = Duration::from_secs_f64(seconds);
-                    let late = !self.executes(&wanted.parse().unwrap(), wait).await;
-                    u8::from(late).to_string()
+                    let timed_out = !self.wait_for_gtids(&wanted.parse().unwrap(), wait).await;
+                    u8::from(timed_out).to_string()
                 }
                 None => {
-                    self.asked.lock().unwrap().push(sql.clone());
+                    self.queries.lock().unwrap().push(sql.clone());
                     sql
                 }
             };
-            let answered = match ["SET", "USE", "BEGIN"]
+            let result = match ["SET", "USE", "BEGIN"]
                 .iter()
-                .any(|word| text.starts_with(word))
+                .any(|keyword| text.starts_with(keyword))
             {
-                true => connection.ok().await,
+                true => connection.send_ok().await,
                 false => {
                     connection
-                        .rows(&["answer"], &[Row::from_iter([Some(text)])])
+                        .send_rows(&["answer"], &[Row::from_iter([Some(text)])])
                         .await
                 }
             };
-            answered.unwrap();
+            result.unwrap();
         }
     }
 }
 
 impl FeedServer for FakeServer {
-    fn log_in(&self) -> BoxFuture<'_, Option<Connection>> {
+    fn connect(&self) -> BoxFuture<'_, Option<Connection>> {
         async {
-            self.shown.borrow().as_ref()?;
+            self.executed.borrow().as_ref()?;
             let (ours, theirs) = duplex(64 << 10);
             tokio::spawn(self.clone().serve(BoxIo::new(theirs)));
             let options = ConnectOptions::default();
@@ -109,15 +109,16 @@ impl FeedServer for FakeServer {
         .boxed()
     }
 
-    fn shows(&self, wanted: GtidSet) -> BoxFuture<'_, Option<GtidSet>> {
+    fn executed_gtids(&self, wanted: GtidSet) -> BoxFuture<'_, Option<GtidSet>> {
         async move {
-            self.executes(&wanted, Duration::from_millis(200)).await;
-            self.shown.borrow().clone()
+            self.wait_for_gtids(&wanted, Duration::from_millis(200))
+                .await;
+            self.executed.borrow().clone()
         }
         .boxed()
     }
 
-    fn primary_shows(&self) -> BoxFuture<'_, ()> {
+    fn wait_for_primary(&self) -> BoxFuture<'_, ()> {
         async {}.boxed()
     }
 }

@@ -5,80 +5,83 @@ use std::time::Duration;
 use quorate_mysql_wire::{BinlogDumpGtid, ConnectError, DUMP_NON_BLOCK, QueryError};
 use tokio::time::timeout;
 
-use super::consumer::{Consumer, Got};
+use super::consumer::{DumpItem, TestConsumer};
 use super::*;
 
-async fn refused(consumer: &mut Consumer) -> ServerError {
+async fn expect_error(consumer: &mut TestConsumer) -> ServerError {
     match consumer.next().await {
-        Got::Error(error) => error,
+        DumpItem::Error(error) => error,
         other => panic!("{other:?}"),
     }
 }
 
 #[tokio::test]
-async fn a_consumer_with_more_than_accepted_waits_for_the_barrier_then_gets_1236() {
-    let (log, feed) = TestFeed::with([insert(1)]);
-    let mut consumer = Consumer::attach(&feed, &set("1-2")).await;
-    let error = refused(&mut consumer).await;
+async fn errant_consumer_gets_1236_after_barrier() {
+    let (log, feed) = TestFeed::with_transactions([insert(1)]);
+    let mut consumer = TestConsumer::attach(&feed, &set("1-2")).await;
+    let error = expect_error(&mut consumer).await;
     assert_eq!(error.code, 1236);
-    assert!(error.message.contains(&format!("{SERVER}:2")), "{error}");
-    assert_eq!(log.barriers(), 1);
+    assert!(
+        error.message.contains(&format!("{SERVER_UUID}:2")),
+        "{error}"
+    );
+    assert_eq!(log.barrier_count(), 1);
     assert_eq!(feed.metrics.refused.get(), 1);
     assert_eq!(feed.metrics.consumers.get(), 0);
 }
 
 #[tokio::test]
-async fn removed_node_refuses_running_and_new_consumers_until_it_rejoins() {
+async fn removed_node_refuses_consumers_until_it_rejoins() {
     let log = FakeLog::new();
     log.accept([insert(1)]);
     let removed = watch::Sender::new(false);
     let feed = TestFeed::start_with(&log, |feed| feed.with_removal(removed.subscribe()));
-    let mut consumer = Consumer::attach(&feed, &set("")).await;
+    let mut consumer = TestConsumer::attach(&feed, &set("")).await;
     assert_eq!(consumer.sequences(1).await, [1]);
     removed.send_replace(true);
-    assert_eq!(refused(&mut consumer).await.code, 1053);
+    assert_eq!(expect_error(&mut consumer).await.code, 1053);
     let error = feed.login().await.query("SELECT 1").await.unwrap_err();
-    assert_eq!(error.server().map(|error| error.code), Some(1053));
+    assert_eq!(error.server_error().map(|error| error.code), Some(1053));
     removed.send_replace(false);
-    let mut consumer = Consumer::attach(&feed, &set("")).await;
+    let mut consumer = TestConsumer::attach(&feed, &set("")).await;
     assert_eq!(consumer.sequences(1).await, [1]);
 }
 
 #[tokio::test]
-async fn a_consumer_ahead_of_this_node_is_served_once_the_node_caught_up() {
-    let (log, feed) = TestFeed::with([insert(1)]);
-    log.append_elsewhere(insert(2));
-    log.append_elsewhere(insert(3));
+async fn serves_consumer_ahead_of_node_after_catching_up() {
+    let (log, feed) = TestFeed::with_transactions([insert(1)]);
+    log.append_unapplied(insert(2));
+    log.append_unapplied(insert(3));
     log.lose_leader(2);
-    let mut consumer = Consumer::attach(&feed, &set("1-2")).await;
+    let mut consumer = TestConsumer::attach(&feed, &set("1-2")).await;
     assert_eq!(consumer.sequences(1).await, [3]);
-    assert_eq!(log.barriers(), 3);
+    assert_eq!(log.barrier_count(), 3);
 }
 
 #[tokio::test]
-async fn a_consumer_within_the_accepted_set_needs_no_leader() {
-    let (log, feed) = TestFeed::with([insert(1)]);
+async fn serves_accepted_gtids_without_leader() {
+    let (log, feed) = TestFeed::with_transactions([insert(1)]);
     log.lose_leader(u32::MAX);
-    let mut consumer = Consumer::attach(&feed, &set("")).await;
+    let mut consumer = TestConsumer::attach(&feed, &set("")).await;
     assert_eq!(consumer.sequences(1).await, [1]);
-    assert_eq!(log.barriers(), 0);
+    assert_eq!(log.barrier_count(), 0);
 }
 
 #[tokio::test]
-async fn a_consumer_that_needs_purged_transactions_gets_1236() {
-    let (log, feed) = TestFeed::with([insert(1), insert(2)]);
+async fn consumer_of_purged_transactions_gets_1236() {
+    let (log, feed) = TestFeed::with_transactions([insert(1), insert(2)]);
     log.purge_before(2);
-    let mut consumer = Consumer::attach(&feed, &set("")).await;
-    let error = refused(&mut consumer).await;
+    let mut consumer = TestConsumer::attach(&feed, &set("")).await;
+    let error = expect_error(&mut consumer).await;
     assert_eq!(error.code, 1236);
-    assert_eq!(error.state, PURGED_STATE, "{error}");
-    let mut consumer = Consumer::attach(&feed, &set("1")).await;
+    assert_eq!(error.state, PURGED_SQLSTATE, "{error}");
+    let mut consumer = TestConsumer::attach(&feed, &set("1")).await;
     assert_eq!(consumer.sequences(1).await, [2]);
 }
 
 #[tokio::test]
-async fn only_an_account_with_its_password_gets_in() {
-    let (_, feed) = TestFeed::with([]);
+async fn login_requires_valid_user_and_password() {
+    let (_, feed) = TestFeed::with_transactions([]);
     for (user, password) in [
         ("repl", "wrong"),
         ("root", "secret"),
@@ -104,11 +107,11 @@ async fn only_an_account_with_its_password_gets_in() {
 
 /// Logs in without a password using raw packets, so that a test can send requests that no client
 /// library would.
-async fn raw(feed: &TestFeed) -> PacketStream {
-    raw_over(feed.dial(1 << 16)).await
+async fn raw_login(feed: &TestFeed) -> PacketStream {
+    raw_login_over(feed.dial(1 << 16)).await
 }
 
-async fn raw_over(io: BoxIo) -> PacketStream {
+async fn raw_login_over(io: BoxIo) -> PacketStream {
     let mut stream = PacketStream::new(io, 1 << 20);
     stream.read().await.unwrap();
     // Capability flags: protocol 4.1, secure connection and pluggable authentication.
@@ -121,7 +124,7 @@ async fn raw_over(io: BoxIo) -> PacketStream {
     stream
 }
 
-async fn command(stream: &mut PacketStream, payload: &[u8]) -> Bytes {
+async fn send_command(stream: &mut PacketStream, payload: &[u8]) -> Bytes {
     stream.start_command();
     stream.write(payload).await.unwrap();
     stream.read().await.unwrap()
@@ -150,10 +153,10 @@ fn file_request(file: &str, position: u32, flags: u16) -> Vec<u8> {
 
 /// Sends a dump request on a new connection, and returns the types of the events received before
 /// EOF.
-async fn types_of(feed: &TestFeed, request: &[u8]) -> Vec<EventType> {
-    let mut stream = raw(feed).await;
+async fn event_types(feed: &TestFeed, request: &[u8]) -> Vec<EventType> {
+    let mut stream = raw_login(feed).await;
     let mut types = Vec::new();
-    let mut packet = command(&mut stream, request).await;
+    let mut packet = send_command(&mut stream, request).await;
     while packet[0] == 0 {
         types.push(EventType(packet[5]));
         packet = stream.read().await.unwrap();
@@ -162,12 +165,12 @@ async fn types_of(feed: &TestFeed, request: &[u8]) -> Vec<EventType> {
     types
 }
 
-const HEAD: [EventType; 3] = [
+const FILE_HEADER_EVENTS: [EventType; 3] = [
     EventType::ROTATE,
     EventType::FORMAT_DESCRIPTION,
     EventType::PREVIOUS_GTIDS,
 ];
-const INSERT: [EventType; 5] = [
+const INSERT_EVENTS: [EventType; 5] = [
     EventType::GTID,
     EventType::QUERY,
     EventType::TABLE_MAP,
@@ -176,26 +179,29 @@ const INSERT: [EventType; 5] = [
 ];
 
 #[tokio::test]
-async fn a_dump_that_does_not_wait_ends_with_what_is_accepted() {
-    let (log, feed) = TestFeed::with([]);
+async fn non_blocking_dump_ends_after_accepted_transactions() {
+    let (log, feed) = TestFeed::with_transactions([]);
     let non_block = dump_request(DUMP_NON_BLOCK, 2, GtidSet::new());
-    assert_eq!(types_of(&feed, &non_block).await, HEAD);
+    assert_eq!(event_types(&feed, &non_block).await, FILE_HEADER_EVENTS);
     log.accept([insert(1)]);
-    let nobody = dump_request(0, 0, GtidSet::new());
+    let no_server_id = dump_request(0, 0, GtidSet::new());
     let from_start = [
         non_block,
-        nobody,
+        no_server_id,
         file_request("", 4, DUMP_NON_BLOCK),
         file_request(START_FILE, 4, DUMP_NON_BLOCK),
     ];
     for request in from_start {
-        let expected: Vec<_> = HEAD.into_iter().chain(INSERT).collect();
-        assert_eq!(types_of(&feed, &request).await, expected);
+        let expected: Vec<_> = FILE_HEADER_EVENTS
+            .into_iter()
+            .chain(INSERT_EVENTS)
+            .collect();
+        assert_eq!(event_types(&feed, &request).await, expected);
     }
 }
 
 #[tokio::test]
-async fn what_may_be_prepared_is_sent_as_it_is() {
+async fn sends_xa_and_compressed_transactions_unchanged() {
     let inner = builder(ChecksumAlgorithm::Off);
     let builder = builder(ChecksumAlgorithm::Crc32);
     let xa = inner.query("", "XA START X'31',X'',1", None);
@@ -205,33 +211,36 @@ async fn what_may_be_prepared_is_sent_as_it_is() {
     ] {
         let last = EventType(event[4]);
         let events = [builder.gtid(gtid(2), 1, 2), event];
-        let (_, feed) = TestFeed::with([insert(1), (gtid(2), joined(&events))]);
-        let before: Vec<_> = HEAD.into_iter().chain(INSERT).collect();
+        let (_, feed) = TestFeed::with_transactions([insert(1), (gtid(2), concat_events(&events))]);
+        let before: Vec<_> = FILE_HEADER_EVENTS
+            .into_iter()
+            .chain(INSERT_EVENTS)
+            .collect();
 
         let request = dump_request(DUMP_NON_BLOCK, 2, GtidSet::new());
         let all = [&before[..], &[EventType::GTID, last]].concat();
-        assert_eq!(types_of(&feed, &request).await, all);
+        assert_eq!(event_types(&feed, &request).await, all);
     }
 }
 
 #[tokio::test]
-async fn a_dump_from_a_file_and_position_is_told_to_use_gtids() {
-    let (_, feed) = TestFeed::with([insert(1)]);
-    let mut stream = raw(&feed).await;
+async fn rejects_dump_by_file_and_position() {
+    let (_, feed) = TestFeed::with_transactions([insert(1)]);
+    let mut stream = raw_login(&feed).await;
     for (file, position) in [("", 5), (START_FILE, 1000), ("quorate.1-1.000001", 4)] {
-        let answer = command(&mut stream, &file_request(file, position, 0)).await;
-        let error = ServerError::parse(&answer).unwrap();
+        let response = send_command(&mut stream, &file_request(file, position, 0)).await;
+        let error = ServerError::parse(&response).unwrap();
         assert_eq!(error.code, 1236);
         assert!(error.message.contains("GTID"), "{error}");
     }
     // The connection is still usable.
-    assert_eq!(command(&mut stream, b"\x0e").await[0], 0);
+    assert_eq!(send_command(&mut stream, b"\x0e").await[0], 0);
 }
 
 #[tokio::test]
-async fn a_hostile_request_gets_an_error_and_costs_nothing() {
-    let (_, feed) = TestFeed::with([]);
-    let mut stream = raw(&feed).await;
+async fn rejects_malformed_requests() {
+    let (_, feed) = TestFeed::with_transactions([]);
+    let mut stream = raw_login(&feed).await;
     let mut huge_set = dump_request(0, 2, GtidSet::new());
     let len = huge_set.len();
     // Claim the maximum 48-bit number of GTID sources, but include none.
@@ -247,33 +256,33 @@ async fn a_hostile_request_gets_an_error_and_costs_nothing() {
         vec![0x15],
     ];
     for request in requests {
-        let answer = command(&mut stream, &request).await;
-        assert_eq!(ServerError::parse(&answer).unwrap().code, 1835);
+        let response = send_command(&mut stream, &request).await;
+        assert_eq!(ServerError::parse(&response).unwrap().code, 1835);
     }
     for code in [0x04_u8, 0x11, 0x16, 0xff] {
-        let answer = command(&mut stream, &[code]).await;
-        assert_eq!(ServerError::parse(&answer).unwrap().code, 1047);
+        let response = send_command(&mut stream, &[code]).await;
+        assert_eq!(ServerError::parse(&response).unwrap().code, 1047);
     }
-    assert_eq!(command(&mut stream, b"\x0e").await[0], 0);
+    assert_eq!(send_command(&mut stream, b"\x0e").await[0], 0);
 }
 
 #[tokio::test]
-async fn a_consumer_that_leaves_is_noticed_while_idle() {
-    let (_, feed) = TestFeed::with([]);
-    let mut consumer = Consumer::attach(&feed, &set("")).await;
+async fn detects_disconnect_of_idle_consumer() {
+    let (_, feed) = TestFeed::with_transactions([]);
+    let mut consumer = TestConsumer::attach(&feed, &set("")).await;
     consumer.next().await;
     assert_eq!(feed.metrics.consumers.get(), 1);
     drop(consumer);
-    let gone = async {
+    let disconnected = async {
         while feed.metrics.consumers.get() > 0 {
             tokio::task::yield_now().await;
         }
     };
-    timeout(Duration::from_secs(5), gone).await.unwrap();
+    timeout(Duration::from_secs(5), disconnected).await.unwrap();
 }
 
 #[tokio::test]
-async fn an_unknown_statement_is_an_error_and_the_session_goes_on() {
+async fn session_survives_unsupported_statement() {
     let feed = TestFeed::start(&FakeLog::new());
     let mut connection = feed.login().await;
     let Err(QueryError::Server(error)) = connection.query("select $$").await else {
@@ -285,10 +294,10 @@ async fn an_unknown_statement_is_an_error_and_the_session_goes_on() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_refused_consumer_that_never_reads_is_given_up() {
+async fn closes_refused_consumer_that_never_reads() {
     let feed = TestFeed::start(&FakeLog::new());
     // The connection buffer is too small for the error packet.
-    let mut consumer = raw_over(feed.dial(64)).await;
+    let mut consumer = raw_login_over(feed.dial(64)).await;
     consumer.start_command();
     let errant = dump_request(0, 2, set("1"));
     consumer.write(&errant).await.unwrap();

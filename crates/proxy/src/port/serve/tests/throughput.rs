@@ -10,11 +10,11 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::Instant;
 
 use crate::testing::{FakeRole, epoch, gate_parts, new_view, proxy_parts};
-use crate::{Gate, Proxy, ProxyParts};
+use crate::{Gate, Proxy, ProxyDependencies};
 
 const BULK_BYTES: usize = 128 << 20;
 const ROUND_TRIPS: u32 = 5000;
-const QUESTION: [u8; 100] = [7; 100];
+const REQUEST: [u8; 100] = [7; 100];
 /// The request to which the server responds with `BULK_BYTES` bytes.
 const BULK: [u8; 100] = [9; 100];
 
@@ -25,18 +25,18 @@ async fn listen() -> Listener {
 
 /// Runs a server that echoes each request, except that it responds to `BULK` with `BULK_BYTES`
 /// bytes.
-async fn answer(mut listener: Listener) {
+async fn run_server(mut listener: Listener) {
     while let Some(Ok(mut io)) = listener.incoming.next().await {
         tokio::spawn(async move {
-            let mut question = [0; QUESTION.len()];
+            let mut request = [0; REQUEST.len()];
             let chunk = vec![1; 64 << 10];
-            while io.read_exact(&mut question).await.is_ok() {
-                if question == BULK {
+            while io.read_exact(&mut request).await.is_ok() {
+                if request == BULK {
                     for _ in 0..BULK_BYTES / chunk.len() {
                         io.write_all(&chunk).await.unwrap();
                     }
                 } else {
-                    io.write_all(&question).await.unwrap();
+                    io.write_all(&request).await.unwrap();
                 }
             }
         });
@@ -52,8 +52,8 @@ async fn start(server: Endpoint) -> Endpoint {
     let listener = listen().await;
     let gate_address = listener.local.clone();
     tokio::spawn(gate.run(listener));
-    let (proxy, _) = Proxy::new(ProxyParts {
-        dialer: Arc::new(move |_| Some(gate_address.clone())),
+    let (proxy, _) = Proxy::new(ProxyDependencies {
+        gate_resolver: Arc::new(move |_| Some(gate_address.clone())),
         ..proxy_parts(&TokioNet, &role, NodeId(1))
     });
     let (read_write, read_only) = (listen().await, listen().await);
@@ -62,13 +62,13 @@ async fn start(server: Endpoint) -> Endpoint {
     port
 }
 
-async fn measure(what: &str, mut io: BoxIo) {
-    let mut answer = [0; QUESTION.len()];
+async fn measure(label: &str, mut io: BoxIo) {
+    let mut response = [0; REQUEST.len()];
     let begin = Instant::now();
     for _ in 0..ROUND_TRIPS {
-        io.write_all(&QUESTION).await.unwrap();
-        io.read_exact(&mut answer).await.unwrap();
-        assert_eq!(answer, QUESTION);
+        io.write_all(&REQUEST).await.unwrap();
+        io.read_exact(&mut response).await.unwrap();
+        assert_eq!(response, REQUEST);
     }
     let per_second = f64::from(ROUND_TRIPS) / begin.elapsed().as_secs_f64();
 
@@ -82,14 +82,14 @@ async fn measure(what: &str, mut io: BoxIo) {
     }
     assert_eq!(total, BULK_BYTES);
     let megabytes = (total >> 20) as f64 / begin.elapsed().as_secs_f64();
-    println!("{what}: {per_second:.0} round trips/s, {megabytes:.0} MiB/s");
+    println!("{label}: {per_second:.0} round trips/s, {megabytes:.0} MiB/s");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn everything_arrives_through_port_and_gate_and_the_speed_is_printed() {
+async fn forwards_all_bytes_and_prints_throughput() {
     let server = listen().await;
     let address = server.local.clone();
-    tokio::spawn(answer(server));
+    tokio::spawn(run_server(server));
     let port = start(address.clone()).await;
     for _ in 0..2 {
         measure("direct", TokioNet.connect(&address).await.unwrap()).await;

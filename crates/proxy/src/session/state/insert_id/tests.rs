@@ -2,13 +2,13 @@
 
 use super::*;
 use crate::packets::protocol::COM_QUERY;
-use crate::session::state::tests::Session;
-use crate::sql::own_commit::Given;
+use crate::session::state::tests::TestSession;
+use crate::sql::autocommit::AutoIncrementValue;
 
 /// Returns the session state after these statements, each with the row count and insert id of its
 /// response. A row count of 255 stands for an error.
-fn after(statements: &[(&str, [u8; 2])]) -> SessionState {
-    let mut session = Session::new();
+fn state_after(statements: &[(&str, [u8; 2])]) -> SessionState {
+    let mut session = TestSession::new();
     for (text, [rows, id]) in statements {
         session.command(COM_QUERY, text);
         match rows {
@@ -20,21 +20,24 @@ fn after(statements: &[(&str, [u8; 2])]) -> SessionState {
 }
 
 /// Returns the last certain value and the ids of the later candidates, newest first.
-fn known(statements: &[(&str, [u8; 2])]) -> (Option<u64>, Vec<u64>) {
-    let state = after(statements);
+fn tracked_ids(statements: &[(&str, [u8; 2])]) -> (Option<u64>, Vec<u64>) {
+    let state = state_after(statements);
     let id = state.insert_id();
-    (id.certain(), id.open().map(|one| one.id).collect())
+    (
+        id.last_certain(),
+        id.candidates().map(|one| one.id).collect(),
+    )
 }
 
 /// The row counts and ids in this test were recorded from a real server.
 #[test]
-fn an_answer_tells_the_id_or_leaves_it_open() {
+fn ok_packet_sets_id_or_adds_candidate() {
     let sequence = ("UPDATE s SET v = LAST_INSERT_ID(v + 1)", [1, 9]);
     let plain = ("INSERT INTO t (v) VALUES (1)", [1, 20]);
-    assert_eq!(known(&[]), (Some(0), vec![]));
-    assert_eq!(known(&[sequence]), (Some(9), vec![]));
-    assert_eq!(known(&[sequence, plain]), (Some(9), vec![20]));
-    assert_eq!(known(&[plain, sequence]), (Some(9), vec![]));
+    assert_eq!(tracked_ids(&[]), (Some(0), vec![]));
+    assert_eq!(tracked_ids(&[sequence]), (Some(9), vec![]));
+    assert_eq!(tracked_ids(&[sequence, plain]), (Some(9), vec![20]));
+    assert_eq!(tracked_ids(&[plain, sequence]), (Some(9), vec![]));
     for (statement, expected) in [
         (("INSERT INTO n VALUES (7, 7)", [1, 0]), (Some(9), vec![20])),
         // The statement updated the existing row with this id.
@@ -68,43 +71,46 @@ fn an_answer_tells_the_id_or_leaves_it_open() {
         ),
     ] {
         assert_eq!(
-            known(&[sequence, plain, statement]),
+            tracked_ids(&[sequence, plain, statement]),
             expected,
             "{statement:?}"
         );
-        let again = known(&[sequence, plain, statement, sequence]);
+        let again = tracked_ids(&[sequence, plain, statement, sequence]);
         assert_eq!(again, (Some(9), vec![]), "{statement:?}");
     }
 }
 
 #[test]
-fn statements_of_one_form_are_remembered_once() {
+fn deduplicates_and_limits_candidates() {
     let mut statements = Vec::new();
     for id in 1..100 {
         statements.push(("INSERT INTO t (id, v) VALUES (5, 6)", [1, id]));
     }
-    assert_eq!(known(&statements), (Some(0), vec![99]));
-    let state = after(&statements);
-    let open = state.insert_id().open().next().unwrap();
-    let expected = Some(&vec![Given::Itself, Given::Itself]);
-    assert_eq!(open.insert.values.one(), expected);
+    assert_eq!(tracked_ids(&statements), (Some(0), vec![99]));
+    let state = state_after(&statements);
+    let candidate = state.insert_id().candidates().next().unwrap();
+    let expected = Some(&vec![
+        AutoIncrementValue::Explicit,
+        AutoIncrementValue::Explicit,
+    ]);
+    assert_eq!(candidate.insert.values.single_row(), expected);
 
-    let tables: Vec<_> = (0..=OPEN_MAX)
+    let tables: Vec<_> = (0..=MAX_CANDIDATES)
         .map(|table| format!("INSERT INTO t{table} (v) VALUES (1)"))
         .collect();
     let statements: Vec<_> = tables.iter().map(|text| (&**text, [1, 3])).collect();
-    assert_eq!(known(&statements), (None, vec![3; OPEN_MAX]));
+    assert_eq!(tracked_ids(&statements), (None, vec![3; MAX_CANDIDATES]));
 }
 
 #[test]
-fn only_another_server_is_told() {
-    let command = |text: &str| Reading::of(text.as_bytes(), true);
-    let mut state = after(&[("INSERT INTO t (v) VALUES (1)", [1, 20])]);
-    let (asks, other) = (command("SELECT last_insert_id() + 1"), command("SELECT 1"));
-    assert!(!state.needs_insert_id(&asks));
-    state.moved();
-    assert!(state.needs_insert_id(&asks) && !state.needs_insert_id(&other));
-    state.insert_id_is(20);
-    assert!(!state.needs_insert_id(&asks));
-    assert_eq!(state.to_say_again().len(), 1);
+fn restores_id_only_after_migration() {
+    let command = |text: &str| StatementInfo::analyze(text.as_bytes(), true);
+    let mut state = state_after(&[("INSERT INTO t (v) VALUES (1)", [1, 20])]);
+    let (reads_id, other) = (command("SELECT last_insert_id() + 1"), command("SELECT 1"));
+    assert!(!state.needs_insert_id(&reads_id));
+    state.on_migrated();
+    assert!(state.needs_insert_id(&reads_id) && !state.needs_insert_id(&other));
+    state.set_insert_id(20);
+    assert!(!state.needs_insert_id(&reads_id));
+    assert_eq!(state.replay_commands().len(), 1);
 }

@@ -1,0 +1,93 @@
+//! Detects DDL that creates views and stored programs, so that the node can update its lists of
+//! them before its server executes the statement.
+
+use crate::body::QueryEvent;
+use crate::event::{ChecksumAlgorithm, EventType};
+use crate::origin::{TransactionOrigin, next_event};
+use crate::statement::{SqlWords, is_one_of, skip_leading_comments};
+
+/// Returns the statement text if the transaction may make a name refer to a new view: any `RENAME`,
+/// or a statement other than `DROP` that contains the keyword `VIEW`.
+///
+/// `events` is a transaction with checksums, or the start of a large one.
+#[must_use]
+pub fn view_ddl_text(events: &[u8]) -> Option<&[u8]> {
+    let text = standalone_statement(events)?.text;
+    let mut words = SqlWords::new(skip_leading_comments(text));
+    let first = words.next()?;
+    let is = |word, name| is_one_of(word, &[name]);
+    let may_create_view =
+        is(first, "RENAME") || !is(first, "DROP") && words.any(|word| is(word, "VIEW"));
+    may_create_view.then_some(text)
+}
+
+/// Returns the statement text if the transaction may create or alter code that other sessions
+/// execute: a function, a procedure, a trigger, or a view (which can call functions).
+#[must_use]
+pub fn stored_program_ddl_text(events: &[u8]) -> Option<&[u8]> {
+    const KINDS: [&str; 4] = ["FUNCTION", "PROCEDURE", "TRIGGER", "VIEW"];
+    /// Number of words searched for the object kind, which follows `CREATE`, `OR REPLACE` and the
+    /// definer's account.
+    const WORDS_MAX: usize = 16;
+    let text = standalone_statement(events)?.text;
+    let mut words = SqlWords::new(skip_leading_comments(text));
+    let is_defining_verb = |first| is_one_of(first, &["CREATE", "ALTER", "RENAME"]);
+    let defines_program = words.next().is_some_and(is_defining_verb)
+        && words.take(WORDS_MAX).any(|word| is_one_of(word, &KINDS));
+    defines_program.then_some(text)
+}
+
+/// Returns the connection id and commit time of a transaction that is a standalone statement.
+/// Returns `None` for any other transaction.
+#[must_use]
+pub fn origin_of_statement(events: &[u8]) -> Option<TransactionOrigin> {
+    standalone_statement(events)?;
+    TransactionOrigin::parse(events, ChecksumAlgorithm::Crc32).ok()
+}
+
+/// Returns the transaction's statement if it is a standalone statement.
+fn standalone_statement(events: &[u8]) -> Option<QueryEvent<'_>> {
+    let mut rest = events;
+    // Skip the GTID event.
+    next_event(&mut rest, ChecksumAlgorithm::Crc32).ok()?;
+    let (event_type, body) = next_event(&mut rest, ChecksumAlgorithm::Crc32).ok()?;
+    // Fast path: most transactions start with `BEGIN`, followed by row events.
+    if event_type != EventType::QUERY || body.ends_with(b"BEGIN") {
+        return None;
+    }
+    QueryEvent::parse_body(body).ok()
+}
+
+#[cfg(test)]
+mod tests {
+
+    use super::*;
+    use crate::build::{EventBuilder, any_gtid};
+
+    #[test]
+    fn detects_only_ddl_that_may_create_view() {
+        let builder = EventBuilder::new(1);
+        let is_found = |text: &str| {
+            let query = builder.query_with_variables(&[], "", text.as_bytes());
+            let events = [&builder.gtid(any_gtid(), 0, 1)[..], &query].concat();
+            view_ddl_text(&events) == Some(text.as_bytes())
+        };
+        for text in [
+            "CREATE ALGORITHM=UNDEFINED DEFINER=`a`@`%` SQL SECURITY DEFINER VIEW `v` AS select 1 AS `1`",
+            "ALTER VIEW v AS select 1 AS `1`",
+            "rename table v to w",
+            "/* deploy */ RENAME TABLE v TO w",
+        ] {
+            assert!(is_found(text), "{text}");
+        }
+        for text in [
+            "BEGIN",
+            "DROP VIEW v",
+            "CREATE TABLE t (views INT)",
+            "ALTER TABLE t RENAME COLUMN a TO b",
+        ] {
+            assert!(!is_found(text), "{text}");
+        }
+        assert_eq!(view_ddl_text(b"damaged"), None);
+    }
+}

@@ -1,0 +1,143 @@
+//! The cutover of an online schema change: locks both tables and renames the shadow table into the
+//! original's place.
+
+use super::copy::ShadowTableCopy;
+use super::definition::{TableDefinition, show_create, split_auto_increment};
+use super::dependents::refuse_dependent_objects;
+use super::plan::GUARD_COLUMN;
+use super::work_schemas::AlterWorkSchemas;
+use super::{AlterError, refuse, statistics};
+use crate::session::admin::{AdminSession, AdminSessionError};
+use crate::session::verify::TableName;
+
+const PREPARE_ACTION: &str = "prepare the shadow table for the cutover";
+
+impl ShadowTableCopy {
+    /// Write-locks the original table, the shadow table and the progress table. The caller must
+    /// limit how long this waits, because later statements on these tables queue behind the lock
+    /// request.
+    ///
+    /// # Errors
+    /// Fails if the statement is killed or times out.
+    pub async fn lock(&self, session: &mut AdminSession) -> Result<(), AdminSessionError> {
+        let sql = format!(
+            "LOCK TABLES {} WRITE, {} WRITE, {} WRITE",
+            self.table.quoted(),
+            AlterWorkSchemas::shadow_table(&self.table).quoted(),
+            AlterWorkSchemas::progress_table(),
+        );
+        session
+            .execute("lock the tables for the online schema change", &sql)
+            .await
+    }
+
+    /// Returns an identifier for each metadata lock that is held on the original table. An
+    /// identifier stays the same until the transaction that holds the lock ends.
+    ///
+    /// # Errors
+    /// Fails if the server rejects the query.
+    pub async fn lock_holders(
+        &self,
+        session: &mut AdminSession,
+    ) -> Result<Vec<String>, AdminSessionError> {
+        let (schema, name) = self.table.literals();
+        let sql = format!(
+            "SELECT CONCAT_WS(' ', OWNER_THREAD_ID, OWNER_EVENT_ID) FROM performance_schema.metadata_locks \
+             WHERE OBJECT_TYPE = 'TABLE' AND OBJECT_SCHEMA = {schema} AND OBJECT_NAME = {name} AND LOCK_STATUS = 'GRANTED'"
+        );
+        let action = "list the metadata locks on the table";
+        session.collect_rows(action, &sql, |row| row.text(0)).await
+    }
+
+    pub async fn unlock(&self, session: &mut AdminSession) -> Result<(), AdminSessionError> {
+        session.unlock_table().await
+    }
+
+    /// Prepares the shadow table for [`ShadowTableCopy::cut_over`], and commits. Can be called again after
+    /// a cutover that failed halfway.
+    ///
+    /// # Errors
+    /// Fails if the server rejects a statement.
+    pub async fn prepare_cutover(&self, session: &mut AdminSession) -> Result<(), AlterError> {
+        let new = AlterWorkSchemas::shadow_table(&self.table);
+        let definition = TableDefinition::of(session, &new).await?;
+        if definition.column(GUARD_COLUMN).is_none() {
+            add_guard_column(session, &new).await?;
+        }
+        self.sync_auto_increment(session).await?;
+        statistics::update_shadow_statistics(session, &self.plan, &self.table, &new).await?;
+        AlterWorkSchemas::create_retired_schema(session).await?;
+        Ok(session.execute(PREPARE_ACTION, "COMMIT").await?)
+    }
+
+    /// Renames the shadow table into the original's place, and commits. Both tables must be locked
+    /// and contain the same rows.
+    ///
+    /// # Errors
+    /// Fails if, for example, another statement has altered the original table. The original then
+    /// stays in place.
+    pub async fn cut_over(&self, session: &mut AdminSession) -> Result<(), AlterError> {
+        let (_, definition) = split_auto_increment(&show_create(session, &self.table).await?);
+        if definition != self.definition {
+            let reason = format!(
+                "another statement altered {} during the online schema change",
+                self.table
+            );
+            return refuse(reason);
+        }
+        refuse_dependent_objects(session, &self.table).await?;
+        self.sync_auto_increment(session).await?;
+        let action = "swap the shadow table with the original table";
+        let table = self.table.quoted();
+        let old = AlterWorkSchemas::retired_table(&self.table).quoted();
+        let new = AlterWorkSchemas::shadow_table(&self.table).quoted();
+        // Transactions with an older snapshot would see a partly filled shadow table. Dropping the
+        // guard column makes them fail with error 1412 instead.
+        let sql = format!("ALTER TABLE {new} DROP COLUMN {GUARD_COLUMN}, ALGORITHM=INSTANT");
+        session.run(action, &sql).await?;
+        let sql = format!("RENAME TABLE {table} TO {old}, {new} TO {table}");
+        Ok(session.execute(action, &sql).await?)
+    }
+
+    /// Raises the shadow table's `AUTO_INCREMENT` counter to that of the original, so that the
+    /// values of deleted rows are not reused.
+    async fn sync_auto_increment(
+        &self,
+        session: &mut AdminSession,
+    ) -> Result<(), AdminSessionError> {
+        if self.sets_auto_increment {
+            return Ok(());
+        }
+        let new = AlterWorkSchemas::shadow_table(&self.table);
+        let (next, _) = split_auto_increment(&show_create(session, &self.table).await?);
+        let (shadow_next, _) = split_auto_increment(&show_create(session, &new).await?);
+        if let Some(next) = next.filter(|next| shadow_next.is_none_or(|new| new < *next)) {
+            let new = new.quoted();
+            let sql = format!("ALTER TABLE {new} AUTO_INCREMENT={next}, ALGORITHM=INPLACE");
+            session
+                .run("set the shadow table's AUTO_INCREMENT counter", &sql)
+                .await?;
+        }
+        Ok(())
+    }
+}
+
+/// Adds the guard column [`GUARD_COLUMN`] with `ALGORITHM=INSTANT`. Refuses tables that do not support
+/// instant changes, because the cutover must drop the column instantly.
+pub(super) async fn add_guard_column(
+    session: &mut AdminSession,
+    new: &TableName,
+) -> Result<(), AlterError> {
+    let new = new.quoted();
+    let sql = format!("ALTER TABLE {new} ADD COLUMN {GUARD_COLUMN} TINYINT, ALGORITHM=INSTANT");
+    match session
+        .run_ignoring(&[1845, 1846], PREPARE_ACTION, &sql)
+        .await?
+    {
+        Some(_) => Ok(()),
+        None => refuse(
+            "tables with full-text indexes or ROW_FORMAT=COMPRESSED require a plain \
+             ALTER TABLE",
+        ),
+    }
+}

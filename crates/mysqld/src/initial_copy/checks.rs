@@ -1,0 +1,273 @@
+//! Preflight checks that find every obstacle to the initial copy before anything is locked or
+//! written.
+
+use std::collections::BTreeSet;
+
+use crate::initial_copy::connection::CopyConnection;
+use crate::initial_copy::definitions::SYSTEM_SCHEMAS;
+use crate::initial_copy::error::InitialCopyError;
+use crate::initial_copy::grants::{AccountList, GrantLine, active_plugins};
+
+/// The privileges needed to see all objects. Without them, the server silently hides objects from
+/// the account.
+const VISIBILITY_PRIVILEGES: [&str; 4] = ["SELECT", "SHOW VIEW", "TRIGGER", "EVENT"];
+/// The maximum number of names listed in one note. Two release series can differ by dozens of
+/// spatial reference systems.
+const NAMES_PER_NOTE_MAX: usize = 20;
+const NO_SUCH_TABLE: [u16; 2] = [1109, 1146];
+
+/// Kinds of objects that are not copied although copied objects may depend on them, each with the
+/// query that lists them. The copy is refused if the target is missing any.
+const REQUIRED_ON_TARGET: [(&str, &str); 3] = [
+    ("loadable functions", "SELECT name FROM mysql.func"),
+    (
+        "foreign servers (CREATE SERVER)",
+        "SELECT Server_name FROM mysql.servers",
+    ),
+    (
+        "libraries",
+        "SELECT CONCAT(LIBRARY_SCHEMA, '.', LIBRARY_NAME) FROM information_schema.LIBRARIES",
+    ),
+];
+
+/// Kinds of objects that are not copied and only cause a note, because they may belong to MySQL
+/// itself or to a cloud provider. Each comes with the query that lists them.
+const SKIPPED_WITH_NOTE: [(&str, &str); 5] = [
+    (
+        "tables in system schemas",
+        "SELECT CONCAT(TABLE_SCHEMA, '.', TABLE_NAME) FROM information_schema.TABLES \
+         WHERE TABLE_SCHEMA = 'sys' OR TABLE_SCHEMA = 'mysql' AND NOT ENGINE <=> 'InnoDB'",
+    ),
+    (
+        "routines in system schemas",
+        "SELECT CONCAT(ROUTINE_SCHEMA, '.', ROUTINE_NAME) FROM information_schema.ROUTINES \
+         WHERE ROUTINE_SCHEMA IN ('mysql', 'sys')",
+    ),
+    (
+        "spatial reference systems",
+        "SELECT SRS_ID FROM information_schema.ST_SPATIAL_REFERENCE_SYSTEMS",
+    ),
+    (
+        "resource groups",
+        "SELECT RESOURCE_GROUP_NAME FROM information_schema.RESOURCE_GROUPS \
+         WHERE RESOURCE_GROUP_NAME <> 'SYS_internal'",
+    ),
+    (
+        "histograms",
+        "SELECT CONCAT_WS('.', SCHEMA_NAME, TABLE_NAME, COLUMN_NAME) \
+         FROM information_schema.COLUMN_STATISTICS",
+    ),
+];
+
+/// Runs all preflight checks, and returns notes about the objects that will not be copied.
+pub(crate) async fn run_preflight(
+    source: &mut CopyConnection,
+    target: &mut CopyConnection,
+    skip_accounts: &[String],
+) -> Result<Vec<String>, InitialCopyError> {
+    let mut reasons = check_settings(source, target).await?;
+    let sql = format!(
+        "SELECT SCHEMA_NAME FROM information_schema.SCHEMATA WHERE SCHEMA_NAME NOT IN {SYSTEM_SCHEMAS}"
+    );
+    let schemas = target.query_names("list the schemas", &sql).await?;
+    let text = "The target must be empty, but it contains these schemas";
+    reasons.extend(format_list(text, schemas));
+    let sql = format!(
+        "SELECT CONCAT(TABLE_SCHEMA, '.', TABLE_NAME) FROM information_schema.TABLES WHERE TABLE_SCHEMA \
+         NOT IN {SYSTEM_SCHEMAS} AND TABLE_TYPE = 'BASE TABLE' AND NOT ENGINE <=> 'InnoDB'"
+    );
+    reasons.extend(format_list(
+        "Only InnoDB tables can be copied from a consistent snapshot. On the source, run ALTER \
+         TABLE ... ENGINE=InnoDB for these tables",
+        source
+            .query_names("list the tables that do not use InnoDB", &sql)
+            .await?,
+    ));
+    let privilege_problems = check_privileges(source).await?;
+    if !privilege_problems.is_empty() {
+        // Without these privileges, the remaining queries would be denied or return incomplete
+        // results.
+        reasons.extend(privilege_problems);
+        return Err(InitialCopyError::Refused(reasons));
+    }
+    reasons.extend(check_accounts(source, target, skip_accounts).await?);
+    for (kind, sql) in REQUIRED_ON_TARGET {
+        let text = format!(
+            "The initial copy does not create {kind}. Drop these on the source, or create them on \
+             the target"
+        );
+        reasons.extend(format_list(
+            &text,
+            only_on_source(source, target, sql).await?,
+        ));
+    }
+    if !reasons.is_empty() {
+        return Err(InitialCopyError::Refused(reasons));
+    }
+    let mut notes = Vec::new();
+    for (kind, sql) in SKIPPED_WITH_NOTE {
+        let names = only_on_source(source, target, sql).await?;
+        let text = match names.len() {
+            count if count > NAMES_PER_NOTE_MAX => {
+                format!("{count} {kind} were not copied, including")
+            }
+            _ => format!("These {kind} were not copied"),
+        };
+        notes.extend(format_list(
+            &text,
+            names.into_iter().take(NAMES_PER_NOTE_MAX).collect(),
+        ));
+    }
+    Ok(notes)
+}
+
+/// Returns one message for each server setting that prevents the copy.
+async fn check_settings(
+    source: &mut CopyConnection,
+    target: &mut CopyConnection,
+) -> Result<Vec<String>, InitialCopyError> {
+    let mut reasons = Vec::new();
+    let mode = source.variable("gtid_mode").await?.unwrap_or_default();
+    if mode != "ON" {
+        reasons.push(format!(
+            "The source has gtid_mode={mode}, but GTIDs are required. On the source, set \
+             enforce_gtid_consistency=ON, then set gtid_mode to OFF_PERMISSIVE, ON_PERMISSIVE and \
+             ON, in this order."
+        ));
+    }
+    if source.variable("log_bin").await?.as_deref() != Some("1") {
+        reasons.push(
+            "Binary logging is disabled on the source. Restart it with log_bin enabled.".to_owned(),
+        );
+    }
+    let gipk_variable = "show_gipk_in_create_table_and_information_schema";
+    for (side, conn) in [("source", &mut *source), ("target", &mut *target)] {
+        if conn.variable(gipk_variable).await?.as_deref() == Some("0") {
+            reasons.push(format!(
+                "The {side} hides generated invisible primary keys. Set {gipk_variable}=ON on it."
+            ));
+        }
+    }
+    let case_variable = "lower_case_table_names";
+    let source_value = source.variable(case_variable).await?.unwrap_or_default();
+    let target_value = target.variable(case_variable).await?.unwrap_or_default();
+    if source_value != target_value {
+        reasons.push(format!(
+            "The source has {case_variable}={source_value}, but the target has {target_value}. Configure the target with \
+             the source's value before its first start (mysqld.extra)."
+        ));
+    }
+    // For a statement that runs in the time zone SYSTEM, the binlog records only that name, not the
+    // actual zone.
+    if source.variable("time_zone").await?.as_deref() == Some("SYSTEM")
+        && time_zone_offsets(source).await? != time_zone_offsets(target).await?
+    {
+        let zone = source.variable("system_time_zone").await?;
+        let zone = zone.unwrap_or_default();
+        reasons.push(format!(
+            "The source uses its host's time zone ({zone}), but the target's host has a different \
+             one. Give the target the same time zone (for a cluster, set TZ in the environment of \
+             this command and of the first node), or set time_zone on the source to an offset or a \
+             named zone."
+        ));
+    }
+    Ok(reasons)
+}
+
+/// Returns a value that identifies the UTC offsets of the host's time zone in January and in July.
+async fn time_zone_offsets(conn: &mut CopyConnection) -> Result<String, InitialCopyError> {
+    let sql = "SELECT CONCAT(CONVERT_TZ('2026-01-15', 'SYSTEM', '+00:00'), CONVERT_TZ('2026-07-15', 'SYSTEM', '+00:00'))";
+    conn.query_value("read the system time zone", sql).await
+}
+
+/// Returns one message for each missing grant or partial revoke that hides objects from the copy's
+/// account on the source.
+async fn check_privileges(source: &mut CopyConnection) -> Result<Vec<String>, InitialCopyError> {
+    // Without a FOR clause, the result includes the privileges of the active roles.
+    let grants = GrantLine::read(source, "SHOW GRANTS").await?;
+    let account = source.current_account().await?;
+    let is_held = |name: &str| grants.iter().any(|item| item.has_globally(name));
+    let mut reasons = Vec::new();
+    let missing: Vec<_> = VISIBILITY_PRIVILEGES
+        .into_iter()
+        .filter(|item| !is_held(item))
+        .collect();
+    if !missing.is_empty() {
+        let missing = missing.join(", ");
+        reasons.push(format!(
+            "The account {account} cannot see all objects on the source. Grant it {missing} ON *.*."
+        ));
+    }
+    for revoke in grants.iter().filter(|item| item.is_revoke) {
+        let on = revoke.on.as_deref().unwrap_or_default();
+        let needed = match on {
+            "`mysql`.*" => &VISIBILITY_PRIVILEGES[..1],
+            "`sys`.*" | "`performance_schema`.*" => &[],
+            _ => &VISIBILITY_PRIVILEGES,
+        };
+        let revoked = needed.iter().filter(|name| revoke.has(name));
+        let text = format!(
+            "A partial revoke hides {on} from the account {account}. Grant it these \
+             privileges on that schema"
+        );
+        reasons.extend(format_list(
+            &text,
+            revoked.map(|item| item.to_string()).collect(),
+        ));
+    }
+    Ok(reasons)
+}
+
+/// Returns one message for each problem that prevents the source's accounts from working on the
+/// target.
+async fn check_accounts(
+    source: &mut CopyConnection,
+    target: &mut CopyConnection,
+    skip: &[String],
+) -> Result<Vec<String>, InitialCopyError> {
+    let plugins = active_plugins(target).await?;
+    let mut reasons = Vec::new();
+    for account in AccountList::read(source, skip).await?.copied {
+        let (name, plugin) = (&account.name, &account.plugin);
+        if !account.is_role && !plugins.contains(plugin) {
+            reasons.push(format!(
+                "The account {name} authenticates with {plugin}, which is not active on the \
+                 target. Run ALTER USER {name} IDENTIFIED WITH caching_sha2_password BY '...' on \
+                 the source, or exclude the account with --skip-account."
+            ));
+        }
+    }
+    // `partial_revokes` also determines whether `_` and `%` in the schema name of a grant are
+    // wildcards.
+    let partial = source.variable("partial_revokes").await?;
+    if target.variable("partial_revokes").await? != partial {
+        let value = partial.unwrap_or_default();
+        reasons.push(format!(
+            "Set partial_revokes={value} on the target to match the source. Otherwise the copied \
+             grants would have a different meaning."
+        ));
+    }
+    Ok(reasons)
+}
+
+/// Returns the names that the query `sql` lists on the source but not on the target.
+async fn only_on_source(
+    source: &mut CopyConnection,
+    target: &mut CopyConnection,
+    sql: &str,
+) -> Result<BTreeSet<String>, InitialCopyError> {
+    let or_empty = |names: Result<_, InitialCopyError>| match names {
+        // This release series does not have that kind of object.
+        Err(error) if error.has_code(&NO_SUCH_TABLE) => Ok(BTreeSet::new()),
+        names => names,
+    };
+    let action = "list the objects that are not copied";
+    let on_source = or_empty(source.query_names(action, sql).await)?;
+    Ok(&on_source - &or_empty(target.query_names(action, sql).await)?)
+}
+
+/// Formats `text` followed by the list of `names`. Returns `None` if the list is empty.
+fn format_list(text: &str, names: BTreeSet<String>) -> Option<String> {
+    let names: Vec<_> = names.into_iter().collect();
+    (!names.is_empty()).then(|| format!("{text}: {}.", names.join(", ")))
+}

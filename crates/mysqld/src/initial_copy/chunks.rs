@@ -1,0 +1,240 @@
+//! Splits tables into chunks by key range, and distributes the chunks to parallel copy tasks.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use tokio::sync::{Mutex, watch};
+use tokio::task::JoinSet;
+
+use crate::initial_copy::connection::CopyConnection;
+use crate::initial_copy::definitions::{
+    ObjectDefinitions, ObjectKind, ObjectName, TIME_ZONE_TABLES,
+};
+use crate::initial_copy::error::InitialCopyError;
+use crate::initial_copy::rows::{ChunkCopier, CopyProgress};
+use crate::initial_copy::table::TableLayout;
+
+/// The target size of a chunk. A chunk of this size is still in the caches of both servers when it
+/// is read a second time.
+const CHUNK_BYTES: u64 = 16 << 20;
+/// The maximum number of rows in a chunk. This limits its size when the source's statistics are too
+/// outdated to estimate the row size.
+const CHUNK_ROWS_MAX: u64 = 100_000;
+/// MySQL errors which mean that a table was rebuilt, truncated or dropped after the snapshot, or
+/// that one of its columns was dropped.
+const TABLE_CHANGED_CODES: [u16; 3] = [1054, 1146, 1412];
+
+/// A table with the source's estimates of its row count and data size.
+pub(crate) struct SizedTable {
+    name: ObjectName,
+    rows: u64,
+    bytes: u64,
+}
+
+/// Returns the tables whose rows must be copied, sorted from the smallest to the largest.
+pub(crate) async fn sized_tables(
+    source: &mut CopyConnection,
+    definitions: &ObjectDefinitions,
+) -> Result<Vec<SizedTable>, InitialCopyError> {
+    let sql = "SELECT TABLE_SCHEMA, TABLE_NAME, TABLE_ROWS, DATA_LENGTH FROM information_schema.TABLES \
+               WHERE TABLE_TYPE = 'BASE TABLE' AND TABLE_SCHEMA <> 'performance_schema'";
+    // Cached statistics may be a day old.
+    source.set("information_schema_stats_expiry=0").await?;
+    let mut sizes = BTreeMap::new();
+    for [schema, name, rows, bytes] in source.query_rows("estimate the table sizes", sql).await? {
+        let size = [rows, bytes].map(|n| n.parse().unwrap_or(0));
+        sizes.insert((schema, name), size);
+    }
+    let zones = TIME_ZONE_TABLES.map(|name| ObjectName {
+        kind: ObjectKind::Table,
+        schema: "mysql".to_owned(),
+        name: name.to_owned(),
+    });
+    let names = definitions
+        .of_kinds(|kind| kind == ObjectKind::Table)
+        .into_iter();
+    let names = names.map(|table| table.name.clone()).chain(zones);
+    let tables = names.map(|name| {
+        let size = sizes.remove(&(name.schema.clone(), name.name.clone()));
+        let [rows, bytes] = size.unwrap_or_default();
+        SizedTable { name, rows, bytes }
+    });
+    let mut tables: Vec<_> = tables.collect();
+    tables.sort_by_key(|table| table.bytes);
+    Ok(tables)
+}
+
+/// The remaining rows of a table, which have not been assigned to a chunk yet.
+struct RemainingRows {
+    table: Arc<TableLayout>,
+    chunk_rows: u64,
+    /// The upper bound of the previous chunk, as an SQL literal.
+    after: Option<String>,
+}
+
+/// A key range of a table that one task copies.
+struct TableChunk {
+    table: Arc<TableLayout>,
+    clause: String,
+    /// Whether this is the last chunk of a table that has more than one.
+    is_last_of_several: bool,
+}
+
+/// The tables and key ranges that still have to be copied, shared by all copy tasks.
+struct ChunkQueue {
+    tables: Vec<SizedTable>,
+    remaining: Option<RemainingRows>,
+}
+
+impl ChunkQueue {
+    async fn next_chunk(
+        &mut self,
+        copier: &mut ChunkCopier,
+    ) -> Result<Option<TableChunk>, InitialCopyError> {
+        let remaining = match self.remaining.take() {
+            Some(remaining) => remaining,
+            None => {
+                let Some(SizedTable { name, rows, bytes }) = self.tables.pop() else {
+                    return Ok(None);
+                };
+                let table = TableLayout::describe(&mut copier.writer, name.clone()).await;
+                let row_bytes = (bytes / rows.max(1)).max(1);
+                RemainingRows {
+                    table: Arc::new(table.map_err(|error| error.for_object(&name))?),
+                    chunk_rows: (CHUNK_BYTES / row_bytes).clamp(1, CHUNK_ROWS_MAX),
+                    after: None,
+                }
+            }
+        };
+        let table = remaining.table.clone();
+        let chunk = self.split_off_chunk(remaining, &mut copier.reader).await;
+        chunk.map(Some).map_err(|error| table_error(error, &table))
+    }
+
+    /// Takes the next chunk from `remaining`. The upper bound is looked up in the index, so gaps between
+    /// keys cannot make a chunk oversized or empty.
+    async fn split_off_chunk(
+        &mut self,
+        remaining: RemainingRows,
+        reader: &mut CopyConnection,
+    ) -> Result<TableChunk, InitialCopyError> {
+        let mut chunk = TableChunk {
+            table: remaining.table.clone(),
+            clause: "WHERE TRUE".to_owned(),
+            is_last_of_several: false,
+        };
+        let Some(key) = &chunk.table.key else {
+            return Ok(chunk);
+        };
+        let column = &key.column;
+        if let Some(after) = &remaining.after {
+            chunk.clause = format!("WHERE {column} > {after}");
+        }
+        let sql = format!(
+            "SELECT {column} FROM {} {} ORDER BY {column} LIMIT {}, 1",
+            chunk.table.aliased_name(),
+            chunk.clause,
+            remaining.chunk_rows
+        );
+        let result = reader.run("find the upper bound of a chunk", sql).await?;
+        match result.rows.first().and_then(|row| row.get(0)) {
+            Some(last) => {
+                let last = key.literal(last);
+                if remaining.after.as_ref() == Some(&last) {
+                    return Err(reader.unexpected_result("find the upper bound of a chunk"));
+                }
+                chunk.clause += &format!(" AND {column} <= {last}");
+                let after = Some(last);
+                self.remaining = Some(RemainingRows { after, ..remaining });
+            }
+            None => chunk.is_last_of_several = remaining.after.is_some(),
+        }
+        Ok(chunk)
+    }
+}
+
+/// The row counts and notes that one copy task has collected.
+#[derive(Default)]
+struct CopyTaskSummary {
+    copied: BTreeMap<ObjectName, u64>,
+    /// The source's `COUNT(*)` for each table with several chunks. It detects rows that fall into
+    /// no key range, which the per-chunk comparison would miss on both servers.
+    counted: BTreeMap<ObjectName, u64>,
+    notes: BTreeSet<String>,
+}
+
+/// Copies the rows of all tables in parallel, and returns notes for the user.
+pub(crate) async fn copy_all_rows(
+    tables: Vec<SizedTable>,
+    readers: Vec<CopyConnection>,
+    writers: Vec<CopyConnection>,
+    progress: &watch::Sender<CopyProgress>,
+) -> Result<BTreeSet<String>, InitialCopyError> {
+    let total_rows = tables.iter().map(|table| table.rows).sum();
+    progress.send_modify(|progress| progress.total_rows = total_rows);
+    let queue = Arc::new(Mutex::new(ChunkQueue {
+        tables,
+        remaining: None,
+    }));
+    // Returning on the first error drops the `JoinSet`, which aborts the other tasks.
+    let mut tasks = JoinSet::new();
+    for (reader, writer) in readers.into_iter().zip(writers) {
+        let copier = ChunkCopier::new(reader, writer, progress.clone()).await?;
+        tasks.spawn(run_copy_task(copier, queue.clone()));
+    }
+    let mut total = CopyTaskSummary::default();
+    while let Some(summary) = tasks.join_next().await {
+        let summary = summary.map_err(InitialCopyError::Task)??;
+        for (name, rows) in summary.copied {
+            *total.copied.entry(name).or_default() += rows;
+        }
+        total.counted.extend(summary.counted);
+        total.notes.extend(summary.notes);
+    }
+    for (name, source_rows) in total.counted {
+        let target_rows = total.copied.remove(&name).unwrap_or_default();
+        if source_rows != target_rows {
+            let mismatch = InitialCopyError::RowMismatch {
+                source_rows,
+                target_rows,
+            };
+            return Err(mismatch.for_object(&name));
+        }
+    }
+    Ok(total.notes)
+}
+
+/// Copies chunks from the queue until it is empty.
+async fn run_copy_task(
+    mut copier: ChunkCopier,
+    queue: Arc<Mutex<ChunkQueue>>,
+) -> Result<CopyTaskSummary, InitialCopyError> {
+    let mut summary = CopyTaskSummary::default();
+    loop {
+        let next = queue.lock().await.next_chunk(&mut copier).await?;
+        let Some(chunk) = next else { break };
+        let table = &chunk.table;
+        if chunk.is_last_of_several {
+            let sql = format!("SELECT COUNT(*) FROM {}", table.aliased_name());
+            let rows = copier.reader.query_value("count the rows", &sql).await;
+            let rows = rows.map_err(|error| table_error(error, table))?;
+            summary.counted.insert(table.name.clone(), rows);
+        }
+        let rows = copier.copy_chunk(table, &chunk.clause).await;
+        let rows = rows.map_err(|error| table_error(error, table))?;
+        *summary.copied.entry(table.name.clone()).or_default() += rows;
+    }
+    summary.notes.extend(copier.notes);
+    copier.reader.close().await;
+    copier.writer.close().await;
+    Ok(summary)
+}
+
+/// Adds the table's name to an error, or converts it to [`InitialCopyError::SchemaChanged`] if concurrent DDL
+/// caused it.
+fn table_error(error: InitialCopyError, table: &TableLayout) -> InitialCopyError {
+    match error.has_code(&TABLE_CHANGED_CODES) {
+        true => InitialCopyError::SchemaChanged(vec![table.name.to_string()]),
+        false => error.for_object(&table.name),
+    }
+}

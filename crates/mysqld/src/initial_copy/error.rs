@@ -1,0 +1,76 @@
+//! The error type of the initial copy.
+
+use crate::session::admin::AdminSessionError;
+
+/// An error that prevents or aborts the initial copy.
+#[derive(Debug, thiserror::Error)]
+pub enum InitialCopyError {
+    /// The copy was refused before the target was modified. Each message includes its remedy.
+    #[error("cannot copy the source server:\n- {}", .0.join("\n- "))]
+    Refused(Vec<String>),
+    #[error("error on the {side} server")]
+    Server {
+        side: &'static str,
+        source: AdminSessionError,
+    },
+    #[error("failed to copy {name}")]
+    Object {
+        name: String,
+        source: Box<InitialCopyError>,
+    },
+    #[error(
+        "failed to take a consistent snapshot of the source after {attempts} attempts: {reason}"
+    )]
+    NoSnapshot { attempts: u32, reason: String },
+    #[error(
+        "{} changed on the source during the copy. Repeat the copy while no DDL is running, or \
+         grant BACKUP_ADMIN so that the copy can block DDL",
+        .0.join(", ")
+    )]
+    SchemaChanged(Vec<String>),
+    #[error("failed to create these objects on the target. Fix or drop them on the source:\n- {}", .0.join("\n- "))]
+    NotCreated(Vec<String>),
+    #[error(
+        "the copied rows do not match: the source returned {source_rows} rows, and the target has \
+         {target_rows}. If the counts are equal, the target modified a value, such as text that is \
+         invalid in its character set or an ENUM label with an emoji"
+    )]
+    RowMismatch { source_rows: u64, target_rows: u64 },
+    #[error(
+        "a row requires a statement of {bytes} bytes, but max_allowed_packet on the target is \
+         {bytes_max}. Increase max_allowed_packet"
+    )]
+    RowTooLarge { bytes: usize, bytes_max: usize },
+    #[error("a row copy task terminated unexpectedly")]
+    Task(#[source] tokio::task::JoinError),
+}
+
+impl InitialCopyError {
+    /// Wraps the error with the name of the table, stored program or account that was being copied.
+    pub(crate) fn for_object(self, name: &impl ToString) -> Self {
+        Self::Object {
+            name: name.to_string(),
+            source: Box::new(self),
+        }
+    }
+
+    /// Returns the underlying MySQL error, if a server rejected a statement.
+    pub(crate) fn server_error(&self) -> Option<&quorate_mysql_wire::ServerError> {
+        match self {
+            Self::Server { source, .. } => source.server_error(),
+            Self::Object { source, .. } => source.server_error(),
+            _ => None,
+        }
+    }
+
+    /// Returns whether a server rejected a statement with one of these error codes.
+    pub(crate) fn has_code(&self, codes: &[u16]) -> bool {
+        self.server_error()
+            .is_some_and(|error| codes.contains(&error.code))
+    }
+
+    /// Returns whether a server rejected a statement because the account is missing a privilege.
+    pub(crate) fn is_access_denied(&self) -> bool {
+        self.has_code(&[1044, 1045, 1142, 1227])
+    }
+}

@@ -1,0 +1,225 @@
+//! Reads the accounts of a server, and parses and formats their grants.
+
+use std::collections::BTreeSet;
+
+use crate::initial_copy::connection::CopyConnection;
+use crate::initial_copy::error::InitialCopyError;
+use crate::initial_copy::sql_text::{split_list, split_top_level};
+use crate::session::accounts::{NODE_USERS, RESERVED_USERS};
+use crate::session::admin::quote_name;
+
+pub(crate) const GLOBAL_SCOPE: &str = "*.*";
+/// The errors that `GRANT` returns for a missing column, table or routine. They can occur during
+/// the copy because a grant remains on the source after its object is dropped.
+pub(crate) const NO_SUCH_OBJECT: [u16; 3] = [1054, 1146, 1305];
+
+/// The administrative accounts of cloud providers, which are not copied. The roles that providers
+/// grant to their customers are copied.
+const CLOUD_USERS: [&str; 15] = [
+    "rdsadmin",
+    "rdsrepladmin",
+    "rdsrepladmin_priv_checks_user",
+    "rdsproxyadmin",
+    "rdswriteforwarduser",
+    "azure_superuser",
+    "cloudsqladmin",
+    "cloudsqlapplier",
+    "cloudsqlexport",
+    "cloudsqlimport",
+    "cloudsqlobservabilityadmin",
+    "cloudsqloneshot",
+    "cloudsqlreplica",
+    "ociadmin",
+    "ocirpl",
+];
+
+/// One parsed line of `SHOW GRANTS` output.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct GrantLine {
+    /// The granted privileges or roles.
+    pub(crate) items: Vec<String>,
+    /// The object in the `ON` clause, or `None` for a grant of roles.
+    pub(crate) on: Option<String>,
+    /// Whether the grant has `WITH GRANT OPTION` or `WITH ADMIN OPTION`.
+    pub(crate) has_option: bool,
+    /// Whether the line is a `REVOKE`, which `SHOW GRANTS` prints for a partial revoke.
+    pub(crate) is_revoke: bool,
+}
+
+impl GrantLine {
+    fn parse(line: &str) -> Option<Self> {
+        let (verb, rest) = line.split_once(' ')?;
+        let is_revoke = verb == "REVOKE";
+        let (granted, to) = split_top_level(rest, if is_revoke { " FROM " } else { " TO " })?;
+        let (list, on) = match split_top_level(granted, " ON ") {
+            Some((list, on)) => (list, Some(on.to_owned())),
+            None => (granted, None),
+        };
+        Some(Self {
+            items: split_list(list),
+            on,
+            has_option: split_top_level(to, " WITH ").is_some(),
+            is_revoke,
+        })
+    }
+
+    /// Runs the `SHOW GRANTS` statement `sql` and parses its output.
+    pub(crate) async fn read(
+        conn: &mut CopyConnection,
+        sql: &str,
+    ) -> Result<Vec<Self>, InitialCopyError> {
+        let action = "read an account's grants";
+        let lines = conn.query_rows(action, sql).await?;
+        let grants: Option<_> = lines.iter().map(|[line]| Self::parse(line)).collect();
+        grants.ok_or_else(|| conn.unexpected_result(action))
+    }
+
+    pub(crate) fn is_global(&self) -> bool {
+        self.on.as_deref() == Some(GLOBAL_SCOPE)
+    }
+
+    pub(crate) fn has(&self, item: &str) -> bool {
+        self.items.iter().any(|candidate| candidate == item)
+    }
+
+    pub(crate) fn has_globally(&self, item: &str) -> bool {
+        self.is_global() && self.has(item)
+    }
+
+    /// Executes a grant whose object no longer exists, because it takes effect again if the table
+    /// is recreated. Returns a note for the user if the grant cannot be executed.
+    pub(crate) async fn grant_on_missing_object(
+        &self,
+        target: &mut CopyConnection,
+        account: &str,
+    ) -> Result<Option<String>, InitialCopyError> {
+        let action = "grant privileges on a dropped table";
+        let statement = self.statement(account);
+        let note = format!("{statement} was skipped, because its object does not exist.");
+        if !self.on.as_ref().is_some_and(|on| on.starts_with('`')) {
+            return Ok(Some(note));
+        }
+        // MySQL does not require the table to exist if CREATE is among the privileges.
+        let mut with_create = self.clone();
+        with_create.items.push("CREATE".to_owned());
+        match target.run(action, with_create.statement(account)).await {
+            Err(error) if error.has_code(&NO_SUCH_OBJECT) => return Ok(Some(note)),
+            result => result?,
+        };
+        if !self.has("CREATE") {
+            let revoke = Self {
+                items: vec!["CREATE".to_owned()],
+                is_revoke: true,
+                ..with_create
+            };
+            target.run(action, revoke.statement(account)).await?;
+        }
+        Ok(None)
+    }
+
+    pub(crate) fn statement(&self, account: &str) -> String {
+        let items = self.items.join(", ");
+        let on = self.on.iter().map(|on| format!(" ON {on}"));
+        let on: String = on.collect();
+        let option = match (self.has_option, &self.on) {
+            (false, _) => "",
+            (true, Some(_)) => " WITH GRANT OPTION",
+            (true, None) => " WITH ADMIN OPTION",
+        };
+        match self.is_revoke {
+            true => format!("REVOKE {items}{on} FROM {account}"),
+            false => format!("GRANT {items}{on} TO {account}{option}"),
+        }
+    }
+}
+
+/// A MySQL user or role, with its `CREATE USER` statement and its grants.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct AccountDefinition {
+    /// The name as `user@host`, with both parts quoted as in `SHOW GRANTS` output.
+    pub(crate) name: String,
+    pub(crate) plugin: String,
+    /// Whether the account is locked and has no password, like a role. Its authentication plugin is
+    /// then irrelevant.
+    pub(crate) is_role: bool,
+    pub(crate) has_second_password: bool,
+    pub(crate) statement: String,
+    pub(crate) grants: Vec<GrantLine>,
+}
+
+/// The accounts of a server, divided into those to copy and those to skip.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct AccountList {
+    pub(crate) copied: Vec<AccountDefinition>,
+    /// The accounts that belong to a cloud provider, or that the user excluded.
+    pub(crate) skipped: BTreeSet<String>,
+}
+
+impl AccountList {
+    pub(crate) async fn read(
+        conn: &mut CopyConnection,
+        skip: &[String],
+    ) -> Result<Self, InitialCopyError> {
+        let sql = "SELECT User, Host, plugin, account_locked = 'Y' AND authentication_string = '', \
+                   JSON_CONTAINS_PATH(User_attributes, 'one', '$.additional_password') \
+                   FROM mysql.user ORDER BY 1, 2";
+        let mut list = Self::default();
+        for [user, host, plugin, is_role, second] in
+            conn.query_rows("list the accounts", sql).await?
+        {
+            let name = format!("{}@{}", quote_name(&user), quote_name(&host));
+            let is_excluded = skip.contains(&user) || skip.contains(&format!("{user}@{host}"));
+            // Every server has its own MySQL system accounts, and every cluster has its own Quorate
+            // accounts.
+            if RESERVED_USERS.contains(&user.as_str()) || NODE_USERS.contains(&user.as_str()) {
+                continue;
+            }
+            if is_excluded || CLOUD_USERS.contains(&user.as_str()) {
+                list.skipped.insert(name);
+                continue;
+            }
+            let create = format!("SHOW CREATE USER {name}");
+            list.copied.push(AccountDefinition {
+                plugin,
+                is_role: is_role == "1",
+                has_second_password: second == "1",
+                statement: conn
+                    .query_value("read an account's definition", &create)
+                    .await?,
+                grants: GrantLine::read(conn, &format!("SHOW GRANTS FOR {name}")).await?,
+                name,
+            });
+        }
+        Ok(list)
+    }
+}
+
+/// Returns the names of the authentication plugins that are active on a server.
+pub(crate) async fn active_plugins(
+    conn: &mut CopyConnection,
+) -> Result<BTreeSet<String>, InitialCopyError> {
+    let sql = "SELECT PLUGIN_NAME FROM information_schema.PLUGINS \
+               WHERE PLUGIN_TYPE = 'AUTHENTICATION' AND PLUGIN_STATUS = 'ACTIVE'";
+    conn.query_names("list the authentication plugins", sql)
+        .await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn grant_lines_round_trip() {
+        for line in [
+            "GRANT SELECT (`a`, `b`), INSERT ON `x TO y`.`t` TO `u WITH `@`%`",
+            "GRANT EXECUTE ON PROCEDURE `s`.`p` TO `u WITH `@`%` WITH GRANT OPTION",
+            "GRANT `r ON `@`%`, `s`@`%` TO `u WITH `@`%` WITH ADMIN OPTION",
+            "REVOKE INSERT ON `mysql`.* FROM `u WITH `@`%`",
+        ] {
+            assert_eq!(
+                GrantLine::parse(line).unwrap().statement("`u WITH `@`%`"),
+                line
+            );
+        }
+    }
+}

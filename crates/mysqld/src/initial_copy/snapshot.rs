@@ -1,0 +1,276 @@
+//! Takes a consistent snapshot of the source: blocks commits briefly, so that all reader sessions
+//! start their transactions at the same GTID set.
+
+use std::collections::BTreeSet;
+use std::pin::pin;
+use std::time::Duration;
+
+use quorate_types::GtidSet;
+use tokio::time::{sleep, timeout};
+
+use crate::initial_copy::connection::CopyConnection;
+use crate::initial_copy::definitions::{ObjectDefinitions, ObjectKind};
+use crate::initial_copy::error::InitialCopyError;
+use crate::initial_copy::grants::{AccountList, GrantLine};
+use crate::session::admin::comma_list;
+
+const ATTEMPTS_MAX: u32 = 20;
+/// How long to wait for the read lock. It is short, because writers queue behind a pending lock
+/// request.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
+/// The pause between two attempts, which lets blocked writers catch up.
+const RETRY_DELAY: Duration = Duration::from_secs(2);
+/// MySQL errors for a lock wait timeout, a deadlock and a killed query.
+const BUSY_CODES: [u16; 3] = [1205, 1213, 1317];
+/// MySQL errors which mean that a schema, table, account, routine, trigger or event was dropped
+/// after it was listed.
+const OBJECT_DROPPED_CODES: [u16; 7] = [1049, 1141, 1146, 1305, 1360, 1396, 1539];
+/// The error that `XA RECOVER` returns if the account is missing the required privilege.
+const XA_DENIED: u16 = 1401;
+
+/// The state of the source at one GTID set. The rows themselves are read through the open
+/// transactions of the reader sessions.
+pub(crate) struct SourceSnapshot {
+    pub(crate) executed: GtidSet,
+    pub(crate) definitions: ObjectDefinitions,
+    pub(crate) accounts: AccountList,
+    pub(crate) table_ids: BTreeSet<String>,
+}
+
+/// The result of one attempt. The inner error describes a failure that a retry may fix, and the
+/// outer error is fatal.
+type AttemptResult<T> = Result<Result<T, String>, InitialCopyError>;
+
+impl SourceSnapshot {
+    /// Starts a snapshot transaction in each of the `readers`, retrying if the source is busy. If
+    /// the account may take the backup lock, the session `source` holds it until it is closed.
+    pub(crate) async fn take(
+        source: &mut CopyConnection,
+        readers: &mut [CopyConnection],
+        skip_accounts: &[String],
+    ) -> Result<Self, InitialCopyError> {
+        let mut reason = String::new();
+        for attempt in 0..ATTEMPTS_MAX {
+            if attempt > 0 {
+                sleep(RETRY_DELAY).await;
+            }
+            source.set("lock_wait_timeout=1").await?;
+            reason = match Self::try_once(source, readers, skip_accounts).await {
+                Ok(Ok(snapshot)) => {
+                    source.set("lock_wait_timeout=31536000").await?;
+                    return Ok(snapshot);
+                }
+                Ok(Err(reason)) => reason,
+                Err(error)
+                    if error.has_code(&BUSY_CODES) || error.has_code(&OBJECT_DROPPED_CODES) =>
+                {
+                    "DDL is running on the source. Try again when it has finished".to_owned()
+                }
+                Err(error) => return Err(error),
+            };
+            source.run("unlock the tables", "UNLOCK TABLES").await?;
+            // Release the backup lock too: DDL that waits for it would block the next read lock.
+            run_if_allowed(source, "release the backup lock", "UNLOCK INSTANCE").await?;
+            for reader in &mut *readers {
+                reader
+                    .run("roll back the snapshot transaction", "ROLLBACK")
+                    .await?;
+            }
+        }
+        Err(InitialCopyError::NoSnapshot {
+            attempts: ATTEMPTS_MAX,
+            reason,
+        })
+    }
+
+    async fn try_once(
+        source: &mut CopyConnection,
+        readers: &mut [CopyConnection],
+        skip: &[String],
+    ) -> AttemptResult<Self> {
+        run_if_allowed(source, "take the backup lock", "LOCK INSTANCE FOR BACKUP").await?;
+        let before = ObjectDefinitions::read(source, |_| true).await?;
+        let table_ids = read_table_ids(source).await?;
+        let accounts = AccountList::read(source, skip).await?;
+        if let Err(reason) = block_commits(source, &mut readers[0], &before).await? {
+            return Ok(Err(reason));
+        }
+        let executed = source.gtid_executed().await?;
+        for reader in &mut *readers {
+            let sql = "START TRANSACTION WITH CONSISTENT SNAPSHOT, READ ONLY";
+            reader.run("start the snapshot transaction", sql).await?;
+        }
+        let is_unchanged = source.gtid_executed().await? == executed;
+        source.run("unlock the tables", "UNLOCK TABLES").await?;
+        if !is_unchanged {
+            return Ok(Err(
+                "transactions kept committing on the source despite the read lock".to_owned(),
+            ));
+        }
+        // The data dictionary is not covered by the snapshot, so check that it did not change
+        // meanwhile.
+        let definitions = ObjectDefinitions::read(source, |_| true).await?;
+        let mut changed = before.differences(&definitions, |_| true);
+        if AccountList::read(source, skip).await? != accounts {
+            changed.push("an account".to_owned());
+        }
+        if !changed.is_empty() {
+            let changed = changed.join(", ");
+            return Ok(Err(format!(
+                "{changed} changed while the snapshot was being taken. Try again \
+                 when no DDL is running"
+            )));
+        }
+        Ok(Ok(Self {
+            executed,
+            definitions,
+            accounts,
+            table_ids,
+        }))
+    }
+}
+
+/// Takes a read lock that blocks all commits, and ensures that no XA transaction is in the prepared
+/// state. `other` is used to cancel a lock request that takes too long.
+async fn block_commits(
+    source: &mut CopyConnection,
+    other: &mut CopyConnection,
+    definitions: &ObjectDefinitions,
+) -> AttemptResult<()> {
+    let prepared = "the source has a prepared XA transaction. Commit it or roll it back (see XA \
+         RECOVER)";
+    let is_prepared = has_prepared_xa(source).await?;
+    if is_prepared == Some(true) {
+        return Ok(Err(prepared.to_owned()));
+    }
+    let may_flush = is_prepared.is_some() && has_no_long_statements(source).await?;
+    let mut locked = None;
+    if may_flush {
+        locked = try_lock(source, other, "FLUSH TABLES WITH READ LOCK").await?;
+    }
+    if locked.is_none() {
+        // A prepared transaction keeps its tables locked, so getting this lock also proves that
+        // there is none.
+        let tables = definitions
+            .of_kinds(|kind| kind == ObjectKind::Table)
+            .into_iter();
+        // Cloud providers do not allow locks on their tables in the `mysql` schema.
+        let tables = tables.filter(|table| table.name.schema != "mysql");
+        let sql = match comma_list(tables.map(|table| table.name.quoted() + " READ")).as_str() {
+            "" => "DO 0".to_owned(),
+            tables => format!("LOCK TABLES {tables}"),
+        };
+        locked = try_lock(source, other, &sql).await?;
+    }
+    let blocked = "long-running statements or open transactions are blocking the read lock. \
+         Terminate them (see SHOW PROCESSLIST), or try again under lower load";
+    let denied = "The account on the source is not allowed to take a read lock. Grant it LOCK \
+         TABLES ON *.*.";
+    match locked {
+        Some(true) if has_prepared_xa(source).await? == Some(true) => Ok(Err(prepared.to_owned())),
+        Some(true) => Ok(Ok(())),
+        Some(false) => Ok(Err(blocked.to_owned())),
+        None => Err(InitialCopyError::Refused(vec![denied.to_owned()])),
+    }
+}
+
+/// Returns whether it is certain that no statement has been running for a second or more.
+/// `FLUSH TABLES` makes all sessions wait for the running statements on a table, even after the
+/// flush itself is cancelled.
+async fn has_no_long_statements(source: &mut CopyConnection) -> Result<bool, InitialCopyError> {
+    let grants = GrantLine::read(source, "SHOW GRANTS").await?;
+    if !grants.iter().any(|item| item.has_globally("PROCESS")) {
+        return Ok(false);
+    }
+    let sessions = source
+        .query_rows("list the sessions", "SHOW PROCESSLIST")
+        .await?;
+    let is_long = |[_, _, _, _, _, seconds, _, statement]: &[String; 8]| {
+        !statement.is_empty() && seconds != "0"
+    };
+    Ok(!sessions.iter().any(is_long))
+}
+
+/// Returns whether any XA transaction is prepared, or `None` if the account may not run
+/// `XA RECOVER`.
+async fn has_prepared_xa(source: &mut CopyConnection) -> Result<Option<bool>, InitialCopyError> {
+    match source.run("list prepared transactions", "XA RECOVER").await {
+        Ok(listed) => Ok(Some(!listed.rows.is_empty())),
+        Err(error) if error.is_access_denied() || error.has_code(&[XA_DENIED]) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// Runs the lock statement `sql`. Returns whether it got the lock within [`LOCK_TIMEOUT`], or `None`
+/// if the account may not take the lock.
+async fn try_lock(
+    source: &mut CopyConnection,
+    other: &mut CopyConnection,
+    sql: &str,
+) -> Result<Option<bool>, InitialCopyError> {
+    // Query the id, because a proxy may send a different connection id in its handshake.
+    let id: u64 = source
+        .query_value("read the connection id", "SELECT CONNECTION_ID()")
+        .await?;
+    let mut locking = pin!(source.run("take a read lock", sql));
+    // `lock_wait_timeout` restarts for each table, so enforce the overall timeout here.
+    let Ok(result) = timeout(LOCK_TIMEOUT, &mut locking).await else {
+        let action = "cancel the lock request";
+        run_if_allowed(other, action, &format!("KILL QUERY {id}")).await?;
+        return match locking.await {
+            Err(error) if !error.has_code(&BUSY_CODES) => Err(error),
+            _ => Ok(Some(false)),
+        };
+    };
+    match result {
+        Ok(_) => Ok(Some(true)),
+        Err(error) if error.has_code(&BUSY_CODES) => Ok(Some(false)),
+        Err(error) if error.is_access_denied() => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// Runs an optional statement, ignoring access-denied errors.
+async fn run_if_allowed(
+    conn: &mut CopyConnection,
+    action: &'static str,
+    sql: &str,
+) -> Result<(), InitialCopyError> {
+    match conn.run(action, sql).await {
+        Err(error) if error.is_access_denied() => Ok(()),
+        result => result.map(drop),
+    }
+}
+
+/// Returns the InnoDB name and id of each table and partition, or nothing if access is denied. The
+/// ids reveal a swap of tables or partitions that leaves all definitions unchanged.
+async fn read_table_ids(source: &mut CopyConnection) -> Result<BTreeSet<String>, InitialCopyError> {
+    let sql = "SELECT CONCAT(NAME, ' (id ', TABLE_ID, ')') FROM information_schema.INNODB_TABLES \
+               WHERE NAME NOT LIKE '%/#sql%'";
+    match source.query_names("list the InnoDB table ids", sql).await {
+        Err(error) if error.is_access_denied() => Ok(BTreeSet::new()),
+        ids => ids,
+    }
+}
+
+/// Fails if a copied table was altered, replaced or dropped on the source during the copy. Without
+/// the backup lock, a reader may then have seen data from after the snapshot. Newly created tables
+/// are ignored.
+pub(crate) async fn check_tables_unchanged(
+    source: &mut CopyConnection,
+    definitions: &ObjectDefinitions,
+    ids: &BTreeSet<String>,
+) -> Result<(), InitialCopyError> {
+    let is_table = |kind| kind == ObjectKind::Table;
+    let current = ObjectDefinitions::read(source, is_table).await?;
+    let mut changed = definitions.differences(&current, is_table);
+    let copied = definitions.of_kinds(is_table);
+    changed.retain(|name| copied.iter().any(|item| item.name.to_string() == *name));
+    if changed.is_empty() {
+        changed.extend(ids - &read_table_ids(source).await?);
+    }
+    match changed.is_empty() {
+        true => Ok(()),
+        false => Err(InitialCopyError::SchemaChanged(changed)),
+    }
+}

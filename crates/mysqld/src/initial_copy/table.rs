@@ -1,0 +1,234 @@
+//! Builds the `SELECT` and `INSERT` statements that copy the rows of one table without changing any
+//! value.
+
+use std::io::BufRead;
+
+use quorate_mysql_wire::Row;
+
+use crate::initial_copy::connection::CopyConnection;
+use crate::initial_copy::definitions::ObjectName;
+use crate::initial_copy::error::InitialCopyError;
+use crate::initial_copy::json;
+use crate::initial_copy::sql_text::hex_literal;
+use crate::session::admin::quote_name;
+
+/// The kind of SQL literal that represents a column's values in an `INSERT`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum InsertLiteral {
+    Number,
+    /// A binary string, which the target stores unchanged in the column's character set.
+    Bytes,
+    Json,
+}
+
+/// The first column of the primary key, which is used to split a table into chunks.
+#[derive(Debug)]
+pub(crate) struct ChunkKey {
+    pub(crate) column: String,
+    /// The character set for literals of this column, or `None` if the column is numeric.
+    character_set: Option<String>,
+}
+
+impl ChunkKey {
+    pub(crate) fn literal(&self, value: &[u8]) -> String {
+        match &self.character_set {
+            Some(character_set) => hex_literal(character_set, value),
+            None => String::from_utf8_lossy(value).into_owned(),
+        }
+    }
+}
+
+/// The column layout of a table, which determines how its rows are read from the source and
+/// inserted into the target.
+///
+/// A selected row contains, in this order: the values to insert, the labels of `ENUM` and `SET`
+/// columns, the stored generated columns, and (on the source only) the `JSON_REPLACE` arguments for
+/// each JSON column.
+#[derive(Debug)]
+pub(crate) struct TableLayout {
+    pub(crate) name: ObjectName,
+    pub(crate) key: Option<ChunkKey>,
+    names: Vec<String>,
+    literal_kinds: Vec<InsertLiteral>,
+    values: Vec<String>,
+    labels: Vec<String>,
+    generated: Vec<String>,
+    json_columns: Vec<String>,
+}
+
+impl TableLayout {
+    /// Reads the table's layout from the target, which has the definition as of the snapshot even
+    /// if the source has changed since.
+    pub(crate) async fn describe(
+        target: &mut CopyConnection,
+        name: ObjectName,
+    ) -> Result<Self, InitialCopyError> {
+        let action = "list the table's columns";
+        let table = name.quoted();
+        let keys = format!(
+            "SHOW KEYS FROM {table} WHERE Key_name = 'PRIMARY' AND Sub_part IS NULL AND Seq_in_index = 1"
+        );
+        let key = target.run(action, keys).await?.value_by_name("Column_name");
+        let columns = format!("SHOW FULL COLUMNS FROM {table}");
+        let mut table = Self {
+            name,
+            key: None,
+            names: Vec::new(),
+            literal_kinds: Vec::new(),
+            values: Vec::new(),
+            labels: Vec::new(),
+            generated: Vec::new(),
+            json_columns: Vec::new(),
+        };
+        for [name, kind, collation, _, _, _, extra] in target.query_rows(action, &columns).await? {
+            let kind = kind.split(['(', ' ']).next().unwrap_or_default();
+            let column = format!("copied.{}", quote_name(&name));
+            if extra.contains("STORED GENERATED") {
+                table.generated.push(column);
+            } else if !extra.contains("VIRTUAL GENERATED") {
+                if key.as_ref() == Some(&name) {
+                    table.key = chunk_key(&column, kind, &collation);
+                }
+                table.names.push(quote_name(&name));
+                table.add_column(column, kind);
+            }
+        }
+        Ok(table)
+    }
+
+    fn add_column(&mut self, column: String, kind: &str) {
+        let (literal_kind, value) = match kind {
+            _ if is_exact_number(kind) => (InsertLiteral::Number, column),
+            // A FLOAT is printed with only six digits, but a product with all of them. Sending it
+            // as a string preserves the sign of a zero.
+            "float" | "double" => (InsertLiteral::Bytes, format!("{column} * 1e0")),
+            "bit" => (InsertLiteral::Number, format!("CAST({column} AS UNSIGNED)")),
+            "enum" | "set" => {
+                self.labels.push(column.clone());
+                (InsertLiteral::Number, format!("CAST({column} AS UNSIGNED)"))
+            }
+            "json" => {
+                self.json_columns.push(column.clone());
+                (InsertLiteral::Json, column)
+            }
+            _ => (InsertLiteral::Bytes, column),
+        };
+        self.literal_kinds.push(literal_kind);
+        self.values.push(value);
+    }
+
+    /// Returns the table reference for a `FROM` clause, including the alias that the column
+    /// expressions use.
+    pub(crate) fn aliased_name(&self) -> String {
+        format!("{} copied", self.name.quoted())
+    }
+
+    pub(crate) fn select_on_source(&self, same_json_parser: bool) -> String {
+        let json_columns = self.json_columns.iter();
+        let fixups = json_columns.map(|column| json::fixup_expression(column, same_json_parser));
+        self.select(&fixups.collect::<Vec<_>>())
+    }
+
+    pub(crate) fn select_on_target(&self) -> String {
+        self.select(&[])
+    }
+
+    fn select(&self, fixups: &[String]) -> String {
+        let list = self.values.iter().chain(&self.labels);
+        let list = list.chain(&self.generated).chain(fixups);
+        let list: Vec<_> = list.map(String::as_str).collect();
+        let list = match list.is_empty() {
+            true => "NULL".to_owned(),
+            false => list.join(", "),
+        };
+        format!("SELECT {list} FROM {}", self.aliased_name())
+    }
+
+    pub(crate) fn insert_prefix(&self) -> String {
+        let (table, columns) = (self.name.quoted(), self.names.join(", "));
+        format!("INSERT INTO {table} ({columns}) VALUES ")
+    }
+
+    /// Splits a selected row into the values that must be copied exactly, the generated columns
+    /// that the target computes, and the `JSON_REPLACE` arguments.
+    pub(crate) fn split_row<'a>(&self, row: &'a Row) -> [&'a [Option<bytes::Bytes>]; 3] {
+        let split = |values: &'a [_], at: usize| values.split_at(at.min(values.len()));
+        let (copied, rest) = split(&row.0, self.values.len() + self.labels.len());
+        let (generated, fixups) = split(rest, self.generated.len());
+        [copied, generated, fixups]
+    }
+
+    /// Appends a source row to `out` as a parenthesized list of SQL literals.
+    pub(crate) fn write_row(&self, row: &Row, out: &mut Vec<u8>) {
+        let mut fixups = self.split_row(row)[2].iter();
+        out.push(b'(');
+        for (at, (literal_kind, value)) in self.literal_kinds.iter().zip(&row.0).enumerate() {
+            if at > 0 {
+                out.push(b',');
+            }
+            let fixup = match literal_kind {
+                InsertLiteral::Json => fixups.next().and_then(Option::as_ref),
+                _ => None,
+            };
+            match (value, literal_kind, fixup) {
+                (None, ..) => out.extend_from_slice(b"NULL"),
+                (Some(value), InsertLiteral::Number, _) => out.extend_from_slice(value),
+                (Some(value), InsertLiteral::Bytes, _) => write_string(b"_binary'", value, out),
+                (Some(value), InsertLiteral::Json, None) => write_string(b"_utf8mb4'", value, out),
+                (Some(value), InsertLiteral::Json, Some(fixup)) => {
+                    write_string(b"JSON_REPLACE(_utf8mb4'", value, out);
+                    out.extend_from_slice(fixup);
+                    out.push(b')');
+                }
+            }
+        }
+        out.push(b')');
+    }
+}
+
+fn is_exact_number(kind: &str) -> bool {
+    matches!(
+        kind,
+        "tinyint" | "smallint" | "mediumint" | "int" | "bigint" | "decimal" | "year"
+    )
+}
+
+/// Returns the chunking key for a column, or `None` if its type is unsuitable. Comparisons with
+/// literals of the type must follow the sort order of the index.
+fn chunk_key(column: &str, kind: &str, collation: &str) -> Option<ChunkKey> {
+    let character_set = match kind {
+        "char" | "varchar" => Some(collation.split('_').next()?),
+        "binary" | "varbinary" => Some("binary"),
+        "date" | "datetime" | "timestamp" => Some("ascii"),
+        _ if is_exact_number(kind) => None,
+        _ => return None,
+    };
+    Some(ChunkKey {
+        column: column.to_owned(),
+        character_set: character_set.map(str::to_owned),
+    })
+}
+
+fn write_string(prefix: &[u8], value: &[u8], out: &mut Vec<u8>) {
+    out.extend_from_slice(prefix);
+    if value.contains(&b'\\') {
+        let mut escaped = Vec::with_capacity(value.len() + value.len() / 8);
+        write_doubling(b'\\', value, &mut escaped);
+        write_doubling(b'\'', &escaped, out);
+    } else {
+        write_doubling(b'\'', value, out);
+    }
+    out.push(b'\'');
+}
+
+/// Appends `value` to `out`, doubling every occurrence of `special`. Uses `read_until`, because the
+/// standard library's byte search is fast even in unoptimized builds.
+fn write_doubling(special: u8, mut value: &[u8], out: &mut Vec<u8>) {
+    while !value.is_empty() {
+        let read = value.read_until(special, out);
+        read.expect("reading a slice cannot fail");
+        if out.last() == Some(&special) {
+            out.push(special);
+        }
+    }
+}

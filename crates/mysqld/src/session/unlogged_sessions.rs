@@ -1,0 +1,58 @@
+//! Finds and kills sessions that have turned off `sql_log_bin`, because their writes would bypass
+//! the Raft log.
+
+use crate::session::accounts::NODE_USERS;
+use crate::session::admin::{AdminSession, AdminSessionError, comma_list, quote};
+
+/// The privileges that allow an account to turn off `sql_log_bin`.
+const SQL_LOG_BIN_PRIVILEGES: &str = "'SUPER', 'SYSTEM_VARIABLES_ADMIN', 'SESSION_VARIABLES_ADMIN'";
+
+impl AdminSession {
+    /// Lists the users that may be able to turn off `sql_log_bin`: those with a suitable privilege,
+    /// and those with any role. Excludes the node's own users.
+    pub async fn users_able_to_skip_binlog(&mut self) -> Result<Vec<String>, AdminSessionError> {
+        let sql = format!(
+            "SELECT DISTINCT SUBSTRING_INDEX(SUBSTRING(GRANTEE, 2), '''@', 1) \
+             FROM information_schema.USER_PRIVILEGES WHERE PRIVILEGE_TYPE IN ({SQL_LOG_BIN_PRIVILEGES}) \
+             UNION SELECT DISTINCT TO_USER FROM mysql.role_edges"
+        );
+        let result = self
+            .run("list the users that can turn off sql_log_bin", &sql)
+            .await?;
+        let names = result.rows.iter().filter_map(|row| row.text(0));
+        let names = names.filter(|name| !NODE_USERS.contains(&name.as_str()));
+        Ok(names.collect())
+    }
+
+    /// Kills the sessions of `users` that have `sql_log_bin` turned off. Returns their accounts.
+    pub async fn kill_unlogged_sessions(
+        &mut self,
+        users: &[String],
+    ) -> Result<Vec<String>, AdminSessionError> {
+        if users.is_empty() {
+            return Ok(Vec::new());
+        }
+        // Filter the threads first, because the server materializes all variables of each thread
+        // that is queried.
+        let sql = format!(
+            "SELECT t.PROCESSLIST_ID, CONCAT(t.PROCESSLIST_USER, '@', t.PROCESSLIST_HOST) \
+             FROM performance_schema.threads t STRAIGHT_JOIN performance_schema.variables_by_thread v \
+             ON v.THREAD_ID = t.THREAD_ID AND v.VARIABLE_NAME = 'sql_log_bin' \
+             WHERE t.PROCESSLIST_USER IN ({}) AND v.VARIABLE_VALUE = 'OFF'",
+            comma_list(users.iter().map(|user| quote(user)))
+        );
+        let action = "list the sessions with sql_log_bin=OFF";
+        let result = self.run(action, &sql).await?;
+        let mut killed = Vec::new();
+        for row in &result.rows {
+            let [id, account] = row.texts();
+            let id = id
+                .parse()
+                .map_err(|_| AdminSessionError::UnexpectedResponse { action })?;
+            self.kill_session("kill a session with sql_log_bin=OFF", id)
+                .await?;
+            killed.push(account);
+        }
+        Ok(killed)
+    }
+}

@@ -1,0 +1,124 @@
+//! Executes the copy steps of an online schema change. Each step is one transaction that also
+//! updates the progress row.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use quorate_mysqld::{AdminSession, AlterError, AlterWorkSchemas, ShadowTableCopy};
+
+use super::changed_rows::{ChangedRows, RecopyRows};
+use super::state::{CopiedRange, LogCheckpoint, SchemaChangeError, SchemaChangeState};
+
+/// How long to wait for mysqld to execute an accepted transaction. That takes very little time
+/// unless mysqld hangs or exits.
+const EXECUTION_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Copies rows into the shadow table through a dedicated session, and keeps the progress row up to
+/// date.
+pub(super) struct RowCopier {
+    pub(super) session: AdminSession,
+    pub(super) copy: ShadowTableCopy,
+    /// The state as last committed to the progress row.
+    pub(super) change: SchemaChangeState,
+    /// Whether this session holds the exclusive lock on the tables.
+    pub(super) is_locked: bool,
+}
+
+impl RowCopier {
+    /// Copies the next chunk of up to `rows` rows, and commits it together with the checkpoint
+    /// `checkpoint`.
+    ///
+    /// # Errors
+    /// On error the chunk is rolled back, except that its outcome is unknown after
+    /// [`SchemaChangeError::Interrupted`].
+    pub(super) async fn copy_rows(
+        &mut self,
+        rows: u64,
+        checkpoint: LogCheckpoint,
+    ) -> Result<(), SchemaChangeError> {
+        let after = match &self.change.copied {
+            CopiedRange::None => None,
+            CopiedRange::To(key) => Some(key.as_slice()),
+            CopiedRange::All => return Ok(()),
+        };
+        let chunk = self.copy.copy_chunk(&mut self.session, after, rows).await;
+        let chunk = self.rollback_on_error(chunk).await?;
+        let mut next = self.change.clone();
+        next.followed = checkpoint;
+        // The size of the last chunk is not known, so it counts as one row.
+        next.rows += if chunk.last_key.is_some() { rows } else { 1 };
+        next.copied = chunk.last_key.map_or(CopiedRange::All, CopiedRange::To);
+        self.commit(next).await
+    }
+
+    /// Writes `next` to the progress row and commits the open transaction.
+    pub(super) async fn commit(
+        &mut self,
+        next: SchemaChangeState,
+    ) -> Result<(), SchemaChangeError> {
+        AlterWorkSchemas::write_progress(&mut self.session, &next.to_json()).await?;
+        self.session
+            .run("commit a step of the online schema change", "COMMIT")
+            .await?;
+        self.change = next;
+        Ok(())
+    }
+
+    async fn rollback_on_error<T>(
+        &mut self,
+        result: Result<T, AlterError>,
+    ) -> Result<T, SchemaChangeError> {
+        if result.is_err() {
+            self.session
+                .run("roll back a step of the online schema change", "ROLLBACK")
+                .await?;
+        }
+        Ok(result?)
+    }
+}
+
+impl RecopyRows for RowCopier {
+    async fn recopy(
+        &mut self,
+        changed: ChangedRows,
+        checkpoint: LogCheckpoint,
+    ) -> Result<(), SchemaChangeError> {
+        // Transactions reach the Raft log before InnoDB commits them. Reading the rows any earlier
+        // would lose these changes permanently.
+        if !self.is_locked {
+            let wait_s = EXECUTION_TIMEOUT.as_secs_f64();
+            if !self.session.wait_for_gtids(&changed.gtids, wait_s).await? {
+                let reason = format!(
+                    "timed out waiting for mysqld to execute the transactions {}",
+                    changed.gtids
+                );
+                return Err(SchemaChangeError::Interrupted(reason));
+            }
+        }
+        let copied = match &self.change.copied {
+            // No row has been copied yet, so none can be outdated.
+            CopiedRange::None => return Ok(()),
+            CopiedRange::To(key) => Some(key.as_slice()),
+            CopiedRange::All => None,
+        };
+        let keys = changed.keys.iter().map(|key| self.copy.key_text(key));
+        let keys: Option<BTreeSet<_>> = keys.collect();
+        let type_mismatch = || {
+            SchemaChangeError::fatal(
+                "the key in a row event does not match the type of the \
+             table's key column",
+            )
+        };
+        let keys = keys.ok_or_else(type_mismatch)?;
+        let result = self
+            .copy
+            .recopy_rows(&mut self.session, &keys, copied)
+            .await;
+        self.rollback_on_error(result).await?;
+        let next = SchemaChangeState {
+            followed: checkpoint,
+            ..self.change.clone()
+        };
+        self.commit(next).await
+    }
+}

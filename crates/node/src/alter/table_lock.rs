@@ -1,0 +1,131 @@
+//! The steps of an online schema change that run under an exclusive table lock: the cutover, and
+//! confirming a duplicate key error.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use quorate_mysqld::{AdminSession, AdminSessionError};
+use quorate_replication::CommittedLog;
+use quorate_types::error_chain;
+use tokio::time::timeout;
+
+use super::LOCK_HOLD_MAX;
+use super::changed_rows::{ChangedRowTracker, UNLIMITED_KEYS};
+use super::row_copier::RowCopier;
+use super::state::{LogCheckpoint, SchemaChangeError, SchemaChangeOutcome, SchemaChangeState};
+
+/// An operation to perform while the tables are locked against all other sessions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum LockedOperation {
+    /// Renames the shadow table into the original's place.
+    Cutover,
+    /// Copies this many rows. No row can be outdated under the lock, so a duplicate key error is
+    /// genuine.
+    Copy { rows: u64 },
+}
+
+/// MySQL errors for a killed query and for a lock wait timeout.
+const LOCK_NOT_GRANTED_CODES: [u16; 2] = [1317, 1205];
+
+/// Locks the tables and performs `operation`. Returns false if the lock was not granted within
+/// `lock_timeout`; new statements on the table were blocked for that long.
+///
+/// All changes before `checkpoint` must have been copied already. `killer` is a second session, used to
+/// kill work that takes too long.
+///
+/// # Errors
+/// After [`SchemaChangeError::Interrupted`] it is unknown whether the operation took effect.
+pub(super) async fn run_under_lock<L: CommittedLog>(
+    copier: &mut RowCopier,
+    log: &L,
+    killer: &mut AdminSession,
+    (operation, checkpoint): (LockedOperation, &LogCheckpoint),
+    lock_timeout: Duration,
+) -> Result<bool, SchemaChangeError> {
+    if !try_lock(copier, killer, lock_timeout).await? {
+        return Ok(false);
+    }
+    copier.is_locked = true;
+    let Ok(result) = timeout(
+        LOCK_HOLD_MAX,
+        run_locked(copier, log, operation, checkpoint),
+    )
+    .await
+    else {
+        killer.kill_node_session(copier.session.id()).await?;
+        let reason = "the step that locks the table exceeded its time limit";
+        return Err(SchemaChangeError::Interrupted(reason.to_owned()));
+    };
+    copier.is_locked = false;
+    if !matches!(result, Err(SchemaChangeError::Interrupted(_))) {
+        let unlocked = copier.copy.unlock(&mut copier.session).await;
+        unlocked.map_err(SchemaChangeError::interrupted)?;
+    }
+    result?;
+    if operation == LockedOperation::Cutover {
+        // If this commit is lost, the next worker still detects the cutover from the location of
+        // the original table.
+        let ended = SchemaChangeState {
+            ended: Some(SchemaChangeOutcome::Changed),
+            ..copier.change.clone()
+        };
+        copier
+            .commit(ended)
+            .await
+            .map_err(SchemaChangeError::interrupted)?;
+    }
+    Ok(true)
+}
+
+/// Awaits `statement`, which runs in the session `id`. If it takes longer than `limit`, kills it
+/// through `killer` and returns its result.
+pub(super) async fn kill_after<F: Future + Unpin>(
+    limit: Duration,
+    (killer, id): (&mut AdminSession, u64),
+    mut statement: F,
+) -> Result<F::Output, AdminSessionError> {
+    if let Ok(result) = timeout(limit, &mut statement).await {
+        return Ok(result);
+    }
+    killer.kill_query(id).await?;
+    Ok(statement.await)
+}
+
+async fn try_lock(
+    copier: &mut RowCopier,
+    killer: &mut AdminSession,
+    lock_timeout: Duration,
+) -> Result<bool, SchemaChangeError> {
+    let id = copier.session.id();
+    let lock_request = pin!(copier.copy.lock(&mut copier.session));
+    let locked = kill_after(lock_timeout, (killer, id), lock_request).await?;
+    let is_not_granted = |error: &AdminSessionError| {
+        let code = error.server_code();
+        code.is_some_and(|code| LOCK_NOT_GRANTED_CODES.contains(&code))
+    };
+    match locked {
+        Ok(()) => Ok(true),
+        Err(error) if is_not_granted(&error) => Ok(false),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Copies the remaining changed rows and performs `operation`. The tables must be locked.
+async fn run_locked<L: CommittedLog>(
+    copier: &mut RowCopier,
+    log: &L,
+    operation: LockedOperation,
+    checkpoint: &LogCheckpoint,
+) -> Result<(), SchemaChangeError> {
+    // Every writer of the table has finished its commit, so its transaction is committed in the
+    // Raft log. After the barrier it is also applied on this node.
+    let barrier = log.barrier().await;
+    barrier.map_err(|error| SchemaChangeError::Interrupted(error_chain(&error)))?;
+    let table = copier.copy.followed_table().clone();
+    let mut tracker = ChangedRowTracker::new(log.clone(), table, checkpoint, UNLIMITED_KEYS);
+    tracker.catch_up(copier).await?;
+    match operation {
+        LockedOperation::Copy { rows } => copier.copy_rows(rows, tracker.checkpoint()).await,
+        LockedOperation::Cutover => Ok(copier.copy.cut_over(&mut copier.session).await?),
+    }
+}

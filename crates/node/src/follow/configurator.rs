@@ -1,0 +1,266 @@
+//! Configures the primary's mysqld for the writer named in the Raft log: writable for clients,
+//! read-only, or replicating from an external source.
+
+use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use quorate_mysqld::{
+    AdminSession, AdminSessionError, Host, SourceAddress, SourceChannel, SourceChannelStatus,
+    SourceTlsFiles,
+};
+use quorate_net::Net;
+use quorate_proxy::RoleWatch;
+use quorate_types::{ClusterSettings, ClusterWriter, Epoch, SourceLogin, error_chain};
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+use tonic::Status;
+
+use crate::context::NodeContext;
+use crate::server::ManagedServer;
+use crate::server::connector::{ServerAccessError, with_timeout};
+use crate::server::state::ServerState;
+use crate::shared_state::set_if_changed;
+
+/// Minimum interval between restarts of a replication channel that stopped with an error. Each
+/// restart writes to mysqld's error log.
+const RESTART_INTERVAL: Duration = Duration::from_secs(5);
+/// Timeout for configuring mysqld. It is long because a replication channel stops only after its
+/// open transactions have finished.
+const CONFIGURE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Lock wait timeout for `super_read_only=ON`, in seconds. Clients that want to write are blocked
+/// for up to this long.
+const LOCK_WAIT_TIMEOUT_S: u32 = 2;
+
+/// An error from configuring the primary's mysqld for the current writer.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum FollowSetupError {
+    #[error(transparent)]
+    Server(#[from] ServerAccessError),
+    #[error("failed to write the TLS certificate files for the source")]
+    Files(#[from] std::io::Error),
+    #[error("this node is not currently serving as the primary")]
+    NotPrimary,
+}
+
+impl FollowSetupError {
+    /// Converts the error to a gRPC status. Clients retry immediately only if the code is
+    /// `UNAVAILABLE`.
+    pub(super) fn to_status(&self) -> Status {
+        match self {
+            Self::Server(ServerAccessError::Control(AdminSessionError::CommitsInFlight)) => {
+                Status::aborted("failed to stop writes: blocked by a long statement or LOCK TABLES")
+            }
+            _ => Status::unavailable(error_chain(self)),
+        }
+    }
+}
+
+impl From<AdminSessionError> for FollowSetupError {
+    fn from(error: AdminSessionError) -> Self {
+        Self::Server(error.into())
+    }
+}
+
+/// Configures the primary's mysqld and its replication channel for the current writer. A new
+/// instance is created for each epoch.
+pub(super) struct ServerConfigurator<'a, N, H: Host> {
+    context: &'a NodeContext,
+    server: &'a ManagedServer<N, H>,
+    /// The server state, which is locked while a job such as a promotion or a repair runs.
+    state: &'a Mutex<ServerState<N, H>>,
+    epoch: Epoch,
+    session: Option<AdminSession>,
+    /// The writer change number and the source address for which the replication channel is
+    /// configured.
+    configured_for: Option<(u64, SourceAddress)>,
+    started_at: Instant,
+    /// The status of the replication channel, as last read from mysqld.
+    pub(super) channel: SourceChannelStatus,
+    /// Scheduled events that stay disabled when client writes are enabled, from the most recent
+    /// request.
+    pub(super) disabled_events: Vec<String>,
+}
+
+impl<'a, N: Net, H: Host> ServerConfigurator<'a, N, H> {
+    pub(super) fn new(
+        context: &'a NodeContext,
+        server: &'a ManagedServer<N, H>,
+        state: &'a Mutex<ServerState<N, H>>,
+        epoch: Epoch,
+    ) -> Self {
+        Self {
+            context,
+            server,
+            state,
+            epoch,
+            session: None,
+            configured_for: None,
+            started_at: Instant::now(),
+            channel: SourceChannelStatus::default(),
+            disabled_events: Vec::new(),
+        }
+    }
+
+    /// Configures mysqld for the writer in `settings`, after waiting for any running job to finish.
+    pub(super) async fn configure(
+        &mut self,
+        settings: &ClusterSettings,
+        address: Option<SourceAddress>,
+    ) -> Result<(), FollowSetupError> {
+        if settings.writer == ClusterWriter::Clients
+            && !self.server.forbids_client_writes(self.epoch)
+        {
+            return Ok(());
+        }
+        let state = self.state;
+        let configure = async {
+            let _between_jobs = state.lock().await;
+            let mut session = self.server.reuse_or_connect(self.session.take()).await?;
+            // A demotion stops the channel, and it must not be started again afterwards.
+            if *self.context.serving.serving_epoch().borrow() != Some(self.epoch) {
+                return Err(FollowSetupError::NotPrimary);
+            }
+            match &settings.writer {
+                ClusterWriter::Clients => self.enable_client_writes(&mut session).await?,
+                ClusterWriter::Nobody | ClusterWriter::Halted(_) | ClusterWriter::Source(_) => {
+                    self.disable_client_writes(&mut session).await?
+                }
+            }
+            if let Some(login) = settings.writer.source() {
+                self.reconcile_channel(&mut session, login, (settings.writer_changes, address))
+                    .await?;
+            } else if self.configured_for.is_some() {
+                self.remove_channel(&mut session).await?;
+            }
+            self.session = Some(session);
+            Ok(())
+        };
+        with_timeout("configuring mysqld", CONFIGURE_TIMEOUT, configure).await
+    }
+
+    async fn disable_client_writes(
+        &self,
+        session: &mut AdminSession,
+    ) -> Result<(), FollowSetupError> {
+        set_if_changed(&self.server.no_client_writes_epoch, Some(self.epoch));
+        if session.global_variable("super_read_only").await?.as_deref() != Some("1") {
+            session.set_read_only(LOCK_WAIT_TIMEOUT_S).await?;
+        }
+        Ok(())
+    }
+
+    async fn enable_client_writes(
+        &mut self,
+        session: &mut AdminSession,
+    ) -> Result<(), FollowSetupError> {
+        self.remove_channel(session).await?;
+        if *self.server.log_full_epoch.borrow() != Some(self.epoch) {
+            // As in a promotion, make sure that every commit waits for its semi-sync ACK.
+            session.verify_semi_sync_source().await?;
+            session.set_writable().await?;
+            if self.context.config.mysqld.enable_events
+                && let Err(error) = session.take_over_events(&self.disabled_events).await
+            {
+                tracing::warn!(
+                    error = error_chain(&error),
+                    "failed to enable scheduled events"
+                );
+            }
+        }
+        self.server.no_client_writes_epoch.send_replace(None);
+        tracing::info!("client writes enabled, the cluster is not following a source");
+        Ok(())
+    }
+
+    async fn remove_channel(&mut self, session: &mut AdminSession) -> Result<(), FollowSetupError> {
+        session.remove_source_channel().await?;
+        (self.configured_for, self.channel) = (None, SourceChannelStatus::default());
+        write_tls_files(&self.context.config.dir, &SourceLogin::default())?;
+        Ok(())
+    }
+
+    /// Returns whether mysqld will apply no more of the transactions that it has received from the
+    /// source.
+    pub(super) fn is_drained(&self) -> bool {
+        !self.channel.applying || self.context.accepted().contains_set(&self.channel.received)
+    }
+
+    /// Starts, replaces or restarts the replication channel as needed. The channel is left in place
+    /// while the source is unreachable, because mysqld may have received transactions that exist
+    /// nowhere else.
+    async fn reconcile_channel(
+        &mut self,
+        session: &mut AdminSession,
+        login: &SourceLogin,
+        (changes, address): (u64, Option<SourceAddress>),
+    ) -> Result<(), FollowSetupError> {
+        let current = session.source_channel_status().await?;
+        self.channel = current.clone().unwrap_or_default();
+        if *self.server.log_full_epoch.borrow() == Some(self.epoch) {
+            return Ok(());
+        }
+        let is_same_writer =
+            self.configured_for.as_ref().map(|configured| configured.0) == Some(changes);
+        if self.channel.is_refused && is_same_writer {
+            // Do not reconnect: if the source has since reused the GTIDs that it lost, replication
+            // would silently continue with different data.
+            return Ok(());
+        }
+        if !is_same_writer {
+            // These fields describe the previous source.
+            (self.channel.is_refused, self.channel.receiving) = (false, false);
+            self.channel.source_uuid.clear();
+        }
+        let desired = address.map(|address| (changes, address));
+        // Replacing the channel discards its received transactions, which the new address may not
+        // have.
+        let is_new = current.is_none() || self.configured_for != desired && self.is_drained();
+        let has_stopped = self.channel.receiver_stopped || !self.channel.applying;
+        match desired {
+            Some((_, ref address)) if is_new => {
+                session.verify_semi_sync_source().await?;
+                let files = &write_tls_files(&self.context.config.dir, login)?;
+                let source = SourceChannel {
+                    login,
+                    address,
+                    files,
+                };
+                // Record this first, because the channel may exist even if the call fails.
+                self.configured_for = desired.clone();
+                session.follow_source(source).await?;
+                tracing::info!(%address, "started replication from the source");
+            }
+            _ if is_same_writer && has_stopped && self.started_at.elapsed() >= RESTART_INTERVAL => {
+                session.verify_semi_sync_source().await?;
+                session.reload_accounts().await?;
+                session.start_following(login).await?;
+            }
+            _ => return Ok(()),
+        }
+        self.started_at = Instant::now();
+        Ok(())
+    }
+}
+
+/// Writes the TLS files for the connection to the source, because mysqld reads certificates only
+/// from files. Removes the files for which `login` has no content.
+fn write_tls_files(dir: &Path, login: &SourceLogin) -> std::io::Result<SourceTlsFiles> {
+    let write = |name: &str, pem: &str| -> std::io::Result<Option<PathBuf>> {
+        let path = std::path::absolute(dir.join(name))?;
+        if pem.is_empty() {
+            let _ = std::fs::remove_file(&path);
+            return Ok(None);
+        }
+        let mut options = std::fs::File::options();
+        let options = options.write(true).create(true).truncate(true).mode(0o600);
+        options.open(&path)?.write_all(pem.as_bytes())?;
+        Ok(Some(path))
+    };
+    Ok(SourceTlsFiles {
+        ca: write("source-ca.pem", &login.ca)?,
+        certificate: write("source-cert.pem", &login.certificate)?,
+        key: write("source-key.pem", login.key.expose())?,
+    })
+}

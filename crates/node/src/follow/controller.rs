@@ -1,0 +1,289 @@
+//! The primary's control loop for `quorate follow`. It commits requested changes of the writer to
+//! the Raft log, keeps mysqld configured for the current writer, and publishes the replication
+//! status.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_consensus::apply::FOLLOW_LEVEL;
+use quorate_mysqld::Host;
+use quorate_net::Net;
+use quorate_role::ServerPhase;
+use quorate_types::{ClusterSettings, ClusterWriter, Command, Epoch, FollowStatus, GtidSet};
+use tokio::sync::{Mutex, mpsc, watch};
+use tokio::time::sleep;
+use tonic::Status;
+
+use super::configurator::{FollowSetupError, ServerConfigurator};
+use super::requests::{FollowObservation, WriterChangeRequest};
+use super::source::{self, SourceProgress};
+use crate::context::NodeContext;
+use crate::leadership::{LEADER_STEP_TIMEOUT, LeaderHandle, require_apply_level};
+use crate::rpc::unavailable;
+use crate::server::ManagedServer;
+use crate::server::state::ServerState;
+use crate::shared_state::set_if_changed;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Poll interval in a cluster that has never followed a source. It can be long, because the writer
+/// changes only by an admin request, which wakes the loop.
+const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Controls replication from an external source while this node is the primary. A new instance is
+/// created for each epoch.
+pub(super) struct FollowController<'a, N, H: Host> {
+    context: &'a NodeContext,
+    server: &'a ManagedServer<N, H>,
+    epoch: Epoch,
+    observation: &'a watch::Sender<Option<FollowObservation>>,
+    configurator: ServerConfigurator<'a, N, H>,
+    /// The most recent problem, remembered so that it is not logged on every poll.
+    last_problem: String,
+}
+
+impl<N: Net, H: Host> FollowController<'_, N, H> {
+    pub(super) async fn run(
+        context: Arc<NodeContext>,
+        server: Arc<ManagedServer<N, H>>,
+        state: Arc<Mutex<ServerState<N, H>>>,
+        (mut requests, observation): (
+            mpsc::Receiver<WriterChangeRequest>,
+            watch::Sender<Option<FollowObservation>>,
+        ),
+    ) {
+        let mut control = context.shared.control.subscribe();
+        loop {
+            let phase = control.borrow_and_update().phase.clone();
+            let Some(epoch) = primary_epoch(&phase) else {
+                tokio::select! {
+                    biased;
+                    changed = control.changed() => if changed.is_err() { return },
+                    // This node is not the primary, so drop the request. The client will retry.
+                    Some(_) = requests.recv() => {}
+                }
+                continue;
+            };
+            let mut controller = FollowController {
+                context: &context,
+                server: &server,
+                epoch,
+                observation: &observation,
+                configurator: ServerConfigurator::new(&context, &server, &state, epoch),
+                last_problem: String::new(),
+            };
+            let ended = async {
+                let is_over = |phase: &ServerPhase| primary_epoch(phase) != Some(epoch);
+                let _ = control.wait_for(|now| is_over(&now.phase)).await;
+            };
+            tokio::select! {
+                biased;
+                () = ended => {}
+                () = controller.serve(&mut requests) => {}
+            }
+            controller.publish(None);
+        }
+    }
+
+    async fn serve(&mut self, requests: &mut mpsc::Receiver<WriterChangeRequest>) {
+        let mut committed_request = None;
+        loop {
+            let settings = self.context.applied_state().settings.clone();
+            let progress = watch::Sender::new(SourceProgress::new());
+            let (context, net) = (self.context, &self.server.net);
+            let poll_source = async {
+                match settings.writer.source() {
+                    Some(login) => source::poll(context, net, login.clone(), &progress).await,
+                    None => std::future::pending().await,
+                }
+            };
+            tokio::select! {
+                biased;
+                next = self.reconcile(&settings, &progress, committed_request.take(), requests) => committed_request = next,
+                () = poll_source => {}
+            }
+        }
+    }
+
+    /// Keeps mysqld configured for `settings` and handles requests, until the settings change. A
+    /// request gets its response only once mysqld is configured for the new writer, so a committed
+    /// request is returned, to be passed to the next call as `committed_request`.
+    async fn reconcile(
+        &mut self,
+        settings: &ClusterSettings,
+        progress: &watch::Sender<SourceProgress>,
+        mut committed_request: Option<WriterChangeRequest>,
+        requests: &mut mpsc::Receiver<WriterChangeRequest>,
+    ) -> Option<WriterChangeRequest> {
+        while self.context.applied_state().settings == *settings {
+            let address = progress.borrow().address.clone();
+            let result = self.configurator.configure(settings, address).await;
+            let result = result.map_err(|error| error.to_status());
+            let failure = result.as_ref().err().map(Status::message);
+            self.update_status(settings, &progress.borrow(), failure);
+            if let Some(request) = committed_request.take() {
+                let _ = request.result_tx.send(result);
+            }
+            self.halt_if_refused(settings).await;
+            let is_idle = settings.writer_changes == 0;
+            let request = tokio::select! {
+                biased;
+                Some(request) = requests.recv() => request,
+                () = sleep(if is_idle { IDLE_POLL_INTERVAL } else { POLL_INTERVAL }) => continue,
+            };
+            self.configurator
+                .disabled_events
+                .clone_from(&request.disabled_events);
+            match self
+                .commit_writer(request.writer.clone(), request.after, &request.required)
+                .await
+            {
+                Ok(()) => committed_request = Some(request),
+                Err(refusal) => drop(request.result_tx.send(Err(refusal))),
+            }
+        }
+        committed_request
+    }
+
+    /// Records in the Raft log that replication is halted, if the source refused the channel and
+    /// all received transactions are applied. Otherwise the next primary would connect to the
+    /// source again.
+    async fn halt_if_refused(&self, settings: &ClusterSettings) {
+        let channel = &self.configurator.channel;
+        if settings.writer.source().is_none()
+            || !channel.is_refused
+            || !self.configurator.is_drained()
+        {
+            return;
+        }
+        let halted = ClusterWriter::Halted(channel.receive_error.clone());
+        if self
+            .commit_writer(halted, settings.writer_changes, &GtidSet::new())
+            .await
+            .is_ok()
+        {
+            tracing::error!(
+                error = %channel.receive_error,
+                "stopped following the source: it refused to continue replication"
+            );
+        }
+    }
+
+    /// Commits `writer` as the new writer to the Raft log. Fails unless the cluster has accepted
+    /// all of `required` and the writer has changed exactly `after` times before. Repeating a
+    /// committed change has no effect.
+    async fn commit_writer(
+        &self,
+        writer: ClusterWriter,
+        after: u64,
+        required: &GtidSet,
+    ) -> Result<(), Status> {
+        let leadership = LeaderHandle::obtain(&self.context.consensus, LEADER_STEP_TIMEOUT).await;
+        let leadership = leadership.map_err(unavailable)?;
+        if leadership.id() != self.epoch.0.leader {
+            return Err(unavailable(FollowSetupError::NotPrimary));
+        }
+        let state = self.context.applied_state();
+        let next = ClusterSettings {
+            apply_level: state.settings.apply_level.max(FOLLOW_LEVEL),
+            writer,
+            writer_changes: after.saturating_add(1),
+        };
+        if state.settings == next {
+            return Ok(());
+        }
+        let missing = required.difference(&state.accepted);
+        let change = self.context.shared.schema_change.borrow().clone();
+        let refusal = if state.settings.writer_changes != after {
+            Err("a concurrent request changed who writes to the cluster: check the status and retry".to_owned())
+        } else if !missing.is_empty() {
+            Err(format!("the cluster is missing transactions {missing}"))
+        } else if let Some(change) = change.filter(|change| change.ended.is_none()) {
+            Err(format!(
+                "an online schema change of {} is running: wait for it to finish, or cancel it \
+                 with `quorate alter --stop`",
+                change.table
+            ))
+        } else {
+            require_apply_level(&state.members, FOLLOW_LEVEL)
+        };
+        refusal.map_err(Status::failed_precondition)?;
+        let committed = leadership
+            .commit(Command::Settings(next), LEADER_STEP_TIMEOUT)
+            .await;
+        committed.map_err(unavailable)
+    }
+
+    /// Publishes the replication status for the status page and for requests, and logs new
+    /// problems.
+    fn update_status(
+        &mut self,
+        settings: &ClusterSettings,
+        progress: &SourceProgress,
+        failure: Option<&str>,
+    ) {
+        if settings.writer == ClusterWriter::Clients {
+            if let Some(reason) = failure.filter(|reason| self.last_problem != *reason) {
+                tracing::warn!(
+                    error = %reason,
+                    "failed to enable writes on the primary, will retry"
+                );
+                reason.clone_into(&mut self.last_problem);
+            }
+            return self.publish(None);
+        }
+        let accepted = self.context.accepted();
+        let mut view = FollowStatus::default();
+        if let Some(login) = settings.writer.source() {
+            let missing = progress
+                .executed()
+                .map(|executed| executed.difference(&accepted));
+            let address = progress.address.as_ref().map(ToString::to_string);
+            view.source = address.unwrap_or_else(|| login.addresses.join(", "));
+            view.lag_transactions = missing.map_or(0, |missing| missing.count());
+            view.lag_ms = progress.lag(&accepted).as_millis() as u64;
+            view.silent_ms = progress.since_last_response().as_millis() as u64;
+        }
+        let is_full = *self.server.log_full_epoch.borrow() == Some(self.epoch);
+        let problems = [
+            failure.map(str::to_owned),
+            match &settings.writer {
+                ClusterWriter::Halted(reason) => Some(format!(
+                    "the source refused to continue replication: {reason}"
+                )),
+                _ => None,
+            },
+            is_full.then(|| "the Raft log is nearly full (see retention.budget_bytes)".to_owned()),
+            Some(progress.error.clone()),
+            Some(self.configurator.channel.error_message()),
+        ];
+        let mut problems = problems.into_iter().flatten();
+        view.trouble = problems
+            .find(|problem| !problem.is_empty())
+            .unwrap_or_default();
+        if self.last_problem.is_empty() && !view.trouble.is_empty() {
+            tracing::warn!(reason = %view.trouble, "replication from the source is interrupted");
+        }
+        self.last_problem.clone_from(&view.trouble);
+        self.publish(Some(FollowObservation {
+            writer_changes: settings.writer_changes,
+            view,
+            channel: self.configurator.channel.clone(),
+            source_executed: progress.executed().cloned(),
+        }));
+    }
+
+    fn publish(&self, observation: Option<FollowObservation>) {
+        let view = observation
+            .as_ref()
+            .map(|observation| observation.view.clone());
+        set_if_changed(&self.context.shared.following, view);
+        self.observation.send_replace(observation);
+    }
+}
+
+fn primary_epoch(phase: &ServerPhase) -> Option<Epoch> {
+    match phase {
+        ServerPhase::Primary { epoch } => Some(*epoch),
+        _ => None,
+    }
+}

@@ -1,0 +1,214 @@
+//! Handles `quorate follow` requests: status queries, changes of the writer, and skipping a
+//! transaction. Nodes other than the primary forward them to the primary.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use quorate_mysqld::{Host, SourceChannelStatus};
+use quorate_net::Net;
+use quorate_types::{ClusterWriter, FollowStatus, Gtid, GtidSet};
+use quorate_wire::v1::{FollowReply, FollowRequest, WriterChange};
+use quorate_wire::writer_from_wire;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::timeout;
+use tonic::Status;
+
+use crate::context::NodeContext;
+use crate::leadership::{LEADER_STEP_TIMEOUT, LeaderHandle};
+use crate::rpc::{RpcHandler, invalid, unavailable};
+use crate::server::ManagedServer;
+use crate::server::connector::{ServerAccessError, with_timeout};
+
+/// Timeout for a change of the writer. It is long because a replication channel stops only after
+/// its open transactions have finished.
+const WRITER_CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Callback that handles a `quorate follow` request, or forwards it to the primary.
+pub(super) type FollowHandler = RpcHandler<FollowRequest, FollowReply>;
+
+/// A request to change who writes to the cluster, with a channel for the result. See
+/// [`WriterChange`] for the meaning of the fields.
+#[derive(Debug)]
+pub(super) struct WriterChangeRequest {
+    pub(super) after: u64,
+    pub(super) writer: ClusterWriter,
+    pub(super) required: GtidSet,
+    pub(super) disabled_events: Vec<String>,
+    pub(super) result_tx: oneshot::Sender<Result<(), Status>>,
+}
+
+/// The state of replication from the external source, as last observed by the primary.
+#[derive(Clone, Debug)]
+pub(super) struct FollowObservation {
+    /// The number of writer changes at the time of the observation, which identifies the writer
+    /// that it applies to.
+    pub(super) writer_changes: u64,
+    pub(super) view: FollowStatus,
+    pub(super) channel: SourceChannelStatus,
+    pub(super) source_executed: Option<GtidSet>,
+}
+
+pub(super) fn handler<N: Net, H: Host>(
+    context: &Arc<NodeContext>,
+    server: &Arc<ManagedServer<N, H>>,
+    request_tx: mpsc::Sender<WriterChangeRequest>,
+    observation: watch::Receiver<Option<FollowObservation>>,
+) -> FollowHandler {
+    let (context, server) = (context.clone(), server.clone());
+    Arc::new(move |request: FollowRequest| {
+        let (context, request_tx, observation) =
+            (context.clone(), request_tx.clone(), observation.clone());
+        let server = server.clone();
+        async move {
+            let no_primary = || Status::unavailable("the cluster currently has no primary");
+            let primary = context.applied_state().primary.ok_or_else(no_primary)?;
+            if primary != context.node() {
+                let client = context
+                    .clients
+                    .admin(primary)
+                    .filter(|_| !request.passed_on);
+                let request = FollowRequest {
+                    passed_on: true,
+                    ..request
+                };
+                let reply = client.ok_or_else(no_primary)?.follow(request).await?;
+                return Ok(reply.into_inner());
+            }
+            if let Some(change) = request.change {
+                change_writer(&request_tx, change).await?;
+            }
+            if let Some(gtid) = &request.skip {
+                skip_transaction(&server, gtid).await?;
+            }
+            let mut reply = build_reply(&context, &observation).await?;
+            let is_closed = server.no_client_writes_epoch.borrow().is_some();
+            if reply.following.is_none() && is_closed {
+                return Err(Status::unavailable(
+                    "the primary does not accept writes yet: see the log of its node",
+                ));
+            }
+            if request.asks_server {
+                let pending =
+                    query_server(&context, &server, request.ends_transactions, &mut reply);
+                let result = with_timeout("querying mysqld", LEADER_STEP_TIMEOUT, pending).await;
+                result.map_err(unavailable)?;
+            }
+            Ok(reply)
+        }
+        .boxed()
+    })
+}
+
+/// Passes a change of the writer to the control loop, and waits until mysqld is configured for it.
+async fn change_writer(
+    request_tx: &mpsc::Sender<WriterChangeRequest>,
+    change: WriterChange,
+) -> Result<(), Status> {
+    let required = GtidSet::try_from_wire(&change.needed_gtid_set);
+    let (answer, result_rx) = oneshot::channel();
+    let request = WriterChangeRequest {
+        after: change.after,
+        writer: writer_from_wire(change.following),
+        required: required.map_err(invalid)?,
+        disabled_events: change.disabled_events,
+        result_tx: answer,
+    };
+    let pending = async {
+        request_tx.send(request).await.ok()?;
+        result_rx.await.ok()
+    };
+    let answer = timeout(WRITER_CHANGE_TIMEOUT, pending).await.ok().flatten();
+    answer.unwrap_or_else(|| {
+        Err(Status::unavailable(
+            "the request was not completed: the primary \
+         changed or is busy",
+        ))
+    })
+}
+
+async fn build_reply(
+    context: &NodeContext,
+    observation: &watch::Receiver<Option<FollowObservation>>,
+) -> Result<FollowReply, Status> {
+    // Confirm leadership first: a partitioned primary would report stale state.
+    let leadership = LeaderHandle::obtain(&context.consensus, LEADER_STEP_TIMEOUT).await;
+    leadership.map_err(unavailable)?;
+    let state = context.applied_state();
+    let mut reply = FollowReply {
+        cluster_id: context.cluster.0,
+        nodes: state.members.keys().map(|node| node.0).collect(),
+        writer_changes: state.settings.writer_changes,
+        accepted_gtid_set: state.accepted.to_wire().into(),
+        received_gtid_set: GtidSet::new().to_wire().into(),
+        ..FollowReply::default()
+    };
+    if state.settings.writer == ClusterWriter::Clients {
+        return Ok(reply);
+    }
+    let observation = observation.borrow().clone();
+    let observation =
+        observation.filter(|observation| observation.writer_changes == reply.writer_changes);
+    let observation = observation.ok_or_else(|| Status::unavailable("the primary is not ready"))?;
+    reply.following = Some(observation.view.into());
+    reply.received_gtid_set = observation.channel.received.to_wire().into();
+    reply.source_gtid_set = observation.source_executed.map(|set| set.to_wire().into());
+    reply.is_stuck =
+        observation.channel.is_stuck() || matches!(state.settings.writer, ClusterWriter::Halted(_));
+    reply.is_applying = observation.channel.applying;
+    reply.source_uuid = observation.channel.source_uuid;
+    reply.is_receiving = observation.channel.receiving;
+    Ok(reply)
+}
+
+/// Adds to `reply` whether mysqld has transactions that may still commit, and which scheduled
+/// events are disabled. With `kill_writers`, sessions with uncommitted writes are killed if client writes
+/// have been stopped.
+async fn query_server<N: Net, H: Host>(
+    context: &NodeContext,
+    server: &ManagedServer<N, H>,
+    kill_writers: bool,
+    reply: &mut FollowReply,
+) -> Result<(), ServerAccessError> {
+    let (accepted, mut session) = (context.accepted(), server.session().await?);
+    // A transaction is accepted shortly before it becomes visible on the server.
+    while !session.wait_for_gtids(&accepted, 1.0).await? {}
+    let is_source = context.applied_state().settings.writer == ClusterWriter::Nobody;
+    // Check in this order, because an open transaction may become a prepared one in between.
+    reply.may_commit = is_source && session.has_open_writes(kill_writers).await?
+        || session.has_prepared_xa().await?;
+    reply.disabled_events = session.disabled_events(false).await?;
+    Ok(())
+}
+
+/// Skips the source transaction at which the applier is stuck, by committing an empty transaction
+/// with its GTID. That commit waits for the Raft log like any other. The control loop then restarts
+/// the applier.
+async fn skip_transaction<N: Net, H: Host>(
+    server: &ManagedServer<N, H>,
+    gtid: &str,
+) -> Result<(), Status> {
+    let gtid: Gtid = gtid
+        .parse()
+        .map_err(|_| invalid("the transaction to skip is not a valid GTID"))?;
+    let skip = async {
+        let mut session = server.session().await?;
+        if session.gtid_executed().await?.contains(gtid) {
+            return Ok(true);
+        }
+        let channel = session.source_channel_status().await?.unwrap_or_default();
+        if !channel.is_stuck_at(gtid) {
+            return Ok(false);
+        }
+        session.verify_semi_sync_source().await?;
+        session.commit_empty_with_gtid(gtid).await?;
+        Ok::<_, ServerAccessError>(true)
+    };
+    match with_timeout("skipping a transaction", LEADER_STEP_TIMEOUT, skip).await {
+        Ok(true) => Ok(()),
+        Ok(false) => Err(Status::failed_precondition(format!(
+            "replication from the source is not stuck at {gtid}: see `quorate status`"
+        ))),
+        Err(error) => Err(unavailable(error)),
+    }
+}

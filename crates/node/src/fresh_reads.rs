@@ -1,0 +1,186 @@
+//! The node's side of fresh reads, which are replica reads that must see recent commits (protocol
+//! 6).
+//!
+//! Before the proxy sends such a read to a replica, it obtains a Raft read index and waits until
+//! the replica's mysqld has executed everything up to that index. This module implements both
+//! steps, for the local mysqld and, over gRPC, for those of other nodes.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use quorate_mysqld::{AdminSession, Host};
+use quorate_net::Net;
+use quorate_proxy::{FreshReadSource, ReadFreshness, RoleWatch, ServerLocalViews};
+use quorate_types::{LogIndex, NodeId, error_chain};
+use quorate_wire::v1::reads_client::ReadsClient;
+use quorate_wire::v1::reads_server::Reads;
+use quorate_wire::v1::{LocalNamesReply, LocalNamesRequest, ShownReply, ShownRequest};
+use tokio::sync::Mutex;
+use tokio::time::timeout;
+use tonic::{Request, Response, Status};
+
+use crate::context::NodeContext;
+use crate::rpc::{RpcResult, require_node_caller};
+use crate::server::ManagedServer;
+
+/// Timeout for each step that a fresh read waits for.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(1);
+const VIEWS_UNKNOWN: &str = "the node has not yet loaded the view definitions from mysqld";
+
+/// Registers the [`FreshReadSource`] implementation, after which sessions on the read-only port can
+/// request fresh reads.
+pub(crate) fn start<N: Net, H: Host>(
+    context: &Arc<NodeContext>,
+    server: &Arc<ManagedServer<N, H>>,
+) {
+    let fresh = NodeFreshReads {
+        context: Arc::downgrade(context),
+        default_freshness: context.config.freshness(),
+        server: server.clone(),
+        session: Mutex::default(),
+    };
+    // This function is called only once, so `set` cannot fail.
+    let _ = context.serving.fresh_reads.set(Arc::new(fresh));
+}
+
+/// The node's implementation of [`FreshReadSource`].
+struct NodeFreshReads<N, H: Host> {
+    /// A weak reference, because the context owns this struct.
+    context: std::sync::Weak<NodeContext>,
+    default_freshness: ReadFreshness,
+    server: Arc<ManagedServer<N, H>>,
+    /// The session for waiting until mysqld has executed a GTID set. It is locked during the wait,
+    /// and one wait serves many reads.
+    session: Mutex<Option<AdminSession>>,
+}
+
+impl<N: Net, H: Host> FreshReadSource for NodeFreshReads<N, H> {
+    fn default_freshness(&self) -> ReadFreshness {
+        self.default_freshness
+    }
+
+    fn read_index(&self) -> BoxFuture<'_, Result<LogIndex, String>> {
+        async {
+            let context = self.context.upgrade().ok_or("this node is shutting down")?;
+            let barrier = timeout(WAIT_TIMEOUT, context.consensus.barrier()).await;
+            let barrier = barrier
+                .map_err(|_| "timed out waiting for a majority of the cluster".to_owned())?;
+            barrier.map_err(|error| error_chain(&error))
+        }
+        .boxed()
+    }
+
+    fn wait_until_visible(
+        &self,
+        node: NodeId,
+        upto: LogIndex,
+    ) -> BoxFuture<'_, Result<LogIndex, String>> {
+        async move {
+            let context = self.context.upgrade().ok_or("this node is shutting down")?;
+            if node == context.node() {
+                return self.wait_for_local_server(&context, upto).await;
+            }
+            let channel = context.clients.channel(node);
+            let channel =
+                channel.ok_or_else(|| format!("the address of node {node} is unknown"))?;
+            let request = ShownRequest { upto: upto.0 };
+            let shown = ReadsClient::new(channel).shown(request).await;
+            let shown = shown.map_err(|status| format!("node {node}: {}", status.message()))?;
+            Ok(LogIndex(shown.into_inner().upto))
+        }
+        .boxed()
+    }
+
+    fn local_views(
+        &self,
+        node: NodeId,
+        known: u64,
+    ) -> BoxFuture<'_, Result<(u64, Option<ServerLocalViews>), String>> {
+        async move {
+            let context = self.context.upgrade().ok_or("this node is shutting down")?;
+            if node == context.node() {
+                let names = context.serving.views.names(known);
+                return names.ok_or_else(|| VIEWS_UNKNOWN.to_owned());
+            }
+            let channel = context.clients.channel(node);
+            let channel =
+                channel.ok_or_else(|| format!("the address of node {node} is unknown"))?;
+            let request = LocalNamesRequest { version: known };
+            let reply = ReadsClient::new(channel).local_names(request).await;
+            let reply = reply.map_err(|status| format!("node {node}: {}", status.message()))?;
+            let reply = reply.into_inner();
+            let names = reply.names.into_iter().map(Vec::from);
+            let names = (!reply.is_known).then(|| ServerLocalViews::from_list(names));
+            Ok((reply.version, names))
+        }
+        .boxed()
+    }
+}
+
+impl<N: Net, H: Host> NodeFreshReads<N, H> {
+    /// Waits until the local mysqld has executed all transactions accepted up to log index `upto`.
+    /// Returns the highest index for which that is known.
+    async fn wait_for_local_server(
+        &self,
+        context: &NodeContext,
+        upto: LogIndex,
+    ) -> Result<LogIndex, String> {
+        let mut applied = context.consensus.applied_state();
+        let known = timeout(
+            WAIT_TIMEOUT,
+            applied.wait_for(|state| state.index() >= upto),
+        )
+        .await;
+        let Ok(Ok(state)) = known.map(|known| known.map(|state| state.clone())) else {
+            return Err(format!("node {} lags behind the Raft log", context.node()));
+        };
+        let mut cached_session = self.session.lock().await;
+        let session = self.server.reuse_or_connect(cached_session.take()).await;
+        let mut session = session.map_err(|error| error_chain(&error))?;
+        let has_executed = session.wait_for_gtids(&state.accepted, WAIT_TIMEOUT.as_secs_f64());
+        let has_executed = timeout(2 * WAIT_TIMEOUT, has_executed).await;
+        let has_executed = has_executed.map_err(|_| "mysqld is not responding".to_owned())?;
+        let has_executed = has_executed.map_err(|error| error_chain(&error))?;
+        *cached_session = Some(session);
+        match has_executed {
+            true => Ok(state.index()),
+            false => Err(format!(
+                "mysqld on node {} has replication lag",
+                context.node()
+            )),
+        }
+    }
+}
+
+/// The gRPC service through which other nodes wait for the local mysqld to catch up before they
+/// send it a fresh read.
+pub(crate) struct ReadsService {
+    pub(crate) context: Arc<NodeContext>,
+}
+
+#[tonic::async_trait]
+impl Reads for ReadsService {
+    async fn shown(&self, request: Request<ShownRequest>) -> RpcResult<ShownReply> {
+        let upto = LogIndex(require_node_caller(request)?.upto);
+        let reads = self.context.serving.fresh_reads();
+        let reads = reads.ok_or_else(|| Status::unavailable("the node is still starting"))?;
+        let shown = reads.wait_until_visible(self.context.node(), upto).await;
+        let shown = shown.map_err(Status::unavailable)?;
+        Ok(Response::new(ShownReply { upto: shown.0 }))
+    }
+
+    async fn local_names(&self, request: Request<LocalNamesRequest>) -> RpcResult<LocalNamesReply> {
+        let known = require_node_caller(request)?.version;
+        let names = self.context.serving.views.names(known);
+        let (version, names) = names.ok_or_else(|| Status::unavailable(VIEWS_UNKNOWN))?;
+        let is_known = names.is_none();
+        let names = names.map(|names| names.to_list()).unwrap_or_default();
+        Ok(Response::new(LocalNamesReply {
+            version,
+            is_known,
+            names: names.into_iter().map(Into::into).collect(),
+        }))
+    }
+}

@@ -1,0 +1,107 @@
+//! Starts mysqld so that it is read-only for everyone from the first login on.
+//!
+//! Otherwise a client that connects directly to the socket could commit a write that never reaches
+//! the log.
+
+use std::time::Duration;
+
+use quorate_mysqld::{
+    AdminSessionError, CONTROL_USER, FirstSessionError, Host, NodeAccounts, Version,
+    open_first_session, record_boot,
+};
+use quorate_net::Net;
+use quorate_types::Rule;
+use tokio::time::timeout;
+
+use super::{JobError, JobRunner};
+use crate::server::connector::{ServerAccessError, ServerConnector};
+use crate::server::state::ServerState;
+
+/// mysqld accepts connections before its init file has created the accounts. That usually takes
+/// milliseconds, but seconds on a busy machine.
+const FIRST_LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Whether starting mysqld resets the passwords of the node's own accounts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum PasswordAction {
+    /// Keep the current passwords, because another node may know newer ones than this node.
+    Keep,
+    /// Set the passwords from this node's secrets.
+    Reset,
+}
+
+impl<N: Net, H: Host> JobRunner<N, H> {
+    /// Kills mysqld if it is running, validates its data, and starts it. Resets the node's
+    /// passwords if the login is then refused.
+    pub(super) async fn restart(&self, state: &mut ServerState<N, H>) -> Result<(), JobError> {
+        if self.recover_and_start(state, PasswordAction::Keep).await? {
+            return Ok(());
+        }
+        // Someone changed the passwords, possibly bypassing the log.
+        tracing::warn!(
+            "mysqld refused this node's login; restarting it to reset the node's passwords"
+        );
+        match self.recover_and_start(state, PasswordAction::Reset).await? {
+            true => Ok(()),
+            false => Err(JobError::Failed(
+                "mysqld refuses this node's login, even after a password \
+                 reset"
+                    .to_owned(),
+            )),
+        }
+    }
+
+    /// Starts mysqld read-only. The node's own writes go into an init file, which runs before any
+    /// login, so there is no window in which others could write. Returns false if mysqld refuses
+    /// the node's login.
+    pub(super) async fn start_read_only(
+        &self,
+        state: &mut ServerState<N, H>,
+        passwords: PasswordAction,
+    ) -> Result<bool, JobError> {
+        self.set_progress("starting mysqld");
+        let version = Version::parse_supported(&self.context.server_version);
+        let version = version.map_err(AdminSessionError::from)?;
+        let statements = match passwords {
+            PasswordAction::Keep => NodeAccounts::upgrade_script(version),
+            PasswordAction::Reset => {
+                let script = NodeAccounts::from(&self.context.secrets).init_script(version);
+                script.map_err(AdminSessionError::Random)?
+            }
+        };
+        state.host.write_init_file(&statements)?;
+        record_boot(&state.host)?;
+        let settings = state.settings.clone();
+        if !Rule::ReadOnlyUntilPromoted.holds() {
+            state.settings.extra.push("super-read-only=OFF".to_owned());
+        }
+        let started = state.start().await;
+        state.settings = settings;
+        started?;
+        self.watch_exit(state);
+        let process = state
+            .process()
+            .ok_or(ServerAccessError::ExitedDuringStart)?;
+        let options =
+            ServerConnector::connect_options(CONTROL_USER, &state.connector.control_password);
+        let socket = &state.connector.socket;
+        let first = open_first_session(&state.host, &*process, &state.net, socket, &options);
+        let timed_out =
+            |_| ServerAccessError::Timeout("the first login to mysqld", FIRST_LOGIN_TIMEOUT);
+        let logged_in = match timeout(FIRST_LOGIN_TIMEOUT, first)
+            .await
+            .map_err(timed_out)?
+        {
+            Ok(session) => {
+                state.control = Some(session);
+                true
+            }
+            Err(FirstSessionError::LoginRejected(_)) => false,
+            Err(FirstSessionError::Exited(_)) => {
+                return Err(ServerAccessError::ExitedDuringStart.into());
+            }
+        };
+        state.host.remove_init_file()?;
+        Ok(logged_in)
+    }
+}

@@ -1,0 +1,231 @@
+//! Shares the application passwords that each node's proxy has learned from client logins (protocol
+//! 6).
+//!
+//! The proxy needs a client's password to migrate its session to another server. A restarted node
+//! knows no passwords, and clients without TLS never reveal theirs, so each node regularly fetches
+//! the passwords from the other members. They are encrypted in transit with a key derived from the
+//! cluster's control password. A password is forgotten once its account no longer has it.
+
+mod check;
+mod local_accounts;
+pub(crate) mod outdated_secrets;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_proxy::ProxyHandle;
+use quorate_types::Secret;
+use quorate_wire::v1::passwords_client::PasswordsClient;
+use quorate_wire::v1::passwords_server::Passwords;
+use quorate_wire::v1::{AccountReply, AccountRequest, KnownPasswordsReply, KnownPasswordsRequest};
+use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use ring::digest;
+use ring::rand::{SecureRandom, SystemRandom};
+use tokio::time::{Instant, sleep, timeout};
+use tonic::{Request, Response, Status};
+use zeroize::Zeroizing;
+
+use crate::context::NodeContext;
+use crate::rpc::{RpcResult, require_node_caller};
+pub(crate) use check::AccountChecker;
+pub(crate) use local_accounts::{LocalAccountLookup, local_account_lookup};
+
+const SYNC_INTERVAL: Duration = Duration::from_secs(3);
+/// Timeout for a password request to another node. It is longer than the time that the node's
+/// mysqld has to respond.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Interval between checks whether the cached passwords are still valid.
+const REVALIDATE_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The gRPC service that gives other nodes the cached application passwords and the authentication
+/// data of accounts.
+pub(crate) struct PasswordsService {
+    context: Arc<NodeContext>,
+    proxy: ProxyHandle,
+    accounts: LocalAccountLookup,
+    /// Random base for the version number of the password cache, so that versions differ after each
+    /// restart.
+    first_version: u64,
+}
+
+impl PasswordsService {
+    pub(crate) fn new(
+        context: &Arc<NodeContext>,
+        proxy: &ProxyHandle,
+        accounts: &LocalAccountLookup,
+    ) -> Self {
+        Self {
+            context: context.clone(),
+            proxy: proxy.clone(),
+            accounts: accounts.clone(),
+            first_version: (1 + u64::from(u32::from_le_bytes(random_bytes()))) << 16,
+        }
+    }
+
+    fn seal(&self, text: &[u8]) -> Result<Bytes, Status> {
+        let sealed = seal(&self.context.secrets.control, text);
+        sealed.ok_or_else(|| Status::internal("failed to encrypt the passwords"))
+    }
+}
+
+#[tonic::async_trait]
+impl Passwords for PasswordsService {
+    async fn known(
+        &self,
+        request: Request<KnownPasswordsRequest>,
+    ) -> RpcResult<KnownPasswordsReply> {
+        let client_version = require_node_caller(request)?.version;
+        let version = self.first_version + self.proxy.password_insert_count();
+        let known = match client_version == version {
+            true => Zeroizing::default(),
+            false => self.proxy.export_passwords(),
+        };
+        let sealed = match known.is_empty() {
+            true => Bytes::new(),
+            false => self.seal(&known)?,
+        };
+        Ok(Response::new(KnownPasswordsReply { version, sealed }))
+    }
+
+    async fn account(&self, request: Request<AccountRequest>) -> RpcResult<AccountReply> {
+        let account = (self.accounts)(require_node_caller(request)?.user).await;
+        let account = account.map_err(Status::unavailable)?;
+        Ok(Response::new(AccountReply {
+            plugin: account.plugin,
+            sealed: self.seal(account.password_hashes.join(",").as_bytes())?,
+            obstacle: account.denial_reason.unwrap_or_default(),
+        }))
+    }
+}
+
+/// Periodically fetches the cached passwords of all other members and drops outdated ones. Runs for
+/// as long as the node does.
+pub(crate) async fn sync_passwords(
+    context: Arc<NodeContext>,
+    proxy: ProxyHandle,
+    accounts: Arc<AccountChecker>,
+) {
+    let mut versions = BTreeMap::new();
+    let mut last_check = None;
+    loop {
+        let raft = context.raft_view();
+        let members = raft.voters.iter().chain(&raft.learners).copied();
+        for node in members.filter(|node| *node != context.node()) {
+            let Some(channel) = context.clients.channel(node) else {
+                continue;
+            };
+            let version = versions.get(&node).copied().unwrap_or_default();
+            let mut client = PasswordsClient::new(channel);
+            let reply = timeout(
+                RESPONSE_TIMEOUT,
+                client.known(KnownPasswordsRequest { version }),
+            );
+            // The peer is down, or its version does not support this request.
+            let Ok(Ok(reply)) = reply.await else {
+                continue;
+            };
+            let reply = reply.into_inner();
+            if !reply.sealed.is_empty() {
+                match unseal(&context.secrets.control, &reply.sealed) {
+                    Some(known) => proxy.import_passwords(&known),
+                    None => {
+                        tracing::debug!(%node, "ignoring passwords from peer with other secrets");
+                        continue;
+                    }
+                }
+            }
+            versions.insert(node, reply.version);
+        }
+        let learned = proxy.password_insert_count();
+        let is_due =
+            |(at, known): (Instant, u64)| known != learned || at.elapsed() > REVALIDATE_INTERVAL;
+        if last_check.is_none_or(is_due) {
+            last_check = Some((Instant::now(), learned));
+            forget_outdated(&context, &proxy, &accounts).await;
+        }
+        sleep(SYNC_INTERVAL).await;
+    }
+}
+
+/// Drops cached passwords that their accounts no longer have. It checks on the primary, because a
+/// replica may not have applied a password change yet.
+async fn forget_outdated(context: &NodeContext, proxy: &ProxyHandle, accounts: &AccountChecker) {
+    let Some(primary) = context.cluster_view().primary else {
+        return;
+    };
+    for (user, password) in proxy.passwords() {
+        if accounts.is_outdated(primary, &user, &password).await {
+            tracing::debug!(user, "dropping outdated cached password");
+            proxy.forget_password(&user, &password);
+        }
+    }
+}
+
+/// Derives the encryption key from `secret`. The key is used only for passwords and password
+/// hashes.
+fn derive_key(secret: &Secret) -> Option<LessSafeKey> {
+    let mut hash = digest::Context::new(&digest::SHA256);
+    hash.update(b"Quorate: known passwords of applications\0");
+    hash.update(secret.expose().as_bytes());
+    let key = UnboundKey::new(&CHACHA20_POLY1305, hash.finish().as_ref());
+    key.ok().map(LessSafeKey::new)
+}
+
+fn random_bytes<const N: usize>() -> [u8; N] {
+    let mut bytes = [0; N];
+    SystemRandom::new()
+        .fill(&mut bytes)
+        .expect("the system provides random numbers");
+    bytes
+}
+
+fn seal(secret: &Secret, known: &[u8]) -> Option<Bytes> {
+    let nonce = random_bytes::<NONCE_LEN>();
+    let mut sealed = nonce.to_vec();
+    // Allocate the full size up front and encrypt in place, so that no plaintext copy is left in
+    // memory.
+    let mut text = Zeroizing::new(Vec::with_capacity(
+        known.len() + CHACHA20_POLY1305.tag_len(),
+    ));
+    text.extend_from_slice(known);
+    let nonce = Nonce::assume_unique_for_key(nonce);
+    derive_key(secret)?
+        .seal_in_place_append_tag(nonce, Aad::empty(), &mut *text)
+        .ok()?;
+    sealed.extend_from_slice(&text);
+    Some(sealed.into())
+}
+
+fn unseal(secret: &Secret, sealed: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
+    let (nonce, text) = sealed.split_at_checked(NONCE_LEN)?;
+    let mut text = Zeroizing::new(text.to_vec());
+    let nonce = Nonce::try_assume_unique_for_key(nonce).ok()?;
+    let opened = derive_key(secret)?.open_in_place(nonce, Aad::empty(), &mut text);
+    let len = opened.ok()?.len();
+    text.truncate(len);
+    Some(text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unseals_only_with_same_secret() {
+        let secret = |text: &str| Secret::new(text.to_owned());
+        let sealed = seal(&secret("one"), b"app and its password").unwrap();
+        assert!(!sealed.windows(3).any(|window| window == b"app"));
+        let opened = unseal(&secret("one"), &sealed).unwrap();
+        assert_eq!(&**opened, b"app and its password");
+        assert!(unseal(&secret("two"), &sealed).is_none());
+        for len in 0..sealed.len() {
+            assert!(unseal(&secret("one"), &sealed[..len]).is_none());
+        }
+        assert_ne!(
+            seal(&secret("one"), b"app and its password").unwrap(),
+            sealed
+        );
+    }
+}

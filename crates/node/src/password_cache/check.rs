@@ -1,0 +1,258 @@
+//! Checks whether a server would accept a password, before the proxy logs in on behalf of a client.
+//!
+//! A failed login could lock the account, so the check fetches the account's password hashes and
+//! compares the password locally.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use quorate_mysqld::{CONTROL_USER, ClientAccount};
+use quorate_proxy::{AccountVerifier, LoginCheckError};
+use quorate_types::{NodeId, Role, Secret};
+use quorate_wire::v1::AccountRequest;
+use quorate_wire::v1::passwords_client::PasswordsClient;
+use ring::digest;
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep, timeout};
+use tonic::Code;
+
+use super::local_accounts::LocalAccountLookup;
+use super::{RESPONSE_TIMEOUT, random_bytes, unseal};
+use crate::context::NodeContext;
+use crate::lock::lock;
+
+/// Maximum number of cached comparison results, which take about 1 MB. They are cached because each
+/// comparison computes several thousand hashes.
+const MAX_CACHED_RESULTS: usize = 10_000;
+
+/// How long to retry the check whether a server is still running. A promotion kills all sessions,
+/// so the first queries may fail on a running server. The value is shorter than any restart of
+/// mysqld.
+const LIVENESS_RETRY_TIMEOUT: Duration = Duration::from_millis(250);
+const LIVENESS_RETRY_INTERVAL: Duration = Duration::from_millis(25);
+/// Maximum time that a client waits for the check whether its server is still running.
+const LIVENESS_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The result of the most recent lookup of an account, and the time at which that lookup began.
+/// Locked during a lookup.
+type AccountLookupSlot = Arc<tokio::sync::Mutex<Option<(Instant, AccountLookupResult)>>>;
+type AccountLookupResult = Result<ClientAccount, AccountLookupError>;
+
+/// The reason why an account could not be looked up on a node.
+#[derive(Clone, Debug)]
+enum AccountLookupError {
+    /// The node runs an older version that does not support the request.
+    Unsupported,
+    /// The node responded, but encrypted its reply with a different secret.
+    SecretsMismatch,
+    /// The lookup failed for the given reason, and may succeed later.
+    Failed(String),
+}
+
+/// Looks up MySQL accounts on any node's server and verifies passwords against them, for this
+/// node's proxy.
+pub(crate) struct AccountChecker {
+    context: Arc<NodeContext>,
+    local_accounts: LocalAccountLookup,
+    lookups: Mutex<BTreeMap<(NodeId, String), AccountLookupSlot>>,
+    /// Cached comparison results, keyed by [`Self::cache_key`]. Locked during a comparison, because
+    /// concurrent callers usually need the same result.
+    comparisons: tokio::sync::Mutex<BTreeMap<[u8; 32], bool>>,
+    /// Random salt that keeps the cache keys from revealing passwords.
+    salt: [u8; 32],
+}
+
+impl AccountChecker {
+    pub(crate) fn new(context: &Arc<NodeContext>, local_accounts: &LocalAccountLookup) -> Self {
+        Self {
+            context: context.clone(),
+            local_accounts: local_accounts.clone(),
+            lookups: Mutex::default(),
+            comparisons: tokio::sync::Mutex::default(),
+            salt: random_bytes(),
+        }
+    }
+
+    /// Returns whether `password` is no longer valid for the account on `node`. Returns false if
+    /// the lookup fails.
+    pub(crate) async fn is_outdated(&self, node: NodeId, user: &str, password: &Secret) -> bool {
+        match self.account(node, user).await {
+            Ok(account) => !self.has_password(account, password).await,
+            Err(_) => false,
+        }
+    }
+
+    /// Returns whether mysqld on `node` responds to a query right now, or is being shut down on
+    /// request.
+    async fn responds(&self, node: NodeId) -> bool {
+        let deadline = Instant::now() + LIVENESS_RETRY_TIMEOUT;
+        while Instant::now() < deadline {
+            let result = self.account(node, CONTROL_USER).await;
+            if matches!(result, Ok(_) | Err(AccountLookupError::SecretsMismatch))
+                || self.is_shutting_down(node)
+            {
+                return true;
+            }
+            sleep(LIVENESS_RETRY_INTERVAL).await;
+        }
+        false
+    }
+
+    /// Returns whether `node` is shutting down. Such a node reports its role as down, like an
+    /// unreachable node, but still has a server version.
+    fn is_shutting_down(&self, node: NodeId) -> bool {
+        let view = self.context.cluster_view();
+        let node = view.nodes.get(&node);
+        node.is_some_and(|node| node.role == Role::Down && !node.server_version.is_empty())
+    }
+
+    /// Returns the state of the account at some time after this call began. Concurrent callers
+    /// share a lookup that started after their calls.
+    async fn account(&self, node: NodeId, user: &str) -> AccountLookupResult {
+        let called_at = Instant::now();
+        let slot = {
+            let mut lookups = lock(&self.lookups);
+            lookups.retain(|_, slot| Arc::strong_count(slot) > 1);
+            let slot = lookups.entry((node, user.to_owned()));
+            slot.or_default().clone()
+        };
+        let mut last = slot.lock().await;
+        if let Some((started_at, result)) = &*last
+            && *started_at > called_at
+        {
+            return result.clone();
+        }
+        let started_at = Instant::now();
+        let result = self.fetch_account(node, user).await;
+        *last = Some((started_at, result.clone()));
+        result
+    }
+
+    async fn fetch_account(&self, node: NodeId, user: &str) -> AccountLookupResult {
+        if node == self.context.node() {
+            let result = (self.local_accounts)(user.to_owned()).await;
+            return result.map_err(AccountLookupError::Failed);
+        }
+        let lookup_failed =
+            |reason: &str| AccountLookupError::Failed(format!("node {node}: {reason}"));
+        let channel = self.context.clients.channel(node);
+        let channel = channel.ok_or_else(|| lookup_failed("address unknown"))?;
+        let request = AccountRequest {
+            user: user.to_owned(),
+        };
+        let mut client = PasswordsClient::new(channel);
+        let reply = timeout(RESPONSE_TIMEOUT, client.account(request)).await;
+        let reply = match reply.map_err(|_| lookup_failed("request timed out"))? {
+            Ok(reply) => reply.into_inner(),
+            Err(status) if status.code() == Code::Unimplemented => {
+                return Err(AccountLookupError::Unsupported);
+            }
+            Err(status) => return Err(lookup_failed(status.message())),
+        };
+        let hashes = unseal(&self.context.secrets.control, &reply.sealed);
+        let hashes = hashes.ok_or(AccountLookupError::SecretsMismatch)?;
+        Ok(ClientAccount {
+            plugin: reply.plugin,
+            password_hashes: String::from_utf8_lossy(&hashes)
+                .split(',')
+                .map(str::to_owned)
+                .collect(),
+            denial_reason: Some(reply.obstacle).filter(|reason| !reason.is_empty()),
+        })
+    }
+
+    /// Returns whether `password` matches one of the account's password hashes.
+    async fn has_password(&self, account: ClientAccount, password: &Secret) -> bool {
+        let cache_key = self.cache_key(&account, password);
+        let mut comparisons = self.comparisons.lock().await;
+        if let Some(cached) = comparisons.get(&cache_key) {
+            return *cached;
+        }
+        let password = password.clone();
+        let matches = match password.expose().is_empty() {
+            // An empty password needs no hashing. Checking it inline keeps the order of events
+            // independent of another thread's timing.
+            true => Ok(account.matches_password(&password)),
+            false => spawn_blocking(move || account.matches_password(&password)).await,
+        };
+        let Ok(matches) = matches else {
+            return false;
+        };
+        if comparisons.len() >= MAX_CACHED_RESULTS {
+            comparisons.clear();
+        }
+        comparisons.insert(cache_key, matches);
+        matches
+    }
+
+    /// Returns the cache key for a comparison: a salted hash of the account's authentication data
+    /// and the password.
+    fn cache_key(&self, account: &ClientAccount, password: &Secret) -> [u8; 32] {
+        let mut hash = digest::Context::new(&digest::SHA256);
+        hash.update(&self.salt);
+        for part in account.password_hashes.iter().chain([&account.plugin]) {
+            hash.update(part.as_bytes());
+            hash.update(b",");
+        }
+        hash.update(password.expose().as_bytes());
+        let mut cache_key = [0; 32];
+        cache_key.copy_from_slice(hash.finish().as_ref());
+        cache_key
+    }
+
+    async fn validate_login(
+        &self,
+        account: ClientAccount,
+        password: &Secret,
+    ) -> Result<(), LoginCheckError> {
+        let refused = |reason: &str| Err(LoginCheckError::Refused(reason.to_owned()));
+        if account.plugin.is_empty() {
+            return refused("the account no longer exists");
+        }
+        if let Some(reason) = &account.denial_reason {
+            return refused(reason);
+        }
+        match self.has_password(account, password).await {
+            true => Ok(()),
+            false => refused("the account's password has changed"),
+        }
+    }
+}
+
+impl AccountVerifier for AccountChecker {
+    fn server_survived(&self, node: NodeId) -> BoxFuture<'_, bool> {
+        let responds = timeout(LIVENESS_CHECK_TIMEOUT, self.responds(node));
+        responds.map(|responds| responds.unwrap_or(false)).boxed()
+    }
+
+    fn verify_login<'a>(
+        &'a self,
+        node: NodeId,
+        user: &'a str,
+        password: &'a Secret,
+    ) -> BoxFuture<'a, Result<(), LoginCheckError>> {
+        async move {
+            match self.account(node, user).await {
+                Ok(account) => self.validate_login(account, password).await,
+                Err(AccountLookupError::Failed(reason)) => {
+                    Err(LoginCheckError::Inconclusive(reason))
+                }
+                Err(AccountLookupError::SecretsMismatch) => Err(LoginCheckError::Inconclusive(
+                    format!("node {node} uses different secrets"),
+                )),
+                // The local mysqld has the same accounts, apart from replication lag. If it is
+                // unavailable too, allow the login attempt.
+                Err(AccountLookupError::Unsupported) => {
+                    match self.account(self.context.node(), user).await {
+                        Ok(account) => self.validate_login(account, password).await,
+                        Err(_) => Ok(()),
+                    }
+                }
+            }
+        }
+        .boxed()
+    }
+}

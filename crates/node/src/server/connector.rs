@@ -1,0 +1,144 @@
+//! Opens the node's own connections to its mysqld, over the Unix socket.
+
+use std::time::Duration;
+
+use futures_util::{FutureExt, TryFutureExt};
+use quorate_mysql_wire::{
+    ChecksumRequest, ConnectOptions, Connection, ReplicaConnection, ReplicaOptions,
+};
+use quorate_mysqld::{AdminSession, AdminSessionError, CAPTURE_USER, CONTROL_USER};
+use quorate_net::{Endpoint, Net};
+use quorate_types::{Secret, Uuid, error_chain};
+use tokio::time::timeout;
+
+use crate::config::{Config, Secrets};
+
+/// The timeout for a login on mysqld's socket. A slower login means that logins are blocked or that
+/// mysqld hangs.
+pub(crate) const LOGIN_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// An error while starting, connecting to or querying this node's mysqld.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ServerAccessError {
+    #[error("{0} timed out after {1:?}")]
+    Timeout(&'static str, Duration),
+    #[error(transparent)]
+    Control(#[from] AdminSessionError),
+    #[error(transparent)]
+    Host(#[from] quorate_mysqld::HostError),
+    #[error("mysqld exited during startup; see its error log for the cause")]
+    ExitedDuringStart,
+    #[error("failed to log in to mysqld: {0}")]
+    Connection(String),
+}
+
+/// Runs `work` with the timeout `time_limit`. `operation` names the operation in the timeout error.
+pub(crate) fn with_timeout<T, E: From<ServerAccessError>>(
+    operation: &'static str,
+    time_limit: Duration,
+    work: impl Future<Output = Result<T, E>>,
+) -> impl Future<Output = Result<T, E>> {
+    timeout(time_limit, work)
+        .map(move |result| result.map_err(|_| ServerAccessError::Timeout(operation, time_limit))?)
+}
+
+/// Opens connections to mysqld, using its socket and the passwords of the node's own accounts.
+#[derive(Clone, Debug)]
+pub(crate) struct ServerConnector {
+    pub(crate) socket: Endpoint,
+    pub(crate) control_password: Secret,
+    pub(crate) capture_password: Secret,
+}
+
+impl ServerConnector {
+    pub(crate) fn new(config: &Config, secrets: &Secrets) -> Self {
+        Self {
+            socket: Endpoint::Unix(config.mysqld.socket.clone()),
+            control_password: secrets.control.clone(),
+            capture_password: secrets.capture.clone(),
+        }
+    }
+
+    pub(crate) fn connect_options(user: &str, password: &Secret) -> ConnectOptions {
+        ConnectOptions {
+            user: user.to_owned(),
+            password: password.clone(),
+            // The Unix socket is reachable only from this machine.
+            secure_transport: true,
+            ..ConnectOptions::default()
+        }
+    }
+
+    pub(crate) async fn control_session(
+        &self,
+        net: &impl Net,
+    ) -> Result<AdminSession, ServerAccessError> {
+        self.open_session(net, CONTROL_USER, &self.control_password)
+            .await
+    }
+
+    /// Logs in as `root_session`, which has no password on the socket of a server that Quorate initialized.
+    pub(crate) async fn root_session(
+        &self,
+        net: &impl Net,
+    ) -> Result<AdminSession, ServerAccessError> {
+        self.open_session(net, "root", &Secret::default()).await
+    }
+
+    pub(crate) async fn open_session(
+        &self,
+        net: &impl Net,
+        user: &str,
+        password: &Secret,
+    ) -> Result<AdminSession, ServerAccessError> {
+        let options = Self::connect_options(user, password);
+        let open = AdminSession::open(net, &self.socket, &options);
+        with_timeout("logging in to mysqld", LOGIN_TIMEOUT, open.err_into()).await
+    }
+
+    /// Opens a raw connection, used to forward the queries of another client.
+    pub(crate) async fn open_connection(
+        &self,
+        net: &impl Net,
+        user: &str,
+        password: &Secret,
+    ) -> Result<Connection, ServerAccessError> {
+        let options = Self::connect_options(user, password);
+        let open = async {
+            let io = net.connect(&self.socket).await.map_err(connection_error)?;
+            Connection::connect(io, &options)
+                .await
+                .map_err(connection_error)
+        };
+        with_timeout("logging in to mysqld", LOGIN_TIMEOUT, open).await
+    }
+
+    /// Opens capture's connection, registered as a semi-sync replica and ready to start the binlog
+    /// dump.
+    pub(crate) async fn replica_connection(
+        &self,
+        net: &impl Net,
+        server_id: u32,
+        server_uuid: Uuid,
+    ) -> Result<ReplicaConnection, ServerAccessError> {
+        let prepare = async {
+            let connection = self
+                .open_connection(net, CAPTURE_USER, &self.capture_password)
+                .await?;
+            let options = ReplicaOptions {
+                server_id,
+                server_uuid,
+                heartbeat_period: Duration::from_secs(1),
+                checksum: ChecksumRequest::SameAsSource,
+                semi_sync: true,
+            };
+            let prepared = ReplicaConnection::prepare(connection, &options).await;
+            prepared.map_err(connection_error)
+        };
+        with_timeout("connecting capture to mysqld", LOGIN_TIMEOUT, prepare).await
+    }
+}
+
+fn connection_error(error: impl std::error::Error) -> ServerAccessError {
+    ServerAccessError::Connection(error_chain(&error))
+}

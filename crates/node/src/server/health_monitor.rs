@@ -1,0 +1,327 @@
+//! The health monitor, which polls this node's mysqld and publishes its health.
+//!
+//! Each check reads the replication status, and periodically the settings, and passes them to the
+//! evaluator in `health.rs`. The monitor then reports serious problems to role control, and fixes
+//! smaller ones itself, such as stopped replication threads.
+
+mod blocked_logins;
+mod offline_mode;
+mod remediation;
+mod slow_response;
+mod stall_detector;
+mod stalled_applier;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_mysqld::{AdminSession, AdminSessionError, Host, ReplicationStatus, forbid_resume};
+use quorate_net::Net;
+use quorate_role::{RoleInput, ServerEvent, ServerPhase};
+use quorate_types::{GtidSet, Rule, error_chain};
+use tokio::sync::Mutex;
+use tokio::time::{Instant, timeout};
+
+use self::blocked_logins::blocked_logins;
+use self::offline_mode::OfflineMode;
+use self::slow_response::await_status;
+use self::stall_detector::StallDetector;
+use crate::context::NodeContext;
+use crate::leadership::apply_committed;
+use crate::server::health::{HealthAssessment, HealthEvaluator, ServerObservation};
+use crate::server::state::ServerState;
+use crate::server::watchdog::UNRESPONSIVE;
+use crate::server::{ManagedServer, SERVER_RESPONSE_TIMEOUT};
+use crate::shared_state::{ServerHealth, set_if_changed};
+use crate::tasks::BackgroundTasks;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The interval between checks of all the MySQL settings that Quorate depends on.
+const SETTINGS_POLL_INTERVAL: Duration = Duration::from_secs(3);
+
+/// The task that polls mysqld, publishes its health, and fixes replication between jobs.
+pub(crate) struct HealthMonitor<N, H: Host> {
+    context: Arc<NodeContext>,
+    server: Arc<ManagedServer<N, H>>,
+    /// Locked while a job runs, so holding the lock excludes jobs.
+    state: Arc<Mutex<ServerState<N, H>>>,
+    evaluator: HealthEvaluator,
+    /// A second session, kept open so that the monitor can still query mysqld while logins are
+    /// blocked.
+    spare: Option<AdminSession>,
+    /// The time of the last settings check, and the problem that it found.
+    settings: (Instant, Option<String>),
+    offline_mode: OfflineMode,
+    stall_detector: StallDetector,
+}
+
+impl<N: Net, H: Host> HealthMonitor<N, H> {
+    pub(crate) fn start(
+        context: &Arc<NodeContext>,
+        server: &Arc<ManagedServer<N, H>>,
+        state: Arc<Mutex<ServerState<N, H>>>,
+        tasks: &mut BackgroundTasks,
+    ) {
+        let monitor = Self {
+            context: context.clone(),
+            server: server.clone(),
+            state,
+            evaluator: HealthEvaluator::new(
+                context.node(),
+                format!("{}:{}", server.feed.host, server.feed.port),
+            ),
+            spare: None,
+            settings: (Instant::now(), None),
+            offline_mode: OfflineMode::default(),
+            stall_detector: StallDetector::default(),
+        };
+        tasks.spawn(monitor.run());
+    }
+
+    async fn run(mut self) {
+        let mut session: Option<AdminSession> = None;
+        let mut session_was_closed = false;
+        loop {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let identity = {
+                let running = self.server.running.borrow();
+                running
+                    .as_ref()
+                    .and_then(|running| running.identity.clone())
+            };
+            let Some(identity) = identity else {
+                (session, self.spare) = (None, None);
+                self.stall_detector.reset();
+                self.publish_unhealthy(None);
+                continue;
+            };
+            if session.is_none() {
+                session = self.log_in().await;
+            }
+            let Some(conn) = &mut session else { continue };
+            match self.check_health(conn).await {
+                Ok((observed, assessment)) => {
+                    session_was_closed = false;
+                    let is_healthy = assessment.is_healthy;
+                    let health = ServerHealth {
+                        executed: observed.replication.executed,
+                        version: identity.version_text,
+                        uuid: Some(identity.uuid),
+                        is_healthy,
+                        is_blocked: assessment.is_blocked,
+                        message: assessment.message,
+                    };
+                    set_if_changed(&self.context.shared.health, health);
+                    if observed.is_replica && self.is_replica() {
+                        let event = ServerEvent::ReplicaHealth(is_healthy);
+                        self.context.notify_control(RoleInput::Server(event)).await;
+                    }
+                }
+                Err(failure) => {
+                    // Query this before closing the session, whose own statement may be the
+                    // evidence of the blockage.
+                    let blocked = blocked_logins(&mut self.spare).await;
+                    session = None;
+                    // A promotion closes all sessions but its own, so one lost session is not a
+                    // failure. The next session shows the server's health.
+                    let is_first =
+                        !std::mem::replace(&mut session_was_closed, failure.session_closed);
+                    if !(failure.session_closed && is_first) {
+                        self.publish_unhealthy(Some(blocked.unwrap_or(failure.reason)));
+                    }
+                }
+            }
+        }
+    }
+
+    /// Runs one health check: observes mysqld, evaluates the observation, and takes the resulting
+    /// actions.
+    async fn check_health(
+        &mut self,
+        session: &mut AdminSession,
+    ) -> Result<(ServerObservation, HealthAssessment), CheckFailure> {
+        let observed = self.observe(session).await?;
+        let mut assessment = self.evaluator.evaluate(&observed, Instant::now());
+        for input in assessment.inputs.drain(..) {
+            self.context.notify_control(input).await;
+        }
+        if let Some(fix) = &assessment.fix {
+            self.apply_fix(session, fix, &observed.replication).await?;
+        }
+        self.watch_applier(session, &observed.replication).await?;
+        if let Some(problem) = self.other_problem().filter(|_| assessment.is_healthy) {
+            (assessment.is_healthy, assessment.message) = (false, problem);
+        }
+        Ok((observed, assessment))
+    }
+
+    /// Returns why the server is unhealthy although its settings are right and its replication threads run.
+    fn other_problem(&self) -> Option<String> {
+        self.applier_stall()
+            .or_else(|| self.offline_mode.problem())
+            .or_else(|| self.context.shared.outdated_secrets.borrow().clone())
+    }
+
+    async fn observe(
+        &mut self,
+        session: &mut AdminSession,
+    ) -> Result<ServerObservation, CheckFailure> {
+        let as_replica = self.is_replica();
+        let (context, mut spare) = (self.context.clone(), self.spare.take());
+        let query = async {
+            self.check_settings(session, as_replica).await?;
+            let is_offline = session.global_variable("offline_mode").await?.as_deref() == Some("1");
+            self.offline_mode.update(&self.context, is_offline).await;
+            // A promotion waits for the applier, so it needs the replication status too.
+            if as_replica || self.is_promoting() {
+                return session.replication_status().await;
+            }
+            Ok(ReplicationStatus {
+                executed: session.gtid_executed().await?,
+                ..ReplicationStatus::default()
+            })
+        };
+        let replication = await_status(&context, &mut spare, query).await;
+        self.spare = spare;
+        let replication = replication?;
+        // Check the role again, because role control may have changed it during the query.
+        let is_replica = as_replica && self.is_replica();
+        let wrong_settings = self.settings.1.clone();
+        let replicates = self.is_replica() || self.is_promoting();
+        let repair_event = match wrong_settings.is_none() && replicates {
+            true => self.server.replica_mode.on_status(&replication),
+            false => None,
+        };
+        let log = self.context.consensus.accepted_log();
+        let (code, error) = (replication.apply_error_code, &replication.apply_error);
+        Ok(ServerObservation {
+            is_replica,
+            has_workaround: self.server.workarounds.has_next(code, error),
+            wrong_settings,
+            repair_event,
+            can_catch_up: !is_replica || log.can_serve(&replication.executed),
+            errant: match as_replica {
+                true => self.errant(&replication.executed).await,
+                false => Ok(GtidSet::default()),
+            },
+            cluster: self.context.cluster_view(),
+            replication,
+        })
+    }
+
+    /// Checks the settings if a check is due. Logs a problem once when it appears and once when it
+    /// clears.
+    async fn check_settings(
+        &mut self,
+        session: &mut AdminSession,
+        as_replica: bool,
+    ) -> Result<(), AdminSessionError> {
+        if self.settings.0.elapsed() < SETTINGS_POLL_INTERVAL {
+            return Ok(());
+        }
+        let variables = self.server.variables.read(session).await?;
+        let is_read_only = variables
+            .get("read_only")
+            .is_some_and(|value| value == "ON");
+        let findings = session.check_variables(&variables).await?;
+        if !findings.is_empty()
+            && let Err(error) = forbid_resume(&self.server.host)
+        {
+            tracing::warn!(
+                error = error_chain(&error),
+                "failed to disable resumed recovery"
+            );
+        }
+        let mut problem = findings
+            .first()
+            .map(|finding| format!("mysqld is misconfigured: {finding}"));
+        if problem.is_none() && as_replica && !session.is_safe_replica().await? {
+            problem = self.restore_read_only(session).await?;
+        }
+        if problem.is_none() && is_read_only {
+            problem = self.restore_writable(session).await?;
+        }
+        if problem != self.settings.1 {
+            match &problem {
+                Some(problem) => {
+                    tracing::warn!(
+                        problem = %problem,
+                        "the check of mysqld's settings found a problem"
+                    )
+                }
+                None => tracing::info!("mysqld's settings are correct again"),
+            }
+        }
+        self.settings = (Instant::now(), problem);
+        Ok(())
+    }
+
+    /// Returns the executed transactions that are neither accepted nor inert. A GTID set may be
+    /// validated only after applying a read index that was obtained after the set was read.
+    async fn errant(&self, executed: &GtidSet) -> Result<GtidSet, String> {
+        let unaccepted = || executed.difference(&self.context.accepted());
+        if unaccepted().is_empty() || !Rule::ErrantIsCloned.holds() {
+            return Ok(GtidSet::default());
+        }
+        if apply_committed(&self.context.consensus, SERVER_RESPONSE_TIMEOUT)
+            .await
+            .is_err()
+        {
+            // No read index is available, so leave the decision to the next check.
+            return Ok(GtidSet::default());
+        }
+        let local = &self.server.local_transactions;
+        let errant = local.errant(&self.server.host, &unaccepted()).await;
+        errant.map_err(|error| {
+            format!(
+                "failed to check the server for errant transactions: {}",
+                error_chain(&error)
+            )
+        })
+    }
+
+    fn is_replica(&self) -> bool {
+        self.context.phase() == ServerPhase::Replica
+    }
+
+    fn is_promoting(&self) -> bool {
+        matches!(self.context.phase(), ServerPhase::Promoting { .. })
+    }
+
+    /// Marks the server as unhealthy, but keeps its last known `gtid_executed`.
+    fn publish_unhealthy(&self, message: Option<String>) {
+        let mut health = self.context.shared.health.borrow().clone();
+        health.is_healthy = false;
+        health.message = message.unwrap_or(health.message);
+        set_if_changed(&self.context.shared.health, health);
+    }
+}
+
+/// The reason why a health check produced no result.
+#[derive(Debug)]
+struct CheckFailure {
+    /// A human-readable message for the status.
+    reason: String,
+    session_closed: bool,
+}
+
+impl From<AdminSessionError> for CheckFailure {
+    fn from(error: AdminSessionError) -> Self {
+        Self {
+            reason: error_chain(&error),
+            session_closed: !error.session_is_usable(),
+        }
+    }
+}
+
+/// Awaits the query `query` with the standard response timeout.
+async fn await_response<T>(
+    query: impl Future<Output = Result<T, AdminSessionError>>,
+) -> Result<T, CheckFailure> {
+    match timeout(SERVER_RESPONSE_TIMEOUT, query).await {
+        Ok(response) => Ok(response?),
+        Err(_) => Err(CheckFailure {
+            reason: UNRESPONSIVE.to_owned(),
+            session_closed: false,
+        }),
+    }
+}

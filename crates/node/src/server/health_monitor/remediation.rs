@@ -1,0 +1,132 @@
+//! Restarts stopped replication, and reverts manual changes to the settings that make mysqld a
+//! replica or the primary.
+//!
+//! These fixes run only between jobs, because jobs change the same settings. A job that starts
+//! meanwhile waits.
+
+use quorate_mysqld::{AdminSession, AdminSessionError, Host, ReplicationStatus};
+use quorate_net::Net;
+use quorate_role::ServerPhase;
+use quorate_types::{Epoch, Rule};
+
+use super::{CheckFailure, HealthMonitor, await_response};
+use crate::server::health::ReplicationFix;
+
+const GTIDS_WERE_RESET: &str =
+    "the server lost GTIDs that it had executed (RESET BINARY LOGS AND GTIDS)";
+
+impl<N: Net, H: Host> HealthMonitor<N, H> {
+    /// Applies `apply_fix` to get the replica replicating again. Does nothing while a job runs.
+    pub(super) async fn apply_fix(
+        &mut self,
+        session: &mut AdminSession,
+        fix: &ReplicationFix,
+        status: &ReplicationStatus,
+    ) -> Result<(), CheckFailure> {
+        let Ok(_between_jobs) = self.state.try_lock() else {
+            return Ok(());
+        };
+        if !self.is_replica() {
+            return Ok(());
+        }
+        self.evaluator.on_fix_started();
+        let feed = &self.server.feed;
+        let reason = match fix {
+            ReplicationFix::RetryApplier => {
+                if await_response(self.server.retry_with_workaround(session, status)).await? {
+                    return Ok(());
+                }
+                self.evaluator.on_applier_retried(&status.executed);
+                let reason = &status.apply_error;
+                tracing::info!(
+                    why = reason,
+                    "the replication applier stopped with an error; restarting it"
+                );
+                return await_response(session.retry_applier()).await.map(drop);
+            }
+            ReplicationFix::StartReceiver => {
+                let reason = &status.receive_error;
+                tracing::warn!(
+                    why = reason,
+                    "the replication receiver stopped; restarting it"
+                );
+                return await_response(session.start_receiver(feed)).await;
+            }
+            ReplicationFix::RefetchIfIdle if await_response(session.is_replica_idle()).await? => {
+                GTIDS_WERE_RESET
+            }
+            // The replica is still busy with a long transaction, which looks the same.
+            ReplicationFix::RefetchIfIdle => return Ok(()),
+            ReplicationFix::Reconfigure(reason) => reason,
+        };
+        tracing::warn!(reason = %reason, "setting up replication again");
+        let stream = self.server.replica_mode.stream();
+        await_response(session.start_replication(feed, stream)).await
+    }
+
+    /// Makes a replica read-only again, and turns its semi-sync source off. Returns the remaining
+    /// problem, if any.
+    pub(super) async fn restore_read_only(
+        &self,
+        session: &mut AdminSession,
+    ) -> Result<Option<String>, AdminSessionError> {
+        let Ok(_between_jobs) = self.state.try_lock() else {
+            return Ok(None);
+        };
+        if !self.is_replica() {
+            return Ok(None);
+        }
+        // When the simulation disables a step of the demotion, do not hide the effect.
+        if !Rule::ReplicasDoNotWait.holds() || !Rule::WritesEndBeforeTheEpoch.holds() {
+            return Ok(Some("the demotion is incomplete".to_owned()));
+        }
+        match session.make_safe_replica().await {
+            Ok(()) => {
+                tracing::warn!(
+                    "this replica was made writable or a semi-sync source manually; reverted \
+                     the change"
+                );
+                Ok(None)
+            }
+            Err(AdminSessionError::CommitsInFlight) => Ok(Some(
+                "this replica is writable, and an open transaction or LOCK TABLES prevents making \
+                 it read-only; kill that session"
+                    .to_owned(),
+            )),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Makes a read-only primary writable again, unless the Raft log is near its disk budget or
+    /// clients may not write. Returns the remaining problem, if any.
+    pub(super) async fn restore_writable(
+        &self,
+        session: &mut AdminSession,
+    ) -> Result<Option<String>, AdminSessionError> {
+        let Ok(_between_jobs) = self.state.try_lock() else {
+            return Ok(None);
+        };
+        let Some(epoch) = self.serving_epoch() else {
+            return Ok(None);
+        };
+        let is_intended = *self.server.log_full_epoch.borrow() == Some(epoch)
+            || self.server.forbids_client_writes(epoch);
+        if is_intended || !session.is_read_only().await? {
+            return Ok(None);
+        }
+        // Verify that every commit will wait for its ACK, as a promotion does.
+        session.verify_semi_sync_source().await?;
+        session.set_writable().await?;
+        tracing::warn!("the primary was made read-only manually; reverted the change");
+        Ok(None)
+    }
+
+    fn serving_epoch(&self) -> Option<Epoch> {
+        let now = self.context.clock.boot_time();
+        let has_lease = self.context.serving.has_valid_lease(now);
+        match self.context.phase() {
+            ServerPhase::Primary { epoch } => has_lease.then_some(epoch),
+            _ => None,
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! Classifies the transactions that this node's mysqld executed outside the accepted set (protocol
+//! 4.7).
+//!
+//! They are either inert, like FLUSH and ANALYZE, which change no data, or errant.
+
+use std::sync::Mutex;
+
+use quorate_mysqld::{Host, RepairError, RepairReport, find_inert_gtids, remember_inert};
+use quorate_types::GtidSet;
+
+use crate::lock::lock;
+
+/// A cache of which unaccepted local transactions are inert and which are errant, so that the
+/// binlog is read only for new GTIDs.
+#[derive(Debug, Default)]
+pub(crate) struct LocalTransactions {
+    classified: Mutex<ClassifiedGtids>,
+}
+
+#[derive(Debug, Default)]
+struct ClassifiedGtids {
+    inert: GtidSet,
+    errant: GtidSet,
+    logged: GtidSet,
+}
+
+impl LocalTransactions {
+    /// Clears the classification, because the data directory may be replaced or its binlog
+    /// discarded.
+    pub(crate) fn reset(&self) {
+        let mut classified = lock(&self.classified);
+        // Keep `logged`: it is the evidence for data left by an older release until a repair has
+        // completed.
+        (classified.inert, classified.errant) = (GtidSet::new(), GtidSet::new());
+    }
+
+    pub(crate) fn record_repair(&self, report: &RepairReport) {
+        let mut classified = lock(&self.classified);
+        classified.inert.union(&report.inert);
+        classified.logged.union(&report.logged);
+    }
+
+    /// Treats these transactions as inert until the next repair, so that the feed serves a server that has them. Only
+    /// for a forced recovery, which never ends in service without a repair.
+    pub(crate) fn tolerate(&self, gtids: &GtidSet) {
+        lock(&self.classified).inert.union(gtids);
+    }
+
+    /// Returns the GTIDs that were in the binlogs which repairs discarded.
+    pub(crate) fn logged(&self) -> GtidSet {
+        lock(&self.classified).logged.clone()
+    }
+
+    /// Forgets the inert transactions that are no longer in `executed`.
+    pub(crate) fn retain(&self, executed: &GtidSet) {
+        let mut classified = lock(&self.classified);
+        classified.inert = classified.inert.intersection(executed);
+    }
+
+    /// Returns the inert transactions, for which the feed must not reject the server.
+    pub(crate) fn inert(&self) -> GtidSet {
+        lock(&self.classified).inert.clone()
+    }
+
+    /// Returns the errant transactions among `unaccepted`, which the server executed but the log did not
+    /// accept.
+    pub(crate) async fn errant<H: Host>(
+        &self,
+        host: &H,
+        unaccepted: &GtidSet,
+    ) -> Result<GtidSet, RepairError> {
+        let unknown = {
+            let classified = lock(&self.classified);
+            unaccepted
+                .difference(&classified.inert)
+                .difference(&classified.errant)
+        };
+        if !unknown.is_empty() {
+            let inert = find_inert_gtids(host, unknown.clone()).await?;
+            if !inert.is_empty() {
+                tracing::info!(%inert, "found local transactions that change no data");
+                remember_inert(host, inert.clone()).await?;
+            }
+            let mut classified = lock(&self.classified);
+            classified.errant.union(&unknown.difference(&inert));
+            classified.inert.union(&inert);
+        }
+        Ok(unaccepted.difference(&lock(&self.classified).inert))
+    }
+}

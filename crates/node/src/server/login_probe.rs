@@ -1,0 +1,85 @@
+//! Checks whether mysqld accepts client connections, by logging in with an unprivileged account as
+//! a client would.
+//!
+//! This detects every cause of refusal, such as `offline_mode`, too many connections, or a failing
+//! `init_connect`.
+
+use std::time::Duration;
+
+use quorate_mysqld::FEED_USER;
+use quorate_net::Net;
+use quorate_types::{Secret, error_chain};
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+
+use crate::server::connection_limit::ConnectionLimiter;
+use crate::server::connector::{ServerAccessError, ServerConnector};
+use crate::server::node_accounts::LOGIN_REFUSED_CODES;
+
+/// How long a failed probe is cached.
+const FAILURE_CACHE_TIME: Duration = Duration::from_millis(500);
+
+/// Probes whether mysqld accepts logins from clients.
+pub(crate) struct LoginProbe<N> {
+    pub(crate) limiter: ConnectionLimiter<N>,
+    connector: ServerConnector,
+    password: Secret,
+    /// The start time and result of the last probe. The lock is held during a probe, so that all
+    /// waiting callers share the next one.
+    last: Mutex<Option<(Instant, Result<(), String>)>>,
+}
+
+impl<N: Net> LoginProbe<N> {
+    pub(crate) fn new(
+        limiter: ConnectionLimiter<N>,
+        connector: ServerConnector,
+        password: Secret,
+    ) -> Self {
+        Self {
+            limiter,
+            connector,
+            password,
+            last: Mutex::default(),
+        }
+    }
+
+    /// Checks that mysqld accepts clients. The error says why it does not. A success comes from a
+    /// probe that began after the call, while a failure may be cached.
+    pub(crate) async fn check(&self) -> Result<(), String> {
+        let called_at = Instant::now();
+        let mut last = self.last.lock().await;
+        if let Some((probed_at, result)) = &*last {
+            let valid_for = match result {
+                Ok(()) => Duration::ZERO,
+                Err(_) => FAILURE_CACHE_TIME,
+            };
+            if *probed_at + valid_for >= called_at {
+                return result.clone();
+            }
+        }
+        let probed_at = Instant::now();
+        let result = self.try_login().await;
+        *last = Some((probed_at, result.clone()));
+        result
+    }
+
+    async fn try_login(&self) -> Result<(), String> {
+        let login = async {
+            let session = self
+                .connector
+                .open_session(&self.limiter, FEED_USER, &self.password);
+            Ok::<_, ServerAccessError>(session.await?.probe().await?)
+        };
+        match login.await {
+            // These errors concern only the probe's own account, not other clients.
+            Err(ServerAccessError::Control(error))
+                if error
+                    .server_code()
+                    .is_some_and(|code| LOGIN_REFUSED_CODES.contains(&code)) =>
+            {
+                Ok(())
+            }
+            login => login.map_err(|error| error_chain(&error)),
+        }
+    }
+}

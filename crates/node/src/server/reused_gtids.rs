@@ -1,0 +1,165 @@
+//! Detects GTIDs that a server has assigned a second time (protocol 4.6).
+//!
+//! A former primary that restarts without its binlog may be missing accepted transactions that
+//! originated on it. Until the feed has delivered them, a statement that is allowed on a read-only
+//! server, such as FLUSH, can be assigned one of their GTIDs. The feed then skips that transaction,
+//! so the server appears complete but is missing a commit.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use quorate_binlog::is_accepted_inert;
+use quorate_mysqld::{DatadirMarker, Host, HostError, find_local_statements};
+use quorate_net::Net;
+use quorate_role::{RoleInput, ServerDefect, ServerPhase};
+use quorate_types::{GtidSet, LogIndex, error_chain};
+
+use crate::context::NodeContext;
+use crate::lock::lock;
+use crate::server::ManagedServer;
+use crate::server::state::{ServerState, is_same_process};
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The result of checking a mysqld process for reused GTIDs.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum GtidReuseResult {
+    /// No GTID was reused. The server has all of its own transactions, so none can be reused from
+    /// now on.
+    Clean,
+    /// This process has already passed the check.
+    AlreadyChecked,
+    /// GTIDs were reused, so the server must be cloned. The string is the reason for the status.
+    Reused(String),
+}
+
+/// Remembers the mysqld process that passed the check for reused GTIDs. It had all of its own
+/// transactions by then, so it cannot reuse a GTID later.
+pub(crate) struct GtidReuseCheck<P>(Mutex<Option<Arc<P>>>);
+
+impl<P> Default for GtidReuseCheck<P> {
+    fn default() -> Self {
+        Self(Mutex::new(None))
+    }
+}
+
+impl<P> GtidReuseCheck<P> {
+    /// Returns whether `process` has passed the check. If it has not, it may be missing a
+    /// transaction, and so would any copy of it.
+    pub(crate) fn is_clean(&self, process: Option<&Arc<P>>) -> bool {
+        process.is_some() && is_same_process(lock(&self.0).as_ref(), process)
+    }
+
+    /// Checks `process` for reused GTIDs, unless it has already passed. The process must have
+    /// executed all of its own accepted transactions. The error says why the check could not run.
+    pub(crate) async fn check<H: Host<Process = P>>(
+        &self,
+        context: &NodeContext,
+        host: &H,
+        process: Option<Arc<P>>,
+    ) -> Result<GtidReuseResult, String> {
+        if self.is_clean(process.as_ref()) {
+            return Ok(GtidReuseResult::AlreadyChecked);
+        }
+        if let Some(reused) = clone_reason(context, host).await? {
+            return Ok(GtidReuseResult::Reused(reused));
+        }
+        *lock(&self.0) = process;
+        Ok(GtidReuseResult::Clean)
+    }
+}
+
+/// Checks a replica for reused GTIDs, and requests a clone if it has any. A promotion runs the same
+/// check itself.
+pub(crate) async fn watch<N: Net, H: Host>(
+    context: Arc<NodeContext>,
+    server: Arc<ManagedServer<N, H>>,
+    state: Arc<tokio::sync::Mutex<ServerState<N, H>>>,
+) {
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let process = server.ready_process();
+        let is_replica = context.phase() == ServerPhase::Replica;
+        if process.is_none() || !is_replica || !has_all_own_transactions(&context) {
+            continue;
+        }
+        match server
+            .gtid_reuse_check
+            .check(&context, &server.host, process)
+            .await
+        {
+            Ok(GtidReuseResult::AlreadyChecked) => {}
+            Ok(GtidReuseResult::Clean) => {
+                // Hold the job lock, so that no job writes the marker concurrently.
+                let state = state.lock().await;
+                if let Err(error) = clear_missing_in_marker(&state.host) {
+                    tracing::warn!(error = %error_chain(&error), "failed to write the marker file");
+                }
+            }
+            Ok(GtidReuseResult::Reused(reason)) => {
+                let needs_clone = RoleInput::NeedsClone(ServerDefect::Damaged, reason);
+                context.notify_control(needs_clone).await;
+            }
+            Err(reason) => {
+                tracing::warn!(error = %reason, "failed to check the server for reused GTIDs")
+            }
+        }
+    }
+}
+
+/// Returns whether the server has executed all accepted transactions that originated on it.
+fn has_all_own_transactions(context: &NodeContext) -> bool {
+    let health = context.shared.health.borrow();
+    let missing = context.accepted().difference(&health.executed);
+    health
+        .uuid
+        .is_some_and(|server_uuid| missing.iter().all(|(source, _)| source.uuid != server_uuid))
+}
+
+/// Records in the marker that the server is no longer missing any of its own transactions.
+fn clear_missing_in_marker(host: &impl Host) -> Result<(), HostError> {
+    match host.read_marker()? {
+        Some(marker) if !marker.missing_own_gtids.is_empty() => host.write_marker(&DatadirMarker {
+            missing_own_gtids: GtidSet::new(),
+            ..marker
+        }),
+        _ => Ok(()),
+    }
+}
+
+/// Returns the reason for cloning the server, if it has reused any GTIDs.
+pub(crate) async fn clone_reason<H: Host>(
+    context: &NodeContext,
+    host: &H,
+) -> Result<Option<String>, String> {
+    let reused = find_reused(context, host).await?;
+    let reason = format!(
+        "the server reused the GTIDs {reused} for local statements, and is missing the \
+             original transactions"
+    );
+    Ok((!reused.is_empty()).then_some(reason))
+}
+
+/// Returns the GTIDs that the server has reused, according to its binlog. mysqld may be running.
+pub(crate) async fn find_reused<H: Host>(
+    context: &NodeContext,
+    host: &H,
+) -> Result<GtidSet, String> {
+    let local = find_local_statements(host).await;
+    let mut local = local.map_err(|error| error_chain(&error))?;
+    let accepted = context.accepted();
+    local.retain(|(gtid, _)| accepted.contains(*gtid));
+    if local.is_empty() {
+        return Ok(GtidSet::new());
+    }
+    let others = accepted.difference(&local.iter().map(|(gtid, _)| *gtid).collect::<GtidSet>());
+    let log = context.consensus.accepted_log();
+    let checksums = log.checksums(&others, LogIndex::ZERO).await;
+    let checksums = checksums.map_err(|error| error_chain(&error))?;
+    let differs = |(gtid, checksum): &(_, u32)| {
+        let accepted = checksums.get(gtid);
+        accepted.is_some_and(|accepted| !is_accepted_inert(*gtid, *checksum, accepted))
+    };
+    let reused = local.into_iter().filter(differs);
+    Ok(reused.map(|(gtid, _)| gtid).collect())
+}

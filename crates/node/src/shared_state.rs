@@ -1,0 +1,133 @@
+//! The latest state that each component of a node has published.
+//!
+//! Components do not call each other to learn, for example, the health of mysqld or the progress of
+//! a job. The owner of a value publishes it on a watch channel here, and the status output and
+//! other components read it.
+
+pub(crate) mod applier_barrier;
+pub(crate) mod backlog;
+pub(crate) mod pending_checks;
+pub(crate) mod status_refresh;
+pub(crate) mod views;
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
+
+use quorate_mysqld::{SettingsHistory, SharedSettings};
+use quorate_role::{RoleMachine, ServerPhase};
+use quorate_types::{
+    DiscardedTransactions, FollowStatus, GtidSet, LogRetention, RaftLogStats, Role,
+    SchemaChangeProgress, Uuid,
+};
+use tokio::sync::watch;
+
+use self::applier_barrier::ApplierBarrier;
+use self::backlog::LocalBacklog;
+use self::pending_checks::PendingChecks;
+use self::status_refresh::StatusRefresh;
+
+/// A snapshot of the role state machine, for the status and for the tasks that monitor mysqld.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ControlSnapshot {
+    pub(crate) phase: ServerPhase,
+    pub(crate) role_without_lease: Role,
+    pub(crate) role_with_lease: Role,
+    pub(crate) message: String,
+    pub(crate) stopped: bool,
+}
+
+impl ControlSnapshot {
+    pub(crate) fn from_machine(machine: &RoleMachine, stopped: bool) -> Self {
+        Self {
+            phase: machine.phase().clone(),
+            role_without_lease: machine.role(false),
+            role_with_lease: machine.role(true),
+            message: machine.message().to_owned(),
+            stopped,
+        }
+    }
+}
+
+/// The result of the latest health check of this node's mysqld.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ServerHealth {
+    pub(crate) executed: GtidSet,
+    pub(crate) version: String,
+    pub(crate) uuid: Option<Uuid>,
+    /// Whether mysqld responds and, if it is a replica, is replicating.
+    pub(crate) is_healthy: bool,
+    /// The applier keeps failing on an accepted transaction.
+    pub(crate) is_blocked: bool,
+    pub(crate) message: String,
+}
+
+/// The latest values that the node's components have published for the status and for each other.
+/// Each value is written by one component.
+pub(crate) struct SharedState {
+    pub(crate) control: watch::Sender<ControlSnapshot>,
+    pub(crate) health: watch::Sender<ServerHealth>,
+    /// Whether the watchdog has seen no sign of life from mysqld for a while.
+    pub(crate) unresponsive: watch::Sender<bool>,
+    /// The status message, if the secrets file does not match the cluster's passwords.
+    pub(crate) outdated_secrets: watch::Sender<Option<String>>,
+    pub(crate) status_refresh: StatusRefresh,
+    /// The transactions that mysqld has executed and synced to disk.
+    pub(crate) durable: watch::Sender<GtidSet>,
+    /// Progress of the running job, shown in the status.
+    pub(crate) job_progress: watch::Sender<String>,
+    pub(crate) discarded_transactions: watch::Sender<Vec<DiscardedTransactions>>,
+    pub(crate) log: watch::Sender<RaftLogStats>,
+    pub(crate) retention: watch::Sender<LogRetention>,
+    /// The tables whose rows on this node's server differ from those on the primary.
+    pub(crate) mismatched_tables: watch::Sender<BTreeSet<String>>,
+    /// The online schema change that this node runs as the primary.
+    pub(crate) schema_change: watch::Sender<Option<SchemaChangeProgress>>,
+    /// The state of `quorate follow`. `Some` only on a primary that does not accept client writes.
+    pub(crate) following: watch::Sender<Option<FollowStatus>>,
+    pub(crate) backlog: watch::Sender<LocalBacklog>,
+    /// The tables that may differ between servers and still need a consistency check.
+    pub(crate) pending_checks: watch::Sender<PendingChecks>,
+    /// Serializes writes to the files that persist some of these values.
+    pub(crate) state_file_lock: Mutex<()>,
+    /// The pending applier barrier: the settings that the applier needs before the feed continues.
+    pub(crate) applier_barrier: watch::Sender<Option<ApplierBarrier>>,
+    /// The MySQL settings that all servers of the cluster share, as reported to other nodes.
+    pub(crate) settings: watch::Sender<Arc<SharedSettings>>,
+    /// The history of the primary's MySQL settings, for backups and archives.
+    pub(crate) settings_history: watch::Sender<Arc<SettingsHistory>>,
+}
+
+/// Stores `value`, and notifies the receivers only if it differs from the current value.
+pub(crate) fn set_if_changed<T: PartialEq>(sender: &watch::Sender<T>, value: T) {
+    sender.send_if_modified(|current| {
+        let changed = *current != value;
+        *current = value;
+        changed
+    });
+}
+
+impl SharedState {
+    pub(crate) fn new(control: ControlSnapshot) -> Self {
+        Self {
+            control: watch::Sender::new(control),
+            health: watch::Sender::default(),
+            unresponsive: watch::Sender::default(),
+            outdated_secrets: watch::Sender::default(),
+            status_refresh: StatusRefresh::default(),
+            durable: watch::Sender::default(),
+            job_progress: watch::Sender::default(),
+            discarded_transactions: watch::Sender::default(),
+            log: watch::Sender::default(),
+            retention: watch::Sender::default(),
+            mismatched_tables: watch::Sender::default(),
+            schema_change: watch::Sender::default(),
+            following: watch::Sender::default(),
+            backlog: watch::Sender::default(),
+            pending_checks: watch::Sender::default(),
+            state_file_lock: Mutex::default(),
+            applier_barrier: watch::Sender::default(),
+            settings: watch::Sender::default(),
+            settings_history: watch::Sender::default(),
+        }
+    }
+}

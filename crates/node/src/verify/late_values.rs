@@ -1,0 +1,140 @@
+//! Tracks "late" values: those that a server computes while catching up, after the other servers
+//! were already compared.
+//!
+//! A server that lost its disk replays the whole log, including every old
+//! `ALTER TABLE … ADD id INT AUTO_INCREMENT`. The node reports this before its mysqld executes such
+//! statements. Until the primary has compared the affected tables, the server serves no reads and
+//! other failover candidates are preferred.
+
+use quorate_binlog::{RecomputedData, origin_of_statement};
+use quorate_mysqld::{ChangePosition, SettingsHistory, is_unlogged_setting};
+use quorate_types::{Gtid, LogIndex, LogReadError, NodeId};
+
+use super::pending_checks;
+use crate::context::NodeContext;
+use crate::log::scan_transactions;
+use crate::shared_state::pending_checks::{LateRecomputation, PendingChecks};
+
+/// The ways in which a server that replays the log could get different results than the other
+/// servers did.
+#[derive(Debug, Default)]
+pub(crate) struct CatchUpRisks {
+    /// Whether the server would compute row values itself, which may then differ.
+    pub(crate) computes_rows: bool,
+    /// A global setting whose value was different when one of the statements was originally
+    /// executed.
+    pub(crate) changed_setting: Option<String>,
+}
+
+/// The history of the global settings that affect the result of statements but are not recorded in
+/// the binlog.
+struct UnloggedSettings {
+    history: SettingsHistory,
+    positions: Vec<ChangePosition>,
+}
+
+impl UnloggedSettings {
+    fn new(mut history: SettingsHistory) -> Self {
+        history
+            .changes
+            .retain(|change| is_unlogged_setting(&change.name));
+        let positions = history.changes.iter().map(|change| change.position());
+        Self {
+            positions: positions.collect(),
+            history,
+        }
+    }
+
+    /// Returns the name of a setting whose current value differs from its value when the given
+    /// transaction was committed.
+    fn changed_since(&self, gtid: Gtid, committed_us: u64) -> Option<&str> {
+        let at_commit = self
+            .history
+            .with_undone(|change| !self.positions[change].precedes(gtid, committed_us));
+        let changes = self.history.changes.iter();
+        let mut names = changes.map(|change| change.name.as_str());
+        names.find(|name| at_commit.get(*name) != self.history.now.get(*name))
+    }
+}
+
+/// Scans the log from `next` for statements whose result this server may compute differently, and
+/// records them as pending checks. Must be called before mysqld replicates these entries.
+pub(crate) async fn before_catching_up(
+    context: &NodeContext,
+    next: LogIndex,
+) -> Result<CatchUpRisks, LogReadError> {
+    let last = *context.consensus.applied().borrow();
+    let settings = UnloggedSettings::new((**context.shared.settings_history.borrow()).clone());
+    let (mut found, mut changed_setting) = (PendingChecks::default(), None);
+    scan_transactions(&context.consensus, next, last, |gtid, events| {
+        let recomputed = RecomputedData::from_events(events);
+        if !recomputed.is_empty() {
+            found.record(&recomputed);
+        }
+        if changed_setting.is_none()
+            && let Some(origin) = origin_of_statement(events)
+        {
+            changed_setting = settings
+                .changed_since(gtid, origin.commit_us)
+                .map(str::to_owned);
+        }
+    })
+    .await?;
+    let suspects = found.take_new();
+    if let Some(suspects) = &suspects {
+        let pending = &context.shared.pending_checks;
+        pending.send_modify(|pending| pending.add_late(&process_run_id(context), suspects));
+        // Save this now: after a restart, mysqld will already have executed these statements.
+        pending_checks::save_now(context);
+    }
+    Ok(CatchUpRisks {
+        computes_rows: suspects
+            .is_some_and(|all| all.rows_since_s.is_some() || !all.schemas.is_empty()),
+        changed_setting,
+    })
+}
+
+/// Replaces this node's late values with those of `donor`. Must be called after mysqld has been
+/// cloned from that node.
+pub(crate) fn on_cloned(context: &NodeContext, donor: NodeId) {
+    let view = context.cluster_view();
+    let donor_late = view
+        .nodes
+        .get(&donor)
+        .and_then(LateRecomputation::from_node_view);
+    context.shared.pending_checks.send_modify(|pending| {
+        pending.clear_late();
+        if let Some(late) = donor_late {
+            pending.add_late(&process_run_id(context), &late.suspects);
+        }
+    });
+    pending_checks::save_now(context);
+}
+
+/// Returns an id that is unique to this run of the node's process.
+fn process_run_id(context: &NodeContext) -> String {
+    let identity = &context.identity;
+    format!("{}-{}", identity.incarnation, identity.start_counter)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{gtid, set};
+
+    #[test]
+    fn detects_setting_changed_since_commit() {
+        let mut history = SettingsHistory::default();
+        for (value, executed) in [("0", "1"), ("3", "1-5"), ("0", "1-9")] {
+            let names = ["password_history", "max_connections"];
+            let now = names.map(|name| (name.to_owned(), value.to_owned()));
+            history.record(now.into(), &set(executed), |_| 1);
+        }
+        let settings = UnloggedSettings::new(history);
+        let at = |number| settings.changed_since(gtid(number), 0);
+        assert_eq!(
+            [at(4), at(7), at(12)],
+            [None, Some("password_history"), None]
+        );
+    }
+}

@@ -1,0 +1,198 @@
+//! The results of comparing a table on a replica, and the set of differing tables that a node shows
+//! in its status.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use quorate_role::ServerPhase;
+use quorate_types::NodeId;
+use quorate_wire::v1::{ChecksumTableReply, VerifyReply};
+
+use super::snapshot::TableDigest;
+use crate::context::NodeContext;
+
+/// The maximum number of differing tables that the status lists. Every mismatch is logged
+/// regardless.
+const LISTED_TABLES_MAX: usize = 100;
+
+/// The result of comparing one table on one replica with the primary.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum ComparisonResult {
+    Equal,
+    /// The table differs. Holds a description of the mismatch for the user.
+    Differs(String),
+    /// The table could not be compared. Holds the reason.
+    NotCompared(String),
+}
+
+/// A comparison result, with the node and the table that it applies to. An empty `table` means all
+/// tables of the node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct TableComparison {
+    pub(crate) node: NodeId,
+    pub(crate) table: String,
+    pub(crate) result: ComparisonResult,
+}
+
+impl ComparisonResult {
+    pub(crate) fn compare(primary: &TableDigest, replica: &ChecksumTableReply) -> Self {
+        let (own, theirs) = (&primary.stop_words, &replica.stop_words);
+        let stopwords_differ = !own.is_empty() && !theirs.is_empty() && own != theirs;
+        match replica.checksum.as_str() {
+            "" if replica.missing => {
+                Self::Differs("the table does not exist on the replica".to_owned())
+            }
+            "" => Self::NotCompared("the replica returned no checksum".to_owned()),
+            other if other != primary.rows => Self::Differs(format!(
+                "the replica has {other}; the primary has {}",
+                primary.rows
+            )),
+            _ if stopwords_differ => Self::Differs(format!(
+                "the full-text indexes use different stopwords (replica: {theirs}; primary: {own})"
+            )),
+            _ => Self::Equal,
+        }
+    }
+
+    pub(crate) fn is_compared(&self) -> bool {
+        !matches!(self, Self::NotCompared(_))
+    }
+}
+
+impl From<TableComparison> for VerifyReply {
+    fn from(outcome: TableComparison) -> Self {
+        Self {
+            node: outcome.node.0,
+            table: outcome.table,
+            compared: outcome.result.is_compared(),
+            wrong: match outcome.result {
+                ComparisonResult::Equal => String::new(),
+                ComparisonResult::Differs(difference) => difference,
+                ComparisonResult::NotCompared(reason) => format!("not compared: {reason}"),
+            },
+        }
+    }
+}
+
+/// Adds a table to the set of differing tables, or removes it. Returns whether the set changed.
+pub(crate) fn update_differing(
+    differing: &mut BTreeSet<String>,
+    table: &str,
+    differs: bool,
+) -> bool {
+    match differs {
+        false => differing.remove(table),
+        true => differing.len() < LISTED_TABLES_MAX && differing.insert(table.to_owned()),
+    }
+}
+
+/// Clears this node's set of differing tables whenever it becomes obsolete: after a clone has
+/// replaced the data, and when the node is the primary, whose rows are then the reference.
+pub(crate) async fn clear_obsolete_mismatches(context: Arc<NodeContext>) {
+    let mut control = context.shared.control.subscribe();
+    let mut was_to_be_cloned = false;
+    loop {
+        let phase = control.borrow_and_update().phase.clone();
+        let is_to_be_cloned = matches!(phase, ServerPhase::MustClone { .. });
+        if was_to_be_cloned && !is_to_be_cloned || matches!(phase, ServerPhase::Primary { .. }) {
+            let differs = &context.shared.mismatched_tables;
+            differs.send_if_modified(|differing| !std::mem::take(differing).is_empty());
+        }
+        was_to_be_cloned = is_to_be_cloned;
+        if control.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn reply(checksum: &str, missing: bool) -> ChecksumTableReply {
+        ChecksumTableReply {
+            checksum: checksum.to_owned(),
+            missing,
+            ..ChecksumTableReply::default()
+        }
+    }
+
+    fn content(rows: &str, stop_words: &str) -> TableDigest {
+        TableDigest {
+            rows: rows.to_owned(),
+            stop_words: stop_words.to_owned(),
+        }
+    }
+
+    #[test]
+    fn stopwords_differ_only_if_both_servers_report_them() {
+        let compare = |own: &str, theirs: &str| {
+            let reply = ChecksumTableReply {
+                stop_words: theirs.to_owned(),
+                ..reply("17", false)
+            };
+            ComparisonResult::compare(&content("17", own), &reply)
+        };
+        assert!(matches!(
+            compare("app/words", "built in"),
+            ComparisonResult::Differs(_)
+        ));
+        for (own, theirs) in [
+            ("app/words", "app/words"),
+            ("app/words", ""),
+            ("", "built in"),
+        ] {
+            assert_eq!(compare(own, theirs), ComparisonResult::Equal);
+        }
+    }
+
+    #[test]
+    fn compares_only_when_both_checksums_exist() {
+        let own = content("17", "");
+        assert_eq!(
+            ComparisonResult::compare(&own, &reply("17", false)),
+            ComparisonResult::Equal
+        );
+        let compare =
+            |checksum, missing| ComparisonResult::compare(&own, &reply(checksum, missing));
+        assert!(matches!(compare("18", false), ComparisonResult::Differs(_)));
+        assert!(matches!(compare("", true), ComparisonResult::Differs(_)));
+        assert!(!compare("", false).is_compared());
+        // Two missing checksums do not count as equal.
+        assert!(!ComparisonResult::compare(&content("", ""), &reply("", false)).is_compared());
+    }
+
+    #[test]
+    fn reply_distinguishes_skipped_from_equal_and_different() {
+        let results = [
+            ComparisonResult::Equal,
+            ComparisonResult::Differs("so".to_owned()),
+            ComparisonResult::NotCompared("it lags".to_owned()),
+        ];
+        let outcome = |result: &ComparisonResult| TableComparison {
+            node: NodeId(2),
+            table: "app.t".to_owned(),
+            result: result.clone(),
+        };
+        let replies = results.iter().map(|result| {
+            let reply = VerifyReply::from(outcome(result));
+            (reply.compared, reply.wrong)
+        });
+        let expected = [(true, ""), (true, "so"), (false, "not compared: it lags")];
+        assert!(replies.eq(expected.map(|(compared, wrong)| (compared, wrong.to_owned()))));
+    }
+
+    #[test]
+    fn differing_set_is_bounded_and_cleared_on_match() {
+        let mut differing = BTreeSet::new();
+        assert!(update_differing(&mut differing, "app.t", true));
+        assert!(!update_differing(&mut differing, "app.t", true));
+        assert!(!update_differing(&mut differing, "app.other", false));
+        assert!(update_differing(&mut differing, "app.t", false));
+        assert!(differing.is_empty());
+        for table in 0..2 * LISTED_TABLES_MAX {
+            update_differing(&mut differing, &table.to_string(), true);
+        }
+        assert_eq!(differing.len(), LISTED_TABLES_MAX);
+    }
+}

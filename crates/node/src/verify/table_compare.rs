@@ -1,0 +1,342 @@
+//! Compares one table by taking snapshots at the same log position on the primary and the replicas,
+//! and computing their checksums.
+
+use std::time::Duration;
+
+use quorate_mysqld::{AdminSession, BaseTable, KeyRange, TableName};
+use quorate_net::Net;
+use quorate_proxy::RoleWatch;
+use quorate_types::{Epoch, NodeId, error_chain};
+use quorate_wire::v1::{self, ChecksumTableReply, ChecksumTableRequest};
+use tokio::time::{Instant, timeout, timeout_at};
+use tonic::Status;
+
+use super::results::{ComparisonResult, TableComparison};
+use super::snapshot::{TableDigest, TableSnapshot};
+use super::{ConsistencyChecker, WRITE_BLOCK_MAX};
+
+/// The time limit for all servers to take their snapshots when no lock is used. A replica waits up
+/// to [`WRITE_BLOCK_MAX`] for its applier.
+const UNLOCKED_SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Time limits for the table lock that gives all servers the same snapshot.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct WriteLockLimits {
+    /// How long to wait for open transactions. New writers queue behind the request meanwhile.
+    wait_max: Duration,
+    /// When to stop waiting for replicas, measured from the lock request.
+    replicas_max: Duration,
+    /// How long writers may be blocked in total.
+    total_max: Duration,
+}
+
+impl WriteLockLimits {
+    const FOREGROUND: Self = Self {
+        wait_max: Duration::from_millis(400),
+        replicas_max: Duration::from_millis(800),
+        total_max: WRITE_BLOCK_MAX,
+    };
+    pub(super) const BACKGROUND: Self = Self {
+        wait_max: Duration::from_millis(100),
+        replicas_max: Duration::from_millis(200),
+        total_max: Duration::from_millis(250),
+    };
+}
+
+/// The rows of a table to checksum, and whether to block writes while the snapshots are taken.
+#[derive(Clone, Debug)]
+pub(super) struct ReadScope {
+    /// The key range to read. `None` reads the entire table, which older nodes support too.
+    pub(super) range: Option<KeyRange>,
+    /// Without a lock, a replica's snapshot may include later writes than the primary's.
+    pub(super) lock: Option<WriteLockLimits>,
+}
+
+/// The checksums of a table on the primary and on the replicas.
+pub(super) struct TableChecksums {
+    /// The primary's checksum. Empty if no replica took a snapshot.
+    pub(super) primary: TableDigest,
+    pub(super) replicas: Vec<(NodeId, Result<ChecksumTableReply, String>)>,
+    /// How long the primary waited for the replicas' snapshots.
+    pub(super) replica_wait: Duration,
+    /// How long the primary took to read its rows.
+    pub(super) read_time: Duration,
+}
+
+/// A replica that has taken its snapshot: its first reply, and the stream on which the checksum
+/// will follow.
+struct ReplicaSnapshot {
+    first: ChecksumTableReply,
+    rest: tonic::Streaming<ChecksumTableReply>,
+}
+
+/// The snapshots of one table on the primary and on the replicas, with an error for each replica
+/// that has none.
+struct ClusterSnapshots<N: Net> {
+    primary: TableSnapshot<N>,
+    replicas: Vec<(NodeId, Result<ReplicaSnapshot, String>)>,
+    replica_wait: Duration,
+}
+
+impl<N: Net> ConsistencyChecker<N> {
+    /// Compares one table on the primary with the same table on `nodes`. Returns no results if the
+    /// table was dropped.
+    pub(super) async fn compare_table(
+        &self,
+        table: &BaseTable,
+        nodes: &[NodeId],
+    ) -> Vec<TableComparison> {
+        let outcome = |node: NodeId, verdict| TableComparison {
+            node,
+            table: table.name.to_string(),
+            result: verdict,
+        };
+        let not_compared = |reason: &str| {
+            let verdict = || ComparisonResult::NotCompared(reason.to_owned());
+            let nodes = nodes.iter();
+            nodes.map(|node| outcome(*node, verdict())).collect()
+        };
+        if nodes.is_empty() {
+            return Vec::new();
+        }
+        if !table.supports_snapshots() {
+            return not_compared(
+                "the table's storage engine does not support consistent snapshots",
+            );
+        }
+        let scope = ReadScope {
+            range: None,
+            lock: Some(WriteLockLimits::FOREGROUND),
+        };
+        let read = match self.read_table(&table.name, nodes, &scope).await {
+            Ok(Some(read)) => read,
+            // The table was dropped after the tables were listed.
+            Ok(None) => return Vec::new(),
+            Err(reason) => return not_compared(&reason),
+        };
+        let verdict = |reply| match reply {
+            Ok(reply) => ComparisonResult::compare(&read.primary, &reply),
+            Err(reason) => ComparisonResult::NotCompared(reason),
+        };
+        let replies = read.replicas.into_iter();
+        replies
+            .map(|(node, reply)| outcome(node, verdict(reply)))
+            .collect()
+    }
+
+    /// Computes the checksums on the primary and on `nodes`. Returns `None` if the primary has no such table.
+    pub(super) async fn read_table(
+        &self,
+        table: &TableName,
+        nodes: &[NodeId],
+        scope: &ReadScope,
+    ) -> Result<Option<TableChecksums>, String> {
+        let epoch = self.serving_epoch()?;
+        let snapshots = match scope.lock {
+            Some(lock) => {
+                self.take_locked_snapshots((table, scope), nodes, epoch, lock)
+                    .await?
+            }
+            None => {
+                let sessions = (self.session().await?, self.session().await?);
+                let deadline = Instant::now() + UNLOCKED_SNAPSHOT_TIMEOUT;
+                let snapshots =
+                    self.take_snapshots((table, scope), nodes, epoch, sessions, deadline);
+                let snapshots = timeout_at(deadline + WRITE_BLOCK_MAX, snapshots).await;
+                snapshots.map_err(|_| "timed out taking a snapshot on the primary".to_owned())??
+            }
+        };
+        let Some(snapshots) = snapshots else {
+            return Ok(None);
+        };
+        let started = Instant::now();
+        let primary = match snapshots
+            .replicas
+            .iter()
+            .any(|(_, snapshot)| snapshot.is_ok())
+        {
+            true => {
+                snapshots
+                    .primary
+                    .checksum(&self.context, epoch, scope.range.as_ref())
+                    .await
+            }
+            // No replica has a snapshot, so skip the read. This placeholder is never reported.
+            false => Ok(TableDigest::default()),
+        };
+        let primary = primary
+            .map_err(|reason| format!("the primary could not compute its checksum: {reason}"))?;
+        let read_time = started.elapsed();
+        let mut replicas = Vec::new();
+        for (node, snapshot) in snapshots.replicas {
+            let reply = match snapshot {
+                Ok(snapshot) => snapshot.await_checksum(self.table_timeout()).await,
+                Err(reason) => Err(reason),
+            };
+            replicas.push((node, reply));
+        }
+        Ok(Some(TableChecksums {
+            primary,
+            replicas,
+            replica_wait: snapshots.replica_wait,
+            read_time,
+        }))
+    }
+
+    /// Blocks writes to the table while the primary and the replicas take their snapshots. Returns
+    /// `None` if the table does not exist. Writes resume when the future completes or is dropped.
+    async fn take_locked_snapshots(
+        &self,
+        (table, scope): (&TableName, &ReadScope),
+        nodes: &[NodeId],
+        epoch: Epoch,
+        lock: WriteLockLimits,
+    ) -> Result<Option<ClusterSnapshots<N>>, String> {
+        let mut locking = self.session().await?;
+        let sessions = (self.session().await?, self.session().await?);
+        let mut serving = self.context.serving.serving_epoch();
+        let started = Instant::now();
+        let deadline = started + lock.total_max;
+        let kill_guard = self.server.kill_on_drop(&locking);
+        let snapshots = async {
+            match timeout(lock.wait_max, locking.lock_table(table)).await {
+                Ok(Ok(true)) => {}
+                Ok(Ok(false)) => return Ok(None),
+                Ok(Err(error)) => return Err(error_chain(&error)),
+                Err(_) => {
+                    return Err(
+                        "timed out waiting for a transaction that holds the table".to_owned()
+                    );
+                }
+            }
+            let replica_deadline = started + lock.replicas_max;
+            let snapshots =
+                self.take_snapshots((table, scope), nodes, epoch, sessions, replica_deadline);
+            let snapshots = snapshots.await?;
+            // If unlocking fails, the lock may have been lost before the snapshots were taken.
+            let unlocked = locking.unlock_table().await;
+            unlocked.map_err(|error| {
+                format!(
+                    "the table lock may have been lost early: {}",
+                    error_chain(&error)
+                )
+            })?;
+            Ok(snapshots)
+        };
+        let snapshots = tokio::select! {
+            biased;
+            // Release the lock as soon as the gate closes, because a demotion may be about to make
+            // mysqld read-only.
+            _ = serving.wait_for(|serves| *serves != Some(epoch)) => {
+                return Err("the primary changed during the comparison".to_owned());
+            }
+            snapshots = timeout_at(deadline, snapshots) => snapshots,
+        };
+        let snapshots = snapshots.map_err(|_| {
+            "the primary's mysqld did not take its snapshot within the \
+             time limit"
+                .to_owned()
+        })??;
+        kill_guard.disarm();
+        match self.serving_epoch() {
+            Ok(now) if now == epoch => Ok(snapshots),
+            _ => Err("the primary changed during the comparison".to_owned()),
+        }
+    }
+
+    /// Takes a snapshot on the primary, then asks each replica for a snapshot that includes the
+    /// same transactions. Waits for the replicas up to the deadline `deadline`.
+    async fn take_snapshots(
+        &self,
+        (table, scope): (&TableName, &ReadScope),
+        nodes: &[NodeId],
+        epoch: Epoch,
+        (session, mut monitor): (AdminSession, AdminSession),
+        deadline: Instant,
+    ) -> Result<Option<ClusterSnapshots<N>>, String> {
+        let identity = monitor
+            .identity()
+            .await
+            .map_err(|error| error_chain(&error))?;
+        let primary = self
+            .server
+            .snapshot(session, monitor, table, self.table_timeout());
+        let Some(mut primary) = primary.await.map_err(|error| error_chain(&error))? else {
+            return Ok(None);
+        };
+        let executed = primary.session.gtid_executed().await;
+        let request = ChecksumTableRequest {
+            schema: table.schema.clone(),
+            table: table.table.clone(),
+            executed_gtid_set: executed
+                .map_err(|error| error_chain(&error))?
+                .to_wire()
+                .into(),
+            epoch: Some(epoch.into()),
+            server_version: identity.version_text,
+            range: scope.range.clone().map(|range| v1::KeyRange {
+                after: range.after,
+                up_to: range.up_to,
+            }),
+        };
+        let started = Instant::now();
+        let requests = nodes.iter().map(|node| async {
+            let snapshot = self.request_snapshot(*node, request.clone(), deadline);
+            (*node, snapshot.await)
+        });
+        let replicas = futures_util::future::join_all(requests).await;
+        Ok(Some(ClusterSnapshots {
+            primary,
+            replicas,
+            replica_wait: started.elapsed(),
+        }))
+    }
+
+    /// Sends the checksum request to a replica, and waits until the replica has taken its snapshot.
+    async fn request_snapshot(
+        &self,
+        node: NodeId,
+        request: ChecksumTableRequest,
+        deadline: Instant,
+    ) -> Result<ReplicaSnapshot, String> {
+        let mut client = self
+            .context
+            .clients
+            .admin(node)
+            .ok_or("the primary does not know the node's address")?;
+        let needs_range = request.range.is_some();
+        let snapshot = async {
+            let mut rest = client.checksum_table(request).await?.into_inner();
+            let first = rest.message().await?;
+            let first = first.ok_or_else(|| Status::unavailable("the node did not respond"))?;
+            if needs_range && !first.supports_range {
+                return Err(Status::unimplemented(
+                    "the node is too old to compare key ranges",
+                ));
+            }
+            Ok::<_, Status>(ReplicaSnapshot { first, rest })
+        };
+        match timeout_at(deadline, snapshot).await {
+            Ok(snapshot) => snapshot.map_err(|status| status.message().to_owned()),
+            Err(_) => {
+                Err("the replica is lagging, and did not take its snapshot in time".to_owned())
+            }
+        }
+    }
+}
+
+impl ReplicaSnapshot {
+    /// Waits for the reply with the checksum. Returns the first reply instead if the replica does
+    /// not have the table.
+    async fn await_checksum(mut self, limit: Duration) -> Result<ChecksumTableReply, String> {
+        if self.first.missing {
+            return Ok(self.first);
+        }
+        match timeout(limit, self.rest.message()).await {
+            Ok(Ok(Some(reply))) => Ok(reply),
+            Ok(Ok(None)) => Err("the node did not respond".to_owned()),
+            Ok(Err(status)) => Err(status.message().to_owned()),
+            Err(_) => Err("the comparison timed out".to_owned()),
+        }
+    }
+}

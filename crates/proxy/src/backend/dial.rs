@@ -1,0 +1,112 @@
+//! Connects to a node's gate and performs the gate handshake.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_net::{BoxIo, ClusterTls, Endpoint, node_server_name};
+use quorate_types::{ClusterId, Epoch, NodeId};
+use tokio::time::timeout;
+
+use crate::StreamConnector;
+use crate::gate::GateHandle;
+use crate::gate::protocol::{
+    ConnectionPurpose, GateHandshakeError, GateRefusal, GateReply, GateRequest,
+};
+
+/// Timeout for connecting to a gate, including TLS. It is short so that the caller can soon try
+/// again or try another node.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time allowed for the gate to connect to its mysqld and reply, in addition to the wait that the
+/// request permits.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A function that returns the address of a node's gate: the configured override if there is one,
+/// otherwise the address in the cluster view.
+pub type GateAddressResolver = Arc<dyn Fn(NodeId) -> Option<Endpoint> + Send + Sync>;
+
+/// An error while opening a connection through a node's gate.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum GateConnectError {
+    #[error("the gate address of node {0} is unknown")]
+    NoAddress(NodeId),
+    #[error("failed to connect to node {node} at {endpoint}: {source}")]
+    Connect {
+        node: NodeId,
+        endpoint: Endpoint,
+        source: std::io::Error,
+    },
+    #[error("timed out waiting for node {node} at {endpoint}")]
+    Timeout { node: NodeId, endpoint: Endpoint },
+    #[error("handshake with the gate of node {node} failed: {source}")]
+    Handshake {
+        node: NodeId,
+        source: GateHandshakeError,
+    },
+    #[error("{}", .0.text)]
+    Refused(GateRefusal),
+}
+
+/// The parameters for opening one connection through a node's gate.
+pub(crate) struct GateConnector<'a> {
+    pub(crate) net: &'a dyn StreamConnector,
+    pub(crate) tls: Option<&'a ClusterTls>,
+    /// The handle of this process's gate, set if the target is this node.
+    pub(crate) local_gate: Option<&'a GateHandle>,
+    pub(crate) endpoint: Option<Endpoint>,
+    pub(crate) cluster: ClusterId,
+    pub(crate) from: NodeId,
+    pub(crate) to: NodeId,
+    pub(crate) purpose: ConnectionPurpose,
+    pub(crate) wait: Duration,
+}
+
+impl GateConnector<'_> {
+    /// Connects to the gate and performs the handshake. Returns the connection to the node's mysqld
+    /// and, if the node is the primary, its epoch.
+    pub(crate) async fn open(self) -> Result<(BoxIo, Option<Epoch>), GateConnectError> {
+        let node = self.to;
+        let endpoint = self.endpoint.ok_or(GateConnectError::NoAddress(node))?;
+        let timed_out = |_| GateConnectError::Timeout {
+            node,
+            endpoint: endpoint.clone(),
+        };
+        let failed = |source| GateConnectError::Connect {
+            node,
+            endpoint: endpoint.clone(),
+            source,
+        };
+        let connect = async {
+            if let Some(local_gate) = self.local_gate {
+                return local_gate.connect().await;
+            }
+            let io = self.net.open_stream(&endpoint).await?;
+            match self.tls {
+                Some(tls) => tls.connect(io, &node_server_name(node)).await,
+                None => Ok(io),
+            }
+        };
+        let mut io = timeout(CONNECT_TIMEOUT, connect)
+            .await
+            .map_err(timed_out)?
+            .map_err(failed)?;
+        let hello = GateRequest {
+            cluster: self.cluster,
+            from: self.from,
+            to: node,
+            purpose: self.purpose,
+            wait_ms: u32::try_from(self.wait.as_millis()).unwrap_or(u32::MAX),
+        };
+        let exchange = async {
+            hello.write(&mut io).await?;
+            GateReply::read(&mut io).await
+        };
+        let reply = timeout(self.wait + REPLY_TIMEOUT, exchange)
+            .await
+            .map_err(timed_out)?
+            .map_err(|source| GateConnectError::Handshake { node, source })?;
+        match reply {
+            GateReply::Open { epoch } => Ok((io, epoch)),
+            GateReply::Refused(refusal) => Err(GateConnectError::Refused(refusal)),
+        }
+    }
+}

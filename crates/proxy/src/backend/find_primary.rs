@@ -1,0 +1,82 @@
+//! Finds the primary and connects to it, waiting through a failover or switchover if necessary.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep, timeout_at};
+
+use crate::backend::BackendConnection;
+use crate::backend::proxy::Proxy;
+use crate::gate::protocol::ConnectionPurpose;
+
+/// How long one gate may keep a connection waiting before the proxy checks again which node is the
+/// primary.
+const MAX_GATE_WAIT: Duration = Duration::from_secs(1);
+/// Delay after a failed attempt. It is short because usually the view is about to change or the
+/// gate is about to open.
+const RETRY_DELAY: Duration = Duration::from_millis(25);
+
+/// Connects to the primary, retrying until the connection wait timeout. The error describes what
+/// prevented it.
+pub(crate) async fn find_primary(proxy: &Proxy) -> Result<BackendConnection, String> {
+    let deadline = Instant::now() + proxy.parts.settings.connection_wait;
+    let mut route = proxy.route.subscribe();
+    let mut last_error = String::new();
+    loop {
+        let attempt = async {
+            proxy
+                .switchover_pause
+                .wait_until_resumed(proxy.route.subscribe())
+                .await;
+            let current_primary = match route.wait_for(|route| route.primary.is_some()).await {
+                Ok(route) => route.primary,
+                Err(_) => None,
+            };
+            let Some(primary) = current_primary else {
+                return std::future::pending().await;
+            };
+            let wait = MAX_GATE_WAIT.min(deadline - Instant::now());
+            let opened = tokio::select! {
+                biased;
+                _ = route.wait_for(|route| route.primary != current_primary) => return Ok(None),
+                opened = proxy.connect_to_gate(primary, ConnectionPurpose::ReadWrite, wait) => opened,
+            };
+            match opened {
+                Ok((gate, Some(epoch))) => Ok(Some(BackendConnection::primary(gate, epoch))),
+                Ok((_, None)) => Err(format!(
+                    "the gate of node {primary} did not report an epoch"
+                )),
+                Err(error) => Err(error.to_string()),
+            }
+        };
+        match timeout_at(deadline, attempt).await {
+            Ok(Ok(Some(backend))) => return Ok(backend),
+            Ok(Ok(None)) => {}
+            Ok(Err(error)) => {
+                tracing::debug!(error, "failed to connect to the primary's gate");
+                // An attempt that fails immediately never hits the timeout, so check the deadline
+                // here.
+                if Instant::now() >= deadline {
+                    return Err(error);
+                }
+                last_error = error;
+                tokio::select! {
+                    _ = route.changed() => {}
+                    () = sleep(RETRY_DELAY) => {}
+                }
+            }
+            Err(_) if proxy.switchover_pause.is_paused(&route.borrow()) => {
+                return Err("new connections are paused for a switchover".to_owned());
+            }
+            Err(_) if route.borrow().primary.is_none() => {
+                let node = proxy.parts.node;
+                return Err(format!(
+                    "node {node} does not know of a primary; a majority of the nodes may be unreachable"
+                ));
+            }
+            Err(_) if last_error.is_empty() => {
+                return Err("the primary's gate did not respond".to_owned());
+            }
+            Err(_) => return Err(last_error),
+        }
+    }
+}

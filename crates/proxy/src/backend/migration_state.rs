@@ -1,0 +1,130 @@
+//! The state that all migratable sessions of a proxy share: cached passwords, session IDs and
+//! limits on logins.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use quorate_types::{Epoch, NodeId};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::Instant;
+
+use crate::backend::pinned::PinnedSessions;
+use crate::locked::locked;
+use crate::login::passwords::PasswordCache;
+
+/// The lowest connection ID that the proxy assigns. Lower IDs are treated as mysqld's own.
+pub(crate) const FIRST_PROXY_SESSION_ID: u32 = 1 << 31;
+
+/// How many idle sessions may migrate at the same time. The limit gives priority to sessions whose
+/// clients are waiting.
+const MAX_IDLE_MIGRATIONS: usize = 2;
+
+/// The state shared by all migratable sessions of one node's proxy.
+pub(crate) struct SharedMigrationState {
+    pub(crate) passwords: PasswordCache,
+    pub(crate) pinned: PinnedSessions,
+    pub(crate) rejected_accounts: RejectedAccounts,
+    pub(crate) idle_migration_permits: Semaphore,
+    pub(crate) first_logins: FirstLoginLimiter,
+    node: NodeId,
+    last_id: AtomicU32,
+}
+
+impl SharedMigrationState {
+    pub(crate) fn new(node: NodeId) -> Self {
+        Self {
+            passwords: PasswordCache::default(),
+            pinned: PinnedSessions::default(),
+            rejected_accounts: RejectedAccounts::default(),
+            idle_migration_permits: Semaphore::new(MAX_IDLE_MIGRATIONS),
+            first_logins: FirstLoginLimiter::default(),
+            node,
+            last_id: AtomicU32::new(0),
+        }
+    }
+
+    /// Allocates a connection ID that a session keeps across migrations. It includes the node ID,
+    /// to be unique within the cluster.
+    pub(crate) fn new_session_id(&self) -> u32 {
+        let node = (self.node.0 as u32 & 0x7f) << 24;
+        let number = self.last_id.fetch_add(1, Ordering::Relaxed) & 0xff_ffff;
+        FIRST_PROXY_SESSION_ID | node | number
+    }
+}
+
+/// Lets one session per account log in to a new primary before the others.
+///
+/// A promotion empties the server's authentication cache. Until one login has succeeded, each login
+/// costs the server thousands of hash rounds.
+#[derive(Debug, Default)]
+pub(crate) struct FirstLoginLimiter(Mutex<BTreeMap<(Epoch, String), Arc<Semaphore>>>);
+
+impl FirstLoginLimiter {
+    /// Waits while another session is making the account's first login in this epoch. Returns a
+    /// permit if this session has to make it, or `None` if one has already succeeded.
+    pub(crate) async fn acquire(&self, epoch: Epoch, user: &str) -> Option<FirstLoginPermit> {
+        let first = {
+            let mut all = locked(&self.0);
+            all.retain(|(entry_epoch, _), _| *entry_epoch >= epoch);
+            let first = all.entry((epoch, user.to_owned()));
+            first.or_insert_with(|| Arc::new(Semaphore::new(1))).clone()
+        };
+        first.acquire_owned().await.ok().map(FirstLoginPermit)
+    }
+}
+
+/// The exclusive right to make an account's first login to a new primary. Dropping it lets the next
+/// session try.
+#[derive(Debug)]
+pub(crate) struct FirstLoginPermit(OwnedSemaphorePermit);
+
+impl FirstLoginPermit {
+    /// Reports that the login succeeded, which releases all waiting sessions.
+    pub(crate) fn mark_succeeded(self) {
+        self.0.semaphore().close();
+    }
+}
+
+/// How long to avoid logging in to replicas with an account that one of them rejected, since a
+/// retry would fail the same way.
+pub(crate) const REJECTED_LOGIN_BACKOFF: Duration = Duration::from_secs(300);
+
+/// The accounts that replicas recently rejected. Servers lock accounts after repeated failures, so
+/// one session's failure stops the others from trying.
+#[derive(Debug, Default)]
+pub(crate) struct RejectedAccounts(Mutex<BTreeMap<String, Instant>>);
+
+impl RejectedAccounts {
+    pub(crate) fn is_recent(&self, user: &str) -> bool {
+        let rejected_at = locked(&self.0).get(user).copied();
+        rejected_at.is_some_and(|at| at.elapsed() < REJECTED_LOGIN_BACKOFF)
+    }
+
+    pub(crate) fn record(&self, user: &str) {
+        let mut all = locked(&self.0);
+        all.retain(|_, at| at.elapsed() < REJECTED_LOGIN_BACKOFF);
+        all.insert(user.to_owned(), Instant::now());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+    use crate::testing::epoch;
+
+    #[tokio::test]
+    async fn serializes_logins_until_first_success() {
+        let logins = FirstLoginLimiter::default();
+        let acquire = |number, user| logins.acquire(epoch(number), user).now_or_never();
+        let failed_attempt = acquire(1, "web").flatten().unwrap();
+        assert!(acquire(1, "web").is_none() && acquire(1, "batch").is_some());
+        drop(failed_attempt);
+        acquire(1, "web").flatten().unwrap().mark_succeeded();
+        assert!(matches!(acquire(1, "web"), Some(None)));
+        assert!(matches!(acquire(2, "web"), Some(Some(_))));
+    }
+}

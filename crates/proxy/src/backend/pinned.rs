@@ -1,0 +1,133 @@
+//! Counts pinned sessions, which cannot migrate and would be closed by a switchover. The status
+//! output shows the counts to operators.
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+
+use crate::locked::locked;
+use crate::login::passwords::PasswordCache;
+
+/// Counts the pinned sessions on a node's writable ports, by reason.
+#[derive(Debug, Default)]
+pub(crate) struct PinnedSessions {
+    /// The lock is never held across an await.
+    counts: Mutex<PinCounts>,
+}
+
+#[derive(Debug, Default)]
+struct PinCounts {
+    /// Sessions pinned by their session state, by reason.
+    by_state: BTreeMap<&'static str, u64>,
+    /// Sessions that logged in while their password was not cached, by user.
+    by_user: BTreeMap<String, u64>,
+}
+
+impl PinnedSessions {
+    /// Returns the number of pinned sessions for each human-readable reason.
+    pub(crate) fn by_reason(&self, passwords: &PasswordCache) -> BTreeMap<String, u64> {
+        let counts = locked(&self.counts);
+        let states = counts.by_state.iter();
+        let states = states.map(|(state, count)| ((*state).to_owned(), *count));
+        // Another client may have supplied the password since these sessions logged in.
+        let users = counts
+            .by_user
+            .iter()
+            .filter(|(user, _)| !passwords.has_user(user));
+        let users = users.map(|(user, count)| {
+            // This text is a key of `bound_sessions` in the JSON status, so it must not change.
+            let reason =
+                format!("the password of `{user}`, which no client with TLS has shown here");
+            (reason, *count)
+        });
+        states.chain(users).collect()
+    }
+}
+
+/// Keeps one session's entries in [`PinnedSessions`] up to date, and removes them when dropped.
+pub(crate) struct PinGuard<'b> {
+    all: &'b PinnedSessions,
+    by_state: Option<&'static str>,
+    by_user: Option<String>,
+}
+
+impl<'b> PinGuard<'b> {
+    pub(crate) fn new(all: &'b PinnedSessions) -> Self {
+        Self {
+            all,
+            by_state: None,
+            by_user: None,
+        }
+    }
+
+    /// Records that the session's password is not cached, so it cannot log in to another server.
+    pub(crate) fn mark_password_unknown(&mut self, user: &str) {
+        increment(&mut locked(&self.all.counts).by_user, user.to_owned());
+        self.by_user = Some(user.to_owned());
+    }
+
+    /// Sets the reason why the session's state pins it, or clears it. Called after every command,
+    /// and cheap if nothing changed.
+    pub(crate) fn set_reason(&mut self, state: Option<&'static str>) {
+        if state == self.by_state {
+            return;
+        }
+        let mut counts = locked(&self.all.counts);
+        if let Some(before) = self.by_state {
+            decrement(&mut counts.by_state, &before);
+        }
+        if let Some(now) = state {
+            increment(&mut counts.by_state, now);
+        }
+        self.by_state = state;
+    }
+}
+
+impl Drop for PinGuard<'_> {
+    fn drop(&mut self) {
+        self.set_reason(None);
+        if let Some(user) = &self.by_user {
+            decrement(&mut locked(&self.all.counts).by_user, user);
+        }
+    }
+}
+
+fn increment<K: Ord>(counts: &mut BTreeMap<K, u64>, key: K) {
+    *counts.entry(key).or_default() += 1;
+}
+
+/// Decrements the count for a key, and removes the key when it reaches zero.
+pub(crate) fn decrement<K: Ord>(counts: &mut BTreeMap<K, u64>, key: &K) {
+    if let Some(count) = counts.get_mut(key) {
+        *count -= 1;
+        if *count == 0 {
+            counts.remove(key);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn counts_sessions_by_current_pin_reason() {
+        let (all, passwords) = (PinnedSessions::default(), PasswordCache::default());
+        let mut first = PinGuard::new(&all);
+        let mut second = PinGuard::new(&all);
+        second.mark_password_unknown("app");
+        for session in [&mut first, &mut second] {
+            session.set_reason(Some("a temporary table"));
+            session.set_reason(Some("a temporary table"));
+        }
+        let temporary = |count| BTreeMap::from([("a temporary table".to_owned(), count)]);
+        let both = all.by_reason(&passwords);
+        assert_eq!(both.len(), 2);
+        assert_eq!(both.get("a temporary table"), Some(&2));
+        passwords.insert("app", "secret");
+        assert_eq!(all.by_reason(&passwords), temporary(2));
+        first.set_reason(None);
+        assert_eq!(all.by_reason(&passwords), temporary(1));
+        drop((first, second));
+        assert_eq!(all.by_reason(&PasswordCache::default()), BTreeMap::new());
+    }
+}

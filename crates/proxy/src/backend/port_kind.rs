@@ -1,0 +1,184 @@
+//! Chooses a session's first and next server, depending on the port that its client connected to.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_net::BoxIo;
+use tokio::sync::SemaphorePermit;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use crate::backend::find_primary::find_primary;
+use crate::backend::find_read_backend::{ReadSearchMode, find_read_backend};
+use crate::backend::proxy::Proxy;
+use crate::backend::route::RoutingState;
+use crate::backend::{BackendConnection, BackendIdentity};
+use crate::fresh::session::SessionFreshness;
+use crate::gate::protocol::ConnectionPurpose;
+use crate::metrics::PortMetrics;
+use crate::packets::disconnect::{PRIMARY_LOST, REPLICA_LOST};
+use crate::packets::frames::{HEADER_BYTES, LOGIN_STEP_TIMEOUT, read_login_frame};
+use crate::packets::greeting::PROTOCOL_VERSION;
+
+/// Delay after a failed attempt to reach a server. Usually the primary is about to change again.
+pub(crate) const RECONNECT_DELAY: Duration = Duration::from_millis(50);
+/// How long a read-only session stays on the primary before it may move back to a replica. A
+/// replica that has just returned is usually busy at first.
+const REPLICA_RETURN_DELAY: Duration = Duration::from_secs(5);
+/// The reason reported to a client whose session was closed by `KILL` or `wait_timeout`.
+const CLOSED_BY_SERVER: &str = "the server closed the session";
+
+/// The kind of application port that a client connected to.
+pub(crate) enum PortKind {
+    ReadWrite,
+    /// The read/write split port, which sends reads to replicas. Holds the session's freshness
+    /// requirement, like `ReadOnly`.
+    Split(Option<Arc<SessionFreshness>>),
+    /// The read-only port. Holds the session's freshness requirement, if the node supports fresh
+    /// reads.
+    ReadOnly(Option<Arc<SessionFreshness>>),
+}
+
+impl PortKind {
+    pub(crate) fn freshness(&self) -> Option<&Arc<SessionFreshness>> {
+        match self {
+            Self::ReadWrite => None,
+            Self::Split(freshness) | Self::ReadOnly(freshness) => freshness.as_ref(),
+        }
+    }
+
+    /// Returns the metric label and the client error message for a session that lost its server.
+    pub(crate) fn server_lost_error(&self) -> (&'static str, &'static str) {
+        match self {
+            Self::ReadWrite | Self::Split(_) => ("primary_changed", PRIMARY_LOST),
+            Self::ReadOnly(_) => ("replica_unfit", REPLICA_LOST),
+        }
+    }
+
+    /// Connects to a server for a new session whose client is at `peer`.
+    pub(crate) async fn connect_first(
+        &self,
+        proxy: &Proxy,
+        peer: Option<IpAddr>,
+    ) -> Result<BackendConnection, String> {
+        match self {
+            Self::ReadWrite | Self::Split(_) => find_primary(proxy).await,
+            Self::ReadOnly(freshness) => {
+                find_read_backend(
+                    proxy,
+                    peer,
+                    freshness.as_ref(),
+                    ReadSearchMode::PreferReplica,
+                )
+                .await
+            }
+        }
+    }
+
+    /// Connects to the next server for a session that lost its connection to `lost`. Fails if that
+    /// server is still available, because it then closed the session deliberately.
+    pub(crate) async fn connect_next(
+        &self,
+        proxy: &Proxy,
+        peer: Option<IpAddr>,
+        lost: BackendIdentity,
+    ) -> Result<BackendConnection, String> {
+        let Self::ReadOnly(freshness) = self else {
+            return next_primary(proxy, lost).await;
+        };
+        let timeout_error = freshness
+            .as_ref()
+            .map_or(Ok(None), |freshness| freshness.take_timeout_error())?;
+        if let Some(timeout_error) = timeout_error {
+            // The client has already waited for a replica, so prefer the primary.
+            let found = find_read_backend(
+                proxy,
+                peer,
+                freshness.as_ref(),
+                ReadSearchMode::PreferPrimary,
+            )
+            .await;
+            return found.map_err(|_| timeout_error);
+        }
+        if is_still_serving(proxy, lost).await {
+            return Err(CLOSED_BY_SERVER.to_owned());
+        }
+        self.connect_first(proxy, peer).await
+    }
+}
+
+impl Proxy {
+    pub(crate) fn port_metrics(&self, port: &PortKind) -> &PortMetrics {
+        match port {
+            PortKind::ReadWrite => &self.read_write,
+            PortKind::ReadOnly(_) => &self.read_only,
+            PortKind::Split(_) => &self.split,
+        }
+    }
+}
+
+/// Waits until a read-only session that fell back to the primary may search for a replica again.
+/// The returned permit limits how many search at once. Never resolves for other sessions.
+pub(crate) async fn wait_for_replica_return<'p>(
+    proxy: &'p Proxy,
+    port: &PortKind,
+    (served_by, connected_at): (BackendIdentity, Instant),
+) -> SemaphorePermit<'p> {
+    if let (PortKind::ReadOnly(_), BackendIdentity::Primary(_)) = (port, served_by) {
+        sleep_until(connected_at + REPLICA_RETURN_DELAY).await;
+        let has_replica = |route: &RoutingState| !route.healthy_replicas.is_empty();
+        if proxy.route.subscribe().wait_for(has_replica).await.is_ok()
+            && let Ok(permit) = proxy.migration.idle_migration_permits.acquire().await
+        {
+            return permit;
+        }
+    }
+    std::future::pending().await
+}
+
+/// Connects to the primary of an epoch later than `lost`. Fails if the old primary is still
+/// serving.
+async fn next_primary(proxy: &Proxy, lost: BackendIdentity) -> Result<BackendConnection, String> {
+    let deadline = Instant::now() + proxy.parts.settings.connection_wait;
+    loop {
+        let backend = find_primary(proxy).await?;
+        if backend.served_by > lost {
+            return Ok(backend);
+        }
+        // If the server died, its epoch ends shortly afterwards, so keep trying unless it still
+        // sends a greeting.
+        if Instant::now() >= deadline || sends_greeting(backend.gate).await {
+            return Err(CLOSED_BY_SERVER.to_owned());
+        }
+        sleep(RECONNECT_DELAY).await;
+    }
+}
+
+/// Returns whether the server sends a greeting, which shows that it accepts new sessions.
+async fn sends_greeting(mut server: BoxIo) -> bool {
+    let greeting = timeout(LOGIN_STEP_TIMEOUT, read_login_frame(&mut server)).await;
+    matches!(greeting, Ok(Ok(Some(greeting))) if greeting.get(HEADER_BYTES) == Some(&PROTOCOL_VERSION))
+}
+
+/// Returns whether a read-only session's server is still available in the same role, which means
+/// that the server itself closed the session.
+async fn is_still_serving(proxy: &Proxy, lost: BackendIdentity) -> bool {
+    let route = proxy.route.borrow().clone();
+    let node = match lost {
+        BackendIdentity::Replica(node) => {
+            Some(node).filter(|node| route.healthy_replicas.contains(node))
+        }
+        BackendIdentity::Primary(epoch) => route.primary.filter(|_| route.epoch == Some(epoch)),
+    };
+    let Some(node) = node else {
+        return false;
+    };
+    match proxy
+        .connect_to_gate(node, ConnectionPurpose::ReadOnly, Duration::ZERO)
+        .await
+    {
+        Ok((_, Some(epoch))) => lost == BackendIdentity::Primary(epoch),
+        Ok((_, None)) => lost == BackendIdentity::Replica(node),
+        Err(_) => false,
+    }
+}

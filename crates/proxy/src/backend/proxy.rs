@@ -1,0 +1,237 @@
+//! The [`Proxy`] with its settings and dependencies, and the handle through which the node controls
+//! it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_net::{BoxIo, ClusterTls};
+use quorate_types::{Epoch, NodeId, Secret};
+use tokio::sync::watch;
+use zeroize::Zeroizing;
+
+use crate::backend::BackendIdentity;
+use crate::backend::dial::{GateAddressResolver, GateConnectError, GateConnector};
+use crate::backend::migration_state::SharedMigrationState;
+use crate::backend::read_balancer::ReadBalancer;
+use crate::backend::route::{RoutingState, wait_for_epoch_end};
+use crate::backend::switchover_pause::{PauseRequest, SwitchoverPause};
+use crate::fresh::commit_tracker::ClientCommitTracker;
+use crate::gate::GateHandle;
+use crate::gate::protocol::ConnectionPurpose;
+use crate::login::FrontendConfig;
+use crate::metrics::{PortMetrics, ProxyMetrics, SPLIT_PORT};
+use crate::{AccountVerifier, CommitOutcomes, OnlineSchemaChanges, RoleWatch, StreamConnector};
+
+/// The timeout and routing settings of the application ports.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ProxySettings {
+    /// How long a new connection waits for a server before it is rejected with an error.
+    pub connection_wait: Duration,
+    /// Replicas that lag by more transactions than this get no new read-only sessions.
+    pub max_lag_transactions: u64,
+    /// Whether read-only sessions go to the primary when no replica is healthy.
+    pub read_only_falls_back: bool,
+}
+
+impl Default for ProxySettings {
+    fn default() -> Self {
+        Self {
+            connection_wait: Duration::from_secs(10),
+            max_lag_transactions: 10_000,
+            read_only_falls_back: true,
+        }
+    }
+}
+
+/// The dependencies and settings needed to construct a [`Proxy`].
+pub struct ProxyDependencies {
+    pub net: Arc<dyn StreamConnector>,
+    pub role: Arc<dyn RoleWatch>,
+    pub gate_resolver: GateAddressResolver,
+    pub tls: Option<ClusterTls>,
+    /// How client connections are handled: TLS, load balancers and session migration.
+    pub frontend: FrontendConfig,
+    /// This node's ID.
+    pub node: NodeId,
+    /// This node's gate, so that sessions on the local mysqld can reach it without a network
+    /// connection.
+    pub local_gate: Option<GateHandle>,
+    pub settings: ProxySettings,
+    pub outcomes: Arc<dyn CommitOutcomes>,
+    pub accounts: Arc<dyn AccountVerifier>,
+    /// Runs online schema changes. If `None`, every `ALTER TABLE` goes to the server unchanged.
+    pub table_changes: Option<Arc<dyn OnlineSchemaChanges>>,
+    pub metrics: ProxyMetrics,
+}
+
+/// A node's MySQL proxy, which serves the application ports and routes each client to the primary
+/// or a replica.
+pub struct Proxy {
+    pub(crate) parts: ProxyDependencies,
+    pub(crate) route: watch::Sender<RoutingState>,
+    pub(crate) switchover_pause: SwitchoverPause,
+    pub(crate) read_write: PortMetrics,
+    pub(crate) read_only: PortMetrics,
+    pub(crate) split: PortMetrics,
+    pub(crate) read_balancer: ReadBalancer,
+    pub(crate) commit_tracker: Arc<ClientCommitTracker>,
+    pub(crate) migration: Arc<SharedMigrationState>,
+}
+
+/// A handle through which the node pauses its [`Proxy`] for a switchover and accesses the cached
+/// passwords.
+#[derive(Clone)]
+pub struct ProxyHandle {
+    switchover_pause: SwitchoverPause,
+    migration: Arc<SharedMigrationState>,
+}
+
+impl ProxyHandle {
+    /// Pauses new read-write connections because a switchover is replacing the primary of this
+    /// epoch. They wait, up to their usual timeout, until a later epoch is known, the pause is
+    /// lifted or `max_duration` has passed.
+    pub fn pause_writes(&self, epoch: Epoch, max_duration: Duration) {
+        self.switchover_pause
+            .begin(PauseRequest::new(epoch, max_duration));
+    }
+
+    /// Returns the number of read-write sessions that a switchover would close, by the reason that
+    /// pins them to the primary. The map is empty if session migration is disabled.
+    #[must_use]
+    pub fn pinned_sessions(&self) -> BTreeMap<String, u64> {
+        self.migration.pinned.by_reason(&self.migration.passwords)
+    }
+
+    /// Returns how many new client passwords this proxy has cached so far.
+    #[must_use]
+    pub fn password_insert_count(&self) -> u64 {
+        *self.migration.passwords.subscribe_inserts().borrow()
+    }
+
+    /// Serializes the cached passwords in the format that [`Self::import_passwords`] accepts.
+    #[must_use]
+    pub fn export_passwords(&self) -> Zeroizing<Vec<u8>> {
+        self.migration.passwords.export()
+    }
+
+    /// Adds the passwords exported by another node's proxy to the cache.
+    pub fn import_passwords(&self, exported: &[u8]) {
+        self.migration.passwords.import(exported);
+    }
+
+    /// Returns every cached client password with its user name.
+    #[must_use]
+    pub fn passwords(&self) -> Vec<(String, Secret)> {
+        self.migration.passwords.all_entries()
+    }
+
+    /// Removes a password from the cache because the account no longer uses it.
+    pub fn forget_password(&self, user: &str, password: &Secret) {
+        self.migration.passwords.remove(user, password);
+    }
+
+    /// Waits up to `within` until no read-write session is in a command or transaction, and returns
+    /// whether that happened. Returns `None` if that is unknown because the proxy forwards some
+    /// sessions without inspecting them.
+    ///
+    /// With `skip_long_running`, does not wait for sessions that have been busy since the first
+    /// pause request of this epoch.
+    pub async fn wait_until_idle(&self, within: Duration, skip_long_running: bool) -> Option<bool> {
+        self.switchover_pause
+            .wait_until_idle(within, skip_long_running)
+            .await
+    }
+
+    /// Lifts the pause after an abandoned switchover, so that connections go to this epoch's
+    /// primary again.
+    pub fn resume_writes(&self, epoch: Epoch) {
+        self.switchover_pause.end(epoch);
+    }
+}
+
+impl Proxy {
+    #[must_use]
+    pub fn new(parts: ProxyDependencies) -> (Arc<Self>, ProxyHandle) {
+        let route = RoutingState::from_view(
+            &parts.role.view().borrow(),
+            parts.settings.max_lag_transactions,
+        );
+        let switchover_pause = SwitchoverPause::default();
+        let migration = Arc::new(SharedMigrationState::new(parts.node));
+        let proxy = Self {
+            route: watch::Sender::new(route),
+            switchover_pause: switchover_pause.clone(),
+            read_write: parts.metrics.port("read_write"),
+            read_only: parts.metrics.port("read_only"),
+            split: parts.metrics.port(SPLIT_PORT),
+            read_balancer: ReadBalancer::default(),
+            commit_tracker: Arc::default(),
+            migration: migration.clone(),
+            parts,
+        };
+        (
+            Arc::new(proxy),
+            ProxyHandle {
+                switchover_pause,
+                migration,
+            },
+        )
+    }
+
+    /// Updates the routing state whenever the cluster view changes. Never returns.
+    pub(crate) async fn watch_view(&self) {
+        let mut view = self.parts.role.view();
+        loop {
+            let route = RoutingState::from_view(
+                &view.borrow_and_update(),
+                self.parts.settings.max_lag_transactions,
+            );
+            self.route
+                .send_if_modified(|current| std::mem::replace(current, route) != *current);
+            if view.changed().await.is_err() {
+                // The node is shutting down. The listeners keep running until it drops this future.
+                return std::future::pending().await;
+            }
+        }
+    }
+
+    pub(crate) async fn connect_to_gate(
+        &self,
+        to: NodeId,
+        purpose: ConnectionPurpose,
+        wait: Duration,
+    ) -> Result<(BoxIo, Option<Epoch>), GateConnectError> {
+        let parts = &self.parts;
+        // The default ID is harmless: a node that does not know its cluster knows no other node to
+        // connect to.
+        let cluster = parts.role.view().borrow().cluster.unwrap_or_default();
+        let gate = GateConnector {
+            net: &*parts.net,
+            tls: parts.tls.as_ref(),
+            local_gate: parts.local_gate.as_ref().filter(|_| to == parts.node),
+            endpoint: (parts.gate_resolver)(to),
+            cluster,
+            from: parts.node,
+            to,
+            purpose,
+            wait,
+        };
+        gate.open().await
+    }
+
+    /// Waits until the cluster view shows that the server has lost the role in which it serves a
+    /// session.
+    pub(crate) async fn wait_until_backend_lost(&self, served_by: BackendIdentity) {
+        match served_by {
+            BackendIdentity::Primary(epoch) => {
+                wait_for_epoch_end(self.route.subscribe(), epoch).await
+            }
+            BackendIdentity::Replica(node) => {
+                // A closed channel means the same, because the replica's health is then unknown.
+                let is_unhealthy = |route: &RoutingState| !route.healthy_replicas.contains(&node);
+                let _ = self.route.subscribe().wait_for(is_unhealthy).await;
+            }
+        }
+    }
+}

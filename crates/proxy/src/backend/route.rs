@@ -1,0 +1,104 @@
+//! The part of the cluster view that routing depends on.
+//!
+//! The full view changes with every transaction. This subset changes only when a session may have
+//! to leave its server.
+
+use std::collections::BTreeSet;
+
+use quorate_types::{ClusterView, Epoch, NodeId, NodeView, Role};
+use tokio::sync::watch;
+
+use crate::backend::read_balancer::ReplicaLoadView;
+
+/// A replica keeps its existing sessions until its lag exceeds the limit by this factor. Otherwise
+/// a replica whose lag hovers around the limit would disconnect its sessions constantly.
+const LAG_EVICTION_FACTOR: u64 = 2;
+
+/// The current primary, its epoch and the healthy replicas.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct RoutingState {
+    pub(crate) primary: Option<NodeId>,
+    pub(crate) epoch: Option<Epoch>,
+    /// The replicas that are healthy enough to keep their read-only sessions.
+    pub(crate) healthy_replicas: BTreeSet<NodeId>,
+}
+
+impl RoutingState {
+    pub(crate) fn from_view(view: &ClusterView, max_lag_transactions: u64) -> Self {
+        let eviction_lag = max_lag_transactions.saturating_mul(LAG_EVICTION_FACTOR);
+        let healthy_replicas = view
+            .nodes
+            .iter()
+            .filter(|(_, node)| can_serve_reads(node, eviction_lag))
+            .map(|(id, _)| *id)
+            .collect();
+        Self {
+            primary: view.primary,
+            epoch: view.epoch,
+            healthy_replicas,
+        }
+    }
+}
+
+fn can_serve_reads(node: &NodeView, max_lag_transactions: u64) -> bool {
+    let is_fresh = !node.is_stale && node.lag_transactions <= max_lag_transactions;
+    node.role == Role::Replica && node.healthy && is_fresh
+}
+
+/// Returns the replicas that can take a new session, best first.
+///
+/// Replicas on which the client already has sessions come first, because its sessions may depend on
+/// each other (`KILL`, or the snapshots of a parallel dump). The local replica comes next, then the
+/// others by ascending session count.
+pub(crate) fn ranked_replicas(
+    view: &ClusterView,
+    local: Option<NodeId>,
+    max_lag_transactions: u64,
+    load: &ReplicaLoadView<'_>,
+) -> Vec<NodeId> {
+    let eviction_lag = max_lag_transactions.saturating_mul(LAG_EVICTION_FACTOR);
+    let mut ranked: Vec<_> = view
+        .nodes
+        .iter()
+        .map(|(id, node)| (!load.has_client_session(*id), id, node))
+        .filter(|(is_new, _, node)| {
+            can_serve_reads(
+                node,
+                if *is_new {
+                    max_lag_transactions
+                } else {
+                    eviction_lag
+                },
+            )
+        })
+        .map(|(is_new, id, node)| {
+            // The view is slightly stale, so also use local counts. Otherwise a burst of
+            // connections would all go to one replica.
+            let sessions = node.sessions.max(load.sessions(*id));
+            (is_new, Some(*id) != local, sessions, *id)
+        })
+        .collect();
+    ranked.sort_unstable();
+    ranked.into_iter().map(|(.., id)| id).collect()
+}
+
+/// Waits until the view shows that this epoch has ended.
+///
+/// A gate may open before this node has learned of its epoch, so a view that is older than the
+/// epoch does not count as its end.
+pub(crate) async fn wait_for_epoch_end(mut route: watch::Receiver<RoutingState>, epoch: Epoch) {
+    let mut reached = false;
+    loop {
+        let current = route.borrow_and_update().epoch;
+        if current > Some(epoch) || (reached && current != Some(epoch)) {
+            return;
+        }
+        reached |= current == Some(epoch);
+        if route.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,283 @@
+//! Pauses read-write traffic during a switchover.
+//!
+//! While a pause is in force, new connections and new transactions wait. The switchover in turn
+//! waits for the sessions that are in a command or transaction, which this module counts.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use quorate_types::Epoch;
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, sleep_until, timeout};
+
+use crate::backend::route::RoutingState;
+use crate::locked::locked;
+
+/// A request to pause new read-write connections because the primary of this epoch is about to be
+/// replaced.
+///
+/// The pause ends by itself with the next epoch or at its deadline, so a switchover that fails or
+/// whose node dies cannot block clients for long.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct PauseRequest {
+    epoch: Epoch,
+    until: Instant,
+}
+
+impl PauseRequest {
+    pub(crate) fn new(epoch: Epoch, max_duration: Duration) -> Self {
+        let until = Instant::now() + max_duration;
+        Self { epoch, until }
+    }
+
+    fn is_in_force(&self, current_epoch: Option<Epoch>) -> bool {
+        current_epoch <= Some(self.epoch) && Instant::now() < self.until
+    }
+}
+
+/// The current switchover pause, if any, and the activity of the sessions that the switchover has
+/// to wait for.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct SwitchoverPause {
+    request: watch::Sender<Option<PauseRequest>>,
+    sessions: Arc<SessionActivityCounters>,
+}
+
+/// The activity counters shared by all read-write sessions.
+#[derive(Debug, Default)]
+struct SessionActivityCounters {
+    busy: Mutex<BusySessionCounts>,
+    /// Notified when no busy sessions remain other than long-running ones.
+    idle_notify: Notify,
+    /// The number of pass-through sessions, whose activity the proxy does not track.
+    opaque_count: AtomicUsize,
+}
+
+/// The numbers of sessions that are busy with a command, a transaction or their login.
+#[derive(Debug, Default)]
+struct BusySessionCounts {
+    all: usize,
+    /// The sessions that have been busy since before the first pause request of `epoch`.
+    long_running: usize,
+    epoch: Option<Epoch>,
+}
+
+/// Tracks whether one session is busy, and stops counting it when dropped.
+///
+/// A session marks itself busy before it checks for a pause, and a pause is published before the
+/// busy sessions are counted. So either the command waits for the pause, or the switchover waits
+/// for the command.
+pub(crate) struct SessionActivity {
+    sessions: Arc<SessionActivityCounters>,
+    /// `None` while the session is idle. Otherwise the epoch of the latest pause request at the
+    /// time it became busy.
+    busy_since: Option<Option<Epoch>>,
+}
+
+impl SessionActivity {
+    pub(crate) fn set_busy(&mut self, is_busy: bool) {
+        if self.busy_since.is_some() == is_busy {
+            return;
+        }
+        let mut busy = locked(&self.sessions.busy);
+        match self.busy_since.take() {
+            None => {
+                busy.all += 1;
+                self.busy_since = Some(busy.epoch);
+            }
+            Some(epoch) => {
+                busy.all -= 1;
+                busy.long_running -= usize::from(epoch != busy.epoch);
+                if busy.all == busy.long_running {
+                    self.sessions.idle_notify.notify_waiters();
+                }
+            }
+        }
+    }
+}
+
+impl Drop for SessionActivity {
+    fn drop(&mut self) {
+        self.set_busy(false);
+    }
+}
+
+/// A guard that counts a pass-through session, whose activity only the server knows.
+pub(crate) struct OpaqueSessionGuard(Arc<SessionActivityCounters>);
+
+impl Drop for OpaqueSessionGuard {
+    fn drop(&mut self) {
+        self.0.opaque_count.fetch_sub(1, Ordering::SeqCst);
+    }
+}
+
+impl SwitchoverPause {
+    pub(crate) fn begin(&self, pause: PauseRequest) {
+        let mut busy = locked(&self.sessions.busy);
+        if busy.epoch < Some(pause.epoch) {
+            busy.epoch = Some(pause.epoch);
+            busy.long_running = busy.all;
+        }
+        drop(busy);
+        self.request.send_replace(Some(pause));
+    }
+
+    /// Ends the pause if it belongs to this epoch or an earlier one. A pause for a later epoch
+    /// stays in force.
+    pub(crate) fn end(&self, epoch: Epoch) {
+        self.request
+            .send_if_modified(|request| request.take_if(|pause| pause.epoch <= epoch).is_some());
+    }
+
+    /// Registers a new session, which starts out busy with its login.
+    pub(crate) fn track_session(&self) -> SessionActivity {
+        let mut activity = SessionActivity {
+            sessions: self.sessions.clone(),
+            busy_since: None,
+        };
+        activity.set_busy(true);
+        activity
+    }
+
+    pub(crate) fn track_opaque_session(&self) -> OpaqueSessionGuard {
+        self.sessions.opaque_count.fetch_add(1, Ordering::SeqCst);
+        OpaqueSessionGuard(self.sessions.clone())
+    }
+
+    /// Waits up to `within` for all sessions to become idle, and returns whether they did. Returns
+    /// `None` if there are pass-through sessions, whose activity is unknown.
+    ///
+    /// With `skip_long_running`, returns false early once the only busy sessions are those that
+    /// have been busy since the first pause request.
+    pub(crate) async fn wait_until_idle(
+        &self,
+        within: Duration,
+        skip_long_running: bool,
+    ) -> Option<bool> {
+        let sessions = &self.sessions;
+        let idle = async {
+            loop {
+                let mut notified = std::pin::pin!(sessions.idle_notify.notified());
+                notified.as_mut().enable();
+                let (all, long_running) = {
+                    let busy = locked(&sessions.busy);
+                    (busy.all, busy.long_running)
+                };
+                if all == 0 || skip_long_running && all == long_running {
+                    return all == 0;
+                }
+                notified.await;
+            }
+        };
+        let is_idle = timeout(within, idle).await.unwrap_or(false);
+        (sessions.opaque_count.load(Ordering::SeqCst) == 0).then_some(is_idle)
+    }
+
+    /// Subscribes to future changes of the pause request.
+    pub(crate) fn subscribe(&self) -> watch::Receiver<Option<PauseRequest>> {
+        self.request.subscribe()
+    }
+
+    /// Returns whether a pause request exists, even if it has expired. Cheap enough to call for
+    /// every command.
+    pub(crate) fn is_requested(&self) -> bool {
+        self.request.borrow().is_some()
+    }
+
+    pub(crate) fn is_paused(&self, route: &RoutingState) -> bool {
+        self.request
+            .borrow()
+            .is_some_and(|pause| pause.is_in_force(route.epoch))
+    }
+
+    /// Waits until no pause is in force.
+    pub(crate) async fn wait_until_resumed(&self, mut route: watch::Receiver<RoutingState>) {
+        let mut request = self.request.subscribe();
+        loop {
+            let current_epoch = route.borrow_and_update().epoch;
+            let Some(pause) = *request.borrow_and_update() else {
+                return;
+            };
+            if !pause.is_in_force(current_epoch) {
+                return;
+            }
+            // The senders live as long as the proxy that owns this value, so these waits cannot
+            // fail.
+            tokio::select! {
+                _ = request.changed() => {}
+                _ = route.changed() => {}
+                () = sleep_until(pause.until) => {}
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::epoch;
+
+    const WAIT: Duration = Duration::from_secs(1);
+
+    #[tokio::test(start_paused = true)]
+    async fn reports_idle_when_last_busy_session_finishes() {
+        let switchover = SwitchoverPause::default();
+        assert_eq!(switchover.wait_until_idle(WAIT, false).await, Some(true));
+        let mut one = switchover.track_session();
+        let other = switchover.track_session();
+        assert_eq!(switchover.wait_until_idle(WAIT, false).await, Some(false));
+        let start = Instant::now();
+        let finish = async {
+            one.set_busy(false);
+            drop(other);
+        };
+        let (idle, ()) = tokio::join!(switchover.wait_until_idle(WAIT, false), finish);
+        assert_eq!((idle, start.elapsed()), (Some(true), Duration::ZERO));
+        // Marking a session busy twice counts it once.
+        one.set_busy(true);
+        one.set_busy(true);
+        one.set_busy(false);
+        assert_eq!(switchover.wait_until_idle(WAIT, false).await, Some(true));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn can_skip_sessions_busy_since_first_pause() {
+        let switchover = SwitchoverPause::default();
+        let mut long_running = switchover.track_session();
+        switchover.begin(PauseRequest::new(epoch(5), WAIT));
+        let short = switchover.track_session();
+        switchover.begin(PauseRequest::new(epoch(5), WAIT));
+        let start = Instant::now();
+        assert_eq!(switchover.wait_until_idle(WAIT, true).await, Some(false));
+        assert_eq!(
+            start.elapsed(),
+            WAIT,
+            "waits for a recently started session"
+        );
+        drop(short);
+        assert_eq!(switchover.wait_until_idle(WAIT, true).await, Some(false));
+        assert_eq!(
+            start.elapsed(),
+            WAIT,
+            "does not wait for the long-running session"
+        );
+        long_running.set_busy(false);
+        long_running.set_busy(true);
+        assert_eq!(switchover.wait_until_idle(WAIT, true).await, Some(false));
+        assert_eq!(
+            start.elapsed(),
+            WAIT * 2,
+            "the session is no longer long-running"
+        );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn idleness_is_unknown_with_opaque_sessions() {
+        let switchover = SwitchoverPause::default();
+        let opaque = switchover.track_opaque_session();
+        assert_eq!(switchover.wait_until_idle(WAIT, false).await, None);
+        drop(opaque);
+        assert_eq!(switchover.wait_until_idle(WAIT, false).await, Some(true));
+    }
+}

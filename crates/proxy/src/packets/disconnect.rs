@@ -1,0 +1,64 @@
+//! Sends a final error to a client whose connection is rejected or whose session is closed.
+
+use std::time::Duration;
+
+use quorate_net::BoxIo;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::timeout;
+
+use crate::packets::error_packet;
+use crate::packets::framing::{ErrorDelivery, ProtocolTracker};
+
+/// How long to wait for a client to read the final error and close its connection.
+const FINAL_ERROR_TIMEOUT: Duration = Duration::from_secs(1);
+
+macro_rules! commit_is_unknown {
+    () => {
+        "An unacknowledged commit may or may not have happened, or may still happen. Reconnect and \
+         check its outcome."
+    };
+}
+
+/// The error message for a client whose session was closed because it lost its primary.
+pub(crate) const PRIMARY_LOST: &str = concat!(
+    "Quorate: the primary for this connection changed, lost its lease or closed the session. ",
+    commit_is_unknown!()
+);
+
+/// The advice about an unacknowledged commit, for messages that state their own cause first.
+pub(crate) const UNKNOWN_COMMIT_ADVICE: &str = commit_is_unknown!();
+
+/// The error message for a client whose session was closed because it lost its replica.
+pub(crate) const REPLICA_LOST: &str = "Quorate: the replica for this connection became unhealthy or closed the session. Reconnect to \
+     continue.";
+
+/// Rejects a new connection by sending an error in place of the greeting, then closes it.
+pub(crate) async fn reject_connection(client: BoxIo, text: &str) {
+    send_and_close(client, &error_packet::instead_of_greeting(text)).await;
+}
+
+/// Closes a session, first sending an error with this message if the protocol state allows it.
+pub(crate) async fn close_with_error(client: BoxIo, framing: &ProtocolTracker, text: &str) {
+    match framing.error_delivery() {
+        ErrorDelivery::InsteadOfGreeting => {
+            send_and_close(client, &error_packet::instead_of_greeting(text)).await;
+        }
+        ErrorDelivery::Packet(sequence) if framing.accepts_lost_connection_error() => {
+            send_and_close(client, &error_packet::connection_lost(sequence, text)).await;
+        }
+        ErrorDelivery::Packet(_) | ErrorDelivery::Impossible => {}
+    }
+}
+
+/// Writes the packet, shuts down the write side, and drains the client's remaining input. Closing
+/// with unread input would cause a TCP reset, which could make the client lose the packet.
+async fn send_and_close(mut client: BoxIo, packet: &[u8]) {
+    let _ = timeout(FINAL_ERROR_TIMEOUT, async {
+        client.write_all(packet).await?;
+        client.shutdown().await?;
+        let mut ignored = [0; 256];
+        while client.read(&mut ignored).await? > 0 {}
+        std::io::Result::Ok(())
+    })
+    .await;
+}

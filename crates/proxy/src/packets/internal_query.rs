@@ -1,0 +1,78 @@
+//! Runs the proxy's own commands on a client's backend connection. The client never sees their
+//! responses.
+
+use std::io::{ErrorKind, Result};
+use std::str::FromStr;
+
+use quorate_net::BoxIo;
+
+use crate::packets::frames::{HEADER_BYTES, packet, read_frame, write};
+use crate::packets::response::{ExpectedPacket, lenenc_bytes};
+
+/// Sends a command and returns the payload of the first response packet.
+pub(crate) async fn send_command(server: &mut BoxIo, command: &[u8]) -> Result<Vec<u8>> {
+    write(server, &packet(0, command)).await?;
+    read_payload(server).await
+}
+
+/// Reads the next packet's payload. Fails if the server closes the connection instead.
+pub(crate) async fn read_payload(server: &mut BoxIo) -> Result<Vec<u8>> {
+    let frame = read_frame(server).await?;
+    Ok(frame
+        .ok_or(ErrorKind::UnexpectedEof)?
+        .split_off(HEADER_BYTES))
+}
+
+/// Runs a query, reads the entire response, and parses the first column of the last row. Returns
+/// `None` if the server reports an error, or the value is missing or cannot be parsed.
+pub(crate) async fn query_value<T: FromStr>(
+    server: &mut BoxIo,
+    query: &[u8],
+    capabilities: u32,
+) -> Result<Option<T>> {
+    let row = query_row(server, query, capabilities)
+        .await?
+        .unwrap_or_default();
+    let first = row.into_iter().next().flatten();
+    Ok(first.and_then(|value| str::from_utf8(&value).ok()?.parse().ok()))
+}
+
+/// The values of a text protocol row, with `None` for `NULL`.
+pub(crate) type TextRow = Vec<Option<Vec<u8>>>;
+
+/// Runs a query and returns its last row (empty if there are no rows), or the server's error
+/// packet.
+pub(crate) async fn query_row(
+    server: &mut BoxIo,
+    query: &[u8],
+    capabilities: u32,
+) -> Result<std::result::Result<TextRow, Vec<u8>>> {
+    write(server, &packet(0, query)).await?;
+    let mut expected = ExpectedPacket::Result;
+    let mut row = TextRow::new();
+    loop {
+        let payload = read_payload(server).await?;
+        let after = expected.after_packet(&payload, payload.len() as u32, capabilities);
+        match after {
+            ExpectedPacket::Command => return Ok(Ok(row)),
+            ExpectedPacket::CommandOrClose => return Ok(Err(payload)),
+            ExpectedPacket::Rows if expected == ExpectedPacket::Rows => row = parse_row(&payload),
+            _ => {}
+        }
+        expected = after;
+    }
+}
+
+fn parse_row(mut payload: &[u8]) -> TextRow {
+    const NULL: u8 = 0xfb;
+    let mut row = TextRow::new();
+    loop {
+        let (value, rest) = match (payload.strip_prefix(&[NULL]), lenenc_bytes(payload)) {
+            (Some(rest), _) => (None, rest),
+            (None, Some((value, rest))) => (Some(value.to_vec()), rest),
+            (None, None) => return row,
+        };
+        row.push(value);
+        payload = rest;
+    }
+}

@@ -1,0 +1,108 @@
+//! Warms the replicas' `caching_sha2_password` caches.
+//!
+//! A server accepts fast authentication for an account only after it has seen the password once
+//! since it started. Clients without TLS may not send the password, so the proxy logs in to each
+//! replica with the cached passwords before clients need that server.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use quorate_mysql_wire::{ConnectOptions, Connection};
+use quorate_types::{NodeId, Secret, error_chain};
+use tokio::time::{sleep, timeout};
+
+use crate::backend::proxy::Proxy;
+use crate::gate::protocol::ConnectionPurpose;
+use crate::packets::frames::LOGIN_STEP_TIMEOUT;
+
+/// Delay before retrying accounts that could not be warmed. A lagging replica accepts a changed
+/// password only later.
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// Delay after a change, so that one round of logins covers several changes.
+const DEBOUNCE_DELAY: Duration = Duration::from_secs(1);
+const GATE_WAIT: Duration = Duration::from_secs(1);
+
+impl Proxy {
+    /// Logs in once to every healthy replica with each cached account. Repeats when a replica
+    /// returns or a new password is cached.
+    pub(crate) async fn warm_auth_caches(&self) {
+        if !self.parts.frontend.keeps_sessions {
+            return std::future::pending().await;
+        }
+        let mut route = self.route.subscribe();
+        let mut inserts = self.migration.passwords.subscribe_inserts();
+        let mut warmed = BTreeSet::new();
+        let mut is_complete = true;
+        loop {
+            let changed = tokio::select! {
+                changed = route.changed() => changed,
+                () = sleep(RETRY_INTERVAL), if !is_complete => Ok(()),
+                changed = inserts.changed() => {
+                    warmed.clear();
+                    changed
+                }
+            };
+            if changed.is_err() {
+                return std::future::pending().await;
+            }
+            sleep(DEBOUNCE_DELAY).await;
+            inserts.mark_unchanged();
+            let healthy = route.borrow_and_update().healthy_replicas.clone();
+            // The mysqld of an unhealthy replica may restart, which empties its cache.
+            warmed.retain(|(node, _)| healthy.contains(node));
+            is_complete = true;
+            for (user, password) in self.migration.passwords.newest_per_user() {
+                for node in &healthy {
+                    let entry = (*node, user.clone());
+                    if warmed.contains(&entry) {
+                        continue;
+                    }
+                    match self.log_in_once(*node, &user, &password).await {
+                        true => _ = warmed.insert(entry),
+                        false => is_complete = false,
+                    }
+                }
+            }
+        }
+    }
+
+    /// Logs in to the node's mysqld and disconnects. Returns false if the attempt should be retried
+    /// later.
+    async fn log_in_once(&self, node: NodeId, user: &str, password: &Secret) -> bool {
+        if let Err(rejection) = self.parts.accounts.verify_login(node, user, password).await {
+            tracing::debug!(
+                %node,
+                user,
+                reason = ?rejection,
+                "skipping authentication cache warm-up: password not verified for this replica"
+            );
+            return false;
+        }
+        let Ok((gate, _)) = self
+            .connect_to_gate(node, ConnectionPurpose::ReadOnly, GATE_WAIT)
+            .await
+        else {
+            return false;
+        };
+        let options = ConnectOptions {
+            user: user.to_owned(),
+            password: password.clone(),
+            tls: self.backend_tls(),
+            ..ConnectOptions::default()
+        };
+        match timeout(LOGIN_STEP_TIMEOUT, Connection::connect(gate, &options)).await {
+            Ok(Ok(session)) => drop(session.close().await),
+            Ok(Err(error)) => {
+                let cause = error_chain(&error);
+                tracing::debug!(
+                    %node,
+                    user,
+                    error = %cause,
+                    "authentication cache warm-up login failed on replica"
+                );
+            }
+            Err(_) => {}
+        }
+        true
+    }
+}

@@ -1,0 +1,243 @@
+//! The proxy's side of an online schema change: the requests that it sends to the primary's node.
+//!
+//! Every request can be repeated on a new primary, so a change survives a failover.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use quorate_mysql_wire::ServerError;
+use quorate_types::SchemaChangeSpec;
+use tokio::time::{Instant, sleep};
+
+use crate::backend::port_kind::RECONNECT_DELAY;
+use crate::{AlterStep, AlterStepResult, OnlineSchemaChanges};
+
+/// How long to retry while no primary responds. A new primary remembers the result of a change for
+/// only one minute.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(45);
+
+/// The progress of one online schema change that a client has requested.
+#[derive(Debug)]
+pub(in crate::session::migration) struct PendingChange {
+    alteration: SchemaChangeSpec,
+    ticket: String,
+    /// The step to request next, or the step whose response is outstanding.
+    step: AlterStep,
+    /// Whether the client's statement was interrupted with `KILL QUERY`.
+    pub(super) is_cancelled: bool,
+    /// Whether the primary has received the request to stop the change.
+    stop_sent: bool,
+    /// Whether a primary has reported that the change is running.
+    has_started: bool,
+    /// The time since which the proxy has been waiting for a response that could report the end of
+    /// the change.
+    waiting_since: Option<Instant>,
+}
+
+impl PendingChange {
+    pub(super) fn new(changes: &dyn OnlineSchemaChanges, alteration: SchemaChangeSpec) -> Self {
+        Self {
+            alteration,
+            ticket: changes.new_ticket(),
+            step: AlterStep::CheckSize,
+            is_cancelled: false,
+            stop_sent: false,
+            has_started: false,
+            waiting_since: None,
+        }
+    }
+
+    /// Asks the primary's node once, without retrying, whether the table is large enough for an
+    /// online schema change.
+    pub(super) async fn check_size(
+        &self,
+        changes: &dyn OnlineSchemaChanges,
+    ) -> Option<AlterStepResult> {
+        changes
+            .run_step(AlterStep::CheckSize, &self.ticket, &self.alteration)
+            .await
+    }
+
+    /// Records that the server has checked the client's privileges. Until then the change does not
+    /// advance beyond the size check.
+    pub(super) fn mark_authorized(&mut self) {
+        self.step = AlterStep::DryRun;
+    }
+
+    /// Sends requests to the primary's node until there is a result for the client. The future may
+    /// be dropped, and the method called again.
+    pub(super) async fn drive(
+        &mut self,
+        changes: &dyn OnlineSchemaChanges,
+        cancel: &AtomicBool,
+    ) -> AlterStepResult {
+        loop {
+            let is_submitted = !matches!(self.step, AlterStep::CheckSize | AlterStep::DryRun);
+            if cancel.load(Ordering::Relaxed) && !self.stop_sent {
+                if !is_submitted {
+                    return interrupted();
+                }
+                self.step = AlterStep::Stop;
+            }
+            // Checked before every request, in case this process was suspended: a ticket that the
+            // primary has forgotten would start the change again.
+            if self
+                .waiting_since
+                .get_or_insert_with(Instant::now)
+                .elapsed()
+                > RESPONSE_TIMEOUT
+            {
+                let message = "Quorate: failed to alter the table: the primary's node is not \
+                     responding. The table was not changed.";
+                return match is_submitted {
+                    true => AlterStepResult::UnknownTicket,
+                    false => AlterStepResult::Failed(ServerError::new(
+                        ServerError::UNKNOWN_ERROR,
+                        "HY000",
+                        message,
+                    )),
+                };
+            }
+            let Some(response) = changes
+                .run_step(self.step, &self.ticket, &self.alteration)
+                .await
+            else {
+                sleep(RECONNECT_DELAY).await;
+                continue;
+            };
+            self.waiting_since.take_if(|_| self.step != AlterStep::Stop);
+            match (self.step, response) {
+                // The change may have finished before the stop request arrived, so wait for its
+                // actual result.
+                (AlterStep::Stop, _) => (self.step, self.stop_sent) = (AlterStep::Wait, true),
+                (_, AlterStepResult::RetryLater) => {}
+                (AlterStep::DryRun, AlterStepResult::NextStep) => self.step = AlterStep::Start,
+                (_, AlterStepResult::Running(ticket)) => {
+                    (self.step, self.ticket, self.has_started) = (AlterStep::Wait, ticket, true);
+                }
+                (AlterStep::Wait, AlterStepResult::UnknownTicket) if !self.has_started => {
+                    return interrupted();
+                }
+                (_, response) => return response,
+            }
+        }
+    }
+
+    /// Describes the outcome of the change for a client whose session is being closed.
+    pub(super) fn describe_outcome(&self, response: Option<&AlterStepResult>) -> String {
+        let SchemaChangeSpec { schema, table, .. } = &self.alteration;
+        match response {
+            Some(AlterStepResult::Completed) => format!("Table {schema}.{table} was changed."),
+            Some(AlterStepResult::Failed(_)) => format!("Table {schema}.{table} was not changed."),
+            _ => format!(
+                "The online schema change of {schema}.{table} may still be running or may have \
+                 completed: check `quorate status` and the table definition."
+            ),
+        }
+    }
+}
+
+fn interrupted() -> AlterStepResult {
+    let text = "Query execution was interrupted";
+    AlterStepResult::Failed(ServerError::new(ServerError::INTERRUPTED, "70100", text))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::VecDeque;
+    use std::sync::Mutex;
+
+    use AlterStep::{CheckSize, DryRun, Start, Stop, Wait};
+    use AlterStepResult::{Completed, NextStep, RetryLater, Running, UnknownTicket};
+    use futures_util::FutureExt;
+    use futures_util::future::{BoxFuture, ready};
+
+    use super::*;
+
+    /// A mock primary that expects a scripted sequence of steps and tickets, and returns the
+    /// scripted responses. It stops responding when the script is exhausted.
+    struct MockPrimary(Mutex<VecDeque<(AlterStep, &'static str, Option<AlterStepResult>)>>);
+
+    impl OnlineSchemaChanges for MockPrimary {
+        fn relevant_settings(&self) -> &'static [&'static str] {
+            &[]
+        }
+
+        fn new_ticket(&self) -> String {
+            "own".to_owned()
+        }
+
+        fn run_step(
+            &self,
+            step: AlterStep,
+            ticket: &str,
+            _: &SchemaChangeSpec,
+        ) -> BoxFuture<'_, Option<AlterStepResult>> {
+            let next = self.0.lock().unwrap().pop_front();
+            let response = next.and_then(|(expected, expected_ticket, response)| {
+                assert_eq!((step, ticket), (expected, expected_ticket));
+                response
+            });
+            ready(response).boxed()
+        }
+    }
+
+    async fn run_script<const N: usize>(
+        (step, cancel): (AlterStep, bool),
+        script: [(AlterStep, &'static str, Option<AlterStepResult>); N],
+    ) -> AlterStepResult {
+        let primary = MockPrimary(Mutex::new(script.into()));
+        let mut change = PendingChange::new(&primary, SchemaChangeSpec::default());
+        change.step = step;
+        let response = change.drive(&primary, &AtomicBool::new(cancel)).await;
+        assert_eq!(primary.0.into_inner().unwrap(), []);
+        response
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn starts_with_one_ticket_and_never_restarts() {
+        let script = [
+            (DryRun, "own", Some(NextStep)),
+            (Start, "own", Some(RetryLater)),
+            (Start, "own", None),
+            (Start, "own", Some(Running("earlier".to_owned()))),
+            (Wait, "earlier", None),
+            (Wait, "earlier", Some(Completed)),
+        ];
+        assert_eq!(run_script((DryRun, false), script).await, Completed);
+        let forgotten = [
+            (Start, "own", Some(Running("own".to_owned()))),
+            (Wait, "own", Some(UnknownTicket)),
+        ];
+        assert_eq!(run_script((Start, false), forgotten).await, UnknownTicket);
+        assert_eq!(run_script((Start, false), []).await, UnknownTicket);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn stays_at_size_check_until_authorized() {
+        let script = [
+            (CheckSize, "own", Some(RetryLater)),
+            (CheckSize, "own", Some(NextStep)),
+        ];
+        assert_eq!(run_script((CheckSize, false), script).await, NextStep);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn cancelled_change_reports_actual_outcome() {
+        assert_eq!(run_script((DryRun, true), []).await, interrupted());
+        let too_late = [
+            (Stop, "own", None),
+            (Stop, "own", Some(RetryLater)),
+            (Wait, "own", Some(Completed)),
+        ];
+        assert_eq!(run_script((Wait, true), too_late).await, Completed);
+        let never_started = [
+            (Stop, "own", Some(RetryLater)),
+            (Wait, "own", Some(UnknownTicket)),
+        ];
+        assert_eq!(
+            run_script((Start, true), never_started).await,
+            interrupted()
+        );
+    }
+}

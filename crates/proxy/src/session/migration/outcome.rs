@@ -1,0 +1,167 @@
+//! Determines the outcome of a command whose server was lost before it responded, and reports that
+//! outcome to the client.
+
+use std::io;
+
+use futures_util::FutureExt;
+use quorate_types::Gtid;
+
+use super::rebuilt_response::OkCounts;
+use super::{ClientSession, CloseReason};
+use crate::packets::error_packet;
+use crate::packets::frames::packet;
+use crate::packets::framing::ErrorDelivery;
+use crate::packets::protocol::COM_PING;
+use crate::sql::analysis::CommitEffect;
+
+/// The response that a client receives once its session has migrated.
+pub(super) enum PendingResponse {
+    Nothing,
+    /// A response packet that is known without consulting the Raft log.
+    Packet(Vec<u8>),
+    /// The outcome of the command must be looked up in the Raft log. Holds the sequence id that the
+    /// client expects in the response.
+    FromLog(u8),
+}
+
+/// The state of a transaction that was rolled back with its server, but that the client may still
+/// consider open.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum LostTransaction {
+    None,
+    /// The client has not yet received the rollback error.
+    Unreported,
+    /// The client received the rollback error, but had already sent further commands.
+    Reported,
+}
+
+impl ClientSession<'_> {
+    /// Responds to a command of the lost transaction with the rollback error. Commands that the
+    /// client has already sent belong to that transaction too, and must be rejected: executed
+    /// alone, they would autocommit.
+    pub(super) async fn report_rollback(&mut self, sequence: u8, is_last: bool) -> io::Result<()> {
+        let has_more = !is_last
+            && (!self.client_buf.is_empty()
+                || self.client_buf.fill(&mut self.client).now_or_never() == Some(true));
+        self.tracker.transaction = match has_more {
+            true => LostTransaction::Reported,
+            false => LostTransaction::None,
+        };
+        self.send_to_client(&error_packet::rolled_back(sequence))
+            .await?;
+        self.tracker.state.mark_refreshed(None);
+        Ok(())
+    }
+
+    /// Decides how to respond to the client after the backend connection was lost. Returns the
+    /// reason as an error if the session cannot be migrated.
+    pub(super) fn plan_response(&mut self) -> Result<PendingResponse, &'static str> {
+        let (framing, state) = (&self.tracker.framing, &mut self.tracker.state);
+        if let Some(blocker) = state.migration_blocker() {
+            return Err(blocker.description());
+        }
+        let transaction = match state.in_transaction() {
+            true => LostTransaction::Unreported,
+            false => self.tracker.transaction,
+        };
+        if self.is_retry {
+            // The pending command will be sent again.
+            return Ok(PendingResponse::Nothing);
+        }
+        if framing.is_between_commands() {
+            self.tracker.transaction = transaction;
+            state.clear_transaction();
+            return Ok(PendingResponse::Nothing);
+        }
+        let (true, ErrorDelivery::Packet(sequence)) =
+            (framing.is_awaiting_response(), framing.error_delivery())
+        else {
+            return Err("a command or its response was only partly transferred");
+        };
+        let ok = error_packet::ok(sequence, state.status_after_rollback());
+        let response = match state.commit_effect() {
+            _ if state.last_command_code() == Some(COM_PING) => {
+                self.tracker.transaction = transaction;
+                ok
+            }
+            CommitEffect::Rollback => ok,
+            // Consult the log even inside a transaction, because an error may have ended the
+            // transaction unnoticed.
+            _ => return Ok(PendingResponse::FromLog(sequence)),
+        };
+        state.clear_transaction();
+        Ok(PendingResponse::Packet(response))
+    }
+
+    /// Responds to a command that may have committed, based on the session's accepted transactions
+    /// in the Raft log.
+    pub(super) async fn respond_from_log(
+        &mut self,
+        sequence: u8,
+        accepted: Option<Vec<Gtid>>,
+        server_survived: bool,
+    ) -> Result<(), CloseReason> {
+        let is_retryable = self.is_retryable();
+        let state = &mut self.tracker.state;
+        let command_gtids = accepted.and_then(|accepted| state.gtids_of_last_command(accepted));
+        let Some(command_gtids) = command_gtids else {
+            return Err(self.tracker.server_lost_reason());
+        };
+        let was_open = state.in_transaction();
+        let status = state.status_after_rollback();
+        let commit_effect = state.commit_effect();
+        let retry_packet = state
+            .complete_command()
+            .filter(|_| is_retryable)
+            .map(|command| packet(0, command));
+        state.clear_transaction();
+        match command_gtids.as_slice() {
+            // No transaction of the command is in the log, and none can be accepted any more.
+            [] => match retry_packet {
+                Some(_) if !server_survived => {
+                    self.send_to_client(&error_packet::not_retried(sequence))
+                        .await?;
+                    self.tracker.state.mark_refreshed(None);
+                }
+                Some(command) => {
+                    self.pending_command = Some(command);
+                    self.is_retry = true;
+                    self.tracker.state.mark_retried();
+                }
+                None => {
+                    let is_last = !was_open || commit_effect == CommitEffect::Commit;
+                    self.report_rollback(sequence, is_last).await?;
+                }
+            },
+            [_] if commit_effect == CommitEffect::Commit => {
+                self.send_to_client(&error_packet::ok(sequence, status))
+                    .await?
+            }
+            [.., last] => {
+                if let Some(OkCounts { rows, id }) =
+                    self.rebuild_response(&command_gtids, was_open).await
+                {
+                    let ok = error_packet::ok_with_counts(sequence, status, rows, id);
+                    return Ok(self.send_to_client(&ok).await?);
+                }
+                let committed = match was_open
+                    && command_gtids.len() == 1
+                    && commit_effect == CommitEffect::Unknown
+                {
+                    // DDL commits the open transaction before it starts.
+                    true => format!(
+                        "The open transaction was committed with GTID {last}, but the statement \
+                         itself may not have been"
+                    ),
+                    false => format!("The statement was committed with GTID {last}"),
+                };
+                let text = format!(
+                    "Quorate: the primary changed and the response was lost. {committed}. \
+                     Reconnect to continue."
+                );
+                return Err(CloseReason::WithError("primary_changed", text));
+            }
+        }
+        Ok(())
+    }
+}

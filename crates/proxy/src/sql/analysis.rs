@@ -1,0 +1,530 @@
+//! Analyzes the SQL text of a command once, and summarizes it as a [`StatementInfo`].
+//!
+//! A statement that is not recognized is never assumed to be harmless.
+
+use std::collections::BTreeSet;
+
+use crate::sql::kill::KillStatement;
+use crate::sql::pin_reason::PinReason;
+use crate::sql::resources::{ResourceChange, resource_change};
+use crate::sql::session_setting::{SessionSetting, analyze_set};
+use crate::sql::split::functions::is_pure;
+use crate::sql::syntax::is_one_of;
+use crate::sql::{SqlToken, SqlTokenizer, alter};
+
+/// Whether a statement can commit, which limits its possible outcomes if the response is lost.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum CommitEffect {
+    /// A query or DML statement. Inside an open transaction it cannot commit, and shares that
+    /// transaction's outcome.
+    Transactional,
+    Commit,
+    Rollback,
+    /// The statement may commit implicitly.
+    #[default]
+    Unknown,
+}
+
+/// The effect of a statement on session state.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) enum SessionEffect {
+    #[default]
+    Nothing,
+    /// A setting that can be replayed on another server.
+    Setting(SessionSetting),
+    /// State that affects only the next statement or transaction, and pins the session until then.
+    TransientPin(PinReason),
+    /// State that cannot be recreated on another server, and pins the session until it is reset.
+    Pin(PinReason),
+    /// Assignments to user variables whose values only the server knows. The names include the `@`.
+    Variables(BTreeSet<Vec<u8>>),
+    /// The acquisition or release of a lock or temporary table, which pins the session while it is
+    /// held.
+    Resource(ResourceChange),
+    /// The text and the effect of each statement in a multi-statement command.
+    Multiple(Vec<(Vec<u8>, SessionEffect)>),
+}
+
+impl SessionEffect {
+    /// Returns whether a multi-statement command includes `USE`. A single `USE` does not count,
+    /// because it changes nothing if it fails.
+    pub(crate) fn sets_database(&self) -> bool {
+        let sets = |(_, effect): &(_, Self)| match effect {
+            Self::Setting(setting) => setting.sets_database(),
+            _ => false,
+        };
+        matches!(self, Self::Multiple(all) if all.iter().any(sets))
+    }
+
+    /// Returns the effect that may remain if the statement fails. A statement that runs other
+    /// statements may have completed the first ones, and a lock or variable that was set before the
+    /// error stays set.
+    pub(crate) fn after_failure(&self) -> Self {
+        const SURVIVE_FAILURE: [PinReason; 6] = [
+            PinReason::MultiStatement,
+            PinReason::SqlPrepare,
+            PinReason::ExecutableComment,
+            PinReason::UnknownStatement,
+            PinReason::NamedLock,
+            PinReason::UserVariable,
+        ];
+        match self {
+            Self::Pin(name) if SURVIVE_FAILURE.contains(name) => self.clone(),
+            Self::Variables(_) => self.clone(),
+            // The statement at which the command failed is unknown.
+            Self::Multiple(_) => Self::Pin(PinReason::MultiStatement),
+            _ => Self::Nothing,
+        }
+    }
+}
+
+/// The kind of a statement, based on its first keyword after any opening parentheses.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum StatementKind {
+    Select,
+    /// A query that starts with `TABLE`, `VALUES` or `WITH`.
+    Query,
+    Show,
+    Explain,
+    /// `CALL`, which runs statements that are not visible in its text.
+    Call,
+    /// `KILL`, which refers to a session by its connection id.
+    Kill,
+    /// `BEGIN` or `START TRANSACTION`, which starts a new transaction even if one is open.
+    Begin,
+    #[default]
+    Other,
+}
+
+impl StatementKind {
+    fn classify(first: SqlToken<'_>, second: Option<SqlToken<'_>>) -> Self {
+        let has_transaction_keyword = || is_one_of(second.as_ref(), &["transaction"]);
+        match first {
+            _ if first.is_word("select") => Self::Select,
+            _ if first.is_any(&["table", "values", "with"]) => Self::Query,
+            _ if first.is_word("show") => Self::Show,
+            _ if first.is_any(&["explain", "describe", "desc"]) => Self::Explain,
+            _ if first.is_word("call") => Self::Call,
+            _ if first.is_word("kill") => Self::Kill,
+            _ if first.is_word("begin") || first.is_word("start") && has_transaction_keyword() => {
+                Self::Begin
+            }
+            _ => Self::Other,
+        }
+    }
+
+    /// Returns whether the statement is a query, and so sets the value of `FOUND_ROWS()`.
+    pub(crate) fn is_query(self) -> bool {
+        matches!(self, Self::Select | Self::Query)
+    }
+}
+
+/// The properties of a command that the proxy derives from its SQL text.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct StatementInfo {
+    pub(crate) kind: StatementKind,
+    pub(crate) commit_effect: CommitEffect,
+    pub(crate) effect: SessionEffect,
+    pub(crate) kill: Option<KillStatement>,
+    /// Whether the statement only reads, so that executing it twice is harmless. A locking read
+    /// does not count, because the lock that it was waiting for may no longer be held.
+    pub(crate) is_read_only: bool,
+    /// Whether the response may reveal table data.
+    pub(crate) reveals_data: bool,
+    /// Whether the statement refers to the previous one, as `SHOW WARNINGS` and `ROW_COUNT()` do.
+    /// Only the server that ran the previous statement can execute it correctly.
+    pub(crate) reads_diagnostics: bool,
+    pub(crate) reads_found_rows: bool,
+    pub(crate) uses_insert_id: bool,
+    /// Whether the statement calls `LAST_INSERT_ID(expr)`, which sets the value. Without an
+    /// argument the function only reads it.
+    pub(crate) sets_insert_id: bool,
+    /// Whether the command contains an `ALTER TABLE` or a `CREATE INDEX`.
+    pub(crate) alters_table: bool,
+}
+
+impl StatementInfo {
+    /// Analyzes the SQL text of a command. `escapes` is whether a backslash is an escape character.
+    pub(crate) fn analyze(text: &[u8], escapes: bool) -> Self {
+        let parts = split_statements(text, escapes);
+        match parts.as_slice() {
+            [] => Self::default(),
+            [one] => Self::analyze_single(one, escapes),
+            _ => Self::analyze_multiple(text, &parts, escapes),
+        }
+    }
+
+    /// Describes a protocol command whose only effect is to change the setting `target`.
+    pub(crate) fn for_setting(target: &str) -> Self {
+        Self {
+            effect: SessionEffect::Setting(SessionSetting::for_target(target)),
+            ..Self::default()
+        }
+    }
+
+    /// Describes a command whose SQL text is unavailable, and which therefore pins the session.
+    pub(crate) fn unknown(pin_reason: PinReason) -> Self {
+        Self {
+            effect: SessionEffect::Pin(pin_reason),
+            reveals_data: true,
+            ..Self::default()
+        }
+    }
+
+    /// Analyzes each statement of a multi-statement command. The server reports only that session
+    /// state changed, not which statement changed it, and does not report locks at all.
+    fn analyze_multiple(text: &[u8], parts: &[&[u8]], escapes: bool) -> Self {
+        let all = parts.iter().map(|part| Self::analyze_single(part, escapes));
+        let all: Vec<_> = all.collect();
+        let is_untrackable = |one: &Self| {
+            one.kind == StatementKind::Call || matches!(one.effect, SessionEffect::TransientPin(_))
+        };
+        let effect = if defines_program(text, escapes) {
+            SessionEffect::Nothing
+        } else if all.iter().any(is_untrackable) {
+            SessionEffect::Pin(PinReason::MultiStatement)
+        } else if all.iter().all(|one| one.effect == SessionEffect::Nothing) {
+            SessionEffect::Nothing
+        } else {
+            let each = parts.iter().zip(&all);
+            let each = each.map(|(part, one)| (part.to_vec(), one.effect.clone()));
+            SessionEffect::Multiple(each.collect())
+        };
+        let any = |is: fn(&Self) -> bool| all.iter().any(is);
+        Self {
+            kind: all[0].kind,
+            commit_effect: CommitEffect::Unknown,
+            effect,
+            kill: None,
+            is_read_only: false,
+            reveals_data: any(|one| one.reveals_data),
+            reads_diagnostics: any(|one| one.reads_diagnostics),
+            reads_found_rows: any(|one| one.reads_found_rows),
+            uses_insert_id: any(|one| one.uses_insert_id),
+            sets_insert_id: any(|one| one.sets_insert_id),
+            alters_table: any(|one| one.alters_table),
+        }
+    }
+
+    fn analyze_single(text: &[u8], escapes: bool) -> Self {
+        let mut tokens = SqlTokenizer::new(text, escapes).peekable();
+        // Some clients enclose a query in parentheses.
+        while tokens.next_if_eq(&SqlToken::Symbol(b'(')).is_some() {}
+        // The text may consist only of comments.
+        let Some(first) = tokens.next() else {
+            return Self::default();
+        };
+        let (second, rest) = (tokens.peek().copied(), tokens.clone());
+        let kind = StatementKind::classify(first, second);
+        let (commit_effect, keyword_effect) = classify_by_keywords(first, &tokens);
+        let mut scanner = TokenScanner {
+            // `CALL` and `LOAD DATA` can assign to any variable that they mention.
+            assigns: kind == StatementKind::Call || first.is_word("load"),
+            ..TokenScanner::default()
+        };
+        scanner.info.reveals_data = !matches!(kind, StatementKind::Select | StatementKind::Begin)
+            && !first.is_any(&NO_DATA_KEYWORDS);
+        tokens.for_each(|token| scanner.scan(token));
+        let (mut info, locks_or_writes) =
+            (std::mem::take(&mut scanner.info), scanner.locks_or_writes);
+        if kind == StatementKind::Show {
+            info.reads_diagnostics |=
+                second.is_some_and(|subject| subject.is_any(&DIAGNOSTIC_KEYWORDS));
+            info.reveals_data = !shows_server_state(rest.clone());
+        }
+        let effect = match keyword_effect {
+            SessionEffect::Pin(_) => keyword_effect,
+            _ if first.is_word("set") => keyword_effect,
+            _ => scanner.into_effect().unwrap_or(keyword_effect),
+        };
+        let may_hold = match effect {
+            SessionEffect::Pin(name) => matches!(
+                name,
+                PinReason::LockedTables | PinReason::NamedLock | PinReason::TemporaryTable
+            ),
+            _ => {
+                first.is_any(&["drop", "unlock"])
+                    || is_one_of(second.as_ref(), &["release_lock", "release_all_locks"])
+            }
+        };
+        let held = may_hold
+            .then(|| sole_resource_change(text, escapes))
+            .flatten();
+        let reads = kind.is_query() || matches!(kind, StatementKind::Show | StatementKind::Explain);
+        Self {
+            kind,
+            commit_effect,
+            effect: held.map_or(effect, SessionEffect::Resource),
+            kill: (kind == StatementKind::Kill)
+                .then(|| KillStatement::parse(rest))
+                .flatten(),
+            is_read_only: reads && !locks_or_writes,
+            alters_table: alter::starts_alter(first, second),
+            ..info
+        }
+    }
+}
+
+/// Splits a command into its non-empty statements. Text without a semicolon is returned as one
+/// statement.
+pub(crate) fn split_statements(text: &[u8], escapes: bool) -> Vec<&[u8]> {
+    // Fast path: nearly every command is a single statement, and needs no tokenizing here.
+    if !text.contains(&b';') {
+        return vec![text];
+    }
+    let mut tokens = SqlTokenizer::new(text, escapes);
+    let mut found = Vec::new();
+    let (mut begin, mut is_empty) = (0, true);
+    while let Some(token) = tokens.next() {
+        let at = text.len() - tokens.remaining_len();
+        if token != SqlToken::Symbol(b';') {
+            is_empty = false;
+            continue;
+        }
+        if !is_empty {
+            found.push(&text[begin..at - 1]);
+        }
+        (begin, is_empty) = (at, true);
+    }
+    if !is_empty {
+        found.push(&text[begin..]);
+    }
+    found
+}
+
+/// Returns whether the text defines a stored program, whose statements are not executed now.
+/// Returns `false` if it contains anything with untracked effects, because that could follow the
+/// end of the definition.
+fn defines_program(text: &[u8], escapes: bool) -> bool {
+    let mut tokens = SqlTokenizer::new(text, escapes);
+    let is_definition = tokens.next().is_some_and(|first| first.is_word("create"))
+        && (0..12)
+            .map_while(|_| tokens.next())
+            .any(|token| token.is_any(&["procedure", "function", "trigger", "event"]));
+    is_definition && scan_effect(tokens).is_none()
+}
+
+/// Returns the resource that a statement acquires or releases, if it has no other effect on the
+/// session.
+fn sole_resource_change(text: &[u8], escapes: bool) -> Option<ResourceChange> {
+    let tokens: Vec<_> = SqlTokenizer::new(text, escapes).collect();
+    let found = resource_change(&tokens)?;
+    // The keyword that identifies the resource is not an additional effect.
+    let keyword = match &found {
+        ResourceChange::Acquire(PinReason::NamedLock, _) => "get_lock",
+        _ => "temporary",
+    };
+    let rest = tokens.into_iter().filter(|token| !token.is_word(keyword));
+    scan_effect(rest).is_none().then_some(found)
+}
+
+/// Classifies a statement by its leading keywords. `rest` holds the tokens after the first one.
+fn classify_by_keywords<'t>(
+    first: SqlToken<'t>,
+    rest: &(impl Iterator<Item = SqlToken<'t>> + Clone),
+) -> (CommitEffect, SessionEffect) {
+    let unknown = |name| (CommitEffect::Unknown, SessionEffect::Pin(name));
+    let mut word = [0; 12];
+    let word = match first {
+        SqlToken::Word(first) if first.len() <= word.len() => {
+            word[..first.len()].copy_from_slice(first);
+            &mut word[..first.len()]
+        }
+        _ => return unknown(PinReason::UnknownStatement),
+    };
+    word.make_ascii_lowercase();
+    let mut others = rest.clone();
+    match &*word {
+        b"select" | b"with" | b"table" | b"values" | b"insert" | b"replace" | b"update"
+        | b"delete" | b"do" | b"show" | b"explain" | b"describe" | b"desc" | b"help"
+        | b"savepoint" | b"release" => (CommitEffect::Transactional, SessionEffect::Nothing),
+        b"commit" | b"rollback" => {
+            let commit_effect = match others.find(|token| !token.is_word("work")) {
+                None if *word == *b"commit" => CommitEffect::Commit,
+                None => CommitEffect::Rollback,
+                Some(to) if *word == *b"rollback" && to.is_word("to") => {
+                    CommitEffect::Transactional
+                }
+                Some(_) => CommitEffect::Unknown,
+            };
+            (commit_effect, SessionEffect::Nothing)
+        }
+        b"begin" | b"call" | b"load" | b"create" | b"alter" | b"drop" | b"truncate" | b"rename"
+        | b"grant" | b"revoke" | b"analyze" | b"optimize" | b"check" | b"checksum" | b"repair"
+        | b"kill" | b"purge" | b"unlock" => (CommitEffect::Unknown, SessionEffect::Nothing),
+        b"start" if is_one_of(others.next().as_ref(), &["transaction"]) => {
+            (CommitEffect::Unknown, SessionEffect::Nothing)
+        }
+        b"set" => (CommitEffect::Unknown, analyze_set(others)),
+        b"use" => match (others.next(), others.next()) {
+            (Some(SqlToken::Word(_) | SqlToken::Quoted(_)), None) => (
+                CommitEffect::Unknown,
+                SessionEffect::Setting(SessionSetting::for_target("database")),
+            ),
+            _ => unknown(PinReason::UnknownStatement),
+        },
+        b"flush" if !others.any(|word| word.is_any(&["lock", "export"])) => {
+            (CommitEffect::Unknown, SessionEffect::Nothing)
+        }
+        b"flush" | b"lock" => unknown(PinReason::LockedTables),
+        b"prepare" | b"execute" | b"deallocate" => unknown(PinReason::SqlPrepare),
+        b"handler" => unknown(PinReason::RpcHandler),
+        b"xa" => unknown(PinReason::Xa),
+        _ => unknown(PinReason::UnknownStatement),
+    }
+}
+
+/// First keywords, besides `SELECT` and `BEGIN`, of statements that reveal no table data unless
+/// they contain a subquery.
+const NO_DATA_KEYWORDS: [&str; 6] = ["commit", "release", "rollback", "savepoint", "set", "use"];
+/// Functions whose results depend only on the session or the server, not on table data.
+const SESSION_FUNCTIONS: [&str; 6] = [
+    "connection_id",
+    "found_rows",
+    "last_insert_id",
+    "row_count",
+    "session_user",
+    "version",
+];
+/// System variables that describe the previous statement.
+pub(super) const DIAGNOSTIC_VARIABLES: [&str; 2] = ["error_count", "warning_count"];
+/// Keywords after `SHOW` that refer to the previous statement.
+pub(super) const DIAGNOSTIC_KEYWORDS: [&str; 3] = ["count", "errors", "warnings"];
+
+/// Returns whether a `SHOW` with these following tokens describes the server or the session, rather
+/// than tables.
+fn shows_server_state<'t>(mut tokens: impl Iterator<Item = SqlToken<'t>>) -> bool {
+    let subject = tokens.find(|token| !token.is_any(&["global", "local", "session"]));
+    subject.is_some_and(|subject| {
+        subject.is_any(&["character", "collation", "variables"])
+            || subject.is_any(&DIAGNOSTIC_KEYWORDS)
+    })
+}
+
+/// Scans the tokens after a statement's first keyword for constructs that may appear anywhere in
+/// it.
+#[derive(Default)]
+struct TokenScanner<'t> {
+    /// The properties found so far.
+    info: StatementInfo,
+    last: [Option<SqlToken<'t>>; 2],
+    /// Whether the statement may assign to every variable that it mentions.
+    assigns: bool,
+    /// Whether the scanner is in the variable list after `INTO`.
+    in_into_list: bool,
+    /// Whether the statement locks rows or writes.
+    locks_or_writes: bool,
+    /// The first construct found that pins the session.
+    pin_reason: Option<PinReason>,
+    variables: BTreeSet<Vec<u8>>,
+    calculates_found_rows: bool,
+}
+
+impl<'t> TokenScanner<'t> {
+    fn scan(&mut self, token: SqlToken<'t>) {
+        let [before, last] = self.last;
+        self.last = [last, Some(token)];
+        let info = &mut self.info;
+        match token {
+            SqlToken::Assign => match last {
+                Some(SqlToken::Variable(name)) => self.assign(name),
+                _ => self.pin(PinReason::UserVariable),
+            },
+            SqlToken::Variable(name) => {
+                info.reads_diagnostics |= token.is_system_variable(&DIAGNOSTIC_VARIABLES);
+                info.uses_insert_id |= token.is_system_variable(&["identity", "last_insert_id"]);
+                if self.in_into_list || self.assigns {
+                    self.assign(name);
+                }
+            }
+            SqlToken::ConditionalComment => {
+                info.reveals_data = true;
+                info.uses_insert_id = true;
+                self.pin(PinReason::ExecutableComment);
+            }
+            // The names of built-in functions may be quoted too.
+            SqlToken::Quoted([b'`' | b'"', name @ .., _]) => self.scan_word(name, true),
+            SqlToken::Word(word) => self.scan_word(word, false),
+            SqlToken::Symbol(b'(') if !info.reveals_data => {
+                info.reveals_data = match last {
+                    Some(SqlToken::Word(name)) => {
+                        !is_pure(name) && !SqlToken::Word(name).is_any(&SESSION_FUNCTIONS)
+                    }
+                    last => matches!(last, Some(SqlToken::Quoted(_))),
+                };
+            }
+            _ => {}
+        }
+        let is_argument = last == Some(SqlToken::Symbol(b'(')) && token != SqlToken::Symbol(b')');
+        self.info.sets_insert_id |=
+            is_argument && before.is_some_and(|function| function.is_word("last_insert_id"));
+        self.in_into_list = match token {
+            SqlToken::Variable(_) | SqlToken::Symbol(b',') => self.in_into_list,
+            _ => token.is_word("into"),
+        };
+    }
+
+    fn scan_word(&mut self, word: &[u8], is_quoted: bool) {
+        const LONGEST: usize = "sql_calc_found_rows".len();
+        let mut lowercase = [0; LONGEST];
+        // Most words are identifiers that are too short to be any of these keywords.
+        let Some(lowercase) = lowercase
+            .get_mut(..word.len())
+            .filter(|word| word.len() > 3)
+        else {
+            return;
+        };
+        lowercase.copy_from_slice(word);
+        lowercase.make_ascii_lowercase();
+        let info = &mut self.info;
+        match &*lowercase {
+            b"get_lock" => self.pin(PinReason::NamedLock),
+            b"row_count" => info.reads_diagnostics = true,
+            b"found_rows" => {
+                info.reads_diagnostics = true;
+                info.reads_found_rows = true;
+            }
+            b"last_insert_id" => info.uses_insert_id = true,
+            _ if is_quoted => {}
+            b"diagnostics" => info.reads_diagnostics = true,
+            b"temporary" => self.pin(PinReason::TemporaryTable),
+            b"sql_calc_found_rows" => self.calculates_found_rows = true,
+            b"from" | b"select" | b"table" => info.reveals_data = true,
+            b"delete" | b"into" | b"lock" | b"share" | b"update" => self.locks_or_writes = true,
+            _ => {}
+        }
+    }
+
+    fn assign(&mut self, name: &[u8]) {
+        self.variables.insert([b"@", name].concat());
+    }
+
+    fn pin(&mut self, pin_reason: PinReason) {
+        self.pin_reason.get_or_insert(pin_reason);
+    }
+
+    /// Returns the effect on session state of the scanned tokens, or `None` if they have none.
+    fn into_effect(self) -> Option<SessionEffect> {
+        match (self.pin_reason, self.variables.is_empty()) {
+            (Some(name), _) => Some(SessionEffect::Pin(name)),
+            (None, false) if self.calculates_found_rows => {
+                Some(SessionEffect::Pin(PinReason::UserVariable))
+            }
+            (None, false) => Some(SessionEffect::Variables(self.variables)),
+            (None, true) => {
+                let transient_pin = SessionEffect::TransientPin(PinReason::CalcFoundRows);
+                self.calculates_found_rows.then_some(transient_pin)
+            }
+        }
+    }
+}
+
+/// Returns the effect on session state that these tokens have in any kind of statement.
+pub(super) fn scan_effect<'t>(tokens: impl Iterator<Item = SqlToken<'t>>) -> Option<SessionEffect> {
+    let mut scanner = TokenScanner::default();
+    tokens.for_each(|token| scanner.scan(token));
+    scanner.into_effect()
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,257 @@
+//! Tests of statement analysis.
+
+use super::*;
+
+fn analyze(text: &str) -> StatementInfo {
+    StatementInfo::analyze(text.as_bytes(), true)
+}
+
+fn effects(text: &str) -> (CommitEffect, SessionEffect) {
+    let StatementInfo {
+        commit_effect,
+        effect,
+        ..
+    } = analyze(text);
+    (commit_effect, effect)
+}
+
+#[test]
+fn plain_statements_have_no_session_effect() {
+    for text in [
+        "SELECT * FROM t WHERE a = ':=' AND b = @x AND get_lockers > 1",
+        "(SELECT 1) UNION (SELECT 2)",
+        "/* app */ insert INTO t (a) VALUES ('it\\'s; temporary')",
+        "SELECT @@version_comment LIMIT 1;",
+        "SELECT /*!40001 SQL_NO_CACHE */ 1",
+        "ROLLBACK TO SAVEPOINT s",
+        "SELECT * INTO OUTFILE '/tmp/x' FROM t",
+    ] {
+        assert_eq!(
+            effects(text),
+            (CommitEffect::Transactional, SessionEffect::Nothing),
+            "{text}"
+        );
+    }
+    for (text, commit_effect) in [
+        ("COMMIT", CommitEffect::Commit),
+        ("commit work ;", CommitEffect::Commit),
+        ("COMMIT AND CHAIN", CommitEffect::Unknown),
+        ("ROLLBACK", CommitEffect::Rollback),
+        ("rollback release", CommitEffect::Unknown),
+        ("BEGIN", CommitEffect::Unknown),
+        ("START TRANSACTION READ ONLY", CommitEffect::Unknown),
+        ("CREATE TABLE t (a INT)", CommitEffect::Unknown),
+    ] {
+        assert_eq!(
+            effects(text),
+            (commit_effect, SessionEffect::Nothing),
+            "{text}"
+        );
+    }
+    let (_, effect) = effects("USE `shop`");
+    assert_eq!(
+        effect,
+        SessionEffect::Setting(SessionSetting::for_target("database"))
+    );
+}
+
+#[test]
+fn detects_state_that_pins_session() {
+    for text in [
+        "SELECT SQL_CALC_FOUND_ROWS @a := 1",
+        "SELECT @a := GET_LOCK('a', 1), GET_LOCK('b', 1)",
+        "SELECT `get_lock`('a', 1)",
+        "DO GET_LOCK('a', 1)",
+        "CREATE /**/ TEMPORARY TABLE t SELECT 1",
+        "SET @a = 1; SELECT SQL_CALC_FOUND_ROWS a FROM t",
+        "SELECT /*!99999 SQL_NO_CACHE */ 1",
+        "SELECT 1; CALL p()",
+        "LOCK TABLES t READ",
+        "FLUSH TABLES WITH READ LOCK",
+        "XA START 'x'",
+        "HANDLER t OPEN",
+        "PREPARE s FROM 'SELECT 1'",
+        "START REPLICA",
+        "FROBNICATE",
+        "a_word_that_is_longer_than_all",
+        "'text'",
+    ] {
+        let effect = effects(text).1;
+        let is_pinning = matches!(
+            effect,
+            SessionEffect::Pin(_) | SessionEffect::Resource(ResourceChange::Acquire(..))
+        );
+        assert!(is_pinning, "{text}");
+    }
+    assert_eq!(effects("DELETE FROM t; COMMIT").0, CommitEffect::Unknown);
+    assert_eq!(
+        effects("CALL p(1)"),
+        (CommitEffect::Unknown, SessionEffect::Nothing)
+    );
+    let variable = BTreeSet::from([b"@a".to_vec()]);
+    assert_eq!(effects("CALL p(@a)").1, SessionEffect::Variables(variable));
+    let (_, effect) = effects("SELECT SQL_CALC_FOUND_ROWS a FROM t LIMIT 1");
+    assert!(matches!(effect, SessionEffect::TransientPin(_)));
+}
+
+#[test]
+fn multi_statement_has_effect_per_statement() {
+    let effect = |text: &str| effects(text).1;
+    for text in [
+        "INSERT INTO t VALUES (';'); SELECT 1;",
+        "BEGIN; DELETE FROM t; COMMIT",
+        "CREATE PROCEDURE p() BEGIN DECLARE a INT; SELECT 1; END",
+        "create definer=`a`@`%` trigger t before insert on t for each row begin set new.a = 1; end;",
+    ] {
+        assert_eq!(
+            effects(text),
+            (CommitEffect::Unknown, SessionEffect::Nothing),
+            "{text}"
+        );
+    }
+    let both = effect("SET NAMES latin1; /* ; */ SELECT GET_LOCK('a', 1)");
+    let expected = vec![
+        (b"SET NAMES latin1".to_vec(), effect("SET NAMES latin1")),
+        (
+            b" /* ; */ SELECT GET_LOCK('a', 1)".to_vec(),
+            effect("SELECT GET_LOCK('a', 1)"),
+        ),
+    ];
+    assert_eq!(both, SessionEffect::Multiple(expected));
+    let hidden = effect("CREATE PROCEDURE p() BEGIN SELECT 1; END; DO GET_LOCK('a', 1)");
+    assert_ne!(hidden, SessionEffect::Nothing);
+}
+
+#[test]
+fn failed_compound_statement_keeps_effects() {
+    for text in [
+        "USE other; SELECT * FROM missing",
+        "SET time_zone = '+05:00'; SELECT * FROM missing",
+        "EXECUTE s",
+        "INSERT INTO t VALUES (3, GET_LOCK('a', 0))",
+    ] {
+        let remaining = effects(text).1.after_failure();
+        assert!(matches!(remaining, SessionEffect::Pin(_)), "{text}");
+    }
+    for text in [
+        "INSERT INTO t VALUES (1)",
+        "SELECT GET_LOCK('a', 1)",
+        "LOCK TABLES t READ",
+    ] {
+        assert_eq!(
+            effects(text).1.after_failure(),
+            SessionEffect::Nothing,
+            "{text}"
+        );
+    }
+    let effect = effects("SELECT @a := 1, MAX(a) FROM t").1;
+    assert_eq!(effect.after_failure(), effect);
+}
+
+#[test]
+fn only_non_locking_reads_are_read_only() {
+    for (text, reads) in [
+        ("SELECT 'for update' FROM t", true),
+        ("(SELECT 1) UNION (SELECT 2)", true),
+        ("show tables", true),
+        ("SELECT * FROM t FOR UPDATE", false),
+        ("SELECT * FROM t LOCK IN SHARE MODE", false),
+        ("SELECT 1 INTO OUTFILE 'f'", false),
+        ("WITH a AS (SELECT 1) DELETE FROM t", false),
+        ("RENAME TABLE a TO b", false),
+        ("INSERT INTO t SELECT 1", false),
+        ("SELECT 1;", true),
+        ("SELECT 1; DROP TABLE t", false),
+    ] {
+        assert_eq!(analyze(text).is_read_only, reads, "{text}");
+    }
+}
+
+#[test]
+fn lists_variables_with_unknown_values() {
+    for (text, names) in [
+        ("SELECT @a := 1", &["@a"][..]),
+        (
+            "SELECT @r := @r + 1, @s FROM t, (SELECT @r := 0) v",
+            &["@r"],
+        ),
+        (
+            "SELECT a, b INTO @a, @`b c` FROM t WHERE d = @d",
+            &["@a", "@`b c`"],
+        ),
+        ("LOAD DATA INFILE 'f' INTO TABLE t (@a, b)", &["@a"]),
+        ("SET @now = NOW()", &["@now"]),
+        ("SET @a = 1, @N = (SELECT COUNT(*) FROM t)", &["@a", "@n"]),
+        ("SET @a = CURRENT_TIMESTAMP", &["@a"]),
+        ("SET @a = LAST_INSERT_ID()", &["@a"]),
+        ("SET @a = @@hostname", &["@a"]),
+        ("SET @a = (@b := 5)", &["@a", "@b"]),
+    ] {
+        let names = names.iter().map(|name| name.as_bytes().to_vec());
+        assert_eq!(
+            effects(text).1,
+            SessionEffect::Variables(names.collect()),
+            "{text}"
+        );
+    }
+    for text in ["SET @a = GET_LOCK('a', 1)", "SET @a = NOW(), sql_mode = ''"] {
+        assert!(matches!(effects(text).1, SessionEffect::Pin(_)), "{text}");
+    }
+}
+
+#[test]
+fn detects_references_to_previous_statement() {
+    let reads_diagnostics = |text: &str| analyze(text).reads_diagnostics;
+    for text in [
+        "SHOW WARNINGS",
+        "show count(*) errors",
+        "SELECT FOUND_ROWS()",
+        "SELECT ROW_COUNT() AS n",
+        "SELECT @@session.warning_count",
+        "GET DIAGNOSTICS @n = ROW_COUNT",
+    ] {
+        assert!(reads_diagnostics(text), "{text}");
+    }
+    for text in [
+        "SHOW TABLES",
+        "SELECT warnings FROM t",
+        "SELECT 'row_count'",
+    ] {
+        assert!(!reads_diagnostics(text), "{text}");
+    }
+}
+
+#[test]
+fn detects_statements_that_reveal_table_data() {
+    let reveals_data = |text: &str| analyze(text).reveals_data;
+    for text in [
+        "",
+        "SET NAMES utf8mb4",
+        "SET @a = 1, time_zone = '+01:00'",
+        "USE shop",
+        "START TRANSACTION READ ONLY",
+        "COMMIT",
+        "SELECT @@version_comment LIMIT 1",
+        "SELECT CONNECTION_ID(), DATABASE(), 'from'",
+        "SHOW SESSION VARIABLES LIKE 'sql_mode'",
+        "SHOW WARNINGS",
+    ] {
+        assert!(!reveals_data(text), "{text}");
+    }
+    for text in [
+        "SELECT a FROM t",
+        "SELECT price(5)",
+        "SELECT `lower`(5)",
+        "SELECT GET_LOCK('a', 1)",
+        "SET @a = (SELECT MAX(a) FROM t)",
+        "SET @a = last_price()",
+        "UPDATE t SET a = 1",
+        "SHOW TABLES",
+        "CALL p()",
+        "TABLE t",
+        "SELECT 1; SELECT a FROM t",
+        "SELECT /*!99999 a FROM t */ 1",
+    ] {
+        assert!(reveals_data(text), "{text}");
+    }
+}

@@ -1,0 +1,260 @@
+//! Parses DML and DDL statements that can commit on their own, under autocommit or implicitly.
+//!
+//! The results are used to reconstruct a lost OK packet, and to track `LAST_INSERT_ID()`.
+
+use crate::sql::names::{TableName, parse_table_name};
+use crate::sql::syntax::{is_one_of, split_at_commas, split_parenthesized};
+use crate::sql::{SqlToken, SqlTokenizer};
+
+/// A statement whose OK packet can be reconstructed from its text and its transaction in the Raft
+/// log.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum AutocommitStatement {
+    /// DDL that always reports this affected row count.
+    Ddl(u64),
+    Insert(InsertStatement),
+    Update(TableName),
+    Delete(TableName),
+}
+
+/// A parsed `INSERT` or `REPLACE`.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct InsertStatement {
+    pub(crate) table: TableName,
+    /// The column list, or `None` if the statement supplies values for all columns.
+    pub(crate) columns: Option<Vec<Vec<u8>>>,
+    pub(crate) values: InsertValues,
+    /// Whether the statement may change an existing row: `REPLACE` or `ON DUPLICATE KEY UPDATE`.
+    pub(crate) may_update: bool,
+    pub(crate) replaces: bool,
+}
+
+/// The values that an insert supplies, classified per column.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum InsertValues {
+    /// The values of a single row.
+    SingleRow(Vec<AutoIncrementValue>),
+    /// The values of several rows, merged per column.
+    MultiRow(Vec<AutoIncrementValue>),
+    /// The rows come from a query, as in `INSERT ... SELECT`.
+    FromQuery,
+}
+
+impl InsertValues {
+    pub(crate) fn single_row(&self) -> Option<&Vec<AutoIncrementValue>> {
+        match self {
+            Self::SingleRow(row) => Some(row),
+            Self::MultiRow(_) | Self::FromQuery => None,
+        }
+    }
+}
+
+/// The effect that an inserted value would have in an `AUTO_INCREMENT` column.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum AutoIncrementValue {
+    /// The server generates the next id: the value is `NULL`, `DEFAULT` or 0.
+    Generated,
+    /// The value is an integer literal, which is used as the id.
+    Explicit,
+    Unknown,
+}
+
+impl AutocommitStatement {
+    /// Parses a statement. Returns `None` if its response cannot be predicted. The caller must also
+    /// exclude statements that call `LAST_INSERT_ID(expr)`.
+    pub(crate) fn parse(text: &[u8], escapes: bool) -> Option<Self> {
+        let mut tokens: Vec<_> = SqlTokenizer::new(text, escapes).collect();
+        while tokens.last() == Some(&SqlToken::Symbol(b';')) {
+            tokens.pop();
+        }
+        // Reject executable comments, variable assignments and multi-statement commands.
+        let is_unsupported = |token: &SqlToken<'_>| {
+            matches!(
+                token,
+                SqlToken::ConditionalComment | SqlToken::Assign | SqlToken::Symbol(b';')
+            )
+        };
+        if tokens.iter().any(is_unsupported) {
+            return None;
+        }
+        let (first, rest) = tokens.split_first()?;
+        match first {
+            _ if first.is_word("insert") => parse_insert(rest, false).map(Self::Insert),
+            _ if first.is_word("replace") => parse_insert(rest, true).map(Self::Insert),
+            _ if first.is_word("update") => parse_update(rest).map(Self::Update),
+            _ if first.is_word("delete") => parse_delete(rest).map(Self::Delete),
+            _ => ddl_row_count(&tokens).map(Self::Ddl),
+        }
+    }
+}
+
+/// Returns the affected row count of a DDL or account statement, if that count is always the same.
+fn ddl_row_count(tokens: &[SqlToken<'_>]) -> Option<u64> {
+    const SIMPLE_OBJECTS: [&str; 9] = [
+        "user",
+        "role",
+        "view",
+        "procedure",
+        "function",
+        "trigger",
+        "event",
+        "definer",
+        "algorithm",
+    ];
+    let has = |words: &[&str]| tokens.iter().any(|token| token.is_any(words));
+    let second = |words: &[&str]| is_one_of(tokens.get(1), words);
+    let is_database = second(&["database", "schema"]);
+    // A generated password is returned as a result set.
+    if has(&["random", "registration"]) {
+        return None;
+    }
+    let (creates, alters) = (tokens[0].is_word("create"), tokens[0].is_word("alter"));
+    let is_known = match tokens[0] {
+        _ if (creates || alters) && is_database => return Some(1),
+        _ if creates && second(&["index", "unique", "fulltext", "spatial"])
+            || alters && second(&["table"]) =>
+        {
+            // Otherwise the server may copy the table and report the number of copied rows.
+            is_in_place(tokens) && !has(&["partition", "partitions"])
+        }
+        _ if creates => {
+            second(&SIMPLE_OBJECTS) || second(&["table"]) || second(&["or"]) && has(&["view"])
+        }
+        _ if alters => second(&SIMPLE_OBJECTS),
+        // A list of tables may be dropped in several transactions.
+        first if first.is_word("drop") => {
+            second(&SIMPLE_OBJECTS)
+                || second(&["table"]) && !tokens.contains(&SqlToken::Symbol(b','))
+        }
+        first => first.is_any(&["truncate", "rename", "grant", "revoke", "flush"]),
+    };
+    is_known.then_some(0)
+}
+
+fn is_in_place(tokens: &[SqlToken<'_>]) -> bool {
+    let mut rest = tokens.iter();
+    rest.any(|token| token.is_word("algorithm"))
+        && is_one_of(
+            rest.find(|token| **token != SqlToken::Symbol(b'=')),
+            &["inplace", "instant"],
+        )
+}
+
+/// Returns whether one of `words` comes next, possibly after a table alias. If `may_end` is set,
+/// the end of the statement matches too.
+fn continues_with(tokens: &[SqlToken<'_>], words: &[&str], may_end: bool) -> bool {
+    let matches_at = |tokens: &[SqlToken<'_>]| match tokens.first() {
+        None => may_end,
+        first => is_one_of(first, words),
+    };
+    let after_alias = match tokens {
+        [first, alias, rest @ ..] if first.is_word("as") && alias.identifier().is_some() => rest,
+        [alias, rest @ ..] if alias.identifier().is_some() => rest,
+        _ => return matches_at(tokens),
+    };
+    matches_at(tokens) || matches_at(after_alias)
+}
+
+fn parse_update(tokens: &[SqlToken<'_>]) -> Option<TableName> {
+    if is_one_of(tokens.first(), &["ignore", "low_priority"]) {
+        return None;
+    }
+    let (table, rest) = parse_table_name(tokens)?;
+    continues_with(rest, &["set"], false).then_some(table)
+}
+
+fn parse_delete(tokens: &[SqlToken<'_>]) -> Option<TableName> {
+    let (first, rest) = tokens.split_first()?;
+    let (table, rest) = parse_table_name(rest)?;
+    let is_single_table =
+        first.is_word("from") && continues_with(rest, &["where", "order", "limit"], true);
+    is_single_table.then_some(table)
+}
+
+fn parse_insert(tokens: &[SqlToken<'_>], replaces: bool) -> Option<InsertStatement> {
+    let tokens = match tokens {
+        [into, rest @ ..] if into.is_word("into") => rest,
+        _ => tokens,
+    };
+    let (table, mut rest) = parse_table_name(tokens)?;
+    let mut insert = InsertStatement {
+        table,
+        columns: None,
+        values: InsertValues::FromQuery,
+        may_update: replaces || rest.iter().any(|token| token.is_word("duplicate")),
+        replaces,
+    };
+    if let Some((columns, after)) = split_parenthesized(rest) {
+        let columns = split_at_commas(columns).map(|part| match part {
+            [column] => column.identifier(),
+            _ => None,
+        });
+        insert.columns = Some(columns.collect::<Option<_>>()?);
+        rest = after;
+    }
+    let (keyword, rest) = rest.split_first()?;
+    if keyword.is_any(&["values", "value"]) {
+        insert.values = parse_rows(rest)?;
+    } else if keyword.is_word("set") && !insert.may_update {
+        let assignments = split_at_commas(rest).map(|part| match part {
+            [column, SqlToken::Symbol(b'='), value @ ..] => {
+                Some((column.identifier()?, classify_value(value)))
+            }
+            _ => None,
+        });
+        let (columns, row) = assignments.collect::<Option<_>>()?;
+        (insert.columns, insert.values) = (Some(columns), InsertValues::SingleRow(row));
+    } else if !keyword.is_any(&["select", "table", "with"]) {
+        return None;
+    }
+    Some(insert)
+}
+
+/// Parses the rows after `VALUES`.
+fn parse_rows(tokens: &[SqlToken<'_>]) -> Option<InsertValues> {
+    let (first, mut rest) = split_parenthesized(tokens)?;
+    let mut merged: Vec<_> = split_at_commas(first).map(classify_value).collect();
+    let mut is_single = true;
+    while let [SqlToken::Symbol(b','), more @ ..] = rest {
+        let (row, after) = split_parenthesized(more)?;
+        for (merged, value) in merged
+            .iter_mut()
+            .zip(split_at_commas(row).map(classify_value))
+        {
+            *merged = merged.merge(value);
+        }
+        (rest, is_single) = (after, false);
+    }
+    Some(match is_single {
+        true => InsertValues::SingleRow(merged),
+        false => InsertValues::MultiRow(merged),
+    })
+}
+
+impl AutoIncrementValue {
+    /// Merges the values of two rows. If the server generates any id, it reports the first
+    /// generated one.
+    fn merge(self, other: Self) -> Self {
+        match (self, other) {
+            (Self::Generated, _) | (_, Self::Generated) => Self::Generated,
+            (Self::Explicit, Self::Explicit) => Self::Explicit,
+            _ => Self::Unknown,
+        }
+    }
+}
+
+fn classify_value(value: &[SqlToken<'_>]) -> AutoIncrementValue {
+    match value {
+        [SqlToken::Word(b"0")] => AutoIncrementValue::Generated,
+        [word] if word.is_any(&["null", "default"]) => AutoIncrementValue::Generated,
+        [SqlToken::Word(number)] | [SqlToken::Symbol(b'-'), SqlToken::Word(number)]
+            if number.iter().all(u8::is_ascii_digit) =>
+        {
+            AutoIncrementValue::Explicit
+        }
+        _ => AutoIncrementValue::Unknown,
+    }
+}
+
+#[cfg(test)]
+mod tests;

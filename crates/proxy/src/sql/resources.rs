@@ -1,0 +1,168 @@
+//! Recognizes statements that acquire or release table locks, named locks and temporary tables.
+//!
+//! A session is pinned while it holds any of them. Only simple forms are recognized; after any
+//! other form, the session stays pinned until it is reset.
+
+use crate::sql::SqlToken;
+use crate::sql::names::parse_table_name;
+use crate::sql::pin_reason::PinReason;
+use crate::sql::syntax::is_one_of;
+
+/// The acquisition or release of a lock or a temporary table.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum ResourceChange {
+    /// Acquires one resource of the given kind, with the given name.
+    Acquire(PinReason, Vec<u8>),
+    /// Releases the named resources of the given kind, or all of that kind if the list is empty.
+    Release(PinReason, Vec<Vec<u8>>),
+}
+
+/// Returns the resource that a statement acquires or releases. The caller must check that the
+/// statement has no other effect on the session.
+pub(crate) fn resource_change(tokens: &[SqlToken<'_>]) -> Option<ResourceChange> {
+    let tokens = match tokens {
+        [all @ .., SqlToken::Symbol(b';')] => all,
+        all => all,
+    };
+    let (first, rest) = tokens.split_first()?;
+    let second_is = |words| is_one_of(rest.first(), words);
+    if first.is_word("lock") && second_is(&["table", "tables"]) || first.is_word("flush") {
+        return Some(ResourceChange::Acquire(PinReason::LockedTables, Vec::new()));
+    }
+    if first.is_word("unlock") && second_is(&["table", "tables"]) {
+        return Some(ResourceChange::Release(PinReason::LockedTables, Vec::new()));
+    }
+    if first.is_any(&["select", "do"]) {
+        return named_lock_change(rest);
+    }
+    let creates = first.is_word("create");
+    let rest = match rest {
+        [temporary, rest @ ..] if temporary.is_word("temporary") => rest,
+        rest if !creates => rest,
+        _ => return None,
+    };
+    let (table, mut rest) = rest.split_first()?;
+    if !table.is_any(&["table", "tables"]) || !creates && !first.is_word("drop") {
+        return None;
+    }
+    if is_one_of(rest.first(), &["if"]) {
+        let exists = rest.iter().position(|token| token.is_word("exists"))?;
+        rest = &rest[exists + 1..];
+    }
+    if creates {
+        return Some(ResourceChange::Acquire(
+            PinReason::TemporaryTable,
+            qualified_name(rest)?.0,
+        ));
+    }
+    let mut names = Vec::new();
+    loop {
+        let (table_name, after) = qualified_name(rest)?;
+        names.push(table_name);
+        match after {
+            [SqlToken::Symbol(b','), more @ ..] => rest = more,
+            _ => return Some(ResourceChange::Release(PinReason::TemporaryTable, names)),
+        }
+    }
+}
+
+/// Parses a single call such as `GET_LOCK('name', 5)` or `RELEASE_LOCK('name')`, with an optional
+/// alias.
+fn named_lock_change(tokens: &[SqlToken<'_>]) -> Option<ResourceChange> {
+    let [function, SqlToken::Symbol(b'('), rest @ ..] = tokens else {
+        return None;
+    };
+    let end = rest
+        .iter()
+        .position(|token| *token == SqlToken::Symbol(b')'))?;
+    let (arguments, alias) = rest.split_at(end);
+    match arguments {
+        _ if alias.len() > 3 => None,
+        [SqlToken::Quoted(name), SqlToken::Symbol(b','), ..] if function.is_word("get_lock") => {
+            Some(ResourceChange::Acquire(PinReason::NamedLock, name.to_vec()))
+        }
+        [SqlToken::Quoted(name)] if function.is_word("release_lock") => Some(
+            ResourceChange::Release(PinReason::NamedLock, vec![name.to_vec()]),
+        ),
+        [] if function.is_word("release_all_locks") => {
+            Some(ResourceChange::Release(PinReason::NamedLock, Vec::new()))
+        }
+        _ => None,
+    }
+}
+
+/// Parses a table name, including its schema if present. Returns the name and the remaining tokens.
+fn qualified_name<'a, 't>(tokens: &'a [SqlToken<'t>]) -> Option<(Vec<u8>, &'a [SqlToken<'t>])> {
+    let (table, rest) = parse_table_name(tokens)?;
+    let parts: Vec<_> = table.schema.into_iter().chain([table.name]).collect();
+    Some((parts.join(&b'.'), rest))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sql::SqlTokenizer;
+
+    fn parse(text: &str) -> Option<ResourceChange> {
+        resource_change(&SqlTokenizer::new(text.as_bytes(), true).collect::<Vec<_>>())
+    }
+
+    #[test]
+    fn acquire_and_release_use_same_name() {
+        for (acquire, release, kind, name) in [
+            (
+                "LOCK TABLES t WRITE",
+                "UNLOCK TABLES;",
+                PinReason::LockedTables,
+                "",
+            ),
+            (
+                "SELECT GET_LOCK('job', 10) AS `ok`",
+                "DO RELEASE_LOCK('job')",
+                PinReason::NamedLock,
+                "'job'",
+            ),
+            (
+                "CREATE TEMPORARY TABLE IF NOT EXISTS app.`t` (a INT)",
+                "DROP TABLE IF EXISTS app.t",
+                PinReason::TemporaryTable,
+                "app.t",
+            ),
+        ] {
+            let name = name.as_bytes().to_vec();
+            assert_eq!(
+                parse(acquire),
+                Some(ResourceChange::Acquire(kind, name.clone())),
+                "{acquire}"
+            );
+            let names = if name.is_empty() { vec![] } else { vec![name] };
+            assert_eq!(
+                parse(release),
+                Some(ResourceChange::Release(kind, names)),
+                "{release}"
+            );
+        }
+        let both = vec![b"a".to_vec(), b"b".to_vec()];
+        let drops = parse("DROP TEMPORARY TABLE a, b");
+        assert_eq!(
+            drops,
+            Some(ResourceChange::Release(PinReason::TemporaryTable, both))
+        );
+    }
+
+    #[test]
+    fn ignores_conditional_or_unrelated_statements() {
+        for text in [
+            "SELECT IF(a, RELEASE_LOCK('job'), 0) FROM t",
+            "SELECT RELEASE_LOCK('job') FROM t WHERE a = 5",
+            "SELECT RELEASE_LOCK(?)",
+            "SELECT GET_LOCK(CONCAT('a', 'b'), 5)",
+            "DROP INDEX a ON t",
+            "CREATE TABLE t (a INT)",
+            "UNLOCK INSTANCE",
+            "",
+        ] {
+            assert_eq!(parse(text), None, "{text}");
+        }
+    }
+}

@@ -1,0 +1,162 @@
+//! Classifies stored programs by whether the server reports all their changes to session state.
+//!
+//! The server reports most state changes, whatever made them, but not named locks, user variables
+//! that a query assigns, and similar state. A session that may have run a program with such
+//! *untracked* effects is pinned.
+
+use std::collections::BTreeSet;
+
+use crate::sql::names::{NameSet, defined_names, is_unambiguous, unquoted_name};
+use crate::sql::{SqlToken, SqlTokenizer};
+
+/// The names of a server's stored programs and views, without schemas, grouped by their possible
+/// effects on a session.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct StoredPrograms {
+    /// Functions, procedures and views that may change session state without the server reporting
+    /// it, and tables whose triggers may.
+    untracked: NameSet,
+    /// All other procedures, in lowercase. Empty while they are unknown.
+    tracked_procedures: BTreeSet<Vec<u8>>,
+    /// All functions, views and tables with triggers, regardless of their effects. `None` while
+    /// they are unknown.
+    implicitly_run: Option<NameSet>,
+}
+
+impl StoredPrograms {
+    pub fn new(
+        untracked: impl IntoIterator<Item = String>,
+        procedures: impl IntoIterator<Item = String>,
+        implicitly_run: impl IntoIterator<Item = String>,
+    ) -> Self {
+        let untracked: NameSet = untracked.into_iter().collect();
+        let tracked_procedures = procedures.into_iter().map(String::into_bytes);
+        let tracked_procedures =
+            tracked_procedures.filter(|name| is_unambiguous(name) && !untracked.may_contain(name));
+        let tracked_procedures = tracked_procedures
+            .map(|name| name.to_ascii_lowercase())
+            .collect();
+        Self {
+            untracked,
+            tracked_procedures,
+            implicitly_run: Some(implicitly_run.into_iter().collect()),
+        }
+    }
+
+    /// Accounts for a DDL statement that is about to define a stored program, whose effects are
+    /// still unknown.
+    pub fn add_pending_ddl(&mut self, text: &[u8]) {
+        // The new program may take the name of any known procedure.
+        self.tracked_procedures.clear();
+        for name in defined_names(text) {
+            self.untracked.add(name);
+            self.implicitly_run.iter_mut().for_each(|all| all.add(name));
+        }
+    }
+
+    pub(crate) fn has_untracked(&self) -> bool {
+        !self.untracked.is_empty()
+    }
+
+    /// Returns whether a statement may run a program with untracked effects. Called for every
+    /// statement.
+    pub(crate) fn may_run_untracked(&self, text: &[u8], escapes: bool) -> bool {
+        let is_match =
+            |token| unquoted_name(token).is_some_and(|name| self.untracked.may_contain(name));
+        self.has_untracked() && SqlTokenizer::new(text, escapes).any(is_match)
+    }
+
+    /// Returns whether a statement certainly runs no function, view or trigger. Procedures are not
+    /// checked.
+    pub(crate) fn none_run_by(&self, text: &[u8], escapes: bool) -> bool {
+        let all = self.implicitly_run.as_ref();
+        let is_match =
+            |all: &NameSet, token| unquoted_name(token).is_some_and(|name| all.may_contain(name));
+        all.is_some_and(|all| !SqlTokenizer::new(text, escapes).any(|token| is_match(all, token)))
+    }
+
+    /// Returns whether a `CALL` names a procedure whose state changes the server reports
+    /// completely. The arguments are not checked.
+    pub(crate) fn is_tracked_call(&self, text: &[u8], escapes: bool) -> bool {
+        let mut tokens = SqlTokenizer::new(text, escapes).skip(1);
+        let mut name = tokens.next();
+        if tokens.next() == Some(SqlToken::Symbol(b'.')) {
+            name = tokens.next();
+        }
+        let name = name.and_then(unquoted_name);
+        name.is_some_and(|name| self.tracked_procedures.contains(&name.to_ascii_lowercase()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn programs(untracked: &[&str], procedures: &[&str]) -> StoredPrograms {
+        let owned = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
+        let (untracked, procedures): (Vec<_>, Vec<_>) = (owned(untracked), owned(procedures));
+        StoredPrograms::new(untracked, procedures, [])
+    }
+
+    #[test]
+    fn finds_untracked_program_anywhere_in_statement() {
+        let catalog = programs(&["Take_Job", "queue"], &[]);
+        for text in [
+            "SELECT take_job('a')",
+            "DO app.`TAKE_JOB`('a')",
+            "INSERT INTO queue VALUES (1)",
+        ] {
+            assert!(catalog.may_run_untracked(text.as_bytes(), true), "{text}");
+        }
+        for text in [
+            "SELECT 'queue' FROM queues",
+            "INSERT INTO `größe` VALUES (1)",
+        ] {
+            assert!(!catalog.may_run_untracked(text.as_bytes(), true), "{text}");
+        }
+        let catalog = programs(&["größe"], &[]);
+        assert!(catalog.may_run_untracked(b"INSERT INTO gr\xf6\xdfe VALUES (1)", true));
+    }
+
+    #[test]
+    fn pending_program_is_untracked() {
+        let mut catalog = programs(&[], &["pay"]);
+        for text in [
+            "CREATE DEFINER=`a`@`%` FUNCTION `take`(n INT) RETURNS INT RETURN GET_LOCK(n, 0)",
+            "CREATE TRIGGER t BEFORE INSERT ON app.queue FOR EACH ROW SET NEW.a = 1",
+        ] {
+            catalog.add_pending_ddl(text.as_bytes());
+        }
+        assert!(!catalog.is_tracked_call(b"CALL pay(5)", true));
+        assert!(catalog.may_run_untracked(b"SELECT take(5)", true));
+        assert!(catalog.may_run_untracked(b"INSERT INTO queue VALUES (1)", true));
+        assert!(!catalog.may_run_untracked(b"SELECT a, n FROM t", true));
+    }
+
+    #[test]
+    fn only_known_procedure_is_tracked() {
+        let catalog = programs(&["both"], &["Pay", "both", "größe"]);
+        for text in ["CALL pay(5)", "call app . `Pay`()", "CALL pay"] {
+            assert!(catalog.is_tracked_call(text.as_bytes(), true), "{text}");
+        }
+        for text in [
+            "CALL both()",
+            "CALL other(pay)",
+            "CALL pay.other()",
+            "CALL größe()",
+            "CALL",
+        ] {
+            assert!(!catalog.is_tracked_call(text.as_bytes(), true), "{text}");
+        }
+    }
+
+    #[test]
+    fn excludes_programs_only_when_all_are_known() {
+        let mut catalog = StoredPrograms::new([], [], ["Audited".to_owned()]);
+        assert!(!catalog.none_run_by(b"INSERT INTO audited VALUES (1)", true));
+        assert!(catalog.none_run_by(b"INSERT INTO plain VALUES (1)", true));
+        assert!(!StoredPrograms::default().none_run_by(b"INSERT INTO plain VALUES (1)", true));
+        catalog.add_pending_ddl(b"CREATE TRIGGER t BEFORE INSERT ON plain FOR EACH ROW SET @a = 1");
+        assert!(!catalog.none_run_by(b"INSERT INTO plain VALUES (1)", true));
+    }
+}

@@ -1,0 +1,240 @@
+//! The traits through which the proxy and the gate reach the rest of the node. The `node` crate
+//! implements them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, ready};
+use quorate_binlog::TransactionEffects;
+use quorate_mysql_wire::ServerError;
+use quorate_net::{BoxIo, Endpoint, Net, TlsInterceptor};
+use quorate_types::{ClusterView, Epoch, Gtid, LogIndex, NodeId, SchemaChangeSpec, Secret};
+use tokio::sync::watch;
+
+use crate::{FreshReadSource, StoredPrograms};
+
+/// The object-safe subset of [`Net`] that the proxy and the gate need.
+pub trait StreamConnector: Send + Sync + 'static {
+    /// Opens a connection to the endpoint.
+    fn open_stream<'a>(&'a self, to: &'a Endpoint) -> BoxFuture<'a, std::io::Result<BoxIo>>;
+
+    /// Returns the time since the machine booted, which is the clock used for lease checks.
+    fn since_boot(&self) -> Duration;
+}
+
+impl<N: Net> StreamConnector for N {
+    fn open_stream<'a>(&'a self, to: &'a Endpoint) -> BoxFuture<'a, std::io::Result<BoxIo>> {
+        self.connect(to).boxed()
+    }
+
+    fn since_boot(&self) -> Duration {
+        self.boot_time()
+    }
+}
+
+/// Gives the proxy and the gate access to the cluster view, and to this node's role and lease.
+pub trait RoleWatch: Send + Sync + 'static {
+    /// Subscribes to this node's view of the cluster.
+    fn view(&self) -> watch::Receiver<Arc<ClusterView>>;
+
+    /// Subscribes to the epoch for which this node's gate was opened. The value becomes `None` when
+    /// the node closes the gate, but not when the lease merely expires.
+    fn opened_epoch(&self) -> watch::Receiver<Option<Epoch>>;
+
+    /// Subscribes to the epoch in which this node's gate currently serves reads and writes. The
+    /// value becomes `None` as soon as the lease expires or the node closes the gate.
+    fn serving_epoch(&self) -> watch::Receiver<Option<Epoch>>;
+
+    /// Returns whether this node is the primary of `epoch` and holds a valid lease at `now`, which
+    /// is the gate's own `Net::boot_time`.
+    ///
+    /// Must be cheap enough to call for every chunk. After it returns false, [`Self::serving_epoch`] no
+    /// longer reports the epoch.
+    fn may_serve(&self, epoch: Epoch, now: Duration) -> bool;
+
+    /// Returns whether this node's mysqld may serve read-only sessions: it is a healthy replica, is
+    /// a cluster member, has no errant transactions and has recently heard from the Raft leader.
+    fn may_serve_reads(&self) -> bool;
+
+    /// Subscribes to the version of this server's list of views whose rows depend on the server or
+    /// the session. The version changes before the server gets another such view.
+    fn local_views_version(&self) -> watch::Receiver<u64> {
+        watch::Sender::default().subscribe()
+    }
+
+    /// Subscribes to what this node knows about the stored programs on the servers.
+    fn stored_programs(&self) -> watch::Receiver<Arc<StoredPrograms>> {
+        watch::Sender::default().subscribe()
+    }
+
+    /// Returns the source that reads use to wait for up-to-date data, or `None` if the node cannot
+    /// provide one.
+    fn fresh_reads(&self) -> Option<Arc<dyn FreshReadSource>> {
+        None
+    }
+}
+
+/// Looks up in the Raft log the outcome of commits whose responses were lost.
+pub trait CommitOutcomes: Send + Sync + 'static {
+    /// Returns the index of the last Raft log entry that this node has applied.
+    fn applied_index(&self) -> LogIndex;
+
+    /// Returns the GTIDs of the accepted transactions that `connection` wrote on the primary of
+    /// `epoch`, in log order. Only entries after the index `after` are searched.
+    ///
+    /// Waits until the epoch has ended, so the list is final. Returns `None` if the list cannot be
+    /// determined.
+    fn accepted_gtids(
+        &self,
+        epoch: Epoch,
+        connection: u32,
+        after: LogIndex,
+    ) -> BoxFuture<'_, Option<Vec<Gtid>>>;
+
+    /// Waits until the transaction with this GTID is accepted, which may never happen.
+    fn wait_until_accepted(&self, _gtid: Gtid) -> BoxFuture<'_, ()> {
+        std::future::pending().boxed()
+    }
+
+    /// Returns the effects of an accepted transaction, searching the entries after the index
+    /// `after`. Returns `None` if they cannot be determined from the log.
+    fn effects(&self, _gtid: Gtid, _after: LogIndex) -> BoxFuture<'_, Option<TransactionEffects>> {
+        ready(None).boxed()
+    }
+}
+
+/// Runs a client's `ALTER TABLE` as an online schema change on the primary's node.
+pub trait OnlineSchemaChanges: Send + Sync + 'static {
+    /// Returns the names of the session variables that affect the meaning of an `ALTER TABLE`.
+    fn relevant_settings(&self) -> &'static [&'static str];
+
+    /// Returns a unique ID for a new schema change.
+    fn new_ticket(&self) -> String;
+
+    /// Asks the primary's node to execute one step of a schema change.
+    ///
+    /// Takes at most about a second, except for [`AlterStep::DryRun`] and [`AlterStep::Start`].
+    /// Returns `None` if no primary responded, in which case the step may still have been executed.
+    /// Every step can be retried, even on a new primary, and a ticket starts at most one change.
+    fn run_step<'a>(
+        &'a self,
+        step: AlterStep,
+        ticket: &'a str,
+        alteration: &'a SchemaChangeSpec,
+    ) -> BoxFuture<'a, Option<AlterStepResult>>;
+}
+
+/// The steps of an online schema change, in execution order.
+///
+/// The node alters the table with its own account, so the proxy checks the client's privileges
+/// after the first step.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AlterStep {
+    /// Checks whether the table is large enough to need an online schema change.
+    CheckSize,
+    /// Checks whether the change has to touch the table's rows.
+    DryRun,
+    /// Starts the online schema change.
+    Start,
+    /// Waits briefly for the change to finish.
+    Wait,
+    /// Cancels the change.
+    Stop,
+}
+
+/// The response of the primary's node to an [`AlterStep`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum AlterStepResult {
+    /// No online schema change is made: the statement goes to the server unchanged.
+    PassThrough,
+    /// The step succeeded, and the next one may follow.
+    NextStep,
+    /// Another schema change has to finish first.
+    RetryLater,
+    /// The change is running under this ticket. If an earlier client requested the same change, the
+    /// ticket is that client's.
+    Running(String),
+    /// The change completed successfully.
+    Completed,
+    /// The change failed, and the table is unchanged.
+    Failed(ServerError),
+    /// The primary does not know a change with this ticket.
+    UnknownTicket,
+}
+
+/// Checks client credentials against a server without attempting a login.
+pub trait AccountVerifier: Send + Sync + 'static {
+    /// Checks whether the node's mysqld would accept this user and password through its gate, as of
+    /// some time after the call.
+    ///
+    /// The proxy must call this before it logs in on behalf of a client, because a server may lock
+    /// an account after failed logins.
+    fn verify_login<'a>(
+        &'a self,
+        node: NodeId,
+        user: &'a str,
+        password: &'a Secret,
+    ) -> BoxFuture<'a, Result<(), LoginCheckError>>;
+
+    /// Returns whether the server of a node is known not to have died. Call it as soon as a session there is lost: a
+    /// server that has been restarted since cannot be distinguished from one that kept running.
+    fn server_survived(&self, _node: NodeId) -> BoxFuture<'_, bool> {
+        ready(false).boxed()
+    }
+}
+
+/// The reason why the proxy must not attempt a login on behalf of a client.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum LoginCheckError {
+    /// The server would reject the login.
+    Refused(String),
+    /// The credentials could not be checked. A later attempt may succeed.
+    Inconclusive(String),
+}
+
+/// Inspects and controls the client sessions of this node's mysqld. Sessions are identified by the
+/// connection ID in the server's greeting.
+pub trait MysqldSessionControl: Send + Sync + 'static {
+    /// Kills the statement that the session is executing, if any, and retries until the server has
+    /// received the request.
+    ///
+    /// The statement is rolled back, unless it is a commit that is already in the binlog or about
+    /// to be written to it. The session itself is not killed, so when its connection closes, all of
+    /// its work has finished.
+    fn stop_statement(&self, id: u32) -> BoxFuture<'_, ()>;
+
+    /// Kills the running statements of all application sessions, like [`Self::stop_statement`].
+    fn stop_all_statements(&self) -> BoxFuture<'_, ()> {
+        ready(()).boxed()
+    }
+
+    /// Returns whether the session has an open transaction that is not being rolled back. Never
+    /// returns false without a response from the server.
+    fn may_commit(&self, id: u32) -> BoxFuture<'_, bool>;
+
+    /// Returns whether the server has stored routines of this kind. Also returns true if the server
+    /// does not respond.
+    fn has_writing_routines(&self, kind: WritingRoutineKind) -> BoxFuture<'_, bool>;
+
+    /// Checks that the server accepts application connections. The error gives the reason why it
+    /// does not, such as `offline_mode` or too many connections.
+    fn check_accepts_clients(&self) -> BoxFuture<'_, Result<(), String>> {
+        ready(Ok(())).boxed()
+    }
+
+    /// Loads mysqld's certificate and key, so that the gate can terminate TLS in mysqld's place.
+    ///
+    /// # Errors
+    /// Fails if mysqld has no certificate, or if it cannot be read.
+    fn load_server_tls(&self) -> std::io::Result<TlsInterceptor>;
+}
+
+/// The kinds of stored routines that could write even though the caller's session is read-only.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WritingRoutineKind {
+    /// Procedures that start a read-write transaction.
+    Procedures,
+    /// Functions that write, which succeeds if the calling statement is allowed to write.
+    Functions,
+}

@@ -1,0 +1,98 @@
+//! Detects which protocol a port speaks after a gRPC connection to it failed, so that the error can
+//! suggest the right flag or port.
+
+use std::time::Duration;
+
+use quorate_net::{BoxIo, ClusterTls};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::timeout;
+
+/// The probe request. Every server that we recognize either replies to it immediately or sends a
+/// greeting first.
+const PROBE_REQUEST: &[u8] = b"GET / HTTP/1.1\r\nHost: quorate\r\nConnection: close\r\n\r\n";
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The protocol that a port speaks, detected from the first bytes that it sends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum PortProtocol {
+    Tls,
+    Http,
+    MySql,
+    /// HTTP/2, as spoken by a node's gRPC services.
+    Grpc,
+}
+
+impl PortProtocol {
+    fn detect(first_bytes: &[u8]) -> Option<Self> {
+        match first_bytes {
+            // A TLS alert record of any version.
+            [0x15, 3, ..] => Some(Self::Tls),
+            [b'H', b'T', b'T', b'P', b'/', ..] => Some(Self::Http),
+            // The first MySQL packet of a connection: a handshake or an error.
+            [_, _, 0, 0, 10 | 0xff, ..] => Some(Self::MySql),
+            // An HTTP/2 SETTINGS or GOAWAY frame.
+            [0, _, _, 4 | 7, ..] => Some(Self::Grpc),
+            _ => None,
+        }
+    }
+}
+
+/// Probes the server at the other end of `io` and returns the likely cause of the failure with its
+/// remedy, or `None` if it cannot be determined. `tls` holds the certificates that the failed
+/// connection used.
+pub(crate) async fn diagnose_port(
+    mut io: BoxIo,
+    host: &str,
+    tls: Option<&ClusterTls>,
+) -> Option<&'static str> {
+    if let Some(tls) = tls {
+        io = match timeout(PROBE_TIMEOUT, tls.connect(io, host)).await.ok()? {
+            Ok(io) => io,
+            Err(error) if error.to_string().contains("InvalidContentType") => {
+                return Some("the port does not use TLS: omit --certs");
+            }
+            Err(_) => return None,
+        };
+    }
+    let probe = async {
+        let mut first_bytes = [0; 5];
+        io.write_all(PROBE_REQUEST).await.ok()?;
+        io.flush().await.ok()?;
+        io.read_exact(&mut first_bytes).await.ok()?;
+        PortProtocol::detect(&first_bytes)
+    };
+    Some(match timeout(PROBE_TIMEOUT, probe).await.ok()?? {
+        PortProtocol::Tls => {
+            "the port requires a TLS client certificate: pass --certs DIR, with a directory \
+             created by `quorate certs`"
+        }
+        PortProtocol::Http => "this is an HTTP port: use the port configured as listen.grpc",
+        PortProtocol::MySql => {
+            "this is a port for MySQL clients: use the port configured as listen.grpc"
+        }
+        PortProtocol::Grpc => return None,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::PortProtocol;
+
+    #[test]
+    fn detects_protocol_from_first_bytes() {
+        for (first_bytes, expected) in [
+            (b"\x15\x03\x03\x00\x02", Some(PortProtocol::Tls)),
+            (b"HTTP/", Some(PortProtocol::Http)),
+            (b"\x4a\x00\x00\x00\x0a", Some(PortProtocol::MySql)),
+            (b"\x20\x00\x00\x00\xff", Some(PortProtocol::MySql)),
+            (b"\x00\x00\x18\x04\x00", Some(PortProtocol::Grpc)),
+            (b"SSH-2", None),
+        ] {
+            assert_eq!(
+                PortProtocol::detect(first_bytes),
+                expected,
+                "{first_bytes:?}"
+            );
+        }
+    }
+}

@@ -1,0 +1,168 @@
+//! The temporary mysqld into which `quorate follow copy` loads the data for a new cluster's first
+//! node. Only this process can connect to it.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, ensure};
+use quorate_mysql_wire::ConnectOptions;
+use quorate_mysqld::{
+    AdminSession, FileLock, Host, LocalHost, LocalHostOptions, ServerProcess, Signal,
+    default_cache, ensure_stopped, find_or_fetch, isolated_settings, open_first_session,
+    prepare_seed_with, replace_file, sync_dir, wait_until_free,
+};
+use quorate_net::{Endpoint, TokioNet};
+use quorate_node::INITIAL_SOURCE_FILE;
+use quorate_node::config::Config;
+use quorate_types::{ClusterWriter, SourceLogin};
+use quorate_wire::{encode_message, writer_to_wire};
+
+use crate::files::access;
+use crate::machine::parts;
+
+/// Extra mysqld options for the load. An interrupted copy is discarded, so the data does not have
+/// to survive a crash.
+const BULK_LOAD_OPTIONS: [&str; 5] = [
+    "event-scheduler=OFF",
+    "max-allowed-packet=1G",
+    "innodb-doublewrite=OFF",
+    "super-read-only=OFF",
+    "read-only=OFF",
+];
+
+/// A temporary mysqld whose data directory becomes the node's once the initial copy is complete.
+pub(super) struct TempServer {
+    host: LocalHost,
+    work_dir: PathBuf,
+    final_datadir: PathBuf,
+    pub(super) socket: Endpoint,
+    settings: quorate_mysqld::MysqldSettings,
+    _lock: FileLock,
+}
+
+/// Returns the options for logging in as `root` of a newly initialized server.
+pub(super) fn root_login() -> ConnectOptions {
+    ConnectOptions {
+        user: "root".to_owned(),
+        secure_transport: true,
+        ..ConnectOptions::default()
+    }
+}
+
+impl TempServer {
+    /// Prepares a temporary server with the same mysqld binary and options as the node's server.
+    pub(super) async fn new(config: &Config) -> anyhow::Result<Self> {
+        ensure!(
+            !config.witness,
+            "a witness has no MySQL server; pass the config file of another node"
+        );
+        let final_datadir = config.mysql_dir();
+        ensure_dirs_empty(config)?;
+        access::create_private_dir(&config.dir)?;
+        access::restrict_dir(&config.dir)?;
+        let lock = FileLock::try_acquire(&config.dir.join("first-copy.lock"))?;
+        let lock =
+            lock.context("another initial copy is already running in the node's directory")?;
+        let find_options = parts::find_options(config);
+        let installation = find_or_fetch(&find_options, &|message| eprintln!("{message}")).await?;
+        let work_dir = parts::initial_copy_dir(config);
+        let mut settings = parts::settings(config)?;
+        let seed = prepare_seed_with(
+            &installation,
+            &default_cache(),
+            &settings.options_fixed_at_init(),
+        )
+        .await?;
+        settings.socket = config.dir.join("mysqld.sock");
+        let mut settings = isolated_settings(&settings);
+        settings.extra.extend(BULK_LOAD_OPTIONS.map(str::to_owned));
+        let host = LocalHost::new(LocalHostOptions {
+            installation,
+            seed,
+            launcher: std::env::current_exe().context("failed to locate the quorate binary")?,
+            datadir: work_dir.join("mysql"),
+            discarded_dir: work_dir.join("cut"),
+            log_file: config.dir.join("first-copy.log"),
+            pid_file: work_dir.join("mysqld.pid"),
+            service_manager: None,
+        });
+        Ok(Self {
+            host,
+            work_dir,
+            final_datadir,
+            socket: Endpoint::Unix(settings.socket.clone()),
+            settings,
+            _lock: lock,
+        })
+    }
+
+    /// Starts the server on a new data directory, after removing anything that an earlier copy left
+    /// behind.
+    pub(super) async fn start(&self) -> anyhow::Result<(ServerProcess, AdminSession)> {
+        self.remove().await?;
+        access::create_private_dir(&self.work_dir)?;
+        self.host.create_datadir().await?;
+        let process = self.host.start(&self.settings).await?;
+        let session =
+            open_first_session(&self.host, &process, &TokioNet, &self.socket, &root_login()).await;
+        let mut session = session.context("failed to start the temporary server for the copy")?;
+        let disable_sql = "ALTER INSTANCE DISABLE INNODB REDO_LOG";
+        session.run("disable the redo log", disable_sql).await?;
+        Ok((process, session))
+    }
+
+    /// Shuts the server down cleanly, records `source` in the data directory, and moves that
+    /// directory into place for the node.
+    pub(super) async fn finish(
+        &self,
+        (process, mut session): (ServerProcess, AdminSession),
+        source: &SourceLogin,
+    ) -> anyhow::Result<()> {
+        let enable_sql = "ALTER INSTANCE ENABLE INNODB REDO_LOG";
+        session.run("enable the redo log", enable_sql).await?;
+        drop(session);
+        self.host.signal(&process, Signal::Terminate)?;
+        self.host.wait_for_exit(&process).await;
+        wait_until_free(&self.host).await?;
+        let following = writer_to_wire(&ClusterWriter::Source(Box::new(source.clone())));
+        let following =
+            encode_message(&following.expect("only `Writer::Clients` has no wire message"));
+        let temp_datadir = self.host.datadir();
+        replace_file(temp_datadir, INITIAL_SOURCE_FILE, "source.new", &following)?;
+        let moved = std::fs::rename(temp_datadir, &self.final_datadir);
+        moved.with_context(|| {
+            format!(
+                "failed to move the copied data to {}",
+                self.final_datadir.display()
+            )
+        })?;
+        Ok(sync_dir(
+            self.final_datadir.parent().unwrap_or(&self.final_datadir),
+        )?)
+    }
+
+    /// Stops the temporary server, even one that an earlier process started, and removes the
+    /// working directory.
+    pub(super) async fn remove(&self) -> anyhow::Result<()> {
+        if self.host.datadir_exists() {
+            ensure_stopped(&self.host).await?;
+        }
+        if self.work_dir.exists() {
+            std::fs::remove_dir_all(&self.work_dir)?;
+        }
+        Ok(())
+    }
+}
+
+fn ensure_dirs_empty(config: &Config) -> anyhow::Result<()> {
+    let is_used = |dir: &Path| dir.read_dir().is_ok_and(|mut files| files.next().is_some());
+    for dir in [config.mysql_dir(), config.raft_dir()] {
+        ensure!(
+            !is_used(&dir),
+            "{} is not empty, but an initial copy always starts a new cluster. Stop all nodes and \
+             move the contents of their directories ({}) elsewhere",
+            dir.display(),
+            config.dir.display()
+        );
+    }
+    Ok(())
+}

@@ -1,0 +1,56 @@
+//! Generates the files for the machines that are not nodes: the backup host and the Prometheus
+//! host.
+
+use std::fmt::Write;
+
+use crate::files::ca::{CertificateAuthority, GeneratedFile};
+use crate::files::hosts::PlannedNode;
+
+/// Name of the environment file that the package's backup units read.
+pub(super) const BACKUP_FILE: &str = "backup.env";
+const ALERTS: &str = include_str!("../../../../docs/use/monitoring/alerts.yml");
+
+/// Returns the files for `/etc/quorate` on the backup host.
+pub(super) fn backup_files(
+    authority: &CertificateAuthority,
+    machines: &[PlannedNode],
+) -> anyhow::Result<Vec<GeneratedFile>> {
+    let servers = machines.iter().filter(|machine| !machine.witness);
+    let text = format!(
+        "# Settings for quorate-archive.service and quorate-backup.service, on a machine that is not a node.\n\
+         NODES={}\n\
+         # Directory for the backups and the archive. It is created if it does not exist.\n\
+         FOLDER=/var/backups/quorate\n\
+         # Retention: a point-in-time recovery window (14d), a number of backups (7), or all.\n\
+         KEEP=14d\n",
+        addresses_with_port(servers, 7013).join(",")
+    );
+    let mut files = vec![(BACKUP_FILE.to_owned(), text, 0o644)];
+    files.extend(authority.issue_admin("backup")?);
+    Ok(files)
+}
+
+/// Returns the files for `/etc/prometheus` on the Prometheus host.
+pub(super) fn prometheus_files(machines: &[PlannedNode]) -> Vec<GeneratedFile> {
+    let mut text = "# Install the other files of this directory next to this one, owned by the Prometheus user.\n\
+         rule_files: [alerts.yml]\nscrape_configs:\n  - job_name: quorate\n    scheme: https\n    \
+         tls_config: { ca_file: ca.pem, cert_file: monitoring.pem, key_file: monitoring-key.pem }\n    \
+         static_configs:\n      - targets:\n"
+        .to_owned();
+    for target in addresses_with_port(machines.iter(), 7014) {
+        let _ = writeln!(text, "          - \"{target}\"");
+    }
+    vec![
+        ("prometheus.yml".to_owned(), text, 0o644),
+        ("alerts.yml".to_owned(), ALERTS.to_owned(), 0o644),
+    ]
+}
+
+fn addresses_with_port<'a>(
+    machines: impl Iterator<Item = &'a PlannedNode>,
+    port: u16,
+) -> Vec<String> {
+    machines
+        .map(|machine| format!("{}:{port}", machine.host.bracketed()))
+        .collect()
+}

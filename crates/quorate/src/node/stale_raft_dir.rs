@@ -1,0 +1,91 @@
+//! Handles a Raft directory that was restored from an older copy: moves it aside and restarts the
+//! node with an empty one.
+
+use std::ffi::OsString;
+use std::fs;
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::Context;
+use quorate_mysqld::sync_dir;
+
+/// Re-executes this binary, so that no in-memory Raft state from the stale directory survives.
+/// Returns only on failure, with the error.
+pub(crate) fn reexec() -> anyhow::Error {
+    let binary = match std::env::current_exe() {
+        Ok(binary) => binary,
+        Err(error) => {
+            return anyhow::Error::new(error).context("failed to locate the quorate binary");
+        }
+    };
+    let arguments = restart_arguments(std::env::args_os().skip(1));
+    let error = Command::new(binary).args(arguments).exec();
+    anyhow::Error::new(error).context("failed to restart the node process")
+}
+
+/// Returns the arguments for the restart. `--bootstrap` is removed, because the node must rejoin
+/// its cluster.
+fn restart_arguments(arguments: impl Iterator<Item = OsString>) -> Vec<OsString> {
+    arguments
+        .filter(|argument| argument != "--bootstrap")
+        .collect()
+}
+
+/// Replaces a stale Raft directory with an empty one. The stale directory is kept with the
+/// extension `.old`, replacing any earlier one. A crash leaves either the stale directory or none,
+/// which is equivalent to an empty one.
+pub(crate) fn move_aside(raft_dir: &Path) -> anyhow::Result<()> {
+    // The path may be a symlink to another disk.
+    let raft_dir = fs::canonicalize(raft_dir)
+        .with_context(|| format!("failed to resolve {}", raft_dir.display()))?;
+    let old_dir = raft_dir.with_extension("old");
+    if old_dir.exists() {
+        fs::remove_dir_all(&old_dir)
+            .with_context(|| format!("failed to remove {}", old_dir.display()))?;
+    }
+    fs::rename(&raft_dir, &old_dir).with_context(|| {
+        format!(
+            "failed to move the stale Raft directory aside (empty {} manually, then start the node)",
+            raft_dir.display()
+        )
+    })?;
+    fs::create_dir(&raft_dir)
+        .with_context(|| format!("failed to create directory {}", raft_dir.display()))?;
+    if let Some(parent) = raft_dir.parent() {
+        sync_dir(parent)?;
+    }
+    tracing::warn!(
+        moved_to = %old_dir.display(),
+        "Raft directory was restored from an older copy; moved it aside (it can be deleted) and \
+         restarting to rejoin the cluster"
+    );
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn moves_symlinked_raft_dir_aside() {
+        let home = tempfile::tempdir().unwrap();
+        let (raft_dir, link) = (home.path().join("disk/raft"), home.path().join("raft"));
+        fs::create_dir_all(&raft_dir).unwrap();
+        std::os::unix::fs::symlink(&raft_dir, &link).unwrap();
+        for content in ["first", "second"] {
+            fs::write(link.join("db"), content).unwrap();
+            move_aside(&link).unwrap();
+            let old_dir = home.path().join("disk/raft.old/db");
+            assert_eq!(fs::read_to_string(old_dir).unwrap(), content);
+            assert_eq!(fs::read_dir(&link).unwrap().count(), 0);
+        }
+    }
+
+    #[test]
+    fn restart_drops_bootstrap_flag() {
+        let arguments = ["node", "--bootstrap", "--config", "a.toml"].map(OsString::from);
+        let expected = ["node", "--config", "a.toml"].map(OsString::from);
+        assert_eq!(restart_arguments(arguments.into_iter()), expected);
+    }
+}

@@ -1,0 +1,231 @@
+//! Presents archive files as a `CommittedLog`, so that a feed can serve them and the restored
+//! mysqld can replicate them like any replica.
+
+use std::fs::File;
+use std::os::unix::fs::FileExt as _;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+
+use bytes::Bytes;
+use quorate_replication::CommittedLog;
+use quorate_types::{
+    AcceptedEntry, AcceptedTransaction, BarrierError, BinlogSource, Epoch, GtidSet, LeaderId,
+    LogId, LogIndex, LogReadError, NodeId, ReadBatch, Term, Transaction, UnreadFragments,
+    error_chain,
+};
+use tokio::sync::watch;
+
+use super::plan::PlannedFile;
+use crate::store::archive::current_path;
+use crate::store::scan::{TransactionSpan, read_format_description, scan_past_corruption};
+
+/// Number of low bits of a `LogIndex` that hold the byte offset. The high bits hold the file
+/// number, starting at 1.
+const OFFSET_BITS: u32 = 40;
+/// Chunk size for reading a large transaction.
+const CHUNK_BYTES: usize = 1 << 20;
+
+/// A `CommittedLog` over the planned ranges of the archive files. It serves nothing after the
+/// restore target.
+#[derive(Clone)]
+pub(crate) struct ArchiveLog {
+    files: Arc<Vec<PlannedFile>>,
+    accepted: Arc<GtidSet>,
+    applied: Arc<watch::Sender<LogIndex>>,
+    current: Arc<Mutex<Option<Arc<ReplayFile>>>>,
+    /// The first read error. The restore checks it, because the replica would otherwise retry
+    /// forever.
+    failure: Arc<OnceLock<String>>,
+}
+
+/// The archive file that is currently being read, with the positions of its planned transactions.
+struct ReplayFile {
+    number: u64,
+    file: File,
+    source: BinlogSource,
+    spans: Vec<TransactionSpan>,
+}
+
+impl PlannedFile {
+    /// Opens the file and locates the transactions within the planned byte range.
+    fn open_and_scan(&self) -> std::io::Result<(File, Vec<TransactionSpan>)> {
+        let path = current_path(&self.path);
+        let mut spans = Vec::new();
+        let scan = scan_past_corruption(&path, |span| {
+            if span.start >= self.start && span.end <= self.end {
+                spans.push(*span);
+            }
+        });
+        scan.map_err(std::io::Error::other)?;
+        Ok((File::open(&path)?, spans))
+    }
+}
+
+fn encode_index(number: u64, offset: u64) -> LogIndex {
+    LogIndex(number << OFFSET_BITS | offset)
+}
+
+fn decode_index(index: LogIndex) -> (u64, u64) {
+    (index.0 >> OFFSET_BITS, index.0 & ((1 << OFFSET_BITS) - 1))
+}
+
+impl ArchiveLog {
+    pub(crate) fn new(files: Vec<PlannedFile>, accepted: GtidSet) -> Self {
+        let last = files.last().map_or(0, |file| file.end);
+        // The log ends at the last planned byte, so a transaction that starts after it is not
+        // served.
+        let end = encode_index(files.len() as u64, last.saturating_sub(1));
+        Self {
+            files: Arc::new(files),
+            accepted: Arc::new(accepted),
+            applied: Arc::new(watch::Sender::new(end)),
+            current: Arc::default(),
+            failure: Arc::default(),
+        }
+    }
+
+    /// Returns the first error that occurred while reading the archive, if any.
+    pub(crate) fn failure(&self) -> Option<&str> {
+        self.failure.get().map(String::as_str)
+    }
+
+    fn record_failure<T>(&self, read: std::io::Result<T>) -> Result<T, LogReadError> {
+        read.map_err(|error| {
+            let _ = self.failure.set(error_chain(&error));
+            error.into()
+        })
+    }
+
+    /// Opens the planned file `number` (starting at 1), or returns `None` past the last file.
+    fn open(&self, number: u64) -> std::io::Result<Option<Arc<ReplayFile>>> {
+        let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(open) = current.as_ref().filter(|open| open.number == number) {
+            return Ok(Some(open.clone()));
+        }
+        let at = usize::try_from(number)
+            .ok()
+            .and_then(|number| number.checked_sub(1));
+        let Some(planned) = at.and_then(|at| self.files.get(at)) else {
+            return Ok(None);
+        };
+        // Retry once, because the archiver may be renaming the `.open` file right now.
+        let (file, spans) = planned
+            .open_and_scan()
+            .or_else(|_| planned.open_and_scan())?;
+        let open = Arc::new(ReplayFile {
+            number,
+            source: BinlogSource {
+                file: format!("archive.{number:06}").into(),
+                format: read_format_description(&file).map_err(std::io::Error::other)?,
+            },
+            file,
+            spans,
+        });
+        *current = Some(open.clone());
+        Ok(Some(open))
+    }
+
+    fn read_batch(&self, from: LogIndex, bytes_max: usize) -> std::io::Result<ReadBatch> {
+        let (number, offset) = decode_index(from);
+        let number = number.max(1);
+        let Some(open) = self.open(number)? else {
+            return Ok(ReadBatch {
+                entries: Vec::new(),
+                next: from,
+            });
+        };
+        let mut batch = ReadBatch::default();
+        let mut bytes = 0;
+        let first = open.spans.partition_point(|span| span.start < offset);
+        for span in &open.spans[first..] {
+            if bytes > 0 && bytes >= bytes_max {
+                batch.next = encode_index(number, span.start);
+                return Ok(batch);
+            }
+            let entry = open.entry(span, bytes_max)?;
+            bytes += entry.bytes();
+            batch.entries.push(entry);
+        }
+        batch.next = encode_index(number + 1, 0);
+        Ok(batch)
+    }
+}
+
+impl ReplayFile {
+    fn epoch(&self) -> Epoch {
+        let leader = LeaderId {
+            term: Term(1),
+            node: NodeId(0),
+        };
+        // The logical clocks of transactions restart in each file, so each file is presented as its
+        // own epoch.
+        let index = LogIndex(self.number);
+        Epoch(LogId { leader, index })
+    }
+
+    fn entry(&self, span: &TransactionSpan, bytes_max: usize) -> std::io::Result<AcceptedEntry> {
+        let TransactionSpan {
+            gtid, start, end, ..
+        } = *span;
+        let at = encode_index(self.number, start);
+        let len = usize::try_from(end - start).unwrap_or(usize::MAX);
+        let transaction = if len > bytes_max {
+            let last = encode_index(self.number, end - 1);
+            AcceptedTransaction::Fragmented(UnreadFragments::new(gtid, self.epoch(), at..=last))
+        } else {
+            AcceptedTransaction::Complete(Transaction {
+                gtid,
+                checksum: 0,
+                events: self.read_bytes(start, len)?,
+            })
+        };
+        Ok(AcceptedEntry {
+            index: at,
+            epoch: self.epoch(),
+            source: self.source.clone(),
+            transactions: vec![transaction],
+        })
+    }
+
+    fn read_bytes(&self, start: u64, len: usize) -> std::io::Result<Bytes> {
+        let mut bytes = vec![0; len];
+        self.file.read_exact_at(&mut bytes, start)?;
+        Ok(bytes.into())
+    }
+}
+
+impl CommittedLog for ArchiveLog {
+    fn applied(&self) -> watch::Receiver<LogIndex> {
+        self.applied.subscribe()
+    }
+
+    fn accepted(&self) -> Arc<GtidSet> {
+        self.accepted.clone()
+    }
+
+    async fn barrier(&self) -> Result<(), BarrierError> {
+        Ok(())
+    }
+
+    async fn seek(&self, _: &GtidSet) -> Result<LogIndex, LogReadError> {
+        Ok(encode_index(1, 0))
+    }
+
+    async fn read(&self, from: LogIndex, bytes_max: usize) -> Result<ReadBatch, LogReadError> {
+        self.record_failure(self.read_batch(from, bytes_max))
+    }
+
+    async fn read_fragments(
+        &self,
+        unread: &mut UnreadFragments,
+    ) -> Result<Vec<Bytes>, LogReadError> {
+        let (number, start) = decode_index(unread.next);
+        let (_, last) = decode_index(unread.last);
+        let Some(open) = self.record_failure(self.open(number))? else {
+            return Ok(Vec::new());
+        };
+        let remaining = usize::try_from(last + 1 - start).unwrap_or(usize::MAX);
+        let part = self.record_failure(open.read_bytes(start, remaining.min(CHUNK_BYTES)))?;
+        unread.next = encode_index(number, start + part.len() as u64);
+        Ok(vec![part])
+    }
+}

@@ -1,0 +1,122 @@
+//! Computes the restorable time ranges from manifests, the archive catalog and file sizes, without
+//! verifying checksums.
+
+use std::path::PathBuf;
+
+use chrono::{DateTime, SubsecRound, TimeDelta, Utc};
+
+use super::{ArchiveChain, RestoreSources, TIME_RESOLUTION};
+use crate::output::time::{format_time, format_time_exact};
+use crate::store::StoredBackup;
+use crate::store::archive::ArchivedFile;
+
+impl RestoreSources {
+    /// Returns a sentence that describes the restorable time ranges.
+    pub(crate) fn describe_ranges(&self) -> anyhow::Result<String> {
+        let mut ranges = Vec::<(DateTime<Utc>, DateTime<Utc>)>::new();
+        for (number, backup) in self.backups.iter().enumerate() {
+            let from = backup.manifest.ended;
+            let next = self.backups.get(number + 1);
+            let Some(end) = self.restorable_until(backup)? else {
+                continue;
+            };
+            // Later times are restored from the next backup. A backup's own end time needs no
+            // archive.
+            let to = next.map_or(end, |next| end.min(next.manifest.ended - TIME_RESOLUTION));
+            let to = to.max(from);
+            match ranges
+                .last_mut()
+                .filter(|(_, last)| *last >= from - TIME_RESOLUTION)
+            {
+                Some((_, last)) => *last = to.max(*last),
+                None => ranges.push((from, to)),
+            }
+        }
+        let (mut intervals, mut backup_times) = (Vec::new(), Vec::new());
+        for (from, to) in ranges {
+            // Times are shown in whole seconds, so round the start up to keep it restorable.
+            let second = (from + TimeDelta::seconds(1) - TIME_RESOLUTION).trunc_subsecs(0);
+            match second <= to && from < to {
+                true => intervals.push(format!(
+                    "from {} to {}",
+                    format_time(second),
+                    format_time(to)
+                )),
+                false => backup_times.push(format!("\"{}\"", format_time_exact(from))),
+            }
+        }
+        let gap_note = match intervals.len() + backup_times.len() {
+            0 | 1 => "",
+            _ => "; the transactions in between are missing",
+        };
+        let (intervals, backup_times) = (intervals.join(", and "), backup_times.join(" or "));
+        Ok(match (intervals.is_empty(), backup_times.is_empty()) {
+            (true, true) => "Nothing can be restored: no backup is intact".to_owned(),
+            (true, false) => {
+                format!(
+                    "Only the state of a backup can be restored, with `--at` {backup_times}{gap_note}"
+                )
+            }
+            (false, true) => format!("Point-in-time recovery is possible {intervals}{gap_note}"),
+            (false, false) => format!(
+                "Point-in-time recovery is possible {intervals}, and a backup alone can be restored with \
+                 `--at` {backup_times}{gap_note}"
+            ),
+        })
+    }
+
+    /// Returns the latest time that can be restored from `backup` and the archive, or `None` if
+    /// there is none because files are missing or truncated.
+    fn restorable_until(&self, backup: &StoredBackup) -> anyhow::Result<Option<DateTime<Utc>>> {
+        if backup.first_missing_file().is_some() {
+            return Ok(None);
+        }
+        let chain =
+            ArchiveChain::starting_after(&backup.manifest.guaranteed_gtids()?, &self.catalog)?;
+        let mut from_first_missing = chain
+            .files
+            .iter()
+            .skip_while(|file| self.is_present(file))
+            .peekable();
+        let end = chain
+            .end_time(self.complete_until)
+            .or(Some(backup.manifest.ended));
+        if from_first_missing.peek().is_none() {
+            return Ok(end);
+        }
+        // A restore needs every file up to the last one that has a transaction at or before the
+        // target time.
+        let first = from_first_missing
+            .map(|file| file.earliest(&self.archive))
+            .min();
+        let before = first.map(|first| first - TIME_RESOLUTION);
+        Ok(end.min(before))
+    }
+
+    /// Returns the missing or truncated files: the first one of each backup, and all archive files
+    /// needed after a backup.
+    pub(crate) fn missing_files(&self) -> anyhow::Result<Vec<PathBuf>> {
+        let mut missing: Vec<_> = self
+            .backups
+            .iter()
+            .filter_map(StoredBackup::first_missing_file)
+            .collect();
+        for backup in &self.backups {
+            let chain =
+                ArchiveChain::starting_after(&backup.manifest.guaranteed_gtids()?, &self.catalog)?;
+            let files = chain
+                .files
+                .into_iter()
+                .filter(|file| !self.is_present(file));
+            missing.extend(files.map(|file| file.path(&self.archive)));
+        }
+        missing.sort();
+        missing.dedup();
+        Ok(missing)
+    }
+
+    fn is_present(&self, file: &ArchivedFile) -> bool {
+        let metadata = file.path(&self.archive).metadata();
+        metadata.is_ok_and(|metadata| metadata.len() >= file.bytes)
+    }
+}

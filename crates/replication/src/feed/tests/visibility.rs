@@ -1,0 +1,262 @@
+//! Tests that SQL queries at the feed's address see every transaction that the feed has published.
+
+use std::time::Duration;
+
+use quorate_mysql_wire::{ChecksumRequest, QueryError};
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout};
+
+use super::consumer::{DumpItem, TestConsumer};
+use super::*;
+
+const SHORT_WAIT: Duration = Duration::from_secs(1);
+/// A duration that exceeds all of the feed's timeouts for the local mysqld.
+const LONG_WAIT: Duration = Duration::from_secs(60);
+
+/// Starts a feed on an empty log, with a fake local mysqld that has executed the GTIDs in `executed`.
+fn start_feed(executed: &str) -> (FakeLog, FakeServer, TestFeed) {
+    let log = FakeLog::new();
+    let server = FakeServer::new(executed);
+    let local_server = Arc::new(server.clone());
+    let feed = TestFeed::start_with(&log, |feed| {
+        feed.with_server(local_server, special_consumers(&watch::Sender::default()))
+    });
+    (log, server, feed)
+}
+
+/// Builds the special consumer accounts. Transaction 3 is withheld from the local mysqld while
+/// `paused` is true.
+fn special_consumers(paused: &watch::Sender<bool>) -> SpecialConsumers {
+    let paused = paused.subscribe();
+    SpecialConsumers {
+        server_user: LOCAL_SERVER,
+        export_user: EXPORT,
+        follower: (FOLLOWER, Arc::new(|| vec![gtid(1).source.uuid])),
+        before_transaction: Arc::new(move |next, sent, _| {
+            let mut paused = paused.clone();
+            let wait = async move { drop(paused.wait_for(|paused| !paused).await) };
+            (next == gtid(3) && *sent == set("1-2")).then(|| Box::pin(wait) as _)
+        }),
+    }
+}
+
+fn accept(log: &FakeLog, sequences: impl IntoIterator<Item = u64>) {
+    log.accept(sequences.into_iter().map(insert));
+}
+
+async fn query_scalar(connection: &mut Connection, sql: &str) -> String {
+    let response = connection.query(sql).await.unwrap();
+    response.scalar().unwrap_or_default()
+}
+
+/// Runs a query that the feed must forward to the local mysqld, and returns the code of the
+/// expected error.
+async fn query_error_code(feed: &TestFeed) -> u16 {
+    match feed.login().await.query("SHOW TABLES").await {
+        Err(QueryError::Server(error)) => error.code,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[tokio::test]
+async fn forwards_schema_queries_to_local_server() {
+    let (_, server, feed) = start_feed("");
+    let mut consumer = feed.login().await;
+    for sql in ["SET NAMES latin1", "USE app", "BEGIN", "COMMIT", "BEGIN"] {
+        query_scalar(&mut consumer, sql).await;
+    }
+    assert_eq!(
+        query_scalar(&mut consumer, "SELECT @@server_id").await,
+        "99"
+    );
+    assert_eq!(server.queries(), [""; 0]);
+    let queries = [
+        "SHOW CREATE TABLE t",
+        "SELECT COLUMN_NAME FROM information_schema.COLUMNS",
+    ];
+    for sql in queries {
+        assert_eq!(query_scalar(&mut consumer, sql).await, sql);
+    }
+    let settings = ["SET NAMES latin1", "USE app", "BEGIN"];
+    assert_eq!(server.queries(), [&settings[..], &queries].concat());
+}
+
+#[tokio::test(start_paused = true)]
+async fn publishes_only_what_local_server_executed() {
+    let (log, server, feed) = start_feed("");
+    accept(&log, 1..=3);
+    server.set_executed("1");
+    let mut position = feed.login().await;
+    for sql in ["SELECT @@GLOBAL.gtid_executed", "SELECT @@`gtid_executed`"] {
+        assert_eq!(query_scalar(&mut position, sql).await, set("1").to_string());
+    }
+    for sql in ["SHOW MASTER STATUS", "SHOW BINARY LOG STATUS"] {
+        let status = position.query(sql).await.unwrap();
+        let reported = status.value_by_name("Executed_Gtid_Set");
+        assert_eq!(reported, Some(set("1").to_string()), "{sql}");
+    }
+    let variable = "SHOW VARIABLES LIKE 'gtid_ex%'";
+    let variable = position.query(variable).await.unwrap();
+    assert_eq!(variable.value_by_name("Value"), Some(set("1").to_string()));
+
+    let mut consumer = TestConsumer::attach(&feed, &set("")).await;
+    assert_eq!(consumer.sequences(1).await, [1]);
+    assert!(
+        timeout(SHORT_WAIT, consumer.next()).await.is_err(),
+        "transaction 2 was sent before mysqld executed it"
+    );
+    let local = feed.login_as(LOCAL_SERVER).await;
+    let mut local =
+        TestConsumer::start_dump(local, &set(""), ChecksumRequest::SameAsSource, 30_000).await;
+    assert_eq!(local.sequences(3).await, [1, 2, 3]);
+
+    server.set_executed("1-2");
+    assert_eq!(consumer.sequences(1).await, [2]);
+    assert!(
+        timeout(SHORT_WAIT, consumer.next()).await.is_err(),
+        "transaction 3 was sent before mysqld executed it"
+    );
+    server.set_executed("1-3");
+    assert_eq!(consumer.sequences(1).await, [3]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn transaction_callback_delays_only_local_server() {
+    let (log, paused) = (FakeLog::new(), watch::Sender::new(true));
+    let local_server = Arc::new(FakeServer::new(""));
+    let feed = TestFeed::start_with(&log, |feed| {
+        feed.with_server(local_server, special_consumers(&paused))
+    });
+    accept(&log, 1..=3);
+    let reader = async |user| {
+        let login = feed.login_as(user).await;
+        TestConsumer::start_dump(login, &set(""), ChecksumRequest::SameAsSource, 1000).await
+    };
+    assert_eq!(reader(EXPORT).await.sequences(3).await, [1, 2, 3]);
+    let mut server = reader(LOCAL_SERVER).await;
+    assert_eq!(server.sequences(2).await, [1, 2]);
+    assert!(matches!(server.next().await, DumpItem::Heartbeat(_)));
+    paused.send_replace(false);
+    assert_eq!(server.sequences(1).await, [3]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn sends_heartbeats_while_waiting_for_server() {
+    let (log, _server, feed) = start_feed("1");
+    accept(&log, 1..=2);
+    let checksum = ChecksumRequest::SameAsSource;
+    let mut consumer = TestConsumer::attach_with(&feed, &set(""), checksum, 1000).await;
+    assert_eq!(consumer.sequences(1).await, [1]);
+    for _ in 0..5 {
+        assert!(matches!(consumer.next().await, DumpItem::Heartbeat(_)));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn runs_ahead_of_unavailable_server() {
+    let (log, server, feed) = start_feed("1");
+    accept(&log, 1..=2);
+    let mut consumer = TestConsumer::attach(&feed, &set("")).await;
+    assert_eq!(consumer.sequences(1).await, [1]);
+    server.executed.send_replace(None);
+    let started = Instant::now();
+    assert_eq!(timeout(LONG_WAIT, consumer.sequences(1)).await, Ok(vec![2]));
+    assert!(
+        started.elapsed() > 10 * SHORT_WAIT,
+        "the feed must wait long enough for mysqld to restart"
+    );
+    accept(&log, 3..=99);
+    let rest = timeout(5 * SHORT_WAIT, consumer.sequences(97)).await;
+    assert_eq!(rest.unwrap().len(), 97);
+
+    // The feed has run ahead, so SQL sessions are refused until the restarted server catches up.
+    assert_eq!(query_error_code(&feed).await, 1205);
+    server.set_executed("1-98");
+    assert_eq!(query_error_code(&feed).await, 1205);
+    let mut reader = feed.login().await;
+    let (_, response) = tokio::join!(
+        async {
+            tokio::time::sleep(SHORT_WAIT).await;
+            server.set_executed("1-99");
+        },
+        query_scalar(&mut reader, "SHOW TABLES")
+    );
+    assert_eq!(response, "SHOW TABLES");
+}
+
+#[tokio::test(start_paused = true)]
+async fn never_runs_ahead_while_sql_session_is_open() {
+    let (log, server, feed) = start_feed("1");
+    accept(&log, 1..=2);
+    let mut reader = feed.login().await;
+    assert_eq!(
+        query_scalar(&mut reader, "SHOW TABLES").await,
+        "SHOW TABLES"
+    );
+    for _ in 0..2 {
+        let mut consumer = TestConsumer::attach(&feed, &set("1")).await;
+        let error = loop {
+            match timeout(LONG_WAIT, consumer.next())
+                .await
+                .expect("timed out waiting for the dump to fail")
+            {
+                DumpItem::Error(error) => break error,
+                DumpItem::Heartbeat(_) => {}
+                DumpItem::Event(event_type, _) => assert_ne!(event_type, EventType::GTID),
+                DumpItem::Eof => panic!("unexpected EOF instead of an error"),
+            }
+        };
+        // The error must not be 1236, after which a replica stops reconnecting.
+        assert_eq!(error.code, 1053);
+    }
+    drop(reader);
+    let mut consumer = TestConsumer::attach(&feed, &set("1")).await;
+    assert_eq!(timeout(LONG_WAIT, consumer.sequences(1)).await, Ok(vec![2]));
+    drop(server);
+}
+
+#[tokio::test(start_paused = true)]
+async fn sql_session_waits_for_gtids_published_elsewhere() {
+    let (log, server, _) = start_feed("1-2");
+    accept(&log, 1..=3);
+    let local_server = Arc::new(server.clone());
+    let feed = TestFeed::start_with(&log, |feed| {
+        feed.with_server(local_server, special_consumers(&watch::Sender::default()))
+    });
+    assert_eq!(query_error_code(&feed).await, 1205);
+
+    let read = async || query_scalar(&mut feed.login().await, "SHOW TABLES").await;
+    server.set_executed("1-3");
+    assert_eq!(read().await, "SHOW TABLES");
+    accept(&log, 4..=4);
+    assert_eq!(read().await, "SHOW TABLES");
+    // A consumer that received transaction 4 from another node's feed reconnects here.
+    let _consumer = TestConsumer::attach(&feed, &set("1-4")).await;
+    tokio::time::sleep(SHORT_WAIT).await;
+    assert_eq!(query_error_code(&feed).await, 1205);
+}
+
+#[tokio::test]
+async fn follower_may_have_only_foreign_extra_gtids() {
+    let (log, _, feed) = start_feed("1-2");
+    accept(&log, 1..=2);
+    let mut with_foreign_gtid = set("1");
+    with_foreign_gtid.insert("00000000-0000-0000-0000-000000000007:1".parse().unwrap());
+    for (user, executed, is_served) in [
+        (FOLLOWER, with_foreign_gtid.clone(), true),
+        (FOLLOWER, set("1-3"), false),
+        ("repl", with_foreign_gtid, false),
+    ] {
+        let login = feed.login_as(user).await;
+        let mut consumer =
+            TestConsumer::start_dump(login, &executed, ChecksumRequest::SameAsSource, 30_000).await;
+        match is_served {
+            true => assert_eq!(consumer.sequences(1).await, [2]),
+            false => {
+                assert!(
+                    matches!(consumer.next().await, DumpItem::Error(error) if error.code == 1236)
+                )
+            }
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! Suspends writes on the primary while the Raft log is nearly full, and resumes them afterwards.
+
+use quorate_types::Epoch;
+
+use crate::input::{Job, JobResult, RoleEffect, Tick};
+use crate::machine::RoleMachine;
+use crate::phase::ServerPhase;
+
+/// Whether writes should be suspended because the Raft log is nearly full, and whether they
+/// currently are.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct WriteLimit {
+    /// Whether the Raft log is close to its disk budget.
+    pub(crate) log_full: bool,
+    /// The last epoch in which writes were suspended or resumed, and whether they are now suspended
+    /// (`None` if unknown). In any other epoch they are not, because a promotion leaves the server
+    /// writable.
+    state: Option<(Epoch, Option<bool>)>,
+    retry_at: Tick,
+}
+
+impl RoleMachine {
+    /// Starts a job to suspend or resume writes if necessary, but only while no other job runs. A
+    /// later job aborts this one and sets the server's read-only mode as it requires.
+    pub(crate) fn limit_writes(&mut self, now: Tick, effects: &mut Vec<RoleEffect>) {
+        let ServerPhase::Primary { epoch } = self.phase else {
+            return;
+        };
+        let suspended = match self.write_limit.state {
+            Some((limited, suspended)) if limited == epoch => suspended,
+            _ => Some(false),
+        };
+        if self.job.is_some()
+            || self.has_ended(epoch)
+            || self.is_stepping_down()
+            || suspended == Some(self.write_limit.log_full)
+            || now < self.write_limit.retry_at
+        {
+            return;
+        }
+        // If the job is aborted, it remains unknown whether it took effect.
+        self.write_limit.state = Some((epoch, None));
+        let stop = self.write_limit.log_full;
+        self.start_job(Job::LimitWrites { epoch, stop }, effects);
+    }
+
+    pub(crate) fn on_write_limit_done(
+        &mut self,
+        now: Tick,
+        (epoch, stop): (Epoch, bool),
+        result: JobResult,
+        effects: &mut Vec<RoleEffect>,
+    ) {
+        match result {
+            JobResult::Done => self.write_limit.state = Some((epoch, Some(stop))),
+            JobResult::Failed(reason)
+            | JobResult::Abandoned(reason)
+            | JobResult::MustClone(_, reason) => {
+                let action = if stop { "suspend" } else { "resume" };
+                effects.push(RoleEffect::Report(format!(
+                    "failed to {action} writes: {reason}"
+                )));
+                self.write_limit.retry_at = now + self.timing.write_limit_retry;
+            }
+        }
+    }
+}

@@ -1,0 +1,359 @@
+//! The sled layer of the Raft log store: opening and recovering the database, applying writes,
+//! syncing, and deleting purged data incrementally.
+
+use std::fs::File;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use quorate_types::LogIndex;
+use rustix::fs::{FlockOperation, flock};
+use rustix::io::Errno;
+
+use super::failure::{StoreFailure, catch_panic};
+use super::meta_tree::{MetaTree, PieceGenerations, PurgeFloor};
+use super::reader::{SharedStore, SledStoreReader};
+use super::records::RecordTree;
+use super::{SledOptions, SyncMode, watermark};
+use crate::contents::{LogBounds, bounds_after};
+use crate::{Error, MetaKey, Record, Write};
+
+/// sled's segment size, which is fixed when the database is created. sled keeps a page in its main
+/// file only if it is smaller than a quarter of this. Larger pages go to blob files, which it never
+/// syncs.
+const SEGMENT_BYTES: usize = 8 << 20;
+/// The maximum number of purged values that one write deletes, so that a large purge never blocks a
+/// write.
+const SWEEP_VALUES_MAX: usize = 256;
+/// The number of syncs between two updates of the watermark file. sled's blob directory is checked
+/// at the same interval.
+const SYNCS_PER_WATERMARK: u64 = 256;
+
+/// The sled database that holds all Raft log data that has been flushed from the journal.
+///
+/// On Linux, sled's own flush does not reach the storage device, so a sync flushes and then calls
+/// `fdatasync` on sled's file. Purged records become invisible immediately and are deleted
+/// incrementally.
+#[derive(Debug)]
+pub(super) struct SledStore {
+    shared: Arc<SharedStore>,
+    generations: PieceGenerations,
+    db: sled::Db,
+    /// A second handle to sled's data file, used to sync it.
+    file: File,
+    sync: SyncMode,
+    syncs: u64,
+    /// The latest watermark that is stored both in sled and in the watermark file.
+    watermark: u64,
+    /// Whether the log tree may still hold purged values that must be deleted.
+    log_unswept: bool,
+    /// Whether the tree of accepted transactions may still hold purged values that must be deleted.
+    accepted_unswept: bool,
+    /// Set after an error. The contents are then unknown, so all further writes and syncs fail.
+    failed: bool,
+}
+
+/// The number of retries before a locked store is reported as in use.
+const IN_USE_RETRIES: u32 = 50;
+const IN_USE_RETRY_INTERVAL: std::time::Duration = std::time::Duration::from_millis(20);
+
+impl SledStore {
+    /// Opens the database in `dir`, creating it if necessary. Blocks while sled recovers its data.
+    ///
+    /// # Errors
+    /// [`Error::InUse`] if another process has the store open, [`Error::Corrupt`] if it is corrupt,
+    /// or a disk error.
+    pub(super) fn open(dir: &Path, options: &SledOptions) -> Result<Self, Error> {
+        let open = || {
+            catch_panic(|| Self::try_open(dir, options)).map_err(|failure| match failure {
+                failure if failure.is_disk_full() => failure.into_error("open the Raft log", dir),
+                // sled panics if it finds unreadable data while opening.
+                StoreFailure::Panic(message) => Error::Corrupt {
+                    dir: dir.to_path_buf(),
+                    what: message,
+                },
+                failure => failure.into_error("open the Raft log", dir),
+            })
+        };
+        // The previous owner may be about to release the lock: either an exiting process, or sled's
+        // background threads, which keep it briefly after a store is dropped.
+        for _ in 0..IN_USE_RETRIES {
+            match open() {
+                Err(Error::InUse { .. }) => std::thread::sleep(IN_USE_RETRY_INTERVAL),
+                opened => return opened,
+            }
+        }
+        open()
+    }
+
+    fn try_open(dir: &Path, options: &SledOptions) -> Result<Self, StoreFailure> {
+        let path = dir.join("db");
+        clean_up_after_crash(dir, &path)?;
+        let db = sled::Config::new()
+            .path(dir)
+            .mode(sled::Mode::HighThroughput)
+            .flush_every_ms(None)
+            .segment_size(SEGMENT_BYTES)
+            .cache_capacity(options.cache_bytes)
+            .open()?;
+        check_blobs(dir)?;
+        let log = RecordTree::new(db.open_tree("log")?, true);
+        let accepted = RecordTree::new(db.open_tree("accepted")?, false);
+        let meta = MetaTree::new(db.open_tree("meta")?);
+        let generations = meta.recover()?;
+        let watermark = meta.watermark()?;
+        if watermark < watermark::read(dir)? {
+            return Err(StoreFailure::Corrupt(
+                "data that was synced earlier is missing from the sled database",
+            ));
+        }
+        log.drop_partial_tail()?;
+        accepted.drop_partial_tail()?;
+        let shared = SharedStore::open(dir.to_path_buf(), log, accepted, meta)?;
+        let mut disk = Self {
+            shared: Arc::new(shared),
+            generations,
+            db,
+            file: File::options().read(true).write(true).open(&path)?,
+            sync: options.sync,
+            syncs: 0,
+            watermark,
+            log_unswept: true,
+            accepted_unswept: true,
+            failed: false,
+        };
+        // Make the recovered data durable, including the directory entries, before anyone acts on
+        // it.
+        disk.sync_with_watermark()?;
+        disk.file.sync_all()?;
+        if let Some(parent) = dir.parent().filter(|parent| !parent.as_os_str().is_empty()) {
+            File::open(parent)?.sync_all()?;
+        }
+        Ok(disk)
+    }
+
+    fn try_write(&mut self, writes: Vec<Write>) -> Result<(), StoreFailure> {
+        for write in writes {
+            match write {
+                Write::Append(records) => self.append(&records)?,
+                Write::TruncateFrom(index) => self.shared.truncate_from(index)?,
+                Write::PurgeTo(index) => self.purge_log_to(index)?,
+                Write::SetMeta(key, value) => self.set_meta(key, &value)?,
+                Write::PutAccepted(records) => self.put_accepted(&records)?,
+                Write::PurgeAcceptedTo(index) => self.purge_accepted_below(index.next())?,
+                Write::ClearAccepted => self.purge_accepted_below(LogIndex(u64::MAX))?,
+            }
+        }
+        self.sweep_some()
+    }
+
+    fn append(&mut self, records: &[Record]) -> Result<(), StoreFailure> {
+        let Some(first) = records.first() else {
+            return Ok(());
+        };
+        let state = self.shared.state();
+        if state.bounds.is_none() && first.index < state.log_floor {
+            while self.shared.log.sweep(state.log_floor, SWEEP_VALUES_MAX)? {}
+            self.shared.set_floor(PurgeFloor::Log, first.index)?;
+        }
+        self.shared.log.insert(records)?;
+        self.shared.publish_append(records);
+        Ok(())
+    }
+
+    fn set_meta(&mut self, key: MetaKey, value: &[u8]) -> Result<(), StoreFailure> {
+        let meta = &self.shared.meta_tree;
+        let generation = meta.put_pieces(&self.generations, key, value)?;
+        if generation.is_none() && !MetaTree::is_in_pieces(&self.generations, key) {
+            return meta.publish(key, None, value);
+        }
+        self.shared.publish_pieces(key, generation, value)?;
+        meta.drop_old_pieces(&mut self.generations, key, generation)
+    }
+
+    fn purge_log_to(&mut self, index: LogIndex) -> Result<(), StoreFailure> {
+        // Raise the floor only if records are purged. A purge below the first record has no effect,
+        // and neither has a purge of an empty log, which may restart at any index.
+        let purges = self
+            .shared
+            .state()
+            .bounds
+            .is_some_and(|(first, _)| first <= index);
+        if purges {
+            self.shared.set_floor(PurgeFloor::Log, index.next())?;
+            self.log_unswept = true;
+        }
+        Ok(())
+    }
+
+    fn purge_accepted_below(&mut self, floor: LogIndex) -> Result<(), StoreFailure> {
+        if floor > self.shared.state().accepted_floor {
+            self.shared.set_floor(PurgeFloor::Accepted, floor)?;
+            self.accepted_unswept = true;
+        }
+        Ok(())
+    }
+
+    fn put_accepted(&mut self, records: &[Record]) -> Result<(), StoreFailure> {
+        let Some(first) = records.iter().map(|record| record.index).min() else {
+            return Ok(());
+        };
+        let floor = self.shared.state().accepted_floor;
+        if first < floor {
+            // Delete the purged records before lowering the floor, or they would become visible
+            // again.
+            while self.shared.accepted.sweep(floor, SWEEP_VALUES_MAX)? {}
+            self.shared.set_floor(PurgeFloor::Accepted, first)?;
+        }
+        self.shared.accepted.insert(records)
+    }
+
+    fn sweep_some(&mut self) -> Result<(), StoreFailure> {
+        let state = self.shared.state();
+        if self.log_unswept {
+            self.log_unswept = self.shared.log.sweep(state.log_floor, SWEEP_VALUES_MAX)?;
+        }
+        if self.accepted_unswept {
+            let floor = state.accepted_floor;
+            self.accepted_unswept = self.shared.accepted.sweep(floor, SWEEP_VALUES_MAX)?;
+        }
+        Ok(())
+    }
+
+    fn try_sync(&mut self) -> Result<(), StoreFailure> {
+        self.syncs += 1;
+        if self.syncs.is_multiple_of(SYNCS_PER_WATERMARK) {
+            check_blobs(&self.shared.dir)?;
+            return self.sync_with_watermark();
+        }
+        self.flush()
+    }
+
+    fn flush(&mut self) -> Result<(), StoreFailure> {
+        self.db.flush()?;
+        if self.sync == SyncMode::Fdatasync {
+            self.file.sync_data()?;
+        }
+        Ok(())
+    }
+
+    /// Syncs sled with a new watermark, and then records that watermark in a file outside sled.
+    fn sync_with_watermark(&mut self) -> Result<(), StoreFailure> {
+        let watermark = self.watermark + 1;
+        self.shared.meta_tree.set_watermark(watermark)?;
+        self.flush()?;
+        watermark::write(&self.shared.dir, watermark)?;
+        self.watermark = watermark;
+        Ok(())
+    }
+
+    pub(super) fn earlier_failure_error(&self) -> Error {
+        Error::Io {
+            action: "use the Raft log",
+            dir: self.shared.dir.clone(),
+            source: io::Error::other("an earlier operation on the log failed"),
+        }
+    }
+
+    /// Runs one operation of the writer, unless an earlier one has failed.
+    fn run_operation<T>(
+        &mut self,
+        action: &'static str,
+        operation: impl FnOnce(&mut Self) -> Result<T, StoreFailure>,
+    ) -> Result<T, Error> {
+        if self.failed {
+            return Err(self.earlier_failure_error());
+        }
+        let dir = self.shared.dir.clone();
+        catch_panic(|| operation(self)).map_err(|failure| {
+            self.failed = true;
+            failure.into_error(action, &dir)
+        })
+    }
+
+    pub(super) fn write(&mut self, writes: Vec<Write>) -> Result<(), Error> {
+        writes.iter().try_fold(self.bounds(), bounds_after)?;
+        self.run_operation("write the Raft log", |disk| disk.try_write(writes))
+    }
+
+    pub(super) fn sync(&mut self) -> Result<(), Error> {
+        self.run_operation("sync the Raft log", Self::try_sync)
+    }
+
+    pub(super) fn dir(&self) -> &Path {
+        &self.shared.dir
+    }
+
+    pub(super) fn bounds(&self) -> LogBounds {
+        self.shared.state().bounds
+    }
+
+    pub(super) fn reader(&self) -> SledStoreReader {
+        SledStoreReader::new(Arc::clone(&self.shared))
+    }
+
+    /// Returns the number of the last journal frame that sled contains completely.
+    pub(super) fn journal_mark(&mut self) -> Result<u64, Error> {
+        self.run_operation("read the Raft log", |disk| {
+            disk.shared.meta_tree.journal_mark()
+        })
+    }
+
+    /// Records that sled contains all journal frames up to `frame`. If this mark survives a crash,
+    /// so do all earlier writes.
+    pub(super) fn set_journal_mark(&mut self, frame: u64) -> Result<(), Error> {
+        self.run_operation("write the Raft log", |disk| {
+            disk.shared.meta_tree.set_journal_mark(frame)
+        })
+    }
+}
+
+/// Removes the partial files of a process that was killed while opening the store, and syncs the
+/// data that the previous process wrote.
+fn clean_up_after_crash(dir: &Path, db: &Path) -> Result<(), StoreFailure> {
+    let file = match File::options().read(true).write(true).open(db) {
+        Ok(file) => file,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            // sled creates its config file first, in two writes, and treats a half-written one as
+            // corruption.
+            return remove_if_exists(&dir.join("conf"));
+        }
+        Err(error) => return Err(error.into()),
+    };
+    // Take sled's own lock, to be sure that no other process is still writing the partial files.
+    match flock(&file, FlockOperation::NonBlockingLockExclusive) {
+        Err(Errno::WOULDBLOCK) => return Err(StoreFailure::InUse),
+        locked => locked.map_err(io::Error::from)?,
+    }
+    for entry in std::fs::read_dir(dir)? {
+        let name = entry?.file_name();
+        let name = name.to_string_lossy();
+        // sled would load this partial file as its latest snapshot, and report it as corrupt.
+        if name.starts_with("snap.") && name.ends_with(".generating") {
+            remove_if_exists(&dir.join(&*name))?;
+        }
+    }
+    // The data may still be only in the page cache. sled would write a snapshot that refers to it,
+    // and then fail to find it after a power loss.
+    Ok(file.sync_all()?)
+}
+
+fn remove_if_exists(path: &Path) -> Result<(), StoreFailure> {
+    match std::fs::remove_file(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error.into()),
+        _ => Ok(()),
+    }
+}
+
+/// Fails if sled has created any blob file. sled uses those for oversized pages and never syncs
+/// them, so a power loss could destroy synced data. This crate's size limits should make that
+/// impossible.
+fn check_blobs(dir: &Path) -> Result<(), StoreFailure> {
+    let blobs: PathBuf = dir.join("blobs");
+    if blobs.exists() && std::fs::read_dir(blobs)?.next().is_some() {
+        return Err(StoreFailure::Corrupt(
+            "sled stored a value in a blob file, which it never syncs",
+        ));
+    }
+    Ok(())
+}

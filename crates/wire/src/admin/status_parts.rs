@@ -1,0 +1,76 @@
+//! Protobuf conversions for parts of the status: admin events, outdated nodes and schema change
+//! progress.
+
+use std::collections::BTreeMap;
+
+use quorate_types::{AdminEvent, NodeId, OutdatedNode, SchemaChangeProgress};
+
+use crate::v1;
+
+pub(super) fn admin_event_to_wire(event: &AdminEvent) -> v1::Order {
+    v1::Order {
+        at_ms: event.at_ms,
+        node: event.node.0,
+        what: event.what.clone(),
+        by: event.by.clone(),
+    }
+}
+
+pub(super) fn admin_event_from_wire(event: v1::Order) -> AdminEvent {
+    AdminEvent {
+        at_ms: event.at_ms,
+        node: NodeId(event.node),
+        what: event.what,
+        by: event.by,
+    }
+}
+
+pub(super) fn outdated_nodes_to_wire(outdated: &BTreeMap<NodeId, OutdatedNode>) -> Vec<v1::HeldUp> {
+    let nodes = outdated.iter();
+    nodes
+        .map(|(node, outdated)| v1::HeldUp {
+            node: node.0,
+            features: outdated.features.clone(),
+            why: outdated.why.clone(),
+        })
+        .collect()
+}
+
+pub(super) fn outdated_nodes_from_wire(
+    outdated: Vec<v1::HeldUp>,
+) -> BTreeMap<NodeId, OutdatedNode> {
+    let nodes = outdated.into_iter();
+    nodes
+        .map(|message| {
+            let outdated = OutdatedNode {
+                features: message.features,
+                why: message.why,
+            };
+            (NodeId(message.node), outdated)
+        })
+        .collect()
+}
+
+pub(super) fn schema_change_to_wire(change: &SchemaChangeProgress) -> v1::TableChange {
+    v1::TableChange {
+        id: change.id,
+        table: change.table.clone(),
+        change: change.change.clone(),
+        rows: change.rows,
+        rows_in_all: change.rows_in_all,
+        doing: change.doing.clone(),
+        ended: change.ended.clone(),
+    }
+}
+
+pub(super) fn schema_change_from_wire(change: v1::TableChange) -> SchemaChangeProgress {
+    SchemaChangeProgress {
+        id: change.id,
+        table: change.table,
+        change: change.change,
+        rows: change.rows,
+        rows_in_all: change.rows_in_all,
+        doing: change.doing,
+        ended: change.ended,
+    }
+}

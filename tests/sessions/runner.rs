@@ -1,0 +1,305 @@
+//! Command line and main loop of the random session test. It runs rounds of random scripts until
+//! the time is up or a response is wrong.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::Parser;
+use quorate_tests::{
+    Cluster, ClusterOptions, client_port_tls_config, free_ports, mysql_test_suite,
+};
+use quorate_types::{NodeId, SplitMix64};
+use tokio::time::Instant;
+
+use crate::minimize::minimize_script;
+use crate::reference_server::ReferenceServer;
+use crate::script::Script;
+use crate::testbed::{PrimaryChange, ResponseMismatch, Testbed};
+use crate::{lock_waits, mysql_suite, statements};
+
+/// Run random client sessions against a cluster while its primary changes, and compare the
+/// responses with those of a standalone MySQL server.
+#[derive(Debug, Parser)]
+#[command(name = "sessions")]
+struct Args {
+    /// Duration of the test in seconds. A round that has started always runs to completion.
+    #[arg(long, default_value_t = 60)]
+    seconds: u64,
+    /// Random seed, which determines the generated scripts.
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// Number of concurrent sessions.
+    #[arg(long, default_value_t = 128)]
+    sessions: usize,
+    /// Continue after a wrong response, and report each distinct mismatch once.
+    #[arg(long)]
+    all: bool,
+    /// Generate only these statement kinds, as named in `tests/sessions/statements.rs`. Use `waits`
+    /// to test only commands that are waiting for a lock during a failover.
+    #[arg(long, value_delimiter = ',')]
+    only: Vec<String>,
+    /// Do not generate these statement kinds.
+    #[arg(long, value_delimiter = ',')]
+    without: Vec<String>,
+    /// Repeatedly run the scripts in this file instead of random ones. The file has the format that
+    /// mismatch reports use.
+    #[arg(long)]
+    scripts: Option<PathBuf>,
+    /// Run MySQL's own regression tests through the read-write port, instead of random scripts.
+    #[arg(long)]
+    mysql_tests: bool,
+    /// Path of the `quorate` binary to test [default: the version built into this test].
+    #[arg(long)]
+    program: Option<PathBuf>,
+}
+
+const FAILOVER_ONE_ROUND_IN: u64 = 4;
+/// Scripts that revealed bugs in the past. They run first, unless `--scripts` replaces them.
+const REGRESSION_SCRIPTS: &str = include_str!("found.txt");
+/// The value of `--only` that selects the rounds in which commands wait for a lock.
+const LOCK_WAITS_KIND: &str = "waits";
+const LOCK_WAITS_ONE_ROUND_IN: u64 = 6;
+/// Number of session pairs in a lock wait round. In each pair, one session waits for a lock that
+/// the other holds.
+const LOCK_WAIT_PAIRS: usize = 12;
+const MAX_CONNECTIONS_OPTION: &str = "--max_connections=1000";
+
+pub(crate) fn main() -> ExitCode {
+    let args = Args::parse();
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build()
+        .expect("failed to start the async runtime");
+    match runtime.block_on(run(&args)) {
+        Ok(0) => ExitCode::SUCCESS,
+        Ok(mismatches) => {
+            println!("\nFAILED, seed {}: {mismatches} mismatches", args.seed);
+            ExitCode::FAILURE
+        }
+        Err(error) => {
+            println!("\nFAILED, seed {}: {error}", args.seed);
+            ExitCode::FAILURE
+        }
+    }
+}
+
+async fn start(args: &Args) -> Result<Testbed, String> {
+    let current_exe = std::env::current_exe().expect("failed to find the path of the test binary");
+    let binary = args.program.as_ref().unwrap_or(&current_exe);
+    let binary = binary.canonicalize().map_err(|error| error.to_string())?;
+    let binary = binary
+        .to_str()
+        .ok_or("the path of the quorate binary is not valid UTF-8")?;
+    let test_name = format!("sessions-{}", args.seed);
+    let certs = Cluster::test_dir(&test_name).with_extension("certs");
+    let _ = std::fs::remove_dir_all(&certs);
+    let options = ClusterOptions {
+        config: client_port_tls_config(&certs, binary),
+        mysqld_extra: vec![MAX_CONNECTIONS_OPTION.to_owned()],
+        relays: false,
+        ..ClusterOptions::default()
+    };
+    let mut cluster = Cluster::prepare(&test_name, binary, options).await;
+    let split_port = free_ports(1)[0];
+    let entry_node = NodeId(1);
+    let file = cluster.node(entry_node).config();
+    let config = std::fs::read_to_string(&file).expect("failed to read the node's config file");
+    let listen_section = format!("[listen]\nread_write_split = \"127.0.0.1:{split_port}\"\n");
+    std::fs::write(&file, config.replacen("[listen]\n", &listen_section, 1))
+        .expect("failed to write the node's config file");
+    let reference = ReferenceServer::start(&cluster.dir.join("bare")).await;
+    cluster.start_all().await;
+    let mut testbed = Testbed {
+        cluster,
+        entry_node,
+        split_port,
+        reference,
+        last_scripts: Vec::new(),
+    };
+    testbed.prepare(args.sessions).await?;
+    Ok(testbed)
+}
+
+async fn run(args: &Args) -> Result<usize, String> {
+    if args.mysql_tests {
+        // Download the test suite before taking the machine-wide test lock, because other tests may
+        // time out waiting for that lock.
+        mysql_test_suite().await;
+    }
+    let mut test = SessionTest {
+        testbed: start(args).await?,
+        random: SplitMix64::new(args.seed),
+        stats: SessionStats::default(),
+        seen_signatures: BTreeSet::new(),
+        mismatches: 0,
+    };
+    if args.mysql_tests {
+        let duration = Duration::from_secs(args.seconds);
+        return mysql_suite::run_suite(&mut test.testbed, duration, args.seed).await;
+    }
+    let fixed_scripts = match &args.scripts {
+        Some(file) => &std::fs::read_to_string(file).map_err(|error| error.to_string())?,
+        None => REGRESSION_SCRIPTS,
+    };
+    let fixed_scripts = Script::parse_all(fixed_scripts)?;
+    let deadline = Instant::now() + Duration::from_secs(args.seconds);
+    test.run_round(args, PrimaryChange::Switchover, fixed_scripts.clone())
+        .await?;
+    while Instant::now() < deadline && (args.all || test.mismatches == 0) {
+        let change = match test.random.below(FAILOVER_ONE_ROUND_IN) {
+            0 => PrimaryChange::Failover,
+            _ => PrimaryChange::Switchover,
+        };
+        let only_waits = args.only == [LOCK_WAITS_KIND];
+        let may_wait = args.scripts.is_none() && test.random.below(LOCK_WAITS_ONE_ROUND_IN) == 0;
+        if only_waits || may_wait {
+            test.run_lock_wait_round().await?;
+        } else {
+            let scripts = match args.scripts {
+                Some(_) => fixed_scripts.clone(),
+                None => test.generate_scripts(args),
+            };
+            test.run_round(args, change, scripts).await?;
+        }
+    }
+    test.stats.print();
+    if test.mismatches == 0 {
+        test.testbed.cluster.stop();
+    }
+    Ok(test.mismatches)
+}
+
+/// The state of a test run across all rounds.
+struct SessionTest {
+    testbed: Testbed,
+    random: SplitMix64,
+    stats: SessionStats,
+    /// Signatures of the mismatches seen so far, both of the differing responses and of the
+    /// minimized scripts. Used to skip duplicates.
+    seen_signatures: BTreeSet<String>,
+    mismatches: usize,
+}
+
+impl SessionTest {
+    fn generate_scripts(&mut self, args: &Args) -> Vec<Script> {
+        let generate = |_| statements::random_script(&mut self.random, &args.only, &args.without);
+        (0..args.sessions).map(generate).collect()
+    }
+
+    async fn run_round(
+        &mut self,
+        args: &Args,
+        change: PrimaryChange,
+        mut scripts: Vec<Script>,
+    ) -> Result<(), String> {
+        let start = Instant::now();
+        scripts.truncate(args.sessions);
+        let results = self.testbed.run_scripts(&scripts, change).await?;
+        for (script, result) in scripts.iter().zip(&results) {
+            self.stats
+                .record(script, result.disconnect_reason.as_deref());
+        }
+        let mismatches = scripts.iter().zip(results);
+        let mismatches: Vec<_> = mismatches
+            .filter_map(|(script, result)| Some((script, result.mismatch?)))
+            .collect();
+        let (elapsed, mismatch_count) = (start.elapsed(), mismatches.len());
+        println!(
+            "{change:?} round took {elapsed:.1?}: {mismatch_count} sessions got a wrong response"
+        );
+        for (script, mismatch) in mismatches {
+            if self.seen_signatures.insert(mismatch.signature(script)) {
+                self.report_mismatch(script, mismatch, change).await?;
+            }
+            if !args.all && self.mismatches > 0 {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    async fn report_mismatch(
+        &mut self,
+        script: &Script,
+        mismatch: ResponseMismatch,
+        change: PrimaryChange,
+    ) -> Result<(), String> {
+        let minimized = minimize_script(&mut self.testbed, script, change).await?;
+        let reproducibility = match minimized {
+            Some(_) => "reproducible",
+            None => "not reproducible",
+        };
+        let (script, mismatch) = minimized.unwrap_or_else(|| (script.clone(), mismatch));
+        if !self.seen_signatures.insert(script.signature()) {
+            return Ok(());
+        }
+        self.mismatches += 1;
+        let location = match mismatch.step {
+            Some(step) => format!("the response to `{}`", script.steps[step]),
+            None => "the table contents after the script".to_owned(),
+        };
+        println!(
+            "\nMISMATCH ({reproducibility}, {change:?}) in {location}\n  reference: {}\n  cluster:   {}\n{}",
+            mismatch.reference,
+            mismatch.cluster,
+            script.to_text(&mismatch.transcript)
+        );
+        Ok(())
+    }
+
+    async fn run_lock_wait_round(&mut self) -> Result<(), String> {
+        let mismatches =
+            lock_waits::run_lock_waits(&mut self.testbed, LOCK_WAIT_PAIRS, &mut self.random)
+                .await?;
+        println!(
+            "Failover round with {LOCK_WAIT_PAIRS} commands waiting for a lock: {} were wrongly executed",
+            mismatches.len()
+        );
+        for mismatch in mismatches {
+            if self.seen_signatures.insert(mismatch.clone()) {
+                self.mismatches += 1;
+                println!("\nMISMATCH (Failover): {mismatch}");
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Statistics about the executed scripts, printed at the end of the test.
+#[derive(Debug, Default)]
+struct SessionStats {
+    scripts: u64,
+    primary_changes: usize,
+    disconnects: BTreeMap<String, u64>,
+}
+
+impl SessionStats {
+    fn record(&mut self, script: &Script, disconnect: Option<&str>) {
+        self.scripts += 1;
+        self.primary_changes += script.primary_changes.len();
+        if let Some(reason) = disconnect {
+            // Group by the reason that follows this text in Quorate's error message. The second
+            // wording is that of older releases, which `--program` can run.
+            const REASON_PREFIXES: [&str; 2] = ["migrated to another server (", "go on with it ("];
+            let split = REASON_PREFIXES
+                .iter()
+                .find_map(|prefix| reason.split_once(*prefix));
+            let reason = split.map_or(reason, |(_, rest)| rest);
+            *self.disconnects.entry(reason.to_owned()).or_default() += 1;
+        }
+    }
+
+    fn print(&self) {
+        let disconnected: u64 = self.disconnects.values().sum();
+        println!(
+            "{} sessions ran with {} primary changes between their commands; {disconnected} were disconnected:",
+            self.scripts, self.primary_changes
+        );
+        for (reason, count) in &self.disconnects {
+            println!("  {count}: {reason}");
+        }
+    }
+}

@@ -1,0 +1,455 @@
+//! Runs scripts through the ports of a cluster while its primary changes, then replays them on the
+//! reference server and compares the responses.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use futures_util::future::{join_all, try_join_all};
+use quorate_tests::{Cluster, SqlClient, eventually};
+use quorate_types::NodeId;
+
+use crate::client::RawClient;
+use crate::compare::AutoIncrementMap;
+use crate::fixtures::{self, ADMIN_ACCOUNT, SESSION_ACCOUNT};
+use crate::reference_server::ReferenceServer;
+use crate::response::Response;
+use crate::script::{Script, ScriptStep};
+
+const CLUSTER_TIMEOUT: Duration = Duration::from_secs(60);
+/// Number of concurrent admin connections that create, reset and read the test schemas.
+const ADMIN_CONNECTIONS: usize = 12;
+
+/// Base interval between the commands of sessions that keep running during a primary change. Each
+/// session uses a multiple of it, up to [`INTERVAL_MULTIPLES`].
+const COMMAND_INTERVAL: Duration = Duration::from_millis(6);
+const INTERVAL_MULTIPLES: usize = 7;
+/// Number of characters that a mismatch report shows before the first difference.
+const CONTEXT_CHARS: usize = 100;
+/// Maximum number of characters shown of each of the two differing responses.
+const MAX_MISMATCH_CHARS: usize = 400;
+/// Maximum number of characters shown of each response in the session's transcript.
+const MAX_TRANSCRIPT_CHARS: usize = 200;
+
+/// The method by which a round changes the primary: a planned switchover, or killing the primary's
+/// node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PrimaryChange {
+    Switchover,
+    Failover,
+}
+
+/// A difference between the responses of the cluster and those of the reference server.
+#[derive(Clone, Debug)]
+pub(crate) struct ResponseMismatch {
+    /// Index of the step whose responses differ, or `None` if the final table contents differ.
+    pub(crate) step: Option<usize>,
+    pub(crate) reference: String,
+    pub(crate) cluster: String,
+    /// The cluster's response to each step of the script.
+    pub(crate) transcript: Vec<String>,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct ScriptResult {
+    pub(crate) mismatch: Option<ResponseMismatch>,
+    /// The reason why the session was disconnected before the end of its script, if it was.
+    pub(crate) disconnect_reason: Option<String>,
+}
+
+/// The cluster under test and the reference server. Each concurrent session runs in a numbered
+/// slot, which has its own schemas.
+pub(crate) struct Testbed {
+    pub(crate) cluster: Cluster,
+    /// The node whose ports the sessions connect to. It is kept a replica, so that the test never
+    /// kills it.
+    pub(crate) entry_node: NodeId,
+    pub(crate) split_port: u16,
+    pub(crate) reference: ReferenceServer,
+    /// The script that last ran in each slot, which determines what must be cleaned up.
+    pub(crate) last_scripts: Vec<Option<Script>>,
+}
+
+struct ScriptSession {
+    /// The connection, or `None` if the login failed or the connection was lost.
+    client: Option<RawClient>,
+    script: Script,
+    responses: Vec<Vec<Response>>,
+}
+
+impl ScriptSession {
+    async fn run_paced(&mut self, interval: Duration, is_done: &AtomicBool) {
+        while !is_done.load(Ordering::Relaxed) && self.responses.len() < self.script.steps.len() {
+            self.run_until(self.responses.len() + 1).await;
+            tokio::time::sleep(interval).await;
+        }
+    }
+
+    async fn run_until(&mut self, until: usize) {
+        while let Some(client) = &mut self.client
+            && self.responses.len() < until
+        {
+            let responses = client
+                .execute(&self.script.steps[self.responses.len()])
+                .await;
+            if matches!(responses.last(), Some(Response::ConnectionLost(_))) {
+                self.client = None;
+            }
+            self.responses.push(responses);
+        }
+    }
+}
+
+impl Testbed {
+    /// Creates the accounts, and the schemas for `slots` concurrent sessions, on the cluster and on
+    /// the reference server.
+    pub(crate) async fn prepare(&mut self, slots: usize) -> Result<(), String> {
+        let primary = self.cluster.wait_for_primary(CLUSTER_TIMEOUT).await;
+        let sockets = [
+            self.reference.socket.clone(),
+            self.cluster.node(primary).socket(),
+        ];
+        for socket in sockets {
+            let mut root = SqlClient::connect_root(&socket)
+                .await
+                .map_err(|e| e.to_string())?;
+            for statement in fixtures::GLOBAL_SETUP.iter().chain([&fixtures::GRANT_ROLE]) {
+                let done = root.run(statement).await;
+                done.map_err(|error| format!("{statement}: {error}"))?;
+            }
+        }
+        for port in self.admin_ports() {
+            for_each_slot(port, slots, async |admin, slot| {
+                fixtures::create_schemas(admin, slot).await
+            })
+            .await?;
+        }
+        self.last_scripts = vec![None; slots];
+        Ok(())
+    }
+
+    fn admin_ports(&self) -> [u16; 2] {
+        [
+            self.cluster.node(self.entry_node).ports.read_write,
+            self.reference.port,
+        ]
+    }
+
+    /// Runs the scripts concurrently, one per slot, and returns the result of each. There must not
+    /// be more scripts than slots.
+    pub(crate) async fn run_scripts(
+        &mut self,
+        scripts: &[Script],
+        change: PrimaryChange,
+    ) -> Result<Vec<ScriptResult>, String> {
+        self.reset_slots(scripts.len()).await?;
+        for (last_script, script) in self.last_scripts.iter_mut().zip(scripts) {
+            *last_script = Some(script.clone());
+        }
+        let sessions = self.run_on_cluster(scripts, change).await;
+        let [port, reference] = self.admin_ports();
+        let actual_rows = for_each_slot(port, scripts.len(), fixtures::read_all_rows).await?;
+        let compared = sessions
+            .iter()
+            .enumerate()
+            .map(|(slot, session)| compare_with_reference(reference, slot, session));
+        let compared = join_all(compared).await;
+        let expected_rows =
+            for_each_slot(reference, scripts.len(), fixtures::read_all_rows).await?;
+        let mut results = Vec::new();
+        let compared = compared.into_iter().zip(&sessions);
+        for (((compared, session), actual_rows), expected_rows) in
+            compared.zip(actual_rows).zip(expected_rows)
+        {
+            let (mut result, mut ids) = compared?;
+            // If a session was disconnected while it was sending commands, the outcome of its last
+            // command is unknown.
+            let is_known = result.disconnect_reason.is_none() || !session.script.runs_during_change;
+            if result.mismatch.is_none()
+                && is_known
+                && !ids.responses_match(&expected_rows, &actual_rows)
+            {
+                result.mismatch = Some(ResponseMismatch::new(
+                    None,
+                    &expected_rows,
+                    &actual_rows,
+                    session,
+                ));
+            }
+            results.push(result);
+        }
+        Ok(results)
+    }
+
+    /// Resets the first `slots` slots to their initial contents, and waits for the replicas to
+    /// catch up.
+    pub(crate) async fn reset_slots(&mut self, slots: usize) -> Result<(), String> {
+        for port in self.admin_ports() {
+            let last = &self.last_scripts;
+            for_each_slot(port, slots, async |admin, slot| {
+                fixtures::reset_slot(admin, slot, last[slot].as_ref()).await
+            })
+            .await?;
+        }
+        self.wait_for_replicas().await;
+        Ok(())
+    }
+
+    async fn run_on_cluster(
+        &mut self,
+        scripts: &[Script],
+        change: PrimaryChange,
+    ) -> Vec<ScriptSession> {
+        let ports = [
+            self.cluster.node(self.entry_node).ports.read_write,
+            self.split_port,
+        ];
+        let sessions = scripts.iter().enumerate().map(async |(slot, script)| {
+            let port = ports[usize::from(script.uses_split_port)];
+            let schema = format!("north{slot}");
+            let client =
+                RawClient::connect(port, SESSION_ACCOUNT, &schema, script.capabilities).await;
+            let mut script = script.clone();
+            script.steps = script
+                .steps
+                .iter()
+                .map(|step| step.for_slot(slot))
+                .collect();
+            ScriptSession {
+                client: client.inspect_err(|error| println!("{error}")).ok(),
+                script,
+                responses: Vec::new(),
+            }
+        });
+        let mut sessions = join_all(sessions).await;
+        let changes = scripts
+            .iter()
+            .map(|script| script.primary_changes.len())
+            .max();
+        for number in 0..changes.unwrap_or_default() {
+            let until = sessions.iter_mut().map(|session| {
+                let change = session.script.primary_changes.get(number).copied();
+                session.run_until(change.unwrap_or(session.script.steps.len()))
+            });
+            join_all(until).await;
+            let is_done = AtomicBool::new(false);
+            let active = sessions.iter_mut().enumerate();
+            let active = active.filter(|(_, session)| {
+                session.script.runs_during_change && session.script.primary_changes.len() > number
+            });
+            let active = active.map(|(slot, session)| {
+                let interval = COMMAND_INTERVAL * (1 + slot % INTERVAL_MULTIPLES) as u32;
+                session.run_paced(interval, &is_done)
+            });
+            let change = async {
+                self.change_primary(change).await;
+                is_done.store(true, Ordering::Relaxed);
+            };
+            tokio::join!(join_all(active), change);
+        }
+        let until = sessions
+            .iter_mut()
+            .map(|session| session.run_until(session.script.steps.len()));
+        join_all(until).await;
+        for session in &mut sessions {
+            session.client = None;
+        }
+        self.restore_cluster().await;
+        sessions
+    }
+
+    pub(crate) async fn change_primary(&mut self, change: PrimaryChange) {
+        self.restore_cluster().await;
+        let primary = self.cluster.wait_for_primary(CLUSTER_TIMEOUT).await;
+        if change == PrimaryChange::Failover {
+            self.cluster.kill_node(primary).await;
+            return;
+        }
+        let others = self.cluster.others(primary);
+        let next = others.into_iter().find(|node| *node != self.entry_node);
+        self.switch_over(next.expect("the cluster has three nodes"))
+            .await;
+    }
+
+    /// Switches the primary over to `to`. Retries, because a node is rejected as the target for a
+    /// while after a clone or a consistency check.
+    async fn switch_over(&self, to: NodeId) {
+        let args = ["switchover", "--to", &to.to_string()];
+        let mut last_error = String::new();
+        let switched = eventually(CLUSTER_TIMEOUT, async || {
+            let switched = self.cluster.run_command(to, &args).await;
+            switched
+                .inspect_err(|error| last_error.clone_from(error))
+                .is_ok()
+        });
+        assert!(
+            switched.await,
+            "the switchover was still refused at the timeout: {last_error}"
+        );
+    }
+
+    /// Restarts killed nodes, waits until all nodes are healthy, and makes sure that the entry node
+    /// is a replica.
+    pub(crate) async fn restore_cluster(&mut self) {
+        let ids: Vec<_> = self.cluster.nodes.keys().copied().collect();
+        for id in ids {
+            if self.cluster.node(id).pid().is_none() {
+                self.cluster.wait_for_primary(CLUSTER_TIMEOUT).await;
+                self.cluster.node_mut(id).start(false);
+            }
+        }
+        self.cluster.wait_until_healthy(CLUSTER_TIMEOUT).await;
+        if self.cluster.wait_for_primary(CLUSTER_TIMEOUT).await == self.entry_node {
+            self.switch_over(self.cluster.others(self.entry_node)[0])
+                .await;
+            self.cluster.wait_until_healthy(CLUSTER_TIMEOUT).await;
+        }
+    }
+
+    /// Waits until the replicas have applied all of the primary's transactions. Sessions may read
+    /// from a replica, and would otherwise miss the reset that another connection made.
+    async fn wait_for_replicas(&self) {
+        let primary = self.cluster.wait_for_primary(CLUSTER_TIMEOUT).await;
+        let mut root = self.cluster.node(primary).root().await;
+        let gtids = root.value("SELECT @@GLOBAL.gtid_executed").await;
+        let gtids = gtids.expect("failed to read gtid_executed on the primary");
+        for other in self.cluster.others(primary) {
+            let mut root = self.cluster.node(other).root().await;
+            let wait = format!("SELECT WAIT_FOR_EXECUTED_GTID_SET('{gtids}', 60)");
+            assert_eq!(
+                root.value(&wait)
+                    .await
+                    .expect("failed to wait for the replica to catch up"),
+                "0"
+            );
+        }
+    }
+}
+
+fn format_responses(responses: &[Response]) -> String {
+    let responses: Vec<_> = responses.iter().map(Response::normalized).collect();
+    responses.join(" | ")
+}
+
+impl ResponseMismatch {
+    fn new(
+        step: Option<usize>,
+        reference: &[Response],
+        cluster: &[Response],
+        session: &ScriptSession,
+    ) -> Self {
+        let (reference, cluster) = (format_responses(reference), format_responses(cluster));
+        let same = reference
+            .chars()
+            .zip(cluster.chars())
+            .take_while(|(a, b)| a == b);
+        let from = same.count().saturating_sub(CONTEXT_CHARS);
+        let excerpt = |text: &str| text.chars().skip(from).take(MAX_MISMATCH_CHARS).collect();
+        Self {
+            step,
+            reference: excerpt(&reference),
+            cluster: excerpt(&cluster),
+            transcript: session
+                .responses
+                .iter()
+                .map(|responses| {
+                    format_responses(responses)
+                        .chars()
+                        .take(MAX_TRANSCRIPT_CHARS)
+                        .collect()
+                })
+                .collect(),
+        }
+    }
+
+    /// Returns a signature without digits, so that mismatches that probably have the same cause
+    /// compare equal.
+    pub(crate) fn signature(&self, script: &Script) -> String {
+        let step = self.step.map(|step| script.steps[step].to_string());
+        let text = format!("{step:?}, {}, {}", self.reference, self.cluster);
+        text.chars().filter(|c| !c.is_ascii_digit()).collect()
+    }
+}
+
+/// Runs `operation` for each slot, spread over several admin connections, and returns the results
+/// in slot order.
+async fn for_each_slot<T>(
+    port: u16,
+    slots: usize,
+    operation: impl AsyncFn(&mut RawClient, usize) -> Result<T, String>,
+) -> Result<Vec<T>, String> {
+    let operation = &operation;
+    let workers = (0..ADMIN_CONNECTIONS).map(async |first| {
+        let mut admin = RawClient::connect(port, ADMIN_ACCOUNT, "mysql", 0).await?;
+        let mut done = Vec::new();
+        for slot in (first..slots).step_by(ADMIN_CONNECTIONS) {
+            done.push((slot, operation(&mut admin, slot).await?));
+        }
+        Ok::<_, String>(done)
+    });
+    let mut done: Vec<_> = try_join_all(workers).await?.into_iter().flatten().collect();
+    done.sort_by_key(|(slot, _)| *slot);
+    Ok(done.into_iter().map(|(_, result)| result).collect())
+}
+
+/// Replays the commands that a session sent to the cluster on the reference server, and compares
+/// the responses.
+async fn compare_with_reference(
+    port: u16,
+    slot: usize,
+    session: &ScriptSession,
+) -> Result<(ScriptResult, AutoIncrementMap), String> {
+    /// Raises the error that Quorate returns when a primary change rolls back a transaction, so
+    /// that the reference session has the same state.
+    const DEADLOCK: &str = "SIGNAL SQLSTATE '40001' SET MYSQL_ERRNO = 1213";
+    let schema = format!("north{slot}");
+    let mut reference =
+        RawClient::connect(port, SESSION_ACCOUNT, &schema, session.script.capabilities).await?;
+    let mut ids = AutoIncrementMap::default();
+    let mut result = ScriptResult {
+        mismatch: None,
+        disconnect_reason: None,
+    };
+    let mut after_rollback = false;
+    for (index, (step, actual)) in session
+        .script
+        .steps
+        .iter()
+        .zip(&session.responses)
+        .enumerate()
+    {
+        if let Some(Response::ConnectionLost(reason)) = actual.last() {
+            result.disconnect_reason = Some(reason.clone());
+            break;
+        }
+        if is_rolled_back(actual) {
+            reference.query("ROLLBACK").await;
+            reference.query(DEADLOCK).await;
+            after_rollback = true;
+            continue;
+        }
+        let expected = reference.execute(step).await;
+        if after_rollback && step.reads_diagnostics() {
+            continue;
+        }
+        after_rollback = false;
+        // The status flags of a ping may already reveal the rollback that the next command reports
+        // as an error.
+        if *step == ScriptStep::Ping && matches!(actual[..], [Response::Ok { .. }]) {
+            continue;
+        }
+        if !ids.responses_match(&expected, actual) {
+            result.mismatch = Some(ResponseMismatch::new(
+                Some(index),
+                &expected,
+                actual,
+                session,
+            ));
+            break;
+        }
+    }
+    Ok((result, ids))
+}
+
+fn is_rolled_back(responses: &[Response]) -> bool {
+    matches!(responses, [Response::Error { code: 1213, text, .. }] if text.contains("Quorate"))
+}
