@@ -32,10 +32,25 @@ pub enum TrafficMode {
 struct RelayState {
     /// If true, existing and new connections are reset.
     cut: bool,
+    /// The number of cuts so far. It lets a connection notice a cut that was healed before its task
+    /// ran.
+    cut_count: u64,
     /// The mode for traffic from the connecting side to the target.
     forward: TrafficMode,
     /// The mode for traffic from the target to the connecting side.
     backward: TrafficMode,
+}
+
+impl RelayState {
+    fn set_cut(&mut self, cut: bool) {
+        self.cut = cut;
+        self.cut_count += u64::from(cut);
+    }
+
+    /// Returns whether the link is cut, or has been since it had the state `earlier`.
+    fn was_cut_since(&self, earlier: Self) -> bool {
+        self.cut || self.cut_count != earlier.cut_count
+    }
 }
 
 /// A TCP relay that forwards connections from its own port to a target port, and can inject faults.
@@ -67,7 +82,7 @@ impl TcpRelay {
 
     /// Starts or stops resetting all connections.
     pub fn cut(&self, cut: bool) {
-        self.state.send_modify(|state| state.cut = cut);
+        self.state.send_modify(|state| state.set_cut(cut));
     }
 
     /// Sets the traffic modes towards the target and back from it.
@@ -82,7 +97,8 @@ async fn serve(client: TcpStream, target: u16, mut state_rx: watch::Receiver<Rel
         // Close with RST instead of FIN, as if the peer's host had disappeared.
         let _ = stream.set_zero_linger();
     };
-    if state_rx.borrow().cut {
+    let opened = *state_rx.borrow();
+    if opened.cut {
         reset(&client);
         return;
     }
@@ -98,12 +114,12 @@ async fn serve(client: TcpStream, target: u16, mut state_rx: watch::Receiver<Rel
         let (target_read, target_write) = target.split();
         let mut backward_rx = state_rx.clone();
         tokio::select! {
-            () = forward_bytes(client_read, target_write, &mut state_rx, |state| state.forward) => {}
-            () = forward_bytes(target_read, client_write, &mut backward_rx, |state| state.backward) => {}
-            _ = cut_rx.wait_for(|state| state.cut) => {}
+            () = forward_bytes(client_read, target_write, &mut state_rx, opened, |state| state.forward) => {}
+            () = forward_bytes(target_read, client_write, &mut backward_rx, opened, |state| state.backward) => {}
+            _ = cut_rx.wait_for(|state| state.was_cut_since(opened)) => {}
         }
     }
-    if cut_rx.borrow().cut {
+    if cut_rx.borrow().was_cut_since(opened) {
         reset(&client);
         reset(&target);
     }
@@ -114,6 +130,7 @@ async fn forward_bytes(
     mut from: impl tokio::io::AsyncRead + Unpin,
     mut to: impl tokio::io::AsyncWrite + Unpin,
     state_rx: &mut watch::Receiver<RelayState>,
+    opened: RelayState,
     select_mode: impl Fn(&RelayState) -> TrafficMode,
 ) {
     let mut buffer = vec![0; 64 * 1024];
@@ -131,7 +148,7 @@ async fn forward_bytes(
         }
         // Drop all bytes that arrive after a cut, even if this task has not been notified yet.
         // Tests that cut a link and then write rely on this.
-        if state_rx.borrow().cut {
+        if state_rx.borrow().was_cut_since(opened) {
             return;
         }
         if to.write_all(&buffer[..count]).await.is_err() {
@@ -253,20 +270,23 @@ mod tests {
 
     use super::*;
 
-    /// Sends data over a link and returns what arrives. If `cut` is true, the link is cut first,
-    /// without notifying the forwarding task.
-    async fn forwarded_bytes(cut: bool) -> Vec<u8> {
+    /// Sends data over a link and returns what arrives. The link is first cut or restored as listed
+    /// in `cuts`, without notifying the forwarding task.
+    async fn forwarded_bytes(cuts: &[bool]) -> Vec<u8> {
         let (mut client, from) = duplex(64);
         let (to, mut target) = duplex(64);
         let state = watch::Sender::new(RelayState::default());
         let mut state_rx = state.subscribe();
-        state.send_modify(|state| state.cut = cut);
+        let opened = *state_rx.borrow();
+        for cut in cuts {
+            state.send_modify(|state| state.set_cut(*cut));
+        }
         client
             .write_all(b"a row")
             .await
             .expect("failed to write to the in-memory pipe");
         drop(client);
-        forward_bytes(from, to, &mut state_rx, |state| state.forward).await;
+        forward_bytes(from, to, &mut state_rx, opened, |state| state.forward).await;
         let mut arrived = Vec::new();
         let read = target.read_to_end(&mut arrived).await;
         read.expect("failed to read the forwarded data");
@@ -275,7 +295,8 @@ mod tests {
 
     #[tokio::test]
     async fn forwards_nothing_after_cut() {
-        assert_eq!(forwarded_bytes(false).await, b"a row");
-        assert_eq!(forwarded_bytes(true).await, b"");
+        assert_eq!(forwarded_bytes(&[false]).await, b"a row");
+        assert_eq!(forwarded_bytes(&[true]).await, b"");
+        assert_eq!(forwarded_bytes(&[true, false]).await, b"");
     }
 }
