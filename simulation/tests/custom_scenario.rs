@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_simulation::scenarios::tell;
+use quorate_simulation::scenarios::run_scenario;
 use quorate_simulation::{Cluster, Setup, Violation};
 
 /// Isolates the primary and kills its mysqld. Another node must become primary within three
@@ -21,6 +21,6 @@ fn isolate_and_kill_primary(cluster: &mut Cluster) -> Result<(), Violation> {
 
 #[test]
 fn fails_over_from_isolated_primary() {
-    let result = tell(&Setup::default(), isolate_and_kill_primary);
+    let result = run_scenario(&Setup::default(), isolate_and_kill_primary);
     assert_eq!(result.violation, None);
 }

@@ -102,7 +102,7 @@ fn node_serves_and_exits_with_blocked_stderr() {
     let http = free_address();
     let node = start_node(root.path(), http, &peer, writer);
     let response = wait_until("the node responds", || fetch_health(http));
-    assert!(response.contains("it is in no cluster yet"), "{response}");
+    assert!(response.contains("not in a cluster yet"), "{response}");
     stop_node(node);
 }
 
