@@ -11,7 +11,7 @@ use quorate_mysqld::{ChangePosition, SettingChange, SettingsHistory, SharedSetti
 use quorate_types::{Gtid, GtidSet};
 
 use super::plan::{PlannedFile, RestorePlan};
-use crate::store::archive::current_path;
+use crate::store::archive::{OPEN_SUFFIX, current_path, parse_file_number};
 use crate::store::checksums::BackupChecksums;
 use crate::store::restore_target::RestoreTarget;
 use crate::store::scan::{TransactionSpan, scan_past_corruption};
@@ -61,16 +61,18 @@ pub(crate) fn read_settings_history(
     Ok(history)
 }
 
+/// Returns the closed or open archive file that follows `last`.
 fn file_after(archive: &Path, last: &Path) -> Option<PathBuf> {
-    let is_binlog = |path: &PathBuf| {
-        let name = path.file_name().and_then(|name| name.to_str());
-        name.is_some_and(|name| name.starts_with("binlog.0"))
+    let number = |path: &Path| {
+        let name = path.file_name()?.to_str()?;
+        parse_file_number(name.strip_suffix(OPEN_SUFFIX).unwrap_or(name))
     };
+    let last = number(last)?;
     let files = archive.read_dir().ok()?.flatten().map(|entry| entry.path());
     files
-        .filter(is_binlog)
-        .filter(|path| path.as_path() > last)
+        .filter_map(|path| Some((number(&path).filter(|number| *number > last)?, path)))
         .min()
+        .map(|(_, path)| path)
 }
 
 /// A position in the transaction stream at which a stage must end.
@@ -282,6 +284,18 @@ mod tests {
     use crate::store::StoredBackup;
     use crate::store::manifest::tests::manifest;
     use crate::store::testing::{binlog_file, gtid, set};
+
+    #[test]
+    fn finds_the_next_file_beyond_number_99999() {
+        let dir = tempfile::tempdir().unwrap();
+        let names = ["binlog.099999", "binlog.100000", "binlog.100001.open"];
+        for name in names.iter().chain(&["binlog.index"]) {
+            fs::write(dir.path().join(name), "").unwrap();
+        }
+        let next = names.map(|name| file_after(dir.path(), &dir.path().join(name)));
+        let expected = [Some(names[1]), Some(names[2]), None];
+        assert_eq!(next, expected.map(|name| Some(dir.path().join(name?))));
+    }
 
     /// Builds a history in which `sql_mode` changes to each value just before the numbered
     /// transaction. Transaction N commits at second N.

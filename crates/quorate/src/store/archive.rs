@@ -24,7 +24,7 @@ const WATERMARK_TEXT_FILE: &str = "reached";
 const WATERMARK_JSON_FILE: &str = "reached.json";
 const BINLOG_PREFIX: &str = "binlog.";
 /// Suffix of the binlog file that is currently being written.
-const OPEN_SUFFIX: &str = ".open";
+pub(crate) const OPEN_SUFFIX: &str = ".open";
 const CATALOG_FORMAT: u32 = 1;
 
 /// The catalog of an archive's binlog files, oldest first, as stored in `archive.json`.
