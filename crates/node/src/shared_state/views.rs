@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use quorate_binlog::{stored_program_ddl_text, view_ddl};
+use quorate_binlog::{stored_program_ddl_text, view_ddl_text};
 use quorate_proxy::{ServerLocalViews, StoredPrograms, ViewDefinition};
 use quorate_types::{Gtid, GtidSet};
 use tokio::sync::watch;
