@@ -1,6 +1,5 @@
-# Prometheus alert rules for Quorate. The nodes of a cluster are the targets of one job, whose name begins with
-# `quorate`.
-# `manual` names the page with the remedy.
+# Prometheus alert rules for Quorate. Scrape all nodes of a cluster in one job, whose name must begin with `quorate`.
+# The `manual` annotation refers to the page that describes the remedy.
 groups:
   - name: quorate
     rules:
@@ -9,7 +8,7 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "The cluster takes no writes"
+          summary: "The cluster is not accepting writes"
           manual: docs/use/recover.md#no-primary
 
       - alert: QuorateNoFailureSurvived
@@ -17,23 +16,23 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "One more failure would stop writes"
-          manual: docs/use/operate.md#see-the-state
+          summary: "The cluster would stop accepting writes if another node failed"
+          manual: docs/use/operate.md#check-the-status
 
       - alert: QuorateNodeDown
         expr: up{job=~"quorate.*"} == 0
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
-          manual: docs/use/operate.md#see-the-state
+          summary: "{{ $labels.instance }} is unreachable"
+          manual: docs/use/operate.md#check-the-status
 
       - alert: QuorateNodeUnhealthy
         expr: quorate_healthy == 0
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} is not healthy: its status says why"
+          summary: "{{ $labels.instance }} is unhealthy: run `quorate status` for the reason"
           manual: docs/use/recover.md
 
       - alert: QuorateClone
@@ -41,14 +40,14 @@ groups:
         for: 1m
         labels: { severity: info }
         annotations:
-          summary: "The server of {{ $labels.instance }} is being cloned"
-          manual: docs/use/recover.md#a-server-is-cloned
+          summary: "The MySQL server of {{ $labels.instance }} is being cloned"
+          manual: docs/use/recover.md#a-server-is-being-cloned
 
       - alert: QuorateFailover
         expr: max by (job) (increase(quorate_failovers_total[10m])) > 0
         labels: { severity: warning }
         annotations:
-          summary: "Another node became primary, and nobody had ordered it"
+          summary: "An unplanned failover has promoted another node to primary"
           manual: docs/use/recover.md#unexpected-failovers
 
       - alert: QuorateFailoverSlow
@@ -64,31 +63,31 @@ groups:
         expr: increase(quorate_proxy_closes_total{reason="fenced"}[10m]) > 0
         labels: { severity: warning }
         annotations:
-          summary: "Clients of {{ $labels.instance }} lost connections with its lease"
-          manual: docs/use/recover.md#a-commit-got-no-answer
+          summary: "{{ $labels.instance }} closed client connections because the primary lost its lease"
+          manual: docs/use/recover.md#the-outcome-of-a-commit-is-unknown
 
       - alert: QuorateReplicaStale
         expr: quorate_stale == 1
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} lags for too long and serves no reads"
-          manual: docs/use/recover.md#replicas-lag
+          summary: "{{ $labels.instance }} exceeds the replication lag limit and is not serving reads"
+          manual: docs/use/recover.md#replication-lag
 
       - alert: QuorateCommitsDelayed
         expr: quorate_ack_delay_seconds > 0
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "Commits are delayed, since replicas cannot follow"
-          manual: docs/use/recover.md#replicas-lag
+          summary: "Flow control is delaying commits because the replicas cannot keep up"
+          manual: docs/use/recover.md#replication-lag
 
       - alert: QuorateSourceNotFollowed
         expr: min by (job) (quorate_following) == 0 or max by (job) (quorate_source_lag_seconds) > 60
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: "The cluster refuses writes, and does not keep up with a source"
+          summary: "The cluster rejects writes, and replication from an external source is stopped or lagging"
           manual: docs/use/follow.md#limits
 
       - alert: QuorateLogNearlyFull
@@ -96,7 +95,7 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "The log of {{ $labels.instance }} is near its budget: at 80 % writes stop"
+          summary: "The Raft log of {{ $labels.instance }} is near its disk budget: writes are rejected at 80 %"
           manual: docs/use/recover.md#the-log-is-full
 
       - alert: QuorateLogDiskNearlyFull
@@ -104,7 +103,7 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "The disk of {{ $labels.instance }}'s log has less than 2 GB left: a full one ends the node"
+          summary: "The Raft log disk of {{ $labels.instance }} has less than 2 GB free: the node exits when the disk is full"
           manual: docs/use/recover.md#a-disk-is-full
 
       - alert: QuorateReplicaDiffers
@@ -121,7 +120,7 @@ groups:
           summary: "The consistency check cloned a server whose rows differed: review its previous data"
           manual: docs/use/consistency-checks.md#the-previous-data
 
-      # Set the age to a few times the duration of a pass over your data.
+      # Set the threshold to a few times the duration of one pass over your data.
       - alert: QuorateConsistencyCheckOld
         expr: min by (job) (quorate_consistency_check_age_seconds > 0) > 7 * 86400
         labels: { severity: warning }
@@ -129,7 +128,7 @@ groups:
           summary: "The consistency check has not completed a pass for 7 days"
           manual: docs/use/consistency-checks.md#the-background-check
 
-      # Set the age to fit the times of your backups.
+      # Adjust the threshold to your backup schedule.
       - alert: QuorateBackupOld
         expr: min by (job) (quorate_backup_age_seconds) > 36 * 3600
         labels: { severity: warning }
@@ -137,13 +136,13 @@ groups:
           summary: "The last complete backup is older than 36 hours"
           manual: docs/use/backup.md#take-backups
 
-      # Leave this rule out if other tools take the backups.
+      # Remove this rule if you take backups with other tools.
       - alert: QuorateNoBackup
         expr: max by (job) (quorate_healthy) unless on (job) quorate_backup_age_seconds
         for: 36h
         labels: { severity: warning }
         annotations:
-          summary: "No complete backup was ever taken"
+          summary: "No complete backup has been recorded"
           manual: docs/use/backup.md#take-backups
 
       - alert: QuorateArchiveStopped
@@ -151,34 +150,34 @@ groups:
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "The archive stands still: later moments cannot be restored"
-          manual: docs/use/backup.md#keep-the-archive
+          summary: "The binlog archive has stopped advancing: point-in-time recovery does not cover recent transactions"
+          manual: docs/use/backup.md#archive-the-binlog
 
       - alert: QuorateBackupUnproved
         expr: min by (job) (quorate_backup_proof_age_seconds) > 15 * 86400
         labels: { severity: warning }
         annotations:
-          summary: "No backup was restored as a trial for two weeks: see `quorate backup --verify`"
-          manual: docs/use/backup.md#practise-it
+          summary: "No backup has been verified by a trial restore for two weeks: see `quorate backup --verify`"
+          manual: docs/use/backup.md#test-your-backups
 
       - alert: QuorateUpgradeUnfinished
         expr: max by (job) (quorate_older_nodes) > 0
         for: 1d
         labels: { severity: info }
         annotations:
-          summary: "A node still runs an older program and holds new features up: `quorate status` names it"
+          summary: "A node still runs an older Quorate version, which keeps new features disabled: `quorate status` shows which node"
           manual: docs/use/operate.md#upgrade-quorate
 
       - alert: QuorateMessagesLost
         expr: increase(quorate_messages_lost_total[10m]) > 0
         labels: { severity: info }
         annotations:
-          summary: "Log messages of {{ $labels.instance }} were lost, since nobody read them in time"
+          summary: "{{ $labels.instance }} dropped log messages because its log output was not read fast enough"
           manual: docs/use/configuration.md#log
 
       - alert: QuorateCertificateEnds
         expr: quorate_certificate_end_timestamp_seconds - time() < 14 * 86400
         labels: { severity: warning }
         annotations:
-          summary: "The certificate of {{ $labels.instance }} ends within two weeks"
+          summary: "The certificate of {{ $labels.instance }} expires within two weeks"
           manual: docs/use/operate.md#renew-a-certificate

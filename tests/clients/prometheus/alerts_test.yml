@@ -1,9 +1,9 @@
-# For `promtool test rules`: a cluster without a fault sets off no alert, and each fault its own.
+# Tests for `promtool test rules`: a healthy cluster fires no alert, and each fault fires the matching alert.
 rule_files: [alerts.yml]
 evaluation_interval: 30s
 
 tests:
-  - name: a cluster that lacks nothing
+  - name: a healthy cluster
     interval: 30s
     input_series:
       - { series: 'up{job="quorate", instance="db1"}', values: "1x60" }
@@ -23,17 +23,17 @@ tests:
       - { series: 'quorate_differing_tables{job="quorate", instance="db1"}', values: "0x60" }
       - { series: 'quorate_messages_lost_total{job="quorate", instance="db1"}', values: "0x60" }
       - { series: 'quorate_older_nodes{job="quorate", instance="db1"}', values: "0x60" }
-      # Another node has not heard of the last one yet.
+      # db2 has not learned of the latest backup yet.
       - { series: 'quorate_backup_age_seconds{job="quorate", instance="db1"}', values: "90000+30x60" }
       - { series: 'quorate_backup_age_seconds{job="quorate", instance="db2"}', values: "190000+30x60" }
       - { series: 'quorate_archive_age_seconds{job="quorate", instance="db1"}', values: "60x60" }
       - { series: 'quorate_backup_proof_age_seconds{job="quorate", instance="db1"}', values: "600000+30x60" }
-      # 100 days after the beginning of the test.
+      # The certificate expires 100 days after the start of the test.
       - { series: 'quorate_certificate_end_timestamp_seconds{job="quorate", instance="db1"}', values: "8640000x60" }
     promql_expr_test:
       - { expr: ALERTS, eval_time: 15m, exp_samples: [] }
 
-  - name: a cluster of one node, which survives nothing by design
+  - name: a single-node cluster, which is not configured to survive a failure
     interval: 30s
     input_series:
       - { series: 'quorate_takes_writes{job="quorate"}', values: "1x60" }
@@ -88,7 +88,7 @@ tests:
           - { labels: '{alertname="QuorateReplicaStale"}', value: 1 }
           - { labels: '{alertname="QuorateSourceNotFollowed"}', value: 1 }
 
-  - name: an upgrade that takes a while, and is forgotten then
+  - name: a rolling upgrade that is left unfinished
     interval: 4m
     input_series:
       - { series: 'quorate_takes_writes{job="quorate", instance="db1"}', values: "1x500" }
@@ -109,7 +109,7 @@ tests:
         exp_samples:
           - { labels: '{alertname="QuorateNoWrites"}', value: 1 }
 
-  - name: two clusters, one of which is down as a whole
+  - name: two clusters, one of which is completely down
     interval: 30s
     input_series:
       - { series: 'up{job="quorate-a", instance="db1"}', values: "1x60" }
@@ -124,7 +124,7 @@ tests:
           - { labels: '{alertname="QuorateNoWrites", job="quorate-b"}', value: 1 }
           - { labels: '{alertname="QuorateNodeDown", job="quorate-b"}', value: 2 }
 
-  - name: one cluster that nobody backs up, and one that was just founded
+  - name: one cluster without backups, and one that was just bootstrapped
     interval: 5m
     input_series:
       - { series: 'quorate_healthy{job="quorate-a", instance="db1"}', values: "1x600" }
@@ -139,12 +139,12 @@ tests:
         exp_samples:
           - { labels: '{alertname="QuorateNoBackup", job="quorate-a"}', value: 1 }
 
-  - name: an archive that stands still
+  - name: an archive that has stopped advancing
     interval: 30s
     input_series:
       - { series: 'quorate_takes_writes{job="quorate", instance="db1"}', values: "1x60" }
       - { series: 'quorate_archive_age_seconds{job="quorate", instance="db1"}', values: "0+30x60" }
-      # It heard of it less.
+      # db2's information about the archive is older.
       - { series: 'quorate_archive_age_seconds{job="quorate", instance="db2"}', values: "100+30x60" }
     promql_expr_test:
       - { expr: ALERTS, eval_time: 10m, exp_samples: [] }
