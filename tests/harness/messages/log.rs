@@ -1,144 +1,157 @@
 //! Fragments of the lines that nodes log, and of their status messages.
 
+/// Expands to the text that `tracing` prints before the value of a field. Use it to match a cause
+/// that is logged with `%`, because other fields separate it from the message.
+macro_rules! field {
+    ($name:ident) => {
+        concat!(" ", stringify!($name), "=")
+    };
+}
+
 // Elections and primary changes.
-pub const BECAME_PRIMARY: &str = "this node is primary: its gate is open";
-pub const LEASE_EXPIRED: &str = "the lease ended";
-pub const LEADER_TRANSFER_FAILED: &str = "leadership could not be given away";
-pub const CAPTURE_DUMP_ENDED: &str = concat!("capture ended: ", "the primary's dump ended");
-pub const CAPTURE_EPOCH_ENDED: &str = concat!("capture ended: ", "the epoch is over");
+pub const BECAME_PRIMARY: &str = "this node is now the primary";
+pub const LEASE_EXPIRED: &str = "leader lease expired";
+pub const LEADER_TRANSFER_FAILED: &str = "failed to transfer Raft leadership";
+pub const CAPTURE_DUMP_ENDED: &str = concat!(field!(error), "binlog dump from the primary ended");
+pub const CAPTURE_EPOCH_ENDED: &str = concat!(field!(error), "epoch ended: ");
 pub const CAPTURE_PROPOSAL_UNKNOWN: &str = concat!(
-    "capture ended: ",
-    "the epoch is over: ",
-    "the fate of a proposal is unknown"
+    field!(error),
+    "epoch ended: ",
+    "the outcome of a proposal is unknown"
 );
-pub const PROMOTION_EPOCH_ENDED: &str = concat!("this epoch is over", ": repairing");
-pub const DEMOTION_BLOCKED: &str = "super_read_only=ON waits behind something";
-pub const SET_LOCK_TIMEOUT_FAILED: &str = "bound the wait for locks";
-pub const SWITCHOVER_DRAINING: &str = "letting running transactions end";
-pub const RPC_TIMEOUT: &str = "no answer in time";
-pub const HOOK_FAILED: &str = "a hook failed";
+pub const PROMOTION_EPOCH_ENDED: &str =
+    concat!("this node's epoch as primary has ended", ": repairing");
+pub const DEMOTION_BLOCKED: &str = "timed out waiting to set super_read_only=ON";
+pub const SET_LOCK_TIMEOUT_FAILED: &str = "set lock_wait_timeout";
+pub const SWITCHOVER_DRAINING: &str = "draining running transactions";
+pub const RPC_TIMEOUT: &str = "the Raft request to the peer timed out";
+pub const HOOK_FAILED: &str = "primary change hook failed";
 
 // The managed mysqld.
 pub const MYSQLD_EXITED: &str = "mysqld exited";
-pub const MYSQLD_EXITED_AT_STARTUP: &str = "mysqld ended while it started";
-pub const MYSQLD_UNRESPONSIVE: &str = "mysqld does not answer";
-pub const MYSQLD_NOT_READ_ONLY: &str = "the mysqld that runs is no replica that takes no writes";
-pub const MYSQLD_STOP_COMMAND: &str = "a command to end mysqld";
-pub const MYSQLD_START_NOT_REQUESTED: &str = "no node asks";
-pub const KILL_WITH_PENDING_COMMITS: &str =
-    "commits may still be on their way when the server is killed";
-pub const DATA_DISK_UNRESPONSIVE: &str = "the server's disk does not answer";
-pub const DATA_DISK_UNWRITABLE: &str = "the server's disk takes no writes";
+pub const MYSQLD_EXITED_AT_STARTUP: &str = "mysqld exited during startup";
+pub const MYSQLD_UNRESPONSIVE: &str = "mysqld is not responding";
+pub const MYSQLD_NOT_READ_ONLY: &str = "found a running mysqld that is not a read-only replica";
+pub const MYSQLD_STOP_COMMAND: &str = "the command that stops mysqld failed";
+pub const MYSQLD_START_NOT_REQUESTED: &str = "no node has requested a start";
+pub const KILL_WITH_PENDING_COMMITS: &str = "commits may still be in flight when mysqld is killed";
+pub const DATA_DISK_UNRESPONSIVE: &str = "mysqld's disk is not responding";
+pub const DATA_DISK_UNWRITABLE: &str = "failed to write to mysqld's disk";
 pub const DELETE_ORDER_WORKAROUND: &str = "delete the rows of ";
 pub const APPLIER_STALLED: &str = "makes no progress";
 
 // Repair of a server.
 pub const RECOVERY_FAILED: &str = "repair failed";
-pub const RECOVERY_LOGIN_TIMEOUT: &str = concat!("repair failed: ", "login", " took longer than");
-pub const RECOVERY_AFTER_TIMEOUT: &str = concat!(" took too long", ": repairing");
-pub const BINLOG_TRUNCATED: &str = "cut what was never acknowledged off the binlog";
-pub const ENGINE_MISSING_GTIDS: &str = "executed what its engine does not name";
-pub const ERRANT_ACCEPTED_BY_OPERATOR: &str = "errant transactions were accepted by order";
-pub const ERRANT_NOW_ACCEPTED: &str = "what it has is accepted by now";
+pub const RECOVERY_LOGIN_TIMEOUT: &str = concat!(
+    "repair failed: ",
+    "logging in to mysqld",
+    " timed out after"
+);
+pub const RECOVERY_AFTER_TIMEOUT: &str = concat!(field!(problem), "timed out while ");
+pub const BINLOG_TRUNCATED: &str = "discarded unaccepted transactions from the binlog";
+pub const ENGINE_MISSING_GTIDS: &str =
+    "adding executed transactions that are missing from gtid_executed";
+pub const ERRANT_ACCEPTED_BY_OPERATOR: &str =
+    "accepted errant transactions on an operator's request";
+pub const ERRANT_NOW_ACCEPTED: &str = "the server's errant transactions have been accepted";
 
 // Cloning.
 pub const CLONE_REQUIRED: &str = "this server must be cloned: ";
 pub const RECOVERY_REQUIRES_CLONE: &str = "the server must be cloned";
-pub const CLONE_PREPARING: &str = "a server that clones";
+pub const CLONE_PREPARING: &str = "starting a temporary mysqld for the clone";
 pub const CLONE_FROM_NODE: &str = "cloning from node ";
-pub const CLONE_QUEUED: &str = " is being cloned: one at a time";
+pub const CLONE_QUEUED: &str = " is being cloned, and only one clone can run";
 pub const CLONE_WAITING_FOR_DONOR: &str = "waiting for a donor";
 pub const CLONE_NO_DONOR: &str = "no server is left";
-pub const CLONE_COPY_FAILED: &str = concat!("the clone failed: ", "a copy of node ");
+pub const CLONE_COPY_FAILED: &str = concat!("the clone failed: ", "donor node ");
 
 // Reasons for a clone.
-pub const ERRANT_TRANSACTIONS: &str = "transactions that were never accepted";
-pub const TRANSACTIONS_PURGED: &str = "it is too old";
-pub const GTID_REUSED: &str = "to statements of its own";
-pub const GTID_POSSIBLY_REUSED: &str = "a statement of its own may have taken";
-pub const SETTING_DIFFERED: &str = "had another value when statements were executed";
-pub const APPLY_FAILED: &str = "it cannot apply an accepted transaction";
+pub const ERRANT_TRANSACTIONS: &str = "were never accepted";
+pub const TRANSACTIONS_PURGED: &str = "the server is too far behind";
+pub const GTID_REUSED: &str = "the server reused the GTIDs";
+pub const GTID_POSSIBLY_REUSED: &str = "may have reused the GTIDs";
+pub const SETTING_DIFFERED: &str = "statements that originally ran with a different value of";
+pub const APPLY_FAILED: &str = "the server cannot apply an accepted transaction";
 pub const TABLE_DIFFERS: &str = " differs from the primary's";
-pub const DATADIR_MISSING: &str = "there is no data folder";
-pub const DATADIR_COPIED_FROM_NODE: &str = "the data folder is a copy of node ";
-pub const DATADIR_MISMATCH: &str = "not the one that goes with the Raft folder";
-pub const DATADIR_RESTORED: &str = "it may be restored from an image";
+pub const DATADIR_MISSING: &str = "the data directory does not exist";
+pub const DATADIR_COPIED_FROM_NODE: &str = "the data directory is a copy from node ";
+pub const DATADIR_MISMATCH: &str = "the data directory does not match the Raft directory";
+pub const DATADIR_RESTORED: &str = "may have been restored from a disk image";
 pub const CLONE_FOR_ERRANT: &str = concat!(
     "this server must be cloned: ",
-    "it has transactions that were never accepted"
+    "the data contains errant transactions"
 );
-pub const CLONE_FOR_PURGED: &str = concat!("this server must be cloned: ", "it is too old");
+pub const CLONE_FOR_PURGED: &str = concat!(
+    "this server must be cloned: ",
+    "the server is too far behind"
+);
 pub const CLONE_FOR_APPLY_FAILURE: &str = concat!(
     "this server must be cloned: ",
-    "it cannot apply an accepted transaction"
+    "the server cannot apply an accepted transaction"
 );
 pub const CLONE_FOR_AUTO_INCREMENT: &str = concat!(
     "this server must be cloned: ",
-    "it has no data yet, and old statements would number its rows otherwise"
+    "the server has no data yet, and replaying old statements could number its rows differently"
 );
 pub const CLONE_FOR_COPIED_DATADIR: &str = concat!(
     "this server must be cloned: ",
-    "the data folder is a copy of node "
+    "the data directory is a copy from node "
 );
 pub const CLONE_FOR_DATADIR_MISMATCH: &str = concat!(
     "this server must be cloned: ",
-    "the data folder is not the one that goes with the Raft folder"
+    "the data directory does not match the Raft directory"
 );
-pub const RECOVERY_FOR_PURGED: &str = concat!("it is too old", ": repairing");
 
 // Manual changes to a server.
-pub const SETTING_CHANGED_LOCALLY: &str = "a setting was changed on this replica only";
-pub const SETTING_INFERRED: &str = "the last primary must have had this setting";
-pub const SETTING_REVERTED: &str = "that is changed back";
+pub const SETTING_CHANGED_LOCALLY: &str = "a global setting was changed on this replica only";
+pub const SETTING_INFERRED: &str = "the previous primary had this setting";
+pub const SETTING_REVERTED: &str = "manually; reverted the change";
 pub const SEMI_SYNC_OFF: &str = "semi-sync is off";
 pub const SECOND_SEMI_SYNC_REPLICA: &str = "a second semi-sync replica is attached";
-pub const REPLICATION_RECONFIGURED: &str = "replication is set up again";
-pub const RECEIVER_STOPPED: &str = "replication's receiver had ended";
+pub const REPLICATION_RECONFIGURED: &str = "setting up replication again";
+pub const RECEIVER_STOPPED: &str = "the replication receiver stopped";
 pub const FOREIGN_CHANNEL: &str = "the replication channel ";
-pub const WRITABLE_WITH_OPEN_TRANSACTION: &str = "takes writes, and an open transaction";
-pub const PASSWORDS_RESTORED: &str = "all of them have their passwords again";
+pub const WRITABLE_WITH_OPEN_TRANSACTION: &str =
+    "this replica is writable, and an open transaction";
+pub const PASSWORDS_RESTORED: &str = "restored the passwords of all of them";
 pub const STATEMENT_FORMAT_TRANSACTION: &str = "a transaction was logged as statements";
 
 // Consistency checks.
 /// Common to all messages about a table that differs.
 pub const DIFFERS: &str = " differs";
-pub const REPLICA_TABLE_DIFFERS: &str = "a replica's table differs";
+pub const REPLICA_TABLE_DIFFERS: &str = "a replica's table differs from the";
 pub const OWN_TABLE_DIFFERS: &str = "a table differs from the primary's";
-pub const DDL_RESULT_DIFFERS: &str = "came out otherwise on a replica, which is cloned";
-pub const CHECK_ALL_TABLES: &str = "the log no longer has what may have to be compared";
+pub const DDL_RESULT_DIFFERS: &str = "a statement produced different data on a replica";
+pub const CHECK_ALL_TABLES: &str = "log entries were purged before they were scanned for DDL";
 
 // The Raft log and membership.
-pub const LOG_WRITE_FAILED: &str = "the log cannot be written; the node must stop";
-pub const LOG_DISK_FULL: &str = "is full: make room, then start the node again";
-pub const LOG_BUDGET_USED: &str = "% of its budget: the primary takes no writes";
+pub const LOG_WRITE_FAILED: &str = "failed to write the Raft log; the node must stop";
+pub const LOG_DISK_FULL: &str = "is full: free some space, then restart the node";
+pub const LOG_BUDGET_USED: &str = "Raft log is near its budget, the primary rejects writes";
 pub const LOG_BUDGET_BLOCKS_WRITES: &str =
-    "the primary takes no writes: its log is near its budget";
-pub const RAFT_UNCLEAN_STOP: &str = "Raft did not stop cleanly";
-pub const RAFT_DIR: &str = "Raft folder ";
-pub const RAFT_DIR_COPIED: &str = "its Raft folder is a copy";
-pub const RAFT_DIR_REPLACED: &str = "a member came back with a new Raft folder";
-pub const REJOINING: &str = "is taken in anew";
-pub const PEER_REJECTED: &str = "nothing counts between this node and a peer";
-pub const PEER_REJECTED_BY_ID: &str =
-    concat!("nothing counts between this node and a peer: ", "node");
-pub const PEER_REJECTED_BY_RAFT_DIR: &str = concat!(
-    "nothing counts between this node and a peer: ",
-    "the folder of node"
-);
-pub const CLUSTER_ID_MISMATCH: &str = "in cluster";
-pub const NODE_NOT_ADDED: &str = "nor was it added";
-pub const NODE_REMOVED: &str = "it was removed from the cluster";
-pub const NODE_FENCED: &str = "this node serves nothing any more";
-pub const NODE_HAS_NO_VOTE: &str = "no vote in this cluster";
+    "the primary is now read-only because the Raft log is near its disk budget";
+pub const RAFT_UNCLEAN_STOP: &str = "failed to shut down Raft cleanly";
+pub const RAFT_DIR: &str = "Raft directory ";
+pub const RAFT_DIR_COPIED: &str = "the node's Raft directory is a copy";
+pub const RAFT_DIR_REPLACED: &str = "member returned with a new Raft directory";
+pub const REJOINING: &str = "restarting to rejoin the cluster";
+pub const PEER_REJECTED: &str = "Raft messages between this node and a peer are being rejected";
+pub const PEER_REJECTED_BY_ID: &str = concat!(field!(reason), "node ");
+pub const PEER_REJECTED_BY_RAFT_DIR: &str = concat!(field!(reason), "the Raft directory of node ");
+pub const CLUSTER_ID_MISMATCH: &str = "cluster id mismatch";
+pub const NODE_NOT_ADDED: &str = "nor an added member";
+pub const NODE_REMOVED: &str = "this node was removed from the cluster";
+pub const NODE_FENCED: &str = "removed from the cluster, not serving";
+pub const NODE_HAS_NO_VOTE: &str = "is not a voter in this cluster";
 
 // Startup.
-pub const ALREADY_IN_CLUSTER: &str = "is in cluster";
+pub const ALREADY_IN_CLUSTER: &str = "already belongs to cluster";
 pub const DATADIR_HAS_MARKER: &str = "has a marker";
-pub const REMOVE_DATADIR_ADVICE: &str = "take the folder away";
-pub const DATADIR_IN_USE: &str = "still uses the data folder";
-pub const UNCLEAN_SHUTDOWN: &str = "was not stopped cleanly";
+pub const REMOVE_DATADIR_ADVICE: &str = "move the directory away";
+pub const DATADIR_IN_USE: &str = "a mysqld is still using the data directory";
+pub const UNCLEAN_SHUTDOWN: &str = "was not shut down cleanly";
 pub const MARKER_WRITE_FAILED: &str = "write the marker";
 
 // Certificates.
-pub const CERTIFICATES_RELOADED: &str = "new connections use the certificates as they are now";
-pub const CERTIFICATES_NOT_RELOADED: &str = "the certificates stay as they were";
+pub const CERTIFICATES_RELOADED: &str = "reloaded TLS certificates";
+pub const CERTIFICATES_NOT_RELOADED: &str = "failed to reload TLS certificates";

@@ -112,10 +112,12 @@ async fn check_add_node(network: &mut ContainerNetwork, package: &Path) {
         );
     }
     for host in HOSTS {
-        let count_reloads =
-            "journalctl --unit quorate | grep --count 'use the certificates' || true";
+        let count_reloads = format!(
+            "journalctl --unit quorate | grep --count '{}' || true",
+            messages::CERTIFICATES_RELOADED
+        );
         let reloaded = eventually(START_TIMEOUT, async || {
-            network.run_on(host, count_reloads) != "0\n"
+            network.run_on(host, &count_reloads) != "0\n"
         });
         assert!(reloaded.await, "{host} did not reload its certificates");
     }
@@ -180,7 +182,7 @@ fn adjust_configs(cluster: &Path) {
     for id in 1..=3 {
         let path = cluster.join(format!("node-{id}/node.toml"));
         let text = std::fs::read_to_string(&path).expect("read the config");
-        let mysqld_lines = format!("port = 7015\nprogram = \"{}\"", ContainerNetwork::MYSQLD);
+        let mysqld_lines = format!("port = 7015\nbinary = \"{}\"", ContainerNetwork::MYSQLD);
         let mut changed = text.replace("port = 7015", &mysqld_lines);
         if id == 3 {
             changed = changed.replace("# start = ", "start = ");
@@ -248,7 +250,7 @@ fn check_package_upgrade(network: &ContainerNetwork) {
 }
 
 /// Runs each kind of drill on the primary's machine, with the files that `quorate init` generated.
-/// The drills run as root, which the `cut` drill requires.
+/// The drills run as root, which the `partition` drill requires.
 async fn check_drills(network: &ContainerNetwork) {
     let status = read_status(network, "db2.example").expect("read the status");
     let primary = status["primary"].as_u64().expect("there is a primary");
@@ -261,7 +263,7 @@ async fn check_drills(network: &ContainerNetwork) {
              --password-file /etc/quorate/drill.password"
         ),
     );
-    for fault in ["cut", "hang", "kill"] {
+    for fault in ["partition", "hang", "kill"] {
         let output = network.run_on(
             &host,
             &format!("quorate drill {fault} --for 2s {config_arg}"),
@@ -285,10 +287,12 @@ async fn check_reload(network: &ContainerNetwork) {
     assert_eq!(state, "NRestarts=0\nActiveState=active\n");
     wait_until_healthy(network, "db2.example").await;
     network.run_on("db2.example", "systemctl reload quorate");
-    let count_reloads =
-        "journalctl --unit quorate --lines 9 | grep --count 'use the certificates' || true";
+    let count_reloads = format!(
+        "journalctl --unit quorate --lines 9 | grep --count '{}' || true",
+        messages::CERTIFICATES_RELOADED
+    );
     let reloaded = eventually(START_TIMEOUT, async || {
-        network.run_on("db2.example", count_reloads) != "0\n"
+        network.run_on("db2.example", &count_reloads) != "0\n"
     });
     assert!(reloaded.await, "the certificates were not reloaded");
 }

@@ -271,15 +271,15 @@ fn check_log_starts_at_cutover(
 ) {
     let out = cluster.dir.join("exported");
     let addr = format!("127.0.0.1:{}", cluster.node(node).ports.grpc);
-    let export = |without: &str| {
+    let export = |excluded: &str| {
         let mut command = Command::new(binary);
         command.args([
             "binlog",
             "export",
             "--addr",
             &addr,
-            "--without",
-            without,
+            "--exclude-gtids",
+            excluded,
             "--out",
         ]);
         command.arg(&out).output().expect("run quorate")

@@ -17,7 +17,6 @@ use crate::BINARY;
 const EXPECTED_WARNINGS: &[&str] = &[
     messages::CLONE_FOR_ERRANT,
     messages::CLONE_FOR_PURGED,
-    messages::RECOVERY_FOR_PURGED,
     messages::ERRANT_ACCEPTED_BY_OPERATOR,
     messages::ERRANT_NOW_ACCEPTED,
     // The chosen server has transactions that are not in the Raft log.
@@ -142,7 +141,7 @@ async fn check_all_servers_errant(cluster: &mut Cluster, primary: NodeId, chosen
     cluster.node_mut(chosen).start(false);
     // However far the recovery has come, the transactions of a second server must not be accepted
     // too.
-    let second = recover(cluster, primary, primary, &["--yes", "--do-not-wait"]).await;
+    let second = recover(cluster, primary, primary, &["--yes", "--no-wait"]).await;
     println!(
         "choosing a second server failed as expected: {}",
         second.expect_err("recovery from a second server should be refused")
@@ -183,7 +182,7 @@ async fn check_healthy_server_isolated(cluster: &mut Cluster) {
         "{error}"
     );
     let started = Instant::now();
-    let result = recover_with_retry(cluster, replica, primary, &["--yes", "--do-not-wait"]).await;
+    let result = recover_with_retry(cluster, replica, primary, &["--yes", "--no-wait"]).await;
     println!("{}", result.expect("`recover --accept-errant` failed"));
     cluster.links.heal();
     cluster

@@ -25,7 +25,7 @@ async fn recover(cluster: &Cluster, id: NodeId, confirmed: bool) -> (bool, Strin
         .arg(cluster.node(id).config())
         .arg("--force-new-cluster");
     if confirmed {
-        command.arg("--the-others-are-lost");
+        command.arg("--confirm-others-lost");
     }
     let output = command.stdin(Stdio::null()).kill_on_drop(true).output();
     let output = tokio::time::timeout(Duration::from_secs(60), output).await;

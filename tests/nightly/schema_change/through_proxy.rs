@@ -23,7 +23,7 @@ async fn start_cluster(name: &str) -> (Cluster, tempfile::TempDir) {
     let certs = tempfile::tempdir().expect("failed to create a temporary directory");
     let ports = client_port_tls_config(&certs.path().join("ports"), BINARY);
     let options = ClusterOptions {
-        config: ports + "alter_table = \"steps\"\n",
+        config: ports + "alter_table = \"online\"\n",
         ..ClusterOptions::default()
     };
     let cluster = Cluster::start(name, BINARY, options).await;
