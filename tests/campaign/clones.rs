@@ -13,11 +13,15 @@ use crate::checks::Violation;
 const EXPECTED_REASONS: &[&str] = &[
     // The test's small retention limit purged transactions that the server needs (protocol 3.9).
     messages::TRANSACTIONS_PURGED,
+    messages::released::TRANSACTIONS_PURGED,
     // A FLUSH on the server reused a GTID (protocol 4.6).
     messages::GTID_REUSED,
+    messages::released::GTID_REUSED,
     messages::GTID_POSSIBLY_REUSED,
+    messages::released::GTID_POSSIBLY_REUSED,
     // The server missed a statement that ran with other settings (protocol 4.11).
     messages::SETTING_DIFFERED,
+    messages::released::SETTING_DIFFERED,
 ];
 
 /// The faults of a round that justify a clone.
@@ -35,8 +39,10 @@ impl CloneCauses {
         // Only the schemas `w0_a`, `w1_a`, … get DDL whose result each server computes differently (protocol 4.11).
         let differs_after_ddl = reason.contains(messages::TABLE_DIFFERS)
             && reason.trim_start_matches('`').starts_with('w');
+        let is_errant = reason.contains(messages::ERRANT_TRANSACTIONS)
+            || reason.contains(messages::released::ERRANT_TRANSACTIONS);
         self.lost_data.contains(&node)
-            || self.terminated.contains(&node) && reason.contains(messages::ERRANT_TRANSACTIONS)
+            || self.terminated.contains(&node) && is_errant
             || differs_after_ddl
             || EXPECTED_REASONS.iter().any(|part| reason.contains(part))
     }
@@ -125,6 +131,7 @@ mod tests {
             ),
             ("w1_a.t1 differs from the primary's: 3 rows", [true; 3]),
             (messages::TRANSACTIONS_PURGED, [true; 3]),
+            (messages::released::TRANSACTIONS_PURGED, [true; 3]),
         ] {
             let found = [1, 2, 3].map(|id| causes.explains(NodeId(id), reason));
             assert_eq!(found, explained, "{reason}");

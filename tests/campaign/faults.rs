@@ -605,7 +605,8 @@ async fn wipe(cluster: &mut Cluster, id: NodeId, with_log: bool) -> Result<(), V
 fn recover_from_full_disk(node: &mut NodeProcess, disk: &SmallDisk) {
     disk.grow(LOG_DISK_MIB);
     let log = std::fs::read_to_string(node.log()).unwrap_or_default();
-    let count = log.matches(messages::LOG_DISK_FULL).count();
+    let count = log.matches(messages::LOG_DISK_FULL).count()
+        + log.matches(messages::released::LOG_DISK_FULL).count();
     println!(
         "            node {} has logged a full disk {count} times so far",
         node.id

@@ -195,7 +195,11 @@ fn parse_number<T: std::str::FromStr>(text: &str) -> Result<T, SqlError> {
 
 /// Log fragments that reveal a bug: a panic, or a server whose data has diverged from the Raft log.
 /// The automatic clone would otherwise hide the divergence.
-const BUG_INDICATORS: [&str; 2] = ["panicked at", messages::APPLY_FAILED];
+const BUG_INDICATORS: [&str; 3] = [
+    "panicked at",
+    messages::APPLY_FAILED,
+    messages::released::APPLY_FAILED,
+];
 
 /// Checks that no node has logged a panic or a failure to apply a transaction.
 ///

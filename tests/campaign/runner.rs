@@ -157,6 +157,7 @@ async fn run(args: &Args, duration: Duration) -> Result<(), Violation> {
     let mut config = RETENTION_CONFIG.to_owned();
     if args.keep_sessions {
         config += &client_port_tls_config(&certs.path().join("ports"), binary);
+        // Use the former name of `online_or_plain`, because `--program` may be a released binary.
         config += "alter_table = \"steps_or_plain\"\n";
     }
     let options = ClusterOptions {

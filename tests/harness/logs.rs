@@ -3,7 +3,7 @@
 use quorate_types::NodeId;
 
 use crate::cluster::Cluster;
-use crate::messages;
+use crate::messages::{self, released};
 
 /// Fragments of the messages that openraft logs when a peer is unreachable or the node has lost
 /// leadership.
@@ -50,10 +50,14 @@ const PRIMARY_CHANGE: &[&str] = &[
 
 /// The lease expiry warning. It is always tolerated, because the lease can expire briefly on a busy
 /// machine.
-const LEASE_WARNING: &str = messages::LEASE_EXPIRED;
+const LEASE_WARNINGS: &[&str] = &[messages::LEASE_EXPIRED, released::LEASE_EXPIRED];
 /// The message of a completed promotion. It occurs once across all logs, unless the primary changed
 /// or its epoch ended.
-const PROMOTION_MESSAGE: &str = messages::BECAME_PRIMARY;
+const PROMOTION_MESSAGES: &[&str] = &[messages::BECAME_PRIMARY, released::BECAME_PRIMARY];
+
+fn contains_any(line: &str, fragments: &[&str]) -> bool {
+    fragments.iter().any(|fragment| line.contains(fragment))
+}
 
 /// The logs of all nodes.
 struct NodeLogs(Vec<(NodeId, String)>);
@@ -71,7 +75,7 @@ impl NodeLogs {
     fn promotion_count(&self) -> usize {
         let lines = self.0.iter().flat_map(|(_, log)| log.lines());
         lines
-            .filter(|line| line.contains(PROMOTION_MESSAGE))
+            .filter(|line| contains_any(line, PROMOTION_MESSAGES))
             .count()
     }
 
@@ -80,7 +84,7 @@ impl NodeLogs {
     fn unexpected(&self, expected: &[&str]) -> Vec<String> {
         let is_warn_or_error = |line: &str| line.contains(" ERROR ") || line.contains(" WARN ");
         let is_expected =
-            |line: &str| line.contains(LEASE_WARNING) || expected.iter().any(|e| line.contains(e));
+            |line: &str| contains_any(line, LEASE_WARNINGS) || contains_any(line, expected);
         let lines = self
             .0
             .iter()
@@ -106,9 +110,11 @@ impl Cluster {
         let mut expected = [PEER_LOST, expected].concat();
         if logs.promotion_count() > 1 {
             expected.extend(PRIMARY_CHANGE);
+            expected.extend(released::PRIMARY_CHANGE);
         }
         if self.cpu_steal.is_high() {
             expected.extend(CPU_STARVATION);
+            expected.extend(released::CPU_STARVATION);
         }
         logs.unexpected(&expected)
     }
@@ -132,12 +138,26 @@ mod tests {
     #[test]
     fn reports_only_unexpected_warnings_and_errors() {
         let log = format!(
-            " INFO {PROMOTION_MESSAGE}\n WARN {LEASE_WARNING}\n WARN a disk is slow\n ERROR mysqld exited\n"
+            " INFO {}\n WARN {}\n WARN a disk is slow\n ERROR mysqld exited\n",
+            messages::BECAME_PRIMARY,
+            messages::LEASE_EXPIRED
         );
         let logs = NodeLogs(vec![(NodeId(1), log), (NodeId(2), String::new())]);
         assert_eq!(logs.promotion_count(), 1);
         let slow = "node 1:  WARN a disk is slow";
         assert_eq!(logs.unexpected(&["mysqld exited"]), [slow]);
         assert_eq!(logs.unexpected(&["mysqld", "slow"]), [""; 0]);
+    }
+
+    #[test]
+    fn recognizes_messages_of_released_binaries() {
+        let log = format!(
+            " INFO {}\n WARN {}\n",
+            released::BECAME_PRIMARY,
+            released::LEASE_EXPIRED
+        );
+        let logs = NodeLogs(vec![(NodeId(1), log)]);
+        assert_eq!(logs.promotion_count(), 1);
+        assert_eq!(logs.unexpected(&[]), [""; 0]);
     }
 }

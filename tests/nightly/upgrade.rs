@@ -8,17 +8,19 @@ mod schema_change;
 
 use std::time::Duration;
 
-use quorate_tests::RowWriter;
+use quorate_tests::{RowWriter, messages};
 
 /// Fragments of the warnings and errors that an upgrade may log.
 ///
-/// Released binaries write to the same logs. When a message is reworded, add the new fragment and keep the old one.
+/// Released binaries write to the same logs. When a message is reworded, keep the old fragment in
+/// `messages::released`.
 const EXPECTED_WARNINGS: &[&str] = &[
     // Logged by openraft when a node shuts down.
-    "RaftCore stopped: raft stopped",
-    "error: raft stopped",
+    messages::RAFT_CORE_STOPPED,
+    messages::RAFT_STOPPED,
     // Servers of 0.1.0 do not have this account until the first upgraded primary creates it.
-    "mysqld refused an account of this node: all of them have their passwords again user=\"quorate_feed\"",
+    messages::FEED_PASSWORD_RESTORED,
+    messages::released::FEED_PASSWORD_RESTORED,
 ];
 
 const TIMEOUT: Duration = Duration::from_secs(30);

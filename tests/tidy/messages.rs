@@ -5,8 +5,12 @@ use super::assert_no_violations;
 use super::files::text_files;
 
 const FRAGMENTS_DIR: &str = "tests/harness/messages/";
-/// The file with the messages of third-party libraries, which do not occur in Quorate's sources.
-const UNCHECKED_FILE: &str = "tests/harness/messages/external.rs";
+/// The files with the messages of third-party libraries and of released binaries, which do not
+/// occur in Quorate's sources.
+const UNCHECKED_FILES: [&str; 2] = [
+    "tests/harness/messages/external.rs",
+    "tests/harness/messages/released.rs",
+];
 
 fn is_product_source(path: &str) -> bool {
     let is_test = path.contains("/tests/") || path.ends_with("tests.rs");
@@ -38,8 +42,9 @@ fn product_code(source: &str) -> String {
 fn message_fragments_occur_in_the_product() {
     let sources = text_files().filter(|(path, _)| is_product_source(path));
     let product: String = sources.map(|(_, text)| product_code(text)).collect();
-    let files =
-        text_files().filter(|(path, _)| path.starts_with(FRAGMENTS_DIR) && *path != UNCHECKED_FILE);
+    let files = text_files().filter(|(path, _)| {
+        path.starts_with(FRAGMENTS_DIR) && UNCHECKED_FILES.iter().all(|file| *path != *file)
+    });
     let mut violations = Vec::new();
     let mut checked = 0;
     for (path, text) in files {
