@@ -5,7 +5,7 @@ use std::process::Command;
 
 use quorate_tests::{ReleasedList, path_exists};
 
-use crate::PROGRAM;
+use crate::BINARY;
 
 /// The host names only end up in certificates and configuration files; nothing connects to them.
 const COMMANDS: [&str; 5] = [
@@ -20,7 +20,7 @@ const COMMANDS: [&str; 5] = [
 fn commands_write_released_file_names() {
     let dir = tempfile::tempdir().expect("create a directory");
     for args in COMMANDS {
-        let mut command = Command::new(PROGRAM);
+        let mut command = Command::new(BINARY);
         let output = command.args(args.split(' ')).current_dir(&dir).output();
         let output = output.expect("run quorate");
         assert!(output.status.success(), "{args}: {output:?}");

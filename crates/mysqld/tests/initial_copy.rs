@@ -314,6 +314,6 @@ async fn long_select_blocks_no_writer_and_mismatch_fails() {
         .await
         .expect_err("the copied rows must differ");
     assert_eq!(error.to_string(), "failed to copy table `app`.`moods`");
-    let causes = quorate_types::chain(&error);
+    let causes = quorate_types::error_chain(&error);
     assert!(causes.contains("rows do not match"), "{causes}");
 }

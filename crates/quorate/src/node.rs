@@ -67,7 +67,7 @@ pub(crate) fn run(args: &NodeArgs) -> anyhow::Result<()> {
     }
     if let Some(finding) = access::check_socket_exposure(&config) {
         tracing::warn!(
-            problem = %finding.what,
+            problem = %finding.problem,
             advice = %finding.advice,
             "mysqld socket is accessible to other users"
         );

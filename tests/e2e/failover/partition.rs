@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorate_tests::{
     Cluster, ClusterOptions, SqlClient, SqlError, TrafficMode, assert_servers_equal, messages,
-    steal_retry, wait_for,
+    retry_on_cpu_steal, wait_for,
 };
 use quorate_types::NodeId;
 use tokio::task::JoinHandle;

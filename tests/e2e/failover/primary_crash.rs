@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_tests::{
     Cluster, ClusterOptions, ClusterStatus, RowReader, RowWriter, Signal, SqlClient,
-    assert_rows_survived, assert_servers_equal, steal_retry, wait_for, written_rows,
+    assert_rows_survived, assert_servers_equal, retry_on_cpu_steal, wait_for, written_rows,
 };
 use quorate_types::NodeId;
 use tokio::time::Instant;

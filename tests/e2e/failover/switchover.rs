@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use quorate_tests::{
     Cluster, ClusterOptions, RowWriter, SqlClient, assert_rows_survived, assert_servers_equal,
-    eventually, messages, steal_retry,
+    eventually, messages, retry_on_cpu_steal,
 };
 use quorate_types::NodeId;
 

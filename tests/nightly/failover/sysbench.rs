@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_tests::{
     Cluster, ClusterOptions, ClusterStatus, Sysbench, SysbenchReport, assert_servers_equal,
-    steal_retry,
+    retry_on_cpu_steal,
 };
 
 use crate::BINARY;
