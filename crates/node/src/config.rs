@@ -407,7 +407,8 @@ impl Default for VerifyConfig {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct LogConfig {
-    /// The filter for log messages, as `level` or `target=level,…`. Default: `info`.
+    /// The filter for log messages, as `level` or `target=level,…`. Default:
+    /// `info,openraft=error,rustls=error`.
     pub filter: String,
     /// The file for log messages. Default: none, which means standard error.
     pub file: Option<PathBuf>,

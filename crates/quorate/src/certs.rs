@@ -179,8 +179,8 @@ mod tests {
         for (invalid, expected_error) in [
             ("4=db4.example", "exists"),
             ("x=db4.example", "NUMBER=HOST"),
-            ("../x", "neither"),
-            ("node-5", "neither"),
+            ("../x", "invalid name"),
+            ("node-5", "invalid name"),
             ("applications", "applications=HOST,HOST"),
             ("applications=db1,", "empty host"),
         ] {

@@ -280,7 +280,7 @@ mod tests {
             .unwrap_err()
             .to_string();
         assert!(
-            error.contains(&format!("127.0.0.1:{port} is in use")),
+            error.contains(&format!("127.0.0.1:{port}: the address is in use")),
             "{error}"
         );
     }

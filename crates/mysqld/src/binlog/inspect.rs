@@ -191,7 +191,7 @@ mod tests {
         for expected in [
             "a.000001: ",
             "9.7.4, CRC32, 2 transactions: 30b06607-e52b-11f1-b1db-02fc00000001:1-2",
-            &format!("at byte {torn_at}: file ends in the middle"),
+            &format!("at byte {torn_at}: binlog file ends in the middle"),
             &format!("would discard a.000001 from byte {cut_at} onwards, and all of a.000002"),
             &format!("{} in a.000001, bytes {cut_at} to", gtid(2)),
         ] {

@@ -117,7 +117,7 @@ pub async fn ensure_stopped<H: Host>(host: &H) -> Result<(), HostError> {
 /// contain transactions that InnoDB lost in a power loss. The feed resends any accepted
 /// transactions that are missing.
 ///
-/// Files covered by the `previous` summary (see [`load_scan_summary`](crate::known_to_agree)) are not
+/// Files covered by the `previous` summary (see [`load_scan_summary`](crate::load_scan_summary)) are not
 /// scanned again, and `index` does not need their checksums. `label` names the saved copy. Safe to
 /// repeat after a crash at any point, because no old file is removed before the new one is durable.
 pub async fn reset_binlog<H: Host>(

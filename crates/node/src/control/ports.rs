@@ -49,7 +49,8 @@ impl CommitOutcomes for RaftLogOutcomes {
                 applied.changed().await.ok()?;
             }
             let log = FeedLog::new(self.consensus.clone());
-            let found = accepted_by_connection(&log, epoch, connection, LogIndex(after.0 + 1)).await;
+            let found =
+                accepted_by_connection(&log, epoch, connection, LogIndex(after.0 + 1)).await;
             let found = found.inspect_err(|error| {
                 tracing::warn!(
                     %epoch,

@@ -27,8 +27,8 @@ pub(crate) struct Listeners {
     pub(crate) http: Listener,
     pub(crate) gate: Listener,
     pub(crate) grpc: Listener,
-    /// The health check port. It needs no authentication, because it reveals only whether the node
-    /// is healthy.
+    /// The health check port. It needs no authentication, because it only answers yes or no to
+    /// probes of the node's role and health.
     pub(crate) health: Option<Listener>,
 }
 

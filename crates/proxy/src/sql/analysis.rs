@@ -368,7 +368,7 @@ fn classify_by_keywords<'t>(
         }
         b"flush" | b"lock" => unknown(PinReason::LockedTables),
         b"prepare" | b"execute" | b"deallocate" => unknown(PinReason::SqlPrepare),
-        b"handler" => unknown(PinReason::RpcHandler),
+        b"handler" => unknown(PinReason::Handler),
         b"xa" => unknown(PinReason::Xa),
         _ => unknown(PinReason::UnknownStatement),
     }

@@ -24,7 +24,7 @@ pub(crate) enum PinReason {
     /// The next statement may read the row count of a `SQL_CALC_FOUND_ROWS` query.
     CalcFoundRows,
     /// The session used a `HANDLER` statement.
-    RpcHandler,
+    Handler,
     /// The session used an `XA` statement.
     Xa,
     /// The session used the SQL statements `PREPARE`, `EXECUTE` or `DEALLOCATE PREPARE`.
@@ -94,7 +94,7 @@ impl PinReason {
             Self::TooManySettings => "too many settings",
             Self::NextTransaction => "SET TRANSACTION",
             Self::CalcFoundRows => "SQL_CALC_FOUND_ROWS",
-            Self::RpcHandler => "HANDLER",
+            Self::Handler => "HANDLER",
             Self::Xa => "XA",
             Self::SqlPrepare => "PREPARE in SQL",
             Self::MultiStatement => "several statements in one command",
@@ -134,7 +134,7 @@ impl PinReason {
             Self::TooManySettings => "the session has too many settings to replay",
             Self::NextTransaction => "SET TRANSACTION is in effect",
             Self::CalcFoundRows => "the session used SQL_CALC_FOUND_ROWS",
-            Self::RpcHandler => "the session used a HANDLER statement",
+            Self::Handler => "the session used a HANDLER statement",
             Self::Xa => "the session used an XA statement",
             Self::SqlPrepare => "the session used PREPARE or EXECUTE in SQL",
             Self::MultiStatement => "a multi-statement command had unknown effects",

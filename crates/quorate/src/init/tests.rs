@@ -92,7 +92,7 @@ fn reports_all_host_errors_at_once() {
         (&["a", "b", "c"], Some("d"), &["leave the witness out"]),
         (&["a", "b"], None, &["--witness"]),
         (&["a"], Some("b"), &["one more machine with --hosts"]),
-        (&[], None, &["name the machines"]),
+        (&[], None, &["--hosts"]),
         (
             &["localhost", "127.0.0.2", "::"],
             None,

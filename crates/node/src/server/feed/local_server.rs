@@ -101,7 +101,11 @@ impl<N: Net, H: Host> FeedServer for LocalFeedServer<N, H> {
             let Some((primary, reads)) = primary.zip(context.serving.fresh_reads()) else {
                 return;
             };
-            let visible = timeout(SERVER_RESPONSE_TIMEOUT, reads.wait_until_visible(primary, upto)).await;
+            let visible = timeout(
+                SERVER_RESPONSE_TIMEOUT,
+                reads.wait_until_visible(primary, upto),
+            )
+            .await;
             if let Ok(Err(reason)) = visible {
                 tracing::debug!(
                     error = %reason,
