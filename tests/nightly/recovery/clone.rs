@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use quorate_tests::{
-    Cluster, Options, Writer, assert_nothing_beside, assert_rows_survived, assert_servers_equal,
-    make_errant, messages,
+    Cluster, ClusterOptions, RowWriter, assert_no_clone_leftovers, assert_rows_survived,
+    assert_servers_equal, make_errant, messages,
 };
 use quorate_types::NodeId;
 use tokio::time::Instant;
@@ -22,12 +22,12 @@ const EXPECTED_WARNINGS: &[&str] = &[
 
 /// Starts a cluster under write load, and returns it with its primary. Clones are throttled, so that
 /// a test can act while one is running.
-async fn start_under_load(name: &str) -> (Cluster, NodeId, Writer) {
-    let cluster = Cluster::start(name, BINARY, Options::with_slow_clones()).await;
+async fn start_under_load(name: &str) -> (Cluster, NodeId, RowWriter) {
+    let cluster = Cluster::start(name, BINARY, ClusterOptions::with_slow_clones()).await;
     let primary = cluster.wait_for_primary(Duration::from_secs(10)).await;
     let mut sql = cluster.connect(primary).await;
-    sql.run_all(&[Writer::TABLE]).await;
-    let writer = Writer::steady(vec![cluster.node(primary).ports.read_write], 2);
+    sql.run_all(&[RowWriter::CREATE_TABLE]).await;
+    let writer = RowWriter::start_throttled(vec![cluster.node(primary).ports.read_write], 2);
     writer
         .wait_for_more_than(100, Duration::from_secs(20))
         .await;
@@ -35,7 +35,7 @@ async fn start_under_load(name: &str) -> (Cluster, NodeId, Writer) {
 }
 
 /// Stops the load and the cluster, after checking that every server has all acknowledged rows.
-async fn verify_and_stop(cluster: Cluster, writer: Writer) {
+async fn verify_and_stop(cluster: Cluster, writer: RowWriter) {
     let outcomes = writer.finish().await;
     println!(
         "longest time without a commit: {:?}",
