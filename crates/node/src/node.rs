@@ -132,21 +132,19 @@ impl Node {
         let raft =
             raft::consensus_config(&config, &identity, tls.as_ref(), &address_book, parts.exec);
         let started = raft::start(raft, &parts.net, disk, &parts.raft, &mut registry);
-        let (consensus, raft_service) = started.await?;
+        let (consensus, raft_rpc) = started.await?;
         address_book.track_members(consensus.applied_state());
-        let (inputs, input_receiver) = mpsc::channel(CONTROL_INPUT_CAPACITY);
+        let (inputs, input_rx) = mpsc::channel(CONTROL_INPUT_CAPACITY);
         let clock = Clock::new(parts.wall_clock, parts.net.clone());
         let (ack_delay, throttle) = (AckDelay::default(), Throttle::registered(&mut registry));
+        let machine = control::new_role_machine(&config);
         let context = Arc::new(NodeContext {
             clients: PeerClients::new(&parts.net, tls.as_ref(), &address_book),
             metrics: NodeMetrics::register(&mut registry, &ack_delay),
             serving: ServingState::new(consensus.clone()),
             memory: ClusterFacts::open(parts.history.as_deref()).into(),
             recent: EventRecorder::new(config.node, clock.clone(), parts.history).into(),
-            shared: SharedState::new(ControlSnapshot::from_machine(
-                &control::new_role_machine(&config),
-                false,
-            )),
+            shared: SharedState::new(ControlSnapshot::from_machine(&machine, false)),
             participation: MembershipStatus::default(),
             secrets: secrets.clone(),
             server_version: parts.server_version.clone(),
@@ -157,9 +155,7 @@ impl Node {
             config,
             tls,
             reception,
-            cluster: identity
-                .cluster
-                .expect("the cluster id was determined above"),
+            cluster: identity.cluster.expect("the cluster id is known"),
             identity,
             clock,
             random,
@@ -171,15 +167,8 @@ impl Node {
         });
         Box::pin(finish_bootstrap(&context, &data, bootstrap, baseline)).await?;
         let server = (parts.net, parts.host, parts.settings);
-        let components = start_components(
-            &context,
-            server,
-            listeners,
-            raft_service,
-            registry,
-            input_receiver,
-        );
-        Ok(Self::new(&context, components, pid_file))
+        let running = start_components(&context, server, listeners, raft_rpc, registry, input_rx);
+        Ok(Self::new(&context, running, pid_file))
     }
 
     #[must_use]

@@ -81,24 +81,11 @@ pub(crate) fn start_components<N: Net, H: Host>(
     fresh_reads::start(context, &server);
     let accounts = local_account_lookup(&server);
     let (alter, alter_handler) = alter::start(context, &server, &mut tasks);
-    let proxy_handlers = (
-        &accounts,
-        SchemaChangeClient::if_enabled(context, &alter_handler),
-    );
-    let proxy = start_proxy(
-        context,
-        &server.net,
-        proxy_handlers,
-        &gate,
-        ports,
-        &mut tasks,
-    );
-    feed::start(
-        context,
-        &server,
-        (listeners.feed, listeners.local_feed),
-        &mut tasks,
-    );
+    let alter_client = SchemaChangeClient::if_enabled(context, &alter_handler);
+    let handlers = (&accounts, alter_client);
+    let proxy = start_proxy(context, &server.net, handlers, &gate, ports, &mut tasks);
+    let feed_listeners = (listeners.feed, listeners.local_feed);
+    feed::start(context, &server, feed_listeners, &mut tasks);
 
     // Role control, its jobs, and the monitoring of mysqld.
     let verifier = ConsistencyChecker::start(context, &server.net, &mut tasks);

@@ -166,11 +166,8 @@ async fn replica_and_mysqlbinlog_read_the_feed() -> Result<()> {
         "wait_no_replica = ON",
         "enabled = ON",
     ] {
-        run(
-            &mut sql,
-            &format!("SET GLOBAL rpl_semi_sync_source_{setting}"),
-        )
-        .await?;
+        let statement = format!("SET GLOBAL rpl_semi_sync_source_{setting}");
+        run(&mut sql, &statement).await?;
     }
     let port = start_feed(&log, &version).await?;
 
@@ -211,10 +208,7 @@ async fn replica_and_mysqlbinlog_read_the_feed() -> Result<()> {
         // commit that waits for this one's ACK.
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    assert!(
-        log.fragment_count() > 40,
-        "too few transactions were fragmented"
-    );
+    assert!(log.fragment_count() > 40, "too few fragments");
     let executed: GtidSet = run(&mut sql, "SELECT @@GLOBAL.gtid_executed")
         .await?
         .parse()?;

@@ -81,10 +81,8 @@ async fn switch_over_under_load() {
         assert_eq!(cluster.wait_for_primary(TIMEOUT).await, to, "{text}");
         assert_event_only_on_primary(&cluster, to).await;
         tokio::time::sleep(LOAD_TIME / 2).await;
-        assert!(
-            writer.snapshot().acknowledged.len() > before,
-            "writes stopped"
-        );
+        let after = writer.snapshot().acknowledged.len();
+        assert!(after > before, "writes stopped");
     }
     let outcomes = writer.finish().await;
 

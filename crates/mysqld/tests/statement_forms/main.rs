@@ -199,13 +199,8 @@ async fn run_batch(
     }
     ensure_stopped(host).await.unwrap();
     let label = format!("batch-{number}");
-    let outcome = reset_binlog(
-        host,
-        label,
-        AcceptedSet(accepted.clone()),
-        ScanSummary::default(),
-    )
-    .await;
+    let accepted_set = AcceptedSet(accepted.clone());
+    let outcome = reset_binlog(host, label, accepted_set, ScanSummary::default()).await;
     let outcome = outcome.map_err(|error| format!("{error:?}"))?;
     let expected = batch[0].form.expected;
     let inert = match (&outcome, expected) {

@@ -293,16 +293,7 @@ impl<N: Net, H: Host> SettingsSynchronizer<N, H> {
                 .refresh_generated_columns(diff.to_share.keys())
                 .await?;
         }
-        for (name, value) in &diff.replica_only {
-            if tracked.logged.insert(format!("{name}={value}")) {
-                tracing::warn!(
-                    name,
-                    value,
-                    "a global setting was changed on this replica only; set it through the \
-                     read-write port to apply it to all servers"
-                );
-            }
-        }
+        warn_of_replica_only_changes(tracked, &diff.replica_only);
         let mut missing = diff.missing;
         if let Some(zone) = missing.remove(TIME_ZONE_KEY) {
             self.change_zone(tracked, &local, &zone, &phase).await;
@@ -539,6 +530,20 @@ fn persisted_settings(bytes: &[u8]) -> SharedSettings {
         is_shared_setting(name).then(|| (name.clone(), value.to_owned()))
     });
     values.collect()
+}
+
+/// Warns once about each setting that was changed on this replica only.
+fn warn_of_replica_only_changes(tracked: &mut TrackedSettings, changed: &SharedSettings) {
+    for (name, value) in changed {
+        if tracked.logged.insert(format!("{name}={value}")) {
+            tracing::warn!(
+                name,
+                value,
+                "a global setting was changed on this replica only; set it through the \
+                     read-write port to apply it to all servers"
+            );
+        }
+    }
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use std::time::Duration;
 use quorate_consensus::apply::APPLY_LEVEL;
 use quorate_mysqld::SharedSettings;
 use quorate_proxy::{GateHandle, ProxyHandle};
+use quorate_role::ServerPhase;
 use quorate_types::{GtidSet, LogIndex, NodeView, Role};
 use quorate_wire::{NodeReport, RaftRole};
 use tokio::time::Instant;
@@ -98,13 +99,7 @@ impl SelfReporter {
             }
             role => self.unhealthy_message(role, &control, &health.message),
         };
-        let message =
-            message.map(
-                |message| match self.started_at.elapsed() < STARTUP_GRACE_PERIOD {
-                    true => message,
-                    false => append_remedy(message, &control.phase, &context.cluster_view()),
-                },
-            );
+        let message = message.map(|message| self.with_remedy(message, &control.phase));
         let progress = self.progress(&health.executed);
         let lag_max = context.config.read_only.max_lag;
         let (lag, exceeds_max_lag) = self.lag.observe(progress, lag_max, Instant::now());
@@ -183,6 +178,14 @@ impl SelfReporter {
                 false => accepted.difference(executed).count(),
             },
             applied: *context.consensus.applied().borrow(),
+        }
+    }
+
+    /// Appends advice for the operator to `message`, unless the node has only just started.
+    fn with_remedy(&self, message: String, phase: &ServerPhase) -> String {
+        match self.started_at.elapsed() < STARTUP_GRACE_PERIOD {
+            true => message,
+            false => append_remedy(message, phase, &self.context.cluster_view()),
         }
     }
 

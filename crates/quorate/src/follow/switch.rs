@@ -102,21 +102,12 @@ pub(super) async fn run(args: &SwitchArgs) -> anyhow::Result<()> {
             if source_state.accepts_writes
                 || !follower_state.executed.contains_set(&source_state.executed)
             {
-                wait_until_near(
-                    (&mut source, &mut follower),
-                    throttle.as_mut(),
-                    &mut interrupt,
-                )
-                .await?;
+                let sides = (&mut source, &mut follower);
+                wait_until_near(sides, throttle.as_mut(), &mut interrupt).await?;
             }
             follower.ensure_no_other_source(&source).await?;
-            move_writes(
-                args,
-                (&mut source, is_writable),
-                &mut follower,
-                &mut interrupt,
-            )
-            .await
+            let from = (&mut source, is_writable);
+            move_writes(args, from, &mut follower, &mut interrupt).await
         };
         let switched = Box::pin(switched).await;
         if let Some(throttle) = throttle {
