@@ -10,8 +10,8 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use quorate_tests::{
-    Archiver, Cluster, ClusterOptions, NodeProcess, Signal, cluster_backup_dir, eventually,
-    messages, run_quorate,
+    Archiver, Cluster, ClusterOptions, NodeProcess, Signal, SqlClient, cluster_backup_dir,
+    eventually, messages, run_quorate,
 };
 use quorate_types::NodeId;
 
@@ -59,19 +59,7 @@ async fn gap_is_reported_and_failed_backup_leaves_no_files() {
     });
     assert!(succeeded.await, "the backup never succeeded");
     archiver.stop();
-    let archived = log_index(cluster.node(primary), "last").await;
-    let purged = eventually(Duration::from_secs(60), async || {
-        for _ in 0..50 {
-            let row = "INSERT INTO app.bulk (v) VALUES (REPEAT(UUID(), 500))";
-            sql.run(row).await.expect("insert a row");
-        }
-        let mut first_indexes = Vec::new();
-        for node in cluster.nodes.values() {
-            first_indexes.push(log_index(node, "first").await);
-        }
-        first_indexes.iter().all(|first| *first > archived + 1)
-    });
-    assert!(purged.await, "the Raft log was not purged");
+    write_until_log_is_purged(&cluster, primary, &mut sql).await;
     let time_in_gap = sql.value("SELECT CAST(UTC_TIMESTAMP(3) AS CHAR)").await;
     let time_in_gap = format!("{} UTC", time_in_gap.expect("read the time"));
 
@@ -79,15 +67,7 @@ async fn gap_is_reported_and_failed_backup_leaves_no_files() {
     println!("{}", run_quorate(BINARY, &backup));
     // The gap must be detected as soon as the archiver has resumed, even without further writes.
     let datadir = dir.path().join("data").display().to_string();
-    let restore = [
-        "restore",
-        "--from",
-        &out,
-        "--at",
-        &time_in_gap,
-        "--out",
-        &datadir,
-    ];
+    let restore = restore_args(&out, &time_in_gap, &datadir);
     let reported = eventually(TIMEOUT, async || {
         run_expecting_failure(&restore).contains(messages::RESTORE_GAP)
     });
@@ -101,17 +81,33 @@ async fn gap_is_reported_and_failed_backup_leaves_no_files() {
         .split('"')
         .nth(1)
         .expect("find the timestamp of the first backup");
-    let restore = [
-        "restore",
-        "--from",
-        &out,
-        "--at",
-        backup_time,
-        "--out",
-        &datadir,
-    ];
+    let restore = restore_args(&out, backup_time, &datadir);
     let text = run_quorate(BINARY, &restore);
     assert!(text.contains(messages::RESTORED_BACKUP_ONLY), "{text}");
+}
+
+/// Inserts rows until every node has purged Raft log entries that the stopped archiver needs.
+async fn write_until_log_is_purged(cluster: &Cluster, primary: NodeId, sql: &mut SqlClient) {
+    let archived = log_index(cluster.node(primary), "last").await;
+    let purged = eventually(Duration::from_secs(60), async || {
+        for _ in 0..50 {
+            let row = "INSERT INTO app.bulk (v) VALUES (REPEAT(UUID(), 500))";
+            sql.run(row).await.expect("insert a row");
+        }
+        let mut first_indexes = Vec::new();
+        for node in cluster.nodes.values() {
+            first_indexes.push(log_index(node, "first").await);
+        }
+        first_indexes.iter().all(|first| *first > archived + 1)
+    });
+    assert!(purged.await, "the Raft log was not purged");
+}
+
+/// Returns the arguments that restore `datadir` from `backup_dir` to the given point in time.
+fn restore_args<'a>(backup_dir: &'a str, time: &'a str, datadir: &'a str) -> [&'a str; 7] {
+    [
+        "restore", "--from", backup_dir, "--at", time, "--out", datadir,
+    ]
 }
 
 /// Kills a node during a backup. Its mysqld keeps copying data until the restarted node aborts the

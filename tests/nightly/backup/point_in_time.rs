@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quorate_tests::{
-    Archiver, Cluster, ClusterOptions, RestorePoint, RowWriter, assert_restores,
+    Archiver, Cluster, ClusterOptions, RestorePoint, RowWriter, SqlClient, assert_restores,
     cluster_backup_dir, eventually, mysql, run_quorate,
 };
 use quorate_types::GtidSet;
@@ -36,14 +36,7 @@ async fn restores_to_a_gtid_and_to_a_timestamp() {
     assert!(!cluster.node(primary).dir.join("backup").exists());
 
     RestorePoint::create_tables(&cluster, primary).await;
-    // The restore can replay this UPDATE only row by row.
-    for statement in [
-        "CREATE TABLE app.list (pos INT, UNIQUE (pos))",
-        "INSERT INTO app.list VALUES (1), (2), (3)",
-        "UPDATE app.list SET pos = pos + 1 ORDER BY pos DESC",
-    ] {
-        sql.run(statement).await.expect(statement);
-    }
+    run_order_dependent_update(&mut sql).await;
     let before = RestorePoint::record(&cluster, primary).await;
     cluster.kill_node(primary).await;
     let next = cluster
@@ -95,6 +88,17 @@ async fn restores_to_a_gtid_and_to_a_timestamp() {
     assert_restores(binary, store.path(), &gtid, &before).await;
     let time = format!("{} UTC", after.time);
     assert_restores(binary, store.path(), &time, &after).await;
+}
+
+/// Creates a table and runs an `UPDATE` on it that the restore can replay only row by row.
+async fn run_order_dependent_update(sql: &mut SqlClient) {
+    for statement in [
+        "CREATE TABLE app.list (pos INT, UNIQUE (pos))",
+        "INSERT INTO app.list VALUES (1), (2), (3)",
+        "UPDATE app.list SET pos = pos + 1 ORDER BY pos DESC",
+    ] {
+        sql.run(statement).await.expect(statement);
+    }
 }
 
 /// Returns the GTIDs in all archive files, including the one that is still being written.

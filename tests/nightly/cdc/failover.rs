@@ -76,14 +76,7 @@ async fn consumers_get_every_row_event_once() {
     let mut root = cluster.node(new).root().await;
     let executed = root.gtid_executed().await;
     expected.retain(|seen| executed.contains(seen.gtid));
-    // The new primary's binlog also contains the transactions that it applied as a replica.
-    let old_uuid = expected[0].gtid.source;
-    let later = read_server_binlog(&installation, cluster.node(new)).await;
-    expected.extend(
-        later
-            .into_iter()
-            .filter(|seen| seen.gtid.source != old_uuid),
-    );
+    append_new_primary_transactions(&installation, cluster.node(new), &mut expected).await;
     let from_mysqlbinlog = resume_mysqlbinlog(
         &installation,
         mysqlbinlog,
@@ -114,6 +107,23 @@ async fn consumers_get_every_row_event_once() {
     );
     assert_servers_equal(&cluster.sockets(), Duration::from_secs(30)).await;
     cluster.stop();
+}
+
+/// Appends the transactions that the new primary committed to `expected`, which holds those of the
+/// old primary.
+async fn append_new_primary_transactions(
+    installation: &Installation,
+    new_primary: &NodeProcess,
+    expected: &mut Vec<SeenTransaction>,
+) {
+    // The new primary's binlog also contains the transactions that it applied as a replica.
+    let old_uuid = expected[0].gtid.source;
+    let later = read_server_binlog(installation, new_primary).await;
+    expected.extend(
+        later
+            .into_iter()
+            .filter(|seen| seen.gtid.source != old_uuid),
+    );
 }
 
 /// Writes before, during and after a crash of the primary, and finally writes the row `END`. Once

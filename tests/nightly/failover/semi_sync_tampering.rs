@@ -12,8 +12,8 @@ use quorate_mysql_wire::{
 };
 use quorate_net::{Endpoint, Net, TokioNet};
 use quorate_tests::{
-    Cluster, ClusterOptions, RowWriter, SqlClient, assert_rows_survived, assert_servers_equal,
-    eventually, messages,
+    Cluster, ClusterOptions, RowWriter, SqlClient, WriteOutcomes, assert_rows_survived,
+    assert_servers_equal, eventually, messages,
 };
 use quorate_types::{GtidSet, NodeId, Uuid};
 use tokio::task::JoinHandle;
@@ -105,24 +105,35 @@ async fn primary_is_fenced_without_losing_a_commit() {
     let outcomes = writer.finish().await;
     assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
     assert_rows_survived(&cluster.sockets(), &outcomes, &BTreeSet::new()).await;
-    let present = read_bypassed_rows(&cluster, first).await;
+    assert_bypassed_rows_survived(&cluster, first, &bypassed).await;
+    print_write_outcomes(&outcomes);
+    assert_eq!(
+        cluster.unexpected_log_lines(EXPECTED_WARNINGS),
+        Vec::<String>::new()
+    );
+    cluster.stop();
+}
+
+/// Asserts that `node` has every acknowledged row that bypassed the gate.
+async fn assert_bypassed_rows_survived(cluster: &Cluster, node: NodeId, bypassed: &[usize]) {
+    let present = read_bypassed_rows(cluster, node).await;
     let lost = bypassed.iter().filter(|id| !present.contains(id));
     let lost = lost.collect::<Vec<_>>();
     assert!(
         lost.is_empty(),
         "lost acknowledged rows that bypassed the gate: {lost:?}"
     );
+}
+
+/// Prints how many writes through the gate were acknowledged, were refused, or have an unknown
+/// outcome.
+fn print_write_outcomes(outcomes: &WriteOutcomes) {
     println!(
         "writes through the gate: {} acknowledged, {} refused, {} unknown",
         outcomes.acknowledged.len(),
         outcomes.rejected.len(),
         outcomes.unknown.len(),
     );
-    assert_eq!(
-        cluster.unexpected_log_lines(EXPECTED_WARNINGS),
-        Vec::<String>::new()
-    );
-    cluster.stop();
 }
 
 /// Spawns a task that inserts rows directly on the server's socket, bypassing the gate, until an

@@ -44,13 +44,7 @@ async fn takeover_and_failback() {
     let mut local = west.node(primary).root().await;
     local.run("FLUSH STATUS").await.expect("flush");
     for cluster in [&mut west, &mut east] {
-        let primary = cluster.wait_for_primary(TIMEOUT).await;
-        cluster.kill_node(primary).await;
-        cluster
-            .wait_for_primary_among(&cluster.others(primary), TIMEOUT)
-            .await;
-        cluster.node_mut(primary).start(false);
-        cluster.wait_until_healthy(TIMEOUT).await;
+        force_failover(cluster).await;
     }
     let acknowledged = writer.snapshot().acknowledged;
     let has_all = async || read_rows(&west).await.is_superset(&acknowledged);
@@ -98,6 +92,17 @@ async fn takeover_and_failback() {
     check_failback(&east, &west, &dir).await;
     drop(west);
     east.stop();
+}
+
+/// Kills the primary, restarts it after the failover, and waits until the cluster is healthy.
+async fn force_failover(cluster: &mut Cluster) {
+    let primary = cluster.wait_for_primary(TIMEOUT).await;
+    cluster.kill_node(primary).await;
+    cluster
+        .wait_for_primary_among(&cluster.others(primary), TIMEOUT)
+        .await;
+    cluster.node_mut(primary).start(false);
+    cluster.wait_until_healthy(TIMEOUT).await;
 }
 
 /// Writes the `quorate follow` connection file for `cluster`, with all ports behind relays that add

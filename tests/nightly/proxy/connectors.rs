@@ -104,37 +104,12 @@ async fn large_transfers_need_little_memory() {
             .set_len(mib << 20)
             .expect("failed to extend the temporary file");
         for (sql, expected_bytes) in [(&rows, mib << 20), (&load, 0)] {
-            let mut client = mysql.tool("mysql");
-            client.args([
-                "--no-defaults",
-                "--quick",
-                "--skip-column-names",
-                "--local-infile=1",
-            ]);
-            client.args([
-                "--host=127.0.0.1",
-                "--user=app",
-                "--password=app",
-                "--database=app",
-            ]);
-            client.arg(format!("--port={}", client_node.ports.read_write));
-            client
-                .arg(format!("--execute={sql}"))
-                .stdout(Stdio::piped());
-            let mut client = client.spawn().expect("failed to run the mysql client");
-            let mut output = client
-                .stdout
-                .take()
-                .expect("the child's stdout is not piped");
-            let count = std::io::copy(&mut output, &mut std::io::sink())
-                .expect("failed to read the client's output");
-            assert!(
-                client
-                    .wait()
-                    .expect("failed to wait for the child process")
-                    .success()
+            assert_client_output_size(
+                mysql.tool("mysql"),
+                client_node.ports.read_write,
+                sql,
+                expected_bytes,
             );
-            assert_eq!(count, expected_bytes);
         }
     };
     let peaks = || {
@@ -157,6 +132,41 @@ async fn large_transfers_need_little_memory() {
         .map(|(before, after)| after - before);
     assert!(growth.max() < Some(GROWTH_MAX_KIB));
     cluster.stop();
+}
+
+/// Runs `sql` with the `mysql` command `client`, and asserts that it succeeds and prints
+/// `expected_bytes` bytes.
+fn assert_client_output_size(mut client: Command, port: u16, sql: &str, expected_bytes: u64) {
+    client.args([
+        "--no-defaults",
+        "--quick",
+        "--skip-column-names",
+        "--local-infile=1",
+    ]);
+    client.args([
+        "--host=127.0.0.1",
+        "--user=app",
+        "--password=app",
+        "--database=app",
+    ]);
+    client.arg(format!("--port={port}"));
+    client
+        .arg(format!("--execute={sql}"))
+        .stdout(Stdio::piped());
+    let mut client = client.spawn().expect("failed to run the mysql client");
+    let mut output = client
+        .stdout
+        .take()
+        .expect("the child's stdout is not piped");
+    let count = std::io::copy(&mut output, &mut std::io::sink())
+        .expect("failed to read the client's output");
+    assert!(
+        client
+            .wait()
+            .expect("failed to wait for the child process")
+            .success()
+    );
+    assert_eq!(count, expected_bytes);
 }
 
 /// Returns a command for each connector's test script. The caller appends the port and the CA

@@ -39,15 +39,7 @@ async fn sessions_move_to_another_replica() {
 
     assert_status_names_a_pinned_session(&cluster, client_node).await;
 
-    let mut readers = Vec::new();
-    for _ in 0..READERS {
-        let mut reader = SqlClient::connect(ports.read_only)
-            .await
-            .expect("failed to connect to the read-only port");
-        let set = reader.run("SET time_zone = '+05:00'").await;
-        set.expect("failed to set the variable");
-        readers.push(reader);
-    }
+    let mut readers = open_readers(ports.read_only).await;
     let serving = assert_all_read(&cluster, &mut readers, 0).await;
     assert_ne!(serving, client_node);
     cluster.kill_node(serving).await;
@@ -66,14 +58,7 @@ async fn sessions_move_to_another_replica() {
     cluster.wait_until_healthy(TIMEOUT).await;
 
     // Block the appliers of all replicas, so that only the primary has the new value.
-    let mut locks = Vec::new();
-    for replica in cluster.others(next) {
-        let mut root = cluster.node(replica).root().await;
-        root.run("LOCK TABLES app.t READ")
-            .await
-            .expect("failed to lock the table");
-        locks.push(root);
-    }
+    let locks = block_appliers(&cluster, next).await;
     writer
         .run("UPDATE t SET v = 2")
         .await
@@ -104,6 +89,34 @@ async fn sessions_move_to_another_replica() {
     assert!(readers[0].value("SELECT 1").await.is_err());
     assert_eq!(cluster.unexpected_log_lines(&[]), [] as [String; 0]);
     cluster.stop();
+}
+
+/// Opens `READERS` sessions on the read-only port, each with a non-default time zone.
+async fn open_readers(port: u16) -> Vec<SqlClient> {
+    let mut readers = Vec::new();
+    for _ in 0..READERS {
+        let mut reader = SqlClient::connect(port)
+            .await
+            .expect("failed to connect to the read-only port");
+        let set = reader.run("SET time_zone = '+05:00'").await;
+        set.expect("failed to set the variable");
+        readers.push(reader);
+    }
+    readers
+}
+
+/// Locks `app.t` on every replica to block its applier, and returns the sessions that hold the
+/// locks.
+async fn block_appliers(cluster: &Cluster, primary: NodeId) -> Vec<SqlClient> {
+    let mut locks = Vec::new();
+    for replica in cluster.others(primary) {
+        let mut root = cluster.node(replica).root().await;
+        root.run("LOCK TABLES app.t READ")
+            .await
+            .expect("failed to lock the table");
+        locks.push(root);
+    }
+    locks
 }
 
 /// Asserts that all readers see `value`, have kept their time zone, and are served by the same

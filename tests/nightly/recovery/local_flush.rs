@@ -35,20 +35,7 @@ async fn flush_on_a_replica_causes_no_clone() {
     );
     assert_serves_reads(&cluster, replica).await;
 
-    // Purge the binlog file with the inert transactions, once the node has classified them.
-    run_sql(&cluster, replica, &["FLUSH BINARY LOGS"]).await;
-    let record_file = cluster.node(replica).dir.join("mysql/quorate.judged");
-    let is_recorded = eventually(TIMEOUT, async || {
-        let text = std::fs::read_to_string(&record_file).unwrap_or_default();
-        text.lines()
-            .any(|line| line.len() > "inert ".len() && line.starts_with("inert "))
-    })
-    .await;
-    assert!(
-        is_recorded,
-        "the node did not record the inert transactions of the rotated binlog file"
-    );
-    run_sql(&cluster, replica, &["PURGE BINARY LOGS BEFORE NOW()"]).await;
+    purge_inert_transactions(&cluster, replica).await;
 
     // Restart only the sidecar. The new one must adopt the running mysqld.
     let pid = cluster.node(replica).mysqld_pid();
@@ -106,6 +93,23 @@ async fn flush_on_a_replica_causes_no_clone() {
         Vec::<String>::new()
     );
     cluster.stop();
+}
+
+/// Purges the binlog file with the inert transactions, once the node has classified them.
+async fn purge_inert_transactions(cluster: &Cluster, replica: NodeId) {
+    run_sql(cluster, replica, &["FLUSH BINARY LOGS"]).await;
+    let record_file = cluster.node(replica).dir.join("mysql/quorate.judged");
+    let is_recorded = eventually(TIMEOUT, async || {
+        let text = std::fs::read_to_string(&record_file).unwrap_or_default();
+        text.lines()
+            .any(|line| line.len() > "inert ".len() && line.starts_with("inert "))
+    })
+    .await;
+    assert!(
+        is_recorded,
+        "the node did not record the inert transactions of the rotated binlog file"
+    );
+    run_sql(cluster, replica, &["PURGE BINARY LOGS BEFORE NOW()"]).await;
 }
 
 async fn run_sql(cluster: &Cluster, node: NodeId, statements: &[&str]) {

@@ -162,6 +162,35 @@ async fn check_log_budget_blocks_writes(cluster: &Cluster, primary: NodeId) -> u
         .parse()
         .expect("expected a row count");
     println!("writes stopped after {written} rows");
+    assert_status_reports_full_log(cluster, primary, &replicas, written).await;
+
+    drop(locks);
+    let started = Instant::now();
+    let mut id = 10_000;
+    let resumed = eventually(Duration::from_secs(60), async || {
+        let result = insert_rows(&mut sql, id, 1).await;
+        id += 1;
+        reconnect_if_lost(&result, &mut sql, cluster.node(primary)).await;
+        result.is_ok()
+    });
+    assert!(
+        resumed.await,
+        "writes did not resume after the replicas were unblocked"
+    );
+    println!("writes resumed after {:?}", started.elapsed());
+    let current = cluster.wait_for_primary(Duration::from_secs(10)).await;
+    assert_eq!(current, primary, "the primary changed unexpectedly");
+    rows
+}
+
+/// Asserts that the status names the replicas that block the purge, and shows a full log that still
+/// has the entries of all `written` rows.
+async fn assert_status_reports_full_log(
+    cluster: &Cluster,
+    primary: NodeId,
+    replicas: &[NodeId],
+    written: u64,
+) {
     let mut retention = Value::Null;
     let is_reported = eventually(Duration::from_secs(10), async || {
         let status = cluster.node(primary).status().await;
@@ -199,24 +228,6 @@ async fn check_log_budget_blocks_writes(cluster: &Cluster, primary: NodeId) -> u
         (BUDGET_BYTES / 5 * 4..BUDGET_BYTES).contains(&bytes),
         "{log}"
     );
-
-    drop(locks);
-    let started = Instant::now();
-    let mut id = 10_000;
-    let resumed = eventually(Duration::from_secs(60), async || {
-        let result = insert_rows(&mut sql, id, 1).await;
-        id += 1;
-        reconnect_if_lost(&result, &mut sql, cluster.node(primary)).await;
-        result.is_ok()
-    });
-    assert!(
-        resumed.await,
-        "writes did not resume after the replicas were unblocked"
-    );
-    println!("writes resumed after {:?}", started.elapsed());
-    let current = cluster.wait_for_primary(Duration::from_secs(10)).await;
-    assert_eq!(current, primary, "the primary changed unexpectedly");
-    rows
 }
 
 /// Writes until the logs of all `nodes` are purged beyond index `past`.
@@ -246,20 +257,7 @@ async fn log_stays_within_its_limits_and_outdated_replicas_are_cloned() {
     let mut sql = SqlClient::connect(cluster.node(primary).ports.read_write)
         .await
         .expect("failed to open a session");
-    sql.run("SET SESSION group_concat_max_len = 1000000")
-        .await
-        .expect("failed to set the variable");
-    for table in [
-        RowWriter::CREATE_TABLE,
-        "CREATE TABLE app.bulk (id INT PRIMARY KEY, body MEDIUMTEXT)",
-    ] {
-        sql.run(table).await.expect(table);
-    }
-    run_sql(
-        cluster.node(primary),
-        "SET GLOBAL group_concat_max_len = 1000000",
-    )
-    .await;
+    prepare_bulk_inserts(&cluster, primary, &mut sql).await;
     assert_oversized_txn_refused(&mut sql).await;
     assert_txn_size_limits(&cluster, primary).await;
     check_log_budget_blocks_writes(&cluster, primary).await;
@@ -284,22 +282,8 @@ async fn log_stays_within_its_limits_and_outdated_replicas_are_cloned() {
     for node in &running_nodes {
         assert_feed_refuses_purged_transactions(&cluster, cluster.node(*node)).await;
     }
-    cluster.node_mut(stopped_node).start(false);
-    let started = Instant::now();
     let timeout = Duration::from_secs(60);
-    cluster
-        .wait_for_role(
-            stopped_node,
-            "cloning",
-            messages::TRANSACTIONS_PURGED,
-            timeout,
-        )
-        .await;
-    cluster.wait_until_healthy(2 * timeout).await;
-    println!(
-        "the replica was cloned and healthy after {:?}",
-        started.elapsed()
-    );
+    restart_and_wait_for_clone(&mut cluster, stopped_node, timeout).await;
     let outcomes = writer.finish().await;
     assert_servers_equal(&cluster.sockets(), timeout).await;
 
@@ -332,6 +316,39 @@ async fn log_stays_within_its_limits_and_outdated_replicas_are_cloned() {
         [] as [String; 0]
     );
     cluster.stop();
+}
+
+/// Creates the test's tables and raises `group_concat_max_len` for `insert_rows`.
+async fn prepare_bulk_inserts(cluster: &Cluster, primary: NodeId, sql: &mut SqlClient) {
+    sql.run("SET SESSION group_concat_max_len = 1000000")
+        .await
+        .expect("failed to set the variable");
+    for table in [
+        RowWriter::CREATE_TABLE,
+        "CREATE TABLE app.bulk (id INT PRIMARY KEY, body MEDIUMTEXT)",
+    ] {
+        sql.run(table).await.expect(table);
+    }
+    run_sql(
+        cluster.node(primary),
+        "SET GLOBAL group_concat_max_len = 1000000",
+    )
+    .await;
+}
+
+/// Starts a stopped replica that needs purged log entries, and waits until it is cloned and the
+/// cluster is healthy.
+async fn restart_and_wait_for_clone(cluster: &mut Cluster, replica: NodeId, timeout: Duration) {
+    cluster.node_mut(replica).start(false);
+    let started = Instant::now();
+    cluster
+        .wait_for_role(replica, "cloning", messages::TRANSACTIONS_PURGED, timeout)
+        .await;
+    cluster.wait_until_healthy(2 * timeout).await;
+    println!(
+        "the replica was cloned and healthy after {:?}",
+        started.elapsed()
+    );
 }
 
 async fn assert_feed_refuses_purged_transactions(cluster: &Cluster, node: &NodeProcess) {

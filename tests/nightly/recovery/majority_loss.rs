@@ -99,35 +99,14 @@ async fn last_node_becomes_a_new_cluster() {
         node.start(false);
         cluster.nodes.insert(id, node);
     }
-    let is_rejected = eventually(Duration::from_secs(20), async || {
-        // Whichever old node becomes leader or candidate contacts the survivor, and logs its
-        // rejection.
-        [primary, lost].iter().any(|id| {
-            let log = std::fs::read(cluster.node(*id).log()).unwrap_or_default();
-            String::from_utf8_lossy(&log).contains(messages::CLUSTER_ID_MISMATCH)
-        })
-    });
-    assert!(
-        is_rejected.await,
-        "the old nodes did not log a cluster ID mismatch"
-    );
+    wait_for_cluster_id_mismatch(&cluster, [primary, lost]).await;
     assert_eq!(cluster_id(&cluster, lost).await, old_id);
     sql.run("INSERT INTO app.kept VALUES (5)")
         .await
         .expect("the new cluster rejected a write after the old nodes returned");
 
     // With empty directories, the old nodes can join the new cluster.
-    for id in [primary, lost] {
-        cluster.kill_node(id).await;
-    }
-    for id in [primary, lost] {
-        for dir in ["raft", "mysql"] {
-            let dir = cluster.node(id).dir.join(dir);
-            std::fs::remove_dir_all(&dir).expect("failed to remove the directory");
-        }
-        cluster.node_mut(id).start(false);
-    }
-    cluster.wait_until_healthy(Duration::from_secs(90)).await;
+    rejoin_with_empty_dirs(&mut cluster, [primary, lost]).await;
     assert_eq!(cluster_id(&cluster, lost).await, new_id);
     assert_servers_equal(&cluster.sockets(), Duration::from_secs(30)).await;
     // This session was opened when the cluster had one voter, and must have survived the growth to
@@ -143,6 +122,38 @@ async fn last_node_becomes_a_new_cluster() {
         [] as [String; 0]
     );
     cluster.stop();
+}
+
+/// Waits until one of the old nodes logs a cluster ID mismatch.
+async fn wait_for_cluster_id_mismatch(cluster: &Cluster, old_nodes: [NodeId; 2]) {
+    let is_rejected = eventually(Duration::from_secs(20), async || {
+        // Whichever old node becomes leader or candidate contacts the survivor, and logs its
+        // rejection.
+        old_nodes.iter().any(|id| {
+            let log = std::fs::read(cluster.node(*id).log()).unwrap_or_default();
+            String::from_utf8_lossy(&log).contains(messages::CLUSTER_ID_MISMATCH)
+        })
+    });
+    assert!(
+        is_rejected.await,
+        "the old nodes did not log a cluster ID mismatch"
+    );
+}
+
+/// Kills the old nodes, restarts them without their Raft and data directories, and waits until the
+/// cluster is healthy.
+async fn rejoin_with_empty_dirs(cluster: &mut Cluster, old_nodes: [NodeId; 2]) {
+    for id in old_nodes {
+        cluster.kill_node(id).await;
+    }
+    for id in old_nodes {
+        for dir in ["raft", "mysql"] {
+            let dir = cluster.node(id).dir.join(dir);
+            std::fs::remove_dir_all(&dir).expect("failed to remove the directory");
+        }
+        cluster.node_mut(id).start(false);
+    }
+    cluster.wait_until_healthy(Duration::from_secs(90)).await;
 }
 
 /// Kills the nodes one by one and forces a new cluster on the survivor. Checks that the command is

@@ -63,31 +63,7 @@ async fn replication_settings_are_restored_without_a_restart() {
     let replica = cluster.others(primary)[0];
     assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
 
-    let mut rows = 0;
-    for manual_sql in REPLICA_CHANGES {
-        let pid = cluster.node(replica).mysqld_pid();
-        run_sql(&cluster, replica, manual_sql).await;
-        let since = Instant::now();
-        rows += 1;
-        let insert = format!("INSERT INTO app.written VALUES ({rows}, 'after')");
-        run_sql(&cluster, primary, &[&insert]).await;
-        let reverted = eventually(REVERT_TIMEOUT, async || {
-            is_restored(&cluster, replica, rows).await
-        });
-        assert!(
-            reverted.await,
-            "the manual change was not reverted: {manual_sql:?}"
-        );
-        println!(
-            "manual change {manual_sql:?} was reverted after {:?}",
-            since.elapsed()
-        );
-        assert_eq!(
-            cluster.node(replica).mysqld_pid(),
-            pid,
-            "mysqld was restarted after {manual_sql:?}"
-        );
-    }
+    let mut rows = check_replica_changes_reverted(&cluster, primary, replica).await;
     for manual_sql in PRIMARY_CHANGES {
         let pid = cluster.node(primary).mysqld_pid();
         run_sql(&cluster, primary, &[manual_sql]).await;
@@ -148,6 +124,41 @@ async fn replication_settings_are_restored_without_a_restart() {
         Vec::<String>::new()
     );
     cluster.stop();
+}
+
+/// Asserts that each of `REPLICA_CHANGES` is reverted without a restart of mysqld, and returns the
+/// number of rows inserted.
+async fn check_replica_changes_reverted(
+    cluster: &Cluster,
+    primary: NodeId,
+    replica: NodeId,
+) -> u64 {
+    let mut rows = 0;
+    for manual_sql in REPLICA_CHANGES {
+        let pid = cluster.node(replica).mysqld_pid();
+        run_sql(cluster, replica, manual_sql).await;
+        let since = Instant::now();
+        rows += 1;
+        let insert = format!("INSERT INTO app.written VALUES ({rows}, 'after')");
+        run_sql(cluster, primary, &[&insert]).await;
+        let reverted = eventually(REVERT_TIMEOUT, async || {
+            is_restored(cluster, replica, rows).await
+        });
+        assert!(
+            reverted.await,
+            "the manual change was not reverted: {manual_sql:?}"
+        );
+        println!(
+            "manual change {manual_sql:?} was reverted after {:?}",
+            since.elapsed()
+        );
+        assert_eq!(
+            cluster.node(replica).mysqld_pid(),
+            pid,
+            "mysqld was restarted after {manual_sql:?}"
+        );
+    }
+    rows
 }
 
 /// Returns whether the node is a healthy read-only replica with one replication channel, no

@@ -46,26 +46,7 @@ async fn primary_slows_down_for_slow_replicas() {
     let fast = measure_commit_rate(&writer, Duration::from_secs(3)).await;
 
     slow_down(&cluster, primary, 20_000).await;
-    let is_delayed = eventually(TIMEOUT, async || {
-        commit_delay(&cluster, primary).await > 0.0
-    })
-    .await;
-    assert!(is_delayed, "flow control did not delay commits");
-    // The replicas must first work off the backlog that built up before the delay took full effect.
-    let settled = eventually(TIMEOUT, async || {
-        for _ in 0..20 {
-            if min_replica_lag(&cluster, primary).await > MAX_ACCEPTED_LAG {
-                return false;
-            }
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
-        true
-    });
-    assert!(
-        settled.await,
-        "the replication lag did not settle: {} transactions",
-        min_replica_lag(&cluster, primary).await
-    );
+    wait_until_lag_settles(&cluster, primary).await;
     let (mut max_lag, mut max_delay) = (0, 0.0_f64);
     let since = Instant::now();
     let before = writer.snapshot().acknowledged.len();
@@ -111,6 +92,27 @@ async fn primary_slows_down_for_slow_replicas() {
     let unexpected = cluster.unexpected_log_lines_strict(&[]);
     assert!(unexpected.is_empty(), "{unexpected:#?}");
     cluster.stop();
+}
+
+/// Waits until the primary delays commits and the replication lag stays within `MAX_ACCEPTED_LAG`.
+async fn wait_until_lag_settles(cluster: &Cluster, primary: NodeId) {
+    let is_delayed = eventually(TIMEOUT, async || commit_delay(cluster, primary).await > 0.0).await;
+    assert!(is_delayed, "flow control did not delay commits");
+    // The replicas must first work off the backlog that built up before the delay took full effect.
+    let settled = eventually(TIMEOUT, async || {
+        for _ in 0..20 {
+            if min_replica_lag(cluster, primary).await > MAX_ACCEPTED_LAG {
+                return false;
+            }
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        true
+    });
+    assert!(
+        settled.await,
+        "the replication lag did not settle: {} transactions",
+        min_replica_lag(cluster, primary).await
+    );
 }
 
 /// Measures the writer's commits per second over the given duration.

@@ -88,7 +88,15 @@ async fn large_file_is_one_transaction_in_bounded_memory() {
         executed + 1,
         "the load did not create exactly one transaction"
     );
-    for (node, peak) in peak_memory_kib(&cluster) {
+    assert_memory_growth_bounded(&cluster, &before);
+    assert_eq!(cluster.unexpected_log_lines(&[]), [] as [String; 0]);
+    cluster.stop();
+}
+
+/// Asserts that each sidecar's peak memory has grown by less than `GROWTH_MAX_KIB` since `before`
+/// was measured.
+fn assert_memory_growth_bounded(cluster: &Cluster, before: &BTreeMap<NodeId, u64>) {
+    for (node, peak) in peak_memory_kib(cluster) {
         let before = before[&node];
         println!(
             "node {node}: peak memory {} MiB before the load, {} MiB after it",
@@ -100,8 +108,6 @@ async fn large_file_is_one_transaction_in_bounded_memory() {
             "node {node}'s sidecar grew from {before} KiB to {peak} KiB"
         );
     }
-    assert_eq!(cluster.unexpected_log_lines(&[]), [] as [String; 0]);
-    cluster.stop();
 }
 
 /// Returns whether any server is still running or committing `LOAD DATA`.

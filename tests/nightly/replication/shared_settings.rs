@@ -3,7 +3,9 @@
 
 use std::time::Duration;
 
-use quorate_tests::{Cluster, ClusterOptions, assert_servers_equal, eventually, messages};
+use quorate_tests::{
+    Cluster, ClusterOptions, SqlClient, assert_servers_equal, eventually, messages,
+};
 use quorate_types::NodeId;
 
 use crate::BINARY;
@@ -23,25 +25,8 @@ async fn settings_of_the_primary_reach_all_servers() {
     let replica = cluster.others(primary)[0];
     let uuid = cluster.server_uuid(replica).await;
 
-    // These columns exceed the maximum row size, which is an error only with `innodb_strict_mode`.
-    let columns: Vec<String> = (0..33).map(|n| format!("c{n} CHAR(255)")).collect();
-    let wide = format!(
-        "CREATE TABLE app.wide ({}) CHARSET latin1 ROW_FORMAT=COMPACT",
-        columns.join(", ")
-    );
     let mut root = cluster.node(primary).root().await;
-    root.run("SET GLOBAL innodb_strict_mode=OFF")
-        .await
-        .expect("failed to set the variable");
-    root.run("SET GLOBAL max_connections=777, GLOBAL sql_mode='ANSI'")
-        .await
-        .expect("failed to set the variable");
-    root.run("SET SESSION innodb_strict_mode=OFF")
-        .await
-        .expect("failed to set the variable");
-    root.run(&wide)
-        .await
-        .expect("failed to create the wide table with strict mode off");
+    change_settings_and_create_wide_table(&mut root).await;
     assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
     assert_settings_shared(&cluster).await;
     assert_eq!(
@@ -104,6 +89,28 @@ async fn settings_of_the_primary_reach_all_servers() {
         [] as [String; 0]
     );
     cluster.stop();
+}
+
+/// Changes three global settings, and creates a table that requires `innodb_strict_mode` to be off.
+async fn change_settings_and_create_wide_table(root: &mut SqlClient) {
+    // These columns exceed the maximum row size, which is an error only with `innodb_strict_mode`.
+    let columns: Vec<String> = (0..33).map(|n| format!("c{n} CHAR(255)")).collect();
+    let wide = format!(
+        "CREATE TABLE app.wide ({}) CHARSET latin1 ROW_FORMAT=COMPACT",
+        columns.join(", ")
+    );
+    root.run("SET GLOBAL innodb_strict_mode=OFF")
+        .await
+        .expect("failed to set the variable");
+    root.run("SET GLOBAL max_connections=777, GLOBAL sql_mode='ANSI'")
+        .await
+        .expect("failed to set the variable");
+    root.run("SET SESSION innodb_strict_mode=OFF")
+        .await
+        .expect("failed to set the variable");
+    root.run(&wide)
+        .await
+        .expect("failed to create the wide table with strict mode off");
 }
 
 async fn select_as_root(cluster: &Cluster, id: NodeId, expression: &str) -> String {

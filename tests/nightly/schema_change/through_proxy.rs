@@ -132,21 +132,7 @@ async fn client_gets_the_true_outcome_across_failovers() {
     let mut sql = connect(&cluster, other).await;
     create_large_table(&mut sql, "t").await;
 
-    // Kill the primary. The next primary continues the change, and the session survives.
-    sql.run_all(&["SET @kept = 7", "BEGIN", "DELETE FROM t WHERE id = 0"])
-        .await;
-    let pending = start_and_pause(&cluster, sql, "ALTER TABLE t ADD INDEX a (n)").await;
-    cluster.kill_node(primary).await;
-    resume(&cluster).await;
-    let (mut sql, result) = pending.await.expect("the statement's task panicked");
-    result.expect("the schema change failed after the failover");
-    let kept = sql
-        .rows("SELECT @kept, MIN(id) FROM t FORCE INDEX (a)")
-        .await;
-    assert_eq!(
-        kept.expect("the session did not survive the failover"),
-        [["7", "1"]]
-    );
+    let mut sql = check_change_survives_failover(&mut cluster, primary, sql).await;
     let primary = restart_node(&mut cluster, primary).await;
 
     // `KILL QUERY` cancels the change. Another `ALTER TABLE` that was queued after it then runs.
@@ -168,7 +154,7 @@ async fn client_gets_the_true_outcome_across_failovers() {
         pending.is_finished()
     });
     assert!(is_stopped.await);
-    let (mut sql, result) = pending.await.expect("the statement's task panicked");
+    let (sql, result) = pending.await.expect("the statement's task panicked");
     assert!(
         matches!(result, Err(SqlError::Server { code: 1317, .. })),
         "{result:?}"
@@ -182,19 +168,7 @@ async fn client_gets_the_true_outcome_across_failovers() {
 
     // A migration tool's advisory lock is lost in a switchover, so its change must be cancelled
     // too.
-    sql.run_all(&["DO GET_LOCK('migration', 0)"]).await;
-    let pending = start_and_pause(&cluster, sql, "ALTER TABLE t ADD INDEX never (name)").await;
-    let to = cluster.others(primary)[0].to_string();
-    let args = ["switchover", "--to", &to];
-    cluster
-        .run_command(primary, &args)
-        .await
-        .expect("the switchover failed");
-    let result = pending.await.expect("the statement's task panicked").1;
-    let unchanged = format!("app.t{}", messages::TABLE_UNCHANGED);
-    let reports_unchanged =
-        matches!(&result, Err(SqlError::Unknown(reason)) if reason.contains(&unchanged));
-    assert!(reports_unchanged, "{result:?}");
+    check_lost_lock_cancels_change(&cluster, primary, sql).await;
 
     // Kill the node that the client is connected to. The client repeats the statement, and the
     // change is applied only once.
@@ -224,6 +198,47 @@ async fn client_gets_the_true_outcome_across_failovers() {
     assert_eq!(indexes(&cluster).await, "b,name");
     assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
     cluster.stop();
+}
+
+/// Kills the primary during a change, asserts that the next primary completes the change, and
+/// returns the surviving session.
+async fn check_change_survives_failover(
+    cluster: &mut Cluster,
+    primary: NodeId,
+    mut sql: SqlClient,
+) -> SqlClient {
+    sql.run_all(&["SET @kept = 7", "BEGIN", "DELETE FROM t WHERE id = 0"])
+        .await;
+    let pending = start_and_pause(cluster, sql, "ALTER TABLE t ADD INDEX a (n)").await;
+    cluster.kill_node(primary).await;
+    resume(cluster).await;
+    let (mut sql, result) = pending.await.expect("the statement's task panicked");
+    result.expect("the schema change failed after the failover");
+    let kept = sql
+        .rows("SELECT @kept, MIN(id) FROM t FORCE INDEX (a)")
+        .await;
+    assert_eq!(
+        kept.expect("the session did not survive the failover"),
+        [["7", "1"]]
+    );
+    sql
+}
+
+/// Asserts that a switchover cancels the change of a session that holds an advisory lock.
+async fn check_lost_lock_cancels_change(cluster: &Cluster, primary: NodeId, mut sql: SqlClient) {
+    sql.run_all(&["DO GET_LOCK('migration', 0)"]).await;
+    let pending = start_and_pause(cluster, sql, "ALTER TABLE t ADD INDEX never (name)").await;
+    let to = cluster.others(primary)[0].to_string();
+    let args = ["switchover", "--to", &to];
+    cluster
+        .run_command(primary, &args)
+        .await
+        .expect("the switchover failed");
+    let result = pending.await.expect("the statement's task panicked").1;
+    let unchanged = format!("app.t{}", messages::TABLE_UNCHANGED);
+    let reports_unchanged =
+        matches!(&result, Err(SqlError::Unknown(reason)) if reason.contains(&unchanged));
+    assert!(reports_unchanged, "{result:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
