@@ -24,7 +24,12 @@ pub struct GtidEvent {
     pub transaction_length: u64,
 }
 
+const FLAGS_OFFSET: usize = 0;
+/// Set unless the transaction consists of row events only. All DDL has this flag.
+const MAY_HAVE_STATEMENTS: u8 = 1;
 const LOGICAL_CLOCK: u8 = 2;
+/// The `last_committed` that makes the applier wait for all earlier transactions.
+const UNKNOWN_PARENT: i64 = 0;
 const CLOCK_TYPE_OFFSET: usize = 25;
 const LAST_COMMITTED_OFFSET: usize = 26;
 const SEQUENCE_NUMBER_OFFSET: usize = 34;
@@ -40,6 +45,10 @@ const SERIALIZATION_VERSION: u64 = 1;
 /// (`Mts_submode_logical_clock::get_least_occupied_worker`), for minutes if the replica lags. It
 /// sleeps when a transaction waits for a dependency. So `max_parallel` should be the number of
 /// applier workers.
+///
+/// A transaction with statements waits for all earlier ones. Otherwise the applier would roll it
+/// back and retry it if it holds a lock that an earlier one needs. InnoDB cannot undo an in-place
+/// `ALTER TABLE` at that point: its dictionary cache keeps the change, and the retry fails.
 pub fn limit_parallelism(body_prefix: &mut [u8; LOGICAL_CLOCK_END], max_parallel: u32) {
     let clock = |at: usize| {
         let bytes = body_prefix[at..at + 8]
@@ -49,8 +58,13 @@ pub fn limit_parallelism(body_prefix: &mut [u8; LOGICAL_CLOCK_END], max_parallel
     };
     let (last_committed, sequence_number) =
         (clock(LAST_COMMITTED_OFFSET), clock(SEQUENCE_NUMBER_OFFSET));
+    let has_statements = body_prefix[FLAGS_OFFSET] & MAY_HAVE_STATEMENTS != 0;
+    let max_parallel = if has_statements { 1 } else { max_parallel };
     let min_last_committed = sequence_number.saturating_sub(max_parallel.into());
-    if body_prefix[CLOCK_TYPE_OFFSET] == LOGICAL_CLOCK && last_committed < min_last_committed {
+    if body_prefix[CLOCK_TYPE_OFFSET] == LOGICAL_CLOCK
+        && last_committed != UNKNOWN_PARENT
+        && last_committed < min_last_committed
+    {
         body_prefix[LAST_COMMITTED_OFFSET..SEQUENCE_NUMBER_OFFSET]
             .copy_from_slice(&min_last_committed.to_le_bytes());
     }
@@ -223,7 +237,7 @@ mod tests {
     #[test]
     fn adds_dependency_only_above_parallelism_limit() {
         let limited = |kind: u8, last_committed: i64, sequence_number: i64| {
-            let mut body_prefix = [7; LOGICAL_CLOCK_END];
+            let mut body_prefix = [6; LOGICAL_CLOCK_END];
             body_prefix[CLOCK_TYPE_OFFSET] = kind;
             body_prefix[LAST_COMMITTED_OFFSET..][..8]
                 .copy_from_slice(&last_committed.to_le_bytes());
@@ -244,11 +258,12 @@ mod tests {
                     .unwrap(),
             )
         };
-        assert_eq!(limited(LOGICAL_CLOCK, 0, 100), 96);
+        assert_eq!(limited(LOGICAL_CLOCK, 1, 100), 96);
+        assert_eq!(limited(LOGICAL_CLOCK, UNKNOWN_PARENT, 100), UNKNOWN_PARENT);
         assert_eq!(limited(LOGICAL_CLOCK, 97, 100), 97);
-        assert_eq!(limited(LOGICAL_CLOCK, 0, 4), 0);
-        assert_eq!(limited(LOGICAL_CLOCK, 0, i64::MIN), 0);
+        assert_eq!(limited(LOGICAL_CLOCK, 1, 5), 1);
+        assert_eq!(limited(LOGICAL_CLOCK, 1, i64::MIN), 1);
         // With another clock type the meaning of these bytes is unknown, so they stay unchanged.
-        assert_eq!(limited(1, 0, 100), 0);
+        assert_eq!(limited(1, 1, 100), 1);
     }
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quorate_binlog::{
     ChecksumAlgorithm, ContentChecksummer, Event, EventType, FormatDescription, GtidEvent,
     HeartbeatEvent, QueryEvent, RotateEvent, TransactionBoundaryParser, TransactionEnd,
-    TransactionStep, parse_previous_gtids,
+    TransactionStep, limit_parallelism, parse_previous_gtids,
 };
 
 const DUMP: &str = include_str!("../testdata/dump-9.7.hex");
@@ -37,6 +37,26 @@ fn verifies_checksums_of_real_dump() {
     for event in events() {
         assert_eq!(event.verify_checksum(), Ok(()), "{event:?}");
     }
+}
+
+#[test]
+fn ddl_of_real_dump_waits_for_all_earlier_transactions() {
+    let events = events();
+    let mut kinds = Vec::new();
+    for pair in events.windows(2) {
+        if pair[0].event_type() != EventType::GTID {
+            continue;
+        }
+        let is_ddl = QueryEvent::parse(&pair[1]).unwrap().text != b"BEGIN";
+        let mut prefix = *pair[0].body().first_chunk().unwrap();
+        prefix[26..34].copy_from_slice(&1_i64.to_le_bytes());
+        prefix[34..].copy_from_slice(&100_i64.to_le_bytes());
+        limit_parallelism(&mut prefix, 4);
+        let last_committed = if is_ddl { 99_i64 } else { 96 };
+        assert_eq!(prefix[26..34], last_committed.to_le_bytes());
+        kinds.push(is_ddl);
+    }
+    assert!(kinds.contains(&true) && kinds.contains(&false));
 }
 
 #[test]

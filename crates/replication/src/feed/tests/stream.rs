@@ -190,8 +190,8 @@ async fn reassembles_fragments_of_any_size() {
 async fn limits_parallelism_to_applier_workers() {
     let builder = builder(ChecksumAlgorithm::Crc32);
     let mut events = builder.insert(gtid(1), 100, 1, b"row");
-    // The primary's logical clock allows this transaction to run in parallel with all earlier ones.
-    events[0] = builder.gtid(gtid(1), 0, 100);
+    // The primary's logical clock allows this transaction to run in parallel with 98 earlier ones.
+    events[0] = builder.gtid(gtid(1), 1, 100);
     let mut expected = event_bodies(concat_events(&events), ChecksumAlgorithm::Crc32);
     let allowed = builder.gtid(gtid(1), 100 - i64::from(options().parallel_max), 100);
     expected[0] = event_bodies(allowed, ChecksumAlgorithm::Crc32).remove(0);
