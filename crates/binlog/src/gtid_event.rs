@@ -25,7 +25,8 @@ pub struct GtidEvent {
 }
 
 const FLAGS_OFFSET: usize = 0;
-/// Set unless the transaction consists of row events only. All DDL has this flag.
+/// Set for a transaction that has statements or no row events: all DDL, empty transactions, and
+/// the second phase of XA transactions.
 const MAY_HAVE_STATEMENTS: u8 = 1;
 const LOGICAL_CLOCK: u8 = 2;
 /// The `last_committed` that makes the applier wait for all earlier transactions.
@@ -47,8 +48,9 @@ const SERIALIZATION_VERSION: u64 = 1;
 /// applier workers.
 ///
 /// A transaction with statements waits for all earlier ones. Otherwise the applier would roll it
-/// back and retry it if it holds a lock that an earlier one needs. InnoDB cannot undo an in-place
-/// `ALTER TABLE` at that point: its dictionary cache keeps the change, and the retry fails.
+/// back and retry it if it holds a lock that an earlier one needs. After an in-place
+/// `ALTER TABLE` on a table whose name needs file name encoding, such as `größe`, InnoDB's
+/// dictionary cache then keeps the change (`innobase_dict_cache_reset`), and the retry fails.
 pub fn limit_parallelism(body_prefix: &mut [u8; LOGICAL_CLOCK_END], max_parallel: u32) {
     let clock = |at: usize| {
         let bytes = body_prefix[at..at + 8]
