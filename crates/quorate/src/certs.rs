@@ -194,7 +194,7 @@ mod tests {
         generate(other.path(), &["db1.example".to_owned()]).unwrap();
         std::fs::copy(other.path().join("ca-key.pem"), file("ca-key.pem")).unwrap();
         let error = add(dir.path(), &["backup".to_owned()]).unwrap_err();
-        assert!(error.to_string().contains("do not go together"), "{error}");
+        assert!(error.to_string().contains("do not match"), "{error}");
     }
 
     #[test]
