@@ -37,7 +37,7 @@ use crate::initial_copy::accounts::AccountPlan;
 use crate::initial_copy::connection::CopyConnection;
 pub use crate::initial_copy::connection::SessionFactory;
 use crate::initial_copy::definitions::{ObjectDefinitions, ObjectKind};
-pub use crate::initial_copy::error::InitialCopyError;
+pub use crate::initial_copy::error::{InitialCopyError, SnapshotAttemptError};
 pub use crate::initial_copy::rows::CopyProgress;
 use crate::initial_copy::snapshot::SourceSnapshot;
 

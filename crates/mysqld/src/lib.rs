@@ -55,6 +55,7 @@ pub use host::marker::{DatadirMarker, MarkerParseError};
 pub use host::{BinlogFiles, Host, HostError, ServiceManagerError, SiblingDir, Signal, StateFile};
 pub use initial_copy::{
     CopyProgress, InitialCopy, InitialCopyError, InitialCopyReport, SessionFactory,
+    SnapshotAttemptError,
 };
 pub use install::debian::{
     FetchError, PackageTree, fetch_debian_packages, fetch_debian_tool, fetch_mysql_packages,

@@ -16,7 +16,7 @@ use tonic::metadata::{BinaryMetadataValue, MetadataMap};
 
 use crate::fatal::LogWriteError;
 use crate::log::LogWriter;
-use crate::peer::start_history::{PeerStart, StartHistory, StartIds};
+use crate::peer::start_history::{PeerStart, StaleDirError, StartHistory, StartIds};
 use crate::raft_dir_state::RaftDirState;
 
 /// gRPC metadata key under which every response carries the responder's `Peer` message. Requests
@@ -269,7 +269,7 @@ impl PeerVerifier {
     pub(super) async fn record_peer_start(
         &self,
         peer: &v1::Peer,
-    ) -> Result<Result<(), String>, LogWriteError> {
+    ) -> Result<Result<(), StaleDirError>, LogWriteError> {
         let (from, start) = (NodeId(peer.from), PeerStart::from_peer(peer));
         {
             let mut history = self.history();

@@ -31,6 +31,36 @@ pub(crate) type StartTicks = [u64; START_HISTORY_LEN];
 /// that is merely delayed is never that late, and its sender would no longer wait for the response.
 const TICK_TOLERANCE: u64 = 20;
 
+/// The evidence that a peer runs on a stale copy of its Raft directory.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum StaleDirError {
+    #[error("node {node} reports {reported} starts, but it has already started {known} times")]
+    FewerStarts {
+        node: NodeId,
+        reported: u64,
+        known: u64,
+    },
+    #[error(
+        "node {node} reports {reported} starts, but its start number {start} has a different id \
+         than before"
+    )]
+    DifferentStartId {
+        node: NodeId,
+        reported: u64,
+        start: u64,
+    },
+    #[error(
+        "node {node} reports an uptime of {reported_secs} s for its start number {start}, which \
+         is known to have run for at least {known_secs} s"
+    )]
+    ShorterUptime {
+        node: NodeId,
+        start: u64,
+        reported_secs: u64,
+        known_secs: u64,
+    },
+}
+
 /// The latest process start of a peer that this node has observed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct PeerStart {
@@ -58,13 +88,14 @@ impl PeerStart {
     /// A directory is stale if it reports fewer starts. With as many starts or more, it is stale if
     /// its history has a different id or a shorter uptime for this start. A history that does not
     /// reach back to this start proves nothing.
-    pub(super) fn stale_reason(&self, peer: &v1::Peer) -> Option<String> {
-        let (node, counter) = (peer.from, peer.start_counter);
+    pub(super) fn stale_reason(&self, peer: &v1::Peer) -> Option<StaleDirError> {
+        let (node, counter) = (NodeId(peer.from), peer.start_counter);
         let Some(starts_since) = counter.checked_sub(self.counter) else {
-            return Some(format!(
-                "node {node} reports {counter} starts, but it has already started {} times",
-                self.counter
-            ));
+            return Some(StaleDirError::FewerStarts {
+                node,
+                reported: counter,
+                known: self.counter,
+            });
         };
         let starts_since = usize::try_from(starts_since).unwrap_or(usize::MAX);
         let reported = |values: &[u64]| {
@@ -77,23 +108,20 @@ impl PeerStart {
         };
         let (id, ticks) = (reported(&peer.start_ids), reported(&peer.start_ticks));
         if self.id != 0 && id != 0 && id != self.id {
-            return Some(format!(
-                "node {node} reports {counter} starts, but its start number {} has a different id \
-                 than before",
-                self.counter
-            ));
+            return Some(StaleDirError::DifferentStartId {
+                node,
+                reported: counter,
+                start: self.counter,
+            });
         }
         let tolerance = if starts_since == 0 { TICK_TOLERANCE } else { 0 };
         let lost_uptime =
             ticks != 0 && ticks + tolerance < self.ticks && Rule::OldFoldersCountForNothing.holds();
-        lost_uptime.then(|| {
-            format!(
-                "node {node} reports an uptime of {} s for its start number {}, which is known to \
-                 have run for at least {} s",
-                ticks / 2,
-                self.counter,
-                self.ticks / 2
-            )
+        lost_uptime.then_some(StaleDirError::ShorterUptime {
+            node,
+            start: self.counter,
+            reported_secs: ticks / 2,
+            known_secs: self.ticks / 2,
         })
     }
 }

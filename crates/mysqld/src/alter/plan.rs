@@ -205,14 +205,33 @@ fn implicit_value(column: &ColumnDefinition) -> Result<&'static str, AlterError>
 /// The index name in the original table, the index name in the shadow table, and the key columns.
 type SharedKey = (String, String, Vec<KeyColumn>);
 
+/// The reason why no unique key can match rows between the original table and the shadow table.
+#[derive(Debug, thiserror::Error)]
+enum SharedKeyError {
+    #[error("the table has no visible unique key on NOT NULL columns without prefix lengths")]
+    NoUniqueKey,
+    #[error("the change drops a column of the unique key `{index}`")]
+    ColumnDropped { index: String },
+    #[error("the change removes the unique key `{index}`")]
+    KeyRemoved { index: String },
+    #[error("the table's unique key contains the generated column `{column}`")]
+    GeneratedColumn { column: String },
+    #[error("the change gives the key column `{column}` an incompatible type")]
+    IncompatibleType { column: String },
+    #[error(
+        "the key column `{column}` has the type {data_type}, which cannot be used to track \
+         changed rows"
+    )]
+    UnsupportedType { column: String, data_type: String },
+}
+
 /// Finds a unique key that both tables have, and whose values identify the same rows in both.
 fn find_shared_key(
     old: &TableDefinition,
     new: &TableDefinition,
     clauses: &AlterClauses,
 ) -> Result<SharedKey, AlterError> {
-    let mut reason =
-        "the table has no visible unique key on NOT NULL columns without prefix lengths".to_owned();
+    let mut reason = SharedKeyError::NoUniqueKey;
     for index in &old.keys {
         let columns = index.columns.iter().map(|name| {
             let is_copy_of_column = |column: &&ColumnDefinition| {
@@ -225,10 +244,9 @@ fn find_shared_key(
             ))
         });
         let Some(columns) = columns.collect::<Option<Vec<_>>>() else {
-            reason = format!(
-                "the change drops a column of the unique key `{}`",
-                index.name
-            );
+            reason = SharedKeyError::ColumnDropped {
+                index: index.name.clone(),
+            };
             continue;
         };
         let key = columns.iter().map(|(old, new)| key_column(old, new));
@@ -244,21 +262,27 @@ fn find_shared_key(
         };
         match new.keys.iter().find(|other| has_all(&other.columns)) {
             Some(other) => return Ok((index.name.clone(), other.name.clone(), key)),
-            None => reason = format!("the change removes the unique key `{}`", index.name),
+            None => {
+                reason = SharedKeyError::KeyRemoved {
+                    index: index.name.clone(),
+                }
+            }
         }
     }
-    refuse(reason)
+    refuse(reason.to_string())
 }
 
-fn key_column(old: &ColumnDefinition, new: &ColumnDefinition) -> Result<KeyColumn, String> {
+fn key_column(old: &ColumnDefinition, new: &ColumnDefinition) -> Result<KeyColumn, SharedKeyError> {
     let name = &old.name;
     if new.is_generated || old.is_generated {
         // The same row could get a different key value in the shadow table.
-        return Err(format!(
-            "the table's unique key contains the generated column `{name}`"
-        ));
+        return Err(SharedKeyError::GeneratedColumn {
+            column: name.clone(),
+        });
     }
-    let type_changed = || format!("the change gives the key column `{name}` an incompatible type");
+    let type_changed = || SharedKeyError::IncompatibleType {
+        column: name.clone(),
+    };
     let grows = old.data_type == new.data_type && old.length <= new.length;
     let (kind, is_compatible) = match (old.integer_bits(), old.data_type.as_str()) {
         (Some(bits), _) => {
@@ -286,10 +310,10 @@ fn key_column(old: &ColumnDefinition, new: &ColumnDefinition) -> Result<KeyColum
         }
         (_, "date" | "datetime") => (KeyType::Time, old.column_type == new.column_type),
         (_, other) => {
-            return Err(format!(
-                "the key column `{name}` has the type {other}, which cannot be used to track \
-                 changed rows"
-            ));
+            return Err(SharedKeyError::UnsupportedType {
+                column: name.clone(),
+                data_type: other.to_owned(),
+            });
         }
     };
     match is_compatible {

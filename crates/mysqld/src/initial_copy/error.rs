@@ -2,6 +2,27 @@
 
 use crate::session::admin::AdminSessionError;
 
+/// The reason why one attempt to take a snapshot of the source failed, which a retry may fix.
+#[derive(Debug, thiserror::Error)]
+pub enum SnapshotAttemptError {
+    #[error("DDL is running on the source. Try again when it has finished")]
+    DdlRunning,
+    #[error("the source has a prepared XA transaction. Commit it or roll it back (see XA RECOVER)")]
+    PreparedXa,
+    #[error(
+        "long-running statements or open transactions are blocking the read lock. Terminate them \
+         (see SHOW PROCESSLIST), or try again under lower load"
+    )]
+    LockBlocked,
+    #[error("transactions kept committing on the source despite the read lock")]
+    CommitsContinued,
+    #[error(
+        "{} changed while the snapshot was being taken. Try again when no DDL is running",
+        .objects.join(", ")
+    )]
+    DefinitionsChanged { objects: Vec<String> },
+}
+
 /// An error that prevents or aborts the initial copy.
 #[derive(Debug, thiserror::Error)]
 pub enum InitialCopyError {
@@ -21,7 +42,10 @@ pub enum InitialCopyError {
     #[error(
         "failed to take a consistent snapshot of the source after {attempts} attempts: {reason}"
     )]
-    NoSnapshot { attempts: u32, reason: String },
+    NoSnapshot {
+        attempts: u32,
+        reason: SnapshotAttemptError,
+    },
     #[error(
         "{} changed on the source during the copy. Repeat the copy while no DDL is running, or \
          grant BACKUP_ADMIN so that the copy can block DDL",

@@ -10,7 +10,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::initial_copy::connection::CopyConnection;
 use crate::initial_copy::definitions::{ObjectDefinitions, ObjectKind};
-use crate::initial_copy::error::InitialCopyError;
+use crate::initial_copy::error::{InitialCopyError, SnapshotAttemptError};
 use crate::initial_copy::grants::{AccountList, GrantLine};
 use crate::session::admin::comma_list;
 
@@ -39,7 +39,7 @@ pub(crate) struct SourceSnapshot {
 
 /// The result of one attempt. The inner error describes a failure that a retry may fix, and the
 /// outer error is fatal.
-type AttemptResult<T> = Result<Result<T, String>, InitialCopyError>;
+type AttemptResult<T> = Result<Result<T, SnapshotAttemptError>, InitialCopyError>;
 
 impl SourceSnapshot {
     /// Starts a snapshot transaction in each of the `readers`, retrying if the source is busy. If
@@ -49,13 +49,10 @@ impl SourceSnapshot {
         readers: &mut [CopyConnection],
         skip_accounts: &[String],
     ) -> Result<Self, InitialCopyError> {
-        let mut reason = String::new();
-        for attempt in 0..ATTEMPTS_MAX {
-            if attempt > 0 {
-                sleep(RETRY_DELAY).await;
-            }
+        let mut attempts = 0;
+        loop {
             source.set("lock_wait_timeout=1").await?;
-            reason = match Self::try_once(source, readers, skip_accounts).await {
+            let reason = match Self::try_once(source, readers, skip_accounts).await {
                 Ok(Ok(snapshot)) => {
                     source.set("lock_wait_timeout=31536000").await?;
                     return Ok(snapshot);
@@ -64,7 +61,7 @@ impl SourceSnapshot {
                 Err(error)
                     if error.has_code(&BUSY_CODES) || error.has_code(&OBJECT_DROPPED_CODES) =>
                 {
-                    "DDL is running on the source. Try again when it has finished".to_owned()
+                    SnapshotAttemptError::DdlRunning
                 }
                 Err(error) => return Err(error),
             };
@@ -76,11 +73,12 @@ impl SourceSnapshot {
                     .run("roll back the snapshot transaction", "ROLLBACK")
                     .await?;
             }
+            attempts += 1;
+            if attempts == ATTEMPTS_MAX {
+                return Err(InitialCopyError::NoSnapshot { attempts, reason });
+            }
+            sleep(RETRY_DELAY).await;
         }
-        Err(InitialCopyError::NoSnapshot {
-            attempts: ATTEMPTS_MAX,
-            reason,
-        })
     }
 
     async fn try_once(
@@ -103,9 +101,7 @@ impl SourceSnapshot {
         let is_unchanged = source.gtid_executed().await? == executed;
         source.run("unlock the tables", "UNLOCK TABLES").await?;
         if !is_unchanged {
-            return Ok(Err(
-                "transactions kept committing on the source despite the read lock".to_owned(),
-            ));
+            return Ok(Err(SnapshotAttemptError::CommitsContinued));
         }
         // The data dictionary is not covered by the snapshot, so check that it did not change
         // meanwhile.
@@ -115,11 +111,9 @@ impl SourceSnapshot {
             changed.push("an account".to_owned());
         }
         if !changed.is_empty() {
-            let changed = changed.join(", ");
-            return Ok(Err(format!(
-                "{changed} changed while the snapshot was being taken. Try again \
-                 when no DDL is running"
-            )));
+            return Ok(Err(SnapshotAttemptError::DefinitionsChanged {
+                objects: changed,
+            }));
         }
         Ok(Ok(Self {
             executed,
@@ -137,11 +131,9 @@ async fn block_commits(
     other: &mut CopyConnection,
     definitions: &ObjectDefinitions,
 ) -> AttemptResult<()> {
-    let prepared = "the source has a prepared XA transaction. Commit it or roll it back (see XA \
-         RECOVER)";
     let is_prepared = has_prepared_xa(source).await?;
     if is_prepared == Some(true) {
-        return Ok(Err(prepared.to_owned()));
+        return Ok(Err(SnapshotAttemptError::PreparedXa));
     }
     let may_flush = is_prepared.is_some() && has_no_long_statements(source).await?;
     let mut locked = None;
@@ -162,14 +154,14 @@ async fn block_commits(
         };
         locked = try_lock(source, other, &sql).await?;
     }
-    let blocked = "long-running statements or open transactions are blocking the read lock. \
-         Terminate them (see SHOW PROCESSLIST), or try again under lower load";
     let denied = "The account on the source is not allowed to take a read lock. Grant it LOCK \
          TABLES ON *.*.";
     match locked {
-        Some(true) if has_prepared_xa(source).await? == Some(true) => Ok(Err(prepared.to_owned())),
+        Some(true) if has_prepared_xa(source).await? == Some(true) => {
+            Ok(Err(SnapshotAttemptError::PreparedXa))
+        }
         Some(true) => Ok(Ok(())),
-        Some(false) => Ok(Err(blocked.to_owned())),
+        Some(false) => Ok(Err(SnapshotAttemptError::LockBlocked)),
         None => Err(InitialCopyError::Refused(vec![denied.to_owned()])),
     }
 }
