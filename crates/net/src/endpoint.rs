@@ -68,18 +68,26 @@ impl fmt::Display for Endpoint {
     }
 }
 
-impl FromStr for Endpoint {
-    type Err = String;
+/// The error returned when a string is not a valid [`Endpoint`].
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("invalid address `{input}`: expected HOST:PORT")]
+pub struct ParseEndpointError {
+    input: String,
+}
 
-    fn from_str(text: &str) -> Result<Self, String> {
+impl FromStr for Endpoint {
+    type Err = ParseEndpointError;
+
+    fn from_str(text: &str) -> Result<Self, ParseEndpointError> {
         if let Some(path) = text.strip_prefix("unix:") {
             return Ok(Self::Unix(path.into()));
         }
-        let (host, port) = text
-            .rsplit_once(':')
-            .ok_or_else(|| format!("invalid address `{text}`: expected HOST:PORT"))?;
+        let invalid = || ParseEndpointError {
+            input: text.to_owned(),
+        };
+        let (host, port) = text.rsplit_once(':').ok_or_else(invalid)?;
         if host.is_empty() || port.parse::<u16>().is_err() {
-            return Err(format!("invalid address `{text}`: expected HOST:PORT"));
+            return Err(invalid());
         }
         Ok(Self::Tcp(text.to_owned()))
     }

@@ -26,7 +26,7 @@ mod unix_io;
 
 pub use caller::CallerIdentity;
 pub use certificate::{PeerCertificate, node_server_name};
-pub use endpoint::Endpoint;
+pub use endpoint::{Endpoint, ParseEndpointError};
 pub use io::{AsyncStream, BoxIo};
 pub use port_tls::PortTls;
 pub use source_tls::{SourceTlsError, source_tls_config};

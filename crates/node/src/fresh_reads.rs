@@ -12,8 +12,8 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use quorate_mysqld::{AdminSession, Host};
 use quorate_net::Net;
-use quorate_proxy::{FreshReadSource, ReadFreshness, RoleWatch, ServerLocalViews};
-use quorate_types::{LogIndex, NodeId, error_chain};
+use quorate_proxy::{FreshReadError, FreshReadSource, ReadFreshness, RoleWatch, ServerLocalViews};
+use quorate_types::{LogIndex, NodeId};
 use quorate_wire::v1::reads_client::ReadsClient;
 use quorate_wire::v1::reads_server::Reads;
 use quorate_wire::v1::{LocalNamesReply, LocalNamesRequest, ShownReply, ShownRequest};
@@ -27,7 +27,6 @@ use crate::server::ManagedServer;
 
 /// Timeout for each step that a fresh read waits for.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(1);
-const VIEWS_UNKNOWN: &str = "the node has not yet loaded the view definitions from mysqld";
 
 /// Registers the [`FreshReadSource`] implementation, after which sessions on the read-only port can
 /// request fresh reads.
@@ -61,13 +60,12 @@ impl<N: Net, H: Host> FreshReadSource for NodeFreshReads<N, H> {
         self.default_freshness
     }
 
-    fn read_index(&self) -> BoxFuture<'_, Result<LogIndex, String>> {
+    fn read_index(&self) -> BoxFuture<'_, Result<LogIndex, FreshReadError>> {
         async {
-            let context = self.context.upgrade().ok_or("this node is shutting down")?;
+            let context = self.context.upgrade().ok_or(FreshReadError::ShuttingDown)?;
             let barrier = timeout(WAIT_TIMEOUT, context.consensus.barrier()).await;
-            let barrier = barrier
-                .map_err(|_| "timed out waiting for a majority of the cluster".to_owned())?;
-            barrier.map_err(|error| error_chain(&error))
+            let barrier = barrier.map_err(|_| FreshReadError::MajorityTimeout)?;
+            barrier.map_err(|error| FreshReadError::ReadIndex(Arc::new(error)))
         }
         .boxed()
     }
@@ -76,18 +74,17 @@ impl<N: Net, H: Host> FreshReadSource for NodeFreshReads<N, H> {
         &self,
         node: NodeId,
         upto: LogIndex,
-    ) -> BoxFuture<'_, Result<LogIndex, String>> {
+    ) -> BoxFuture<'_, Result<LogIndex, FreshReadError>> {
         async move {
-            let context = self.context.upgrade().ok_or("this node is shutting down")?;
+            let context = self.context.upgrade().ok_or(FreshReadError::ShuttingDown)?;
             if node == context.node() {
                 return self.wait_for_local_server(&context, upto).await;
             }
             let channel = context.clients.channel(node);
-            let channel =
-                channel.ok_or_else(|| format!("the address of node {node} is unknown"))?;
+            let channel = channel.ok_or(FreshReadError::UnknownAddress { node })?;
             let request = ShownRequest { upto: upto.0 };
             let shown = ReadsClient::new(channel).shown(request).await;
-            let shown = shown.map_err(|status| format!("node {node}: {}", status.message()))?;
+            let shown = shown.map_err(|status| peer_error(node, &status))?;
             Ok(LogIndex(shown.into_inner().upto))
         }
         .boxed()
@@ -97,19 +94,18 @@ impl<N: Net, H: Host> FreshReadSource for NodeFreshReads<N, H> {
         &self,
         node: NodeId,
         known: u64,
-    ) -> BoxFuture<'_, Result<(u64, Option<ServerLocalViews>), String>> {
+    ) -> BoxFuture<'_, Result<(u64, Option<ServerLocalViews>), FreshReadError>> {
         async move {
-            let context = self.context.upgrade().ok_or("this node is shutting down")?;
+            let context = self.context.upgrade().ok_or(FreshReadError::ShuttingDown)?;
             if node == context.node() {
                 let names = context.serving.views.names(known);
-                return names.ok_or_else(|| VIEWS_UNKNOWN.to_owned());
+                return names.ok_or(FreshReadError::ViewsNotLoaded);
             }
             let channel = context.clients.channel(node);
-            let channel =
-                channel.ok_or_else(|| format!("the address of node {node} is unknown"))?;
+            let channel = channel.ok_or(FreshReadError::UnknownAddress { node })?;
             let request = LocalNamesRequest { version: known };
             let reply = ReadsClient::new(channel).local_names(request).await;
-            let reply = reply.map_err(|status| format!("node {node}: {}", status.message()))?;
+            let reply = reply.map_err(|status| peer_error(node, &status))?;
             let reply = reply.into_inner();
             let names = reply.names.into_iter().map(Vec::from);
             let names = (!reply.is_known).then(|| ServerLocalViews::from_list(names));
@@ -126,7 +122,8 @@ impl<N: Net, H: Host> NodeFreshReads<N, H> {
         &self,
         context: &NodeContext,
         upto: LogIndex,
-    ) -> Result<LogIndex, String> {
+    ) -> Result<LogIndex, FreshReadError> {
+        let node = context.node();
         let mut applied = context.consensus.applied_state();
         let known = timeout(
             WAIT_TIMEOUT,
@@ -134,24 +131,26 @@ impl<N: Net, H: Host> NodeFreshReads<N, H> {
         )
         .await;
         let Ok(Ok(state)) = known.map(|known| known.map(|state| state.clone())) else {
-            return Err(format!("node {} lags behind the Raft log", context.node()));
+            return Err(FreshReadError::LogLag { node });
         };
         let mut cached_session = self.session.lock().await;
         let session = self.server.reuse_or_connect(cached_session.take()).await;
-        let mut session = session.map_err(|error| error_chain(&error))?;
+        let mut session = session.map_err(|error| FreshReadError::Mysqld(Arc::new(error)))?;
         let has_executed = session.wait_for_gtids(&state.accepted, WAIT_TIMEOUT.as_secs_f64());
         let has_executed = timeout(2 * WAIT_TIMEOUT, has_executed).await;
-        let has_executed = has_executed.map_err(|_| "mysqld is not responding".to_owned())?;
-        let has_executed = has_executed.map_err(|error| error_chain(&error))?;
+        let has_executed = has_executed.map_err(|_| FreshReadError::MysqldTimeout)?;
+        let has_executed = has_executed.map_err(|error| FreshReadError::Mysqld(Arc::new(error)))?;
         *cached_session = Some(session);
         match has_executed {
             true => Ok(state.index()),
-            false => Err(format!(
-                "mysqld on node {} has replication lag",
-                context.node()
-            )),
+            false => Err(FreshReadError::ReplicationLag { node }),
         }
     }
+}
+
+fn peer_error(node: NodeId, status: &Status) -> FreshReadError {
+    let message = status.message().to_owned();
+    FreshReadError::Peer { node, message }
 }
 
 /// The gRPC service through which other nodes wait for the local mysqld to catch up before they
@@ -167,14 +166,15 @@ impl Reads for ReadsService {
         let reads = self.context.serving.fresh_reads();
         let reads = reads.ok_or_else(|| Status::unavailable("the node is still starting"))?;
         let shown = reads.wait_until_visible(self.context.node(), upto).await;
-        let shown = shown.map_err(Status::unavailable)?;
+        let shown = shown.map_err(|error| Status::unavailable(error.to_string()))?;
         Ok(Response::new(ShownReply { upto: shown.0 }))
     }
 
     async fn local_names(&self, request: Request<LocalNamesRequest>) -> RpcResult<LocalNamesReply> {
         let known = require_node_caller(request)?.version;
         let names = self.context.serving.views.names(known);
-        let (version, names) = names.ok_or_else(|| Status::unavailable(VIEWS_UNKNOWN))?;
+        let (version, names) =
+            names.ok_or_else(|| Status::unavailable(FreshReadError::ViewsNotLoaded.to_string()))?;
         let is_known = names.is_none();
         let names = names.map(|names| names.to_list()).unwrap_or_default();
         Ok(Response::new(LocalNamesReply {

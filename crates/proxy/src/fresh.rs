@@ -6,6 +6,7 @@
 //! concurrent reads share both requests.
 
 pub(crate) mod commit_tracker;
+pub(crate) mod error;
 pub(crate) mod session;
 
 use std::collections::BTreeMap;
@@ -20,6 +21,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::ServerLocalViews;
 use crate::fresh::commit_tracker::ClientCommitTracker;
+use crate::fresh::error::{FreshReadError, FreshnessError};
 use crate::locked::locked;
 
 /// How long a read may wait for a replica to catch up. After that, the session migrates to another
@@ -80,15 +82,14 @@ impl ReadFreshness {
     }
 }
 
-/// Provides read indexes and replica progress to reads that wait for fresh data. Errors are
-/// human-readable messages.
+/// Provides read indexes and replica progress to reads that wait for fresh data.
 pub trait FreshReadSource: Send + Sync + 'static {
     /// Returns the freshness level of sessions that do not request one.
     fn default_freshness(&self) -> ReadFreshness;
 
     /// Returns a Raft log index that covers every transaction accepted anywhere in the cluster
     /// before this call. Fails if no Raft leader can confirm its leadership.
-    fn read_index(&self) -> BoxFuture<'_, Result<LogIndex, String>>;
+    fn read_index(&self) -> BoxFuture<'_, Result<LogIndex, FreshReadError>>;
 
     /// Waits until every transaction accepted up to the given log index is visible on the node's
     /// mysqld. Returns the highest index for which that is known to hold.
@@ -96,7 +97,7 @@ pub trait FreshReadSource: Send + Sync + 'static {
         &self,
         node: NodeId,
         index: LogIndex,
-    ) -> BoxFuture<'_, Result<LogIndex, String>>;
+    ) -> BoxFuture<'_, Result<LogIndex, FreshReadError>>;
 
     /// Returns the current version and the names of the node's views whose rows depend on the
     /// server or the session. The names are omitted if the caller already has that version.
@@ -107,8 +108,8 @@ pub trait FreshReadSource: Send + Sync + 'static {
         &self,
         node: NodeId,
         _known_version: u64,
-    ) -> BoxFuture<'_, Result<(u64, Option<ServerLocalViews>), String>> {
-        ready(Err(format!("node {node} does not report its views"))).boxed()
+    ) -> BoxFuture<'_, Result<(u64, Option<ServerLocalViews>), FreshReadError>> {
+        ready(Err(FreshReadError::ViewsNotReported { node })).boxed()
     }
 }
 
@@ -151,8 +152,8 @@ impl CoalescedRequest {
         &self,
         is_reusable: impl Fn(&CachedLogIndex) -> bool,
         commits: impl Fn() -> u64,
-        request: impl Future<Output = Result<LogIndex, String>>,
-    ) -> Result<LogIndex, String> {
+        request: impl Future<Output = Result<LogIndex, FreshReadError>>,
+    ) -> Result<LogIndex, FreshReadError> {
         if let Some(last) = locked(&self.last).filter(&is_reusable) {
             return Ok(last.index);
         }
@@ -199,10 +200,10 @@ impl FreshReadCoordinator {
         connected_at: Instant,
         freshness: ReadFreshness,
         max_wait: Duration,
-    ) -> Result<(), String> {
+    ) -> Result<(), FreshnessError> {
         let arrived_at = Instant::now();
         let deadline = arrived_at + max_wait;
-        let mut last_error = format!("no majority is reachable, or node {node} is lagging");
+        let mut last_error = FreshReadError::NoResponse { node };
         let reached = async {
             loop {
                 match self
@@ -216,8 +217,9 @@ impl FreshReadCoordinator {
             }
         };
         let reached = timeout_at(deadline, reached).await;
-        reached.map_err(|_| {
-            format!("replica did not reach the requested read freshness within {max_wait:?}: {last_error}")
+        reached.map_err(|_| FreshnessError::Timeout {
+            max_wait,
+            last_error,
         })
     }
 
@@ -228,7 +230,7 @@ impl FreshReadCoordinator {
         connected_at: Instant,
         freshness: ReadFreshness,
         arrived_at: Instant,
-    ) -> Result<(), String> {
+    ) -> Result<(), FreshReadError> {
         let is_reusable = |last: &CachedLogIndex| match freshness {
             ReadFreshness::None | ReadFreshness::Session => true,
             ReadFreshness::Node => {
@@ -251,7 +253,10 @@ impl FreshReadCoordinator {
 
     /// Returns the node's server-local views. Every call asks the node whether the cached list is
     /// current.
-    pub(crate) async fn local_views(&self, node: NodeId) -> Result<Arc<ServerLocalViews>, String> {
+    pub(crate) async fn local_views(
+        &self,
+        node: NodeId,
+    ) -> Result<Arc<ServerLocalViews>, FreshReadError> {
         let cached = locked(&self.local_views)
             .get(&node)
             .cloned()

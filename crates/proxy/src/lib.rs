@@ -44,6 +44,7 @@ mod traits;
 pub use crate::backend::proxy::{Proxy, ProxyDependencies, ProxyHandle, ProxySettings};
 pub use backend::clone_tunnel::CloneTunnel;
 pub use backend::dial::GateAddressResolver;
+pub use fresh::error::FreshReadError;
 pub use fresh::{FreshReadSource, ParseFreshnessError, ReadFreshness};
 pub use gate::throttle::Throttle;
 pub use gate::{ClonePermitCheck, Gate, GateDependencies, GateHandle, MembershipCheck};
@@ -54,7 +55,8 @@ pub use sql::split::local_views::{ServerLocalViews, ViewDefinition};
 pub use sql::stored_programs::StoredPrograms;
 pub use traits::{
     AccountVerifier, AlterStep, AlterStepResult, CommitOutcomes, LoginCheckError,
-    MysqldSessionControl, OnlineSchemaChanges, RoleWatch, StreamConnector, WritingRoutineKind,
+    MysqldSessionControl, NotAcceptingClients, OnlineSchemaChanges, RoleWatch, StreamConnector,
+    WritingRoutineKind,
 };
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! The traits through which the proxy and the gate reach the rest of the node. The `node` crate
 //! implements them.
 
+use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,7 +10,9 @@ use futures_util::future::{BoxFuture, ready};
 use quorate_binlog::TransactionEffects;
 use quorate_mysql_wire::ServerError;
 use quorate_net::{BoxIo, Endpoint, Net, TlsInterceptor};
-use quorate_types::{ClusterView, Epoch, Gtid, LogIndex, NodeId, SchemaChangeSpec, Secret};
+use quorate_types::{
+    ClusterView, Epoch, Gtid, LogIndex, NodeId, SchemaChangeSpec, Secret, error_chain,
+};
 use tokio::sync::watch;
 
 use crate::{FreshReadSource, StoredPrograms};
@@ -185,12 +188,26 @@ pub trait AccountVerifier: Send + Sync + 'static {
 }
 
 /// The reason why the proxy must not attempt a login on behalf of a client.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LoginCheckError {
     /// The server would reject the login.
+    #[error("{0}")]
     Refused(String),
     /// The credentials could not be checked. A later attempt may succeed.
+    #[error("{0}")]
     Inconclusive(String),
+}
+
+/// The error of the test login that showed that mysqld does not accept application connections.
+#[derive(Debug, thiserror::Error)]
+#[error("{}", error_chain(.0.as_ref()))]
+pub struct NotAcceptingClients(Box<dyn Error + Send + Sync>);
+
+impl NotAcceptingClients {
+    /// Wraps the login error, whose type belongs to a crate that the proxy does not depend on.
+    pub fn new(cause: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
+        Self(cause.into())
+    }
 }
 
 /// Inspects and controls the client sessions of this node's mysqld. Sessions are identified by the
@@ -219,7 +236,7 @@ pub trait MysqldSessionControl: Send + Sync + 'static {
 
     /// Checks that the server accepts application connections. The error gives the reason why it
     /// does not, such as `offline_mode` or too many connections.
-    fn check_accepts_clients(&self) -> BoxFuture<'_, Result<(), String>> {
+    fn check_accepts_clients(&self) -> BoxFuture<'_, Result<(), NotAcceptingClients>> {
         ready(Ok(())).boxed()
     }
 

@@ -124,8 +124,8 @@ impl PeerDialer {
         let endpoint = match (self.endpoint_override)(node) {
             Some(endpoint) => endpoint,
             None => address
-                .parse()
-                .map_err(|error: String| io::Error::new(io::ErrorKind::InvalidInput, error))?,
+                .parse::<Endpoint>()
+                .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?,
         };
         let mut connections = self
             .connections

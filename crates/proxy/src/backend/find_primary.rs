@@ -5,6 +5,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::backend::BackendConnection;
+use crate::backend::error::FindBackendError;
 use crate::backend::proxy::Proxy;
 use crate::gate::protocol::ConnectionPurpose;
 
@@ -17,10 +18,10 @@ const RETRY_DELAY: Duration = Duration::from_millis(25);
 
 /// Connects to the primary, retrying until the connection wait timeout. The error describes what
 /// prevented it.
-pub(crate) async fn find_primary(proxy: &Proxy) -> Result<BackendConnection, String> {
+pub(crate) async fn find_primary(proxy: &Proxy) -> Result<BackendConnection, FindBackendError> {
     let deadline = Instant::now() + proxy.parts.settings.connection_wait;
     let mut route = proxy.route.subscribe();
-    let mut last_error = String::new();
+    let mut last_error = None;
     loop {
         let attempt = async {
             proxy
@@ -42,41 +43,37 @@ pub(crate) async fn find_primary(proxy: &Proxy) -> Result<BackendConnection, Str
             };
             match opened {
                 Ok((gate, Some(epoch))) => Ok(Some(BackendConnection::primary(gate, epoch))),
-                Ok((_, None)) => Err(format!(
-                    "the gate of node {primary} did not report an epoch"
-                )),
-                Err(error) => Err(error.to_string()),
+                Ok((_, None)) => Err(FindBackendError::NoEpoch { node: primary }),
+                Err(error) => Err(FindBackendError::Gate(error)),
             }
         };
         match timeout_at(deadline, attempt).await {
             Ok(Ok(Some(backend))) => return Ok(backend),
             Ok(Ok(None)) => {}
             Ok(Err(error)) => {
-                tracing::debug!(error, "failed to connect to the primary's gate");
+                tracing::debug!(
+                    error = error.to_string(),
+                    "failed to connect to the primary's gate"
+                );
                 // An attempt that fails immediately never hits the timeout, so check the deadline
                 // here.
                 if Instant::now() >= deadline {
                     return Err(error);
                 }
-                last_error = error;
+                last_error = Some(error);
                 tokio::select! {
                     _ = route.changed() => {}
                     () = sleep(RETRY_DELAY) => {}
                 }
             }
             Err(_) if proxy.switchover_pause.is_paused(&route.borrow()) => {
-                return Err("new connections are paused for a switchover".to_owned());
+                return Err(FindBackendError::PausedForSwitchover);
             }
             Err(_) if route.borrow().primary.is_none() => {
                 let node = proxy.parts.node;
-                return Err(format!(
-                    "node {node} does not know of a primary; a majority of the nodes may be unreachable"
-                ));
+                return Err(FindBackendError::NoPrimary { node });
             }
-            Err(_) if last_error.is_empty() => {
-                return Err("the primary's gate did not respond".to_owned());
-            }
-            Err(_) => return Err(last_error),
+            Err(_) => return Err(last_error.unwrap_or(FindBackendError::GateTimeout)),
         }
     }
 }

@@ -9,6 +9,7 @@ use quorate_types::NodeId;
 use tokio::time::{sleep, timeout};
 
 use crate::backend::BackendConnection;
+use crate::backend::error::FindBackendError;
 use crate::backend::proxy::Proxy;
 use crate::backend::route::ranked_replicas;
 use crate::fresh::FRESH_READ_TIMEOUT;
@@ -45,7 +46,7 @@ pub(crate) async fn find_read_backend(
     peer: Option<IpAddr>,
     freshness: Option<&Arc<SessionFreshness>>,
     search: ReadSearchMode,
-) -> Result<BackendConnection, String> {
+) -> Result<BackendConnection, FindBackendError> {
     let settings = &proxy.parts.settings;
     let max_wait = match search {
         ReadSearchMode::PreferReplica => settings.connection_wait,
@@ -62,15 +63,10 @@ pub(crate) async fn find_read_backend(
             sleep(RETRY_DELAY).await;
         }
     };
-    timeout(max_wait, found).await.map_err(|_| {
-        let primary = match settings.read_only_falls_back {
-            true => ", and no primary is available either",
-            false => " (`read_only.fall_back_to_primary` is disabled)",
-        };
-        let seconds = max_wait.as_secs_f32();
-        format!(
-            "found no healthy replica within the replication lag limit after {seconds} s{primary}"
-        )
+    let found = timeout(max_wait, found).await;
+    found.map_err(|_| FindBackendError::NoReplica {
+        max_wait,
+        falls_back: settings.read_only_falls_back,
     })
 }
 

@@ -8,6 +8,7 @@ use quorate_net::BoxIo;
 use tokio::sync::SemaphorePermit;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+use crate::backend::error::FindBackendError;
 use crate::backend::find_primary::find_primary;
 use crate::backend::find_read_backend::{ReadSearchMode, find_read_backend};
 use crate::backend::proxy::Proxy;
@@ -25,8 +26,6 @@ pub(crate) const RECONNECT_DELAY: Duration = Duration::from_millis(50);
 /// How long a read-only session stays on the primary before it may move back to a replica. A
 /// replica that has just returned is usually busy at first.
 const REPLICA_RETURN_DELAY: Duration = Duration::from_secs(5);
-/// The reason reported to a client whose session was closed by `KILL` or `wait_timeout`.
-const CLOSED_BY_SERVER: &str = "the server closed the session";
 
 /// The kind of application port that a client connected to.
 pub(crate) enum PortKind {
@@ -60,7 +59,7 @@ impl PortKind {
         &self,
         proxy: &Proxy,
         peer: Option<IpAddr>,
-    ) -> Result<BackendConnection, String> {
+    ) -> Result<BackendConnection, FindBackendError> {
         match self {
             Self::ReadWrite | Self::Split(_) => find_primary(proxy).await,
             Self::ReadOnly(freshness) => {
@@ -82,7 +81,7 @@ impl PortKind {
         proxy: &Proxy,
         peer: Option<IpAddr>,
         lost: BackendIdentity,
-    ) -> Result<BackendConnection, String> {
+    ) -> Result<BackendConnection, FindBackendError> {
         let Self::ReadOnly(freshness) = self else {
             return next_primary(proxy, lost).await;
         };
@@ -98,10 +97,10 @@ impl PortKind {
                 ReadSearchMode::PreferPrimary,
             )
             .await;
-            return found.map_err(|_| timeout_error);
+            return found.map_err(|_| timeout_error.into());
         }
         if is_still_serving(proxy, lost).await {
-            return Err(CLOSED_BY_SERVER.to_owned());
+            return Err(FindBackendError::ClosedByServer);
         }
         self.connect_first(proxy, peer).await
     }
@@ -138,7 +137,10 @@ pub(crate) async fn wait_for_replica_return<'p>(
 
 /// Connects to the primary of an epoch later than `lost`. Fails if the old primary is still
 /// serving.
-async fn next_primary(proxy: &Proxy, lost: BackendIdentity) -> Result<BackendConnection, String> {
+async fn next_primary(
+    proxy: &Proxy,
+    lost: BackendIdentity,
+) -> Result<BackendConnection, FindBackendError> {
     let deadline = Instant::now() + proxy.parts.settings.connection_wait;
     loop {
         let backend = find_primary(proxy).await?;
@@ -148,7 +150,7 @@ async fn next_primary(proxy: &Proxy, lost: BackendIdentity) -> Result<BackendCon
         // If the server died, its epoch ends shortly afterwards, so keep trying unless it still
         // sends a greeting.
         if Instant::now() >= deadline || sends_greeting(backend.gate).await {
-            return Err(CLOSED_BY_SERVER.to_owned());
+            return Err(FindBackendError::ClosedByServer);
         }
         sleep(RECONNECT_DELAY).await;
     }

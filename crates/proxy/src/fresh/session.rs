@@ -19,6 +19,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 
 use crate::ServerLocalViews;
+use crate::fresh::error::{FreshReadError, FreshnessError};
 use crate::fresh::{
     FRESH_READ_TIMEOUT, FreshReadCoordinator, NEW_SESSION_READ_TIMEOUT, ReadFreshness,
 };
@@ -33,10 +34,10 @@ pub(crate) struct SessionFreshness {
     coordinator: Arc<FreshReadCoordinator>,
     /// Whether requests must be checked at all. Read for every chunk, hence atomic.
     must_wait: AtomicBool,
-    /// The requested level, or the error message for the client if its attribute was invalid.
-    requested: Mutex<Result<ReadFreshness, String>>,
+    /// The requested level, or the error for the client if its attribute was invalid.
+    requested: Mutex<Result<ReadFreshness, FreshnessError>>,
     /// The error from the last freshness wait that timed out.
-    timeout_error: Mutex<Option<String>>,
+    timeout_error: Mutex<Option<FreshnessError>>,
     /// Whether the session has already read from a server.
     has_read: AtomicBool,
 }
@@ -60,8 +61,7 @@ impl SessionFreshness {
             return;
         };
         let requested = value.parse::<ReadFreshness>();
-        let requested =
-            requested.map_err(|error| format!("connection attribute quorate_read: {error}"));
+        let requested = requested.map_err(FreshnessError::InvalidAttribute);
         let must_wait = requested
             .as_ref()
             .map_or(true, |freshness| freshness.needs_read_index());
@@ -71,14 +71,14 @@ impl SessionFreshness {
 
     /// Takes the error of the last freshness wait that timed out, if any. Fails if the requested
     /// level is invalid, in which case no other server can serve the session either.
-    pub(crate) fn take_timeout_error(&self) -> Result<Option<String>, String> {
+    pub(crate) fn take_timeout_error(&self) -> Result<Option<FreshnessError>, FreshnessError> {
         self.requested()?;
         Ok(locked(&self.timeout_error).take())
     }
 
-    /// Returns the message for the client if the session was closed because of its freshness
+    /// Returns the error for the client if the session was closed because of its freshness
     /// requirement.
-    pub(crate) fn close_reason(&self) -> Option<String> {
+    pub(crate) fn close_reason(&self) -> Option<FreshnessError> {
         self.take_timeout_error().unwrap_or_else(Some)
     }
 
@@ -87,7 +87,7 @@ impl SessionFreshness {
     ///
     /// A session that has already read requires fully up-to-date data, so that it never sees older
     /// data after a migration.
-    pub(crate) async fn check_replica(&self, node: NodeId) -> Result<(), String> {
+    pub(crate) async fn check_replica(&self, node: NodeId) -> Result<(), FreshnessError> {
         let requested = match self.has_read.load(Ordering::Relaxed) {
             true => ReadFreshness::Within(Duration::ZERO),
             false => self.requested().unwrap_or_default(),
@@ -104,7 +104,7 @@ impl SessionFreshness {
         connected_at: Instant,
         freshness: ReadFreshness,
         max_wait: Duration,
-    ) -> Result<(), String> {
+    ) -> Result<(), FreshnessError> {
         match freshness.needs_read_index() {
             true => {
                 self.coordinator
@@ -115,7 +115,10 @@ impl SessionFreshness {
         }
     }
 
-    pub(crate) async fn local_views(&self, node: NodeId) -> Result<Arc<ServerLocalViews>, String> {
+    pub(crate) async fn local_views(
+        &self,
+        node: NodeId,
+    ) -> Result<Arc<ServerLocalViews>, FreshReadError> {
         self.coordinator.local_views(node).await
     }
 
@@ -124,8 +127,8 @@ impl SessionFreshness {
         self.has_read.store(true, Ordering::Relaxed);
     }
 
-    /// Returns the requested freshness level, or the error message for the client if it is invalid.
-    pub(crate) fn requested(&self) -> Result<ReadFreshness, String> {
+    /// Returns the requested freshness level, or the error for the client if it is invalid.
+    pub(crate) fn requested(&self) -> Result<ReadFreshness, FreshnessError> {
         locked(&self.requested).clone()
     }
 
@@ -163,7 +166,7 @@ struct FreshReadStream {
     login: Option<Vec<u8>>,
     /// The freshness wait in progress. Only the session's task accesses it, so the mutex is never
     /// contended.
-    pending_wait: Mutex<Option<BoxFuture<'static, Result<(), String>>>>,
+    pending_wait: Mutex<Option<BoxFuture<'static, Result<(), FreshnessError>>>>,
     /// Whether the wait for the next chunk has already succeeded.
     is_wait_done: bool,
 }

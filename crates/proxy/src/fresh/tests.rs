@@ -25,11 +25,11 @@ impl FreshReadSource for FakeReadSource {
         self.freshness
     }
 
-    fn read_index(&self) -> BoxFuture<'_, Result<LogIndex, String>> {
+    fn read_index(&self) -> BoxFuture<'_, Result<LogIndex, FreshReadError>> {
         async {
             sleep(ROUND_TRIP).await;
             match self.is_partitioned.load(Ordering::SeqCst) {
-                true => Err("no majority is reachable".to_owned()),
+                true => Err(FreshReadError::MajorityTimeout),
                 false => Ok(LogIndex(self.barriers.fetch_add(1, Ordering::SeqCst) + 1)),
             }
         }
@@ -40,7 +40,7 @@ impl FreshReadSource for FakeReadSource {
         &self,
         _: NodeId,
         index: LogIndex,
-    ) -> BoxFuture<'_, Result<LogIndex, String>> {
+    ) -> BoxFuture<'_, Result<LogIndex, FreshReadError>> {
         async move {
             self.visibility_checks.fetch_add(1, Ordering::SeqCst);
             Ok(index)
@@ -180,9 +180,15 @@ async fn read_times_out_without_majority_then_recovers() {
         "{elapsed:?}"
     );
     assert!(
-        error.ends_with("within 1s: no majority is reachable"),
+        matches!(
+            error,
+            FreshnessError::Timeout {
+                max_wait: FRESH_READ_TIMEOUT,
+                last_error: FreshReadError::MajorityTimeout
+            }
+        ),
         "{error}"
     );
     source.is_partitioned.store(false, Ordering::SeqCst);
-    assert_eq!(wait().await, Ok(()));
+    wait().await.unwrap();
 }

@@ -34,6 +34,15 @@ const CLOSE_SPREAD_MS: u64 = 200;
 /// How often a blocked request checks whether the lease has been regained.
 const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
+/// The reason why the gate could not connect to its mysqld.
+#[derive(Debug, thiserror::Error)]
+enum MysqldConnectError {
+    #[error(transparent)]
+    Io(std::io::Error),
+    #[error("connection timed out")]
+    Timeout,
+}
+
 /// Serves the connections that a gate accepts.
 ///
 /// Each session is owned by the task that runs [`Self::handle_connection`]. Dropping the task closes both
@@ -156,13 +165,13 @@ impl GateService {
         client: &mut BoxIo,
         server: &mut Option<BoxIo>,
         hooks: &mut GateHooks<'_>,
-    ) -> Result<PumpExit, String> {
+    ) -> Result<PumpExit, MysqldConnectError> {
         let parts = &self.parts;
         let connected = timeout(CONNECT_TIMEOUT, parts.net.open_stream(&parts.server)).await;
         let server = match connected {
             Ok(Ok(connected)) => server.insert(connected),
-            Ok(Err(error)) => return Err(error.to_string()),
-            Err(_) => return Err("connection timed out".to_owned()),
+            Ok(Err(error)) => return Err(MysqldConnectError::Io(error)),
+            Err(_) => return Err(MysqldConnectError::Timeout),
         };
         let open = GateReply::Open {
             epoch: hooks.grant.epoch(),

@@ -12,6 +12,7 @@
 mod alter;
 mod binlog_dump;
 mod command;
+mod error;
 mod fingerprint;
 mod first_login;
 mod intercept;

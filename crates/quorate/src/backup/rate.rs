@@ -15,10 +15,15 @@ pub(crate) struct TransferRate {
     pub(super) bytes_per_second: u64,
 }
 
-impl std::str::FromStr for TransferRate {
-    type Err = String;
+/// The error returned when a string is not a valid [`TransferRate`].
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("expected bytes per second with a unit, such as 100MB or 1.5GB")]
+pub(crate) struct ParseRateError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+impl std::str::FromStr for TransferRate {
+    type Err = ParseRateError;
+
+    fn from_str(text: &str) -> Result<Self, ParseRateError> {
         let normalized = text.trim().to_ascii_uppercase();
         let normalized = normalized.strip_suffix("/S").unwrap_or(&normalized);
         let has_unit = normalized.ends_with(|c: char| c.is_ascii_alphabetic());
@@ -26,7 +31,7 @@ impl std::str::FromStr for TransferRate {
             Some(bytes) => Ok(Self {
                 bytes_per_second: bytes,
             }),
-            None => Err("expected bytes per second with a unit, such as 100MB or 1.5GB".to_owned()),
+            None => Err(ParseRateError),
         }
     }
 }
@@ -81,7 +86,7 @@ mod tests {
         for text in [
             "", "100", "0MB", "-1MB", "MB", "1.2.3MB", "100Mbit", "1e3MB", "inf",
         ] {
-            assert!(parse(text).unwrap_err().contains("100MB"), "{text}");
+            assert_eq!(parse(text), Err(ParseRateError), "{text}");
         }
     }
 

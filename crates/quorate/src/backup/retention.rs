@@ -20,10 +20,15 @@ pub(crate) enum RetentionPolicy {
     Count(usize),
 }
 
-impl FromStr for RetentionPolicy {
-    type Err = String;
+/// The error returned when a string is not a valid [`RetentionPolicy`].
+#[derive(Debug, thiserror::Error)]
+#[error("expected a period such as 14d or 8w, a number of backups such as 7, or `all`")]
+pub(crate) struct ParseRetentionError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+impl FromStr for RetentionPolicy {
+    type Err = ParseRetentionError;
+
+    fn from_str(text: &str) -> Result<Self, ParseRetentionError> {
         let policy = match text.parse() {
             _ if text == "all" => Some(Self::All),
             Ok(number) => (1..=MAX_BACKUP_COUNT)
@@ -36,11 +41,7 @@ impl FromStr for RetentionPolicy {
                 .filter(|time| *time > TimeDelta::zero() && *time <= MAX_RETENTION)
                 .map(Self::Period),
         };
-        policy.ok_or_else(|| {
-            "expected a period such as 14d or 8w, a number of backups such as 7, or \
-             `all`"
-                .to_owned()
-        })
+        policy.ok_or(ParseRetentionError)
     }
 }
 

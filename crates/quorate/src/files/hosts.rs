@@ -18,6 +18,22 @@ pub(crate) enum NodeHost {
     Address(IpAddr),
 }
 
+/// The reason why a string is not a valid [`NodeHost`].
+#[derive(Debug, thiserror::Error)]
+enum ParseHostError {
+    #[error("a host name is empty")]
+    Empty,
+    #[error(
+        "`{host}` is a loopback or wildcard address: use the name or address that the other hosts \
+         connect to (for a cluster on one host, run `quorate demo`)"
+    )]
+    Loopback { host: String },
+    #[error("`{host}` has a port number: give only the host, and set ports in the node.toml files")]
+    HasPort { host: String },
+    #[error("`{host}` is neither a host name nor an IP address")]
+    Malformed { host: String },
+}
+
 /// A node to be set up: its ID, its host, and whether it is a witness.
 #[derive(Clone, Debug)]
 pub(crate) struct PlannedNode {
@@ -51,28 +67,26 @@ impl NodeHost {
         }
     }
 
-    fn parse(text: &str) -> Result<Self, String> {
+    fn parse(text: &str) -> Result<Self, ParseHostError> {
         let text = text.trim().trim_end_matches('.').to_ascii_lowercase();
         let bare = text
             .strip_prefix('[')
             .and_then(|text| text.strip_suffix(']'));
         if let Ok(address) = bare.unwrap_or(&text).parse::<IpAddr>() {
             return match address.is_loopback() || address.is_unspecified() {
-                true => Err(loopback_error(&text)),
+                true => Err(ParseHostError::Loopback { host: text }),
                 false => Ok(Self::Address(address)),
             };
         }
         if text == "localhost" || text.ends_with(".localhost") {
-            return Err(loopback_error(&text));
+            return Err(ParseHostError::Loopback { host: text });
         }
         if text.is_empty() {
-            return Err("a host name is empty".to_owned());
+            return Err(ParseHostError::Empty);
         }
         let port = text.rsplit_once(':').map(|(_, port)| port);
         if port.is_some_and(|port| port.parse::<u16>().is_ok()) {
-            return Err(format!(
-                "`{text}` has a port number: give only the host, and set ports in the node.toml files"
-            ));
+            return Err(ParseHostError::HasPort { host: text });
         }
         let label = |label: &str| {
             let is_allowed = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
@@ -80,17 +94,10 @@ impl NodeHost {
         };
         let only_digits = text.chars().all(|c| c.is_ascii_digit() || c == '.');
         if text.len() > MAX_HOST_NAME_LEN || only_digits || !text.split('.').all(label) {
-            return Err(format!("`{text}` is neither a host name nor an IP address"));
+            return Err(ParseHostError::Malformed { host: text });
         }
         Ok(Self::Name(text))
     }
-}
-
-fn loopback_error(text: &str) -> String {
-    format!(
-        "`{text}` is a loopback or wildcard address: use the name or address that the other hosts \
-         connect to (for a cluster on one host, run `quorate demo`)"
-    )
 }
 
 /// Parses the hosts of a new cluster and numbers them in order from 1, with the witness last. The
@@ -134,7 +141,7 @@ fn assign_node_ids(
         let host = match NodeHost::parse(text) {
             Ok(host) => host,
             Err(error) => {
-                errors.push(error);
+                errors.push(error.to_string());
                 continue;
             }
         };

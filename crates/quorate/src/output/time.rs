@@ -39,12 +39,21 @@ pub(crate) fn format_time_exact(at: DateTime<Utc>) -> String {
     at.format("%Y-%m-%d %H:%M:%S%.f UTC").to_string()
 }
 
+/// The reason why a duration argument is invalid.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum DurationArgError {
+    #[error("must be a duration such as 10s, 500ms or 2m")]
+    Malformed,
+    #[error("must be greater than zero and at most 1h")]
+    OutOfRange,
+}
+
 /// Parses a duration argument, which must be greater than zero and at most one hour.
-pub(crate) fn parse_duration_arg(text: &str) -> Result<Duration, String> {
+pub(crate) fn parse_duration_arg(text: &str) -> Result<Duration, DurationArgError> {
     const MAX_DURATION: Duration = Duration::from_secs(3600);
-    let time = parse_duration(text).ok_or("must be a duration such as 10s, 500ms or 2m")?;
+    let time = parse_duration(text).ok_or(DurationArgError::Malformed)?;
     match time.is_zero() || time > MAX_DURATION {
-        true => Err("must be greater than zero and at most 1h".to_owned()),
+        true => Err(DurationArgError::OutOfRange),
         false => Ok(time),
     }
 }

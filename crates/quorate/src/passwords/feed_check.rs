@@ -17,11 +17,16 @@ use crate::cluster::peer_port::infer_peer_endpoint;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The error returned when the value of `--feed` is invalid.
+#[derive(Debug, thiserror::Error)]
+#[error("expected ID=HOST:PORT, such as 2=db2.example:7012")]
+pub(super) struct ParseFeedArgError;
+
 /// Parses the `ID=HOST:PORT` value of `--feed`.
-pub(super) fn parse_feed_arg(text: &str) -> Result<(u64, Endpoint), String> {
+pub(super) fn parse_feed_arg(text: &str) -> Result<(u64, Endpoint), ParseFeedArgError> {
     let parts = text.split_once('=');
     let parts = parts.and_then(|(id, endpoint)| Some((id.parse().ok()?, endpoint.parse().ok()?)));
-    parts.ok_or_else(|| "expected ID=HOST:PORT, such as 2=db2.example:7012".to_owned())
+    parts.ok_or(ParseFeedArgError)
 }
 
 /// Checks that every node with a server is running with `secrets`. An unreachable node is an error
@@ -97,7 +102,7 @@ async fn fetch_server_members(
             .try_into()
             .context("failed to parse the member list")?;
         if !member.witness && member.standing != Standing::Removed {
-            let endpoint = member.address.parse().map_err(anyhow::Error::msg)?;
+            let endpoint = member.address.parse()?;
             servers.push((id, endpoint));
         }
     }

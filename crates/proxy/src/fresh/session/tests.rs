@@ -29,7 +29,7 @@ async fn login_and_query(
     source: &Arc<FakeReadSource>,
     login: &[u8],
     split_at: usize,
-) -> (io::Result<()>, Option<String>) {
+) -> (io::Result<()>, Option<FreshnessError>) {
     let coordinator = Arc::new(FreshReadCoordinator::new(source.clone(), Arc::default()));
     let (near, mut server) = duplex(1024);
     let all = [login, QUERY].concat();
@@ -93,13 +93,19 @@ async fn reports_invalid_level_and_timeout() {
     let source = Arc::new(FakeReadSource::default());
     let (sent, reason) = login_and_query(&source, &login(b"\x0cquorate_read\x06strict"), 0).await;
     assert!(sent.is_err());
-    assert!(reason.is_some_and(|reason| reason.contains("invalid read freshness `strict`")));
+    assert!(matches!(reason, Some(FreshnessError::InvalidAttribute(_))));
 
     source.is_partitioned.store(true, SeqCst);
     let (sent, reason) =
         login_and_query(&source, &login(b"\x0cquorate_read\x0clinearizable"), 0).await;
     assert!(sent.is_err());
-    assert!(reason.is_some_and(|reason| reason.contains("no majority is reachable")));
+    assert!(matches!(
+        reason,
+        Some(FreshnessError::Timeout {
+            last_error: FreshReadError::MajorityTimeout,
+            ..
+        })
+    ));
 }
 
 #[tokio::test(start_paused = true)]

@@ -7,6 +7,7 @@ use futures_util::FutureExt;
 use futures_util::future::join;
 use tokio::time::{Instant, sleep};
 
+use super::error::MigrationError;
 use super::outcome::PendingResponse;
 use super::relogin::{open_next_session, open_session};
 use super::statement_ids::StatementIdMap;
@@ -28,7 +29,7 @@ impl ClientSession<'_> {
     pub(super) async fn migrate(&mut self, account: &ClientAccount) -> Result<(), CloseReason> {
         let response = self
             .plan_response()
-            .map_err(|obstacle| self.migration_failed(obstacle))?;
+            .map_err(|obstacle| self.migration_failed(&obstacle.to_string()))?;
         let is_idle = matches!(response, PendingResponse::Nothing)
             && self.pending_command.is_none()
             && self.client_buf.is_empty();
@@ -57,7 +58,7 @@ impl ClientSession<'_> {
                 (PendingResponse::FromLog(_), BackendIdentity::Replica(_)) => Some(Vec::new()),
                 _ => None,
             };
-            Ok::<_, String>((server, accepted))
+            Ok::<_, MigrationError>((server, accepted))
         };
         let is_retryable = matches!(response, PendingResponse::FromLog(_)) && self.is_retryable();
         let accounts = &self.proxy.parts.accounts;
@@ -65,7 +66,8 @@ impl ClientSession<'_> {
         let (accepted, survived) = tokio::select! {
             biased;
             (result, survived) = join(migration, survived) => {
-                let (server, accepted) = result.map_err(|reason| self.migration_failed(&reason))?;
+                let (server, accepted) =
+                    result.map_err(|error| self.migration_failed(&error.to_string()))?;
                 self.switch_backend(server);
                 (accepted, survived)
             }

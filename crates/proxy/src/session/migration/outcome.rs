@@ -6,6 +6,7 @@ use std::io;
 use futures_util::FutureExt;
 use quorate_types::Gtid;
 
+use super::error::MigrationError;
 use super::rebuilt_response::OkCounts;
 use super::{ClientSession, CloseReason};
 use crate::packets::error_packet;
@@ -55,10 +56,10 @@ impl ClientSession<'_> {
 
     /// Decides how to respond to the client after the backend connection was lost. Returns the
     /// reason as an error if the session cannot be migrated.
-    pub(super) fn plan_response(&mut self) -> Result<PendingResponse, &'static str> {
+    pub(super) fn plan_response(&mut self) -> Result<PendingResponse, MigrationError> {
         let (framing, state) = (&self.tracker.framing, &mut self.tracker.state);
         if let Some(blocker) = state.migration_blocker() {
-            return Err(blocker.description());
+            return Err(MigrationError::Pinned(blocker));
         }
         let transaction = match state.in_transaction() {
             true => LostTransaction::Unreported,
@@ -76,7 +77,7 @@ impl ClientSession<'_> {
         let (true, ErrorDelivery::Packet(sequence)) =
             (framing.is_awaiting_response(), framing.error_delivery())
         else {
-            return Err("a command or its response was only partly transferred");
+            return Err(MigrationError::PartialTransfer);
         };
         let ok = error_packet::ok(sequence, state.status_after_rollback());
         let response = match state.commit_effect() {

@@ -3,13 +3,13 @@
 use std::io::{self, ErrorKind};
 use std::net::IpAddr;
 
-use quorate_mysql_wire::{ClientTls, ConnectError, log_in_as_client};
+use quorate_mysql_wire::{ClientTls, log_in_as_client};
 use quorate_net::BoxIo;
-use quorate_types::{Secret, error_chain};
+use quorate_types::Secret;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::error::{LoginFailure, MigrationError};
 use super::{BackendSession, ClientSession};
-use crate::LoginCheckError;
 use crate::backend::migration_state::FirstLoginPermit;
 use crate::backend::port_kind::{PortKind, RECONNECT_DELAY};
 use crate::backend::proxy::Proxy;
@@ -19,23 +19,6 @@ use crate::packets::frames::{HEADER_BYTES, LOGIN_STEP_TIMEOUT, packet, read_fram
 use crate::packets::protocol::HEADER_ERR;
 use crate::session::state::SessionState;
 
-/// The reason why a backend session could not be opened.
-#[derive(Debug)]
-pub(super) enum LoginFailure {
-    /// The server denied the login. Another cached password may work.
-    Denied(String),
-    /// A temporary failure. Another attempt may succeed.
-    Transient(String),
-    /// A permanent failure, such as a session setting that the server rejects.
-    Permanent(String),
-}
-
-impl From<io::Error> for LoginFailure {
-    fn from(error: io::Error) -> Self {
-        Self::Transient(error.to_string())
-    }
-}
-
 /// Opens a session on the server that replaces `lost`, and replays the session's settings. Retries
 /// temporary failures until the wait timeout expires.
 pub(super) async fn open_next_session(
@@ -44,29 +27,25 @@ pub(super) async fn open_next_session(
     (port, peer): (&PortKind, Option<IpAddr>),
     lost: BackendIdentity,
     state: &SessionState,
-) -> Result<BackendSession, String> {
+) -> Result<BackendSession, MigrationError> {
     let user = &account.login.user;
     let cache = &proxy.migration.passwords;
     let mut passwords = cache.candidates(user, &account.proof).into_iter();
-    let mut password = passwords
-        .next()
-        .ok_or("this node has not cached the account's password")?;
+    let mut password = passwords.next().ok_or(LoginFailure::PasswordNotCached)?;
     let deadline = Instant::now() + proxy.parts.settings.connection_wait;
     loop {
         let backend = port.connect_next(proxy, peer, lost).await?;
         match open_session(proxy, account, &password, backend, state).await {
             Ok(server) => return Ok(server),
-            Err(LoginFailure::Denied(reason)) => password = passwords.next().ok_or(reason)?,
-            Err(LoginFailure::Transient(reason)) if Instant::now() < deadline => {
+            Err(failure) if failure.is_denied() => password = passwords.next().ok_or(failure)?,
+            Err(failure) if failure.is_transient() && Instant::now() < deadline => {
                 tracing::debug!(
-                    why = %reason,
+                    why = %failure,
                     "failed to open a session on the new server, will retry"
                 );
                 sleep(RECONNECT_DELAY).await;
             }
-            Err(LoginFailure::Transient(reason) | LoginFailure::Permanent(reason)) => {
-                return Err(reason);
-            }
+            Err(failure) => return Err(failure.into()),
         }
     }
 }
@@ -83,18 +62,11 @@ pub(super) async fn open_session(
     let attempt = async {
         let accounts = &proxy.parts.accounts;
         let check = accounts.verify_login(backend.served_by.node(), &account.login.user, password);
-        check.await.map_err(|rejection| match rejection {
-            LoginCheckError::Refused(reason) => LoginFailure::Denied(reason),
-            LoginCheckError::Inconclusive(reason) => LoginFailure::Transient(reason),
-        })?;
+        check.await?;
         log_in(proxy, account, password, backend, state).await
     };
     let result = timeout(LOGIN_STEP_TIMEOUT, attempt).await;
-    result.unwrap_or_else(|_| {
-        Err(LoginFailure::Transient(
-            "timed out logging in to the new server".to_owned(),
-        ))
-    })
+    result.unwrap_or(Err(LoginFailure::Timeout))
 }
 
 async fn log_in(
@@ -123,20 +95,13 @@ async fn log_in(
         timeout(LOGIN_STEP_TIMEOUT, login).await
     });
     let Ok(Ok(login)) = login.await else {
-        return Err(LoginFailure::Transient(
-            "timed out logging in to the new server".to_owned(),
-        ));
+        return Err(LoginFailure::Timeout);
     };
-    let (stream, greeting) = login.map_err(|error| match &error {
-        _ if error.is_retryable() => LoginFailure::Transient(error_chain(&error)),
-        ConnectError::Server(_) => LoginFailure::Denied(error_chain(&error)),
-        _ => LoginFailure::Permanent(error_chain(&error)),
-    })?;
+    let (stream, greeting) = login.map_err(LoginFailure::Connect)?;
     first.into_iter().for_each(FirstLoginPermit::mark_succeeded);
     backend.gate = stream.into_io().0;
     if !execute_pipelined(&mut backend.gate, &state.replay_commands()).await? {
-        let reason = "the new server rejected one of the session's settings";
-        return Err(LoginFailure::Permanent(reason.to_owned()));
+        return Err(LoginFailure::SettingRejected);
     }
     Ok(BackendSession::new(backend, greeting.connection_id))
 }
@@ -182,7 +147,7 @@ impl ClientSession<'_> {
         &mut self,
         account: &ClientAccount,
         password: &Secret,
-    ) -> Result<(), String> {
+    ) -> Result<(), MigrationError> {
         let deadline = Instant::now() + self.proxy.parts.settings.connection_wait;
         let port = self.tracker.port;
         let empty_state = SessionState::default();
@@ -193,16 +158,10 @@ impl ClientSession<'_> {
                     self.server = server;
                     return Ok(());
                 }
-                Err(LoginFailure::Transient(_)) if Instant::now() < deadline => {
+                Err(failure) if failure.is_transient() && Instant::now() < deadline => {
                     sleep(RECONNECT_DELAY).await
                 }
-                Err(
-                    LoginFailure::Transient(reason)
-                    | LoginFailure::Denied(reason)
-                    | LoginFailure::Permanent(reason),
-                ) => {
-                    return Err(reason);
-                }
+                Err(failure) => return Err(failure.into()),
             }
         }
     }
@@ -213,6 +172,7 @@ mod tests {
     use quorate_types::NodeId;
 
     use super::*;
+    use crate::LoginCheckError;
     use crate::backend::proxy::ProxySettings;
     use crate::gate::protocol::ConnectionPurpose;
     use crate::testing::{TestCluster, UNCHECKABLE_USER, VALID_PASSWORD, account};
@@ -236,11 +196,19 @@ mod tests {
         let cluster = TestCluster::start(2, ProxySettings::default()).await;
         cluster.make_replica(2, 0, 0);
         let refused = failure(&cluster, "web", "wrong").await;
-        assert!(matches!(refused, LoginFailure::Denied(reason) if reason == "another password"));
+        assert!(matches!(
+            refused,
+            LoginFailure::Check(LoginCheckError::Refused(_))
+        ));
+        assert!(refused.is_denied() && !refused.is_transient());
         let undecided = failure(&cluster, UNCHECKABLE_USER, VALID_PASSWORD).await;
-        assert!(matches!(undecided, LoginFailure::Transient(reason) if reason == "no answer"));
+        assert!(matches!(
+            undecided,
+            LoginFailure::Check(LoginCheckError::Inconclusive(_))
+        ));
+        assert!(undecided.is_transient() && !undecided.is_denied());
         // Only this attempt reaches the server.
         let tried = failure(&cluster, "web", VALID_PASSWORD).await;
-        assert!(matches!(tried, LoginFailure::Permanent(_)), "{tried:?}");
+        assert!(!tried.is_denied() && !tried.is_transient(), "{tried:?}");
     }
 }

@@ -14,8 +14,9 @@ use quorate_net::BoxIo;
 use tokio::time::{Instant, timeout};
 
 use super::BackendSession;
+use super::error::{LoginFailure, ReplicaReadError};
 use super::fingerprint::SettingsFingerprint;
-use super::relogin::{LoginFailure, execute_pipelined, open_session};
+use super::relogin::{execute_pipelined, open_session};
 use super::statement_ids::StatementIdMap;
 use crate::ServerLocalViews;
 use crate::backend::BackendConnection;
@@ -24,6 +25,7 @@ use crate::backend::migration_state::REJECTED_LOGIN_BACKOFF;
 use crate::backend::proxy::Proxy;
 use crate::backend::read_balancer::ReadSessionSlot;
 use crate::fresh::ReadFreshness;
+use crate::fresh::error::FreshnessError;
 use crate::fresh::session::SessionFreshness;
 use crate::gate::protocol::ConnectionPurpose;
 use crate::login::authenticate::ClientAccount;
@@ -105,9 +107,9 @@ impl ReplicaReader {
         }
     }
 
-    /// Returns an error message if the client requested an invalid freshness level, in which case
+    /// Returns an error if the client requested an invalid freshness level, in which case
     /// the session must be closed.
-    pub(super) fn config_error(&self) -> Option<String> {
+    pub(super) fn config_error(&self) -> Option<FreshnessError> {
         self.freshness.as_ref()?.requested().err()
     }
 
@@ -156,16 +158,14 @@ impl ReplicaReader {
         let failure = match result {
             Ok(Ok(replica)) => return Some(replica),
             Ok(Err(failure)) => failure,
-            Err(_) => LoginFailure::Transient("timed out waiting for a replica".to_owned()),
+            Err(_) => ReplicaReadError::Timeout,
         };
-        let (backoff, reason) = match failure {
-            LoginFailure::Transient(reason) => (REPLICA_BACKOFF, reason),
-            LoginFailure::Denied(reason) | LoginFailure::Permanent(reason) => {
-                (REJECTED_LOGIN_BACKOFF, reason)
-            }
+        let backoff = match failure.is_transient() {
+            true => REPLICA_BACKOFF,
+            false => REJECTED_LOGIN_BACKOFF,
         };
         tracing::debug!(
-            why = %reason,
+            why = %failure,
             duration = ?backoff,
             "no replica is ready, sending the session's reads to the primary"
         );
@@ -177,20 +177,16 @@ impl ReplicaReader {
         &mut self,
         proxy: &Proxy,
         state: &SessionState,
-    ) -> Result<ReplicaSession, LoginFailure> {
+    ) -> Result<ReplicaSession, ReplicaReadError> {
         let is_usable = |replica: &ReplicaSession| {
             let route = proxy.route.borrow();
             route.healthy_replicas.contains(&replica.slot.node)
                 && state.can_replay_from(replica.settings_count)
         };
-        let not_ready = || {
-            LoginFailure::Transient(
-                "cannot check replica freshness because this node has just \
-             started"
-                    .to_owned(),
-            )
-        };
-        let freshness = self.freshness.as_ref().ok_or_else(not_ready)?;
+        let freshness = self
+            .freshness
+            .as_ref()
+            .ok_or(ReplicaReadError::NodeStarting)?;
         let mut replica = match self.replica.take().filter(is_usable) {
             Some(replica) if replica.chosen_at.elapsed() < REBALANCE_INTERVAL => replica,
             kept => match (
@@ -209,24 +205,20 @@ impl ReplicaReader {
             },
         };
         if !replica.replay_settings(state).await? {
-            return Err(LoginFailure::Permanent(
-                "the replica rejected one of the session's settings".to_owned(),
-            ));
+            return Err(ReplicaReadError::SettingRejected);
         }
         let ready = match replica.fingerprint.matches(&self.primary_fingerprint.1) {
             true => replica.catch_up(state, freshness).await?,
-            false => Err(
-                "the session's settings require the primary or differ on the replica".to_owned(),
-            ),
+            false => Err(ReplicaReadError::SettingsDiffer),
         };
         match ready {
             Ok(()) => {
                 self.has_read = true;
                 Ok(replica)
             }
-            Err(reason) => {
+            Err(error) => {
                 self.replica = Some(replica);
-                Err(LoginFailure::Transient(reason))
+                Err(error)
             }
         }
     }
@@ -275,7 +267,7 @@ async fn open_replica_session(
     account: &ClientAccount,
     state: &SessionState,
     freshness: &SessionFreshness,
-) -> Result<ReplicaSession, LoginFailure> {
+) -> Result<ReplicaSession, ReplicaReadError> {
     let mut tried = BTreeSet::new();
     while let Some(mut backend) =
         try_read_backends(proxy, None, None, ReadSearchMode::SplitReads, &mut tried).await
@@ -289,8 +281,9 @@ async fn open_replica_session(
             let local_views = freshness
                 .local_views(slot.node)
                 .await
-                .map_err(LoginFailure::Transient)?;
-            Ok((log_in(proxy, account, backend, state).await?, local_views))
+                .map_err(ReplicaReadError::LocalViews)?;
+            let server = log_in(proxy, account, backend, state).await?;
+            Ok::<_, ReplicaReadError>((server, local_views))
         };
         match opened.await {
             Ok((server, local_views)) => {
@@ -308,19 +301,17 @@ async fn open_replica_session(
                     fingerprint: SettingsFingerprint::default(),
                 });
             }
-            Err(LoginFailure::Transient(reason)) => {
+            Err(failure) if failure.is_transient() => {
                 tracing::debug!(
                     node = %slot.node,
-                    why = %reason,
+                    why = %failure,
                     "failed to open a replica session"
                 );
             }
             Err(failure) => return Err(failure),
         }
     }
-    Err(LoginFailure::Transient(
-        "no healthy replica is available".to_owned(),
-    ))
+    Err(ReplicaReadError::NoReplica)
 }
 
 fn log_in<'a>(
@@ -333,24 +324,14 @@ fn log_in<'a>(
         let user = &account.login.user;
         let denials = &proxy.migration.rejected_accounts;
         if denials.is_recent(user) {
-            let reason = "a login with this account was denied recently";
-            return Err(LoginFailure::Transient(reason.to_owned()));
+            return Err(LoginFailure::RecentlyDenied);
         }
         let passwords = &proxy.migration.passwords;
         // If any cached password is correct, it is the newest one.
         let password = passwords.candidates(user, &account.proof).pop();
-        let unknown = || {
-            LoginFailure::Transient("this node has not cached the account's password".to_owned())
-        };
-        let result = open_session(
-            proxy,
-            account,
-            &password.ok_or_else(unknown)?,
-            backend,
-            state,
-        )
-        .await;
-        if let Err(LoginFailure::Denied(_)) = result {
+        let password = password.ok_or(LoginFailure::PasswordNotCached)?;
+        let result = open_session(proxy, account, &password, backend, state).await;
+        if result.as_ref().is_err_and(LoginFailure::is_denied) {
             denials.record(user);
         }
         result
@@ -385,13 +366,13 @@ impl ReplicaSession {
         &mut self,
         state: &SessionState,
         freshness: &SessionFreshness,
-    ) -> io::Result<Result<(), String>> {
+    ) -> io::Result<Result<(), ReplicaReadError>> {
         const FULLY_CURRENT: ReadFreshness = ReadFreshness::Within(Duration::ZERO);
         let (node, connected_at) = (self.slot.node, self.connected_at);
         let observed = state.observed();
         let requested = match freshness.requested() {
             Ok(requested) => requested,
-            Err(reason) => return Ok(Err(reason)),
+            Err(error) => return Ok(Err(error.into())),
         };
         let last_commit = observed.last_commit.filter(|_| self.caught_up_to.is_some());
         let requested = match last_commit {
@@ -407,9 +388,7 @@ impl ReplicaSession {
                 )
                 .await?;
                 if waited != Some(0) {
-                    let reason =
-                        format!("node {node} has not yet applied the session's last commit");
-                    return Ok(Err(reason));
+                    return Ok(Err(ReplicaReadError::CommitNotApplied { node }));
                 }
                 requested
             }
@@ -420,7 +399,7 @@ impl ReplicaSession {
         if result.is_ok() {
             self.caught_up_to = Some(observed.count);
         }
-        Ok(result)
+        Ok(result.map_err(ReplicaReadError::Freshness))
     }
 
     /// Translates the statement id in a command for this replica. Returns `None` if preparing the
