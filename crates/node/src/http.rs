@@ -15,7 +15,7 @@ mod tests;
 pub use client::{FetchStatusError, fetch_status};
 pub use history::{ChartSample, HistoryEvent, HistoryEventKind, HistoryJson, LiveSamplesJson};
 pub(crate) use serve::serve_incoming;
-pub use serve::{METRICS_CONTENT_TYPE, StatusSource, router, serve};
+pub use serve::{HealthCheckError, METRICS_CONTENT_TYPE, StatusSource, router, serve};
 pub use status::{
     CommittedPositionJson, ExternalSourceJson, NodeJson, OutdatedNodeJson, PurgeBlockerJson,
     RaftLogJson, RaftRoleJson, RecentEvent, RetentionJson, SchemaChangeJson, StatusJson,

@@ -37,6 +37,7 @@ use crate::jobs::connection_hold::ConnectionHold;
 use crate::leader::clone_permits::ClonePermits;
 use crate::server::ManagedServer;
 use crate::server::connector::ServerAccessError;
+use crate::server::reused_gtids::GtidReuseCheckError;
 use crate::server::state::ServerState;
 
 /// Runs the jobs that change the state of mysqld, and holds the handles that they need.
@@ -69,6 +70,10 @@ pub(crate) enum JobError {
     Unsuitable(String),
     #[error("this node's epoch as primary has ended")]
     EpochEnded,
+    #[error("the donor's role changed during the clone")]
+    DonorRoleChanged,
+    #[error("{}", error_chain(.0))]
+    GtidReuseCheck(GtidReuseCheckError),
     #[error("{0}")]
     Failed(String),
     /// The job ran correctly, but found a defect that only a clone can fix.

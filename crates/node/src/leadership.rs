@@ -39,6 +39,27 @@ pub(crate) enum CommitError {
     Timeout,
 }
 
+/// The reason why a request cannot be passed to the Raft leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum LeaderLookupError {
+    #[error("there is currently no Raft leader")]
+    NoLeader,
+    #[error("the address of the Raft leader, node {0}, is unknown")]
+    UnknownAddress(NodeId),
+    #[error("the leader changed")]
+    Changed,
+}
+
+/// The error for an operation that the binary of a member does not support.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "node {node} runs an older version of Quorate that does not support this operation; \
+     upgrade it first"
+)]
+pub(crate) struct OutdatedMemberError {
+    node: NodeId,
+}
+
 /// A handle for one term in which this node is the Raft leader. A command proposed through it is
 /// appended in that term or not at all.
 #[derive(Clone)]
@@ -110,17 +131,17 @@ impl LeaderHandle {
 
 /// Checks that every member supports apply level `level`. A member with an older binary would stop
 /// at the first entry of that level. Members that have not joined yet are ignored.
-pub(crate) fn require_apply_level(members: &Members, level: u32) -> Result<(), String> {
+pub(crate) fn require_apply_level(
+    members: &Members,
+    level: u32,
+) -> Result<(), OutdatedMemberError> {
     let older = members.iter().find(|(_, member)| {
         member.standing != Standing::Removed
             && member.incarnation != Incarnation::default()
             && member.apply_level < level
     });
     match older {
-        Some((node, _)) => Err(format!(
-            "node {node} runs an older version of Quorate that does not support this operation; \
-             upgrade it first"
-        )),
+        Some((node, _)) => Err(OutdatedMemberError { node: *node }),
         None => Ok(()),
     }
 }

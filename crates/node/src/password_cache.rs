@@ -28,7 +28,7 @@ use tonic::{Request, Response, Status};
 use zeroize::Zeroizing;
 
 use crate::context::NodeContext;
-use crate::rpc::{RpcResult, require_node_caller};
+use crate::rpc::{RpcResult, require_node_caller, unavailable};
 pub(crate) use check::AccountChecker;
 pub(crate) use local_accounts::{LocalAccountLookup, local_account_lookup};
 
@@ -91,7 +91,7 @@ impl Passwords for PasswordsService {
 
     async fn account(&self, request: Request<AccountRequest>) -> RpcResult<AccountReply> {
         let account = (self.accounts)(require_node_caller(request)?.user).await;
-        let account = account.map_err(Status::unavailable)?;
+        let account = account.map_err(unavailable)?;
         Ok(Response::new(AccountReply {
             plugin: account.plugin,
             sealed: self.seal(account.password_hashes.join(",").as_bytes())?,

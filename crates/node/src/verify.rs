@@ -20,6 +20,7 @@
 
 mod after_ddl;
 mod background;
+mod error;
 pub(crate) mod late_values;
 mod pending_checks;
 mod range_check;
@@ -38,7 +39,7 @@ use std::time::Duration;
 use quorate_mysqld::{AdminSession, BaseTable};
 use quorate_net::Net;
 use quorate_proxy::RoleWatch;
-use quorate_types::{Epoch, NodeId, Role, error_chain};
+use quorate_types::{Epoch, NodeId, Role};
 use quorate_wire::v1::{
     ChecksumTableReply, ChecksumTableRequest, VerdictRequest, VerifyReply, VerifyRequest,
 };
@@ -47,10 +48,12 @@ use tokio::time::{Instant, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
+use self::error::{NotPrimaryError, ServerQueryError};
 pub(crate) use self::results::clear_obsolete_mismatches;
 use self::results::{ComparisonResult, TableComparison, update_differing};
 use self::snapshot::CheckSessions;
 use crate::context::NodeContext;
+use crate::rpc::unavailable;
 use crate::server::connector::ServerConnector;
 use crate::tasks::BackgroundTasks;
 
@@ -147,8 +150,8 @@ impl<N: Net> ConsistencyService for ConsistencyChecker<N> {
                 () = replies.closed() => return,
                 result = checker.serve_checksum(request, &replies) => result,
             };
-            if let Err(reason) = result {
-                let _ = replies.send(Err(Status::unavailable(reason))).await;
+            if let Err(error) = result {
+                let _ = replies.send(Err(unavailable(error))).await;
             }
         });
         ReceiverStream::new(receiver)
@@ -217,9 +220,9 @@ impl<N: Net> ConsistencyChecker<N> {
     }
 
     /// Returns the epoch in which this node is serving as the primary, or an error if it is not.
-    fn serving_epoch(&self) -> Result<Epoch, String> {
+    fn serving_epoch(&self) -> Result<Epoch, NotPrimaryError> {
         let serving = *self.context.serving.serving_epoch().borrow();
-        serving.ok_or_else(|| "this node is no longer the primary".to_owned())
+        serving.ok_or(NotPrimaryError)
     }
 
     async fn forward_to_primary(
@@ -247,10 +250,10 @@ impl<N: Net> ConsistencyChecker<N> {
             .verify_command
             .try_lock()
             .map_err(already_running)?;
-        self.serving_epoch().map_err(Status::unavailable)?;
-        let mut session = self.session().await.map_err(Status::unavailable)?;
+        self.serving_epoch().map_err(unavailable)?;
+        let mut session = self.session().await.map_err(unavailable)?;
         let tables = with_timeout(OPERATION_TIMEOUT, session.base_tables()).await;
-        let tables = tables.map_err(Status::unavailable)?;
+        let tables = tables.map_err(unavailable)?;
         drop(session);
         self.clear_dropped_tables(&tables).await;
         let (replicas, skipped) = self.select_replicas();
@@ -262,7 +265,7 @@ impl<N: Net> ConsistencyChecker<N> {
         for attempts_left in (0..TABLE_ATTEMPTS).rev() {
             let mut retries = Vec::new();
             for (table, nodes) in pending {
-                self.serving_epoch().map_err(Status::unavailable)?;
+                self.serving_epoch().map_err(unavailable)?;
                 let guard = self.locks.table.lock().await;
                 let started = Instant::now();
                 let mut outcomes = self.compare_table(&table, &nodes).await;
@@ -289,7 +292,7 @@ impl<N: Net> ConsistencyChecker<N> {
         Ok(())
     }
 
-    async fn session(&self) -> Result<AdminSession, String> {
+    async fn session(&self) -> Result<AdminSession, ServerQueryError> {
         with_timeout(OPERATION_TIMEOUT, self.server.session()).await
     }
 
@@ -396,14 +399,13 @@ impl<N: Net> ConsistencyChecker<N> {
     }
 }
 
-/// Awaits a mysqld operation with a timeout, and converts its error or the timeout into a message
-/// for the user.
-async fn with_timeout<T, E: std::error::Error>(
+/// Awaits a mysqld operation with a timeout.
+async fn with_timeout<T, E: Into<ServerQueryError>>(
     limit: Duration,
     operation: impl Future<Output = Result<T, E>>,
-) -> Result<T, String> {
+) -> Result<T, ServerQueryError> {
     match timeout(limit, operation).await {
-        Ok(result) => result.map_err(|error| error_chain(&error)),
-        Err(_) => Err("timed out waiting for mysqld to respond".to_owned()),
+        Ok(result) => result.map_err(Into::into),
+        Err(_) => Err(ServerQueryError::Timeout),
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{Request, Uri};
+use http::{Request, StatusCode, Uri};
 use http_body_util::Full;
 use hyper_util::rt::TokioIo;
 use quorate_net::{Endpoint, Net};
@@ -134,7 +134,7 @@ async fn deliver_events<N: Net>(
         let webhook = async {
             if let Some(url) = &hooks.webhook {
                 let posted = timeout(hooks.timeout, post_webhook(&net, url, &change)).await;
-                let posted = posted.unwrap_or_else(|_| Err(timeout_error(hooks.timeout)));
+                let posted = posted.unwrap_or(Err(HookError::Timeout(hooks.timeout)));
                 log_result(&url.to_string(), posted);
             }
         };
@@ -142,16 +142,36 @@ async fn deliver_events<N: Net>(
     }
 }
 
-type HookResult = Result<(), Box<dyn Error + Send + Sync>>;
-
-fn timeout_error(after: Duration) -> Box<dyn Error + Send + Sync> {
-    format!("timed out after {after:?} (hooks.timeout_s)").into()
+/// The reason why a hook command or a webhook request failed.
+#[derive(Debug, thiserror::Error)]
+enum HookError {
+    #[error("timed out after {0:?} (hooks.timeout_s)")]
+    Timeout(Duration),
+    #[error("{0}")]
+    CommandFailed(ExitStatus),
+    #[error("the webhook URL has no host")]
+    NoHost,
+    #[error("the webhook responded with HTTP status {0}")]
+    WebhookStatus(StatusCode),
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
+    #[error(transparent)]
+    EncodeBody(#[from] serde_json::Error),
+    #[error(transparent)]
+    BuildRequest(#[from] http::Error),
+    #[error(transparent)]
+    Http(#[from] hyper::Error),
 }
+
+type HookResult = Result<(), HookError>;
 
 fn log_result(hook: &str, result: HookResult) {
     match result {
         Ok(()) => tracing::info!(hook, "notified hook of the new primary"),
-        Err(error) => tracing::warn!(hook, error, "primary change hook failed"),
+        Err(error) => {
+            let error: &(dyn Error + 'static) = &error;
+            tracing::warn!(hook, error, "primary change hook failed");
+        }
     }
 }
 
@@ -186,17 +206,17 @@ async fn run_command(
     let id = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
     let mut group = ProcessGroupGuard(id);
     let result = timeout(time_limit, child.wait()).await;
-    let status: ExitStatus = result.map_err(|_| timeout_error(time_limit))??;
+    let status: ExitStatus = result.map_err(|_| HookError::Timeout(time_limit))??;
     // The command exited by itself, so any background processes that it started may keep running.
     group.0 = None;
     match status.success() {
         true => Ok(()),
-        false => Err(status.to_string().into()),
+        false => Err(HookError::CommandFailed(status)),
     }
 }
 
 async fn post_webhook<N: Net>(net: &N, url: &Uri, change: &PrimaryChangeEvent) -> HookResult {
-    let host = url.host().ok_or("the webhook URL has no host")?;
+    let host = url.host().ok_or(HookError::NoHost)?;
     let port = url.port_u16().unwrap_or(80);
     let io = net
         .connect(&Endpoint::Tcp(format!("{host}:{port}")))
@@ -222,11 +242,7 @@ async fn post_webhook<N: Net>(net: &N, url: &Uri, change: &PrimaryChangeEvent) -
     };
     match response.status().is_success() {
         true => Ok(()),
-        false => Err(format!(
-            "the webhook responded with HTTP status {}",
-            response.status()
-        )
-        .into()),
+        false => Err(HookError::WebhookStatus(response.status())),
     }
 }
 

@@ -26,11 +26,11 @@ use crate::api::export::{ExportHandler, ExportStreamItem};
 use crate::api::server_check::CheckHandler;
 use crate::context::NodeContext;
 use crate::jobs::connection_hold;
-use crate::leader::accept_errant::ErrantRecovery;
+use crate::leader::accept_errant::{ErrantRecovery, ErrantRecoveryError};
 use crate::leader::clone_permits::{ClonePermitError, ClonePermits, GrantedPermit, PermitRequest};
 use crate::leader::membership::{MemberJoinError, MembershipController};
 use crate::leader::switchover::{RETRY_INTERVAL, RetryBudget, Switchover, SwitchoverError};
-use crate::leadership::current_leader;
+use crate::leadership::{LeaderLookupError, current_leader};
 use crate::password_cache::LocalAccountLookup;
 use crate::peers::clients::AdminConnection;
 use crate::rpc::{
@@ -72,15 +72,15 @@ pub(crate) struct LocalHandlers {
 impl AdminService {
     /// Returns a connection to the Raft leader for forwarding a request, or `None` if this node is
     /// the leader.
-    pub(crate) fn remote_leader(&self) -> Result<Option<AdminConnection>, String> {
-        let leader =
-            current_leader(&self.context.consensus).ok_or("there is currently no Raft leader")?;
+    pub(crate) fn remote_leader(&self) -> Result<Option<AdminConnection>, LeaderLookupError> {
+        let leader = current_leader(&self.context.consensus).ok_or(LeaderLookupError::NoLeader)?;
         if leader == self.context.node() {
             return Ok(None);
         }
         let client = self.context.clients.admin(leader);
-        let unknown = || format!("the address of the Raft leader, node {leader}, is unknown");
-        client.map(Some).ok_or_else(unknown)
+        client
+            .map(Some)
+            .ok_or(LeaderLookupError::UnknownAddress(leader))
     }
 
     pub(crate) fn leader_hint(&self) -> Option<LeaderHint> {
@@ -140,7 +140,7 @@ impl Admin for AdminService {
             let result = match self.remote_leader() {
                 Ok(None) => switchover.attempt(&budget).await,
                 Ok(Some(mut leader)) => return leader.switchover(request).await,
-                Err(reason) => Err(SwitchoverError::NoLeader(reason)),
+                Err(error) => Err(SwitchoverError::NoLeader(error)),
             };
             match result {
                 Err(error) if budget.allows_retry(&error, Instant::now()) => {
@@ -312,15 +312,15 @@ impl Admin for AdminService {
         request: Request<AcceptErrantRequest>,
     ) -> RpcResult<AcceptErrantReply> {
         let request = authorize_admin_request(request, |request| &mut request.by)?;
-        let refused = |reason: String| AcceptErrantReply {
-            text: reason,
+        let refused = |error: ErrantRecoveryError| AcceptErrantReply {
+            text: error.to_string(),
             leader: self.leader_hint(),
             ..AcceptErrantReply::default()
         };
         match self.remote_leader() {
             Ok(None) => {}
             Ok(Some(mut leader)) => return leader.accept_errant(request).await,
-            Err(reason) => return Ok(Response::new(refused(reason))),
+            Err(error) => return Ok(Response::new(refused(error.into()))),
         }
         let expected = request.executed_gtid_set.as_deref();
         let expected = expected.map(GtidSet::try_from_wire).transpose();
@@ -345,14 +345,14 @@ impl Admin for AdminService {
         request: Request<ForceServerRequest>,
     ) -> RpcResult<ForceServerReply> {
         let request = authorize_admin_request(request, |request| &mut request.by)?;
-        let refused = |refusal: String| ForceServerReply {
-            refusal,
+        let refused = |error: ErrantRecoveryError| ForceServerReply {
+            refusal: error.to_string(),
             ..ForceServerReply::default()
         };
         match self.remote_leader() {
             Ok(None) => {}
             Ok(Some(mut leader)) => return leader.force_server(request).await,
-            Err(reason) => return Ok(Response::new(refused(reason))),
+            Err(error) => return Ok(Response::new(refused(error.into()))),
         }
         let acceptance = ErrantRecovery {
             context: &self.context,

@@ -12,11 +12,27 @@ use tonic::Status;
 use crate::api::admin::AdminService;
 use crate::api::audit::describe_requester;
 use crate::leader::membership::MemberChangeError;
-use crate::leader::switchover::{choose_target, switch_over_once};
+use crate::leader::switchover::{SwitchoverError, choose_target, switch_over_once};
+use crate::leadership::LeaderLookupError;
 use crate::rpc::invalid;
 
 /// How long to wait for the new Raft leader to become known after a switchover.
 const NEW_LEADER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The reason why an admin request to change the membership was not carried out.
+#[derive(Debug, thiserror::Error)]
+enum MemberRequestError {
+    #[error(transparent)]
+    LeaderLookup(#[from] LeaderLookupError),
+    #[error(transparent)]
+    Refused(#[from] MemberChangeError),
+    #[error("no other node can take over as primary: {0}")]
+    NoSuccessor(SwitchoverError),
+    #[error("the node is the Raft leader, and the switchover to another node failed: {0}")]
+    Switchover(SwitchoverError),
+    #[error("no other node has become the Raft leader")]
+    NoNewLeader,
+}
 
 impl AdminService {
     /// Performs a membership change if this node is the Raft leader, and otherwise forwards the
@@ -32,7 +48,7 @@ impl AdminService {
         match self.remote_leader() {
             Ok(None) => {}
             Ok(Some(mut leader)) => return Ok(leader.change_member(request).await?.into_inner()),
-            Err(reason) => return Ok(self.member_change_reply(Err(reason))),
+            Err(error) => return Ok(self.member_change_reply(Err(error.into()))),
         }
         let (node, description, result) = match change {
             Change::Add(add) => {
@@ -61,7 +77,7 @@ impl AdminService {
             );
             recent.record_admin_request(node, format!("admin request: {description}"), requester);
         }
-        Ok(self.member_change_reply(result.map_err(|refused| error_chain(&refused))))
+        Ok(self.member_change_reply(result.map_err(Into::into)))
     }
 
     /// Handles a request to remove the Raft leader itself: switches over to another node, then
@@ -72,18 +88,12 @@ impl AdminService {
     ) -> Result<ChangeMemberReply, Status> {
         let to = match choose_target(&self.context.cluster_view(), &self.context.members(), None) {
             Ok(to) => to,
-            Err(reason) => {
-                return Ok(self.member_change_reply(Err(format!(
-                    "no other node can take over as primary: {reason}"
-                ))));
+            Err(error) => {
+                return Ok(self.member_change_reply(Err(MemberRequestError::NoSuccessor(error))));
             }
         };
-        if let Err(reason) = switch_over_once(&self.context, to).await {
-            let reason = format!(
-                "the node is the Raft leader, and the switchover to another node \
-                 failed: {reason}"
-            );
-            return Ok(self.member_change_reply(Err(reason)));
+        if let Err(error) = switch_over_once(&self.context, to).await {
+            return Ok(self.member_change_reply(Err(MemberRequestError::Switchover(error))));
         }
         let (local_node, mut view) = (self.context.node(), self.context.consensus.view());
         let new_leader = view.wait_for(|view| {
@@ -93,16 +103,15 @@ impl AdminService {
         let _ = timeout(NEW_LEADER_TIMEOUT, new_leader).await;
         match self.remote_leader() {
             Ok(Some(mut leader)) => Ok(leader.change_member(request).await?.into_inner()),
-            Ok(None) => Ok(self
-                .member_change_reply(Err("no other node has become the Raft leader".to_owned()))),
-            Err(reason) => Ok(self.member_change_reply(Err(reason))),
+            Ok(None) => Ok(self.member_change_reply(Err(MemberRequestError::NoNewLeader))),
+            Err(error) => Ok(self.member_change_reply(Err(error.into()))),
         }
     }
 
-    fn member_change_reply(&self, result: Result<String, String>) -> ChangeMemberReply {
+    fn member_change_reply(&self, result: Result<String, MemberRequestError>) -> ChangeMemberReply {
         ChangeMemberReply {
             accepted: result.is_ok(),
-            text: result.unwrap_or_else(|reason| reason),
+            text: result.unwrap_or_else(|error| error_chain(&error)),
             leader: self.leader_hint(),
         }
     }

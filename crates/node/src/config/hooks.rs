@@ -4,6 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use http::Uri;
+use http::uri::InvalidUri;
 use serde::Deserialize;
 
 /// The `[hooks]` section: the actions that a node runs when it has become the primary. `U` is
@@ -39,8 +40,8 @@ impl HooksConfig<String> {
             let message = "must name an executable and its arguments";
             problems.push(("hooks.on_primary_change", message.to_owned()));
         }
-        if let Some(Err(message)) = self.webhook.as_deref().map(parse_webhook_url) {
-            problems.push(("hooks.webhook", message));
+        if let Some(Err(error)) = self.webhook.as_deref().map(parse_webhook_url) {
+            problems.push(("hooks.webhook", error.to_string()));
         }
         if self.timeout.is_zero() {
             let message = "must be greater than 0";
@@ -62,18 +63,29 @@ impl HooksConfig<String> {
     }
 }
 
-fn parse_webhook_url(text: &str) -> Result<Uri, String> {
-    let example = "must be http://HOST:PORT/PATH";
+/// The reason why a webhook URL is invalid, phrased to follow the config key.
+#[derive(Debug, thiserror::Error)]
+enum WebhookUrlError {
+    #[error("is `{url}`, but must be http://HOST:PORT/PATH ({cause})")]
+    Malformed { url: String, cause: InvalidUri },
+    #[error(
+        "is `{url}`, but must be http://HOST:PORT/PATH: for HTTPS, run curl from hooks.on_primary_change"
+    )]
+    Https { url: String },
+    #[error("is `{url}`, but must be http://HOST:PORT/PATH")]
+    Unsupported { url: String },
+}
+
+fn parse_webhook_url(text: &str) -> Result<Uri, WebhookUrlError> {
+    let url = || text.to_owned();
     let uri: Uri = text
         .parse()
-        .map_err(|error| format!("is `{text}`, but {example} ({error})"))?;
+        .map_err(|cause| WebhookUrlError::Malformed { url: url(), cause })?;
     let has_no_userinfo = uri.authority().is_some_and(|at| !at.as_str().contains('@'));
     match uri.scheme_str() {
         Some("http") if has_no_userinfo => Ok(uri),
-        Some("https") => Err(format!(
-            "is `{text}`, but {example}: for HTTPS, run curl from hooks.on_primary_change"
-        )),
-        _ => Err(format!("is `{text}`, but {example}")),
+        Some("https") => Err(WebhookUrlError::Https { url: url() }),
+        _ => Err(WebhookUrlError::Unsupported { url: url() }),
     }
 }
 

@@ -18,7 +18,9 @@ use super::configurator::{FollowSetupError, ServerConfigurator};
 use super::requests::{FollowObservation, WriterChangeRequest};
 use super::source::{self, SourceProgress};
 use crate::context::NodeContext;
-use crate::leadership::{LEADER_STEP_TIMEOUT, LeaderHandle, require_apply_level};
+use crate::leadership::{
+    LEADER_STEP_TIMEOUT, LeaderHandle, OutdatedMemberError, require_apply_level,
+};
 use crate::rpc::unavailable;
 use crate::server::ManagedServer;
 use crate::server::state::ServerState;
@@ -28,6 +30,22 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Poll interval in a cluster that has never followed a source. It can be long, because the writer
 /// changes only by an admin request, which wakes the loop.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The reason why the cluster's state does not allow a change of the writer.
+#[derive(Debug, thiserror::Error)]
+enum WriterChangeError {
+    #[error("a concurrent request changed who writes to the cluster: check the status and retry")]
+    ConcurrentChange,
+    #[error("the cluster is missing transactions {0}")]
+    MissingTransactions(GtidSet),
+    #[error(
+        "an online schema change of {table} is running: wait for it to finish, or cancel it \
+         with `quorate alter --stop`"
+    )]
+    SchemaChangeRunning { table: String },
+    #[error(transparent)]
+    OutdatedMember(#[from] OutdatedMemberError),
+}
 
 /// Controls replication from an external source while this node is the primary. A new instance is
 /// created for each epoch.
@@ -194,19 +212,17 @@ impl<N: Net, H: Host> FollowController<'_, N, H> {
         let missing = required.difference(&state.accepted);
         let change = self.context.shared.schema_change.borrow().clone();
         let refusal = if state.settings.writer_changes != after {
-            Err("a concurrent request changed who writes to the cluster: check the status and retry".to_owned())
+            Err(WriterChangeError::ConcurrentChange)
         } else if !missing.is_empty() {
-            Err(format!("the cluster is missing transactions {missing}"))
+            Err(WriterChangeError::MissingTransactions(missing))
         } else if let Some(change) = change.filter(|change| change.ended.is_none()) {
-            Err(format!(
-                "an online schema change of {} is running: wait for it to finish, or cancel it \
-                 with `quorate alter --stop`",
-                change.table
-            ))
+            Err(WriterChangeError::SchemaChangeRunning {
+                table: change.table,
+            })
         } else {
-            require_apply_level(&state.members, FOLLOW_LEVEL)
+            require_apply_level(&state.members, FOLLOW_LEVEL).map_err(Into::into)
         };
-        refusal.map_err(Status::failed_precondition)?;
+        refusal.map_err(|error| Status::failed_precondition(error.to_string()))?;
         let committed = leadership
             .commit(Command::Settings(next), LEADER_STEP_TIMEOUT)
             .await;

@@ -15,9 +15,21 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use prometheus_client::registry::Registry;
 use quorate_net::{BoxIo, Listener};
+use quorate_types::{NodeView, Role};
 use tokio::task::JoinSet;
 
 use super::{HistoryJson, LiveSamplesJson, StatusJson};
+
+/// The reason why `/healthz` reports this node as unhealthy. Each `message` is the node's status message.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum HealthCheckError {
+    #[error("{message}")]
+    NotInCluster { message: String },
+    #[error("{}", NodeView::STARTING)]
+    Starting,
+    #[error("{role}: {message}")]
+    Unhealthy { role: Role, message: String },
+}
 
 /// The source of the data that the HTTP routes serve. Its methods are called on every request, so
 /// they must be cheap and must not block.
@@ -41,8 +53,8 @@ pub trait StatusSource: Send + Sync + 'static {
         LiveSamplesJson::default()
     }
 
-    /// Returns `Ok` if this node is healthy, and otherwise a human-readable reason.
-    fn check_health(&self) -> Result<(), String>;
+    /// Returns `Ok` if this node is healthy.
+    fn check_health(&self) -> Result<(), HealthCheckError>;
 
     /// Returns a one-line summary of the cluster's fault tolerance, or an empty string if it is
     /// unknown.
@@ -96,7 +108,7 @@ async fn live(State(source): State<Arc<dyn StatusSource>>) -> impl IntoResponse 
 async fn health(State(source): State<Arc<dyn StatusSource>>) -> impl IntoResponse {
     let (code, own_line) = match source.check_health() {
         Ok(()) => (StatusCode::OK, "ok".to_owned()),
-        Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, reason),
+        Err(error) => (StatusCode::SERVICE_UNAVAILABLE, error.to_string()),
     };
     let lines = [own_line, source.summary()];
     let lines = lines.iter().filter(|line| !line.is_empty());

@@ -13,8 +13,8 @@ use quorate_types::{FaultTolerance, LogRetention, Role, Term};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::{
-    ChartSample, HistoryEvent, HistoryEventKind, HistoryJson, LiveSamplesJson, RecentEvent,
-    StatusJson, StatusSource, fetch_status, router, serve,
+    ChartSample, HealthCheckError, HistoryEvent, HistoryEventKind, HistoryJson, LiveSamplesJson,
+    RecentEvent, StatusJson, StatusSource, fetch_status, router, serve,
 };
 use crate::testing::epoch;
 
@@ -76,8 +76,11 @@ impl StatusSource for FakeStatusSource {
         }
     }
 
-    fn check_health(&self) -> Result<(), String> {
-        self.unhealthy.clone().map_or(Ok(()), Err)
+    fn check_health(&self) -> Result<(), HealthCheckError> {
+        match self.unhealthy.clone() {
+            Some(message) => Err(HealthCheckError::NotInCluster { message }),
+            None => Ok(()),
+        }
     }
 
     fn summary(&self) -> String {

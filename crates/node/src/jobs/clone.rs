@@ -115,8 +115,7 @@ impl<N: Net, H: Host> JobRunner<N, H> {
         let cloned = state.host.sibling(SiblingDir::Cloned);
         let (accepted, copy_executed) = self.verify_clone(&cloned, &isolated).await?;
         let [before, after] = donor;
-        let executed = before.executed_by_copy(&after, &copy_executed);
-        let executed = executed.map_err(JobError::Failed)?;
+        let executed = before.executed_by_copy(&after, &copy_executed)?;
         self.set_progress("replacing the data directory with the clone");
         // The copy has never been a primary, so its marker names no epoch.
         cloned.write_marker(&DatadirMarker {

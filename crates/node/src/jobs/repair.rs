@@ -202,7 +202,7 @@ impl<N: Net, H: Host> JobRunner<N, H> {
         self.set_progress("reading the binlog");
         if !marker.missing_own_gtids.is_empty() {
             let taken = reused_gtids::clone_reason(&self.context, &state.host).await;
-            if let Some(reason) = taken.map_err(JobError::Failed)? {
+            if let Some(reason) = taken.map_err(JobError::GtidReuseCheck)? {
                 return Err(JobError::MustClone(ServerDefect::Damaged, reason));
             }
         }

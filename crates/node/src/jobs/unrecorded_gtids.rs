@@ -142,7 +142,7 @@ impl<N: Net, H: Host> JobRunner<N, H> {
         // A client connected directly to the socket may already have run a statement that reused a
         // GTID.
         let taken = reused_gtids::find_reused(&self.context, &state.host).await;
-        let present = executed.difference(&taken.map_err(JobError::Failed)?);
+        let present = executed.difference(&taken.map_err(JobError::GtidReuseCheck)?);
         let missing = self.context.accepted().difference(&present);
         let mut owed = GtidSet::new();
         for (source, interval) in missing

@@ -5,6 +5,8 @@
 //! accepted set. All other servers are then cloned from that server. This implements
 //! `quorate recover --accept-errant` and `--force-server`.
 
+mod error;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,10 +24,10 @@ use quorate_wire::v1::{
 };
 use tokio::time::timeout;
 
+use self::error::AssessmentError;
+pub(crate) use self::error::ErrantRecoveryError;
 use crate::context::NodeContext;
-use crate::leadership::{
-    CommitError, LEADER_STEP_TIMEOUT, LeaderHandle, LeadershipError, require_apply_level,
-};
+use crate::leadership::{LEADER_STEP_TIMEOUT, LeaderHandle, require_apply_level};
 use crate::server::errant::ServerConditionFn;
 
 /// The timeout for a node to assess its server. The node applies its own time limit to the
@@ -33,7 +35,7 @@ use crate::server::errant::ServerConditionFn;
 const ASSESSMENT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Each node's assessment of its server, or the reason why none is available.
-type ServerAssessments = BTreeMap<NodeId, Result<ServerAssessment, String>>;
+type ServerAssessments = BTreeMap<NodeId, Result<ServerAssessment, AssessmentError>>;
 
 /// A node's report on whether its server is usable, is being repaired, or needs a clone.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -75,7 +77,7 @@ impl ErrantRecovery<'_> {
         chosen: NodeId,
         do_not_wait: bool,
         expected: Option<GtidSet>,
-    ) -> Result<AcceptErrantReply, String> {
+    ) -> Result<AcceptErrantReply, ErrantRecoveryError> {
         let (leadership, state) = self.check_preconditions().await?;
         let prepare = expected.is_some().then_some(chosen);
         let assessments = self
@@ -86,15 +88,12 @@ impl ErrantRecovery<'_> {
             return Ok(plan.reply(String::new()));
         };
         if plan.executed != expected {
-            return Err(format!(
-                "the GTID set of node {chosen}'s server has changed since it was shown; run the \
-                 command again"
-            ));
+            return Err(ErrantRecoveryError::GtidSetChanged(chosen));
         }
         if state.settings.apply_level < ACCEPT_ERRANT_LEVEL {
             let apply_level = ACCEPT_ERRANT_LEVEL;
             let settings = Command::Settings(ClusterSettings::at_level(apply_level));
-            commit(&leadership, settings).await?;
+            leadership.commit(settings, LEADER_STEP_TIMEOUT).await?;
         }
         let incarnation = state.members.get(&chosen).map(|member| member.incarnation);
         let errant = AcceptErrant {
@@ -102,7 +101,8 @@ impl ErrantRecovery<'_> {
             incarnation: incarnation.unwrap_or_default(),
             executed: plan.executed.clone(),
         };
-        commit(&leadership, Command::AcceptErrant(errant)).await?;
+        let command = Command::AcceptErrant(errant);
+        leadership.commit(command, LEADER_STEP_TIMEOUT).await?;
         let set = &plan.errant;
         tracing::warn!(
             node = %chosen,
@@ -121,31 +121,30 @@ impl ErrantRecovery<'_> {
     pub(crate) async fn force(
         &self,
         request: &ForceServerRequest,
-    ) -> Result<ForceServerReply, String> {
+    ) -> Result<ForceServerReply, ErrantRecoveryError> {
         let chosen = NodeId(request.node);
         let (_, state) = self.check_preconditions().await?;
         let mut assessments = self.collect_assessments(&state.members, None, None).await;
         ensure_no_donor(true, &assessments)?;
         if chosen_server(chosen, &assessments)?.condition != ServerCondition::MustClone {
-            return Err(format!(
-                "node {chosen} is still repairing its server: wait for the result"
-            ));
+            return Err(ErrantRecoveryError::ChosenRepairing(chosen));
         }
         if request.step() == Step::Start {
             assessments = self
                 .collect_assessments(&state.members, None, Some(chosen))
                 .await;
             if !chosen_server(chosen, &assessments)?.is_being_forced {
-                return Err(format!(
-                    "node {chosen} did not start the forced recovery: check its status, and that it runs this version"
-                ));
+                return Err(ErrantRecoveryError::ForceNotStarted(chosen));
             }
         }
-        let describe = |(id, response): (&NodeId, &Result<ServerAssessment, String>)| {
-            let (Ok(ServerAssessment { reason, .. }) | Err(reason)) = response;
+        let describe = |(id, response): (&NodeId, &Result<ServerAssessment, AssessmentError>)| {
+            let what = match response {
+                Ok(assessment) => assessment.reason.clone(),
+                Err(error) => error.to_string(),
+            };
             ReplacedServer {
                 node: id.0,
-                what: reason.clone(),
+                what,
                 lost_gtid_set: None,
             }
         };
@@ -157,25 +156,17 @@ impl ErrantRecovery<'_> {
     }
 
     /// Confirms this node's leadership, and that the cluster has no primary and no clone in progress.
-    async fn check_preconditions(&self) -> Result<(LeaderHandle, Arc<AppliedState>), String> {
-        let leadership = LeaderHandle::obtain(&self.context.consensus, LEADER_STEP_TIMEOUT).await;
-        let leadership = leadership.map_err(|error| match error {
-            LeadershipError::NotLeader => "this node is no longer the Raft leader",
-            LeadershipError::Unconfirmed | LeadershipError::Timeout => {
-                "the Raft leader cannot reach a quorum"
-            }
-        })?;
+    async fn check_preconditions(
+        &self,
+    ) -> Result<(LeaderHandle, Arc<AppliedState>), ErrantRecoveryError> {
+        let leadership = LeaderHandle::obtain(&self.context.consensus, LEADER_STEP_TIMEOUT).await?;
         let state = self.context.applied_state();
         if let Some(primary) = state.primary {
-            return Err(format!(
-                "node {primary} is the primary, so the cluster needs no recovery"
-            ));
+            return Err(ErrantRecoveryError::HasPrimary(primary));
         }
         if let Some((_, permit)) = state.permits.current() {
             let (recipient, donor) = (permit.recipient, permit.donor);
-            return Err(format!(
-                "node {recipient} is being cloned from node {donor}"
-            ));
+            return Err(ErrantRecoveryError::CloneInProgress { recipient, donor });
         }
         require_apply_level(&state.members, ACCEPT_ERRANT_LEVEL)?;
         Ok((leadership, state))
@@ -200,8 +191,8 @@ impl ErrantRecovery<'_> {
             let response = timeout(ASSESSMENT_TIMEOUT, self.request_assessment(*id, request)).await;
             let response = match response {
                 Ok(Ok(reply)) => parse_assessment(reply, member.incarnation),
-                Ok(Err(reason)) => Err(reason),
-                Err(_) => Err("the node did not respond in time".to_owned()),
+                Ok(Err(error)) => Err(error),
+                Err(_) => Err(AssessmentError::Timeout),
             };
             (*id, response)
         });
@@ -212,48 +203,33 @@ impl ErrantRecovery<'_> {
         &self,
         node: NodeId,
         request: JudgeServerRequest,
-    ) -> Result<JudgeServerReply, String> {
+    ) -> Result<JudgeServerReply, AssessmentError> {
         if node == self.context.node() {
             return Ok((self.assess_own)(request).await);
         }
         let client = self.context.clients.admin(node);
-        let mut client = client.ok_or("the node's address is unknown")?;
+        let mut client = client.ok_or(AssessmentError::UnknownAddress)?;
         let reply = client.judge_server(request).await;
-        let reply =
-            reply.map_err(|status| format!("the node is unreachable: {}", status.message()))?;
+        let reply = reply.map_err(|status| AssessmentError::Unreachable {
+            message: status.message().to_owned(),
+        })?;
         Ok(reply.into_inner())
     }
-}
-
-async fn commit(leadership: &LeaderHandle, command: Command) -> Result<(), String> {
-    let result = leadership.commit(command, LEADER_STEP_TIMEOUT).await;
-    result.map_err(|error| match error {
-        CommitError::Refused => {
-            "the cluster state changed in the meantime, and nothing was accepted; run the command again".to_owned()
-        }
-        CommitError::Unknown | CommitError::Timeout => {
-            "the outcome of the request is unknown; run the command again to check whether the \
-             transactions were accepted".to_owned()
-        }
-    })
 }
 
 fn parse_assessment(
     reply: JudgeServerReply,
     incarnation: Incarnation,
-) -> Result<ServerAssessment, String> {
+) -> Result<ServerAssessment, AssessmentError> {
     if reply.incarnation != incarnation.0 {
-        return Err(
-            "the node's Raft directory is not the one that is registered for this member"
-                .to_owned(),
-        );
+        return Err(AssessmentError::WrongIncarnation);
     }
     let executed = reply.executed_gtid_set.as_deref();
     let executed = executed.map(GtidSet::try_from_wire).transpose();
     Ok(ServerAssessment {
         condition: reply.condition(),
         reason: reply.why,
-        executed: executed.map_err(|error| error.to_string())?,
+        executed: executed.map_err(AssessmentError::InvalidGtidSet)?,
         obstacle: (!reply.unfit.is_empty()).then_some(reply.unfit),
         is_being_forced: reply.is_being_forced,
     })
@@ -269,34 +245,34 @@ fn plan_acceptance(
     do_not_wait: bool,
     accepted: &GtidSet,
     assessments: &ServerAssessments,
-) -> Result<AcceptancePlan, String> {
+) -> Result<AcceptancePlan, ErrantRecoveryError> {
     ensure_no_donor(do_not_wait, assessments)?;
     let candidate = chosen_server(chosen, assessments)?;
     if let Some(obstacle) = &candidate.obstacle {
-        return Err(format!(
-            "node {chosen} cannot be chosen: {obstacle} ({})",
-            candidate.reason
-        ));
+        return Err(ErrantRecoveryError::ChosenUnfit {
+            node: chosen,
+            obstacle: obstacle.clone(),
+            reason: candidate.reason.clone(),
+        });
     }
     let executed = candidate.executed.clone();
-    let executed = executed.ok_or_else(|| format!("node {chosen}'s server is unreachable"))?;
+    let executed = executed.ok_or(ErrantRecoveryError::ChosenUnreachable(chosen))?;
     let missing = accepted.difference(&executed);
     if !missing.is_empty() {
-        return Err(format!(
-            "node {chosen} cannot be chosen: its server is missing accepted transactions ({missing})"
-        ));
+        return Err(ErrantRecoveryError::ChosenIncomplete {
+            node: chosen,
+            missing,
+        });
     }
     let errant = executed.difference(accepted);
     if errant.is_empty() {
-        return Err(format!(
-            "node {chosen}'s server has no errant transactions to accept"
-        ));
+        return Err(ErrantRecoveryError::NoErrantTransactions(chosen));
     }
     let others = assessments.iter().filter(|(id, _)| **id != chosen);
     let replaced = others.map(|(id, response)| {
         let (reason, theirs) = match response {
             Ok(assessment) => (assessment.reason.clone(), assessment.executed.as_ref()),
-            Err(reason) => (reason.clone(), None),
+            Err(error) => (error.to_string(), None),
         };
         let lost = theirs.map(|theirs| theirs.difference(&executed));
         (*id, (reason, lost))
@@ -311,41 +287,45 @@ fn plan_acceptance(
 fn chosen_server(
     chosen: NodeId,
     assessments: &ServerAssessments,
-) -> Result<&ServerAssessment, String> {
-    let candidate = assessments.get(&chosen).ok_or_else(|| {
-        let nodes: Vec<String> = assessments.keys().map(ToString::to_string).collect();
-        format!(
-            "node {chosen} is not a member with a MySQL server; choose one of these nodes: {}",
-            nodes.join(", ")
-        )
-    })?;
+) -> Result<&ServerAssessment, ErrantRecoveryError> {
+    let candidate =
+        assessments
+            .get(&chosen)
+            .ok_or_else(|| ErrantRecoveryError::ChosenHasNoServer {
+                node: chosen,
+                candidates: assessments.keys().copied().collect(),
+            })?;
     let candidate = candidate.as_ref();
-    candidate.map_err(|reason| format!("node {chosen} cannot be chosen: {reason}"))
+    candidate.map_err(|error| ErrantRecoveryError::ChosenUnassessed {
+        node: chosen,
+        cause: error.clone(),
+    })
 }
 
 /// Fails if any server could be a clone donor. A server that is unreachable or being repaired might
 /// become one, and is ignored only with `do_not_wait`.
-fn ensure_no_donor(do_not_wait: bool, assessments: &ServerAssessments) -> Result<(), String> {
-    for (id, response) in assessments {
+fn ensure_no_donor(
+    do_not_wait: bool,
+    assessments: &ServerAssessments,
+) -> Result<(), ErrantRecoveryError> {
+    for (&node, response) in assessments {
         let (condition, reason) = match response {
-            Ok(assessment) => (assessment.condition, &assessment.reason),
-            Err(reason) => (ServerCondition::Repairing, reason),
+            Ok(assessment) => (assessment.condition, assessment.reason.clone()),
+            Err(_) if do_not_wait => continue,
+            Err(error) => {
+                let cause = error.clone();
+                return Err(ErrantRecoveryError::UnassessedServer { node, cause });
+            }
         };
         match condition {
             ServerCondition::MustClone => {}
             ServerCondition::Repairing if do_not_wait => {}
             ServerCondition::Repairing => {
-                return Err(format!(
-                    "node {id}'s server may still turn out to be usable ({reason}); wait for it, or \
-                     pass --no-wait"
-                ));
+                return Err(ErrantRecoveryError::RepairingServer { node, reason });
             }
             // A condition that this version does not know might mean that the server is usable.
             ServerCondition::Whole | ServerCondition::Unspecified => {
-                return Err(format!(
-                    "node {id}'s server is still usable ({reason}); servers that need a clone will be \
-                     cloned from it automatically"
-                ));
+                return Err(ErrantRecoveryError::UsableServer { node, reason });
             }
         }
     }

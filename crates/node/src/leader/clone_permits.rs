@@ -9,8 +9,8 @@ use std::sync::{Arc, Mutex as StdMutex};
 use std::time::Duration;
 
 use quorate_types::{
-    ClonePermit, ClonePermitChange, ClusterView, Command, Incarnation, LogIndex, Member, NodeId,
-    Role, Standing,
+    ClonePermit, ClonePermitChange, ClusterView, Command, Incarnation, LogIndex, LogReadError,
+    Member, NodeId, Role, Standing,
 };
 use tokio::sync::Mutex;
 use tokio::time::Instant;
@@ -55,7 +55,43 @@ pub(crate) enum ClonePermitError {
     #[error("node {0} is being cloned, and only one clone can run at a time")]
     CloneInProgress(NodeId),
     #[error("waiting for a donor: {0}")]
-    NoDonor(String),
+    NoDonor(NoDonorError),
+    #[error(
+        "waiting for a donor: node {donor} is missing transactions that were purged from the Raft \
+         log ({cause})"
+    )]
+    DonorTooFarBehind { donor: NodeId, cause: LogReadError },
+}
+
+/// The error when no node can be a clone donor, with the obstacle of each node other than the recipient.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}", describe_obstacles(.obstacles))]
+pub(crate) struct NoDonorError {
+    obstacles: Vec<(NodeId, DonorObstacle)>,
+}
+
+/// The reason why a node cannot be a clone donor, phrased to follow "node N is".
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+enum DonorObstacle {
+    #[error("not a healthy replica or primary (its role is {0})")]
+    Unfit(Role),
+    #[error(
+        "running MySQL {donor}, but the recipient runs {recipient}, and a clone requires the same \
+         release series"
+    )]
+    OtherSeries { donor: String, recipient: String },
+    #[error("reporting transactions that are not known to be accepted")]
+    UnacceptedTransactions,
+}
+
+fn describe_obstacles(obstacles: &[(NodeId, DonorObstacle)]) -> String {
+    if obstacles.is_empty() {
+        return "the cluster has no other node".to_owned();
+    }
+    let reasons = obstacles
+        .iter()
+        .map(|(id, obstacle)| format!("node {id} is {obstacle}"));
+    reasons.collect::<Vec<_>>().join("; ")
 }
 
 impl From<LeadershipError> for ClonePermitError {
@@ -142,13 +178,10 @@ impl ClonePermits {
         // The Raft log must contain every transaction that the donor is missing, and the permit
         // pins those entries.
         let log = self.context.consensus.accepted_log();
-        let next = log.first_needed(executed).await.map_err(|error| {
-            let reason = format!(
-                "node {donor} is missing transactions that were purged from the Raft \
-                 log ({error})"
-            );
-            ClonePermitError::NoDonor(reason)
-        })?;
+        let next = log
+            .first_needed(executed)
+            .await
+            .map_err(|cause| ClonePermitError::DonorTooFarBehind { donor, cause })?;
         let permit = ClonePermit {
             recipient: request.node,
             incarnation: request.incarnation,
@@ -261,24 +294,20 @@ impl ClonePermits {
 ///
 /// A replica is preferred, to spare the primary. A server whose rows differ is cloned from the primary instead: a copy
 /// of another replica would share that replica's undetected differences, and the two could outvote the primary.
-fn choose_donor(view: &ClusterView, request: &PermitRequest) -> Result<NodeId, String> {
+fn choose_donor(view: &ClusterView, request: &PermitRequest) -> Result<NodeId, NoDonorError> {
     let recipient = view.nodes.get(&request.node);
     let prefers_primary = recipient.is_some_and(|node| !node.differs.is_empty());
-    let (mut found, mut reasons) = (Vec::new(), Vec::new());
+    let (mut found, mut obstacles) = (Vec::new(), Vec::new());
     for (id, node) in view.nodes.iter().filter(|(id, _)| **id != request.node) {
-        let reason = if !node.has_fit_server() {
-            format!(
-                "not a healthy replica or primary (its role is {})",
-                node.role
-            )
+        let obstacle = if !node.has_fit_server() {
+            DonorObstacle::Unfit(node.role)
         } else if release_series(&node.server_version) != release_series(&request.server_version) {
-            format!(
-                "running MySQL {}, but the recipient runs {}, and a clone requires the same \
-                 release series",
-                node.server_version, request.server_version
-            )
+            DonorObstacle::OtherSeries {
+                donor: node.server_version.clone(),
+                recipient: request.server_version.clone(),
+            }
         } else if !view.accepted.contains_set(&node.executed) {
-            "reporting transactions that are not known to be accepted".to_owned()
+            DonorObstacle::UnacceptedTransactions
         } else {
             let failed = request.failed_donors.contains(id);
             let is_second_choice = (node.role == Role::Primary) != prefers_primary;
@@ -287,13 +316,10 @@ fn choose_donor(view: &ClusterView, request: &PermitRequest) -> Result<NodeId, S
             found.push((failed, differs, is_second_choice, load, *id));
             continue;
         };
-        reasons.push(format!("node {id} is {reason}"));
+        obstacles.push((*id, obstacle));
     }
-    let summary = match reasons.is_empty() {
-        true => "the cluster has no other node".to_owned(),
-        false => reasons.join("; "),
-    };
-    found.into_iter().min().map(|(.., id)| id).ok_or(summary)
+    let best = found.into_iter().min();
+    best.map(|(.., id)| id).ok_or(NoDonorError { obstacles })
 }
 
 #[cfg(test)]
@@ -378,7 +404,7 @@ mod tests {
                 mutate(view.nodes.get_mut(&NodeId(id)).unwrap());
             }
             let error = choose_donor(&view, &request(&[])).unwrap_err();
-            assert_eq!(error.matches(expected).count(), 3, "{error}");
+            assert_eq!(error.to_string().matches(expected).count(), 3, "{error}");
         }
     }
 }

@@ -100,6 +100,17 @@ impl From<CommitError> for MemberJoinError {
     }
 }
 
+/// The reason why a learner cannot be promoted to a voter yet.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum LearnerNotReadyError {
+    #[error("its Raft log is {missing} entries behind the leader's")]
+    Lagging { missing: u64 },
+    #[error("no status report has been received from it")]
+    NoReport,
+    #[error("its server is unhealthy ({role}): {message}")]
+    Unhealthy { role: Role, message: String },
+}
+
 /// The reason why an admin request to add, promote or remove a member was refused.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum MemberChangeError {
@@ -116,7 +127,10 @@ pub(crate) enum MemberChangeError {
     #[error("node {0} was added but has not joined yet; start it")]
     NotJoined(NodeId),
     #[error("node {node} is not ready to become a voter: {reason}")]
-    NotReady { node: NodeId, reason: String },
+    NotReady {
+        node: NodeId,
+        reason: LearnerNotReadyError,
+    },
     #[error("`{0}` is not an address that other nodes can connect to (expected HOST:PORT)")]
     InvalidAddress(String),
     /// The leader cannot remove itself. Operators never see this error, because the caller switches
@@ -437,23 +451,21 @@ impl MembershipController {
 
     /// Checks that a learner can be promoted: it has nearly all of the Raft log, and it is healthy
     /// or a witness.
-    fn check_ready(&self, node: NodeId, member: &Member) -> Result<(), String> {
+    fn check_ready(&self, node: NodeId, member: &Member) -> Result<(), LearnerNotReadyError> {
         let missing = entries_behind(&self.raft(), node);
         if missing > PROMOTION_LAG_MAX {
-            return Err(format!(
-                "its Raft log is {missing} entries behind the leader's"
-            ));
+            return Err(LearnerNotReadyError::Lagging { missing });
         }
         let cluster_view = self.cluster_view();
         let Some(report) = cluster_view.nodes.get(&node) else {
-            return Err("no status report has been received from it".to_owned());
+            return Err(LearnerNotReadyError::NoReport);
         };
         match report.healthy || member.witness {
             true => Ok(()),
-            false => Err(format!(
-                "its server is unhealthy ({}): {}",
-                report.role, report.message
-            )),
+            false => Err(LearnerNotReadyError::Unhealthy {
+                role: report.role,
+                message: report.message.clone(),
+            }),
         }
     }
 

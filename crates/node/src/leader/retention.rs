@@ -17,7 +17,7 @@ use quorate_role::RoleInput;
 use quorate_types::{ClusterView, Command, LogIndex, LogRetention, NodeView, RaftLogStats, Rule};
 use tokio::time::Instant;
 
-use self::plan::PurgePlan;
+use self::plan::{NoCopyError, PurgePlan};
 use crate::config;
 use crate::context::NodeContext;
 use crate::leadership::{LEADER_STEP_TIMEOUT, LeaderHandle};
@@ -239,27 +239,24 @@ impl LogRetentionTask {
 
     /// Returns the first log entry that a server still needs, based on the transactions that it has
     /// synced to disk. Only a healthy primary or replica counts, since that implies the settings
-    /// that make them durable. Otherwise returns the reason, phrased to follow the node's name.
-    async fn first_needed(&self, view: &NodeView) -> Result<LogIndex, String> {
+    /// that make them durable.
+    async fn first_needed(&self, view: &NodeView) -> Result<LogIndex, NoCopyError> {
         if !view.has_fit_server() {
-            return Err(match view.message.as_str() {
-                "" => format!("has the role {}", view.role),
-                message => format!("has the role {}: {message}", view.role),
+            return Err(NoCopyError::Unfit {
+                role: view.role,
+                message: view.message.clone(),
             });
         }
         let log = self.context.consensus.accepted_log();
         match log.first_needed(&view.durable).await {
             Ok(needed) => Ok(needed),
-            Err(LogReadError::Purged { .. }) => {
-                Err("needs log entries that are already purged".to_owned())
-            }
+            Err(LogReadError::Purged { .. }) => Err(NoCopyError::NeedsPurgedEntries),
             Err(error) => {
-                let reason = quorate_types::error_chain(&error);
                 tracing::warn!(
-                    error = reason,
+                    error = quorate_types::error_chain(&error),
                     "failed to find the first log entry that a server needs"
                 );
-                Err(reason)
+                Err(NoCopyError::ReadLog(Arc::new(error)))
             }
         }
     }

@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 pub(crate) use self::error::{RetryBudget, SwitchoverError};
 pub(crate) use self::target::choose_target;
 use crate::context::NodeContext;
+use crate::leadership::LeaderLookupError;
 use crate::shared_state::ControlSnapshot;
 
 /// The pause between two attempts of a switchover request.
@@ -164,7 +165,7 @@ async fn hand_over(
     to: NodeId,
 ) -> Result<(NodeId, Option<Epoch>), SwitchoverError> {
     if !context.raft_view().is_leader {
-        return Err(SwitchoverError::NoLeader("the leader changed".to_owned()));
+        return Err(SwitchoverError::NoLeader(LeaderLookupError::Changed));
     }
     let epoch = context.applied_state().epoch;
     context.notify_control(RoleInput::Switchover { to }).await;

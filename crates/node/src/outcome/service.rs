@@ -24,7 +24,7 @@ use super::cursor::TransactionMetadata;
 use super::search::{OutcomeQuery, OutcomeSearchResult, search};
 use crate::context::NodeContext;
 use crate::log::FeedLog;
-use crate::rpc::RpcResult;
+use crate::rpc::{RpcResult, invalid};
 
 /// Timeout for the Raft read barrier. A node that cannot reach a majority may be missing
 /// transactions that the other nodes have accepted.
@@ -64,8 +64,7 @@ impl OutcomeService {
             ));
         }
         let state = self.context.applied_state();
-        let node =
-            resolve_server(&state.members, &request.server).map_err(Status::invalid_argument)?;
+        let node = resolve_server(&state.members, &request.server).map_err(invalid)?;
         // The latest entries become visible to log readers shortly after they are applied.
         let mut applied = log.applied();
         let readable = applied.wait_for(|applied| *applied >= state.index());
@@ -93,28 +92,39 @@ impl OutcomeService {
     }
 }
 
+/// The reason why the server named in a query is not a member that runs a mysqld.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+enum ResolveServerError {
+    #[error("the cluster has no node {0}")]
+    UnknownNode(NodeId),
+    #[error("node {0} is a witness and runs no MySQL server")]
+    Witness(NodeId),
+    #[error("`{server}` is neither a node id nor a server UUID (see `SELECT @@server_uuid`)")]
+    Malformed { server: String },
+    #[error("no cluster member has the server UUID {0}: see `quorate members list`")]
+    UnknownUuid(Uuid),
+}
+
 /// Resolves `server`, which is a node id or a `server_uuid`, to the id of a member that runs a
 /// mysqld.
-fn resolve_server(members: &Members, server: &str) -> Result<NodeId, String> {
+fn resolve_server(members: &Members, server: &str) -> Result<NodeId, ResolveServerError> {
     let server = server.trim();
     if let Ok(number) = server.parse() {
         let node = NodeId(number);
         return match members.get(&node) {
-            None => Err(format!("the cluster has no node {node}")),
-            Some(member) if member.witness => {
-                Err(format!("node {node} is a witness and runs no MySQL server"))
-            }
+            None => Err(ResolveServerError::UnknownNode(node)),
+            Some(member) if member.witness => Err(ResolveServerError::Witness(node)),
             Some(_) => Ok(node),
         };
     }
-    let uuid: Uuid = server.parse().map_err(|_| {
-        format!("`{server}` is neither a node id nor a server UUID (see `SELECT @@server_uuid`)")
+    let uuid: Uuid = server.parse().map_err(|_| ResolveServerError::Malformed {
+        server: server.to_owned(),
     })?;
     let mut all = members.iter();
     let found = all.find(|(_, member)| member.server_uuid == Some(uuid));
-    found.map(|(node, _)| *node).ok_or_else(|| {
-        format!("no cluster member has the server UUID {uuid}: see `quorate members list`")
-    })
+    found
+        .map(|(node, _)| *node)
+        .ok_or(ResolveServerError::UnknownUuid(uuid))
 }
 
 fn to_reply(node: NodeId, is_primary: bool, found: &OutcomeSearchResult) -> OutcomeReply {
@@ -185,7 +195,7 @@ async fn outcome(State(service): State<OutcomeService>, RawQuery(query): RawQuer
     let error_response = |code, message: &str| (code, format!("{message}\n")).into_response();
     let request = match parse_query(&query.unwrap_or_default()) {
         Ok(request) => request,
-        Err(message) => return error_response(StatusCode::BAD_REQUEST, &message),
+        Err(error) => return error_response(StatusCode::BAD_REQUEST, &error.to_string()),
     };
     let connection = request.connection;
     match service.query(request).await {
@@ -204,26 +214,38 @@ async fn outcome(State(service): State<OutcomeService>, RawQuery(query): RawQuer
     }
 }
 
+/// An error in the query string of `/api/outcome`.
+#[derive(Debug, thiserror::Error)]
+enum QueryParseError {
+    #[error("`{name}` is `{value}`, which is not a number or is too large")]
+    InvalidNumber { name: String, value: String },
+    #[error("unknown parameter `{name}`: expected server, connection or since")]
+    UnknownParameter { name: String },
+    #[error("the parameters server=NODE|UUID and connection=ID are required")]
+    MissingParameter,
+}
+
 /// Parses the query string. It does no percent-decoding, because the values are numbers and UUIDs.
-fn parse_query(query: &str) -> Result<OutcomeRequest, String> {
+fn parse_query(query: &str) -> Result<OutcomeRequest, QueryParseError> {
     let mut request = OutcomeRequest::default();
     for pair in query.split('&').filter(|pair| !pair.is_empty()) {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-        let invalid_number =
-            |_| format!("`{name}` is `{value}`, which is not a number or is too large");
+        let invalid_number = |_| QueryParseError::InvalidNumber {
+            name: name.to_owned(),
+            value: value.to_owned(),
+        };
         match name {
             "server" => value.clone_into(&mut request.server),
             "connection" => request.connection = value.parse().map_err(invalid_number)?,
             "since" => request.since_ms = value.parse().map_err(invalid_number)?,
             _ => {
-                return Err(format!(
-                    "unknown parameter `{name}`: expected server, connection or since"
-                ));
+                let name = name.to_owned();
+                return Err(QueryParseError::UnknownParameter { name });
             }
         }
     }
     match request.server.is_empty() || request.connection == 0 {
-        true => Err("the parameters server=NODE|UUID and connection=ID are required".to_owned()),
+        true => Err(QueryParseError::MissingParameter),
         false => Ok(request),
     }
 }
@@ -285,7 +307,7 @@ mod tests {
             ("30b06607-e52b-11f1-b1db-02fc00000002", "no cluster member"),
         ] {
             let error = resolve_server(&members, server).unwrap_err();
-            assert!(error.contains(message), "{error}");
+            assert!(error.to_string().contains(message), "{error}");
         }
     }
 
@@ -306,7 +328,7 @@ mod tests {
             ("server=2&conection=17", "unknown parameter `conection`"),
         ] {
             let error = parse_query(query).unwrap_err();
-            assert!(error.contains(message), "{error}");
+            assert!(error.to_string().contains(message), "{error}");
         }
     }
 }

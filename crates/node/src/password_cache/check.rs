@@ -11,7 +11,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use quorate_mysqld::{CONTROL_USER, ClientAccount};
 use quorate_proxy::{AccountVerifier, LoginCheckError};
-use quorate_types::{NodeId, Role, Secret};
+use quorate_types::{NodeId, Role, Secret, error_chain};
 use quorate_wire::v1::AccountRequest;
 use quorate_wire::v1::passwords_client::PasswordsClient;
 use ring::digest;
@@ -134,7 +134,7 @@ impl AccountChecker {
     async fn fetch_account(&self, node: NodeId, user: &str) -> AccountLookupResult {
         if node == self.context.node() {
             let result = (self.local_accounts)(user.to_owned()).await;
-            return result.map_err(AccountLookupError::Failed);
+            return result.map_err(|error| AccountLookupError::Failed(error_chain(&error)));
         }
         let lookup_failed =
             |reason: &str| AccountLookupError::Failed(format!("node {node}: {reason}"));

@@ -7,7 +7,6 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use quorate_mysqld::{AdminSession, ClientAccount, Host};
 use quorate_net::Net;
-use quorate_types::error_chain;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
@@ -17,9 +16,19 @@ use crate::server::connector::ServerAccessError;
 /// Timeout for an account lookup. A running account change blocks all lookups.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// An error in looking up an account on the local mysqld.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum LocalLookupError {
+    #[error("timed out while looking up the account in mysqld")]
+    Timeout,
+    #[error(transparent)]
+    Server(ServerAccessError),
+}
+
 /// Callback that returns the local mysqld's account for a user name.
-pub(crate) type LocalAccountLookup =
-    Arc<dyn Fn(String) -> BoxFuture<'static, Result<ClientAccount, String>> + Send + Sync>;
+pub(crate) type LocalAccountLookup = Arc<
+    dyn Fn(String) -> BoxFuture<'static, Result<ClientAccount, LocalLookupError>> + Send + Sync,
+>;
 
 pub(crate) fn local_account_lookup<N: Net, H: Host>(
     server: &Arc<ManagedServer<N, H>>,
@@ -37,8 +46,8 @@ pub(crate) fn local_account_lookup<N: Net, H: Host>(
                 query_account(&server, &mut cached_session, &user),
             )
             .await;
-            let result = result.map_err(|_| "timed out while looking up the account in mysqld")?;
-            result.map_err(|error| error_chain(&error))
+            let result = result.map_err(|_| LocalLookupError::Timeout)?;
+            result.map_err(LocalLookupError::Server)
         }
         .boxed()
     })

@@ -6,10 +6,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_mysqld::ReplicationStatus;
+use quorate_mysqld::{RepairError, ReplicationStatus};
 use quorate_replication::parse_failed_gtid;
 use quorate_role::{RoleInput, ServerDefect, ServerEvent};
-use quorate_types::{ClusterView, Gtid, GtidSet, NodeId};
+use quorate_types::{ClusterView, Gtid, GtidSet, NodeId, error_chain};
 use tokio::time::Instant;
 
 use crate::server::applier::{self, CloneRateLimiter};
@@ -35,6 +35,11 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(300);
 /// such as a full disk.
 const RETRY_WITHOUT_DONOR: Duration = Duration::from_secs(10);
 
+/// An error in reading the binlog to find the server's errant transactions.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("failed to check the server for errant transactions")]
+pub(crate) struct ErrantCheckError(#[source] pub(crate) Arc<RepairError>);
+
 /// The state of mysqld and the cluster at one health check.
 #[derive(Clone, Debug)]
 pub(crate) struct ServerObservation {
@@ -50,7 +55,7 @@ pub(crate) struct ServerObservation {
     /// Whether the Raft log still contains every transaction that the server is missing.
     pub(crate) can_catch_up: bool,
     /// The server's errant transactions, or the reason why they could not be determined.
-    pub(crate) errant: Result<GtidSet, String>,
+    pub(crate) errant: Result<GtidSet, ErrantCheckError>,
     pub(crate) cluster: Arc<ClusterView>,
 }
 
@@ -178,7 +183,7 @@ impl HealthEvaluator {
             Ok(errant) => {
                 HealthAssessment::needs_clone(ServerDefect::Errant, errant_message(errant))
             }
-            Err(reason) => HealthAssessment::unhealthy(reason),
+            Err(error) => HealthAssessment::unhealthy(error_chain(error)),
         };
         assessment.inputs.extend(errant_result.inputs);
         HealthAssessment {
@@ -429,6 +434,10 @@ mod tests {
         })
     }
 
+    fn errant_check_error() -> ErrantCheckError {
+        ErrantCheckError(Arc::new(quorate_mysqld::HostError::InUse.into()))
+    }
+
     #[test]
     fn health_depends_on_replication_and_settings() {
         assert!(evaluate_once(|_| ()).is_healthy);
@@ -459,8 +468,11 @@ mod tests {
             "{errant:?}"
         );
         // A failure to determine errant transactions may be temporary, so it causes no clone.
-        let unknown = evaluate_once(|observed| observed.errant = Err("no binlog".to_owned()));
-        assert_eq!(unknown, HealthAssessment::unhealthy("no binlog"));
+        let unknown = evaluate_once(|observed| observed.errant = Err(errant_check_error()));
+        assert_eq!(
+            unknown,
+            HealthAssessment::unhealthy(error_chain(&errant_check_error()))
+        );
 
         let refused = |observed: &mut ServerObservation| {
             observed.replication.receiving = false;
@@ -693,7 +705,7 @@ mod tests {
     fn reports_repair_event_when_errant_check_fails() {
         let assessment = evaluate_once(|observed| {
             observed.repair_event = Some(ServerEvent::StatementFormatNeeded);
-            observed.errant = Err("no binlog".to_owned());
+            observed.errant = Err(errant_check_error());
         });
         let inputs = vec![RoleInput::Server(ServerEvent::StatementFormatNeeded)];
         assert_eq!(assessment.inputs, inputs);

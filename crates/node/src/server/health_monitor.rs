@@ -27,7 +27,9 @@ use self::slow_response::await_status;
 use self::stall_detector::StallDetector;
 use crate::context::NodeContext;
 use crate::leadership::apply_committed;
-use crate::server::health::{HealthAssessment, HealthEvaluator, ServerObservation};
+use crate::server::health::{
+    ErrantCheckError, HealthAssessment, HealthEvaluator, ServerObservation,
+};
 use crate::server::state::ServerState;
 use crate::server::watchdog::UNRESPONSIVE;
 use crate::server::{ManagedServer, SERVER_RESPONSE_TIMEOUT};
@@ -257,7 +259,7 @@ impl<N: Net, H: Host> HealthMonitor<N, H> {
 
     /// Returns the executed transactions that are neither accepted nor inert. A GTID set may be
     /// validated only after applying a read index that was obtained after the set was read.
-    async fn errant(&self, executed: &GtidSet) -> Result<GtidSet, String> {
+    async fn errant(&self, executed: &GtidSet) -> Result<GtidSet, ErrantCheckError> {
         let unaccepted = || executed.difference(&self.context.accepted());
         if unaccepted().is_empty() || !Rule::ErrantIsCloned.holds() {
             return Ok(GtidSet::default());
@@ -271,12 +273,7 @@ impl<N: Net, H: Host> HealthMonitor<N, H> {
         }
         let local = &self.server.local_transactions;
         let errant = local.errant(&self.server.host, &unaccepted()).await;
-        errant.map_err(|error| {
-            format!(
-                "failed to check the server for errant transactions: {}",
-                error_chain(&error)
-            )
-        })
+        errant.map_err(|error| ErrantCheckError(Arc::new(error)))
     }
 
     fn is_replica(&self) -> bool {

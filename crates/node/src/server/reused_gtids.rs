@@ -9,10 +9,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quorate_binlog::is_accepted_inert;
-use quorate_mysqld::{DatadirMarker, Host, HostError, find_local_statements};
+use quorate_mysqld::{DatadirMarker, Host, HostError, RepairError, find_local_statements};
 use quorate_net::Net;
 use quorate_role::{RoleInput, ServerDefect, ServerPhase};
-use quorate_types::{GtidSet, LogIndex, error_chain};
+use quorate_types::{GtidSet, LogIndex, LogReadError, error_chain};
 
 use crate::context::NodeContext;
 use crate::lock::lock;
@@ -33,6 +33,15 @@ pub(crate) enum GtidReuseResult {
     Reused(String),
 }
 
+/// The reason why the check for reused GTIDs could not run.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum GtidReuseCheckError {
+    #[error(transparent)]
+    Binlog(#[from] RepairError),
+    #[error(transparent)]
+    RaftLog(#[from] LogReadError),
+}
+
 /// Remembers the mysqld process that passed the check for reused GTIDs. It had all of its own
 /// transactions by then, so it cannot reuse a GTID later.
 pub(crate) struct GtidReuseCheck<P>(Mutex<Option<Arc<P>>>);
@@ -51,13 +60,13 @@ impl<P> GtidReuseCheck<P> {
     }
 
     /// Checks `process` for reused GTIDs, unless it has already passed. The process must have
-    /// executed all of its own accepted transactions. The error says why the check could not run.
+    /// executed all of its own accepted transactions.
     pub(crate) async fn check<H: Host<Process = P>>(
         &self,
         context: &NodeContext,
         host: &H,
         process: Option<Arc<P>>,
-    ) -> Result<GtidReuseResult, String> {
+    ) -> Result<GtidReuseResult, GtidReuseCheckError> {
         if self.is_clean(process.as_ref()) {
             return Ok(GtidReuseResult::AlreadyChecked);
         }
@@ -100,8 +109,9 @@ pub(crate) async fn watch<N: Net, H: Host>(
                 let needs_clone = RoleInput::NeedsClone(ServerDefect::Damaged, reason);
                 context.notify_control(needs_clone).await;
             }
-            Err(reason) => {
-                tracing::warn!(error = %reason, "failed to check the server for reused GTIDs")
+            Err(error) => {
+                let error = error_chain(&error);
+                tracing::warn!(%error, "failed to check the server for reused GTIDs")
             }
         }
     }
@@ -131,7 +141,7 @@ fn clear_missing_in_marker(host: &impl Host) -> Result<(), HostError> {
 pub(crate) async fn clone_reason<H: Host>(
     context: &NodeContext,
     host: &H,
-) -> Result<Option<String>, String> {
+) -> Result<Option<String>, GtidReuseCheckError> {
     let reused = find_reused(context, host).await?;
     let reason = format!(
         "the server reused the GTIDs {reused} for local statements, and is missing the \
@@ -144,9 +154,8 @@ pub(crate) async fn clone_reason<H: Host>(
 pub(crate) async fn find_reused<H: Host>(
     context: &NodeContext,
     host: &H,
-) -> Result<GtidSet, String> {
-    let local = find_local_statements(host).await;
-    let mut local = local.map_err(|error| error_chain(&error))?;
+) -> Result<GtidSet, GtidReuseCheckError> {
+    let mut local = find_local_statements(host).await?;
     let accepted = context.accepted();
     local.retain(|(gtid, _)| accepted.contains(*gtid));
     if local.is_empty() {
@@ -154,8 +163,7 @@ pub(crate) async fn find_reused<H: Host>(
     }
     let others = accepted.difference(&local.iter().map(|(gtid, _)| *gtid).collect::<GtidSet>());
     let log = context.consensus.accepted_log();
-    let checksums = log.checksums(&others, LogIndex::ZERO).await;
-    let checksums = checksums.map_err(|error| error_chain(&error))?;
+    let checksums = log.checksums(&others, LogIndex::ZERO).await?;
     let differs = |(gtid, checksum): &(_, u32)| {
         let accepted = checksums.get(gtid);
         accepted.is_some_and(|accepted| !is_accepted_inert(*gtid, *checksum, accepted))

@@ -23,7 +23,7 @@ use tokio::time::{Instant, timeout};
 use tonic::{Request, Response, Status};
 
 use crate::context::NodeContext;
-use crate::rpc::{RpcHandler, RpcResult, require_node_caller};
+use crate::rpc::{RpcHandler, RpcResult, require_node_caller, unavailable};
 use crate::server::ManagedServer;
 use crate::server::connector::ServerAccessError;
 use crate::server::ddl_barriers::load_new_foreign_keys;
@@ -92,6 +92,7 @@ pub(crate) fn new_settings_sync<N: Net, H: Host>(
         let sync = sync.clone();
         let handle = runtime.spawn(timeout(SYNC_TIMEOUT, async move {
             if let Err(error) = sync.sync_statement(gtid, client).await {
+                let error = error_chain(&error);
                 tracing::debug!(error, "failed to read the session settings of a statement");
             }
         }));
@@ -119,6 +120,24 @@ async fn close_tables_after<N: Net, H: Host>(server: Arc<ManagedServer<N, H>>, s
     }
 }
 
+/// An error in reading the settings of a statement's session from the local mysqld.
+#[derive(Debug, thiserror::Error)]
+enum ReadSettingsError {
+    #[error("mysqld is not responding")]
+    Timeout,
+    #[error(transparent)]
+    Server(#[from] ServerAccessError),
+}
+
+/// The reason why a replica did not confirm that it uses the primary's settings.
+#[derive(Debug, thiserror::Error)]
+enum SendSettingsError {
+    #[error("the node's address is unknown")]
+    UnknownAddress,
+    #[error("{message}")]
+    Rpc { message: String },
+}
+
 /// Synchronizes the settings of the primary's statements with the replicas during one epoch.
 struct StatementSettingsSync<N, H: Host> {
     context: Arc<NodeContext>,
@@ -136,15 +155,18 @@ struct SettingsSyncState {
 }
 
 impl<N: Net, H: Host> StatementSettingsSync<N, H> {
-    async fn sync_statement(&self, statement: Gtid, client: Option<u32>) -> Result<(), String> {
+    async fn sync_statement(
+        &self,
+        statement: Gtid,
+        client: Option<u32>,
+    ) -> Result<(), ReadSettingsError> {
         // A statement from an external source carries a connection id of that server, and the local
         // applier uses the defaults.
         let client = client.filter(|_| self.server.no_client_writes_epoch.borrow().is_none());
         let mut state = self.state.lock().await;
         let cached = state.session.take();
         let result = timeout(READ_SETTINGS_TIMEOUT, self.read_settings(cached, client)).await;
-        let result = result.map_err(|_| "mysqld is not responding".to_owned())?;
-        let (session, settings, defaults) = result.map_err(|error| error_chain(&error))?;
+        let (session, settings, defaults) = result.map_err(|_| ReadSettingsError::Timeout)??;
         state.session = Some(session);
         let history_entry =
             settings_history::record_statement(&self.context, statement, &settings, &defaults);
@@ -177,6 +199,7 @@ impl<N: Net, H: Host> StatementSettingsSync<N, H> {
             join_all(targets.map(|node| self.send_settings(node, request.clone()))).await;
         for (node, response) in responses {
             if let Err(error) = response {
+                let error = error_chain(&error);
                 tracing::debug!(%node, error, "replica may execute a statement with different \
                      settings than the primary");
                 state.not_ready.insert(node, Instant::now());
@@ -214,12 +237,14 @@ impl<N: Net, H: Host> StatementSettingsSync<N, H> {
         &self,
         node: NodeId,
         request: ExecuteWithRequest,
-    ) -> (NodeId, Result<(), String>) {
+    ) -> (NodeId, Result<(), SendSettingsError>) {
         let Some(channel) = self.context.clients.channel(node) else {
-            return (node, Err("the node's address is unknown".to_owned()));
+            return (node, Err(SendSettingsError::UnknownAddress));
         };
         let reply = StatementsClient::new(channel).execute_with(request).await;
-        let reply = reply.map_err(|status| status.message().to_owned());
+        let reply = reply.map_err(|status| SendSettingsError::Rpc {
+            message: status.message().to_owned(),
+        });
         (node, reply.map(drop))
     }
 }
@@ -247,7 +272,7 @@ impl Statements for StatementsService {
         };
         let settings = request.settings.into_iter().collect();
         let result = (self.execute_with)(settings, after).await;
-        result.map_err(Status::unavailable)?;
+        result.map_err(unavailable)?;
         Ok(Response::new(ExecuteWithReply {}))
     }
 

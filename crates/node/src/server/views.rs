@@ -10,10 +10,10 @@ use std::time::Duration;
 use quorate_mysqld::Host;
 use quorate_net::Net;
 use quorate_proxy::{StoredPrograms, ViewDefinition};
-use quorate_types::error_chain;
+use quorate_types::{LogReadError, error_chain};
 
 use crate::context::NodeContext;
-use crate::leadership::apply_committed;
+use crate::leadership::{LeadershipError, apply_committed};
 use crate::log::scan_transactions;
 use crate::server::connector::ServerAccessError;
 use crate::server::state::is_same_process;
@@ -21,6 +21,19 @@ use crate::server::{ManagedServer, SERVER_RESPONSE_TIMEOUT};
 use crate::shared_state::set_if_changed;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The reason why the cache of views and stored routines could not be refreshed.
+#[derive(Debug, thiserror::Error)]
+enum ViewRefreshError {
+    #[error(transparent)]
+    Barrier(#[from] LeadershipError),
+    #[error("mysqld is not responding")]
+    Timeout,
+    #[error(transparent)]
+    Server(#[from] ServerAccessError),
+    #[error(transparent)]
+    RaftLog(#[from] LogReadError),
+}
 
 /// Lists the views after mysqld has started, and whenever it has created new ones. Runs for the
 /// lifetime of the node.
@@ -43,7 +56,10 @@ pub(crate) async fn watch<N: Net, H: Host>(
         if process.is_some() && is_due {
             match refresh_cache(&context, &server, is_new).await {
                 Ok(()) => listed = process,
-                Err(error) => tracing::debug!(error, "failed to list the server's views"),
+                Err(error) => {
+                    let error = error_chain(&error);
+                    tracing::debug!(error, "failed to list the server's views");
+                }
             }
         }
         tokio::select! {
@@ -57,13 +73,12 @@ async fn refresh_cache<N: Net, H: Host>(
     context: &NodeContext,
     server: &ManagedServer<N, H>,
     is_new: bool,
-) -> Result<(), String> {
+) -> Result<(), ViewRefreshError> {
     let views = &context.serving.views;
     if is_new {
         // An earlier run of this node may have sent mysqld transactions that this run has not
         // applied yet.
-        let applied = apply_committed(&context.consensus, SERVER_RESPONSE_TIMEOUT).await;
-        applied.map_err(|error| error_chain(&error))?;
+        apply_committed(&context.consensus, SERVER_RESPONSE_TIMEOUT).await?;
     }
     let list = async {
         let mut session = server.session().await?;
@@ -77,19 +92,15 @@ async fn refresh_cache<N: Net, H: Host>(
         Ok::<_, ServerAccessError>((executed, listed))
     };
     let listed = tokio::time::timeout(SERVER_RESPONSE_TIMEOUT, list).await;
-    let listed = listed.map_err(|_| "mysqld is not responding")?;
-    let (executed, listed) = listed.map_err(|error| error_chain(&error))?;
+    let (executed, listed) = listed.map_err(|_| ViewRefreshError::Timeout)??;
     if is_new {
         let log = context.consensus.accepted_log();
         let last = *context.consensus.applied().borrow();
-        let next = log
-            .seek(&executed)
-            .await
-            .map_err(|error| error_chain(&error))?;
+        let next = log.seek(&executed).await?;
         let scanned = scan_transactions(&context.consensus, next, last, |gtid, events| {
             views.record_transaction(gtid, events)
         });
-        scanned.await.map_err(|error| error_chain(&error))?;
+        scanned.await?;
     }
     let listed = listed.into_iter();
     let listed = listed.map(|(name, definition)| ViewDefinition { name, definition });

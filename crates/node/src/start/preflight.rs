@@ -25,6 +25,15 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for checking a mysqld, which inspects all of its tables.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(40);
 
+/// The reason why a running node did not return the result of checking its mysqld.
+#[derive(Debug, thiserror::Error)]
+enum CheckRequestError {
+    #[error("request timed out")]
+    Timeout,
+    #[error("{message}")]
+    Rpc { message: String },
+}
+
 /// Runs all checks that are currently possible, without changing anything. Returns the findings,
 /// most severe first.
 ///
@@ -295,11 +304,13 @@ impl<N: Net> PreflightCheck<'_, N> {
         &self,
         node: NodeId,
         endpoint: &Endpoint,
-    ) -> Result<(ServerFacts, Vec<PreflightFinding>), String> {
+    ) -> Result<(ServerFacts, Vec<PreflightFinding>), CheckRequestError> {
         let mut client = admin_client(self.net, self.tls.as_ref(), node, endpoint);
         let response = timeout(CHECK_TIMEOUT, client.check(CheckRequest {})).await;
-        let response = response.map_err(|_| "request timed out".to_owned())?;
-        let reply = response.map_err(|status| status.message().to_owned())?;
+        let response = response.map_err(|_| CheckRequestError::Timeout)?;
+        let reply = response.map_err(|status| CheckRequestError::Rpc {
+            message: status.message().to_owned(),
+        })?;
         Ok(from_reply(reply.into_inner()))
     }
 }

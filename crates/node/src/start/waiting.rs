@@ -26,7 +26,7 @@ use tonic::{Request, Response, Status};
 use crate::api::export::ExportStreamItem;
 use crate::api::metrics::waiting_node_registry;
 use crate::config::Config;
-use crate::http::{StatusJson, StatusSource};
+use crate::http::{HealthCheckError, StatusJson, StatusSource};
 use crate::peers::handshakes::accept_tls;
 use crate::rpc::RpcResult;
 use crate::start::listeners::Listeners;
@@ -241,8 +241,9 @@ impl StatusSource for WaitingNodeService {
         StatusJson::from_view(&self.view())
     }
 
-    fn check_health(&self) -> Result<(), String> {
-        Err(self.report.view.message.clone())
+    fn check_health(&self) -> Result<(), HealthCheckError> {
+        let message = self.report.view.message.clone();
+        Err(HealthCheckError::NotInCluster { message })
     }
 
     fn summary(&self) -> String {

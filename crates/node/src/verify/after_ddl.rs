@@ -22,9 +22,10 @@ use std::time::Duration;
 use quorate_mysqld::{BaseTable, SuspectTables};
 use quorate_net::Net;
 use quorate_proxy::RoleWatch;
-use quorate_types::{ClusterView, Epoch, NodeId, NodeView, Role};
+use quorate_types::{ClusterView, Epoch, NodeId, NodeView, Role, error_chain};
 use tokio::time::{Instant, timeout};
 
+use super::error::DdlCheckError;
 use super::results::ComparisonResult;
 use super::{
     COOLDOWN_FACTOR, ConsistencyChecker, OPERATION_TIMEOUT, TABLE_ATTEMPTS, TABLE_RETRY_DELAY,
@@ -123,7 +124,7 @@ impl<N: Net> ConsistencyChecker<N> {
             match self.serving_epoch() {
                 Ok(epoch) => {
                     if let Err(error) = self.run_ddl_check_step(epoch, &mut state).await {
-                        tracing::debug!(error = %error, "consistency check after DDL postponed");
+                        tracing::debug!(error = %error_chain(&error), "consistency check after DDL postponed");
                     }
                 }
                 Err(_) => self.sync_from_primary(),
@@ -146,7 +147,7 @@ impl<N: Net> ConsistencyChecker<N> {
         &self,
         epoch: Epoch,
         state: &mut DdlCheckState,
-    ) -> Result<(), String> {
+    ) -> Result<(), DdlCheckError> {
         let pending = &self.context.shared.pending_checks;
         let view = self.context.cluster_view();
         let others = other_servers(&view, self.context.node());
@@ -224,7 +225,11 @@ impl<N: Net> ConsistencyChecker<N> {
     }
 
     /// Schedules every open table for all replicas: one that matched the previous primary need not match this one.
-    async fn begin_epoch(&self, epoch: Epoch, others: &[NodeId]) -> Result<DdlCheckState, String> {
+    async fn begin_epoch(
+        &self,
+        epoch: Epoch,
+        others: &[NodeId],
+    ) -> Result<DdlCheckState, DdlCheckError> {
         let pending = &self.context.shared.pending_checks;
         self.scan_log_for_ddl().await?;
         pending.send_modify(|pending| pending.begin_epoch());
@@ -356,7 +361,7 @@ impl<N: Net> ConsistencyChecker<N> {
         &self,
         unchecked: &BTreeMap<NodeId, SuspectTables>,
         nodes: &[NodeId],
-    ) -> Result<ComparisonSummary, String> {
+    ) -> Result<ComparisonSummary, DdlCheckError> {
         let mut suspects = SuspectTables::default();
         for (_, node_suspects) in unchecked.iter().filter(|(id, _)| nodes.contains(id)) {
             suspects.merge(node_suspects);
@@ -370,7 +375,7 @@ impl<N: Net> ConsistencyChecker<N> {
             .proposed()
             .clone();
         if !with_timeout(OPERATION_TIMEOUT, session.wait_for_gtids(&proposed, 1.0)).await? {
-            return Err("the primary's mysqld has not executed the statement yet".to_owned());
+            return Err(DdlCheckError::NotExecuted);
         }
         let tables =
             with_timeout(OPERATION_TIMEOUT, session.list_suspect_tables(&suspects)).await?;

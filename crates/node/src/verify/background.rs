@@ -6,8 +6,10 @@ use std::time::Duration;
 use quorate_mysqld::{BaseTable, KeyRange, TableName};
 use quorate_net::Net;
 use quorate_proxy::RoleWatch;
+use quorate_types::error_chain;
 use tokio::time::{Instant, sleep};
 
+use super::error::ServerQueryError;
 use super::range_check::RangeResult;
 use super::throttle::CheckThrottle;
 use super::{ConsistencyChecker, OPERATION_TIMEOUT, with_timeout};
@@ -210,7 +212,7 @@ impl<N: Net> BackgroundCheck<'_, N> {
                 (range, result)
             }
             Err(error) => {
-                tracing::debug!(%table, error, "failed to find the next key range");
+                tracing::debug!(%table, error = error_chain(&error), "failed to find the next key range");
                 (KeyRange::default(), RangeResult::Skipped)
             }
         };
@@ -255,7 +257,7 @@ impl<N: Net> BackgroundCheck<'_, N> {
     async fn find_next_range(
         &mut self,
         position: &PassPosition,
-    ) -> Result<Option<KeyRange>, String> {
+    ) -> Result<Option<KeyRange>, ServerQueryError> {
         let started = self.throttle.acquire().await;
         let rows = self.throttle.range_rows();
         let range = async {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use quorate_binlog::RecomputedData;
 use quorate_consensus::write_in_background;
 use quorate_net::Net;
-use quorate_types::{LogReadError, error_chain};
+use quorate_types::LogReadError;
 
 use super::ConsistencyChecker;
 use crate::context::NodeContext;
@@ -35,7 +35,7 @@ impl<N: Net> ConsistencyChecker<N> {
 
     /// Scans the log entries that the previous primary has not scanned, and records the statements
     /// that need a check after DDL.
-    pub(super) async fn scan_log_for_ddl(&self) -> Result<(), String> {
+    pub(super) async fn scan_log_for_ddl(&self) -> Result<(), LogReadError> {
         let pending = &self.context.shared.pending_checks;
         let last = *self.context.consensus.applied().borrow();
         // The position is unknown if the previous primary failed before publishing it, or runs an
@@ -57,7 +57,7 @@ impl<N: Net> ConsistencyChecker<N> {
                 pending.send_modify(|pending| pending.suspect_all());
                 Ok(())
             }
-            Err(error) => Err(error_chain(&error)),
+            Err(error) => Err(error),
         }
     }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use quorate_mysqld::{KeyRange, TableName};
 use quorate_net::Net;
-use quorate_types::{NodeId, Role, Standing};
+use quorate_types::{NodeId, Role, Standing, error_chain};
 
 use super::ConsistencyChecker;
 use super::snapshot::TableDigest;
@@ -122,6 +122,7 @@ impl<N: Net> ConsistencyChecker<N> {
             Ok(Some(read)) if read.primary.rows != TableDigest::OTHER_KEY => read,
             Ok(_) => return Some(RangeResult::Obsolete),
             Err(error) => {
+                let error = error_chain(&error);
                 tracing::debug!(%table, error, "failed to compare a key range");
                 return Some(RangeResult::Skipped);
             }
@@ -134,6 +135,7 @@ impl<N: Net> ConsistencyChecker<N> {
                     contents.extend(TableDigest::from_reply(reply).map(|content| (node, content)))
                 }
                 Err(error) => {
+                    let error = error_chain(&error);
                     tracing::debug!(%table, %node, error, "failed to compare a key range")
                 }
             }

@@ -43,7 +43,7 @@ impl<N: Net> ConsistencyChecker<N> {
                 Err(error) => {
                     tracing::warn!(
                         %table,
-                        error,
+                        error = error_chain(&error),
                         "failed to inspect a table that differs; will retry"
                     );
                     return;

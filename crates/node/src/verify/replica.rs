@@ -7,27 +7,23 @@ use quorate_types::{Epoch, GtidSet};
 use quorate_wire::v1::{ChecksumTableReply, ChecksumTableRequest};
 use tokio::sync::mpsc;
 
+use super::error::ServeChecksumError;
 use super::{ChecksumResult, ConsistencyChecker, OPERATION_TIMEOUT, WRITE_BLOCK_MAX, with_timeout};
 
 impl<N: Net> ConsistencyChecker<N> {
     /// Serves a checksum request with two replies: the first when the snapshot is taken, the second
-    /// with the checksum. The error is a message for the user.
+    /// with the checksum.
     pub(super) async fn serve_checksum(
         &self,
         request: ChecksumTableRequest,
         replies: &mpsc::Sender<ChecksumResult>,
-    ) -> Result<(), String> {
+    ) -> Result<(), ServeChecksumError> {
         let Ok(_slot) = self.snapshot_slots.try_acquire() else {
-            return Err(
-                "the replica is already running the maximum number of comparisons".to_owned(),
-            );
+            return Err(ServeChecksumError::Busy);
         };
         let executed = GtidSet::try_from_wire(&request.executed_gtid_set);
-        let executed = executed.map_err(|error| error.to_string())?;
-        let epoch: Epoch = request
-            .epoch
-            .ok_or("the checksum request has no epoch")?
-            .into();
+        let executed = executed.map_err(ServeChecksumError::InvalidGtidSet)?;
+        let epoch: Epoch = request.epoch.ok_or(ServeChecksumError::NoEpoch)?.into();
         let table = TableName {
             schema: request.schema,
             table: request.table,
@@ -37,19 +33,16 @@ impl<N: Net> ConsistencyChecker<N> {
             .await?
             .version;
         let primary_version = Version::parse_supported(&request.server_version);
-        let primary_version = primary_version.map_err(|error| error.to_string())?;
+        let primary_version = primary_version.map_err(ServeChecksumError::PrimaryVersion)?;
         if !own_version.same_series(primary_version) {
-            return Err(format!(
-                "the replica runs MySQL {own_version} and the primary runs {primary_version}; checksums are not \
-                 comparable between release series"
-            ));
+            return Err(ServeChecksumError::OtherSeries {
+                replica: own_version,
+                primary: primary_version,
+            });
         }
         let wait_s = WRITE_BLOCK_MAX.as_secs_f64();
         if !with_timeout(OPERATION_TIMEOUT, session.wait_for_gtids(&executed, wait_s)).await? {
-            return Err(
-                "the replica is lagging, and did not execute the primary's transactions in time"
-                    .to_owned(),
-            );
+            return Err(ServeChecksumError::Lagging);
         }
         let snapshot = self
             .server
@@ -59,11 +52,7 @@ impl<N: Net> ConsistencyChecker<N> {
         // this node. If the epoch still matches, the snapshot therefore contains nothing from a
         // later one.
         if self.context.applied_state().epoch != Some(epoch) {
-            return Err(
-                "the replica is in a different epoch than the primary that requested the \
-                 comparison"
-                    .to_owned(),
-            );
+            return Err(ServeChecksumError::OtherEpoch);
         }
         let ready = ChecksumTableReply {
             missing: snapshot.is_none(),

@@ -10,11 +10,12 @@ use std::time::Duration;
 
 use quorate_mysqld::{AdminSession, AdminSessionError, KeyRange, TableName};
 use quorate_net::Net;
-use quorate_types::{Epoch, error_chain};
+use quorate_types::Epoch;
 use quorate_wire::v1::ChecksumTableReply;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
+use super::error::ChecksumError;
 use super::{OPERATION_TIMEOUT, with_timeout};
 use crate::context::NodeContext;
 use crate::server::connector::{ServerAccessError, ServerConnector};
@@ -152,24 +153,16 @@ impl<N: Net> CheckSessions<N> {
 
 impl<N: Net> TableSnapshot<N> {
     /// Computes the checksum of `range`, or of the whole table. Aborts if this node leaves `epoch`.
-    ///
-    /// # Errors
-    /// Returns a message for the user that explains why there is no checksum.
     pub(super) async fn checksum(
         mut self,
         context: &NodeContext,
         epoch: Epoch,
         range: Option<&KeyRange>,
-    ) -> Result<TableDigest, String> {
+    ) -> Result<TableDigest, ChecksumError> {
         // Create the flag file before the query starts. It is written only once, so that a stalled
         // disk does not block the runtime at every range.
         if !self.server.flag_file.exists() {
-            std::fs::write(&self.server.flag_file, "").map_err(|error| {
-                format!(
-                    "failed to create the file that records running \
-                     comparisons: {error}"
-                )
-            })?;
+            std::fs::write(&self.server.flag_file, "").map_err(ChecksumError::FlagFile)?;
         }
         let kill_guard = self.server.kill_on_drop(&self.session);
         let read = async {
@@ -183,12 +176,11 @@ impl<N: Net> TableSnapshot<N> {
             read = read => read,
             reason = wait_for_abort_reason(&mut self.monitor, context, epoch) => return Err(reason),
             () = tokio::time::sleep(self.time_limit) => {
-                return Err(format!("reading the table took longer than {} s (verify.table_max_s)", self.time_limit.as_secs()));
+                return Err(ChecksumError::Timeout(self.time_limit));
             }
         };
         kill_guard.disarm();
-        let rows = read.map_err(|error| error_chain(&error))?;
-        let rows = rows.unwrap_or_else(|| TableDigest::OTHER_KEY.to_owned());
+        let rows = read?.unwrap_or_else(|| TableDigest::OTHER_KEY.to_owned());
         // The stopwords belong to the table's first range.
         if range.is_some_and(|range| !range.after.is_empty()) {
             return Ok(TableDigest {
@@ -212,20 +204,16 @@ async fn wait_for_abort_reason(
     monitor: &mut AdminSession,
     context: &NodeContext,
     epoch: Epoch,
-) -> String {
+) -> ChecksumError {
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         if context.applied_state().epoch != Some(epoch) {
-            return "the primary changed during the comparison".to_owned();
+            return ChecksumError::PrimaryChanged;
         }
         match with_timeout(OPERATION_TIMEOUT, monitor.has_table_lock_waiters()).await {
             Ok(false) => {}
-            Ok(true) => {
-                return "the comparison was aborted because another statement was waiting \
-                 for a table lock"
-                    .to_owned();
-            }
-            Err(reason) => return reason,
+            Ok(true) => return ChecksumError::BlocksStatement,
+            Err(error) => return ChecksumError::Monitor(error),
         }
     }
 }

@@ -9,8 +9,8 @@ use quorate_proxy::RoleWatch;
 use quorate_types::{Epoch, NodeId, error_chain};
 use quorate_wire::v1::{self, ChecksumTableReply, ChecksumTableRequest};
 use tokio::time::{Instant, timeout, timeout_at};
-use tonic::Status;
 
+use super::error::{ReadTableError, ReplicaChecksumError};
 use super::results::{ComparisonResult, TableComparison};
 use super::snapshot::{TableDigest, TableSnapshot};
 use super::{ConsistencyChecker, WRITE_BLOCK_MAX};
@@ -56,7 +56,7 @@ pub(super) struct ReadScope {
 pub(super) struct TableChecksums {
     /// The primary's checksum. Empty if no replica took a snapshot.
     pub(super) primary: TableDigest,
-    pub(super) replicas: Vec<(NodeId, Result<ChecksumTableReply, String>)>,
+    pub(super) replicas: Vec<(NodeId, Result<ChecksumTableReply, ReplicaChecksumError>)>,
     /// How long the primary waited for the replicas' snapshots.
     pub(super) replica_wait: Duration,
     /// How long the primary took to read its rows.
@@ -74,7 +74,7 @@ struct ReplicaSnapshot {
 /// that has none.
 struct ClusterSnapshots<N: Net> {
     primary: TableSnapshot<N>,
-    replicas: Vec<(NodeId, Result<ReplicaSnapshot, String>)>,
+    replicas: Vec<(NodeId, Result<ReplicaSnapshot, ReplicaChecksumError>)>,
     replica_wait: Duration,
 }
 
@@ -112,11 +112,11 @@ impl<N: Net> ConsistencyChecker<N> {
             Ok(Some(read)) => read,
             // The table was dropped after the tables were listed.
             Ok(None) => return Vec::new(),
-            Err(reason) => return not_compared(&reason),
+            Err(error) => return not_compared(&error_chain(&error)),
         };
         let verdict = |reply| match reply {
             Ok(reply) => ComparisonResult::compare(&read.primary, &reply),
-            Err(reason) => ComparisonResult::NotCompared(reason),
+            Err(error) => ComparisonResult::NotCompared(error_chain(&error)),
         };
         let replies = read.replicas.into_iter();
         replies
@@ -130,7 +130,7 @@ impl<N: Net> ConsistencyChecker<N> {
         table: &TableName,
         nodes: &[NodeId],
         scope: &ReadScope,
-    ) -> Result<Option<TableChecksums>, String> {
+    ) -> Result<Option<TableChecksums>, ReadTableError> {
         let epoch = self.serving_epoch()?;
         let snapshots = match scope.lock {
             Some(lock) => {
@@ -143,7 +143,7 @@ impl<N: Net> ConsistencyChecker<N> {
                 let snapshots =
                     self.take_snapshots((table, scope), nodes, epoch, sessions, deadline);
                 let snapshots = timeout_at(deadline + WRITE_BLOCK_MAX, snapshots).await;
-                snapshots.map_err(|_| "timed out taking a snapshot on the primary".to_owned())??
+                snapshots.map_err(|_| ReadTableError::UnlockedSnapshotTimeout)??
             }
         };
         let Some(snapshots) = snapshots else {
@@ -159,19 +159,17 @@ impl<N: Net> ConsistencyChecker<N> {
                 snapshots
                     .primary
                     .checksum(&self.context, epoch, scope.range.as_ref())
-                    .await
+                    .await?
             }
             // No replica has a snapshot, so skip the read. This placeholder is never reported.
-            false => Ok(TableDigest::default()),
+            false => TableDigest::default(),
         };
-        let primary = primary
-            .map_err(|reason| format!("the primary could not compute its checksum: {reason}"))?;
         let read_time = started.elapsed();
         let mut replicas = Vec::new();
         for (node, snapshot) in snapshots.replicas {
             let reply = match snapshot {
                 Ok(snapshot) => snapshot.await_checksum(self.table_timeout()).await,
-                Err(reason) => Err(reason),
+                Err(error) => Err(error),
             };
             replicas.push((node, reply));
         }
@@ -191,7 +189,7 @@ impl<N: Net> ConsistencyChecker<N> {
         nodes: &[NodeId],
         epoch: Epoch,
         lock: WriteLockLimits,
-    ) -> Result<Option<ClusterSnapshots<N>>, String> {
+    ) -> Result<Option<ClusterSnapshots<N>>, ReadTableError> {
         let mut locking = self.session().await?;
         let sessions = (self.session().await?, self.session().await?);
         let mut serving = self.context.serving.serving_epoch();
@@ -202,12 +200,8 @@ impl<N: Net> ConsistencyChecker<N> {
             match timeout(lock.wait_max, locking.lock_table(table)).await {
                 Ok(Ok(true)) => {}
                 Ok(Ok(false)) => return Ok(None),
-                Ok(Err(error)) => return Err(error_chain(&error)),
-                Err(_) => {
-                    return Err(
-                        "timed out waiting for a transaction that holds the table".to_owned()
-                    );
-                }
+                Ok(Err(error)) => return Err(ReadTableError::Query(error)),
+                Err(_) => return Err(ReadTableError::LockTimeout),
             }
             let replica_deadline = started + lock.replicas_max;
             let snapshots =
@@ -215,12 +209,7 @@ impl<N: Net> ConsistencyChecker<N> {
             let snapshots = snapshots.await?;
             // If unlocking fails, the lock may have been lost before the snapshots were taken.
             let unlocked = locking.unlock_table().await;
-            unlocked.map_err(|error| {
-                format!(
-                    "the table lock may have been lost early: {}",
-                    error_chain(&error)
-                )
-            })?;
+            unlocked.map_err(ReadTableError::LockLost)?;
             Ok(snapshots)
         };
         let snapshots = tokio::select! {
@@ -228,19 +217,15 @@ impl<N: Net> ConsistencyChecker<N> {
             // Release the lock as soon as the gate closes, because a demotion may be about to make
             // mysqld read-only.
             _ = serving.wait_for(|serves| *serves != Some(epoch)) => {
-                return Err("the primary changed during the comparison".to_owned());
+                return Err(ReadTableError::PrimaryChanged);
             }
             snapshots = timeout_at(deadline, snapshots) => snapshots,
         };
-        let snapshots = snapshots.map_err(|_| {
-            "the primary's mysqld did not take its snapshot within the \
-             time limit"
-                .to_owned()
-        })??;
+        let snapshots = snapshots.map_err(|_| ReadTableError::LockedSnapshotTimeout)??;
         kill_guard.disarm();
         match self.serving_epoch() {
             Ok(now) if now == epoch => Ok(snapshots),
-            _ => Err("the primary changed during the comparison".to_owned()),
+            _ => Err(ReadTableError::PrimaryChanged),
         }
     }
 
@@ -253,25 +238,19 @@ impl<N: Net> ConsistencyChecker<N> {
         epoch: Epoch,
         (session, mut monitor): (AdminSession, AdminSession),
         deadline: Instant,
-    ) -> Result<Option<ClusterSnapshots<N>>, String> {
-        let identity = monitor
-            .identity()
-            .await
-            .map_err(|error| error_chain(&error))?;
+    ) -> Result<Option<ClusterSnapshots<N>>, ReadTableError> {
+        let identity = monitor.identity().await?;
         let primary = self
             .server
             .snapshot(session, monitor, table, self.table_timeout());
-        let Some(mut primary) = primary.await.map_err(|error| error_chain(&error))? else {
+        let Some(mut primary) = primary.await? else {
             return Ok(None);
         };
         let executed = primary.session.gtid_executed().await;
         let request = ChecksumTableRequest {
             schema: table.schema.clone(),
             table: table.table.clone(),
-            executed_gtid_set: executed
-                .map_err(|error| error_chain(&error))?
-                .to_wire()
-                .into(),
+            executed_gtid_set: executed?.to_wire().into(),
             epoch: Some(epoch.into()),
             server_version: identity.version_text,
             range: scope.range.clone().map(|range| v1::KeyRange {
@@ -298,45 +277,42 @@ impl<N: Net> ConsistencyChecker<N> {
         node: NodeId,
         request: ChecksumTableRequest,
         deadline: Instant,
-    ) -> Result<ReplicaSnapshot, String> {
+    ) -> Result<ReplicaSnapshot, ReplicaChecksumError> {
         let mut client = self
             .context
             .clients
             .admin(node)
-            .ok_or("the primary does not know the node's address")?;
+            .ok_or(ReplicaChecksumError::UnknownAddress)?;
         let needs_range = request.range.is_some();
         let snapshot = async {
             let mut rest = client.checksum_table(request).await?.into_inner();
             let first = rest.message().await?;
-            let first = first.ok_or_else(|| Status::unavailable("the node did not respond"))?;
+            let first = first.ok_or(ReplicaChecksumError::NoResponse)?;
             if needs_range && !first.supports_range {
-                return Err(Status::unimplemented(
-                    "the node is too old to compare key ranges",
-                ));
+                return Err(ReplicaChecksumError::RangeUnsupported);
             }
-            Ok::<_, Status>(ReplicaSnapshot { first, rest })
+            Ok(ReplicaSnapshot { first, rest })
         };
-        match timeout_at(deadline, snapshot).await {
-            Ok(snapshot) => snapshot.map_err(|status| status.message().to_owned()),
-            Err(_) => {
-                Err("the replica is lagging, and did not take its snapshot in time".to_owned())
-            }
-        }
+        let snapshot = timeout_at(deadline, snapshot).await;
+        snapshot.map_err(|_| ReplicaChecksumError::SnapshotTimeout)?
     }
 }
 
 impl ReplicaSnapshot {
     /// Waits for the reply with the checksum. Returns the first reply instead if the replica does
     /// not have the table.
-    async fn await_checksum(mut self, limit: Duration) -> Result<ChecksumTableReply, String> {
+    async fn await_checksum(
+        mut self,
+        limit: Duration,
+    ) -> Result<ChecksumTableReply, ReplicaChecksumError> {
         if self.first.missing {
             return Ok(self.first);
         }
         match timeout(limit, self.rest.message()).await {
             Ok(Ok(Some(reply))) => Ok(reply),
-            Ok(Ok(None)) => Err("the node did not respond".to_owned()),
-            Ok(Err(status)) => Err(status.message().to_owned()),
-            Err(_) => Err("the comparison timed out".to_owned()),
+            Ok(Ok(None)) => Err(ReplicaChecksumError::NoResponse),
+            Ok(Err(status)) => Err(status.into()),
+            Err(_) => Err(ReplicaChecksumError::ChecksumTimeout),
         }
     }
 }

@@ -20,8 +20,8 @@ use crate::history::samples::{ChartSampler, DAY_SAMPLE_INTERVAL, LIVE_SAMPLE_INT
 use crate::history::timeline::EventTimeline;
 use crate::history::{self, facts};
 use crate::http::{
-    ChartSample, HistoryEvent, HistoryEventKind, HistoryJson, LiveSamplesJson, StatusJson,
-    StatusSource,
+    ChartSample, HealthCheckError, HistoryEvent, HistoryEventKind, HistoryJson, LiveSamplesJson,
+    StatusJson, StatusSource,
 };
 use crate::shared_state::ControlSnapshot;
 use crate::tasks::BackgroundTasks;
@@ -377,12 +377,15 @@ impl StatusSource for ClusterViewBuilder {
         context.recent.history().live_json(context.clock.wall_ms())
     }
 
-    fn check_health(&self) -> Result<(), String> {
+    fn check_health(&self) -> Result<(), HealthCheckError> {
         let view = self.context.cluster_view();
         match view.nodes.get(&self.context.node()) {
             Some(own) if own.healthy && !own.is_stale => Ok(()),
-            Some(own) => Err(format!("{}: {}", own.role, own.message)),
-            None => Err(NodeView::STARTING.to_owned()),
+            Some(own) => Err(HealthCheckError::Unhealthy {
+                role: own.role,
+                message: own.message.clone(),
+            }),
+            None => Err(HealthCheckError::Starting),
         }
     }
 

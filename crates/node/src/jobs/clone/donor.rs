@@ -49,9 +49,9 @@ impl DonorState {
         self,
         after: &Self,
         copy_executed: &GtidSet,
-    ) -> Result<GtidSet, String> {
+    ) -> Result<GtidSet, JobError> {
         if self.is_unordered != after.is_unordered {
-            return Err("the donor's role changed during the clone".to_owned());
+            return Err(JobError::DonorRoleChanged);
         }
         let mut executed = self.executed;
         if self.is_unordered {
@@ -79,14 +79,14 @@ mod tests {
         let copy_executed = set("1-4:6-9");
         let ordered = donor("1-6", false).executed_by_copy(&donor("1-10", false), &copy_executed);
         assert_eq!(
-            ordered,
-            Ok(set("1-6")),
+            ordered.unwrap(),
+            set("1-6"),
             "7 to 9 were committed in log order"
         );
         let unordered =
             donor("1-4:6", true).executed_by_copy(&donor("1-4:6-10", true), &copy_executed);
-        assert_eq!(unordered, Ok(set("1-4:6-9")), "5 is missing");
+        assert_eq!(unordered.unwrap(), set("1-4:6-9"), "5 is missing");
         let promoted = donor("1-6", true).executed_by_copy(&donor("1-10", false), &copy_executed);
-        assert!(promoted.is_err());
+        assert!(matches!(promoted, Err(JobError::DonorRoleChanged)));
     }
 }

@@ -10,13 +10,31 @@ use quorate_wire::v1::CloneRequest;
 use tokio::time::timeout;
 
 use crate::context::NodeContext;
-use crate::leader::clone_permits::{ClonePermits, GrantedPermit, PermitRequest};
+use crate::leader::clone_permits::{ClonePermitError, ClonePermits, GrantedPermit, PermitRequest};
 use crate::leadership::current_leader;
 use crate::server::state::MAX_STARTUP_TIME;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(12);
 /// The interval between progress reports while the cloned server catches up.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The reason why a request to the Raft leader yielded no clone permit.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum PermitRequestError {
+    #[error("waiting for a Raft leader")]
+    NoLeader,
+    #[error("the Raft leader, node {0}, is unreachable")]
+    Unreachable(NodeId),
+    /// The request failed, or the node did not respond as the leader.
+    #[error("node {leader}: {message}")]
+    Rpc { leader: NodeId, message: String },
+    /// Another node is the leader, and refused the request.
+    #[error("{reason}")]
+    Refused { reason: String },
+    /// This node is the leader, and refused the request.
+    #[error("{0}")]
+    RefusedLocally(ClonePermitError),
+}
 
 /// Sends permit requests and progress reports to the current Raft leader, which may be this node.
 #[derive(Clone)]
@@ -27,12 +45,11 @@ pub(super) struct PermitClient {
 }
 
 impl PermitClient {
-    /// Requests a permit, preferring a donor that is not in `avoided_donors`. The error says why none was
-    /// granted.
+    /// Requests a permit, preferring a donor that is not in `avoided_donors`.
     pub(super) async fn request_permit(
         &self,
         avoided_donors: BTreeSet<NodeId>,
-    ) -> Result<GrantedPermit, String> {
+    ) -> Result<GrantedPermit, PermitRequestError> {
         let leader = self.leader()?;
         if leader == self.context.node() {
             let permit_request = PermitRequest {
@@ -45,13 +62,13 @@ impl PermitClient {
                 .permits
                 .grant(&permit_request)
                 .await
-                .map_err(|error| error.to_string());
+                .map_err(PermitRequestError::RefusedLocally);
         }
         let request = CloneRequest {
             not_from: avoided_donors.into_iter().map(|node| node.0).collect(),
             ..self.base_request()
         };
-        self.send(leader, request).await?
+        self.send(leader, request).await
     }
 
     /// Reports progress to the leader. Returns whether the permit is still valid, or `None` if no
@@ -75,7 +92,11 @@ impl PermitClient {
             finished,
             ..self.base_request()
         };
-        Some(self.send(leader, request).await.ok()?.is_ok())
+        match self.send(leader, request).await {
+            Ok(_) => Some(true),
+            Err(PermitRequestError::Refused { .. }) => Some(false),
+            Err(_) => None,
+        }
     }
 
     /// Holds the permit until the cloned server has executed `accepted`, then releases it.
@@ -102,9 +123,8 @@ impl PermitClient {
         }
     }
 
-    fn leader(&self) -> Result<NodeId, String> {
-        current_leader(&self.context.consensus)
-            .ok_or_else(|| "waiting for a Raft leader".to_owned())
+    fn leader(&self) -> Result<NodeId, PermitRequestError> {
+        current_leader(&self.context.consensus).ok_or(PermitRequestError::NoLeader)
     }
 
     fn base_request(&self) -> CloneRequest {
@@ -117,31 +137,34 @@ impl PermitClient {
         }
     }
 
-    /// Sends `request` to the leader. The inner result is the permit or the reason for refusing it.
-    /// The outer error means that the node was unreachable or did not respond as the leader.
+    /// Sends `request` to the leader, which is another node.
     async fn send(
         &self,
         leader: NodeId,
         request: CloneRequest,
-    ) -> Result<Result<GrantedPermit, String>, String> {
-        let unreachable_error = || format!("the Raft leader, node {leader}, is unreachable");
+    ) -> Result<GrantedPermit, PermitRequestError> {
         let mut client = self
             .context
             .clients
             .admin(leader)
-            .ok_or_else(unreachable_error)?;
+            .ok_or(PermitRequestError::Unreachable(leader))?;
         let response = timeout(RESPONSE_TIMEOUT, client.clone_server(request)).await;
         let reply = match response {
             Ok(Ok(reply)) => reply.into_inner(),
-            Ok(Err(status)) => return Err(format!("node {leader}: {}", status.message())),
-            Err(_) => return Err(unreachable_error()),
+            Ok(Err(status)) => {
+                let message = status.message().to_owned();
+                return Err(PermitRequestError::Rpc { leader, message });
+            }
+            Err(_) => return Err(PermitRequestError::Unreachable(leader)),
         };
-        Ok(match reply.sequence {
+        match reply.sequence {
             Some(sequence) => Ok(GrantedPermit {
                 sequence,
                 donor: NodeId(reply.donor),
             }),
-            None => Err(reply.reason),
-        })
+            None => Err(PermitRequestError::Refused {
+                reason: reply.reason,
+            }),
+        }
     }
 }

@@ -69,11 +69,13 @@ impl CloneRecipient {
                         return permit;
                     }
                 }
-                Err(reason) if reason != last_reason => {
-                    on_waiting(&reason);
-                    last_reason = reason;
+                Err(error) => {
+                    let reason = error.to_string();
+                    if reason != last_reason {
+                        on_waiting(&reason);
+                        last_reason = reason;
+                    }
                 }
-                Err(_) => {}
             }
             tokio::time::sleep(REQUEST_RETRY_INTERVAL).await;
         }

@@ -3,7 +3,10 @@
 use super::*;
 use crate::testing::set;
 
-fn assessed(condition: ServerCondition, executed: &str) -> Result<ServerAssessment, String> {
+fn assessed(
+    condition: ServerCondition,
+    executed: &str,
+) -> Result<ServerAssessment, AssessmentError> {
     Ok(ServerAssessment {
         condition,
         reason: "the reason".to_owned(),
@@ -25,13 +28,16 @@ fn assessments() -> ServerAssessments {
     .into()
 }
 
-fn plan_for(chosen: u64, assessments: &ServerAssessments) -> Result<AcceptancePlan, String> {
+fn plan_for(
+    chosen: u64,
+    assessments: &ServerAssessments,
+) -> Result<AcceptancePlan, ErrantRecoveryError> {
     plan_acceptance(NodeId(chosen), false, &set("1-10"), assessments)
 }
 
 #[track_caller]
 fn assert_refused(chosen: u64, assessments: &ServerAssessments, reason: &str) {
-    let text = plan_for(chosen, assessments).unwrap_err();
+    let text = plan_for(chosen, assessments).unwrap_err().to_string();
     assert!(text.contains(reason), "{text}");
 }
 
@@ -59,8 +65,17 @@ fn refuses_while_usable_server_exists() {
     let mut assessments = assessments();
     assessments.insert(NodeId(3), assessed(ServerCondition::Whole, "1-9"));
     assert_refused(2, &assessments, "node 3's server is still usable");
-    let text = plan_acceptance(NodeId(2), true, &set("1-10"), &assessments).unwrap_err();
-    assert!(text.contains("node 3's server is still usable"), "{text}");
+    let error = plan_acceptance(NodeId(2), true, &set("1-10"), &assessments).unwrap_err();
+    assert!(
+        matches!(
+            error,
+            ErrantRecoveryError::UsableServer {
+                node: NodeId(3),
+                ..
+            }
+        ),
+        "{error}"
+    );
     assert_refused(3, &assessments, "node 3's server is still usable");
 }
 
@@ -68,7 +83,7 @@ fn refuses_while_usable_server_exists() {
 fn waits_for_undecided_server_unless_overridden() {
     for unknown in [
         assessed(ServerCondition::Repairing, "1-9"),
-        Err("the node is unreachable".to_owned()),
+        Err(AssessmentError::Timeout),
     ] {
         let mut assessments = assessments();
         assessments.insert(NodeId(3), unknown.clone());
@@ -85,7 +100,9 @@ fn waits_for_undecided_server_unless_overridden() {
         if let Ok(assessment) = chosen {
             assessment.obstacle = Some("the server has another defect".to_owned());
         }
-        let text = plan_acceptance(NodeId(2), true, &set("1-10"), &assessments).unwrap_err();
+        let text = plan_acceptance(NodeId(2), true, &set("1-10"), &assessments)
+            .unwrap_err()
+            .to_string();
         assert!(text.contains("node 2 cannot be chosen"), "{text}");
     }
 }
@@ -140,8 +157,17 @@ fn rejects_wrong_incarnation_and_unknown_condition() {
     let assessed = parse_assessment(newer, Incarnation(7)).unwrap();
     let mut assessments = assessments();
     assessments.insert(NodeId(3), Ok(assessed));
-    let text = plan_acceptance(NodeId(2), true, &set("1-10"), &assessments).unwrap_err();
-    assert!(text.contains("node 3's server is still usable"), "{text}");
+    let error = plan_acceptance(NodeId(2), true, &set("1-10"), &assessments).unwrap_err();
+    assert!(
+        matches!(
+            error,
+            ErrantRecoveryError::UsableServer {
+                node: NodeId(3),
+                ..
+            }
+        ),
+        "{error}"
+    );
 }
 
 #[test]

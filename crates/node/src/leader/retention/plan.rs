@@ -2,8 +2,21 @@
 //! and synced to disk.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use quorate_types::{LogIndex, NodeId};
+use quorate_types::{LogIndex, LogReadError, NodeId, Role, error_chain};
+
+/// The reason why a server does not count as a copy of the log, phrased to follow the node's name.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(crate) enum NoCopyError {
+    /// The server is not a healthy primary or replica. `message` is its node's status message, which may be empty.
+    #[error("has the role {role}{}{message}", separator_before(.message))]
+    Unfit { role: Role, message: String },
+    #[error("needs log entries that are already purged")]
+    NeedsPurgedEntries,
+    #[error(transparent)]
+    ReadLog(Arc<LogReadError>),
+}
 
 /// Cluster state needed to plan a purge.
 #[derive(Clone, Debug)]
@@ -12,7 +25,7 @@ pub(crate) struct PurgePlan {
     /// For each voter with a server, the first log entry that the server still needs, or the reason
     /// why the server does not count as a copy. All accepted transactions before that entry are
     /// durable on the server, according to a current report.
-    pub(crate) copies: BTreeMap<NodeId, Result<LogIndex, String>>,
+    pub(crate) copies: BTreeMap<NodeId, Result<LogIndex, NoCopyError>>,
     /// For each member with a healthy server, the first log entry that it still needs. Purging that
     /// entry would force a needless clone.
     pub(crate) followers: BTreeMap<NodeId, LogIndex>,
@@ -57,8 +70,8 @@ impl PurgePlan {
         if durable_index < self.target {
             for (node, needs) in &self.copies {
                 match needs {
-                    Err(reason) => {
-                        blockers.insert(*node, reason.clone());
+                    Err(error) => {
+                        blockers.insert(*node, error_chain(error));
                     }
                     Ok(needs) if *needs <= self.target => {
                         blockers.insert(*node, describe_progress(*needs));
@@ -85,6 +98,10 @@ impl PurgePlan {
     }
 }
 
+fn separator_before(message: &str) -> &'static str {
+    if message.is_empty() { "" } else { ": " }
+}
+
 fn index_before(needs: LogIndex) -> LogIndex {
     LogIndex(needs.0.saturating_sub(1))
 }
@@ -105,7 +122,11 @@ mod tests {
     /// Builds a plan from the first log entry that each voter's server needs. `None` is a server
     /// that is down.
     fn plan(voters: usize, needs: &[Option<u64>], target: u64) -> PurgePlan {
-        let copy = |needs: &Option<u64>| needs.map(LogIndex).ok_or_else(|| "is down".to_owned());
+        let down = || NoCopyError::Unfit {
+            role: Role::Replica,
+            message: "is down".to_owned(),
+        };
+        let copy = |needs: &Option<u64>| needs.map(LogIndex).ok_or_else(down);
         PurgePlan {
             voters,
             copies: (1..).map(NodeId).zip(needs.iter().map(copy)).collect(),
@@ -150,7 +171,10 @@ mod tests {
                 NodeId(2),
                 "has executed the log only up to index 50".to_owned(),
             ),
-            (NodeId(3), "is down".to_owned()),
+            (
+                NodeId(3),
+                format!("has the role {}: is down", Role::Replica),
+            ),
         ];
         assert_eq!(blockers, expected.into());
         let blockers = plan(3, &[Some(200), Some(101), None], 100)

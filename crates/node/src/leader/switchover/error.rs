@@ -6,6 +6,8 @@ use std::time::Duration;
 use quorate_types::{NodeId, Role};
 use tokio::time::Instant;
 
+use crate::leadership::LeaderLookupError;
+
 /// The maximum total time that a switchover request waits for obstacles to pass. It covers a
 /// restart, a small clone or a consistency check.
 pub(super) const TOTAL_WAIT_MAX: Duration = Duration::from_secs(45);
@@ -64,7 +66,7 @@ pub(crate) enum SwitchoverError {
     )]
     Lagging { to: NodeId, missing: u64 },
     #[error("failed to reach the Raft leader: {0}")]
-    NoLeader(String),
+    NoLeader(LeaderLookupError),
     #[error(
         "the primary abandoned the switchover because node {0} was not a failover candidate at \
          that time"

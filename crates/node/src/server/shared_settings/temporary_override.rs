@@ -11,7 +11,7 @@ use futures_util::future::BoxFuture;
 use quorate_mysqld::{AdminSession, AdminSessionError, Host, SharedSettings};
 use quorate_net::Net;
 use quorate_role::ServerPhase;
-use quorate_types::{GtidSet, error_chain};
+use quorate_types::GtidSet;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout};
 
@@ -35,9 +35,29 @@ pub(super) const NO_WAIT_S: f64 = 0.001;
 const REQUEST_QUEUE_CAPACITY: usize = 4;
 
 /// Makes this node's applier execute the next statements with the given settings, after it has
-/// executed the given GTIDs. The error says why it cannot.
-pub(crate) type OverrideSettingsFn =
-    Arc<dyn Fn(SharedSettings, GtidSet) -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
+/// executed the given GTIDs.
+pub(crate) type OverrideSettingsFn = Arc<
+    dyn Fn(SharedSettings, GtidSet) -> BoxFuture<'static, Result<(), OverrideError>> + Send + Sync,
+>;
+
+/// The reason why the applier's settings were not overridden.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum OverrideError {
+    #[error("the server is not ready")]
+    NotReady,
+    #[error("the server's role is changing")]
+    RoleChanging,
+    #[error("the server is not a replica")]
+    NotReplica,
+    #[error("the server is executing a statement with other settings")]
+    OtherStatement,
+    #[error("the server has too much replication lag")]
+    Lagging,
+    #[error("mysqld is not responding")]
+    Timeout,
+    #[error(transparent)]
+    Server(AdminSessionError),
+}
 
 /// A request from the primary to override the applier's settings for an upcoming statement.
 pub(super) struct OverrideRequest {
@@ -45,7 +65,7 @@ pub(super) struct OverrideRequest {
     /// The previous statement, which must first be executed with the old settings. It may not be
     /// accepted on this node yet.
     after: GtidSet,
-    reply: oneshot::Sender<Result<(), String>>,
+    reply: oneshot::Sender<Result<(), OverrideError>>,
 }
 
 /// An active override of the applier's settings with values other than the cluster's.
@@ -67,11 +87,11 @@ pub(super) fn override_channel() -> (OverrideSettingsFn, mpsc::Receiver<Override
                 after,
                 reply,
             };
-            let not_ready = "the server is not ready".to_owned();
+
             if sender.try_send(request).is_err() {
-                return Err(not_ready);
+                return Err(OverrideError::NotReady);
             }
-            response.await.unwrap_or(Err(not_ready))
+            response.await.unwrap_or(Err(OverrideError::NotReady))
         }
         .boxed()
     };
@@ -93,9 +113,12 @@ impl<N: Net, H: Host> SettingsSynchronizer<N, H> {
         let result = self.override_settings((&request.settings, &request.after), session, tracked);
         let result = timeout(SERVER_RESPONSE_TIMEOUT, result).await;
         let (response, is_usable) = match result {
-            Ok(Ok(response)) => (response.map_err(str::to_owned), true),
-            Ok(Err(error)) => (Err(error_chain(&error)), error.session_is_usable()),
-            Err(_) => (Err("mysqld is not responding".to_owned()), false),
+            Ok(Ok(response)) => (response, true),
+            Ok(Err(error)) => {
+                let is_usable = error.session_is_usable();
+                (Err(OverrideError::Server(error)), is_usable)
+            }
+            Err(_) => (Err(OverrideError::Timeout), false),
         };
         // The requester may have stopped waiting.
         let _ = request.reply.send(response);
@@ -107,20 +130,18 @@ impl<N: Net, H: Host> SettingsSynchronizer<N, H> {
         (settings, after): (&SharedSettings, &GtidSet),
         session: &mut AdminSession,
         tracked: &mut TrackedSettings,
-    ) -> Result<Result<(), &'static str>, AdminSessionError> {
+    ) -> Result<Result<(), OverrideError>, AdminSessionError> {
         let Ok(_between_jobs) = self.state.try_lock() else {
-            return Ok(Err("the server's role is changing"));
+            return Ok(Err(OverrideError::RoleChanging));
         };
         if self.context.phase() != ServerPhase::Replica {
-            return Ok(Err("the server is not a replica"));
+            return Ok(Err(OverrideError::NotReplica));
         }
         if let Some(defaults) = &tracked.applier_defaults {
             let is_same = defaults
                 .iter()
                 .all(|(name, value)| settings.get(name) == Some(value));
-            return Ok(is_same
-                .then_some(())
-                .ok_or("the server is executing a statement with other settings"));
+            return Ok(is_same.then_some(()).ok_or(OverrideError::OtherStatement));
         }
         if session.applier_uses_settings(settings).await? {
             if let Some(active) = &mut tracked.active_override {
@@ -131,7 +152,7 @@ impl<N: Net, H: Host> SettingsSynchronizer<N, H> {
         let mut before = GtidSet::clone(&self.context.accepted());
         before.union(after);
         if !session.wait_for_gtids(&before, CATCH_UP_WAIT_S).await? {
-            return Ok(Err("the server has too much replication lag"));
+            return Ok(Err(OverrideError::Lagging));
         }
         let current = session.new_session_settings().await?;
         // Record the original values before changing anything, because the change may fail or be
