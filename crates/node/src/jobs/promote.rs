@@ -59,9 +59,8 @@ impl<N: Net, H: Host> JobRunner<N, H> {
             .map_err(|_| step_timeout("enabling the semi-sync source"))??;
         let reuse_check = &self.server.gtid_reuse_check;
         let reuse_check = reuse_check.check(&self.context, &state.host, state.process());
-        if let GtidReuseResult::Reused(reason) =
-            reuse_check.await.map_err(JobError::GtidReuseCheck)?
-        {
+        let reuse = reuse_check.await.map_err(JobError::GtidReuseCheck)?;
+        if let GtidReuseResult::Reused(reason) = reuse {
             return Err(JobError::MustClone(ServerDefect::Damaged, reason));
         }
         let (accepted, first_number) = timeout(

@@ -20,7 +20,7 @@ use quorate_wire::v1::{AlterReply, AlterRequest, ExecuteWithReply, ExecuteWithRe
 use tokio::runtime::Handle;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 
 use crate::context::NodeContext;
 use crate::rpc::{RpcHandler, RpcResult, require_node_caller, unavailable};

@@ -21,7 +21,7 @@ pub(crate) enum RetentionPolicy {
 }
 
 /// The error returned when a string is not a valid [`RetentionPolicy`].
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("expected a period such as 14d or 8w, a number of backups such as 7, or `all`")]
 pub(crate) struct ParseRetentionError;
 
