@@ -41,6 +41,7 @@ pub(crate) const MIGRATION_CAPABILITIES: u32 = CLIENT_SESSION_TRACK | CLIENT_DEP
 pub(crate) const CLIENT_QUERY_ATTRIBUTES: u32 = 1 << 27;
 
 pub(crate) const SERVER_STATUS_IN_TRANS: u16 = 1;
+pub(crate) const SERVER_STATUS_AUTOCOMMIT: u16 = 2;
 pub(crate) const SERVER_MORE_RESULTS_EXISTS: u16 = 1 << 3;
 pub(crate) const SERVER_STATUS_CURSOR_EXISTS: u16 = 1 << 6;
 pub(crate) const SERVER_STATUS_LAST_ROW_SENT: u16 = 1 << 7;

@@ -41,6 +41,13 @@ impl ClientSession<'_> {
     /// client has already sent belong to that transaction too, and must be rejected: executed
     /// alone, they would autocommit.
     pub(super) async fn report_rollback(&mut self, sequence: u8, is_last: bool) -> io::Result<()> {
+        self.fail_command(&error_packet::rolled_back(sequence), is_last)
+            .await
+    }
+
+    /// Sends `error` as the response to the command in flight. Unless that was the last command of
+    /// its transaction, the commands that the client has already sent are rejected too.
+    async fn fail_command(&mut self, error: &[u8], is_last: bool) -> io::Result<()> {
         let has_more = !is_last
             && (!self.client_buf.is_empty()
                 || self.client_buf.fill(&mut self.client).now_or_never() == Some(true));
@@ -48,8 +55,7 @@ impl ClientSession<'_> {
             true => LostTransaction::Reported,
             false => LostTransaction::None,
         };
-        self.send_to_client(&error_packet::rolled_back(sequence))
-            .await?;
+        self.send_to_client(error).await?;
         self.tracker.state.mark_refreshed(None);
         Ok(())
     }
@@ -109,6 +115,7 @@ impl ClientSession<'_> {
             return Err(self.tracker.server_lost_reason());
         };
         let was_open = state.in_transaction();
+        let stays_open = state.expects_open_transaction();
         let status = state.status_after_rollback();
         let commit_effect = state.commit_effect();
         let retry_packet = state
@@ -120,19 +127,16 @@ impl ClientSession<'_> {
             // No transaction of the command is in the log, and none can be accepted any more.
             [] => match retry_packet {
                 Some(_) if !server_survived => {
-                    self.send_to_client(&error_packet::not_retried(sequence))
+                    // Pipelined commands may depend on this one, as on `SET autocommit = 0`.
+                    self.fail_command(&error_packet::not_retried(sequence), false)
                         .await?;
-                    self.tracker.state.mark_refreshed(None);
                 }
                 Some(command) => {
                     self.pending_command = Some(command);
                     self.is_retry = true;
                     self.tracker.state.mark_retried();
                 }
-                None => {
-                    let is_last = !was_open || commit_effect == CommitEffect::Commit;
-                    self.report_rollback(sequence, is_last).await?;
-                }
+                None => self.report_rollback(sequence, !stays_open).await?,
             },
             [_] if commit_effect == CommitEffect::Commit => {
                 self.send_to_client(&error_packet::ok(sequence, status))

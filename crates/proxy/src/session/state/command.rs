@@ -8,7 +8,7 @@ use super::found_rows::FoundRowsSource;
 use crate::packets::frames::query;
 use crate::packets::protocol::{
     COM_FIELD_LIST, COM_INIT_DB, COM_QUERY, COM_SET_OPTION, COM_STMT_EXECUTE, COM_STMT_FETCH,
-    COM_STMT_PREPARE, COM_STMT_RESET,
+    COM_STMT_PREPARE, COM_STMT_RESET, SERVER_STATUS_AUTOCOMMIT,
 };
 use crate::sql::analysis::{CommitEffect, SessionEffect, StatementInfo, StatementKind};
 use crate::sql::pin_reason::PinReason;
@@ -76,6 +76,15 @@ impl SessionState {
     /// Returns the payload of the last command, unless it was too long to store completely.
     pub(crate) fn complete_command(&self) -> Option<&[u8]> {
         (!self.tail.is_present).then_some(&self.command)
+    }
+
+    /// Returns whether the client may expect a transaction to be open after the command in flight.
+    /// The server reports an open transaction only in the response to its first statement.
+    pub(crate) fn expects_open_transaction(&self) -> bool {
+        let may_be_open = self.in_transaction()
+            || self.info.kind == StatementKind::Begin
+            || self.status & SERVER_STATUS_AUTOCOMMIT == 0;
+        may_be_open && self.commit_effect() != CommitEffect::Commit
     }
 
     /// Records that the last command is being retried on another server.

@@ -743,3 +743,23 @@ fn reset_keeps_database_unknown_after_error() {
     session.ok("USE north", 0, AUTOCOMMIT);
     assert_eq!(session.state.migration_blocker(), None);
 }
+
+#[test]
+fn first_statement_of_a_transaction_counts_as_part_of_it() {
+    const NO_AUTOCOMMIT: u8 = 0;
+    for (status, statement, expected) in [
+        (AUTOCOMMIT, "INSERT INTO t VALUES (1)", false),
+        (AUTOCOMMIT, "BEGIN", true),
+        (AUTOCOMMIT, "START TRANSACTION", true),
+        (NO_AUTOCOMMIT, "INSERT INTO t VALUES (1)", true),
+        (NO_AUTOCOMMIT, "COMMIT", false),
+        (IN_TRANS, "INSERT INTO t VALUES (1)", true),
+        (IN_TRANS, "COMMIT", false),
+    ] {
+        let mut session = TestSession::new();
+        session.exchange("DO 1", &[0, 0, 0, status, 0, 0, 0]);
+        session.command(COM_QUERY, statement);
+        let is_open = session.state.expects_open_transaction();
+        assert_eq!(is_open, expected, "{statement} with status {status}");
+    }
+}
