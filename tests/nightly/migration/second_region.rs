@@ -77,11 +77,7 @@ async fn takeover_and_failback() {
     };
     let (refused, ()) = tokio::join!(run_follow(BINARY, &dir, args), heal_partition);
     assert!(!accepts_writes(&east).await);
-    let lost = read_rows(&east)
-        .await
-        .difference(&read_rows(&west).await)
-        .count()
-        + 1;
+    let lost = count_lost_transactions(&east, &west).await;
     let refused = refused.expect_err("the first region has extra rows and is refused");
     assert!(
         refused.contains(&format!(" {lost} transactions")),
@@ -205,4 +201,14 @@ async fn check_failback(east: &Cluster, west: &Cluster, dir: &Path) {
     let sockets = [east.sockets(), west.sockets()].concat();
     assert_servers_equal(&sockets, TIMEOUT).await;
     assert_rows_survived(&sockets, &outcomes, &BTreeSet::new()).await;
+}
+
+/// Counts the transactions that `east` has and `west` is missing. On a loaded machine, the large
+/// transaction can arrive completely before the link is stalled.
+async fn count_lost_transactions(east: &Cluster, west: &Cluster) -> usize {
+    let rows = read_rows(east).await;
+    let lost_rows = rows.difference(&read_rows(west).await).count();
+    let mut sql = west.connect(FIRST).await;
+    let large_rows = sql.value("SELECT COUNT(*) FROM app.large").await;
+    lost_rows + usize::from(large_rows.expect("count the large rows") == "0")
 }
