@@ -82,7 +82,8 @@ impl SessionState {
     /// The server reports an open transaction only in the response to its first statement.
     pub(crate) fn expects_open_transaction(&self) -> bool {
         let may_be_open = self.in_transaction()
-            || self.info.kind == StatementKind::Begin
+            // Besides `BEGIN`, this covers `XA START` and commands with several statements.
+            || self.commit_effect() == CommitEffect::Unknown
             || self.status & SERVER_STATUS_AUTOCOMMIT == 0;
         may_be_open && self.commit_effect() != CommitEffect::Commit
     }

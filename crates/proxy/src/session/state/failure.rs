@@ -2,7 +2,8 @@
 //! transaction is open nor what changed before the error.
 
 use super::SessionState;
-use super::replica_reads::{SERVER_STATUS_AUTOCOMMIT, TRANSACTION_FLAGS};
+use super::replica_reads::TRANSACTION_FLAGS;
+use crate::packets::protocol::SERVER_STATUS_AUTOCOMMIT;
 use crate::packets::protocol::SERVER_STATUS_IN_TRANS;
 use crate::packets::response::{ExpectedPacket, error_code};
 use crate::sql::analysis::{CommitEffect, SessionEffect};

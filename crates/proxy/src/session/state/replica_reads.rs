@@ -7,11 +7,12 @@ use quorate_types::Gtid;
 
 use super::{SessionState, statement_id};
 use crate::packets::frames::{HEADER_BYTES, packet};
-use crate::packets::protocol::{COM_STMT_EXECUTE, SERVER_STATUS_IN_TRANS};
+use crate::packets::protocol::{
+    COM_STMT_EXECUTE, SERVER_STATUS_AUTOCOMMIT, SERVER_STATUS_IN_TRANS,
+};
 use crate::packets::response::{ExpectedPacket, MAX_PAYLOAD_LENGTH};
 use crate::sql::session_setting::SessionSetting;
 
-pub(super) const SERVER_STATUS_AUTOCOMMIT: u16 = 1 << 1;
 /// Mask of the status flags that show whether a transaction is open, or whether the next statement
 /// would open one.
 pub(super) const TRANSACTION_FLAGS: u16 = SERVER_STATUS_IN_TRANS | SERVER_STATUS_AUTOCOMMIT;

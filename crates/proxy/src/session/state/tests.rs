@@ -751,6 +751,8 @@ fn first_statement_of_a_transaction_counts_as_part_of_it() {
         (AUTOCOMMIT, "INSERT INTO t VALUES (1)", false),
         (AUTOCOMMIT, "BEGIN", true),
         (AUTOCOMMIT, "START TRANSACTION", true),
+        (AUTOCOMMIT, "XA START 'x'", true),
+        (AUTOCOMMIT, "SET @a = 1; BEGIN", true),
         (NO_AUTOCOMMIT, "INSERT INTO t VALUES (1)", true),
         (NO_AUTOCOMMIT, "COMMIT", false),
         (IN_TRANS, "INSERT INTO t VALUES (1)", true),
