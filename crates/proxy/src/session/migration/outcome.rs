@@ -13,7 +13,7 @@ use crate::packets::error_packet;
 use crate::packets::frames::packet;
 use crate::packets::framing::ErrorDelivery;
 use crate::packets::protocol::COM_PING;
-use crate::sql::analysis::CommitEffect;
+use crate::sql::analysis::{CommitEffect, SessionEffect};
 
 /// The response that a client receives once its session has migrated.
 pub(super) enum PendingResponse {
@@ -116,6 +116,9 @@ impl ClientSession<'_> {
         };
         let was_open = state.in_transaction();
         let stays_open = state.expects_open_transaction();
+        // Such settings are replayed on every later server of the session anyway, and connection
+        // pools do not expect them to fail.
+        let is_setting = matches!(state.last_info().effect, SessionEffect::Setting(_));
         let status = state.status_after_rollback();
         let commit_effect = state.commit_effect();
         let retry_packet = state
@@ -126,8 +129,8 @@ impl ClientSession<'_> {
         match command_gtids.as_slice() {
             // No transaction of the command is in the log, and none can be accepted any more.
             [] => match retry_packet {
-                Some(_) if !server_survived => {
-                    // Pipelined commands may depend on this one, as on `SET autocommit = 0`.
+                Some(_) if !server_survived && !is_setting => {
+                    // With `autocommit=0`, pipelined commands belong to the same transaction.
                     self.fail_command(&error_packet::not_retried(sequence), false)
                         .await?;
                 }
