@@ -185,17 +185,26 @@ async fn check_failback(east: &Cluster, west: &Cluster, dir: &Path) {
         8,
     );
     writer.wait_for_more_than(100, TIMEOUT).await;
-    run_follow(
+    // The command ends when reverse replication has caught up. With six servers on a small machine,
+    // that happens only after the writers have stopped.
+    let write_across_the_switch = async {
+        let mut sql = east.connect(FIRST).await;
+        let is_writable = async || {
+            let read_only = sql.value("SELECT @@super_read_only").await;
+            read_only.is_ok_and(|read_only| read_only == "0")
+        };
+        assert!(quorate_tests::eventually(TIMEOUT, is_writable).await);
+        let acknowledged = writer.snapshot().acknowledged.len();
+        writer.wait_for_more_than(acknowledged + 100, TIMEOUT).await;
+        writer.finish().await
+    };
+    let switch = run_follow(
         BINARY,
         dir,
         "switch --source west.toml --follower east.toml",
-    )
-    .await
-    .expect("switch the writes back");
-    writer
-        .wait_for_more_than(writer.snapshot().acknowledged.len() + 100, TIMEOUT)
-        .await;
-    let outcomes = writer.finish().await;
+    );
+    let (switched, outcomes) = tokio::join!(switch, write_across_the_switch);
+    switched.expect("switch the writes back");
     println!("longest gap between commits: {:?}", outcomes.longest_gap());
     assert!(outcomes.longest_gap() < Duration::from_secs(5));
     let sockets = [east.sockets(), west.sockets()].concat();
