@@ -183,7 +183,11 @@ impl MixedWorkload {
         }
         futures_util::future::join_all(sessions.into_iter().map(|(mut sql, rows)| async move {
             for statement in rows {
-                sql.run(&statement).await.expect(&statement);
+                match sql.run(&statement).await {
+                    // The sessions lock the same rows in different orders.
+                    Err(SqlError::Server { code: 1213, .. }) => {}
+                    result => result.expect(&statement),
+                }
             }
         }))
         .await;
