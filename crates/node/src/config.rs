@@ -384,7 +384,7 @@ pub struct VerifyConfig {
     /// must keep old row versions for the snapshot. Default: 3600.
     #[serde(rename = "table_max_s", deserialize_with = "retention::seconds")]
     pub table_max: Duration,
-    /// The percentage of time during which the consistency check runs, from 1 to 100. Default: 2.
+    /// The percentage of time during which the consistency check runs, from 1 to 100. Default: 1.
     pub duty_percent: u32,
     /// Whether to clone a server that a majority of the servers disagrees with. Default: true.
     pub repair: bool,
@@ -397,7 +397,7 @@ impl Default for VerifyConfig {
         Self {
             every: Duration::from_secs(60),
             table_max: Duration::from_secs(3600),
-            duty_percent: 2,
+            duty_percent: 1,
             repair: true,
             keep_data_days: 7,
         }
