@@ -103,7 +103,8 @@ pub use session::verify::{BaseTable, KeyRange, TableName};
 pub use session::xa_deadlock::XaDeadlock;
 pub use settings::history::{
     GlobalVariableChange, RESTORED_SETTINGS_FILE, SettingChangePosition, SettingsHistory,
-    TIME_ZONE_KEY, affects_apply, is_recorded_setting, is_startup_only, startup_options,
+    StatementSessionVariables, TIME_ZONE_KEY, affects_apply, is_recorded_setting, is_startup_only,
+    startup_options,
 };
 pub use settings::shared::{
     SharedSettings, is_replica_override, is_shared_setting, setting_for_apply_error,

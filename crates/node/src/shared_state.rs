@@ -7,6 +7,7 @@
 pub(crate) mod applier_barrier;
 pub(crate) mod backlog;
 pub(crate) mod pending_checks;
+pub(crate) mod reported_state;
 pub(crate) mod status_refresh;
 pub(crate) mod views;
 
@@ -16,7 +17,7 @@ use std::sync::{Arc, Mutex};
 use quorate_mysqld::{SettingsHistory, SharedSettings};
 use quorate_role::{MysqldLifecycleState, ReplicationRoleStateMachine};
 use quorate_types::{
-    DiscardedTransactions, FollowStatus, GtidSet, LogRetention, RaftLogStats, Role,
+    DiscardedTransactions, FollowStatus, GtidSet, LogRetention, NodeId, RaftLogStats, Role,
     SchemaChangeProgress, Uuid,
 };
 use tokio::sync::watch;
@@ -24,6 +25,7 @@ use tokio::sync::watch;
 use self::applier_barrier::PendingApplierSettingsChange;
 use self::backlog::LocalApplyBacklog;
 use self::pending_checks::PendingConsistencyChecks;
+use self::reported_state::{PeerStates, ReportedState};
 use self::status_refresh::StatusRefreshSignal;
 
 /// A snapshot of the role state machine, for the status and for the tasks that monitor mysqld.
@@ -95,6 +97,8 @@ pub(crate) struct NodeStatusChannels {
     pub(crate) settings: watch::Sender<Arc<SharedSettings>>,
     /// The history of the primary's MySQL settings, for backups and archives.
     pub(crate) settings_history: watch::Sender<Arc<SettingsHistory>>,
+    /// The state in the peers' current status reports. It is never older than the cluster view.
+    pub(crate) peer_states: watch::Sender<PeerStates>,
 }
 
 /// Stores `value`, and notifies the receivers only if it differs from the current value.
@@ -128,6 +132,11 @@ impl NodeStatusChannels {
             applier_barrier: watch::Sender::default(),
             settings: watch::Sender::default(),
             settings_history: watch::Sender::default(),
+            peer_states: watch::Sender::default(),
         }
+    }
+
+    pub(crate) fn peer_state(&self, node: NodeId) -> Option<Arc<ReportedState>> {
+        self.peer_states.borrow().get(&node).cloned()
     }
 }

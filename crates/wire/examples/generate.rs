@@ -14,6 +14,7 @@ pub(crate) fn generate(package: &Path) -> Result<String, Box<dyn Error>> {
     let files = [
         "log",
         "raft",
+        "reported_state",
         "admin",
         "backup",
         "outcome",

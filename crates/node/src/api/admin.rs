@@ -127,7 +127,7 @@ impl Admin for AdminService {
     }
 
     async fn node_status(&self, _: Request<NodeStatusRequest>) -> RpcResult<NodeStatusReply> {
-        Ok(Response::new((&self.own_view.report()).into()))
+        Ok(Response::new(self.own_view.report()))
     }
 
     async fn switchover(&self, request: Request<SwitchoverRequest>) -> RpcResult<SwitchoverReply> {

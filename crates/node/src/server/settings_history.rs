@@ -16,9 +16,6 @@ use quorate_types::Gtid;
 use crate::context::NodeContext;
 use crate::shared_state::NodeStatusChannels;
 
-/// The key under which the primary publishes the history in the settings map. No MySQL variable has
-/// this name. Other nodes and older releases look it up, so it must not change.
-pub(crate) const SETTINGS_HISTORY_KEY: &str = "settings over time";
 const HISTORY_FILE: &str = "settings_history.json";
 
 /// Loads the history that the previous run of this node saved.
@@ -89,36 +86,21 @@ pub(super) async fn record_changes(
 }
 
 /// Records that the primary executed `statement` with `settings`, while a new session would have
-/// `defaults`. Returns the updated history as an entry for the settings map. The other nodes must
-/// receive it before the statement can be accepted.
+/// `defaults`. The other nodes must receive the history before the statement can be accepted.
 pub(super) fn record_statement(
     context: &Arc<NodeContext>,
     statement: Gtid,
     settings: &SharedSettings,
     defaults: &SharedSettings,
-) -> (String, String) {
+) {
     let at_us = context.clock.wall_ms() * 1000;
     let mut history = SettingsHistory::clone(&context.shared.settings_history.borrow());
     history.record_statement((statement, at_us), settings.clone(), defaults);
-    let json =
-        serde_json::to_string(&history).expect("the settings history is serializable as JSON");
     store(context, history);
-    (SETTINGS_HISTORY_KEY.to_owned(), json)
-}
-
-/// Adopts the history in the settings map from the primary. A primary of an older release sends
-/// none.
-pub(super) fn update_from_primary(context: &Arc<NodeContext>, published: &SharedSettings) {
-    let published = published
-        .get(SETTINGS_HISTORY_KEY)
-        .map(|published| serde_json::from_str(published));
-    if let Some(Ok(history)) = published {
-        store(context, history);
-    }
 }
 
 /// Publishes `history`, and saves it to disk if it changed.
-fn store(context: &Arc<NodeContext>, mut history: SettingsHistory) {
+pub(super) fn store(context: &Arc<NodeContext>, mut history: SettingsHistory) {
     let current = &context.shared.settings_history;
     let is_new = current.send_if_modified(|current| {
         // The incoming history may be older than a statement that was already recorded, so keep

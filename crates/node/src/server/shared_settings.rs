@@ -438,7 +438,12 @@ impl<N: Net, H: Host> SettingsSynchronizer<N, H> {
         else {
             return;
         };
-        settings_history::update_from_primary(&self.context, &primary.settings);
+        let state = view
+            .primary
+            .and_then(|id| self.context.shared.peer_state(id));
+        if let Some(history) = state.and_then(|state| state.history.clone()) {
+            settings_history::store(&self.context, Arc::unwrap_or_clone(history));
+        }
         let mut published = primary.settings.clone();
         published.retain(|name, _| is_shared_setting(name) || name == TIME_ZONE_KEY);
         if published != tracked.cluster {

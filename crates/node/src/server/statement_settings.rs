@@ -29,6 +29,7 @@ use crate::server::connector::ServerAccessError;
 use crate::server::ddl_barriers::load_new_foreign_keys;
 use crate::server::settings_history;
 use crate::server::shared_settings::OverrideSettingsFn;
+use crate::shared_state::reported_state::{execute_with_request, take_history};
 
 /// The timeout for synchronizing the settings of one statement. All commits wait meanwhile. The
 /// statement's results are compared later, also on servers that were not ready in time.
@@ -168,8 +169,7 @@ impl<N: Net, H: Host> SessionVariableReplicator<N, H> {
         let result = timeout(READ_SETTINGS_TIMEOUT, self.read_settings(cached, client)).await;
         let (session, settings, defaults) = result.map_err(|_| ReadSettingsError::Timeout)??;
         state.session = Some(session);
-        let history_entry =
-            settings_history::record_statement(&self.context, statement, &settings, &defaults);
+        settings_history::record_statement(&self.context, statement, &settings, &defaults);
         let previous = state.previous.replace(statement);
         // Each node finds this session's settings in the history when its feed reaches the
         // statement.
@@ -186,15 +186,8 @@ impl<N: Net, H: Host> SessionVariableReplicator<N, H> {
             .retain(|_, since| is_default && since.elapsed() < NOT_READY_BACKOFF);
         let targets = self.replicas().into_iter();
         let targets = targets.filter(|node| !state.not_ready.contains_key(node));
-        let request = ExecuteWithRequest {
-            // The history travels in the same map, under a key that no node mistakes for a setting.
-            settings: defaults
-                .clone()
-                .into_iter()
-                .chain([history_entry])
-                .collect(),
-            after: previous.map(|gtid| gtid.to_string()).unwrap_or_default(),
-        };
+        let history = self.context.shared.settings_history.borrow().clone();
+        let request = execute_with_request(&defaults, &history, previous);
         let responses =
             join_all(targets.map(|node| self.send_settings(node, request.clone()))).await;
         for (node, response) in responses {
@@ -265,13 +258,14 @@ impl Statements for AlterAndSettingsRpcService {
         &self,
         request: Request<ExecuteWithRequest>,
     ) -> RpcResult<ExecuteWithReply> {
-        let request = require_node_caller(request)?;
+        let mut request = require_node_caller(request)?;
+        let history = take_history(&mut request);
         let after = match request.after.parse::<Gtid>() {
             Ok(gtid) => [gtid].into_iter().collect(),
             Err(_) => GtidSet::new(),
         };
         let settings = request.settings.into_iter().collect();
-        let result = (self.execute_with)(settings, after).await;
+        let result = (self.execute_with)(settings, history, after).await;
         result.map_err(unavailable)?;
         Ok(Response::new(ExecuteWithReply {}))
     }

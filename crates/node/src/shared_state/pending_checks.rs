@@ -10,14 +10,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_binlog::NondeterministicChanges;
 use quorate_mysqld::PossiblyDivergedTables;
-use quorate_types::{Epoch, Gtid, GtidSet, LogIndex, NodeId, NodeView};
+use quorate_types::{Epoch, Gtid, GtidSet, LogIndex, NodeId};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::checkpoint::{ConsistencyCheckCheckpoint, ConsistencyCheckCursor};
-
-/// The key under which the primary publishes its pending checks in the settings map. No MySQL
-/// variable has this name. Other nodes and older releases look it up, so it must not change.
-pub(crate) const PENDING_CHECKS_KEY: &str = "to compare";
 
 /// Tables whose values this node's server recomputed while catching up with the log. The other
 /// servers may have passed their consistency check for the same statements long ago.
@@ -25,17 +21,8 @@ pub(crate) const PENDING_CHECKS_KEY: &str = "to compare";
 #[serde(default)]
 pub(crate) struct TablesToVerifyAfterCatchUp {
     /// A unique id that distinguishes this recomputation from earlier ones on the same node.
-    number: String,
+    pub(super) number: String,
     pub(crate) suspects: PossiblyDivergedTables,
-}
-
-impl TablesToVerifyAfterCatchUp {
-    /// Parses the recomputation that `node` reports. Returns `None` if it has none, or runs a
-    /// version that does not track them.
-    pub(crate) fn from_node_view(node: &NodeView) -> Option<Self> {
-        let parsed = serde_json::from_str(&node.computed_late);
-        parsed.ok()
-    }
 }
 
 /// One node's record of the consistency checks that are still pending.
@@ -58,7 +45,7 @@ pub(crate) struct PendingConsistencyChecks {
     /// before the first scan.
     scanned_to: Option<LogIndex>,
     /// The tables that this node's server recomputes while it catches up as a replica.
-    late: Option<TablesToVerifyAfterCatchUp>,
+    pub(crate) late: Option<TablesToVerifyAfterCatchUp>,
     /// The number of late recomputations since this process started, used to make their ids unique.
     late_sequence: u64,
     /// For each node, the id of its late recomputation that is known to match the primary.
@@ -67,15 +54,15 @@ pub(crate) struct PendingConsistencyChecks {
     pub(crate) checkpoint: ConsistencyCheckCheckpoint,
 }
 
-/// The serialized form of the pending checks, which is sent to other nodes and persisted across
-/// restarts.
+/// The part of the pending checks that is sent to other nodes and persisted across restarts. The
+/// field names are those of the state file, and of the JSON that older nodes read.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct ConsistencyChecksSnapshot {
     pub(crate) open: PossiblyDivergedTables,
-    looked_to: Option<u64>,
+    pub(super) looked_to: Option<u64>,
     pub(crate) late: Option<TablesToVerifyAfterCatchUp>,
-    compared: BTreeMap<u64, String>,
+    pub(super) compared: BTreeMap<u64, String>,
     pub(crate) checkpoint: ConsistencyCheckCheckpoint,
 }
 
@@ -220,20 +207,6 @@ impl PendingConsistencyChecks {
         late.suspects.merge(suspects);
     }
 
-    /// Clears the late recomputation, because the server's data was replaced by a clone.
-    pub(crate) fn clear_late(&mut self) {
-        self.late = None;
-    }
-
-    /// Returns the late recomputation as JSON for this node's status report, or an empty string if
-    /// there is none.
-    pub(crate) fn late_as_json(&self) -> String {
-        let json = self.late.as_ref().map(serde_json::to_string);
-        json.map_or_else(String::new, |json| {
-            json.expect("`TablesToVerifyAfterCatchUp` is serializable as JSON")
-        })
-    }
-
     /// Resets the results when this node becomes the primary. From now on the other servers are
     /// compared with this one.
     pub(crate) fn begin_epoch(&mut self) {
@@ -349,12 +322,7 @@ mod tests {
             PendingConsistencyChecks::default(),
             PendingConsistencyChecks::default(),
         );
-        let reported = |replica: &PendingConsistencyChecks| {
-            TablesToVerifyAfterCatchUp::from_node_view(&NodeView {
-                computed_late: replica.late_as_json(),
-                ..NodeView::default()
-            })
-        };
+        let reported = |replica: &PendingConsistencyChecks| replica.late.clone();
         assert_eq!(reported(&replica), None);
         replica.add_late("a-1", &suspects);
         let first = reported(&replica).expect("a late recomputation is reported");

@@ -22,7 +22,7 @@ use std::time::Duration;
 use quorate_mysqld::{BaseTable, PossiblyDivergedTables};
 use quorate_net::Net;
 use quorate_proxy::RoleWatch;
-use quorate_types::{ClusterView, Epoch, NodeId, NodeView, Role, error_chain};
+use quorate_types::{ClusterView, Epoch, NodeId, Role, error_chain};
 use tokio::time::{Instant, timeout};
 
 use super::error::PostDdlConsistencyCheckError;
@@ -169,7 +169,7 @@ impl<N: Net> ConsistencyChecker<N> {
             (state.failed_rounds, state.backoff_until) = (0, None);
         }
         for id in &others {
-            self.schedule_late_values(*id, view.nodes.get(id), state);
+            self.schedule_late_values(*id, state);
         }
         state.mismatches.retain(|id, _| others.contains(id));
         state.unchecked.retain(|id, _| others.contains(id));
@@ -244,13 +244,9 @@ impl<N: Net> ConsistencyChecker<N> {
 
     /// Schedules the suspects that a replica reports having computed while catching up, possibly
     /// after the other replicas were compared.
-    fn schedule_late_values(
-        &self,
-        id: NodeId,
-        node: Option<&NodeView>,
-        state: &mut PostDdlCheckState,
-    ) {
-        let Some(late) = node.and_then(TablesToVerifyAfterCatchUp::from_node_view) else {
+    fn schedule_late_values(&self, id: NodeId, state: &mut PostDdlCheckState) {
+        let reported = self.context.shared.peer_state(id);
+        let Some(late) = reported.and_then(|reported| reported.late.clone()) else {
             return;
         };
         let is_known = state.late.get(&id) == Some(&late);
@@ -478,6 +474,8 @@ fn available_replicas(view: &ClusterView) -> BTreeSet<NodeId> {
 
 #[cfg(test)]
 mod tests {
+    use quorate_types::NodeView;
+
     use super::*;
     use crate::testing::{cluster, node};
 

@@ -13,7 +13,7 @@ use quorate_types::{Gtid, LogIndex, LogReadError, NodeId};
 use super::pending_checks;
 use crate::context::NodeContext;
 use crate::log::scan_transactions;
-use crate::shared_state::pending_checks::{PendingConsistencyChecks, TablesToVerifyAfterCatchUp};
+use crate::shared_state::pending_checks::PendingConsistencyChecks;
 
 /// The ways in which a server that replays the log could get different results than the other
 /// servers did.
@@ -97,13 +97,10 @@ pub(crate) async fn before_catching_up(
 /// Replaces this node's late values with those of `donor`. Must be called after mysqld has been
 /// cloned from that node.
 pub(crate) fn on_cloned(context: &NodeContext, donor: NodeId) {
-    let view = context.cluster_view();
-    let donor_late = view
-        .nodes
-        .get(&donor)
-        .and_then(TablesToVerifyAfterCatchUp::from_node_view);
+    let donor = context.shared.peer_state(donor);
+    let donor_late = donor.as_ref().and_then(|donor| donor.late.as_ref());
     context.shared.pending_checks.send_modify(|pending| {
-        pending.clear_late();
+        pending.late = None;
         if let Some(late) = donor_late {
             pending.add_late(&process_run_id(context), &late.suspects);
         }

@@ -13,7 +13,7 @@ use super::ConsistencyChecker;
 use crate::context::NodeContext;
 use crate::log::scan_transactions;
 use crate::shared_state::NodeStatusChannels;
-use crate::shared_state::pending_checks::{ConsistencyChecksSnapshot, PENDING_CHECKS_KEY};
+use crate::shared_state::pending_checks::ConsistencyChecksSnapshot;
 
 const STATE_FILE: &str = "to_compare.json";
 
@@ -21,13 +21,9 @@ impl<N: Net> ConsistencyChecker<N> {
     /// Copies the pending checks from the primary's status. A primary of an older version does not
     /// publish them.
     pub(super) fn sync_from_primary(&self) {
-        let (view, own_id) = (self.context.cluster_view(), self.context.node());
-        let primary = view.primary.filter(|id| *id != own_id);
-        let primary = primary.and_then(|id| view.nodes.get(&id));
-        let published = primary.and_then(|node| node.settings.get(PENDING_CHECKS_KEY));
-        if let Some(Ok(published)) =
-            published.map(|published| serde_json::from_str::<ConsistencyChecksSnapshot>(published))
-        {
+        let (primary, own_id) = (self.context.cluster_view().primary, self.context.node());
+        let state = primary.and_then(|primary| self.context.shared.peer_state(primary));
+        if let Some(published) = state.and_then(|state| state.checks.clone()) {
             let pending = &self.context.shared.pending_checks;
             pending.send_modify(|pending| pending.apply_snapshot(published, Some(own_id)));
         }

@@ -204,6 +204,10 @@ impl ClusterViewBuilder {
         let state = self.context.applied_state();
         let raft = self.context.raft_view();
         let reports = self.reports.borrow().clone();
+        let current = reports.iter().filter(|(_, peer)| peer.is_current());
+        let states = current.map(|(id, peer)| (*id, peer.state.clone()));
+        let peer_states = &self.context.shared.peer_states;
+        peer_states.send_replace(states.collect());
         if let Some(leader) = raft.leader.filter(|_| self.has_leader_contact())
             && let Some(LastPeerStatusReport { report, .. }) = reports.get(&leader.node)
         {

@@ -4,18 +4,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_consensus::apply::APPLY_LEVEL;
-use quorate_mysqld::SharedSettings;
 use quorate_proxy::{GateHandle, ProxyHandle};
 use quorate_role::MysqldLifecycleState;
 use quorate_types::{GtidSet, LogIndex, NodeView, Role};
+use quorate_wire::v1::NodeStatusReply;
 use quorate_wire::{NodeStatusReport, RaftRole};
 use tokio::time::Instant;
 
 use crate::context::NodeContext;
 use crate::server::errant::append_remedy;
-use crate::server::settings_history;
 use crate::server::watchdog::UNRESPONSIVE;
-use crate::shared_state::pending_checks::PENDING_CHECKS_KEY;
+use crate::shared_state::reported_state::{ReportedState, encode_late_values};
 use crate::shared_state::{NodeRoleStatus, ServerHealth};
 use crate::view::blocked_features::VERSION;
 use crate::view::commit_latency::CommitLatency;
@@ -104,7 +103,7 @@ impl LocalNodeStatusBuilder {
         let lag_max = context.config.read_only.max_lag;
         let (lag, exceeds_max_lag) = self.lag.observe(progress, lag_max, Instant::now());
         let is_stale = exceeds_max_lag && role == Role::Replica;
-        let computed_late = latest.pending_checks.borrow().late_as_json();
+        let computed_late = encode_late_values(latest.pending_checks.borrow().late.as_ref());
         let backlog = latest.backlog.borrow().clone();
         let commits = &context.metrics.capture.acknowledged;
         NodeView {
@@ -130,7 +129,7 @@ impl LocalNodeStatusBuilder {
             log: *latest.log.borrow(),
             differs: latest.mismatched_tables.borrow().iter().cloned().collect(),
             computed_late,
-            settings: self.settings(),
+            settings: (**latest.settings.borrow()).clone(),
             host: context.host_name.clone(),
             commit_us: self.commit_latency.mean_us(commits, Instant::now()),
             program_version: VERSION.to_owned(),
@@ -148,24 +147,6 @@ impl LocalNodeStatusBuilder {
             (health.is_healthy, health.message) = (false, UNRESPONSIVE.to_owned());
         }
         health
-    }
-
-    /// Returns the shared MySQL settings, plus the state that the next primary needs to continue:
-    /// the pending consistency checks and the settings history. A node without settings reports an
-    /// empty map, as older versions do.
-    fn settings(&self) -> SharedSettings {
-        let latest = &self.context.shared;
-        let mut settings = (**latest.settings.borrow()).clone();
-        if !settings.is_empty() {
-            let pending_checks = latest.pending_checks.borrow().snapshot();
-            let pending_checks = serde_json::to_string(&pending_checks)
-                .expect("pending checks always serialize to JSON");
-            settings.insert(PENDING_CHECKS_KEY.to_owned(), pending_checks);
-            let history = serde_json::to_string(&**latest.settings_history.borrow());
-            let history = history.expect("the settings history always serializes to JSON");
-            settings.insert(settings_history::SETTINGS_HISTORY_KEY.to_owned(), history);
-        }
-        settings
     }
 
     fn progress(&self, executed: &GtidSet) -> ReplicationProgress {
@@ -212,11 +193,11 @@ impl LocalNodeStatusBuilder {
             .map(str::to_owned)
     }
 
-    pub(crate) fn report(&self) -> NodeStatusReport {
+    pub(crate) fn report(&self) -> NodeStatusReply {
         let context = &self.context;
         let (node, raft) = (context.node(), context.raft_view());
         let now_ms = context.clock.wall_ms();
-        NodeStatusReport {
+        let mut reply = NodeStatusReply::from(&NodeStatusReport {
             cluster: Some(context.cluster),
             node,
             view: self.view(),
@@ -238,7 +219,15 @@ impl LocalNodeStatusBuilder {
             last_backup_ms: context.memory.last_backup_ms(now_ms),
             last_trial_restore_ms: context.memory.last_verification_ms(now_ms),
             admin_events: context.recent.admin_requests(),
-        }
+        });
+        let checks = context.shared.pending_checks.borrow().snapshot();
+        let state = ReportedState {
+            history: Some(context.shared.settings_history.borrow().clone()),
+            late: checks.late.clone(),
+            checks: Some(checks),
+        };
+        state.write_to(&mut reply);
+        reply
     }
 }
 

@@ -13,6 +13,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::context::NodeContext;
 use crate::peers::clients::AdminConnection;
+use crate::shared_state::reported_state::ReportedState;
 use crate::shared_state::status_refresh::REPORT_OVERDUE;
 use crate::tasks::BackgroundTasks;
 
@@ -34,6 +35,7 @@ pub(crate) type PeerReports = BTreeMap<NodeId, LastPeerStatusReport>;
 #[derive(Clone, Debug)]
 pub(crate) struct LastPeerStatusReport {
     pub(crate) report: NodeStatusReport,
+    pub(crate) state: Arc<ReportedState>,
     /// The report reflects everything that happened on the peer before this time.
     pub(crate) requested_at: Instant,
     pub(crate) received_at: Instant,
@@ -122,7 +124,9 @@ async fn poll_peer(
             context.address_book.rotate_address(node);
         }
         let Ok(Ok(response)) = response else { continue };
-        match NodeStatusReport::try_from(response.into_inner()) {
+        let mut reply = response.into_inner();
+        let state = Arc::new(ReportedState::take_from(&mut reply));
+        match NodeStatusReport::try_from(reply) {
             Ok(mut report) if report.node == node => {
                 failures = 0;
                 if report.view.program_version.is_empty() {
@@ -130,6 +134,7 @@ async fn poll_peer(
                 }
                 let report = LastPeerStatusReport {
                     report,
+                    state,
                     requested_at,
                     received_at: Instant::now(),
                     is_unreachable: false,

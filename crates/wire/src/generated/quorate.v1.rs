@@ -1483,6 +1483,150 @@ pub mod raft_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+/// The current MySQL settings of the primary, and the past changes to those that affect how
+/// transactions are applied.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SettingsHistory {
+    #[prost(message, repeated, tag = "1")]
+    pub current: ::prost::alloc::vec::Vec<Setting>,
+    /// The changes of global settings, oldest first.
+    #[prost(message, repeated, tag = "2")]
+    pub changes: ::prost::alloc::vec::Vec<SettingChange>,
+    /// The statements whose session settings differed from the global ones, oldest first.
+    #[prost(message, repeated, tag = "3")]
+    pub statements: ::prost::alloc::vec::Vec<StatementSettings>,
+}
+/// A MySQL variable, with its value as `SHOW VARIABLES` prints it.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Setting {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub value: ::prost::alloc::string::String,
+}
+/// A change of one global setting on the primary.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SettingChange {
+    /// The time of the change by the primary's clock, in Unix microseconds.
+    #[prost(uint64, tag = "1")]
+    pub at_us: u64,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// Unset if the previous value was unknown.
+    #[prost(string, optional, tag = "3")]
+    pub previous_value: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, tag = "4")]
+    pub value: ::prost::alloc::string::String,
+    /// The primary's `gtid_executed` when the change was detected, in MySQL's text format.
+    #[prost(string, tag = "5")]
+    pub gtid_executed: ::prost::alloc::string::String,
+}
+/// The session settings with which one statement ran, where they differed from the global values.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StatementSettings {
+    /// The time of the statement by the primary's clock, in Unix microseconds.
+    #[prost(uint64, tag = "1")]
+    pub at_us: u64,
+    #[prost(string, tag = "2")]
+    pub gtid: ::prost::alloc::string::String,
+    /// Empty if this entry only overrides that of an unaccepted statement with the same GTID.
+    #[prost(message, repeated, tag = "3")]
+    pub settings: ::prost::alloc::vec::Vec<Setting>,
+}
+/// The consistency checks that the next primary must continue.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PendingChecks {
+    /// The tables that are not yet known to match the primary on every server.
+    #[prost(message, optional, tag = "1")]
+    pub unresolved: ::core::option::Option<SuspectTables>,
+    /// The log index up to which transactions were scanned for suspect tables. Unset before the first
+    /// scan.
+    #[prost(uint64, optional, tag = "2")]
+    pub scanned_to_index: ::core::option::Option<u64>,
+    #[prost(message, repeated, tag = "3")]
+    pub compared: ::prost::alloc::vec::Vec<ComparedLateValues>,
+    #[prost(message, optional, tag = "4")]
+    pub background: ::core::option::Option<BackgroundCheck>,
+}
+/// Criteria for the tables whose rows each server computed itself. Times are Unix seconds.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SuspectTables {
+    /// Selects every table whose definition was created at or after this time.
+    #[prost(uint32, optional, tag = "1")]
+    pub rows_since_s: ::core::option::Option<u32>,
+    /// Selects the tables with stored generated columns or full-text indexes whose definition was
+    /// created at or after this time.
+    #[prost(uint32, optional, tag = "2")]
+    pub definitions_since_s: ::core::option::Option<u32>,
+    /// Selects all tables in these schemas. An empty name stands for every schema.
+    #[prost(string, repeated, tag = "3")]
+    pub schemas: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// Tables whose rows a server computed while catching up, possibly after the others were compared.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LateValues {
+    /// Distinguishes this computation from earlier ones on the same node.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub tables: ::core::option::Option<SuspectTables>,
+}
+/// The primary's confirmation that the `LateValues` of a node match its own rows.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ComparedLateValues {
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    #[prost(string, tag = "2")]
+    pub id: ::prost::alloc::string::String,
+}
+/// The progress of the background consistency check. Times are Unix timestamps in milliseconds.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BackgroundCheck {
+    #[prost(uint64, tag = "1")]
+    pub pass_started_ms: u64,
+    /// When the last pass that compared every row on every server ended, or else when the check first
+    /// ran.
+    #[prost(uint64, tag = "2")]
+    pub last_complete_ms: u64,
+    /// Unset between passes.
+    #[prost(message, optional, tag = "3")]
+    pub position: ::core::option::Option<CheckCursor>,
+    /// The latest range that differed. It is compared again until it is equal.
+    #[prost(message, optional, tag = "4")]
+    pub mismatch: ::core::option::Option<MismatchedRange>,
+    /// When servers were repaired, or the primary was moved, during the last day.
+    #[prost(uint64, repeated, tag = "5")]
+    pub actions_ms: ::prost::alloc::vec::Vec<u64>,
+}
+/// The table and key at which a pass of the background check continues.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CheckCursor {
+    #[prost(string, tag = "1")]
+    pub schema: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub table: ::prost::alloc::string::String,
+    /// The upper bound of the table's last compared range, in the format of `KeyRange`.
+    #[prost(string, repeated, tag = "3")]
+    pub after: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// A range of this table differed or was skipped.
+    #[prost(bool, tag = "4")]
+    pub is_table_in_doubt: bool,
+    /// A range of this pass was not compared on every server.
+    #[prost(bool, tag = "5")]
+    pub is_incomplete: bool,
+}
+/// A range of a table in which servers differ. The bounds are those of `KeyRange`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MismatchedRange {
+    #[prost(string, tag = "1")]
+    pub schema: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub table: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "3")]
+    pub after: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "4")]
+    pub up_to: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StatusRequest {}
 /// The status of the cluster as one node sees it.
@@ -1633,7 +1777,8 @@ pub struct Node {
     /// servers had been checked. Empty if there is none.
     #[prost(string, tag = "23")]
     pub computed_late: ::prost::alloc::string::String,
-    /// The shared MySQL settings that were changed at runtime on the cluster's servers.
+    /// The shared MySQL settings that were changed at runtime on the cluster's servers. In a
+    /// `NodeStatusReply`, two more entries repeat its history and pending checks for older nodes.
     #[prost(message, repeated, tag = "40")]
     pub settings: ::prost::alloc::vec::Vec<Fact>,
     /// Replication lag in milliseconds: the time since the oldest unexecuted transaction was accepted.
@@ -1895,6 +2040,15 @@ pub struct NodeStatusReply {
     /// The time of the last trial restore that the node knows of, as a Unix timestamp in milliseconds.
     #[prost(uint64, optional, tag = "62")]
     pub last_proof_ms: ::core::option::Option<u64>,
+    /// The next two fields let a new primary continue where the previous one stopped. They are unset
+    /// by older nodes, and by a node that has no shared settings yet.
+    #[prost(message, optional, tag = "70")]
+    pub settings_history: ::core::option::Option<SettingsHistory>,
+    #[prost(message, optional, tag = "71")]
+    pub pending_checks: ::core::option::Option<PendingChecks>,
+    /// Unset if the node has none, and by older nodes, which send only `Node.computed_late`.
+    #[prost(message, optional, tag = "72")]
+    pub late_values: ::core::option::Option<LateValues>,
 }
 /// A record of an executed admin request, shared with all nodes for their event timelines.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6056,8 +6210,8 @@ pub mod reads_server {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ExecuteWithRequest {
-    /// The settings of new sessions on the primary, by name. One entry holds the settings history,
-    /// which includes the values that only the statement's own session had.
+    /// The settings of new sessions on the primary, by name. One more entry repeats `history` for
+    /// older nodes.
     #[prost(map = "string, string", tag = "1")]
     pub settings: ::std::collections::HashMap<
         ::prost::alloc::string::String,
@@ -6067,6 +6221,10 @@ pub struct ExecuteWithRequest {
     /// execute first. Empty if there is none.
     #[prost(string, tag = "2")]
     pub after: ::prost::alloc::string::String,
+    /// The settings history, which includes the values that only the statement's own session had.
+    /// Unset by older nodes.
+    #[prost(message, optional, tag = "3")]
+    pub history: ::core::option::Option<SettingsHistory>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ExecuteWithReply {}

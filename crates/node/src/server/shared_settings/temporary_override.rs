@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use quorate_mysqld::{AdminSession, AdminSessionError, Host, SharedSettings};
+use quorate_mysqld::{AdminSession, AdminSessionError, Host, SettingsHistory, SharedSettings};
 use quorate_net::Net;
 use quorate_role::MysqldLifecycleState;
 use quorate_types::GtidSet;
@@ -37,7 +37,11 @@ const REQUEST_QUEUE_CAPACITY: usize = 4;
 /// Makes this node's applier execute the next statements with the given settings, after it has
 /// executed the given GTIDs.
 pub(crate) type OverrideSettingsFn = Arc<
-    dyn Fn(SharedSettings, GtidSet) -> BoxFuture<'static, Result<(), SettingsOverrideError>>
+    dyn Fn(
+            SharedSettings,
+            Option<SettingsHistory>,
+            GtidSet,
+        ) -> BoxFuture<'static, Result<(), SettingsOverrideError>>
         + Send
         + Sync,
 >;
@@ -64,6 +68,7 @@ pub(crate) enum SettingsOverrideError {
 /// A request from the primary to override the applier's settings for an upcoming statement.
 pub(super) struct SettingsOverrideRequest {
     settings: SharedSettings,
+    history: Option<SettingsHistory>,
     /// The previous statement, which must first be executed with the old settings. It may not be
     /// accepted on this node yet.
     after: GtidSet,
@@ -80,12 +85,13 @@ pub(super) struct ApplierSettingsOverride {
 
 pub(super) fn override_channel() -> (OverrideSettingsFn, mpsc::Receiver<SettingsOverrideRequest>) {
     let (sender, receiver) = mpsc::channel(REQUEST_QUEUE_CAPACITY);
-    let execute_with = move |settings, after| {
+    let execute_with = move |settings, history, after| {
         let sender = sender.clone();
         async move {
             let (reply, response) = oneshot::channel();
             let request = SettingsOverrideRequest {
                 settings,
+                history,
                 after,
                 reply,
             };
@@ -113,7 +119,9 @@ impl<N: Net, H: Host> SettingsSynchronizer<N, H> {
     ) -> bool {
         // Record the history now, so that backups and archives have it if the primary fails right
         // after the statement.
-        settings_history::update_from_primary(&self.context, &request.settings);
+        if let Some(history) = request.history {
+            settings_history::store(&self.context, history);
+        }
         let result = self.override_settings((&request.settings, &request.after), session, tracked);
         let result = timeout(SERVER_RESPONSE_TIMEOUT, result).await;
         let (response, is_usable) = match result {
