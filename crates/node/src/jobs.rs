@@ -11,17 +11,15 @@ mod demote;
 mod drain;
 mod error;
 mod force_recovery;
+pub(crate) mod gtid_recovery;
 mod limit_writes;
 mod preflight;
 mod promote;
 mod proposer;
 mod read_only_start;
 mod repair;
-mod resume;
 mod scheduled_events;
-mod share_inert;
 mod stop;
-mod unrecorded_gtids;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -34,6 +32,7 @@ use tokio::sync::Mutex;
 
 use self::clone::CloneRecipient;
 use self::error::{CloneError, JobAbortReason, JobError, MustCloneReason};
+use self::gtid_recovery::resume;
 use crate::context::NodeContext;
 use crate::jobs::connection_hold::ClientConnectionPauser;
 use crate::leader::clone_permits::ClonePermitManager;

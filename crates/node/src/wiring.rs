@@ -26,6 +26,7 @@ use crate::fresh_reads;
 use crate::http;
 use crate::jobs::JobRunner;
 use crate::jobs::connection_hold::ClientConnectionPauser;
+use crate::jobs::gtid_recovery::reused_gtids;
 use crate::leader::clone_permits::ClonePermitManager;
 use crate::leader::membership::MembershipController;
 use crate::leader::retention::LogRetentionTask;
@@ -39,7 +40,7 @@ use crate::server::state::MysqldProcessAndSessions;
 use crate::server::statement_settings::AlterAndSettingsRpcService;
 use crate::server::{
     ManagedServer, bypass, closed_binlogs, discarded_transactions, disk, engine_sync, feed,
-    node_accounts, reused_gtids, unlogged_sessions, views, watchdog,
+    node_accounts, unlogged_sessions, views, watchdog,
 };
 use crate::start::joining::ClusterJoinTask;
 use crate::start::listeners::Listeners;

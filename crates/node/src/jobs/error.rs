@@ -16,7 +16,6 @@ use quorate_types::{ClusterId, GtidSet, LogReadError, NodeId, error_chain};
 
 use crate::server::connector::ServerAccessError;
 use crate::server::health::errant_message;
-use crate::server::reused_gtids::{GtidReuseCheckError, ReusedGtids};
 
 /// The reason why a job did not succeed. Print it with [`error_chain`].
 #[derive(Debug, thiserror::Error)]
@@ -40,8 +39,8 @@ pub(crate) enum JobError {
     Unsuitable(PreflightFinding),
     #[error("this node's epoch as primary has ended")]
     EpochEnded,
-    #[error("{}", error_chain(.0))]
-    GtidReuseCheck(GtidReuseCheckError),
+    #[error(transparent)]
+    GtidReuseCheck(#[from] GtidReuseCheckError),
     #[error("mysqld cannot open table {0} after a failed DDL statement, and must restart")]
     StaleTablespace(TableName),
     #[error("timed out while {step}")]
@@ -101,6 +100,15 @@ impl From<DatadirOrProcessError> for JobError {
     }
 }
 
+/// The reason why the check for reused GTIDs could not run.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum GtidReuseCheckError {
+    #[error(transparent)]
+    Binlog(#[from] RepairError),
+    #[error(transparent)]
+    RaftLog(#[from] LogReadError),
+}
+
 /// The reason why a clone failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CloneError {
@@ -154,8 +162,10 @@ pub(crate) enum MustCloneReason {
     CrashRecoveryFailed(Box<JobError>),
     #[error("{}", errant_message(.0))]
     Errant(GtidSet),
-    #[error("{0}")]
-    ReusedGtids(ReusedGtids),
+    #[error(
+        "the server reused the GTIDs {0} for local statements, and is missing the original transactions"
+    )]
+    ReusedGtids(GtidSet),
     #[error("a local statement on the server may have reused the GTIDs {0}")]
     PossiblyReusedGtids(GtidSet),
     #[error("the server is missing transactions {0} but has later ones")]

@@ -11,9 +11,9 @@ use quorate_types::{ClusterWriteMode, Epoch, GtidSet, Rule, Uuid};
 use tokio::time::timeout;
 
 use super::catch_up::{APPLIER_ERROR_TIMEOUT, ApplierCatchUpResult};
+use super::gtid_recovery::reused_gtids;
 use super::proposer::RaftProposalSubmitter;
-use super::{JobAbortReason, JobError, JobRunner, MustCloneReason};
-use crate::server::reused_gtids::GtidReuseCheckResult;
+use super::{JobAbortReason, JobError, JobRunner};
 use crate::server::state::MysqldProcessAndSessions;
 use crate::server::statement_settings::new_settings_sync;
 
@@ -57,18 +57,16 @@ impl<N: Net, H: Host> JobRunner<N, H> {
         timeout(PROMOTION_STEP_TIMEOUT, switch)
             .await
             .map_err(|_| step_timeout("enabling the semi-sync source"))??;
-        let reuse_check = &self.server.gtid_reuse_check;
-        let reuse_check = reuse_check.check(&self.context, &state.host, state.process());
-        let reuse = reuse_check.await.map_err(JobError::GtidReuseCheck)?;
-        if let GtidReuseCheckResult::Reused(reused) = reuse {
-            return Err(MustCloneReason::ReusedGtids(reused).into());
-        }
-        let (accepted, first_number) = timeout(
+        reused_gtids::check_once(&self.context, &self.server, state.process()).await?;
+        let inert = timeout(
             PROMOTION_STEP_TIMEOUT,
             self.share_inert(state, epoch, &accepted),
         )
         .await
         .map_err(|_| step_timeout("replicating local transactions that change no data"))??;
+        // The inert transactions were the first ones that this epoch accepted.
+        let (mut accepted, first_number) = (GtidSet::clone(&accepted), inert.count() + 1);
+        accepted.union(&inert);
         self.report_promotion_progress(id).await;
         tracing::debug!("commits now wait for the Raft log");
         // Start the binlog dump and reload the accounts while the marker is being synced.

@@ -1,37 +1,32 @@
 //! The repair job, which turns a mysqld in an unknown state into a running replica (protocol 4.6).
 //!
 //! A mysqld that is already a read-only replica can be adopted. Any other is killed, and restarted
-//! without its unaccepted transactions. The job then validates the server's settings and GTIDs and
-//! starts replication, or reports that the server must be cloned.
+//! without its unaccepted transactions. The job then validates the server's settings and GTIDs
+//! (`gtid_recovery`) and starts replication, or reports that the server must be cloned.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_mysqld::{
-    AdminSession, BinlogRepairOutcome, BinlogRepairReport, DatadirMarker, Host, SOURCE_CHANNEL,
-    ensure_stopped, finish_resume, forget_lost_inert, is_shared_setting, load_scan_summary,
-    remove_orphaned_schema_dirs, reset_binlog, wait_until_free, with_replica_overrides,
+    AdminSession, DatadirMarker, Host, SOURCE_CHANNEL, ensure_stopped, is_shared_setting,
+    remove_orphaned_schema_dirs, wait_until_free, with_replica_overrides,
 };
 use quorate_net::Net;
 use quorate_role::{MysqldHealthEvent, RoleInput};
-use quorate_types::{Epoch, GtidSet, LogIndex, Rule, error_chain};
+use quorate_types::{GtidSet, LogIndex, Rule, error_chain};
 use tokio::time::timeout;
 
+use super::gtid_recovery::log_read_error;
 use super::read_only_start::StartupPasswordResetMode;
-use super::unrecorded_gtids::log_read_error;
 use super::{JobError, JobRunner, MustCloneReason};
-use crate::log::AcceptedGtidSnapshot;
 use crate::server::applier::has_serving_primary;
-use crate::server::reused_gtids;
 use crate::server::state::{MysqldProcessAndSessions, RunningMysqldProcess};
 use crate::verify::late_values;
 
 /// A running mysqld must respond within this time to be adopted. Otherwise it is killed (protocol
 /// 4.5).
 const ADOPT_TIMEOUT: Duration = Duration::from_secs(2);
-/// The delay before requesting a read index again after a failure.
-const READ_INDEX_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 impl<N: Net, H: Host> JobRunner<N, H> {
     /// Turns the server, whatever its state, into a replica that replicates from the feed.
@@ -146,91 +141,6 @@ impl<N: Net, H: Host> JobRunner<N, H> {
         Ok(true)
     }
 
-    /// Reads the marker file, and verifies that the data directory belongs to this node, cluster
-    /// and Raft directory.
-    pub(super) fn read_own_marker(
-        &self,
-        state: &MysqldProcessAndSessions<N, H>,
-    ) -> Result<DatadirMarker, JobError> {
-        let marker = state.host.read_marker()?.ok_or(JobError::UnmarkedDatadir)?;
-        if marker.cluster == self.context.cluster && marker.node != self.context.node() {
-            return Err(MustCloneReason::CopiedDatadir(marker.node).into());
-        }
-        if marker.cluster != self.context.cluster {
-            return Err(JobError::ForeignDatadir {
-                owner_node: marker.node,
-                owner_cluster: marker.cluster,
-                node: self.context.node(),
-                cluster: self.context.cluster,
-            });
-        }
-        // If the two directories belong together, this start was counted in both before Raft began.
-        if marker.incarnation != self.context.identity.incarnation
-            || marker.start_counter != self.context.identity.start_counter
-        {
-            return Err(MustCloneReason::RaftDirMismatch.into());
-        }
-        Ok(marker)
-    }
-
-    /// Waits until it is known which transactions in the binlog are accepted, then prepares the
-    /// server to start without that binlog, or with a resumed recovery.
-    async fn prepare_binlog(
-        &self,
-        state: &mut MysqldProcessAndSessions<N, H>,
-    ) -> Result<BinlogRepairReport, JobError> {
-        let marker = self.read_own_marker(state)?;
-        self.set_progress("waiting for the Raft log to determine the accepted transactions");
-        self.wait_until_applied(marker.last_epoch).await;
-        self.set_progress("reading the binlog");
-        if !marker.missing_own_gtids.is_empty() {
-            let reused = reused_gtids::detect(&self.context, &state.host).await;
-            if let Some(reused) = reused.map_err(JobError::GtidReuseCheck)? {
-                return Err(MustCloneReason::ReusedGtids(reused).into());
-            }
-        }
-        let applied = self.context.applied_state().index();
-        let label = format!("{applied}-{}", self.context.identity.start_counter);
-        let verified = load_scan_summary(&state.host, self.context.accepted()).await?;
-        if let Some(file) = verified.last_file() {
-            tracing::info!(
-                %file,
-                "skipping the binlog files that were already verified, up to this file"
-            );
-        }
-        let index = AcceptedGtidSnapshot::excluding(&verified, &self.context.consensus).await;
-        let mut index = index.map_err(JobError::ReadAcceptedIndex)?;
-        index.allows_irreversible = state.is_forced;
-        let resumed = self.resume_if_needed(&state.host, &marker, &label, &index, &verified);
-        if let Some(report) = resumed.await? {
-            return Ok(report);
-        }
-        match reset_binlog(&state.host, label, index, verified).await? {
-            BinlogRepairOutcome::MustClone(reason) => {
-                Err(MustCloneReason::Binlog(Box::new(reason)).into())
-            }
-            BinlogRepairOutcome::MayStart(report) => Ok(report),
-        }
-    }
-
-    /// Waits until this node has applied a fresh read index and the end of `last_epoch`. Until
-    /// then, transactions of that epoch may still be accepted (protocol 4.6).
-    pub(super) async fn wait_until_applied(&self, last_epoch: Option<Epoch>) {
-        while let Err(error) = self.context.consensus.barrier().await {
-            tracing::debug!(
-                error = &error as &dyn std::error::Error,
-                "no read index yet"
-            );
-            tokio::time::sleep(READ_INDEX_RETRY_INTERVAL).await;
-        }
-        let mut applied = self.context.consensus.applied_state();
-        let ended = |set_primary| last_epoch.is_none_or(|epoch| set_primary > Some(epoch.0));
-        // The first entry of every new leader ends all earlier epochs.
-        let _ = applied
-            .wait_for(|applied| ended(applied.last_set_primary))
-            .await;
-    }
-
     /// Returns the reason why replaying the missing transactions could give different results than
     /// on the other servers, if there is one.
     async fn replay_divergence_risk(
@@ -304,22 +214,10 @@ impl<N: Net, H: Host> JobRunner<N, H> {
             session.make_safe_replica().await?;
         }
         let identity = session.identity().await?;
-        let mut executed = session.gtid_executed().await?;
-        self.wait_until_applied(None).await;
-        let unaccepted = executed.difference(&self.context.accepted());
-        let errant = self
-            .server
-            .local_transactions
-            .errant(&state.host, &unaccepted)
+        let executed = session.gtid_executed().await?;
+        let executed = self
+            .recover_gtids(state, identity.uuid, executed, started)
             .await?;
-        if !errant.is_empty() && Rule::ErrantIsCloned.holds() {
-            return Err(MustCloneReason::Errant(errant).into());
-        }
-        self.server.local_transactions.retain(&executed);
-        forget_lost_inert(&state.host, executed.clone()).await?;
-        self.reconcile_executed(state, &mut executed, identity.uuid, started)
-            .await?;
-        finish_resume(&state.host)?;
         let position = self.context.consensus.accepted_log().seek(&executed).await;
         let next = position.map_err(log_read_error)?;
         if let Some(reason) = self.replay_divergence_risk(next, &executed).await?

@@ -1,14 +1,38 @@
 //! Classifies the transactions that this node's mysqld executed outside the accepted set (protocol
 //! 4.7).
 //!
-//! They are either inert, like FLUSH and ANALYZE, which change no data, or errant.
+//! They are either inert, like FLUSH and ANALYZE, which change no data, or errant. The module also
+//! remembers whether mysqld is known not to have assigned an accepted GTID to one of them.
 
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 
 use quorate_mysqld::{BinlogRepairReport, Host, RepairError, find_inert_gtids, remember_inert};
 use quorate_types::GtidSet;
 
 use crate::lock::lock;
+use crate::server::state::is_same_process;
+
+/// Remembers the mysqld process that passed the check for reused GTIDs (protocol 4.6). It had all
+/// of its own transactions by then, so it cannot reuse a GTID later.
+pub(crate) struct GtidReuseCheck<P>(Mutex<Option<Arc<P>>>);
+
+impl<P> Default for GtidReuseCheck<P> {
+    fn default() -> Self {
+        Self(Mutex::new(None))
+    }
+}
+
+impl<P> GtidReuseCheck<P> {
+    /// Returns whether `process` has passed the check. If it has not, it may be missing a
+    /// transaction, and so would any copy of it.
+    pub(crate) fn is_clean(&self, process: Option<&Arc<P>>) -> bool {
+        is_same_process(lock(&self.0).as_ref(), process)
+    }
+
+    pub(crate) fn record_clean(&self, process: Option<Arc<P>>) {
+        *lock(&self.0) = process;
+    }
+}
 
 /// A cache of which unaccepted local transactions are inert and which are errant, so that the
 /// binlog is read only for new GTIDs.
@@ -69,6 +93,15 @@ impl ErrantTransactionClassifier {
         host: &H,
         unaccepted: &GtidSet,
     ) -> Result<GtidSet, RepairError> {
+        Ok(unaccepted.difference(&self.classify(host, unaccepted).await?))
+    }
+
+    /// Classifies the transactions in `unaccepted` that are new, and returns all inert transactions.
+    pub(crate) async fn classify<H: Host>(
+        &self,
+        host: &H,
+        unaccepted: &GtidSet,
+    ) -> Result<GtidSet, RepairError> {
         let unknown = {
             let classified = lock(&self.classified);
             unaccepted
@@ -85,6 +118,6 @@ impl ErrantTransactionClassifier {
             classified.errant.union(&unknown.difference(&inert));
             classified.inert.union(&inert);
         }
-        Ok(unaccepted.difference(&lock(&self.classified).inert))
+        Ok(self.inert())
     }
 }

@@ -15,7 +15,7 @@ use quorate_net::Net;
 use quorate_types::{GtidSet, Role, error_chain};
 use tokio::time::Instant;
 
-use super::{JobError, JobRunner, MustCloneReason};
+use crate::jobs::{JobError, JobRunner, MustCloneReason};
 use crate::log::AcceptedGtidSnapshot;
 use crate::server::applier::has_donor;
 
@@ -32,7 +32,7 @@ const RESUME_ATTEMPTS: u32 = 3;
 
 /// Counts the consecutive starts of mysqld that failed during a resumed recovery.
 #[derive(Debug, Default)]
-pub(super) struct MysqldStartFailureCounter(AtomicU32);
+pub(in crate::jobs) struct MysqldStartFailureCounter(AtomicU32);
 
 impl MysqldStartFailureCounter {
     /// Records a failed start, and returns whether the attempts are used up.
@@ -40,7 +40,7 @@ impl MysqldStartFailureCounter {
         self.0.fetch_add(1, Ordering::Relaxed) >= RESUME_ATTEMPTS - 1
     }
 
-    pub(super) fn reset(&self) {
+    pub(in crate::jobs) fn reset(&self) {
         self.0.store(0, Ordering::Relaxed);
     }
 }
@@ -98,7 +98,7 @@ impl<N: Net, H: Host> JobRunner<N, H> {
 
     /// A resumed recovery cannot be undone, so a server that keeps failing to start with it is cloned
     /// when there is a donor.
-    pub(super) fn clone_if_resume_fails(&self, host: &H, error: JobError) -> JobError {
+    pub(in crate::jobs) fn clone_if_resume_fails(&self, host: &H, error: JobError) -> JobError {
         let is_resuming = matches!(
             host.read_state_file(DatadirStateFile::ResumePoint),
             Ok(Some(_))

@@ -15,7 +15,7 @@ use quorate_types::{
     TransactionBatch,
 };
 
-use super::{JobError, JobRunner};
+use crate::jobs::{JobError, JobRunner};
 use crate::leadership::LeaderHandle;
 use crate::server::state::MysqldProcessAndSessions;
 
@@ -29,26 +29,22 @@ const INERT_BINLOG_NAME: &str = "quorate-inert";
 
 impl<N: Net, H: Host> JobRunner<N, H> {
     /// Proposes the server's inert transactions (FLUSH, ANALYZE) as empty transactions at the start
-    /// of the epoch, so that all servers have their GTIDs. Returns the new accepted set and the
-    /// number of the epoch's next transaction.
+    /// of the epoch, so that all servers have their GTIDs. Returns those GTIDs.
     ///
     /// The server's commits already wait for an ACK, so its `gtid_executed` cannot change.
-    pub(super) async fn share_inert(
+    pub(in crate::jobs) async fn share_inert(
         &self,
         state: &mut MysqldProcessAndSessions<N, H>,
         epoch: Epoch,
         accepted: &GtidSet,
-    ) -> Result<(GtidSet, u64), JobError> {
+    ) -> Result<GtidSet, JobError> {
         let executed = state.session().await?.gtid_executed().await?;
         let unaccepted = executed.difference(accepted);
         if unaccepted.is_empty() {
-            return Ok((accepted.clone(), 1));
+            return Ok(unaccepted);
         }
-        let errant = self
-            .server
-            .local_transactions
-            .errant(&state.host, &unaccepted)
-            .await?;
+        let local = &self.server.local_transactions;
+        let errant = local.errant(&state.host, &unaccepted).await?;
         if !errant.is_empty() {
             return Err(JobError::ErrantAtPromotion(errant));
         }
@@ -79,9 +75,7 @@ impl<N: Net, H: Host> JobRunner<N, H> {
             self.propose_batch(batch).await?;
             number += gtids.len() as u64;
         }
-        let mut all = accepted.clone();
-        all.union(&unaccepted);
-        Ok((all, number))
+        Ok(unaccepted)
     }
 
     /// Proposes `batch`, and waits until all of its transactions are accepted.
