@@ -43,6 +43,7 @@ mod server;
 mod serving_state;
 mod shared_state;
 mod start;
+mod state_file;
 mod tasks;
 pub mod telemetry;
 #[cfg(test)]

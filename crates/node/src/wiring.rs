@@ -35,7 +35,7 @@ use crate::password_cache::{local_account_lookup, outdated_secrets};
 use crate::peers::handshakes::accept_tls;
 use crate::server::errant::{LocalErrantGtidHandler, ServerConditionFn};
 use crate::server::health_monitor::HealthMonitor;
-use crate::server::shared_settings::{OverrideSettingsFn, SettingsSynchronizer};
+use crate::server::shared_settings::{SettingsOverrideHandle, SettingsSynchronizer};
 use crate::server::state::MysqldProcessAndSessions;
 use crate::server::statement_settings::AlterAndSettingsRpcService;
 use crate::server::{
@@ -171,7 +171,7 @@ fn start_server_monitoring<N: Net, H: Host>(
     server: &Arc<ManagedServer<N, H>>,
     state: Arc<Mutex<MysqldProcessAndSessions<N, H>>>,
     tasks: &mut BackgroundTasks,
-) -> (ServerConditionFn, OverrideSettingsFn) {
+) -> (ServerConditionFn, SettingsOverrideHandle) {
     tasks.spawn(watchdog::watch(context.clone(), server.clone()));
     tasks.spawn(disk::probe(context.clone()));
     bypass::start(context, server, tasks);

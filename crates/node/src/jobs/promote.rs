@@ -15,7 +15,7 @@ use super::gtid_recovery::reused_gtids;
 use super::proposer::RaftProposalSubmitter;
 use super::{JobAbortReason, JobError, JobRunner};
 use crate::server::state::MysqldProcessAndSessions;
-use crate::server::statement_settings::new_settings_sync;
+use crate::server::statement_settings::StatementSettingsSender;
 
 /// The timeout for each step of a promotion. A server that exceeds it is unusable as a primary. If
 /// it is merely slow, leadership has moved to another node before then, which is faster than
@@ -236,7 +236,7 @@ impl<N: Net, H: Host> JobRunner<N, H> {
             epoch,
             pending_checks: self.context.shared.pending_checks.clone(),
             views: self.context.serving.views.clone(),
-            sync_settings: new_settings_sync(&self.context, &self.server),
+            sync_settings: StatementSettingsSender::start(&self.context, &self.server),
             throttle: self.context.throttle.clone(),
         };
         let metrics = self.context.metrics.capture.clone();

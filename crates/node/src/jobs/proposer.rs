@@ -5,29 +5,31 @@ use std::sync::Arc;
 
 use quorate_binlog::{ChecksumAlgorithm, CommitTimeAndConnectionId, NondeterministicChanges};
 use quorate_consensus::Consensus;
+use quorate_mysqld::Host;
+use quorate_net::Net;
 use quorate_proxy::WriteThrottle;
 use quorate_replication::Propose;
 use quorate_types::{Command, Epoch, FRAGMENT_FIRST, Gtid, ProposalOutcome};
 use tokio::sync::{oneshot, watch};
 
-use crate::server::statement_settings::{StatementBasedTransaction, SyncSettingsFn};
+use crate::server::statement_settings::{StatementBasedTransaction, StatementSettingsSender};
 use crate::shared_state::pending_checks::PendingConsistencyChecks;
 use crate::shared_state::views::SqlViewCache;
 
 /// Submits the Raft proposals of one epoch. They are appended only by the leader that began the
 /// epoch.
 #[derive(Clone)]
-pub(crate) struct RaftProposalSubmitter {
+pub(crate) struct RaftProposalSubmitter<N, H: Host> {
     pub(crate) consensus: Consensus,
     pub(crate) epoch: Epoch,
     /// Records the tables that will need a consistency check.
     pub(crate) pending_checks: watch::Sender<PendingConsistencyChecks>,
     pub(crate) views: Arc<SqlViewCache>,
-    pub(crate) sync_settings: SyncSettingsFn,
+    pub(crate) sync_settings: Arc<StatementSettingsSender<N, H>>,
     pub(crate) throttle: WriteThrottle,
 }
 
-impl RaftProposalSubmitter {
+impl<N: Net, H: Host> RaftProposalSubmitter<N, H> {
     /// Notifies the throttle of a commit before its client can learn of it, so that a pause falls between transactions.
     fn notify_throttle(&self, events: &[u8]) {
         if self.throttle.has_heavy_connections()
@@ -69,10 +71,10 @@ impl RaftProposalSubmitter {
     }
 }
 
-impl Propose for RaftProposalSubmitter {
+impl<N: Net, H: Host> Propose for RaftProposalSubmitter<N, H> {
     async fn propose(&self, command: Command) -> oneshot::Receiver<ProposalOutcome> {
         for statement in self.inspect_command(&command) {
-            (self.sync_settings)(statement).await;
+            self.sync_settings.clone().send(statement).await;
         }
         self.consensus.propose(self.epoch.0.leader, command).await
     }

@@ -22,47 +22,67 @@ use crate::lock::lock;
 use crate::server::ManagedServer;
 use crate::server::connector::ServerAccessError;
 use crate::server::state::is_same_process;
+use crate::shared_state::applier_barrier::SettingsBarriers;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const EXECUTED_POLL_S: f64 = 1.0;
 
-/// A statement that adds a foreign key, and the completion of the task that loads the key.
-type PendingLoad = (Gtid, Shared<BoxFuture<'static, ()>>);
-
-/// Adds the DDL barriers to the feed's hook `inner`.
-pub(crate) fn with_ddl_barriers<N: Net, H: Host>(
+/// Returns the hook through which the feed of the node's own server waits at the DDL barriers, and
+/// then at those for session settings.
+pub(crate) fn feed_hook<N: Net, H: Host>(
     context: &Arc<NodeContext>,
     server: &Arc<ManagedServer<N, H>>,
-    inner: BeforeTransactionFn,
 ) -> BeforeTransactionFn {
-    let (context, server) = (context.clone(), server.clone());
-    let pending: Mutex<Option<PendingLoad>> = Mutex::default();
-    Arc::new(move |gtid, sent, events| {
+    let history = context.shared.settings_history.subscribe();
+    let barriers = Mutex::new(FeedBarriers {
+        context: context.clone(),
+        server: server.clone(),
+        key_load: None,
+        settings: SettingsBarriers::new(history, context.shared.applier_barrier.clone()),
+    });
+    Arc::new(move |gtid, sent, events| lock(&barriers).before_transaction(gtid, sent, events))
+}
+
+struct FeedBarriers<N, H: Host> {
+    context: Arc<NodeContext>,
+    server: Arc<ManagedServer<N, H>>,
+    /// A statement that adds a foreign key, and the completion of the task that loads the key.
+    key_load: Option<(Gtid, Shared<BoxFuture<'static, ()>>)>,
+    settings: SettingsBarriers,
+}
+
+impl<N: Net, H: Host> FeedBarriers<N, H> {
+    fn before_transaction(
+        &mut self,
+        gtid: Gtid,
+        sent: &GtidSet,
+        events: &[u8],
+    ) -> Option<BoxFuture<'static, ()>> {
         let mut barriers: Vec<BoxFuture<'static, ()>> = Vec::new();
-        let mut pending = lock(&pending);
-        pending.take_if(|(_, loaded)| loaded.peek().is_some());
+        self.key_load.take_if(|(_, loaded)| loaded.peek().is_some());
         // After a reconnect the server may ask for the statement again, or for earlier transactions.
-        if let Some((_, loaded)) = pending.as_ref().filter(|(ddl, _)| sent.contains(*ddl)) {
+        if let Some((statement, loaded)) = &self.key_load
+            && sent.contains(*statement)
+        {
             barriers.push(loaded.clone().boxed());
         }
         let ddl = TableDdlStatementInfo::from_events(events);
         if let Some(ddl) = ddl.filter(|ddl| ddl.adds_foreign_key) {
-            let task = tokio::spawn(load_new_foreign_keys(server.clone(), gtid, ddl));
-            *pending = Some((gtid, task.map(drop).boxed().shared()));
+            let task = tokio::spawn(load_new_foreign_keys(self.server.clone(), gtid, ddl));
+            self.key_load = Some((gtid, task.map(drop).boxed().shared()));
         }
         if ddl.is_some_and(|ddl| ddl.reads_connection_id) {
-            barriers.push(leave_row_format(context.clone(), server.clone()).boxed());
+            barriers.push(leave_row_format(self.context.clone(), self.server.clone()).boxed());
         }
-        barriers.extend(inner(gtid, sent, events));
-        (!barriers.is_empty()).then(|| {
-            async move {
-                for barrier in barriers {
-                    barrier.await;
-                }
-            }
-            .boxed()
-        })
-    })
+        barriers.extend(self.settings.before_transaction(gtid, sent));
+        (!barriers.is_empty()).then(|| wait_in_order(barriers).boxed())
+    }
+}
+
+async fn wait_in_order(barriers: Vec<BoxFuture<'static, ()>>) {
+    for barrier in barriers {
+        barrier.await;
+    }
 }
 
 /// Waits until the server has executed `statement`, then loads the foreign keys that it added.

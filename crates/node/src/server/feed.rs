@@ -14,8 +14,7 @@ use crate::config::Secrets;
 use crate::context::NodeContext;
 use crate::log::{RaftLogTransactionReader, SqlViewCacheUpdater};
 use crate::server::ManagedServer;
-use crate::server::ddl_barriers::with_ddl_barriers;
-use crate::shared_state::applier_barrier::before_transaction;
+use crate::server::ddl_barriers::feed_hook;
 use crate::tasks::BackgroundTasks;
 use local_server::LocalMysqldBackend;
 
@@ -109,14 +108,7 @@ fn serve<N: Net, H: Host>(
         follower: (FOLLOWER_USER, Arc::new(server_uuids)),
         server_user: SERVER_USER,
         export_user: EXPORT_USER,
-        before_transaction: with_ddl_barriers(
-            context,
-            server,
-            before_transaction(
-                context.shared.settings_history.subscribe(),
-                context.shared.applier_barrier.clone(),
-            ),
-        ),
+        before_transaction: feed_hook(context, server),
     };
     let feed = Feed::new(log, options, context.metrics.feed.clone())
         .with_server_variables(Arc::new(move |name: &str| {

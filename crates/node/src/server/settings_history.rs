@@ -3,10 +3,8 @@
 //! Every node stores a copy, so the next primary can continue the history.
 
 use std::collections::BTreeMap;
-use std::io::ErrorKind;
 use std::sync::Arc;
 
-use quorate_consensus::write_in_background;
 use quorate_mysqld::{
     AdminSession, AdminSessionError, SettingsHistory, SharedSettings, TIME_ZONE_KEY,
     is_recorded_setting,
@@ -14,27 +12,19 @@ use quorate_mysqld::{
 use quorate_types::Gtid;
 
 use crate::context::NodeContext;
-use crate::shared_state::NodeStatusChannels;
+use crate::state_file::StateFile;
 
-const HISTORY_FILE: &str = "settings_history.json";
+static HISTORY_FILE: StateFile<SettingsHistory> = StateFile {
+    name: "settings_history.json",
+    description: "settings history",
+    read_latest: |shared| SettingsHistory::clone(&shared.settings_history.borrow()),
+};
 
 /// Loads the history that the previous run of this node saved.
 pub(super) fn load(context: &NodeContext) {
-    let path = context.config.dir.join(HISTORY_FILE);
-    let history = match std::fs::read(&path) {
-        Ok(bytes) => serde_json::from_slice::<SettingsHistory>(&bytes).map_err(Into::into),
-        Err(error) if error.kind() == ErrorKind::NotFound => return,
-        Err(error) => Err(error),
-    };
-    match history {
-        Ok(history) => drop(context.shared.settings_history.send_replace(history.into())),
-        Err(error) => {
-            tracing::warn!(
-                %error,
-                path = %path.display(),
-                "failed to read the settings history; ignoring the file"
-            )
-        }
+    if let Some(history) = HISTORY_FILE.load(context) {
+        let current = &context.shared.settings_history;
+        current.send_replace(Arc::new(history));
     }
 }
 
@@ -110,13 +100,7 @@ pub(super) fn store(context: &Arc<NodeContext>, mut history: SettingsHistory) {
         *current = Arc::new(history);
         is_new
     });
-    if !is_new {
-        return;
+    if is_new {
+        HISTORY_FILE.save_in_background(context);
     }
-    let context = context.clone();
-    write_in_background(move || {
-        let read_latest =
-            |shared: &NodeStatusChannels| SettingsHistory::clone(&shared.settings_history.borrow());
-        context.persist_state(HISTORY_FILE, "settings history", read_latest);
-    });
 }

@@ -8,19 +8,18 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::FutureExt;
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::join_all;
 use quorate_binlog::{TableDdlStatementInfo, origin_of_statement};
 use quorate_mysqld::{AdminSession, Host, SharedSettings};
 use quorate_net::Net;
-use quorate_types::{Gtid, GtidSet, NodeId, Role, error_chain};
+use quorate_types::{Gtid, NodeId, Role, error_chain};
 use quorate_wire::v1::statements_client::StatementsClient;
 use quorate_wire::v1::statements_server::Statements;
 use quorate_wire::v1::{AlterReply, AlterRequest, ExecuteWithReply, ExecuteWithRequest};
 use tokio::runtime::Handle;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
-use tonic::{Request, Response};
+use tonic::{Request, Response, Status};
 
 use crate::context::NodeContext;
 use crate::rpc::{RpcHandler, RpcResult, require_node_caller, unavailable};
@@ -28,7 +27,7 @@ use crate::server::ManagedServer;
 use crate::server::connector::ServerAccessError;
 use crate::server::ddl_barriers::load_new_foreign_keys;
 use crate::server::settings_history;
-use crate::server::shared_settings::OverrideSettingsFn;
+use crate::server::shared_settings::{OverrideRequest, SettingsOverrideHandle};
 use crate::shared_state::reported_state::{execute_with_request, take_history};
 
 /// The timeout for synchronizing the settings of one statement. All commits wait meanwhile. The
@@ -61,46 +60,6 @@ impl StatementBasedTransaction {
     }
 }
 
-/// Sends the settings for a statement to the replicas: those of the client's session, or the
-/// defaults of a new session. Resolves when each replica is ready or has failed, or after a
-/// timeout.
-pub(crate) type SyncSettingsFn =
-    Arc<dyn Fn(StatementBasedTransaction) -> BoxFuture<'static, ()> + Send + Sync>;
-
-/// Returns the function that synchronizes the settings for the statements of one epoch.
-pub(crate) fn new_settings_sync<N: Net, H: Host>(
-    context: &Arc<NodeContext>,
-    server: &Arc<ManagedServer<N, H>>,
-) -> SyncSettingsFn {
-    let sync = Arc::new(SessionVariableReplicator {
-        context: context.clone(),
-        server: server.clone(),
-        state: Mutex::default(),
-    });
-    // Log in now, before clients can write. Later a client's account statement could block every
-    // login while its commit waits for this code.
-    let connecting = sync.clone();
-    tokio::spawn(async move {
-        let mut handle = connecting.state.lock().await;
-        handle.session = connecting.server.session().await.ok();
-    });
-    // The returned function is called on Raft's runtime, so spawn the work on this one.
-    let runtime = Handle::current();
-    Arc::new(move |StatementBasedTransaction { gtid, client, ddl }| {
-        if let Some(ddl) = ddl.filter(|ddl| ddl.adds_foreign_key) {
-            runtime.spawn(load_new_foreign_keys(sync.server.clone(), gtid, ddl));
-        }
-        let sync = sync.clone();
-        let handle = runtime.spawn(timeout(SYNC_TIMEOUT, async move {
-            if let Err(error) = sync.sync_statement(gtid, client).await {
-                let error = error_chain(&error);
-                tracing::debug!(error, "failed to read the session settings of a statement");
-            }
-        }));
-        handle.map(drop).boxed()
-    })
-}
-
 /// Closes the tables with generated columns once `statement` has committed. The statement leaves
 /// its table open with its session's settings, and other sessions would compute values with them.
 async fn close_tables_after<N: Net, H: Host>(server: Arc<ManagedServer<N, H>>, statement: Gtid) {
@@ -130,24 +89,17 @@ enum ReadSettingsError {
     Server(#[from] ServerAccessError),
 }
 
-/// The reason why a replica did not confirm that it uses the primary's settings.
-#[derive(Debug, thiserror::Error)]
-enum SendSettingsError {
-    #[error("the node's address is unknown")]
-    UnknownAddress,
-    #[error("{message}")]
-    Rpc { message: String },
-}
-
 /// Synchronizes the settings of the primary's statements with the replicas during one epoch.
-struct SessionVariableReplicator<N, H: Host> {
+pub(crate) struct StatementSettingsSender<N, H: Host> {
     context: Arc<NodeContext>,
     server: Arc<ManagedServer<N, H>>,
-    state: Mutex<SessionVariableSyncState>,
+    /// The node's main runtime. `send` is called on Raft's, and spawns its work here.
+    runtime: Handle,
+    state: Mutex<SenderState>,
 }
 
 #[derive(Default)]
-struct SessionVariableSyncState {
+struct SenderState {
     session: Option<AdminSession>,
     /// The default settings at the previous statement, if all replicas were ready for it.
     last_defaults: Option<SharedSettings>,
@@ -155,7 +107,45 @@ struct SessionVariableSyncState {
     not_ready: BTreeMap<NodeId, Instant>,
 }
 
-impl<N: Net, H: Host> SessionVariableReplicator<N, H> {
+impl<N: Net, H: Host> StatementSettingsSender<N, H> {
+    pub(crate) fn start(
+        context: &Arc<NodeContext>,
+        server: &Arc<ManagedServer<N, H>>,
+    ) -> Arc<Self> {
+        let sender = Arc::new(Self {
+            context: context.clone(),
+            server: server.clone(),
+            runtime: Handle::current(),
+            state: Mutex::default(),
+        });
+        // Log in now, before clients can write. Later a client's account statement could block every
+        // login while its commit waits for this code.
+        let connecting = sender.clone();
+        tokio::spawn(async move {
+            let mut state = connecting.state.lock().await;
+            state.session = connecting.server.session().await.ok();
+        });
+        sender
+    }
+
+    /// Sends the settings for a statement to the replicas: those of the client's session, or the
+    /// defaults of a new session. Returns when each replica is ready or has failed, or after a
+    /// timeout.
+    pub(crate) async fn send(self: Arc<Self>, statement: StatementBasedTransaction) {
+        let StatementBasedTransaction { gtid, client, ddl } = statement;
+        let runtime = self.runtime.clone();
+        if let Some(ddl) = ddl.filter(|ddl| ddl.adds_foreign_key) {
+            runtime.spawn(load_new_foreign_keys(self.server.clone(), gtid, ddl));
+        }
+        let task = runtime.spawn(timeout(SYNC_TIMEOUT, async move {
+            if let Err(error) = self.sync_statement(gtid, client).await {
+                let error = error_chain(&error);
+                tracing::debug!(error, "failed to read the session settings of a statement");
+            }
+        }));
+        let _ = task.await;
+    }
+
     async fn sync_statement(
         &self,
         statement: Gtid,
@@ -189,12 +179,11 @@ impl<N: Net, H: Host> SessionVariableReplicator<N, H> {
         let history = self.context.shared.settings_history.borrow().clone();
         let request = execute_with_request(&defaults, &history, previous);
         let responses =
-            join_all(targets.map(|node| self.send_settings(node, request.clone()))).await;
+            join_all(targets.map(|node| self.send_request(node, request.clone()))).await;
         for (node, response) in responses {
-            if let Err(error) = response {
-                let error = error_chain(&error);
-                tracing::debug!(%node, error, "replica may execute a statement with different \
-                     settings than the primary");
+            if let Err(status) = response {
+                tracing::debug!(%node, error = status.message(), "replica may execute a statement \
+                     with different settings than the primary");
                 state.not_ready.insert(node, Instant::now());
             }
         }
@@ -226,19 +215,16 @@ impl<N: Net, H: Host> SessionVariableReplicator<N, H> {
         replicas.map(|(id, _)| *id).collect()
     }
 
-    async fn send_settings(
+    async fn send_request(
         &self,
         node: NodeId,
         request: ExecuteWithRequest,
-    ) -> (NodeId, Result<(), SendSettingsError>) {
-        let Some(channel) = self.context.clients.channel(node) else {
-            return (node, Err(SendSettingsError::UnknownAddress));
+    ) -> (NodeId, RpcResult<ExecuteWithReply>) {
+        let reply = match self.context.clients.channel(node) {
+            Some(channel) => StatementsClient::new(channel).execute_with(request).await,
+            None => Err(Status::unavailable("the node's address is unknown")),
         };
-        let reply = StatementsClient::new(channel).execute_with(request).await;
-        let reply = reply.map_err(|status| SendSettingsError::Rpc {
-            message: status.message().to_owned(),
-        });
-        (node, reply.map(drop))
+        (node, reply)
     }
 }
 
@@ -248,7 +234,7 @@ pub(crate) type AlterRequestHandler = RpcHandler<AlterRequest, AlterReply>;
 /// The gRPC service through which other nodes request settings overrides and online schema changes.
 #[derive(Clone)]
 pub(crate) struct AlterAndSettingsRpcService {
-    pub(crate) execute_with: OverrideSettingsFn,
+    pub(crate) execute_with: SettingsOverrideHandle,
     pub(crate) alter_handler: AlterRequestHandler,
 }
 
@@ -260,12 +246,12 @@ impl Statements for AlterAndSettingsRpcService {
     ) -> RpcResult<ExecuteWithReply> {
         let mut request = require_node_caller(request)?;
         let history = take_history(&mut request);
-        let after = match request.after.parse::<Gtid>() {
-            Ok(gtid) => [gtid].into_iter().collect(),
-            Err(_) => GtidSet::new(),
+        let request = OverrideRequest {
+            settings: request.settings.into_iter().collect(),
+            history,
+            after: request.after.parse::<Gtid>().into_iter().collect(),
         };
-        let settings = request.settings.into_iter().collect();
-        let result = (self.execute_with)(settings, history, after).await;
+        let result = self.execute_with.send(request).await;
         result.map_err(unavailable)?;
         Ok(Response::new(ExecuteWithReply {}))
     }

@@ -5,15 +5,13 @@
 //! back until the defaults are restored.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use quorate_mysqld::{SettingsHistory, SharedSettings};
-use quorate_replication::BeforeTransactionFn;
 use quorate_types::{Gtid, GtidSet};
 use tokio::sync::watch;
-
-use crate::lock::lock;
 
 /// A change of the applier's settings that must happen before the feed sends the next transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,46 +23,57 @@ pub(crate) struct PendingApplierSettingsChange {
     pub(crate) statement: Option<(Gtid, SharedSettings)>,
 }
 
-/// Returns the hook that the feed calls before it sends each transaction. The hook publishes
-/// barriers in `barrier`, and the settings task clears each one after changing the applier's settings.
-pub(crate) fn before_transaction(
+/// The feed's side of the barriers. It publishes each one in `barrier`, and the settings task clears
+/// it after changing the applier's settings.
+pub(crate) struct SettingsBarriers {
     history: watch::Receiver<Arc<SettingsHistory>>,
+    /// The statements in `history` that need a barrier.
+    statements: BTreeMap<Gtid, SharedSettings>,
     barrier: watch::Sender<Option<PendingApplierSettingsChange>>,
-) -> BeforeTransactionFn {
-    let statements: BTreeMap<_, _> = history.borrow().statement_settings();
-    let cache = Mutex::new((history, statements));
-    Arc::new(move |gtid, sent, _| {
-        let (history, statements) = &mut *lock(&cache);
-        if history.has_changed().unwrap_or_default() {
-            *statements = history.borrow_and_update().statement_settings();
+}
+
+impl SettingsBarriers {
+    pub(crate) fn new(
+        history: watch::Receiver<Arc<SettingsHistory>>,
+        barrier: watch::Sender<Option<PendingApplierSettingsChange>>,
+    ) -> Self {
+        let statements = history.borrow().statement_settings();
+        Self {
+            history,
+            statements,
+            barrier,
         }
-        let Some(settings) = statements.get(&gtid) else {
+    }
+
+    /// Returns what the feed must await before it sends `gtid` to a server that has received `sent`.
+    pub(crate) fn before_transaction(
+        &mut self,
+        gtid: Gtid,
+        sent: &GtidSet,
+    ) -> Option<BoxFuture<'static, ()>> {
+        if self.history.has_changed().unwrap_or_default() {
+            self.statements = self.history.borrow_and_update().statement_settings();
+        }
+        let Some(settings) = self.statements.get(&gtid) else {
             // After a reconnect, mysqld may request the transactions before the barrier again.
             // Those must not wait for it.
-            let must_wait = barrier
-                .borrow()
-                .as_ref()
-                .is_some_and(|barrier| !barrier.after.contains(gtid));
-            return must_wait.then(|| wait_until_cleared(barrier.subscribe()).boxed());
+            let is_after = |barrier: &PendingApplierSettingsChange| !barrier.after.contains(gtid);
+            let must_wait = self.barrier.borrow().as_ref().is_some_and(is_after);
+            return must_wait.then(|| wait_until_cleared(self.barrier.subscribe()).boxed());
         };
-        let mut after = sent.clone();
+        let (barrier, mut after) = (self.barrier.clone(), sent.clone());
         barrier.send_replace(Some(PendingApplierSettingsChange {
             after: after.clone(),
             statement: Some((gtid, settings.clone())),
         }));
         after.insert(gtid);
-        let barrier = barrier.clone();
-        Some(
-            async move {
-                wait_until_cleared(barrier.subscribe()).await;
-                barrier.send_replace(Some(PendingApplierSettingsChange {
-                    after,
-                    statement: None,
-                }));
-            }
-            .boxed(),
-        )
-    })
+        let wait = async move {
+            wait_until_cleared(barrier.subscribe()).await;
+            let statement = None;
+            barrier.send_replace(Some(PendingApplierSettingsChange { after, statement }));
+        };
+        Some(wait.boxed())
+    }
 }
 
 async fn wait_until_cleared(mut barrier: watch::Receiver<Option<PendingApplierSettingsChange>>) {
@@ -81,8 +90,8 @@ mod tests {
     fn holds_statement_and_next_transaction_for_settings() {
         let settings = |value: &str| [("default_week_format".to_owned(), value.to_owned())].into();
         let (history, barrier) = (watch::Sender::default(), watch::Sender::default());
-        let hook = before_transaction(history.subscribe(), barrier.clone());
-        let before = |gtid, sent: &GtidSet| hook(gtid, sent, &[]);
+        let mut barriers = SettingsBarriers::new(history.subscribe(), barrier.clone());
+        let mut before = |gtid, sent: &GtidSet| barriers.before_transaction(gtid, sent);
         let mut recorded = SettingsHistory::default();
         recorded.record_statement((gtid(3), 1), settings("1"), &settings("0"));
         history.send_replace(Arc::new(recorded));
