@@ -156,3 +156,6 @@ pub(super) fn originated_on(server_uuid: Uuid, gtids: &GtidSet) -> GtidSet {
     }
     own
 }
+
+#[cfg(test)]
+mod tests;
