@@ -63,9 +63,6 @@ use crate::tasks::BackgroundTasks;
 const WRITE_BLOCK_MAX: Duration = Duration::from_millis(900);
 /// The timeout for operations that are fast unless something is wrong.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(5);
-/// After each comparison, the check after DDL pauses for this multiple of the time that the
-/// comparison took.
-const COOLDOWN_FACTOR: u32 = 4;
 /// The maximum number of attempts to compare a table.
 const TABLE_ATTEMPTS: u32 = 3;
 /// `quorate verify` retries a table only if the failed attempt took less than this, so that large
@@ -195,7 +192,7 @@ impl<N: Net> ConsistencyChecker<N> {
             tasks.spawn(checker.server.clone().kill_orphans());
         }
         // Load this before mysqld starts replicating, which may add pending checks.
-        let saved = checker.load_pending_checks();
+        let saved = pending_checks::load(context);
         tasks.spawn(checker.clone().compare_after_ddl(saved));
         tasks.spawn(repair::expire_retained_datadir(context.clone()));
         if !context.config.verify.every.is_zero() {

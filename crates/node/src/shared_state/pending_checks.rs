@@ -49,7 +49,7 @@ pub(crate) struct PendingConsistencyChecks {
     /// The number of late recomputations since this process started, used to make their ids unique.
     late_sequence: u64,
     /// For each node, the id of its late recomputation that is known to match the primary.
-    compared: BTreeMap<NodeId, String>,
+    compared: BTreeMap<u64, String>,
     /// Written by the primary's background check, and copied by the other nodes.
     pub(crate) checkpoint: ConsistencyCheckCheckpoint,
 }
@@ -165,11 +165,7 @@ impl PendingConsistencyChecks {
             open: unresolved,
             looked_to: self.scanned_to.map(|index| index.0),
             late: self.late.clone(),
-            compared: self
-                .compared
-                .iter()
-                .map(|(node, number)| (node.0, number.clone()))
-                .collect(),
+            compared: self.compared.clone(),
             checkpoint: self.checkpoint.clone(),
         }
     }
@@ -217,12 +213,11 @@ impl PendingConsistencyChecks {
     }
 
     pub(crate) fn is_compared(&self, node: NodeId, late: &TablesToVerifyAfterCatchUp) -> bool {
-        self.compared.get(&node) == Some(&late.number)
+        self.compared.get(&node.0) == Some(&late.number)
     }
 
-    pub(crate) fn set_compared(&mut self, late: BTreeMap<NodeId, TablesToVerifyAfterCatchUp>) {
-        let numbers = late.into_iter().map(|(node, late)| (node, late.number));
-        self.compared.extend(numbers);
+    pub(crate) fn set_compared(&mut self, node: NodeId, late: TablesToVerifyAfterCatchUp) {
+        self.compared.insert(node.0, late.number);
     }
 }
 
@@ -331,7 +326,7 @@ mod tests {
         // mysqld restarts while the first recomputation is being checked, and then the node
         // restarts.
         replica.add_late("a-1", &suspects);
-        primary.set_compared([(node, first)].into());
+        primary.set_compared(node, first);
         replica.apply_snapshot(primary.snapshot(), Some(node));
         let second = reported(&replica).expect("the second recomputation is still pending");
         assert!(!primary.is_compared(node, &second));
@@ -339,7 +334,7 @@ mod tests {
         restarted.load(replica.snapshot());
         assert_eq!(reported(&restarted), Some(second.clone()));
 
-        primary.set_compared([(node, second)].into());
+        primary.set_compared(node, second);
         restarted.apply_snapshot(primary.snapshot(), Some(node));
         assert_eq!(reported(&restarted), None);
 

@@ -10,7 +10,7 @@ use quorate_binlog::{NondeterministicChanges, origin_of_statement};
 use quorate_mysqld::{SettingChangePosition, SettingsHistory, is_unlogged_setting};
 use quorate_types::{Gtid, LogIndex, LogReadError, NodeId};
 
-use super::pending_checks;
+use super::pending_checks::CHECKS_FILE;
 use crate::context::NodeContext;
 use crate::log::scan_transactions;
 use crate::shared_state::pending_checks::PendingConsistencyChecks;
@@ -84,8 +84,9 @@ pub(crate) async fn before_catching_up(
     if let Some(suspects) = &suspects {
         let pending = &context.shared.pending_checks;
         pending.send_modify(|pending| pending.add_late(&process_run_id(context), suspects));
-        // Save this now: after a restart, mysqld will already have executed these statements.
-        pending_checks::save_now(context);
+        // Save this now: after a restart, mysqld will already have executed these statements. A job
+        // may wait for the disk, because it waits for the other files of its mysqld too.
+        CHECKS_FILE.save(context);
     }
     Ok(NondeterministicReplayRisks {
         computes_rows: suspects
@@ -105,7 +106,7 @@ pub(crate) fn on_cloned(context: &NodeContext, donor: NodeId) {
             pending.add_late(&process_run_id(context), &late.suspects);
         }
     });
-    pending_checks::save_now(context);
+    CHECKS_FILE.save(context);
 }
 
 /// Returns an id that is unique to this run of the node's process.
