@@ -18,14 +18,25 @@ pub(crate) use client::{RaftNetwork, ReadIndexResult};
 pub use dialer::{EndpointOverride, SecureConnector, grpc_server};
 pub(crate) use dialer::{MESSAGE_BYTES_MAX, PeerConnectionPurpose, PeerDialer};
 pub(crate) use identity::PeerVerifier;
-pub use identity::RaftIdentity;
 pub use server::RaftPeerService;
 pub(crate) use start_history::ProcessStartHistory;
 pub use start_history::{START_HISTORY_LEN, StartIds};
 
 use openraft::raft::AppendEntriesRequest;
+use quorate_types::{ClusterId, Incarnation, NodeId};
 
 use crate::types::{OpenraftTypeConfig, RaftLeaderId, RaftLogId};
+
+/// The identity that this process presents to its Raft peers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RaftIdentity {
+    pub cluster: ClusterId,
+    pub node: NodeId,
+    /// The random id of the node's Raft directory.
+    pub incarnation: Incarnation,
+    /// Number of process starts so far, persisted in the Raft directory.
+    pub start_counter: u64,
+}
 
 /// Returns whether the request's entries are consecutive entries of one log, and none is from a
 /// later leader than the sender (protocol 3.1).

@@ -33,6 +33,9 @@ use quorate_mysql_wire::ServerError;
 
 use crate::session::admin::AdminSessionError;
 
+const SHADOW_SCHEMA: &str = "quorate_alter";
+const RETIRED_SCHEMA: &str = "quorate_altered";
+
 /// MySQL error codes for a duplicate entry in a unique key.
 const DUPLICATE_KEY_CODES: [u16; 2] = [1062, 1586];
 
@@ -68,11 +71,7 @@ impl AlterError {
             .map_or(&*error.message, |(prefix, _)| prefix);
         Some(match error.code {
             ER_BAD_NULL_ERROR => ServerError::new(1138, "22004", "Invalid use of NULL value"),
-            code => ServerError::new(
-                code,
-                &error.state,
-                message.replace(work_schemas::SHADOW_SCHEMA, schema),
-            ),
+            code => ServerError::new(code, &error.state, message.replace(SHADOW_SCHEMA, schema)),
         })
     }
 

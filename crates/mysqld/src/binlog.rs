@@ -8,6 +8,7 @@
 //! keeps repairs fast.
 
 pub(crate) mod discarded;
+pub(crate) mod error;
 pub(crate) mod files;
 pub(crate) mod inert;
 pub(crate) mod inspect;

@@ -33,20 +33,21 @@ pub use alter::{
     OnlineAlterRejectionReason, ShadowTableCopy, TableSizeEstimate,
 };
 pub use binlog::discarded::prune_discarded;
+pub use binlog::error::RepairError;
 pub use binlog::files::LocalBinlogs;
 pub use binlog::inert::{find_inert_gtids, find_local_statements};
 pub use binlog::inspect::{BinlogFileReport, BinlogInspectionReport, inspect};
 pub use binlog::names::must_renumber;
 pub use binlog::repair::{
-    AcceptedIndex, BinlogRepairAnalysis, BinlogRepairOutcome, BinlogRepairReport, RepairError,
-    analyze_binlog, ensure_stopped, kill_server, reset_binlog, wait_until_free,
+    AcceptedIndex, BinlogRepairAnalysis, BinlogRepairOutcome, BinlogRepairReport, analyze_binlog,
+    ensure_stopped, kill_server, reset_binlog, scan_closed_files, wait_until_free,
 };
 pub use binlog::resume::{
     PreparedTxnRecoveryPlan, begin_resume, continue_resume, find_resumable, finish_resume,
     forbid_resume, record_boot,
 };
 pub use binlog::scan_summary::{
-    BinlogScanCheckpoint, forget_lost_inert, load_scan_summary, remember_inert, scan_closed_files,
+    BinlogScanCheckpoint, forget_lost_inert, load_scan_summary, remember_inert,
     unscanned_closed_files,
 };
 pub use child::child_command;
@@ -74,10 +75,10 @@ pub use install::version::{Version, VersionError};
 pub use run::apparmor::check_apparmor;
 pub use run::exec_server::{EXEC_SERVER, exec_server};
 pub use run::first_session::{StartupConnectError, open_first_session};
+pub use run::local_host::service_manager::{ServiceManager, exec_requested_server};
 pub use run::local_host::{LocalMysqldManager, LocalMysqldOptions};
 pub use run::replacement::retained::{DatadirRemovalReason, RetainDatadirError, RetainedDatadir};
 pub use run::server_process::ServerProcess;
-pub use run::service_manager::{ServiceManager, exec_requested_server};
 pub use session::accounts::{
     CAPTURE_USER, CLONE_USER, CONTROL_USER, FEED_USER, FOLLOWER_USER, InternalAccountPasswords,
 };

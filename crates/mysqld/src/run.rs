@@ -10,6 +10,5 @@ pub(crate) mod first_session;
 pub(crate) mod local_host;
 pub(crate) mod replacement;
 pub(crate) mod server_process;
-pub(crate) mod service_manager;
 pub(crate) mod start_error;
 pub(crate) mod time_zone;

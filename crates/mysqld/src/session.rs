@@ -25,6 +25,7 @@ pub(crate) mod open_transactions;
 pub(crate) mod password_hash;
 pub(crate) mod password_rotation;
 pub(crate) mod preflight;
+pub(crate) mod process_list;
 pub(crate) mod replication;
 pub(crate) mod routines;
 pub(crate) mod shared_settings;

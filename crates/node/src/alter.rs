@@ -13,10 +13,8 @@
 //! - No client is blocked on the table for longer than [`LOCK_TIMEOUT`] plus [`LOCK_HOLD_MAX`], unless
 //!   overlapping transactions never leave the table free (see the `lock_retry` module).
 
-mod begin;
 mod changed_rows;
 mod client_requests;
-mod job;
 mod lock_retry;
 mod requests;
 mod row_copier;

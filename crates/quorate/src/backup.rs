@@ -9,7 +9,6 @@ mod prune;
 mod rate;
 mod retention;
 mod sink;
-mod take;
 mod verify;
 
 use self::create::BackupCreateArgs;

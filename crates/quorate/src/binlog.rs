@@ -21,7 +21,7 @@ use crate::cluster::status;
 use crate::output::json::OutputArgs;
 use crate::output::progress::{ProgressMeter, ProgressTotal, ProgressUnit, print_step};
 use crate::output::time::elapsed_ms;
-use crate::store::manifest::parse_gtid_set;
+use crate::store::parse_gtid_set;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum BinlogCommand {

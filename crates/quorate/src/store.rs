@@ -18,6 +18,7 @@ pub(crate) mod testing;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
+use quorate_types::GtidSet;
 
 use crate::store::manifest::{BackupManifest, MANIFEST_FILE};
 
@@ -206,4 +207,9 @@ fn sorted_entry_names(dir: &Path) -> anyhow::Result<Vec<String>> {
     let mut names: Vec<_> = names.filter_map(|name| name.into_string().ok()).collect();
     names.sort();
     Ok(names)
+}
+
+pub(crate) fn parse_gtid_set(set: &str) -> anyhow::Result<GtidSet> {
+    let parsed = set.parse().ok();
+    parsed.with_context(|| format!("`{set}` is not a valid GTID set"))
 }

@@ -17,7 +17,6 @@ mod dump;
 mod query;
 mod session;
 mod sink;
-mod variables;
 mod virtual_file;
 mod visibility;
 mod workarounds;

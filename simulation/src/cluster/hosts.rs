@@ -10,7 +10,7 @@ use super::links::{LATENCY_MAX, LOCAL_LATENCY, pairs, set_local_latency, set_nod
 use super::{Cluster, Setup};
 use crate::disk::SimulatedDisk;
 use crate::mysqld::Machine;
-use crate::mysqld::machine::run_servers;
+use crate::mysqld::startup::run_servers;
 use crate::network::{Clock, MachineNet, server_host, sidecar_host};
 use crate::node::run_sidecar;
 use crate::random::Random;

@@ -3,8 +3,8 @@
 
 use super::cluster::{ClusterModel, Steps};
 use super::list::PackedTransactionIdList;
-use super::log::{self, ModelLogEntryPayload};
-use super::world::{DELAYED, MUST_RETRY, ModelState, PackedEpoch, PendingProposal, REFUSED};
+use super::log::{self, ModelLogEntryPayload, PackedEpoch};
+use super::world::{DELAYED, MUST_RETRY, ModelState, PendingProposal, REFUSED};
 use super::{Action, DisabledRule};
 
 /// Raft's immediate handling of a proposal.

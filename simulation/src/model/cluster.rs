@@ -4,12 +4,12 @@
 use quorate_role::{MysqldJob, MysqldLifecycleState, RoleEffect};
 use quorate_types::LeaderId;
 
-use super::log::{self, ModelLogEntryPayload, PackedGtid, RaftLogPrefixTree};
+use super::log::{self, ModelLogEntryPayload, PackedEpoch, PackedGtid, RaftLogPrefixTree};
 use super::roles::{ModelStateMachineInput, StateTransitionCache};
 use super::search::StateTransition;
 use super::world::{
     Faults, JobStep, ModelBinlogReaderState, ModelMysqldState, ModelNodeState, ModelState,
-    NO_ENTRY, PackedEpoch, REFUSED, TXNS_MAX,
+    NO_ENTRY, REFUSED, TXNS_MAX,
 };
 use super::{Action, DisabledRule};
 

@@ -5,8 +5,9 @@
 use super::cluster::{ClusterModel, Steps};
 use super::list::PackedTransactionIdList;
 use super::log;
+use super::log::PackedEpoch;
 use super::roles::ModelStateMachineInput;
-use super::world::{JobStep, ModelBinlogReaderState, ModelMysqldState, ModelState, PackedEpoch};
+use super::world::{JobStep, ModelBinlogReaderState, ModelMysqldState, ModelState};
 use super::{Action, DisabledRule};
 
 /// The result of attempting one step of a job.

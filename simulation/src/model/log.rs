@@ -7,13 +7,40 @@ use bytes::Bytes;
 use quorate_consensus::apply::ReplicatedState;
 use quorate_role::LastAppliedPrimary;
 use quorate_types::{
-    ApplyOutcome, BinlogSource, Command, Gtid, LeaderId, LogId, LogIndex, NodeId, RejectReason,
-    Tag, Transaction, TransactionBatch, Uuid,
+    ApplyOutcome, BinlogSource, Command, Epoch, Gtid, LeaderId, LogId, LogIndex, NodeId,
+    RejectReason, Tag, Term, Transaction, TransactionBatch, Uuid,
 };
 
 use super::DisabledRule;
 use super::list::PackedTransactionIdList;
-use super::world::PackedEpoch;
+
+/// An [`Epoch`] packed into 16 bits, with the same ordering.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(super) struct PackedEpoch(u16);
+
+impl PackedEpoch {
+    pub(super) fn new(epoch: Epoch) -> Self {
+        let LogId { leader, index } = epoch.0;
+        assert!(leader.term.0 < 64 && leader.node.0 < 4 && index.0 < 256);
+        Self((leader.term.0 << 10 | leader.node.0 << 8 | index.0) as u16)
+    }
+
+    pub(super) fn epoch(self) -> Epoch {
+        let bits = u64::from(self.0);
+        let leader = LeaderId {
+            term: Term(bits >> 10),
+            node: NodeId(bits >> 8 & 3),
+        };
+        Epoch(LogId {
+            leader,
+            index: LogIndex(bits & 255),
+        })
+    }
+
+    pub(super) fn leader(self) -> LeaderId {
+        self.epoch().0.leader
+    }
+}
 
 /// A GTID packed into one byte: the node whose server issued it, and the sequence number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]

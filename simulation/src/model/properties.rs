@@ -5,8 +5,9 @@ use quorate_role::MysqldLifecycleState;
 
 use super::DisabledRule;
 use super::cluster::{ClusterModel, Steps};
+use super::log::PackedEpoch;
 use super::search::{Model, StateTransition};
-use super::world::{ModelState, NO_ENTRY, PackedEpoch, REFUSED};
+use super::world::{ModelState, NO_ENTRY, REFUSED};
 use super::{Action, log};
 
 impl<const N: usize> ClusterModel<N> {

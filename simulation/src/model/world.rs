@@ -1,41 +1,11 @@
 //! The state of the modeled cluster, kept small so that the model checker can store millions of
 //! states.
 
-use quorate_types::{Epoch, LeaderId, LogId, LogIndex, NodeId, Term};
-
 use super::list::PackedTransactionIdList;
-use super::log::PackedGtid;
+use super::log::{PackedEpoch, PackedGtid};
 
 /// Maximum number of transactions in a model run, including errant ones.
 pub(super) const TXNS_MAX: usize = 4;
-
-/// An [`Epoch`] packed into 16 bits, with the same ordering.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) struct PackedEpoch(u16);
-
-impl PackedEpoch {
-    pub(super) fn new(epoch: Epoch) -> Self {
-        let LogId { leader, index } = epoch.0;
-        assert!(leader.term.0 < 64 && leader.node.0 < 4 && index.0 < 256);
-        Self((leader.term.0 << 10 | leader.node.0 << 8 | index.0) as u16)
-    }
-
-    pub(super) fn epoch(self) -> Epoch {
-        let bits = u64::from(self.0);
-        let leader = LeaderId {
-            term: Term(bits >> 10),
-            node: NodeId(bits >> 8 & 3),
-        };
-        Epoch(LogId {
-            leader,
-            index: LogIndex(bits & 255),
-        })
-    }
-
-    pub(super) fn leader(self) -> LeaderId {
-        self.epoch().0.leader
-    }
-}
 
 /// Entry id of the empty log, which also means "no entry".
 pub(super) const NO_ENTRY: u32 = 0;

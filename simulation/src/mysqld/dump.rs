@@ -13,7 +13,7 @@ use quorate_types::GtidSet;
 use tokio::time::timeout;
 
 use super::binlog::parse_events;
-use super::process::{BinlogOffset, Process};
+use super::machine::process::{BinlogOffset, Process};
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 const SEMI_SYNC_MAGIC: u8 = 0xef;

@@ -1,6 +1,8 @@
 //! A simulated machine: the MySQL data directories on its disk, and the mysqld processes that run
 //! on them.
 
+pub(crate) mod process;
+
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -10,9 +12,9 @@ use quorate_mysqld::{DatadirMarker, DatadirStateFile};
 use quorate_types::{Gtid, GtidSet, NodeId, Uuid};
 use tokio::sync::mpsc;
 
+use self::process::Process;
 use super::binlog::{BinlogStore, VERSION};
 use super::engine::Engine;
-use super::process::Process;
 use crate::network::MachineNet;
 use crate::random::Random;
 
@@ -109,7 +111,7 @@ pub struct Machine {
 }
 
 /// Queue of mysqld processes for the machine's turmoil host to start.
-pub(crate) struct MysqldStartQueue(mpsc::UnboundedReceiver<Arc<Process>>);
+pub(crate) struct MysqldStartQueue(pub(super) mpsc::UnboundedReceiver<Arc<Process>>);
 
 impl Machine {
     pub(crate) fn new(node: NodeId, seed: u64) -> (Self, MysqldStartQueue) {
@@ -278,12 +280,5 @@ impl Machine {
             state.random.duration(max)
         });
         tokio::time::sleep(wait).await;
-    }
-}
-
-/// Main loop of the machine's turmoil host: starts each queued mysqld process.
-pub(crate) async fn run_servers(starts: Arc<tokio::sync::Mutex<MysqldStartQueue>>) {
-    while let Some(process) = starts.lock().await.0.recv().await {
-        process.spawn_tasks();
     }
 }

@@ -7,20 +7,21 @@
 //! the same production code against real servers.
 
 pub(crate) mod binlog;
+mod binlog_files;
 mod dump;
 mod engine;
 mod error;
 pub(crate) mod host;
 pub(crate) mod machine;
-pub(crate) mod process;
-mod replica;
 mod session;
+mod session_state;
+pub(crate) mod startup;
 mod statement;
 
 pub(crate) use binlog::captured_transaction;
 pub use engine::{Change, Engine};
 pub(crate) use engine::{IRREVERSIBLE, UNREPLAYABLE};
 pub use host::SimulatedHost;
+pub use machine::process::Process;
 pub use machine::{BrokenRules, Machine, Pace, ServerLatency, TransactionVisibleEvent, Visible};
-pub use process::Process;
-pub(crate) use session::{APP_PASSWORD, APP_USER, MIGRATING_USER, password_of};
+pub(crate) use session_state::{APP_PASSWORD, APP_USER, MIGRATING_USER, password_of};

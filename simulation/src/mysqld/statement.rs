@@ -1,6 +1,8 @@
 //! SQL execution in the simulated mysqld. It recognizes, by their text, the statements that the
 //! sidecar, capture, replicas and the workload send.
 
+mod clone;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,9 +12,9 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::engine::Change;
 use super::machine::SimulatedDatadir;
-use super::process::{Process, SimulatedMysqldMemoryState};
-use super::replica::ReplicationSource;
-use super::session::{MIGRATING_USER, SimulatedSession, password_of};
+use super::machine::process::replica::ReplicationSource;
+use super::machine::process::{Process, SimulatedMysqldMemoryState};
+use super::session_state::{MIGRATING_USER, SimulatedSession, password_of};
 
 /// The server's response to a statement.
 pub(crate) enum StatementResponse {
@@ -92,8 +94,8 @@ pub(crate) async fn run(
         }
         // Any other `FLUSH` changes no data, but is written to the binlog.
         "FLUSH" => commit(process, session, Vec::new()).await,
-        "CLONE" => super::host::clone_instance(process, sql).await,
-        "SIM" => super::host::donor_snapshot(process, &session.user).await,
+        "CLONE" => clone::clone_instance(process, sql).await,
+        "SIM" => clone::donor_snapshot(process, &session.user).await,
         _ => unsupported(sql),
     }
 }

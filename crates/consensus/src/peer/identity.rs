@@ -16,6 +16,7 @@ use tonic::metadata::{BinaryMetadataValue, MetadataMap};
 
 use crate::fatal::LogWriteError;
 use crate::log::LogWriter;
+use crate::peer::RaftIdentity;
 use crate::peer::start_history::{
     PeerStartupRecord, ProcessStartHistory, StaleRaftDirError, StartIds,
 };
@@ -28,17 +29,6 @@ const PEER_METADATA_KEY: &str = "quorate-peer-bin";
 /// Maximum number of distinct rejection reasons that are logged per peer, in case the reason keeps
 /// changing.
 const LOGGED_REASONS_MAX: usize = 8;
-
-/// The identity that this process presents to its Raft peers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RaftIdentity {
-    pub cluster: ClusterId,
-    pub node: NodeId,
-    /// The random id of the node's Raft directory.
-    pub incarnation: Incarnation,
-    /// Number of process starts so far, persisted in the Raft directory.
-    pub start_counter: u64,
-}
 
 /// Verifies the identities of peers, and tracks the start counts and uptimes of this node and its
 /// peers to detect stale Raft directories.

@@ -11,7 +11,7 @@ use quorate_storage::{Error, LogDisk, LogRead, RaftMetadataKey, Write};
 use quorate_types::{Incarnation, NodeId, Rule};
 use quorate_wire::v1;
 
-use crate::peer::identity::RaftIdentity;
+use crate::peer::RaftIdentity;
 use crate::raft_dir_state::RaftDirIntegrity;
 
 /// Number of recent process starts whose ids a node reports to its peers.

@@ -6,15 +6,16 @@ use std::collections::BTreeSet;
 use quorate_binlog::{ChangeTrackedTable, KeyColumnValue};
 use quorate_types::SchemaChangeSpec;
 
-use super::cutover::add_guard_column;
 use super::definition::{TableDefinition, create_empty_copy, show_create, split_auto_increment};
 use super::dependents::{refuse_columnless_checks, refuse_dependent_objects, refuse_foreign_keys};
 use super::lossy::{refuse_date_conversions, refuse_non_ascii_text};
-use super::plan::{KeyColumn, KeyText, ShadowTableCopyPlan};
+use super::plan::{GUARD_COLUMN, KeyColumn, KeyText, ShadowTableCopyPlan};
 use super::work_schemas::AlterTempSchemaSql;
 use super::{AlterError, OnlineAlterRejectionReason, refuse, session_settings};
 use crate::session::admin::{AdminSession, AdminSessionError, comma_list, quote_name};
 use crate::session::verify::TableName;
+
+pub(super) const PREPARE_ACTION: &str = "prepare the shadow table for the cutover";
 
 const COPY_ACTION: &str = "copy rows into the shadow table";
 /// The maximum number of keys in one `IN` list. With more, the range optimizer would exceed its
@@ -322,5 +323,22 @@ impl OriginalOrShadowTable {
             Self::Original => &key.old,
             Self::Shadow => &key.new,
         })
+    }
+}
+
+/// Adds the guard column [`GUARD_COLUMN`] with `ALGORITHM=INSTANT`. Refuses tables that do not support
+/// instant changes, because the cutover must drop the column instantly.
+pub(super) async fn add_guard_column(
+    session: &mut AdminSession,
+    new: &TableName,
+) -> Result<(), AlterError> {
+    let new = new.quoted();
+    let sql = format!("ALTER TABLE {new} ADD COLUMN {GUARD_COLUMN} TINYINT, ALGORITHM=INSTANT");
+    match session
+        .run_ignoring(&[1845, 1846], PREPARE_ACTION, &sql)
+        .await?
+    {
+        Some(_) => Ok(()),
+        None => refuse(OnlineAlterRejectionReason::NoInstantColumns),
     }
 }

@@ -1,16 +1,13 @@
 //! The cutover of an online schema change: locks both tables and renames the shadow table into the
 //! original's place.
 
-use super::copy::ShadowTableCopy;
+use super::copy::{PREPARE_ACTION, ShadowTableCopy, add_guard_column};
 use super::definition::{TableDefinition, show_create, split_auto_increment};
 use super::dependents::refuse_dependent_objects;
 use super::plan::GUARD_COLUMN;
 use super::work_schemas::AlterTempSchemaSql;
 use super::{AlterError, OnlineAlterRejectionReason, refuse, statistics};
 use crate::session::admin::{AdminSession, AdminSessionError};
-use crate::session::verify::TableName;
-
-const PREPARE_ACTION: &str = "prepare the shadow table for the cutover";
 
 impl ShadowTableCopy {
     /// Write-locks the original table, the shadow table and the progress table. The caller must
@@ -117,22 +114,5 @@ impl ShadowTableCopy {
                 .await?;
         }
         Ok(())
-    }
-}
-
-/// Adds the guard column [`GUARD_COLUMN`] with `ALGORITHM=INSTANT`. Refuses tables that do not support
-/// instant changes, because the cutover must drop the column instantly.
-pub(super) async fn add_guard_column(
-    session: &mut AdminSession,
-    new: &TableName,
-) -> Result<(), AlterError> {
-    let new = new.quoted();
-    let sql = format!("ALTER TABLE {new} ADD COLUMN {GUARD_COLUMN} TINYINT, ALGORITHM=INSTANT");
-    match session
-        .run_ignoring(&[1845, 1846], PREPARE_ACTION, &sql)
-        .await?
-    {
-        Some(_) => Ok(()),
-        None => refuse(OnlineAlterRejectionReason::NoInstantColumns),
     }
 }

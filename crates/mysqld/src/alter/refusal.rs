@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate_binlog::EventError;
 
-use super::work_schemas::{RETIRED_SCHEMA, SHADOW_SCHEMA};
+use super::{RETIRED_SCHEMA, SHADOW_SCHEMA};
 use crate::session::admin::{comma_list, quote_name};
 use crate::session::verify::TableName;
 

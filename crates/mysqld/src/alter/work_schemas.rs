@@ -4,12 +4,10 @@
 //! original table at the cutover. Constraint names must be unique within a schema, so separate
 //! schemas let the shadow table keep the original's names.
 
-use super::{AlterError, OnlineAlterRejectionReason, refuse};
+use super::{AlterError, OnlineAlterRejectionReason, RETIRED_SCHEMA, SHADOW_SCHEMA, refuse};
 use crate::session::admin::{AdminSession, AdminSessionError, quote, quote_name};
 use crate::session::verify::TableName;
 
-pub(super) const SHADOW_SCHEMA: &str = "quorate_alter";
-pub(super) const RETIRED_SCHEMA: &str = "quorate_altered";
 /// The name of the progress table. Its only row stores the state of the online schema change as
 /// text.
 const PROGRESS_TABLE: &str = "quorate_note";

@@ -7,7 +7,7 @@
 use quorate_binlog::{BinlogScanItem, RollbackEligibility, RollbackableTxnKind};
 use quorate_types::{Gtid, GtidSet};
 
-use crate::binlog::repair::{RepairError, io_error};
+use crate::binlog::error::{RepairError, io_error};
 use crate::binlog::scan::{BinlogFileScan, BinlogScanCpuLimit};
 use crate::binlog::scan_summary::read_saved_summary;
 use crate::host::{BinlogFiles, Host};

@@ -8,9 +8,8 @@ use quorate_binlog::{
 };
 use quorate_types::GtidSet;
 
-use crate::binlog::repair::{
-    AcceptedIndex, BinlogRepairAnalysis, RepairError, analyze_binlog, io_error,
-};
+use crate::binlog::error::{RepairError, io_error};
+use crate::binlog::repair::{AcceptedIndex, BinlogRepairAnalysis, analyze_binlog};
 use crate::binlog::scan::{BinlogFileScan, BinlogScanCpuLimit};
 use crate::host::BinlogFiles;
 

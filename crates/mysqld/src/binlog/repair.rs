@@ -4,14 +4,14 @@
 //! unaccepted tail for the operator, and replaces the binlog with an empty one.
 
 use std::fmt::Write as _;
-use std::io;
 
 use quorate_binlog::{
     BinlogScanItem, BinlogTailRepairPlan, BinlogTailRepairPlanner, BinlogTailToTruncate,
-    BinlogTailTransaction, RollbackEligibility, ScanError, UnrepairableBinlogReason,
+    BinlogTailTransaction, RollbackEligibility, UnrepairableBinlogReason,
 };
 use quorate_types::{Gtid, GtidSet, LogIndex};
 
+use crate::binlog::error::{RepairError, io_error};
 use crate::binlog::names;
 use crate::binlog::scan::{BinlogFileScan, BinlogScanCpuLimit};
 use crate::binlog::scan_summary::{BinlogScanCheckpoint, read_created_at};
@@ -20,21 +20,6 @@ use crate::host::{BinlogFiles, DatadirOrProcessError, Host, Signal};
 /// The interval at which the locks of the data directory are checked while waiting for mysqld to
 /// exit.
 const POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(20);
-
-/// An error in scanning or repairing the binlog. It is always safe to retry.
-#[derive(Debug, thiserror::Error)]
-pub enum RepairError {
-    #[error("failed to access the data directory")]
-    Host(#[from] DatadirOrProcessError),
-    #[error("failed to {action} {file}")]
-    Io {
-        action: &'static str,
-        file: String,
-        source: io::Error,
-    },
-    #[error("failed to scan binlog file {file}")]
-    Scan { file: String, source: ScanError },
-}
 
 /// A snapshot of the transactions that the Raft log has accepted.
 ///
@@ -222,7 +207,7 @@ pub(crate) fn analyze_unscanned<B: BinlogFiles>(
 
 /// Compares the given `files` with the accepted transactions. The list may start with files that
 /// the `previous` summary covers, which are skipped, or directly after them.
-pub(crate) fn analyze_files<B: BinlogFiles>(
+fn analyze_files<B: BinlogFiles>(
     binlogs: &B,
     files: &[String],
     index: &impl AcceptedIndex,
@@ -316,13 +301,35 @@ fn describe_tail(cut: &BinlogTailToTruncate) -> String {
     text
 }
 
-pub(crate) fn io_error(action: &'static str, file: &str) -> impl FnOnce(io::Error) -> RepairError {
-    let file = file.to_owned();
-    move |source| RepairError::Io {
-        action,
-        file,
-        source,
-    }
+/// Scans closed files at a throttled speed and extends the summary with them, so that a later
+/// repair has little left to scan. The files must directly follow those in the `previous` summary.
+///
+/// Returns `false`, and saves nothing, if they do not match the accepted transactions. Fixing that
+/// is left to a repair.
+///
+/// # Errors
+/// If a file cannot be read.
+pub async fn scan_closed_files<H: Host>(
+    host: &H,
+    files: Vec<String>,
+    index: impl AcceptedIndex,
+    previous: BinlogScanCheckpoint,
+) -> Result<bool, RepairError> {
+    let scan = move |binlogs: &H::Binlogs| {
+        let BinlogRepairAnalysis { plan, summary } = analyze_files(
+            binlogs,
+            &files,
+            &index,
+            previous,
+            BinlogScanCpuLimit::Quarter,
+        )?;
+        let is_consistent = plan == BinlogTailRepairPlan::NoTail;
+        if is_consistent {
+            summary.save(binlogs)?;
+        }
+        Ok(is_consistent)
+    };
+    host.with_binlogs(scan).await
 }
 
 #[cfg(test)]

@@ -13,9 +13,9 @@ use quorate_binlog::{
 };
 use quorate_types::{Gtid, GtidSet};
 
+use crate::binlog::error::{RepairError, io_error};
 use crate::binlog::repair::{
-    AcceptedIndex, BinlogRepairAnalysis, BinlogRepairReport, RepairError, analyze_unscanned,
-    io_error, save_discarded_tail,
+    AcceptedIndex, BinlogRepairAnalysis, BinlogRepairReport, analyze_unscanned, save_discarded_tail,
 };
 use crate::binlog::scan::{BinlogFileScan, BinlogScanCpuLimit};
 use crate::binlog::scan_summary::BinlogScanCheckpoint;

@@ -5,7 +5,7 @@ use std::io::{self, BufReader, Read};
 use quorate_binlog::{BinlogFileScanner, BinlogScanItem, ChecksumAlgorithm};
 use tokio::time::Instant;
 
-use crate::binlog::repair::{RepairError, io_error};
+use crate::binlog::error::{RepairError, io_error};
 use crate::host::BinlogFiles;
 
 const READ_BUFFER_BYTES: usize = 256 << 10;

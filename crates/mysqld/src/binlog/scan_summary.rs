@@ -10,12 +10,10 @@ use std::io::{self, Read};
 use std::str::FromStr;
 use std::sync::Arc;
 
-use quorate_binlog::{BinlogScanItem, BinlogTailRepairPlan};
+use quorate_binlog::BinlogScanItem;
 use quorate_types::{GtidSet, LogIndex};
 
-use crate::binlog::repair::{
-    AcceptedIndex, BinlogRepairAnalysis, RepairError, analyze_files, io_error,
-};
+use crate::binlog::error::{RepairError, io_error};
 use crate::binlog::scan::{BinlogFileScan, BinlogScanCpuLimit};
 use crate::host::{BinlogFiles, Host};
 
@@ -168,37 +166,6 @@ pub async fn unscanned_closed_files<H: Host>(
     let mut files = listed.map_err(io_error("list", "the binlog files"))?;
     files.pop();
     Ok(summary.unscanned(&files).to_vec())
-}
-
-/// Scans closed files at a throttled speed and extends the summary with them, so that a later
-/// repair has little left to scan. The files must directly follow those in the `previous` summary.
-///
-/// Returns `false`, and saves nothing, if they do not match the accepted transactions. Fixing that
-/// is left to a repair.
-///
-/// # Errors
-/// If a file cannot be read.
-pub async fn scan_closed_files<H: Host>(
-    host: &H,
-    files: Vec<String>,
-    index: impl AcceptedIndex,
-    previous: BinlogScanCheckpoint,
-) -> Result<bool, RepairError> {
-    let scan = move |binlogs: &H::Binlogs| {
-        let BinlogRepairAnalysis { plan, summary } = analyze_files(
-            binlogs,
-            &files,
-            &index,
-            previous,
-            BinlogScanCpuLimit::Quarter,
-        )?;
-        let is_consistent = plan == BinlogTailRepairPlan::NoTail;
-        if is_consistent {
-            summary.save(binlogs)?;
-        }
-        Ok(is_consistent)
-    };
-    host.with_binlogs(scan).await
 }
 
 /// Removes from the summary the inert transactions that are no longer in `executed`, because the

@@ -1,5 +1,7 @@
 //! [`LocalMysqldManager`], the implementation of [`Host`] for real processes and files.
 
+pub(crate) mod service_manager;
+
 use std::ffi::OsString;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
@@ -10,6 +12,7 @@ use std::sync::{Arc, Mutex};
 use quorate_types::Uuid;
 use rustix::fs::{FlockOperation, fcntl_lock};
 
+use self::service_manager::{ServiceCommand, ServiceManager};
 use crate::binlog::files::LocalBinlogs;
 use crate::binlog::names;
 use crate::child::path_option;
@@ -27,7 +30,6 @@ use crate::install::seed::TemplateDatadir;
 use crate::install::version::Version;
 use crate::run::exec_server;
 use crate::run::server_process::{self, ServerProcess};
-use crate::run::service_manager::{ServiceCommand, ServiceManager};
 use crate::run::time_zone;
 use crate::settings::MysqldSettings;
 

@@ -1,7 +1,8 @@
 //! Inspects what the threads of a replication applier are doing, and kills the sessions that block them.
 
 use crate::session::accounts::CLONE_USER;
-use crate::session::admin::{AdminSession, AdminSessionError, ProcessListEntry};
+use crate::session::admin::{AdminSession, AdminSessionError};
+use crate::session::process_list::ProcessListEntry;
 
 /// The user of the receiver, coordinator and worker threads in the process list.
 const REPLICATION_USER: &str = "system user";

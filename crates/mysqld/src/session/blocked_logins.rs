@@ -3,7 +3,8 @@
 //! An account management statement such as `GRANT` holds the ACL cache lock until it commits. On a
 //! replica it commits only after all earlier transactions, however long they take.
 
-use crate::session::admin::{AdminSession, AdminSessionError, ProcessListEntry};
+use crate::session::admin::{AdminSession, AdminSessionError};
+use crate::session::process_list::ProcessListEntry;
 
 /// Part of the state of a thread that waits for the ACL cache lock, as logins and queries for
 /// settings do.

@@ -14,9 +14,9 @@ use serde::{Deserialize, Serialize};
 pub use self::key_range::KeyRange;
 use crate::session::accounts::CONTROL_USER;
 use crate::session::admin::{
-    AdminSession, AdminSessionError, ProcessListEntry, SYSTEM_SCHEMAS, comma_list, quote,
-    quote_name, text_pair,
+    AdminSession, AdminSessionError, SYSTEM_SCHEMAS, comma_list, quote, quote_name, text_pair,
 };
+use crate::session::process_list::ProcessListEntry;
 
 /// MySQL's error codes for an unknown database and an unknown table.
 const MISSING_TABLE_CODES: [u16; 2] = [1049, 1146];

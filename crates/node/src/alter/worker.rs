@@ -1,6 +1,9 @@
 //! The task that runs online schema changes. Every node has one, and it is active only while the
 //! node serves as the primary.
 
+mod begin;
+mod job;
+
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
 use std::time::Duration;
@@ -14,8 +17,8 @@ use quorate_types::{Epoch, SchemaChangeProgress, SchemaChangeSpec, error_chain};
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
-use super::begin::SchemaChangeStartOutcome;
-use super::job::SchemaChangeJob;
+use self::begin::SchemaChangeStartOutcome;
+use self::job::SchemaChangeJob;
 use super::requests::{AlterCommand, AlterResponse, AlterWorkerRequest};
 use super::state::{SchemaChangeError, SchemaChangeOutcome, SchemaChangeState};
 use crate::context::NodeContext;

@@ -18,15 +18,15 @@ use quorate_types::GtidSet;
 use quorate_wire::BinlogUnavailableReason;
 use quorate_wire::v1::backup_server::Backup;
 use quorate_wire::v1::{
-    AcceptedUntil, CopyDataRequest, FollowBinlogReply, FollowBinlogRequest, NoteArchiveReply,
-    NoteArchiveRequest, NoteBackupReply, NoteBackupRequest,
+    AcceptedUntil, CopyDataReply, CopyDataRequest, FollowBinlogReply, FollowBinlogRequest,
+    NoteArchiveReply, NoteArchiveRequest, NoteBackupReply, NoteBackupRequest,
 };
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use self::copy::{BackupCopier, BackupStreamItem};
+use self::copy::BackupCopier;
 use crate::api::export::{FollowBinlogHandler, FollowStreamItem};
 use crate::context::NodeContext;
 use crate::log::RaftLogTransactionReader;
@@ -41,6 +41,9 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for the Raft read barrier. A node that cannot reach a majority may be missing
 /// transactions that the other nodes have accepted.
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// An item of the backup response stream: a message, or the error that ends the stream.
+type BackupStreamItem = Result<CopyDataReply, Status>;
 
 /// Callback that starts a physical copy of the local mysqld's data and returns the response stream.
 type CopyDataHandler =

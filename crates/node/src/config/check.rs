@@ -10,6 +10,7 @@ use quorate_types::NodeId;
 use serde::Deserialize;
 use toml::de::{DeTable, DeValue};
 
+use super::hooks::make_absolute;
 use super::problem::line_column;
 use super::{
     ApplicationPortsConfig, Config, ConfigProblem, FlowControlConfig, HooksConfig, ListenConfig,
@@ -81,17 +82,6 @@ pub(super) fn parse(text: &str, base_dir: &Path) -> Result<Config, Vec<ConfigPro
     match config {
         Some(config) if validator.problems.is_empty() => Ok(config),
         _ => Err(validator.problems),
-    }
-}
-
-/// Resolves the executable of `command` against `base_dir`. A name without a slash is left unchanged,
-/// to be looked up in `PATH`.
-pub(super) fn make_absolute(command: &mut Option<Vec<String>>, base_dir: &Path) {
-    let executable = command.as_mut().and_then(|args| args.first_mut());
-    if let Some(executable) = executable.filter(|executable| executable.contains('/'))
-        && let Some(path) = base_dir.join(&executable).to_str()
-    {
-        *executable = path.to_owned();
     }
 }
 

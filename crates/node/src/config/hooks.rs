@@ -54,7 +54,7 @@ impl HooksConfig<String> {
     /// invalid webhook URL dropped.
     pub(super) fn resolve(self, base_dir: &Path) -> HooksConfig {
         let mut command = self.on_primary_change;
-        super::check::make_absolute(&mut command, base_dir);
+        make_absolute(&mut command, base_dir);
         HooksConfig {
             on_primary_change: command,
             webhook: self.webhook.and_then(|text| parse_webhook_url(&text).ok()),
@@ -86,6 +86,17 @@ fn parse_webhook_url(text: &str) -> Result<Uri, WebhookUrlError> {
         Some("http") if has_no_userinfo => Ok(uri),
         Some("https") => Err(WebhookUrlError::Https { url: url() }),
         _ => Err(WebhookUrlError::Unsupported { url: url() }),
+    }
+}
+
+/// Resolves the executable of `command` against `base_dir`. A name without a slash is left unchanged,
+/// to be looked up in `PATH`.
+pub(super) fn make_absolute(command: &mut Option<Vec<String>>, base_dir: &Path) {
+    let executable = command.as_mut().and_then(|args| args.first_mut());
+    if let Some(executable) = executable.filter(|executable| executable.contains('/'))
+        && let Some(path) = base_dir.join(&executable).to_str()
+    {
+        *executable = path.to_owned();
     }
 }
 

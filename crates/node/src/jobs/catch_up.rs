@@ -12,7 +12,7 @@ use quorate_types::GtidSet;
 use tokio::time::{Instant, timeout};
 
 use super::promote::{PROMOTION_STEP_TIMEOUT, step_timeout};
-use super::{JobError, JobRunner};
+use super::{JobAbortReason, JobError, JobRunner};
 
 /// Timeout of one `WAIT_FOR_EXECUTED_GTID_SET` call.
 const POLL_TIMEOUT_S: f64 = 0.1;
@@ -33,6 +33,26 @@ pub(super) enum ApplierCatchUpResult {
 }
 
 impl<N: Net, H: Host> JobRunner<N, H> {
+    /// Waits until the server has executed `accepted`. A server that cannot apply a transaction does not become the
+    /// primary, and is not killed either.
+    pub(super) async fn catch_up_for_promotion(
+        &self,
+        session: &mut AdminSession,
+        id: MysqldJobId,
+        accepted: &GtidSet,
+    ) -> Result<(), JobError> {
+        match self
+            .catch_up(session, accepted, APPLIER_ERROR_TIMEOUT, Some(id))
+            .await?
+        {
+            ApplierCatchUpResult::Complete => Ok(()),
+            ApplierCatchUpResult::Blocked { error } => Err(JobAbortReason::ApplierBlocked {
+                applier_error: error,
+            }
+            .into()),
+        }
+    }
+
     /// Waits without a time limit while the applier runs, and for `error_timeout` while it fails.
     /// Progress is reported to role control for `promotion`.
     pub(super) async fn catch_up(

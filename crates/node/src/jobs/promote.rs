@@ -10,10 +10,9 @@ use quorate_role::{MysqldJobId, RoleInput};
 use quorate_types::{ClusterWriteMode, Epoch, GtidSet, Rule, Uuid};
 use tokio::time::timeout;
 
-use super::catch_up::{APPLIER_ERROR_TIMEOUT, ApplierCatchUpResult};
 use super::gtid_recovery::reused_gtids;
 use super::proposer::RaftProposalSubmitter;
-use super::{JobAbortReason, JobError, JobRunner};
+use super::{JobError, JobRunner};
 use crate::server::state::MysqldProcessAndSessions;
 use crate::server::statement_settings::StatementSettingsSender;
 
@@ -201,26 +200,6 @@ impl<N: Net, H: Host> JobRunner<N, H> {
             _ => {}
         }
         self.enable_events(epoch).await;
-    }
-
-    /// Waits until the server has executed `accepted`. A server that cannot apply a transaction does not become the
-    /// primary, and is not killed either.
-    async fn catch_up_for_promotion(
-        &self,
-        session: &mut AdminSession,
-        id: MysqldJobId,
-        accepted: &GtidSet,
-    ) -> Result<(), JobError> {
-        match self
-            .catch_up(session, accepted, APPLIER_ERROR_TIMEOUT, Some(id))
-            .await?
-        {
-            ApplierCatchUpResult::Complete => Ok(()),
-            ApplierCatchUpResult::Blocked { error } => Err(JobAbortReason::ApplierBlocked {
-                applier_error: error,
-            }
-            .into()),
-        }
     }
 
     /// Starts capture on `connection`, and waits until mysqld has begun the binlog dump.

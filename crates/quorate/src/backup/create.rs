@@ -1,5 +1,7 @@
 //! `quorate backup create`: takes a backup, and then applies the retention policy.
 
+mod take;
+
 use std::path::{Path, PathBuf};
 
 use clap::error::ErrorKind;
@@ -9,7 +11,6 @@ use tokio::time::Instant;
 use super::prune::{self, PruneReport};
 use super::rate::TransferRate;
 use super::retention::RetentionPolicy;
-use super::take;
 use crate::cluster::nodes::NodeListArgs;
 use crate::output::json::OutputArgs;
 use crate::output::time::elapsed_ms;

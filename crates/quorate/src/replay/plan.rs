@@ -3,6 +3,7 @@
 
 mod restorable_ranges;
 mod selection;
+mod settings_history;
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,7 +15,7 @@ use quorate_types::{Gtid, GtidSet};
 
 pub(crate) use self::restorable_ranges::{RestorableRange, format_ranges};
 use self::selection::BinlogRangesToReplay;
-use super::stages::read_settings_history;
+use self::settings_history::read_settings_history;
 use crate::output::progress::{ProgressMeter, ProgressTotal, ProgressUnit};
 use crate::output::time::format_time_exact;
 use crate::store::StoredBackup;

@@ -3,17 +3,14 @@
 //! checksums were taken.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
 
-use anyhow::Context;
-use quorate_binlog::read_annotations;
 use quorate_mysqld::{
     GlobalVariableChange, SettingChangePosition, SettingsHistory, SharedSettings,
 };
 use quorate_types::{Gtid, GtidSet};
 
 use super::plan::{ArchiveFileRange, RestorePlan};
-use crate::store::archive::{OPEN_SUFFIX, current_path, parse_file_number};
+use crate::store::archive::current_path;
 use crate::store::checksums::BackupChecksums;
 use crate::store::restore_target::RestoreTarget;
 use crate::store::scan::{BinlogTransactionRange, scan_past_corruption};
@@ -27,54 +24,6 @@ pub(crate) struct BinlogReplayStage {
     pub(crate) required_gtids: GtidSet,
     /// Whether to compare the tables with the backup's checksums at the end of this stage.
     pub(crate) compare_checksums: bool,
-}
-
-/// Merges the settings history from the backup, from the archive files to apply, and from the file
-/// after them, which may be the only record of a primary's last change.
-pub(crate) fn read_settings_history(
-    backup: &SettingsHistory,
-    archive: &Path,
-    files: &[ArchiveFileRange],
-) -> anyhow::Result<SettingsHistory> {
-    let mut history = backup.clone();
-    let mut merge_from = |path: &Path| {
-        let file_notes = std::fs::File::open(path).and_then(read_annotations);
-        for text in file_notes.with_context(|| {
-            format!(
-                "failed to read the settings history from {}",
-                path.display()
-            )
-        })? {
-            // Ignore notes of another kind or from a newer version.
-            if let Ok(recorded) = serde_json::from_slice(&text) {
-                history = SettingsHistory::merge([std::mem::take(&mut history), recorded]);
-            }
-        }
-        anyhow::Ok(())
-    };
-    for file in files {
-        merge_from(&current_path(&file.path))?;
-    }
-    let last = files.last().map(|file| current_path(&file.path));
-    if let Some(next) = last.and_then(|last| file_after(archive, &last)) {
-        // Ignore errors, because the archiver may be renaming this file right now.
-        let _ = merge_from(&next);
-    }
-    Ok(history)
-}
-
-/// Returns the closed or open archive file that follows `last`.
-fn file_after(archive: &Path, last: &Path) -> Option<PathBuf> {
-    let number = |path: &Path| {
-        let name = path.file_name()?.to_str()?;
-        parse_file_number(name.strip_suffix(OPEN_SUFFIX).unwrap_or(name))
-    };
-    let last = number(last)?;
-    let files = archive.read_dir().ok()?.flatten().map(|entry| entry.path());
-    files
-        .filter_map(|path| Some((number(&path).filter(|number| *number > last)?, path)))
-        .min()
-        .map(|(_, path)| path)
 }
 
 /// A position in the transaction stream at which a stage must end.
@@ -287,18 +236,6 @@ mod tests {
     use crate::store::StoredBackup;
     use crate::store::manifest::tests::manifest;
     use crate::store::testing::{binlog_file, gtid, set};
-
-    #[test]
-    fn finds_the_next_file_beyond_number_99999() {
-        let dir = tempfile::tempdir().unwrap();
-        let names = ["binlog.099999", "binlog.100000", "binlog.100001.open"];
-        for name in names.iter().chain(&["binlog.index"]) {
-            fs::write(dir.path().join(name), "").unwrap();
-        }
-        let next = names.map(|name| file_after(dir.path(), &dir.path().join(name)));
-        let expected = [Some(names[1]), Some(names[2]), None];
-        assert_eq!(next, expected.map(|name| Some(dir.path().join(name?))));
-    }
 
     /// Builds a history in which `sql_mode` changes to each value just before the numbered
     /// transaction. Transaction N commits at second N.

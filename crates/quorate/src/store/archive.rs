@@ -9,7 +9,7 @@ use quorate_types::GtidSet;
 use serde::{Deserialize, Serialize};
 
 use super::scan::{BinlogFileScanResult, scan_binlog};
-use crate::store::manifest::parse_gtid_set;
+use crate::store::parse_gtid_set;
 
 /// Lock file held by the only process that may write to the archive.
 pub(crate) const ARCHIVE_LOCK_FILE: &str = "archive.lock";

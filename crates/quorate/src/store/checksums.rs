@@ -5,7 +5,7 @@ use quorate_types::GtidSet;
 use quorate_wire::v1::CopyEnd;
 use serde::{Deserialize, Serialize};
 
-use super::manifest::parse_gtid_set;
+use super::parse_gtid_set;
 
 /// Table checksums from one snapshot, taken just after the backup's files were copied.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

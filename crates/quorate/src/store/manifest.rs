@@ -13,6 +13,7 @@ use quorate_types::GtidSet;
 use serde::{Deserialize, Serialize};
 
 use super::checksums::BackupChecksums;
+use super::parse_gtid_set;
 
 /// Name of the manifest file. A directory counts as a backup only if it has one.
 pub(crate) const MANIFEST_FILE: &str = "manifest.json";
@@ -130,11 +131,6 @@ impl BackupManifest {
         }
         problems
     }
-}
-
-pub(crate) fn parse_gtid_set(set: &str) -> anyhow::Result<GtidSet> {
-    let parsed = set.parse().ok();
-    parsed.with_context(|| format!("`{set}` is not a valid GTID set"))
 }
 
 /// Returns the length and CRC32 of a file.

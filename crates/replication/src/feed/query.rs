@@ -1,6 +1,8 @@
 //! Handles the SQL statements that replicas, tools and client libraries send to the feed before
 //! they request a binlog dump.
 
+mod variables;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,7 +10,7 @@ use std::time::Duration;
 use quorate_mysql_wire::{ColumnKind, Row, ServerError};
 use quorate_types::GtidSet;
 
-use super::variables::{system_variable, variable_names};
+use self::variables::{system_variable, variable_names};
 use super::virtual_file::{END_FILE, START_FILE};
 use super::{BinlogServerOptions, ServerVariableLookup};
 

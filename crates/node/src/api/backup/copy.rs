@@ -18,14 +18,12 @@ use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
+use super::BackupStreamItem;
 use super::checksums::ChecksumSnapshot;
 use super::files::{self, DirListing};
 use crate::context::NodeContext;
 use crate::rpc::unavailable;
 use crate::server::{ManagedServer, settings_history};
-
-/// An item of the backup response stream: a message, or the error that ends the stream.
-pub(super) type BackupStreamItem = Result<CopyDataReply, Status>;
 
 /// Capacity of the response channel, in file chunks. It lets disk reads run slightly ahead of the
 /// network.

@@ -11,7 +11,7 @@ use quorate_wire::v1::{CopiedFile, CopyDataReply};
 use tokio::sync::mpsc;
 use tonic::Status;
 
-use super::copy::BackupStreamItem;
+use super::BackupStreamItem;
 
 /// Maximum number of file bytes in one message.
 const CHUNK_BYTES: usize = 256 << 10;

@@ -1,6 +1,6 @@
 //! The MySQL system variables that the feed reports to consumers.
 
-use super::query::BinlogServerQueryContext;
+use super::BinlogServerQueryContext;
 
 /// Returns the value of a system variable, or `None` if the feed does not have it. The feed has
 /// only the variables that consumers need, and does not expose the other variables of the local

@@ -21,10 +21,10 @@ use tokio::sync::{Notify, oneshot};
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
-use super::binlog::decode_change;
-use super::engine::{Change, UNREPLAYABLE};
-use super::error::{ApplierError, ReplicationReceiveError};
-use super::process::Process;
+use super::Process;
+use crate::mysqld::binlog::decode_change;
+use crate::mysqld::engine::{Change, UNREPLAYABLE};
+use crate::mysqld::error::{ApplierError, ReplicationReceiveError};
 
 /// Delay before the receiver reconnects, as set by `SOURCE_CONNECT_RETRY`.
 const CONNECT_RETRY_DELAY: Duration = Duration::from_secs(1);

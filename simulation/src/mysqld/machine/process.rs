@@ -1,4 +1,6 @@
-//! A simulated mysqld process: startup, crash recovery, group commit with semi-sync, and shutdown.
+//! A simulated mysqld process: crash recovery, group commit with semi-sync, and shutdown.
+
+pub(crate) mod replica;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
@@ -6,23 +8,18 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use futures_util::StreamExt;
 use quorate_binlog::build::EventBuilder;
 use quorate_mysql_wire::ServerError;
 use quorate_mysqld::MysqldSettings;
-use quorate_net::{BoxIo, Endpoint};
 use quorate_types::{Gtid, GtidSet, Uuid};
 use tokio::sync::{Mutex as AsyncMutex, Notify, RwLock, oneshot, watch};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
-use super::engine::Change;
-use super::machine::{Machine, SimulatedDatadir, TransactionVisibleEvent};
-use super::replica::ReplicationChannel;
-use crate::network::{CLONE_SOCKET, CLONE_SOCKET_PORT, SERVER_PORT, SOCKET_PORT};
+use self::replica::ReplicationChannel;
+use super::{Machine, SimulatedDatadir, TransactionVisibleEvent};
+use crate::mysqld::engine::Change;
 
-/// Simulated duration of startup, including crash recovery.
-const STARTUP_TIME: Duration = Duration::from_millis(40);
 /// Time after SIGTERM at which mysqld completes its waiting commits without an ACK.
 const SHUTDOWN_ACK_TIMEOUT: Duration = Duration::from_secs(9);
 const SHUTDOWN_TIME: Duration = Duration::from_millis(20);
@@ -163,15 +160,6 @@ impl Process {
         handle
     }
 
-    /// Starts the process's tasks. Must be called on the machine's turmoil host.
-    pub(crate) fn spawn_tasks(self: &Arc<Self>) {
-        if *self.alive.borrow() {
-            let (process, stopping) = (self.clone(), self.clone());
-            self.spawn(async move { process.main().await });
-            self.spawn(stopping.handle_shutdown());
-        }
-    }
-
     /// Kills the process immediately, as SIGKILL does, by aborting all of its tasks.
     pub(crate) fn kill(&self) {
         if !self.alive.send_replace(false) {
@@ -193,7 +181,7 @@ impl Process {
 
     /// Waits for SIGTERM, and shuts down. Like MySQL, it completes waiting commits after a delay,
     /// and their clients get an OK.
-    async fn handle_shutdown(self: Arc<Self>) {
+    pub(crate) async fn handle_shutdown(self: Arc<Self>) {
         self.stop_requested.notified().await;
         if self.volatile(|state| !state.waiting.is_empty()) {
             tokio::time::sleep(SHUTDOWN_ACK_TIMEOUT).await;
@@ -220,49 +208,9 @@ impl Process {
         let _ = self.running.subscribe().wait_for(|running| *running).await;
     }
 
-    async fn main(self: Arc<Self>) {
-        tokio::time::sleep(STARTUP_TIME).await;
-        self.wait_if_paused().await;
-        self.recover();
-        self.with_datadir(super::statement::run_init_file);
-        let is_private = self.settings.socket.ends_with(CLONE_SOCKET);
-        let ports: &[u16] = match is_private {
-            true => &[CLONE_SOCKET_PORT],
-            false => &[SOCKET_PORT, SERVER_PORT],
-        };
-        for port in ports {
-            let process = self.clone();
-            let port = *port;
-            self.spawn(async move { process.accept(port).await });
-        }
-    }
-
-    async fn accept(self: Arc<Self>, port: u16) {
-        let net = self.machine.net();
-        let endpoint = Endpoint::Tcp(format!("127.0.0.1:{port}"));
-        let mut listener = loop {
-            match quorate_net::Net::listen(&net, &endpoint).await {
-                Ok(listener) => break listener,
-                // The previous process has not released the port yet.
-                Err(_) => tokio::time::sleep(Duration::from_millis(1)).await,
-            }
-        };
-        let is_socket = port != SERVER_PORT;
-        while let Some(io) = listener.incoming.next().await {
-            if let Ok(io) = io {
-                self.serve(io, is_socket);
-            }
-        }
-    }
-
-    fn serve(self: &Arc<Self>, io: BoxIo, is_socket: bool) {
-        let process = self.clone();
-        self.spawn(async move { super::session::serve(process, io, is_socket).await });
-    }
-
     /// Runs crash recovery, which commits the prepared transactions that are in the binlog and
     /// rolls back the rest. Then initializes the global variables.
-    fn recover(&self) {
+    pub(crate) fn recover(&self) {
         let server_id = self.settings.server_id;
         let (recovered, sequence, no_op_gtids) = self
             .with_datadir(|dir| {

@@ -7,18 +7,18 @@ use quorate_net::Net;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
-use super::changed_rows::{BATCH_KEYS, ChangedRowTracker, UNLIMITED_KEYS};
-use super::lock_retry::LockBackoff;
-use super::requests::{AlterCommand, AlterResponse, AlterWorkerRequest};
-use super::row_copier::RowCopier;
-use super::state::{
+use super::SchemaChangeWorker;
+use crate::alter::changed_rows::{BATCH_KEYS, ChangedRowTracker, UNLIMITED_KEYS};
+use crate::alter::lock_retry::LockBackoff;
+use crate::alter::requests::{AlterCommand, AlterResponse, AlterWorkerRequest};
+use crate::alter::row_copier::RowCopier;
+use crate::alter::state::{
     SchemaChangeError, SchemaChangeOutcome, SchemaChangeState, ShadowTableCheckpoint,
     ShadowTableCopyProgress,
 };
-use super::table_lock::{OperationUnderTableLock, run_under_lock};
-use super::throttle::{ChunkSizer, lagging_replica};
-use super::worker::SchemaChangeWorker;
-use super::{LOCK_HOLD_MAX, POLL_INTERVAL};
+use crate::alter::table_lock::{OperationUnderTableLock, run_under_lock};
+use crate::alter::throttle::{ChunkSizer, lagging_replica};
+use crate::alter::{LOCK_HOLD_MAX, POLL_INTERVAL};
 use crate::log::RaftLogTransactionReader;
 
 /// How many times a step is retried after a duplicate key error before the table is locked to

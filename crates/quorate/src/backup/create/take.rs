@@ -15,10 +15,10 @@ use quorate_wire::v1::{CopyDataReply, CopyDataRequest, CopyHead, NoteBackupReque
 use tokio::time::{sleep, timeout};
 use tonic::Streaming;
 
-use super::create::BackupCreateArgs;
-use super::notify::report_backup;
-use super::rate::{TransferRate, TransferThrottle};
-use super::sink::{BackupDestination, BackupSink};
+use super::BackupCreateArgs;
+use crate::backup::notify::report_backup;
+use crate::backup::rate::{TransferRate, TransferThrottle};
+use crate::backup::sink::{BackupDestination, BackupSink};
 use crate::cluster::address::NodeAddressArgs;
 use crate::cluster::admin::{self, stream_error};
 use crate::output::interrupt::unless_interrupted;

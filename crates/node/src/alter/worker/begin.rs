@@ -14,13 +14,13 @@ use quorate_net::Net;
 use quorate_types::{LogIndex, SchemaChangeSpec};
 use tokio::time::{Instant, sleep};
 
-use super::state::{
+use super::SchemaChangeWorker;
+use crate::alter::state::{
     SchemaChangeError, SchemaChangeOutcome, SchemaChangeState, ShadowTableCheckpoint,
     ShadowTableCopyProgress,
 };
-use super::table_lock::kill_after;
-use super::worker::SchemaChangeWorker;
-use super::{LOCK_TIMEOUT, POLL_INTERVAL};
+use crate::alter::table_lock::kill_after;
+use crate::alter::{LOCK_TIMEOUT, POLL_INTERVAL};
 
 /// How many times a metadata-only `ALTER TABLE` is attempted while other transactions hold the
 /// table.

@@ -1,0 +1,135 @@
+//! Lists the sessions on mysqld, and kills them or their statements.
+
+use crate::session::accounts::{CAPTURE_USER, CLONE_USER, CONTROL_USER};
+use crate::session::admin::{AdminSession, AdminSessionError};
+
+const NO_SUCH_THREAD: u16 = 1094;
+
+/// The process list users that are not clients. A connection that has not authenticated yet has
+/// done nothing, and may be the node's own.
+const INTERNAL_USERS: [&str; 3] = ["system user", "event_scheduler", "unauthenticated user"];
+
+/// A row of `SHOW PROCESSLIST`.
+pub(crate) struct ProcessListEntry {
+    pub(crate) id: u64,
+    pub(crate) user: String,
+    pub(crate) state: String,
+    /// The first 100 characters of the running statement.
+    pub(crate) statement: String,
+}
+
+impl ProcessListEntry {
+    /// Returns whether this is one of the node's own sessions. The feed account counts as a client,
+    /// because it runs the queries of consumers.
+    fn is_node_session(&self) -> bool {
+        [CONTROL_USER, CAPTURE_USER, CLONE_USER].contains(&self.user.as_str())
+    }
+
+    fn is_internal(&self) -> bool {
+        INTERNAL_USERS.contains(&self.user.as_str())
+    }
+}
+
+impl AdminSession {
+    /// Kills all sessions except this one, those in `keep` and the server's internal threads.
+    /// Returns their number. A killed session does not exit immediately, so repeat the call until
+    /// it returns zero.
+    pub async fn kill_other_sessions(&mut self, keep: &[u64]) -> Result<usize, AdminSessionError> {
+        let own_id = self.id();
+        let is_kept =
+            |session: &ProcessListEntry| session.id == own_id || keep.contains(&session.id);
+        self.kill_sessions_except(is_kept).await
+    }
+
+    /// Kills all sessions except the node's own and the server's internal threads. Returns their
+    /// number.
+    ///
+    /// # Errors
+    /// If a statement fails.
+    pub async fn kill_client_sessions(&mut self) -> Result<usize, AdminSessionError> {
+        self.kill_sessions_except(ProcessListEntry::is_node_session)
+            .await
+    }
+
+    async fn kill_sessions_except(
+        &mut self,
+        is_kept: impl Fn(&ProcessListEntry) -> bool,
+    ) -> Result<usize, AdminSessionError> {
+        let mut sessions = self.process_list().await?;
+        sessions.retain(|session| !is_kept(session) && !session.is_internal());
+        for session in &sessions {
+            self.kill_session("kill a session", session.id).await?;
+        }
+        Ok(sessions.len())
+    }
+
+    /// Kills the running statements of all clients, and returns their number. The sessions stay
+    /// open and keep their locks, so statements that wait for those locks cannot proceed.
+    ///
+    /// # Errors
+    /// If a statement fails.
+    pub async fn kill_client_statements(&mut self) -> Result<usize, AdminSessionError> {
+        let mut sessions = self.process_list().await?;
+        sessions.retain(|session| {
+            !session.statement.is_empty() && !session.is_node_session() && !session.is_internal()
+        });
+        for session in &sessions {
+            self.kill_query(session.id).await?;
+        }
+        Ok(sessions.len())
+    }
+
+    pub(crate) async fn process_list(
+        &mut self,
+    ) -> Result<Vec<ProcessListEntry>, AdminSessionError> {
+        let action = "read the process list";
+        let result = self.run(action, "SHOW PROCESSLIST").await?;
+        let listed = result.rows.iter().map(|row| {
+            let [id, user, _, _, _, _, state, statement] = row.texts();
+            Ok(ProcessListEntry {
+                id: id
+                    .parse()
+                    .map_err(|_| AdminSessionError::UnexpectedResponse { action })?,
+                user,
+                state,
+                statement,
+            })
+        });
+        listed.collect()
+    }
+
+    /// Kills the running statement of session `id`, but not the session. Succeeds if the session no
+    /// longer exists.
+    ///
+    /// # Errors
+    /// If the statement fails.
+    pub async fn kill_query(&mut self, id: u64) -> Result<(), AdminSessionError> {
+        self.kill("kill a running statement", &format!("KILL QUERY {id}"))
+            .await
+    }
+
+    /// Kills another session of the node, which releases its locks. Succeeds if the session no
+    /// longer exists.
+    ///
+    /// # Errors
+    /// If the statement fails.
+    pub async fn kill_node_session(&mut self, id: u64) -> Result<(), AdminSessionError> {
+        self.kill_session("kill one of the node's sessions", id)
+            .await
+    }
+
+    /// Kills session `id`. Its connection closes immediately, but a commit that is waiting for its
+    /// ACK keeps waiting. Succeeds if the session no longer exists.
+    pub(crate) async fn kill_session(
+        &mut self,
+        action: &'static str,
+        id: u64,
+    ) -> Result<(), AdminSessionError> {
+        self.kill(action, &format!("KILL CONNECTION {id}")).await
+    }
+
+    async fn kill(&mut self, action: &'static str, sql: &str) -> Result<(), AdminSessionError> {
+        self.run_ignoring(&[NO_SUCH_THREAD], action, sql).await?;
+        Ok(())
+    }
+}
