@@ -1,188 +1,236 @@
-//! Checks that the top-level modules of each crate have no dependency cycles. A top-level module is
-//! one that `lib.rs` declares, together with its submodules.
+//! Checks that sibling modules do not depend on each other in a cycle, at any depth of any crate.
+//!
+//! A module counts together with its submodules. A parent and its submodules may use each other, but
+//! a name that the parent only imports or re-exports counts for the module that defines it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::assert_no_violations;
 use super::files::text_files;
 
-/// A crate's module dependency graph. Maps each top-level module to the top-level modules that it
-/// uses, each with one file that contains such a use.
-type ModuleGraph = BTreeMap<String, BTreeMap<String, String>>;
+/// The longest chain of re-exports that is followed.
+const REEXPORTS_MAX: u32 = 8;
+
+/// The directory of a crate, followed by the names of the nested modules.
+type ModulePath<'a> = Vec<&'a str>;
+
+/// Maps each module to the siblings that it uses, each with one file that contains such a use.
+type SiblingGraph<'a> = BTreeMap<ModulePath<'a>, BTreeMap<ModulePath<'a>, &'a str>>;
+
+/// A path in the source code.
+struct Reference<'a> {
+    /// The last segment, or the name after `as`.
+    name: &'a str,
+    segments: Vec<&'a str>,
+}
+
+/// The references in one source file.
+struct Module<'a> {
+    file: &'a str,
+    imports: Vec<Reference<'a>>,
+    /// The paths outside `use` declarations that start with `crate`, `super` or `self`.
+    inline_paths: Vec<Reference<'a>>,
+}
+
+type Modules<'a> = BTreeMap<ModulePath<'a>, Module<'a>>;
 
 #[test]
-fn top_level_modules_have_no_cycles() {
-    let mut violations = Vec::new();
-    let mut crates = 0;
-    let libraries = text_files().filter(|(name, _)| name.ends_with("/src/lib.rs"));
-    for (name, lib_rs) in libraries {
-        crates += 1;
-        let graph = build_graph(name.trim_end_matches("/lib.rs"), lib_rs);
-        for (module, used) in &graph {
-            let cycles = used
-                .iter()
-                .filter(|(used, _)| transitive_dependencies(&graph, used).contains(module));
-            violations.extend(cycles.map(|(used, file)| {
-                format!(
-                    "dependency cycle: {file} uses `{used}`, which depends on `{module}`; move the \
-                     shared code into a module that depends on neither"
-                )
-            }));
-        }
-    }
+fn sibling_modules_have_no_cycles() {
+    let modules = parse_modules(text_files());
+    let crates = modules.keys().filter(|path| path.len() == 1).count();
     assert!(crates > 10, "found too few library crates");
+    let cycles = find_cycles(&modules).into_iter();
+    let violations: Vec<String> = cycles
+        .map(|(file, module, used)| {
+            format!(
+                "dependency cycle: {file} uses `{used}`, which depends on `{module}`; move the \
+                 shared code into a module that depends on neither"
+            )
+        })
+        .collect();
     assert_no_violations(&violations);
 }
 
-/// Returns all top-level modules that `module` depends on, directly or transitively.
-fn transitive_dependencies<'a>(graph: &'a ModuleGraph, module: &str) -> BTreeSet<&'a String> {
-    let mut reached = BTreeSet::new();
-    let mut pending: Vec<&String> = graph
-        .get(module)
-        .into_iter()
-        .flat_map(BTreeMap::keys)
-        .collect();
-    while let Some(next) = pending.pop() {
-        if reached.insert(next) {
-            pending.extend(graph.get(next).into_iter().flat_map(BTreeMap::keys));
+/// Returns each dependency that is part of a cycle: the file, its module, and the sibling that it
+/// uses.
+fn find_cycles<'a>(modules: &Modules<'a>) -> Vec<(&'a str, &'a str, &'a str)> {
+    let graph = build_graph(modules);
+    let mut cycles = Vec::new();
+    for (module, siblings) in &graph {
+        for (sibling, file) in siblings {
+            if depends_on(&graph, sibling, module) {
+                cycles.push((*file, module[module.len() - 1], sibling[sibling.len() - 1]));
+            }
         }
     }
-    reached
+    cycles
 }
 
-/// Builds the dependency graph of the crate in the directory `src_dir`, whose `lib.rs` has the text
-/// `lib_rs`.
-fn build_graph(src_dir: &str, lib_rs: &str) -> ModuleGraph {
-    let owners = defining_modules(lib_rs);
-    let mut graph: ModuleGraph = BTreeMap::new();
-    for (file, text) in
-        text_files().filter(|(file, _)| file.starts_with(src_dir) && file.ends_with(".rs"))
-    {
-        let path = file[src_dir.len() + 1..]
-            .trim_end_matches(".rs")
-            .trim_end_matches("/mod");
-        let modules: Vec<&str> = path.split('/').collect();
-        let current = modules[0];
-        // Test code may use any module.
-        let is_test = modules
-            .iter()
-            .any(|name| ["tests", "testing"].contains(name));
-        if is_test || owners.get(current).is_none_or(|owner| owner != current) {
-            continue;
+/// Returns whether `from` depends on `to`, directly or transitively.
+fn depends_on<'a>(graph: &SiblingGraph<'a>, from: &[&'a str], to: &[&'a str]) -> bool {
+    let mut reached = BTreeSet::new();
+    let mut pending = vec![from.to_vec()];
+    while let Some(next) = pending.pop() {
+        if let Some(used) = graph.get(&next)
+            && reached.insert(next)
+        {
+            pending.extend(used.keys().cloned());
         }
-        for name in crate_root_names(&without_tests(text), modules.len()) {
-            if let Some(owner) = owners.get(name).filter(|owner| *owner != current) {
-                let dependencies = graph.entry(current.to_owned()).or_default();
-                dependencies
-                    .entry(owner.clone())
-                    .or_insert_with(|| file.to_owned());
+    }
+    reached.contains(to)
+}
+
+fn build_graph<'a>(modules: &Modules<'a>) -> SiblingGraph<'a> {
+    let mut graph = SiblingGraph::new();
+    for (path, module) in modules {
+        for reference in module.imports.iter().chain(&module.inline_paths) {
+            let Some(used) = resolve(modules, path.clone(), &reference.segments, 0) else {
+                continue;
+            };
+            // The paths do not diverge if one module contains the other.
+            if let Some(depth) = path.iter().zip(&used).position(|(a, b)| a != b) {
+                let siblings = graph.entry(path[..=depth].to_vec()).or_default();
+                siblings.insert(used[..=depth].to_vec(), module.file);
             }
         }
     }
     graph
 }
 
-/// Maps each name in the crate root to the top-level module that defines it. The names are the
-/// modules themselves and the items that `lib.rs` re-exports from them.
-fn defining_modules(lib_rs: &str) -> BTreeMap<String, String> {
-    let mut owners = BTreeMap::new();
-    let mut is_test = false;
-    for line in lib_rs.lines() {
-        let line = line
-            .trim_start_matches("pub ")
-            .trim_start_matches("pub(crate) ");
-        if let Some(module) = line
-            .strip_prefix("mod ")
-            .and_then(|rest| rest.strip_suffix(';'))
-            && !is_test
-        {
-            owners.insert(module.to_owned(), module.to_owned());
-        }
-        is_test = line == "#[cfg(test)]";
-    }
-    for reexport in lib_rs.split("\npub use ").skip(1) {
-        let path = reexport.split(';').next().unwrap_or_default();
-        let mut names = identifiers(path);
-        if let Some(module) = names.next().filter(|module| owners.contains_key(*module)) {
-            for name in names {
-                owners
-                    .entry(name.to_owned())
-                    .or_insert_with(|| module.to_owned());
+/// Returns the module that defines what `segments` names in the module `current`, or `None` if
+/// another crate does.
+fn resolve<'a>(
+    modules: &Modules<'a>,
+    mut current: ModulePath<'a>,
+    segments: &[&'a str],
+    reexports: u32,
+) -> Option<ModulePath<'a>> {
+    for (index, segment) in segments.iter().copied().enumerate() {
+        let mut child = current.clone();
+        child.push(segment);
+        match segment {
+            "crate" => current.truncate(1),
+            "super" => current.truncate((current.len() - 1).max(1)),
+            "self" => {}
+            _ if modules.contains_key(&child) => current = child,
+            _ if index == 0 || reexports > REEXPORTS_MAX => return None,
+            _ => {
+                let imports = &modules.get(&current)?.imports;
+                return match imports.iter().find(|import| import.name == segment) {
+                    Some(import) => resolve(modules, current, &import.segments, reexports + 1),
+                    None => Some(current),
+                };
             }
         }
     }
-    owners
+    Some(current)
 }
 
-/// Returns the source code without comment lines and without the trailing test module.
-fn without_tests(text: &str) -> String {
-    let end = text
-        .find("\n#[cfg(test)]\nmod tests {")
-        .unwrap_or(text.len());
-    let lines = text[..end].lines();
-    let code = lines.filter(|line| !line.trim_start().starts_with("//"));
-    code.map(|line| format!("{line}\n")).collect()
-}
-
-/// Returns the crate-root names that `code` refers to through `crate::` or `super::`. `depth` is
-/// the nesting depth of its module.
-fn crate_root_names(code: &str, depth: usize) -> Vec<&str> {
-    let super_prefix = "super::".repeat(depth);
-    let mut names = Vec::new();
-    for start in ["crate::", super_prefix.as_str()] {
-        for (offset, _) in code.match_indices(start) {
-            // Skip `$crate::` in macros, and matches in the middle of a longer path.
-            if code[..offset].ends_with(['$', ':']) {
-                continue;
-            }
-            let rest = &code[offset + start.len()..];
-            match rest.strip_prefix('{') {
-                Some(group) => names.extend(first_identifiers(group)),
-                None => names.extend(identifiers(rest).next()),
-            }
+/// Parses the files in `src` directories, except for test code, which may use any module.
+fn parse_modules<'a>(files: impl Iterator<Item = (&'a str, &'a str)>) -> Modules<'a> {
+    let mut modules = Modules::new();
+    for (file, text) in files {
+        let source = file.strip_suffix(".rs");
+        let Some((crate_dir, names)) = source.and_then(|source| source.split_once("/src/")) else {
+            continue;
+        };
+        let mut path = vec![crate_dir];
+        path.extend(
+            names
+                .split('/')
+                .filter(|name| *name != "lib" && *name != "mod"),
+        );
+        if !path.contains(&"tests") && !path.contains(&"testing") {
+            modules.insert(path, parse_module(file, text));
         }
     }
-    names
+    modules
 }
 
-/// Returns the first identifier of each entry in a `use` group. The text starts after the opening
-/// brace, as in `a::{b, c}, d}`.
-fn first_identifiers(group: &str) -> Vec<&str> {
-    let (mut depth, mut begin, mut entries) = (0, 0, Vec::new());
-    for (offset, character) in group.char_indices() {
-        match character {
-            '{' => depth += 1,
-            '}' if depth > 0 => depth -= 1,
-            ',' | '}' if depth == 0 => {
-                entries.extend(identifiers(&group[begin..offset]).next());
-                begin = offset + 1;
-                if character == '}' {
-                    break;
-                }
+fn parse_module<'a>(file: &'a str, text: &'a str) -> Module<'a> {
+    let (mut imports, mut inline_paths) = (Vec::new(), Vec::new());
+    let all_tokens = tokenize(text);
+    let mut tokens = all_tokens.as_slice();
+    loop {
+        tokens = match tokens {
+            [] | ["mod", "tests", "{", ..] => break,
+            ["use", _, "::", ..] => parse_path(&tokens[1..], Vec::new(), &mut imports),
+            ["crate" | "super" | "self", "::", ..] => {
+                parse_path(tokens, Vec::new(), &mut inline_paths)
             }
-            _ => {}
+            [_, rest @ ..] => rest,
+        };
+    }
+    Module {
+        file,
+        imports,
+        inline_paths,
+    }
+}
+
+/// Parses a path or a `use` tree that continues `segments`, and returns the tokens after it.
+fn parse_path<'t, 'a>(
+    tokens: &'t [&'a str],
+    mut segments: Vec<&'a str>,
+    found: &mut Vec<Reference<'a>>,
+) -> &'t [&'a str] {
+    let (last, name, rest) = match tokens {
+        [] => return tokens,
+        ["}", rest @ ..] => return rest,
+        ["{" | ",", entries @ ..] => {
+            return match entries {
+                ["}", rest @ ..] => rest,
+                _ => parse_path(
+                    parse_path(entries, segments.clone(), found),
+                    segments,
+                    found,
+                ),
+            };
+        }
+        [segment, "::", rest @ ..] => {
+            segments.push(*segment);
+            return parse_path(rest, segments, found);
+        }
+        [last, "as", alias, rest @ ..] => (*last, *alias, rest),
+        [last, rest @ ..] => (*last, *last, rest),
+    };
+    segments.push(last);
+    found.push(Reference { name, segments });
+    rest
+}
+
+/// Splits source code into words, `::` and single characters. Comment lines are left out.
+fn tokenize(text: &str) -> Vec<&str> {
+    let ends_word = |character: char| !character.is_alphanumeric() && !"_$".contains(character);
+    let mut tokens = Vec::new();
+    let lines = text.lines().map(str::trim_start);
+    for mut line in lines.filter(|line| !line.starts_with("//")) {
+        while let Some(first) = line.chars().next() {
+            let length = match line.find(ends_word) {
+                Some(0) if line.starts_with("::") => 2,
+                Some(0) => first.len_utf8(),
+                end => end.unwrap_or(line.len()),
+            };
+            tokens.push(&line[..length]);
+            line = line[length..].trim_start();
         }
     }
-    entries
-}
-
-fn identifiers(text: &str) -> impl Iterator<Item = &str> {
-    let is_identifier_char =
-        |character: char| character.is_ascii_alphanumeric() || character == '_';
-    text.split(move |character| !is_identifier_char(character))
-        .filter(|word| !word.is_empty())
+    tokens
 }
 
 #[test]
-fn finds_crate_root_names_and_their_modules() {
-    let code =
-        "use crate::{a, b::{c, d}, e};\nfn f() { crate::g::h(); super::super::i::j(); super::k() }";
-    assert_eq!(crate_root_names(code, 2), ["a", "b", "e", "g", "i"]);
-    let owners =
-        defining_modules("mod a;\n#[cfg(test)]\nmod b;\n\npub use a::c::{D, E};\npub use x::F;\n");
-    let known: Vec<_> = owners
-        .iter()
-        .map(|(name, module)| (name.as_str(), module.as_str()))
-        .collect();
-    assert_eq!(known, [("D", "a"), ("E", "a"), ("a", "a"), ("c", "a")]);
+fn finds_cycles_in_nested_modules_and_through_reexports() {
+    let files = [
+        ("x/src/lib.rs", "pub use a::b::B as Renamed;"),
+        ("x/src/a.rs", "use self::c::C; struct Shared;"),
+        ("x/src/a/b.rs", "use super::{d::{D, E,}, C, Shared};"),
+        ("x/src/a/c.rs", "fn f() { crate::Renamed::new() }"),
+        ("x/src/a/d.rs", "// super::b\nmod tests { use super::b; }"),
+        ("x/src/a/d/tests.rs", "use crate::a::b::B;"),
+        ("x/src/e.rs", "use crate::a::Shared; use std::a::b;"),
+    ];
+    assert_eq!(
+        find_cycles(&parse_modules(files.into_iter())),
+        [("x/src/a/b.rs", "b", "c"), ("x/src/a/c.rs", "c", "b")]
+    );
 }
