@@ -10,14 +10,12 @@ mod reader;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use quorate_mysqld::{AdminSession, Host};
+use quorate_mysqld::Host;
 use quorate_net::Net;
 use quorate_replication::CommittedLog;
 use quorate_role::FailoverCandidate;
-use quorate_types::{
-    ClusterView, GtidSet, LogIndex, LogReadError, NodeId, NodeView, Role, error_chain,
-};
-use tokio::time::{Instant, sleep, timeout};
+use quorate_types::{ClusterView, GtidSet, LogIndex, LogReadError, NodeId, NodeView, Role};
+use tokio::time::{Instant, sleep};
 
 use self::queue::ApplyBacklog;
 use crate::context::NodeContext;
@@ -25,8 +23,8 @@ use crate::control::flow::{FlowController, ReplicaLag};
 use crate::leader::candidates::to_candidate;
 use crate::lock::lock;
 use crate::log::RaftLogTransactionReader;
-use crate::server::connector::ServerAccessError;
-use crate::server::{ManagedServer, SERVER_RESPONSE_TIMEOUT};
+use crate::monitor::runner::{CheckResult, CheckRun, CheckRunner, PeriodicCheck};
+use crate::server::SERVER_RESPONSE_TIMEOUT;
 use crate::shared_state::backlog::LocalApplyBacklog;
 use crate::shared_state::set_if_changed;
 
@@ -35,9 +33,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The amount by which each queued item lengthens the poll interval, because an estimate visits the
 /// entire queue.
 const POLL_INTERVAL_PER_ITEM: Duration = Duration::from_micros(10);
-/// The shortest interval between queries to the server. InnoDB refreshes its transaction list only
-/// if the list has not been read for 100 ms.
-const INSPECT_INTERVAL: Duration = Duration::from_millis(300);
 const TABLES_PER_INSPECTION: usize = 16;
 const READ_BYTES: usize = 1 << 20;
 /// The smallest backlog that is reported. Anything less is within the error of polling, and is
@@ -46,12 +41,9 @@ const REPORTED_MIN: Duration = Duration::from_millis(100);
 /// A replica that reports less lag than this, in milliseconds, is considered to be keeping up.
 const IDLE_LAG_MS: u64 = 200;
 
-/// Tracks the apply backlog and drives flow control until the node stops. Returns immediately on a
-/// witness.
-pub(crate) async fn track<N: Net, H: Host>(
-    context: Arc<NodeContext>,
-    server: Arc<ManagedServer<N, H>>,
-) {
+/// Tracks the apply backlog and drives flow control until the node stops. Does nothing on a witness.
+pub(crate) fn start<N: Net, H: Host>(checks: &mut CheckRunner<'_, N, H>) {
+    let context = checks.context;
     if context.config.witness {
         return;
     }
@@ -60,16 +52,15 @@ pub(crate) async fn track<N: Net, H: Host>(
         context.ack_delay.clone(),
         context.throttle.clone(),
     );
-    let tracker = BacklogTracker {
-        context,
+    let tracker = Arc::new(BacklogTracker {
+        context: context.clone(),
         backlog: Mutex::default(),
         flow: Mutex::new(flow),
-    };
-    tokio::join!(
-        tracker.read_log(),
-        tracker.publish(),
-        tracker.inspect(&server)
-    );
+    });
+    checks.spawn(BacklogInspection(tracker.clone()));
+    checks.tasks.spawn(async move {
+        tokio::join!(tracker.read_log(), tracker.publish());
+    });
 }
 
 struct BacklogTracker {
@@ -199,62 +190,45 @@ impl BacklogTracker {
             set_if_changed(&self.context.shared.backlog, own);
         }
     }
+}
 
-    /// Queries the local server for information that the log does not contain: table keys and
-    /// sizes, and progress within a transaction.
-    async fn inspect<N: Net, H: Host>(&self, server: &ManagedServer<N, H>) {
-        let mut session = None;
-        loop {
-            sleep(INSPECT_INTERVAL).await;
-            let Some(tracked) = self.tracked_server().filter(|one| one.is_applying) else {
-                session = None;
-                continue;
-            };
-            let is_own = tracked.successor_lag.is_none();
-            match timeout(
-                SERVER_RESPONSE_TIMEOUT,
-                self.query(server, session.take(), is_own),
-            )
-            .await
-            {
-                Ok(Ok(used)) => session = used,
-                Ok(Err(error)) => {
-                    let error = error_chain(&error);
-                    tracing::debug!(error, "failed to inspect the apply backlog");
-                }
-                Err(_) => tracing::debug!("timed out inspecting the apply backlog"),
-            }
-        }
-    }
+/// Queries the local server for information that the log does not contain: table keys and sizes, and
+/// progress within a transaction. It has a session only while there is something to query.
+struct BacklogInspection(Arc<BacklogTracker>);
 
-    /// Runs one round of inspection queries. Returns the session for reuse, or closes it if there
-    /// was nothing to query.
-    async fn query<N: Net, H: Host>(
-        &self,
-        server: &ManagedServer<N, H>,
-        session: Option<AdminSession>,
-        is_own: bool,
-    ) -> Result<Option<AdminSession>, ServerAccessError> {
-        let now = Instant::now();
-        let head = lock(&self.backlog).slow_head(now).filter(|_| is_own);
-        let tables = lock(&self.backlog).tables_to_inspect(TABLES_PER_INSPECTION, now);
+impl<N: Net, H: Host> PeriodicCheck<N, H> for BacklogInspection {
+    const NAME: &'static str = "apply backlog";
+    /// InnoDB refreshes its transaction list only if the list has not been read for 100 ms.
+    const INTERVAL: Duration = Duration::from_millis(300);
+    const TIMEOUT: Option<Duration> = Some(SERVER_RESPONSE_TIMEOUT);
+
+    async fn run(&mut self, mut run: CheckRun<'_, N, H>) -> CheckResult {
+        let Some(tracked) = self.0.tracked_server().filter(|one| one.is_applying) else {
+            run.close_session();
+            return Ok(());
+        };
+        let (backlog, now) = (&self.0.backlog, Instant::now());
+        let is_own = tracked.successor_lag.is_none();
+        let head = lock(backlog).slow_head(now).filter(|_| is_own);
+        let tables = lock(backlog).tables_to_inspect(TABLES_PER_INSPECTION, now);
         if head.is_none() && tables.is_empty() {
-            return Ok(None);
+            run.close_session();
+            return Ok(());
         }
-        let mut session = server.reuse_or_connect(session).await?;
+        let session = run.session().await?;
         if let Some(gtid) = head
             && let Some(rows) = session.rows_applied().await?
         {
-            lock(&self.backlog).set_progress(gtid, rows, Instant::now());
+            lock(backlog).set_progress(gtid, rows, Instant::now());
         }
         for table in tables {
             // A table whose query fails or waits for a metadata lock must not keep the others from being inspected.
-            lock(&self.backlog).postpone_inspection(table.clone(), now);
+            lock(backlog).postpone_inspection(table.clone(), now);
             if let Some(lookup) = session.row_lookup(&table).await? {
-                lock(&self.backlog).set_lookup(table, lookup);
+                lock(backlog).set_lookup(table, lookup);
             }
         }
-        Ok(Some(session))
+        Ok(())
     }
 }
 

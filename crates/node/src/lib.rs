@@ -34,6 +34,7 @@ mod leadership;
 mod lock;
 mod log;
 mod metrics;
+mod monitor;
 mod node;
 pub mod outcome;
 mod password_cache;

@@ -8,7 +8,6 @@
 
 mod check;
 mod local_accounts;
-pub(crate) mod outdated_secrets;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -35,7 +34,7 @@ pub(crate) use local_accounts::{LocalAccountLookup, local_account_lookup};
 const SYNC_INTERVAL: Duration = Duration::from_secs(3);
 /// Timeout for a password request to another node. It is longer than the time that the node's
 /// mysqld has to respond.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
+pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Interval between checks whether the cached passwords are still valid.
 const REVALIDATE_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -202,7 +201,7 @@ fn seal(secret: &Secret, known: &[u8]) -> Option<Bytes> {
     Some(sealed.into())
 }
 
-fn unseal(secret: &Secret, sealed: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
+pub(crate) fn unseal(secret: &Secret, sealed: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
     let (nonce, text) = sealed.split_at_checked(NONCE_LEN)?;
     let mut text = Zeroizing::new(text.to_vec());
     let nonce = Nonce::try_assume_unique_for_key(nonce).ok()?;

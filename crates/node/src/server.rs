@@ -1,35 +1,26 @@
-//! The node's own mysqld: connections to it, and the background tasks that monitor it.
+//! The node's own mysqld: connections to it, and the state that the jobs and the checks share.
 //!
-//! The tasks here check its health, detect hangs and commits that bypass the log, keep its settings
-//! in line with the cluster's, and serve it the feed. They report problems to role control. Changes
-//! of its role are left to the jobs in `jobs`.
+//! The tasks here detect hangs and commits that bypass the log, keep its settings in line with the
+//! cluster's, and serve it the feed. The periodic checks are in `monitor`, and changes of its role
+//! are left to the jobs in `jobs`.
 
 pub(crate) mod applier;
 pub(crate) mod bypass;
 pub(crate) mod client_sessions;
-pub(crate) mod closed_binlogs;
 pub(crate) mod connection_limit;
 pub(crate) mod connector;
 pub(crate) mod ddl_barriers;
-pub(crate) mod discarded_transactions;
-pub(crate) mod disk;
-pub(crate) mod engine_sync;
 pub(crate) mod errant;
 pub(crate) mod feed;
-pub(crate) mod health;
-pub(crate) mod health_monitor;
 pub(crate) mod local_transactions;
 pub(crate) mod login_probe;
-pub(crate) mod node_accounts;
 pub(crate) mod replica_mode;
 pub(crate) mod settings_history;
 pub(crate) mod shared_settings;
 pub(crate) mod state;
 pub(crate) mod statement_settings;
 pub(crate) mod successor;
-pub(crate) mod unlogged_sessions;
 pub(crate) mod variables;
-pub(crate) mod views;
 pub(crate) mod watchdog;
 
 use std::sync::Arc;
@@ -177,5 +168,34 @@ impl<N: Net, H: Host> ManagedServer<N, H> {
             .as_ref()
             .filter(|running| running.identity.is_some());
         ready.map(|running| running.process.clone())
+    }
+}
+
+/// A [`ManagedServer`] without its type parameters, so that the request handlers that use it are
+/// compiled only once.
+#[tonic::async_trait]
+pub(crate) trait ServerHandle: Send + Sync {
+    /// Opens a new session with the control account.
+    async fn open_session(&self) -> Result<AdminSession, ServerAccessError>;
+
+    /// Returns whether there is a mysqld process, even one that no job has validated.
+    fn is_running(&self) -> bool;
+
+    /// Subscribes to [`ManagedServer::no_client_writes_epoch`].
+    fn watch_no_client_writes(&self) -> watch::Receiver<Option<Epoch>>;
+}
+
+#[tonic::async_trait]
+impl<N: Net, H: Host> ServerHandle for ManagedServer<N, H> {
+    async fn open_session(&self) -> Result<AdminSession, ServerAccessError> {
+        self.session().await
+    }
+
+    fn is_running(&self) -> bool {
+        self.running.borrow().is_some()
+    }
+
+    fn watch_no_client_writes(&self) -> watch::Receiver<Option<Epoch>> {
+        self.no_client_writes_epoch.subscribe()
     }
 }

@@ -30,18 +30,16 @@ use crate::jobs::gtid_recovery::reused_gtids;
 use crate::leader::clone_permits::ClonePermitManager;
 use crate::leader::membership::MembershipController;
 use crate::leader::retention::LogRetentionTask;
+use crate::monitor;
+use crate::monitor::runner::CheckRunner;
 use crate::outcome::service::{CommitOutcomeService, router as outcome_router};
-use crate::password_cache::{local_account_lookup, outdated_secrets};
+use crate::password_cache::local_account_lookup;
 use crate::peers::handshakes::accept_tls;
-use crate::server::errant::{LocalErrantGtidHandler, ServerConditionFn};
-use crate::server::health_monitor::HealthMonitor;
-use crate::server::shared_settings::{SettingsOverrideHandle, SettingsSynchronizer};
+use crate::server::errant::LocalErrantGtidHandler;
+use crate::server::shared_settings::SettingsSynchronizer;
 use crate::server::state::MysqldProcessAndSessions;
 use crate::server::statement_settings::AlterAndSettingsRpcService;
-use crate::server::{
-    ManagedServer, bypass, closed_binlogs, discarded_transactions, disk, engine_sync, feed,
-    node_accounts, unlogged_sessions, views, watchdog,
-};
+use crate::server::{ManagedServer, bypass, feed, watchdog};
 use crate::start::joining::ClusterJoinTask;
 use crate::start::listeners::Listeners;
 use crate::tasks::BackgroundTasks;
@@ -100,8 +98,8 @@ pub(crate) fn start_components<N: Net, H: Host>(
     );
     let stopped = RoleStateMachineDriver::start(context, jobs, inputs, &mut tasks);
     let follow = follow::start(context, &server, state.clone(), &mut tasks);
-    let (server_condition, execute_with) =
-        start_server_monitoring(context, &server, state, &mut tasks);
+    start_server_monitoring(context, &server, state.clone(), &mut tasks);
+    let execute_with = SettingsSynchronizer::start(context, &server, state, &mut tasks);
     tasks.spawn(verify::clear_obsolete_mismatches(context.clone()));
 
     // Peer status reports, log retention and cluster membership.
@@ -126,7 +124,7 @@ pub(crate) fn start_components<N: Net, H: Host>(
             check: check_handler(&server),
             accounts,
             tables: verifier,
-            server_validator: server_condition,
+            server_validator: LocalErrantGtidHandler::new(context, server.clone()),
             statements: AlterAndSettingsRpcService {
                 execute_with,
                 alter_handler,
@@ -164,49 +162,25 @@ fn serve_http(
     tasks.spawn(http::serve(listener, router));
 }
 
-/// Starts the tasks that monitor mysqld. Returns the handlers for two kinds of peer requests:
-/// reporting the server's condition for a recovery, and overriding its applier's settings.
+/// Starts the tasks that monitor mysqld.
 fn start_server_monitoring<N: Net, H: Host>(
     context: &Arc<NodeContext>,
     server: &Arc<ManagedServer<N, H>>,
     state: Arc<Mutex<MysqldProcessAndSessions<N, H>>>,
     tasks: &mut BackgroundTasks,
-) -> (ServerConditionFn, SettingsOverrideHandle) {
+) {
     tasks.spawn(watchdog::watch(context.clone(), server.clone()));
-    tasks.spawn(disk::probe(context.clone()));
     bypass::start(context, server, tasks);
-    tasks.spawn(closed_binlogs::verify_periodically(
-        context.clone(),
-        server.clone(),
-    ));
-    tasks.spawn(unlogged_sessions::kill_periodically(
-        context.clone(),
-        server.clone(),
-    ));
-    tasks.spawn(node_accounts::restore_periodically(
-        context.clone(),
-        server.clone(),
-    ));
-    tasks.spawn(outdated_secrets::watch(context.clone(), server.clone()));
-    HealthMonitor::start(context, server, state.clone(), tasks);
-    tasks.spawn(engine_sync::sync_periodically(
-        context.clone(),
-        server.clone(),
-    ));
     tasks.spawn(reused_gtids::watch(
         context.clone(),
         server.clone(),
         state.clone(),
     ));
-    tasks.spawn(discarded_transactions::prune(
-        context.clone(),
-        server.clone(),
-    ));
-    tasks.spawn(views::watch(context.clone(), server.clone()));
-    tasks.spawn(backlog::track(context.clone(), server.clone()));
-    let execute_with = SettingsSynchronizer::start(context, server, state, tasks);
-    (
-        LocalErrantGtidHandler::start(context, server, tasks),
-        execute_with,
-    )
+    let mut checks = CheckRunner {
+        context,
+        server,
+        tasks,
+    };
+    monitor::start(&mut checks, state);
+    backlog::start(&mut checks);
 }

@@ -38,7 +38,7 @@ use crate::peers::clients::AdminConnection;
 use crate::rpc::{
     RpcHandler, RpcResult, invalid, require_node_caller, require_same_cluster, unavailable,
 };
-use crate::server::errant::ServerConditionFn;
+use crate::server::errant::LocalErrantGtidHandler;
 use crate::server::statement_settings::AlterAndSettingsRpcService;
 use crate::verify::{ChecksumResult, ConsistencyService, VerifyResult};
 use crate::view::own::LocalNodeStatusBuilder;
@@ -61,7 +61,7 @@ pub(crate) struct MysqldRequestHandlers {
     pub(crate) check: CheckHandler,
     pub(crate) accounts: LocalAccountLookup,
     pub(crate) tables: Arc<dyn ConsistencyService>,
-    pub(crate) server_validator: ServerConditionFn,
+    pub(crate) server_validator: LocalErrantGtidHandler,
     pub(crate) statements: AlterAndSettingsRpcService,
     /// Handles a request to start, pause, resume or stop an online schema change, or forwards it to
     /// the primary.
@@ -305,7 +305,10 @@ impl Admin for AdminService {
         let request = require_node_caller(request)?;
         require_same_cluster(self.context.cluster, request.cluster_id)?;
         Ok(Response::new(
-            (self.handlers.server_validator)(request).await,
+            self.handlers
+                .server_validator
+                .report_condition(request)
+                .await,
         ))
     }
 

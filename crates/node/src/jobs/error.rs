@@ -15,7 +15,7 @@ use quorate_role::CloneRequiredReason;
 use quorate_types::{ClusterId, GtidSet, LogReadError, NodeId, error_chain};
 
 use crate::server::connector::ServerAccessError;
-use crate::server::health::errant_message;
+use crate::server::errant::errant_message;
 
 /// The reason why a job did not succeed. Print it with [`error_chain`].
 #[derive(Debug, thiserror::Error)]

@@ -28,7 +28,7 @@ pub(crate) use self::error::ErrantGtidRecoveryError;
 use self::error::FetchRecoveryStatusError;
 use crate::context::NodeContext;
 use crate::leadership::{LEADER_STEP_TIMEOUT, LeaderHandle, require_apply_level};
-use crate::server::errant::ServerConditionFn;
+use crate::server::errant::LocalErrantGtidHandler;
 
 /// The timeout for a node to assess its server. The node applies its own time limit to the
 /// assessment as well.
@@ -64,7 +64,7 @@ struct ErrantGtidRecoveryPlan {
 /// clone donor.
 pub(crate) struct ErrantGtidRecoveryHandler<'a> {
     pub(crate) context: &'a NodeContext,
-    pub(crate) assess_own: &'a ServerConditionFn,
+    pub(crate) assess_own: &'a LocalErrantGtidHandler,
 }
 
 impl ErrantGtidRecoveryHandler<'_> {
@@ -208,7 +208,7 @@ impl ErrantGtidRecoveryHandler<'_> {
         request: JudgeServerRequest,
     ) -> Result<JudgeServerReply, FetchRecoveryStatusError> {
         if node == self.context.node() {
-            return Ok((self.assess_own)(request).await);
+            return Ok(self.assess_own.report_condition(request).await);
         }
         let client = self.context.clients.admin(node);
         let mut client = client.ok_or(FetchRecoveryStatusError::UnknownAddress)?;

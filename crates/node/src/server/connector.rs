@@ -17,6 +17,9 @@ use crate::config::{Config, Secrets};
 /// mysqld hangs.
 pub(crate) const LOGIN_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The MySQL error codes for "Access denied", "Account is locked" and "Your password has expired".
+pub(crate) const LOGIN_REFUSED_CODES: &[u16] = &[1045, 3118, 1862];
+
 /// An error while starting, connecting to or querying this node's mysqld.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ServerAccessError {

@@ -1,15 +1,11 @@
 //! The node's side of `quorate recover`, for when no server is left to clone from (protocol 4.10).
 //!
-//! It reports the condition of the local server to the Raft leader, and returns the server to
-//! service once its errant transactions have been accepted.
+//! It reports the condition of the local server to the Raft leader. `monitor/accepted_errant.rs`
+//! returns the server to service once its errant transactions have been accepted.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::FutureExt;
-use futures_util::future::BoxFuture;
-use quorate_mysqld::Host;
-use quorate_net::Net;
 use quorate_role::{CloneRequiredReason, MysqldLifecycleState, RoleInput};
 use quorate_types::{ClusterView, GtidSet, NodeView, Role, error_chain};
 use quorate_wire::v1::{JudgeServerReply, JudgeServerRequest, ServerCondition};
@@ -17,60 +13,23 @@ use tokio::time::timeout;
 
 use crate::context::NodeContext;
 use crate::server::connector::ServerAccessError;
-use crate::server::{ManagedServer, SERVER_RESPONSE_TIMEOUT};
-use crate::tasks::BackgroundTasks;
+use crate::server::{SERVER_RESPONSE_TIMEOUT, ServerHandle};
 
-/// The interval between checks whether an operator has had the errant transactions accepted.
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The timeout for inspecting the server, which includes checking all settings and waiting for
 /// sessions that delay `super_read_only=ON`.
-const INSPECT_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const INSPECT_TIMEOUT: Duration = Duration::from_secs(10);
 const LOCK_WAIT_S: u32 = 3;
 
-/// Reports the condition of this node's server, after preparing or forcing it if the request says so.
-pub(crate) type ServerConditionFn =
-    Arc<dyn Fn(JudgeServerRequest) -> BoxFuture<'static, JudgeServerReply> + Send + Sync>;
-
-/// Handles the leader's recovery requests for this node's server, and watches for the acceptance of
-/// its errant transactions.
-pub(crate) struct LocalErrantGtidHandler<N, H: Host> {
+/// Handles the leader's recovery requests for this node's server.
+pub(crate) struct LocalErrantGtidHandler {
     context: Arc<NodeContext>,
-    server: Arc<ManagedServer<N, H>>,
+    server: Arc<dyn ServerHandle>,
 }
 
-impl<N: Net, H: Host> LocalErrantGtidHandler<N, H> {
-    pub(crate) fn start(
-        context: &Arc<NodeContext>,
-        server: &Arc<ManagedServer<N, H>>,
-        tasks: &mut BackgroundTasks,
-    ) -> ServerConditionFn {
-        let handler = Arc::new(Self {
-            context: context.clone(),
-            server: server.clone(),
-        });
-        tasks.spawn(handler.clone().watch());
-        Arc::new(move |request| {
-            let handler = handler.clone();
-            async move { handler.report_condition(request).await }.boxed()
-        })
-    }
-
-    /// Notifies role control once everything that its errant server executed has been accepted.
-    async fn watch(self: Arc<Self>) {
-        loop {
-            tokio::time::sleep(POLL_INTERVAL).await;
-            if self.ineligible_reason().is_some() {
-                continue;
-            }
-            let executed = timeout(INSPECT_TIMEOUT, self.executed()).await;
-            let Ok(Ok(executed)) = executed else { continue };
-            let accepted = self.context.accepted();
-            // Check again, because a clone may have started meanwhile, which makes `executed`
-            // irrelevant.
-            if self.ineligible_reason().is_none() && accepted.contains_set(&executed) {
-                self.context.notify_control(RoleInput::ErrantAccepted).await;
-            }
-        }
+impl LocalErrantGtidHandler {
+    pub(crate) fn new(context: &Arc<NodeContext>, server: Arc<dyn ServerHandle>) -> Self {
+        let context = context.clone();
+        Self { context, server }
     }
 
     /// Asks role control for a forced recovery, and waits until it has begun. Role control may refuse.
@@ -81,7 +40,8 @@ impl<N: Net, H: Host> LocalErrantGtidHandler<N, H> {
         drop(timeout(SERVER_RESPONSE_TIMEOUT, started).await);
     }
 
-    async fn report_condition(&self, request: JudgeServerRequest) -> JudgeServerReply {
+    /// Reports the condition of this node's server, after preparing or forcing it if the request says so.
+    pub(crate) async fn report_condition(&self, request: JudgeServerRequest) -> JudgeServerReply {
         if request.force {
             self.start_forced_recovery().await;
         }
@@ -106,7 +66,7 @@ impl<N: Net, H: Host> LocalErrantGtidHandler<N, H> {
         reply.unfit = self.ineligible_reason().unwrap_or_default();
         if condition != ServerCondition::MustClone
             || reply.is_being_forced
-            || self.server.running.borrow().is_none()
+            || !self.server.is_running()
         {
             return reply;
         }
@@ -131,7 +91,7 @@ impl<N: Net, H: Host> LocalErrantGtidHandler<N, H> {
 
     /// Returns why this server's errant transactions cannot be accepted, as far as is known without
     /// querying mysqld.
-    fn ineligible_reason(&self) -> Option<String> {
+    pub(crate) fn ineligible_reason(&self) -> Option<String> {
         let MysqldLifecycleState::MustClone {
             defect: CloneRequiredReason::Errant,
             ..
@@ -139,19 +99,13 @@ impl<N: Net, H: Host> LocalErrantGtidHandler<N, H> {
         else {
             return Some("the server is not in the errant state".to_owned());
         };
-        let is_running = self.server.running.borrow().is_some();
-        (!is_running).then(|| "mysqld is not running".to_owned())
-    }
-
-    async fn executed(&self) -> Result<GtidSet, ServerAccessError> {
-        let mut session = self.server.session().await?;
-        Ok(session.gtid_executed().await?)
+        (!self.server.is_running()).then(|| "mysqld is not running".to_owned())
     }
 
     /// Returns the server's `gtid_executed`, and any problem other than errant transactions. With
     /// `prepare`, it first stops writes and syncs the engine.
     async fn inspect(&self, prepare: bool) -> Result<(GtidSet, Option<String>), ServerAccessError> {
-        let mut session = self.server.session().await?;
+        let mut session = self.server.open_session().await?;
         if prepare {
             // The success of this statement proves that no commit is in flight.
             session.set_read_only(LOCK_WAIT_S).await?;
@@ -223,6 +177,11 @@ pub(crate) fn append_remedy(
         _ => return message,
     };
     format!("{message}; no server is left to clone from. If that does not change, {remedy}")
+}
+
+/// Returns the reason for cloning a server that has the errant transactions `errant`.
+pub(crate) fn errant_message(errant: &GtidSet) -> String {
+    format!("the data contains errant transactions, which were never accepted: {errant}")
 }
 
 #[cfg(test)]

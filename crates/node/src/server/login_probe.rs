@@ -14,8 +14,7 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use crate::server::connection_limit::ConnectionLimiter;
-use crate::server::connector::{ServerAccessError, ServerConnector};
-use crate::server::node_accounts::LOGIN_REFUSED_CODES;
+use crate::server::connector::{LOGIN_REFUSED_CODES, ServerAccessError, ServerConnector};
 
 /// How long a failed probe is cached.
 const FAILURE_CACHE_TIME: Duration = Duration::from_millis(500);

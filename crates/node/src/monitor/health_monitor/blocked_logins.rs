@@ -3,22 +3,10 @@
 //! For example, an account statement that waits behind a long `ALTER TABLE` blocks every login
 //! (protocol 4.12).
 
-use quorate_mysqld::{AdminSession, Host};
-use quorate_net::Net;
+use quorate_mysqld::AdminSession;
 use tokio::time::timeout;
 
-use super::HealthMonitor;
 use crate::server::SERVER_RESPONSE_TIMEOUT;
-
-impl<N: Net, H: Host> HealthMonitor<N, H> {
-    /// Opens a session for health checks, and a spare one. If the first login fails, the old spare
-    /// session is kept.
-    pub(super) async fn log_in(&mut self) -> Option<AdminSession> {
-        let session = self.server.session().await.ok()?;
-        self.spare = self.server.session().await.ok();
-        Some(session)
-    }
-}
 
 /// Returns a status message that names the statements which block all logins, if there are any.
 pub(super) async fn blocked_logins(spare: &mut Option<AdminSession>) -> Option<String> {

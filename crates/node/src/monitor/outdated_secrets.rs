@@ -6,7 +6,6 @@
 //! - Its mysqld has replicated the new passwords, and refuses new logins of the node.
 //! - Its mysqld was restarted with the node's passwords, and the other nodes use different ones.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -16,42 +15,47 @@ use quorate_role::MysqldLifecycleState;
 use quorate_types::NodeId;
 use quorate_wire::v1::AccountRequest;
 use quorate_wire::v1::passwords_client::PasswordsClient;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
-use super::{RESPONSE_TIMEOUT, unseal};
 use crate::context::NodeContext;
+use crate::monitor::node_accounts::find_refused_account;
+use crate::monitor::runner::{CheckResult, CheckRun, PeriodicCheck};
+use crate::password_cache::{RESPONSE_TIMEOUT, unseal};
 use crate::server::ManagedServer;
 use crate::server::applier::has_serving_primary;
-use crate::server::node_accounts::find_refused_account;
 use crate::shared_state::set_if_changed;
 
-const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const REMEDY: &str = "copy the current secrets file from another node, and restart this node";
 
-/// Periodically checks whether the secrets file is outdated, and publishes the problem in
-/// `Latest::outdated_secrets`. Runs for as long as the node does.
-pub(crate) async fn watch<N: Net, H: Host>(
-    context: Arc<NodeContext>,
-    server: Arc<ManagedServer<N, H>>,
-) {
-    let published = &context.shared.outdated_secrets;
-    let mut previous = None;
-    loop {
-        sleep(CHECK_INTERVAL).await;
+/// Checks whether the secrets file is outdated, and publishes the problem in
+/// `NodeStatusChannels::outdated_secrets`.
+#[derive(Default)]
+pub(super) struct OutdatedSecretsCheck {
+    /// The problem that the previous run found.
+    previous: Option<String>,
+}
+
+impl<N: Net, H: Host> PeriodicCheck<N, H> for OutdatedSecretsCheck {
+    const NAME: &'static str = "outdated secrets";
+    const INTERVAL: Duration = Duration::from_secs(5);
+
+    async fn run(&mut self, run: CheckRun<'_, N, H>) -> CheckResult {
         // A cluster that stays without a primary may need this server, whose restart resets the passwords.
-        let problem = match has_serving_primary(&context.cluster_view()) {
-            true => find_problem(&context, &server).await,
+        let problem = match has_serving_primary(&run.context.cluster_view()) {
+            true => find_problem(run.context, run.server).await,
             false => None,
         };
         // Only two equal results in a row count: the primary restores passwords that were changed by accident, and an
         // ordinary failover must not make this server a candidate.
-        if std::mem::replace(&mut previous, problem.clone()) != problem {
-            continue;
+        if std::mem::replace(&mut self.previous, problem.clone()) != problem {
+            return Ok(());
         }
+        let published = &run.context.shared.outdated_secrets;
         if let Some(problem) = problem.as_ref().filter(|_| published.borrow().is_none()) {
             tracing::error!(%problem, "the secrets file may be outdated");
         }
         set_if_changed(published, problem);
+        Ok(())
     }
 }
 

@@ -10,7 +10,7 @@ use quorate_role::MysqldLifecycleState;
 use quorate_types::{Epoch, Rule};
 
 use super::{HealthCheckFailure, HealthMonitor, await_response};
-use crate::server::health::ReplicationRepairAction;
+use crate::monitor::health::ReplicationRepairAction;
 
 const GTIDS_WERE_RESET: &str =
     "the server lost GTIDs that it had executed (RESET BINARY LOGS AND GTIDS)";

@@ -3,13 +3,15 @@
 //! A hung or full disk blocks commits but not queries, so the watchdog's pings would not detect it.
 
 use std::convert::Infallible;
-use std::path::Path;
-use std::sync::Arc;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use quorate_mysqld::Host;
+use quorate_net::Net;
 use quorate_role::{MysqldHealthEvent, MysqldLifecycleState, RoleInput};
 
 use crate::context::NodeContext;
+use crate::monitor::runner::{CheckResult, CheckRun, PeriodicCheck};
 use crate::server::successor::has_emergency_successor;
 
 /// The disk counts as hung if one small synced write takes this many times [`DISK_PROBE_INTERVAL`].
@@ -20,39 +22,57 @@ const DISK_PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const FULL_PROBES_LIMIT: u32 = 2;
 const PROBE_BYTES: usize = 16 << 10;
 
-/// Triggers a failover when the primary's disk hangs or is full. Runs for the lifetime of the node.
+/// Triggers a failover when the primary's disk hangs or is full.
 ///
 /// A restart cannot fix a disk, so mysqld is killed only when another server can take over.
-pub(crate) async fn probe(context: Arc<NodeContext>) {
-    let Some(path) = context.disk_probe.clone() else {
-        return;
-    };
-    let mut full_count = 0;
-    loop {
-        tokio::time::sleep(DISK_PROBE_INTERVAL).await;
-        if !is_primary(&context) {
-            full_count = 0;
-            continue;
+pub(super) struct DiskProbe {
+    path: PathBuf,
+    /// The number of consecutive probes that found the disk full.
+    full_count: u32,
+}
+
+impl DiskProbe {
+    pub(super) fn new(path: PathBuf) -> Self {
+        Self {
+            path,
+            full_count: 0,
         }
-        let probe_path = path.clone();
-        let write = tokio::task::spawn_blocking(move || write_probe(&probe_path));
+    }
+}
+
+impl<N: Net, H: Host> PeriodicCheck<N, H> for DiskProbe {
+    const NAME: &'static str = "disk probe";
+    const INTERVAL: Duration = DISK_PROBE_INTERVAL;
+
+    fn runs_in(phase: &MysqldLifecycleState) -> bool {
+        is_primary(phase)
+    }
+
+    fn reset(&mut self) {
+        self.full_count = 0;
+    }
+
+    async fn run(&mut self, run: CheckRun<'_, N, H>) -> CheckResult {
+        let path = self.path.clone();
+        let write = tokio::task::spawn_blocking(move || write_probe(&path));
         let written = tokio::select! {
             biased;
             written = write => written.unwrap_or_else(|error| Err(error.into())),
-            never = watch_slow_write(&context) => match never {},
+            never = watch_slow_write(run.context) => match never {},
         };
-        full_count = match &written {
-            Err(error) if is_full(error) => full_count + 1,
+        self.full_count = match &written {
+            Err(error) if is_full(error) => self.full_count + 1,
             _ => 0,
         };
         if let Err(error) = written {
-            let dir = path.parent().unwrap_or(&path).display();
+            let dir = self.path.parent().unwrap_or(&self.path).display();
             tracing::warn!(%error, dir = %dir, "failed to write to mysqld's disk");
         }
         // On a full disk mysqld does not exit: it waits for space, and so does every commit.
-        if full_count >= FULL_PROBES_LIMIT {
-            fail_over_if_possible(&context, MysqldHealthEvent::DiskFull).await;
+        if self.full_count >= FULL_PROBES_LIMIT {
+            fail_over_if_possible(run.context, MysqldHealthEvent::DiskFull).await;
         }
+        Ok(())
     }
 }
 
@@ -69,14 +89,16 @@ async fn watch_slow_write(context: &NodeContext) -> Infallible {
 }
 
 async fn fail_over_if_possible(context: &NodeContext, cause: MysqldHealthEvent) {
-    if is_primary(context) && has_emergency_successor(&context.cluster_view(), context.node()) {
+    if is_primary(&context.phase())
+        && has_emergency_successor(&context.cluster_view(), context.node())
+    {
         context.notify_control(RoleInput::Server(cause)).await;
     }
 }
 
-fn is_primary(context: &NodeContext) -> bool {
+fn is_primary(phase: &MysqldLifecycleState) -> bool {
     matches!(
-        context.phase(),
+        phase,
         MysqldLifecycleState::Primary { .. } | MysqldLifecycleState::Draining { .. }
     )
 }

@@ -2,7 +2,6 @@
 //! little left to read.
 
 use std::error::Error;
-use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_mysqld::{
@@ -14,7 +13,7 @@ use quorate_types::error_chain;
 
 use crate::context::NodeContext;
 use crate::log::AcceptedGtidSnapshot;
-use crate::server::ManagedServer;
+use crate::monitor::runner::{CheckResult, CheckRun, PeriodicCheck};
 
 /// The interval between checks for newly closed binlog files.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -22,31 +21,34 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// them is left to the next repair.
 const FAILURE_BACKOFF: Duration = Duration::from_secs(600);
 
-/// Periodically verifies the closed binlog files. Runs for the lifetime of the node.
-pub(crate) async fn verify_periodically<N: Net, H: Host>(
-    context: Arc<NodeContext>,
-    server: Arc<ManagedServer<N, H>>,
-) {
-    let mut delay = POLL_INTERVAL;
-    loop {
-        tokio::time::sleep(delay).await;
-        let is_serving = matches!(
-            context.phase(),
+/// Verifies the binlog files that mysqld has closed since the last run.
+pub(super) struct ClosedBinlogCheck;
+
+impl<N: Net, H: Host> PeriodicCheck<N, H> for ClosedBinlogCheck {
+    const NAME: &'static str = "closed binlogs";
+    const INTERVAL: Duration = POLL_INTERVAL;
+
+    fn runs_in(phase: &MysqldLifecycleState) -> bool {
+        matches!(
+            phase,
             MysqldLifecycleState::Replica | MysqldLifecycleState::Primary { .. }
-        );
-        delay = match is_serving {
-            false => POLL_INTERVAL,
-            true if restart_if_numbers_run_out(&context, &server.host).await => FAILURE_BACKOFF,
-            true => match verify_closed_files(&context, &server.host).await {
-                Ok(true) => POLL_INTERVAL,
-                Ok(false) => FAILURE_BACKOFF,
+        )
+    }
+
+    async fn run(&mut self, run: CheckRun<'_, N, H>) -> CheckResult {
+        let (context, host) = (run.context, &run.server.host);
+        if !restart_if_numbers_run_out(context, host).await {
+            match verify_closed_files(context, host).await {
+                Ok(true) => return Ok(()),
+                Ok(false) => {}
                 Err(error) => {
                     let reason = error_chain(&*error);
                     tracing::warn!(error = %reason, "failed to verify closed binlog files");
-                    FAILURE_BACKOFF
                 }
-            },
-        };
+            }
+        }
+        tokio::time::sleep(FAILURE_BACKOFF - POLL_INTERVAL).await;
+        Ok(())
     }
 }
 

@@ -13,6 +13,7 @@ use quorate_types::{ClusterView, Gtid, GtidSet, NodeId, error_chain};
 use tokio::time::Instant;
 
 use crate::server::applier::{self, CloneRateLimiter};
+use crate::server::errant::errant_message;
 
 /// How long a stopped replication receiver is left alone before it is restarted.
 const RECEIVER_RESTART_DELAY: Duration = Duration::from_secs(1);
@@ -389,11 +390,6 @@ impl HealthEvaluator {
 /// new.
 fn has_lasted(since: &mut Option<Instant>, now: Instant, delay: Duration) -> bool {
     now.duration_since(*since.get_or_insert(now)) >= delay
-}
-
-/// Returns the reason for cloning a server that has the errant transactions `errant`.
-pub(crate) fn errant_message(errant: &GtidSet) -> String {
-    format!("the data contains errant transactions, which were never accepted: {errant}")
 }
 
 #[cfg(test)]

@@ -4,7 +4,6 @@
 //! Open sessions survive such a change, so it would go unnoticed until the next failover, when no
 //! node could log in to its mysqld.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_mysqld::{
@@ -13,67 +12,68 @@ use quorate_mysqld::{
 use quorate_net::Net;
 use quorate_role::MysqldLifecycleState;
 use quorate_types::error_chain;
-use tokio::time::timeout;
 
 use crate::context::NodeContext;
+use crate::monitor::runner::{CheckResult, CheckRun, PeriodicCheck};
 use crate::server::ManagedServer;
-use crate::server::connector::ServerAccessError;
+use crate::server::connector::{LOGIN_REFUSED_CODES, ServerAccessError, with_timeout};
 
-const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The timeout for restoring the passwords. Each statement waits for a quorum.
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The MySQL error codes for "Access denied", "Account is locked" and "Your password has expired".
-pub(crate) const LOGIN_REFUSED_CODES: &[u16] = &[1045, 3118, 1862];
 /// The MySQL error code for "Aborted connection", caused by a failing `init_connect`, which
 /// accounts created by an older release still run. For the feed account that is expected, because
 /// feed consumers are ordinary clients.
 const INIT_CONNECT_FAILED: u16 = 1184;
 
 /// Checks the accounts on the primary, from which all servers replicate them, and restores them if
-/// needed. Runs for the lifetime of the node.
-pub(crate) async fn restore_periodically<N: Net, H: Host>(
-    context: Arc<NodeContext>,
-    server: Arc<ManagedServer<N, H>>,
-) {
-    let mut is_logged = false;
-    loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
-        if !matches!(context.phase(), MysqldLifecycleState::Primary { .. })
-            || server.ready_process().is_none()
-        {
-            continue;
+/// needed.
+#[derive(Default)]
+pub(super) struct NodeAccountCheck {
+    /// Whether a failure to restore the accounts was logged since they last worked.
+    is_logged: bool,
+}
+
+impl<N: Net, H: Host> PeriodicCheck<N, H> for NodeAccountCheck {
+    const NAME: &'static str = "node accounts";
+    const INTERVAL: Duration = Duration::from_secs(5);
+
+    fn runs_in(phase: &MysqldLifecycleState) -> bool {
+        matches!(phase, MysqldLifecycleState::Primary { .. })
+    }
+
+    async fn run(&mut self, run: CheckRun<'_, N, H>) -> CheckResult {
+        if run.server.ready_process().is_none() {
+            return Ok(());
         }
-        let Some(user) = find_refused_account(&context, &server).await else {
-            is_logged = false;
-            continue;
+        let Some(user) = find_refused_account(run.context, run.server).await else {
+            self.is_logged = false;
+            return Ok(());
         };
-        match timeout(RESTORE_TIMEOUT, restore(&context, &server)).await {
-            Ok(Ok(())) => tracing::warn!(
+        let restore = restore(run.context, run.server);
+        match with_timeout("restoring the passwords", RESTORE_TIMEOUT, restore).await {
+            Ok(()) => tracing::warn!(
                 user,
                 "mysqld refused one of the node's accounts; restored the passwords of all of them"
             ),
-            _ if is_logged => {}
-            failed => {
-                let error = match failed {
-                    Ok(Err(error)) => error_chain(&error),
-                    _ => format!("timed out after {RESTORE_TIMEOUT:?}"),
-                };
+            Err(_) if self.is_logged => {}
+            Err(error) => {
                 tracing::error!(
                     user,
-                    error,
+                    error = error_chain(&error),
                     "failed to restore a node account that mysqld refuses, so the next failover or \
                      switchover will restart the servers; use ALTER USER to set the password from \
                      the node's secrets file"
                 );
-                is_logged = true;
+                self.is_logged = true;
             }
         }
+        Ok(())
     }
 }
 
 /// Returns the first of the node's accounts whose login mysqld refuses.
-pub(crate) async fn find_refused_account<N: Net, H: Host>(
+pub(super) async fn find_refused_account<N: Net, H: Host>(
     context: &NodeContext,
     server: &ManagedServer<N, H>,
 ) -> Option<&'static str> {

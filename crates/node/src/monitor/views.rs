@@ -15,12 +15,11 @@ use quorate_types::{LogReadError, error_chain};
 use crate::context::NodeContext;
 use crate::leadership::{LeadershipError, apply_committed};
 use crate::log::scan_transactions;
+use crate::monitor::runner::{CheckResult, CheckRun, PeriodicCheck};
 use crate::server::connector::ServerAccessError;
 use crate::server::state::is_same_process;
 use crate::server::{ManagedServer, SERVER_RESPONSE_TIMEOUT};
 use crate::shared_state::set_if_changed;
-
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The reason why the cache of views and stored routines could not be refreshed.
 #[derive(Debug, thiserror::Error)]
@@ -35,37 +34,37 @@ enum ViewRefreshError {
     RaftLog(#[from] LogReadError),
 }
 
-/// Lists the views after mysqld has started, and whenever it has created new ones. Runs for the
-/// lifetime of the node.
-pub(crate) async fn watch<N: Net, H: Host>(
-    context: Arc<NodeContext>,
-    server: Arc<ManagedServer<N, H>>,
-) {
-    let views = &context.serving.views;
-    let mut running = server.running.subscribe();
-    let mut random = context.random;
-    let first_version = random.next_u64() >> 1;
-    let mut listed = None;
-    loop {
-        let process = server.ready_process();
-        let is_new = !is_same_process(listed.as_ref(), process.as_ref());
+/// Lists the views after mysqld has started, and whenever it has created new ones.
+pub(super) struct ViewCacheRefresh<H: Host> {
+    /// The mysqld process whose views are in the cache.
+    pub(super) listed: Option<Arc<H::Process>>,
+}
+
+impl<N: Net, H: Host> PeriodicCheck<N, H> for ViewCacheRefresh<H> {
+    const NAME: &'static str = "views";
+    const INTERVAL: Duration = Duration::from_millis(100);
+    const RUNS_ON_PROCESS_CHANGE: bool = true;
+
+    async fn run(&mut self, run: CheckRun<'_, N, H>) -> CheckResult {
+        let (context, views) = (run.context, &run.context.serving.views);
+        let process = run.server.ready_process();
+        let is_new = !is_same_process(self.listed.as_ref(), process.as_ref());
         if is_new {
-            views.invalidate(first_version);
+            // A copy of the generator, so the first version is the same in every run.
+            let mut random = context.random;
+            views.invalidate(random.next_u64() >> 1);
         }
         let is_due = is_new || views.is_stale(&context.shared.health.borrow().executed);
         if process.is_some() && is_due {
-            match refresh_cache(&context, &server, is_new).await {
-                Ok(()) => listed = process,
+            match refresh_cache(context, run.server, is_new).await {
+                Ok(()) => self.listed = process,
                 Err(error) => {
                     let error = error_chain(&error);
                     tracing::debug!(error, "failed to list the server's views");
                 }
             }
         }
-        tokio::select! {
-            _ = running.changed() => {}
-            () = tokio::time::sleep(POLL_INTERVAL) => {}
-        }
+        Ok(())
     }
 }
 

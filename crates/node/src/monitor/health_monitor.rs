@@ -27,21 +27,20 @@ use self::slow_response::await_status;
 use self::stall_detector::StallDetector;
 use crate::context::NodeContext;
 use crate::leadership::apply_committed;
-use crate::server::health::{
+use crate::monitor::health::{
     ErrantTransactionCheckError, HealthAssessment, HealthCheckSample, HealthEvaluator,
 };
+use crate::monitor::runner::{CheckResult, CheckRun, PeriodicCheck};
 use crate::server::state::MysqldProcessAndSessions;
 use crate::server::watchdog::UNRESPONSIVE;
 use crate::server::{ManagedServer, SERVER_RESPONSE_TIMEOUT};
 use crate::shared_state::{ServerHealth, set_if_changed};
-use crate::tasks::BackgroundTasks;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The interval between checks of all the MySQL settings that Quorate depends on.
 const SETTINGS_POLL_INTERVAL: Duration = Duration::from_secs(3);
 
-/// The task that polls mysqld, publishes its health, and fixes replication between jobs.
-pub(crate) struct HealthMonitor<N, H: Host> {
+/// The check that polls mysqld, publishes its health, and fixes replication between jobs.
+pub(super) struct HealthMonitor<N, H: Host> {
     context: Arc<NodeContext>,
     server: Arc<ManagedServer<N, H>>,
     /// Locked while a job runs, so holding the lock excludes jobs.
@@ -50,20 +49,81 @@ pub(crate) struct HealthMonitor<N, H: Host> {
     /// A second session, kept open so that the monitor can still query mysqld while logins are
     /// blocked.
     spare: Option<AdminSession>,
+    /// Whether the last check failed because mysqld had closed its session.
+    session_was_closed: bool,
     /// The time of the last settings check, and the problem that it found.
     settings: (Instant, Option<String>),
     offline_mode: OfflineModeTracker,
     stall_detector: StallDetector,
 }
 
+impl<N: Net, H: Host> PeriodicCheck<N, H> for HealthMonitor<N, H> {
+    const NAME: &'static str = "health";
+    const INTERVAL: Duration = Duration::from_millis(100);
+
+    async fn run(&mut self, mut run: CheckRun<'_, N, H>) -> CheckResult {
+        let identity = {
+            let running = self.server.running.borrow();
+            running
+                .as_ref()
+                .and_then(|running| running.identity.clone())
+        };
+        let Some(identity) = identity else {
+            run.close_session();
+            self.spare = None;
+            self.stall_detector.reset();
+            self.publish_unhealthy(None);
+            return Ok(());
+        };
+        let had_session = run.has_session();
+        // If this login fails, the old spare session is kept.
+        let session = run.session().await?;
+        if !had_session {
+            self.spare = self.server.session().await.ok();
+        }
+        match self.check_health(session).await {
+            Ok((observed, assessment)) => {
+                self.session_was_closed = false;
+                let is_healthy = assessment.is_healthy;
+                let health = ServerHealth {
+                    executed: observed.replication.executed,
+                    version: identity.version_text,
+                    uuid: Some(identity.uuid),
+                    is_healthy,
+                    is_blocked: assessment.is_blocked,
+                    message: assessment.message,
+                };
+                set_if_changed(&self.context.shared.health, health);
+                if observed.is_replica && self.is_replica() {
+                    let event = MysqldHealthEvent::ReplicaHealth(is_healthy);
+                    self.context.notify_control(RoleInput::Server(event)).await;
+                }
+            }
+            Err(failure) => {
+                // Query this before closing the session, whose own statement may be the evidence
+                // of the blockage.
+                let blocked = blocked_logins(&mut self.spare).await;
+                run.close_session();
+                // A promotion closes all sessions but its own, so one lost session is not a
+                // failure. The next session shows the server's health.
+                let is_first =
+                    !std::mem::replace(&mut self.session_was_closed, failure.session_closed);
+                if !(failure.session_closed && is_first) {
+                    self.publish_unhealthy(Some(blocked.unwrap_or(failure.reason)));
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
 impl<N: Net, H: Host> HealthMonitor<N, H> {
-    pub(crate) fn start(
+    pub(super) fn new(
         context: &Arc<NodeContext>,
         server: &Arc<ManagedServer<N, H>>,
         state: Arc<Mutex<MysqldProcessAndSessions<N, H>>>,
-        tasks: &mut BackgroundTasks,
-    ) {
-        let monitor = Self {
+    ) -> Self {
+        Self {
             context: context.clone(),
             server: server.clone(),
             state,
@@ -72,66 +132,10 @@ impl<N: Net, H: Host> HealthMonitor<N, H> {
                 format!("{}:{}", server.feed.host, server.feed.port),
             ),
             spare: None,
+            session_was_closed: false,
             settings: (Instant::now(), None),
             offline_mode: OfflineModeTracker::default(),
             stall_detector: StallDetector::default(),
-        };
-        tasks.spawn(monitor.run());
-    }
-
-    async fn run(mut self) {
-        let mut session: Option<AdminSession> = None;
-        let mut session_was_closed = false;
-        loop {
-            tokio::time::sleep(POLL_INTERVAL).await;
-            let identity = {
-                let running = self.server.running.borrow();
-                running
-                    .as_ref()
-                    .and_then(|running| running.identity.clone())
-            };
-            let Some(identity) = identity else {
-                (session, self.spare) = (None, None);
-                self.stall_detector.reset();
-                self.publish_unhealthy(None);
-                continue;
-            };
-            if session.is_none() {
-                session = self.log_in().await;
-            }
-            let Some(conn) = &mut session else { continue };
-            match self.check_health(conn).await {
-                Ok((observed, assessment)) => {
-                    session_was_closed = false;
-                    let is_healthy = assessment.is_healthy;
-                    let health = ServerHealth {
-                        executed: observed.replication.executed,
-                        version: identity.version_text,
-                        uuid: Some(identity.uuid),
-                        is_healthy,
-                        is_blocked: assessment.is_blocked,
-                        message: assessment.message,
-                    };
-                    set_if_changed(&self.context.shared.health, health);
-                    if observed.is_replica && self.is_replica() {
-                        let event = MysqldHealthEvent::ReplicaHealth(is_healthy);
-                        self.context.notify_control(RoleInput::Server(event)).await;
-                    }
-                }
-                Err(failure) => {
-                    // Query this before closing the session, whose own statement may be the
-                    // evidence of the blockage.
-                    let blocked = blocked_logins(&mut self.spare).await;
-                    session = None;
-                    // A promotion closes all sessions but its own, so one lost session is not a
-                    // failure. The next session shows the server's health.
-                    let is_first =
-                        !std::mem::replace(&mut session_was_closed, failure.session_closed);
-                    if !(failure.session_closed && is_first) {
-                        self.publish_unhealthy(Some(blocked.unwrap_or(failure.reason)));
-                    }
-                }
-            }
         }
     }
 

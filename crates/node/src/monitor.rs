@@ -1,0 +1,47 @@
+//! The periodic checks of this node's mysqld.
+//!
+//! Each check implements [`runner::PeriodicCheck`]. It publishes what it finds, fixes small problems
+//! itself, and reports serious ones to role control.
+
+mod accepted_errant;
+mod closed_binlogs;
+mod discarded_transactions;
+mod disk;
+mod engine_sync;
+mod health;
+mod health_monitor;
+mod node_accounts;
+mod outdated_secrets;
+pub(crate) mod runner;
+mod unlogged_sessions;
+mod views;
+
+use std::sync::Arc;
+
+use quorate_mysqld::Host;
+use quorate_net::Net;
+use tokio::sync::Mutex;
+
+use self::runner::CheckRunner;
+use crate::server::errant::LocalErrantGtidHandler;
+use crate::server::state::MysqldProcessAndSessions;
+
+/// Starts all checks of this module. `state` is the lock that a running job holds.
+pub(crate) fn start<N: Net, H: Host>(
+    checks: &mut CheckRunner<'_, N, H>,
+    state: Arc<Mutex<MysqldProcessAndSessions<N, H>>>,
+) {
+    let (context, server) = (checks.context, checks.server);
+    if let Some(path) = context.disk_probe.clone() {
+        checks.spawn(disk::DiskProbe::new(path));
+    }
+    checks.spawn(closed_binlogs::ClosedBinlogCheck);
+    checks.spawn(unlogged_sessions::UnloggedWriteCheck::default());
+    checks.spawn(node_accounts::NodeAccountCheck::default());
+    checks.spawn(outdated_secrets::OutdatedSecretsCheck::default());
+    checks.spawn(health_monitor::HealthMonitor::new(context, server, state));
+    checks.spawn(engine_sync::EngineSync);
+    checks.spawn(discarded_transactions::DiscardedTransactionScan);
+    checks.spawn(views::ViewCacheRefresh::<H> { listed: None });
+    checks.spawn(LocalErrantGtidHandler::new(context, server.clone()));
+}
