@@ -26,15 +26,13 @@ mod worker;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_mysqld::Host;
-use quorate_net::Net;
 use tokio::sync::mpsc;
 
 pub(crate) use self::client_requests::SchemaChangeClient;
-use self::requests::AlterTableHandler;
+pub(crate) use self::requests::AlterTableHandler;
 use self::worker::SchemaChangeWorker;
 use crate::context::NodeContext;
-use crate::server::ManagedServer;
+use crate::server::ServerHandle;
 use crate::server::statement_settings::AlterRequestHandler;
 use crate::tasks::BackgroundTasks;
 
@@ -51,14 +49,17 @@ const LOCK_HOLD_MAX: Duration = Duration::from_millis(700);
 
 /// Spawns the online schema change worker. Returns the handlers for admin requests and for requests
 /// from the proxy.
-pub(crate) fn start<N: Net, H: Host>(
+pub(crate) fn start(
     context: &Arc<NodeContext>,
-    server: &ManagedServer<N, H>,
+    server: Arc<dyn ServerHandle>,
     tasks: &mut BackgroundTasks,
 ) -> (AlterTableHandler, AlterRequestHandler) {
     let (to_worker, receiver) = mpsc::channel(REQUEST_QUEUE_CAPACITY);
     let worker = Arc::new(SchemaChangeWorker::new(context, server));
     tasks.spawn(worker.clone().run(receiver));
-    let admin_handler = requests::service(context, to_worker.clone());
+    let admin_handler = AlterTableHandler {
+        context: context.clone(),
+        to_worker: to_worker.clone(),
+    };
     (admin_handler, client_requests::service(worker, to_worker))
 }

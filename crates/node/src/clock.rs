@@ -4,19 +4,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_net::Net;
+use quorate_proxy::StreamConnector;
 
 /// The wall clock and the monotonic boot clock of the machine.
 #[derive(Clone)]
 pub(crate) struct Clock {
     wall_ms: Arc<dyn Fn() -> u64 + Send + Sync>,
-    boot: Arc<dyn Fn() -> Duration + Send + Sync>,
+    net: Arc<dyn StreamConnector>,
 }
 
 impl Clock {
     pub(crate) fn new(wall_ms: Arc<dyn Fn() -> u64 + Send + Sync>, net: impl Net) -> Self {
         Self {
             wall_ms,
-            boot: Arc::new(move || net.boot_time()),
+            net: Arc::new(net),
         }
     }
 
@@ -28,6 +29,6 @@ impl Clock {
 
     /// Returns the time since the machine booted. Lease validity is measured with this clock.
     pub(crate) fn boot_time(&self) -> Duration {
-        (self.boot)()
+        self.net.since_boot()
     }
 }

@@ -24,7 +24,7 @@ use quorate_net::Net;
 use tokio::sync::{Mutex, mpsc, watch};
 
 use self::controller::ExternalReplicationController;
-use self::requests::FollowHandler;
+pub(crate) use self::requests::FollowHandler;
 use crate::context::NodeContext;
 use crate::server::ManagedServer;
 use crate::server::state::MysqldProcessAndSessions;
@@ -43,12 +43,18 @@ pub(crate) fn start<N: Net, H: Host>(
     tasks: &mut BackgroundTasks,
 ) -> FollowHandler {
     let (request_tx, request_rx) = mpsc::channel(REQUEST_QUEUE_CAPACITY);
-    let (observation_tx, observation_rx) = watch::channel(None);
+    let (observation_tx, observation) = watch::channel(None);
     tasks.spawn(ExternalReplicationController::run(
         context.clone(),
         server.clone(),
         state,
-        (request_rx, observation_tx),
+        request_rx,
+        observation_tx,
     ));
-    requests::handler(context, server, request_tx, observation_rx)
+    FollowHandler {
+        context: context.clone(),
+        server: server.clone(),
+        request_tx,
+        observation,
+    }
 }

@@ -29,7 +29,7 @@ use zeroize::Zeroizing;
 use crate::context::NodeContext;
 use crate::rpc::{RpcResult, require_node_caller, unavailable};
 pub(crate) use check::MysqlPasswordVerifier;
-pub(crate) use local_accounts::{LocalAccountLookup, local_account_lookup};
+pub(crate) use local_accounts::LocalAccountLookup;
 
 const SYNC_INTERVAL: Duration = Duration::from_secs(3);
 /// Timeout for a password request to another node. It is longer than the time that the node's
@@ -89,8 +89,8 @@ impl Passwords for PasswordCacheService {
     }
 
     async fn account(&self, request: Request<AccountRequest>) -> RpcResult<AccountReply> {
-        let account = (self.accounts)(require_node_caller(request)?.user).await;
-        let account = account.map_err(unavailable)?;
+        let user = require_node_caller(request)?.user;
+        let account = self.accounts.find(&user).await.map_err(unavailable)?;
         Ok(Response::new(AccountReply {
             plugin: account.plugin,
             sealed: self.seal(account.password_hashes.join(",").as_bytes())?,

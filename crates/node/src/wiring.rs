@@ -13,10 +13,9 @@ use crate::alter::{self, SchemaChangeClient};
 use crate::announce;
 use crate::api::admin::{AdminService, MysqldRequestHandlers};
 use crate::api::backup::BackupService;
-use crate::api::export::export_handlers;
+use crate::api::export::BinlogExporter;
 use crate::api::grpc::GrpcServer;
 use crate::api::metrics::register_status;
-use crate::api::server_check::check_handler;
 use crate::backlog;
 use crate::context::NodeContext;
 use crate::control::driver::RoleStateMachineDriver;
@@ -33,7 +32,7 @@ use crate::leader::retention::LogRetentionTask;
 use crate::monitor;
 use crate::monitor::runner::CheckRunner;
 use crate::outcome::service::{CommitOutcomeService, router as outcome_router};
-use crate::password_cache::local_account_lookup;
+use crate::password_cache::LocalAccountLookup;
 use crate::peers::handshakes::accept_tls;
 use crate::server::errant::LocalErrantGtidHandler;
 use crate::server::shared_settings::SettingsSynchronizer;
@@ -78,8 +77,8 @@ pub(crate) fn start_components<N: Net, H: Host>(
     let split = listeners.read_write_split;
     let ports = (listeners.read_write, listeners.read_only, split);
     fresh_reads::start(context, &server);
-    let accounts = local_account_lookup(&server);
-    let (alter, alter_handler) = alter::start(context, &server, &mut tasks);
+    let accounts = LocalAccountLookup::new(server.clone());
+    let (alter, alter_handler) = alter::start(context, server.clone(), &mut tasks);
     let alter_client = SchemaChangeClient::if_enabled(context, &alter_handler);
     let handlers = (&accounts, alter_client);
     let proxy = start_proxy(context, &server.net, handlers, &gate, ports, &mut tasks);
@@ -111,7 +110,7 @@ pub(crate) fn start_components<N: Net, H: Host>(
     ClusterJoinTask::start(context, &membership, &mut tasks);
 
     // The gRPC, health check and HTTP endpoints.
-    let (export, archive) = export_handlers(context, &server.net, local_feed);
+    let exporter = BinlogExporter::new(context, server.net.clone(), local_feed);
     let admin = AdminService {
         context: context.clone(),
         own_view: local_view,
@@ -119,9 +118,9 @@ pub(crate) fn start_components<N: Net, H: Host>(
         permits,
         proxy,
         handlers: MysqldRequestHandlers {
-            backup: BackupService::new(context, &server, archive),
-            export,
-            check: check_handler(&server),
+            backup: BackupService::new(context, &server, exporter.clone()),
+            exporter,
+            server: server.clone(),
             accounts,
             tables: verifier,
             server_validator: LocalErrantGtidHandler::new(context, server.clone()),

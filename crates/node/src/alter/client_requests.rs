@@ -9,7 +9,6 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use quorate_mysql_wire::ServerError;
 use quorate_mysqld::{AlterDryRun, CLIENT_SETTINGS, TableName, TableSizeEstimate};
-use quorate_net::Net;
 use quorate_proxy::{OnlineAlterStep, OnlineAlterStepResult, OnlineSchemaChanges};
 use quorate_types::SchemaChangeSpec;
 use quorate_wire::v1::alter_reply::Answer as WireAnswer;
@@ -34,8 +33,8 @@ use crate::server::statement_settings::AlterRequestHandler;
 const LONG_POLL_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Returns the primary's handler for schema change requests from the proxies of all nodes.
-pub(super) fn service<N: Net>(
-    worker: Arc<SchemaChangeWorker<N>>,
+pub(super) fn service(
+    worker: Arc<SchemaChangeWorker>,
     to_worker: mpsc::Sender<AlterWorkerRequest>,
 ) -> AlterRequestHandler {
     // Requests from other nodes arrive on the Raft runtime, which must not talk to mysqld, so such
@@ -113,7 +112,7 @@ fn to_reply(answer: AlterResponse) -> Result<AlterReply, Status> {
     })
 }
 
-impl<N: Net> SchemaChangeWorker<N> {
+impl SchemaChangeWorker {
     /// Returns the latest schema change as soon as `is_awaited` is true for it, or after [`LONG_POLL_TIMEOUT`]
     /// in any case.
     async fn wait_for_latest(

@@ -4,7 +4,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::FutureExt;
 use quorate_types::SchemaChangeSpec;
 use quorate_wire::v1::alter_table_request::Order as WireOrder;
 use quorate_wire::v1::{AlterTableReply, AlterTableRequest};
@@ -14,14 +13,11 @@ use tonic::Status;
 
 use super::state::SchemaChangeOutcome;
 use crate::context::NodeContext;
-use crate::rpc::{RpcHandler, invalid};
+use crate::rpc::invalid;
 
 /// How long to wait for the worker's response. It is long, because a small table is altered before
 /// the worker responds.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
-
-/// The handler for admin requests that start, pause, resume or stop an online schema change.
-pub(super) type AlterTableHandler = RpcHandler<AlterTableRequest, AlterTableReply>;
 
 /// A command for the online schema change worker. The ticket is empty if the command comes from an
 /// admin request.
@@ -91,34 +87,30 @@ pub(super) async fn send_command(
     })
 }
 
-/// Returns the handler for admin requests, which executes them on the primary and forwards them
-/// from any other node.
-pub(super) fn service(
-    context: &Arc<NodeContext>,
-    to_worker: mpsc::Sender<AlterWorkerRequest>,
-) -> AlterTableHandler {
-    let context = context.clone();
-    Arc::new(move |request: AlterTableRequest| {
-        let (context, to_worker) = (context.clone(), to_worker.clone());
-        async move {
-            let primary = context.cluster_view().primary;
-            let primary = primary
-                .ok_or_else(|| Status::unavailable("the cluster currently has no primary"))?;
-            if primary != context.node() {
-                let client = context.clients.admin(primary);
-                let unknown =
-                    || Status::unavailable("this node does not know the primary's address");
-                let mut client = client.ok_or_else(unknown)?;
-                return Ok(client.alter_table(request).await?.into_inner());
-            }
-            let table = format!("{}.{}", request.schema, request.table);
-            Ok(to_reply(
-                send_command(&to_worker, parse_command(request)?).await,
-                &table,
-            ))
+/// The handler for admin requests that start, pause, resume or stop an online schema change.
+pub(crate) struct AlterTableHandler {
+    pub(super) context: Arc<NodeContext>,
+    pub(super) to_worker: mpsc::Sender<AlterWorkerRequest>,
+}
+
+impl AlterTableHandler {
+    /// Executes `request` on the primary, and forwards it from any other node.
+    pub(crate) async fn handle(
+        &self,
+        request: AlterTableRequest,
+    ) -> Result<AlterTableReply, Status> {
+        let primary = self.context.cluster_view().primary;
+        let primary =
+            primary.ok_or_else(|| Status::unavailable("the cluster currently has no primary"))?;
+        if primary != self.context.node() {
+            let unknown = || Status::unavailable("this node does not know the primary's address");
+            let mut client = self.context.clients.admin(primary).ok_or_else(unknown)?;
+            return Ok(client.alter_table(request).await?.into_inner());
         }
-        .boxed()
-    })
+        let table = format!("{}.{}", request.schema, request.table);
+        let response = send_command(&self.to_worker, parse_command(request)?).await;
+        Ok(to_reply(response, &table))
+    }
 }
 
 fn parse_command(request: AlterTableRequest) -> Result<AlterCommand, Status> {

@@ -8,12 +8,9 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
 use std::time::Duration;
 
-use quorate_mysqld::{
-    AdminSession, AlterDryRun, AlterError, AlterTempSchemaSql, Host, ShadowTableCopy,
-};
-use quorate_net::Net;
+use quorate_mysqld::{AdminSession, AlterDryRun, AlterError, AlterTempSchemaSql, ShadowTableCopy};
 use quorate_proxy::RoleWatch;
-use quorate_types::{Epoch, SchemaChangeProgress, SchemaChangeSpec, error_chain};
+use quorate_types::{SchemaChangeProgress, SchemaChangeSpec, error_chain};
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
@@ -23,8 +20,7 @@ use super::requests::{AlterCommand, AlterResponse, AlterWorkerRequest};
 use super::state::{SchemaChangeError, SchemaChangeOutcome, SchemaChangeState};
 use crate::context::NodeContext;
 use crate::log::RaftLogTransactionReader;
-use crate::server::ManagedServer;
-use crate::server::connector::ServerConnector;
+use crate::server::ServerHandle;
 use crate::shared_state::set_if_changed;
 
 /// The delay before the worker resumes after a transient failure.
@@ -33,13 +29,11 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 const OUTCOME_RETENTION: Duration = Duration::from_secs(60);
 
 /// Runs online schema changes, one at a time, while this node is the primary.
-pub(super) struct SchemaChangeWorker<N> {
+pub(super) struct SchemaChangeWorker {
     pub(super) context: Arc<NodeContext>,
     pub(super) log: RaftLogTransactionReader,
-    net: N,
-    logins: ServerConnector,
-    /// `Some` while clients cannot write, because the cluster follows an external source.
-    writes_disabled: watch::Receiver<Option<Epoch>>,
+    server: Arc<dyn ServerHandle>,
+
     /// The number of consecutive steps under the table lock that were interrupted, usually by the
     /// time limit.
     pub(super) interrupted_locks: AtomicU32,
@@ -57,14 +51,12 @@ pub(super) enum LatestSchemaChangeStatus {
     Loaded(Option<Box<SchemaChangeState>>),
 }
 
-impl<N: Net> SchemaChangeWorker<N> {
-    pub(super) fn new<H: Host>(context: &Arc<NodeContext>, server: &ManagedServer<N, H>) -> Self {
+impl SchemaChangeWorker {
+    pub(super) fn new(context: &Arc<NodeContext>, server: Arc<dyn ServerHandle>) -> Self {
         Self {
             context: context.clone(),
             log: RaftLogTransactionReader::new(context.consensus.clone()),
-            net: server.net.clone(),
-            logins: server.connector.clone(),
-            writes_disabled: server.no_client_writes_epoch.subscribe(),
+            server,
             interrupted_locks: AtomicU32::new(0),
             latest: watch::Sender::default(),
         }
@@ -137,7 +129,7 @@ impl<N: Net> SchemaChangeWorker<N> {
     /// Rejects requests for as long as the cluster follows an external source. A progress row on
     /// such a cluster was replicated from the source, and must not be touched.
     async fn wait_until_writable(&self, requests: &mut mpsc::Receiver<AlterWorkerRequest>) {
-        let mut writes_disabled = self.writes_disabled.clone();
+        let mut writes_disabled = self.server.watch_no_client_writes();
         while writes_disabled.borrow_and_update().is_some() {
             self.publish_latest(None);
             tokio::select! {
@@ -309,7 +301,7 @@ impl<N: Net> SchemaChangeWorker<N> {
     }
 
     pub(super) async fn session(&self) -> Result<AdminSession, SchemaChangeError> {
-        let session = self.logins.control_session(&self.net).await;
+        let session = self.server.open_session().await;
         session.map_err(|error| SchemaChangeError::Interrupted(error_chain(&error)))
     }
 

@@ -34,8 +34,10 @@ const CONNECTIONS_MAX: usize = 64;
 /// The interval between checks of whether this node is in contact with a Raft leader.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A callback that returns whether a health probe passes.
-type ProbeHandler = Arc<dyn Fn(HealthProbe) -> bool + Send + Sync>;
+/// Decides whether a health probe passes.
+trait ProbeHandler: Send + Sync {
+    fn passes(&self, probe: HealthProbe) -> bool;
+}
 
 pub(super) fn start(context: &Arc<NodeContext>, listener: Listener, tasks: &mut BackgroundTasks) {
     let evaluator = Arc::new(HealthProbeEvaluator {
@@ -43,10 +45,7 @@ pub(super) fn start(context: &Arc<NodeContext>, listener: Listener, tasks: &mut 
         leader_contact_at: Mutex::new(None),
     });
     tasks.spawn(evaluator.clone().track_leader_contact());
-    tasks.spawn(serve(
-        listener,
-        Arc::new(move |probe| evaluator.passes(probe)),
-    ));
+    tasks.spawn(serve(listener, evaluator));
 }
 
 /// Evaluates health probes from this node's lease and its latest view of the cluster.
@@ -56,17 +55,7 @@ struct HealthProbeEvaluator {
     leader_contact_at: Mutex<Option<Instant>>,
 }
 
-impl HealthProbeEvaluator {
-    async fn track_leader_contact(self: Arc<Self>) {
-        let mut ticker = tokio::time::interval(POLL_INTERVAL);
-        loop {
-            ticker.tick().await;
-            if self.context.participation.has_leader_contact() {
-                *lock(&self.leader_contact_at) = Some(Instant::now());
-            }
-        }
-    }
-
+impl ProbeHandler for HealthProbeEvaluator {
     fn passes(&self, probe: HealthProbe) -> bool {
         match probe {
             HealthProbe::Primary => self.is_primary(),
@@ -80,6 +69,18 @@ impl HealthProbeEvaluator {
             }
             HealthProbe::ReadOnly => {
                 self.context.serving.may_serve_reads() || self.can_route_reads()
+            }
+        }
+    }
+}
+
+impl HealthProbeEvaluator {
+    async fn track_leader_contact(self: Arc<Self>) {
+        let mut ticker = tokio::time::interval(POLL_INTERVAL);
+        loop {
+            ticker.tick().await;
+            if self.context.participation.has_leader_contact() {
+                *lock(&self.leader_contact_at) = Some(Instant::now());
             }
         }
     }
@@ -128,7 +129,7 @@ impl HealthProbeEvaluator {
 }
 
 /// Serves health probes until the future is dropped.
-async fn serve(mut listener: Listener, handler: ProbeHandler) {
+async fn serve(mut listener: Listener, handler: Arc<dyn ProbeHandler>) {
     let mut connections = JoinSet::new();
     let mut by_age: VecDeque<AbortHandle> = VecDeque::new();
     loop {
@@ -155,9 +156,9 @@ async fn serve(mut listener: Listener, handler: ProbeHandler) {
     }
 }
 
-async fn handle_connection(io: BoxIo, handler: ProbeHandler) {
+async fn handle_connection(io: BoxIo, handler: Arc<dyn ProbeHandler>) {
     let service = service_fn(move |request| {
-        let response = respond(&request, &handler);
+        let response = respond(&request, &*handler);
         async { Ok::<_, Infallible>(response) }
     });
     let served = hyper::server::conn::http1::Builder::new()
@@ -170,7 +171,7 @@ async fn handle_connection(io: BoxIo, handler: ProbeHandler) {
     }
 }
 
-fn respond<B>(request: &Request<B>, handler: &ProbeHandler) -> Response<Full<Bytes>> {
+fn respond<B>(request: &Request<B>, handler: &dyn ProbeHandler) -> Response<Full<Bytes>> {
     let (path, query) = (request.uri().path(), request.uri().query());
     let probe = HealthProbe::parse(path, query);
     let is_method_allowed = [Method::GET, Method::HEAD, Method::OPTIONS].contains(request.method());
@@ -179,7 +180,7 @@ fn respond<B>(request: &Request<B>, handler: &ProbeHandler) -> Response<Full<Byt
             StatusCode::METHOD_NOT_ALLOWED,
             "method not allowed; use GET, HEAD or OPTIONS".to_owned(),
         ),
-        Ok(probe) if handler(probe) => (StatusCode::OK, "yes".to_owned()),
+        Ok(probe) if handler.passes(probe) => (StatusCode::OK, "yes".to_owned()),
         Ok(_) => (StatusCode::SERVICE_UNAVAILABLE, "no".to_owned()),
         Err(ProbeParseError::UnknownPath) => (
             StatusCode::NOT_FOUND,

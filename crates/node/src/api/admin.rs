@@ -18,13 +18,15 @@ use tokio::time::{Instant, sleep};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
+use crate::alter::AlterTableHandler;
 use crate::api::audit::{
     describe_alter_request, describe_follow_request, describe_requester, identify_requester,
 };
 use crate::api::backup::BackupService;
-use crate::api::export::{ExportHandler, ExportStreamItem};
-use crate::api::server_check::CheckHandler;
+use crate::api::export::{BinlogExporter, ExportStreamItem};
+use crate::api::server_check::check_server;
 use crate::context::NodeContext;
+use crate::follow::FollowHandler;
 use crate::jobs::connection_hold;
 use crate::leader::accept_errant::{ErrantGtidRecoveryError, ErrantGtidRecoveryHandler};
 use crate::leader::clone_permits::{
@@ -35,9 +37,8 @@ use crate::leader::switchover::{RETRY_INTERVAL, RetryBudget, Switchover, Switcho
 use crate::leadership::{LeaderLookupError, current_leader};
 use crate::password_cache::LocalAccountLookup;
 use crate::peers::clients::AdminConnection;
-use crate::rpc::{
-    RpcHandler, RpcResult, invalid, require_node_caller, require_same_cluster, unavailable,
-};
+use crate::rpc::{RpcResult, invalid, require_node_caller, require_same_cluster, unavailable};
+use crate::server::ServerHandle;
 use crate::server::errant::LocalErrantGtidHandler;
 use crate::server::statement_settings::AlterAndSettingsRpcService;
 use crate::verify::{ChecksumResult, ConsistencyService, VerifyResult};
@@ -57,18 +58,14 @@ pub(crate) struct AdminService {
 /// are erased, so that the admin service is compiled only once.
 pub(crate) struct MysqldRequestHandlers {
     pub(crate) backup: BackupService,
-    pub(crate) export: ExportHandler,
-    pub(crate) check: CheckHandler,
+    pub(crate) exporter: BinlogExporter,
+    pub(crate) server: Arc<dyn ServerHandle>,
     pub(crate) accounts: LocalAccountLookup,
     pub(crate) tables: Arc<dyn ConsistencyService>,
     pub(crate) server_validator: LocalErrantGtidHandler,
     pub(crate) statements: AlterAndSettingsRpcService,
-    /// Handles a request to start, pause, resume or stop an online schema change, or forwards it to
-    /// the primary.
-    pub(crate) alter: RpcHandler<AlterTableRequest, AlterTableReply>,
-    /// Reports or changes who writes to the cluster (clients, an external source or nobody), or
-    /// forwards the request to the primary.
-    pub(crate) follow: RpcHandler<FollowRequest, FollowReply>,
+    pub(crate) alter: AlterTableHandler,
+    pub(crate) follow: FollowHandler,
 }
 
 impl AdminService {
@@ -260,7 +257,7 @@ impl Admin for AdminService {
     ) -> RpcResult<Self::ExportBinlogStream> {
         let executed = GtidSet::try_from_wire(&require_node_caller(request)?.executed_gtid_set)
             .map_err(invalid)?;
-        Ok(Response::new((self.handlers.export)(executed)))
+        Ok(Response::new(self.handlers.exporter.export(executed)))
     }
 
     type VerifyStream = ReceiverStream<VerifyResult>;
@@ -287,7 +284,7 @@ impl Admin for AdminService {
     }
 
     async fn check(&self, _: Request<CheckRequest>) -> RpcResult<CheckReply> {
-        Ok(Response::new((self.handlers.check)().await?))
+        Ok(Response::new(check_server(&*self.handlers.server).await?))
     }
 
     async fn change_member(
@@ -373,7 +370,7 @@ impl Admin for AdminService {
             describe_alter_request(&request),
             describe_requester(request.by.as_ref()),
         );
-        let reply = (self.handlers.alter)(request).await?;
+        let reply = self.handlers.alter.handle(request).await?;
         let node = self.context.node();
         if reply.accepted && self.context.cluster_view().primary == Some(node) {
             self.context
@@ -389,7 +386,7 @@ impl Admin for AdminService {
             describe_follow_request(&request),
             describe_requester(request.by.as_ref()),
         );
-        let reply = (self.handlers.follow)(request).await?;
+        let reply = self.handlers.follow.handle(request).await?;
         let node = self.context.node();
         if let Some(description) =
             description.filter(|_| self.context.cluster_view().primary == Some(node))

@@ -27,7 +27,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 use self::copy::BackupCopier;
-use crate::api::export::{FollowBinlogHandler, FollowStreamItem};
+use crate::api::export::{BinlogExporter, FollowStreamItem};
 use crate::context::NodeContext;
 use crate::log::RaftLogTransactionReader;
 use crate::rpc::{RpcResult, invalid, require_node_caller, require_same_cluster};
@@ -45,30 +45,31 @@ const BARRIER_TIMEOUT: Duration = Duration::from_secs(3);
 /// An item of the backup response stream: a message, or the error that ends the stream.
 type BackupStreamItem = Result<CopyDataReply, Status>;
 
-/// Callback that starts a physical copy of the local mysqld's data and returns the response stream.
-type CopyDataHandler =
-    Arc<dyn Fn(CopyDataRequest) -> ReceiverStream<BackupStreamItem> + Send + Sync>;
+/// A [`BackupCopier`] without its type parameters.
+trait BackupSource: Send + Sync {
+    /// Starts a physical copy of the local mysqld's data, and returns the response stream.
+    fn start(self: Arc<Self>, request: CopyDataRequest) -> ReceiverStream<BackupStreamItem>;
+}
 
 /// Implementation of the gRPC backup service. The `Net` and `Host` type parameters are erased, so
 /// that it is compiled only once.
 #[derive(Clone)]
 pub(crate) struct BackupService {
     context: Arc<NodeContext>,
-    copy: CopyDataHandler,
-    follow: FollowBinlogHandler,
+    copier: Arc<dyn BackupSource>,
+    exporter: BinlogExporter,
 }
 
 impl BackupService {
     pub(crate) fn new<N: Net, H: Host>(
         context: &Arc<NodeContext>,
         server: &Arc<ManagedServer<N, H>>,
-        follow: FollowBinlogHandler,
+        exporter: BinlogExporter,
     ) -> Self {
-        let copier = BackupCopier::new(context, server);
         Self {
             context: context.clone(),
-            copy: Arc::new(move |request| copier.clone().start(request)),
-            follow,
+            copier: BackupCopier::<N, H>::new(context, server),
+            exporter,
         }
     }
 }
@@ -88,7 +89,7 @@ impl Backup for BackupService {
                 "this node is a witness and has no data to back up",
             ));
         }
-        Ok(Response::new((self.copy)(request)))
+        Ok(Response::new(self.copier.clone().start(request)))
     }
 
     async fn follow_binlog(
@@ -104,7 +105,7 @@ impl Backup for BackupService {
         }
         let executed = GtidSet::try_from_wire(&request.executed_gtid_set).map_err(invalid)?;
         let (replies, receiver) = mpsc::channel(REPLY_CHANNEL_CAPACITY);
-        (self.follow)(executed, replies.clone());
+        self.exporter.follow(executed, replies.clone());
         tokio::spawn(report_accepted_set(self.context.clone(), replies));
         Ok(Response::new(ReceiverStream::new(receiver)))
     }

@@ -18,8 +18,9 @@ use quorate_mysql_wire::{
 };
 use quorate_mysqld::SettingsHistory;
 use quorate_net::{Endpoint, Net};
+use quorate_proxy::StreamConnector;
 use quorate_replication::{PURGED_SQLSTATE, feed_identity};
-use quorate_types::{Gtid, GtidSet, Secret, Uuid, error_chain};
+use quorate_types::{Gtid, GtidSet, Uuid, error_chain};
 use quorate_wire::BinlogUnavailableReason;
 use quorate_wire::v1::{ExportReply, FollowBinlogReply};
 use tokio::runtime::Handle;
@@ -41,13 +42,6 @@ const HEARTBEAT_PERIOD: Duration = Duration::from_secs(1);
 
 /// An item of the binlog export stream: a message, or the error that ends the stream.
 pub(crate) type ExportStreamItem = Result<ExportReply, Status>;
-/// Callback that starts an export of all accepted transactions that are not in the given GTID set.
-pub(crate) type ExportHandler =
-    Arc<dyn Fn(GtidSet) -> ReceiverStream<ExportStreamItem> + Send + Sync>;
-/// Callback that starts a continuous export of the transactions that are not in the given GTID set.
-/// It runs until the channel's receiver is dropped.
-pub(crate) type FollowBinlogHandler =
-    Arc<dyn Fn(GtidSet, mpsc::Sender<FollowStreamItem>) + Send + Sync>;
 pub(crate) type FollowStreamItem = Result<FollowBinlogReply, Status>;
 
 /// The next chunk of bytes in a stream of binlog files.
@@ -93,10 +87,10 @@ enum ExportMode {
 
 /// Reads binlog events from this node's feed, to which it connects like a MySQL replica.
 #[derive(Clone)]
-struct BinlogExporter<N> {
-    net: N,
+pub(crate) struct BinlogExporter {
+    net: Arc<dyn StreamConnector>,
     feed: Endpoint,
-    login: (&'static str, Secret),
+    login: ConnectOptions,
     uuid: Uuid,
     settings: watch::Receiver<Arc<SettingsHistory>>,
     /// The runtime that runs exports. Requests may arrive on the Raft runtime, which must not do
@@ -104,34 +98,33 @@ struct BinlogExporter<N> {
     runtime: Handle,
 }
 
-/// Returns the callbacks that start a one-time export and a continuous export.
-pub(crate) fn export_handlers<N: Net>(
-    context: &NodeContext,
-    net: &N,
-    feed: Endpoint,
-) -> (ExportHandler, FollowBinlogHandler) {
-    let (mut uuid, _) = feed_identity(context.cluster);
-    // Derive a UUID that differs from those of the feed and of capture.
-    uuid.0[14] ^= 0x80;
-    let exporter = BinlogExporter {
-        net: net.clone(),
-        feed,
-        login: export_login(&context.secrets),
-        uuid,
-        settings: context.shared.settings_history.subscribe(),
-        runtime: Handle::current(),
-    };
-    let follower = exporter.clone();
-    let export = move |executed| {
-        let (replies, receiver) = mpsc::channel(REPLY_CHANNEL_CAPACITY);
-        exporter.start(executed, ExportMode::OneTime, replies);
-        ReceiverStream::new(receiver)
-    };
-    let follow = move |executed, replies| follower.start(executed, ExportMode::Continuous, replies);
-    (Arc::new(export), Arc::new(follow))
-}
+impl BinlogExporter {
+    pub(crate) fn new(context: &NodeContext, net: impl Net, feed: Endpoint) -> Self {
+        let (mut uuid, _) = feed_identity(context.cluster);
+        // Derive a UUID that differs from those of the feed and of capture.
+        uuid.0[14] ^= 0x80;
+        Self {
+            net: Arc::new(net),
+            feed,
+            login: export_login(&context.secrets),
+            uuid,
+            settings: context.shared.settings_history.subscribe(),
+            runtime: Handle::current(),
+        }
+    }
 
-impl<N: Net> BinlogExporter<N> {
+    /// Starts an export of all accepted transactions that are not in `executed`.
+    pub(super) fn export(&self, executed: GtidSet) -> ReceiverStream<ExportStreamItem> {
+        let (replies, receiver) = mpsc::channel(REPLY_CHANNEL_CAPACITY);
+        self.start(executed, ExportMode::OneTime, replies);
+        ReceiverStream::new(receiver)
+    }
+
+    /// Like [`Self::export`], but continues until the receiver of `replies` is dropped.
+    pub(super) fn follow(&self, executed: GtidSet, replies: mpsc::Sender<FollowStreamItem>) {
+        self.start(executed, ExportMode::Continuous, replies);
+    }
+
     fn start<T: From<BinlogChunk> + Send + 'static>(
         &self,
         executed: GtidSet,
@@ -193,13 +186,9 @@ impl<N: Net> BinlogExporter<N> {
     }
 
     async fn dump(&self, executed: &GtidSet, mode: ExportMode) -> Result<BinlogDumpReader, Status> {
-        let io = self.net.connect(&self.feed).await.map_err(feed_error)?;
-        let options = ConnectOptions {
-            user: self.login.0.to_owned(),
-            password: self.login.1.clone(),
-            ..ConnectOptions::default()
-        };
-        let connection = Connection::connect(io, &options)
+        let io = self.net.open_stream(&self.feed).await.map_err(feed_error)?;
+
+        let connection = Connection::connect(io, &self.login)
             .await
             .map_err(feed_error)?;
         let replica = ReplicaOptions {

@@ -1,42 +1,27 @@
-//! Handles the `CheckHandler` request, with which `quorate check` gets the settings and problems of a
+//! Handles the `Check` request, with which `quorate check` gets the settings and problems of a
 //! running node's mysqld.
 
-use std::sync::Arc;
-
-use futures_util::FutureExt;
-use futures_util::future::BoxFuture;
-use quorate_mysqld::{Host, PreflightFinding, ServerFacts, Severity};
-use quorate_net::Net;
+use quorate_mysqld::{PreflightFinding, ServerFacts, Severity};
 use quorate_wire::v1;
 use tokio::time::timeout;
 use tonic::Status;
 
 use crate::rpc::unavailable;
-use crate::server::ManagedServer;
+use crate::server::ServerHandle;
 
 /// Timeout for the check, which inspects all tables and can be slow on a large server.
 const CHECK_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
 
-/// Callback that checks the local mysqld and returns its settings and the problems found.
-pub(crate) type CheckHandler =
-    Arc<dyn Fn() -> BoxFuture<'static, Result<v1::CheckReply, Status>> + Send + Sync>;
-
-pub(crate) fn check_handler<N: Net, H: Host>(server: &Arc<ManagedServer<N, H>>) -> CheckHandler {
-    let server = server.clone();
-    Arc::new(move || {
-        let server = server.clone();
-        async move {
-            let check = async {
-                let mut session = server.session().await.map_err(unavailable)?;
-                let findings = session.preflight().await.map_err(unavailable)?;
-                let facts = session.server_facts().await.map_err(unavailable)?;
-                Ok(to_reply(&facts, &findings))
-            };
-            let timed_out = |_| Status::deadline_exceeded("timed out while checking mysqld");
-            timeout(CHECK_TIMEOUT, check).await.map_err(timed_out)?
-        }
-        .boxed()
-    })
+/// Checks the local mysqld, and returns its settings and the problems found.
+pub(super) async fn check_server(server: &dyn ServerHandle) -> Result<v1::CheckReply, Status> {
+    let check = async {
+        let mut session = server.open_session().await.map_err(unavailable)?;
+        let findings = session.preflight().await.map_err(unavailable)?;
+        let facts = session.server_facts().await.map_err(unavailable)?;
+        Ok(to_reply(&facts, &findings))
+    };
+    let timed_out = |_| Status::deadline_exceeded("timed out while checking mysqld");
+    timeout(CHECK_TIMEOUT, check).await.map_err(timed_out)?
 }
 
 fn to_reply(facts: &ServerFacts, findings: &[PreflightFinding]) -> v1::CheckReply {
@@ -60,7 +45,7 @@ fn to_reply(facts: &ServerFacts, findings: &[PreflightFinding]) -> v1::CheckRepl
     }
 }
 
-/// Decodes the server properties and findings in a `CheckHandler` response. An unknown severity is treated
+/// Decodes the server properties and findings in a `Check` response. An unknown severity is treated
 /// as the most severe.
 pub(crate) fn from_reply(reply: v1::CheckReply) -> (ServerFacts, Vec<PreflightFinding>) {
     let facts = reply.facts.into_iter().map(|fact| (fact.name, fact.value));

@@ -4,9 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::FutureExt;
-use quorate_mysqld::{ExternalSourceChannelStatus, Host};
-use quorate_net::Net;
+use quorate_mysqld::ExternalSourceChannelStatus;
 use quorate_types::{ClusterWriteMode, FollowStatus, Gtid, GtidSet};
 use quorate_wire::v1::{FollowReply, FollowRequest, WriterChange};
 use quorate_wire::writer_from_wire;
@@ -16,16 +14,13 @@ use tonic::Status;
 
 use crate::context::NodeContext;
 use crate::leadership::{LEADER_STEP_TIMEOUT, LeaderHandle};
-use crate::rpc::{RpcHandler, invalid, unavailable};
-use crate::server::ManagedServer;
+use crate::rpc::{invalid, unavailable};
+use crate::server::ServerHandle;
 use crate::server::connector::{ServerAccessError, with_timeout};
 
 /// Timeout for a change of the writer. It is long because a replication channel stops only after
 /// its open transactions have finished.
 const WRITER_CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// Callback that handles a `quorate follow` request, or forwards it to the primary.
-pub(super) type FollowHandler = RpcHandler<FollowRequest, FollowReply>;
 
 /// A request to change who writes to the cluster, with a channel for the result. See
 /// [`WriterChange`] for the meaning of the fields.
@@ -49,55 +44,53 @@ pub(super) struct ExternalReplicationState {
     pub(super) source_executed: Option<GtidSet>,
 }
 
-pub(super) fn handler<N: Net, H: Host>(
-    context: &Arc<NodeContext>,
-    server: &Arc<ManagedServer<N, H>>,
-    request_tx: mpsc::Sender<ClusterWriterChangeRequest>,
-    observation: watch::Receiver<Option<ExternalReplicationState>>,
-) -> FollowHandler {
-    let (context, server) = (context.clone(), server.clone());
-    Arc::new(move |request: FollowRequest| {
-        let (context, request_tx, observation) =
-            (context.clone(), request_tx.clone(), observation.clone());
-        let server = server.clone();
-        async move {
-            let no_primary = || Status::unavailable("the cluster currently has no primary");
-            let primary = context.applied_state().primary.ok_or_else(no_primary)?;
-            if primary != context.node() {
-                let client = context
-                    .clients
-                    .admin(primary)
-                    .filter(|_| !request.passed_on);
-                let request = FollowRequest {
-                    passed_on: true,
-                    ..request
-                };
-                let reply = client.ok_or_else(no_primary)?.follow(request).await?;
-                return Ok(reply.into_inner());
-            }
-            if let Some(change) = request.change {
-                change_writer(&request_tx, change).await?;
-            }
-            if let Some(gtid) = &request.skip {
-                skip_transaction(&server, gtid).await?;
-            }
-            let mut reply = build_reply(&context, &observation).await?;
-            let is_closed = server.no_client_writes_epoch.borrow().is_some();
-            if reply.following.is_none() && is_closed {
-                return Err(Status::unavailable(
-                    "the primary does not accept writes yet: see the log of its node",
-                ));
-            }
-            if request.asks_server {
-                let pending =
-                    query_server(&context, &server, request.ends_transactions, &mut reply);
-                let result = with_timeout("querying mysqld", LEADER_STEP_TIMEOUT, pending).await;
-                result.map_err(unavailable)?;
-            }
-            Ok(reply)
+/// Handles `quorate follow` requests.
+pub(crate) struct FollowHandler {
+    pub(super) context: Arc<NodeContext>,
+    pub(super) server: Arc<dyn ServerHandle>,
+    pub(super) request_tx: mpsc::Sender<ClusterWriterChangeRequest>,
+    pub(super) observation: watch::Receiver<Option<ExternalReplicationState>>,
+}
+
+impl FollowHandler {
+    /// Reports or changes who writes to the cluster (clients, an external source or nobody), or
+    /// forwards the request to the primary.
+    pub(crate) async fn handle(&self, request: FollowRequest) -> Result<FollowReply, Status> {
+        let (context, server) = (&self.context, &*self.server);
+        let no_primary = || Status::unavailable("the cluster currently has no primary");
+        let primary = context.applied_state().primary.ok_or_else(no_primary)?;
+        if primary != context.node() {
+            let client = context
+                .clients
+                .admin(primary)
+                .filter(|_| !request.passed_on);
+            let request = FollowRequest {
+                passed_on: true,
+                ..request
+            };
+            let reply = client.ok_or_else(no_primary)?.follow(request).await?;
+            return Ok(reply.into_inner());
         }
-        .boxed()
-    })
+        if let Some(change) = request.change {
+            change_writer(&self.request_tx, change).await?;
+        }
+        if let Some(gtid) = &request.skip {
+            skip_transaction(server, gtid).await?;
+        }
+        let mut reply = build_reply(context, &self.observation).await?;
+        let is_closed = server.watch_no_client_writes().borrow().is_some();
+        if reply.following.is_none() && is_closed {
+            return Err(Status::unavailable(
+                "the primary does not accept writes yet: see the log of its node",
+            ));
+        }
+        if request.asks_server {
+            let pending = query_server(context, server, request.ends_transactions, &mut reply);
+            let result = with_timeout("querying mysqld", LEADER_STEP_TIMEOUT, pending).await;
+            result.map_err(unavailable)?;
+        }
+        Ok(reply)
+    }
 }
 
 /// Passes a change of the writer to the control loop, and waits until mysqld is configured for it.
@@ -164,13 +157,13 @@ async fn build_reply(
 /// Adds to `reply` whether mysqld has transactions that may still commit, and which scheduled
 /// events are disabled. With `kill_writers`, sessions with uncommitted writes are killed if client writes
 /// have been stopped.
-async fn query_server<N: Net, H: Host>(
+async fn query_server(
     context: &NodeContext,
-    server: &ManagedServer<N, H>,
+    server: &dyn ServerHandle,
     kill_writers: bool,
     reply: &mut FollowReply,
 ) -> Result<(), ServerAccessError> {
-    let (accepted, mut session) = (context.accepted(), server.session().await?);
+    let (accepted, mut session) = (context.accepted(), server.open_session().await?);
     // A transaction is accepted shortly before it becomes visible on the server.
     while !session.wait_for_gtids(&accepted, 1.0).await? {}
     let is_source = context.applied_state().settings.writer == ClusterWriteMode::Nobody;
@@ -184,15 +177,12 @@ async fn query_server<N: Net, H: Host>(
 /// Skips the source transaction at which the applier is stuck, by committing an empty transaction
 /// with its GTID. That commit waits for the Raft log like any other. The control loop then restarts
 /// the applier.
-async fn skip_transaction<N: Net, H: Host>(
-    server: &ManagedServer<N, H>,
-    gtid: &str,
-) -> Result<(), Status> {
+async fn skip_transaction(server: &dyn ServerHandle, gtid: &str) -> Result<(), Status> {
     let gtid: Gtid = gtid
         .parse()
         .map_err(|_| invalid("the transaction to skip is not a valid GTID"))?;
     let skip = async {
-        let mut session = server.session().await?;
+        let mut session = server.open_session().await?;
         if session.gtid_executed().await?.contains(gtid) {
             return Ok(true);
         }

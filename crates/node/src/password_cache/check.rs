@@ -133,7 +133,7 @@ impl MysqlPasswordVerifier {
 
     async fn fetch_account(&self, node: NodeId, user: &str) -> AccountLookupResult {
         if node == self.context.node() {
-            let result = (self.local_accounts)(user.to_owned()).await;
+            let result = self.local_accounts.find(user).await;
             return result.map_err(|error| {
                 AccountLookupError::Failed(LoginCheckError::Mysqld(Arc::new(error)))
             });

@@ -3,14 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::FutureExt;
-use futures_util::future::BoxFuture;
-use quorate_mysqld::{AdminSession, ClientAccount, Host};
-use quorate_net::Net;
+use quorate_mysqld::{AdminSession, ClientAccount};
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
-use crate::server::ManagedServer;
+use crate::server::ServerHandle;
 use crate::server::connector::ServerAccessError;
 
 /// Timeout for an account lookup. A running account change blocks all lookups.
@@ -25,40 +22,34 @@ pub(crate) enum LocalAccountLookupError {
     Server(ServerAccessError),
 }
 
-/// Callback that returns the local mysqld's account for a user name.
-pub(crate) type LocalAccountLookup = Arc<
-    dyn Fn(String) -> BoxFuture<'static, Result<ClientAccount, LocalAccountLookupError>>
-        + Send
-        + Sync,
->;
+/// Looks up accounts on the local mysqld.
+#[derive(Clone)]
+pub(crate) struct LocalAccountLookup {
+    server: Arc<dyn ServerHandle>,
+    /// A dedicated session, locked by the current caller, so that lookups never block the node's
+    /// other queries.
+    session: Arc<Mutex<Option<AdminSession>>>,
+}
 
-pub(crate) fn local_account_lookup<N: Net, H: Host>(
-    server: &Arc<ManagedServer<N, H>>,
-) -> LocalAccountLookup {
-    let server = server.clone();
-    // Lookups have a dedicated session, locked by the current caller, so that they never block the
-    // node's other queries.
-    let cached_session = Arc::new(Mutex::new(None));
-    Arc::new(move |user| {
-        let (server, cached_session) = (server.clone(), cached_session.clone());
-        async move {
-            let mut cached_session = cached_session.lock().await;
-            let result = timeout(
-                LOOKUP_TIMEOUT,
-                query_account(&server, &mut cached_session, &user),
-            )
-            .await;
-            let result = result.map_err(|_| LocalAccountLookupError::Timeout)?;
-            result.map_err(LocalAccountLookupError::Server)
-        }
-        .boxed()
-    })
+impl LocalAccountLookup {
+    pub(crate) fn new(server: Arc<dyn ServerHandle>) -> Self {
+        let session = Arc::default();
+        Self { server, session }
+    }
+
+    pub(super) async fn find(&self, user: &str) -> Result<ClientAccount, LocalAccountLookupError> {
+        let mut cached_session = self.session.lock().await;
+        let query = query_account(&*self.server, &mut cached_session, user);
+        let result = timeout(LOOKUP_TIMEOUT, query).await;
+        let result = result.map_err(|_| LocalAccountLookupError::Timeout)?;
+        result.map_err(LocalAccountLookupError::Server)
+    }
 }
 
 /// Looks up the account of `user`, reusing the session in `cached_session` if possible. The session is taken
 /// out during the query, so it is discarded if the future is cancelled.
-async fn query_account<N: Net, H: Host>(
-    server: &ManagedServer<N, H>,
+async fn query_account(
+    server: &dyn ServerHandle,
     cached_session: &mut Option<AdminSession>,
     user: &str,
 ) -> Result<ClientAccount, ServerAccessError> {
@@ -69,7 +60,7 @@ async fn query_account<N: Net, H: Host>(
         *cached_session = Some(session);
         return Ok(account);
     }
-    let mut session = server.session().await?;
+    let mut session = server.open_session().await?;
     let account = session.client_account(user).await?;
     *cached_session = Some(session);
     Ok(account)

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
 use quorate_net::{BoxIo, ClusterTls, Endpoint, Net, node_server_name};
+use quorate_proxy::StreamConnector;
 use quorate_types::NodeId;
 use quorate_wire::NodeStatusReport;
 use quorate_wire::v1::NodeStatusRequest;
@@ -29,20 +30,17 @@ pub type AdminConnection = AdminClient<Channel>;
 #[derive(Clone)]
 pub(crate) struct PeerClients {
     book: Arc<AddressBook>,
-    connect: Arc<dyn Fn(NodeId) -> Channel + Send + Sync>,
+    net: Arc<dyn StreamConnector>,
+    tls: Option<ClusterTls>,
     channels: Arc<Mutex<BTreeMap<NodeId, Channel>>>,
 }
 
 impl PeerClients {
     pub(crate) fn new<N: Net>(net: &N, tls: Option<&ClusterTls>, book: &Arc<AddressBook>) -> Self {
-        let (net, tls, addresses) = (net.clone(), tls.cloned(), book.clone());
-        let connect = move |node| {
-            let addresses = addresses.clone();
-            resolving_channel(&net, tls.as_ref(), node, move || addresses.grpc(node))
-        };
         Self {
             book: book.clone(),
-            connect: Arc::new(connect),
+            net: Arc::new(net.clone()),
+            tls: tls.cloned(),
             channels: Arc::default(),
         }
     }
@@ -57,7 +55,12 @@ impl PeerClients {
     pub(crate) fn channel(&self, node: NodeId) -> Option<Channel> {
         self.book.grpc(node)?;
         let mut channels = lock(&self.channels);
-        let channel = channels.entry(node).or_insert_with(|| (self.connect)(node));
+        let channel = channels.entry(node).or_insert_with(|| {
+            let book = self.book.clone();
+            resolving_channel(self.net.clone(), self.tls.clone(), node, move || {
+                book.grpc(node)
+            })
+        });
         Some(channel.clone())
     }
 }
@@ -70,9 +73,13 @@ pub fn admin_client<N: Net>(
     endpoint: &Endpoint,
 ) -> AdminConnection {
     let endpoint = endpoint.clone();
-    AdminClient::new(resolving_channel(net, tls, node, move || {
-        Some(endpoint.clone())
-    }))
+    let resolve = move || Some(endpoint.clone());
+    AdminClient::new(resolving_channel(
+        Arc::new(net.clone()),
+        tls.cloned(),
+        node,
+        resolve,
+    ))
 }
 
 /// Fetches a node's status report. Returns `None` unless a valid response arrives within `time_limit`.
@@ -86,18 +93,17 @@ pub(crate) async fn fetch_report(
 
 /// Creates a lazy gRPC channel that calls `endpoint` for the node's current address each time it
 /// connects.
-fn resolving_channel<N: Net>(
-    net: &N,
-    tls: Option<&ClusterTls>,
+fn resolving_channel(
+    net: Arc<dyn StreamConnector>,
+    tls: Option<ClusterTls>,
     node: NodeId,
     endpoint: impl Fn() -> Option<Endpoint> + Clone + Send + Sync + 'static,
 ) -> Channel {
-    let (net, tls) = (net.clone(), tls.cloned());
     let connect = tower::service_fn(move |_: http::Uri| {
         let (net, tls, endpoint) = (net.clone(), tls.clone(), endpoint());
         async move {
             let endpoint = endpoint.ok_or(std::io::ErrorKind::AddrNotAvailable)?;
-            let io: BoxIo = net.connect(&endpoint).await?;
+            let io: BoxIo = net.open_stream(&endpoint).await?;
             let io = match tls {
                 Some(tls) => tls.connect(io, &node_server_name(node)).await?,
                 None => io,

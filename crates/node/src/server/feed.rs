@@ -8,7 +8,6 @@ use std::sync::Arc;
 use quorate_mysqld::{FEED_USER, FOLLOWER_USER, Host, ReplicationSource};
 use quorate_net::{ClusterTls, Endpoint, Listener, Net};
 use quorate_replication::{BinlogServerOptions, Feed, SpecialReplicationAccounts, feed_identity};
-use quorate_types::Secret;
 
 use crate::config::Secrets;
 use crate::context::NodeContext;
@@ -17,6 +16,7 @@ use crate::server::ManagedServer;
 use crate::server::ddl_barriers::feed_hook;
 use crate::tasks::BackgroundTasks;
 use local_server::LocalMysqldBackend;
+use quorate_mysql_wire::ConnectOptions;
 
 /// The accounts with which the node reads its own feed: one for log exports, and one for its
 /// mysqld, which contains only what it received from the feed. External consumers do not know the
@@ -24,8 +24,12 @@ use local_server::LocalMysqldBackend;
 const SERVER_USER: &str = "quorate_replica";
 const EXPORT_USER: &str = "quorate_export";
 
-pub(crate) fn export_login(secrets: &Secrets) -> (&'static str, Secret) {
-    (EXPORT_USER, secrets.capture.clone())
+pub(crate) fn export_login(secrets: &Secrets) -> ConnectOptions {
+    ConnectOptions {
+        user: EXPORT_USER.to_owned(),
+        password: secrets.capture.clone(),
+        ..ConnectOptions::default()
+    }
 }
 
 /// Returns the address and credentials with which this node's mysqld replicates from the feed.

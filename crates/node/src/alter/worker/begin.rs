@@ -10,7 +10,6 @@ use quorate_mysqld::{
     AdminSession, AlterDryRun, AlterError, AlterTempSchemaSql, OnlineAlterRejectionReason,
     ShadowTableCopy, TableName, TableSizeEstimate,
 };
-use quorate_net::Net;
 use quorate_types::{LogIndex, SchemaChangeSpec};
 use tokio::time::{Instant, sleep};
 
@@ -39,7 +38,7 @@ pub(super) enum SchemaChangeStartOutcome {
     Unsupported(String),
 }
 
-impl<N: Net> SchemaChangeWorker<N> {
+impl SchemaChangeWorker {
     /// Starts a schema change. An empty `ticket` means an admin request, which is executed directly
     /// if it needs no copy.
     ///

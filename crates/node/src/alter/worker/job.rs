@@ -3,7 +3,6 @@
 use std::sync::atomic::Ordering;
 
 use quorate_mysqld::{AlterError, OnlineAlterRejectionReason, ShadowTableCopy, TableSizeEstimate};
-use quorate_net::Net;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
@@ -35,8 +34,8 @@ const CUTOVER_BACKLOG_MAX: u64 = 100;
 const INTERRUPTED_LOCKS_MAX: u32 = 20;
 
 /// A running online schema change on the primary.
-pub(super) struct SchemaChangeJob<'w, N> {
-    worker: &'w SchemaChangeWorker<N>,
+pub(super) struct SchemaChangeJob<'w> {
+    worker: &'w SchemaChangeWorker,
     copier: RowCopier,
     tracker: ChangedRowTracker<RaftLogTransactionReader>,
     chunk_sizer: ChunkSizer,
@@ -48,11 +47,11 @@ pub(super) struct SchemaChangeJob<'w, N> {
     next_lock_attempt: Instant,
 }
 
-impl<'w, N: Net> SchemaChangeJob<'w, N> {
+impl<'w> SchemaChangeJob<'w> {
     /// Resumes a change from its saved state. Creates the shadow table first if that has not
     /// happened yet.
     pub(super) async fn resume(
-        worker: &'w SchemaChangeWorker<N>,
+        worker: &'w SchemaChangeWorker,
         change: SchemaChangeState,
     ) -> Result<Self, SchemaChangeError> {
         let mut session = worker.open_copy_session().await?;

@@ -5,17 +5,30 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::*;
 
-/// Serves the probes of a replica that lags by one second and can route writes to a primary.
+/// A replica that lags by one second and can route writes to a primary.
+struct LaggingReplica;
+
+impl ProbeHandler for LaggingReplica {
+    fn passes(&self, probe: HealthProbe) -> bool {
+        match probe {
+            HealthProbe::Primary => false,
+            HealthProbe::Replica { max_lag } => {
+                max_lag.is_none_or(|max| max >= Duration::from_secs(1))
+            }
+            HealthProbe::ReadWrite | HealthProbe::ReadOnly => true,
+        }
+    }
+}
+
 async fn serve_replica() -> (Endpoint, tokio::task::JoinHandle<()>) {
     let endpoint = "127.0.0.1:0".parse().unwrap();
     let listener = TokioNet.listen(&endpoint).await.unwrap();
     let local = listener.local.clone();
-    let handler = |probe| match probe {
-        HealthProbe::Primary => false,
-        HealthProbe::Replica { max_lag } => max_lag.is_none_or(|max| max >= Duration::from_secs(1)),
-        HealthProbe::ReadWrite | HealthProbe::ReadOnly => true,
-    };
-    (local, tokio::spawn(serve(listener, Arc::new(handler))))
+
+    (
+        local,
+        tokio::spawn(serve(listener, Arc::new(LaggingReplica))),
+    )
 }
 
 async fn send_request(endpoint: &Endpoint, request: &str) -> String {

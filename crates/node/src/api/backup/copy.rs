@@ -18,9 +18,9 @@ use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use super::BackupStreamItem;
 use super::checksums::ChecksumSnapshot;
 use super::files::{self, DirListing};
+use super::{BackupSource, BackupStreamItem};
 use crate::context::NodeContext;
 use crate::rpc::unavailable;
 use crate::server::{ManagedServer, settings_history};
@@ -51,6 +51,21 @@ pub(super) struct BackupCopier<N: Net, H: Host> {
     /// The runtime that runs backups. Requests may arrive on the Raft runtime, which must not do
     /// such heavy work.
     runtime: Handle,
+}
+
+impl<N: Net, H: Host> BackupSource for BackupCopier<N, H> {
+    fn start(self: Arc<Self>, request: CopyDataRequest) -> ReceiverStream<BackupStreamItem> {
+        let (replies, receiver) = mpsc::channel(REPLY_CHANNEL_CAPACITY);
+        let runtime = self.runtime.clone();
+        runtime.spawn(async move {
+            if let Err(status) = self.run(&request, &replies).await {
+                tracing::info!(error = %status.message(), "backup of this node was aborted");
+                // The client may have disconnected.
+                let _ = replies.send(Err(status)).await;
+            }
+        });
+        ReceiverStream::new(receiver)
+    }
 }
 
 impl<N: Net, H: Host> BackupCopier<N, H> {
@@ -86,22 +101,6 @@ impl<N: Net, H: Host> BackupCopier<N, H> {
 
     fn backup_dir(&self) -> PathBuf {
         self.server.host.datadir().with_file_name(BACKUP_DIR_NAME)
-    }
-
-    pub(super) fn start(
-        self: Arc<Self>,
-        request: CopyDataRequest,
-    ) -> ReceiverStream<BackupStreamItem> {
-        let (replies, receiver) = mpsc::channel(REPLY_CHANNEL_CAPACITY);
-        let runtime = self.runtime.clone();
-        runtime.spawn(async move {
-            if let Err(status) = self.run(&request, &replies).await {
-                tracing::info!(error = %status.message(), "backup of this node was aborted");
-                // The client may have disconnected.
-                let _ = replies.send(Err(status)).await;
-            }
-        });
-        ReceiverStream::new(receiver)
     }
 
     async fn run(
