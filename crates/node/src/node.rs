@@ -37,7 +37,7 @@ use crate::start::existing_data::ExistingDatadir;
 use crate::start::listeners::{bind, client_port_settings, load_node_tls};
 use crate::start::parts::NodeDependencies;
 use crate::start::raft;
-use crate::wiring::{NodeShutdownHandles, start_components};
+use crate::wiring::{MysqldDependencies, NodeShutdownHandles, start_components};
 
 /// The capacity of role control's input channel. Role control handles inputs as fast as they
 /// arrive.
@@ -122,8 +122,9 @@ impl Node {
         let mut baseline = None;
         if identity.cluster.is_none() {
             let finder = ClusterFinder::new(&parts.net, &config, tls.as_ref());
-            let node = (&mut identity, &mut random, &mut listeners);
-            baseline = Box::pin(find_cluster(finder, &data, bootstrap, node)).await?;
+            let (id, rng) = (&mut identity, &mut random);
+            let found = find_cluster(finder, &data, bootstrap, id, rng, &mut listeners);
+            baseline = Box::pin(found).await?;
             identity.save(&mut disk).map_err(StartError::Log)?;
         }
         identity.update_marker(&mut disk, &parts.host).await?;
@@ -136,10 +137,8 @@ impl Node {
         address_book.track_members(consensus.applied_state());
         let (inputs, input_rx) = mpsc::channel(CONTROL_INPUT_CAPACITY);
         let clock = Clock::new(parts.wall_clock, parts.net.clone());
-        let (ack_delay, throttle) = (
-            SemiSyncAckDelay::default(),
-            WriteThrottle::registered(&mut registry),
-        );
+        let ack_delay = SemiSyncAckDelay::default();
+        let throttle = WriteThrottle::registered(&mut registry);
         let machine = control::new_role_machine(&config);
         let context = Arc::new(NodeContext {
             clients: PeerClients::new(&parts.net, tls.as_ref(), &address_book),
@@ -169,7 +168,11 @@ impl Node {
             throttle,
         });
         Box::pin(finish_bootstrap(&context, &data, bootstrap, baseline)).await?;
-        let server = (parts.net, parts.host, parts.settings);
+        let server = MysqldDependencies {
+            net: parts.net,
+            host: parts.host,
+            settings: parts.settings,
+        };
         let running = start_components(&context, server, listeners, raft_rpc, registry, input_rx);
         Ok(Self::new(&context, running, pid_file))
     }

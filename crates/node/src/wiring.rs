@@ -54,36 +54,41 @@ pub(crate) struct NodeShutdownHandles {
     pub(crate) grpc: GrpcServer,
 }
 
+/// The dependencies with which a node reaches, controls and starts its mysqld.
+pub(crate) struct MysqldDependencies<N, H> {
+    pub(crate) net: N,
+    pub(crate) host: H,
+    pub(crate) settings: MysqldSettings,
+}
+
 /// Starts all components of a node whose Raft instance is already running.
 pub(crate) fn start_components<N: Net, H: Host>(
     context: &Arc<NodeContext>,
-    (net, host, settings): (N, H, MysqldSettings),
+    mysqld: MysqldDependencies<N, H>,
     listeners: Listeners,
     raft_service: RaftService,
     registry: Registry,
     inputs: mpsc::Receiver<RoleInput>,
 ) -> NodeShutdownHandles {
     let local_feed = listeners.local_feed_endpoint();
-    let server = ManagedServer::new(context, net, host, &local_feed);
+    let server = ManagedServer::new(context, mysqld.net, mysqld.host, &local_feed);
     // Only the jobs and the monitoring tasks may hold this, because capture runs until it is
     // dropped.
-    let state = server.new_state(settings);
+    let state = server.new_state(mysqld.settings);
     let mut tasks = BackgroundTasks::default();
 
     // The client ports, the gate and the feed.
     tasks.spawn(context.serving.clone().watch_lease(context.clock.clone()));
     let permits = ClonePermitManager::start(context, &mut tasks);
     let gate = start_gate(context, &server, listeners.gate, &mut tasks);
-    let split = listeners.read_write_split;
-    let ports = (listeners.read_write, listeners.read_only, split);
     fresh_reads::start(context, &server);
     let accounts = LocalAccountLookup::new(server.clone());
     let (alter, alter_handler) = alter::start(context, server.clone(), &mut tasks);
-    let alter_client = SchemaChangeClient::if_enabled(context, &alter_handler);
-    let handlers = (&accounts, alter_client);
-    let proxy = start_proxy(context, &server.net, handlers, &gate, ports, &mut tasks);
-    let feed_listeners = (listeners.feed, listeners.local_feed);
-    feed::start(context, &server, feed_listeners, &mut tasks);
+    let alters = SchemaChangeClient::if_enabled(context, &alter_handler);
+    let (net, ports) = (&server.net, listeners.applications);
+    let proxy = start_proxy(context, net, &accounts, alters, &gate, ports, &mut tasks);
+    let (feed, own_feed) = (listeners.feed, listeners.local_feed);
+    feed::start(context, &server, feed, own_feed, &mut tasks);
 
     // Role control, its jobs, and the monitoring of mysqld.
     let verifier = ConsistencyChecker::start(context, &server.net, &mut tasks);
@@ -133,7 +138,7 @@ pub(crate) fn start_components<N: Net, H: Host>(
         },
     };
     let (tls, runtime) = (context.tls.clone(), &context.raft_runtime);
-    let grpc = GrpcServer::start((raft_service, admin), listeners.grpc, tls, runtime);
+    let grpc = GrpcServer::start(raft_service, admin, listeners.grpc, tls, runtime);
     announce::start(context, &server.net, listeners.health, &mut tasks);
     serve_http(context, listeners.http, status, registry, &mut tasks);
     NodeShutdownHandles {

@@ -41,7 +41,8 @@ pub(super) async fn run_under_lock<L: CommittedLog>(
     copier: &mut RowCopier,
     log: &L,
     killer: &mut AdminSession,
-    (operation, checkpoint): (OperationUnderTableLock, &ShadowTableCheckpoint),
+    operation: OperationUnderTableLock,
+    checkpoint: &ShadowTableCheckpoint,
     lock_timeout: Duration,
 ) -> Result<bool, SchemaChangeError> {
     if !try_lock(copier, killer, lock_timeout).await? {
@@ -83,7 +84,8 @@ pub(super) async fn run_under_lock<L: CommittedLog>(
 /// through `killer` and returns its result.
 pub(super) async fn kill_after<F: Future + Unpin>(
     limit: Duration,
-    (killer, id): (&mut AdminSession, u64),
+    killer: &mut AdminSession,
+    id: u64,
     mut statement: F,
 ) -> Result<F::Output, AdminSessionError> {
     if let Ok(result) = timeout(limit, &mut statement).await {
@@ -100,7 +102,7 @@ async fn try_lock(
 ) -> Result<bool, SchemaChangeError> {
     let id = copier.session.id();
     let lock_request = pin!(copier.copy.lock(&mut copier.session));
-    let locked = kill_after(lock_timeout, (killer, id), lock_request).await?;
+    let locked = kill_after(lock_timeout, killer, id, lock_request).await?;
     let is_not_granted = |error: &AdminSessionError| {
         let code = error.server_code();
         code.is_some_and(|code| LOCK_NOT_GRANTED_CODES.contains(&code))

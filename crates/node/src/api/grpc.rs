@@ -46,7 +46,8 @@ impl GrpcServer {
     /// runtime. Command-line clients are served on the current runtime, because framing and
     /// encrypting a backup would delay Raft heartbeats.
     pub(crate) fn start(
-        (raft_service, admin): (RaftService, AdminService),
+        raft_service: RaftService,
+        admin: AdminService,
         listener: Listener,
         tls: Option<ClusterTls>,
         raft: &Handle,

@@ -139,13 +139,21 @@ pub(crate) fn start_gate<N: Net, H: Host>(
     handle
 }
 
+/// The listeners of the ports that applications connect to.
+pub(crate) struct ApplicationListeners {
+    pub(crate) read_write: Listener,
+    pub(crate) read_only: Listener,
+    pub(crate) split: Option<Listener>,
+}
+
 /// Starts the read-write and read-only ports, and the read/write split port if it is configured.
 pub(crate) fn start_proxy<N: Net>(
     context: &Arc<NodeContext>,
     net: &N,
-    (accounts, table_changes): (&LocalAccountLookup, Option<Arc<dyn OnlineSchemaChanges>>),
+    accounts: &LocalAccountLookup,
+    table_changes: Option<Arc<dyn OnlineSchemaChanges>>,
     own_gate: &GateHandle,
-    (read_write, read_only, split): (Listener, Listener, Option<Listener>),
+    ports: ApplicationListeners,
     tasks: &mut BackgroundTasks,
 ) -> ProxyHandle {
     let (config, address_book) = (context.config.clone(), context.address_book.clone());
@@ -176,10 +184,10 @@ pub(crate) fn start_proxy<N: Net>(
         table_changes,
         metrics: context.metrics.ports.clone(),
     });
-    if let Some(split) = split {
+    if let Some(split) = ports.split {
         tasks.spawn(proxy.clone().run_split(split));
     }
-    tasks.spawn(proxy.run(read_write, read_only));
+    tasks.spawn(proxy.run(ports.read_write, ports.read_only));
     if context.reception.keeps_sessions {
         tasks.spawn(password_cache::sync_passwords(
             context.clone(),

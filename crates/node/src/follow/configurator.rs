@@ -129,7 +129,7 @@ impl<'a, N: Net, H: Host> ExternalReplicationConfigurator<'a, N, H> {
                 | ClusterWriteMode::Source(_) => self.disable_client_writes(&mut session).await?,
             }
             if let Some(login) = settings.writer.source() {
-                self.reconcile_channel(&mut session, login, (settings.writer_changes, address))
+                self.reconcile_channel(&mut session, login, settings.writer_changes, address)
                     .await?;
             } else if self.configured_for.is_some() {
                 self.remove_channel(&mut session).await?;
@@ -197,7 +197,8 @@ impl<'a, N: Net, H: Host> ExternalReplicationConfigurator<'a, N, H> {
         &mut self,
         session: &mut AdminSession,
         login: &SourceLogin,
-        (changes, address): (u64, Option<SourceAddress>),
+        changes: u64,
+        address: Option<SourceAddress>,
     ) -> Result<(), ExternalReplicationSetupError> {
         let current = session.source_channel_status().await?;
         self.channel = current.clone().unwrap_or_default();

@@ -64,10 +64,8 @@ impl<N: Net, H: Host> ExternalReplicationController<'_, N, H> {
         context: Arc<NodeContext>,
         server: Arc<ManagedServer<N, H>>,
         state: Arc<Mutex<MysqldProcessAndSessions<N, H>>>,
-        (mut requests, observation): (
-            mpsc::Receiver<ClusterWriterChangeRequest>,
-            watch::Sender<Option<ExternalReplicationState>>,
-        ),
+        mut requests: mpsc::Receiver<ClusterWriterChangeRequest>,
+        observation: watch::Sender<Option<ExternalReplicationState>>,
     ) {
         let mut control = context.shared.control.subscribe();
         loop {

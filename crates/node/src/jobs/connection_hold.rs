@@ -81,7 +81,13 @@ impl ClientConnectionPauser {
             .into_iter()
             .filter(|peer| !opaque_nodes.contains(peer));
         let peers = join_all(peers.map(|peer| async move {
-            let response = self.send_hold_request(peer, epoch, (self.max_hold(), wait, is_last));
+            let request = HoldRequest {
+                epoch: Some(epoch.into()),
+                longest_ms: millis(self.max_hold()),
+                quiet_ms: millis(wait),
+                leaves_long_out: is_last,
+            };
+            let response = self.send_hold_request(peer, request);
             let response = timeout(wait + RESPONSE_GRACE, response).await;
             (peer, response.ok().flatten())
         }));
@@ -113,7 +119,11 @@ impl ClientConnectionPauser {
             self.proxy.resume_writes(epoch);
         }
         for peer in self.context.address_book.nodes().difference(opaque_nodes) {
-            drop(self.send_hold_request(*peer, epoch, (Duration::ZERO, Duration::ZERO, false)));
+            let request = HoldRequest {
+                epoch: Some(epoch.into()),
+                ..HoldRequest::default()
+            };
+            drop(self.send_hold_request(*peer, request));
         }
     }
 
@@ -130,15 +140,9 @@ impl ClientConnectionPauser {
     fn send_hold_request(
         &self,
         peer: NodeId,
-        epoch: Epoch,
-        (max_hold, idle_wait, skip_long_running): (Duration, Duration, bool),
+        request: HoldRequest,
     ) -> impl Future<Output = Option<bool>> + use<> {
-        let request = HoldRequest {
-            epoch: Some(epoch.into()),
-            longest_ms: millis(max_hold),
-            quiet_ms: millis(idle_wait),
-            leaves_long_out: skip_long_running,
-        };
+        let idle_wait = Duration::from_millis(request.quiet_ms.into());
         let client = self.context.clients.admin(peer);
         let task = tokio::spawn(async move {
             let response = timeout(idle_wait + HOLD_REQUEST_TIMEOUT, client?.hold(request)).await;

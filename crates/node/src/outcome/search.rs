@@ -53,7 +53,7 @@ pub(super) async fn search<L: CommittedLog>(
     };
     let mut result = TransactionSearchResult::default();
     if query.since_us > 0 {
-        let start = find_start_index(log, (first, last), query.since_us).await?;
+        let start = find_start_index(log, first, last, query.since_us).await?;
         is_purged &= start == first;
         first = start;
     }
@@ -102,7 +102,8 @@ impl TransactionSearchResult {
 /// binary search, because the log may hold gigabytes.
 async fn find_start_index<L: CommittedLog>(
     log: &L,
-    (first, last): (LogIndex, LogIndex),
+    first: LogIndex,
+    last: LogIndex,
     since_us: u64,
 ) -> Result<LogIndex, CommitOutcomeLookupError> {
     let (mut low, mut high) = (first, last.next());

@@ -48,7 +48,8 @@ pub(crate) fn source(feed: &Endpoint, secrets: &Secrets) -> ReplicationSource {
 pub(crate) fn start<N: Net, H: Host>(
     context: &Arc<NodeContext>,
     server: &Arc<ManagedServer<N, H>>,
-    (feed, local_feed): (Listener, Option<Listener>),
+    feed: Listener,
+    local_feed: Option<Listener>,
     tasks: &mut BackgroundTasks,
 ) {
     // A witness has no MySQL version to announce, and no mysqld to read the feed.
@@ -57,10 +58,10 @@ pub(crate) fn start<N: Net, H: Host>(
     }
     let tls = context.tls.as_ref();
     let tls = tls.filter(|_| !context.config.listen.feed.is_local());
-    serve(context, server, (feed, tls), tasks);
+    serve(context, server, feed, tls, tasks);
     // This listener has no TLS, and is reachable only from this machine.
     if let Some(local_feed) = local_feed {
-        serve(context, server, (local_feed, None), tasks);
+        serve(context, server, local_feed, None, tasks);
     }
 }
 
@@ -68,7 +69,8 @@ pub(crate) fn start<N: Net, H: Host>(
 fn serve<N: Net, H: Host>(
     context: &Arc<NodeContext>,
     server: &Arc<ManagedServer<N, H>>,
-    (listener, tls): (Listener, Option<&ClusterTls>),
+    listener: Listener,
+    tls: Option<&ClusterTls>,
     tasks: &mut BackgroundTasks,
 ) {
     let (server_uuid, server_id) = feed_identity(context.cluster);

@@ -22,7 +22,9 @@ pub(crate) async fn find_cluster<N: Net, H: Host>(
     finder: ClusterFinder<'_, N>,
     data: &ExistingDatadir<'_, N, H>,
     bootstrap: bool,
-    (identity, random, listeners): (&mut RaftDirIdentity, &mut SplitMix64, &mut Listeners),
+    identity: &mut RaftDirIdentity,
+    random: &mut SplitMix64,
+    listeners: &mut Listeners,
 ) -> Result<Option<BootstrapDataFingerprint>, StartError> {
     if !bootstrap {
         let waiting = UnjoinedNodeService::new(finder.config, identity.incarnation);

@@ -12,14 +12,13 @@ use quorate_proxy::FrontendConfig;
 
 use crate::config::{self, Config};
 use crate::connection_counter::{ConnectionCounter, too_many_connections};
+use crate::control::ports::ApplicationListeners;
 use crate::start::error::StartError;
 
 /// All listening sockets of a node. They are bound early in startup, so that a port conflict is
 /// reported first.
 pub(crate) struct Listeners {
-    pub(crate) read_write: Listener,
-    pub(crate) read_only: Listener,
-    pub(crate) read_write_split: Option<Listener>,
+    pub(crate) applications: ApplicationListeners,
     pub(crate) feed: Listener,
     /// An additional loopback feed listener for the local mysqld, needed if the regular feed
     /// requires certificates or is a Unix socket.
@@ -37,11 +36,14 @@ impl Listeners {
     /// `max_sessions`, and rejects further ones.
     fn limit_sessions(&mut self, max_sessions: usize) {
         let limiter = ConnectionCounter::default();
-        let split = self.read_write_split.as_mut();
+        let split = self.applications.split.as_mut();
         // The gate closes without an error packet, because its clients are the proxies of other
         // nodes, which retry.
         let gate = (&mut self.gate, Bytes::new());
-        let ports = [&mut self.read_write, &mut self.read_only];
+        let ports = [
+            &mut self.applications.read_write,
+            &mut self.applications.read_only,
+        ];
         let ports = ports.into_iter().chain(split);
         for (port, rejection) in ports
             .map(|port| (port, too_many_connections()))
@@ -133,11 +135,13 @@ pub(crate) async fn bind<N: Net>(
             name: "grpc",
             source,
         })?,
-        read_write: bind("read_write", &listen.read_write).await?,
-        read_only: bind("read_only", &listen.read_only).await?,
-        read_write_split: match &listen.read_write_split {
-            Some(split) => Some(bind("read_write_split", split).await?),
-            None => None,
+        applications: ApplicationListeners {
+            read_write: bind("read_write", &listen.read_write).await?,
+            read_only: bind("read_only", &listen.read_only).await?,
+            split: match &listen.read_write_split {
+                Some(split) => Some(bind("read_write_split", split).await?),
+                None => None,
+            },
         },
         feed: bind("feed", &listen.feed).await?,
         // A MySQL replica can connect to its source only over TCP.

@@ -258,6 +258,7 @@ mod tests {
 
     use super::*;
     use crate::config::tests::VALID_CONFIG;
+    use crate::control::ports::ApplicationListeners;
     use crate::http::fetch_status;
     use crate::peers::clients::admin_client;
 
@@ -268,9 +269,11 @@ mod tests {
 
     async fn listeners() -> Listeners {
         Listeners {
-            read_write: listener().await,
-            read_only: listener().await,
-            read_write_split: None,
+            applications: ApplicationListeners {
+                read_write: listener().await,
+                read_only: listener().await,
+                split: None,
+            },
             feed: listener().await,
             local_feed: None,
             http: listener().await,

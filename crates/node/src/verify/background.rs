@@ -124,7 +124,7 @@ impl<N: Net> BackgroundConsistencyCheck<'_, N> {
     async fn recheck(&mut self, table: &TableName, range: &KeyRange) {
         let result = self
             .checker
-            .check_range(&mut self.throttle, (table, range), true);
+            .check_range(&mut self.throttle, table, range, true);
         match result.await {
             RangeComparisonResult::Differs(vote) => {
                 self.checker.resolve_mismatch(table, vote).await
@@ -210,7 +210,7 @@ impl<N: Net> BackgroundConsistencyCheck<'_, N> {
                 let (lock_first, range) = (range.is_none(), range.unwrap_or_default());
                 let check =
                     self.checker
-                        .check_range(&mut self.throttle, (&table, &range), lock_first);
+                        .check_range(&mut self.throttle, &table, &range, lock_first);
                 let result = check.await;
                 (range, result)
             }

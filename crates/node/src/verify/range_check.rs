@@ -67,7 +67,8 @@ impl<N: Net> ConsistencyChecker<N> {
     pub(super) async fn check_range(
         &self,
         throttle: &mut TableChecksumThrottle,
-        (table, range): (&TableName, &KeyRange),
+        table: &TableName,
+        range: &KeyRange,
         lock_first: bool,
     ) -> RangeComparisonResult {
         let (mut is_locked, mut unconfirmed, mut failures) = (lock_first, None, 0);

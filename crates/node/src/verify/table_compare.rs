@@ -70,6 +70,12 @@ struct ReplicaChecksumStream {
     rest: tonic::Streaming<ChecksumTableReply>,
 }
 
+/// The sessions for the primary's snapshot.
+struct SnapshotSessions {
+    reader: AdminSession,
+    monitor: AdminSession,
+}
+
 /// The snapshots of one table on the primary and on the replicas, with an error for each replica
 /// that has none.
 struct ClusterTableSnapshots<N: Net> {
@@ -134,14 +140,16 @@ impl<N: Net> ConsistencyChecker<N> {
         let epoch = self.serving_epoch()?;
         let snapshots = match scope.lock {
             Some(lock) => {
-                self.take_locked_snapshots((table, scope), nodes, epoch, lock)
+                self.take_locked_snapshots(table, scope, nodes, epoch, lock)
                     .await?
             }
             None => {
-                let sessions = (self.session().await?, self.session().await?);
+                let sessions = SnapshotSessions {
+                    reader: self.session().await?,
+                    monitor: self.session().await?,
+                };
                 let deadline = Instant::now() + UNLOCKED_SNAPSHOT_TIMEOUT;
-                let snapshots =
-                    self.take_snapshots((table, scope), nodes, epoch, sessions, deadline);
+                let snapshots = self.take_snapshots(table, scope, nodes, epoch, sessions, deadline);
                 let snapshots = timeout_at(deadline + WRITE_BLOCK_MAX, snapshots).await;
                 snapshots.map_err(|_| ReadTableError::UnlockedSnapshotTimeout)??
             }
@@ -185,13 +193,17 @@ impl<N: Net> ConsistencyChecker<N> {
     /// `None` if the table does not exist. Writes resume when the future completes or is dropped.
     async fn take_locked_snapshots(
         &self,
-        (table, scope): (&TableName, &TableChecksumOptions),
+        table: &TableName,
+        scope: &TableChecksumOptions,
         nodes: &[NodeId],
         epoch: Epoch,
         lock: TableLockTimeouts,
     ) -> Result<Option<ClusterTableSnapshots<N>>, ReadTableError> {
         let mut locking = self.session().await?;
-        let sessions = (self.session().await?, self.session().await?);
+        let sessions = SnapshotSessions {
+            reader: self.session().await?,
+            monitor: self.session().await?,
+        };
         let mut serving = self.context.serving.serving_epoch();
         let started = Instant::now();
         let deadline = started + lock.total_max;
@@ -205,7 +217,7 @@ impl<N: Net> ConsistencyChecker<N> {
             }
             let replica_deadline = started + lock.replicas_max;
             let snapshots =
-                self.take_snapshots((table, scope), nodes, epoch, sessions, replica_deadline);
+                self.take_snapshots(table, scope, nodes, epoch, sessions, replica_deadline);
             let snapshots = snapshots.await?;
             // If unlocking fails, the lock may have been lost before the snapshots were taken.
             let unlocked = locking.unlock_table().await;
@@ -233,16 +245,20 @@ impl<N: Net> ConsistencyChecker<N> {
     /// same transactions. Waits for the replicas up to the deadline `deadline`.
     async fn take_snapshots(
         &self,
-        (table, scope): (&TableName, &TableChecksumOptions),
+        table: &TableName,
+        scope: &TableChecksumOptions,
         nodes: &[NodeId],
         epoch: Epoch,
-        (session, mut monitor): (AdminSession, AdminSession),
+        mut sessions: SnapshotSessions,
         deadline: Instant,
     ) -> Result<Option<ClusterTableSnapshots<N>>, ReadTableError> {
-        let identity = monitor.identity().await?;
-        let primary = self
-            .server
-            .snapshot(session, monitor, table, self.table_timeout());
+        let identity = sessions.monitor.identity().await?;
+        let primary = self.server.snapshot(
+            sessions.reader,
+            sessions.monitor,
+            table,
+            self.table_timeout(),
+        );
         let Some(mut primary) = primary.await? else {
             return Ok(None);
         };

@@ -108,11 +108,11 @@ impl SchemaChangeWorker {
             return Ok(false);
         }
         Ok(self
-            .alter_with_retries(session, existing, (alteration, "INSTANT"))
+            .alter_with_retries(session, existing, alteration, "INSTANT")
             .await?
             || AlterDryRun::is_metadata_only(&mut self.session().await?, alteration).await?
                 && self
-                    .alter_with_retries(session, existing, (alteration, "INPLACE"))
+                    .alter_with_retries(session, existing, alteration, "INPLACE")
                     .await?)
     }
 
@@ -123,13 +123,14 @@ impl SchemaChangeWorker {
         &self,
         session: &mut AdminSession,
         existing: &TableSizeEstimate,
-        (alteration, algorithm): (&SchemaChangeSpec, &str),
+        alteration: &SchemaChangeSpec,
+        algorithm: &str,
     ) -> Result<bool, SchemaChangeError> {
         let mut killer = self.session().await?;
         for attempt in 0..DIRECT_ALTER_ATTEMPTS {
             let id = session.id();
             let statement = pin!(existing.alter_with_algorithm(session, alteration, algorithm));
-            match kill_after(LOCK_TIMEOUT, (&mut killer, id), statement).await? {
+            match kill_after(LOCK_TIMEOUT, &mut killer, id, statement).await? {
                 Err(error) if error.server_code() == Some(ServerError::INTERRUPTED) => {
                     sleep(LOCK_TIMEOUT * (attempt + 1)).await;
                 }

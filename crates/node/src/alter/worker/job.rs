@@ -281,7 +281,8 @@ impl<'w> SchemaChangeJob<'w> {
             &mut self.copier,
             log,
             &mut killer,
-            (operation, &checkpoint),
+            operation,
+            &checkpoint,
             lock_timeout,
         )
         .await;
