@@ -82,6 +82,14 @@ impl AdminService {
             .ok_or(LeaderLookupError::UnknownAddress(leader))
     }
 
+    /// Records a request that the primary executes, unless this node only forwarded it.
+    fn record_if_primary(&self, description: &str, requester: String) {
+        let (node, recent) = (self.context.node(), &self.context.recent);
+        if self.context.cluster_view().primary == Some(node) {
+            recent.record_admin_request(node, description, requester);
+        }
+    }
+
     pub(crate) fn leader_hint(&self) -> Option<LeaderHint> {
         let node = current_leader(&self.context.consensus)?;
         Some(LeaderHint {
@@ -335,9 +343,10 @@ impl Admin for AdminService {
         let node = NodeId(request.node);
         let result = acceptance.accept(node, request.do_not_wait, expected).await;
         if is_confirmed && result.is_ok() {
-            let description = format!("admin request: clone all other servers from node {node}");
+            let description = format!("clone all other servers from node {node}");
             let recent = &self.context.recent;
-            recent.record_admin_request(node, description, describe_requester(request.by.as_ref()));
+            let requester = describe_requester(request.by.as_ref());
+            recent.record_admin_request(node, &description, requester);
         }
         Ok(Response::new(result.unwrap_or_else(refused)))
     }
@@ -366,34 +375,22 @@ impl Admin for AdminService {
 
     async fn alter_table(&self, request: Request<AlterTableRequest>) -> RpcResult<AlterTableReply> {
         let request = authorize_admin_request(request, |request| &mut request.by)?;
-        let (description, requester) = (
-            describe_alter_request(&request),
-            describe_requester(request.by.as_ref()),
-        );
+        let description = describe_alter_request(&request);
+        let requester = describe_requester(request.by.as_ref());
         let reply = self.handlers.alter.handle(request).await?;
-        let node = self.context.node();
-        if reply.accepted && self.context.cluster_view().primary == Some(node) {
-            self.context
-                .recent
-                .record_admin_request(node, description, requester);
+        if reply.accepted {
+            self.record_if_primary(&description, requester);
         }
         Ok(Response::new(reply))
     }
 
     async fn follow(&self, request: Request<FollowRequest>) -> RpcResult<FollowReply> {
         let request = authorize_admin_request(request, |request| &mut request.by)?;
-        let (description, requester) = (
-            describe_follow_request(&request),
-            describe_requester(request.by.as_ref()),
-        );
+        let description = describe_follow_request(&request);
+        let requester = describe_requester(request.by.as_ref());
         let reply = self.handlers.follow.handle(request).await?;
-        let node = self.context.node();
-        if let Some(description) =
-            description.filter(|_| self.context.cluster_view().primary == Some(node))
-        {
-            self.context
-                .recent
-                .record_admin_request(node, description, requester);
+        if let Some(description) = description {
+            self.record_if_primary(&description, requester);
         }
         Ok(Response::new(reply))
     }

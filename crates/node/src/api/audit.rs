@@ -31,12 +31,10 @@ pub(super) fn identify_requester(
 pub(super) fn describe_alter_request(request: &AlterTableRequest) -> String {
     let (schema, table, change) = (&request.schema, &request.table, &request.change);
     match request.order() {
-        AlterOrder::Start => sanitize(&format!("admin request: alter {schema}.{table}: {change}")),
-        AlterOrder::Pause => "admin request: pause the online schema change".to_owned(),
-        AlterOrder::Resume => "admin request: resume the online schema change".to_owned(),
-        AlterOrder::Stop | AlterOrder::Unspecified => {
-            "admin request: stop the online schema change".to_owned()
-        }
+        AlterOrder::Start => sanitize(&format!("alter {schema}.{table}: {change}")),
+        AlterOrder::Pause => "pause the online schema change".to_owned(),
+        AlterOrder::Resume => "resume the online schema change".to_owned(),
+        AlterOrder::Stop | AlterOrder::Unspecified => "stop the online schema change".to_owned(),
     }
 }
 
@@ -44,18 +42,13 @@ pub(super) fn describe_alter_request(request: &AlterTableRequest) -> String {
 /// queries the state.
 pub(super) fn describe_follow_request(request: &FollowRequest) -> Option<String> {
     if let Some(gtid) = &request.skip {
-        return Some(sanitize(&format!(
-            "admin request: skip source transaction {gtid}"
-        )));
+        return Some(sanitize(&format!("skip source transaction {gtid}")));
     }
     let following = request.change.as_ref()?.following.as_ref();
     Some(match following.map(|following| following.source.as_ref()) {
-        None => "admin request: allow client writes".to_owned(),
-        Some(None) => "admin request: stop client writes".to_owned(),
-        Some(Some(source)) => sanitize(&format!(
-            "admin request: follow {}",
-            source.addresses.join(", ")
-        )),
+        None => "allow client writes".to_owned(),
+        Some(None) => "stop client writes".to_owned(),
+        Some(Some(source)) => sanitize(&format!("follow {}", source.addresses.join(", "))),
     })
 }
 

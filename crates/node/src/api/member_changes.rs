@@ -71,11 +71,9 @@ impl AdminService {
             return self.switch_over_and_forward(request).await;
         }
         if result.is_ok() {
-            let (recent, requester) = (
-                &self.context.recent,
-                describe_requester(request.by.as_ref()),
-            );
-            recent.record_admin_request(node, format!("admin request: {description}"), requester);
+            let requester = describe_requester(request.by.as_ref());
+            let recent = &self.context.recent;
+            recent.record_admin_request(node, &description, requester);
         }
         Ok(self.member_change_reply(result.map_err(Into::into)))
     }

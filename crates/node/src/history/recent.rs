@@ -71,14 +71,13 @@ impl EventRecorder {
 
     /// Records an admin request that this node executes. The request concerns `node`, and `by`
     /// describes its sender.
-    pub(crate) fn record_admin_request(&self, node: NodeId, text: String, by: String) {
-        // The history needs the prefix to set the event apart, but the log message has it already.
-        let description = text.strip_prefix("admin request: ").unwrap_or(&text);
+    pub(crate) fn record_admin_request(&self, node: NodeId, description: &str, by: String) {
         tracing::info!(request = %description, by, "executing admin request");
         let request = AdminEvent {
             at_ms: self.clock.wall_ms(),
             node,
-            what: text,
+            // The prefix sets the event apart in the history.
+            what: format!("admin request: {description}"),
             by,
         };
         self.merge_admin_request(&request);
@@ -186,8 +185,11 @@ mod tests {
         let recorder =
             |node| EventRecorder::new(NodeId(node), Clock::new(Arc::new(|| 5), TokioNet), None);
         let (executor, other) = (recorder(1), recorder(2));
-        let text = "admin request: remove node 3".to_owned();
-        executor.record_admin_request(NodeId(3), text, "alice".to_owned());
+        executor.record_admin_request(NodeId(3), "remove node 3", "alice".to_owned());
+        assert_eq!(
+            executor.admin_requests()[0].what,
+            "admin request: remove node 3"
+        );
         for request in [executor.admin_requests(), executor.admin_requests()].concat() {
             executor.merge_admin_request(&request);
             other.merge_admin_request(&request);

@@ -67,10 +67,9 @@ impl<'c> Switchover<'c> {
         wait_until_caught_up(context, to).await?;
         self.check_consistency(to, budget)?;
         if let Some(requester) = self.requester.take() {
-            let description = format!("admin request: switchover to node {to}");
-            context
-                .recent
-                .record_admin_request(to, description, requester);
+            let description = format!("switchover to node {to}");
+            let recent = &context.recent;
+            recent.record_admin_request(to, &description, requester);
         }
         let (primary, epoch) = hand_over(context, to).await?;
         match self.requested_target {
