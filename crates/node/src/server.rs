@@ -140,6 +140,15 @@ impl<N: Net, H: Host> ManagedServer<N, H> {
         }
     }
 
+    /// Sets up replication from the node's feed, and starts it.
+    pub(crate) async fn start_replication(
+        &self,
+        session: &mut AdminSession,
+    ) -> Result<(), AdminSessionError> {
+        let stream = self.replica_mode.stream();
+        session.start_replication(&self.feed, stream).await
+    }
+
     /// Restarts replication with the next workaround for the applier's error. Returns false if there is none.
     pub(crate) async fn retry_with_workaround(
         &self,
@@ -151,9 +160,7 @@ impl<N: Net, H: Host> ManagedServer<N, H> {
             return Ok(false);
         };
         tracing::info!(error, %workaround, "the applier failed; retrying the transaction");
-        session
-            .start_replication(&self.feed, self.replica_mode.stream())
-            .await?;
+        self.start_replication(session).await?;
         Ok(true)
     }
 

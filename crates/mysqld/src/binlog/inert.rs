@@ -7,8 +7,8 @@
 use quorate_binlog::{BinlogScanItem, RollbackEligibility, RollbackableTxnKind};
 use quorate_types::{Gtid, GtidSet};
 
-use crate::binlog::error::{RepairError, io_error};
-use crate::binlog::scan::{BinlogFileScan, BinlogScanCpuLimit};
+use crate::binlog::error::RepairError;
+use crate::binlog::scan::{BinlogFileScan, BinlogScanCpuLimit, list_files};
 use crate::binlog::scan_summary::read_saved_summary;
 use crate::host::{BinlogFiles, Host};
 
@@ -33,10 +33,7 @@ pub async fn find_inert_gtids<H: Host>(host: &H, wanted: GtidSet) -> Result<Gtid
 pub async fn find_local_statements<H: Host>(host: &H) -> Result<Vec<(Gtid, u32)>, RepairError> {
     host.with_binlogs(|binlogs| {
         let mut statements = Vec::new();
-        for file in binlogs
-            .list()
-            .map_err(io_error("list", "the binlog files"))?
-        {
+        for file in list_files(binlogs)? {
             let mut scan = BinlogFileScan::open(binlogs, &file, BinlogScanCpuLimit::Full)?;
             while let Some(next) = scan.next_item()? {
                 if let BinlogScanItem::Transaction(transaction) = next
@@ -60,9 +57,7 @@ pub async fn find_local_statements<H: Host>(host: &H) -> Result<Vec<(Gtid, u32)>
 }
 
 fn search_inert<B: BinlogFiles>(binlogs: &B, wanted: GtidSet) -> Result<GtidSet, RepairError> {
-    let files = binlogs
-        .list()
-        .map_err(io_error("list", "the binlog files"))?;
+    let files = list_files(binlogs)?;
     let summary = read_saved_summary(binlogs, &files)?.unwrap_or_default();
     let mut inert = wanted.intersection(&summary.inert);
     let mut remaining = wanted.difference(&inert);

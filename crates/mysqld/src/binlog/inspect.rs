@@ -8,9 +8,9 @@ use quorate_binlog::{
 };
 use quorate_types::GtidSet;
 
-use crate::binlog::error::{RepairError, io_error};
+use crate::binlog::error::RepairError;
 use crate::binlog::repair::{AcceptedIndex, BinlogRepairAnalysis, analyze_binlog};
-use crate::binlog::scan::{BinlogFileScan, BinlogScanCpuLimit};
+use crate::binlog::scan::{BinlogFileScan, BinlogScanCpuLimit, list_files};
 use crate::host::BinlogFiles;
 
 /// A summary of one binlog file, as shown by `quorate binlog inspect`.
@@ -47,9 +47,7 @@ pub fn inspect<B: BinlogFiles>(
     index: &impl AcceptedIndex,
 ) -> Result<BinlogInspectionReport, RepairError> {
     let BinlogRepairAnalysis { plan, summary } = analyze_binlog(binlogs, index)?;
-    let names = binlogs
-        .list()
-        .map_err(io_error("list", "the binlog files"))?;
+    let names = list_files(binlogs)?;
     let files = names.into_iter().map(|name| inspect_file(binlogs, name));
     Ok(BinlogInspectionReport {
         files: files.collect::<Result<_, _>>()?,

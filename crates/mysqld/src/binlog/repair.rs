@@ -13,7 +13,7 @@ use quorate_types::{Gtid, GtidSet, LogIndex};
 
 use crate::binlog::error::{RepairError, io_error};
 use crate::binlog::names;
-use crate::binlog::scan::{BinlogFileScan, BinlogScanCpuLimit};
+use crate::binlog::scan::{BinlogFileScan, BinlogScanCpuLimit, list_files};
 use crate::binlog::scan_summary::{BinlogScanCheckpoint, read_created_at};
 use crate::host::{BinlogFiles, DatadirOrProcessError, Host, Signal};
 
@@ -153,9 +153,7 @@ pub(crate) fn analyze_and_reset<B: BinlogFiles>(
         }
     };
     let (inert, logged) = (summary.inert, summary.gtids);
-    let files = binlogs
-        .list()
-        .map_err(io_error("list", "the binlog files"))?;
+    let files = list_files(binlogs)?;
     if let Some(last) = files.last() {
         let new_file = names::next_file(last);
         let created = binlogs.create_empty(&new_file);
@@ -199,9 +197,7 @@ pub(crate) fn analyze_unscanned<B: BinlogFiles>(
     index: &impl AcceptedIndex,
     previous: BinlogScanCheckpoint,
 ) -> Result<BinlogRepairAnalysis, RepairError> {
-    let files = binlogs
-        .list()
-        .map_err(io_error("list", "the binlog files"))?;
+    let files = list_files(binlogs)?;
     analyze_files(binlogs, &files, index, previous, BinlogScanCpuLimit::Full)
 }
 

@@ -17,7 +17,7 @@ use crate::binlog::error::{RepairError, io_error};
 use crate::binlog::repair::{
     AcceptedIndex, BinlogRepairAnalysis, BinlogRepairReport, analyze_unscanned, save_discarded_tail,
 };
-use crate::binlog::scan::{BinlogFileScan, BinlogScanCpuLimit};
+use crate::binlog::scan::{BinlogFileScan, BinlogScanCpuLimit, list_files};
 use crate::binlog::scan_summary::BinlogScanCheckpoint;
 use crate::host::{BinlogFiles, DatadirOrProcessError, DatadirStateFile, Host};
 
@@ -96,10 +96,7 @@ fn plan_resume<B: BinlogFiles>(
     expected: &GtidSet,
 ) -> Result<Option<PreparedTxnRecoveryPlan>, RepairError> {
     // mysqld rotates only when no transaction is prepared, so only the last file can have any.
-    let last = binlogs
-        .list()
-        .map_err(io_error("list", "the binlog files"))?
-        .pop();
+    let last = list_files(binlogs)?.pop();
     let unclosed = binlogs
         .find_unclosed()
         .map_err(io_error("read", "the last binlog file"))?;

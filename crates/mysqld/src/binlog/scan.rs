@@ -10,6 +10,11 @@ use crate::host::BinlogFiles;
 
 const READ_BUFFER_BYTES: usize = 256 << 10;
 
+/// Lists the files in the binlog index, oldest first.
+pub(crate) fn list_files(binlogs: &impl BinlogFiles) -> Result<Vec<String>, RepairError> {
+    binlogs.list().map_err(io_error("list", "the binlog files"))
+}
+
 /// A sequential scan over the transactions of one binlog file.
 pub(crate) struct BinlogFileScan<R> {
     file: String,

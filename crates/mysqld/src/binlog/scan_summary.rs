@@ -14,7 +14,7 @@ use quorate_binlog::BinlogScanItem;
 use quorate_types::{GtidSet, LogIndex};
 
 use crate::binlog::error::{RepairError, io_error};
-use crate::binlog::scan::{BinlogFileScan, BinlogScanCpuLimit};
+use crate::binlog::scan::{BinlogFileScan, BinlogScanCpuLimit, list_files};
 use crate::host::{BinlogFiles, Host};
 
 /// A summary of the leading binlog files that need not be scanned again, because a repair or a
@@ -228,9 +228,7 @@ pub(crate) fn load_valid_summary<B: BinlogFiles>(
     binlogs: &B,
     accepted: &GtidSet,
 ) -> Result<BinlogScanCheckpoint, RepairError> {
-    let files = binlogs
-        .list()
-        .map_err(io_error("list", "the binlog files"))?;
+    let files = list_files(binlogs)?;
     // The accepted set can shrink if the cluster was recovered from a node with a shorter log.
     let saved = read_saved_summary(binlogs, &files)?
         .filter(|saved| accepted.contains_set(&saved.gtids.difference(&saved.inert)));

@@ -320,13 +320,14 @@ impl Host for LocalMysqldManager {
     }
 
     fn signal(&self, process: &ServerProcess, signal: Signal) -> Result<(), DatadirOrProcessError> {
-        match &self.options.service_manager {
+        let signalled = match &self.options.service_manager {
             Some(service_manager) => self.signal_via_manager(service_manager, process, signal),
-            None => process.signal(signal).map_err(io_error(
-                "signal the mysqld with the data directory",
-                &self.options.datadir,
-            )),
-        }
+            None => process.signal(signal),
+        };
+        signalled.map_err(io_error(
+            "signal the mysqld with the data directory",
+            self.datadir(),
+        ))
     }
 
     async fn wait_for_exit(&self, process: &ServerProcess) {

@@ -107,7 +107,6 @@ impl<N: Net, H: Host> JobRunner<N, H> {
         state: &mut MysqldProcessAndSessions<N, H>,
     ) -> Result<(), JobError> {
         self.set_progress("demoting to replica");
-        let feed = self.server.feed.clone();
         let accepted = self.context.accepted();
         let revert = async {
             let session = state.session().await?;
@@ -121,10 +120,9 @@ impl<N: Net, H: Host> JobRunner<N, H> {
                 session.disable_semi_sync_source().await?;
             }
             ensure_all_accepted(&session.gtid_executed().await?, &accepted)?;
-            let stream = self.server.replica_mode.stream();
             let settings = with_replica_overrides(&self.context.shared.settings.borrow());
             session.apply_shared_settings(&settings).await?;
-            Ok::<_, JobError>(session.start_replication(&feed, stream).await?)
+            Ok::<_, JobError>(self.server.start_replication(session).await?)
         };
         let timed_out = |_| step_timeout("demoting to replica");
         timeout(DEMOTE_TIMEOUT, revert).await.map_err(timed_out)??;

@@ -194,17 +194,14 @@ impl LocalMysqldManager {
         manager: &ServiceManager,
         process: &ServerProcess,
         signal: Signal,
-    ) -> Result<(), DatadirOrProcessError> {
+    ) -> io::Result<()> {
         let send_signal = || process.signal(signal);
         let command = match signal {
             Signal::Terminate => &manager.stop,
             Signal::Kill => &manager.kill,
         };
         let Some(command) = command else {
-            return send_signal().map_err(io_error(
-                "signal the mysqld with the data directory",
-                self.datadir(),
-            ));
+            return send_signal();
         };
         let command_started = match ServiceCommand::spawn(command) {
             Ok(running) => {
@@ -217,7 +214,7 @@ impl LocalMysqldManager {
                 false
             }
         };
-        let signalled = match (signal, command_started) {
+        match (signal, command_started) {
             (Signal::Terminate, true) => Ok(()),
             (Signal::Terminate, false) => send_signal(),
             // A kill must succeed even if the command is broken, so always send the signal too.
@@ -229,11 +226,7 @@ impl LocalMysqldManager {
                 }
                 sent => sent,
             },
-        };
-        signalled.map_err(io_error(
-            "signal the mysqld with the data directory",
-            self.datadir(),
-        ))
+        }
     }
 
     fn track_stop_command(&self, command: ServiceCommand) {

@@ -30,7 +30,6 @@ impl<N: Net, H: Host> HealthMonitor<N, H> {
             return Ok(());
         }
         self.evaluator.on_fix_started();
-        let feed = &self.server.feed;
         let reason = match fix {
             ReplicationRepairAction::RetryApplier => {
                 if await_response(self.server.retry_with_workaround(session, status)).await? {
@@ -50,7 +49,7 @@ impl<N: Net, H: Host> HealthMonitor<N, H> {
                     why = reason,
                     "the replication receiver stopped; restarting it"
                 );
-                return await_response(session.start_receiver(feed)).await;
+                return await_response(session.start_receiver(&self.server.feed)).await;
             }
             ReplicationRepairAction::RefetchIfIdle
                 if await_response(session.is_replica_idle()).await? =>
@@ -62,8 +61,7 @@ impl<N: Net, H: Host> HealthMonitor<N, H> {
             ReplicationRepairAction::Reconfigure(reason) => reason,
         };
         tracing::warn!(reason = %reason, "setting up replication again");
-        let stream = self.server.replica_mode.stream();
-        await_response(session.start_replication(feed, stream)).await
+        await_response(self.server.start_replication(session)).await
     }
 
     /// Makes a replica read-only again, and turns its semi-sync source off. Returns the remaining

@@ -108,8 +108,7 @@ impl<N: Net, H: Host> HealthMonitor<N, H> {
             return;
         }
         tracing::warn!("the replication applier makes no progress; restarting replication");
-        let restart =
-            session.start_replication(&self.server.feed, self.server.replica_mode.stream());
+        let restart = self.server.start_replication(session);
         let error = match timeout(RESTART_REPLICATION_TIMEOUT, restart).await {
             Ok(Ok(())) => return,
             Ok(Err(error)) => error_chain(&error),
