@@ -33,7 +33,6 @@ pub(super) struct SchemaChangeWorker {
     pub(super) context: Arc<NodeContext>,
     pub(super) log: RaftLogTransactionReader,
     server: Arc<dyn ServerHandle>,
-
     /// The number of consecutive steps under the table lock that were interrupted, usually by the
     /// time limit.
     pub(super) interrupted_locks: AtomicU32,

@@ -187,7 +187,6 @@ impl BinlogExporter {
 
     async fn dump(&self, executed: &GtidSet, mode: ExportMode) -> Result<BinlogDumpReader, Status> {
         let io = self.net.open_stream(&self.feed).await.map_err(feed_error)?;
-
         let connection = Connection::connect(io, &self.login)
             .await
             .map_err(feed_error)?;

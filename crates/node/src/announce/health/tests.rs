@@ -24,7 +24,6 @@ async fn serve_replica() -> (Endpoint, tokio::task::JoinHandle<()>) {
     let endpoint = "127.0.0.1:0".parse().unwrap();
     let listener = TokioNet.listen(&endpoint).await.unwrap();
     let local = listener.local.clone();
-
     (
         local,
         tokio::spawn(serve(listener, Arc::new(LaggingReplica))),
