@@ -12,6 +12,7 @@ use super::{assert_no_violations, repo_root};
 /// on crates in lower layers.
 const LAYERS: &[(&str, u8)] = &[
     ("types", 0),
+    ("sql", 0),
     ("binlog", 1),
     ("role", 1),
     ("wire", 1),

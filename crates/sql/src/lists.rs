@@ -1,0 +1,97 @@
+//! Splits commands into statements, and lists into items.
+
+use std::ops::Range;
+
+use crate::dialect::SqlDialect;
+use crate::lexer::SqlTokenizer;
+use crate::token::SqlToken;
+
+/// Splits a command into its non-empty statements. Text without a semicolon is returned as one
+/// statement. The body of a stored program is split too, because only a parser can find its end.
+#[must_use]
+pub fn split_statements(text: &[u8], dialect: SqlDialect) -> Vec<&[u8]> {
+    // Fast path: nearly every command is a single statement, and needs no tokenizing here.
+    if !text.contains(&b';') {
+        return vec![text];
+    }
+    let mut found = Vec::new();
+    let (mut begin, mut is_empty) = (0, true);
+    for (span, token) in SqlTokenizer::with_dialect(text, dialect).with_spans() {
+        if token != SqlToken::Symbol(b';') {
+            is_empty = false;
+            continue;
+        }
+        if !is_empty {
+            found.push(&text[begin..span.start]);
+        }
+        (begin, is_empty) = (span.end, true);
+    }
+    if !is_empty {
+        found.push(&text[begin..]);
+    }
+    found
+}
+
+/// Splits text at the commas that are outside parentheses. Each item extends from its first token
+/// to its last.
+#[must_use]
+pub fn split_list(text: &str, dialect: SqlDialect) -> Vec<&str> {
+    let text_of = |item: Option<Range<usize>>| item.and_then(|item| text.get(item)).unwrap_or("");
+    let mut items = Vec::new();
+    let mut item: Option<Range<usize>> = None;
+    let mut depth = 0;
+    for (span, token) in SqlTokenizer::with_dialect(text.as_bytes(), dialect).with_spans() {
+        depth += token.depth_change();
+        if depth == 0 && token == SqlToken::Symbol(b',') {
+            items.push(text_of(item.take()));
+        } else {
+            item = Some(item.map_or(span.start, |item| item.start)..span.end);
+        }
+    }
+    items.push(text_of(item));
+    items
+}
+
+/// Splits tokens at the commas that are outside parentheses. An empty list has no items.
+pub fn split_at_commas<'a, 't>(
+    tokens: &'a [SqlToken<'t>],
+) -> impl Iterator<Item = &'a [SqlToken<'t>]> {
+    let mut depth = 0;
+    let parts = tokens.split(move |token| {
+        depth += token.depth_change();
+        depth == 0 && *token == SqlToken::Symbol(b',')
+    });
+    parts.filter(|_| !tokens.is_empty())
+}
+
+/// Splits tokens that start with `(` into the tokens inside the parentheses and those after them.
+#[must_use]
+pub fn split_parenthesized<'a, 't>(
+    tokens: &'a [SqlToken<'t>],
+) -> Option<(&'a [SqlToken<'t>], &'a [SqlToken<'t>])> {
+    let mut depth = 0;
+    let end = tokens.iter().position(|token| {
+        depth += token.depth_change();
+        depth == 0
+    })?;
+    (end > 0).then(|| (&tokens[1..end], &tokens[end + 1..]))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn splits_statements_outside_quotes_and_comments() {
+        let text = b"a ';' /* ; */;; b -- ;\n; # c";
+        let expected: [&[u8]; 2] = [b"a ';' /* ; */", b" b -- ;\n"];
+        assert_eq!(split_statements(text, SqlDialect::DEFAULT), expected);
+    }
+
+    #[test]
+    fn splits_list_outside_quotes_and_parentheses() {
+        let text = r"f(a, `b)`) /* , */, 'c\',' d,, `r,`@`%` ";
+        let expected = ["f(a, `b)`)", r"'c\',' d", "", "`r,`@`%`"];
+        assert_eq!(split_list(text, SqlDialect::DEFAULT), expected);
+    }
+}
