@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_binlog::{SqlToken, SqlTokenizer};
+use quorate_sql::{SqlToken, SqlTokenizer, split_at_commas};
 
 /// The reason why `ALTER TABLE` clauses cannot be parsed, or cannot run as an online schema change.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -83,6 +83,9 @@ const INDEX_KEYWORDS: [&str; 9] = [
     "FOREIGN",
 ];
 
+const EMPTY_CLAUSE: AlterClauseError =
+    AlterClauseError::Malformed("the ALTER TABLE statement contains an empty clause");
+
 const PARTITIONS_UNSUPPORTED: &str = "online schema change does not support partition operations; use a \
      plain ALTER TABLE";
 
@@ -116,10 +119,7 @@ impl AlterClauses {
         };
         let is_auto_increment_option = |pair: &[SqlToken<'_>]| {
             pair[0].is_word("AUTO_INCREMENT")
-                && matches!(
-                    pair[1],
-                    SqlToken::Symbol(b'=') | SqlToken::Word([b'0'..=b'9', ..])
-                )
+                && matches!(pair[1], SqlToken::Symbol(b'=') | SqlToken::Number(_))
         };
         let mut clauses = Self {
             sets_auto_increment: tokens.windows(2).any(is_auto_increment_option),
@@ -130,18 +130,17 @@ impl AlterClauses {
                 || has(&["CHARACTER", "SET", "DEFAULT"]),
             ..Self::default()
         };
-        for clause in split_top_level(&tokens) {
+        if tokens.is_empty() {
+            return Err(EMPTY_CLAUSE);
+        }
+        for clause in split_at_commas(&tokens) {
             clauses.add_clause(clause)?;
         }
         Ok(clauses)
     }
 
     fn add_clause(&mut self, clause: &[SqlToken<'_>]) -> Result<(), AlterClauseError> {
-        let Some((first, rest)) = clause.split_first() else {
-            return Err(AlterClauseError::Malformed(
-                "the ALTER TABLE statement contains an empty clause",
-            ));
-        };
+        let (first, rest) = clause.split_first().ok_or(EMPTY_CLAUSE)?;
         let next_is = |words: &[&str]| rest.first().is_some_and(|token| token.is_any(words));
         let without_column = match next_is(&["COLUMN"]) {
             true => &rest[1..],
@@ -186,7 +185,7 @@ impl AlterClauses {
         }
         let end =
             definition.len() - usize::from(definition.last() == Some(&SqlToken::Symbol(b')')));
-        for item in split_top_level(&definition[1..end]) {
+        for item in split_at_commas(&definition[1..end]) {
             if !item
                 .first()
                 .is_some_and(|first| first.is_any(&INDEX_KEYWORDS))
@@ -204,20 +203,6 @@ fn parse_name(token: Option<&SqlToken<'_>>) -> Result<String, AlterClauseError> 
         "an ALTER TABLE clause is missing a name",
     ))?;
     Ok(String::from_utf8_lossy(&name).to_lowercase())
-}
-
-/// Splits `tokens` at the commas that are outside parentheses.
-fn split_top_level<'a, 't>(tokens: &'a [SqlToken<'t>]) -> Vec<&'a [SqlToken<'t>]> {
-    let mut depth = 0_i32;
-    let parts = tokens.split(|token| {
-        match token {
-            SqlToken::Symbol(b'(') => depth += 1,
-            SqlToken::Symbol(b')') => depth -= 1,
-            _ => {}
-        }
-        depth == 0 && *token == SqlToken::Symbol(b',')
-    });
-    parts.collect()
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate_binlog::{SqlToken, SqlTokenizer};
+use quorate_sql::{SqlToken, SqlTokenizer};
 use quorate_types::SchemaChangeSpec;
 
 use super::definition::{create_empty_copy, show_create};

@@ -1,6 +1,6 @@
 //! Refuses online schema changes whose shadow table could differ from the result of a plain `ALTER TABLE`.
 
-use quorate_binlog::{SqlToken, SqlTokenizer};
+use quorate_sql::{SqlToken, SqlTokenizer};
 
 use super::clauses::AlterClauses;
 use super::definition::{ColumnDefinition, TableDefinition};

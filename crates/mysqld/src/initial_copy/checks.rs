@@ -3,8 +3,9 @@
 
 use std::collections::BTreeSet;
 
+use quorate_sql::SYSTEM_SCHEMAS;
+
 use crate::initial_copy::connection::CopyConnection;
-use crate::initial_copy::definitions::SYSTEM_SCHEMAS;
 use crate::initial_copy::error::InitialCopyError;
 use crate::initial_copy::grants::{AccountList, ParsedGrantStatement, active_plugins};
 

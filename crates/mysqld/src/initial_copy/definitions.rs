@@ -5,15 +5,11 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use bytes::Bytes;
+use quorate_sql::{SYSTEM_SCHEMAS, quote_name};
 
 use crate::initial_copy::connection::CopyConnection;
 use crate::initial_copy::error::InitialCopyError;
 use crate::initial_copy::sql_text::find_top_level;
-use crate::session::admin::quote_name;
-
-/// MySQL's system schemas, as an SQL list for `NOT IN`.
-pub(crate) const SYSTEM_SCHEMAS: &str =
-    "('information_schema', 'mysql', 'performance_schema', 'sys')";
 
 /// The time zone tables in the `mysql` schema. Their rows are copied, because events and
 /// `CONVERT_TZ` need them.

@@ -3,11 +3,13 @@
 
 use std::collections::BTreeSet;
 
+use quorate_sql::SYSTEM_SCHEMAS;
+
 use crate::initial_copy::accounts::AccountCopyPlan;
 use crate::initial_copy::connection::CopyConnection;
 use crate::initial_copy::definitions::{
-    SYSTEM_SCHEMAS, SchemaObjectDefinition, SchemaObjectDefinitions, SchemaObjectKind,
-    SchemaObjectName, TIME_ZONE_TABLES,
+    SchemaObjectDefinition, SchemaObjectDefinitions, SchemaObjectKind, SchemaObjectName,
+    TIME_ZONE_TABLES,
 };
 use crate::initial_copy::error::InitialCopyError;
 use crate::initial_copy::grants::NO_SUCH_OBJECT;

@@ -1,27 +1,30 @@
 //! SQL text utilities: finds keywords in the statements that `SHOW` prints, and writes literals
 //! that mean the same in every `sql_mode`.
 
-/// Returns the offset of the first occurrence of `needle` that is outside quotes and parentheses.
+use quorate_sql::{ServerVersion, SqlDialect, SqlTokenizer};
+
+/// The dialect in which `SHOW` prints. It uses double quotes only for identifiers.
+const SHOW_DIALECT: SqlDialect = SqlDialect {
+    ansi_quotes: true,
+    version: ServerVersion::TextFromServer,
+    ..SqlDialect::DEFAULT
+};
+
+/// Returns the offset of the first occurrence of `needle` that starts outside parentheses, and
+/// either with a token or in the whitespace and comments between tokens.
 pub(crate) fn find_top_level(statement: &[u8], needle: &str) -> Option<usize> {
-    let (mut quote, mut depth, mut is_escaped) = (None, 0_usize, false);
-    for (at, &byte) in statement.iter().enumerate() {
-        match quote {
-            _ if is_escaped => is_escaped = false,
-            Some(b'\'') if byte == b'\\' => is_escaped = true,
-            // A doubled quote needs no special case: it closes the string and opens it again.
-            Some(open) => quote = (byte != open).then_some(open),
-            None if depth == 0 && statement[at..].starts_with(needle.as_bytes()) => {
-                return Some(at);
-            }
-            None => match byte {
-                b'`' | b'"' | b'\'' => quote = Some(byte),
-                b'(' => depth += 1,
-                b')' => depth = depth.saturating_sub(1),
-                _ => {}
-            },
+    let is_match = |at: &usize| statement[*at..].starts_with(needle.as_bytes());
+    let (mut gap_start, mut depth) = (0, 0);
+    for (span, token) in SqlTokenizer::with_dialect(statement, SHOW_DIALECT).with_spans() {
+        if depth == 0
+            && let Some(at) = (gap_start..=span.start).find(is_match)
+        {
+            return Some(at);
         }
+        depth += token.depth_change();
+        gap_start = span.end;
     }
-    None
+    (gap_start..statement.len()).find(|at| depth == 0 && is_match(at))
 }
 
 /// Splits `statement` around the first occurrence of `needle` that is outside quotes and
@@ -32,14 +35,9 @@ pub(crate) fn split_top_level<'a>(statement: &'a str, needle: &str) -> Option<(&
 }
 
 /// Splits a comma-separated list into trimmed items, ignoring commas inside quotes and parentheses.
-pub(crate) fn split_list(mut list: &str) -> Vec<String> {
-    let mut items = Vec::new();
-    while let Some((item, rest)) = split_top_level(list, ",") {
-        items.push(item.trim().to_owned());
-        list = rest;
-    }
-    items.push(list.trim().to_owned());
-    items
+pub(crate) fn split_list(list: &str) -> Vec<String> {
+    let items = quorate_sql::split_list(list, SHOW_DIALECT);
+    items.into_iter().map(str::to_owned).collect()
 }
 
 /// Formats `bytes` as a hexadecimal SQL literal with a character set introducer.
@@ -59,6 +57,13 @@ mod tests {
         assert!(before.ends_with("(d ON e)"));
         assert_eq!(split_top_level(after, " ON "), Some((r"`f\`", "g")));
         assert_eq!(split_top_level("`open ON ", " ON "), None);
+    }
+
+    #[test]
+    fn finds_comments_and_ignores_their_quotes() {
+        assert_eq!(find_top_level(b"X'61' /* a */", "/* a */"), Some(6));
+        assert_eq!(find_top_level(b"/* ' ( */ a DO b", " DO "), Some(11));
+        assert_eq!(find_top_level(b"/*!80016 a (b) */", "("), Some(11));
     }
 
     #[test]

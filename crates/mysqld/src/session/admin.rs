@@ -8,15 +8,13 @@ use quorate_mysql_wire::{
     ConnectError, ConnectOptions, Connection, QueryError, QueryResult, Row, ServerError,
 };
 use quorate_net::{Endpoint, Net};
+pub(crate) use quorate_sql::{SYSTEM_SCHEMAS, quote, quote_name};
 use quorate_types::{GtidSet, Uuid};
 
 use crate::install::version::{Version, VersionError};
 use crate::settings::rules::{COMMIT_SAFETY, SEMI_SYNC, TRANSACTION_BYTES_MAX};
 use crate::settings::{SettingViolation, validate_variables};
 
-/// MySQL's system schemas, formatted as a list for `IN`.
-pub(crate) const SYSTEM_SCHEMAS: &str =
-    "('mysql', 'sys', 'information_schema', 'performance_schema')";
 
 /// The statement that initializes every admin session. It overrides the global defaults, which
 /// operators may tune for their applications, so that no value can break the node's SQL. In
@@ -557,26 +555,4 @@ pub(crate) fn comma_list(items: impl IntoIterator<Item = String>) -> String {
 /// Encodes bytes as uppercase hex, like MySQL's `HEX()`.
 pub(crate) fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02X}")).collect()
-}
-
-/// Quotes `text` as an SQL string literal. Requires a `sql_mode` without `NO_BACKSLASH_ESCAPES`.
-pub(crate) fn quote(text: &str) -> String {
-    let escaped = text.replace('\\', r"\\").replace('\'', r"\'");
-    format!("'{}'", escaped.replace('\0', r"\0"))
-}
-
-/// Quotes `name` as an SQL identifier.
-pub(crate) fn quote_name(name: &str) -> String {
-    format!("`{}`", name.replace('`', "``"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn quote_escapes_special_characters() {
-        assert_eq!(quote(r"a'b\c"), r"'a\'b\\c'");
-        assert_eq!(quote("\0"), r"'\0'");
-    }
 }

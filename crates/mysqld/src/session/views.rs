@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use quorate_mysql_wire::Row;
 
-use crate::session::admin::{AdminSession, AdminSessionError, quote};
+use crate::session::admin::{AdminSession, AdminSessionError, SYSTEM_SCHEMAS, quote};
 
 /// The query for the names and definitions of all stored routines, triggers and views. A trigger is
 /// listed under the name of its table.
@@ -28,9 +28,11 @@ impl AdminSession {
     /// If the query fails.
     pub async fn views(&mut self) -> Result<Vec<(String, String)>, AdminSessionError> {
         let action = "list the views";
-        let sql = "SELECT TABLE_NAME, VIEW_DEFINITION FROM information_schema.VIEWS \
-                   WHERE TABLE_SCHEMA NOT IN ('information_schema', 'mysql', 'performance_schema', 'sys')";
-        let listed = self.run(action, sql).await?;
+        let sql = format!(
+            "SELECT TABLE_NAME, VIEW_DEFINITION FROM information_schema.VIEWS \
+             WHERE TABLE_SCHEMA NOT IN {SYSTEM_SCHEMAS}"
+        );
+        let listed = self.run(action, &sql).await?;
         let view = |row: &Row| Some((row.text(0)?, row.text(1).unwrap_or_default()));
         let views: Option<_> = listed.rows.iter().map(view).collect();
         views.ok_or(AdminSessionError::UnexpectedResponse { action })

@@ -1,9 +1,8 @@
 //! Parses `ALTER TABLE` and `CREATE INDEX` into the target table and the requested change.
 
-use crate::sql::syntax::{contains_ignore_case, depth_change};
-use crate::sql::{SqlToken, SqlTokenizer};
+use quorate_sql::{StatementKind, contains_ignore_case};
 
-const INDEX_KINDS: [&str; 3] = ["unique", "fulltext", "spatial"];
+use crate::sql::{SqlToken, SqlTokenizer};
 
 /// A parsed `ALTER TABLE` or `CREATE INDEX`. A statement that cannot be parsed is sent to the
 /// server unchanged.
@@ -16,15 +15,6 @@ pub(crate) struct AlterStatement<'t> {
     index: Option<String>,
     /// The text after the table name.
     rest: &'t str,
-}
-
-/// Returns whether a statement with these first two tokens may be an `ALTER TABLE` or
-/// `CREATE INDEX`.
-pub(crate) fn starts_alter(first: SqlToken<'_>, second: Option<SqlToken<'_>>) -> bool {
-    second.is_some_and(|second| {
-        first.is_word("alter") && second.is_word("table")
-            || first.is_word("create") && (second.is_word("index") || second.is_any(&INDEX_KINDS))
-    })
 }
 
 /// Returns whether executing these statements one at a time is equivalent to sending them as one
@@ -47,15 +37,16 @@ pub(crate) fn can_run_separately(statements: &[&[u8]], escapes: bool) -> bool {
         let Some((first, rest)) = tokens.split_first() else {
             return false;
         };
-        let kind = rest
+        let kind = StatementKind::from_tokens(*first, rest.first().copied());
+        let object = rest
             .iter()
             .find(|token| token.is_any(&PROGRAMS) || token.is_any(&OTHERS));
-        let is_program =
-            first.is_any(&["create", "alter"]) && kind.is_some_and(|kind| kind.is_any(&PROGRAMS));
+        let is_program = matches!(kind, StatementKind::Create(_) | StatementKind::Alter(_))
+            && object.is_some_and(|object| object.is_any(&PROGRAMS));
         let changes_escapes =
-            has_backslash && first.is_word("set") && contains_ignore_case(text, b"sql_mode");
+            has_backslash && kind == StatementKind::Set && contains_ignore_case(text, b"sql_mode");
         let is_certain = SqlTokenizer::new(text, escapes).is_unambiguous();
-        is_certain && !(is_program || changes_escapes || first.is_word("load"))
+        is_certain && !(is_program || changes_escapes || kind == StatementKind::Load)
     })
 }
 
@@ -64,14 +55,12 @@ impl<'t> AlterStatement<'t> {
     pub(crate) fn parse(text: &'t [u8], escapes: bool) -> Option<Self> {
         let sql = str::from_utf8(text).ok()?;
         let mut tokens = SqlTokenizer::new(text, escapes);
-        let at = |tokens: &SqlTokenizer<'_>| text.len() - tokens.remaining_len();
-        let first = tokens.next()?;
-        if !starts_alter(first, tokens.next()) || !SqlTokenizer::new(text, escapes).is_unambiguous()
-        {
+        let kind = StatementKind::from_tokens(tokens.next()?, tokens.next());
+        if !kind.alters_table() || !SqlTokenizer::new(text, escapes).is_unambiguous() {
             return None;
         }
         let mut index = None;
-        if first.is_word("create") {
+        if matches!(kind, StatementKind::Create(_)) {
             // Rebuild this part from its tokens, so that a comment in it cannot extend into the
             // text that follows.
             let words = SqlTokenizer::new(text, escapes).skip(1);
@@ -87,7 +76,7 @@ impl<'t> AlterStatement<'t> {
             // needs.
             let mut depth = 0;
             for token in tokens.clone() {
-                depth += depth_change(&token);
+                depth += token.depth_change();
                 if depth == 0 && token.is_any(&["algorithm", "lock"]) {
                     return None;
                 }
@@ -100,7 +89,7 @@ impl<'t> AlterStatement<'t> {
             tokens.next();
             schema = Some(std::mem::replace(&mut table, name(&mut tokens)?));
         }
-        let (head, rest) = sql.split_at_checked(at(&tokens))?;
+        let (head, rest) = sql.split_at_checked(tokens.span().end)?;
         // An executable comment that starts before the table name may end after it.
         (!contains_ignore_case(head.as_bytes(), b"/*!")).then_some(Self {
             schema,

@@ -4,13 +4,16 @@
 
 use std::collections::BTreeSet;
 
+use quorate_sql::SqlDialect;
+pub(crate) use quorate_sql::StatementKind;
+
 use crate::sql::kill::KillStatement;
 use crate::sql::pin_reason::SessionPinReason;
 use crate::sql::resources::{LockOrTempTableChange, resource_change};
 use crate::sql::session_setting::{SessionSetting, analyze_set};
 use crate::sql::split::functions::is_pure;
 use crate::sql::syntax::is_one_of;
-use crate::sql::{SqlToken, SqlTokenizer, alter};
+use crate::sql::{SqlToken, SqlTokenizer};
 
 /// Whether a statement can commit, which limits its possible outcomes if the response is lost.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -75,47 +78,6 @@ impl SessionStateEffect {
             Self::Multiple(_) => Self::Pin(SessionPinReason::MultiStatement),
             _ => Self::Nothing,
         }
-    }
-}
-
-/// The kind of a statement, based on its first keyword after any opening parentheses.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum StatementKind {
-    Select,
-    /// A query that starts with `TABLE`, `VALUES` or `WITH`.
-    Query,
-    Show,
-    Explain,
-    /// `CALL`, which runs statements that are not visible in its text.
-    Call,
-    /// `KILL`, which refers to a session by its connection id.
-    Kill,
-    /// `BEGIN` or `START TRANSACTION`, which starts a new transaction even if one is open.
-    Begin,
-    #[default]
-    Other,
-}
-
-impl StatementKind {
-    fn classify(first: SqlToken<'_>, second: Option<SqlToken<'_>>) -> Self {
-        let has_transaction_keyword = || is_one_of(second.as_ref(), &["transaction"]);
-        match first {
-            _ if first.is_word("select") => Self::Select,
-            _ if first.is_any(&["table", "values", "with"]) => Self::Query,
-            _ if first.is_word("show") => Self::Show,
-            _ if first.is_any(&["explain", "describe", "desc"]) => Self::Explain,
-            _ if first.is_word("call") => Self::Call,
-            _ if first.is_word("kill") => Self::Kill,
-            _ if first.is_word("begin") || first.is_word("start") && has_transaction_keyword() => {
-                Self::Begin
-            }
-            _ => Self::Other,
-        }
-    }
-
-    /// Returns whether the statement is a query, and so sets the value of `FOUND_ROWS()`.
-    pub(crate) fn is_query(self) -> bool {
-        matches!(self, Self::Select | Self::Query)
     }
 }
 
@@ -219,15 +181,14 @@ impl StatementInfo {
             return Self::default();
         };
         let (second, rest) = (tokens.peek().copied(), tokens.clone());
-        let kind = StatementKind::classify(first, second);
-        let (commit_effect, keyword_effect) = classify_by_keywords(first, &tokens);
+        let kind = StatementKind::from_tokens(first, second);
+        let (commit_effect, keyword_effect) = effects_of_kind(kind, tokens.clone());
         let mut scanner = TokenScanner {
             // `CALL` and `LOAD DATA` can assign to any variable that they mention.
-            assigns: kind == StatementKind::Call || first.is_word("load"),
+            assigns: matches!(kind, StatementKind::Call | StatementKind::Load),
             ..TokenScanner::default()
         };
-        scanner.info.reveals_data = !matches!(kind, StatementKind::Select | StatementKind::Begin)
-            && !first.is_any(&NO_DATA_KEYWORDS);
+        scanner.info.reveals_data = reveals_data_without_subquery(kind);
         tokens.for_each(|token| scanner.scan(token));
         let (mut info, locks_or_writes) =
             (std::mem::take(&mut scanner.info), scanner.locks_or_writes);
@@ -238,7 +199,7 @@ impl StatementInfo {
         }
         let effect = match keyword_effect {
             SessionStateEffect::Pin(_) => keyword_effect,
-            _ if first.is_word("set") => keyword_effect,
+            _ if kind == StatementKind::Set => keyword_effect,
             _ => scanner.into_effect().unwrap_or(keyword_effect),
         };
         let may_hold = match effect {
@@ -249,7 +210,7 @@ impl StatementInfo {
                     | SessionPinReason::TemporaryTable
             ),
             _ => {
-                first.is_any(&["drop", "unlock"])
+                matches!(kind, StatementKind::Drop(_) | StatementKind::Unlock)
                     || is_one_of(second.as_ref(), &["release_lock", "release_all_locks"])
             }
         };
@@ -265,7 +226,7 @@ impl StatementInfo {
                 .then(|| KillStatement::parse(rest))
                 .flatten(),
             is_read_only: reads && !locks_or_writes,
-            alters_table: alter::starts_alter(first, second),
+            alters_table: kind.alters_table(),
             ..info
         }
     }
@@ -274,28 +235,11 @@ impl StatementInfo {
 /// Splits a command into its non-empty statements. Text without a semicolon is returned as one
 /// statement.
 pub(crate) fn split_statements(text: &[u8], escapes: bool) -> Vec<&[u8]> {
-    // Fast path: nearly every command is a single statement, and needs no tokenizing here.
-    if !text.contains(&b';') {
-        return vec![text];
-    }
-    let mut tokens = SqlTokenizer::new(text, escapes);
-    let mut found = Vec::new();
-    let (mut begin, mut is_empty) = (0, true);
-    while let Some(token) = tokens.next() {
-        let at = text.len() - tokens.remaining_len();
-        if token != SqlToken::Symbol(b';') {
-            is_empty = false;
-            continue;
-        }
-        if !is_empty {
-            found.push(&text[begin..at - 1]);
-        }
-        (begin, is_empty) = (at, true);
-    }
-    if !is_empty {
-        found.push(&text[begin..]);
-    }
-    found
+    let dialect = SqlDialect {
+        backslash_escapes: escapes,
+        ..SqlDialect::DEFAULT
+    };
+    quorate_sql::split_statements(text, dialect)
 }
 
 /// Returns whether the text defines a stored program, whose statements are not executed now.
@@ -324,78 +268,75 @@ fn sole_resource_change(text: &[u8], escapes: bool) -> Option<LockOrTempTableCha
     scan_effect(rest).is_none().then_some(found)
 }
 
-/// Classifies a statement by its leading keywords. `rest` holds the tokens after the first one.
-fn classify_by_keywords<'t>(
-    first: SqlToken<'t>,
-    rest: &(impl Iterator<Item = SqlToken<'t>> + Clone),
+/// Returns the effects that follow from a statement's leading keywords. `rest` holds the tokens
+/// after the first one.
+fn effects_of_kind<'t>(
+    kind: StatementKind,
+    mut rest: impl Iterator<Item = SqlToken<'t>>,
 ) -> (StatementCommitBehavior, SessionStateEffect) {
-    let unknown = |name| {
-        (
-            StatementCommitBehavior::Unknown,
-            SessionStateEffect::Pin(name),
-        )
-    };
-    let mut word = [0; 12];
-    let word = match first {
-        SqlToken::Word(first) if first.len() <= word.len() => {
-            word[..first.len()].copy_from_slice(first);
-            &mut word[..first.len()]
-        }
-        _ => return unknown(SessionPinReason::UnknownStatement),
-    };
-    word.make_ascii_lowercase();
-    let mut others = rest.clone();
-    match &*word {
-        b"select" | b"with" | b"table" | b"values" | b"insert" | b"replace" | b"update"
-        | b"delete" | b"do" | b"show" | b"explain" | b"describe" | b"desc" | b"help"
-        | b"savepoint" | b"release" => (
-            StatementCommitBehavior::Transactional,
-            SessionStateEffect::Nothing,
-        ),
-        b"commit" | b"rollback" => {
-            let commit_effect = match others.find(|token| !token.is_word("work")) {
-                None if *word == *b"commit" => StatementCommitBehavior::Commit,
-                None => StatementCommitBehavior::Rollback,
-                Some(to) if *word == *b"rollback" && to.is_word("to") => {
-                    StatementCommitBehavior::Transactional
-                }
-                Some(_) => StatementCommitBehavior::Unknown,
-            };
-            (commit_effect, SessionStateEffect::Nothing)
-        }
-        b"begin" | b"call" | b"load" | b"create" | b"alter" | b"drop" | b"truncate" | b"rename"
-        | b"grant" | b"revoke" | b"analyze" | b"optimize" | b"check" | b"checksum" | b"repair"
-        | b"kill" | b"purge" | b"unlock" => (
-            StatementCommitBehavior::Unknown,
-            SessionStateEffect::Nothing,
-        ),
-        b"start" if is_one_of(others.next().as_ref(), &["transaction"]) => (
-            StatementCommitBehavior::Unknown,
-            SessionStateEffect::Nothing,
-        ),
-        b"set" => (StatementCommitBehavior::Unknown, analyze_set(others)),
-        b"use" => match (others.next(), others.next()) {
-            (Some(SqlToken::Word(_) | SqlToken::Quoted(_)), None) => (
-                StatementCommitBehavior::Unknown,
-                SessionStateEffect::Setting(SessionSetting::for_target("database")),
-            ),
-            _ => unknown(SessionPinReason::UnknownStatement),
+    use SessionStateEffect::{Nothing, Pin, Setting};
+    use StatementCommitBehavior::{Commit, Rollback, Transactional, Unknown};
+    use StatementKind as Kind;
+    match kind {
+        Kind::Select
+        | Kind::Query
+        | Kind::Show
+        | Kind::Explain
+        | Kind::Help
+        | Kind::Do
+        | Kind::Insert
+        | Kind::Replace
+        | Kind::Update
+        | Kind::Delete
+        | Kind::Savepoint => (Transactional, Nothing),
+        Kind::Commit | Kind::Rollback => match rest.find(|token| !token.is_word("work")) {
+            None if kind == Kind::Commit => (Commit, Nothing),
+            None => (Rollback, Nothing),
+            Some(to) if kind == Kind::Rollback && to.is_word("to") => (Transactional, Nothing),
+            Some(_) => (Unknown, Nothing),
         },
-        b"flush" if !others.any(|word| word.is_any(&["lock", "export"])) => (
-            StatementCommitBehavior::Unknown,
-            SessionStateEffect::Nothing,
-        ),
-        b"flush" | b"lock" => unknown(SessionPinReason::LockedTables),
-        b"prepare" | b"execute" | b"deallocate" => unknown(SessionPinReason::SqlPrepare),
-        b"handler" => unknown(SessionPinReason::Handler),
-        b"xa" => unknown(SessionPinReason::Xa),
-        _ => unknown(SessionPinReason::UnknownStatement),
+        Kind::Begin
+        | Kind::Call
+        | Kind::Load
+        | Kind::Create(_)
+        | Kind::Alter(_)
+        | Kind::Drop(_)
+        | Kind::Truncate
+        | Kind::Rename
+        | Kind::Grant
+        | Kind::Analyze
+        | Kind::Optimize
+        | Kind::Check
+        | Kind::Repair
+        | Kind::Kill
+        | Kind::Purge
+        | Kind::Unlock => (Unknown, Nothing),
+        Kind::Set => (Unknown, analyze_set(rest)),
+        Kind::Use => match (rest.next(), rest.next()) {
+            (Some(SqlToken::Word(_) | SqlToken::Quoted(_)), None) => {
+                (Unknown, Setting(SessionSetting::for_target("database")))
+            }
+            _ => (Unknown, Pin(SessionPinReason::UnknownStatement)),
+        },
+        Kind::Flush if !rest.any(|word| word.is_any(&["lock", "export"])) => (Unknown, Nothing),
+        Kind::Flush | Kind::Lock => (Unknown, Pin(SessionPinReason::LockedTables)),
+        Kind::Prepare => (Unknown, Pin(SessionPinReason::SqlPrepare)),
+        Kind::Handler => (Unknown, Pin(SessionPinReason::Handler)),
+        Kind::Xa => (Unknown, Pin(SessionPinReason::Xa)),
+        Kind::Other => (Unknown, Pin(SessionPinReason::UnknownStatement)),
     }
 }
 
-/// First keywords, besides `SELECT` and `BEGIN`, of statements that reveal no table data unless
-/// they contain a subquery.
-const NO_DATA_KEYWORDS: [&str; 6] = ["commit", "release", "rollback", "savepoint", "set", "use"];
+/// Returns whether a statement of this kind may reveal table data even if it has no `FROM` clause,
+/// subquery or function call.
+fn reveals_data_without_subquery(kind: StatementKind) -> bool {
+    use StatementKind::{Begin, Commit, Rollback, Savepoint, Select, Set, Use};
+    !matches!(
+        kind,
+        Select | Begin | Commit | Rollback | Savepoint | Set | Use
+    )
+}
+
 /// Functions whose results depend only on the session or the server, not on table data.
 const SESSION_FUNCTIONS: [&str; 6] = [
     "connection_id",

@@ -2,8 +2,10 @@
 //!
 //! The results are used to reconstruct a lost OK packet, and to track `LAST_INSERT_ID()`.
 
+use quorate_sql::{DdlTarget, StatementKind, split_at_commas, split_parenthesized};
+
 use crate::sql::names::{TableName, parse_table_name};
-use crate::sql::syntax::{is_one_of, split_at_commas, split_parenthesized};
+use crate::sql::syntax::is_one_of;
 use crate::sql::{SqlToken, SqlTokenizer};
 
 /// A statement whose OK packet can be reconstructed from its text and its transaction in the Raft
@@ -78,18 +80,18 @@ impl AutocommitStatement {
             return None;
         }
         let (first, rest) = tokens.split_first()?;
-        match first {
-            _ if first.is_word("insert") => parse_insert(rest, false).map(Self::Insert),
-            _ if first.is_word("replace") => parse_insert(rest, true).map(Self::Insert),
-            _ if first.is_word("update") => parse_update(rest).map(Self::Update),
-            _ if first.is_word("delete") => parse_delete(rest).map(Self::Delete),
-            _ => ddl_row_count(&tokens).map(Self::Ddl),
+        match StatementKind::from_tokens(*first, rest.first().copied()) {
+            StatementKind::Insert => parse_insert(rest, false).map(Self::Insert),
+            StatementKind::Replace => parse_insert(rest, true).map(Self::Insert),
+            StatementKind::Update => parse_update(rest).map(Self::Update),
+            StatementKind::Delete => parse_delete(rest).map(Self::Delete),
+            kind => ddl_row_count(kind, &tokens).map(Self::Ddl),
         }
     }
 }
 
 /// Returns the affected row count of a DDL or account statement, if that count is always the same.
-fn ddl_row_count(tokens: &[SqlToken<'_>]) -> Option<u64> {
+fn ddl_row_count(kind: StatementKind, tokens: &[SqlToken<'_>]) -> Option<u64> {
     const SIMPLE_OBJECTS: [&str; 9] = [
         "user",
         "role",
@@ -103,30 +105,26 @@ fn ddl_row_count(tokens: &[SqlToken<'_>]) -> Option<u64> {
     ];
     let has = |words: &[&str]| tokens.iter().any(|token| token.is_any(words));
     let second = |words: &[&str]| is_one_of(tokens.get(1), words);
-    let is_database = second(&["database", "schema"]);
     // A generated password is returned as a result set.
     if has(&["random", "registration"]) {
         return None;
     }
-    let (creates, alters) = (tokens[0].is_word("create"), tokens[0].is_word("alter"));
-    let is_known = match tokens[0] {
-        _ if (creates || alters) && is_database => return Some(1),
-        _ if creates && second(&["index", "unique", "fulltext", "spatial"])
-            || alters && second(&["table"]) =>
-        {
-            // Otherwise the server may copy the table and report the number of copied rows.
-            is_in_place(tokens) && !has(&["partition", "partitions"])
+    let is_known = match kind {
+        StatementKind::Create(DdlTarget::Schema) | StatementKind::Alter(DdlTarget::Schema) => {
+            return Some(1);
         }
-        _ if creates => {
-            second(&SIMPLE_OBJECTS) || second(&["table"]) || second(&["or"]) && has(&["view"])
-        }
-        _ if alters => second(&SIMPLE_OBJECTS),
+        // Otherwise the server may copy the table and report the number of copied rows.
+        _ if kind.alters_table() => is_in_place(tokens) && !has(&["partition", "partitions"]),
+        StatementKind::Create(DdlTarget::Table) => true,
+        StatementKind::Create(_) => second(&SIMPLE_OBJECTS) || second(&["or"]) && has(&["view"]),
         // A list of tables may be dropped in several transactions.
-        first if first.is_word("drop") => {
-            second(&SIMPLE_OBJECTS)
-                || second(&["table"]) && !tokens.contains(&SqlToken::Symbol(b','))
-        }
-        first => first.is_any(&["truncate", "rename", "grant", "revoke", "flush"]),
+        StatementKind::Drop(DdlTarget::Table) => !tokens.contains(&SqlToken::Symbol(b',')),
+        StatementKind::Alter(_) | StatementKind::Drop(_) => second(&SIMPLE_OBJECTS),
+        StatementKind::Truncate
+        | StatementKind::Rename
+        | StatementKind::Grant
+        | StatementKind::Flush => true,
+        _ => false,
     };
     is_known.then_some(0)
 }
@@ -245,9 +243,9 @@ impl AutoIncrementValue {
 
 fn classify_value(value: &[SqlToken<'_>]) -> AutoIncrementValue {
     match value {
-        [SqlToken::Word(b"0")] => AutoIncrementValue::Generated,
+        [SqlToken::Number(b"0")] => AutoIncrementValue::Generated,
         [word] if word.is_any(&["null", "default"]) => AutoIncrementValue::Generated,
-        [SqlToken::Word(number)] | [SqlToken::Symbol(b'-'), SqlToken::Word(number)]
+        [SqlToken::Number(number)] | [SqlToken::Symbol(b'-'), SqlToken::Number(number)]
             if number.iter().all(u8::is_ascii_digit) =>
         {
             AutoIncrementValue::Explicit

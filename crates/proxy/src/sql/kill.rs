@@ -24,7 +24,7 @@ impl KillStatement {
             next = tokens.next()?;
         }
         let id = match next {
-            SqlToken::Word(id) | SqlToken::Quoted([b'\'' | b'"', id @ .., _]) => {
+            SqlToken::Number(id) | SqlToken::Quoted([b'\'' | b'"', id @ .., _]) => {
                 str::from_utf8(id).ok()?
             }
             _ => return None,

@@ -3,6 +3,8 @@
 //! A session is pinned while it holds any of them. Only simple forms are recognized; after any
 //! other form, the session stays pinned until it is reset.
 
+use quorate_sql::StatementKind;
+
 use crate::sql::SqlToken;
 use crate::sql::names::parse_table_name;
 use crate::sql::pin_reason::SessionPinReason;
@@ -25,30 +27,31 @@ pub(crate) fn resource_change(tokens: &[SqlToken<'_>]) -> Option<LockOrTempTable
         all => all,
     };
     let (first, rest) = tokens.split_first()?;
-    let second_is = |words| is_one_of(rest.first(), words);
-    if first.is_word("lock") && second_is(&["table", "tables"]) || first.is_word("flush") {
+    let kind = StatementKind::from_tokens(*first, rest.first().copied());
+    let names_tables = is_one_of(rest.first(), &["table", "tables"]);
+    if kind == StatementKind::Lock && names_tables || kind == StatementKind::Flush {
         return Some(LockOrTempTableChange::Acquire(
             SessionPinReason::LockedTables,
             Vec::new(),
         ));
     }
-    if first.is_word("unlock") && second_is(&["table", "tables"]) {
+    if kind == StatementKind::Unlock && names_tables {
         return Some(LockOrTempTableChange::Release(
             SessionPinReason::LockedTables,
             Vec::new(),
         ));
     }
-    if first.is_any(&["select", "do"]) {
+    if matches!(kind, StatementKind::Select | StatementKind::Do) {
         return named_lock_change(rest);
     }
-    let creates = first.is_word("create");
+    let creates = matches!(kind, StatementKind::Create(_));
     let rest = match rest {
         [temporary, rest @ ..] if temporary.is_word("temporary") => rest,
         rest if !creates => rest,
         _ => return None,
     };
     let (table, mut rest) = rest.split_first()?;
-    if !table.is_any(&["table", "tables"]) || !creates && !first.is_word("drop") {
+    if !table.is_any(&["table", "tables"]) || !creates && !matches!(kind, StatementKind::Drop(_)) {
         return None;
     }
     if is_one_of(rest.first(), &["if"]) {

@@ -3,11 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_sql::split_at_commas;
+
 use crate::sql::SqlToken;
 use crate::sql::analysis::{SessionStateEffect, scan_effect};
 use crate::sql::names::unquoted_name;
 use crate::sql::pin_reason::SessionPinReason;
-use crate::sql::syntax::split_at_commas;
 
 /// The session variables that one statement sets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -360,7 +361,7 @@ fn parse_expression(tokens: &[SqlToken<'_>]) -> Option<SetExpression> {
             _ => {}
         }
         parts.push(ExpressionToken::Text(match token {
-            SqlToken::Word(text) | SqlToken::Quoted(text) => text.to_vec(),
+            SqlToken::Word(text) | SqlToken::Number(text) | SqlToken::Quoted(text) => text.to_vec(),
             SqlToken::Symbol(symbol) => vec![*symbol],
             SqlToken::Variable(_) | SqlToken::ConditionalComment | SqlToken::Assign => return None,
         }));

@@ -7,6 +7,8 @@
 pub(super) mod functions;
 pub(crate) mod local_views;
 
+use quorate_sql::{StatementKind, is_system_schema};
+
 use crate::sql::analysis::{DIAGNOSTIC_KEYWORDS, DIAGNOSTIC_VARIABLES};
 use crate::sql::names::unquoted_name;
 use crate::sql::{SqlToken, SqlTokenizer};
@@ -23,8 +25,6 @@ pub(crate) enum RouteTarget {
     PreviousServer,
 }
 
-/// System schemas, whose tables describe the server that they are read on.
-const SYSTEM_SCHEMAS: [&str; 4] = ["information_schema", "mysql", "performance_schema", "sys"];
 /// Reserved words with which a query locks rows, or writes to a file or a variable. `WITH` can also
 /// start an `UPDATE` or a `DELETE`.
 pub(crate) const WRITE_KEYWORDS: [&str; 4] = ["delete", "into", "lock", "update"];
@@ -35,12 +35,10 @@ pub(crate) fn route_statement(text: &[u8], escapes: bool) -> RouteTarget {
     let Some(first) = tokens.find(|token| *token != SqlToken::Symbol(b'(')) else {
         return RouteTarget::Primary;
     };
-    let target = if first.is_any(&["select", "with", "table", "values"]) {
-        route_query(first, tokens)
-    } else if first.is_word("show") {
-        route_show(tokens)
-    } else {
-        None
+    let target = match StatementKind::from_tokens(first, tokens.clone().next()) {
+        StatementKind::Select | StatementKind::Query => route_query(first, tokens),
+        StatementKind::Show => route_show(tokens),
+        _ => None,
     };
     target.unwrap_or(RouteTarget::Primary)
 }
@@ -54,7 +52,10 @@ fn route_query<'t>(first: SqlToken<'t>, mut tokens: SqlTokenizer<'t>) -> Option<
     while let Some(token) = tokens.next() {
         match token {
             SqlToken::Symbol(b';') if tokens.next().is_some() => return None,
-            SqlToken::Symbol(b'.') if is_system_schema(before[1]) => return None,
+            // The tables of system schemas describe the server that they are read on.
+            SqlToken::Symbol(b'.') if unquoted_name(before[1]).is_some_and(is_system_schema) => {
+                return None;
+            }
             SqlToken::Symbol(b'(') if before[1].is_any(&["found_rows", "row_count"]) => {
                 reads_diagnostics = true
             }
@@ -88,10 +89,6 @@ fn route_show<'t>(mut tokens: impl Iterator<Item = SqlToken<'t>>) -> Option<Rout
         .nth(1)
         .is_none();
     (is_single && subject.is_any(&DIAGNOSTIC_KEYWORDS)).then_some(RouteTarget::PreviousServer)
-}
-
-fn is_system_schema(token: SqlToken<'_>) -> bool {
-    unquoted_name(token).is_some_and(|name| SqlToken::Word(name).is_any(&SYSTEM_SCHEMAS))
 }
 
 /// Returns whether a `(` after these two tokens is certainly not the call of a function with side

@@ -176,6 +176,7 @@ fn only_non_locking_reads_are_read_only() {
         ("SELECT * FROM t FOR UPDATE", false),
         ("SELECT * FROM t LOCK IN SHARE MODE", false),
         ("SELECT 1 INTO OUTFILE 'f'", false),
+        ("SELECT 1.0INTO OUTFILE 'f'", false),
         ("WITH a AS (SELECT 1) DELETE FROM t", false),
         ("RENAME TABLE a TO b", false),
         ("INSERT INTO t SELECT 1", false),

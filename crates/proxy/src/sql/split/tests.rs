@@ -51,6 +51,9 @@ fn routes_writes_locks_and_session_reads_to_primary() {
             "SELECT a FROM t LOCK IN SHARE MODE",
             "SELECT a INTO @a FROM t",
             "SELECT a FROM t INTO OUTFILE '/tmp/a'",
+            // A number with a fraction or an exponent needs no space before a keyword.
+            "SELECT a FROM t WHERE b > 1.5FOR SHARE",
+            "SELECT a FROM t WHERE b > 1e1INTO OUTFILE 'a'",
             "WITH x AS (SELECT 1) UPDATE t SET a = 1",
             "WITH x AS (SELECT 1) DELETE FROM t",
             "SELECT a FROM t; DELETE FROM t",
