@@ -3,6 +3,7 @@
 
 mod event_heads;
 
+use quorate_sql::SqlToken;
 use zstd::stream::raw::{DParameter, Decoder, Operation};
 
 use self::event_heads::{EventBodyChunk, StreamingEventParser};
@@ -12,7 +13,6 @@ use crate::event::{ChecksumAlgorithm, EventError, EventType};
 use crate::gtid_event::GtidEvent;
 use crate::payload::{TransactionPayload, WINDOW_LOG_MAX};
 use crate::row_image::{RowEventHeader, TableMap};
-use crate::tokens::{SqlToken, SqlTokenizer};
 
 /// Number of rows decoded per row event. The event's row count is extrapolated from their size.
 const SAMPLED_ROWS: u64 = 64;
@@ -295,7 +295,7 @@ fn ddl_table(query: &QueryEvent<'_>) -> Option<(String, String)> {
     /// Number of leading tokens that are searched for the keyword before the table name.
     const TOKENS_MAX: usize = 16;
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    let mut tokens = SqlTokenizer::new(query.text, true).take(TOKENS_MAX);
+    let mut tokens = query.tokens().take(TOKENS_MAX);
     tokens.find(|token| token.is_any(&["TABLE", "ON"]))?;
     let first = tokens.find(|token| !token.is_any(&["IF", "NOT", "EXISTS"]))?;
     let first = text(&first.identifier()?);

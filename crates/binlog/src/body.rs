@@ -1,9 +1,14 @@
 //! Parsers for the bodies of `ROTATE`, `QUERY`, `PREVIOUS_GTIDS` and heartbeat events.
 
+use quorate_sql::{ClientCharset, ServerVersion, SqlDialect, SqlTokenizer, StatementKind};
 use quorate_types::GtidSet;
 
 use crate::event::cursor::Cursor;
 use crate::event::{Event, EventError, EventType};
+
+/// Bits of [`QueryEvent::sql_mode`].
+const ANSI_QUOTES: u64 = 1 << 2;
+pub(crate) const NO_BACKSLASH_ESCAPES: u64 = 1 << 20;
 
 /// A `ROTATE` event: the binlog file and position at which the event stream continues.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -83,6 +88,14 @@ impl<'a> QueryEvent<'a> {
         Ok(query)
     }
 
+    #[cfg(test)]
+    pub(crate) fn for_text(text: &'a [u8]) -> Self {
+        Self {
+            text,
+            ..Self::default()
+        }
+    }
+
     /// Returns the schemas that the statement modifies, including through triggers, functions and
     /// views.
     ///
@@ -94,6 +107,28 @@ impl<'a> QueryEvent<'a> {
         let names = self.written_schema_names?.split(|byte| *byte == 0);
         let names = names.filter(|name| !name.is_empty());
         names.map(|name| std::str::from_utf8(name).ok()).collect()
+    }
+
+    /// Returns the tokens of the statement, read in the logged `sql_mode` and character set as a
+    /// replica reads them.
+    pub(crate) fn tokens(&self) -> SqlTokenizer<'a> {
+        let sql_mode = self.sql_mode.unwrap_or(0);
+        let collation = self.client_collation();
+        let dialect = SqlDialect {
+            backslash_escapes: sql_mode & NO_BACKSLASH_ESCAPES == 0,
+            ansi_quotes: sql_mode & ANSI_QUOTES != 0,
+            charset: collation.map_or(ClientCharset::Utf8, ClientCharset::from_collation),
+            version: ServerVersion::TextFromServer,
+        };
+        SqlTokenizer::with_dialect(self.text, dialect)
+    }
+
+    pub(crate) fn kind(&self) -> StatementKind {
+        StatementKind::of(self.tokens())
+    }
+
+    pub(crate) fn client_collation(&self) -> Option<u16> {
+        Some(u16::from_le_bytes(*self.charset?.first_chunk()?))
     }
 
     /// Parses the status variables that this crate needs. Each variable is a code followed by a

@@ -4,6 +4,8 @@
 use std::collections::BTreeSet;
 use std::io::Read;
 
+use quorate_sql::{DdlTarget, SqlToken, SqlTokenizer, StatementKind, contains_ignore_case};
+
 use crate::body::QueryEvent;
 use crate::event::cursor::Cursor;
 use crate::event::{ChecksumAlgorithm, EventError, EventHeader, EventType};
@@ -11,10 +13,8 @@ use crate::origin::next_event;
 use crate::payload::TransactionPayload;
 use crate::row_image::{ColumnInfo, RowEventHeader, TableMap};
 use crate::statement::{
-    LoggedStatementKind, SqlWordIter, classify_statement, ddl_effects, is_one_of, may_write_rows,
-    skip_leading_comments, strip_prefix_ignore_case,
+    LoggedStatementKind, classify_statement, ddl_effects, may_write_rows, strip_prefix_ignore_case,
 };
-use crate::tokens::{SqlToken, SqlTokenizer};
 
 /// Number of bytes of a compressed transaction that are decompressed at a time.
 const DECOMPRESS_CHUNK_BYTES: usize = 1 << 16;
@@ -221,19 +221,17 @@ impl<'t> ChangedKeyScanner<'t> {
             return false;
         }
         if self.in_transaction {
-            return may_write_rows(query.text);
+            return may_write_rows(query);
         }
-        if classify_statement(query.text) == LoggedStatementKind::Inert {
+        if classify_statement(query) == LoggedStatementKind::Inert {
             return false;
         }
-        let mut words = SqlWordIter::new(skip_leading_comments(query.text));
-        let first = words.next().unwrap_or_default();
-        let is_schema = |word| is_one_of(word, &["DATABASE", "SCHEMA"]);
-        if is_one_of(first, &["DROP"]) && words.next().is_some_and(is_schema) {
+        let kind = query.kind();
+        if kind == StatementKind::Drop(DdlTarget::Schema) {
             return true;
         }
-        let definition = ddl_effects(query.text);
-        (is_one_of(first, &["TRUNCATE"]) || definition.defines_tables || definition.renames_tables)
+        let definition = ddl_effects(query);
+        (kind == StatementKind::Truncate || definition.defines_tables || definition.renames_tables)
             && may_contain_name(query.text, &self.table.name)
             && may_refer_to_table(query, self.table)
     }
@@ -308,10 +306,7 @@ fn lossy_string(bytes: &[u8]) -> String {
 /// as a match.
 fn may_contain_name(text: &[u8], name: &str) -> bool {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
-    !name.bytes().all(is_plain)
-        || text
-            .windows(name.len())
-            .any(|part| part.eq_ignore_ascii_case(name.as_bytes()))
+    !name.bytes().all(is_plain) || contains_ignore_case(text, name.as_bytes())
 }
 
 /// Returns whether the statement uses the name to refer to this table, rather than to a table in
@@ -328,16 +323,17 @@ fn may_refer_to_table(query: &QueryEvent<'_>, table: &ChangeTrackedTable) -> boo
         return true;
     }
     let tokens: Vec<_> = tokens.collect();
-    let is = |token: &SqlToken<'_>, name| {
+    let is = |token: &SqlToken<'_>, name: &str| {
         token
             .identifier()
-            .is_some_and(|identifier| is_one_of(&identifier, &[name]))
+            .is_some_and(|identifier| identifier.eq_ignore_ascii_case(name.as_bytes()))
     };
     // `ALTER` and `CREATE` also contain column names and other identifiers. The other statements
     // contain only table names.
-    let defines = tokens
-        .first()
-        .is_some_and(|first| first.is_any(&["ALTER", "CREATE"]));
+    let defines = matches!(
+        query.kind(),
+        StatementKind::Alter(_) | StatementKind::Create(_)
+    );
     (0..tokens.len())
         .filter(|at| is(&tokens[*at], &table.name))
         .any(|at| {

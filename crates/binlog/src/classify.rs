@@ -154,10 +154,9 @@ impl RollbackClassifier {
         };
         if let PositionInTransaction::End(TransactionEnd::Statement) = step {
             self.standalone_class = Some(classify_standalone(&query, is_complete));
-        } else if !matches!(step, PositionInTransaction::End(_))
-            && !is_transaction_control(query.text)
+        } else if !matches!(step, PositionInTransaction::End(_)) && !is_transaction_control(&query)
         {
-            self.blocker = Some(match classify_statement(query.text) {
+            self.blocker = Some(match classify_statement(&query) {
                 LoggedStatementKind::CreateSelect if is_complete => return,
                 _ => RollbackBlocker::StatementFormat,
             });
@@ -165,25 +164,25 @@ impl RollbackClassifier {
     }
 }
 
-fn is_transaction_control(text: &[u8]) -> bool {
-    text == b"BEGIN"
-        || strip_prefix_ignore_case(text, "XA START").is_some()
-        || classify_statement(text) == LoggedStatementKind::TransactionControl
+fn is_transaction_control(query: &QueryEvent<'_>) -> bool {
+    query.text == b"BEGIN"
+        || strip_prefix_ignore_case(query.text, "XA START").is_some()
+        || classify_statement(query) == LoggedStatementKind::TransactionControl
 }
 
 /// Classifies a transaction that consists of one standalone statement.
 fn classify_standalone(query: &QueryEvent<'_>, is_complete: bool) -> RollbackEligibility {
-    let blocker = match classify_statement(query.text) {
+    let blocker = match classify_statement(query) {
         LoggedStatementKind::Inert => return RollbackEligibility::Inert,
         LoggedStatementKind::Xa => {
             return RollbackEligibility::Rollbackable(RollbackableTxnKind::Xa);
         }
         LoggedStatementKind::Tablespace => RollbackBlocker::Tablespace,
-        _ if query.ddl_xid.is_none() && is_no_op_without_xid(query.text) => {
+        _ if query.ddl_xid.is_none() && is_no_op_without_xid(query) => {
             return RollbackEligibility::Rollbackable(RollbackableTxnKind::NoOpDdl);
         }
         _ if query.ddl_xid.is_none() => RollbackBlocker::StatementWithoutXid,
-        _ if !is_complete && !head_rules_out_tablespace_move(query.text) => {
+        _ if !is_complete && !head_rules_out_tablespace_move(query) => {
             RollbackBlocker::LongStatement
         }
         LoggedStatementKind::TransactionControl

@@ -43,7 +43,6 @@ mod split_rows;
 mod statement;
 mod table_ddl;
 mod tail;
-mod tokens;
 mod view_ddl;
 
 pub use annotation::{annotation_event, read_annotations};
@@ -83,5 +82,4 @@ pub use tail::{
     BinlogTailRepairPlan, BinlogTailRepairPlanner, BinlogTailToTruncate, BinlogTailTransaction,
     UnrepairableBinlogReason, plan_tail,
 };
-pub use tokens::{SqlToken, SqlTokenizer};
 pub use view_ddl::{origin_of_statement, stored_program_ddl_text, view_ddl_text};

@@ -57,7 +57,7 @@ impl NondeterministicChanges {
                     if is_standalone {
                         result.add_ddl(&query, timestamp_s);
                         is_standalone = false;
-                    } else if may_write_rows(query.text) {
+                    } else if may_write_rows(&query) {
                         result.written_schemas.extend(schemas(&query));
                     }
                 }
@@ -70,7 +70,7 @@ impl NondeterministicChanges {
     }
 
     fn add_ddl(&mut self, query: &QueryEvent<'_>, timestamp_s: u32) {
-        let ddl = ddl_effects(query.text);
+        let ddl = ddl_effects(query);
         self.ddl_time_s = ddl.defines_tables.then_some(timestamp_s);
         self.rows_may_differ = ddl.generates_values;
         self.partition_exchanged = ddl.exchanges_partition;

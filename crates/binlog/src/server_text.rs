@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 
-use crate::body::QueryEvent;
+use crate::body::{NO_BACKSLASH_ESCAPES, QueryEvent};
 use crate::event::{ChecksumAlgorithm, Event, EventHeader, EventType};
 use crate::frame::encode_event;
 
@@ -19,7 +19,6 @@ const SINGLE_BYTE_COLLATIONS: [u16; 50] = [
 ];
 /// Id of the collation `utf8mb4_0900_ai_ci`.
 const UTF8MB4: u16 = 255;
-const NO_BACKSLASH_ESCAPES: u64 = 1 << 20;
 
 /// Corrects the character set and `sql_mode` logged with server-generated statement text. Returns
 /// the corrected transaction, or `None` if it needs no correction.
@@ -94,7 +93,7 @@ fn correct_event(event: &Event) -> Option<Bytes> {
 fn wrong_charset<'a>(query: &QueryEvent<'a>) -> Option<&'a [u8]> {
     let is_utf8 = !query.text.is_ascii() && std::str::from_utf8(query.text).is_ok();
     let charset = query.charset?;
-    let client = u16::from_le_bytes(*charset.first_chunk()?);
+    let client = query.client_collation()?;
     (is_utf8 && SINGLE_BYTE_COLLATIONS.contains(&client) && is_server_generated(query.text))
         .then_some(charset)
 }

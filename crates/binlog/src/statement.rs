@@ -1,7 +1,9 @@
 //! Keyword-based classification of the SQL statements in a binlog: whether a statement can be
 //! rolled back, and how it affects tables.
 
-use crate::tokens::{SqlToken, SqlTokenizer};
+use quorate_sql::{DdlTarget, SqlToken, SqlTokenizer, StatementKind, contains_ignore_case};
+
+use crate::body::QueryEvent;
 
 /// The kind of a logged statement, as far as it matters for rolling the statement back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,25 +24,29 @@ pub(crate) enum LoggedStatementKind {
 
 /// Classifies a statement by its keywords. If in doubt, it chooses a kind that cannot be rolled
 /// back.
-pub(crate) fn classify_statement(text: &[u8]) -> LoggedStatementKind {
-    let text = skip_leading_comments(text);
-    let first = SqlWordIter::new(text).next().unwrap_or_default();
-    let is = |word: &str| first.eq_ignore_ascii_case(word.as_bytes());
-    if is_maintenance_keyword(first) || is("FLUSH") || is("ALTER") && is_partition_maintenance(text)
-    {
-        return LoggedStatementKind::Inert;
+pub(crate) fn classify_statement(query: &QueryEvent<'_>) -> LoggedStatementKind {
+    let is_xa_end = || {
+        query
+            .tokens()
+            .nth(1)
+            .is_some_and(|word| word.is_word("END"))
+    };
+    match query.kind() {
+        kind if is_maintenance(kind, query) && !has_stray_comment_end(query) => {
+            LoggedStatementKind::Inert
+        }
+        StatementKind::Savepoint | StatementKind::Rollback => {
+            LoggedStatementKind::TransactionControl
+        }
+        StatementKind::Xa if is_xa_end() => LoggedStatementKind::TransactionControl,
+        StatementKind::Xa => LoggedStatementKind::Xa,
+        StatementKind::Create(DdlTarget::Table) if starts_transaction(query) => {
+            LoggedStatementKind::CreateSelect
+        }
+        StatementKind::Create(_) => LoggedStatementKind::Other,
+        _ if may_move_tablespace(query) => LoggedStatementKind::Tablespace,
+        _ => LoggedStatementKind::Other,
     }
-    if is("SAVEPOINT") || is("ROLLBACK") || is("RELEASE") {
-        return LoggedStatementKind::TransactionControl;
-    }
-    if is("XA") {
-        let second = SqlWordIter::new(text).nth(1).unwrap_or_default();
-        return match second.eq_ignore_ascii_case(b"END") {
-            true => LoggedStatementKind::TransactionControl,
-            false => LoggedStatementKind::Xa,
-        };
-    }
-    classify_other(text)
 }
 
 /// Returns whether a statement that was logged without an xid changed no replicated data.
@@ -48,36 +54,33 @@ pub(crate) fn classify_statement(text: &[u8]) -> LoggedStatementKind {
 /// Every DDL statement that changes an InnoDB table or the data dictionary is atomic and has an xid. MySQL omits the
 /// xid in two cases: the statement had nothing to do, or it involved another storage engine. Cluster servers have
 /// other engines disabled, so only their log tables, whose rows are local to each server, can be the second case.
-pub(crate) fn is_no_op_without_xid(text: &[u8]) -> bool {
-    let text = skip_leading_comments(text);
-    let mut words = SqlWordIter::new(text);
-    let first = words.next().unwrap_or_default();
-    if is_one_of(first, &["CREATE", "DROP"]) {
-        return words.any(|word| is_one_of(word, &["EXISTS"]));
+pub(crate) fn is_no_op_without_xid(query: &QueryEvent<'_>) -> bool {
+    match query.kind() {
+        StatementKind::Create(_) | StatementKind::Drop(_) => {
+            query.tokens().any(|token| token.is_word("EXISTS"))
+        }
+        StatementKind::Alter(DdlTarget::Table) => !names_other_engine(query),
+        kind => kind == StatementKind::Truncate,
     }
-    is_one_of(first, &["TRUNCATE"]) || is_alter_table(text) && !names_other_engine(text)
 }
 
 /// Returns whether the start of a truncated statement rules out `DISCARD TABLESPACE` and
 /// `IMPORT TABLESPACE`.
-pub(crate) fn head_rules_out_tablespace_move(head: &[u8]) -> bool {
-    let head = skip_leading_comments(head);
-    match SqlWordIter::new(head).next() {
+pub(crate) fn head_rules_out_tablespace_move(head: &QueryEvent<'_>) -> bool {
+    let text = without_leading_comments(head);
+    match head.kind() {
         // Neither statement contains a parenthesis.
-        Some(first) if is_one_of(first, &["ALTER"]) => {
-            SqlTokenizer::new(head, true).any(|token| token == SqlToken::Symbol(b'('))
-                && !mentions_move(head)
+        StatementKind::Alter(_) => {
+            head.tokens().any(|token| token == SqlToken::Symbol(b'(')) && !mentions_move(text)
         }
-        first => first.is_some(),
+        _ => !text.is_empty(),
     }
 }
 
 /// Returns whether the statement may be `ALTER TABLE … DISCARD TABLESPACE` or `IMPORT TABLESPACE`.
-fn may_move_tablespace(text: &[u8]) -> bool {
-    if strip_prefix_ignore_case(text, "CREATE").is_some()
-        || !mentions_move(text)
-        || !mentions(text, "TABLESPACE")
-    {
+fn may_move_tablespace(query: &QueryEvent<'_>) -> bool {
+    let text = without_leading_comments(query);
+    if !mentions_move(text) || !contains_ignore_case(text, b"TABLESPACE") {
         return false;
     }
     // The character set and the SQL mode can change where a quoted name ends.
@@ -85,27 +88,20 @@ fn may_move_tablespace(text: &[u8]) -> bool {
     if !text.is_ascii() || text.contains(&b'\\') || !tokens().is_unambiguous() {
         return true;
     }
-    let mut pairs = tokens().zip(tokens().skip(1));
-    pairs.any(|(token, next)| {
+    tokens().pairs().any(|(token, next)| {
         token.is_any(&["DISCARD", "IMPORT"]) && next.is_any(&["TABLESPACE", "PARTITION"])
     })
 }
 
 fn mentions_move(text: &[u8]) -> bool {
-    mentions(text, "DISCARD") || mentions(text, "IMPORT")
+    contains_ignore_case(text, b"DISCARD") || contains_ignore_case(text, b"IMPORT")
 }
 
-/// Returns whether `word` occurs anywhere in the raw text, including comments and quoted strings,
-/// ignoring case.
-fn mentions(text: &[u8], word: &str) -> bool {
-    let mut windows = text.windows(word.len());
-    windows.any(|window| window.eq_ignore_ascii_case(word.as_bytes()))
-}
-
-fn is_alter_table(text: &[u8]) -> bool {
-    let mut tokens = SqlTokenizer::new(text, true);
-    let mut next_is = |word| tokens.next().is_some_and(|token| token.is_word(word));
-    next_is("ALTER") && next_is("TABLE")
+fn without_leading_comments<'a>(query: &QueryEvent<'a>) -> &'a [u8] {
+    match query.tokens().with_spans().next() {
+        Some((span, _)) => &query.text[span.start..],
+        None => &[],
+    }
 }
 
 /// Returns the rest of `text` if it starts with `head`, ignoring ASCII case.
@@ -114,59 +110,38 @@ pub(crate) fn strip_prefix_ignore_case<'a>(text: &'a [u8], head: &str) -> Option
     found.eq_ignore_ascii_case(head.as_bytes()).then_some(rest)
 }
 
-pub(crate) fn is_one_of(word: &[u8], names: &[&str]) -> bool {
-    let mut names = names.iter();
-    names.any(|name| word.eq_ignore_ascii_case(name.as_bytes()))
-}
-
-fn is_maintenance_keyword(word: &[u8]) -> bool {
-    is_one_of(word, &["ANALYZE", "OPTIMIZE", "REPAIR"])
-}
-
-/// Returns whether the statement is `ALTER TABLE … ANALYZE PARTITION …`, or the same with
-/// `OPTIMIZE` or `REPAIR`.
-fn is_partition_maintenance(text: &[u8]) -> bool {
-    let mut words = SqlWordIter::new(text);
-    let is = |word: Option<&[u8]>, name| word.is_some_and(|word| is_one_of(word, &[name]));
-    if !is(words.nth(1), "TABLE") {
-        return false;
-    }
-    words.skip_table_name();
-    words.next().is_some_and(is_maintenance_keyword) && is(words.next(), "PARTITION")
-}
-
-/// Strips leading whitespace and comments from a statement, including the opening of a conditional
-/// comment (`/*!`).
-///
-/// A conditional comment in the binlog was executed by the server that wrote it, because MySQL logs
-/// the others as plain comments.
-pub(crate) fn skip_leading_comments(mut text: &[u8]) -> &[u8] {
-    loop {
-        text = text.trim_ascii_start();
-        let dashes = text.strip_prefix(b"--");
-        let to_line_end = text.starts_with(b"#")
-            || dashes.is_some_and(|rest| rest.first().is_none_or(|byte| *byte <= b' '));
-        if to_line_end {
-            let end = text.iter().position(|byte| *byte == b'\n');
-            text = end.map_or(&[], |end| &text[end..]);
-        } else if let Some(executed) = text.strip_prefix(b"/*!") {
-            let digits = executed.iter().take_while(|byte| byte.is_ascii_digit());
-            text = &executed[digits.count()..];
-        } else if let Some(rest) = text.strip_prefix(b"*/") {
-            text = rest;
-        } else if let Some(comment) = text.strip_prefix(b"/*") {
-            let end = comment.windows(2).position(|two| two == b"*/");
-            let (inside, rest) = comment.split_at(end.unwrap_or(comment.len()));
-            // With a nested comment, the server may have found the end of the comment elsewhere.
-            let nested = inside.windows(2).any(|two| two == b"/*");
-            text = match rest.get(2..) {
-                Some(rest) if !nested => rest,
-                _ => &[],
-            };
-        } else {
-            return text;
+/// Returns whether the statement is `FLUSH`, or analyzes, optimizes or repairs tables or partitions.
+fn is_maintenance(kind: StatementKind, query: &QueryEvent<'_>) -> bool {
+    match kind {
+        StatementKind::Analyze
+        | StatementKind::Optimize
+        | StatementKind::Repair
+        | StatementKind::Flush => true,
+        StatementKind::Alter(DdlTarget::Table) => {
+            // Skip `ALTER TABLE` and the table's name, which may be qualified with a schema.
+            let is_qualified = query.tokens().nth(3) == Some(SqlToken::Symbol(b'.'));
+            let clause = query.tokens().pairs().nth(if is_qualified { 5 } else { 3 });
+            clause.is_some_and(|(verb, next)| {
+                verb.is_any(&["ANALYZE", "OPTIMIZE", "REPAIR"]) && next.is_word("PARTITION")
+            })
         }
+        _ => false,
     }
+}
+
+/// Returns whether `*/` occurs outside a comment. The server executed the statement, so it must have
+/// found the end of a nested comment elsewhere, and the first keyword may be part of that comment.
+fn has_stray_comment_end(query: &QueryEvent<'_>) -> bool {
+    let end = (SqlToken::Symbol(b'*'), SqlToken::Symbol(b'/'));
+    query.tokens().pairs().any(|pair| pair == end)
+}
+
+/// Returns whether a `CREATE TABLE` has the option `START TRANSACTION`.
+fn starts_transaction(query: &QueryEvent<'_>) -> bool {
+    let mut pairs = query.tokens().pairs();
+    // Text that the server generated may not be in the logged `sql_mode` and character set.
+    query.text.ends_with(b" START TRANSACTION")
+        || pairs.any(|(word, next)| word.is_word("START") && next.is_word("TRANSACTION"))
 }
 
 /// The effects that a standalone statement may have on tables.
@@ -185,69 +160,58 @@ pub(crate) struct DdlStatementFlags {
 
 /// Determines from its keywords what a statement may do to tables. If in doubt, it reports an
 /// effect; only the server knows what the statement really did.
-///
-/// Keywords are recognized in every character set that clients may use, because all of them encode
-/// letters as ASCII does.
-pub(crate) fn ddl_effects(text: &[u8]) -> DdlStatementFlags {
-    const TABLE_KEYWORDS: [&str; 5] = ["TABLE", "INDEX", "UNIQUE", "FULLTEXT", "SPATIAL"];
-    let mut words = SqlWordIter::new(skip_leading_comments(text));
-    let first = words.next().unwrap_or_default();
-    let is = |word: &str| first.eq_ignore_ascii_case(word.as_bytes());
-    let mut ahead = SqlWordIter::new(words.rest);
-    let second = ahead.next().unwrap_or_default();
-    // Punctuation in place of the second keyword may start a conditional comment, so assume a table
-    // statement.
-    let targets_table =
-        is_one_of(second, &TABLE_KEYWORDS) || !second.first().is_some_and(is_word_byte);
-    let defines_tables =
-        is("OPTIMIZE") || targets_table && (is("ALTER") || is("CREATE") || is("DROP"));
-    if !defines_tables && !is("RENAME") {
+pub(crate) fn ddl_effects(query: &QueryEvent<'_>) -> DdlStatementFlags {
+    let kind = query.kind();
+    let defines_tables = match kind {
+        StatementKind::Create(target)
+        | StatementKind::Alter(target)
+        | StatementKind::Drop(target) => {
+            matches!(
+                target,
+                DdlTarget::Table | DdlTarget::Index | DdlTarget::Unknown
+            )
+        }
+        _ => kind == StatementKind::Optimize,
+    };
+    if !defines_tables && kind != StatementKind::Rename {
         return DdlStatementFlags::default();
     }
-    let has = |name| SqlWordIter::new(ahead.rest).any(|word| is_one_of(word, &[name]));
+    let creates = matches!(kind, StatementKind::Create(_));
+    let alters = matches!(kind, StatementKind::Alter(_));
+    let has = |words: &[&str]| query.tokens().skip(2).any(|token| token.is_any(words));
     // Detects `CREATE TABLE … SELECT` with `binlog_format=STATEMENT`. `TABLE` and `VALUES` also
     // start a query.
-    let selects = || ["SELECT", "TABLE", "VALUES"].into_iter().any(has);
+    let selects = || has(&["SELECT", "TABLE", "VALUES"]);
     DdlStatementFlags {
         defines_tables,
-        generates_values: is("ALTER") && alter_generates_values(SqlWordIter::new(ahead.rest))
-            || is("CREATE") && selects(),
-        renames_tables: is("RENAME") || is("ALTER") && has("RENAME"),
-        exchanges_partition: is("ALTER") && has("EXCHANGE"),
+        generates_values: alters && alter_generates_values(query.tokens()) || creates && selects(),
+        renames_tables: kind == StatementKind::Rename || alters && has(&["RENAME"]),
+        exchanges_partition: alters && has(&["EXCHANGE"]),
     }
 }
 
 /// Returns whether a statement inside a transaction may write rows that are not logged as row
 /// events.
-pub(crate) fn may_write_rows(text: &[u8]) -> bool {
-    const OTHER_ENGINES: [&str; 8] = [
-        "BEGIN",
-        "COMMIT",
-        "ROLLBACK",
-        "SAVEPOINT",
-        "RELEASE",
-        "XA",
-        // The rows of a `CREATE TABLE … SELECT` follow as row events.
-        "CREATE",
-        "DROP",
-    ];
-    let first = SqlWordIter::new(skip_leading_comments(text))
-        .next()
-        .unwrap_or_default();
-    !is_one_of(first, &OTHER_ENGINES)
+pub(crate) fn may_write_rows(query: &QueryEvent<'_>) -> bool {
+    use StatementKind::{Begin, Commit, Create, Rollback, Savepoint, Xa};
+    // The rows of a `CREATE TABLE … SELECT` follow as row events.
+    !matches!(
+        query.kind(),
+        Begin | Commit | Rollback | Savepoint | Xa | Create(_) | StatementKind::Drop(_)
+    )
 }
 
-fn alter_generates_values(mut words: SqlWordIter<'_>) -> bool {
-    while let Some(word) = words.next() {
-        let is = |other: &str| word.eq_ignore_ascii_case(other.as_bytes());
-        let next = || SqlWordIter::new(words.rest).next().unwrap_or_default();
-        let found = if is("AUTO_INCREMENT") {
+fn alter_generates_values(tokens: SqlTokenizer<'_>) -> bool {
+    let mut tokens = tokens.peekable();
+    while let Some(token) = tokens.next() {
+        let next = tokens.peek().copied();
+        let found = if token.is_word("AUTO_INCREMENT") {
             // Followed by `=` or a number, this is the table option that sets the next value.
-            !matches!(next().first(), Some(b'=' | b'0'..=b'9'))
-        } else if is("DEFAULT") || is("AS") {
-            next() == b"("
+            !matches!(next, Some(SqlToken::Symbol(b'=') | SqlToken::Number(_)))
+        } else if token.is_any(&["DEFAULT", "AS"]) {
+            next == Some(SqlToken::Symbol(b'('))
         } else {
-            is("SERIAL")
+            token.is_word("SERIAL")
         };
         if found {
             return true;
@@ -256,22 +220,9 @@ fn alter_generates_values(mut words: SqlWordIter<'_>) -> bool {
     false
 }
 
-fn classify_other(text: &[u8]) -> LoggedStatementKind {
-    let mut pairs = SqlWordIter::new(text).zip(SqlWordIter::new(text).skip(1));
-    if may_move_tablespace(text) {
-        LoggedStatementKind::Tablespace
-    } else if pairs
-        .any(|(word, next)| is_one_of(word, &["START"]) && is_one_of(next, &["TRANSACTION"]))
-    {
-        LoggedStatementKind::CreateSelect
-    } else {
-        LoggedStatementKind::Other
-    }
-}
-
 /// Returns whether the keyword `ENGINE` is followed by the name of a storage engine other than
 /// InnoDB.
-fn names_other_engine(text: &[u8]) -> bool {
+fn names_other_engine(query: &QueryEvent<'_>) -> bool {
     const OTHER_ENGINES: [&str; 12] = [
         "MYISAM",
         "MEMORY",
@@ -286,87 +237,57 @@ fn names_other_engine(text: &[u8]) -> bool {
         "NDBCLUSTER",
         "EXAMPLE",
     ];
-    let is_punctuation = |word: &&[u8]| matches!(word, [b'=' | b'\'' | b'"' | b'`']);
-    let words = || SqlWordIter::new(text).filter(|word| !is_punctuation(word));
-    let mut pairs = words().zip(words().skip(1));
-    pairs.any(|(word, next)| is_one_of(word, &["ENGINE"]) && is_one_of(next, &OTHER_ENGINES))
+    let is_other = |token: SqlToken<'_>| match token {
+        SqlToken::Quoted([_, name @ .., _]) => SqlToken::Word(name).is_any(&OTHER_ENGINES),
+        _ => token.is_any(&OTHER_ENGINES),
+    };
+    let tokens = query
+        .tokens()
+        .filter(|token| *token != SqlToken::Symbol(b'='));
+    let mut pairs = tokens.clone().zip(tokens.skip(1));
+    pairs.any(|(token, next)| token.is_word("ENGINE") && is_other(next))
 }
 
-fn is_word_byte(byte: &u8) -> bool {
-    byte.is_ascii_alphanumeric() || *byte == b'_' || *byte >= 0x80
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::body::NO_BACKSLASH_ESCAPES;
 
-/// Iterator over the words and punctuation characters of a statement. It skips plain `/* */`
-/// comments and gives quotes no special treatment.
-pub(crate) struct SqlWordIter<'a> {
-    rest: &'a [u8],
-}
-
-impl<'a> SqlWordIter<'a> {
-    pub(crate) fn new(text: &'a [u8]) -> Self {
-        Self { rest: text }
+    fn query(text: &[u8]) -> QueryEvent<'_> {
+        QueryEvent::for_text(text)
     }
 
-    /// Skips an identifier. A quoted identifier may contain any character.
-    fn skip_identifier(&mut self) {
-        self.skip_space_and_comments();
-        match self.rest.split_first() {
-            Some((quote @ (b'`' | b'"'), rest)) => {
-                // A quote inside an identifier is doubled, so it can be skipped like two adjacent
-                // identifiers.
-                let end = rest.iter().position(|byte| byte == quote);
-                self.rest = end.map_or(&[], |end| &rest[end + 1..]);
-                if self.rest.first() == Some(quote) {
-                    self.skip_identifier();
-                }
-            }
-            _ => {
-                let is_name = |byte: &u8| is_word_byte(byte) || *byte == b'$';
-                let len = self.rest.iter().take_while(|byte| is_name(byte)).count();
-                self.rest = &self.rest[len..];
-            }
+    #[test]
+    fn ignores_keywords_in_strings_and_comments() {
+        let insert = query(b"INSERT INTO t VALUES ('START TRANSACTION')");
+        assert_eq!(classify_statement(&insert), LoggedStatementKind::Other);
+        assert!(!is_no_op_without_xid(&query(b"DROP SERVER 'exists'")));
+        assert!(!ddl_effects(&query(b"ALTER TABLE t COMMENT 'rename'")).renames_tables);
+    }
+
+    #[test]
+    fn finds_keywords_next_to_any_comment() {
+        for text in [
+            "/* see /sql/*.sql */ ALTER TABLE t ADD a SERIAL",
+            "ALTER TABLE t ADD a INT DEFAULT -- why\n (RAND())",
+            "ALTER TABLE t COMMENT '/*', ADD a SERIAL",
+            "ALTER TABLE t ADD a INT /*!80400AUTO_INCREMENT*/",
+        ] {
+            assert!(
+                ddl_effects(&query(text.as_bytes())).generates_values,
+                "{text}"
+            );
         }
     }
 
-    /// Skips a table name, which may be qualified with a schema.
-    fn skip_table_name(&mut self) {
-        self.skip_identifier();
-        self.skip_space_and_comments();
-        if let Some(rest) = self.rest.strip_prefix(b".") {
-            self.rest = rest;
-            self.skip_identifier();
-        }
-    }
-
-    fn skip_space_and_comments(&mut self) {
-        loop {
-            self.rest = self.rest.trim_ascii_start();
-            let plain_comment = self.rest.starts_with(b"/*")
-                && !matches!(self.rest.get(2), Some(b'!' | b'+' | b'M'));
-            if !plain_comment {
-                return;
-            }
-            let end = self.rest[2..].windows(2).position(|two| two == b"*/");
-            self.rest = end.map_or(&[], |end| &self.rest[end + 4..]);
-        }
-    }
-}
-
-impl<'a> Iterator for SqlWordIter<'a> {
-    type Item = &'a [u8];
-
-    fn next(&mut self) -> Option<&'a [u8]> {
-        self.skip_space_and_comments();
-        let len = self
-            .rest
-            .iter()
-            .take_while(|byte| is_word_byte(byte))
-            .count();
-        if self.rest.is_empty() {
-            return None;
-        }
-        let (word, rest) = self.rest.split_at(len.max(1));
-        self.rest = rest;
-        Some(word)
+    #[test]
+    fn reads_statement_in_logged_sql_mode_and_character_set() {
+        const GBK: &[u8] = &[28, 0, 28, 0, 8, 0];
+        let plain = query(b"ALTER TABLE t COMMENT '\x81\\', RENAME u");
+        let (mut without_escapes, mut in_gbk) = (plain, plain);
+        without_escapes.sql_mode = Some(NO_BACKSLASH_ESCAPES);
+        in_gbk.charset = Some(GBK);
+        let renames = [plain, without_escapes, in_gbk].map(|one| ddl_effects(&one).renames_tables);
+        assert_eq!(renames, [false, true, true]);
     }
 }

@@ -1,15 +1,16 @@
 //! Detects the properties of a table DDL statement that need special handling on a replica's
 //! applier.
 
+use quorate_sql::{SqlToken, StatementKind, contains_ignore_case};
+
 use crate::body::QueryEvent;
 use crate::event::{ChecksumAlgorithm, EventHeader, EventType};
 use crate::origin::next_event;
-use crate::statement::{SqlWordIter, ddl_effects, is_one_of, skip_leading_comments};
+use crate::statement::ddl_effects;
 
 /// A statement that creates, alters, rebuilds or truncates a table.
 ///
-/// The flags are derived from a keyword search, so a keyword inside a string or an identifier sets
-/// them too.
+/// The flags are derived from a keyword search, so they may be set without need.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TableDdlStatementInfo {
     /// Start time of the statement, in seconds since the Unix epoch. Every server records this as
@@ -32,22 +33,18 @@ impl TableDdlStatementInfo {
         if event_type != EventType::QUERY || body.ends_with(b"BEGIN") {
             return None;
         }
-        let text = QueryEvent::parse_body(body).ok()?.text;
-        let verb = SqlWordIter::new(skip_leading_comments(text)).next()?;
-        // Search the raw text, because a version number may directly precede the keyword, as in
-        // `/*!50000REFERENCES`.
-        let contains = |word: &[u8]| {
-            let mut parts = text.windows(word.len());
-            parts.any(|part| part.eq_ignore_ascii_case(word))
-        };
-        (ddl_effects(text).defines_tables || is_one_of(verb, &["TRUNCATE"])).then(|| Self {
+        let query = QueryEvent::parse_body(body).ok()?;
+        let kind = query.kind();
+        (ddl_effects(&query).defines_tables || kind == StatementKind::Truncate).then(|| Self {
             started_s,
-            adds_foreign_key: contains(b"REFERENCES"),
-            reads_connection_id: is_one_of(verb, &["ALTER"]) && contains(b"CONNECTION_ID") && {
-                let mut pairs = SqlWordIter::new(text).zip(SqlWordIter::new(text).skip(1));
-                // A column that is merely named `connection_id` is not followed by `(`.
-                pairs.any(|(word, next)| is_one_of(word, &["CONNECTION_ID"]) && next == b"(")
-            },
+            // Search the raw text, which holds even if the server generated the statement and logged
+            // it with the wrong `sql_mode`.
+            adds_foreign_key: contains_ignore_case(query.text, b"REFERENCES"),
+            // A column that is merely named `connection_id` is not followed by `(`.
+            reads_connection_id: matches!(kind, StatementKind::Alter(_))
+                && query.tokens().pairs().any(|(word, next)| {
+                    word.is_word("CONNECTION_ID") && next == SqlToken::Symbol(b'(')
+                }),
         })
     }
 }

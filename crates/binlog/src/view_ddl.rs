@@ -1,10 +1,11 @@
 //! Detects DDL that creates views and stored programs, so that the node can update its lists of
 //! them before its server executes the statement.
 
+use quorate_sql::StatementKind;
+
 use crate::body::QueryEvent;
 use crate::event::{ChecksumAlgorithm, EventType};
 use crate::origin::{CommitTimeAndConnectionId, next_event};
-use crate::statement::{SqlWordIter, is_one_of, skip_leading_comments};
 
 /// Returns the statement text if the transaction may make a name refer to a new view: any `RENAME`,
 /// or a statement other than `DROP` that contains the keyword `VIEW`.
@@ -12,13 +13,13 @@ use crate::statement::{SqlWordIter, is_one_of, skip_leading_comments};
 /// `events` is a transaction with checksums, or the start of a large one.
 #[must_use]
 pub fn view_ddl_text(events: &[u8]) -> Option<&[u8]> {
-    let text = standalone_statement(events)?.text;
-    let mut words = SqlWordIter::new(skip_leading_comments(text));
-    let first = words.next()?;
-    let is = |word, name| is_one_of(word, &[name]);
-    let may_create_view =
-        is(first, "RENAME") || !is(first, "DROP") && words.any(|word| is(word, "VIEW"));
-    may_create_view.then_some(text)
+    let query = standalone_statement(events)?;
+    let may_create_view = match query.kind() {
+        StatementKind::Rename => true,
+        StatementKind::Drop(_) => false,
+        _ => query.tokens().any(|token| token.is_word("VIEW")),
+    };
+    may_create_view.then_some(query.text)
 }
 
 /// Returns the statement text if the transaction may create or alter code that other sessions
@@ -26,15 +27,18 @@ pub fn view_ddl_text(events: &[u8]) -> Option<&[u8]> {
 #[must_use]
 pub fn stored_program_ddl_text(events: &[u8]) -> Option<&[u8]> {
     const KINDS: [&str; 4] = ["FUNCTION", "PROCEDURE", "TRIGGER", "VIEW"];
-    /// Number of words searched for the object kind, which follows `CREATE`, `OR REPLACE` and the
+    /// Number of tokens searched for the object kind, which follows `CREATE`, `OR REPLACE` and the
     /// definer's account.
-    const WORDS_MAX: usize = 16;
-    let text = standalone_statement(events)?.text;
-    let mut words = SqlWordIter::new(skip_leading_comments(text));
-    let is_defining_verb = |first| is_one_of(first, &["CREATE", "ALTER", "RENAME"]);
-    let defines_program = words.next().is_some_and(is_defining_verb)
-        && words.take(WORDS_MAX).any(|word| is_one_of(word, &KINDS));
-    defines_program.then_some(text)
+    const TOKENS_MAX: usize = 17;
+    let query = standalone_statement(events)?;
+    let defines_program = matches!(
+        query.kind(),
+        StatementKind::Create(_) | StatementKind::Alter(_) | StatementKind::Rename
+    ) && query
+        .tokens()
+        .take(TOKENS_MAX)
+        .any(|token| token.is_any(&KINDS));
+    defines_program.then_some(query.text)
 }
 
 /// Returns the connection id and commit time of a transaction that is a standalone statement.
