@@ -4,10 +4,14 @@
 mod variables;
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_mysql_wire::{ColumnKind, Row, ServerError};
+use quorate_sql::{
+    SqlDialect, SqlToken, SqlTokenizer, StatementKind, quote_name, split_list, unquote,
+};
 use quorate_types::GtidSet;
 
 use self::variables::{system_variable, variable_names};
@@ -26,6 +30,9 @@ const SETUP_STATEMENTS_MAX: usize = 64;
 /// Maximum length of a statement that the feed parses. All replication statements are shorter, and
 /// longer ones are treated as unsupported.
 const STATEMENT_BYTES_MAX: usize = 64 << 10;
+
+/// The feed ignores a session's `sql_mode` and character set.
+const DIALECT: SqlDialect = SqlDialect::DEFAULT;
 
 /// The feed's response to a SQL statement.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -52,8 +59,8 @@ pub(super) struct BinlogServerQueryContext<'a> {
 }
 
 /// Handles the SQL statements of one feed session and holds its session state. This is not a SQL
-/// parser: it recognizes, regardless of case and whitespace, a fixed set of statements that
-/// replicas, tools and libraries send before they request a dump.
+/// parser: it recognizes, regardless of case, whitespace and comments, a fixed set of statements
+/// that replicas, tools and libraries send before they request a dump.
 #[derive(Debug, Default)]
 pub(super) struct QueryHandler {
     user_variables: BTreeMap<String, String>,
@@ -71,32 +78,49 @@ impl QueryHandler {
         if text.len() > STATEMENT_BYTES_MAX {
             return unsupported(text);
         }
-        let text = trim_statement(text);
-        let (keyword, rest) = split_word(&text);
-        let keyword = keyword.to_ascii_lowercase();
-        let response = match keyword.as_str() {
-            "select" => self.select(rest, context),
-            "set" => self.set(rest, context),
-            "show" => self
-                .show(rest, context)
-                .unwrap_or_else(|| unsupported(&text)),
-            "use" | "commit" | "rollback" | "begin" => QueryResponse::Ok,
-            _ => unsupported(&text),
+        let text = text.trim_end_matches(|c: char| c == ';' || c.is_whitespace());
+        let mut tokens = SqlTokenizer::with_dialect(text.as_bytes(), DIALECT);
+        let (Some(first), span) = (tokens.next(), tokens.span()) else {
+            return unsupported(text);
         };
-        match keyword.as_str() {
+        // Dump tools put statements that are meant for mysqld in version comments.
+        if text[..span.start].contains("/*!") {
+            return unsupported(text);
+        }
+        let (text, rest) = (&text[span.start..], &text[span.end..]);
+        // Without the second token, `START TRANSACTION` is not recognized and goes to mysqld, which
+        // may have to take a snapshot.
+        let kind = StatementKind::from_tokens(first, None);
+        let response = match kind {
+            StatementKind::Select => self.select(rest, context),
+            StatementKind::Set => self.set(rest, context),
+            StatementKind::Show => self
+                .show(rest, context)
+                .unwrap_or_else(|| unsupported(text)),
+            StatementKind::Use
+            | StatementKind::Begin
+            | StatementKind::Commit
+            | StatementKind::Rollback => QueryResponse::Ok,
+            _ => unsupported(text),
+        };
+        match kind {
             // Remember `BEGIN` too, because the handover to mysqld may happen inside the
             // transaction.
-            "set" | "use" | "begin" if response == QueryResponse::Ok => {
-                self.record_setup_statement(text)
+            StatementKind::Set | StatementKind::Use | StatementKind::Begin
+                if response == QueryResponse::Ok =>
+            {
+                self.record_setup_statement(text.to_owned())
             }
-            "commit" | "rollback" => self.setup_statements.retain(|sql| !is_begin(sql)),
+            StatementKind::Commit | StatementKind::Rollback => {
+                self.setup_statements.retain(|sql| !is_begin(sql))
+            }
             _ => {}
         }
         response
     }
 
     pub(super) fn record_database(&mut self, name: &str) {
-        self.record_setup_statement(format!("USE `{}`", name.replace('`', "``")));
+        self.record_setup_statement(format!("USE {}", quote_name(name)));
     }
 
     fn record_setup_statement(&mut self, sql: String) {
@@ -136,16 +160,18 @@ impl QueryHandler {
     fn select(&self, rest: &str, context: &BinlogServerQueryContext<'_>) -> QueryResponse {
         let mut columns = Vec::new();
         let mut values = Vec::new();
-        for item in split_list(strip_limit(rest)) {
-            let (expression, name) = split_alias(item);
-            let value = match self.evaluate(expression, context) {
+        for item in split_list(strip_limit(rest), DIALECT) {
+            let tokens = tokenize(item);
+            let (expression, alias) = split_alias(&tokens);
+            let value = match self.evaluate(expression, item, context) {
                 Ok(value) => value,
                 Err(error) if error.code == ER_PARSE_ERROR => {
                     return QueryResponse::Unsupported(error);
                 }
                 Err(error) => return QueryResponse::Error(error),
             };
-            let is_text = unquote(expression).is_some() || is_user_variable(expression);
+            let is_text = matches!(expression, [SqlToken::Quoted(_)])
+                || variable_name(expression).is_some_and(|name| !name.starts_with('@'));
             let is_number = value
                 .as_ref()
                 .is_some_and(|value| value.parse::<u64>().is_ok());
@@ -153,73 +179,69 @@ impl QueryHandler {
                 true => ColumnKind::Integer,
                 false => ColumnKind::Text,
             };
-            columns.push((name.to_owned(), kind));
+            columns.push((alias.unwrap_or_else(|| item.to_owned()), kind));
             values.push(value);
         }
         let rows = vec![Row::from_iter(values)];
         QueryResponse::Rows { columns, rows }
     }
 
-    /// Evaluates a simple SQL expression. `None` stands for NULL.
+    /// Evaluates a simple SQL expression. `None` stands for NULL. `source` is the text to quote in
+    /// an error.
     fn evaluate(
         &self,
-        expression: &str,
+        expression: &[SqlToken<'_>],
+        source: &str,
         context: &BinlogServerQueryContext<'_>,
     ) -> Result<Option<String>, ServerError> {
-        let lower = expression.to_ascii_lowercase();
-        if let Some(name) = lower.strip_prefix("@@") {
+        if let Some(name) = variable_name(expression) {
+            let Some(name) = name.strip_prefix('@') else {
+                return Ok(self.user_variables.get(&name).cloned());
+            };
             let name = ["global.", "session.", "local."]
                 .iter()
                 .find_map(|scope| name.strip_prefix(scope))
-                .unwrap_or(name)
-                .trim_matches('`');
+                .unwrap_or(name);
             let value =
                 system_variable(name, context).ok_or_else(|| unknown_variable_error(name))?;
             return Ok(Some(value));
         }
-        if let Some(name) = lower.strip_prefix('@') {
-            return Ok(self.user_variables.get(name.trim_matches('`')).cloned());
-        }
-        if let Some(text) = unquote(expression) {
-            return Ok(Some(text.to_owned()));
-        }
-        let is_number = !lower.is_empty() && lower.bytes().all(|byte| byte.is_ascii_digit());
-        let compact: String = lower.chars().filter(|c| !c.is_whitespace()).collect();
-        match compact.as_str() {
-            "unix_timestamp()" => Ok(Some((context.options.unix_seconds)().to_string())),
-            "version()" => Ok(Some(context.options.server_version.clone())),
-            "connection_id()" => Ok(Some(context.connection_id.to_string())),
-            "null" | "database()" | "schema()" => Ok(None),
-            "true" => Ok(Some("1".to_owned())),
-            "false" => Ok(Some("0".to_owned())),
-            number if is_number => Ok(Some(number.to_owned())),
-            _ => Err(syntax_error(expression)),
-        }
+        let calls = |function: &str| matches!(expression, [name, SqlToken::Symbol(b'('), SqlToken::Symbol(b')')] if name.is_word(function));
+        Ok(Some(match expression {
+            [SqlToken::Number(digits)] if digits.iter().all(u8::is_ascii_digit) => {
+                String::from_utf8_lossy(digits).into_owned()
+            }
+            [word] if word.is_word("true") => "1".to_owned(),
+            [word] if word.is_word("false") => "0".to_owned(),
+            [word] if word.is_word("null") => return Ok(None),
+            [literal] => string_value(literal).ok_or_else(|| syntax_error(source))?,
+            _ if calls("unix_timestamp") => (context.options.unix_seconds)().to_string(),
+            _ if calls("version") => context.options.server_version.clone(),
+            _ if calls("connection_id") => context.connection_id.to_string(),
+            _ if calls("database") || calls("schema") => return Ok(None),
+            _ => return Err(syntax_error(source)),
+        }))
     }
 
     fn set(&mut self, rest: &str, context: &BinlogServerQueryContext<'_>) -> QueryResponse {
         let mut assignments = Vec::new();
-        for item in split_list(rest) {
-            let lower = item.to_ascii_lowercase();
-            let (keyword, _) = split_word(&lower);
-            if matches!(keyword, "global" | "persist" | "persist_only" | "password")
-                || lower.starts_with("@@global.")
-                || lower.starts_with("@@persist")
-            {
+        for item in split_list(rest, DIALECT) {
+            let tokens = tokenize(item);
+            if tokens.first().is_some_and(starts_global_setting) {
                 let text = "Access denied; global settings cannot be changed through the \
                      replication feed";
                 return QueryResponse::Error(ServerError::new(1227, "42000", text));
             }
-            if !lower.starts_with('@') || lower.starts_with("@@") {
+            let name = tokens.get(..1).and_then(variable_name);
+            let Some(name) = name.filter(|name| !name.starts_with('@')) else {
                 // Session variables, such as character sets and timeouts, do not affect the feed.
                 continue;
-            }
-            let Some((name, value)) = item.split_once('=') else {
+            };
+            let [_, SqlToken::Symbol(b'=') | SqlToken::Assign, value @ ..] = &tokens[..] else {
                 return QueryResponse::Error(syntax_error(item));
             };
-            let name = lower[1..name.len()].trim_end_matches(':').trim();
-            match self.evaluate(value.trim(), context) {
-                Ok(value) => assignments.push((name.trim_matches('`').to_owned(), value)),
+            match self.evaluate(value, item, context) {
+                Ok(value) => assignments.push((name, value)),
                 Err(error) => return QueryResponse::Error(error),
             }
         }
@@ -240,7 +262,9 @@ impl QueryHandler {
 
     fn show(&self, rest: &str, context: &BinlogServerQueryContext<'_>) -> Option<QueryResponse> {
         let lower = rest.to_ascii_lowercase();
-        let tokens: Vec<&str> = lower.split_whitespace().collect();
+        let tokens = SqlTokenizer::with_dialect(lower.as_bytes(), DIALECT).with_spans();
+        let (words, tokens): (Vec<&str>, Vec<SqlToken<'_>>) =
+            tokens.map(|(span, token)| (&lower[span], token)).unzip();
         let rows = |columns: &[&str], rows: Vec<Vec<String>>| {
             Some(QueryResponse::Rows {
                 columns: columns.iter().map(|name| show_column(name)).collect(),
@@ -250,9 +274,9 @@ impl QueryHandler {
                     .collect(),
             })
         };
-        match tokens[..] {
+        match words[..] {
             ["variables", ..] | ["global" | "session" | "local", "variables", ..] => {
-                let like = name_pattern(rest)?;
+                let like = name_pattern(&tokens)?;
                 let matching = variable_names().filter(|name| matches_like(name, &like));
                 let matching = matching.filter_map(|name| {
                     Some(vec![
@@ -297,10 +321,6 @@ fn show_column(name: &str) -> (String, ColumnKind) {
     (name.to_owned(), kind)
 }
 
-fn is_user_variable(expression: &str) -> bool {
-    expression.starts_with('@') && !expression.starts_with("@@")
-}
-
 /// Returns whether the response to a statement may contain the executed GTID set. Every supported
 /// statement that returns the set contains one of the keywords below.
 pub(super) fn needs_gtid_executed(text: &str) -> bool {
@@ -310,7 +330,7 @@ pub(super) fn needs_gtid_executed(text: &str) -> bool {
 }
 
 fn is_begin(sql: &str) -> bool {
-    split_word(sql).0.eq_ignore_ascii_case("begin")
+    StatementKind::of(SqlTokenizer::with_dialect(sql.as_bytes(), DIALECT)) == StatementKind::Begin
 }
 
 /// Formats a value for `SHOW VARIABLES`, which prints booleans as `ON` and `OFF` where `SELECT`
@@ -324,97 +344,96 @@ fn format_for_show(value: String, name: &str) -> String {
     }
 }
 
-/// Strips leading comments, surrounding whitespace and trailing semicolons from a statement.
-fn trim_statement(text: &str) -> String {
-    let mut text = text.trim();
-    while let Some(rest) = text.strip_prefix("/*") {
-        match rest.split_once("*/") {
-            Some((_, rest)) => text = rest.trim_start(),
-            None => break,
-        }
-    }
-    text.trim_end_matches(|c: char| c == ';' || c.is_whitespace())
-        .to_owned()
-}
-
-fn split_word(text: &str) -> (&str, &str) {
-    match text.split_once(char::is_whitespace) {
-        Some((keyword, rest)) => (keyword, rest.trim_start()),
-        None => (text, ""),
-    }
-}
-
-/// Splits a list at the commas that are outside quotes and parentheses.
-fn split_list(text: &str) -> Vec<&str> {
-    let mut items = Vec::new();
-    let (mut start, mut depth, mut quote) = (0, 0_usize, None);
-    for (at, ch) in text.char_indices() {
-        match (ch, quote) {
-            (ch, Some(open)) if ch == open => quote = None,
-            (_, Some(_)) => {}
-            ('\'' | '"' | '`', None) => quote = Some(ch),
-            ('(', None) => depth += 1,
-            (')', None) => depth = depth.saturating_sub(1),
-            (',', None) if depth == 0 => {
-                items.push(text[start..at].trim());
-                start = at + 1;
-            }
-            _ => {}
-        }
-    }
-    items.push(text[start..].trim());
-    items
+fn tokenize(text: &str) -> Vec<SqlToken<'_>> {
+    SqlTokenizer::with_dialect(text.as_bytes(), DIALECT).collect()
 }
 
 fn strip_limit(text: &str) -> &str {
-    let lower = text.to_ascii_lowercase();
-    match lower.rfind(" limit ") {
-        Some(at) if lower[at + 7..].trim().bytes().all(|b| b.is_ascii_digit()) => &text[..at],
+    let tokens = SqlTokenizer::with_dialect(text.as_bytes(), DIALECT).with_spans();
+    let tokens: Vec<(Range<usize>, SqlToken<'_>)> = tokens.collect();
+    match &tokens[..] {
+        [.., (span, limit), (_, SqlToken::Number(_))] if limit.is_word("limit") => {
+            &text[..span.start]
+        }
         _ => text,
     }
 }
 
-/// Splits a `SELECT` item into its expression and its column name, which is the alias if there is
-/// one.
-fn split_alias(item: &str) -> (&str, &str) {
-    let lower = item.to_ascii_lowercase();
-    match lower.rfind(" as ") {
-        Some(at) => {
-            let name = item[at + 4..].trim();
-            (item[..at].trim(), name.trim_matches(['`', '\'', '"']))
-        }
-        None => (item, item),
+/// Splits a `SELECT` item into its expression and its alias.
+fn split_alias<'a, 't>(item: &'a [SqlToken<'t>]) -> (&'a [SqlToken<'t>], Option<String>) {
+    match item {
+        [
+            expression @ ..,
+            keyword,
+            SqlToken::Word(alias) | SqlToken::Quoted(alias),
+        ] if keyword.is_word("as") => (expression, Some(name_text(alias))),
+        _ => (item, None),
     }
 }
 
-fn unquote(text: &str) -> Option<&str> {
-    ['\'', '"'].iter().find_map(|quote| {
-        let inner = text.strip_prefix(*quote)?.strip_suffix(*quote)?;
-        (!inner.contains(*quote)).then_some(inner)
-    })
+/// Returns a name without its quotes, if it has any.
+fn name_text(name: &[u8]) -> String {
+    let unquoted = match name {
+        [b'`' | b'\'' | b'"', ..] => unquote(name, DIALECT),
+        _ => None,
+    };
+    String::from_utf8_lossy(unquoted.as_deref().unwrap_or(name)).into_owned()
 }
 
-/// Extracts the name pattern from `SHOW VARIABLES LIKE 'x'` or
-/// `SHOW VARIABLES WHERE variable_name = 'x'`. Without such a clause, the pattern matches all
-/// names.
-fn name_pattern(rest: &str) -> Option<String> {
-    let lower = rest.to_ascii_lowercase();
-    let after = lower.split_once("variables")?.1.trim();
-    if after.is_empty() {
-        return Some("%".to_owned());
-    }
-    let (keyword, rest) = split_word(after);
-    let value = match keyword {
-        "like" => rest,
-        "where" => {
-            let (name, value) = rest
-                .split_once(['='])
-                .or_else(|| rest.split_once(" like "))?;
-            (name.trim().trim_matches('`') == "variable_name").then_some(value)?
-        }
+/// Returns the lowercase name of a variable without its first `@`, if the tokens are one variable.
+fn variable_name(tokens: &[SqlToken<'_>]) -> Option<String> {
+    let name = match tokens {
+        [SqlToken::Variable(name)] => name_text(name),
+        [
+            SqlToken::Variable(scope @ ([b'@'] | [b'@', .., b'.'])),
+            SqlToken::Quoted(name),
+        ] => name_text(scope) + &name_text(name),
         _ => return None,
     };
-    unquote(value.trim()).map(str::to_owned)
+    Some(name.to_ascii_lowercase())
+}
+
+fn string_value(token: &SqlToken<'_>) -> Option<String> {
+    match token {
+        SqlToken::Quoted(quoted @ [b'\'' | b'"', ..]) => {
+            String::from_utf8(unquote(quoted, DIALECT)?).ok()
+        }
+        _ => None,
+    }
+}
+
+/// Returns whether an item of a `SET` that starts with this token changes more than the session.
+fn starts_global_setting(first: &SqlToken<'_>) -> bool {
+    let keyword = match first {
+        SqlToken::Variable([b'@', name @ ..]) => {
+            SqlToken::Word(name.split(|byte| *byte == b'.').next().unwrap_or_default())
+        }
+        _ => *first,
+    };
+    keyword.is_any(&["global", "persist", "persist_only", "password"])
+}
+
+/// Extracts the name pattern from the tokens of `SHOW VARIABLES LIKE 'x'` or
+/// `SHOW VARIABLES WHERE variable_name = 'x'`. Without such a clause, the pattern matches all
+/// names.
+fn name_pattern(tokens: &[SqlToken<'_>]) -> Option<String> {
+    let at = tokens.iter().position(|token| token.is_word("variables"))?;
+    match &tokens[at + 1..] {
+        [] => Some("%".to_owned()),
+        [like, pattern] if like.is_word("like") => string_value(pattern),
+        [
+            keyword,
+            SqlToken::Word(column) | SqlToken::Quoted(column),
+            operator,
+            pattern,
+        ] if keyword.is_word("where")
+            && name_text(column) == "variable_name"
+            && (*operator == SqlToken::Symbol(b'=') || operator.is_word("like")) =>
+        {
+            string_value(pattern)
+        }
+        _ => None,
+    }
 }
 
 /// Returns whether `text` matches a SQL `LIKE` pattern. Both arguments must be in lowercase.

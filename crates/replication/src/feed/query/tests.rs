@@ -104,6 +104,31 @@ fn handles_client_tool_queries() {
 }
 
 #[test]
+fn reads_comments_and_quotes_like_mysql() {
+    let mut handler = QueryHandler::default();
+    let mut query = |text: &str| query(&mut handler, text);
+    assert_eq!(query("-- probe\nSELECT/* , */@@`server_id` # , x"), "99");
+    assert_eq!(query(r"SET @`a b` := 'c\', as ''d'"), "OK");
+    assert_eq!(query("SELECT @`a b` AS e\nLIMIT 1"), "c', as 'd");
+    assert_eq!(query("SHOW /**/ MASTER STATUS"), END_FILE);
+    for global in [
+        "SET /**/ GLOBAL read_only = 0",
+        "SET @a = 1, @@PERSIST.read_only = 0",
+        "SET PASSWORD='a'",
+    ] {
+        assert!(query(global).starts_with("1227 "), "{global}");
+    }
+    for forwarded in [
+        "/*!40101 SET NAMES utf8mb4 */",
+        "START TRANSACTION WITH CONSISTENT SNAPSHOT",
+        "SELECT @a + 1",
+        "SELECT 'a",
+    ] {
+        assert!(query(forwarded).starts_with("1064 "), "{forwarded}");
+    }
+}
+
+#[test]
 fn selects_multiple_values_as_one_row() {
     let response = execute(
         &mut QueryHandler::default(),
