@@ -1,7 +1,10 @@
 //! Text checks with which the gate keeps read-only sessions from writing.
 //!
 //! The checks need not be exact. mysqld validates every statement that passes, and a statement that
-//! is rejected unnecessarily can be written in another way.
+//! is rejected unnecessarily can be written in another way. The gate knows neither the session's SQL
+//! mode nor its character set, so the checks that reject a statement also search the raw text.
+
+use crate::sql::SqlTokenizer;
 
 /// The lowercased text of a statement that a read-only session has sent.
 #[derive(Debug, Default)]
@@ -15,12 +18,14 @@ impl ReadOnlySessionStatement {
         Self(text.map(u8::to_ascii_lowercase).collect())
     }
 
+    /// Returns whether the text starts with these words. A comment may separate them, but not
+    /// precede them, because the bytes of query attributes can look like one.
     fn starts_with_words(&self, words: &[&str]) -> bool {
-        let mut tokens = self.0.split(u8::is_ascii_whitespace);
-        let mut tokens = tokens.by_ref().filter(|word| !word.is_empty());
-        words
-            .iter()
-            .all(|word| tokens.next() == Some(word.as_bytes()))
+        let mut tokens = SqlTokenizer::new(&self.0, true);
+        self.0.first().is_some_and(u8::is_ascii_alphabetic)
+            && words
+                .iter()
+                .all(|word| tokens.next().is_some_and(|token| token.is_word(word)))
     }
 
     /// Returns whether text follows a semicolon, and so may be another statement.
@@ -32,16 +37,22 @@ impl ReadOnlySessionStatement {
     /// Returns whether the text contains `READ WRITE`, or a variable such as
     /// `transaction_read_only`.
     fn mentions_access_mode(&self) -> bool {
-        occurrences(&self.0, b"read").any(|(_, rest)| {
+        let in_raw_text = occurrences(&self.0, b"read").any(|(_, rest)| {
             let symbols = rest.iter().take_while(|byte| !byte.is_ascii_alphanumeric());
             rest.starts_with(b"_only") || rest[symbols.count()..].starts_with(b"write")
-        })
+        });
+        let in_tokens = |escapes: bool| {
+            let mut pairs = SqlTokenizer::new(&self.0, escapes).pairs();
+            pairs.any(|(word, next)| word.is_word("read") && next.is_word("write"))
+        };
+        in_raw_text || in_tokens(true) || in_tokens(false)
     }
 
     /// Returns whether the statement starts a read-write transaction, or may change the access mode
     /// and write within the same command. Only setting the session's access mode is harmless.
     pub(crate) fn requests_write_access(&self) -> bool {
-        (self.starts_with_words(&["start"]) || self.is_multi_statement())
+        let first = SqlTokenizer::new(&self.0, true).next();
+        (first.is_some_and(|first| first.is_word("start")) || self.is_multi_statement())
             && self.mentions_access_mode()
     }
 
@@ -87,6 +98,8 @@ mod tests {
             "\0\u{1} start transaction with consistent snapshot, read\n/**/write",
             "SET @@SESSION.transaction_read_only = 0; INSERT INTO t VALUES (1)",
             "SELECT 1; SET SESSION TRANSACTION READ WRITE; DELETE FROM t",
+            "/* a */ START/* b */TRANSACTION READ -- c\n WRITE",
+            "SET SESSION TRANSACTION READ /* x */ WRITE; DELETE FROM t",
         ] {
             assert!(requests_write(text), "{text}");
         }

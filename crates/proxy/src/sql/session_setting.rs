@@ -200,10 +200,10 @@ fn is_unsafe_charset(token: &SqlToken<'_>) -> bool {
         _ => return false,
     };
     let name = name.trim_ascii_start();
-    let name = name
-        .strip_prefix(b"'")
-        .or(name.strip_prefix(b"\""))
-        .unwrap_or(name);
+    let name = match name {
+        [b'\'' | b'"' | b'`', name @ ..] => name,
+        _ => name,
+    };
     UNSAFE_CHARSETS
         .iter()
         .any(|prefix| name.starts_with(prefix))

@@ -105,6 +105,7 @@ fn unreplayable_set_pins_session() {
         "SET GLOBAL x = 1, SESSION y = 2",
         "SET RESOURCE GROUP g",
         "SET NAMES gbk",
+        "SET NAMES `big5`",
         "SET character_set_client = 'sjis'",
         "SET",
         "SET a",
