@@ -60,4 +60,6 @@ pub use traits::{
 };
 
 #[cfg(test)]
+mod fuzz_tests;
+#[cfg(test)]
 mod testing;
