@@ -206,7 +206,10 @@ impl QueryHandler {
                 system_variable(name, context).ok_or_else(|| unknown_variable_error(name))?;
             return Ok(Some(value));
         }
-        let calls = |function: &str| matches!(expression, [name, SqlToken::Symbol(b'('), SqlToken::Symbol(b')')] if name.is_word(function));
+        let calls = |function: &str| match expression {
+            [name, SqlToken::Symbol(b'('), SqlToken::Symbol(b')')] => name.is_word(function),
+            _ => false,
+        };
         Ok(Some(match expression {
             [SqlToken::Number(digits)] if digits.iter().all(u8::is_ascii_digit) => {
                 String::from_utf8_lossy(digits).into_owned()
