@@ -23,6 +23,7 @@ mod background;
 mod error;
 pub(crate) mod late_values;
 mod pending_checks;
+mod progress;
 mod range_check;
 mod repair;
 mod replica;
@@ -49,6 +50,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use self::error::{NotPrimaryError, ServerQueryError};
+use self::progress::VerifyReplySender;
 pub(crate) use self::results::clear_obsolete_mismatches;
 use self::results::{TableComparison, TableComparisonResult, update_differing};
 use self::snapshot::ChecksumSessionFactory;
@@ -251,10 +253,13 @@ impl<N: Net> ConsistencyChecker<N> {
         let mut session = self.session().await.map_err(unavailable)?;
         let tables = with_timeout(OPERATION_TIMEOUT, session.base_tables()).await;
         let tables = tables.map_err(unavailable)?;
+        // The sizes serve only to report progress, so the check also runs without them.
+        let sizes = with_timeout(OPERATION_TIMEOUT, session.table_sizes()).await;
+        let mut replies = VerifyReplySender::new(replies, sizes.unwrap_or_default());
         drop(session);
         self.clear_dropped_tables(&tables).await;
         let (replicas, skipped) = self.select_replicas();
-        self.report(skipped, Some(replies)).await;
+        self.report(skipped, Some(&replies)).await;
         let mut pending: Vec<PendingTable> = tables
             .into_iter()
             .map(|table| (table, replicas.clone()))
@@ -268,6 +273,7 @@ impl<N: Net> ConsistencyChecker<N> {
                 let mut outcomes = self.compare_table(&table, &nodes).await;
                 let elapsed = started.elapsed();
                 drop(guard);
+                replies.mark_done(&table.name);
                 if attempts_left > 0
                     && elapsed < RETRYABLE_DURATION_MAX
                     && table.supports_snapshots()
@@ -278,7 +284,7 @@ impl<N: Net> ConsistencyChecker<N> {
                         retries.push((table, nodes));
                     }
                 }
-                self.report(outcomes, Some(replies)).await;
+                self.report(outcomes, Some(&replies)).await;
             }
             if retries.is_empty() {
                 break;
@@ -323,7 +329,7 @@ impl<N: Net> ConsistencyChecker<N> {
     async fn report(
         &self,
         outcomes: Vec<TableComparison>,
-        replies: Option<&mpsc::Sender<VerifyResult>>,
+        replies: Option<&VerifyReplySender<'_>>,
     ) {
         let mut equal: BTreeMap<String, bool> = BTreeMap::new();
         for outcome in outcomes {
@@ -331,9 +337,7 @@ impl<N: Net> ConsistencyChecker<N> {
             *all &= outcome.result == TableComparisonResult::Equal;
             self.publish_result(&outcome).await;
             if let Some(replies) = replies {
-                // If the requester has gone away, the comparison is cancelled at its next await
-                // point.
-                let _ = replies.send(Ok(outcome.into())).await;
+                replies.send(outcome).await;
             }
         }
         for (table, equal) in equal {

@@ -12,10 +12,13 @@ use tokio::time::{Instant, timeout};
 use crate::cluster::address::NodeAddressArgs;
 use crate::cluster::admin;
 use crate::output::json::OutputArgs;
-use crate::output::progress::ProgressReporter;
+use crate::output::progress::{ProgressReporter, ProgressTotal, ProgressUnit, format_progress};
 
 /// How often progress is updated while no result arrives, as during the comparison of a large table.
 const PROGRESS_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The share of the data that must have been read before the time left is estimated. The time for
+/// small tables consists of fixed costs, and says little about large ones.
+const ESTIMATE_MIN_PERCENT: u64 = 5;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct VerifyArgs {
@@ -31,19 +34,17 @@ pub(crate) async fn run(args: &VerifyArgs) -> anyhow::Result<()> {
     let to_error = |status: tonic::Status| admin::status_error(address, &status);
     let mut replies = admin::check_response(address, client.verify(VerifyRequest {}).await).await?;
     let mut report = VerifyReport::default();
-    let mut tables = BTreeSet::new();
-    let (started, mut progress) = (Instant::now(), ProgressReporter::new());
+    let mut progress = VerifyProgress::default();
+    let (started, mut reporter) = (Instant::now(), ProgressReporter::new());
     loop {
-        progress.report(|| format_progress(tables.len(), started.elapsed()));
+        reporter.report(|| progress.format(started.elapsed()));
         let Ok(reply) = timeout(PROGRESS_POLL_INTERVAL, replies.message()).await else {
             continue;
         };
         let Some(reply) = reply.map_err(to_error)? else {
             break;
         };
-        if !reply.table.is_empty() {
-            tables.insert(reply.table.clone());
-        }
+        progress.record(&reply, started.elapsed());
         // The check can take hours, so the text output shows each problem as soon as it is found.
         if let Some(problem) = report.record(reply)
             && !args.output.json
@@ -55,14 +56,45 @@ pub(crate) async fn run(args: &VerifyArgs) -> anyhow::Result<()> {
     report.ensure_all_equal()
 }
 
-/// Formats a progress line. It has no estimate, because the primary does not send the total number
-/// of tables.
-fn format_progress(tables: usize, elapsed: Duration) -> String {
-    let per_minute = tables as f64 * 60.0 / elapsed.as_secs_f64().max(1.0);
-    format!(
-        "checked {tables} tables in {} s ({per_minute:.1} per minute)",
-        elapsed.as_secs()
-    )
+/// The progress of the check, as of the latest result.
+#[derive(Default)]
+struct VerifyProgress {
+    tables: BTreeSet<String>,
+    done_bytes: u64,
+    /// 0 if the nodes do not report it.
+    total_bytes: u64,
+    /// The time from the start of the check to the latest result.
+    done_after: Duration,
+}
+
+impl VerifyProgress {
+    fn record(&mut self, reply: &VerifyReply, elapsed: Duration) {
+        if !reply.table.is_empty() {
+            self.tables.insert(reply.table.clone());
+        }
+        self.done_bytes = reply.done_bytes;
+        self.total_bytes = reply.total_bytes;
+        self.done_after = elapsed;
+    }
+
+    fn format(&self, elapsed: Duration) -> String {
+        let (tables, seconds) = (self.tables.len(), elapsed.as_secs());
+        let checked = format!("checked {tables} tables in {seconds} s");
+        if self.total_bytes == 0 {
+            let per_minute = tables as f64 * 60.0 / elapsed.as_secs_f64().max(1.0);
+            return format!("{checked} ({per_minute:.1} per minute)");
+        }
+        // Progress arrives only at the end of a table. The rate is therefore measured up to the
+        // latest result; otherwise it would appear to fall while a large table is being read.
+        let rate = self.done_bytes as f64 / self.done_after.as_secs_f64().max(1.0);
+        let has_sample = self.done_bytes >= self.total_bytes / 100 * ESTIMATE_MIN_PERCENT;
+        let (total, rate) = (
+            ProgressTotal::Approximate(self.total_bytes),
+            has_sample.then_some(rate),
+        );
+        let amount = format_progress(ProgressUnit::Bytes, self.done_bytes, total, rate);
+        format!("{checked}: {amount}")
+    }
 }
 
 /// The result of `quorate verify`. Each count has one entry for each pair of a replica and a table.
@@ -157,6 +189,7 @@ mod tests {
             table: table.to_owned(),
             compared,
             wrong: problem.to_owned(),
+            ..VerifyReply::default()
         }
     }
 
@@ -218,11 +251,35 @@ mod tests {
         assert_eq!(json!(report), expected);
     }
 
+    /// Returns the progress line after 120 s, if the only result arrived after 100 s.
+    fn progress_line(done_mib: u64, total_mib: u64) -> String {
+        let result = VerifyReply {
+            done_bytes: done_mib << 20,
+            total_bytes: total_mib << 20,
+            ..reply("app.t", true, "")
+        };
+        let mut progress = VerifyProgress::default();
+        progress.record(&result, Duration::from_secs(100));
+        progress.format(Duration::from_secs(120))
+    }
+
     #[test]
-    fn progress_shows_count_and_rate() {
+    fn progress_estimates_time_left_after_enough_data() {
         assert_eq!(
-            format_progress(3, Duration::from_secs(120)),
-            "checked 3 tables in 120 s (1.5 per minute)"
+            progress_line(200, 800),
+            "checked 1 tables in 120 s: 200 MiB of about 800 MiB (25%), 2 MiB/s, about 5 min left"
+        );
+        assert_eq!(
+            progress_line(8, 800),
+            "checked 1 tables in 120 s: 8 MiB of about 800 MiB (1%)"
+        );
+    }
+
+    #[test]
+    fn progress_counts_tables_if_nodes_report_no_total() {
+        assert_eq!(
+            progress_line(0, 0),
+            "checked 1 tables in 120 s (0.5 per minute)"
         );
     }
 }

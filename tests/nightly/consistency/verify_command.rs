@@ -7,11 +7,13 @@
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use quorate_net::{Endpoint, TokioNet};
 use quorate_tests::{
     Cluster, ClusterOptions, NodeProcess, RowWriter, SqlClient, SqlError, assert_servers_equal,
     change_without_logging, eventually, messages, wait_for,
 };
 use quorate_types::NodeId;
+use quorate_wire::v1::VerifyRequest;
 use tokio::time::Instant;
 
 use crate::BINARY;
@@ -86,6 +88,7 @@ async fn reports_a_changed_replica_under_writes() {
 
     let others = cluster.others(primary);
     let (node, other) = (others[0], others[1]);
+    check_reported_progress(&cluster, node).await;
     check_mismatch_reports(&cluster, node, other).await;
     check_long_transaction(&cluster).await;
 
@@ -113,6 +116,23 @@ async fn reports_a_changed_replica_under_writes() {
     assert_eq!(differs.next(), None);
     println!("total time: {:?}", started_at.elapsed());
     cluster.stop();
+}
+
+/// Checks that the results that a replica forwards count up to the size of all tables.
+async fn check_reported_progress(cluster: &Cluster, replica: NodeId) {
+    let address = Endpoint::Tcp(format!("127.0.0.1:{}", cluster.node(replica).ports.grpc));
+    let mut client = quorate_node::admin_client(&TokioNet, None, replica, &address);
+    let response = client.verify(VerifyRequest {}).await;
+    let mut replies = response.expect("start the check").into_inner();
+    let mut progress: Vec<(u64, u64)> = Vec::new();
+    while let Some(reply) = replies.message().await.expect("read a result") {
+        progress.push((reply.done_bytes, reply.total_bytes));
+    }
+    let (done, total) = *progress.last().expect("at least one result");
+    assert!(
+        total > 0 && done == total && progress.is_sorted(),
+        "{progress:?}"
+    );
 }
 
 async fn create_slow_table(cluster: &Cluster) {

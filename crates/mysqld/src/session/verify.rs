@@ -4,7 +4,7 @@
 mod computed_rows;
 mod key_range;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_mysql_wire::Row;
@@ -106,6 +106,20 @@ impl AdminSession {
         let tables = self.list_tables("DATA_LENGTH, 1, 2").await?;
         let tables = tables.into_iter().filter(BaseTable::supports_snapshots);
         Ok(tables.map(|table| table.name).collect())
+    }
+
+    /// Returns the estimated size in bytes of each InnoDB table's rows, without secondary indexes.
+    pub async fn table_sizes(&mut self) -> Result<BTreeMap<TableName, u64>, AdminSessionError> {
+        let action = "read the sizes of the tables";
+        // By default the view serves statistics that are up to a day old.
+        let uncached = "SET SESSION information_schema_stats_expiry=0";
+        self.execute(action, uncached).await?;
+        let sql = format!(
+            "SELECT TABLE_SCHEMA, TABLE_NAME, DATA_LENGTH FROM information_schema.TABLES \
+             WHERE ENGINE = 'InnoDB' AND TABLE_SCHEMA NOT IN {SYSTEM_SCHEMAS}"
+        );
+        let read = |row: &Row| Some((TableName::from_row(row)?, row.text(2)?.parse::<u64>().ok()?));
+        self.collect_rows(action, &sql, read).await
     }
 
     async fn list_tables(&mut self, order: &str) -> Result<Vec<BaseTable>, AdminSessionError> {

@@ -70,6 +70,7 @@ impl From<TableComparison> for VerifyReply {
                 TableComparisonResult::Differs(difference) => difference,
                 TableComparisonResult::NotCompared(reason) => format!("not compared: {reason}"),
             },
+            ..Self::default()
         }
     }
 }

@@ -158,7 +158,9 @@ fn time_left(remaining: u64, rate: f64) -> Option<Duration> {
     Duration::try_from_secs_f64(seconds).ok()
 }
 
-fn format_progress(
+/// Formats the amount done, and the rate in units per second. The time left needs both a total and
+/// a rate.
+pub(crate) fn format_progress(
     unit: ProgressUnit,
     done: u64,
     total: ProgressTotal,

@@ -2237,6 +2237,13 @@ pub struct VerifyReply {
     /// matches.
     #[prost(string, tag = "4")]
     pub wrong: ::prost::alloc::string::String,
+    /// The estimated size of the tables that the primary has read so far, including this one.
+    #[prost(uint64, tag = "5")]
+    pub done_bytes: u64,
+    /// The estimated size of all tables. 0 if it is unknown, or if the primary or the node that
+    /// forwards its replies runs an older version.
+    #[prost(uint64, tag = "6")]
+    pub total_bytes: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ChecksumTableRequest {
