@@ -1,7 +1,7 @@
 //! Reads the directory that `quorate init` generated, to find the existing nodes of a cluster with
 //! their addresses, passwords and certificates.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
@@ -17,8 +17,11 @@ use super::hosts::NodeIdHostAndRole;
 /// node.
 pub(crate) struct ClusterConfigDirectory {
     pub(crate) nodes: BTreeMap<u64, NodeConfigDirectory>,
-    /// The addresses of all nodes that any of the config files mentions, by node ID.
+    /// The addresses of the existing nodes, by node ID.
     peers: BTreeMap<u64, PeerConfig>,
+    /// The nodes that config files still list in `[peers]`, although they have neither a
+    /// subdirectory nor a certificate here. An operator deletes those after removing a node.
+    pub(crate) removed: BTreeSet<u64>,
     pub(crate) next_id: u64,
 }
 
@@ -63,18 +66,18 @@ impl NodeConfigDirectory {
 impl ClusterConfigDirectory {
     pub(crate) fn read(out: &Path) -> anyhow::Result<Self> {
         let mut nodes = BTreeMap::new();
-        let mut last_id = 0;
+        let mut ids_with_files: BTreeSet<u64> = BTreeSet::new();
         let entries = out
             .read_dir()
             .with_context(|| format!("failed to read the --out directory {}", out.display()))?;
         for entry in entries {
             let path = entry?.path();
             let name = path.file_name().and_then(|name| name.to_str());
-            // A `node-N.pem` file also reserves its ID: `quorate certs --add` creates one without a
-            // directory.
+            // A `node-N.pem` file also stands for a node: `quorate certs --add` creates one without
+            // a directory.
             let id = name.and_then(|name| name.strip_prefix("node-"));
             let id = id.and_then(|id| id.strip_suffix(".pem").unwrap_or(id).parse::<u64>().ok());
-            last_id = last_id.max(id.unwrap_or_default());
+            ids_with_files.extend(id);
             let file = path.join("node.toml");
             if id.is_some() && file.is_file() {
                 let config = Config::load(&file)?;
@@ -89,7 +92,7 @@ impl ClusterConfigDirectory {
              created for this cluster",
             out.display()
         );
-        let mut peers = BTreeMap::new();
+        let mut peers: BTreeMap<u64, PeerConfig> = BTreeMap::new();
         for node in nodes.values() {
             let listed = node.config.peers.iter();
             peers.extend(listed.map(|(id, peer)| (id.0, peer.clone())));
@@ -97,10 +100,16 @@ impl ClusterConfigDirectory {
         for (id, node) in &nodes {
             peers.insert(*id, node.config.advertised.clone());
         }
-        let last_id = peers.last_key_value().map_or(0, |(id, _)| *id).max(last_id);
+        // The ID of a removed node is not given to a new one.
+        let known_ids = peers.keys().chain(&ids_with_files);
+        let last_id = known_ids.max().copied().unwrap_or_default();
+        let is_removed = |id: &u64| !ids_with_files.contains(id) && !nodes.contains_key(id);
+        let removed: BTreeSet<u64> = peers.keys().copied().filter(is_removed).collect();
+        peers.retain(|id, _| !removed.contains(id));
         Ok(Self {
             nodes,
             peers,
+            removed,
             next_id: last_id + 1,
         })
     }
@@ -205,7 +214,7 @@ impl ClusterConfigDirectory {
         }
         names.extend(self.hosts().into_values());
         names.extend(machines.iter().map(|machine| machine.host.to_string()));
-        let mut seen = std::collections::BTreeSet::new();
+        let mut seen = BTreeSet::new();
         names.retain(|name| seen.insert(name.clone()));
         Ok(names)
     }

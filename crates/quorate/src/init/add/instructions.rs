@@ -19,7 +19,7 @@ pub(super) fn render(
         .map(|machine| machine.host.to_string())
         .collect();
     let hosts = join_with_and(&hosts);
-    let mut text = String::new();
+    let mut text = describe_removed_nodes(&dir, cluster);
     for machine in machines {
         let (name, template_dir) = (
             machine.dir_name(),
@@ -78,6 +78,19 @@ pub(super) fn render(
     append_certificate_steps(&mut text, out, cluster, &hosts);
     if out.join("prometheus").exists() {
         let _ = writeln!(text, "\nAdd {hosts} to the targets in prometheus.yml.");
+    }
+    text
+}
+
+/// Names the nodes that are not counted, so that the operator notices a directory that is only lost.
+fn describe_removed_nodes(dir: &str, cluster: &ClusterConfigDirectory) -> String {
+    let mut text = String::new();
+    for id in &cluster.removed {
+        let _ = writeln!(
+            text,
+            "Node {id} is treated as removed, because {dir}/node-{id} does not exist. Delete \
+             [peers.{id}] from the other nodes' node.toml, unless the node is still a member."
+        );
     }
     text
 }

@@ -52,6 +52,15 @@ pub(super) fn render(
             }
         }
     }
+    update_peers(&mut file, addresses)?;
+    Ok(replace_header(&file.to_string(), machine))
+}
+
+/// Makes `[peers]` list exactly the nodes in `addresses`. Existing entries are not changed.
+fn update_peers(
+    file: &mut DocumentMut,
+    addresses: &BTreeMap<u64, PeerConfig<String>>,
+) -> anyhow::Result<()> {
     let peers = file.entry("peers").or_insert_with(|| {
         let mut peers = Table::new();
         peers.set_implicit(true);
@@ -60,6 +69,16 @@ pub(super) fn render(
     let peers = peers
         .as_table_like_mut()
         .context("`peers` is not a table")?;
+    let is_member = |key: &str| {
+        key.parse::<u64>()
+            .is_ok_and(|id| addresses.contains_key(&id))
+    };
+    let listed: Vec<String> = peers.iter().map(|(key, _)| key.to_owned()).collect();
+    for key in listed {
+        if !is_member(&key) {
+            peers.remove(&key);
+        }
+    }
     for (id, peer) in addresses {
         if !peers.contains_key(&id.to_string()) {
             let mut table = Table::new();
@@ -68,7 +87,7 @@ pub(super) fn render(
             peers.insert(&id.to_string(), Item::Table(table));
         }
     }
-    Ok(replace_header(&file.to_string(), machine))
+    Ok(())
 }
 
 /// Adapts the quoted listen addresses in the comment above a key to the new node, such as the address that

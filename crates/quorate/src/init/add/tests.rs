@@ -85,6 +85,33 @@ fn new_node_inherits_existing_settings() {
     }
 }
 
+fn peer_ids(out: &Path, node: u64) -> Vec<u64> {
+    let config = Config::load(&out.join(format!("node-{node}/node.toml"))).unwrap();
+    config.peers.keys().map(|id| id.0).collect()
+}
+
+#[test]
+fn removed_node_keeps_its_id_but_is_not_counted() {
+    for host in ["db4", "db3"] {
+        let (_home, out) = make_cluster(&["db1", "db2", "db3"]);
+        std::fs::remove_dir_all(out.join("node-3")).unwrap();
+        let output = add_hosts(&out, &[host], None).unwrap();
+        assert_eq!(peer_ids(&out, 4), [1, 2]);
+        for part in ["[peers.3]", "to voter once it has caught up"] {
+            assert!(output.contains(part), "{part} in\n{output}");
+        }
+    }
+}
+
+#[test]
+fn node_with_only_a_certificate_is_counted() {
+    let (_home, out) = make_cluster(&["db1", "db2", "db3"]);
+    std::fs::rename(out.join("node-3/node-3.pem"), out.join("node-3.pem")).unwrap();
+    std::fs::remove_dir_all(out.join("node-3")).unwrap();
+    add_hosts(&out, &["db4"], None).unwrap();
+    assert_eq!(peer_ids(&out, 4), [1, 2, 3]);
+}
+
 #[test]
 fn adds_witness_to_server_nodes() {
     let (_home, out) = make_cluster(&["db1", "db2", "10.0.0.3"]);
