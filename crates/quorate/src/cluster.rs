@@ -5,6 +5,7 @@
 
 pub(crate) mod address;
 pub(crate) mod admin;
+mod client_certificate;
 pub(crate) mod credentials;
 pub(crate) mod demo_location;
 pub(crate) mod discovery;

@@ -8,6 +8,8 @@ use quorate_net::{ClusterTls, Endpoint, node_server_name};
 use quorate_node::config::{Config, ConfigLoadError};
 use quorate_types::NodeId;
 
+use crate::cluster::client_certificate::choose_client_certificate;
+
 /// The advice for a file that belongs to the node's user.
 pub(crate) const SUDO_ADVICE: &str = "run the command with sudo, or as the user that runs the node";
 
@@ -84,23 +86,7 @@ pub(crate) fn connect_address(listen: &Endpoint) -> Endpoint {
 }
 
 fn load_from_dir(dir: &Path) -> anyhow::Result<ClusterTls> {
-    let files = dir.read_dir();
-    let files =
-        files.with_context(|| format!("failed to read certificate directory {}", dir.display()))?;
-    let key_names = files.flatten().filter_map(|file| {
-        let name = file.file_name().into_string().ok()?;
-        name.strip_suffix("-key.pem").map(str::to_owned)
-    });
-    let key_names = key_names.filter(|name| name != "ca");
-    // Prefer the first node certificate, which authorizes every request. Otherwise use any other
-    // one, which may be read-only.
-    let name = key_names.min_by_key(|name| (!name.starts_with("node-"), name.clone()));
-    let name = name.with_context(|| {
-        format!(
-            "no client key found in {}: expected a file such as node-N-key.pem or admin-key.pem",
-            dir.display()
-        )
-    })?;
+    let name = choose_client_certificate(dir)?;
     let file = |suffix| dir.join(name.clone() + suffix);
     load_files(&dir.join("ca.pem"), &file(".pem"), &file("-key.pem"))
 }
