@@ -109,15 +109,15 @@ pub(crate) async fn run(args: &AlterArgs) -> anyhow::Result<()> {
     let (address, action) = (&args.at, args.control.requested_action());
     let started = Instant::now();
     let (schema, table) = match &args.table {
-        Some(name) => name
-            .split_once('.')
-            .context("--table must include the schema: use SCHEMA.TABLE")?,
-        None => ("", ""),
+        Some(name) => parse_table_name(name).context(
+            "--table must be SCHEMA.TABLE; each name may be enclosed in backticks, as in SQL",
+        )?,
+        None => (String::new(), String::new()),
     };
     let request = AlterTableRequest {
         order: action.into(),
-        schema: schema.to_owned(),
-        table: table.to_owned(),
+        schema,
+        table,
         change: args.change.clone().unwrap_or_default(),
         by: Some(admin::requester()),
     };
@@ -157,6 +157,39 @@ pub(crate) async fn run(args: &AlterArgs) -> anyhow::Result<()> {
         format_args!("Schema change of {table} completed."),
     );
     Ok(())
+}
+
+/// Splits `SCHEMA.TABLE` into its names. A name that does not start with a backtick is taken
+/// literally, so the schema ends at the first dot and the table may contain any character.
+fn parse_table_name(text: &str) -> Option<(String, String)> {
+    let (schema, rest) = match text.strip_prefix('`') {
+        Some(quoted) => read_quoted_name(quoted)?,
+        None => {
+            let (schema, rest) = text.split_at(text.find('.')?);
+            (schema.to_owned(), rest)
+        }
+    };
+    let table = rest.strip_prefix('.')?;
+    let (table, rest) = match table.strip_prefix('`') {
+        Some(quoted) => read_quoted_name(quoted)?,
+        None => (table.to_owned(), ""),
+    };
+    (rest.is_empty() && !schema.is_empty() && !table.is_empty()).then_some((schema, table))
+}
+
+/// Reads a name up to its closing backtick, and returns it with the remaining text. Two backticks
+/// stand for one.
+fn read_quoted_name(mut text: &str) -> Option<(String, &str)> {
+    let mut name = String::new();
+    loop {
+        let (part, rest) = text.split_once('`')?;
+        name.push_str(part);
+        let Some(rest) = rest.strip_prefix('`') else {
+            return Some((name, rest));
+        };
+        name.push('`');
+        text = rest;
+    }
 }
 
 /// Polls the cluster status and prints progress until the schema change `id` completes or fails.
@@ -219,6 +252,26 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn table_name_may_be_quoted_with_backticks() {
+        for (text, schema, table) in [
+            ("app.t", "app", "t"),
+            ("app.a.b `c", "app", "a.b `c"),
+            ("`app`.`t`", "app", "t"),
+            ("`a.b`.t", "a.b", "t"),
+            ("app.`ü``.```", "app", "ü`.`"),
+            ("```a`.t", "`a", "t"),
+        ] {
+            let expected = (schema.to_owned(), table.to_owned());
+            assert_eq!(parse_table_name(text), Some(expected), "{text}");
+        }
+        for text in [
+            "t", "app.", ".t", "`app.t`", "`app.t", "`a`b.t", "app.`t", "app.`t`x", "``.t",
+        ] {
+            assert_eq!(parse_table_name(text), None, "{text}");
+        }
+    }
 
     #[test]
     fn json_fields_are_stable() {
