@@ -63,29 +63,31 @@ impl HooksConfig<String> {
     }
 }
 
-/// The reason why a webhook URL is invalid, phrased to follow the config key.
+/// The reason why a webhook URL is invalid, phrased to follow the config key. It does not quote the
+/// URL, which may hold a password or a token in any of its parts.
 #[derive(Debug, thiserror::Error)]
 enum WebhookUrlError {
-    #[error("is `{url}`, but must be http://HOST:PORT/PATH ({cause})")]
-    Malformed { url: String, cause: InvalidUri },
+    #[error("must be http://HOST:PORT/PATH ({0})")]
+    Malformed(InvalidUri),
+    #[error("must be http://HOST:PORT/PATH: for HTTPS, run curl from hooks.on_primary_change")]
+    Https,
     #[error(
-        "is `{url}`, but must be http://HOST:PORT/PATH: for HTTPS, run curl from hooks.on_primary_change"
+        "must be http://HOST:PORT/PATH: to log in with a user and a password, run curl from \
+         hooks.on_primary_change"
     )]
-    Https { url: String },
-    #[error("is `{url}`, but must be http://HOST:PORT/PATH")]
-    Unsupported { url: String },
+    Credentials,
+    #[error("must be http://HOST:PORT/PATH")]
+    Unsupported,
 }
 
 fn parse_webhook_url(text: &str) -> Result<Uri, WebhookUrlError> {
-    let url = || text.to_owned();
-    let uri: Uri = text
-        .parse()
-        .map_err(|cause| WebhookUrlError::Malformed { url: url(), cause })?;
-    let has_no_userinfo = uri.authority().is_some_and(|at| !at.as_str().contains('@'));
-    match uri.scheme_str() {
-        Some("http") if has_no_userinfo => Ok(uri),
-        Some("https") => Err(WebhookUrlError::Https { url: url() }),
-        _ => Err(WebhookUrlError::Unsupported { url: url() }),
+    let uri: Uri = text.parse().map_err(WebhookUrlError::Malformed)?;
+    let has_userinfo = uri.authority().map(|at| at.as_str().contains('@'));
+    match (uri.scheme_str(), has_userinfo) {
+        (Some("http"), Some(false)) => Ok(uri),
+        (Some("http"), Some(true)) => Err(WebhookUrlError::Credentials),
+        (Some("https"), _) => Err(WebhookUrlError::Https),
+        _ => Err(WebhookUrlError::Unsupported),
     }
 }
 
@@ -139,6 +141,24 @@ mod tests {
             let problem = hooks(lines).unwrap_err();
             assert!(
                 problem.contains(expected_text) && problem.contains("line "),
+                "{problem}"
+            );
+        }
+    }
+
+    #[test]
+    fn errors_do_not_quote_urls() {
+        for lines in [
+            "webhook = \"http://me:planted@a/\"",
+            "webhook = \"https://a/services/planted\"",
+            "webhook = \"ftp://a/?token=planted\"",
+            "webhook = \"http://me:planted @a/\"",
+            "webhook = \"me:planted@a\"",
+            "on_primary_change = 'curl \"https://me:planted@a/\"'",
+        ] {
+            let problem = hooks(lines).unwrap_err();
+            assert!(
+                !problem.contains("planted") && problem.contains("line "),
                 "{problem}"
             );
         }

@@ -48,7 +48,7 @@ pub(super) fn deserialize_leniently<T: DeserializeOwned>(
     let to_problem = |error: &Error| ConfigProblem {
         position: error.span().map(|span| line_column(text, span.start)),
         key: String::new(),
-        message: error.message().to_owned(),
+        message: hide_quoted_url(error.message()),
     };
     let (mut tree, syntax_errors) = DeTable::parse_recoverable(text);
     if !syntax_errors.is_empty() {
@@ -65,6 +65,16 @@ pub(super) fn deserialize_leniently<T: DeserializeOwned>(
         if problems.len() >= MAX_PROBLEMS || !patch_error(tree.get_mut(), &top, &error) {
             return (None, problems);
         }
+    }
+}
+
+/// Hides the value that serde quotes in a type error if it has a URL, which may hold credentials.
+fn hide_quoted_url(message: &str) -> String {
+    match (message.find('"'), message.rfind('"')) {
+        (Some(start), Some(end)) if message[start..end].contains("://") => {
+            format!("{}…{}", &message[..=start], &message[end..])
+        }
+        _ => message.to_owned(),
     }
 }
 
