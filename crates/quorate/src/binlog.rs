@@ -7,7 +7,7 @@ use std::fs::File;
 use std::io::{BufWriter, Write as _};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use clap::Subcommand;
 use quorate_mysqld::{AcceptedIndex, LocalBinlogs};
 use quorate_types::{Gtid, GtidSet};
@@ -64,6 +64,10 @@ pub(crate) struct InspectArgs {
     /// The accepted transactions, as a GTID set.
     #[arg(long, value_name = "GTID_SET", conflicts_with = "addr")]
     pub(crate) accepted: Option<String>,
+    /// Exit with code 1 if a file is damaged or truncated. The last file is often truncated after a
+    /// crash, and can appear so while the server is running.
+    #[arg(long)]
+    pub(crate) fail_on_damage: bool,
     #[command(flatten)]
     pub(crate) output: OutputArgs,
 }
@@ -82,7 +86,15 @@ pub(crate) async fn inspect(args: InspectArgs) -> anyhow::Result<()> {
         AssumedCommittedGtids::Set(set) => Some(set),
     };
     let report = BinlogInspectReport::new(&inspection, accepted);
-    args.output.print(&report, |_| format!("{inspection}\n"))
+    args.output.print(&report, |_| format!("{inspection}\n"))?;
+    // Released versions exit with 0 for a damaged binlog, and scripts may rely on that.
+    let is_damaged = inspection.files.iter().any(|file| !file.damage.is_empty());
+    ensure!(
+        !(args.fail_on_damage && is_damaged),
+        "the binlog in {} is damaged",
+        args.dir.display()
+    );
+    Ok(())
 }
 
 pub(crate) async fn export(args: ExportArgs) -> anyhow::Result<()> {
@@ -246,6 +258,36 @@ async fn resolve_accepted(args: &InspectArgs) -> anyhow::Result<(AssumedCommitte
             let description =
                 "treating every complete transaction as accepted (see --addr and --accepted)";
             Ok((AssumedCommittedGtids::All, description.to_owned()))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::testing::{binlog_file, set};
+
+    #[tokio::test]
+    async fn inspect_fails_on_damage_only_on_request() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join("a.index"), "./a.000001\n").unwrap();
+        let (intact, ends) = binlog_file(&GtidSet::new(), 1..=3);
+        let truncated = intact[..intact.len() - 1].to_vec();
+        let mut corrupt = intact.clone();
+        corrupt[ends[2] - 1] ^= 1;
+        for (bytes, is_damaged) in [(intact, false), (truncated, true), (corrupt, true)] {
+            std::fs::write(dir.path().join("a.000001"), bytes).unwrap();
+            for fail_on_damage in [false, true] {
+                let args = InspectArgs {
+                    dir: dir.path().to_owned(),
+                    at: None,
+                    // Unaccepted transactions are not damage.
+                    accepted: Some(set("1").to_string()),
+                    fail_on_damage,
+                    output: OutputArgs { json: false },
+                };
+                assert_eq!(inspect(args).await.is_err(), is_damaged && fail_on_damage);
+            }
         }
     }
 }

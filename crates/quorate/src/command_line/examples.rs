@@ -107,7 +107,7 @@ pub(super) const EXAMPLES: &[(&str, &str, &str)] = &[
     ("outcome", "List what connection 4711 committed on node 1",
         "quorate outcome --server 1 --connection 4711 --since '2026-12-21 10:30:00'"),
     ("binlog inspect", "Check the binlog of this machine's server for corruption",
-        "sudo -u mysql quorate binlog inspect /var/lib/quorate"),
+        "sudo -u mysql quorate binlog inspect /var/lib/quorate --fail-on-damage"),
     ("binlog export", "Export the accepted transactions as binlog files",
         "quorate binlog export --out binlogs"),
     ("support-bundle", "On a node: include its config and logs",
