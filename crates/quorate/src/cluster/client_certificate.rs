@@ -27,7 +27,9 @@ pub(super) fn choose_client_certificate(dir: &Path) -> anyhow::Result<String> {
         files.with_context(|| format!("failed to read certificate directory {}", dir.display()))?;
     let candidates = files.flatten().filter_map(|file| {
         let file_name = file.file_name().into_string().ok()?;
-        let name = file_name.strip_suffix("-key.pem")?;
+        let name = file_name
+            .strip_suffix("-key.pem")
+            .filter(|name| *name != "ca")?;
         Some((access_of_files(dir, name)?, name.to_owned()))
     });
     let (_, name) = candidates.min().with_context(|| {
