@@ -153,11 +153,19 @@ groups:
           summary: "The binlog archive has stopped advancing: point-in-time recovery does not cover recent transactions"
           manual: docs/troubleshooting/alerts.md#quoratearchivestopped
 
+      # The second part covers backups that were never verified. It looks back only 8 days, which is enough for one
+      # weekly verification, and within the default retention of Prometheus.
       - alert: QuorateBackupUnproved
-        expr: min by (job) (quorate_backup_proof_age_seconds) > 15 * 86400
+        expr: >
+          min by (job) (quorate_backup_proof_age_seconds) > 15 * 86400
+          or (
+            min by (job) (quorate_backup_age_seconds)
+            and on (job) max_over_time(quorate_backup_age_seconds[1d] offset 8d)
+            unless on (job) quorate_backup_proof_age_seconds
+          )
         labels: { severity: warning }
         annotations:
-          summary: "No backup has been verified by a trial restore for 15 days: see `quorate backup verify`"
+          summary: "No backup has been verified by a trial restore recently: see `quorate backup verify`"
           manual: docs/troubleshooting/alerts.md#quoratebackupunproved
 
       - alert: QuorateUpgradeUnfinished
