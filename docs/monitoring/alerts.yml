@@ -184,8 +184,10 @@ groups:
           manual: docs/troubleshooting/alerts.md#quoratemessageslost
 
       - alert: QuorateCertificateEnds
-        expr: quorate_certificate_end_timestamp_seconds - time() < 14 * 86400
+        expr: >
+          label_replace(quorate_certificate_end_timestamp_seconds - time(), "certificate", "node", "", "") < 14 * 86400
+          or label_replace(quorate_application_certificate_end_timestamp_seconds - time(), "certificate", "application", "", "") < 14 * 86400
         labels: { severity: warning }
         annotations:
-          summary: "The certificate of {{ $labels.instance }} expires within two weeks"
+          summary: "The {{ $labels.certificate }} certificate of {{ $labels.instance }} expires within two weeks"
           manual: docs/troubleshooting/alerts.md#quoratecertificateends

@@ -26,6 +26,7 @@ pub struct ApplicationPortTls {
     certificate: Arc<Path>,
     key: Arc<Path>,
     acceptor: watch::Sender<TlsAcceptor>,
+    certificate_expiry: watch::Sender<Option<u64>>,
     connector: TlsConnector,
 }
 
@@ -42,7 +43,7 @@ impl ApplicationPortTls {
     /// Fails if a file is missing or is not valid PEM, or if the key does not match the
     /// certificate. The error names the file.
     pub fn load(certificate: &Path, key: &Path) -> std::result::Result<Self, TlsError> {
-        let acceptor = load_acceptor(certificate, key)?;
+        let (acceptor, expiry) = load_acceptor(certificate, key)?;
         // The backend node is already authenticated, so the certificate of its mysqld needs no
         // verification.
         let client = client_builder()
@@ -53,6 +54,7 @@ impl ApplicationPortTls {
             certificate: certificate.into(),
             key: key.into(),
             acceptor: watch::Sender::new(acceptor),
+            certificate_expiry: watch::Sender::new(expiry),
             connector: Arc::new(client).into(),
         })
     }
@@ -63,9 +65,17 @@ impl ApplicationPortTls {
     /// # Errors
     /// The same as for [`Self::load`].
     pub fn reload(&self) -> std::result::Result<(), TlsError> {
-        self.acceptor
-            .send_replace(load_acceptor(&self.certificate, &self.key)?);
+        let (acceptor, expiry) = load_acceptor(&self.certificate, &self.key)?;
+        self.acceptor.send_replace(acceptor);
+        self.certificate_expiry.send_replace(expiry);
         Ok(())
+    }
+
+    /// Subscribes to the expiry time of the current certificate, as a Unix timestamp in seconds.
+    /// The value is `None` if the expiry time is unknown.
+    #[must_use]
+    pub fn certificate_expiry(&self) -> watch::Receiver<Option<u64>> {
+        self.certificate_expiry.subscribe()
     }
 
     /// Performs the server side of a TLS handshake with an application client.
@@ -104,12 +114,20 @@ impl ApplicationPortTls {
     }
 }
 
-fn load_acceptor(certificate: &Path, key: &Path) -> std::result::Result<TlsAcceptor, TlsError> {
+/// Returns the acceptor, and the expiry time of the certificate that it presents.
+fn load_acceptor(
+    certificate: &Path,
+    key: &Path,
+) -> std::result::Result<(TlsAcceptor, Option<u64>), TlsError> {
     let chain = read_certificates(certificate)?;
+    let expiry = chain.first().and_then(|leaf| {
+        let (_, leaf) = x509_parser::parse_x509_certificate(leaf).ok()?;
+        u64::try_from(leaf.validity().not_after.timestamp()).ok()
+    });
     let private_key = read_key(key)?;
     let server = server_builder()
         .with_no_client_auth()
         .with_single_cert(chain, private_key)
         .map_err(key_mismatch_error(certificate, key))?;
-    Ok(Arc::new(server).into())
+    Ok((Arc::new(server).into(), expiry))
 }

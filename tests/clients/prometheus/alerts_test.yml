@@ -180,3 +180,19 @@ tests:
         eval_time: 194h
         exp_samples:
           - { labels: '{job="quorate-a"}', value: 1 }
+
+  - name: node and application certificates that expire in 10 or in 100 days
+    interval: 30s
+    input_series:
+      - { series: 'quorate_certificate_end_timestamp_seconds{job="quorate", instance="db1"}', values: "8640000x10" }
+      - { series: 'quorate_application_certificate_end_timestamp_seconds{job="quorate", instance="db1"}', values: "864000x10" }
+      - { series: 'quorate_certificate_end_timestamp_seconds{job="quorate", instance="db2"}', values: "864000x10" }
+      - { series: 'quorate_application_certificate_end_timestamp_seconds{job="quorate", instance="db2"}', values: "864000x10" }
+      - { series: 'quorate_application_certificate_end_timestamp_seconds{job="quorate", instance="db3"}', values: "8640000x10" }
+    promql_expr_test:
+      - expr: count by (instance, certificate) (ALERTS{alertname="QuorateCertificateEnds"})
+        eval_time: 2m
+        exp_samples:
+          - { labels: '{instance="db1", certificate="application"}', value: 1 }
+          - { labels: '{instance="db2", certificate="application"}', value: 1 }
+          - { labels: '{instance="db2", certificate="node"}', value: 1 }

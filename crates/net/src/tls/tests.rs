@@ -266,6 +266,25 @@ fn reads_certificate_expiry() {
 }
 
 #[test]
+fn application_certificate_expiry_follows_reloads() {
+    let dir = issue_named_certificates(&["db1"]);
+    let tls = crate::ApplicationPortTls::load(&dir.path("1.pem"), &dir.path("1.key")).unwrap();
+    let expiry = tls.certificate_expiry();
+    assert_eq!(*expiry.borrow(), Some(67_090_118_400));
+
+    let renewed = issue(std::iter::once((1, "db1".to_owned())), |params| {
+        params.not_after = rcgen::date_time_ymd(2030, 1, 1);
+    });
+    // The new certificate is not in use until its key is there too.
+    std::fs::copy(renewed.path("1.pem"), dir.path("1.pem")).unwrap();
+    assert!(tls.reload().is_err());
+    assert_eq!(*expiry.borrow(), Some(67_090_118_400));
+    std::fs::copy(renewed.path("1.key"), dir.path("1.key")).unwrap();
+    tls.reload().unwrap();
+    assert_eq!(*expiry.borrow(), Some(1_893_456_000));
+}
+
+#[test]
 fn reports_foreign_or_missing_files() {
     let dir = issue_node_certificates(&[1, 2]);
     assert_eq!(

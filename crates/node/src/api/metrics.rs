@@ -8,7 +8,7 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeGaugeValue, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::{Registry, Unit};
-use quorate_net::ClusterTls;
+use quorate_net::{ApplicationPortTls, ClusterTls};
 use quorate_proxy::RoleWatch;
 use quorate_types::{ClusterView, FollowStatus, NodeId, NodeView, Role};
 use tokio::sync::watch;
@@ -52,6 +52,8 @@ const DIFFERING: &str = "quorate_differing_tables";
 /// Expiry time of this node's certificate, in seconds since the Unix epoch. Omitted without
 /// `[tls]`.
 const CERTIFICATE_EXPIRY: &str = "quorate_certificate_end_timestamp";
+/// Expiry time of the certificate of the application ports. Omitted without `applications.cert`.
+const APPLICATION_CERTIFICATE_EXPIRY: &str = "quorate_application_certificate_end_timestamp";
 /// Number of log messages that this process dropped because the log output was too slow or failed.
 const MESSAGES_LOST: &str = "quorate_messages_lost";
 /// 1 while the local replica exceeds the replication lag limit and serves no reads.
@@ -76,15 +78,21 @@ struct ClusterStatusCollector {
     node: NodeId,
     view: watch::Receiver<Arc<ClusterView>>,
     certificate_expiry: watch::Receiver<Option<u64>>,
+    application_certificate_expiry: watch::Receiver<Option<u64>>,
 }
 
 pub(crate) fn register_status(context: &NodeContext, registry: &mut Registry) {
     let tls = context.tls.as_ref();
+    let port_tls = context.reception.tls.as_ref();
     registry.register_collector(Box::new(ClusterStatusCollector {
         node: context.node(),
         view: context.serving.view(),
         certificate_expiry: tls
             .map_or_else(|| watch::channel(None).1, ClusterTls::certificate_expiry),
+        application_certificate_expiry: port_tls.map_or_else(
+            || watch::channel(None).1,
+            ApplicationPortTls::certificate_expiry,
+        ),
     }));
 }
 
@@ -124,14 +132,10 @@ impl Collector for ClusterStatusCollector {
             "Node id of the Raft leader, or 0 if none is known.",
             leader,
         )?;
-        if let Some(end) = *self.certificate_expiry.borrow() {
-            writer.seconds(
-                CERTIFICATE_EXPIRY,
-                "Expiry time of this node's TLS certificate, as a Unix \
-                 timestamp.",
-                end,
-            )?;
-        }
+        writer.certificate_expiry(
+            *self.certificate_expiry.borrow(),
+            *self.application_certificate_expiry.borrow(),
+        )?;
         writer.gauge(
             OLDER_NODES,
             "Number of nodes whose older Quorate version keeps the cluster from using newer features.",
@@ -168,6 +172,7 @@ pub(crate) fn waiting_node_registry(node: NodeId, view: ClusterView) -> Registry
         node,
         view: watch::Sender::new(Arc::new(view)).subscribe(),
         certificate_expiry: watch::channel(None).1,
+        application_certificate_expiry: watch::channel(None).1,
     }));
     registry
 }
@@ -218,6 +223,22 @@ impl MetricWriter<'_> {
             .0
             .encode_descriptor(TABLE_FAILOVER_DELAY, help, unit, gauge)?;
         family.encode_family(&labels)?.encode_gauge(&delay)
+    }
+
+    fn certificate_expiry(
+        &mut self,
+        node: Option<u64>,
+        application: Option<u64>,
+    ) -> Result<(), Error> {
+        if let Some(end) = node {
+            let help = "Expiry time of this node's TLS certificate, as a Unix timestamp.";
+            self.seconds(CERTIFICATE_EXPIRY, help, end)?;
+        }
+        if let Some(end) = application {
+            let help = "Expiry time of the application ports' certificate, as a Unix timestamp.";
+            self.seconds(APPLICATION_CERTIFICATE_EXPIRY, help, end)?;
+        }
+        Ok(())
     }
 
     fn following(&mut self, view: &FollowStatus) -> Result<(), Error> {
@@ -319,6 +340,7 @@ mod tests {
             node: NodeId(2),
             view: watch::Sender::new(Arc::new(view)).subscribe(),
             certificate_expiry: watch::channel(Some(1_800_000_000)).1,
+            application_certificate_expiry: watch::channel(Some(1_900_000_000)).1,
         };
         let mut registry = Registry::default();
         registry.register_collector(Box::new(metrics));
@@ -343,6 +365,7 @@ mod tests {
             "quorate_backup_proof_age_seconds 7200",
             "quorate_kept_cuts 0",
             "quorate_certificate_end_timestamp_seconds 1800000000",
+            "quorate_application_certificate_end_timestamp_seconds 1900000000",
             "quorate_role{role=\"replica\"} 1",
             "quorate_role{role=\"primary\"} 0",
         ] {
