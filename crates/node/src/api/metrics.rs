@@ -38,7 +38,8 @@ const SOURCE_LAG: &str = "quorate_source_lag";
 const TERM: &str = "quorate_term";
 /// Node id of the Raft leader, or 0 if no leader is known.
 const LEADER: &str = "quorate_leader";
-/// 1 if this node is healthy, as reported by `/healthz`.
+/// 1 if this node is healthy. Unlike `/healthz`, it ignores replication lag, which [`STALE`] reports,
+/// so that a lagging replica and a broken one raise different alerts.
 const HEALTHY: &str = "quorate_healthy";
 /// One series per value of the label `role`: 1 for this node's current role, 0 for all others.
 const ROLE: &str = "quorate_role";
@@ -372,5 +373,25 @@ mod tests {
             assert!(text.lines().any(|found| found == line), "{line}: {text}");
         }
         assert!(text.contains("\nquorate_messages_lost_total "), "{text}");
+    }
+
+    #[test]
+    fn lagging_replica_is_healthy_but_stale() {
+        let own = NodeView {
+            role: Role::Replica,
+            healthy: true,
+            is_stale: true,
+            ..NodeView::default()
+        };
+        let view = ClusterView {
+            nodes: [(NodeId(2), own)].into(),
+            ..ClusterView::default()
+        };
+        let registry = waiting_node_registry(NodeId(2), view);
+        let mut text = String::new();
+        prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();
+        for line in ["quorate_healthy 1", "quorate_stale 1"] {
+            assert!(text.lines().any(|found| found == line), "{line}: {text}");
+        }
     }
 }
