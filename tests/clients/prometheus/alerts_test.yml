@@ -167,20 +167,6 @@ tests:
               summary: "No backup has been verified by a trial restore recently: see `quorate backup verify`"
               manual: docs/troubleshooting/alerts.md#quoratebackupunproved
 
-  - name: backups that were never verified, next to verified ones and new ones
-    interval: 1h
-    input_series:
-      - { series: 'quorate_backup_age_seconds{job="quorate-a", instance="db1"}', values: "3600x240" }
-      - { series: 'quorate_backup_age_seconds{job="quorate-b", instance="db4"}', values: "3600x240" }
-      - { series: 'quorate_backup_proof_age_seconds{job="quorate-b", instance="db4"}', values: "_x100 3600x140" }
-      - { series: 'quorate_backup_age_seconds{job="quorate-c", instance="db7"}', values: "_x100 3600x140" }
-    promql_expr_test:
-      - { expr: 'ALERTS{alertname="QuorateBackupUnproved"}', eval_time: 190h, exp_samples: [] }
-      - expr: count by (job) (ALERTS{alertname="QuorateBackupUnproved", alertstate="firing"})
-        eval_time: 194h
-        exp_samples:
-          - { labels: '{job="quorate-a"}', value: 1 }
-
   - name: node and application certificates that expire in 10 or in 100 days
     interval: 30s
     input_series:

@@ -19,6 +19,7 @@ use crate::BINARY;
 
 const RULES: &str = include_str!("../../../docs/monitoring/alerts.yml");
 const RULES_TEST: &str = include_str!("../../clients/prometheus/alerts_test.yml");
+const SLOW_RULES_TEST: &str = include_str!("../../clients/prometheus/slow_alerts_test.yml");
 const DASHBOARD: &str = include_str!("../../../docs/monitoring/grafana.json");
 /// The Python package with the types that Grafana generates from its dashboard schema.
 const GRAFANA_TYPES: &str = "grafana-foundation-sdk==1769699998!10.1.0";
@@ -62,6 +63,7 @@ impl Prometheus {
         let write = |name, text: &str| std::fs::write(dir.join(name), text).expect("write a file");
         write("alerts.yml", RULES);
         write("alerts_test.yml", RULES_TEST);
+        write("slow_alerts_test.yml", SLOW_RULES_TEST);
         let nodes = cluster.nodes.values();
         let targets: Vec<String> = nodes
             .map(|node| format!("\"127.0.0.1:{}\"", node.ports.http))
@@ -75,6 +77,7 @@ impl Prometheus {
         for check in [
             ["check", "config", "prometheus.yml"],
             ["test", "rules", "alerts_test.yml"],
+            ["test", "rules", "slow_alerts_test.yml"],
         ] {
             run(tree.tool("promtool").args(check).current_dir(&dir));
         }
