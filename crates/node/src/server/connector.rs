@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use futures_util::{FutureExt, TryFutureExt};
 use quorate_mysql_wire::{
-    ConnectOptions, Connection, ReplicaConnection, ReplicaOptions, RequestedBinlogChecksum,
+    ConnectError, ConnectOptions, Connection, ReplicaConnection, ReplicaOptions, ReplicaSetupError,
+    RequestedBinlogChecksum,
 };
 use quorate_mysqld::{AdminSession, AdminSessionError, CAPTURE_USER, CONTROL_USER};
 use quorate_net::{Endpoint, Net};
-use quorate_types::{Secret, Uuid, error_chain};
+use quorate_types::{Secret, Uuid};
 use tokio::time::timeout;
 
 use crate::config::{Config, Secrets};
@@ -31,8 +32,12 @@ pub(crate) enum ServerAccessError {
     Host(#[from] quorate_mysqld::DatadirOrProcessError),
     #[error("mysqld exited during startup; see its error log for the cause")]
     ExitedDuringStart,
-    #[error("failed to log in to mysqld: {0}")]
-    Connection(String),
+    #[error("failed to connect to mysqld")]
+    Connect(#[source] std::io::Error),
+    #[error("failed to log in to mysqld")]
+    Login(#[source] ConnectError),
+    #[error("failed to register as a replica of mysqld")]
+    RegisterReplica(#[source] ReplicaSetupError),
 }
 
 /// Runs `work` with the timeout `time_limit`. `operation` names the operation in the timeout error.
@@ -108,10 +113,13 @@ impl ServerConnector {
     ) -> Result<Connection, ServerAccessError> {
         let options = Self::connect_options(user, password);
         let open = async {
-            let io = net.connect(&self.socket).await.map_err(connection_error)?;
+            let io = net
+                .connect(&self.socket)
+                .await
+                .map_err(ServerAccessError::Connect)?;
             Connection::connect(io, &options)
                 .await
-                .map_err(connection_error)
+                .map_err(ServerAccessError::Login)
         };
         with_timeout("logging in to mysqld", LOGIN_TIMEOUT, open).await
     }
@@ -136,12 +144,35 @@ impl ServerConnector {
                 semi_sync: true,
             };
             let prepared = ReplicaConnection::prepare(connection, &options).await;
-            prepared.map_err(connection_error)
+            prepared.map_err(ServerAccessError::RegisterReplica)
         };
         with_timeout("connecting capture to mysqld", LOGIN_TIMEOUT, prepare).await
     }
 }
 
-fn connection_error(error: impl std::error::Error) -> ServerAccessError {
-    ServerAccessError::Connection(error_chain(&error))
+#[cfg(test)]
+mod tests {
+    use std::io::ErrorKind;
+
+    use quorate_net::TokioNet;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn failed_connection_keeps_its_cause() {
+        let dir = tempfile::tempdir().unwrap();
+        let connector = ServerConnector {
+            socket: Endpoint::Unix(dir.path().join("absent.sock")),
+            control_password: Secret::default(),
+            capture_password: Secret::default(),
+        };
+        let password = Secret::default();
+        let result = connector
+            .open_connection(&TokioNet, "root", &password)
+            .await;
+        let Err(ServerAccessError::Connect(cause)) = result else {
+            panic!("expected a failure to connect");
+        };
+        assert_eq!(cause.kind(), ErrorKind::NotFound);
+    }
 }
