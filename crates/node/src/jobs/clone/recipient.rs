@@ -25,8 +25,11 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 const PERMIT_APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a donor is avoided after a failed clone, if another donor is available.
 const FAILED_DONOR_BACKOFF: Duration = Duration::from_secs(60);
-/// MySQL's error text for a donor that has not yet noticed the end of an earlier clone. The
-/// recipient's mysqld embeds it in its own error, so it is matched as a substring.
+/// MySQL's error text for a donor that has not yet noticed the end of an earlier clone.
+///
+/// The error code cannot be used. The recipient's mysqld reports every error of the donor as 3862
+/// (`ER_CLONE_DONOR`), and puts the donor's own code, here `ER_CLONE_TOO_MANY_CONCURRENT_CLONES`,
+/// only into the message (`Client::set_error` in MySQL's clone plugin).
 const DONOR_IS_BUSY: &str = "Clone Donor Error: 3634";
 
 /// This node as the recipient of clones: tracks its permit and the donors that failed recently.
