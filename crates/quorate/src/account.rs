@@ -1,13 +1,14 @@
 //! `quorate account`: creates a MySQL account and a database for an application.
 
 use std::io::{IsTerminal, Write};
+use std::os::fd::{AsFd, BorrowedFd};
 use std::path::PathBuf;
-use std::process::{Command, Stdio};
 
 use anyhow::{Context, ensure};
 use quorate_mysqld::NewAccount;
 use quorate_node::config::Config;
 use quorate_types::Secret;
+use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 use serde::Serialize;
 
 use crate::cluster::local_mysqld::{STATEMENT_TIMEOUT, connect_as_root, ensure_primary};
@@ -105,7 +106,8 @@ fn read_password() -> anyhow::Result<Secret> {
     if !stdin.is_terminal() {
         return read_password_line(stdin.lock(), SOURCE);
     }
-    let _echo_guard = TerminalEchoGuard::disable_echo()?;
+    let _echo_guard = TerminalEchoGuard::disable_echo(stdin.as_fd())
+        .context("failed to disable terminal echo; pipe the password to standard input instead")?;
     let prompt = |label: &str| {
         eprint!("{label}: ");
         std::io::stderr().flush()?;
@@ -125,40 +127,33 @@ fn read_password() -> anyhow::Result<Secret> {
 }
 
 /// Guard that disables terminal echo, and restores the previous terminal settings when dropped.
-struct TerminalEchoGuard {
-    saved_settings: String,
+struct TerminalEchoGuard<'a> {
+    terminal: BorrowedFd<'a>,
+    saved_settings: Termios,
 }
 
-impl TerminalEchoGuard {
-    fn disable_echo() -> anyhow::Result<Self> {
-        let saved_settings = stty(&["-g"])?;
-        let guard = Self { saved_settings };
+impl<'a> TerminalEchoGuard<'a> {
+    fn disable_echo(terminal: BorrowedFd<'a>) -> std::io::Result<Self> {
+        let saved_settings = tcgetattr(terminal)?;
+        let mut settings = saved_settings.clone();
         // Also disable signal keys, so that Ctrl-C cannot kill the process before echo is restored.
-        stty(&["-echo", "-isig"])?;
-        Ok(guard)
+        settings
+            .local_modes
+            .remove(LocalModes::ECHO | LocalModes::ISIG);
+        tcsetattr(terminal, OptionalActions::Drain, &settings)?;
+        Ok(Self {
+            terminal,
+            saved_settings,
+        })
     }
 }
 
-impl Drop for TerminalEchoGuard {
+impl Drop for TerminalEchoGuard<'_> {
     fn drop(&mut self) {
-        if let Err(error) = stty(&[self.saved_settings.trim()]) {
-            eprintln!("quorate: failed to restore terminal echo: {error:#}. Run `stty sane`");
+        if let Err(error) = tcsetattr(self.terminal, OptionalActions::Drain, &self.saved_settings) {
+            eprintln!("quorate: failed to restore terminal echo: {error}. Run `stty sane`");
         }
     }
-}
-
-fn stty(arguments: &[&str]) -> anyhow::Result<String> {
-    let mut command = Command::new("stty");
-    let output = command.args(arguments).stdin(Stdio::inherit()).output();
-    let output = output.context(
-        "failed to run stty for the password prompt (pipe the password to \
-         standard input instead)",
-    )?;
-    ensure!(
-        output.status.success(),
-        "stty failed; pipe the password to standard input instead"
-    );
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 #[cfg(test)]
@@ -181,5 +176,18 @@ mod tests {
         );
         let expected = json!({"name": "app", "database": "shop", "read_write_port": 7010});
         assert_eq!(json!(report), expected);
+    }
+
+    #[test]
+    fn echo_and_signal_keys_are_disabled_until_guard_is_dropped() {
+        // Opening this device creates a new pseudoterminal.
+        let terminal = std::fs::File::open("/dev/ptmx").unwrap();
+        let modes = || tcgetattr(&terminal).unwrap().local_modes;
+        let (before, disabled) = (modes(), LocalModes::ECHO | LocalModes::ISIG);
+        assert!(before.contains(disabled));
+        let guard = TerminalEchoGuard::disable_echo(terminal.as_fd()).unwrap();
+        assert_eq!(modes(), before.difference(disabled));
+        drop(guard);
+        assert_eq!(modes(), before);
     }
 }
