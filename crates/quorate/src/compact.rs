@@ -8,7 +8,7 @@ use clap::Subcommand;
 use quorate_mysqld::sync_dir;
 use quorate_node::config::Config;
 use quorate_storage::{SledDisk, SledOptions};
-use rustix::fs::{CWD, FlockOperation, RenameFlags, flock, renameat_with};
+use rustix::fs::{CWD, RenameFlags, renameat_with};
 use serde::Serialize;
 
 use crate::output::json::OutputArgs;
@@ -116,7 +116,7 @@ fn scratch_path(log: &Path) -> PathBuf {
 fn wait_until_unlocked(dir: &Path) -> anyhow::Result<()> {
     let file = std::fs::File::open(dir.join("db"))?;
     for _ in 0..UNLOCK_POLL_ATTEMPTS {
-        if flock(&file, FlockOperation::NonBlockingLockExclusive).is_ok() {
+        if file.try_lock().is_ok() {
             return Ok(());
         }
         std::thread::sleep(UNLOCK_POLL_INTERVAL);

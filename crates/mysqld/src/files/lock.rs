@@ -1,11 +1,9 @@
 //! Exclusive advisory file locks (`flock`) that coordinate processes on one machine.
 
-use std::fs::File;
+use std::fs::{File, TryLockError};
 use std::io;
 use std::path::Path;
 use std::time::Duration;
-
-use rustix::fs::{FlockOperation, flock};
 
 /// The interval between attempts to take a contended lock. Unlike a blocking `flock`, polling can
 /// be cancelled.
@@ -24,7 +22,7 @@ impl Drop for FileLock {
     /// Unlocks explicitly. Closing the file is not enough, because a forked child process shares
     /// the descriptor until it calls `exec`.
     fn drop(&mut self) {
-        let _ = flock(&self.file, FlockOperation::Unlock);
+        let _ = self.file.unlock();
     }
 }
 
@@ -36,10 +34,10 @@ impl FileLock {
             std::fs::create_dir_all(parent)?;
         }
         let file = open_lock_file(path)?;
-        match flock(&file, FlockOperation::NonBlockingLockExclusive) {
+        match file.try_lock() {
             Ok(()) => Ok(Some(Self { file })),
-            Err(rustix::io::Errno::WOULDBLOCK) => Ok(None),
-            Err(error) => Err(error.into()),
+            Err(TryLockError::WouldBlock) => Ok(None),
+            Err(TryLockError::Error(error)) => Err(error),
         }
     }
 
@@ -86,5 +84,21 @@ mod tests {
         let _copy = held.file.try_clone().unwrap();
         drop(held);
         assert!(FileLock::try_acquire(&path).unwrap().is_some());
+    }
+
+    /// Released binaries call `flock` directly, and the standard library does not promise to.
+    #[test]
+    fn standard_library_locks_conflict_with_flock() {
+        use rustix::fs::{FlockOperation, flock};
+
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("lock");
+        let other = open_lock_file(&path).unwrap();
+        let held = FileLock::try_acquire(&path).unwrap();
+        let result = flock(&other, FlockOperation::NonBlockingLockShared);
+        assert_eq!(result, Err(rustix::io::Errno::WOULDBLOCK));
+        drop(held);
+        flock(&other, FlockOperation::NonBlockingLockExclusive).unwrap();
+        assert!(FileLock::try_acquire(&path).unwrap().is_none());
     }
 }

@@ -2,14 +2,13 @@
 //! starts a new process session, and then replaces itself with mysqld.
 
 use std::ffi::OsString;
-use std::fs::File;
+use std::fs::{File, TryLockError};
 use std::io;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use rustix::fs::{FlockOperation, flock};
 use rustix::io::FdFlags;
 
 use crate::child::child_command;
@@ -54,8 +53,8 @@ pub(crate) fn exec(prepared: io::Result<Command>) -> io::Error {
 /// briefly.
 fn lock_with_retries(lock: &File) -> io::Result<()> {
     for _ in 0..100 {
-        match flock(lock, FlockOperation::NonBlockingLockExclusive) {
-            Err(rustix::io::Errno::WOULDBLOCK) => std::thread::sleep(Duration::from_millis(20)),
+        match lock.try_lock() {
+            Err(TryLockError::WouldBlock) => std::thread::sleep(Duration::from_millis(20)),
             result => return Ok(result?),
         }
     }

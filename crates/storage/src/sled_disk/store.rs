@@ -1,14 +1,12 @@
 //! The sled layer of the Raft log store: opening and recovering the database, applying writes,
 //! syncing, and deleting purged data incrementally.
 
-use std::fs::File;
+use std::fs::{File, TryLockError};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use quorate_types::LogIndex;
-use rustix::fs::{FlockOperation, flock};
-use rustix::io::Errno;
 
 use super::failure::{SledStoreError, catch_panic};
 use super::meta_tree::{ChunkedMetadataVersions, MetaTree, PurgeableTreeKind};
@@ -322,8 +320,8 @@ fn clean_up_after_crash(dir: &Path, db: &Path) -> Result<(), SledStoreError> {
         Err(error) => return Err(error.into()),
     };
     // Take sled's own lock, to be sure that no other process is still writing the partial files.
-    match flock(&file, FlockOperation::NonBlockingLockExclusive) {
-        Err(Errno::WOULDBLOCK) => return Err(SledStoreError::InUse),
+    match file.try_lock() {
+        Err(TryLockError::WouldBlock) => return Err(SledStoreError::InUse),
         locked => locked.map_err(io::Error::from)?,
     }
     for entry in std::fs::read_dir(dir)? {

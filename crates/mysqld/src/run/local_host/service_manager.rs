@@ -14,14 +14,13 @@
 //!   because the service locks the data directory before it consumes a request.
 
 use std::ffi::OsString;
-use std::fs::File;
+use std::fs::{File, TryLockError};
 use std::io::{self, Read, Write};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use rustix::fs::{FlockOperation, flock};
 use tokio::process::Child;
 use tokio::time::Instant;
 
@@ -72,7 +71,7 @@ impl MysqldStartRequestFile {
         }
         let temp_path = with_suffix(path, ".new");
         let mut file = create_private(&temp_path)?;
-        flock(&file, FlockOperation::NonBlockingLockExclusive)?;
+        file.try_lock()?;
         file.write_all(&bytes)?;
         std::fs::rename(&temp_path, path)?;
         Ok(Self {
@@ -94,12 +93,12 @@ impl MysqldStartRequestFile {
             )
         };
         let file = ignore_not_found(File::open(path))?.ok_or_else(no_request)?;
-        match flock(&file, FlockOperation::NonBlockingLockShared) {
-            Err(rustix::io::Errno::WOULDBLOCK) => Ok(file),
+        match file.try_lock_shared() {
+            Err(TryLockError::WouldBlock) => Ok(file),
             // The node that wrote the request has exited, so its check of the data directory is
             // stale.
             Ok(()) => Err(no_request()),
-            Err(error) => Err(error.into()),
+            Err(TryLockError::Error(error)) => Err(error),
         }
     }
 
