@@ -4,6 +4,7 @@
 use std::io::{Error, ErrorKind, Result};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use ipnet::IpNet;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 /// Maximum length of a version 1 header, including the line ending.
@@ -22,27 +23,13 @@ const INET6: u8 = 2;
 
 /// An IP network in CIDR notation, such as `10.0.0.0/8`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct IpNetwork {
-    address: IpAddr,
-    prefix: u8,
-}
+pub struct IpNetwork(IpNet);
 
 impl IpNetwork {
+    /// Returns whether the network has the address. An IPv4-mapped IPv6 address counts as IPv4.
     #[must_use]
     pub fn contains(&self, address: IpAddr) -> bool {
-        let (network, other, width) = match (self.address, address.to_canonical()) {
-            (IpAddr::V4(network), IpAddr::V4(other)) => (
-                u128::from(network.to_bits()),
-                u128::from(other.to_bits()),
-                u32::BITS,
-            ),
-            (IpAddr::V6(network), IpAddr::V6(other)) => {
-                (network.to_bits(), other.to_bits(), u128::BITS)
-            }
-            _ => return false,
-        };
-        let rest = width - u32::from(self.prefix);
-        (network ^ other).checked_shr(rest).unwrap_or(0) == 0
+        self.0.contains(&address.to_canonical())
     }
 }
 
@@ -59,18 +46,14 @@ impl std::str::FromStr for IpNetwork {
 
     fn from_str(text: &str) -> std::result::Result<Self, ParseIpNetworkError> {
         let wrong = || ParseIpNetworkError(text.to_owned());
-        let (address, prefix) = text
-            .split_once('/')
-            .map_or((text, None), |(address, bits)| (address, Some(bits)));
+        // `IpNet`'s own parser accepts other values: it rejects a single address, for example.
+        let Some((address, prefix)) = text.split_once('/') else {
+            let address: IpAddr = text.parse().map_err(|_| wrong())?;
+            return Ok(Self(IpNet::from(address)));
+        };
         let address: IpAddr = address.parse().map_err(|_| wrong())?;
-        let max_prefix = if address.is_ipv4() { 32 } else { 128 };
-        let prefix = prefix
-            .map_or(Ok(max_prefix), str::parse)
-            .map_err(|_| wrong())?;
-        if prefix > max_prefix {
-            return Err(wrong());
-        }
-        Ok(Self { address, prefix })
+        let prefix: u8 = prefix.parse().map_err(|_| wrong())?;
+        IpNet::new(address, prefix).map(Self).map_err(|_| wrong())
     }
 }
 
@@ -220,11 +203,14 @@ mod tests {
         assert!(has("10.1.2.3", "10.1.2.3") && !has("10.1.2.3", "10.1.2.2"));
         assert!(has("0.0.0.0/0", "203.0.113.9") && !has("0.0.0.0/0", "2001:db8::1"));
         assert!(has("::/0", "2001:db8::1") && has("2001:db8::/32", "2001:db8:7::1"));
-        assert!(has("10.0.0.0/8", "::ffff:10.1.1.1"));
+        assert!(has("10.0.0.0/8", "::ffff:10.1.1.1") && !has("::/0", "::ffff:10.1.1.1"));
+        assert!(has("10.1.2.3/008", "10.0.0.0") && has("10.1.2.3/+8", "10.255.255.255"));
         for wrong in [
             "",
             "10.0.0.0/33",
             "10.0.0/8",
+            "010.0.0.0/8",
+            "10.0.0.0/",
             "::/129",
             "db.example",
             "10.0.0.0/-1",
