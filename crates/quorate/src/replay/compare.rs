@@ -7,7 +7,7 @@ use anyhow::ensure;
 use quorate_mysqld::AdminSession;
 use serde::Serialize;
 
-use crate::output::progress::ProgressReporter;
+use crate::output::progress::{ProgressMeter, ProgressTotal, ProgressUnit};
 use crate::store::checksums::BackupChecksums;
 
 /// Timeout for computing a table's checksum. It can be long because nothing else uses this mysqld.
@@ -90,12 +90,21 @@ pub(crate) async fn compare_checksums(
     checksums: &BackupChecksums,
 ) -> anyhow::Result<ChecksumComparison> {
     let same_gtid_set = session.gtid_executed().await? == checksums.executed()?;
+    // The sizes serve only to report progress, so the comparison also runs without them.
+    let sizes = session.table_sizes().await.unwrap_or_default();
+    let total = ProgressTotal::Approximate(sizes.values().sum());
+    let (mut progress, mut done_bytes) = (ProgressMeter::new(ProgressUnit::Bytes), 0_u64);
     session.begin_snapshot(CHECKSUM_TIMEOUT).await?;
-    let (mut comparison, mut progress) = (ChecksumComparison::default(), ProgressReporter::new());
+    let mut comparison = ChecksumComparison::default();
     for (number, table) in checksums.tables.iter().enumerate() {
-        // Tables differ too much in size for their number to give a time estimate.
-        progress.report(|| format!("compared {number} of {} tables", checksums.tables.len()));
+        progress.update(done_bytes, total, |amount| {
+            format!(
+                "compared {number} of {} tables: {amount}",
+                checksums.tables.len()
+            )
+        });
         let name = table.name();
+        done_bytes += sizes.get(&name).copied().unwrap_or_default();
         let actual = match session.checksum_and_release(&name).await {
             // The table does not exist in the restored data.
             Err(error) if error.session_is_usable() => None,
