@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::ServerDependentViewNames;
 use crate::fresh::commit_tracker::ClientCommitTracker;
-use crate::fresh::error::{FreshReadError, FreshnessRequirementError};
+use crate::fresh::error::{FreshReadError, FreshnessRequirementError, ParseFreshnessError};
 use crate::locked::locked;
 
 /// How long a read may wait for a replica to catch up. After that, the session migrates to another
@@ -48,14 +48,6 @@ pub enum ReadFreshness {
     /// Zero makes reads linearizable.
     Within(Duration),
 }
-
-/// The error returned when a string is not a valid [`ReadFreshness`].
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "invalid read freshness `{0}`: expected none, session, node, linearizable, or a duration \
-     such as 500ms"
-)]
-pub struct ParseFreshnessError(String);
 
 impl FromStr for ReadFreshness {
     type Err = ParseFreshnessError;

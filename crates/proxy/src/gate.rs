@@ -4,9 +4,10 @@
 //! holds the lease, so a proxy with an outdated view cannot write to a deposed primary (protocol
 //! 4.3).
 //!
-//! The gate closes in three steps: [`RoleWatch::serving`] stops reporting the epoch, all sessions
-//! of that epoch are closed, and [`GateHandle::wait_until_closed`] returns.
+//! The gate closes in three steps: `RoleWatch::serving_epoch` stops reporting the epoch, all
+//! sessions of that epoch are closed, and [`GateHandle::wait_until_closed`] returns.
 
+pub(crate) mod dependencies;
 pub(crate) mod protocol;
 pub(crate) mod read_guard;
 pub(crate) mod throttle;
@@ -18,54 +19,26 @@ mod session_counts;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
-use quorate_net::{BoxIo, ClusterTls, Endpoint, Listener};
-use quorate_types::{Epoch, NodeId};
+use quorate_net::{BoxIo, ClusterTls, Listener};
+use quorate_types::Epoch;
 use tokio::sync::{mpsc, watch};
 
 use crate::accept::accept_loop;
-use crate::metrics::ProxyMetrics;
-use crate::{MysqldSessionControl, RoleWatch, StreamConnector};
 use admission::{AdmissionControl, AdmittedSessionKind};
+use dependencies::GateDependencies;
 use service::GateConnectionHandler;
 use session_counts::SessionCounts;
-use throttle::WriteThrottle;
 
 /// Buffer size, per direction, of an in-process connection between this node's proxy and its gate.
 const IN_PROCESS_BUFFER_BYTES: usize = 16 * 1024;
 /// Maximum number of in-process connections waiting for the gate to accept them.
 const IN_PROCESS_BACKLOG: usize = 64;
-/// Polling interval for conditions that have no change notification.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
-
-/// A predicate that returns whether a node is a cluster member, including learners.
-pub type MembershipCheck = Arc<dyn Fn(NodeId) -> bool + Send + Sync>;
-
-/// A predicate that returns whether a node holds an open permit to clone this node's mysqld.
-pub type ClonePermitCheck = Arc<dyn Fn(NodeId) -> bool + Send + Sync>;
-
-/// The dependencies and settings needed to construct a [`Gate`].
-pub struct GateDependencies {
-    pub net: Arc<dyn StreamConnector>,
-    pub role: Arc<dyn RoleWatch>,
-    pub tls: Option<ClusterTls>,
-    /// This node's ID. The cluster ID is read from the view instead, because a node may learn it
-    /// after startup.
-    pub node: NodeId,
-    pub is_member: MembershipCheck,
-    pub may_clone: ClonePermitCheck,
-    /// The address of this node's mysqld: a Unix socket or a loopback port.
-    pub server: Endpoint,
-    pub server_sessions: Arc<dyn MysqldSessionControl>,
-    pub throttle: WriteThrottle,
-    pub metrics: ProxyMetrics,
-}
 
 /// The listener through which cluster members reach this node's mysqld.
 ///
-/// A client's bytes are written to mysqld only if [`RoleWatch::may_serve`], called after they were
+/// A client's bytes are written to mysqld only if `RoleWatch::may_serve`, called after they were
 /// received, allows it. When the node stops serving the epoch, forwarding stops in both directions
 /// at once.
 pub struct Gate {
@@ -139,8 +112,8 @@ pub struct GateHandle {
 impl GateHandle {
     /// Waits until no session of an epoch that is no longer served can write to its client.
     ///
-    /// The caller must first set [`RoleWatch::serving`] to `None`. After this returns, nothing that
-    /// mysqld writes reaches the clients of those sessions, so mysqld can be killed safely
+    /// The caller must first set `RoleWatch::serving_epoch` to `None`. After this returns, nothing
+    /// that mysqld writes reaches the clients of those sessions, so mysqld can be killed safely
     /// (protocol 4.5, A2).
     pub async fn wait_until_closed(&self) {
         let is_drained = |open: &BTreeMap<AdmittedSessionKind, u64>| {

@@ -10,9 +10,9 @@ use quorate_types::{Epoch, NodeId, Rule, error_chain};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::orphans::{OrphanedSessionGuard, OrphanedSessions};
+use super::dependencies::GateDependencies;
+use super::orphans::{OrphanedSessionGuard, OrphanedSessions, POLL_INTERVAL};
 use super::session_counts::{SessionCountGuard, SessionCounts};
-use super::{GateDependencies, POLL_INTERVAL};
 use crate::gate::protocol::{
     ConnectionRejectionReason, GateConnectionRejection, GateHandshakeRequest, RequestedSessionKind,
 };

@@ -13,10 +13,11 @@ use quorate_types::Epoch;
 use tokio::io::AsyncWriteExt;
 use tokio::time::{sleep, timeout};
 
-use super::POLL_INTERVAL;
 use super::session_counts::{SessionCountGuard, SessionCounts};
 use crate::{MysqldSessionControl, RoleWatch};
 
+/// Polling interval for conditions that have no change notification.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long sessions survive without the lease before their clients are disconnected. An overloaded
 /// machine can lose its lease briefly.
 pub(super) const LEASE_GRACE_PERIOD: Duration = Duration::from_millis(200);

@@ -13,8 +13,8 @@ use tokio::io::AsyncWriteExt;
 use tokio::sync::watch;
 use tokio::time::{Instant, Sleep, sleep, timeout};
 
-use super::GateDependencies;
 use super::admission::{AdmissionControl, AdmittedSessionKind, accept_handshake};
+use super::dependencies::GateDependencies;
 use super::session_counts::SessionCountGuard;
 use crate::gate::protocol::{
     ConnectionRejectionReason, GateConnectionRejection, GateHandshakeReply, RequestedSessionKind,

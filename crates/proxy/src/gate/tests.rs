@@ -1,14 +1,16 @@
 //! Tests of the gate's admission, lease checks, fencing and throttling.
 
 use std::sync::atomic::{AtomicU8, Ordering};
+use std::time::Duration;
 
-use quorate_net::Net;
-use quorate_types::ClusterId;
+use quorate_net::{Endpoint, Net};
+use quorate_types::{ClusterId, NodeId};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, sleep};
 
 use super::orphans::{LEASE_GRACE_PERIOD, ORPHAN_EXIT_TIMEOUT};
 use super::service::HANDSHAKE_TIMEOUT;
+use super::throttle::WriteThrottle;
 use super::*;
 use crate::ProxySettings;
 use crate::gate::protocol::{

@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-use crate::packets::framing::COMPRESSION;
-use crate::packets::protocol::COM_QUERY;
+use crate::packets::protocol::{COM_QUERY, COMPRESSION};
 use crate::packets::response::MAX_PAYLOAD_LENGTH;
 
 /// Timeout for each step of a login. It matches mysqld's default `connect_timeout`.

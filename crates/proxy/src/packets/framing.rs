@@ -5,12 +5,9 @@
 //! payloads are inspected.
 
 use crate::packets::PacketScanner;
-use crate::packets::protocol::{CLIENT_QUERY_ATTRIBUTES, CLIENT_SSL};
+use crate::packets::protocol::{CLIENT_QUERY_ATTRIBUTES, CLIENT_SSL, COMPRESSION};
 use crate::packets::response::{ExpectedPacket, MAX_PAYLOAD_LENGTH};
 
-const CLIENT_COMPRESS: u32 = 1 << 5;
-const CLIENT_ZSTD_COMPRESSION_ALGORITHM: u32 = 1 << 26;
-pub(crate) const COMPRESSION: u32 = CLIENT_COMPRESS | CLIENT_ZSTD_COMPRESSION_ALGORITHM;
 /// Client capabilities that make the session's packets unreadable to a proxy.
 const OPAQUE_CAPABILITIES: u32 = CLIENT_SSL | COMPRESSION;
 /// The connection attribute with which MariaDB Connector/C identifies itself in a login packet.

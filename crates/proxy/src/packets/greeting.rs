@@ -2,7 +2,7 @@
 //! connection ID and the server's capabilities.
 
 use crate::packets::frames::HEADER_BYTES;
-use crate::packets::framing::COMPRESSION;
+use crate::packets::protocol::COMPRESSION;
 use crate::packets::response::split_at_nul;
 
 /// How many bytes of the greeting to keep. It is enough for the protocol version, the short server

@@ -32,6 +32,9 @@ pub(crate) const HEADER_ERR: u8 = 0xff;
 /// Follows [`HEADER_AUTH_MORE_DATA`] when fast authentication succeeded. An OK packet comes next.
 pub(crate) const AUTH_FAST_OK: u8 = 3;
 
+pub(crate) const CLIENT_COMPRESS: u32 = 1 << 5;
+pub(crate) const CLIENT_ZSTD_COMPRESSION_ALGORITHM: u32 = 1 << 26;
+pub(crate) const COMPRESSION: u32 = CLIENT_COMPRESS | CLIENT_ZSTD_COMPRESSION_ALGORITHM;
 pub(crate) const CLIENT_SSL: u32 = 1 << 11;
 pub(crate) const CLIENT_SESSION_TRACK: u32 = 1 << 23;
 pub(crate) const CLIENT_DEPRECATE_EOF: u32 = 1 << 24;

@@ -7,8 +7,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::*;
 use crate::packets::frames::capabilities;
-use crate::packets::framing::COMPRESSION;
-use crate::packets::protocol::{CLIENT_SSL, COM_RESET_CONNECTION};
+use crate::packets::protocol::{CLIENT_SSL, COM_RESET_CONNECTION, COMPRESSION};
 use crate::testing::{
     FakeSessions, certificate, greeting, login_packet, offered_capabilities, packet,
 };

@@ -1,6 +1,7 @@
 //! Tests of protocol state tracking, especially of the sequence ID that an inserted error needs.
 
 use super::*;
+use crate::packets::protocol::{CLIENT_COMPRESS, CLIENT_ZSTD_COMPRESSION_ALGORITHM};
 use crate::testing::{login_packet, packet};
 
 fn login(capabilities: u32) -> Vec<u8> {
