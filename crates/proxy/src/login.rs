@@ -14,6 +14,7 @@ use std::future::poll_fn;
 use std::io::Result;
 use std::net::IpAddr;
 
+use quorate_mysql_wire::ClientTls;
 use quorate_net::{ApplicationPortTls, BoxIo};
 use tokio::io::empty;
 use tokio::time::timeout;
@@ -104,6 +105,15 @@ impl FrontendConfig {
         write(server, &handshake.login).await?;
         hooks.on_sent_to_server(&handshake.plaintext_login());
         Ok(None)
+    }
+
+    /// Returns the TLS configuration for connecting to a mysqld through its gate.
+    pub(crate) fn backend_tls(&self) -> Option<ClientTls> {
+        let (config, server_name) = self.tls.as_ref()?.backend_client_config();
+        Some(ClientTls {
+            config,
+            server_name,
+        })
     }
 
     /// Returns a login relay with the proxy's certificate and load balancer networks.

@@ -106,6 +106,11 @@ impl ForwardingBuffer {
         count > 0
     }
 
+    /// Resolves when the peer closes its connection. Bytes that arrive until then are kept.
+    pub(crate) async fn fill_until_closed(&mut self, from: &mut (impl AsyncRead + Unpin)) {
+        while self.fill(from).await {}
+    }
+
     /// Reads the next MySQL packet, starting with any buffered bytes. Returns `None` at the end of
     /// the stream.
     pub(crate) async fn read_packet(

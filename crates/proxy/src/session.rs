@@ -1,9 +1,247 @@
-//! Client sessions that survive a failover or switchover by migrating to another server.
+//! The main loop of a client session, which survives a failover or switchover by migrating to
+//! another server.
 //!
-//! An application port hands a connection to this module when it can read the session's packets.
-//! `state` tracks what a session has set up on its server, such as settings and prepared
-//! statements. `migration` runs the session, and recreates that state on the next server when the
-//! current one is lost.
+//! A command takes this path:
+//!
+//! 1. The pump asks [`route::route`] about it. Most commands are forwarded at once, and their bytes
+//!    never leave the pump's buffers.
+//! 2. Any other command becomes *pending*. [`ClientSession::step`] performs the action that the
+//!    same function returns, and repeats that until the command is sent or has its response.
+//! 3. If the server is lost, [`ClientSession::recover`] migrates the session. A pending command
+//!    continues on the next server. The Raft log decides the outcome of a command that was sent.
+//!
+//! Only the waits in [`ClientSession::forward`] race with the pump. Every other step runs to
+//! completion, unless the server that it talks to is abandoned or the session is closed.
 
-pub(crate) mod migration;
-pub(crate) mod state;
+mod auto_increment;
+mod binlog_dump;
+mod client;
+mod continuity;
+mod error;
+mod fingerprint;
+mod first_login;
+mod migration;
+mod pause;
+mod pre_steps;
+mod reads;
+mod relay;
+mod relogin;
+mod route;
+mod schema_change;
+mod server;
+mod state;
+mod statement_ids;
+mod tracker;
+
+use quorate_net::BoxIo;
+
+use crate::backend::BackendConnection;
+use crate::backend::port_kind::PortKind;
+use crate::backend::proxy::Proxy;
+use crate::login::authenticate::ClientAccount;
+use crate::packets::disconnect::close_with_error;
+use crate::packets::frames::HEADER_BYTES;
+use crate::pump::ForwardingStopReason;
+use error::{CloseReason, Interrupt, MigrationError};
+use migration::{Migration, reject_command};
+use reads::ReadRouter;
+use relay::SessionRelay;
+use route::{Action, CommandStage, Delivery, PendingCommand, PreStep};
+use schema_change::SchemaChanges;
+use statement_ids::is_connection_error;
+
+/// Serves one client connection until it is closed.
+pub(crate) async fn serve_session(
+    proxy: &Proxy,
+    client: BoxIo,
+    backend: BackendConnection,
+    port: PortKind,
+) {
+    if let PortKind::ReadOnly(Some(freshness)) = &port {
+        freshness.mark_has_read();
+    }
+    let metrics = port.metrics(proxy);
+    let open_session = metrics.track_session();
+    let mut relay = SessionRelay::new(proxy, &port, client, backend);
+    // The futures of rare steps are boxed, so that they take no memory in an idle session.
+    let login = Box::pin(first_login::log_in(&mut relay)).await;
+    let reason = match login {
+        Ok(account) => ClientSession::new(&mut relay, &account).run().await,
+        Err(reason) => reason,
+    };
+    drop((relay.server, open_session));
+    relay.tracker.on_closing();
+    metrics.record_close(reason.label(&port));
+    let framing = relay.tracker.framing();
+    if let Some(text) = reason.message(&port, framing.is_between_commands()) {
+        close_with_error(relay.client.into_io(), framing, &text).await;
+    }
+}
+
+/// The components of a session whose client has logged in.
+struct ClientSession<'s, 'p> {
+    relay: &'s mut SessionRelay<'p>,
+    pending: Option<PendingCommand>,
+    migration: Migration<'s>,
+    /// Set only on the split port.
+    reads: Option<ReadRouter<'s>>,
+    schema_changes: SchemaChanges<'s>,
+}
+
+impl<'s, 'p> ClientSession<'s, 'p> {
+    fn new(relay: &'s mut SessionRelay<'p>, account: &'s ClientAccount) -> Self {
+        let (proxy, port) = (relay.proxy, relay.port);
+        Self {
+            relay,
+            pending: None,
+            migration: Migration::new(proxy, port, account),
+            reads: matches!(port, PortKind::Split(_))
+                .then(|| ReadRouter::new(proxy, port, account)),
+            schema_changes: SchemaChanges::new(proxy),
+        }
+    }
+
+    async fn run(&mut self) -> CloseReason {
+        let reason = loop {
+            match self.step().await {
+                Ok(()) => {}
+                Err(Interrupt::ServerLost) => {
+                    if let Err(reason) = Box::pin(self.recover()).await {
+                        break reason;
+                    }
+                }
+                Err(Interrupt::Close(reason)) => break reason,
+            }
+        };
+        Box::pin(self.schema_changes.cancel(reason, self.relay.port)).await
+    }
+
+    /// Performs the next action for the pending command, or forwards bytes if there is none.
+    async fn step(&mut self) -> Result<(), Interrupt> {
+        let Some(mut command) = self.pending.take() else {
+            return self.forward().await;
+        };
+        let action = self.relay.tracker.route(&command.packet, command.stage);
+        let result = match action {
+            Action::RouteRead => return self.route_read(command.packet).await,
+            Action::WaitForSwitchover => {
+                command.on_delay();
+                self.wait_for_switchover().await
+            }
+            Action::ReportRollback => return reject_command(self.relay, &command.packet).await,
+            Action::Close(missing) => return Err(MigrationError::MissingState(missing).into()),
+            Action::RunFirst(step) => pre_steps::run(step, self.relay).await,
+            Action::Send(delivery) => return self.send(command, delivery).await,
+            // A pending command is always complete, and has already left the pump's buffer.
+            Action::Forward | Action::Reassemble => {
+                return self.send(command, Delivery::Plain).await;
+            }
+        };
+        // The command was not sent, so it stays pending even if the server was lost.
+        self.pending = Some(command);
+        result
+    }
+
+    /// Forwards bytes until a command is intercepted, the server is lost, the switchover state
+    /// changes, or the session may move back to a replica.
+    async fn forward(&mut self) -> Result<(), Interrupt> {
+        let relay = &mut *self.relay;
+        // Subscribe before the check, so that no pause request is missed.
+        let pause_changed = relay.tracker.pause().next_change();
+        if relay.tracker.needs_state_refresh() {
+            pre_steps::run(PreStep::RefreshState, relay).await?;
+            relay.tracker.continuity().lose_statement();
+            relay.tracker.update_activity();
+        }
+        let lost = relay.server_lost();
+        let (served_by, connected_at) = (relay.server.served_by(), relay.server.connected_at());
+        let stop = tokio::select! {
+            biased;
+            () = lost => return Err(Interrupt::ServerLost),
+            _permit = self.migration.wait_for_replica(served_by, connected_at) => {
+                Box::pin(self.migration.move_to_replica(relay)).await;
+                return Ok(());
+            }
+            () = pause_changed => return Ok(()),
+            stop = relay.pump() => stop,
+        };
+        match stop {
+            ForwardingStopReason::ServerClosed => Err(Interrupt::ServerLost),
+            ForwardingStopReason::ClientClosed | ForwardingStopReason::Denied => {
+                Err(CloseReason::CLIENT_CLOSED.into())
+            }
+            ForwardingStopReason::Intercepted => {
+                let packet = relay.client.read_packet().await?;
+                self.pending = Some(PendingCommand::new(packet, CommandStage::New));
+                Ok(())
+            }
+        }
+    }
+
+    /// Offers a command to the replicas. It becomes pending again if the primary must execute it.
+    async fn route_read(&mut self, packet: Vec<u8>) -> Result<(), Interrupt> {
+        let left = match &mut self.reads {
+            Some(reads) => Box::pin(reads.offer(self.relay, packet)).await?,
+            None => Some(packet),
+        };
+        self.pending = left.map(|packet| PendingCommand::new(packet, CommandStage::LeftToPrimary));
+        Ok(())
+    }
+
+    async fn wait_for_switchover(&mut self) -> Result<(), Interrupt> {
+        let (proxy, lost) = (self.relay.proxy, self.relay.server_lost());
+        let resumed = async {
+            let route = proxy.route.subscribe();
+            proxy.switchover_pause.wait_until_resumed(route).await;
+            Ok(())
+        };
+        Box::pin(self.relay.client.wait_for(lost, resumed)).await
+    }
+
+    /// Sends a command to the server, and forwards any part of the response that the pump cannot.
+    async fn send(&mut self, command: PendingCommand, delivery: Delivery) -> Result<(), Interrupt> {
+        let relay = &mut *self.relay;
+        let payload = &command.packet[HEADER_BYTES..];
+        relay.tracker.continuity().on_sending(payload);
+        let translation = relay.translate(&command.packet, delivery).await;
+        let translated = match translation {
+            Ok(translated) => translated,
+            Err(error) if is_connection_error(&error) => {
+                self.pending = Some(command);
+                return Err(Interrupt::ServerLost);
+            }
+            Err(error) => return Err(MigrationError::Translation(error).into()),
+        };
+        // From here on the command is in flight. If the server is lost, the Raft log determines its
+        // outcome, unless an online schema change is waiting for its result.
+        if let (Delivery::SchemaChange, Some(translated)) = (delivery, translated.as_deref()) {
+            relay.record(&command);
+            let result = Box::pin(self.schema_changes.execute(relay, payload, translated)).await;
+            if self.schema_changes.is_pending() {
+                self.pending = Some(PendingCommand::new(command.packet, CommandStage::Retry));
+            }
+            return result;
+        }
+        relay
+            .send_to_server(&command, translated.as_deref())
+            .await?;
+        match delivery {
+            Delivery::RenumberedPrepare => relay.forward_prepare_response().await,
+            Delivery::BinlogDump => Box::pin(relay.forward_binlog_dump()).await,
+            Delivery::Plain | Delivery::Kill(_) | Delivery::SchemaChange => Ok(()),
+        }
+    }
+
+    /// Continues the session on another server after its backend connection was lost.
+    async fn recover(&mut self) -> Result<(), CloseReason> {
+        if let Some(command) = &mut self.pending {
+            command.on_delay();
+        }
+        if let Some(reads) = &mut self.reads {
+            reads
+                .serve_without_primary(self.relay, &mut self.pending)
+                .await?;
+        }
+        self.migration.migrate(self.relay, &mut self.pending).await
+    }
+}

@@ -5,14 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_net::BoxIo;
-use tokio::sync::SemaphorePermit;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::backend::error::FindBackendError;
 use crate::backend::find_primary::find_primary;
 use crate::backend::find_read_backend::{ReadBackendPreference, find_read_backend};
 use crate::backend::proxy::Proxy;
-use crate::backend::route::RoutingState;
 use crate::backend::{BackendConnection, BackendPrimaryOrReplica};
 use crate::fresh::session::SessionReadFreshness;
 use crate::gate::protocol::RequestedSessionKind;
@@ -23,9 +21,6 @@ use crate::packets::greeting::PROTOCOL_VERSION;
 
 /// Delay after a failed attempt to reach a server. Usually the primary is about to change again.
 pub(crate) const RECONNECT_DELAY: Duration = Duration::from_millis(50);
-/// How long a read-only session stays on the primary before it may move back to a replica. A
-/// replica that has just returned is usually busy at first.
-const REPLICA_RETURN_DELAY: Duration = Duration::from_secs(5);
 
 /// The kind of application port that a client connected to.
 pub(crate) enum PortKind {
@@ -39,6 +34,18 @@ pub(crate) enum PortKind {
 }
 
 impl PortKind {
+    pub(crate) fn is_writable(&self) -> bool {
+        !matches!(self, Self::ReadOnly(_))
+    }
+
+    pub(crate) fn metrics<'p>(&self, proxy: &'p Proxy) -> &'p PortMetrics {
+        match self {
+            Self::ReadWrite => &proxy.read_write,
+            Self::ReadOnly(_) => &proxy.read_only,
+            Self::Split(_) => &proxy.split,
+        }
+    }
+
     pub(crate) fn freshness(&self) -> Option<&Arc<SessionReadFreshness>> {
         match self {
             Self::ReadWrite => None,
@@ -104,35 +111,6 @@ impl PortKind {
         }
         self.connect_first(proxy, peer).await
     }
-}
-
-impl Proxy {
-    pub(crate) fn port_metrics(&self, port: &PortKind) -> &PortMetrics {
-        match port {
-            PortKind::ReadWrite => &self.read_write,
-            PortKind::ReadOnly(_) => &self.read_only,
-            PortKind::Split(_) => &self.split,
-        }
-    }
-}
-
-/// Waits until a read-only session that fell back to the primary may search for a replica again.
-/// The returned permit limits how many search at once. Never resolves for other sessions.
-pub(crate) async fn wait_for_replica_return<'p>(
-    proxy: &'p Proxy,
-    port: &PortKind,
-    (served_by, connected_at): (BackendPrimaryOrReplica, Instant),
-) -> SemaphorePermit<'p> {
-    if let (PortKind::ReadOnly(_), BackendPrimaryOrReplica::Primary(_)) = (port, served_by) {
-        sleep_until(connected_at + REPLICA_RETURN_DELAY).await;
-        let has_replica = |route: &RoutingState| !route.healthy_replicas.is_empty();
-        if proxy.route.subscribe().wait_for(has_replica).await.is_ok()
-            && let Ok(permit) = proxy.migration.idle_migration_permits.acquire().await
-        {
-            return permit;
-        }
-    }
-    std::future::pending().await
 }
 
 /// Connects to the primary of an epoch later than `lost`. Fails if the old primary is still

@@ -2,7 +2,6 @@
 //! responses.
 
 use std::io::{ErrorKind, Result};
-use std::str::FromStr;
 
 use quorate_net::BoxIo;
 
@@ -21,20 +20,6 @@ pub(crate) async fn read_payload(server: &mut BoxIo) -> Result<Vec<u8>> {
     Ok(frame
         .ok_or(ErrorKind::UnexpectedEof)?
         .split_off(HEADER_BYTES))
-}
-
-/// Runs a query, reads the entire response, and parses the first column of the last row. Returns
-/// `None` if the server reports an error, or the value is missing or cannot be parsed.
-pub(crate) async fn query_value<T: FromStr>(
-    server: &mut BoxIo,
-    query: &[u8],
-    capabilities: u32,
-) -> Result<Option<T>> {
-    let row = query_row(server, query, capabilities)
-        .await?
-        .unwrap_or_default();
-    let first = row.into_iter().next().flatten();
-    Ok(first.and_then(|value| str::from_utf8(&value).ok()?.parse().ok()))
 }
 
 /// The values of a text protocol row, with `None` for `NULL`.

@@ -87,7 +87,7 @@ impl Proxy {
         let options = ConnectOptions {
             user: user.to_owned(),
             password: password.clone(),
-            tls: self.backend_tls(),
+            tls: self.parts.frontend.backend_tls(),
             ..ConnectOptions::default()
         };
         match timeout(LOGIN_STEP_TIMEOUT, Connection::connect(gate, &options)).await {

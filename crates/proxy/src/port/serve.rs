@@ -8,8 +8,6 @@ use std::sync::Arc;
 use quorate_net::{BoxIo, Listener};
 
 use crate::accept::accept_loop;
-use crate::backend::find_primary::find_primary;
-use crate::backend::find_read_backend::{ReadBackendPreference, find_read_backend};
 use crate::backend::port_kind::PortKind;
 use crate::backend::proxy::Proxy;
 use crate::backend::{BackendConnection, BackendPrimaryOrReplica};
@@ -19,17 +17,17 @@ use crate::metrics::{PortMetrics, SPLIT_PORT};
 use crate::packets::disconnect::{PRIMARY_LOST, REPLICA_LOST, close_with_error, reject_connection};
 use crate::packets::framing::ProtocolTracker;
 use crate::pump::{ForwardingStopReason, PumpHooks, pump};
-use crate::session::migration;
+use crate::session::serve_session;
 
 impl Proxy {
     /// Serves the read-write and read-only ports until the future is dropped, which closes every
     /// session.
     pub async fn run(self: Arc<Self>, read_write: Listener, read_only: Listener) {
         let read_write = accept_loop(read_write.incoming, "read_write", |client| {
-            Arc::clone(&self).serve_writer(client, PortKind::ReadWrite)
+            Arc::clone(&self).serve_client(client, PortKind::ReadWrite)
         });
         let read_only = accept_loop(read_only.incoming, "read_only", |client| {
-            Arc::clone(&self).serve_reader(client)
+            Arc::clone(&self).serve_client(client, PortKind::ReadOnly(self.new_freshness()))
         });
         tokio::select! {
             () = self.watch_view() => {}
@@ -43,67 +41,50 @@ impl Proxy {
     /// everything else to the primary. Requires [`FrontendConfig::keeps_sessions`].
     pub async fn run_split(self: Arc<Self>, listener: Listener) {
         accept_loop(listener.incoming, SPLIT_PORT, |client| {
-            let freshness = self
-                .read_balancer
-                .new_session_freshness(&*self.parts.role, &self.commit_tracker);
-            Arc::clone(&self).serve_writer(client, PortKind::Split(freshness))
+            Arc::clone(&self).serve_client(client, PortKind::Split(self.new_freshness()))
         })
         .await;
     }
 
-    /// Serves one connection to the read-write port or the split port.
-    async fn serve_writer(self: Arc<Self>, client: BoxIo, port: PortKind) {
-        match find_primary(&self).await {
-            Ok(backend) => {
-                if self.parts.frontend.keeps_sessions {
-                    return migration::serve_session(&self, client, backend, port).await;
-                }
-                let _opaque = self.switchover_pause.track_opaque_session();
-                self.forward_session(&self.read_write, client, backend, None)
-                    .await;
-            }
-            Err(reason) => {
-                self.port_metrics(&port).record_refusal("no_primary");
-                let seconds = self.parts.settings.connection_wait.as_secs_f32();
-                let text = format!(
-                    "Quorate: no primary to serve this connection within {seconds} s: {reason}. \
-                     Reconnect to try again; if the problem persists, run `quorate status`."
-                );
-                reject_connection(client, &text).await;
-            }
-        }
+    fn new_freshness(&self) -> Option<Arc<SessionReadFreshness>> {
+        let (role, commits) = (&*self.parts.role, &self.commit_tracker);
+        self.read_balancer.new_session_freshness(role, commits)
     }
 
-    /// Serves one connection to the read-only port.
-    async fn serve_reader(self: Arc<Self>, client: BoxIo) {
-        let freshness = self
-            .read_balancer
-            .new_session_freshness(&*self.parts.role, &self.commit_tracker);
-        match find_read_backend(
-            &self,
-            client.peer(),
-            freshness.as_ref(),
-            ReadBackendPreference::PreferReplica,
-        )
-        .await
-        {
-            Ok(server) if self.parts.frontend.keeps_sessions => {
-                migration::serve_session(&self, client, server, PortKind::ReadOnly(freshness))
-                    .await;
-            }
-            Ok(server) => {
-                self.forward_session(&self.read_only, client, server, freshness)
-                    .await
-            }
+    /// Serves one connection to any of the ports.
+    async fn serve_client(self: Arc<Self>, client: BoxIo, port: PortKind) {
+        let found = port.connect_first(&self, client.peer()).await;
+        let backend = match found {
+            Ok(backend) => backend,
             Err(reason) => {
-                self.read_only.record_refusal("no_replica");
+                let seconds = self.parts.settings.connection_wait.as_secs_f32();
+                let (label, cause) = match port.is_writable() {
+                    true => (
+                        "no_primary",
+                        format!("no primary to serve this connection within {seconds} s: {reason}"),
+                    ),
+                    false => ("no_replica", reason.to_string()),
+                };
+                port.metrics(&self).record_refusal(label);
                 let text = format!(
-                    "Quorate: {reason}. Reconnect to try again; if the problem persists, run \
-                         `quorate status`."
+                    "Quorate: {cause}. Reconnect to try again; if the problem persists, run \
+                     `quorate status`."
                 );
-                reject_connection(client, &text).await;
+                return reject_connection(client, &text).await;
             }
+        };
+        if self.parts.frontend.keeps_sessions {
+            return serve_session(&self, client, backend, port).await;
         }
+        let _opaque = port
+            .is_writable()
+            .then(|| self.switchover_pause.track_opaque_session());
+        let (metrics, freshness) = match port {
+            PortKind::ReadOnly(freshness) => (&self.read_only, freshness),
+            PortKind::ReadWrite | PortKind::Split(_) => (&self.read_write, None),
+        };
+        self.forward_session(metrics, client, backend, freshness)
+            .await;
     }
 
     /// Forwards a session's bytes until it closes, then sends the client an error with the reason

@@ -3,250 +3,325 @@
 //! [`SessionState`] observes every command and response. It records what can be replayed, such as
 //! settings and prepared statements, and pins the session to its server when it has state that
 //! cannot. Session migration and read/write splitting both rely on it.
+//!
+//! Each submodule owns one part of the state. This module applies each packet to those parts, and
+//! answers the questions that involve several of them.
 
-mod change_user;
 mod command;
 mod commits;
-mod failure;
 mod found_rows;
 mod insert_id;
+mod login;
+mod pins;
 mod prepared;
-mod replica_reads;
 mod settings;
+mod status;
 mod variables;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
-
-use quorate_types::Gtid;
 
 use crate::login::authenticate::ClientAccount;
 use crate::packets::framing::PacketObserver;
 use crate::packets::protocol::{
-    CLIENT_QUERY_ATTRIBUTES, CLIENT_SESSION_TRACK, COM_CHANGE_USER, COM_DEBUG, COM_FIELD_LIST,
-    COM_INIT_DB, COM_PING, COM_PROCESS_INFO, COM_PROCESS_KILL, COM_QUERY, COM_REFRESH,
-    COM_RESET_CONNECTION, COM_SET_OPTION, COM_STATISTICS, COM_STMT_CLOSE, COM_STMT_EXECUTE,
-    COM_STMT_FETCH, COM_STMT_PREPARE, COM_STMT_RESET, COM_STMT_SEND_LONG_DATA, HEADER_EOF,
-    HEADER_OK, SERVER_SESSION_STATE_CHANGED, SERVER_STATUS_CURSOR_EXISTS, SERVER_STATUS_IN_TRANS,
-    SERVER_STATUS_IN_TRANS_READONLY, SERVER_STATUS_LAST_ROW_SENT,
+    CLIENT_SESSION_TRACK, COM_CHANGE_USER, COM_DEBUG, COM_FIELD_LIST, COM_INIT_DB, COM_PING,
+    COM_PROCESS_INFO, COM_PROCESS_KILL, COM_QUERY, COM_REFRESH, COM_RESET_CONNECTION,
+    COM_SET_OPTION, COM_STATISTICS, COM_STMT_EXECUTE, COM_STMT_FETCH, COM_STMT_PREPARE,
+    COM_STMT_RESET, HEADER_EOF, HEADER_OK, SERVER_STATUS_CURSOR_EXISTS,
+    SERVER_STATUS_LAST_ROW_SENT,
 };
-use crate::packets::response::{ExpectedPacket, parse_ok_counts, status_flags};
-use crate::sql::analysis::{StatementCommitBehavior, StatementInfo};
+use crate::packets::response::{ExpectedPacket, error_code, parse_ok_counts, status_flags};
+use crate::sql::analysis::{
+    SessionStateEffect, StatementCommitBehavior, StatementInfo, StatementKind,
+};
+use crate::sql::autocommit::AutocommitStatement;
 use crate::sql::pin_reason::SessionPinReason;
+use crate::sql::session_setting::SessionSetting;
 use crate::sql::stored_programs::StoredPrograms;
-use command::LongStatementScanner;
-pub(crate) use command::statement_id;
-use commits::{SessionTrackChanges, SessionTrackingState};
-use found_rows::FoundRowsSource;
+use crate::sql::syntax::contains_ignore_case;
+use command::LastCommand;
+use commits::SessionCommits;
+pub(super) use found_rows::FoundRowsSource;
 use insert_id::InsertIdTracker;
-pub(crate) use prepared::PreparedStatement;
-use replica_reads::SessionSettingAndCommitCounters;
-use settings::ReplayableSetCommand;
+use login::LoginParams;
+use pins::SessionPins;
+use prepared::PreparedStatements;
+pub(super) use prepared::{PreparedStatement, statement_id};
+use settings::SessionSettings;
+use status::SessionStatus;
+pub(super) use variables::UnreadVariables;
+use variables::has_user_variable;
 
-/// Collation ids of big5, sjis, gbk, cp932 and gb18030. In these character sets a quote or
-/// backslash byte can be part of a multibyte character.
-const UNSAFE_COLLATIONS: [u8; 11] = [1, 13, 28, 84, 87, 88, 95, 96, 248, 249, 250];
-
-/// Maximum number of bytes of a command that are stored. The rest is only scanned as it is
-/// forwarded.
-const MAX_STORED_BYTES: usize = 64 << 10;
-
-/// The parameters of the client's original login, which is repeated on every new server.
-#[derive(Clone, Debug, Default)]
-struct LoginParams {
-    user: Vec<u8>,
-    collation: u8,
-    has_database: bool,
-    /// Whether the client authenticated with `mysql_native_password`, using a scramble that only
-    /// the first server knows.
-    uses_native_password: bool,
-}
+const ER_PARSE_ERROR: u16 = 1064;
 
 /// The state of one client session, derived from its commands and the final packets of their
 /// responses.
 #[derive(Debug, Default)]
-pub(crate) struct SessionState {
-    /// The capability flags that the client requested at login.
-    capabilities: u32,
-    /// The server status flags of the last OK or EOF packet.
-    status: u16,
-    /// Whether the last response was an error packet, which reports neither the transaction status
-    /// nor any state changes before the error.
-    is_stale: bool,
-    /// Whether the failed statement may have changed session state other than the transaction
-    /// status.
-    may_hide_changes: bool,
-    /// The payload of the last command, truncated to `MAX_STORED_BYTES`.
-    command: Vec<u8>,
-    /// The analysis of the last command.
-    info: Arc<StatementInfo>,
+pub(super) struct SessionState {
+    login: LoginParams,
+    status: SessionStatus,
+    command: LastCommand,
     /// The analysis of the next command, if it was already analyzed before being sent.
     next_info: Option<Arc<StatementInfo>>,
-    /// The result of scanning the part of the last command that was too long to store.
-    tail: LongStatementScanner,
-    /// The commands that recreate the session's settings on another server, in order.
-    replay_log: Vec<ReplayableSetCommand>,
-    /// The prepared statements, keyed by the ids that the client knows.
-    prepared: BTreeMap<u32, PreparedStatement>,
-    /// The highest statement id that the client has received. Ids are never reused, so the id of a
-    /// closed statement stays invalid.
-    last_statement_id: u32,
-    login: LoginParams,
-    /// Whether `COM_CHANGE_USER` switched the session to a different account.
-    user_changed: bool,
-    /// Whether the last command has already been retried on another server.
-    is_retry: bool,
-    has_migrated: bool,
-    found_rows: FoundRowsSource,
-    /// The reason why the session is pinned until its next reset, if any.
-    pin_reason: Option<SessionPinReason>,
-    /// A reason that pins the session only until the next statement or transaction.
-    transient_pin: Option<SessionPinReason>,
-    /// Whether the default database is unknown, because a multi-statement command that contains
-    /// `USE` failed midway.
-    is_database_unknown: bool,
-    /// How many times the session holds each lock or temporary table, keyed by kind, name and
-    /// settings context.
-    resources: BTreeMap<(SessionPinReason, Vec<u8>, u64), u32>,
-    /// User variables whose values have not been read from the server yet.
-    unread_variables: BTreeSet<Vec<u8>>,
-    insert_id: InsertIdTracker,
     /// The stored programs that were known when the last command was sent.
     programs: Arc<StoredPrograms>,
-    tracking: SessionTrackingState,
-    reported: SessionTrackChanges,
-    /// The GTID of the session's last commit, if known.
-    last_gtid: Option<Gtid>,
-    counters: SessionSettingAndCommitCounters,
+    settings: SessionSettings,
+    variables: UnreadVariables,
+    prepared: PreparedStatements,
+    pins: SessionPins,
+    commits: SessionCommits,
+    insert_id: InsertIdTracker,
+    found_rows: FoundRowsSource,
 }
 
 impl SessionState {
-    /// Initializes the state from the client's login.
-    pub(crate) fn on_login(&mut self, account: &ClientAccount) {
-        const SHA1_BYTES: usize = 20;
-        let login = &account.login;
-        self.capabilities = login.capabilities;
-        if login.capabilities & CLIENT_SESSION_TRACK != 0 {
-            self.tracking = SessionTrackingState::Pending;
-        }
-        self.counters.on_login();
-        self.login = LoginParams {
-            user: login.user.clone().into_bytes(),
-            collation: login.collation,
-            has_database: login.database.as_ref().is_some_and(|name| !name.is_empty()),
-            uses_native_password: account.proof.response.len() == SHA1_BYTES,
-        };
-        self.check_collation();
+    pub(super) fn status(&self) -> &SessionStatus {
+        &self.status
     }
 
-    fn check_collation(&mut self) {
-        if UNSAFE_COLLATIONS.contains(&self.login.collation) {
-            self.pin_reason = Some(SessionPinReason::UnsupportedCharset);
-        }
+    pub(super) fn status_mut(&mut self) -> &mut SessionStatus {
+        &mut self.status
     }
 
-    pub(crate) fn in_transaction(&self) -> bool {
-        self.status & SERVER_STATUS_IN_TRANS != 0
+    pub(super) fn command(&self) -> &LastCommand {
+        &self.command
     }
 
-    /// Returns the last status flags, without those for an open transaction and for reported state
-    /// changes.
-    pub(crate) fn status_after_rollback(&self) -> u16 {
-        const CLEARED: u16 =
-            SERVER_STATUS_IN_TRANS | SERVER_STATUS_IN_TRANS_READONLY | SERVER_SESSION_STATE_CHANGED;
-        self.status & !CLEARED
+    pub(super) fn command_mut(&mut self) -> &mut LastCommand {
+        &mut self.command
+    }
+
+    pub(super) fn settings(&self) -> &SessionSettings {
+        &self.settings
+    }
+
+    pub(super) fn variables(&self) -> &UnreadVariables {
+        &self.variables
+    }
+
+    pub(super) fn prepared(&self) -> &PreparedStatements {
+        &self.prepared
+    }
+
+    pub(super) fn prepared_mut(&mut self) -> &mut PreparedStatements {
+        &mut self.prepared
+    }
+
+    pub(super) fn commits(&self) -> &SessionCommits {
+        &self.commits
+    }
+
+    pub(super) fn commits_mut(&mut self) -> &mut SessionCommits {
+        &mut self.commits
+    }
+
+    pub(super) fn insert_id(&self) -> &InsertIdTracker {
+        &self.insert_id
+    }
+
+    pub(super) fn insert_id_mut(&mut self) -> &mut InsertIdTracker {
+        &mut self.insert_id
+    }
+
+    pub(super) fn found_rows(&self) -> FoundRowsSource {
+        self.found_rows
+    }
+
+    pub(super) fn found_rows_mut(&mut self) -> &mut FoundRowsSource {
+        &mut self.found_rows
     }
 
     /// Returns the reason why the session cannot migrate to another server right now, if any.
-    pub(crate) fn migration_blocker(&self) -> Option<SessionPinReason> {
-        let after_error =
-            (self.is_stale && self.may_hide_changes).then_some(SessionPinReason::UnknownAfterError);
-        let prepared = self
-            .prepared
-            .values()
-            .find_map(|prepared| prepared.pin_reason);
+    pub(super) fn migration_blocker(&self) -> Option<SessionPinReason> {
+        let after_error = self.status.may_hide_changes();
         self.pinned_by()
-            .or(self.transient_pin)
-            .or(after_error)
-            .or(prepared)
+            .or(self.pins.transient())
+            .or(after_error.then_some(SessionPinReason::UnknownAfterError))
+            .or_else(|| self.prepared.pin_reason())
     }
 
     /// Returns the reason why the session is pinned. Unlike [`Self::migration_blocker`], ignores
     /// reasons that clear after a command or two.
-    pub(crate) fn pinned_by(&self) -> Option<SessionPinReason> {
-        let resources = || self.resources.keys().next().map(|(kind, ..)| *kind);
-        let unread_variables =
-            || (!self.unread_variables.is_empty()).then_some(SessionPinReason::UserVariable);
-        let user = self.user_changed.then_some(SessionPinReason::UserChanged);
-        let database = (self.is_database_unknown).then_some(SessionPinReason::UnknownDatabase);
-        user.or(self.pin_reason)
-            .or(database)
-            .or_else(resources)
-            .or_else(unread_variables)
+    pub(super) fn pinned_by(&self) -> Option<SessionPinReason> {
+        let variables = (!self.variables.is_empty()).then_some(SessionPinReason::UserVariable);
+        self.pins.lasting().or(variables)
     }
 
-    pub(crate) fn capabilities(&self) -> u32 {
-        self.capabilities
+    /// Returns whether a replica may execute the next command if it is a read.
+    pub(super) fn may_read_from_replica(&self) -> bool {
+        self.status.autocommits() && self.migration_blocker().is_none()
     }
 
-    /// Returns whether queries carry query attributes before their SQL text.
-    pub(crate) fn has_attributes(&self) -> bool {
-        self.capabilities & CLIENT_QUERY_ATTRIBUTES != 0
-    }
-
-    /// Records that the transaction has ended, although the server did not report it.
-    pub(crate) fn clear_transaction(&mut self) {
-        self.status = self.status_after_rollback();
-    }
-
-    /// Updates the state after a migration. Session tracking must be enabled again on the new
-    /// server.
-    pub(crate) fn on_migrated(&mut self) {
-        if matches!(
-            self.tracking,
-            SessionTrackingState::Enabled | SessionTrackingState::CommitMissed
-        ) {
-            self.tracking = SessionTrackingState::Pending;
+    /// Returns whether the client may expect a transaction to be open after the command in flight.
+    /// The server reports an open transaction only in the response to its first statement.
+    pub(super) fn expects_open_transaction(&self) -> bool {
+        match self.command.info().commit_effect {
+            StatementCommitBehavior::Commit => false,
+            // Besides `BEGIN`, this covers `XA START` and commands with several statements.
+            StatementCommitBehavior::Unknown => true,
+            _ => !self.status.autocommits(),
         }
-        self.last_gtid = None;
-        // The client may have learned of a commit from the Raft log that the server never reported.
-        self.counters.observe(None);
-        (self.has_migrated, self.is_stale) = (true, false);
-        self.invalidate_found_rows();
-        self.migrate_insert_id();
     }
 
     /// Returns whether a command is a `COM_CHANGE_USER` that authenticates with the first server's
     /// scramble, which the current server would reject.
-    pub(crate) fn uses_old_scramble(&self, payload: &[u8]) -> bool {
-        self.has_migrated
-            && self.login.uses_native_password
-            && payload.first() == Some(&COM_CHANGE_USER)
+    pub(super) fn uses_old_scramble(&self, payload: &[u8]) -> bool {
+        self.login.is_scramble_outdated() && payload.first() == Some(&COM_CHANGE_USER)
     }
 
-    /// Applies the effects of the last command after it has succeeded.
-    fn apply_command(&mut self) {
-        let Some(command) = self.command.first().copied() else {
+    /// Returns whether the proxy can read the user variables before `command` without the client
+    /// noticing. That holds before a `SELECT`, which overwrites everything that the proxy's queries
+    /// change, unless it fails.
+    pub(super) fn may_read_variables(&self, command: &StatementInfo) -> bool {
+        !self.variables.is_empty()
+            && self.pins.transient().is_none()
+            && command.kind == StatementKind::Select
+            && !command.reads_diagnostics
+    }
+
+    /// Returns the commands that recreate this session's settings on another server.
+    pub(super) fn replay_commands(&self) -> Vec<Vec<u8>> {
+        let mut commands = self.settings.commands_after(0);
+        let insert_id = self.insert_id.replay_sql();
+        commands.extend(insert_id.map(|sql| self.status.query_payload(sql)));
+        commands
+    }
+
+    /// Returns whether a prepared statement would have the same meaning if it were prepared again
+    /// now.
+    pub(super) fn has_same_meaning(&self, statement: u32) -> bool {
+        let prepared = self.prepared.get(statement);
+        prepared.is_some_and(|one| one.context_hash == self.context_hash(&one.command))
+    }
+
+    /// Returns a hash of the settings that affect the meaning of a command. It includes the user
+    /// variables if the command uses any, because the server fixes the type of a variable when it
+    /// prepares the statement.
+    fn context_hash(&self, command: &[u8]) -> u64 {
+        let (has_variable, mut hasher) = (has_user_variable(command), DefaultHasher::new());
+        self.settings.hash_context(has_variable, &mut hasher);
+        if has_variable {
+            self.variables.hash(&mut hasher);
+        }
+        hasher.finish()
+    }
+
+    /// Returns the SQL text that a command payload executes. Returns `None` if the query has
+    /// attributes, or if the command executes no SQL.
+    pub(super) fn sql_text<'p>(&'p self, payload: &'p [u8]) -> Option<&'p [u8]> {
+        match payload.split_first()? {
+            (&COM_QUERY, text) if self.status.has_attributes() => text.strip_prefix(&[0, 1]),
+            (&COM_QUERY, text) => Some(text),
+            _ => self.prepared.executed_by(payload)?.command.get(1..),
+        }
+    }
+
+    /// Returns the stored part of the last command's SQL text.
+    fn last_text(&self) -> Option<&[u8]> {
+        self.sql_text(self.command.stored())
+    }
+
+    /// Parses the last command, if it is complete and its OK packet could be reconstructed.
+    pub(super) fn last_statement(&self) -> Option<AutocommitStatement> {
+        let text = self.sql_text(self.command.complete()?)?;
+        AutocommitStatement::parse(text, self.status.backslash_escapes())
+    }
+
+    /// Analyzes a command as the server would parse it in the session's current state.
+    pub(super) fn analyze(&self, payload: &[u8]) -> Arc<StatementInfo> {
+        if let Some(prepared) = self.prepared.executed_by(payload) {
+            return prepared.info.clone();
+        }
+        Arc::new(match payload.first().copied().unwrap_or_default() {
+            COM_QUERY | COM_STMT_EXECUTE => match self.sql_text(payload) {
+                Some(text) => StatementInfo::analyze(text, self.status.backslash_escapes()),
+                None => StatementInfo::unknown(SessionPinReason::QueryAttributes),
+            },
+            COM_INIT_DB => StatementInfo::for_setting("database"),
+            COM_SET_OPTION => StatementInfo::for_setting("option"),
+            COM_STMT_PREPARE | COM_STMT_RESET => StatementInfo {
+                is_read_only: true,
+                ..StatementInfo::default()
+            },
+            COM_FIELD_LIST | COM_STMT_FETCH => StatementInfo {
+                reveals_data: true,
+                ..StatementInfo::default()
+            },
+            _ => StatementInfo::default(),
+        })
+    }
+
+    /// Stores the analysis of the next command, so that it is not parsed twice.
+    pub(super) fn set_next_info(&mut self, next: Option<Arc<StatementInfo>>) {
+        self.next_info = next;
+    }
+
+    /// Initializes the state from the client's login.
+    pub(super) fn on_login(&mut self, account: &ClientAccount) {
+        let capabilities = account.login.capabilities;
+        self.status.set_capabilities(capabilities);
+        self.commits
+            .on_login(capabilities & CLIENT_SESSION_TRACK != 0);
+        self.login = LoginParams::new(account);
+        self.login.check_collation(&mut self.pins);
+    }
+
+    /// Updates the state after a migration.
+    pub(super) fn on_migrated(&mut self) {
+        self.login.on_migrated();
+        self.status.mark_current();
+        self.prepared.on_migrated();
+        self.commits.on_migrated();
+        self.insert_id.on_migrated();
+        self.found_rows.invalidate();
+    }
+
+    /// Applies the response to the proxy's ping, which reports what the last error could not.
+    pub(super) fn on_refreshed(&mut self, head: &[u8]) {
+        self.commits.collect_changes(head);
+        if self.commits.take_reported_change() {
+            self.pins.pin(SessionPinReason::ChangedBeforeError);
+        }
+        self.status.set_flags(status_flags(head, false));
+        self.status.mark_current();
+    }
+
+    /// Records the names and values of the user variables that were read from the server. A
+    /// variable without a value pins the session.
+    pub(super) fn set_variable_values(&mut self, values: Vec<(String, Option<String>)>) {
+        // If the client's next `SELECT` fails, `FOUND_ROWS()` would refer to the proxy's query.
+        self.found_rows.invalidate();
+        for (name, value) in &values {
+            let Some(value) = value else {
+                self.pins.pin(SessionPinReason::UserVariable);
+                continue;
+            };
+            let payload = self.status.query_payload(format!("SET {name} = {value}"));
+            let setting = SessionSetting::for_target(&name.to_ascii_lowercase());
+            self.settings.record(payload, setting, &mut self.pins);
+        }
+        self.variables.finish_reading(values.len(), &mut self.pins);
+    }
+
+    /// Pins the session if the command that was just sent may run a stored program whose state
+    /// changes the server does not report.
+    pub(super) fn check_programs(&mut self, programs: &Arc<StoredPrograms>) {
+        if !Arc::ptr_eq(&self.programs, programs) {
+            self.programs = programs.clone();
+        }
+        let (Some(text), escapes) = (self.last_text(), self.status.backslash_escapes()) else {
             return;
         };
-        match command {
-            COM_QUERY => {
-                // `SET TRANSACTION` stays in effect, because a statement that uses no table does
-                // not start a transaction.
-                if self.transient_pin != Some(SessionPinReason::NextTransaction)
-                    || self.commit_effect() == StatementCommitBehavior::Commit
-                {
-                    self.transient_pin = None;
-                }
-                self.apply_effect(self.info.effect.clone());
+        if self.command.info().kind == StatementKind::Call {
+            if !programs.is_tracked_call(text, escapes) {
+                self.pins
+                    .pin_unless_pinned(SessionPinReason::StoredProcedure);
             }
-            COM_INIT_DB | COM_SET_OPTION => self.apply_effect(self.info.effect.clone()),
-            COM_RESET_CONNECTION => self.reset(),
-            COM_CHANGE_USER => self.change_user(),
-            COM_STMT_RESET => self.set_statement_pin(None),
-            COM_FIELD_LIST | COM_REFRESH | COM_STATISTICS | COM_PROCESS_INFO | COM_PROCESS_KILL
-            | COM_DEBUG | COM_PING | COM_STMT_PREPARE | COM_STMT_EXECUTE | COM_STMT_FETCH => {}
-            _ => self.pin_reason = Some(SessionPinReason::UnknownCommand),
+        } else if programs.may_run_untracked(text, escapes)
+            || self.command.complete().is_none() && programs.has_untracked()
+        {
+            self.pins
+                .pin_unless_pinned(SessionPinReason::UntrackedProgram);
         }
     }
 
@@ -254,20 +329,183 @@ impl SessionState {
         if !ends_result(head, before, ExpectedPacket::Command) {
             return self.apply_command();
         }
-        let flags = status_flags(head, false);
-        self.apply_reported_commit();
-        self.check_reported_change();
-        self.update_found_rows();
-        let (rows, id) = ok_counts(head);
-        self.record_insert_id(rows, id);
+        if self.commits.apply_reported_commit() {
+            self.pins.on_transaction();
+        }
+        if self.commits.take_reported_change() && !self.explains_change() {
+            self.pins.pin(SessionPinReason::ChangedByProgram);
+        }
+        self.status.mark_current();
+        let info = self.command.info();
+        // Only some forms of `SHOW` count as a query, so `SHOW` leaves the source unchanged.
+        if info.kind.is_query() {
+            self.found_rows = FoundRowsSource::CurrentServer;
+        }
+        let ((rows, id), context) = (ok_counts(head), self.settings.context_count());
+        let statement = if id > 0 { self.last_statement() } else { None };
+        self.insert_id
+            .on_success(info, statement, rows, id, context);
         // Parse the command as the server did: with the status flags from before its execution.
         self.apply_command();
-        self.status = flags;
-        if self.in_transaction() && self.transient_pin == Some(SessionPinReason::NextTransaction) {
-            self.transient_pin = None;
+        let flags = status_flags(head, false);
+        self.status.set_flags(flags);
+        if self.status.in_transaction() {
+            self.pins.on_transaction();
         }
         if flags & SERVER_STATUS_CURSOR_EXISTS != 0 && flags & SERVER_STATUS_LAST_ROW_SENT == 0 {
-            self.set_statement_pin(Some(SessionPinReason::OpenCursor));
+            let reason = Some(SessionPinReason::OpenCursor);
+            self.prepared.set_pin(self.command.stored(), reason);
+        }
+    }
+
+    /// Returns whether the last command explains a state change that the server reported. A
+    /// function, a trigger, a view or an earlier failed statement may have made it, and the server
+    /// does not report what changed.
+    fn explains_change(&self) -> bool {
+        // These commands, and the login, discard all earlier session state.
+        if matches!(
+            self.command.code(),
+            None | Some(COM_RESET_CONNECTION | COM_CHANGE_USER)
+        ) {
+            return true;
+        }
+        let info = self.command.info();
+        let has_effect = match info.effect {
+            SessionStateEffect::Nothing | SessionStateEffect::TransientPin(_) => false,
+            // A procedure may change more than the variables that are passed to it.
+            _ => info.kind != StatementKind::Call,
+        };
+        // A `SET_VAR` hint affects only its statement, but the server reports it as a state change.
+        let text = self.last_text().unwrap_or_default();
+        !self.status.is_stale() && (has_effect || contains_ignore_case(text, b"set_var"))
+    }
+
+    fn on_error(&mut self, head: &[u8], before: ExpectedPacket) {
+        if before == ExpectedPacket::PrepareResponse || self.was_not_executed(head) {
+            return;
+        }
+        let (info, escapes) = (self.command.info(), self.status.backslash_escapes());
+        // A failed statement may still have generated ids or committed.
+        let statement = AutocommitStatement::parse(self.last_text().unwrap_or_default(), escapes);
+        self.insert_id.on_error(info, statement);
+        if info.commit_effect != StatementCommitBehavior::Transactional {
+            self.commits.mark_missed_commit();
+        }
+        match info.effect {
+            // A rejected `SET` changes nothing.
+            SessionStateEffect::Setting(_) if !self.status.in_transaction() => {}
+            _ if self.changed_only_rows() => self.status.on_row_error(),
+            _ => self.status.on_other_error(),
+        }
+        if info.effect.sets_database() {
+            self.pins.set_database_unknown(true);
+        }
+        let effect = info.effect.after_failure();
+        self.apply_effect(effect);
+    }
+
+    /// Returns whether the command was rejected as a syntax error because its first word is not a
+    /// statement keyword. Other syntax errors prove nothing: a comment may contain executable SQL,
+    /// and a procedure may return the same error.
+    fn was_not_executed(&self, head: &[u8]) -> bool {
+        let text = self.last_text().unwrap_or_default();
+        error_code(head) == Some(ER_PARSE_ERROR)
+            && self.command.info().effect
+                == SessionStateEffect::Pin(SessionPinReason::UnknownStatement)
+            && !text.windows(2).any(|begin| begin == b"/*")
+    }
+
+    /// Returns whether the last statement can only have changed rows: its text has no effect on the
+    /// session, and it ran no stored program.
+    fn changed_only_rows(&self) -> bool {
+        let (info, escapes) = (self.command.info(), self.status.backslash_escapes());
+        let text = self.command.complete().and_then(|_| self.last_text());
+        info.commit_effect == StatementCommitBehavior::Transactional
+            && info.effect == SessionStateEffect::Nothing
+            && text.is_some_and(|text| self.programs.none_run_by(text, escapes))
+    }
+
+    /// Applies the effects of the last command after it has succeeded.
+    fn apply_command(&mut self) {
+        let Some(command) = self.command.code() else {
+            return;
+        };
+        match command {
+            COM_QUERY => {
+                self.pins.on_statement();
+                if self.command.info().commit_effect == StatementCommitBehavior::Commit {
+                    self.pins.on_transaction();
+                }
+                self.apply_effect(self.command.info().effect.clone());
+            }
+            COM_INIT_DB | COM_SET_OPTION => self.apply_effect(self.command.info().effect.clone()),
+            COM_RESET_CONNECTION => self.reset(),
+            COM_CHANGE_USER => self.change_user(),
+            COM_STMT_RESET => self.prepared.set_pin(self.command.stored(), None),
+            COM_FIELD_LIST | COM_REFRESH | COM_STATISTICS | COM_PROCESS_INFO | COM_PROCESS_KILL
+            | COM_DEBUG | COM_PING | COM_STMT_PREPARE | COM_STMT_EXECUTE | COM_STMT_FETCH => {}
+            _ => self.pins.pin(SessionPinReason::UnknownCommand),
+        }
+    }
+
+    fn apply_effect(&mut self, effect: SessionStateEffect) {
+        match effect {
+            SessionStateEffect::Nothing => {}
+            SessionStateEffect::TransientPin(reason) => self.pins.pin_transiently(reason),
+            SessionStateEffect::Pin(reason) => self.pins.pin(reason),
+            SessionStateEffect::Resource(change) => {
+                self.pins
+                    .track_resource(change, self.settings.context_count());
+            }
+            SessionStateEffect::Variables(names) => self.variables.add(names, &mut self.pins),
+            SessionStateEffect::Multiple(effects) => {
+                for (text, effect) in effects {
+                    self.command
+                        .replace_payload(self.status.query_payload(text));
+                    self.apply_effect(effect);
+                }
+            }
+            SessionStateEffect::Setting(setting) => {
+                let is_tracking_setting = |name: &Vec<u8>| name.starts_with(b"session_track_");
+                if setting.targets.keys().any(is_tracking_setting) {
+                    self.commits.renew_tracking();
+                }
+                if self.variables.propagate(&setting, &mut self.pins) {
+                    return;
+                }
+                if setting.sets_database() {
+                    self.pins.set_database_unknown(false);
+                }
+                let payload = self.command.replace_payload(Vec::new());
+                self.settings.record(payload, setting, &mut self.pins);
+            }
+        }
+    }
+
+    /// Applies `COM_RESET_CONNECTION`.
+    fn reset(&mut self) {
+        self.status.reset();
+        self.settings.reset();
+        self.prepared.reset();
+        self.pins.reset();
+        self.commits.reset();
+        self.command = LastCommand::default();
+        self.next_info = None;
+        self.programs = Arc::default();
+        self.variables = UnreadVariables::default();
+        self.insert_id = InsertIdTracker::default();
+        self.found_rows = FoundRowsSource::default();
+    }
+
+    /// Applies `COM_CHANGE_USER`, which resets the session like a new login.
+    fn change_user(&mut self) {
+        let payload = self.command.replace_payload(Vec::new());
+        self.reset();
+        self.settings.clear();
+        if let Some(database) = self.login.change_user(&payload, &mut self.pins) {
+            let command = [&[COM_INIT_DB], database].concat();
+            let setting = SessionSetting::for_target("database");
+            self.settings.record(command, setting, &mut self.pins);
         }
     }
 }
@@ -293,56 +531,47 @@ fn ends_result(head: &[u8], before: ExpectedPacket, after: ExpectedPacket) -> bo
 impl PacketObserver for SessionState {
     fn on_command(&mut self, begins: bool, bytes: &[u8], is_complete: bool) {
         if begins {
-            self.is_retry = false;
-            self.counters.on_command_start();
-            self.command.clear();
-            self.tail = LongStatementScanner::default();
+            self.commits.on_command_start();
+            self.command.begin();
         }
-        let room = MAX_STORED_BYTES - self.command.len();
-        let (stored, tail) = bytes.split_at(bytes.len().min(room));
-        self.command.extend(stored);
-        self.tail.is_present |= !tail.is_empty();
-        if is_complete {
-            let next_info = self.next_info.take();
-            self.info = next_info.unwrap_or_else(|| self.analyze(&self.command));
-        }
-        // Scan only SQL text, not the parameter values of a prepared statement.
-        if matches!(self.command.first(), Some(&(COM_QUERY | COM_STMT_PREPARE)))
-            && self.tail.scan(tail)
-        {
-            self.info = Arc::new(StatementInfo::unknown(SessionPinReason::LongStatement));
-        }
-        // These two commands have no response, so apply them now.
-        match (self.command.first(), statement_id(&self.command)) {
-            (Some(&COM_STMT_CLOSE), Some(id)) => drop(self.prepared.remove(&id)),
-            (Some(&COM_STMT_SEND_LONG_DATA), _) => {
-                self.set_statement_pin(Some(SessionPinReason::PendingLongData))
-            }
-            _ => {}
-        }
+        self.command.append(bytes);
+        let analyzed = self.next_info.take_if(|_| is_complete);
+        let info = analyzed.or_else(|| is_complete.then(|| self.analyze(self.command.stored())));
+        self.command.update_info(info);
+        self.prepared.on_command(self.command.stored());
     }
 
     fn on_response(&mut self, head: &[u8], before: ExpectedPacket, after: ExpectedPacket) {
-        match before {
-            ExpectedPacket::PrepareResponse => self.record_prepare(head),
-            ExpectedPacket::Result => self.record_execute(),
-            _ => {}
+        let (command, status) = (&self.command, &self.status);
+        if before == ExpectedPacket::PrepareResponse {
+            let hash = self.context_hash(command.stored());
+            let escapes = status.backslash_escapes();
+            self.prepared
+                .record_prepare(head, command, escapes, hash, &mut self.pins);
+        } else if before == ExpectedPacket::Result {
+            self.prepared
+                .record_execute(command.stored(), status.has_attributes());
         }
         if ends_result(head, before, after) {
-            self.collect_changes(head);
-            if after == ExpectedPacket::Result {
-                self.record_intermediate_id(ok_counts(head).1);
+            self.commits.collect_changes(head);
+            // This is an intermediate result of a multi-statement command or a procedure.
+            if after == ExpectedPacket::Result && ok_counts(head).1 > 0 {
+                self.insert_id.mark_unknown();
             }
         }
         match (before, after) {
             (ExpectedPacket::Command | ExpectedPacket::CommandOrClose, _) => {
-                self.pin_reason = Some(SessionPinReason::UnsolicitedPacket);
+                self.pins.pin(SessionPinReason::UnsolicitedPacket);
             }
             (_, ExpectedPacket::Command) => self.on_success(head, before),
             (_, ExpectedPacket::CommandOrClose) => self.on_error(head, before),
             _ => {}
         }
-        self.observe_response(after);
+        if after.is_response_complete() {
+            let is_error = after == ExpectedPacket::CommandOrClose;
+            self.commits
+                .on_response_end(is_error || self.command.info().reveals_data);
+        }
     }
 }
 

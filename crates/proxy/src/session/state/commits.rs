@@ -1,25 +1,14 @@
 //! Uses MySQL's session state tracking to learn the GTID of each commit, and to detect state
-//! changes that a statement's text does not show.
+//! changes that a statement's text does not show. Also counts the data that the client has
+//! observed, which a replica must have applied before it may serve a read.
 
 use quorate_types::Gtid;
 
-use super::SessionState;
-use crate::packets::protocol::{COM_CHANGE_USER, COM_RESET_CONNECTION};
-use crate::packets::response::status_flags;
 use crate::packets::session_track::SessionStateChanges;
-use crate::sql::analysis::{SessionStateEffect, StatementKind};
-use crate::sql::pin_reason::SessionPinReason;
-use crate::sql::syntax::contains_ignore_case;
-
-const ENABLE_TRACKING: &str =
-    "SET SESSION session_track_gtids = OWN_GTID, SESSION session_track_state_change = ON";
-/// Variant of the tracking statement for an open transaction, in which `session_track_gtids` cannot
-/// be set and so cannot have changed.
-const ENABLE_TRACKING_IN_TXN: &str = "SET SESSION session_track_state_change = ON";
 
 /// Whether the server reports the GTID of each commit, and other state changes, in its OK packets.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum SessionTrackingState {
+enum SessionTrackingState {
     /// The server does not support tracking, or the client has chosen not to use it.
     #[default]
     Unavailable,
@@ -31,27 +20,36 @@ pub(super) enum SessionTrackingState {
     CommitMissed,
 }
 
-/// The changes that the server has reported since the last successful command.
-#[derive(Debug, Default)]
-pub(super) struct SessionTrackChanges {
-    /// A reported commit. The inner value is `None` if its GTID could not be parsed.
-    commit: Option<Option<Gtid>>,
-    is_changed: bool,
+/// The data that a client has observed: its own commits, and the commits of others that its
+/// statements could see.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct ClientObservedCommits {
+    /// Incremented whenever the client may have observed newer data.
+    pub(crate) count: u64,
+    /// The session's last commit, if the client has observed nothing newer.
+    pub(crate) last_commit: Option<Gtid>,
 }
 
-impl SessionState {
+/// The proxy's knowledge of a session's commits.
+#[derive(Debug, Default)]
+pub(crate) struct SessionCommits {
+    tracking: SessionTrackingState,
+    /// A commit that was reported since the last successful command. The inner value is `None` if
+    /// its GTID could not be parsed.
+    reported_commit: Option<Option<Gtid>>,
+    /// Whether a state change was reported since the last successful command.
+    reported_change: bool,
+    /// The GTID of the session's last commit, if known.
+    last_gtid: Option<Gtid>,
+    observed: ClientObservedCommits,
+    /// The value of `observed.count` when the last command started or its response ended.
+    observed_before: u64,
+}
+
+impl SessionCommits {
     /// Returns whether session tracking must be enabled before the next command.
     pub(crate) fn needs_tracking(&self) -> bool {
         self.tracking == SessionTrackingState::Pending
-    }
-
-    /// Returns the query that enables session tracking, if it is needed.
-    pub(crate) fn tracking_query(&self) -> Option<Vec<u8>> {
-        let sql = match self.in_transaction() {
-            true => ENABLE_TRACKING_IN_TXN,
-            false => ENABLE_TRACKING,
-        };
-        self.needs_tracking().then(|| self.query_payload(sql))
     }
 
     /// Records whether the server accepted the query that enables session tracking.
@@ -80,105 +78,111 @@ impl SessionState {
     /// Records that the session may have committed a transaction whose GTID the server did not
     /// report.
     pub(crate) fn mark_missed_commit(&mut self) {
-        self.counters.observe(None);
+        self.observe(None);
         if self.tracking == SessionTrackingState::Enabled {
             self.tracking = SessionTrackingState::CommitMissed;
         }
     }
 
-    /// Collects the state changes that a packet reports. Changes made before an error are reported
-    /// in the next such packet.
-    pub(super) fn collect_changes(&mut self, head: &[u8]) {
-        match SessionStateChanges::parse(head) {
-            Some(SessionStateChanges { gtid, is_changed }) => {
-                self.reported.is_changed |= is_changed;
-                if let Some(gtid) = gtid {
-                    self.reported.commit = Some(gtid.parse().ok());
-                }
-            }
-            None => {
-                self.reported = SessionTrackChanges {
-                    commit: Some(None),
-                    is_changed: true,
-                }
-            }
+    pub(crate) fn observed(&self) -> ClientObservedCommits {
+        self.observed
+    }
+
+    fn is_tracking(&self) -> bool {
+        matches!(
+            self.tracking,
+            SessionTrackingState::Enabled | SessionTrackingState::CommitMissed
+        )
+    }
+
+    /// Records that the client may have observed newer data. `last_commit` is the session's own
+    /// commit, if that is the newest data and its GTID is known.
+    fn observe(&mut self, last_commit: Option<Gtid>) {
+        self.observed.count += 1;
+        self.observed.last_commit = last_commit;
+    }
+
+    /// Resets the observations, because the OK packet of the login is not a commit.
+    pub(super) fn on_login(&mut self, supports_tracking: bool) {
+        if supports_tracking {
+            self.tracking = SessionTrackingState::Pending;
+        }
+        (self.observed, self.observed_before) = (ClientObservedCommits::default(), 0);
+    }
+
+    /// Records that the server may have stopped tracking, so it must be enabled again.
+    pub(super) fn renew_tracking(&mut self) {
+        if self.is_tracking() {
+            self.tracking = SessionTrackingState::Pending;
         }
     }
 
-    /// Applies the reported commit, if any, after the last packet of a successful command.
-    pub(super) fn apply_reported_commit(&mut self) {
-        let reported = self.reported.commit.take();
-        if !matches!(
-            self.tracking,
-            SessionTrackingState::Enabled | SessionTrackingState::CommitMissed
-        ) {
-            self.counters.observe(None);
-            return;
-        }
-        let Some(gtid) = reported else {
+    pub(super) fn on_migrated(&mut self) {
+        self.renew_tracking();
+        self.last_gtid = None;
+        // The client may have learned of a commit from the Raft log that the server never reported.
+        self.observe(None);
+    }
+
+    pub(super) fn reset(&mut self) {
+        self.renew_tracking();
+        (self.reported_commit, self.reported_change) = (None, false);
+    }
+
+    /// Marks the start of a command, so that observations counted between commands are not
+    /// attributed to its response.
+    pub(super) fn on_command_start(&mut self) {
+        self.observed_before = self.observed.count;
+    }
+
+    /// Collects the state changes that a packet reports. Changes made before an error are reported
+    /// in the next such packet.
+    pub(super) fn collect_changes(&mut self, head: &[u8]) {
+        let Some(SessionStateChanges { gtid, is_changed }) = SessionStateChanges::parse(head)
+        else {
+            (self.reported_commit, self.reported_change) = (Some(None), true);
             return;
         };
-        if gtid.is_some() && self.transient_pin == Some(SessionPinReason::NextTransaction) {
-            self.transient_pin = None;
+        self.reported_change |= is_changed;
+        if let Some(gtid) = gtid {
+            self.reported_commit = Some(gtid.parse().ok());
         }
+    }
+
+    /// Returns whether the server has reported a state change since the last call.
+    pub(super) fn take_reported_change(&mut self) -> bool {
+        std::mem::take(&mut self.reported_change)
+    }
+
+    /// Applies the reported commit, if any, after the last packet of a successful command. Returns
+    /// whether the session has certainly committed.
+    pub(super) fn apply_reported_commit(&mut self) -> bool {
+        let reported = self.reported_commit.take();
+        if !self.is_tracking() {
+            self.observe(None);
+            return false;
+        }
+        let Some(gtid) = reported else {
+            return false;
+        };
         self.tracking = match gtid {
             Some(_) => SessionTrackingState::Enabled,
             None => SessionTrackingState::CommitMissed,
         };
-        self.counters.observe(gtid);
+        self.observe(gtid);
         self.last_gtid = gtid;
+        gtid.is_some()
     }
 
-    /// Pins the session if the server reported a state change that the statement's text does not
-    /// explain. A function, a trigger, a view or an earlier failed statement may have made it, and
-    /// the server does not report what changed.
-    pub(super) fn check_reported_change(&mut self) {
-        let was_stale = std::mem::take(&mut self.is_stale);
-        if std::mem::take(&mut self.reported.is_changed)
-            && (was_stale || !self.explains_change())
-            && !self.resets_session()
-        {
-            self.pin_reason = Some(SessionPinReason::ChangedByProgram);
+    /// Counts a completed response as an observation if it may reveal table data, even through an
+    /// error or a row count. A replica must have that data before it serves the next read.
+    ///
+    /// Nothing is added if the statement committed, because its commit is newer than everything
+    /// that it saw.
+    pub(super) fn on_response_end(&mut self, may_reveal_data: bool) {
+        if may_reveal_data && self.observed.count == self.observed_before {
+            self.observe(None);
         }
-    }
-
-    fn explains_change(&self) -> bool {
-        let has_effect = !matches!(
-            self.info.effect,
-            SessionStateEffect::Nothing | SessionStateEffect::TransientPin(_)
-        );
-        // A procedure may change more than the variables that are passed to it.
-        self.info.kind != StatementKind::Call && has_effect || self.has_set_var_hint()
-    }
-
-    /// Returns whether the last command, or the login, discards all earlier session state.
-    fn resets_session(&self) -> bool {
-        matches!(
-            self.command.first(),
-            None | Some(&(COM_RESET_CONNECTION | COM_CHANGE_USER))
-        )
-    }
-
-    pub(crate) fn is_stale(&self) -> bool {
-        self.is_stale
-    }
-
-    /// Marks the state as current. `head` is the response to the proxy's ping, or `None` if the
-    /// last error came from the proxy itself.
-    pub(crate) fn mark_refreshed(&mut self, head: Option<&[u8]>) {
-        if let Some(head) = head {
-            self.collect_changes(head);
-            self.status = status_flags(head, false);
-            if std::mem::take(&mut self.reported.is_changed) {
-                self.pin_reason = Some(SessionPinReason::ChangedBeforeError);
-            }
-        }
-        self.is_stale = false;
-    }
-
-    /// Returns whether the last command has a `SET_VAR` hint. The hint affects only that statement,
-    /// but the server reports it as a state change.
-    fn has_set_var_hint(&self) -> bool {
-        contains_ignore_case(self.sql_text(&self.command).unwrap_or_default(), b"set_var")
+        self.observed_before = self.observed.count;
     }
 }

@@ -4,7 +4,6 @@
 //! `LAST_INSERT_ID()` keeps its previous value. Only the table definition distinguishes the two
 //! cases, so the proxy looks it up on the new server, when the value is needed.
 
-use super::SessionState;
 use crate::sql::analysis::{StatementInfo, StatementKind};
 use crate::sql::autocommit::{AutocommitStatement, InsertStatement};
 
@@ -32,18 +31,27 @@ pub(crate) struct LastInsertIdCandidate {
     pub(crate) insert: InsertStatement,
     pub(crate) id: u64,
     /// The session's count of parsing-related settings at the time of the insert.
-    pub(crate) context: u64,
+    context: u64,
+}
+
+impl LastInsertIdCandidate {
+    /// Returns whether the table name still refers to the same table. An unqualified name depends
+    /// on the session's settings.
+    pub(crate) fn is_same_table(&self, context: u64) -> bool {
+        self.insert.table.schema.is_some() || self.context == context
+    }
 }
 
 impl InsertIdTracker {
-    fn set(&mut self, id: u64) {
+    /// Records that the current server has `id` as its `LAST_INSERT_ID()`.
+    pub(crate) fn set(&mut self, id: u64) {
         *self = Self {
             last_certain: id,
             ..Self::default()
         };
     }
 
-    fn mark_unknown(&mut self) {
+    pub(super) fn mark_unknown(&mut self) {
         self.candidates.clear();
         self.is_unknown = true;
     }
@@ -66,7 +74,7 @@ impl InsertIdTracker {
         (!self.is_unknown).then_some(self.last_certain)
     }
 
-    pub(super) fn needs_restore(&self) -> bool {
+    pub(crate) fn needs_restore(&self) -> bool {
         self.needs_restore
     }
 
@@ -74,97 +82,73 @@ impl InsertIdTracker {
     pub(crate) fn candidates(&self) -> impl Iterator<Item = &LastInsertIdCandidate> {
         self.candidates.iter().rev()
     }
-}
 
-impl SessionState {
-    pub(crate) fn insert_id(&self) -> &InsertIdTracker {
-        &self.insert_id
+    /// Returns whether a command may read `LAST_INSERT_ID()` while the current server may have the
+    /// wrong value.
+    pub(crate) fn is_missing_for(&self, command: &StatementInfo) -> bool {
+        // A procedure may call the function without that being visible in the statement.
+        self.needs_restore && (command.uses_insert_id || command.kind == StatementKind::Call)
     }
 
     /// Returns the statement that sets the last certain value on another server, unless that value
     /// is 0.
-    pub(super) fn insert_id_statement(&self) -> Option<Vec<u8>> {
-        let id = self.insert_id.last_certain;
-        (id > 0).then(|| self.query_payload(&format!("SET last_insert_id = {id}")))
+    pub(super) fn replay_sql(&self) -> Option<String> {
+        let id = self.last_certain;
+        (id > 0).then(|| format!("SET last_insert_id = {id}"))
     }
 
     /// Updates the tracked value from the affected row count and the insert id of an OK packet.
-    pub(super) fn record_insert_id(&mut self, rows: u64, id: u64) {
-        if self.info.kind == StatementKind::Call {
-            return self.insert_id.mark_unknown();
-        }
+    /// `statement` is needed only if `id` is not 0.
+    pub(super) fn on_success(
+        &mut self,
+        info: &StatementInfo,
+        statement: Option<AutocommitStatement>,
+        rows: u64,
+        id: u64,
+        context: u64,
+    ) {
         // The value set by `LAST_INSERT_ID(expr)` is reported only in the OK packet of an `INSERT`
         // or `UPDATE`.
-        match (id, self.info.sets_insert_id) {
-            (0, false) => return,
-            (0, true) => return self.insert_id.mark_unknown(),
-            (_, true) => return self.insert_id.set(id),
-            (_, false) => {}
-        }
-        let text = self
-            .complete_command()
-            .and_then(|command| self.sql_text(command));
-        let statement =
-            text.and_then(|text| AutocommitStatement::parse(text, self.backslash_escapes()));
-        let Some(AutocommitStatement::Insert(insert)) = statement else {
-            return self.insert_id.mark_unknown();
-        };
-        let changed_a_row = insert.may_update
-            && !insert.replaces
-            && insert.values.single_row().is_some()
-            && rows == 2;
-        if !changed_a_row {
-            self.insert_id.add_candidate(LastInsertIdCandidate {
-                insert,
-                id,
-                context: self.counters.context_count,
-            });
-        }
-    }
-
-    /// Handles the insert id of an intermediate result of a multi-statement command or a procedure.
-    pub(super) fn record_intermediate_id(&mut self, id: u64) {
-        if id > 0 {
-            self.insert_id.mark_unknown();
+        match (id, info.sets_insert_id, statement) {
+            _ if info.kind == StatementKind::Call => self.mark_unknown(),
+            (0, false, _) => {}
+            (1.., true, _) => self.set(id),
+            (1.., false, Some(AutocommitStatement::Insert(insert))) => {
+                let changed_a_row = insert.may_update
+                    && !insert.replaces
+                    && insert.values.single_row().is_some()
+                    && rows == 2;
+                if !changed_a_row {
+                    self.add_candidate(LastInsertIdCandidate {
+                        insert,
+                        id,
+                        context,
+                    });
+                }
+            }
+            _ => self.mark_unknown(),
         }
     }
 
     /// Handles a failed statement. In a multi-row insert, the rows before the failing one may have
     /// received ids.
-    pub(super) fn record_failed_insert(&mut self) {
-        let text = self.sql_text(&self.command).unwrap_or_default();
-        let is_multi_row = || match AutocommitStatement::parse(text, self.backslash_escapes()) {
+    pub(super) fn on_error(
+        &mut self,
+        info: &StatementInfo,
+        statement: Option<AutocommitStatement>,
+    ) {
+        let is_multi_row = match statement {
             Some(AutocommitStatement::Insert(insert)) => insert.values.single_row().is_none(),
             _ => false,
         };
-        if self.info.sets_insert_id || is_multi_row() {
-            self.insert_id.mark_unknown();
+        if info.sets_insert_id || is_multi_row {
+            self.mark_unknown();
         }
     }
 
     /// Handles a migration. The new server has received only the last certain value.
-    pub(super) fn migrate_insert_id(&mut self) {
-        let id = &mut self.insert_id;
-        id.needs_restore |= id.is_unknown || !id.candidates.is_empty();
-    }
-
-    /// Returns whether a command may read `LAST_INSERT_ID()` while the current server may have the
-    /// wrong value.
-    pub(crate) fn needs_insert_id(&self, command: &StatementInfo) -> bool {
-        // A procedure may call the function without that being visible in the statement.
-        self.insert_id.needs_restore
-            && (command.uses_insert_id || command.kind == StatementKind::Call)
-    }
-
-    /// Records that the current server now has `id` as its `LAST_INSERT_ID()`.
-    pub(crate) fn set_insert_id(&mut self, id: u64) {
-        self.insert_id.set(id);
-    }
-
-    /// Returns whether the table name in `inserted` still refers to the same table. An unqualified
-    /// name depends on the session's settings.
-    pub(crate) fn refers_to_same_table(&self, inserted: &LastInsertIdCandidate) -> bool {
-        inserted.insert.table.schema.is_some() || inserted.context == self.counters.context_count
+    pub(super) fn on_migrated(&mut self) {
+        self.needs_restore |= self.is_unknown || !self.candidates.is_empty();
     }
 }
 

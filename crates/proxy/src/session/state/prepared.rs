@@ -4,9 +4,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::{SessionState, statement_id};
-use crate::packets::protocol::{COM_STMT_EXECUTE, HEADER_OK};
-use crate::packets::response::{lenenc_bytes, lenenc_int};
+use super::command::{CommandTail, LastCommand};
+use super::pins::SessionPins;
+use crate::packets::frames::{HEADER_BYTES, packet};
+use crate::packets::protocol::{
+    COM_STMT_CLOSE, COM_STMT_EXECUTE, COM_STMT_FETCH, COM_STMT_PREPARE, COM_STMT_RESET,
+    COM_STMT_SEND_LONG_DATA, HEADER_OK,
+};
+use crate::packets::response::{MAX_PAYLOAD_LENGTH, lenenc_bytes, lenenc_int};
 use crate::sql::analysis::{SessionStateEffect, StatementInfo};
 use crate::sql::pin_reason::SessionPinReason;
 use crate::sql::resources::LockOrTempTableChange;
@@ -19,6 +24,18 @@ const PARAMETER_COUNT_AVAILABLE: u8 = 8;
 /// The raw parameter type block of a `COM_STMT_EXECUTE`, and the type code of each parameter.
 type ParamTypes<'p> = (&'p [u8], Vec<u8>);
 
+/// Returns the statement id of a command that refers to a prepared statement.
+pub(crate) fn statement_id(payload: &[u8]) -> Option<u32> {
+    let [
+        COM_STMT_EXECUTE..=COM_STMT_RESET | COM_STMT_FETCH,
+        rest @ ..,
+    ] = payload
+    else {
+        return None;
+    };
+    Some(u32::from_le_bytes(*rest.first_chunk()?))
+}
+
 /// A statement that the client has prepared.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct PreparedStatement {
@@ -29,13 +46,13 @@ pub(crate) struct PreparedStatement {
     pub(crate) counts: [u8; 4],
     /// The last parameter type block, including the flag byte that announces it. Clients usually
     /// send it only once.
-    pub(super) types: Vec<u8>,
+    types: Vec<u8>,
     /// Positions of the parameters that have been bound as a number. From then on, the server
     /// converts any string in that position to a number.
     numeric_params: BTreeSet<usize>,
     /// State of this statement that exists only on the current server, such as long parameter data
     /// or an open cursor.
-    pub(super) pin_reason: Option<SessionPinReason>,
+    pin_reason: Option<SessionPinReason>,
     /// Hash of the settings that affected the meaning of the statement when it was prepared.
     pub(super) context_hash: u64,
 }
@@ -64,7 +81,7 @@ impl PreparedStatement {
     }
 
     /// Records the parameter types of a `COM_STMT_EXECUTE` command.
-    pub(super) fn record_execution(&mut self, payload: &[u8], has_attributes: bool) {
+    fn record_execution(&mut self, payload: &[u8], has_attributes: bool) {
         self.pin_reason = None;
         match self.parse_types(payload, has_attributes) {
             Some(Ok((types, codes))) => {
@@ -137,72 +154,144 @@ fn is_text(kind: u8) -> bool {
     matches!(kind, 15 | 249..=254)
 }
 
-impl SessionState {
-    pub(crate) fn prepared(&self) -> &BTreeMap<u32, PreparedStatement> {
-        &self.prepared
+/// The prepared statements of a session.
+#[derive(Debug, Default)]
+pub(crate) struct PreparedStatements {
+    /// The statements, keyed by the ids that the client knows.
+    by_id: BTreeMap<u32, PreparedStatement>,
+    /// The highest statement id that the client has received. Ids are never reused, so the id of a
+    /// closed statement stays invalid.
+    last_id: u32,
+    /// Whether the client's ids differ from the server's, because the client received some of them
+    /// before a migration.
+    has_foreign_ids: bool,
+}
+
+impl PreparedStatements {
+    pub(crate) fn get(&self, id: u32) -> Option<&PreparedStatement> {
+        self.by_id.get(&id)
     }
 
-    /// Records a new prepared statement from the first packet of the `COM_STMT_PREPARE` response.
-    pub(super) fn record_prepare(&mut self, head: &[u8]) {
+    /// Returns the highest statement id that the client has ever received, or 0.
+    pub(crate) fn last_id(&self) -> u32 {
+        self.last_id
+    }
+
+    /// Returns whether a statement id must be translated in a command or in its response.
+    pub(crate) fn needs_translation(&self, payload: &[u8]) -> bool {
+        self.has_foreign_ids && matches!(payload, [COM_STMT_PREPARE..=COM_STMT_FETCH, ..])
+    }
+
+    pub(super) fn pin_reason(&self) -> Option<SessionPinReason> {
+        self.by_id.values().find_map(|prepared| prepared.pin_reason)
+    }
+
+    /// Returns the statement that a command executes.
+    pub(super) fn executed_by(&self, payload: &[u8]) -> Option<&PreparedStatement> {
+        self.get(executed_id(payload)?)
+    }
+
+    /// Applies the two commands that have no response.
+    pub(super) fn on_command(&mut self, payload: &[u8]) {
+        match (payload.first(), statement_id(payload)) {
+            (Some(&COM_STMT_CLOSE), Some(id)) => drop(self.by_id.remove(&id)),
+            (Some(&COM_STMT_SEND_LONG_DATA), _) => {
+                self.set_pin(payload, Some(SessionPinReason::PendingLongData))
+            }
+            _ => {}
+        }
+    }
+
+    /// Records a new statement from the first packet of the `COM_STMT_PREPARE` response.
+    pub(super) fn record_prepare(
+        &mut self,
+        head: &[u8],
+        command: &LastCommand,
+        escapes: bool,
+        context_hash: u64,
+        pins: &mut SessionPins,
+    ) {
         let [HEADER_OK, i0, i1, i2, i3, c0, c1, p0, p1, ..] = *head else {
             return;
         };
-        let info = match (self.tail.is_suspect, self.command.get(1..)) {
-            (false, Some(text)) => Arc::new(StatementInfo::analyze(text, self.backslash_escapes())),
-            _ => self.info.clone(),
+        let info = match (command.tail(), command.stored().get(1..)) {
+            (CommandTail::Suspect, _) | (_, None) => command.info().clone(),
+            (_, Some(text)) => Arc::new(StatementInfo::analyze(text, escapes)),
         };
         match &info.effect {
-            SessionStateEffect::Setting(_) => self.pin_reason = Some(SessionPinReason::PreparedSet),
-            SessionStateEffect::Variables(_) => {
-                self.pin_reason = Some(SessionPinReason::UserVariable)
-            }
+            SessionStateEffect::Setting(_) => pins.pin(SessionPinReason::PreparedSet),
+            SessionStateEffect::Variables(_) => pins.pin(SessionPinReason::UserVariable),
             SessionStateEffect::TransientPin(reason)
             | SessionStateEffect::Pin(reason)
             | SessionStateEffect::Resource(LockOrTempTableChange::Acquire(reason, _)) => {
-                self.pin_reason = Some(*reason);
+                pins.pin(*reason);
             }
             // `Multiple` cannot occur, because the server prepares only single statements.
             SessionStateEffect::Nothing
             | SessionStateEffect::Resource(LockOrTempTableChange::Release(..))
             | SessionStateEffect::Multiple(_) => {}
         }
+        let is_truncated = command.complete().is_none();
         let prepared = PreparedStatement {
-            command: self.command.clone(),
+            command: command.stored().to_vec(),
             info,
             counts: [c0, c1, p0, p1],
-            pin_reason: self
-                .tail
-                .is_present
-                .then_some(SessionPinReason::LongPreparedStatement),
-            context_hash: self.context_hash(&self.command),
+            pin_reason: is_truncated.then_some(SessionPinReason::LongPreparedStatement),
+            context_hash,
             ..PreparedStatement::default()
         };
         let id = u32::from_le_bytes([i0, i1, i2, i3]);
-        self.last_statement_id = self.last_statement_id.max(id);
-        self.prepared.insert(id, prepared);
+        self.last_id = self.last_id.max(id);
+        self.by_id.insert(id, prepared);
     }
 
-    /// Returns the highest statement id that the client has ever received, or 0.
-    pub(crate) fn last_statement_id(&self) -> u32 {
-        self.last_statement_id
-    }
-
-    pub(super) fn record_execute(&mut self) {
-        let id = statement_id(&self.command);
-        let id = id.filter(|_| self.command.first() == Some(&COM_STMT_EXECUTE));
-        let has_attributes = self.has_attributes();
-        if let Some(prepared) = id.and_then(|id| self.prepared.get_mut(&id)) {
-            prepared.record_execution(&self.command, has_attributes);
+    pub(super) fn record_execute(&mut self, payload: &[u8], has_attributes: bool) {
+        if let Some(prepared) = executed_id(payload).and_then(|id| self.by_id.get_mut(&id)) {
+            prepared.record_execution(payload, has_attributes);
         }
     }
 
-    /// Sets or clears the pin reason of the prepared statement that the last command refers to.
-    pub(super) fn set_statement_pin(&mut self, pin_reason: Option<SessionPinReason>) {
-        let id = statement_id(&self.command);
-        if let Some(prepared) = id.and_then(|id| self.prepared.get_mut(&id)) {
+    /// Sets or clears the pin reason of the statement that a command refers to.
+    pub(super) fn set_pin(&mut self, payload: &[u8], pin_reason: Option<SessionPinReason>) {
+        if let Some(prepared) = statement_id(payload).and_then(|id| self.by_id.get_mut(&id)) {
             prepared.pin_reason = pin_reason;
         }
     }
+
+    /// Adds the parameter types to a `COM_STMT_EXECUTE` packet that omits them. Clients send the
+    /// types only once, but both the primary and the replica need them. Returns `None` if the
+    /// result does not fit in one packet.
+    pub(crate) fn with_param_types(
+        &mut self,
+        command: Vec<u8>,
+        has_attributes: bool,
+    ) -> Option<Vec<u8>> {
+        let payload = &command[HEADER_BYTES..];
+        let Some(prepared) = executed_id(payload).and_then(|id| self.by_id.get_mut(&id)) else {
+            return Some(command);
+        };
+        let typed = prepared.with_param_types(payload, has_attributes);
+        // The statement has not been executed yet, so any long data is still pending.
+        let pin_reason = prepared.pin_reason;
+        prepared.record_execution(&typed, has_attributes);
+        prepared.pin_reason = prepared.pin_reason.or(pin_reason);
+        if typed.len() == payload.len() {
+            return Some(command);
+        }
+        (typed.len() < MAX_PAYLOAD_LENGTH as usize).then(|| packet(0, &typed))
+    }
+
+    pub(super) fn on_migrated(&mut self) {
+        self.has_foreign_ids = self.last_id != 0;
+    }
+
+    pub(super) fn reset(&mut self) {
+        self.by_id.clear();
+    }
+}
+
+fn executed_id(payload: &[u8]) -> Option<u32> {
+    statement_id(payload).filter(|_| payload[0] == COM_STMT_EXECUTE)
 }
 
 #[cfg(test)]

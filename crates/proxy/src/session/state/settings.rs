@@ -1,17 +1,11 @@
-//! Records a session's settings for replay on another server, along with the locks and temporary
-//! tables that it holds, and handles the commands that reset them.
+//! Records a session's settings for replay on another server or on a replica.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use super::SessionState;
-use super::change_user::ChangeUserCommand;
-use super::commits::SessionTrackingState;
-use crate::packets::frames::query;
-use crate::packets::protocol::{COM_INIT_DB, COM_RESET_CONNECTION};
-use crate::sql::analysis::SessionStateEffect;
+use super::pins::SessionPins;
+use crate::packets::protocol::COM_RESET_CONNECTION;
 use crate::sql::pin_reason::SessionPinReason;
-use crate::sql::resources::LockOrTempTableChange;
 use crate::sql::session_setting::{ExpressionToken, SessionSetting, SetExpression};
 
 /// Maximum length of the replay log. A session with more settings is using them as data, and is
@@ -21,12 +15,123 @@ const MAX_SETTINGS: usize = 64;
 /// restored.
 const COMPACTION_THRESHOLD: usize = 16;
 
+/// Settings that affect the meaning of a statement's SQL text.
+const PARSING_SETTINGS: [&[u8]; 10] = [
+    b"character_set_client",
+    b"character_set_connection",
+    b"collation_connection",
+    b"database",
+    b"default_collation_for_utf8mb4",
+    b"default_week_format",
+    b"div_precision_increment",
+    b"group_concat_max_len",
+    b"lc_time_names",
+    b"sql_mode",
+];
+
 /// A command that changed a session setting, and that is replayed on another server.
 #[derive(Debug)]
-pub(super) struct ReplayableSetCommand {
-    pub(super) payload: Vec<u8>,
-    pub(super) setting: SessionSetting,
-    pub(super) number: u64,
+struct ReplayableSetCommand {
+    payload: Vec<u8>,
+    setting: SessionSetting,
+    number: u64,
+}
+
+/// The settings of a session. They are numbered, so that a replica session can replay only those
+/// that it is missing.
+#[derive(Debug, Default)]
+pub(crate) struct SessionSettings {
+    /// The commands that recreate the settings on another server, in order.
+    replay_log: Vec<ReplayableSetCommand>,
+    count: u64,
+    /// The lowest count of settings from which a replica can still be brought up to date by
+    /// replaying the later ones.
+    min_replayable: u64,
+    context_count: u64,
+}
+
+impl SessionSettings {
+    /// Returns how many settings the session has made so far.
+    pub(crate) fn count(&self) -> u64 {
+        self.count
+    }
+
+    /// Returns how many of the settings so far affect the meaning of SQL text.
+    pub(crate) fn context_count(&self) -> u64 {
+        self.context_count
+    }
+
+    /// Returns whether a replica that has the first `replayed` settings can still be brought up to
+    /// date.
+    pub(crate) fn can_replay_from(&self, replayed: u64) -> bool {
+        replayed >= self.min_replayable
+    }
+
+    /// Returns the commands that bring a server up to date after the first `replayed` settings.
+    pub(crate) fn commands_after(&self, replayed: u64) -> Vec<Vec<u8>> {
+        let new = self.replay_log.iter().filter(|one| one.number > replayed);
+        new.map(|one| one.payload.clone()).collect()
+    }
+
+    /// Hashes the settings that affect the meaning of SQL text, and optionally the user variables.
+    pub(super) fn hash_context(&self, with_variables: bool, hasher: &mut DefaultHasher) {
+        for recorded in &self.replay_log {
+            let mut names = recorded.setting.targets.keys();
+            if affects_parsing(&recorded.setting)
+                || with_variables && names.any(|name| name.starts_with(b"@"))
+            {
+                recorded.payload.hash(hasher);
+            }
+        }
+    }
+
+    pub(super) fn record(
+        &mut self,
+        payload: Vec<u8>,
+        setting: SessionSetting,
+        pins: &mut SessionPins,
+    ) {
+        self.push(payload, setting);
+        drop_overwritten(&mut self.replay_log);
+        if self.replay_log.len() > COMPACTION_THRESHOLD && drop_restored(&mut self.replay_log) {
+            // A replica that is behind can no longer be updated.
+            self.min_replayable = self.count;
+        }
+        if self.replay_log.len() > MAX_SETTINGS {
+            pins.pin(SessionPinReason::TooManySettings);
+        }
+    }
+
+    fn push(&mut self, payload: Vec<u8>, setting: SessionSetting) {
+        self.count += 1;
+        self.context_count += u64::from(affects_parsing(&setting));
+        self.replay_log.push(ReplayableSetCommand {
+            payload,
+            setting,
+            number: self.count,
+        });
+    }
+
+    /// Applies `COM_RESET_CONNECTION`. The default database and the role are kept, and everything
+    /// else returns to the server's defaults.
+    pub(super) fn reset(&mut self) {
+        let kept = ["database", "role"].map(SessionSetting::for_target);
+        let before = std::mem::take(&mut self.replay_log);
+        self.push(vec![COM_RESET_CONNECTION], SessionSetting::default());
+        for recorded in before.into_iter().filter(|one| kept.contains(&one.setting)) {
+            self.push(recorded.payload, recorded.setting);
+        }
+    }
+
+    /// Forgets all settings, because the client has logged in again.
+    pub(super) fn clear(&mut self) {
+        self.replay_log.clear();
+    }
+}
+
+fn affects_parsing(setting: &SessionSetting) -> bool {
+    let is_set = |name: &&[u8]| setting.targets.contains_key(*name);
+    PARSING_SETTINGS.iter().any(is_set)
 }
 
 /// Removes settings that a later one overwrites, unless another value was derived from them.
@@ -104,158 +209,5 @@ fn value_hash(
             let parts = parts.iter().map(hash_part);
             parts.for_each(|part| part.hash(hasher));
         }),
-    }
-}
-
-impl SessionState {
-    /// Returns the commands that recreate this session's settings on another server.
-    pub(crate) fn replay_commands(&self) -> Vec<Vec<u8>> {
-        let mut commands: Vec<_> = self
-            .replay_log
-            .iter()
-            .map(|recorded| recorded.payload.clone())
-            .collect();
-        commands.extend(self.insert_id_statement());
-        commands
-    }
-
-    /// Applies the effect of the last command to the session state.
-    pub(super) fn apply_effect(&mut self, effect: SessionStateEffect) {
-        match effect {
-            SessionStateEffect::Nothing => {}
-            SessionStateEffect::TransientPin(name) => self.transient_pin = Some(name),
-            SessionStateEffect::Pin(name) => self.pin_reason = Some(name),
-            SessionStateEffect::Resource(change) => self.track_resource(change),
-            SessionStateEffect::Variables(names) => self.mark_unread(names),
-            SessionStateEffect::Multiple(effects) => {
-                for (text, effect) in effects {
-                    self.command = query(&text, self.has_attributes());
-                    self.apply_effect(effect);
-                }
-            }
-            SessionStateEffect::Setting(setting) => {
-                let is_tracking_setting = |name: &Vec<u8>| name.starts_with(b"session_track_");
-                if setting.targets.keys().any(is_tracking_setting)
-                    && self.tracking != SessionTrackingState::Unavailable
-                {
-                    self.tracking = SessionTrackingState::Pending;
-                }
-                if self.propagate_unread(&setting) {
-                    return;
-                }
-                self.is_database_unknown &= !setting.sets_database();
-                let payload = std::mem::take(&mut self.command);
-                self.record_setting(payload, setting);
-            }
-        }
-    }
-
-    pub(super) fn record_setting(&mut self, payload: Vec<u8>, setting: SessionSetting) {
-        let number = self.counters.count_setting(&setting);
-        self.replay_log.push(ReplayableSetCommand {
-            payload,
-            setting,
-            number,
-        });
-        drop_overwritten(&mut self.replay_log);
-        if self.replay_log.len() > COMPACTION_THRESHOLD && drop_restored(&mut self.replay_log) {
-            self.counters.invalidate_replay();
-        }
-        if self.replay_log.len() > MAX_SETTINGS {
-            self.pin_reason = Some(SessionPinReason::TooManySettings);
-        }
-    }
-
-    fn track_resource(&mut self, change: LockOrTempTableChange) {
-        let now = self.counters.context_count;
-        // An unqualified table name may refer to a different table after the default database
-        // changes.
-        let context = |kind: SessionPinReason, name: &[u8]| match kind
-            == SessionPinReason::TemporaryTable
-            && !name.contains(&b'.')
-        {
-            true => now,
-            false => 0,
-        };
-        match change {
-            LockOrTempTableChange::Acquire(kind, name) => {
-                let context = context(kind, &name);
-                *self.resources.entry((kind, name, context)).or_default() += 1;
-            }
-            LockOrTempTableChange::Release(kind, names) if names.is_empty() => {
-                self.resources
-                    .retain(|(held_kind, ..), _| *held_kind != kind);
-            }
-            LockOrTempTableChange::Release(kind, names) => {
-                for name in names {
-                    let context = context(kind, &name);
-                    let key = (kind, name, context);
-                    let count = self.resources.remove(&key).unwrap_or_default();
-                    // A named lock must be released as many times as it was acquired.
-                    if kind == SessionPinReason::NamedLock && count > 1 {
-                        self.resources.insert(key, count - 1);
-                    }
-                }
-            }
-        }
-    }
-
-    /// Applies `COM_RESET_CONNECTION`. The default database and the role are kept, and everything
-    /// else returns to the server's defaults.
-    pub(super) fn reset(&mut self) {
-        let mut recorded = std::mem::take(&mut self.replay_log);
-        let kept = ["database", "role"].map(SessionSetting::for_target);
-        recorded.retain(|recorded| kept.contains(&recorded.setting));
-        let reset = ReplayableSetCommand {
-            payload: vec![COM_RESET_CONNECTION],
-            setting: SessionSetting::default(),
-            number: 0,
-        };
-        recorded.insert(0, reset);
-        for recorded in &mut recorded {
-            recorded.number = self.counters.count_setting(&recorded.setting);
-        }
-        *self = Self {
-            capabilities: self.capabilities,
-            login: std::mem::take(&mut self.login),
-            // A reset does not switch back to the original user.
-            user_changed: self.user_changed,
-            has_migrated: self.has_migrated,
-            last_statement_id: self.last_statement_id,
-            is_database_unknown: self.is_database_unknown,
-            tracking: match self.tracking {
-                SessionTrackingState::Unavailable => SessionTrackingState::Unavailable,
-                _ => SessionTrackingState::Pending,
-            },
-            last_gtid: self.last_gtid.take(),
-            counters: std::mem::take(&mut self.counters),
-            replay_log: recorded,
-            ..Self::default()
-        };
-    }
-
-    /// Applies `COM_CHANGE_USER`, which resets the session like a new login. The proxy can repeat
-    /// that login only for the original user.
-    pub(super) fn change_user(&mut self) {
-        let payload = std::mem::take(&mut self.command);
-        self.reset();
-        self.replay_log.clear();
-        self.is_database_unknown = false;
-        let change = ChangeUserCommand::parse(&payload);
-        let change = change.filter(|change| change.user == self.login.user);
-        self.user_changed = change.is_none();
-        let Some(change) = change else {
-            return;
-        };
-        self.check_collation();
-        if change.collation != Some(self.login.collation.into()) {
-            self.pin_reason = Some(SessionPinReason::CharsetChanged);
-        }
-        if !change.database.is_empty() {
-            let payload = [&[COM_INIT_DB], change.database].concat();
-            self.record_setting(payload, SessionSetting::for_target("database"));
-        } else if self.login.has_database {
-            self.pin_reason = Some(SessionPinReason::DatabaseCleared);
-        }
     }
 }

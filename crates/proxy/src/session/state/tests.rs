@@ -1,7 +1,14 @@
 //! Tests of session state tracking, driven by scripted client and server packets.
 
+mod commits;
+mod replica_reads;
+
+use quorate_types::Gtid;
+
+use super::command::MAX_STORED_BYTES;
 use super::*;
 use crate::packets::framing::ProtocolTracker;
+use crate::packets::protocol::{COM_STMT_CLOSE, COM_STMT_SEND_LONG_DATA};
 use crate::sql::stored_programs::StoredPrograms;
 use crate::testing::{account, packet};
 
@@ -70,7 +77,7 @@ impl TestSession {
     /// the session's accepted transactions.
     fn last_command_gtids(&self, accepted: &[u64]) -> Option<Vec<u64>> {
         let accepted = accepted.iter().copied().map(gtid).collect();
-        let found = self.state.gtids_of_last_command(accepted)?;
+        let found = self.state.commits().gtids_of_last_command(accepted)?;
         Some(found.iter().map(|gtid| gtid.sequence).collect())
     }
 
@@ -166,15 +173,15 @@ fn compaction_invalidates_partial_replay() {
             "SET sql_mode = @old",
         ] {
             session.ok(text, 0, AUTOCOMMIT);
-            counts.push(session.state.settings_count());
+            counts.push(session.state.settings().count());
         }
     }
     let last = counts.pop().unwrap();
-    assert!(session.state.can_replay_from(last));
+    assert!(session.state.settings().can_replay_from(last));
     assert!(
         counts
             .iter()
-            .any(|counts| !session.state.can_replay_from(*counts))
+            .any(|counts| !session.state.settings().can_replay_from(*counts))
     );
 }
 
@@ -191,13 +198,8 @@ fn reads_user_variables_only_when_unobservable() {
     assert!(may_read("SELECT 1"));
     // The proxy's query would change the result of `FOUND_ROWS()`.
     assert!(!may_read("UPDATE t SET a = 1") && !may_read("SELECT FOUND_ROWS()"));
-    let names: Vec<_> = session
-        .state
-        .variable_queries()
-        .into_iter()
-        .map(|(name, _)| name)
-        .collect();
-    assert_eq!(names, [b"@a", b"@b"]);
+    let names = session.state.variables().names();
+    assert_eq!(names, ["@a", "@b"]);
     let values = ["5", "_utf8mb4 X'41' COLLATE utf8mb4_bin"].map(|value| Some(value.to_owned()));
     session
         .state
@@ -206,18 +208,18 @@ fn reads_user_variables_only_when_unobservable() {
     let found = analyze("SELECT FOUND_ROWS()");
     session.exchange("SELECT f()", b"\xff\x6c\x06#45000no");
     assert!(
-        session.state.is_found_rows_missing(&found),
+        session.state.found_rows().is_missing_for(&found),
         "FOUND_ROWS() now refers to the proxy's own query"
     );
     session.ok("SELECT 1", 0, AUTOCOMMIT);
-    assert!(!session.state.is_found_rows_missing(&found));
+    assert!(!session.state.found_rows().is_missing_for(&found));
     let expected = ["SET @a = 5", "SET @b = _utf8mb4 X'41' COLLATE utf8mb4_bin"];
     assert_eq!(session.replayed(), expected);
 
     session.client(0, b"\x03SELECT @\xe4 := 1");
     session.server(1, &[0, 1, 0, AUTOCOMMIT, 0, 0, 0]);
     assert!(
-        session.state.variable_queries().is_empty(),
+        session.state.variables().names().is_empty(),
         "a variable name that is not UTF-8 cannot be queried"
     );
     session.state.set_variable_values(Vec::new());
@@ -239,7 +241,7 @@ fn reads_user_variables_only_when_unobservable() {
     assert!(session.state.migration_blocker().is_some());
     session
         .state
-        .set_variable_values(vec![(b"@c".to_vec(), None)]);
+        .set_variable_values(vec![("@c".to_owned(), None)]);
     assert!(
         session.state.migration_blocker().is_some(),
         "a value that is too long to replay pins the session"
@@ -275,11 +277,11 @@ fn error_blocks_migration_until_next_ok() {
     session.ok("BEGIN", 0, IN_TRANS);
     session.command(COM_QUERY, "INSERT INTO t VALUES (1)");
     assert_eq!(
-        session.state.commit_effect(),
+        session.state.command().info().commit_effect,
         StatementCommitBehavior::Transactional
     );
     session.server(1, ERROR);
-    assert!(session.state.in_transaction() && session.state.migration_blocker().is_some());
+    assert!(session.state.status().in_transaction() && session.state.migration_blocker().is_some());
     session.ok("INSERT INTO t VALUES (2)", 0, IN_TRANS);
     assert_eq!(
         session.state.migration_blocker(),
@@ -289,7 +291,9 @@ fn error_blocks_migration_until_next_ok() {
     session.exchange("CREATE TABLE t (a INT)", b"\xff\x1a\x04#42S01exists");
     assert!(session.state.migration_blocker().is_some());
     session.ok("SELECT 1 INTO OUTFILE 'x'", 0, AUTOCOMMIT);
-    assert!(!session.state.in_transaction() && session.state.migration_blocker().is_none());
+    assert!(
+        !session.state.status().in_transaction() && session.state.migration_blocker().is_none()
+    );
 }
 
 #[test]
@@ -298,12 +302,12 @@ fn tracks_prepared_statement_until_closed() {
     session.command(COM_STMT_PREPARE, "UPDATE t SET a = 1");
     session.server(1, &[0, 5, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]);
     assert_eq!(
-        session.state.prepared()[&5].command,
+        session.state.prepared().get(5).unwrap().command,
         b"\x16UPDATE t SET a = 1"
     );
     session.client(0, &[COM_STMT_EXECUTE, 5, 0, 0, 0, 0, 1, 0, 0, 0]);
     assert_eq!(
-        session.state.commit_effect(),
+        session.state.command().info().commit_effect,
         StatementCommitBehavior::Transactional
     );
     session.server(1, OK);
@@ -316,8 +320,8 @@ fn tracks_prepared_statement_until_closed() {
     session.server(1, OK);
     assert_eq!(session.state.migration_blocker(), None);
     session.client(0, &[COM_STMT_CLOSE, 5, 0, 0, 0]);
-    assert!(session.state.prepared().is_empty());
-    assert_eq!(session.state.last_statement_id(), 5);
+    assert!(session.state.prepared().get(5).is_none());
+    assert_eq!(session.state.prepared().last_id(), 5);
 }
 
 #[test]
@@ -349,7 +353,7 @@ fn scans_tail_of_long_statement() {
         &[&front[..], "a;".repeat(MAX_STORED_BYTES).as_bytes()].concat(),
     );
     assert_eq!(
-        session.state.commit_effect(),
+        session.state.command().info().commit_effect,
         StatementCommitBehavior::Transactional
     );
 }
@@ -376,79 +380,6 @@ pub(super) fn ok_with_gtid(gtid: Gtid) -> Vec<u8> {
     .concat();
     let front = [0, 1, 0, AUTOCOMMIT, 0x40, 0, 0, 0, change.len() as u8];
     [&front[..], &change].concat()
-}
-
-/// Covers threat A38: mistaking an earlier commit for that of the last command.
-#[test]
-fn does_not_attribute_earlier_commit_to_last_command() {
-    let mut session = TestSession::new();
-    session.state.on_login(&account(CLIENT_SESSION_TRACK, 32));
-    assert_eq!(
-        session.last_command_gtids(&[4, 5]),
-        None,
-        "GTID tracking is not enabled yet"
-    );
-    assert_eq!(session.last_command_gtids(&[]), Some(Vec::new()));
-    assert!(session.state.tracking_query().is_some() && session.state.needs_tracking());
-    session.state.set_tracking(true);
-    assert!(session.state.tracking_query().is_none() && !session.state.needs_tracking());
-
-    session.exchange("INSERT INTO t VALUES (1)", &ok_with_gtid(gtid(4)));
-    session.command(COM_QUERY, "INSERT INTO t VALUES (2)");
-    assert_eq!(session.last_command_gtids(&[4, 5]), Some(vec![5]));
-    assert_eq!(session.last_command_gtids(&[4]), Some(Vec::new()));
-    assert_eq!(session.last_command_gtids(&[5]), Some(vec![5]));
-
-    // The server does not report what a failed statement committed. A statement that failed to
-    // prepare committed nothing.
-    session.server(1, ERROR);
-    session.command(COM_STMT_PREPARE, "BEGIN");
-    session.server(1, b"\xff\x0f\x05#HY000not supported");
-    session.command(COM_QUERY, "INSERT INTO t VALUES (3)");
-    assert_eq!(session.last_command_gtids(&[4, 5]), Some(vec![5]));
-    session.server(1, ERROR);
-    session.exchange("DROP TABLE t, nowhere", b"\xff\x26\x04#42S02unknown");
-    session.command(COM_QUERY, "INSERT INTO t VALUES (3)");
-    assert_eq!(session.last_command_gtids(&[4, 5]), None);
-    // A response without a GTID does not resolve a missed commit, but the next GTID does.
-    session.server(1, &[0, 1, 0, AUTOCOMMIT, 0, 0, 0]);
-    session.command(COM_QUERY, "INSERT INTO t VALUES (4)");
-    assert_eq!(session.last_command_gtids(&[4, 5]), None);
-    session.server(1, &ok_with_gtid(gtid(5)));
-    session.command(COM_QUERY, "INSERT INTO t VALUES (5)");
-    assert_eq!(session.last_command_gtids(&[4, 5]), Some(Vec::new()));
-    // This OK packet is truncated, so its GTID is unknown.
-    let packet = ok_with_gtid(gtid(6));
-    session.server(1, &packet[..packet.len() - 9]);
-    session.ok("BEGIN", 0, IN_TRANS);
-    session.command(COM_QUERY, "COMMIT");
-    assert_eq!(session.last_command_gtids(&[4, 5]), None);
-}
-
-#[test]
-fn retries_only_reads_and_settings() {
-    let mut session = TestSession::new();
-    for (text, may_retry) in [
-        ("SELECT a FROM t", true),
-        ("INSERT INTO t VALUES (1)", false),
-        ("RENAME TABLE t TO u", false),
-        ("SELECT a FROM t FOR UPDATE", false),
-        ("SET time_zone = '+01:00'", true),
-        ("KILL QUERY 57", false),
-        ("CALL p()", false),
-    ] {
-        session.ok("SELECT 1 INTO OUTFILE 'x'", 0, AUTOCOMMIT);
-        session.command(COM_QUERY, text);
-        assert_eq!(session.state.may_retry(), may_retry, "{text}");
-        session.server(1, OK);
-    }
-
-    session.command(COM_QUERY, "SELECT 1");
-    session.state.mark_retried();
-    assert!(!session.state.may_retry(), "a command is retried only once");
-    session.server(1, &[0, 1, 0, AUTOCOMMIT, 0, 0, 0]);
-    session.command(COM_QUERY, "SELECT 1");
-    assert!(session.state.may_retry());
 }
 
 #[test]
@@ -544,8 +475,8 @@ fn unexplained_state_change_pins_session() {
     }
     let mut session = TestSession::new();
     session.exchange("INSERT INTO t VALUES (1)", ERROR);
-    assert!(session.state.is_stale());
-    session.state.mark_refreshed(Some(OK));
+    assert!(session.state.status().is_stale());
+    session.state.on_refreshed(OK);
     assert_eq!(session.state.migration_blocker(), None);
 }
 
@@ -563,7 +494,7 @@ fn plain_error_in_transaction_allows_migration() {
         let mut session = TestSession::new();
         session.ok(first, 0, flags);
         assert!(
-            !fails(&mut session, "t") && session.state.in_transaction(),
+            !fails(&mut session, "t") && session.state.status().in_transaction(),
             "{first}"
         );
         assert!(
@@ -691,25 +622,46 @@ fn found_rows_follows_last_select() {
     let mut session = TestSession::new();
     let reads_found_rows = analyze("SELECT FOUND_ROWS()");
     session.ok("SELECT 1 INTO OUTFILE 'x'", 0, AUTOCOMMIT);
-    assert!(!session.state.is_found_rows_missing(&reads_found_rows));
+    assert!(!session.state.found_rows().is_missing_for(&reads_found_rows));
     session.state.on_migrated();
     session.ok("USE shop", 0, AUTOCOMMIT);
     session.ok("INSERT INTO t VALUES (1)", 0, AUTOCOMMIT);
-    assert!(session.state.is_found_rows_missing(&reads_found_rows));
+    assert!(session.state.found_rows().is_missing_for(&reads_found_rows));
     assert!(
         !session
             .state
-            .is_found_rows_missing(&analyze("SELECT 'found_rows'"))
+            .found_rows()
+            .is_missing_for(&analyze("SELECT 'found_rows'"))
     );
     // A query that a replica executed earlier is no longer the last query.
-    assert!(!session.state.needs_found_rows(&reads_found_rows));
-    session.state.set_found_rows_on_replica();
+    assert!(
+        !session
+            .state
+            .found_rows()
+            .must_repeat_for(&reads_found_rows)
+    );
+    *session.state.found_rows_mut() = FoundRowsSource::Replica;
     session.state.on_migrated();
-    assert!(session.state.needs_found_rows(&reads_found_rows));
-    assert!(session.state.needs_found_rows(&analyze("SHOW TABLES")));
-    assert!(!session.state.needs_found_rows(&analyze("SHOW WARNINGS")));
+    assert!(
+        session
+            .state
+            .found_rows()
+            .must_repeat_for(&reads_found_rows)
+    );
+    assert!(
+        session
+            .state
+            .found_rows()
+            .must_repeat_for(&analyze("SHOW TABLES"))
+    );
+    assert!(
+        !session
+            .state
+            .found_rows()
+            .must_repeat_for(&analyze("SHOW WARNINGS"))
+    );
     session.command_ok(COM_QUERY, "SELECT 1");
-    assert!(!session.state.is_found_rows_missing(&reads_found_rows));
+    assert!(!session.state.found_rows().is_missing_for(&reads_found_rows));
 }
 
 #[test]
@@ -751,26 +703,4 @@ fn reset_keeps_database_unknown_after_error() {
     );
     session.ok("USE north", 0, AUTOCOMMIT);
     assert_eq!(session.state.migration_blocker(), None);
-}
-
-#[test]
-fn first_statement_of_a_transaction_counts_as_part_of_it() {
-    const NO_AUTOCOMMIT: u8 = 0;
-    for (status, statement, expected) in [
-        (AUTOCOMMIT, "INSERT INTO t VALUES (1)", false),
-        (AUTOCOMMIT, "BEGIN", true),
-        (AUTOCOMMIT, "START TRANSACTION", true),
-        (AUTOCOMMIT, "XA START 'x'", true),
-        (AUTOCOMMIT, "SET @a = 1; BEGIN", true),
-        (NO_AUTOCOMMIT, "INSERT INTO t VALUES (1)", true),
-        (NO_AUTOCOMMIT, "COMMIT", false),
-        (IN_TRANS, "INSERT INTO t VALUES (1)", true),
-        (IN_TRANS, "COMMIT", false),
-    ] {
-        let mut session = TestSession::new();
-        session.exchange("DO 1", &[0, 0, 0, status, 0, 0, 0]);
-        session.command(COM_QUERY, statement);
-        let is_open = session.state.expects_open_transaction();
-        assert_eq!(is_open, expected, "{statement} with status {status}");
-    }
 }

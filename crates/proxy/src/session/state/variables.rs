@@ -3,8 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use super::SessionState;
-use crate::sql::analysis::{StatementInfo, StatementKind};
+use super::pins::SessionPins;
 use crate::sql::pin_reason::SessionPinReason;
 use crate::sql::session_setting::SessionSetting;
 
@@ -14,88 +13,85 @@ const MAX_UNREAD_VARIABLES: usize = 16;
 /// Maximum length of a user variable's value that is replayed on another server.
 const MAX_VALUE_BYTES: usize = 4096;
 
-impl SessionState {
-    /// Records that these variables now have unknown values. The names include the `@`, and are
-    /// spelled as in the statement.
-    pub(super) fn mark_unread(&mut self, names: BTreeSet<Vec<u8>>) {
-        self.unread_variables.extend(names);
-        if self.unread_variables.len() > MAX_UNREAD_VARIABLES {
-            self.pin_reason = Some(SessionPinReason::UserVariable);
+/// The user variables whose values have not been read from the server yet. The names include the
+/// `@`, and are spelled as in the statement.
+#[derive(Debug, Default, Hash)]
+pub(crate) struct UnreadVariables(BTreeSet<Vec<u8>>);
+
+impl UnreadVariables {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Records that these variables now have unknown values.
+    pub(super) fn add(&mut self, names: BTreeSet<Vec<u8>>, pins: &mut SessionPins) {
+        self.0.extend(names);
+        if self.0.len() > MAX_UNREAD_VARIABLES {
+            pins.pin(SessionPinReason::UserVariable);
         }
     }
 
     /// Returns whether `setting` depends on a variable with an unread value, and if so marks its
     /// targets as unknown too. Otherwise its targets no longer need to be read.
-    pub(super) fn propagate_unread(&mut self, setting: &SessionSetting) -> bool {
+    pub(super) fn propagate(&mut self, setting: &SessionSetting, pins: &mut SessionPins) -> bool {
         let is_unread = |name: &[u8]| {
-            (self.unread_variables.iter()).any(|unread| unread.eq_ignore_ascii_case(name))
+            self.0
+                .iter()
+                .any(|unread| unread.eq_ignore_ascii_case(name))
         };
-        if self.unread_variables.is_empty() || !setting.dependencies().any(is_unread) {
-            self.unread_variables
+        if self.0.is_empty() || !setting.dependencies().any(is_unread) {
+            self.0
                 .retain(|name| !setting.targets.contains_key(&name.to_ascii_lowercase()));
             return false;
         }
         match setting.targets.keys().all(|name| name.starts_with(b"@")) {
-            true => self.mark_unread(setting.targets.keys().cloned().collect()),
-            false => self.pin_reason = Some(SessionPinReason::SettingFromVariable),
+            true => self.add(setting.targets.keys().cloned().collect(), pins),
+            false => pins.pin(SessionPinReason::SettingFromVariable),
         }
         true
     }
 
-    /// Returns whether the proxy can read the variables before `command` without the client
-    /// noticing. That holds before a `SELECT`, which overwrites everything that the proxy's queries
-    /// change, unless it fails.
-    pub(crate) fn may_read_variables(&self, command: &StatementInfo) -> bool {
-        !self.unread_variables.is_empty()
-            && self.transient_pin.is_none()
-            && command.kind == StatementKind::Select
-            && !command.reads_diagnostics
-    }
-
-    /// Returns each unread variable with the query that yields its value as an SQL literal, or
-    /// `NULL` if the value is too long. Variables whose names are not UTF-8 cannot be queried, and
-    /// are omitted.
-    pub(crate) fn variable_queries(&self) -> Vec<(Vec<u8>, Vec<u8>)> {
-        let build_query = |name: &Vec<u8>| {
-            let name = str::from_utf8(name).ok()?;
-            let sql = format!(
-                "SELECT IF(LENGTH({name}) > {MAX_VALUE_BYTES}, NULL, \
-                 CASE JSON_TYPE(JSON_EXTRACT(JSON_ARRAY({name}), '$[0]')) WHEN 'NULL' THEN 'NULL' \
-                 WHEN 'INTEGER' THEN CONCAT({name}) \
-                 WHEN 'UNSIGNED INTEGER' THEN CONCAT('CAST(', {name}, ' AS UNSIGNED)') \
-                 WHEN 'DECIMAL' THEN CONCAT({name}) \
-                 WHEN 'DOUBLE' THEN CONCAT({name}, IF(LOCATE('e', {name}), '', 'e0')) \
-                 ELSE CONCAT('_', CHARSET({name}), ' X''', HEX({name}), ''' COLLATE `', COLLATION({name}), '`') END)"
-            );
-            Some((name.as_bytes().to_vec(), self.query_payload(&sql)))
-        };
-        self.unread_variables
-            .iter()
-            .filter_map(build_query)
+    /// Returns the names that can be queried, which are those in UTF-8.
+    pub(crate) fn names(&self) -> Vec<String> {
+        let names = self.0.iter().cloned();
+        names
+            .filter_map(|name| String::from_utf8(name).ok())
             .collect()
     }
 
-    /// Records the values that were read from the server. A variable without a value pins the
-    /// session.
-    pub(crate) fn set_variable_values(&mut self, values: Vec<(Vec<u8>, Option<String>)>) {
-        // If the client's next `SELECT` fails, `FOUND_ROWS()` would refer to the proxy's query.
-        self.invalidate_found_rows();
-        for (name, value) in values {
-            self.unread_variables.remove(&name);
-            let text = str::from_utf8(&name).ok().zip(value);
-            let Some((name_text, value)) = text else {
-                self.pin_reason = Some(SessionPinReason::UserVariable);
-                continue;
-            };
-            let payload = self.query_payload(&format!("SET {name_text} = {value}"));
-            self.record_setting(
-                payload,
-                SessionSetting::for_target(&name_text.to_ascii_lowercase()),
-            );
-        }
-        if !self.unread_variables.is_empty() {
-            self.unread_variables.clear();
-            self.pin_reason = Some(SessionPinReason::UserVariable);
-        }
+    /// Returns the query that yields the value of a variable as an SQL literal, or `NULL` if the
+    /// value is too long.
+    pub(crate) fn value_sql(name: &str) -> String {
+        format!(
+            "SELECT IF(LENGTH({name}) > {MAX_VALUE_BYTES}, NULL, \
+             CASE JSON_TYPE(JSON_EXTRACT(JSON_ARRAY({name}), '$[0]')) WHEN 'NULL' THEN 'NULL' \
+             WHEN 'INTEGER' THEN CONCAT({name}) \
+             WHEN 'UNSIGNED INTEGER' THEN CONCAT('CAST(', {name}, ' AS UNSIGNED)') \
+             WHEN 'DECIMAL' THEN CONCAT({name}) \
+             WHEN 'DOUBLE' THEN CONCAT({name}, IF(LOCATE('e', {name}), '', 'e0')) \
+             ELSE CONCAT('_', CHARSET({name}), ' X''', HEX({name}), ''' COLLATE `', COLLATION({name}), '`') END)"
+        )
     }
+
+    /// Forgets all variables, after `read_count` of them were read. Any others pin the session.
+    pub(super) fn finish_reading(&mut self, read_count: usize, pins: &mut SessionPins) {
+        if read_count < self.0.len() {
+            pins.pin(SessionPinReason::UserVariable);
+        }
+        self.0.clear();
+    }
+}
+
+/// Returns whether SQL text may contain a user variable (`@name`). System variables (`@@name`) are
+/// ignored.
+pub(super) fn has_user_variable(text: &[u8]) -> bool {
+    let names = text.split(|byte| *byte == b'@').skip(1);
+    let mut follows_at_sign = false;
+    for name in names {
+        if !name.is_empty() && !follows_at_sign {
+            return true;
+        }
+        follows_at_sign = name.is_empty();
+    }
+    false
 }

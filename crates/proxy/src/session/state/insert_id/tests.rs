@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::packets::protocol::COM_QUERY;
+use crate::session::state::SessionState;
 use crate::session::state::tests::TestSession;
 use crate::sql::autocommit::AutoIncrementValue;
 
@@ -107,10 +108,12 @@ fn restores_id_only_after_migration() {
     let command = |text: &str| StatementInfo::analyze(text.as_bytes(), true);
     let mut state = state_after(&[("INSERT INTO t (v) VALUES (1)", [1, 20])]);
     let (reads_id, other) = (command("SELECT last_insert_id() + 1"), command("SELECT 1"));
-    assert!(!state.needs_insert_id(&reads_id));
+    assert!(!state.insert_id().is_missing_for(&reads_id));
     state.on_migrated();
-    assert!(state.needs_insert_id(&reads_id) && !state.needs_insert_id(&other));
-    state.set_insert_id(20);
-    assert!(!state.needs_insert_id(&reads_id));
+    assert!(
+        state.insert_id().is_missing_for(&reads_id) && !state.insert_id().is_missing_for(&other)
+    );
+    state.insert_id_mut().set(20);
+    assert!(!state.insert_id().is_missing_for(&reads_id));
     assert_eq!(state.replay_commands().len(), 1);
 }

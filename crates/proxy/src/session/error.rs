@@ -1,5 +1,5 @@
-//! The errors of session migration and of the split port's replica sessions. Each message includes
-//! its cause, because clients receive it as is.
+//! The reasons why a session is interrupted or closed, and the errors of migration and of replica
+//! reads. Each message includes its cause, because clients receive it as is.
 
 use std::io;
 
@@ -8,8 +8,105 @@ use quorate_types::{NodeId, error_chain};
 
 use crate::LoginCheckError;
 use crate::backend::error::FindBackendError;
+use crate::backend::port_kind::PortKind;
 use crate::fresh::error::{FreshReadError, FreshnessRequirementError};
+use crate::packets::disconnect::UNKNOWN_COMMIT_ADVICE;
 use crate::sql::pin_reason::SessionPinReason;
+
+/// An event that interrupts the session's current step.
+pub(super) enum Interrupt {
+    /// The backend connection was lost, so the session must migrate.
+    ServerLost,
+    Close(CloseReason),
+}
+
+/// An I/O error always concerns the backend connection, because the client connection reports its
+/// errors as a [`CloseReason`].
+impl From<io::Error> for Interrupt {
+    fn from(_: io::Error) -> Self {
+        Self::ServerLost
+    }
+}
+
+impl From<CloseReason> for Interrupt {
+    fn from(reason: CloseReason) -> Self {
+        Self::Close(reason)
+    }
+}
+
+impl From<MigrationError> for Interrupt {
+    fn from(error: MigrationError) -> Self {
+        Self::Close(error.into())
+    }
+}
+
+/// The reason why a client session is closed. A `&'static str` is the `reason` label of the metric
+/// that counts closed sessions.
+pub(super) enum CloseReason {
+    /// No error is sent, because the client has disconnected or has already received one.
+    Silent(&'static str),
+    /// The client receives an error with this message.
+    WithError(&'static str, String),
+    /// The client receives the port's generic error for a lost server.
+    ServerLost,
+    /// The session could not be migrated, because of the [`MigrationError`] with this message.
+    NotMigrated(String),
+}
+
+impl From<MigrationError> for CloseReason {
+    fn from(error: MigrationError) -> Self {
+        let obstacle = error.to_string();
+        tracing::debug!(
+            obstacle,
+            "closing client session that cannot be migrated to another server"
+        );
+        Self::NotMigrated(obstacle)
+    }
+}
+
+impl CloseReason {
+    pub(super) const CLIENT_CLOSED: Self = Self::Silent("client");
+
+    pub(super) fn client_io(error: io::Error) -> Self {
+        tracing::debug!(%error, "closing client session after an I/O error");
+        Self::CLIENT_CLOSED
+    }
+
+    /// Returns the `reason` label of the metric that counts closed sessions.
+    pub(super) fn label(&self, port: &PortKind) -> &'static str {
+        match self {
+            Self::Silent(label) | Self::WithError(label, _) => label,
+            Self::ServerLost | Self::NotMigrated(_) => port.server_lost_error().0,
+        }
+    }
+
+    /// Returns the client's error message, without the advice that follows a failed migration.
+    pub(super) fn cause(&self, port: &PortKind) -> Option<String> {
+        match self {
+            Self::Silent(_) => None,
+            Self::WithError(_, text) => Some(text.clone()),
+            Self::ServerLost => Some(port.server_lost_error().1.to_owned()),
+            Self::NotMigrated(obstacle) => Some(format!(
+                "Quorate: this session's server changed or closed the connection, and the session \
+                 could not be migrated to another server ({obstacle})."
+            )),
+        }
+    }
+
+    /// Returns the client's error message, if it gets one.
+    pub(super) fn message(&self, port: &PortKind, is_between_commands: bool) -> Option<String> {
+        let cause = self.cause(port)?;
+        // A command that is in flight may have committed.
+        let may_have_committed = port.is_writable() && !is_between_commands;
+        Some(match self {
+            Self::NotMigrated(_) if may_have_committed => {
+                format!("{cause} {UNKNOWN_COMMIT_ADVICE}")
+            }
+            Self::NotMigrated(_) => format!("{cause} Reconnect to continue."),
+            _ => cause,
+        })
+    }
+}
 
 /// The reason why a session could not be moved to another server.
 #[derive(Debug, thiserror::Error)]

@@ -2,29 +2,39 @@
 //!
 //! Every request can be repeated on a new primary, so a change survives a failover.
 
+use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use quorate_mysql_wire::ServerError;
 use quorate_types::SchemaChangeSpec;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::backend::port_kind::RECONNECT_DELAY;
+use crate::packets::response::error_code;
+use crate::session::error::Interrupt;
+use crate::session::relay::SessionRelay;
 use crate::{OnlineAlterStep, OnlineAlterStepResult, OnlineSchemaChanges};
 
 /// How long to retry while no primary responds. A new primary remembers the result of a change for
 /// only one minute.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(45);
+/// Query that the session runs repeatedly while it waits for the schema change. It makes the wait
+/// visible in the process list, and lets `KILL QUERY` cancel the change.
+const WAIT_QUERY: &str = "SELECT /*+ MAX_EXECUTION_TIME(60000) */ /* waits until Quorate has changed a table */ \
+                     CAST(SLEEP(0.25) AS BINARY) LIMIT 1";
+/// Delay before the wait query is sent again after an error.
+const WAIT_RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// The progress of one online schema change that a client has requested.
 #[derive(Debug)]
-pub(in crate::session::migration) struct PendingSchemaChange {
+pub(super) struct PendingSchemaChange {
     alteration: SchemaChangeSpec,
     ticket: String,
     /// The step to request next, or the step whose response is outstanding.
     step: OnlineAlterStep,
     /// Whether the client's statement was interrupted with `KILL QUERY`.
-    pub(super) is_cancelled: bool,
+    is_cancelled: bool,
     /// Whether the primary has received the request to stop the change.
     stop_sent: bool,
     /// Whether a primary has reported that the change is running.
@@ -64,9 +74,59 @@ impl PendingSchemaChange {
         self.step = OnlineAlterStep::DryRun;
     }
 
+    /// Drives the change until there is a result for the client, running the wait query in the
+    /// meantime. If the server is lost, the method may be called again with the next server.
+    pub(super) async fn wait(
+        &mut self,
+        changes: &dyn OnlineSchemaChanges,
+        relay: &mut SessionRelay<'_>,
+    ) -> Result<OnlineAlterStepResult, Interrupt> {
+        let (is_killed, is_done) = (AtomicBool::new(self.is_cancelled), AtomicBool::new(false));
+        // Mark the session idle, because a switchover need not wait for the change.
+        relay.tracker.pause().set_busy(false);
+        let (lost, server) = (relay.server_lost(), &mut relay.server);
+        let drive = async {
+            let response = self.drive(changes, &is_killed).await;
+            is_done.store(true, Ordering::Relaxed);
+            io::Result::Ok(response)
+        };
+        let run_wait_query = async {
+            while !is_done.load(Ordering::Relaxed) {
+                let was_killed = match server.query_row(WAIT_QUERY).await? {
+                    Ok(row) => row == [Some(b"1".to_vec())],
+                    Err(error) if error_code(&error) == Some(ServerError::INTERRUPTED) => true,
+                    // The account may have exceeded its query limit.
+                    Err(_) => {
+                        sleep(WAIT_RETRY_DELAY).await;
+                        false
+                    }
+                };
+                is_killed.fetch_or(was_killed, Ordering::Relaxed);
+            }
+            io::Result::Ok(())
+        };
+        // The last wait query runs to its end, so that the connection remains usable.
+        let both = async { tokio::try_join!(drive, run_wait_query) };
+        let result = relay.client.wait_for(lost, both).await;
+        self.is_cancelled = is_killed.load(Ordering::Relaxed);
+        relay.tracker.update_activity();
+        Ok(result?.0)
+    }
+
+    /// Stops the change, and describes its outcome for the client.
+    pub(super) async fn cancel(
+        &mut self,
+        changes: &dyn OnlineSchemaChanges,
+        max_wait: Duration,
+    ) -> String {
+        let cancel = AtomicBool::new(true);
+        let response = timeout(max_wait, self.drive(changes, &cancel)).await;
+        self.describe_outcome(response.ok().as_ref())
+    }
+
     /// Sends requests to the primary's node until there is a result for the client. The future may
     /// be dropped, and the method called again.
-    pub(super) async fn drive(
+    async fn drive(
         &mut self,
         changes: &dyn OnlineSchemaChanges,
         cancel: &AtomicBool,

@@ -1,15 +1,13 @@
 //! Checks that a replica session returns the same rows as the primary session, by comparing a
 //! fingerprint of the settings that each server reports.
 
-use crate::session::state::SessionState;
-
 /// Query that computes a checksum of all the settings that affect query results, whether they were
 /// set by the session or globally.
 ///
 /// The query returns 0 if only the primary may serve the session: its isolation level locks the
 /// rows that it reads or shows uncommitted rows, `sql_auto_is_null` is on, its default database is
 /// a system schema, or its character set can contain a quote byte inside another character.
-const FINGERPRINT_SQL: &str = "SELECT IF(@@transaction_isolation IN ('SERIALIZABLE', 'READ-UNCOMMITTED') \
+pub(super) const FINGERPRINT_SQL: &str = "SELECT IF(@@transaction_isolation IN ('SERIALIZABLE', 'READ-UNCOMMITTED') \
      OR @@sql_auto_is_null OR @@character_set_client IN ('big5', 'cp932', 'gb18030', 'gbk', 'sjis', 'swe7') \
      OR IFNULL(DATABASE() IN ('information_schema', 'mysql', 'performance_schema', 'sys'), 0), 0, \
      1 + CRC32(CONCAT_WS('/', @@block_encryption_mode, @@character_set_client, @@character_set_connection, \
@@ -20,30 +18,16 @@ const FINGERPRINT_SQL: &str = "SELECT IF(@@transaction_isolation IN ('SERIALIZAB
      @@max_sort_length, @@ngram_token_size, @@sql_mode, @@sql_select_limit, @@system_time_zone, @@time_zone, \
      @@windowing_use_high_precision)))";
 
-/// The cached result of the fingerprint query on one server.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct SessionSettingsChecksum {
+/// The result of the fingerprint query on one server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct SettingsFingerprint {
     /// The session's count of settings at the time of the query.
-    settings_count: Option<u64>,
-    checksum: Option<u64>,
+    pub(super) settings_count: u64,
+    pub(super) checksum: u64,
 }
 
-impl SessionSettingsChecksum {
-    pub(super) fn new(state: &SessionState, checksum: Option<u64>) -> Self {
-        // If the query had no result, leave the count unset so that it runs again.
-        Self {
-            settings_count: checksum.map(|_| state.settings_count()),
-            checksum,
-        }
-    }
-
-    /// Returns the fingerprint query, or `None` if the cached result is still valid.
-    pub(super) fn refresh_query(&self, state: &SessionState) -> Option<Vec<u8>> {
-        (self.settings_count != Some(state.settings_count()))
-            .then(|| state.query_payload(FINGERPRINT_SQL))
-    }
-
-    pub(super) fn matches(&self, other: &Self) -> bool {
-        self.checksum.is_some_and(|checksum| checksum > 0) && self.checksum == other.checksum
+impl SettingsFingerprint {
+    pub(super) fn matches(primary: Option<Self>, replica: Option<Self>) -> bool {
+        primary.is_some_and(|primary| primary.checksum > 0) && primary == replica
     }
 }

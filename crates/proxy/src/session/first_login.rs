@@ -1,0 +1,175 @@
+//! The client's login on the first server of its session. If that server is lost during the login,
+//! the proxy completes the login on another server.
+
+use std::collections::BTreeSet;
+use std::pin::pin;
+
+use quorate_types::Secret;
+use tokio::time::{Instant, sleep};
+
+use super::error::CloseReason;
+use super::relay::SessionRelay;
+use super::relogin::Relogin;
+use super::server::{BackendSession, SESSION_ID_ATTRIBUTE};
+use super::state::SessionState;
+use crate::backend::BackendPrimaryOrReplica;
+use crate::backend::find_read_backend::{ReadBackendPreference, try_read_backends};
+use crate::backend::port_kind::RECONNECT_DELAY;
+use crate::login::attributes::with_attribute;
+use crate::login::authenticate::{AuthOutcome, AuthRelay, ClientAccount, PendingLogin};
+use crate::login::read_greeting;
+use crate::packets::downgrade::downgrade_responses;
+use crate::packets::protocol::MIGRATION_CAPABILITIES;
+use crate::pump::ForwardingStopReason;
+
+/// Relays the client's login, and returns the account with which the session can log in again.
+pub(super) async fn log_in(relay: &mut SessionRelay<'_>) -> Result<ClientAccount, CloseReason> {
+    let proxy = relay.proxy;
+    let id = proxy.migration.new_session_id();
+    let greeting = first_greeting(relay).await?;
+    let (served_by, lost) = (relay.server.served_by(), relay.server_lost());
+    let (client, server, hooks) = (relay.client.io(), relay.server.io(), &mut relay.tracker);
+    let login_relay = proxy.parts.frontend.login_relay();
+    let greeted = login_relay.exchange_greeting(client, server, hooks, greeting, Some(id));
+    let greeted = greeted.await.map_err(CloseReason::client_io)?;
+    let mut greeted = greeted.map_err(|_| CloseReason::CLIENT_CLOSED)?;
+    greeted.login = with_attribute(greeted.login, SESSION_ID_ATTRIBUTE, &id.to_string());
+    let added = greeted.add_capabilities(MIGRATION_CAPABILITIES);
+    added.map_err(CloseReason::client_io)?;
+    let server_lost = pin!(lost);
+    let authentication = AuthRelay {
+        client,
+        server,
+        hooks,
+        passwords: &proxy.migration.passwords,
+        has_alternatives: matches!(served_by, BackendPrimaryOrReplica::Replica(_)),
+        server_lost,
+    };
+    let outcome = authentication.run(&greeted).await;
+    let (account, changed_server) = match outcome.map_err(CloseReason::client_io)? {
+        AuthOutcome::Success(account) => {
+            let capabilities = account.login.capabilities;
+            relay.server.on_login(account.connection_id, capabilities);
+            (account, false)
+        }
+        AuthOutcome::ServerLost(login) => (finish_interrupted(relay, login).await?, true),
+        AuthOutcome::Declined(login, error) => (retry_declined(relay, login, error).await?, true),
+        AuthOutcome::Closed(ForwardingStopReason::ServerClosed) => {
+            return Err(CloseReason::Silent("server"));
+        }
+        AuthOutcome::Closed(_) => return Err(CloseReason::CLIENT_CLOSED),
+    };
+    relay.tracker.on_login(&account);
+    if changed_server {
+        relay.state_mut().on_migrated();
+    }
+    if greeted.client_capabilities & MIGRATION_CAPABILITIES != MIGRATION_CAPABILITIES {
+        let status = relay.state().status().flags_after_rollback();
+        downgrade_responses(relay.client.io(), greeted.client_capabilities, status);
+    }
+    Ok(account)
+}
+
+/// Returns the server's greeting. If the server is lost first, tries other servers until the wait
+/// timeout expires.
+async fn first_greeting(relay: &mut SessionRelay<'_>) -> Result<Vec<u8>, CloseReason> {
+    let (proxy, port) = (relay.proxy, relay.port);
+    let deadline = Instant::now() + proxy.parts.settings.connection_wait;
+    loop {
+        let lost = relay.server_lost();
+        let greeting = tokio::select! {
+            biased;
+            greeting = read_greeting(relay.server.io()) => greeting,
+            () = lost => None,
+        };
+        if let Some(greeting) = greeting {
+            return Ok(greeting);
+        }
+        if Instant::now() >= deadline {
+            return Err(CloseReason::ServerLost);
+        }
+        sleep(RECONNECT_DELAY).await;
+        let backend = port.connect_first(proxy, relay.client.peer()).await;
+        relay.server = BackendSession::new(backend.map_err(|cause| {
+            let text = format!("Quorate: {cause}. Reconnect to try again.");
+            CloseReason::WithError(port.server_lost_error().0, text)
+        })?);
+    }
+}
+
+/// Completes an interrupted login on another server, with the password that the client has proved
+/// it knows.
+async fn finish_interrupted(
+    relay: &mut SessionRelay<'_>,
+    mut login: PendingLogin,
+) -> Result<ClientAccount, CloseReason> {
+    let password = find_password(relay, &mut login).await?;
+    let password = password.ok_or(CloseReason::ServerLost)?;
+    let relogin = Relogin::new(relay.proxy, relay.port, &login.account);
+    let (peer, state) = (relay.client.peer(), SessionState::default());
+    let server = relogin.connect(peer, None, vec![password.clone()], &state);
+    relay.server = server.await?;
+    if !password.expose().is_empty() {
+        let passwords = &relay.proxy.migration.passwords;
+        passwords.insert(&login.account.login.user, password.expose());
+    }
+    confirm(relay, login).await
+}
+
+/// Tries other servers for a read-only session that a replica rejected for a reason unrelated to
+/// the client. If no other server accepts the login, the client receives the replica's `error`.
+async fn retry_declined(
+    relay: &mut SessionRelay<'_>,
+    mut login: PendingLogin,
+    error: Vec<u8>,
+) -> Result<ClientAccount, CloseReason> {
+    let (proxy, port, peer) = (relay.proxy, relay.port, relay.client.peer());
+    let password = find_password(relay, &mut login).await?;
+    let mut tried = BTreeSet::from([relay.server.served_by().node()]);
+    let search = ReadBackendPreference::PreferReplica;
+    let state = SessionState::default();
+    while let Some(password) = &password
+        && let Some(backend) =
+            try_read_backends(proxy, peer, port.freshness(), search, &mut tried).await
+    {
+        let relogin = Relogin::new(proxy, port, &login.account);
+        let opened = relogin.open(backend, password, &state).await;
+        if let Ok(server) = opened {
+            relay.server = server;
+            return confirm(relay, login).await;
+        }
+    }
+    relay.send_to_client(&login.renumber_error(error)).await?;
+    Err(CloseReason::Silent("server"))
+}
+
+/// Returns the password that matches the client's authentication response. If it is not cached,
+/// requests it from the client.
+async fn find_password(
+    relay: &mut SessionRelay<'_>,
+    login: &mut PendingLogin,
+) -> Result<Option<Secret>, CloseReason> {
+    if login.password.is_none() {
+        let (user, proof) = (&login.account.login.user, &login.account.proof);
+        login.password = match proof.response.is_empty() {
+            true => Some(Secret::default()),
+            false => relay.proxy.migration.passwords.find(user, proof),
+        };
+    }
+    if login.password.is_none() {
+        let request = login.request_password(relay.client.io(), &mut relay.tracker);
+        request.await.map_err(CloseReason::client_io)?;
+    }
+    Ok(login.password.clone())
+}
+
+/// Reports to the client that its login has succeeded.
+async fn confirm(
+    relay: &mut SessionRelay<'_>,
+    login: PendingLogin,
+) -> Result<ClientAccount, CloseReason> {
+    for packet in login.final_packets() {
+        relay.send_to_client(&packet).await?;
+    }
+    Ok(login.account)
+}

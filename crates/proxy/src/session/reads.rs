@@ -1,0 +1,294 @@
+//! Read/write splitting: on the split port, each read is offered to a replica before the primary.
+//!
+//! If a replica cannot return the same result as the primary, the primary executes the read
+//! instead, and the client notices no difference.
+
+mod replica;
+mod selection;
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::error::{CloseReason, MigrationError, PreparedStatementError};
+use super::pre_steps;
+use super::relay::{FULL_PACKET_BYTES, SessionRelay};
+use super::route::{CommandStage, Delivery, PendingCommand, PreStep, kill_by_proxy_id};
+use super::state::{FoundRowsSource, SessionState};
+use crate::backend::BackendPrimaryOrReplica;
+use crate::backend::port_kind::PortKind;
+use crate::backend::proxy::Proxy;
+use crate::backend::route::RoutingState;
+use crate::gate::protocol::RequestedSessionKind;
+use crate::login::authenticate::ClientAccount;
+use crate::packets::error_packet;
+use crate::packets::frames::HEADER_BYTES;
+use crate::packets::protocol::{
+    COM_CHANGE_USER, COM_PING, COM_QUERY, COM_RESET_CONNECTION, COM_STMT_CLOSE, COM_STMT_EXECUTE,
+};
+use crate::sql::split::{RouteTarget, route_statement};
+use replica::{ReplicaReadOutcome, ReplicaSession};
+use selection::ReplicaSelection;
+
+/// Maximum length of a statement that may go to a replica. Longer statements are mostly data, and
+/// are not parsed.
+const MAX_READ_SQL_BYTES: usize = 64 << 10;
+/// Interval at which a session that reads only from replicas pings its connection to the primary.
+const PRIMARY_PING_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Sends the reads of one session to a replica.
+pub(super) struct ReadRouter<'a> {
+    replicas: ReplicaSelection<'a>,
+    /// The session's last command, if a replica executed it.
+    last_read: Option<Vec<u8>>,
+    /// The last query that a replica executed, which `FOUND_ROWS()` refers to.
+    last_query: Option<Vec<u8>>,
+    /// When the primary last received a command. The server closes connections that are idle for
+    /// too long.
+    primary_used_at: Instant,
+}
+
+impl<'a> ReadRouter<'a> {
+    pub(super) fn new(proxy: &'a Proxy, port: &'a PortKind, account: &'a ClientAccount) -> Self {
+        Self {
+            replicas: ReplicaSelection::new(proxy, port, account),
+            last_read: None,
+            last_query: None,
+            primary_used_at: Instant::now(),
+        }
+    }
+
+    /// Executes a command on a replica if possible. Returns the command if the primary must execute
+    /// it instead.
+    pub(super) async fn offer(
+        &mut self,
+        relay: &mut SessionRelay<'_>,
+        mut command: Vec<u8>,
+    ) -> Result<Option<Vec<u8>>, CloseReason> {
+        // The client may have requested an invalid freshness level.
+        if let Some(Err(error)) = relay.port.freshness().map(|level| level.requested()) {
+            let text = format!("Quorate: {error}. Reconnect to continue.");
+            return Err(CloseReason::WithError("client", text));
+        }
+        let target = target_of(&command[HEADER_BYTES..], relay.state());
+        let mut outcome = ReplicaReadOutcome::Declined;
+        if target != RouteTarget::Primary {
+            let has_attributes = relay.state().status().has_attributes();
+            let prepared = relay.state_mut().prepared_mut();
+            let typed = prepared.with_param_types(command, has_attributes);
+            let too_long = PreparedStatementError::ParameterTooLong;
+            command = typed.ok_or(MigrationError::Prepared(too_long))?;
+            if let Some(replica) = self.replica_for(relay, target, &command).await {
+                outcome = replica.execute(relay, &command).await?;
+            }
+        }
+        let proxy = relay.proxy;
+        match outcome {
+            ReplicaReadOutcome::Forwarded => {
+                proxy.parts.metrics.record_read("replica");
+                self.on_replica_response(relay, target, command).await;
+                return Ok(None);
+            }
+            ReplicaReadOutcome::Declined => {}
+            ReplicaReadOutcome::Failed => proxy.parts.metrics.record_read("primary"),
+            ReplicaReadOutcome::NotSent => {
+                self.replicas.back_off();
+                proxy.parts.metrics.record_read("primary");
+            }
+            ReplicaReadOutcome::Disconnected(node) => {
+                self.replicas.back_off();
+                // The read may have crashed the replica, so no other server may run it. Do not
+                // remember it either: a later `SHOW WARNINGS` would run it on the primary.
+                if !proxy.parts.accounts.server_survived(node).await {
+                    self.last_read = None;
+                    return fail_read(relay, &command).await.map(|()| None);
+                }
+                proxy.parts.metrics.record_read("primary");
+            }
+        }
+        self.prepare_for_primary(relay, &command).await;
+        Ok(Some(command))
+    }
+
+    /// Keeps serving reads from replicas while there is no primary. Returns when a new primary is
+    /// known, or when a command needs the primary. That command is then `pending`.
+    pub(super) async fn serve_without_primary(
+        &mut self,
+        relay: &mut SessionRelay<'_>,
+        pending: &mut Option<PendingCommand>,
+    ) -> Result<(), CloseReason> {
+        let (mut route, lost) = (relay.proxy.route.subscribe(), relay.server.served_by());
+        let is_replaced = |route: &RoutingState| {
+            route.primary.is_some()
+                && route.epoch.map(BackendPrimaryOrReplica::Primary) > Some(lost)
+        };
+        // A command that is being retried counts as in flight too.
+        if !relay.tracker.framing().is_between_commands() || is_serving(relay.proxy, lost).await {
+            return Ok(());
+        }
+        while !is_replaced(&route.borrow_and_update()) {
+            let command = match pending.take() {
+                Some(command) => command.packet,
+                None => {
+                    tokio::select! {
+                        biased;
+                        _ = route.wait_for(is_replaced) => return Ok(()),
+                        input = relay.client.wait_for_input() => input?,
+                    }
+                    relay.client.read_packet().await?
+                }
+            };
+            if let Some(command) = self.offer(relay, command).await? {
+                *pending = Some(PendingCommand::new(command, CommandStage::New));
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns a replica session on which this read gives the same result as on the primary.
+    async fn replica_for(
+        &mut self,
+        relay: &mut SessionRelay<'_>,
+        target: RouteTarget,
+        command: &[u8],
+    ) -> Option<&mut ReplicaSession> {
+        if command.len() >= FULL_PACKET_BYTES {
+            return None;
+        }
+        if target == RouteTarget::PreviousServer {
+            return self.last_read.as_ref().and(self.replicas.current());
+        }
+        if relay.tracker.continuity().is_transaction_lost()
+            || !relay.state().may_read_from_replica()
+        {
+            return None;
+        }
+        let lost = relay.server_lost();
+        let (primary, state) = (&mut relay.server, relay.tracker.state());
+        if primary.fingerprint(state).is_none() {
+            unless_lost(lost, primary.read_fingerprint(state)).await;
+        }
+        let text = state.sql_text(&command[HEADER_BYTES..])?;
+        let fingerprint = primary.fingerprint(state);
+        self.replicas.ready_for(text, state, fingerprint).await
+    }
+
+    /// Remembers a read that a replica has executed. Pings the primary if it has not been used
+    /// recently, so that it does not close the connection as idle.
+    async fn on_replica_response(
+        &mut self,
+        relay: &mut SessionRelay<'_>,
+        target: RouteTarget,
+        command: Vec<u8>,
+    ) {
+        let state = relay.state_mut();
+        if target == RouteTarget::Replica || is_query(&command, state) {
+            *state.found_rows_mut() = FoundRowsSource::Replica;
+            self.last_query = Some(command.clone());
+        }
+        self.last_read = Some(command);
+        if self.primary_used_at.elapsed() > PRIMARY_PING_INTERVAL {
+            self.primary_used_at = Instant::now();
+            unless_lost(relay.server_lost(), relay.server.run_silently(&[COM_PING])).await;
+        }
+    }
+
+    /// Applies a command to the replicas where it concerns them too, and gives the primary the
+    /// results of earlier replica reads that the command refers to.
+    async fn prepare_for_primary(&mut self, relay: &mut SessionRelay<'_>, command: &[u8]) {
+        let payload = &command[HEADER_BYTES..];
+        match payload.first().copied() {
+            Some(COM_STMT_CLOSE) => {
+                return self.replicas.close_statement(relay.state(), command).await;
+            }
+            // The command resets the session, so the replica session must be reopened too.
+            Some(COM_CHANGE_USER) => self.replicas.disconnect(),
+            Some(COM_QUERY | COM_STMT_EXECUTE | COM_RESET_CONNECTION) => {}
+            _ => return,
+        }
+        self.primary_used_at = Instant::now();
+        let (last_read, info) = (self.last_read.take(), relay.state().analyze(payload));
+        if let Some(kill) = kill_by_proxy_id(&info) {
+            self.replicas.kill_on_all(kill).await;
+        } else if let Some(read) = last_read.filter(|_| info.reads_diagnostics) {
+            repeat_on_primary(relay, &read).await;
+        } else if relay.state().found_rows().must_repeat_for(&info)
+            && let Some(query) = &self.last_query
+        {
+            repeat_on_primary(relay, query).await;
+        }
+    }
+}
+
+/// Chooses the server for a command, based only on its SQL text and whether it opens a cursor.
+fn target_of(payload: &[u8], state: &SessionState) -> RouteTarget {
+    const CURSOR: u8 = 7;
+    let opens_cursor = payload.first() == Some(&COM_STMT_EXECUTE)
+        && payload.get(5).is_none_or(|flags| flags & CURSOR != 0);
+    match state.sql_text(payload) {
+        Some(text) if !opens_cursor && text.len() <= MAX_READ_SQL_BYTES => {
+            route_statement(text, state.status().backslash_escapes())
+        }
+        _ => RouteTarget::Primary,
+    }
+}
+
+fn is_query(command: &[u8], state: &SessionState) -> bool {
+    state.analyze(&command[HEADER_BYTES..]).kind.is_query()
+}
+
+/// Returns an error to the client for a read whose replica died while running it. The session
+/// continues.
+async fn fail_read(relay: &mut SessionRelay<'_>, command: &[u8]) -> Result<(), CloseReason> {
+    let error = error_packet::not_retried(1);
+    relay.tracker.framing_mut().client_sent(command);
+    relay.client.write(&error).await?;
+    relay.tracker.framing_mut().server_sent(&error);
+    Ok(())
+}
+
+/// Executes a replica's read again on the primary, so that the primary can run a statement that
+/// refers to it, such as `FOUND_ROWS()`.
+async fn repeat_on_primary(relay: &mut SessionRelay<'_>, read: &[u8]) {
+    if relay.state().commits().needs_tracking()
+        && pre_steps::run(PreStep::EnableTracking, relay)
+            .await
+            .is_err()
+    {
+        return;
+    }
+    let Ok(Some(translated)) = relay.translate(read, Delivery::Plain).await else {
+        return;
+    };
+    let payload = &translated[HEADER_BYTES..];
+    unless_lost(relay.server_lost(), relay.server.run_silently(payload)).await;
+    if is_query(read, relay.state()) {
+        *relay.state_mut().found_rows_mut() = FoundRowsSource::CurrentServer;
+    }
+}
+
+/// Runs an exchange with the primary until that server is lost. A lost connection is ignored here,
+/// because the next command detects it.
+async fn unless_lost(
+    lost: impl Future<Output = ()>,
+    exchange: impl Future<Output = std::io::Result<()>>,
+) {
+    tokio::select! {
+        biased;
+        () = lost => {}
+        _ = exchange => {}
+    }
+}
+
+/// Returns whether the session's primary is still serving, which means that it closed only this
+/// connection.
+async fn is_serving(proxy: &Proxy, lost: BackendPrimaryOrReplica) -> bool {
+    let route = proxy.route.borrow().clone();
+    let is_same_epoch = route.epoch.map(BackendPrimaryOrReplica::Primary) == Some(lost);
+    let Some(primary) = route.primary.filter(|_| is_same_epoch) else {
+        return false;
+    };
+    let gate = proxy.connect_to_gate(primary, RequestedSessionKind::ReadWrite, Duration::ZERO);
+    gate.await.is_ok()
+}

@@ -1,0 +1,202 @@
+//! Passes packets between a session's client and its current server, and records them in the
+//! tracker.
+
+use std::io;
+
+use quorate_net::BoxIo;
+
+use super::binlog_dump::parse_gtid;
+use super::client::ClientConnection;
+use super::error::{CloseReason, Interrupt};
+use super::route::{Delivery, PendingCommand};
+use super::server::BackendSession;
+use super::state::SessionState;
+use super::tracker::SessionTracker;
+use crate::backend::port_kind::PortKind;
+use crate::backend::proxy::Proxy;
+use crate::backend::{BackendConnection, BackendPrimaryOrReplica};
+use crate::packets::frames::{HEADER_BYTES, packet, read_frame};
+use crate::packets::response::MAX_PAYLOAD_LENGTH;
+use crate::pump::{ForwardingBuffer, ForwardingStopReason, PumpHooks};
+
+/// The length of a packet that the next packet continues.
+pub(super) const FULL_PACKET_BYTES: usize = HEADER_BYTES + MAX_PAYLOAD_LENGTH as usize;
+
+/// The two connections of a session and its tracker, which the other components borrow. The fields
+/// are visible so that they can be borrowed separately.
+pub(super) struct SessionRelay<'p> {
+    pub(super) proxy: &'p Proxy,
+    pub(super) port: &'p PortKind,
+    pub(super) client: ClientConnection,
+    pub(super) server: BackendSession,
+    pub(super) tracker: SessionTracker<'p>,
+    /// Bytes received from the server and not yet sent to the client. The buffer outlives a
+    /// migration, because it also records whether the client's stream still needs a flush.
+    server_buf: ForwardingBuffer,
+}
+
+impl<'p> SessionRelay<'p> {
+    pub(super) fn new(
+        proxy: &'p Proxy,
+        port: &'p PortKind,
+        client: BoxIo,
+        backend: BackendConnection,
+    ) -> Self {
+        Self {
+            proxy,
+            port,
+            client: ClientConnection::new(client),
+            server: BackendSession::new(backend),
+            tracker: SessionTracker::new(proxy, port),
+            server_buf: ForwardingBuffer::new(),
+        }
+    }
+
+    pub(super) fn state(&self) -> &SessionState {
+        self.tracker.state()
+    }
+
+    pub(super) fn state_mut(&mut self) -> &mut SessionState {
+        self.tracker.state_mut()
+    }
+
+    /// Returns a future that resolves when the current server has lost its role, which its
+    /// connection may not reveal.
+    pub(super) fn server_lost(&self) -> impl Future<Output = ()> + use<'p> {
+        let proxy: &'p Proxy = self.proxy;
+        proxy.wait_until_backend_lost(self.server.served_by())
+    }
+
+    /// Replaces the server, and discards the previous server's undelivered bytes.
+    pub(super) fn switch_server(&mut self, server: BackendSession) {
+        self.server = server;
+        self.server_buf.clear();
+        self.tracker.metrics().record_migration();
+    }
+
+    /// Forwards bytes in both directions until the pump stops. Cancellation safe.
+    pub(super) async fn pump(&mut self) -> ForwardingStopReason {
+        let (server, buffer) = (self.server.io(), &mut self.server_buf);
+        self.client.pump(server, buffer, &mut self.tracker).await
+    }
+
+    /// Sends a packet to the client, and records it as a response.
+    pub(super) async fn send_to_client(&mut self, packet: &[u8]) -> Result<(), CloseReason> {
+        self.tracker.before_send_to_client();
+        self.client.write(packet).await?;
+        self.tracker.on_sent_to_client(packet);
+        Ok(())
+    }
+
+    /// Translates the ids in a command for the current server, without sending the command. Returns
+    /// `None` if it need not be sent.
+    pub(super) async fn translate(
+        &mut self,
+        command: &[u8],
+        delivery: Delivery,
+    ) -> io::Result<Option<Vec<u8>>> {
+        let state = self.tracker.state_mut();
+        if let Delivery::Kill(kill) = delivery {
+            state.found_rows_mut().invalidate();
+            if let Some(sql) = self.server.translate_kill(kill).await? {
+                return Ok(Some(packet(0, &state.status().query_payload(sql))));
+            }
+        } else if state.prepared().needs_translation(&command[HEADER_BYTES..]) {
+            return self.server.translate(state, command).await;
+        }
+        Ok(Some(command.to_vec()))
+    }
+
+    /// Records that a command is in flight, unless it was recorded before its first attempt.
+    pub(super) fn record(&mut self, command: &PendingCommand) {
+        if !command.is_retry() {
+            self.tracker.on_sent_to_server(&command.packet);
+        }
+    }
+
+    /// Sends the translation of a command, if any, and the command's continuation packets.
+    pub(super) async fn send_to_server(
+        &mut self,
+        command: &PendingCommand,
+        translated: Option<&[u8]>,
+    ) -> Result<(), Interrupt> {
+        let sent = match translated {
+            Some(translated) => self.server.write(translated).await,
+            None => Ok(()),
+        };
+        // Record the command even if the write failed, because part of it may have reached the
+        // server.
+        self.record(command);
+        sent?;
+        self.forward_continuation(&command.packet, true).await
+    }
+
+    /// Reads the continuation packets of a command of 16 MiB or more, and forwards them if
+    /// `should_send` is set.
+    pub(super) async fn forward_continuation(
+        &mut self,
+        first: &[u8],
+        should_send: bool,
+    ) -> Result<(), Interrupt> {
+        let mut length = first.len();
+        while length == FULL_PACKET_BYTES {
+            let next_part = self.client.read_packet().await?;
+            length = next_part.len();
+            if should_send {
+                self.server.write(&next_part).await?;
+            }
+            self.tracker.on_sent_to_server(&next_part);
+        }
+        Ok(())
+    }
+
+    /// Forwards the first packet of a `COM_STMT_PREPARE` response, replacing the server's statement
+    /// id with one that the client has never received.
+    pub(super) async fn forward_prepare_response(&mut self) -> Result<(), Interrupt> {
+        let response = read_frame(self.server.io()).await?;
+        let mut response = response.ok_or(Interrupt::ServerLost)?;
+        if let [0, i0, i1, i2, i3, ..] = response[HEADER_BYTES..] {
+            let server_id = u32::from_le_bytes([i0, i1, i2, i3]);
+            let id = self.state().prepared().last_id().wrapping_add(1);
+            self.server.statement_ids().insert(id, server_id);
+            response[HEADER_BYTES + 1..][..4].copy_from_slice(&id.to_le_bytes());
+        }
+        Ok(self.send_to_client(&response).await?)
+    }
+
+    /// Forwards the response to a binlog dump command, delaying each transaction until it is
+    /// accepted.
+    pub(super) async fn forward_binlog_dump(&mut self) -> Result<(), Interrupt> {
+        // A replica receives only accepted transactions, and its clients are disconnected before it
+        // is promoted.
+        if matches!(self.server.served_by(), BackendPrimaryOrReplica::Replica(_)) {
+            return Ok(());
+        }
+        let (proxy, mut is_continued) = (self.proxy, false);
+        while !self.tracker.framing().is_between_commands() {
+            let lost = self.server_lost();
+            let (server, buffer) = (self.server.io(), &mut self.server_buf);
+            let next = async {
+                let packet = buffer.read_packet(server).await.ok()??;
+                if let Some(gtid) = parse_gtid(&packet[HEADER_BYTES..]).filter(|_| !is_continued) {
+                    tokio::select! {
+                        biased;
+                        () = proxy.parts.outcomes.wait_until_accepted(gtid) => {}
+                        () = buffer.fill_until_closed(server) => return None,
+                    }
+                }
+                Some(packet)
+            };
+            let packet = tokio::select! {
+                biased;
+                () = lost => None,
+                reason = self.client.wait_for_close() => return Err(reason.into()),
+                packet = next => packet,
+            };
+            let packet = packet.ok_or(Interrupt::ServerLost)?;
+            is_continued = packet.len() == FULL_PACKET_BYTES;
+            self.send_to_client(&packet).await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,208 @@
+//! Logs in to another server on behalf of a client, and replays the session's settings there.
+
+use std::net::IpAddr;
+
+use quorate_mysql_wire::log_in_as_client;
+use quorate_types::Secret;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::error::{LoginFailure, MigrationError};
+use super::server::BackendSession;
+use super::state::SessionState;
+use crate::backend::port_kind::{PortKind, RECONNECT_DELAY};
+use crate::backend::proxy::Proxy;
+use crate::backend::{BackendConnection, BackendPrimaryOrReplica};
+use crate::login::authenticate::ClientAccount;
+use crate::packets::frames::LOGIN_STEP_TIMEOUT;
+
+/// Opens backend sessions with a client's account. Every login that the proxy makes for a session
+/// goes through [`Self::open`].
+#[derive(Clone, Copy)]
+pub(super) struct Relogin<'a> {
+    proxy: &'a Proxy,
+    port: &'a PortKind,
+    account: &'a ClientAccount,
+}
+
+impl<'a> Relogin<'a> {
+    pub(super) fn new(proxy: &'a Proxy, port: &'a PortKind, account: &'a ClientAccount) -> Self {
+        Self {
+            proxy,
+            port,
+            account,
+        }
+    }
+
+    /// Returns the cached passwords to try, ending with the user's newest.
+    pub(super) fn cached_passwords(self) -> Vec<Secret> {
+        let (user, proof) = (&self.account.login.user, &self.account.proof);
+        self.proxy.migration.passwords.candidates(user, proof)
+    }
+
+    /// Opens a session on the server that replaces `lost`, or else on the server that a new session
+    /// would get. Tries the passwords in order, and retries temporary failures until the wait
+    /// timeout expires.
+    pub(super) async fn connect(
+        self,
+        peer: Option<IpAddr>,
+        lost: Option<BackendPrimaryOrReplica>,
+        passwords: Vec<Secret>,
+        state: &SessionState,
+    ) -> Result<BackendSession, MigrationError> {
+        let mut passwords = passwords.into_iter();
+        let mut password = passwords.next().ok_or(LoginFailure::PasswordNotCached)?;
+        let deadline = Instant::now() + self.proxy.parts.settings.connection_wait;
+        loop {
+            let backend = match lost {
+                Some(lost) => self.port.connect_next(self.proxy, peer, lost).await?,
+                None => self.port.connect_first(self.proxy, peer).await?,
+            };
+            match self.open(backend, &password, state).await {
+                Ok(server) => return Ok(server),
+                Err(failure) if failure.is_denied() => {
+                    password = passwords.next().ok_or(failure)?
+                }
+                Err(failure) if failure.is_transient() && Instant::now() < deadline => {
+                    tracing::debug!(
+                        why = %failure,
+                        "failed to open a session on the new server, will retry"
+                    );
+                    sleep(RECONNECT_DELAY).await;
+                }
+                Err(failure) => return Err(failure.into()),
+            }
+        }
+    }
+
+    /// Opens a session on a replica for the split port. A denied account is not tried again for a
+    /// while.
+    pub(super) async fn open_for_reads(
+        self,
+        backend: BackendConnection,
+        state: &SessionState,
+    ) -> Result<BackendSession, LoginFailure> {
+        let user = &self.account.login.user;
+        let denials = &self.proxy.migration.rejected_accounts;
+        if denials.is_recent(user) {
+            return Err(LoginFailure::RecentlyDenied);
+        }
+        // If any cached password is correct, it is the newest one.
+        let password = self.cached_passwords().pop();
+        let password = password.ok_or(LoginFailure::PasswordNotCached)?;
+        let result = Box::pin(self.open(backend, &password, state)).await;
+        if result.as_ref().is_err_and(LoginFailure::is_denied) {
+            denials.record(user);
+        }
+        result
+    }
+
+    /// Opens a backend session with the given state. The password is verified before the login,
+    /// because a failed login could lock the account.
+    pub(super) async fn open(
+        self,
+        backend: BackendConnection,
+        password: &Secret,
+        state: &SessionState,
+    ) -> Result<BackendSession, LoginFailure> {
+        let attempt = async {
+            let (node, user) = (backend.served_by.node(), &self.account.login.user);
+            let accounts = &self.proxy.parts.accounts;
+            accounts.verify_login(node, user, password).await?;
+            self.log_in(backend, password, state).await
+        };
+        let result = timeout(LOGIN_STEP_TIMEOUT, attempt).await;
+        result.unwrap_or(Err(LoginFailure::Timeout))
+    }
+
+    async fn log_in(
+        self,
+        mut backend: BackendConnection,
+        password: &Secret,
+        state: &SessionState,
+    ) -> Result<BackendSession, LoginFailure> {
+        let (proxy, account) = (self.proxy, self.account);
+        let tls = account
+            .has_tls
+            .then(|| proxy.parts.frontend.backend_tls())
+            .flatten();
+        let (gate, client, password) = (backend.gate, account.login.clone(), password.clone());
+        let first_logins = &proxy.migration.first_logins;
+        let first = match backend.served_by {
+            BackendPrimaryOrReplica::Primary(epoch) => {
+                first_logins.acquire(epoch, &client.user).await
+            }
+            BackendPrimaryOrReplica::Replica(_) => None,
+        };
+        // Log in from a separate task, which completes even if this future is dropped: mysqld
+        // counts an abandoned login as a failed one.
+        let login = tokio::spawn(async move {
+            let login = log_in_as_client(gate, &client, password, tls);
+            timeout(LOGIN_STEP_TIMEOUT, login).await
+        });
+        let Ok(Ok(login)) = login.await else {
+            return Err(LoginFailure::Timeout);
+        };
+        let (stream, greeting) = login.map_err(LoginFailure::Connect)?;
+        if let Some(first) = first {
+            first.mark_succeeded();
+        }
+        backend.gate = stream.into_io().0;
+        let mut server = BackendSession::new(backend);
+        server.on_login(greeting.connection_id, account.login.capabilities);
+        match server.execute_pipelined(&state.replay_commands()).await? {
+            true => Ok(server),
+            false => Err(LoginFailure::SettingRejected),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_types::NodeId;
+
+    use super::*;
+    use crate::LoginCheckError;
+    use crate::backend::proxy::ProxySettings;
+    use crate::gate::protocol::RequestedSessionKind;
+    use crate::testing::{TestCluster, UNCHECKABLE_USER, VALID_PASSWORD, account};
+
+    /// Tries to open a session on a test node that has no real mysqld, and returns the failure.
+    async fn failure(cluster: &TestCluster, user: &str, password: &str) -> LoginFailure {
+        let proxy = &cluster.node(1).proxy;
+        let mut account = account(0, 0);
+        account.login.user = user.to_owned();
+        let gate = proxy.connect_to_gate(
+            NodeId(2),
+            RequestedSessionKind::ReadOnly,
+            LOGIN_STEP_TIMEOUT,
+        );
+        let (gate, _) = gate.await.unwrap();
+        let backend = BackendConnection::replica(gate, NodeId(2), None);
+        let (password, state) = (Secret::new(password.to_owned()), SessionState::default());
+        let port = PortKind::ReadWrite;
+        let relogin = Relogin::new(proxy, &port, &account);
+        let result = relogin.open(backend, &password, &state).await;
+        result.err().unwrap()
+    }
+
+    #[tokio::test]
+    async fn verifies_password_before_login_attempt() {
+        let cluster = TestCluster::start(2, ProxySettings::default()).await;
+        cluster.make_replica(2, 0, 0);
+        let refused = failure(&cluster, "web", "wrong").await;
+        assert!(matches!(
+            refused,
+            LoginFailure::Check(LoginCheckError::PasswordChanged)
+        ));
+        assert!(refused.is_denied() && !refused.is_transient());
+        let undecided = failure(&cluster, UNCHECKABLE_USER, VALID_PASSWORD).await;
+        assert!(matches!(
+            undecided,
+            LoginFailure::Check(LoginCheckError::Timeout { .. })
+        ));
+        assert!(undecided.is_transient() && !undecided.is_denied());
+        // Only this attempt reaches the server.
+        let tried = failure(&cluster, "web", VALID_PASSWORD).await;
+        assert!(!tried.is_denied() && !tried.is_transient(), "{tried:?}");
+    }
+}

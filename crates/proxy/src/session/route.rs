@@ -1,0 +1,306 @@
+//! Decides what happens to a client's command.
+//!
+//! [`route`] is the only place where that is decided. The pump intercepts a command exactly if the
+//! result is not [`Action::Forward`]. The main loop then performs the action, and routes the
+//! command again until it has been sent or has received a response.
+
+use std::sync::Arc;
+
+use super::continuity::Continuity;
+use super::error::UnmigratableSessionState;
+use super::pause::SessionPause;
+use super::state::{FoundRowsSource, SessionState};
+use crate::backend::migration_state::FIRST_PROXY_SESSION_ID;
+use crate::packets::frames::{HEADER_BYTES, payload_length};
+use crate::packets::protocol::{
+    COM_BINLOG_DUMP, COM_BINLOG_DUMP_GTID, COM_CHANGE_USER, COM_QUERY, COM_RESET_CONNECTION,
+    COM_STMT_EXECUTE, COM_STMT_FETCH, COM_STMT_PREPARE,
+};
+use crate::packets::response::MAX_PAYLOAD_LENGTH;
+use crate::sql::SqlTokenizer;
+use crate::sql::analysis::{SessionStateEffect, StatementInfo, StatementKind};
+use crate::sql::kill::KillStatement;
+
+/// Maximum length of a partly received command that is always reassembled, and then inspected as if
+/// it had arrived in one piece.
+const SHORT_COMMAND_BYTES: usize = 512;
+
+/// The next thing to do with a command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Action {
+    /// Forward the command's bytes unchanged. This is the fast path.
+    Forward,
+    /// Read the rest of the packet, because the action depends on it.
+    Reassemble,
+    /// Pass the command to the split port's read router, which may execute it on a replica.
+    RouteRead,
+    /// Wait, because a switchover is about to replace the server.
+    WaitForSwitchover,
+    /// Respond with the rollback error, because the command continues a transaction that was lost.
+    ReportRollback,
+    /// Close the session, because only the previous server could respond as the client expects.
+    Close(UnmigratableSessionState),
+    /// Run one of the proxy's own queries first.
+    RunFirst(PreStep),
+    /// Send the command, which the pump cannot do in this case.
+    Send(Delivery),
+}
+
+/// A query that the proxy runs on the server before it sends a client's command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum PreStep {
+    /// Error packets carry no session state, so ping the server to refresh it.
+    RefreshState,
+    /// Enable the reporting of each commit's GTID on the server.
+    EnableTracking,
+    /// Read the values of user variables from the server.
+    ReadVariables,
+    /// Restore the value that `LAST_INSERT_ID()` had on the previous server.
+    RestoreInsertId,
+}
+
+/// The way in which the main loop sends a command. Its statement id is translated if necessary.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Delivery {
+    /// The pump forwards the response.
+    Plain,
+    /// The response to `COM_STMT_PREPARE` gets a statement id that is new to the client.
+    RenumberedPrepare,
+    /// The connection id, which a proxy assigned, is replaced with the server's.
+    Kill(KillStatement),
+    /// The command may run as an online schema change.
+    SchemaChange,
+    /// Each transaction in the response is delayed until it is accepted.
+    BinlogDump,
+}
+
+/// The progress of a command on its way to a server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum CommandStage {
+    New,
+    /// The read router has left the command to the primary.
+    LeftToPrimary,
+    /// The command was already sent to a lost server, and the tracker has recorded it. It goes to
+    /// the primary, because it must not be recorded twice.
+    Retry,
+}
+
+/// An intercepted command that has not been sent to the current server.
+pub(super) struct PendingCommand {
+    /// The command's first packet, including its header.
+    pub(super) packet: Vec<u8>,
+    pub(super) stage: CommandStage,
+}
+
+impl PendingCommand {
+    pub(super) fn new(packet: Vec<u8>, stage: CommandStage) -> Self {
+        Self { packet, stage }
+    }
+
+    pub(super) fn is_retry(&self) -> bool {
+        self.stage == CommandStage::Retry
+    }
+
+    /// Gives the replicas another chance at a command that has to wait for the primary.
+    pub(super) fn on_delay(&mut self) {
+        if self.stage == CommandStage::LeftToPrimary {
+            self.stage = CommandStage::New;
+        }
+    }
+}
+
+/// A view of the first packet of a command, which may be incomplete.
+pub(super) struct Command<'c> {
+    /// The part of the payload that has arrived.
+    payload: &'c [u8],
+    /// The payload length that the header announces.
+    length: usize,
+    is_complete: bool,
+    stage: CommandStage,
+    info: Option<Arc<StatementInfo>>,
+}
+
+impl<'c> Command<'c> {
+    /// Takes the command at the start of these client bytes.
+    pub(super) fn new(bytes: &'c [u8], stage: CommandStage) -> Self {
+        let after_header = bytes.get(HEADER_BYTES..).unwrap_or_default();
+        let length = payload_length(bytes).unwrap_or(0) as usize;
+        Self {
+            payload: &after_header[..length.min(after_header.len())],
+            length,
+            is_complete: bytes.len() >= HEADER_BYTES + length,
+            stage,
+            info: None,
+        }
+    }
+
+    /// Returns the analysis of the command, if [`route`] needed one.
+    pub(super) fn into_info(self) -> Option<Arc<StatementInfo>> {
+        self.info
+    }
+}
+
+/// Everything besides the command that the routing decision depends on.
+pub(super) struct RouteState<'s, 'p> {
+    pub(super) session: &'s SessionState,
+    pub(super) continuity: Continuity,
+    pub(super) pause: &'s mut SessionPause<'p>,
+    /// Whether the session is on the read/write split port.
+    pub(super) splits_reads: bool,
+    /// Whether an `ALTER TABLE` on a large table runs as an online schema change.
+    pub(super) online_alter: bool,
+}
+
+/// Returns the next action for a command.
+///
+/// The only effect on `state` is that of [`SessionPause::must_wait`], which marks the session busy.
+/// A read that may go to a replica is neither checked against the pause nor analyzed here.
+pub(super) fn route(command: &mut Command<'_>, state: &mut RouteState<'_, '_>) -> Action {
+    let (payload, session) = (command.payload, state.session);
+    let is_for_read_router = state.splits_reads && command.stage == CommandStage::New;
+    if is_for_read_router && concerns_replica(payload, session) {
+        return Action::RouteRead;
+    }
+    if !command.is_complete {
+        return match may_need_action(command, state) {
+            true => Action::Reassemble,
+            false => Action::Forward,
+        };
+    }
+    let info = session.analyze(payload);
+    let fits_one_packet = HEADER_BYTES + command.length < MAX_PAYLOAD_LENGTH as usize;
+    let delivery = match kill_by_proxy_id(&info) {
+        Some(kill) => Some(Delivery::Kill(kill)),
+        None if state.online_alter && info.alters_table && fits_one_packet => {
+            Some(Delivery::SchemaChange)
+        }
+        None => delivery_by_code(payload, state),
+    };
+    let action = obstacle(payload, &info, state)
+        .or_else(|| pre_step(&info, delivery, session).map(Action::RunFirst))
+        .unwrap_or(delivery.map_or(Action::Forward, Action::Send));
+    let needs_attention = action != Action::Forward || session.found_rows().must_repeat_for(&info);
+    command.info = Some(info);
+    // The read router comes first, because it may have to prepare the primary or the replicas.
+    match is_for_read_router && needs_attention {
+        true => Action::RouteRead,
+        false => action,
+    }
+}
+
+/// Returns the `KILL` statement if its target is a connection id that a proxy assigned.
+pub(super) fn kill_by_proxy_id(info: &StatementInfo) -> Option<KillStatement> {
+    info.kill.filter(|kill| kill.id >= FIRST_PROXY_SESSION_ID)
+}
+
+/// Returns whether a command may run on a replica, or affects the session's replica connection.
+fn concerns_replica(payload: &[u8], session: &SessionState) -> bool {
+    match payload.first().copied() {
+        Some(COM_QUERY) => !session.status().in_transaction(),
+        Some(COM_RESET_CONNECTION | COM_CHANGE_USER | COM_STMT_EXECUTE..=COM_STMT_FETCH) => true,
+        _ => false,
+    }
+}
+
+/// Returns whether the rest of an incomplete command could make it need an action.
+fn may_need_action(command: &Command<'_>, state: &mut RouteState<'_, '_>) -> bool {
+    let (payload, session) = (command.payload, state.session);
+    let may_alter = state.online_alter && command.length < MAX_PAYLOAD_LENGTH as usize;
+    // Some clients send the packet header separately from the payload.
+    payload.is_empty()
+        || command.length <= SHORT_COMMAND_BYTES
+        || delivery_by_code(payload, state).is_some()
+        || state.pause.must_wait(session.status().in_transaction())
+        || session.uses_old_scramble(payload)
+        || session.commits().needs_tracking()
+        || session.status().is_stale()
+        || session.found_rows() != FoundRowsSource::CurrentServer
+        || session.insert_id().needs_restore()
+        || may_alter && may_start_alter(payload, session)
+}
+
+/// Returns whether an incomplete command may contain `ALTER TABLE`, based on its first keyword.
+/// Long commands that carry data start with other keywords.
+fn may_start_alter(payload: &[u8], session: &SessionState) -> bool {
+    let text = session.sql_text(payload).unwrap_or_default();
+    let first = SqlTokenizer::new(text, session.status().backslash_escapes()).next();
+    first.is_none_or(|first| first.is_any(&["alter", "create", "drop", "set", "begin", "start"]))
+        && payload.first() == Some(&COM_QUERY)
+}
+
+/// Returns the delivery that a command needs whatever its SQL text is, or `None` if the pump may
+/// forward it.
+fn delivery_by_code(payload: &[u8], state: &RouteState<'_, '_>) -> Option<Delivery> {
+    let is_translated = state.session.prepared().needs_translation(payload);
+    match payload.first().copied() {
+        Some(COM_BINLOG_DUMP | COM_BINLOG_DUMP_GTID) => Some(Delivery::BinlogDump),
+        Some(COM_STMT_PREPARE) if is_translated => Some(Delivery::RenumberedPrepare),
+        // Only the main loop restores the continuity.
+        _ => (is_translated || state.continuity != Continuity::Intact).then_some(Delivery::Plain),
+    }
+}
+
+/// Returns the action for a command that must not reach the server, now or at all.
+fn obstacle(
+    payload: &[u8],
+    info: &StatementInfo,
+    state: &mut RouteState<'_, '_>,
+) -> Option<Action> {
+    let session = state.session;
+    let kills_server_id = info.kind == StatementKind::Kill && kill_by_proxy_id(info).is_none();
+    let refers_to_server = info.reads_diagnostics || kills_server_id;
+    if state.pause.must_wait(session.status().in_transaction()) {
+        Some(Action::WaitForSwitchover)
+    } else if session.uses_old_scramble(payload) {
+        Some(Action::Close(UnmigratableSessionState::Scramble))
+    } else if state.continuity.must_reject(payload, info) {
+        Some(Action::ReportRollback)
+    } else if session.found_rows().is_missing_for(info) {
+        Some(Action::Close(UnmigratableSessionState::FoundRows))
+    } else if state.continuity != Continuity::Intact && refers_to_server {
+        Some(Action::Close(
+            UnmigratableSessionState::DiagnosticsOrConnectionId,
+        ))
+    } else {
+        // Restoring the insert id would destroy the diagnostics.
+        let is_missing = info.reads_diagnostics && session.insert_id().is_missing_for(info);
+        is_missing.then_some(Action::Close(UnmigratableSessionState::InsertId))
+    }
+}
+
+/// Returns the next query that must run before the command.
+fn pre_step(
+    info: &StatementInfo,
+    delivery: Option<Delivery>,
+    session: &SessionState,
+) -> Option<PreStep> {
+    let is_stale = session.status().is_stale();
+    if is_stale && delivery == Some(Delivery::SchemaChange) {
+        // The proxy's own queries would consume the changes that the server has yet to report.
+        return Some(PreStep::RefreshState);
+    }
+    if info.reads_diagnostics {
+        // Any query that the proxy inserted here would become the previous statement.
+        return None;
+    }
+    let step = if session.commits().needs_tracking() {
+        Some(PreStep::EnableTracking)
+    } else if session.may_read_variables(info) {
+        Some(PreStep::ReadVariables)
+    } else {
+        let is_missing = session.insert_id().is_missing_for(info);
+        is_missing.then_some(PreStep::RestoreInsertId)
+    };
+    // A state change from before the last error would be reported with the next response, where it
+    // could not be distinguished from that statement's own changes.
+    let masks_changes = step.is_some()
+        || info.effect != SessionStateEffect::Nothing
+        || info.kind == StatementKind::Kill;
+    match is_stale && masks_changes {
+        true => Some(PreStep::RefreshState),
+        false => step,
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,288 @@
+//! Runs a client's `ALTER TABLE` on a large table as an online schema change (decision 9).
+//!
+//! The primary's node performs the change while the client waits for its result. The session's own
+//! backend connection is used to check the client's privileges, and to read the settings that
+//! determine the meaning of the statement.
+
+mod change;
+mod checks;
+
+use super::error::{CloseReason, Interrupt, MigrationError};
+use super::relay::SessionRelay;
+use super::state::statement_id;
+use crate::backend::port_kind::PortKind;
+use crate::backend::proxy::Proxy;
+use crate::packets::frames::packet;
+use crate::packets::internal_query::{read_payload, send_command};
+use crate::packets::protocol::{COM_PING, COM_QUERY};
+use crate::packets::response::{ExpectedPacket, MAX_PAYLOAD_LENGTH, error_code, set_more_results};
+use crate::sql::alter::AlterStatement;
+use crate::sql::analysis::split_statements;
+use crate::{OnlineAlterStepResult, OnlineSchemaChanges};
+use change::PendingSchemaChange;
+use checks::{is_table_shared, may_split, resolve_alteration};
+
+/// Errors with which the server rejects `ALGORITHM=INSTANT`: the change does not support it, or the
+/// table has reached its limit of instant changes.
+const NOT_INSTANT_ERRORS: [u16; 3] = [1845, 1846, 4092];
+/// Name of a table that does not exist. DDL on it fails, but commits the open transaction first.
+const MISSING_TABLE: &str = "`quorate_alter_none`.`none`";
+/// Errors that report that a table does not exist, or that the client may not alter it.
+const MISSING_TABLE_ERRORS: [u16; 4] = [1044, 1049, 1142, 1146];
+const PARSE_ERROR: u16 = 1064;
+
+/// The result of trying to run one statement as an online schema change.
+enum AlterOutcome {
+    /// No online schema change is used: the statement must be sent to the server unchanged.
+    PassThrough,
+    /// The payload of the OK or error packet for the client.
+    Response(Vec<u8>),
+}
+
+/// Runs the schema changes of one session.
+pub(super) struct SchemaChanges<'a> {
+    proxy: &'a Proxy,
+    /// A change that was requested before the server was lost, and whose result the client is still
+    /// waiting for.
+    pending: Option<Box<PendingSchemaChange>>,
+}
+
+impl<'a> SchemaChanges<'a> {
+    pub(super) fn new(proxy: &'a Proxy) -> Self {
+        let pending = None;
+        Self { proxy, pending }
+    }
+
+    /// Returns whether the command must be executed again after the migration, to get its result.
+    pub(super) fn is_pending(&self) -> bool {
+        self.pending.is_some()
+    }
+
+    fn table_changes(&self) -> &'a dyn OnlineSchemaChanges {
+        let changes = self.proxy.parts.table_changes.as_deref();
+        changes.expect("ALTER statements are intercepted only if online schema changes are enabled")
+    }
+
+    /// Executes a command that contains `ALTER TABLE` or `CREATE INDEX`, either as an online schema
+    /// change or directly on the server. `translated` is the packet for the current server.
+    pub(super) async fn execute(
+        &mut self,
+        relay: &mut SessionRelay<'_>,
+        payload: &[u8],
+        translated: &[u8],
+    ) -> Result<(), Interrupt> {
+        let state = relay.state();
+        let is_query = payload.first() == Some(&COM_QUERY);
+        let is_text_valid =
+            is_query || statement_id(payload).is_some_and(|id| state.has_same_meaning(id));
+        let text = state.sql_text(payload).filter(|_| is_text_valid);
+        let text = text.unwrap_or_default().to_vec();
+        let mut parts = split_statements(&text, state.status().backslash_escapes());
+        // The server rejects an empty statement between two others as a syntax error, so such a
+        // command is sent unchanged.
+        if !text.starts_with(&parts.join(&b';')) {
+            parts.clear();
+        }
+        let outcome = match (self.pending.take(), parts.as_slice()) {
+            (Some(change), _) => self.finish_change(relay, change).await?,
+            (None, [one]) => self.alter_one(relay, one).await?,
+            (None, [_, ..]) if is_query => match may_split(relay, &parts).await? {
+                true => return self.execute_each(relay, &parts).await,
+                false => AlterOutcome::PassThrough,
+            },
+            (None, _) => AlterOutcome::PassThrough,
+        };
+        match outcome {
+            AlterOutcome::PassThrough => relay.server.write(translated).await?,
+            AlterOutcome::Response(response) => {
+                relay.send_to_client(&packet(1, &response)).await?;
+                relay.state_mut().commits_mut().mark_missed_commit();
+            }
+        }
+        Ok(())
+    }
+
+    /// Executes the statements of a multi-statement command, as schema migration tools send them,
+    /// one at a time. The client receives their results as a single multi-result response.
+    async fn execute_each(
+        &mut self,
+        relay: &mut SessionRelay<'_>,
+        statements: &[&[u8]],
+    ) -> Result<(), Interrupt> {
+        let mut sequence = 1;
+        for (index, text) in statements.iter().enumerate() {
+            let last_packet = match self.alter_one(relay, text).await {
+                Ok(AlterOutcome::PassThrough) => forward_result(relay, text, &mut sequence).await,
+                Ok(AlterOutcome::Response(response)) => Ok(response),
+                Err(interrupt) => Err(interrupt),
+            };
+            let mut last_packet = match last_packet {
+                // Neither the Raft log nor the next server can show what effects the earlier
+                // statements had.
+                Err(Interrupt::ServerLost) => {
+                    return Err(MigrationError::MultiStatementInterrupted.into());
+                }
+                result => result?,
+            };
+            let is_last = index + 1 == statements.len() || error_code(&last_packet).is_some();
+            if !is_last {
+                set_more_results(&mut last_packet, relay.state().status().capabilities());
+            }
+            relay
+                .send_to_client(&packet(sequence, &last_packet))
+                .await?;
+            sequence = sequence.wrapping_add(1);
+            if is_last {
+                break;
+            }
+        }
+        relay.state_mut().commits_mut().mark_missed_commit();
+        Ok(())
+    }
+
+    async fn alter_one(
+        &mut self,
+        relay: &mut SessionRelay<'_>,
+        text: &[u8],
+    ) -> Result<AlterOutcome, Interrupt> {
+        let escapes = relay.state().status().backslash_escapes();
+        let Some(statement) = AlterStatement::parse(text, escapes) else {
+            return Ok(AlterOutcome::PassThrough);
+        };
+        let settings = self.table_changes().relevant_settings();
+        let Some(alteration) = resolve_alteration(relay, settings, &statement, text).await? else {
+            return Ok(AlterOutcome::PassThrough);
+        };
+        let name = [&alteration.schema, &alteration.table]
+            .map(|name| format!("`{}`", name.replace('`', "``")));
+        let name = name.join(".");
+        let mut change = Box::new(PendingSchemaChange::new(self.table_changes(), alteration));
+        // Most tables are small. Check that first, so that their statements are not delayed.
+        let size_check = change.check_size(self.table_changes()).await;
+        if size_check == Some(OnlineAlterStepResult::PassThrough) {
+            return Ok(AlterOutcome::PassThrough);
+        }
+        match is_table_shared(relay, &name).await? {
+            Ok(true) => {}
+            Ok(false) => return Ok(AlterOutcome::PassThrough),
+            Err(error) => return Ok(AlterOutcome::Response(error)),
+        }
+        if size_check != Some(OnlineAlterStepResult::NextStep) {
+            // An earlier change must finish first, and may need locks that this session's
+            // transaction holds. DDL on a missing table commits the transaction, as the client's
+            // statement would.
+            let commit = statement.to_instant_sql(MISSING_TABLE);
+            if let Some(outcome) = try_statement(relay, &commit, &MISSING_TABLE_ERRORS).await? {
+                return Ok(outcome);
+            }
+            match change.wait(self.table_changes(), relay).await? {
+                OnlineAlterStepResult::NextStep => {}
+                OnlineAlterStepResult::Failed(error) => {
+                    return Ok(AlterOutcome::Response(error.to_payload()));
+                }
+                _ => return Ok(AlterOutcome::PassThrough),
+            }
+        }
+        // The server checks the privileges and the table definition before it rejects
+        // `ALGORITHM=INSTANT`.
+        let instant = statement.to_instant_sql(&name);
+        if let Some(outcome) = try_statement(relay, &instant, &NOT_INSTANT_ERRORS).await? {
+            return Ok(outcome);
+        }
+        change.mark_authorized();
+        self.finish_change(relay, change).await
+    }
+
+    /// Waits until the schema change has finished, and returns the response for the client. The
+    /// change becomes pending if the server is lost first.
+    async fn finish_change(
+        &mut self,
+        relay: &mut SessionRelay<'_>,
+        mut change: Box<PendingSchemaChange>,
+    ) -> Result<AlterOutcome, Interrupt> {
+        let result = change.wait(self.table_changes(), relay).await;
+        let outcome = match result {
+            Ok(OnlineAlterStepResult::PassThrough) => Ok(AlterOutcome::PassThrough),
+            Ok(OnlineAlterStepResult::Failed(error)) => {
+                Ok(AlterOutcome::Response(error.to_payload()))
+            }
+            // The OK packet of a ping has the session's status flags, so it can serve as the
+            // response.
+            Ok(OnlineAlterStepResult::Completed) => {
+                let ping = send_command(relay.server.io(), &[COM_PING]).await;
+                ping.map(AlterOutcome::Response).map_err(Interrupt::from)
+            }
+            Ok(_) => {
+                Err(CloseReason::WithError("primary_changed", change.describe_outcome(None)).into())
+            }
+            Err(interrupt) => Err(interrupt),
+        };
+        self.pending = matches!(outcome, Err(Interrupt::ServerLost)).then_some(change);
+        outcome
+    }
+
+    /// Cancels the pending schema change of a session that is being closed, and adds its outcome to
+    /// the error for the client.
+    ///
+    /// A session that is closed with its server loses its locks, so its change is cancelled like
+    /// any running statement. If the client disconnected instead, the change continues, as in
+    /// MySQL.
+    pub(super) async fn cancel(&mut self, reason: CloseReason, port: &PortKind) -> CloseReason {
+        let (Some(mut change), Some(cause)) = (self.pending.take(), reason.cause(port)) else {
+            return reason;
+        };
+        let max_wait = self.proxy.parts.settings.connection_wait;
+        let outcome = change.cancel(self.table_changes(), max_wait).await;
+        // The outcome of the change replaces the advice to check an unanswered commit.
+        CloseReason::WithError(reason.label(port), format!("{outcome} {cause}"))
+    }
+}
+
+/// Executes a variant of the client's statement. Returns `None` if it fails with one of
+/// `expected_errors`, in which case the online schema change can proceed.
+async fn try_statement(
+    relay: &mut SessionRelay<'_>,
+    sql: &str,
+    expected_errors: &[u16],
+) -> Result<Option<AlterOutcome>, Interrupt> {
+    let (lost, execution) = (relay.server_lost(), relay.server.execute(sql));
+    let response = relay.client.wait_for(lost, execution).await?;
+    Ok(match error_code(&response) {
+        Some(PARSE_ERROR) => Some(AlterOutcome::PassThrough),
+        Some(code) if expected_errors.contains(&code) => {
+            // Like all DDL, the statement committed the open transaction, but an error packet does
+            // not report that.
+            relay.state_mut().status_mut().clear_transaction();
+            relay.state_mut().commits_mut().mark_missed_commit();
+            None
+        }
+        _ => Some(AlterOutcome::Response(response)),
+    })
+}
+
+/// Executes a statement and forwards its response, except for the last packet, which is returned.
+async fn forward_result(
+    relay: &mut SessionRelay<'_>,
+    text: &[u8],
+    sequence: &mut u8,
+) -> Result<Vec<u8>, Interrupt> {
+    let status = relay.state().status();
+    let command = packet(0, &status.query_payload(text));
+    let capabilities = status.capabilities();
+    relay.server.write(&command).await?;
+    let (mut expected, mut is_continued) = (ExpectedPacket::Result, false);
+    loop {
+        let (lost, next) = (relay.server_lost(), read_payload(relay.server.io()));
+        let payload = relay.client.wait_for(lost, next).await?;
+        let length = payload.len() as u32;
+        if !is_continued {
+            expected = expected.after_packet(&payload, length, capabilities);
+        }
+        is_continued = length == MAX_PAYLOAD_LENGTH;
+        if expected.is_response_complete() {
+            return Ok(payload);
+        }
+        relay.send_to_client(&packet(*sequence, &payload)).await?;
+        *sequence = sequence.wrapping_add(1);
+    }
+}

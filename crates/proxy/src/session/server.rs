@@ -1,0 +1,178 @@
+//! The server's side of a session: a connection to a mysqld, and the proxy's own commands on it.
+
+use std::io::{ErrorKind, Result};
+use std::str::FromStr;
+
+use quorate_net::BoxIo;
+use tokio::time::Instant;
+
+use super::fingerprint::{FINGERPRINT_SQL, SettingsFingerprint};
+use super::state::SessionState;
+use super::statement_ids::StatementIdMap;
+use crate::backend::read_balancer::ReadSessionCountGuard;
+use crate::backend::{BackendConnection, BackendPrimaryOrReplica};
+use crate::packets::frames::{HEADER_BYTES, packet, query, read_frame, write};
+use crate::packets::internal_query::{TextRow, query_row, send_command};
+use crate::packets::protocol::{CLIENT_QUERY_ATTRIBUTES, HEADER_ERR, HEADER_OK};
+use crate::sql::kill::KillStatement;
+
+/// Name of the connection attribute that holds the connection id which the proxy gave the client.
+/// It is visible in `performance_schema.session_connect_attrs`.
+pub(super) const SESSION_ID_ATTRIBUTE: &str = "_quorate_session";
+
+/// A session on one mysqld, with everything that is valid only on that server.
+///
+/// No exchange is cancellation safe: after one is dropped, the session must not be used again.
+pub(super) struct BackendSession {
+    io: BoxIo,
+    served_by: BackendPrimaryOrReplica,
+    _read_slot: Option<ReadSessionCountGuard>,
+    connected_at: Instant,
+    /// The server's connection id, by which the session's transactions are found in the Raft log.
+    connection_id: u32,
+    capabilities: u32,
+    statement_ids: StatementIdMap,
+    fingerprint: Option<SettingsFingerprint>,
+}
+
+impl BackendSession {
+    pub(super) fn new(backend: BackendConnection) -> Self {
+        Self {
+            io: backend.gate,
+            served_by: backend.served_by,
+            _read_slot: backend.slot,
+            connected_at: Instant::now(),
+            connection_id: 0,
+            capabilities: 0,
+            statement_ids: StatementIdMap::default(),
+            fingerprint: None,
+        }
+    }
+
+    pub(super) fn on_login(&mut self, connection_id: u32, capabilities: u32) {
+        (self.connection_id, self.capabilities) = (connection_id, capabilities);
+    }
+
+    pub(super) fn io(&mut self) -> &mut BoxIo {
+        &mut self.io
+    }
+
+    pub(super) fn served_by(&self) -> BackendPrimaryOrReplica {
+        self.served_by
+    }
+
+    pub(super) fn connected_at(&self) -> Instant {
+        self.connected_at
+    }
+
+    pub(super) fn connection_id(&self) -> u32 {
+        self.connection_id
+    }
+
+    pub(super) fn statement_ids(&mut self) -> &mut StatementIdMap {
+        &mut self.statement_ids
+    }
+
+    pub(super) async fn write(&mut self, bytes: &[u8]) -> Result<()> {
+        write(&mut self.io, bytes).await
+    }
+
+    /// Rewrites a command with this server's statement id. See [`StatementIdMap::translate`].
+    pub(super) async fn translate(
+        &mut self,
+        state: &SessionState,
+        command: &[u8],
+    ) -> Result<Option<Vec<u8>>> {
+        let ids = &mut self.statement_ids;
+        ids.translate(&mut self.io, state, command).await
+    }
+
+    fn query_payload(&self, sql: &str) -> Vec<u8> {
+        query(sql, self.capabilities & CLIENT_QUERY_ATTRIBUTES != 0)
+    }
+
+    /// Executes a statement that returns no rows. Returns the payload of its OK or error packet.
+    pub(super) async fn execute(&mut self, sql: &str) -> Result<Vec<u8>> {
+        let payload = self.query_payload(sql);
+        send_command(&mut self.io, &payload).await
+    }
+
+    /// Executes a `SET` statement, and returns whether the server accepted it.
+    pub(super) async fn set(&mut self, sql: &str) -> Result<bool> {
+        Ok(self.execute(sql).await?.first() == Some(&HEADER_OK))
+    }
+
+    /// Runs a query. Returns its last row, or the payload of the error packet.
+    pub(super) async fn query_row(
+        &mut self,
+        sql: &str,
+    ) -> Result<std::result::Result<TextRow, Vec<u8>>> {
+        let payload = self.query_payload(sql);
+        query_row(&mut self.io, &payload, self.capabilities).await
+    }
+
+    /// Runs a query, and parses the first column of the last row. Returns `None` if the server
+    /// reports an error, or the value is missing or cannot be parsed.
+    pub(super) async fn query_value<T: FromStr>(&mut self, sql: &str) -> Result<Option<T>> {
+        let row = self.query_row(sql).await?.unwrap_or_default();
+        let first = row.into_iter().next().flatten();
+        Ok(first.and_then(|value| str::from_utf8(&value).ok()?.parse().ok()))
+    }
+
+    /// Sends a command, and discards its complete response.
+    pub(super) async fn run_silently(&mut self, payload: &[u8]) -> Result<()> {
+        let response = query_row(&mut self.io, payload, self.capabilities).await;
+        response.map(drop)
+    }
+
+    /// Sends commands that each have a single-packet response. They are pipelined, because every
+    /// round trip adds to the pause that the client sees. Returns `false` if the server rejects any
+    /// of them.
+    pub(super) async fn execute_pipelined(&mut self, commands: &[Vec<u8>]) -> Result<bool> {
+        let all: Vec<u8> = commands.iter().flat_map(|one| packet(0, one)).collect();
+        let (mut responses, mut server) = tokio::io::split(&mut self.io);
+        let read_responses = async {
+            let mut all_succeeded = true;
+            for _ in commands {
+                let response = read_frame(&mut responses).await?;
+                let response = response.ok_or(ErrorKind::UnexpectedEof)?;
+                all_succeeded &= response.get(HEADER_BYTES) != Some(&HEADER_ERR);
+            }
+            Ok(all_succeeded)
+        };
+        let ((), all_succeeded) = tokio::try_join!(write(&mut server, &all), read_responses)?;
+        Ok(all_succeeded)
+    }
+
+    /// Translates a `KILL` of a connection id that a proxy assigned, by looking up the server's id
+    /// of that session. Returns `None` if the account has no such session on this server.
+    pub(super) async fn translate_kill(&mut self, kill: KillStatement) -> Result<Option<String>> {
+        let lookup = format!(
+            "SELECT PROCESSLIST_ID FROM performance_schema.session_account_connect_attrs \
+             WHERE ATTR_NAME = '{SESSION_ID_ATTRIBUTE}' AND ATTR_VALUE = '{}'",
+            kill.id
+        );
+        let server_id: Option<u64> = self.query_value(&lookup).await?;
+        let scope = match kill.only_query {
+            true => "QUERY",
+            false => "CONNECTION",
+        };
+        Ok(server_id.map(|server_id| format!("KILL {scope} {server_id}")))
+    }
+
+    /// Returns the fingerprint of the session's settings, unless they have changed since it was
+    /// read.
+    pub(super) fn fingerprint(&self, state: &SessionState) -> Option<SettingsFingerprint> {
+        let count = state.settings().count();
+        self.fingerprint.filter(|read| read.settings_count == count)
+    }
+
+    pub(super) async fn read_fingerprint(&mut self, state: &SessionState) -> Result<()> {
+        let checksum = self.query_value(FINGERPRINT_SQL).await?;
+        self.fingerprint = checksum.map(|checksum| SettingsFingerprint {
+            settings_count: state.settings().count(),
+            checksum,
+        });
+        Ok(())
+    }
+}

@@ -1,0 +1,111 @@
+//! The reasons that pin a session to its server, including the locks and temporary tables that it
+//! holds.
+
+use std::collections::BTreeMap;
+
+use crate::sql::pin_reason::SessionPinReason;
+use crate::sql::resources::LockOrTempTableChange;
+
+/// The state of a session that cannot be recreated on another server.
+#[derive(Debug, Default)]
+pub(super) struct SessionPins {
+    /// Whether `COM_CHANGE_USER` switched the session to a different account.
+    user_changed: bool,
+    /// The reason why the session is pinned until its next reset, if any.
+    until_reset: Option<SessionPinReason>,
+    /// A reason that pins the session only until the next statement or transaction.
+    transient: Option<SessionPinReason>,
+    /// Whether the default database is unknown, because a multi-statement command that contains
+    /// `USE` failed midway.
+    is_database_unknown: bool,
+    /// How many times the session holds each lock or temporary table, keyed by kind, name and
+    /// settings context.
+    resources: BTreeMap<(SessionPinReason, Vec<u8>, u64), u32>,
+}
+
+impl SessionPins {
+    /// Returns the most important reason that does not clear by itself.
+    pub(super) fn lasting(&self) -> Option<SessionPinReason> {
+        let user = self.user_changed.then_some(SessionPinReason::UserChanged);
+        let database = (self.is_database_unknown).then_some(SessionPinReason::UnknownDatabase);
+        let resources = || self.resources.keys().next().map(|(kind, ..)| *kind);
+        user.or(self.until_reset).or(database).or_else(resources)
+    }
+
+    pub(super) fn transient(&self) -> Option<SessionPinReason> {
+        self.transient
+    }
+
+    /// Pins the session until its next reset, replacing an earlier reason.
+    pub(super) fn pin(&mut self, reason: SessionPinReason) {
+        self.until_reset = Some(reason);
+    }
+
+    /// Pins the session until its next reset, keeping an earlier reason.
+    pub(super) fn pin_unless_pinned(&mut self, reason: SessionPinReason) {
+        self.until_reset.get_or_insert(reason);
+    }
+
+    pub(super) fn pin_transiently(&mut self, reason: SessionPinReason) {
+        self.transient = Some(reason);
+    }
+
+    /// Ends a transient pin after a statement. `SET TRANSACTION` stays in effect, because a
+    /// statement that uses no table does not start a transaction.
+    pub(super) fn on_statement(&mut self) {
+        self.transient
+            .take_if(|reason| *reason != SessionPinReason::NextTransaction);
+    }
+
+    /// Ends the pin of `SET TRANSACTION`, because its transaction has begun or committed.
+    pub(super) fn on_transaction(&mut self) {
+        self.transient
+            .take_if(|reason| *reason == SessionPinReason::NextTransaction);
+    }
+
+    pub(super) fn set_database_unknown(&mut self, is_unknown: bool) {
+        self.is_database_unknown = is_unknown;
+    }
+
+    pub(super) fn set_user_changed(&mut self, is_changed: bool) {
+        self.user_changed = is_changed;
+    }
+
+    /// Records that a lock or temporary table was acquired or released. `now` is the session's
+    /// count of settings that affect the meaning of SQL text.
+    pub(super) fn track_resource(&mut self, change: LockOrTempTableChange, now: u64) {
+        // An unqualified table name may refer to a different table after the default database
+        // changes.
+        let context = |kind: SessionPinReason, name: &[u8]| match kind {
+            SessionPinReason::TemporaryTable if !name.contains(&b'.') => now,
+            _ => 0,
+        };
+        match change {
+            LockOrTempTableChange::Acquire(kind, name) => {
+                let context = context(kind, &name);
+                *self.resources.entry((kind, name, context)).or_default() += 1;
+            }
+            LockOrTempTableChange::Release(kind, names) if names.is_empty() => {
+                self.resources
+                    .retain(|(held_kind, ..), _| *held_kind != kind);
+            }
+            LockOrTempTableChange::Release(kind, names) => {
+                for name in names {
+                    let context = context(kind, &name);
+                    let key = (kind, name, context);
+                    let count = self.resources.remove(&key).unwrap_or_default();
+                    // A named lock must be released as many times as it was acquired.
+                    if kind == SessionPinReason::NamedLock && count > 1 {
+                        self.resources.insert(key, count - 1);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Applies a reset, which restores neither the original user nor the default database.
+    pub(super) fn reset(&mut self) {
+        (self.until_reset, self.transient) = (None, None);
+        self.resources.clear();
+    }
+}

@@ -1,0 +1,197 @@
+//! Tracks a session from the bytes that are forwarded, and stops the pump at every command that
+//! [`route`] does not simply forward.
+
+use std::sync::Arc;
+
+use quorate_types::LogIndex;
+use tokio::sync::watch;
+
+use super::continuity::Continuity;
+use super::pause::SessionPause;
+use super::route::{Action, Command, CommandStage, RouteState, route};
+use super::state::SessionState;
+use crate::StoredPrograms;
+use crate::backend::pinned::PinnedSessionCountGuard;
+use crate::backend::port_kind::PortKind;
+use crate::backend::proxy::Proxy;
+use crate::fresh::commit_tracker::CommitNotifier;
+use crate::login::authenticate::ClientAccount;
+use crate::metrics::PortMetrics;
+use crate::packets::framing::ProtocolTracker;
+use crate::pump::PumpHooks;
+use crate::sql::pin_reason::SessionPinReason;
+
+/// Everything that the proxy has learned about a session from its packets. The tracker reports the
+/// session's activity, pins and commits to the rest of the proxy.
+pub(super) struct SessionTracker<'p> {
+    proxy: &'p Proxy,
+    port: &'p PortKind,
+    metrics: &'p PortMetrics,
+    framing: ProtocolTracker,
+    state: SessionState,
+    continuity: Continuity,
+    sent_after: LogIndex,
+    pause: SessionPause<'p>,
+    /// This session's entry in the counts of pinned sessions. `None` on the read-only port.
+    pin: Option<PinnedSessionCountGuard<'p>>,
+    /// Reports to fresh reads when this client may have learned of a commit. `None` on the
+    /// read-only port.
+    commit_notifier: Option<CommitNotifier>,
+    programs: watch::Receiver<Arc<StoredPrograms>>,
+}
+
+impl<'p> SessionTracker<'p> {
+    pub(super) fn new(proxy: &'p Proxy, port: &'p PortKind) -> Self {
+        let is_writable = port.is_writable();
+        Self {
+            proxy,
+            port,
+            metrics: port.metrics(proxy),
+            framing: ProtocolTracker::default(),
+            state: SessionState::default(),
+            continuity: Continuity::Intact,
+            sent_after: LogIndex(0),
+            pause: SessionPause::new(proxy, port),
+            pin: is_writable.then(|| PinnedSessionCountGuard::new(&proxy.migration.pinned)),
+            commit_notifier: is_writable.then(|| CommitNotifier::new(&proxy.commit_tracker)),
+            programs: proxy.parts.role.stored_programs(),
+        }
+    }
+
+    pub(super) fn metrics(&self) -> &'p PortMetrics {
+        self.metrics
+    }
+
+    pub(super) fn framing(&self) -> &ProtocolTracker {
+        &self.framing
+    }
+
+    /// Returns the framing for an exchange that bypasses the session's server and its state.
+    pub(super) fn framing_mut(&mut self) -> &mut ProtocolTracker {
+        &mut self.framing
+    }
+
+    pub(super) fn state(&self) -> &SessionState {
+        &self.state
+    }
+
+    pub(super) fn state_mut(&mut self) -> &mut SessionState {
+        &mut self.state
+    }
+
+    pub(super) fn continuity(&mut self) -> &mut Continuity {
+        &mut self.continuity
+    }
+
+    pub(super) fn pause(&mut self) -> &mut SessionPause<'p> {
+        &mut self.pause
+    }
+
+    /// Returns the Raft log index that this node had applied before the last command was sent. Any
+    /// transaction of that command has a higher index.
+    pub(super) fn sent_after(&self) -> LogIndex {
+        self.sent_after
+    }
+
+    /// Routes the command at the start of these client bytes, and keeps its analysis for the moment
+    /// when it is sent.
+    pub(super) fn route(&mut self, bytes: &[u8], stage: CommandStage) -> Action {
+        let mut command = Command::new(bytes, stage);
+        let mut state = RouteState {
+            session: &self.state,
+            continuity: self.continuity,
+            pause: &mut self.pause,
+            splits_reads: matches!(self.port, PortKind::Split(_)),
+            online_alter: self.port.is_writable() && self.proxy.parts.table_changes.is_some(),
+        };
+        let action = route(&mut command, &mut state);
+        self.state.set_next_info(command.into_info());
+        action
+    }
+
+    pub(super) fn on_login(&mut self, account: &ClientAccount) {
+        if let Some(pin) = &mut self.pin
+            && !account.is_password_known(&self.proxy.migration.passwords)
+        {
+            pin.mark_password_unknown(&account.login.user);
+        }
+        self.state.on_login(account);
+    }
+
+    /// Completes a migration, after the client has received the response to any lost command.
+    pub(super) fn on_migrated(&mut self) {
+        self.state.on_migrated();
+        self.continuity.lose_statement();
+        // The session's transaction has ended, so a switchover need not wait for it.
+        self.update_activity();
+    }
+
+    /// Counts a possible commit for fresh reads, because the closing error may report one.
+    pub(super) fn on_closing(&mut self) {
+        self.commit_notifier = None;
+    }
+
+    /// Returns whether the session state must be refreshed now: a switchover is pending, and the
+    /// server has not yet reported what changed before its last error.
+    pub(super) fn needs_state_refresh(&self) -> bool {
+        self.state.status().is_stale()
+            && self.framing.is_between_commands()
+            && self.pause.is_requested()
+    }
+
+    /// Updates the session's busy flag. A switchover waits for a session that is running a command,
+    /// has an open transaction, or needs a state refresh after an error.
+    pub(super) fn update_activity(&mut self) {
+        let (status, is_idle) = (self.state.status(), self.framing.is_between_commands());
+        let is_busy = !is_idle || status.in_transaction() || status.is_stale();
+        self.pause.set_busy(is_busy);
+    }
+}
+
+impl PumpHooks for SessionTracker<'_> {
+    fn should_intercept(&mut self, bytes: &[u8]) -> bool {
+        self.state.set_next_info(None);
+        if !self.framing.is_between_commands() {
+            return false;
+        }
+        self.sent_after = self.proxy.parts.outcomes.applied_index();
+        self.route(bytes, CommandStage::New) != Action::Forward
+    }
+
+    fn forwardable_len(&self, bytes: &[u8]) -> usize {
+        self.framing.forwardable_len(bytes)
+    }
+
+    fn on_client_login(&mut self, login: &[u8]) {
+        if let Some(freshness) = self.port.freshness() {
+            freshness.apply_login(login);
+        }
+    }
+
+    fn on_sent_to_server(&mut self, bytes: &[u8]) {
+        self.metrics.to_server.inc_by(bytes.len() as u64);
+        self.framing.observe_client_bytes(bytes, &mut self.state);
+        if self.framing.is_awaiting_response() {
+            self.state.check_programs(&self.programs.borrow());
+        }
+        self.update_activity();
+    }
+
+    fn before_send_to_client(&mut self) {
+        if let Some(commit_notifier) = &mut self.commit_notifier {
+            commit_notifier.begin_write();
+        }
+    }
+
+    fn on_sent_to_client(&mut self, bytes: &[u8]) {
+        self.metrics.to_client.inc_by(bytes.len() as u64);
+        self.framing.observe_server_bytes(bytes, &mut self.state);
+        if let Some(commit_notifier) = &mut self.commit_notifier {
+            commit_notifier.end_write(self.state.commits().observed().count);
+        }
+        if let Some(pin) = &mut self.pin {
+            pin.set_reason(self.state.pinned_by().map(SessionPinReason::label));
+        }
+        self.update_activity();
+    }
+}
