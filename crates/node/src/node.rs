@@ -138,10 +138,10 @@ impl Node {
         let (inputs, input_rx) = mpsc::channel(CONTROL_INPUT_CAPACITY);
         let clock = Clock::new(parts.wall_clock, parts.net.clone());
         let ack_delay = SemiSyncAckDelay::default();
-        let throttle = WriteThrottle::registered(&mut registry);
         let machine = control::new_role_machine(&config);
         let context = Arc::new(NodeContext {
             clients: PeerClients::new(&parts.net, tls.as_ref(), &address_book),
+            throttle: WriteThrottle::registered(&mut registry),
             metrics: NodeMetrics::register(&mut registry, &ack_delay),
             serving: ClientAdmissionState::new(consensus.clone()),
             memory: BackupTimeAndVersionStore::open(parts.history.as_deref()).into(),
@@ -165,7 +165,6 @@ impl Node {
             address_book,
             control_inputs: inputs,
             ack_delay,
-            throttle,
         });
         Box::pin(finish_bootstrap(&context, &data, bootstrap, baseline)).await?;
         let server = MysqldDependencies {

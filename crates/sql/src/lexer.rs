@@ -147,7 +147,7 @@ impl<'t> SqlTokenizer<'t> {
             .is_some_and(|byte| self.dialect.charset.is_space(*byte));
         let digits = match (digits_len(after), self.dialect.version) {
             // Fewer than five digits are not a version, but part of the statement.
-            (0..5, _) => return VersionComment::Executed(OPENING),
+            (0..=4, _) => return VersionComment::Executed(OPENING),
             (_, ServerVersion::Exact(server)) if server < ServerVersion::MYSQL_8_1 => 5,
             (6, _) if is_followed_by_space => 6,
             _ => 5,

@@ -139,6 +139,10 @@ impl From<&NodeStatusReport> for v1::NodeStatusReply {
                 .iter()
                 .map(status_parts::admin_event_to_wire)
                 .collect(),
+            // The node adds these, because their types are not known in this crate.
+            settings_history: None,
+            pending_checks: None,
+            late_values: None,
         }
     }
 }

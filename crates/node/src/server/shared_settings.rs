@@ -112,23 +112,26 @@ impl<N: Net, H: Host> SettingsSynchronizer<N, H> {
                 Ok(()) = barrier.changed() => None,
                 Some(request) = requests.recv() => Some(request),
             };
-            let current = running.borrow_and_update().clone();
-            let ready = current.filter(|now| now.identity.is_some() && !now.is_being_killed);
-            let Some(ready) = ready else {
+            let ready = running
+                .borrow_and_update()
+                .as_ref()
+                .filter(|now| now.identity.is_some() && !now.is_being_killed)
+                .map(|now| (now.process.clone(), now.initial_settings.clone()));
+            let Some((current, initial_settings)) = ready else {
                 (process, session) = (None, None);
                 continue;
             };
-            if !is_same_process(process.as_ref(), Some(&ready.process)) {
+            if !is_same_process(process.as_ref(), Some(&current)) {
                 // The initial settings are the baseline for detecting changes, because a client may
                 // change a setting on a new primary before the first check.
-                let mut last_seen = SharedSettings::clone(&ready.initial_settings);
-                let zone = self.server.host.time_zone(&ready.process);
+                let mut last_seen = SharedSettings::clone(&initial_settings);
+                let zone = self.server.host.time_zone(&current);
                 last_seen.extend(zone.map(|zone| (TIME_ZONE_KEY.to_owned(), zone)));
                 self.process = ProcessSettings {
                     last_seen,
                     ..ProcessSettings::default()
                 };
-                (process, session) = (Some(ready.process.clone()), None);
+                (process, session) = (Some(current.clone()), None);
             }
             session = self.server.reuse_or_connect(session).await.ok();
             let Some(conn) = &mut session else { continue };
