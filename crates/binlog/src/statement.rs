@@ -84,11 +84,12 @@ fn may_move_tablespace(query: &QueryEvent<'_>) -> bool {
         return false;
     }
     // The character set and the SQL mode can change where a quoted name ends.
-    let tokens = || SqlTokenizer::new(text, true);
-    if !text.is_ascii() || text.contains(&b'\\') || !tokens().is_unambiguous() {
+    let is_unambiguous = SqlTokenizer::new(text, true).is_unambiguous();
+    if !text.is_ascii() || text.contains(&b'\\') || !is_unambiguous {
         return true;
     }
-    tokens().pairs().any(|(token, next)| {
+    // Tokenize the complete statement, because `text` may start inside a version comment.
+    query.tokens().pairs().any(|(token, next)| {
         token.is_any(&["DISCARD", "IMPORT"]) && next.is_any(&["TABLESPACE", "PARTITION"])
     })
 }
@@ -263,6 +264,17 @@ mod tests {
         assert_eq!(classify_statement(&insert), LoggedStatementKind::Other);
         assert!(!is_no_op_without_xid(&query(b"DROP SERVER 'exists'")));
         assert!(!ddl_effects(&query(b"ALTER TABLE t COMMENT 'rename'")).renames_tables);
+    }
+
+    #[test]
+    fn finds_tablespace_move_that_starts_in_a_version_comment() {
+        for text in [
+            "/*!50000 ALTER TABLE t DISCARD */ TABLESPACE",
+            "/*! ALTER TABLE t IMPORT*/PARTITION p TABLESPACE",
+        ] {
+            let kind = classify_statement(&query(text.as_bytes()));
+            assert_eq!(kind, LoggedStatementKind::Tablespace, "{text}");
+        }
     }
 
     #[test]
