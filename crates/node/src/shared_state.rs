@@ -82,6 +82,8 @@ pub(crate) struct NodeStatusChannels {
     pub(crate) retention: watch::Sender<LogRetention>,
     /// The tables whose rows on this node's server differ from those on the primary.
     pub(crate) mismatched_tables: watch::Sender<BTreeSet<String>>,
+    /// The status message, if this node could not start the requested clone for those tables.
+    pub(crate) repair_blocker: watch::Sender<Option<String>>,
     /// The online schema change that this node runs as the primary.
     pub(crate) schema_change: watch::Sender<Option<SchemaChangeProgress>>,
     /// The state of `quorate follow`. `Some` only on a primary that does not accept client writes.
@@ -124,6 +126,7 @@ impl NodeStatusChannels {
             log: watch::Sender::default(),
             retention: watch::Sender::default(),
             mismatched_tables: watch::Sender::default(),
+            repair_blocker: watch::Sender::default(),
             schema_change: watch::Sender::default(),
             following: watch::Sender::default(),
             backlog: watch::Sender::default(),

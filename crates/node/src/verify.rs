@@ -212,6 +212,9 @@ impl<N: Net> ConsistencyChecker<N> {
     fn set_table_differs(&self, table: &str, differs: bool) {
         let differing = &self.context.shared.mismatched_tables;
         differing.send_if_modified(|differing| update_differing(differing, table, differs));
+        if differing.borrow().is_empty() {
+            self.context.shared.repair_blocker.send_replace(None);
+        }
     }
 
     fn primary(&self) -> Option<NodeId> {

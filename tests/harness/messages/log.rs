@@ -122,6 +122,7 @@ pub const DIFFERS: &str = " differs";
 pub const REPLICA_TABLE_DIFFERS: &str = "a replica's table differs from the";
 pub const OWN_TABLE_DIFFERS: &str = "a table differs from the primary's";
 pub const DDL_RESULT_DIFFERS: &str = "a statement produced different data on a replica";
+pub const REPAIR_NEEDS_SPACE: &str = "the repair is waiting for free disk space";
 pub const CHECK_ALL_TABLES: &str = "log entries were purged before they were scanned for DDL";
 
 // The Raft log and membership.

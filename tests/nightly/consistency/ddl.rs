@@ -1,7 +1,9 @@
 //! Tests that DDL that depends on the client's session gives the same result on every server,
-//! without a clone.
+//! without a clone, and that the check after DDL repairs a replica that differs nevertheless.
 
-use quorate_tests::{Cluster, SqlClient, assert_servers_equal};
+use quorate_tests::{
+    Cluster, SqlClient, assert_servers_equal, change_without_logging, eventually, messages,
+};
 use quorate_types::NodeId;
 
 use super::{CHECK_DISABLED, TIMEOUT, start, tag_datadirs, was_cloned};
@@ -92,6 +94,50 @@ async fn connection_id_default_has_the_clients_value_everywhere() {
     cluster.connect(primary).await.run_all(&statements).await;
     assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
     assert_no_clone(&cluster, primary).await;
+    cluster.stop();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn differing_replica_is_cloned_once_its_disk_has_room() {
+    /// The number of clones after which the primary gives up on a replica.
+    const CLONES_MAX: usize = 3;
+    let (cluster, primary) = start("ddl-no-room", 3, CHECK_DISABLED).await;
+    let id = cluster.others(primary)[0];
+    let replica = cluster.node(id);
+    let table = [
+        "CREATE TABLE t (id INT PRIMARY KEY, v INT)",
+        "INSERT INTO t VALUES (1, 0)",
+    ];
+    cluster.connect(primary).await.run_all(&table).await;
+    assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
+    tag_datadirs(&cluster, &[id]);
+    // A sparse file makes the data directory appear as large as its file system.
+    let disk = rustix::fs::statvfs(&replica.dir).expect("read the size of the file system");
+    let ballast = replica.dir.join("mysql/ballast");
+    let file = std::fs::File::create(&ballast).expect("create the file");
+    file.set_len(disk.f_blocks * disk.f_frsize)
+        .expect("extend the file");
+    change_without_logging(replica, "UPDATE app.t SET v = 1").await;
+    let alter = ["ALTER TABLE t ADD w INT DEFAULT (id + 1)"];
+    cluster.connect(primary).await.run_all(&alter).await;
+
+    let keeps_asking = eventually(TIMEOUT, async || {
+        let log = std::fs::read_to_string(cluster.node(primary).log()).unwrap_or_default();
+        log.matches(messages::DDL_RESULT_DIFFERS).count() > CLONES_MAX
+    });
+    assert!(keeps_asking.await, "the primary stopped requesting a clone");
+    assert!(!was_cloned(&cluster, id));
+    let reports_space = async || {
+        let status = replica.http_get("/api/status").await;
+        status.map(|status| status.contains(messages::REPAIR_NEEDS_SPACE))
+    };
+    assert!(eventually(TIMEOUT, async || reports_space().await == Some(true)).await);
+
+    std::fs::remove_file(&ballast).expect("remove the file");
+    assert!(eventually(TIMEOUT, async || was_cloned(&cluster, id)).await);
+    cluster.wait_until_healthy(TIMEOUT).await;
+    assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
+    assert!(eventually(TIMEOUT, async || reports_space().await == Some(false)).await);
     cluster.stop();
 }
 

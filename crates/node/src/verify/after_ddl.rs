@@ -142,7 +142,7 @@ impl<N: Net> ConsistencyChecker<N> {
             // The difference has been reported. The next comparison finds it again.
             return;
         }
-        if !state.begin_clone(node) {
+        if !state.request_clone(node) {
             tracing::error!(
                 %node,
                 table,
@@ -164,7 +164,7 @@ impl<N: Net> ConsistencyChecker<N> {
             node.is_none_or(|node| node.role != Role::Replica)
         });
         let _ = timeout(CLONE_START_TIMEOUT, has_started).await;
-        state.end_pause();
+        state.count_started_clones(&self.context.cluster_view());
     }
 
     /// Compares the suspect tables of `nodes` with the primary's.

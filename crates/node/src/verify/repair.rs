@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_consensus::write_in_background;
-use quorate_mysqld::{RetainedDatadir, TableName};
+use quorate_mysqld::{RetainDatadirError, RetainedDatadir, TableName};
 use quorate_net::Net;
 use quorate_proxy::RoleWatch;
 use quorate_role::{CloneRequiredReason, RoleInput};
@@ -183,7 +183,10 @@ pub(super) fn replace_own_data(context: &Arc<NodeContext>, reason: String) {
 
 fn request_clone(context: &NodeContext, reason: String) {
     let retained = RetainedDatadir::for_datadir(&context.config.mysql_dir());
-    match retained.request(context.clock.wall_ms()) {
+    let result = retained.request(context.clock.wall_ms());
+    let blocker = result.as_ref().err().map(describe_blocker);
+    context.shared.repair_blocker.send_replace(blocker);
+    match result {
         // A full queue is harmless, because the primary repeats its request while the table
         // differs.
         Ok(()) => drop(
@@ -196,6 +199,16 @@ fn request_clone(context: &NodeContext, reason: String) {
             error = error_chain(&error),
             "not cloning this server: failed to keep its current data; check the free disk space"
         ),
+    }
+}
+
+/// Returns the status message of a node that cannot keep its current data during a clone.
+fn describe_blocker(error: &RetainDatadirError) -> String {
+    match error {
+        RetainDatadirError::NoSpace { .. } => {
+            format!("the repair is waiting for free disk space: {error}")
+        }
+        RetainDatadirError::Io(_) => format!("the repair cannot start: {}", error_chain(error)),
     }
 }
 

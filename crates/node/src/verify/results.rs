@@ -100,6 +100,7 @@ pub(crate) async fn clear_obsolete_mismatches(context: Arc<NodeContext>) {
         {
             let differs = &context.shared.mismatched_tables;
             differs.send_if_modified(|differing| !std::mem::take(differing).is_empty());
+            context.shared.repair_blocker.send_replace(None);
         }
         was_to_be_cloned = is_to_be_cloned;
         if control.changed().await.is_err() {

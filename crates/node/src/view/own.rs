@@ -110,7 +110,7 @@ impl LocalNodeStatusBuilder {
             role,
             healthy,
             message: match healthy {
-                true => no_reads_message(is_stale, &computed_late, progress).to_owned(),
+                true => self.with_repair_blocker(no_reads_message(is_stale, &computed_late, progress)),
                 false => message.unwrap_or_default(),
             },
             gate_address: context.config.advertised.gate.to_string(),
@@ -136,6 +136,16 @@ impl LocalNodeStatusBuilder {
             bound_sessions: self.proxy.pinned_sessions(),
             table_change: latest.schema_change.borrow().clone(),
             following: latest.following.borrow().clone(),
+        }
+    }
+
+    /// Appends to `message` why the server's differing tables are not being repaired, if they are not.
+    fn with_repair_blocker(&self, message: &str) -> String {
+        let blocker = self.context.shared.repair_blocker.borrow().clone();
+        match blocker {
+            None => message.to_owned(),
+            Some(blocker) if message.is_empty() => blocker,
+            Some(blocker) => format!("{message}; {blocker}"),
         }
     }
 

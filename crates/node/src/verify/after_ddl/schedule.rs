@@ -58,7 +58,10 @@ pub(super) struct PostDdlCheckState {
     late: BTreeMap<NodeId, TablesToVerifyAfterCatchUp>,
     /// The replicas that are known to differ. They are cloned one at a time.
     mismatches: BTreeMap<NodeId, TableMismatch>,
+    /// For each replica, the number of clones that it has started on request.
     clones: BTreeMap<NodeId, u32>,
+    /// The replicas that were asked to clone and have not started. They may have declined.
+    requested: BTreeSet<NodeId>,
     /// The replica that was most recently asked to clone, and the time of the request.
     last_clone: Option<(NodeId, Instant)>,
     /// The number of consecutive comparisons in which no replica matched.
@@ -98,6 +101,7 @@ impl PostDdlCheckState {
         own: NodeId,
         peers: &PeerStates,
     ) {
+        self.count_started_clones(view);
         let others = other_servers(view, own);
         self.mismatches.retain(|id, _| others.contains_key(id));
         self.unchecked.retain(|id, _| others.contains_key(id));
@@ -186,6 +190,7 @@ impl PostDdlCheckState {
             for id in &summary.equal {
                 self.unchecked.remove(id);
                 self.clones.remove(id);
+                self.requested.remove(id);
                 if let Some(late) = self.late.remove(id) {
                     pending.set_compared(*id, late);
                 }
@@ -202,18 +207,28 @@ impl PostDdlCheckState {
         self.mismatches = summary.mismatches;
     }
 
-    /// Counts a clone of `node`. Returns false if the node has reached [`CLONES_MAX`].
-    pub(super) fn begin_clone(&mut self, node: NodeId) -> bool {
-        let clones = self.clones.entry(node).or_default();
-        if *clones == CLONES_MAX {
+    /// Records a request to clone `node`. Returns false if the node has reached [`CLONES_MAX`].
+    pub(super) fn request_clone(&mut self, node: NodeId) -> bool {
+        if self.clones.get(&node) == Some(&CLONES_MAX) {
             return false;
         }
-        *clones += 1;
+        self.requested.insert(node);
         self.last_clone = Some((node, Instant::now()));
         true
     }
 
-    pub(super) fn end_pause(&mut self) {
+    /// Counts the requested clones that have started. A replica that declines, for example for lack
+    /// of disk space, is compared and asked again after each backoff, without a limit.
+    pub(super) fn count_started_clones(&mut self, view: &ClusterView) {
+        for (id, node) in &view.nodes {
+            if node.role == Role::Cloning && self.requested.remove(id) {
+                *self.clones.entry(*id).or_default() += 1;
+                self.end_pause();
+            }
+        }
+    }
+
+    fn end_pause(&mut self) {
         (self.cooldown_until, self.backoff_until) = (None, None);
     }
 
@@ -317,6 +332,31 @@ mod tests {
         assert_eq!(comparable_replicas(&unchecked, &view), [NodeId(2)]);
         view.nodes.insert(NodeId(3), node(Role::Cloning, true));
         assert_eq!(comparable_replicas(&unchecked, &view), []);
+    }
+
+    #[test]
+    fn only_started_clones_count_towards_the_limit() {
+        let replica = NodeId(2);
+        let view = |role| cluster([node(Role::Primary, true), node(role, true)]);
+        let later = Some(Instant::now() + BACKOFF_MAX);
+        let mut state = PostDdlCheckState {
+            backoff_until: later,
+            ..PostDdlCheckState::default()
+        };
+        for role in [Role::Replica, Role::Replica, Role::Down, Role::Repairing] {
+            assert!(state.request_clone(replica));
+            state.count_started_clones(&view(role));
+        }
+        assert_eq!(state.backoff_until, later);
+        for _ in 0..CLONES_MAX {
+            assert!(state.request_clone(replica));
+            // A clone counts once, even if it starts late and is seen by several polls.
+            for role in [Role::Replica, Role::Cloning, Role::Cloning] {
+                state.count_started_clones(&view(role));
+            }
+        }
+        assert_eq!(state.backoff_until, None);
+        assert!(!state.request_clone(replica));
     }
 
     #[test]
