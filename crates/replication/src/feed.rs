@@ -134,6 +134,7 @@ pub struct SpecialReplicationAccounts {
     /// The user name with which binlog exports connect to the feed.
     pub export_user: &'static str,
     pub before_transaction: BeforeTransactionFn,
+    pub classify_local_gtids: ClassifyGtidsFn,
     /// The user name of a following cluster, and a callback that lists this cluster's server UUIDs.
     /// Like a MySQL source, the feed allows this consumer to have extra GTIDs of other UUIDs, for
     /// example from a local `FLUSH`.
@@ -149,6 +150,10 @@ type ServerUuidsFn = Arc<dyn Fn() -> Vec<Uuid> + Send + Sync>;
 /// stored in fragments.
 pub type BeforeTransactionFn =
     Arc<dyn Fn(Gtid, &GtidSet, &[u8]) -> Option<BoxFuture<'static, ()>> + Send + Sync>;
+
+/// A callback that returns the inert transactions among unaccepted GTIDs of the local mysqld. Unlike
+/// [`BinlogServerOptions::inert_gtids`], it also inspects those that were executed a moment ago.
+type ClassifyGtidsFn = Arc<dyn Fn(GtidSet) -> BoxFuture<'static, GtidSet> + Send + Sync>;
 
 impl<L: CommittedLog> Feed<L> {
     #[must_use]
@@ -229,6 +234,7 @@ impl<L: CommittedLog> Feed<L> {
                             special_consumers: self.special_consumers.clone(),
                             removed: self.removed.clone(),
                             before_transaction: None,
+                            classify_local_gtids: None,
                             server_uuids: None,
                             // A feed without internal accounts serves a restore, whose only
                             // consumer is the restored server.

@@ -5,9 +5,11 @@ mod local_server;
 
 use std::sync::Arc;
 
+use quorate_mysql_wire::ConnectOptions;
 use quorate_mysqld::{FEED_USER, FOLLOWER_USER, Host, ReplicationSource};
 use quorate_net::{ClusterTls, Endpoint, Listener, Net};
 use quorate_replication::{BinlogServerOptions, Feed, SpecialReplicationAccounts, feed_identity};
+use quorate_types::{GtidSet, error_chain};
 
 use crate::config::Secrets;
 use crate::context::NodeContext;
@@ -16,7 +18,6 @@ use crate::server::ManagedServer;
 use crate::server::ddl_barriers::feed_hook;
 use crate::tasks::BackgroundTasks;
 use local_server::LocalMysqldBackend;
-use quorate_mysql_wire::ConnectOptions;
 
 /// The accounts with which the node reads its own feed: one for log exports, and one for its
 /// mysqld, which contains only what it received from the feed. External consumers do not know the
@@ -110,11 +111,15 @@ fn serve<N: Net, H: Host>(
             .filter_map(|member| member.server_uuid)
             .collect()
     };
+    let local_server = server.clone();
     let own = SpecialReplicationAccounts {
         follower: (FOLLOWER_USER, Arc::new(server_uuids)),
         server_user: SERVER_USER,
         export_user: EXPORT_USER,
         before_transaction: feed_hook(context, server),
+        classify_local_gtids: Arc::new(move |unaccepted: GtidSet| {
+            Box::pin(find_inert(local_server.clone(), unaccepted))
+        }),
     };
     let feed = Feed::new(log, options, context.metrics.feed.clone())
         .with_server_variables(Arc::new(move |name: &str| {
@@ -123,4 +128,19 @@ fn serve<N: Net, H: Host>(
         .with_removal(context.participation.watch_removed())
         .with_server(LocalMysqldBackend::new(context, server), own);
     tasks.spawn(feed.run(listener));
+}
+
+/// Returns the server's inert transactions, after classifying those in `unaccepted`. The health
+/// monitor may not have seen them yet, and does not classify any while a job runs.
+async fn find_inert<N: Net, H: Host>(
+    server: Arc<ManagedServer<N, H>>,
+    unaccepted: GtidSet,
+) -> GtidSet {
+    let local = &server.local_transactions;
+    let result = local.classify(&server.host, &unaccepted).await;
+    result.unwrap_or_else(|error| {
+        let error = error_chain(&error);
+        tracing::warn!(error, "failed to check the server for errant transactions");
+        GtidSet::new()
+    })
 }

@@ -39,6 +39,8 @@ impl<P> GtidReuseCheck<P> {
 #[derive(Debug, Default)]
 pub(crate) struct ErrantTransactionClassifier {
     classified: Mutex<LocalGtidClassification>,
+    /// Locked while the binlog is searched, because each search rewrites the same summary file.
+    search: tokio::sync::Mutex<()>,
 }
 
 #[derive(Debug, Default)]
@@ -102,6 +104,7 @@ impl ErrantTransactionClassifier {
         host: &H,
         unaccepted: &GtidSet,
     ) -> Result<GtidSet, RepairError> {
+        let _searching = self.search.lock().await;
         let unknown = {
             let classified = lock(&self.classified);
             unaccepted

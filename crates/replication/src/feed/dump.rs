@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::sink::{BinlogEventSender, BinlogSendError, NegotiatedDumpOptions};
 use super::virtual_file::ConsumerPosition;
 use super::visibility::TransactionVisibilityTracker;
-use super::{BeforeTransactionFn, BinlogServerOptions, ServerUuidsFn};
+use super::{BeforeTransactionFn, BinlogServerOptions, ClassifyGtidsFn, ServerUuidsFn};
 use crate::contract::CommittedLog;
 use crate::deadline::sleep_until_deadline;
 use crate::metrics::FeedMetrics;
@@ -76,6 +76,8 @@ pub(super) struct ConsumerBinlogDump<L> {
     pub(super) visibility: Option<Arc<TransactionVisibilityTracker>>,
     /// The callback to run before each transaction. Set only if the consumer is the local mysqld.
     pub(super) before_transaction: Option<BeforeTransactionFn>,
+    /// Finds the consumer's inert transactions. Set only if the consumer is the local mysqld.
+    pub(super) classify_local_gtids: Option<ClassifyGtidsFn>,
     /// Lists the cluster's server UUIDs. Set only if the consumer is a following cluster, which may
     /// have extra GTIDs of other UUIDs.
     pub(super) server_uuids: Option<ServerUuidsFn>,
@@ -189,6 +191,12 @@ impl<L: CommittedLog> ConsumerBinlogDump<L> {
         }
         let unaccepted = self.request.executed.difference(&self.log.accepted());
         let mut errant = unaccepted.difference(&(self.options.inert_gtids)());
+        if !errant.is_empty()
+            && let Some(classify) = self.classify_local_gtids.clone()
+        {
+            let inert = classify(errant.clone()).await;
+            errant = errant.difference(&inert);
+        }
         if let Some(server_uuids) = self
             .server_uuids
             .as_ref()

@@ -20,7 +20,7 @@ use super::sink::{BinlogEventSender, BinlogSendError, NegotiatedDumpOptions};
 use super::virtual_file::{FIRST_POSITION, START_FILE};
 use super::visibility::{self, SqlSessionGuard, TransactionVisibilityTracker};
 use super::{
-    BeforeTransactionFn, BinlogServerOptions, ServerUuidsFn, ServerVariableLookup,
+    BeforeTransactionFn, BinlogServerOptions, ClassifyGtidsFn, ServerUuidsFn, ServerVariableLookup,
     SpecialReplicationAccounts,
 };
 use crate::contract::CommittedLog;
@@ -47,6 +47,8 @@ pub(super) struct BinlogServerSession<L> {
     pub(super) removed: Option<watch::Receiver<bool>>,
     /// The callback to run before each transaction. Set only if the consumer is the local mysqld.
     pub(super) before_transaction: Option<BeforeTransactionFn>,
+    /// Finds the consumer's inert transactions. Set only if the consumer is the local mysqld.
+    pub(super) classify_local_gtids: Option<ClassifyGtidsFn>,
     /// Lists the cluster's server UUIDs. Set only if the consumer is a following cluster.
     pub(super) server_uuids: Option<ServerUuidsFn>,
     /// Whether the consumer is the local mysqld, or the server that is being restored.
@@ -86,6 +88,9 @@ impl<L: CommittedLog> BinlogServerSession<L> {
                 .take_if(|_| user == special_consumers.server_user);
             self.before_transaction = (user == special_consumers.server_user)
                 .then_some(special_consumers.before_transaction);
+            self.classify_local_gtids = self
+                .is_local_server
+                .then_some(special_consumers.classify_local_gtids);
         }
         match self.run_commands(connection).await {
             Ok(None) => {}
@@ -247,6 +252,7 @@ impl<L: CommittedLog> BinlogServerSession<L> {
             metrics: self.metrics,
             visibility: self.visibility,
             before_transaction: self.before_transaction,
+            classify_local_gtids: self.classify_local_gtids,
             server_uuids: self.server_uuids,
             is_local_server: self.is_local_server,
         };

@@ -25,7 +25,7 @@ fn start_feed(executed: &str) -> (FakeLog, FakeServer, TestFeed) {
 }
 
 /// Builds the special consumer accounts. Transaction 3 is withheld from the local mysqld while
-/// `paused` is true.
+/// `paused` is true. Its only inert transaction is number 100.
 fn special_consumers(paused: &watch::Sender<bool>) -> SpecialReplicationAccounts {
     let paused = paused.subscribe();
     SpecialReplicationAccounts {
@@ -36,6 +36,9 @@ fn special_consumers(paused: &watch::Sender<bool>) -> SpecialReplicationAccounts
             let mut paused = paused.clone();
             let wait = async move { drop(paused.wait_for(|paused| !paused).await) };
             (next == gtid(3) && *sent == set("1-2")).then(|| Box::pin(wait) as _)
+        }),
+        classify_local_gtids: Arc::new(|gtids: GtidSet| {
+            Box::pin(std::future::ready(gtids.intersection(&set("100"))))
         }),
     }
 }
@@ -55,6 +58,28 @@ async fn query_error_code(feed: &TestFeed) -> u16 {
     match feed.login().await.query("SHOW TABLES").await {
         Err(QueryError::Server(error)) => error.code,
         other => panic!("{other:?}"),
+    }
+}
+
+#[tokio::test]
+async fn classifies_new_gtids_only_for_local_server() {
+    let (log, server, feed) = start_feed("");
+    accept(&log, 1..=2);
+    server.set_executed("1-2");
+    let attach = async |user: &str, executed: &str| {
+        let (connection, executed) = (feed.login_as(user).await, set(executed));
+        let checksum = RequestedBinlogChecksum::SameAsSource;
+        TestConsumer::start_dump(connection, &executed, checksum, 30_000).await
+    };
+    assert_eq!(attach(LOCAL_SERVER, "1:100").await.sequences(1).await, [2]);
+    for (user, executed) in [
+        (LOCAL_SERVER, "1:100-101"),
+        (EXPORT, "1:100"),
+        ("repl", "1:100"),
+    ] {
+        let item = attach(user, executed).await.next().await;
+        let is_refused = matches!(&item, DumpItem::Error(error) if error.code == 1236);
+        assert!(is_refused, "{user}: {item:?}");
     }
 }
 
