@@ -46,7 +46,7 @@ pub fn inspect<B: BinlogFiles>(
     binlogs: &B,
     index: &impl AcceptedIndex,
 ) -> Result<BinlogInspectionReport, RepairError> {
-    let BinlogRepairAnalysis { plan, summary } = analyze_binlog(binlogs, index)?;
+    let BinlogRepairAnalysis { plan, summary, .. } = analyze_binlog(binlogs, index)?;
     let names = list_files(binlogs)?;
     let files = names.into_iter().map(|name| inspect_file(binlogs, name));
     Ok(BinlogInspectionReport {

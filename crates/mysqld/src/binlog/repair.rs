@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 
 use quorate_binlog::{
     BinlogScanItem, BinlogTailRepairPlan, BinlogTailRepairPlanner, BinlogTailToTruncate,
-    BinlogTailTransaction, RollbackEligibility, UnrepairableBinlogReason,
+    BinlogTailTransaction, RollbackEligibility, RollbackableTxnKind, UnrepairableBinlogReason,
 };
 use quorate_types::{Gtid, GtidSet, LogIndex};
 
@@ -53,6 +53,9 @@ pub struct BinlogRepairReport {
     pub inert: GtidSet,
     /// All GTIDs that the binlog contained, except for the discarded transactions.
     pub logged: GtidSet,
+    /// The row and XA transactions among `logged`, in the files that the repair read. A server that
+    /// executed one of them has its GTID in the storage engine.
+    pub logged_writes: GtidSet,
 }
 
 /// The outcome of a binlog repair: either mysqld may start, or the server must be cloned.
@@ -141,8 +144,8 @@ pub(crate) fn analyze_and_reset<B: BinlogFiles>(
     index: &impl AcceptedIndex,
     previous: BinlogScanCheckpoint,
 ) -> Result<BinlogRepairOutcome, RepairError> {
-    let BinlogRepairAnalysis { plan, summary } = analyze_unscanned(binlogs, index, previous)?;
-    let cut = match plan {
+    let analysis = analyze_unscanned(binlogs, index, previous)?;
+    let cut = match analysis.plan {
         BinlogTailRepairPlan::NoTail => None,
         BinlogTailRepairPlan::Clone { reason } => {
             return Ok(BinlogRepairOutcome::MustClone(reason));
@@ -152,7 +155,7 @@ pub(crate) fn analyze_and_reset<B: BinlogFiles>(
             Some(cut)
         }
     };
-    let (inert, logged) = (summary.inert, summary.gtids);
+    let (inert, logged) = (analysis.summary.inert, analysis.summary.gtids);
     let files = list_files(binlogs)?;
     if let Some(last) = files.last() {
         let new_file = names::next_file(last);
@@ -170,6 +173,7 @@ pub(crate) fn analyze_and_reset<B: BinlogFiles>(
         cut,
         inert,
         logged,
+        logged_writes: analysis.writes,
     }))
 }
 
@@ -180,6 +184,8 @@ pub struct BinlogRepairAnalysis {
     /// The scan summary that is valid once the plan has been carried out. Meaningless if the plan
     /// is to clone.
     pub(crate) summary: BinlogScanCheckpoint,
+    /// See [`BinlogRepairReport::logged_writes`].
+    pub(crate) writes: GtidSet,
 }
 
 /// Compares the entire binlog with the accepted transactions, without modifying it. If mysqld is
@@ -214,7 +220,7 @@ fn analyze_files<B: BinlogFiles>(
     let checksum = |gtid: &Gtid| index.checksum(gtid);
     let mut planner = BinlogTailRepairPlanner::new(&accepted, &checksum);
     planner.allows_irreversible = index.allows_irreversible();
-    let mut summary = previous;
+    let (mut summary, mut writes) = (previous, GtidSet::new());
     let unscanned = summary.unscanned(files);
     'files: for file in unscanned {
         let mut scan = BinlogFileScan::open(binlogs, file, speed)?;
@@ -223,6 +229,9 @@ fn analyze_files<B: BinlogFiles>(
             match &item {
                 BinlogScanItem::Transaction(transaction) => {
                     summary.gtids.insert(transaction.gtid);
+                    if is_row_or_xa(transaction.class) {
+                        writes.insert(transaction.gtid);
+                    }
                     if transaction.class == RollbackEligibility::Inert
                         && !index.is_accepted(&transaction.gtid)
                     {
@@ -247,11 +256,24 @@ fn analyze_files<B: BinlogFiles>(
             .collect();
         summary.gtids = summary.gtids.difference(&tail);
         summary.inert = summary.inert.difference(&tail);
+        writes = writes.difference(&tail);
     }
     if !summary.file.is_empty() {
         summary.created_at = read_created_at(binlogs, &summary.file)?;
     }
-    Ok(BinlogRepairAnalysis { plan, summary })
+    Ok(BinlogRepairAnalysis {
+        plan,
+        summary,
+        writes,
+    })
+}
+
+fn is_row_or_xa(class: RollbackEligibility) -> bool {
+    use RollbackableTxnKind::{CompressedRows, Rows, Xa};
+    matches!(
+        class,
+        RollbackEligibility::Rollbackable(Rows | CompressedRows | Xa)
+    )
 }
 
 /// Saves a copy and a description of the discarded transactions for the operator.
@@ -312,7 +334,7 @@ pub async fn scan_closed_files<H: Host>(
     previous: BinlogScanCheckpoint,
 ) -> Result<bool, RepairError> {
     let scan = move |binlogs: &H::Binlogs| {
-        let BinlogRepairAnalysis { plan, summary } = analyze_files(
+        let BinlogRepairAnalysis { plan, summary, .. } = analyze_files(
             binlogs,
             &files,
             &index,

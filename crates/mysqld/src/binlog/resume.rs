@@ -196,11 +196,12 @@ pub async fn continue_resume<H: Host>(
         binlogs
             .reopen_at(&file, length)
             .map_err(io_error("truncate", &file))?;
-        let BinlogRepairAnalysis { summary, .. } = analyze_unscanned(binlogs, &index, previous)?;
+        let analysis = analyze_unscanned(binlogs, &index, previous)?;
         Ok(Some(BinlogRepairReport {
             cut: None,
-            inert: summary.inert,
-            logged: summary.gtids,
+            inert: analysis.summary.inert,
+            logged: analysis.summary.gtids,
+            logged_writes: analysis.writes,
         }))
     })
     .await

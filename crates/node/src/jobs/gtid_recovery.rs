@@ -22,6 +22,7 @@ use quorate_types::{AcceptedTransaction, Epoch, GtidSet, LogReadError, Rule, Uui
 use self::plan::{GtidFacts, GtidGap, GtidGapStatus, GtidRecoveryPlan};
 use super::{JobError, JobRunner, MustCloneReason};
 use crate::log::AcceptedGtidSnapshot;
+use crate::server::applier::has_donor;
 use crate::server::state::MysqldProcessAndSessions;
 
 /// The delay before requesting a read index again after a failure.
@@ -84,6 +85,7 @@ impl<N: Net, H: Host> JobRunner<N, H> {
             accepted,
             inert: local.classify(&state.host, &unaccepted).await?,
             logged: local.logged(),
+            logged_writes: local.logged_writes(),
             executed_at_first: executed.clone(),
             executed,
             ..GtidFacts::default()
@@ -150,6 +152,7 @@ impl<N: Net, H: Host> JobRunner<N, H> {
         facts.purged_gaps = unread;
         facts.reused = reused_gtids::find(&self.context, &self.server.host).await?;
         facts.accepted = self.context.accepted();
+        facts.has_donor = has_donor(&self.context.cluster_view(), self.context.node());
         Ok(plan::plan(facts)?)
     }
 

@@ -48,6 +48,7 @@ struct LocalGtidClassification {
     inert: GtidSet,
     errant: GtidSet,
     logged: GtidSet,
+    logged_writes: GtidSet,
 }
 
 impl ErrantTransactionClassifier {
@@ -64,6 +65,7 @@ impl ErrantTransactionClassifier {
         let mut classified = lock(&self.classified);
         classified.inert.union(&report.inert);
         classified.logged.union(&report.logged);
+        classified.logged_writes.union(&report.logged_writes);
     }
 
     /// Treats these transactions as inert until the next repair, so that the feed serves a server that has them. Only
@@ -75,6 +77,11 @@ impl ErrantTransactionClassifier {
     /// Returns the GTIDs that were in the binlogs which repairs discarded.
     pub(crate) fn logged(&self) -> GtidSet {
         lock(&self.classified).logged.clone()
+    }
+
+    /// Returns the row and XA transactions that repairs found in those binlogs.
+    pub(crate) fn logged_writes(&self) -> GtidSet {
+        lock(&self.classified).logged_writes.clone()
     }
 
     /// Forgets the inert transactions that are no longer in `executed`.

@@ -263,6 +263,18 @@ fn retry_after_crash_at_any_step_preserves_tail() {
 }
 
 #[test]
+fn reports_the_writes_that_were_not_discarded() {
+    let dir = tempfile::tempdir().unwrap();
+    let files = create_sample_binlogs(dir.path());
+    let previous = BinlogScanCheckpoint::default();
+    let outcome = analyze_and_reset(&files, "1", &AcceptedUpTo(1), previous).unwrap();
+    let BinlogRepairOutcome::MayStart(report) = &outcome else {
+        panic!("{outcome:?}");
+    };
+    assert_eq!(report.logged_writes, GtidSet::from_iter([gtid(1)]));
+}
+
+#[test]
 fn leaves_binlog_unchanged_if_clone_is_required() {
     let dir = tempfile::tempdir().unwrap();
     let files = create_sample_binlogs(dir.path());

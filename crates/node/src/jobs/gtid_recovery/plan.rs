@@ -31,12 +31,16 @@ pub(super) struct GtidFacts {
     pub(super) inert: GtidSet,
     /// The transactions in the binlogs that repairs discarded.
     pub(super) logged: GtidSet,
+    /// The row and XA transactions among `logged`.
+    pub(super) logged_writes: GtidSet,
     /// The accepted GTIDs that a client on the socket has already reused for local statements.
     pub(super) reused: GtidSet,
     /// The gaps in `executed`, in log order.
     pub(super) gaps: Vec<GtidGap>,
     /// The gaps whose transactions were purged from the log.
     pub(super) purged_gaps: GtidSet,
+    /// Whether another node has a healthy server to clone from.
+    pub(super) has_donor: bool,
 }
 
 /// An accepted transaction that is missing from `gtid_executed`, although the marker lists it or
@@ -139,10 +143,26 @@ impl GtidFacts {
                 }
             }
         }
-        if self.marker_executed.is_none() && !self.logged.contains_set(&self.purged_gaps) {
-            return Err(MustCloneReason::Gap(self.purged_gaps.clone()));
+        let doubtful = self.doubtful_purged_gaps();
+        if !doubtful.is_empty() {
+            return Err(MustCloneReason::Gap(doubtful));
         }
         Ok(unrecorded)
+    }
+
+    /// Returns the purged gaps that must not count as executed. A crash can lose an XA transaction
+    /// and keep later ones, and only the server's binlog still shows what a purged gap was.
+    fn doubtful_purged_gaps(&self) -> GtidSet {
+        let mut doubtful = self.purged_gaps.intersection(&self.logged_writes);
+        let unlogged = self.purged_gaps.difference(&self.logged);
+        match &self.marker_executed {
+            None => doubtful.union(&unlogged),
+            Some(executed) if self.has_donor => doubtful.union(&unlogged.difference(executed)),
+            // A power loss can leave all servers with the same gap and without its binlog events.
+            // If all of them waited for a clone, the cluster would stay down.
+            Some(_) => {}
+        }
+        doubtful
     }
 }
 

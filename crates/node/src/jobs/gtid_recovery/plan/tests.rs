@@ -87,6 +87,37 @@ fn gap_in_an_ordered_history_depends_only_on_the_transaction() {
 }
 
 #[test]
+fn purged_gap_is_not_marked_if_it_may_be_a_lost_xa_transaction() {
+    let missing = gtids(OTHER, &[2]);
+    let only_if = |is_in: bool| gtids(OTHER, if is_in { &[2] } else { &[] });
+    // Each row has: in the binlog, as a write, in the marker, with a donor, and whether it is marked.
+    let table = [
+        (true, true, false, true, false),
+        (true, true, false, false, false),
+        (true, false, false, true, true),
+        (false, false, true, true, true),
+        (false, false, false, true, false),
+        (false, false, false, false, true),
+    ];
+    for (is_logged, is_write, is_in_marker, has_donor, expected) in table {
+        let facts = GtidFacts {
+            purged_gaps: missing.clone(),
+            logged: only_if(is_logged),
+            logged_writes: only_if(is_write),
+            marker_executed: Some(only_if(is_in_marker)),
+            has_donor,
+            ..restarted(OTHER, &[1, 3])
+        };
+        let is_marked = match plan(&facts) {
+            Ok(plan) if plan.unrecorded == missing => true,
+            Err(MustCloneReason::Gap(gap)) if gap == missing => false,
+            other => panic!("unexpected result: {other:?}"),
+        };
+        assert_eq!(is_marked, expected, "{facts:?}");
+    }
+}
+
+#[test]
 fn gap_left_by_an_older_release_depends_on_the_binlog() {
     let table = [
         (Some(Unknown), OWN, true, GapOutcome::Marked),
@@ -197,19 +228,25 @@ impl ModelServer {
     fn add_earlier(&mut self, transaction: &ModelTransaction, is_purged: bool) {
         let (gtid, write_kind) = (self.accept(transaction), transaction.write_kind);
         let is_statement = write_kind == Unknown;
-        // The plan cannot inspect a purged transaction, and assumes that the server did not lose it.
-        let is_recorded = transaction.is_recorded || (is_purged && !is_statement);
+        // Without a donor, the plan assumes that the server did not lose a transaction that is in
+        // neither the log nor the binlog.
+        let is_untraceable = is_purged && !is_statement && !transaction.is_logged;
+        let is_recorded = transaction.is_recorded || is_untraceable;
         if is_recorded || is_statement {
             self.applied.insert(gtid);
         }
         // After a power loss, the binlog can also list transactions that the engine lost.
         if transaction.is_logged {
             self.facts.logged.insert(gtid);
+            if !is_statement {
+                self.facts.logged_writes.insert(gtid);
+            }
         }
         if is_recorded {
             self.facts.executed.insert(gtid);
         } else if is_purged {
             self.facts.purged_gaps.insert(gtid);
+            self.has_lost_rows |= !is_statement;
         } else {
             self.facts.gaps.push(GtidGap { gtid, write_kind });
             self.has_lost_rows |= write_kind == Rows;
