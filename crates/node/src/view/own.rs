@@ -110,7 +110,7 @@ impl LocalNodeStatusBuilder {
             role,
             healthy,
             message: match healthy {
-                true => self.with_repair_blocker(no_reads_message(is_stale, &computed_late, progress)),
+                true => self.with_blocker(no_reads_message(is_stale, &computed_late, progress)),
                 false => message.unwrap_or_default(),
             },
             gate_address: context.config.advertised.gate.to_string(),
@@ -140,7 +140,7 @@ impl LocalNodeStatusBuilder {
     }
 
     /// Appends to `message` why the server's differing tables are not being repaired, if they are not.
-    fn with_repair_blocker(&self, message: &str) -> String {
+    fn with_blocker(&self, message: &str) -> String {
         let blocker = self.context.shared.repair_blocker.borrow().clone();
         match blocker {
             None => message.to_owned(),

@@ -207,7 +207,7 @@ struct ModelServer {
     applied: GtidSet,
     /// The accepted transactions that originated on the server.
     own: GtidSet,
-    has_lost_rows: bool,
+    has_lost_writes: bool,
     has_local_changes: bool,
 }
 
@@ -246,10 +246,10 @@ impl ModelServer {
             self.facts.executed.insert(gtid);
         } else if is_purged {
             self.facts.purged_gaps.insert(gtid);
-            self.has_lost_rows |= !is_statement;
+            self.has_lost_writes |= !is_statement;
         } else {
             self.facts.gaps.push(GtidGap { gtid, write_kind });
-            self.has_lost_rows |= write_kind == Rows;
+            self.has_lost_writes |= write_kind == Rows;
         }
     }
 
@@ -343,7 +343,7 @@ proptest! {
     fn ordered_server_is_cloned_only_if_damaged_and_replays_nothing(server in any_server()) {
         if server.facts.marker_executed.is_some() {
             let result = plan(&server.facts);
-            prop_assert_eq!(result.is_err(), server.has_lost_rows || server.has_local_changes);
+            prop_assert_eq!(result.is_err(), server.has_lost_writes || server.has_local_changes);
             if let Ok(plan) = result {
                 prop_assert!(server.executed_after(&plan).contains_set(&server.applied));
             }
