@@ -8,6 +8,7 @@
 pub(crate) mod alter;
 pub(crate) mod analysis;
 pub(crate) mod autocommit;
+mod functions;
 pub(crate) mod kill;
 pub(crate) mod names;
 pub(crate) mod pin_reason;

@@ -4,15 +4,14 @@
 //! A statement goes to the primary if it is not recognized as a plain read, or if it uses a view
 //! whose rows may differ between servers.
 
-pub(super) mod functions;
 pub(crate) mod local_views;
 
 use quorate_sql::{StatementKind, is_system_schema};
 
 use crate::sql::analysis::{DIAGNOSTIC_KEYWORDS, DIAGNOSTIC_VARIABLES};
+use crate::sql::functions::{is_pure, is_space_sensitive, may_precede_parenthesis};
 use crate::sql::names::unquoted_name;
 use crate::sql::{SqlToken, SqlTokenizer};
-use functions::{is_pure, is_space_sensitive, may_precede_parenthesis};
 
 /// The server that a statement on the split port may be sent to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

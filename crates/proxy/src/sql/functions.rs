@@ -52,7 +52,7 @@ fn name_set(text: &'static str) -> BTreeSet<&'static [u8]> {
     text.split(' ').map(str::as_bytes).collect()
 }
 
-pub(in crate::sql) fn is_pure(name: &[u8]) -> bool {
+pub(super) fn is_pure(name: &[u8]) -> bool {
     static WORDS: NameList = LazyLock::new(|| name_set(PURE_FUNCTIONS));
     WORDS.contains(&*name.to_ascii_lowercase())
 }
