@@ -305,8 +305,9 @@ async fn check_dollar_quote(session: &mut MultiStatementSession, body: &[u8], di
     let head = "CREATE FUNCTION nowhere.f() RETURNS INT NO SQL LANGUAGE JAVASCRIPT AS ";
     let response = session.query(&[head.as_bytes(), body].concat()).await;
     let tokens: Vec<_> = SqlTokenizer::with_dialect(body, dialect).collect();
-    let is_one_string =
-        matches!(tokens[..], [SqlToken::Quoted(quoted)] if unquote(quoted, dialect).is_some());
+    // The server's lexer mistakes an empty string for an unterminated one.
+    let has_text = |quoted| unquote(quoted, dialect).is_some_and(|text| !text.is_empty());
+    let is_one_string = matches!(tokens[..], [SqlToken::Quoted(quoted)] if has_text(quoted));
     assert_eq!(
         response.error != Some(ER_PARSE_ERROR),
         is_one_string,
