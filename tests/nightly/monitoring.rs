@@ -1,6 +1,7 @@
 //! Tests of the status, metrics, alerts and dashboards.
 
 mod dashboard;
+mod idle_connections;
 mod node_health;
 mod prometheus;
 mod status_accuracy;

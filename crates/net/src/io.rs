@@ -8,6 +8,7 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::caller::CallerIdentity;
+use crate::pending_slot::PendingSlot;
 
 /// An asynchronous, bidirectional byte stream that can be moved between threads.
 pub trait AsyncStream: AsyncRead + AsyncWrite + Send + Sync + Unpin + 'static {}
@@ -17,6 +18,7 @@ impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin + 'static> AsyncStream for 
 pub struct BoxIo {
     io: Box<dyn AsyncStream>,
     pub(crate) caller: CallerIdentity,
+    pub(crate) pending: PendingSlot,
 }
 
 impl BoxIo {
@@ -24,6 +26,7 @@ impl BoxIo {
         Self {
             io: Box::new(io),
             caller: CallerIdentity::default(),
+            pending: PendingSlot::default(),
         }
     }
 
@@ -39,6 +42,12 @@ impl BoxIo {
     #[must_use]
     pub fn peer(&self) -> Option<IpAddr> {
         self.caller.address
+    }
+
+    /// Returns the handle that exempts an accepted connection from eviction.
+    #[must_use]
+    pub fn pending_slot(&self) -> PendingSlot {
+        self.pending.clone()
     }
 }
 

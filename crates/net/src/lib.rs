@@ -17,6 +17,8 @@ mod caller;
 mod certificate;
 mod endpoint;
 mod io;
+mod pending;
+mod pending_slot;
 mod port_tls;
 mod source_tls;
 mod tls;
@@ -28,6 +30,8 @@ pub use caller::CallerIdentity;
 pub use certificate::{PeerCertificate, node_server_name};
 pub use endpoint::{Endpoint, ParseEndpointError};
 pub use io::{AsyncStream, BoxIo};
+pub use pending::limit_pending;
+pub use pending_slot::PendingSlot;
 pub use port_tls::ApplicationPortTls;
 pub use source_tls::{SourceTlsError, source_tls_config};
 pub use tls::{

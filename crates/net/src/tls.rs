@@ -173,7 +173,7 @@ impl ClusterTls {
     /// # Errors
     /// Fails if the peer presents no certificate signed by the CA, or does not speak TLS.
     pub async fn accept(&self, io: BoxIo) -> Result<(BoxIo, PeerCertificate)> {
-        let address = io.peer();
+        let (address, pending) = (io.peer(), io.pending_slot());
         let handshake = LazyConfigAcceptor::new(Acceptor::default(), io).await?;
         let protocols = handshake.client_hello().alpn();
         let is_cli = protocols.is_some_and(|mut names| names.any(|name| name == CLI_ALPN_PROTOCOL));
@@ -196,6 +196,7 @@ impl ClusterTls {
             address,
             is_cli,
         };
+        io.pending = pending;
         Ok((io, certificate))
     }
 

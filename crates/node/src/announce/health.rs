@@ -3,7 +3,6 @@
 //! The endpoints have their own listener, so that other requests to the node cannot delay a health
 //! check.
 
-use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -18,7 +17,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use quorate_net::{BoxIo, Listener};
 use quorate_proxy::RoleWatch;
 use quorate_types::{ClusterWriteMode, NodeView, Role};
-use tokio::task::{AbortHandle, JoinSet};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
 use super::probe::{HealthProbe, PATHS, ProbeParseError};
@@ -28,9 +27,8 @@ use crate::tasks::BackgroundTasks;
 
 /// The maximum lifetime of a connection, which carries a single short request.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(2);
-/// The connection limit. A new connection evicts the oldest one, so idle clients cannot lock out a
-/// load balancer.
-const CONNECTIONS_MAX: usize = 64;
+/// The maximum size of a request.
+const REQUEST_BYTES_MAX: usize = 16 << 10;
 /// The interval between checks of whether this node is in contact with a Raft leader.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -39,13 +37,30 @@ trait ProbeHandler: Send + Sync {
     fn passes(&self, probe: HealthProbe) -> bool;
 }
 
-pub(super) fn start(context: &Arc<NodeContext>, listener: Listener, tasks: &mut BackgroundTasks) {
+pub(super) fn start(
+    context: &Arc<NodeContext>,
+    mut listener: Listener,
+    tasks: &mut BackgroundTasks,
+) {
     let evaluator = Arc::new(HealthProbeEvaluator {
         context: context.clone(),
         leader_contact_at: Mutex::new(None),
     });
     tasks.spawn(evaluator.clone().track_leader_contact());
-    tasks.spawn(serve(listener, evaluator));
+    tasks.spawn(async move { serve(&mut listener, evaluator).await });
+}
+
+/// Fails every probe until the future is dropped. This is for a node that is not in a cluster yet.
+pub(crate) async fn fail_all_probes(listener: &mut Listener) {
+    struct Unavailable;
+
+    impl ProbeHandler for Unavailable {
+        fn passes(&self, _: HealthProbe) -> bool {
+            false
+        }
+    }
+
+    serve(listener, Arc::new(Unavailable)).await;
 }
 
 /// Evaluates health probes from this node's lease and its latest view of the cluster.
@@ -128,23 +143,16 @@ impl HealthProbeEvaluator {
     }
 }
 
-/// Serves health probes until the future is dropped.
-async fn serve(mut listener: Listener, handler: Arc<dyn ProbeHandler>) {
+/// Serves health probes until the future is dropped. The listener limits the number of connections.
+async fn serve(listener: &mut Listener, handler: Arc<dyn ProbeHandler>) {
     let mut connections = JoinSet::new();
-    let mut by_age: VecDeque<AbortHandle> = VecDeque::new();
     loop {
         tokio::select! {
             biased;
             Some(_) = connections.join_next(), if !connections.is_empty() => {}
             next = listener.incoming.next() => match next {
                 Some(Ok(io)) => {
-                    by_age.retain(|connection| !connection.is_finished());
-                    if by_age.len() >= CONNECTIONS_MAX
-                        && let Some(oldest) = by_age.pop_front()
-                    {
-                        oldest.abort();
-                    }
-                    by_age.push_back(connections.spawn(handle_connection(io, handler.clone())));
+                    connections.spawn(handle_connection(io, handler.clone()));
                 }
                 Some(Err(error)) => tracing::debug!(
                     %error,
@@ -163,6 +171,7 @@ async fn handle_connection(io: BoxIo, handler: Arc<dyn ProbeHandler>) {
     });
     let served = hyper::server::conn::http1::Builder::new()
         .timer(TokioTimer::new())
+        .max_buf_size(REQUEST_BYTES_MAX)
         .keep_alive(false)
         .half_close(true)
         .serve_connection(TokioIo::new(io), service);

@@ -68,6 +68,10 @@ impl GrpcServer {
             .add_service(PasswordsServer::new(passwords));
         let (to_commands, commands) = mpsc::channel(CLI_CONNECTION_BACKLOG);
         let nodes = accept_tls(listener.incoming, tls).filter_map(move |io| {
+            // The client has shown its certificate or, without TLS, is on this machine.
+            if let Ok(io) = &io {
+                io.pending_slot().release_on_input();
+            }
             let node_connection = match io {
                 // If the channel is full, or closed during shutdown, serve the connection on the
                 // Raft runtime.

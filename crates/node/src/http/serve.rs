@@ -17,6 +17,7 @@ use prometheus_client::registry::Registry;
 use quorate_net::{BoxIo, Listener};
 use quorate_types::{NodeView, Role};
 use tokio::task::JoinSet;
+use tokio::time::timeout;
 
 use super::{HistoryJson, LiveSamplesJson, StatusJson};
 
@@ -61,12 +62,12 @@ pub trait StatusSource: Send + Sync + 'static {
     fn summary(&self) -> String;
 }
 
-/// The limit on concurrent HTTP connections, which come only from operators and monitoring. Further
-/// connections wait in the listen queue.
-const CONNECTIONS_MAX: usize = 64;
-/// The time within which a client must send a complete request header, so that idle clients cannot
-/// use up the connection limit.
+/// The time within which a client must send a complete request header.
 const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(10);
+/// The maximum lifetime of a connection, which ends the wait for a client that does not read.
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(120);
+/// The maximum size of a request header. Browsers add the cookies of other services on the host.
+const HEADER_BYTES_MAX: usize = 64 << 10;
 
 pub const METRICS_CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
@@ -120,6 +121,9 @@ async fn health(State(source): State<Arc<dyn StatusSource>>) -> impl IntoRespons
 
 /// Serves HTTP until the future is dropped, which closes every connection. The future is boxed so
 /// that it is compiled once in this crate, and not in each crate that instantiates a `Net`.
+///
+/// No connection waits for another, so the listener must limit their number with
+/// [`quorate_net::limit_pending`].
 pub fn serve(listener: Listener, router: Router) -> BoxFuture<'static, ()> {
     Box::pin(serve_incoming(listener.incoming, router))
 }
@@ -136,7 +140,7 @@ pub(crate) async fn serve_incoming(
         tokio::select! {
             biased;
             Some(_) = connections.join_next(), if !connections.is_empty() => {}
-            next = incoming.next(), if connections.len() < CONNECTIONS_MAX => match next {
+            next = incoming.next() => match next {
                 Some(Ok(io)) => {
                     connections.spawn(handle_connection(io, router.clone()));
                 }
@@ -147,13 +151,16 @@ pub(crate) async fn serve_incoming(
     }
 }
 
+/// Serves one request. With keep-alive, a client that pipelines requests and reads nothing would
+/// keep the node busy until the socket's buffer is full.
 async fn handle_connection(io: BoxIo, router: Router) {
     let served = hyper::server::conn::http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(HEADER_READ_TIMEOUT)
-        .serve_connection(TokioIo::new(io), TowerToHyperService::new(router))
-        .await;
-    if let Err(error) = served {
+        .max_buf_size(HEADER_BYTES_MAX)
+        .keep_alive(false)
+        .serve_connection(TokioIo::new(io), TowerToHyperService::new(router));
+    if let Ok(Err(error)) = timeout(CONNECTION_TIMEOUT, served).await {
         tracing::debug!(%error, "failed to serve an HTTP connection");
     }
 }

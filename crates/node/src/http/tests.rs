@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::time::Duration;
 
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
-use quorate_net::{Endpoint, Net, TokioNet};
+use quorate_net::{Endpoint, Net, TokioNet, limit_pending};
 use quorate_types::{
     ClusterId, ClusterView, LogIndex, NodeId, NodeView, OutdatedNode, RaftLogStats,
 };
@@ -127,7 +128,8 @@ fn view() -> ClusterView {
 
 async fn start_server(unhealthy: Option<&str>) -> Endpoint {
     let endpoint = "127.0.0.1:0".parse().unwrap();
-    let listener = TokioNet.listen(&endpoint).await.unwrap();
+    let mut listener = TokioNet.listen(&endpoint).await.unwrap();
+    listener.incoming = limit_pending(listener.incoming, 64);
     let local = listener.local.clone();
     let mut registry = Registry::default();
     let commits = Counter::<u64, AtomicU64>::default();
@@ -316,12 +318,17 @@ async fn dashboard_loads_no_external_resources() {
 }
 
 #[tokio::test]
-async fn idle_connections_do_not_block_requests() {
+async fn idle_and_slow_connections_do_not_delay_healthz() {
     let endpoint = start_server(None).await;
-    let mut idle = Vec::new();
-    for _ in 0..80 {
-        idle.push(TokioNet.connect(&endpoint).await.unwrap());
+    let never_read = "GET / HTTP/1.1\r\nHost: x\r\n\r\n".repeat(100);
+    for sent in ["", "GET /healthz HTTP/1.1\r\nHo", never_read.as_str()] {
+        let mut open = Vec::new();
+        for _ in 0..200 {
+            let mut io = TokioNet.connect(&endpoint).await.unwrap();
+            io.write_all(sent.as_bytes()).await.unwrap();
+            open.push(io);
+        }
+        let response = tokio::time::timeout(Duration::from_secs(1), get(&endpoint, "/healthz"));
+        assert!(response.await.unwrap().starts_with("HTTP/1.1 200"));
     }
-    drop(idle.split_off(10));
-    assert!(get(&endpoint, "/healthz").await.starts_with("HTTP/1.1 200"));
 }

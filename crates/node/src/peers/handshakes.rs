@@ -8,11 +8,12 @@ use tokio::time::timeout;
 
 /// The timeout for the TLS handshake of an incoming connection.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The maximum number of concurrent TLS handshakes on one listener.
-const CONCURRENT_HANDSHAKES_MAX: usize = 64;
 
 /// Wraps incoming connections in TLS, if it is configured. Handshakes run concurrently, so a slow
 /// client does not delay the others. Connections whose handshake fails are dropped.
+///
+/// Only the listener's limit on pending connections bounds the number of handshakes. A limit here
+/// would make new clients wait for idle ones.
 pub(crate) fn accept_tls(
     incoming: impl Stream<Item = std::io::Result<BoxIo>>,
     tls: Option<ClusterTls>,
@@ -35,6 +36,6 @@ pub(crate) fn accept_tls(
     };
     incoming
         .map(handshake)
-        .buffer_unordered(CONCURRENT_HANDSHAKES_MAX)
+        .buffer_unordered(usize::MAX)
         .filter_map(std::future::ready)
 }

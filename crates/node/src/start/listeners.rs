@@ -6,7 +6,8 @@ use std::path::PathBuf;
 use bytes::Bytes;
 use futures_util::stream;
 use quorate_net::{
-    ApplicationPortTls, ClusterTls, Endpoint, Listener, Net, TlsError, require_tls_or_loopback,
+    ApplicationPortTls, ClusterTls, Endpoint, Listener, Net, TlsError, limit_pending,
+    require_tls_or_loopback,
 };
 use quorate_proxy::FrontendConfig;
 
@@ -14,6 +15,13 @@ use crate::config::{self, Config};
 use crate::connection_counter::{ConnectionCounter, too_many_connections};
 use crate::control::ports::ApplicationListeners;
 use crate::start::error::StartError;
+
+/// The bounds of each listener's limit on pending connections.
+const PENDING_MIN: usize = 16;
+const PENDING_MAX: usize = 512;
+/// The number of sessions that the open file limit must allow for each pending connection of a
+/// listener. The five listeners then fit into the file descriptors that sessions cannot use.
+const SESSIONS_PER_PENDING: usize = 64;
 
 /// All listening sockets of a node. They are bound early in startup, so that a port conflict is
 /// reported first.
@@ -51,6 +59,22 @@ impl Listeners {
         {
             let incoming = std::mem::replace(&mut port.incoming, Box::pin(stream::empty()));
             port.incoming = limiter.clone().limit(incoming, max_sessions, rejection);
+        }
+    }
+
+    /// Keeps idle and slow connections from using up memory and file descriptors, or from locking
+    /// out other clients. A connection is pending until it has authenticated, and an HTTP
+    /// connection for its whole life.
+    fn limit_pending_connections(&mut self, max_sessions: usize) {
+        let max = (max_sessions / SESSIONS_PER_PENDING).clamp(PENDING_MIN, PENDING_MAX);
+        // After a failover, a proxy opens all its connections to the gate at once. They count as
+        // sessions, so this limit only keeps most of those available.
+        let gate = (&mut self.gate, (max_sessions / 4).max(PENDING_MIN));
+        let others = [&mut self.http, &mut self.grpc, &mut self.feed].into_iter();
+        let others = others.chain(&mut self.local_feed).chain(&mut self.health);
+        for (port, max) in others.map(|port| (port, max)).chain([gate]) {
+            let incoming = std::mem::replace(&mut port.incoming, Box::pin(stream::empty()));
+            port.incoming = limit_pending(incoming, max);
         }
     }
 
@@ -157,5 +181,7 @@ pub(crate) async fn bind<N: Net>(
         },
     };
     listeners.limit_sessions(sessions_max);
+    // This must come last, because another wrapper would hide a connection's `PendingSlot`.
+    listeners.limit_pending_connections(sessions_max);
     Ok(listeners)
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, OptionFuture, join};
 use quorate_consensus::apply::APPLY_LEVEL;
 use quorate_net::ClusterTls;
 use quorate_types::{ClusterView, Incarnation, NodeId, NodeView, Role};
@@ -23,6 +23,7 @@ use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
+use crate::announce::fail_all_probes;
 use crate::api::export::ExportStreamItem;
 use crate::api::metrics::waiting_node_registry;
 use crate::config::Config;
@@ -120,9 +121,10 @@ impl UnjoinedNodeService {
         let registry = Arc::new(waiting_node_registry(self.node(), self.view()));
         let router = crate::http::router(Arc::new(self.clone()), registry);
         let http = crate::http::serve_incoming(http, router);
+        let health = OptionFuture::from(listeners.health.as_mut().map(fail_all_probes));
         Box::pin(async {
             let http = async {
-                http.await;
+                join(http, health).await;
                 std::future::pending::<()>().await;
             };
             tokio::select! {

@@ -57,7 +57,9 @@ pub(super) struct GateConnectionHandler {
 
 impl GateConnectionHandler {
     pub(super) async fn handle_connection(&self, io: BoxIo, tls: Option<ClusterTls>) {
+        let pending = io.pending_slot();
         let handshake = timeout(HANDSHAKE_TIMEOUT, accept_handshake(io, tls)).await;
+        pending.release();
         let Ok(Some((mut client, hello))) = handshake else {
             self.metrics.record_refusal("handshake");
             return;

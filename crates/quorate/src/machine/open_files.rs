@@ -5,9 +5,12 @@ use rustix::process::{Resource, getrlimit, setrlimit};
 /// The limit to request, the same as in the packaged systemd units. It is not higher because some
 /// mysqld releases allocate memory per allowed file.
 const TARGET_LIMIT: u64 = 65_536;
-/// File descriptors reserved for the Raft log, peer connections, and the node's own sessions with
-/// mysqld.
+/// The minimum number of file descriptors that are reserved for the Raft log, peer connections,
+/// health checks, and the node's own sessions with mysqld.
 const RESERVED_FILES: u64 = 128;
+/// One in this many file descriptors is reserved, because the listeners' limits on pending
+/// connections grow with the open file limit.
+const RESERVED_SHARE: u64 = 16;
 /// Each session has a client connection and a backend connection.
 const FILES_PER_SESSION: u64 = 2;
 const SESSIONS_MIN: u64 = 8;
@@ -37,7 +40,8 @@ pub(crate) fn sessions_max() -> usize {
 }
 
 fn sessions_for_limit(files: Option<u64>) -> u64 {
-    let available = files.unwrap_or(u64::MAX).saturating_sub(RESERVED_FILES);
+    let files = files.unwrap_or(u64::MAX);
+    let available = files.saturating_sub(RESERVED_FILES.max(files / RESERVED_SHARE));
     (available / FILES_PER_SESSION).max(SESSIONS_MIN)
 }
 
@@ -66,7 +70,7 @@ mod tests {
 
     #[test]
     fn low_limit_caps_sessions_and_warns() {
-        let cases = [(64, 8), (256, 64), (1024, 448), (65_536, 32_704)];
+        let cases = [(64, 8), (256, 64), (1024, 448), (65_536, 30_720)];
         for (files, expected) in cases {
             assert_eq!(sessions_for_limit(Some(files)), expected);
         }

@@ -57,7 +57,7 @@ pub(super) struct BinlogServerSession<L> {
 
 impl<L: CommittedLog> BinlogServerSession<L> {
     pub(super) async fn serve(mut self, io: BoxIo, scramble: Scramble) {
-        let connection_id = self.connection_id;
+        let (connection_id, pending) = (self.connection_id, io.pending_slot());
         let connection = match timeout(LOGIN_TIMEOUT, self.login(io, scramble)).await {
             Ok(Ok(connection)) => connection,
             Ok(Err(AcceptError::AccessDenied { user })) => {
@@ -71,6 +71,7 @@ impl<L: CommittedLog> BinlogServerSession<L> {
             }
             Err(_) => return,
         };
+        pending.release();
         let user = connection.user().to_owned();
         let follower = self
             .special_consumers

@@ -1,9 +1,11 @@
 //! Tests of the health endpoints over real sockets.
 
-use quorate_net::{Endpoint, Net, TokioNet};
+use quorate_net::{Endpoint, Net, TokioNet, limit_pending};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::*;
+
+const CONNECTIONS_MAX: usize = 64;
 
 /// A replica that lags by one second and can route writes to a primary.
 struct LaggingReplica;
@@ -22,12 +24,11 @@ impl ProbeHandler for LaggingReplica {
 
 async fn serve_replica() -> (Endpoint, tokio::task::JoinHandle<()>) {
     let endpoint = "127.0.0.1:0".parse().unwrap();
-    let listener = TokioNet.listen(&endpoint).await.unwrap();
+    let mut listener = TokioNet.listen(&endpoint).await.unwrap();
+    listener.incoming = limit_pending(listener.incoming, CONNECTIONS_MAX);
     let local = listener.local.clone();
-    (
-        local,
-        tokio::spawn(serve(listener, Arc::new(LaggingReplica))),
-    )
+    let served = async move { serve(&mut listener, Arc::new(LaggingReplica)).await };
+    (local, tokio::spawn(served))
 }
 
 async fn send_request(endpoint: &Endpoint, request: &str) -> String {
@@ -75,6 +76,16 @@ async fn invalid_request_gets_usage_hint() {
             "{response}"
         );
     }
+}
+
+#[tokio::test]
+async fn node_without_cluster_fails_probes() {
+    let endpoint = "127.0.0.1:0".parse().unwrap();
+    let mut listener = TokioNet.listen(&endpoint).await.unwrap();
+    let endpoint = listener.local.clone();
+    tokio::spawn(async move { fail_all_probes(&mut listener).await });
+    let response = send_request(&endpoint, "GET /read-write HTTP/1.0\r\n\r\n").await;
+    assert!(response.contains(" 503 "), "{response}");
 }
 
 #[tokio::test]
