@@ -276,6 +276,14 @@ pub struct TimingConfig {
     /// How long a switchover waits for running transactions to finish. Default: 500.
     #[serde(rename = "switchover_drain_ms", deserialize_with = "milliseconds")]
     pub switchover_drain: Duration,
+    /// How long a node that shuts down keeps accepting clients, so that a load balancer can notice
+    /// its failed health checks. Default: 4000.
+    #[serde(rename = "shutdown_notice_ms", deserialize_with = "milliseconds")]
+    pub shutdown_notice: Duration,
+    /// How long a node that shuts down waits for open transactions, after the notice. Default:
+    /// 10000.
+    #[serde(rename = "shutdown_drain_ms", deserialize_with = "milliseconds")]
+    pub shutdown_drain: Duration,
 }
 
 impl Default for TimingConfig {
@@ -292,6 +300,8 @@ impl Default for TimingConfig {
             ro_stale_max: ms(10_000),
             demote_bound: ms(2000),
             switchover_drain: ms(500),
+            shutdown_notice: ms(4000),
+            shutdown_drain: ms(10_000),
         }
     }
 }

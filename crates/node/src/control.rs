@@ -15,9 +15,12 @@ use crate::config::{Config, ErrantPolicy};
 
 /// Builds the role state machine from the node's configuration.
 pub(crate) fn new_role_machine(config: &Config) -> ReplicationRoleStateMachine {
+    let defaults = FailoverTimeouts::default();
     let timing = FailoverTimeouts {
         lease: config.timing.election_max,
-        ..FailoverTimeouts::default()
+        // The handover may first wait for the transactions of other nodes' clients.
+        shutdown_timeout: defaults.shutdown_timeout + config.timing.shutdown_drain,
+        ..defaults
     };
     let mut machine = ReplicationRoleStateMachine::new(config.node, timing, config.witness);
     if config.repair.errant == ErrantPolicy::Stop {

@@ -43,6 +43,7 @@ mod rpc;
 mod server;
 mod serving_state;
 mod shared_state;
+mod shutdown;
 mod start;
 mod state_file;
 mod tasks;

@@ -200,12 +200,30 @@ impl Node {
         Ok(self.tls.is_some() || port_tls.is_some())
     }
 
-    /// Shuts the node down gracefully: transfers leadership if it is the leader, stops mysqld, and
-    /// then stops Raft.
-    pub async fn stop(mut self) {
-        if self.inputs.send(RoleInput::Stop).await.is_ok() {
-            let _ = self.components.stopped.wait_for(|stopped| *stopped).await;
-        }
+    /// Shuts the node down gracefully: drains its clients, transfers leadership if it is the leader,
+    /// stops mysqld, and then stops Raft.
+    pub async fn stop(self) {
+        self.stop_or_hurry(std::future::pending()).await;
+    }
+
+    /// Like [`Self::stop`], but no longer waits for load balancers and open transactions once `hurry`
+    /// resolves. It still hands over, and stops mysqld cleanly.
+    pub async fn stop_or_hurry(mut self, hurry: impl Future<Output = ()>) {
+        let (inputs, stopped) = (&self.inputs, &mut self.components.stopped);
+        let stop_server = async move {
+            if inputs.send(RoleInput::Stop).await.is_ok() {
+                let _ = stopped.wait_for(|stopped| *stopped).await;
+            }
+        };
+        let failure = first_failure(&mut self.fatal, &mut self.components.tasks.0);
+        let hurry = async move {
+            tokio::select! {
+                biased;
+                error = failure => tracing::error!(%error, "node failed while shutting down"),
+                () = hurry => {}
+            }
+        };
+        Box::pin(self.components.drain.run_before(stop_server, hurry)).await;
         // Stop gRPC first, because a request that arrives while Raft shuts down would be logged as
         // an error.
         self.components.grpc.stop().await;

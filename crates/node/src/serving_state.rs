@@ -10,6 +10,7 @@ use quorate_consensus::{Consensus, LeaderLease};
 use quorate_proxy::{FreshReadSource, RoleWatch, StoredPrograms};
 use quorate_types::{ClusterView, Epoch, Rule};
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use crate::clock::Clock;
 use crate::lock::lock;
@@ -37,6 +38,9 @@ pub(crate) struct ClientAdmissionState {
     /// noticed.
     expired: Arc<Mutex<Option<(Epoch, Duration)>>>,
     serves_reads: Arc<AtomicBool>,
+    is_stopping: Arc<AtomicBool>,
+    /// When a health endpoint was last requested, presumably by a load balancer.
+    health_checked_at: Arc<Mutex<Option<Instant>>>,
     /// The implementation of fresh reads. Set once during startup, after the server components
     /// exist.
     pub(crate) fresh_reads: Arc<OnceLock<Arc<dyn FreshReadSource>>>,
@@ -53,6 +57,8 @@ impl ClientAdmissionState {
             serving: watch::Sender::default(),
             expired: Arc::default(),
             serves_reads: Arc::default(),
+            is_stopping: Arc::default(),
+            health_checked_at: Arc::default(),
             fresh_reads: Arc::default(),
             views: Arc::default(),
         }
@@ -70,6 +76,22 @@ impl ClientAdmissionState {
 
     pub(crate) fn set_serves_reads(&self, allowed: bool) {
         self.serves_reads.store(allowed, Ordering::Release);
+    }
+
+    /// Fails all health checks from now on, and stops admitting read-only sessions at the gate.
+    pub(crate) fn mark_stopping(&self) {
+        self.is_stopping.store(true, Ordering::SeqCst);
+    }
+
+    /// Records a request to a health endpoint. Returns false if the check must fail because the node
+    /// shuts down.
+    pub(crate) fn on_health_check(&self) -> bool {
+        *lock(&self.health_checked_at) = Some(Instant::now());
+        !self.is_stopping()
+    }
+
+    pub(crate) fn was_health_checked(&self, within: Duration) -> bool {
+        lock(&self.health_checked_at).is_some_and(|at| at.elapsed() < within)
     }
 
     pub(crate) fn open_gate(&self, epoch: Epoch, now: Duration) {
@@ -183,6 +205,10 @@ impl RoleWatch for ClientAdmissionState {
 
     fn may_serve_reads(&self) -> bool {
         self.serves_reads.load(Ordering::Acquire)
+    }
+
+    fn is_stopping(&self) -> bool {
+        self.is_stopping.load(Ordering::SeqCst)
     }
 
     fn local_views_version(&self) -> watch::Receiver<u64> {

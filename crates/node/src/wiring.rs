@@ -39,6 +39,7 @@ use crate::server::shared_settings::SettingsSynchronizer;
 use crate::server::state::MysqldProcessAndSessions;
 use crate::server::statement_settings::AlterAndSettingsRpcService;
 use crate::server::{ManagedServer, bypass, feed, watchdog};
+use crate::shutdown::ClientDrain;
 use crate::start::joining::ClusterJoinTask;
 use crate::start::listeners::Listeners;
 use crate::tasks::BackgroundTasks;
@@ -49,6 +50,7 @@ use crate::view::reports;
 
 /// The handles that keep a node's components running, and are needed to stop them.
 pub(crate) struct NodeShutdownHandles {
+    pub(crate) drain: ClientDrain,
     pub(crate) stopped: watch::Receiver<bool>,
     pub(crate) tasks: BackgroundTasks,
     pub(crate) grpc: GrpcServer,
@@ -93,6 +95,7 @@ pub(crate) fn start_components<N: Net, H: Host>(
     // Role control, its jobs, and the monitoring of mysqld.
     let verifier = ConsistencyChecker::start(context, &server.net, &mut tasks);
     let connections = ClientConnectionPauser::new(context, &gate, &proxy);
+    let drain = ClientDrain::new(context, &gate, &proxy);
     let jobs = JobRunner::new(
         context,
         &server,
@@ -142,6 +145,7 @@ pub(crate) fn start_components<N: Net, H: Host>(
     announce::start(context, &server.net, listeners.health, &mut tasks);
     serve_http(context, listeners.http, status, registry, &mut tasks);
     NodeShutdownHandles {
+        drain,
         stopped,
         tasks,
         grpc,

@@ -6,6 +6,7 @@
 
 pub(crate) mod clone_tunnel;
 pub(crate) mod dial;
+pub(crate) mod drain;
 pub(crate) mod error;
 pub(crate) mod find_primary;
 pub(crate) mod find_read_backend;

@@ -139,6 +139,17 @@ impl GateHandle {
             .count(|grant| *grant == AdmittedSessionKind::Replica)
     }
 
+    /// Returns the number of open sessions that only read, whether this node is a replica or the
+    /// primary.
+    #[must_use]
+    pub fn reading_sessions(&self) -> u64 {
+        self.open.count(|grant| match grant {
+            AdmittedSessionKind::Primary { read_only, .. } => *read_only,
+            AdmittedSessionKind::Replica => true,
+            AdmittedSessionKind::Clone(_) => false,
+        })
+    }
+
     #[cfg(test)]
     pub(crate) fn primary_sessions(&self) -> u64 {
         self.open.count(|grant| grant.epoch().is_some())

@@ -44,6 +44,7 @@ mod traits;
 pub use crate::backend::proxy::{Proxy, ProxyDependencies, ProxyHandle, ProxySettings};
 pub use backend::clone_tunnel::{CloneTunnel, CloneTunnelError};
 pub use backend::dial::GateAddressResolver;
+pub use backend::drain::{DrainStage, PortDrain};
 pub use fresh::error::{FreshReadError, ParseFreshnessError};
 pub use fresh::{FreshReadSource, ReadFreshness};
 pub use gate::dependencies::{ClonePermitCheck, GateDependencies, MembershipCheck};

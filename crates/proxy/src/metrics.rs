@@ -14,10 +14,10 @@ const BYTES_TO_SERVER: &str = "quorate_proxy_to_server_bytes";
 const BYTES_TO_CLIENT: &str = "quorate_proxy_to_client_bytes";
 /// The counter of rejected connections, labelled by `port` and `reason`. The gate's reasons are
 /// `handshake`, `not_serving`, `wrong_cluster`, `wrong_node`, `not_a_member` and `server_down`. The
-/// application ports use `no_primary` and `no_replica`.
+/// application ports use `no_primary`, `no_replica` and `shutdown`.
 const REFUSALS: &str = "quorate_proxy_refusals";
 /// The counter of closed sessions, labelled by `port` and `reason`: `client`, `server`, `fenced`,
-/// `primary_changed` or `replica_unfit`.
+/// `primary_changed`, `replica_unfit` or `shutdown`.
 const CLOSES: &str = "quorate_proxy_closes";
 
 /// The counter of sessions that migrated to another server, labelled by `port`.

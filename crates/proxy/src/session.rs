@@ -10,6 +10,8 @@
 //! 3. If the server is lost, [`ClientSession::recover`] migrates the session. A pending command
 //!    continues on the next server. The Raft log decides the outcome of a command that was sent.
 //!
+//! Before each step, [`SessionDrain::check`] decides whether the session leaves for a shutdown.
+//!
 //! Only the waits in [`ClientSession::forward`] race with the pump. Every other step runs to
 //! completion, unless the server that it talks to is abandoned or the session is closed.
 
@@ -17,10 +19,12 @@ mod auto_increment;
 mod binlog_dump;
 mod client;
 mod continuity;
+mod drain;
 mod error;
 mod fingerprint;
 mod first_login;
 mod migration;
+mod pass_through;
 mod pause;
 mod pre_steps;
 mod reads;
@@ -36,14 +40,18 @@ mod tracker;
 use quorate_net::BoxIo;
 
 use crate::backend::BackendConnection;
+use crate::backend::drain::{DrainStage, SHUTDOWN_LABEL};
 use crate::backend::port_kind::PortKind;
 use crate::backend::proxy::Proxy;
 use crate::login::authenticate::ClientAccount;
-use crate::packets::disconnect::close_with_error;
+use crate::packets::disconnect::{close_idle_session, close_with_error};
 use crate::packets::frames::HEADER_BYTES;
 use crate::pump::ForwardingStopReason;
+pub(crate) use drain::{Departure, not_executed_message, refusal_message, rolled_back_message};
+use drain::{SessionActivity, SessionDrain};
 use error::{CloseReason, Interrupt, MigrationError};
 use migration::{Migration, reject_command};
+pub(crate) use pass_through::PassThroughActivity;
 use reads::ReadRouter;
 use relay::SessionRelay;
 use route::{Action, CommandStage, Delivery, PendingCommand, PreStep};
@@ -64,7 +72,13 @@ pub(crate) async fn serve_session(
     let open_session = metrics.track_session();
     let mut relay = SessionRelay::new(proxy, &port, client, backend);
     // The futures of rare steps are boxed, so that they take no memory in an idle session.
-    let login = Box::pin(first_login::log_in(&mut relay)).await;
+    let login = tokio::select! {
+        biased;
+        login = Box::pin(first_login::log_in(&mut relay)) => login,
+        () = proxy.drain.wait_for_login_deadline() => {
+            Err(CloseReason::WithError(SHUTDOWN_LABEL, refusal_message(proxy.parts.node)))
+        }
+    };
     let reason = match login {
         Ok(account) => ClientSession::new(&mut relay, &account).run().await,
         Err(reason) => reason,
@@ -73,7 +87,9 @@ pub(crate) async fn serve_session(
     relay.tracker.on_closing();
     metrics.record_close(reason.label(&port));
     let framing = relay.tracker.framing();
-    if let Some(text) = reason.message(&port, framing.is_between_commands()) {
+    if let CloseReason::NotExecuted(text) = &reason {
+        close_idle_session(relay.client.into_io(), framing, text).await;
+    } else if let Some(text) = reason.message(&port, framing.is_between_commands()) {
         close_with_error(relay.client.into_io(), framing, &text).await;
     }
 }
@@ -86,6 +102,7 @@ struct ClientSession<'s, 'p> {
     /// Set only on the split port.
     reads: Option<ReadRouter<'s>>,
     schema_changes: SchemaChanges<'s>,
+    drain: SessionDrain<'p>,
 }
 
 impl<'s, 'p> ClientSession<'s, 'p> {
@@ -98,6 +115,7 @@ impl<'s, 'p> ClientSession<'s, 'p> {
             reads: matches!(port, PortKind::Split(_))
                 .then(|| ReadRouter::new(proxy, port, account)),
             schema_changes: SchemaChanges::new(proxy),
+            drain: SessionDrain::new(proxy, port),
         }
     }
 
@@ -118,6 +136,7 @@ impl<'s, 'p> ClientSession<'s, 'p> {
 
     /// Performs the next action for the pending command, or forwards bytes if there is none.
     async fn step(&mut self) -> Result<(), Interrupt> {
+        self.drain.check(self.relay)?;
         let Some(mut command) = self.pending.take() else {
             return self.forward().await;
         };
@@ -143,7 +162,7 @@ impl<'s, 'p> ClientSession<'s, 'p> {
     }
 
     /// Forwards bytes until a command is intercepted, the server is lost, the switchover state
-    /// changes, or the session may move back to a replica.
+    /// changes, a node shuts down, or the session may move back to a replica.
     async fn forward(&mut self) -> Result<(), Interrupt> {
         let relay = &mut *self.relay;
         // Subscribe before the check, so that no pause request is missed.
@@ -155,6 +174,9 @@ impl<'s, 'p> ClientSession<'s, 'p> {
         }
         let lost = relay.server_lost();
         let (served_by, connected_at) = (relay.server.served_by(), relay.server.connected_at());
+        let reads = self.reads.as_mut();
+        let replica = reads.and_then(|reads| reads.leave_stopping_replica(relay.proxy));
+        let drain_check = self.drain.next_check(served_by, replica);
         let stop = tokio::select! {
             biased;
             () = lost => return Err(Interrupt::ServerLost),
@@ -163,6 +185,7 @@ impl<'s, 'p> ClientSession<'s, 'p> {
                 return Ok(());
             }
             () = pause_changed => return Ok(()),
+            () = drain_check => return Ok(()),
             stop = relay.pump() => stop,
         };
         match stop {
@@ -227,7 +250,16 @@ impl<'s, 'p> ClientSession<'s, 'p> {
             .await?;
         match delivery {
             Delivery::RenumberedPrepare => relay.forward_prepare_response().await,
-            Delivery::BinlogDump => Box::pin(relay.forward_binlog_dump()).await,
+            Delivery::BinlogDump => {
+                let proxy = relay.proxy;
+                tokio::select! {
+                    biased;
+                    () = proxy.drain.wait_for(DrainStage::Notice) => {
+                        Err(drain::close_reason(Departure::Silent).into())
+                    }
+                    result = Box::pin(relay.forward_binlog_dump()) => result,
+                }
+            }
             Delivery::Plain | Delivery::Kill(_) | Delivery::SchemaChange => Ok(()),
         }
     }
@@ -242,6 +274,22 @@ impl<'s, 'p> ClientSession<'s, 'p> {
                 .serve_without_primary(self.relay, &mut self.pending)
                 .await?;
         }
-        self.migration.migrate(self.relay, &mut self.pending).await
+        let activity = drain::activity(self.relay);
+        let is_idle = matches!(activity, SessionActivity::Idle | SessionActivity::Pinned);
+        let stopped = self.drain.stopped_server(self.relay.server.served_by());
+        // Between commands, a migration sends nothing to the client, so it can be dropped.
+        let migrated = tokio::select! {
+            biased;
+            reason = self.drain.cancel_migration(activity) => Err(reason),
+            migrated = self.migration.migrate(self.relay, &mut self.pending) => migrated,
+        };
+        match (migrated, stopped) {
+            (Err(CloseReason::NotMigrated(obstacle)), Some(node)) if is_idle => {
+                let text = not_executed_message(node);
+                let text = format!("{text} The session could not be migrated: {obstacle}.");
+                Err(CloseReason::NotExecuted(text))
+            }
+            (migrated, _) => migrated,
+        }
     }
 }

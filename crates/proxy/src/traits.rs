@@ -60,6 +60,12 @@ pub trait RoleWatch: Send + Sync + 'static {
     /// a cluster member, has no errant transactions and has recently heard from the Raft leader.
     fn may_serve_reads(&self) -> bool;
 
+    /// Returns whether this node is shutting down. Its gate then admits no new read-only sessions,
+    /// but keeps serving the open ones.
+    fn is_stopping(&self) -> bool {
+        false
+    }
+
     /// Subscribes to the version of this server's list of views whose rows depend on the server or
     /// the session. The version changes before the server gets another such view.
     fn local_views_version(&self) -> watch::Receiver<u64> {

@@ -31,6 +31,9 @@ const NICE: i32 = -10;
 /// exits.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The longest that the handover and the shutdown of mysqld take, apart from waiting for clients.
+const SERVER_STOP_TIME: Duration = Duration::from_secs(90);
+
 /// The message with which the JSON log reports the error that ends the process.
 const FATAL_MESSAGE: &str = "node exited with an error";
 
@@ -127,8 +130,11 @@ fn run_node(args: &NodeArgs, log_format: LogFormat) -> anyhow::Result<()> {
         secrets: secrets.clone(),
     };
     let (id, raft_dir) = (config.node, config.raft_dir());
+    // A handover that is stuck gives up only after another drain timeout.
+    let stop_time =
+        config.timing.shutdown_notice + config.timing.shutdown_drain * 2 + SERVER_STOP_TIME;
     let start = start(config, secrets, args.bootstrap, &raft.handle);
-    let exit = main.block_on(serve(id, start, &reload));
+    let exit = main.block_on(serve(id, start, &reload, stop_time));
     raft.stop();
     main.shutdown_timeout(SHUTDOWN_TIMEOUT);
     if has_json_log_file && let Err(error) = &exit {
@@ -264,11 +270,13 @@ enum ExitReason {
     StaleRaftDir,
 }
 
-/// Starts the node and handles signals until it is asked to stop or fails.
+/// Starts the node and handles signals until it is asked to stop or fails. `stop_time` is the longest
+/// that a shutdown can take.
 async fn serve(
     id: NodeId,
     start: impl Future<Output = anyhow::Result<Node>>,
     reload: &SighupReloadState,
+    stop_time: Duration,
 ) -> anyhow::Result<ExitReason> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
@@ -310,7 +318,16 @@ async fn serve(
                 continue;
             }
         }
-        node.stop().await;
+        readiness::notify_stopping(stop_time);
+        let second_signal = async {
+            tokio::select! {
+                biased;
+                _ = terminate.recv() => {}
+                _ = interrupt.recv() => {}
+            }
+            tracing::info!("received a second signal, no longer waiting for open transactions");
+        };
+        node.stop_or_hurry(second_signal).await;
         return Ok(ExitReason::Requested);
     }
 }

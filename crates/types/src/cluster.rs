@@ -356,6 +356,9 @@ pub struct NodeView {
     /// Whether the node is a replica whose lag exceeds the configured limit, so that it serves no
     /// reads.
     pub is_stale: bool,
+    /// Whether the node is shutting down. It stays `healthy` while it drains, because proxies close
+    /// the sessions on an unhealthy replica at once.
+    pub is_stopping: bool,
     pub server_version: String,
     pub learner: bool,
     /// The number of open read-only sessions, used for load balancing.
@@ -429,7 +432,8 @@ impl NodeView {
     /// within the lag limit.
     #[must_use]
     pub fn is_candidate(&self) -> bool {
-        self.role == Role::Replica && self.healthy && !self.learner && !self.is_stale
+        let is_available = self.healthy && !self.is_stale && !self.is_stopping;
+        self.role == Role::Replica && is_available && !self.learner
     }
 
     /// Returns whether the node's data is known to differ from the primary's, or may differ and has

@@ -72,6 +72,9 @@ struct HealthProbeEvaluator {
 
 impl ProbeHandler for HealthProbeEvaluator {
     fn passes(&self, probe: HealthProbe) -> bool {
+        if !self.context.serving.on_health_check() {
+            return false;
+        }
         match probe {
             HealthProbe::Primary => self.is_primary(),
             HealthProbe::Replica { max_lag } => {
@@ -134,7 +137,7 @@ impl HealthProbeEvaluator {
         let config = &self.context.config.read_only;
         let serves_reads = |node: &NodeView| {
             let lags = node.is_stale || node.lag_transactions > config.max_lag_transactions;
-            node.role == Role::Replica && node.healthy && !lags
+            node.role == Role::Replica && node.healthy && !node.is_stopping && !lags
         };
         let view = self.context.cluster_view();
         let has_leader_contact = self.context.participation.has_leader_contact();

@@ -28,6 +28,8 @@ pub enum HealthCheckError {
     NotInCluster { message: String },
     #[error("{}", NodeView::STARTING)]
     Starting,
+    #[error("shutting down")]
+    Stopping,
     #[error("{role}: {message}")]
     Unhealthy { role: Role, message: String },
 }

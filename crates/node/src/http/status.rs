@@ -319,7 +319,7 @@ fn node_json(view: &ClusterView, id: &NodeId, node: &NodeView) -> NodeJson {
         id: id.0,
         role: node.role.to_string(),
         // A replica that serves no reads because of its lag counts as unhealthy.
-        healthy: node.healthy && !node.is_stale,
+        healthy: node.healthy && !node.is_stale && !node.is_stopping,
         message: node.message.clone(),
         mysql: node.mysql_address.clone(),
         executed_gtid_set: node.executed.to_string(),

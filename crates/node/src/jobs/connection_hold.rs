@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate_proxy::{GateHandle, ProxyHandle};
+use quorate_proxy::{DrainStage, GateHandle, ProxyHandle, RoleWatch};
 use quorate_types::{Epoch, NodeId};
 use quorate_wire::v1::HoldRequest;
 use tokio::time::timeout;
@@ -52,7 +52,13 @@ impl ClientConnectionPauser {
             .recent
             .on_connections_paused(epoch, millis(max_hold));
         self.gate.pause_new_sessions(Some(epoch));
-        self.proxy.pause_writes(epoch, max_hold);
+        let is_shutdown = self.context.serving.is_stopping();
+        pause_writes(&self.proxy, epoch, max_hold, is_shutdown);
+    }
+
+    /// Returns whether this node shuts down, and its drain timeout has not expired.
+    pub(crate) fn has_shutdown_time_left(&self) -> bool {
+        self.context.serving.is_stopping() && self.proxy.drain().stage() < DrainStage::Expired
     }
 
     pub(crate) fn release(&self, epoch: Epoch) {
@@ -70,6 +76,24 @@ impl ClientConnectionPauser {
         is_last: bool,
         opaque_nodes: &mut BTreeSet<NodeId>,
     ) -> bool {
+        let mut are_idle = true;
+        for (node, is_idle) in self.hold_and_ask(epoch, is_last, opaque_nodes).await {
+            match is_idle {
+                Some(is_idle) => are_idle &= is_idle,
+                None => drop(opaque_nodes.insert(node)),
+            }
+        }
+        are_idle
+    }
+
+    /// Makes one attempt of [`Self::hold_until_idle`] on this node and all peers that are not
+    /// `skipped`. Returns for each whether its sessions are idle, or `None` if that is unknown.
+    pub(crate) async fn hold_and_ask(
+        &self,
+        epoch: Epoch,
+        is_last: bool,
+        skipped: &BTreeSet<NodeId>,
+    ) -> Vec<(NodeId, Option<bool>)> {
         self.hold(epoch);
         let wait = match is_last {
             true => self.context.config.timing.switchover_drain,
@@ -77,15 +101,14 @@ impl ClientConnectionPauser {
         };
         let local_node = self.context.node();
         let peers = self.context.address_book.nodes();
-        let peers = peers
-            .into_iter()
-            .filter(|peer| !opaque_nodes.contains(peer));
+        let peers = peers.into_iter().filter(|peer| !skipped.contains(peer));
         let peers = join_all(peers.map(|peer| async move {
             let request = HoldRequest {
                 epoch: Some(epoch.into()),
                 longest_ms: millis(self.max_hold()),
                 quiet_ms: millis(wait),
                 leaves_long_out: is_last,
+                is_shutdown: self.context.serving.is_stopping(),
             };
             let response = self.send_hold_request(peer, request);
             let response = timeout(wait + RESPONSE_GRACE, response).await;
@@ -98,14 +121,7 @@ impl ClientConnectionPauser {
             ?answers,
             "checked on each node whether client sessions are idle"
         );
-        let mut are_idle = true;
-        for (node, is_idle) in answers {
-            match is_idle {
-                Some(is_idle) => are_idle &= is_idle,
-                None => drop(opaque_nodes.insert(node)),
-            }
-        }
-        are_idle
+        answers
     }
 
     /// Resumes clients, except for new connections on the nodes in `opaque_nodes`, which would be cut off
@@ -156,6 +172,13 @@ impl ClientConnectionPauser {
     }
 }
 
+fn pause_writes(proxy: &ProxyHandle, epoch: Epoch, max_hold: Duration, is_shutdown: bool) {
+    match is_shutdown {
+        true => proxy.pause_writes_for_shutdown(epoch, max_hold),
+        false => proxy.pause_writes(epoch, max_hold),
+    }
+}
+
 fn millis(duration: Duration) -> u32 {
     duration.as_millis().try_into().unwrap_or(u32::MAX)
 }
@@ -169,7 +192,7 @@ pub(crate) async fn handle_hold_request(
 ) -> Option<bool> {
     match Duration::from_millis(request.longest_ms.into()) {
         Duration::ZERO => proxy.resume_writes(epoch),
-        max_hold => proxy.pause_writes(epoch, max_hold.min(MAX_HOLD)),
+        max_hold => pause_writes(proxy, epoch, max_hold.min(MAX_HOLD), request.is_shutdown),
     }
     let idle_wait = Duration::from_millis(request.quiet_ms.into()).min(MAX_HOLD);
     match idle_wait.is_zero() {

@@ -34,7 +34,7 @@ pub(crate) fn to_candidate(
 ) -> FailoverCandidate {
     FailoverCandidate {
         node,
-        healthy: view.healthy && view.role == Role::Replica,
+        healthy: view.healthy && !view.is_stopping && view.role == Role::Replica,
         lag: view.lag_transactions,
         has_mismatch: view.may_differ(),
         series: release_series(&view.server_version).unwrap_or(own_series),

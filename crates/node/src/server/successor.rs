@@ -34,6 +34,7 @@ fn ready_servers(view: &ClusterView, own: NodeId) -> impl Iterator<Item = (&Node
 fn can_serve_promptly(node: &NodeView) -> bool {
     let has_caught_up = node.lag_ms.max(node.busy_ms) <= LAG_MAX_MS;
     match node.role {
+        _ if node.is_stopping => false,
         Role::Primary => node.healthy,
         Role::Replica => node.healthy && has_caught_up && !node.learner,
         Role::Promoting => has_caught_up,

@@ -384,6 +384,9 @@ impl StatusSource for ClusterViewBuilder {
     }
 
     fn check_health(&self) -> Result<(), HealthCheckError> {
+        if !self.context.serving.on_health_check() {
+            return Err(HealthCheckError::Stopping);
+        }
         let view = self.context.cluster_view();
         match view.nodes.get(&self.context.node()) {
             Some(own) if own.healthy && !own.is_stale => Ok(()),

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_consensus::apply::APPLY_LEVEL;
-use quorate_proxy::{GateHandle, ProxyHandle};
+use quorate_proxy::{GateHandle, ProxyHandle, RoleWatch};
 use quorate_role::MysqldLifecycleState;
 use quorate_types::{GtidSet, LogIndex, NodeView, Role};
 use quorate_wire::v1::NodeStatusReply;
@@ -25,6 +25,8 @@ const REMOVED_MESSAGE: &str = "this node was removed from the cluster and serves
 
 const JUST_STARTED_MESSAGE: &str =
     "this node has just started and briefly does not vote in elections";
+
+const STOPPING_MESSAGE: &str = "shutting down; waiting for client sessions to finish";
 
 const STALE_MESSAGE: &str = "replication lag exceeds the limit; this replica serves no reads until it has \
      caught up";
@@ -105,12 +107,11 @@ impl LocalNodeStatusBuilder {
         let is_stale = exceeds_max_lag && role == Role::Replica;
         let computed_late = encode_late_values(latest.pending_checks.borrow().late.as_ref());
         let backlog = latest.backlog.borrow().clone();
-        let commits = &context.metrics.capture.acknowledged;
         NodeView {
             role,
             healthy,
             message: match healthy {
-                true => self.with_blocker(no_reads_message(is_stale, &computed_late, progress)),
+                true => self.healthy_message(is_stale, &computed_late, progress),
                 false => message.unwrap_or_default(),
             },
             gate_address: context.config.advertised.gate.to_string(),
@@ -118,6 +119,7 @@ impl LocalNodeStatusBuilder {
             lag_transactions: progress.missing,
             lag_ms: u64::try_from(lag.as_millis()).unwrap_or(u64::MAX),
             is_stale,
+            is_stopping: context.serving.is_stopping(),
             busy_ms: u64::try_from(backlog.remaining.as_millis()).unwrap_or(u64::MAX),
             busy_table: backlog.table,
             executed: health.executed,
@@ -131,7 +133,7 @@ impl LocalNodeStatusBuilder {
             computed_late,
             settings: (**latest.settings.borrow()).clone(),
             host: context.host_name.clone(),
-            commit_us: self.commit_latency.mean_us(commits, Instant::now()),
+            commit_us: self.mean_commit_us(),
             program_version: VERSION.to_owned(),
             bound_sessions: self.proxy.pinned_sessions(),
             table_change: latest.schema_change.borrow().clone(),
@@ -147,6 +149,23 @@ impl LocalNodeStatusBuilder {
             Some(blocker) if message.is_empty() => blocker,
             Some(blocker) => format!("{message}; {blocker}"),
         }
+    }
+
+    fn healthy_message(
+        &self,
+        is_stale: bool,
+        computed_late: &str,
+        progress: ReplicationProgress,
+    ) -> String {
+        match self.context.serving.is_stopping() {
+            true => STOPPING_MESSAGE.to_owned(),
+            false => self.with_blocker(no_reads_message(is_stale, computed_late, progress)),
+        }
+    }
+
+    fn mean_commit_us(&self) -> u64 {
+        let commits = &self.context.metrics.capture.acknowledged;
+        self.commit_latency.mean_us(commits, Instant::now())
     }
 
     /// Returns the last health check, overridden by the watchdog, which notices a hang sooner.

@@ -85,13 +85,14 @@ impl NodeVotingAndLiveness<'_> {
     }
 
     fn is_intact(&self) -> bool {
-        self.counts_for_quorum() && self.view.healthy && !self.is_overdue
+        self.counts_for_quorum() && self.view.healthy && !self.view.is_stopping && !self.is_overdue
     }
 
     /// Returns the reason why a reachable voter is not fully healthy. A promotion has none here,
     /// because `no_writes` explains it.
     fn impairment(&self) -> Option<&'static str> {
         match self.view.healthy {
+            true if self.view.is_stopping => Some("is shutting down"),
             true => self.is_overdue.then_some("is slow to respond"),
             false if self.has_server => self.server_problem(),
             false => Some("is unhealthy"),

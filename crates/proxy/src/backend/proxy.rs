@@ -12,6 +12,7 @@ use zeroize::Zeroizing;
 
 use crate::backend::BackendPrimaryOrReplica;
 use crate::backend::dial::{GateAddressResolver, GateConnectError, GateConnector};
+use crate::backend::drain::PortDrain;
 use crate::backend::migration_state::SharedSessionMigrationState;
 use crate::backend::read_balancer::ReadBalancer;
 use crate::backend::route::{RoutingState, wait_for_epoch_end};
@@ -71,6 +72,7 @@ pub struct Proxy {
     pub(crate) parts: ProxyDependencies,
     pub(crate) route: watch::Sender<RoutingState>,
     pub(crate) switchover_pause: SwitchoverPause,
+    pub(crate) drain: PortDrain,
     pub(crate) read_write: PortMetrics,
     pub(crate) read_only: PortMetrics,
     pub(crate) split: PortMetrics,
@@ -79,10 +81,11 @@ pub struct Proxy {
     pub(crate) migration: Arc<SharedSessionMigrationState>,
 }
 
-/// A handle through which the node pauses its [`Proxy`] for a switchover and accesses the cached
-/// passwords.
+/// A handle through which the node pauses its [`Proxy`] for a switchover, drains it for a shutdown,
+/// and accesses the cached passwords.
 #[derive(Clone)]
 pub struct ProxyHandle {
+    drain: PortDrain,
     switchover_pause: SwitchoverPause,
     migration: Arc<SharedSessionMigrationState>,
 }
@@ -94,6 +97,18 @@ impl ProxyHandle {
     pub fn pause_writes(&self, epoch: Epoch, max_duration: Duration) {
         self.switchover_pause
             .begin(ConnectionPauseRequest::new(epoch, max_duration));
+    }
+
+    /// Like [`Self::pause_writes`], for a primary whose node shuts down. Read-only sessions and
+    /// sessions that cannot migrate are paused between transactions too.
+    pub fn pause_writes_for_shutdown(&self, epoch: Epoch, max_duration: Duration) {
+        self.switchover_pause
+            .begin(ConnectionPauseRequest::for_shutdown(epoch, max_duration));
+    }
+
+    #[must_use]
+    pub fn drain(&self) -> &PortDrain {
+        &self.drain
     }
 
     /// Returns the number of read-write sessions that a switchover would close, by the reason that
@@ -157,11 +172,12 @@ impl Proxy {
             &parts.role.view().borrow(),
             parts.settings.max_lag_transactions,
         );
-        let switchover_pause = SwitchoverPause::default();
+        let (switchover_pause, drain) = (SwitchoverPause::default(), PortDrain::default());
         let migration = Arc::new(SharedSessionMigrationState::new(parts.node));
         let proxy = Self {
             route: watch::Sender::new(route),
             switchover_pause: switchover_pause.clone(),
+            drain: drain.clone(),
             read_write: parts.metrics.port("read_write"),
             read_only: parts.metrics.port("read_only"),
             split: parts.metrics.port(SPLIT_PORT),
@@ -173,6 +189,7 @@ impl Proxy {
         (
             Arc::new(proxy),
             ProxyHandle {
+                drain,
                 switchover_pause,
                 migration,
             },

@@ -21,6 +21,9 @@ pub(crate) struct RoutingState {
     pub(crate) epoch: Option<Epoch>,
     /// The replicas that are healthy enough to keep their read-only sessions.
     pub(crate) healthy_replicas: BTreeSet<NodeId>,
+    /// The nodes that are shutting down. Sessions that only read leave their servers between
+    /// transactions.
+    pub(crate) stopping: BTreeSet<NodeId>,
 }
 
 impl RoutingState {
@@ -29,10 +32,13 @@ impl RoutingState {
         let healthy_replicas = view
             .nodes
             .iter()
-            .filter(|(_, node)| can_serve_reads(node, eviction_lag))
+            // A new primary's last report may still describe it as a replica.
+            .filter(|(id, node)| view.primary != Some(**id) && can_serve_reads(node, eviction_lag))
             .map(|(id, _)| *id)
             .collect();
+        let stopping = view.nodes.iter().filter(|(_, node)| node.is_stopping);
         Self {
+            stopping: stopping.map(|(id, _)| *id).collect(),
             primary: view.primary,
             epoch: view.epoch,
             healthy_replicas,
@@ -60,6 +66,7 @@ pub(crate) fn ranked_replicas(
     let mut ranked: Vec<_> = view
         .nodes
         .iter()
+        .filter(|(id, node)| !node.is_stopping && view.primary != Some(**id))
         .map(|(id, node)| (!load.has_client_session(*id), id, node))
         .filter(|(is_new, _, node)| {
             can_serve_reads(

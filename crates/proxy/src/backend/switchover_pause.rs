@@ -2,6 +2,9 @@
 //!
 //! While a pause is in force, new connections and new transactions wait. The switchover in turn
 //! waits for the sessions that are in a command or transaction, which this module counts.
+//!
+//! A handover for a shutdown pauses read-only sessions too, because it closes those on the replica
+//! that it promotes.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -23,12 +26,25 @@ use crate::locked::locked;
 pub(crate) struct ConnectionPauseRequest {
     epoch: Epoch,
     until: Instant,
+    /// Whether the primary hands over because its node shuts down.
+    is_shutdown: bool,
 }
 
 impl ConnectionPauseRequest {
     pub(crate) fn new(epoch: Epoch, max_duration: Duration) -> Self {
         let until = Instant::now() + max_duration;
-        Self { epoch, until }
+        Self {
+            epoch,
+            until,
+            is_shutdown: false,
+        }
+    }
+
+    pub(crate) fn for_shutdown(epoch: Epoch, max_duration: Duration) -> Self {
+        Self {
+            is_shutdown: true,
+            ..Self::new(epoch, max_duration)
+        }
     }
 
     fn is_in_force(&self, current_epoch: Option<Epoch>) -> bool {
@@ -42,16 +58,46 @@ impl ConnectionPauseRequest {
 pub(crate) struct SwitchoverPause {
     request: watch::Sender<Option<ConnectionPauseRequest>>,
     sessions: Arc<SharedBusySessionCounters>,
+    read_only_sessions: Arc<SharedBusySessionCounters>,
 }
 
-/// The activity counters shared by all read-write sessions.
+/// The activity counters shared by all read-write sessions, or by all read-only ones.
 #[derive(Debug, Default)]
 struct SharedBusySessionCounters {
     busy: Mutex<BusySessionCounts>,
     /// Notified when no busy sessions remain other than long-running ones.
     idle_notify: Notify,
-    /// The number of pass-through sessions, whose activity the proxy does not track.
+    /// The number of pass-through sessions, whose activity the proxy may be unable to track.
     opaque_count: AtomicUsize,
+}
+
+impl SharedBusySessionCounters {
+    /// Registers a new session, which starts out busy with its login.
+    fn track_session(self: &Arc<Self>) -> SessionBusyFlag {
+        let mut activity = SessionBusyFlag {
+            sessions: self.clone(),
+            busy_since: None,
+        };
+        activity.set_busy(true);
+        activity
+    }
+
+    /// Returns true once all sessions are idle or, with `skip_long_running`, false once only
+    /// long-running ones are busy.
+    async fn wait_until_idle(&self, skip_long_running: bool) -> bool {
+        loop {
+            let mut notified = std::pin::pin!(self.idle_notify.notified());
+            notified.as_mut().enable();
+            let (all, long_running) = {
+                let busy = locked(&self.busy);
+                (busy.all, busy.long_running)
+            };
+            if all == 0 || skip_long_running && all == long_running {
+                return all == 0;
+            }
+            notified.await;
+        }
+    }
 }
 
 /// The numbers of sessions that are busy with a command, a transaction or their login.
@@ -114,12 +160,13 @@ impl Drop for PassThroughSessionGuard {
 
 impl SwitchoverPause {
     pub(crate) fn begin(&self, pause: ConnectionPauseRequest) {
-        let mut busy = locked(&self.sessions.busy);
-        if busy.epoch < Some(pause.epoch) {
-            busy.epoch = Some(pause.epoch);
-            busy.long_running = busy.all;
+        for sessions in [&self.sessions, &self.read_only_sessions] {
+            let mut busy = locked(&sessions.busy);
+            if busy.epoch < Some(pause.epoch) {
+                busy.epoch = Some(pause.epoch);
+                busy.long_running = busy.all;
+            }
         }
-        drop(busy);
         self.request.send_replace(Some(pause));
     }
 
@@ -132,12 +179,12 @@ impl SwitchoverPause {
 
     /// Registers a new session, which starts out busy with its login.
     pub(crate) fn track_session(&self) -> SessionBusyFlag {
-        let mut activity = SessionBusyFlag {
-            sessions: self.sessions.clone(),
-            busy_since: None,
-        };
-        activity.set_busy(true);
-        activity
+        self.sessions.track_session()
+    }
+
+    /// Like [`Self::track_session`], for a session that only a shutdown waits for.
+    pub(crate) fn track_read_only_session(&self) -> SessionBusyFlag {
+        self.read_only_sessions.track_session()
     }
 
     pub(crate) fn track_opaque_session(&self) -> PassThroughSessionGuard {
@@ -146,7 +193,8 @@ impl SwitchoverPause {
     }
 
     /// Waits up to `within` for all sessions to become idle, and returns whether they did. Returns
-    /// `None` if there are pass-through sessions, whose activity is unknown.
+    /// `None` if there are pass-through sessions, whose activity is unknown. A shutdown pauses those
+    /// that are not encrypted, so it first waits for them, and gets `Some(false)` if one stays busy.
     ///
     /// With `skip_long_running`, returns false early once the only busy sessions are those that
     /// have been busy since the first pause request.
@@ -156,22 +204,25 @@ impl SwitchoverPause {
         skip_long_running: bool,
     ) -> Option<bool> {
         let sessions = &self.sessions;
+        let has_opaque = || sessions.opaque_count.load(Ordering::SeqCst) > 0;
+        let is_shutdown = self.shutdown_epoch().is_some();
+        if has_opaque() && !is_shutdown {
+            return None;
+        }
+        let reads = &self.read_only_sessions;
         let idle = async {
-            loop {
-                let mut notified = std::pin::pin!(sessions.idle_notify.notified());
-                notified.as_mut().enable();
-                let (all, long_running) = {
-                    let busy = locked(&sessions.busy);
-                    (busy.all, busy.long_running)
-                };
-                if all == 0 || skip_long_running && all == long_running {
-                    return all == 0;
-                }
-                notified.await;
-            }
+            sessions.wait_until_idle(skip_long_running).await
+                && (!is_shutdown || reads.wait_until_idle(skip_long_running).await)
         };
         let is_idle = timeout(within, idle).await.unwrap_or(false);
-        (sessions.opaque_count.load(Ordering::SeqCst) == 0).then_some(is_idle)
+        (!is_idle || !has_opaque()).then_some(is_idle)
+    }
+
+    /// Returns the epoch of the last pause request, if its primary's node shuts down. Unlike the
+    /// pause, this outlasts the epoch until the request's deadline.
+    pub(crate) fn shutdown_epoch(&self) -> Option<Epoch> {
+        let pause = (*self.request.borrow())?;
+        (pause.is_shutdown && Instant::now() < pause.until).then_some(pause.epoch)
     }
 
     /// Subscribes to future changes of the pause request.

@@ -199,6 +199,9 @@ impl AdmissionControl {
             hello.purpose,
             RequestedSessionKind::ReadOnly | RequestedSessionKind::SplitReads
         );
+        if read_only && role.is_stopping() {
+            return None;
+        }
         if read_only && self.is_valid(AdmittedSessionKind::Replica) {
             self.set_can_serve_reads(true);
             return Some(self.open.register(AdmittedSessionKind::Replica));

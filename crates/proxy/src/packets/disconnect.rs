@@ -50,6 +50,13 @@ pub(crate) async fn close_with_error(client: BoxIo, framing: &ProtocolTracker, t
     }
 }
 
+/// Closes a session between transactions. The client reads the error as the response to its next
+/// command, which it may already have sent. The caller must not have forwarded any of that command.
+pub(crate) async fn close_idle_session(client: BoxIo, framing: &ProtocolTracker, text: &str) {
+    let error = error_packet::not_executed(framing.accepts_lost_connection_error(), text);
+    send_and_close(client, &error).await;
+}
+
 /// Writes the packet, shuts down the write side, and drains the client's remaining input. Closing
 /// with unread input would cause a TCP reset, which could make the client lose the packet.
 async fn send_and_close(mut client: BoxIo, packet: &[u8]) {

@@ -30,6 +30,22 @@ pub(crate) fn connection_lost(sequence: u8, text: &str) -> Vec<u8> {
     error(sequence, CR_SERVER_LOST, CONNECTION_SQLSTATE, &text)
 }
 
+/// Builds the error that closes a session between transactions.
+///
+/// Pools treat error 2006 as a dead connection and, unlike 2013, it means that the request did not
+/// reach the server. A client that rejects client-side codes gets MariaDB's "connection killed".
+pub(crate) fn not_executed(accepts_client_codes: bool, text: &str) -> Vec<u8> {
+    const CR_SERVER_GONE_ERROR: u16 = 2006;
+    const ER_CONNECTION_KILLED: u16 = 1927;
+    let code = match accepts_client_codes {
+        true => CR_SERVER_GONE_ERROR,
+        false => ER_CONNECTION_KILLED,
+    };
+    // Clients match on the C library's message. Their next command has sequence ID 0.
+    let text = format!("MySQL server has gone away. {text}");
+    error(1, code, CONNECTION_SQLSTATE, &text)
+}
+
 /// Builds the error for a command that may write and was sent to the read-only port.
 pub(crate) fn read_only_port(sequence: u8) -> Vec<u8> {
     const ER_CANT_EXECUTE_IN_READ_ONLY_TRANSACTION: u16 = 1792;

@@ -179,6 +179,16 @@ impl ProtocolTracker {
             && self.client.header_bytes == 0
     }
 
+    /// Returns whether tracking has stopped, so that nothing is known about the session's commands.
+    pub(crate) fn is_opaque(&self) -> bool {
+        self.is_opaque
+    }
+
+    /// Returns whether the server is sending a binlog dump, whose response need never end.
+    pub(crate) fn is_dumping_binlog(&self) -> bool {
+        !self.is_request_response && self.expected == ExpectedPacket::Rows
+    }
+
     /// Returns whether a complete command was sent and its response has not started.
     pub(crate) fn is_awaiting_response(&self) -> bool {
         !self.is_opaque

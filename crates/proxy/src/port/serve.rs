@@ -6,28 +6,42 @@
 use std::sync::Arc;
 
 use quorate_net::{BoxIo, Listener};
+use tokio::io::AsyncWriteExt;
 
 use crate::accept::accept_loop;
+use crate::backend::drain::{ConnectionGuard, SHUTDOWN_LABEL};
 use crate::backend::port_kind::PortKind;
 use crate::backend::proxy::Proxy;
 use crate::backend::{BackendConnection, BackendPrimaryOrReplica};
 use crate::fresh::commit_tracker::CommitNotifier;
 use crate::fresh::session::SessionReadFreshness;
 use crate::metrics::{PortMetrics, SPLIT_PORT};
-use crate::packets::disconnect::{PRIMARY_LOST, REPLICA_LOST, close_with_error, reject_connection};
+use crate::packets::disconnect::{
+    PRIMARY_LOST, REPLICA_LOST, close_idle_session, close_with_error, reject_connection,
+};
 use crate::packets::framing::ProtocolTracker;
-use crate::pump::{ForwardingStopReason, PumpHooks, pump};
-use crate::session::serve_session;
+use crate::pump::{ForwardingBuffer, ForwardingStopReason, PumpHooks, pump_buffered};
+use crate::session::{
+    Departure, PassThroughActivity, not_executed_message, refusal_message, rolled_back_message,
+    serve_session,
+};
+
+/// The reason why a pass-through session ended.
+enum PassThroughExit {
+    Stopped(ForwardingStopReason),
+    /// The server lost its role.
+    BackendLost,
+    /// A node shuts down.
+    Drained(Departure),
+}
 
 impl Proxy {
     /// Serves the read-write and read-only ports until the future is dropped, which closes every
     /// session.
     pub async fn run(self: Arc<Self>, read_write: Listener, read_only: Listener) {
-        let read_write = accept_loop(read_write.incoming, "read_write", |client| {
-            Arc::clone(&self).serve_client(client, PortKind::ReadWrite)
-        });
-        let read_only = accept_loop(read_only.incoming, "read_only", |client| {
-            Arc::clone(&self).serve_client(client, PortKind::ReadOnly(self.new_freshness()))
+        let read_write = self.accept(read_write, "read_write", |_| PortKind::ReadWrite);
+        let read_only = self.accept(read_only, "read_only", |proxy| {
+            PortKind::ReadOnly(proxy.new_freshness())
         });
         tokio::select! {
             () = self.watch_view() => {}
@@ -40,8 +54,24 @@ impl Proxy {
     /// Serves the read/write split port until the future is dropped. Reads go to replicas and
     /// everything else to the primary. Requires [`FrontendConfig::keeps_sessions`].
     pub async fn run_split(self: Arc<Self>, listener: Listener) {
-        accept_loop(listener.incoming, SPLIT_PORT, |client| {
-            Arc::clone(&self).serve_client(client, PortKind::Split(self.new_freshness()))
+        let split = self.accept(listener, SPLIT_PORT, |proxy| {
+            PortKind::Split(proxy.new_freshness())
+        });
+        split.await;
+    }
+
+    /// Accepts clients until a shutdown closes the port, and serves them until the future is
+    /// dropped.
+    async fn accept(
+        self: &Arc<Self>,
+        listener: Listener,
+        name: &'static str,
+        new_port: fn(&Self) -> PortKind,
+    ) {
+        let incoming = self.drain.wrap_listener(listener.incoming);
+        accept_loop(incoming, name, |client| {
+            let counted = self.drain.track_connection();
+            Arc::clone(self).serve_client(client, new_port(self), counted)
         })
         .await;
     }
@@ -52,8 +82,21 @@ impl Proxy {
     }
 
     /// Serves one connection to any of the ports.
-    async fn serve_client(self: Arc<Self>, client: BoxIo, port: PortKind) {
-        let found = port.connect_first(&self, client.peer()).await;
+    async fn serve_client(
+        self: Arc<Self>,
+        client: BoxIo,
+        port: PortKind,
+        _counted: ConnectionGuard,
+    ) {
+        let found = tokio::select! {
+            biased;
+            found = port.connect_first(&self, client.peer()) => Some(found),
+            () = self.drain.wait_for_login_deadline() => None,
+        };
+        let Some(found) = found else {
+            port.metrics(&self).record_refusal(SHUTDOWN_LABEL);
+            return reject_connection(client, &refusal_message(self.parts.node)).await;
+        };
         let backend = match found {
             Ok(backend) => backend,
             Err(reason) => {
@@ -79,11 +122,12 @@ impl Proxy {
         let _opaque = port
             .is_writable()
             .then(|| self.switchover_pause.track_opaque_session());
+        let activity = PassThroughActivity::new(&self, &port, backend.served_by);
         let (metrics, freshness) = match port {
             PortKind::ReadOnly(freshness) => (&self.read_only, freshness),
             PortKind::ReadWrite | PortKind::Split(_) => (&self.read_write, None),
         };
-        self.forward_session(metrics, client, backend, freshness)
+        self.forward_session(metrics, client, backend, freshness, activity)
             .await;
     }
 
@@ -95,6 +139,7 @@ impl Proxy {
         mut client: BoxIo,
         backend: BackendConnection,
         freshness: Option<Arc<SessionReadFreshness>>,
+        activity: PassThroughActivity<'_>,
     ) {
         let BackendConnection {
             mut gate,
@@ -103,6 +148,8 @@ impl Proxy {
         } = backend;
         let mut hooks = PassThroughTrafficTracker {
             framing: ProtocolTracker::default(),
+            activity,
+            is_half_closed: false,
             port,
             // Sessions with a freshness requirement are read-only, so they acknowledge no commits.
             commit_notifier: freshness
@@ -113,24 +160,36 @@ impl Proxy {
         let open = port.track_session();
         let exit = tokio::select! {
             biased;
-            () = self.wait_until_backend_lost(served_by) => None,
-            exit = self.serve(&mut client, &mut gate, &mut hooks) => Some(exit),
+            () = self.wait_until_backend_lost(served_by) => PassThroughExit::BackendLost,
+            exit = self.serve(&mut client, &mut gate, &mut hooks) => exit,
         };
         drop((gate, open));
         let (lost_label, text) = match served_by {
             BackendPrimaryOrReplica::Primary(_) => ("primary_changed", PRIMARY_LOST),
             BackendPrimaryOrReplica::Replica(_) => ("replica_unfit", REPLICA_LOST),
         };
-        match exit {
-            Some(
-                ForwardingStopReason::ClientClosed
-                | ForwardingStopReason::Denied
-                | ForwardingStopReason::Intercepted,
-            ) => {
-                return port.record_close("client");
+        let left_idle_by = hooks.activity.left_idle_by(&hooks.framing);
+        // A handover must not wait for a session that only delivers its last error.
+        drop(hooks.activity);
+        match (exit, left_idle_by) {
+            (
+                PassThroughExit::Stopped(
+                    ForwardingStopReason::ClientClosed
+                    | ForwardingStopReason::Denied
+                    | ForwardingStopReason::Intercepted,
+                ),
+                _,
+            ) => return port.record_close("client"),
+            (PassThroughExit::Drained(departure), _) => {
+                return depart(port, client, &hooks.framing, departure).await;
             }
-            Some(ForwardingStopReason::ServerClosed) => port.record_close("server"),
-            None => port.record_close(lost_label),
+            (_, Some(node)) => {
+                return depart(port, client, &hooks.framing, Departure::Idle(node)).await;
+            }
+            (PassThroughExit::Stopped(ForwardingStopReason::ServerClosed), None) => {
+                port.record_close("server");
+            }
+            (PassThroughExit::BackendLost, None) => port.record_close(lost_label),
         }
         let reason = hooks.freshness.and_then(SessionReadFreshness::close_reason);
         let reason = reason.map(|reason| format!("Quorate: {reason}. Reconnect to try again."));
@@ -141,36 +200,103 @@ impl Proxy {
         &self,
         client: &mut BoxIo,
         gate: &mut BoxIo,
-        hooks: &mut PassThroughTrafficTracker<'_>,
-    ) -> ForwardingStopReason {
-        match self
-            .parts
-            .frontend
-            .relay_handshake(client, gate, hooks)
-            .await
-        {
-            Ok(None) => pump(client, gate, hooks).await,
-            Ok(Some(exit)) => exit,
+        hooks: &mut PassThroughTrafficTracker<'_, '_>,
+    ) -> PassThroughExit {
+        let handshake = tokio::select! {
+            biased;
+            handshake = self.parts.frontend.relay_handshake(client, gate, hooks) => handshake,
+            () = self.drain.wait_for_login_deadline() => {
+                return PassThroughExit::Drained(Departure::Silent);
+            }
+        };
+        match handshake {
+            Ok(None) => self.pump_until_drained(client, gate, hooks).await,
+            Ok(Some(exit)) => PassThroughExit::Stopped(exit),
             Err(error) => {
                 tracing::debug!(%error, "client login failed at the proxy");
-                ForwardingStopReason::ClientClosed
+                PassThroughExit::Stopped(ForwardingStopReason::ClientClosed)
             }
         }
+    }
+
+    /// Forwards bytes until the session closes, or leaves because a node shuts down.
+    async fn pump_until_drained(
+        &self,
+        client: &mut BoxIo,
+        gate: &mut BoxIo,
+        hooks: &mut PassThroughTrafficTracker<'_, '_>,
+    ) -> PassThroughExit {
+        let (mut requests, mut responses) = (ForwardingBuffer::new(), ForwardingBuffer::new());
+        let mut is_held = false;
+        let departure = loop {
+            if let Some(departure) = hooks.activity.departure(&hooks.framing) {
+                break departure;
+            }
+            let check = hooks.activity.next_check();
+            let resumed = self
+                .switchover_pause
+                .wait_until_resumed(self.route.subscribe());
+            let pump = pump_buffered(&mut requests, &mut responses, client, gate, hooks);
+            tokio::select! {
+                biased;
+                () = check => {}
+                () = resumed, if is_held => is_held = false,
+                stop = pump, if !is_held => match stop {
+                    ForwardingStopReason::Intercepted => is_held = true,
+                    stop => return PassThroughExit::Stopped(stop),
+                },
+            }
+        };
+        // The server responds to every complete request before it notices the end of the stream.
+        if departure == Departure::HalfClose && gate.shutdown().await.is_ok() {
+            hooks.is_half_closed = true;
+            pump_buffered(&mut requests, &mut responses, client, gate, hooks).await;
+        }
+        PassThroughExit::Drained(departure)
+    }
+}
+
+/// Closes a pass-through session because a node shuts down.
+async fn depart(
+    port: &PortMetrics,
+    client: BoxIo,
+    framing: &ProtocolTracker,
+    departure: Departure,
+) {
+    port.record_close(SHUTDOWN_LABEL);
+    match departure {
+        Departure::Idle(node) => {
+            close_idle_session(client, framing, &not_executed_message(node)).await;
+        }
+        Departure::RolledBack(node) => {
+            close_with_error(client, framing, &rolled_back_message(node)).await;
+        }
+        Departure::Silent | Departure::HalfClose => {}
     }
 }
 
 /// Pump hooks for a pass-through session. They track the protocol state, count bytes and report
 /// possible commits.
-struct PassThroughTrafficTracker<'a> {
+struct PassThroughTrafficTracker<'a, 'p> {
     framing: ProtocolTracker,
+    activity: PassThroughActivity<'p>,
+    /// Whether the connection to the server is closed for writing.
+    is_half_closed: bool,
     port: &'a PortMetrics,
     commit_notifier: Option<CommitNotifier>,
     freshness: Option<&'a SessionReadFreshness>,
 }
 
-impl PumpHooks for PassThroughTrafficTracker<'_> {
+impl PumpHooks for PassThroughTrafficTracker<'_, '_> {
+    fn should_intercept(&mut self, _bytes: &[u8]) -> bool {
+        self.activity.must_hold(&self.framing)
+    }
+
     fn forwardable_len(&self, bytes: &[u8]) -> usize {
-        self.framing.forwardable_len(bytes)
+        match self.is_half_closed {
+            true => 0,
+            false => self.framing.forwardable_len(bytes),
+        }
     }
 
     fn on_client_login(&mut self, login: &[u8]) {
@@ -181,6 +307,7 @@ impl PumpHooks for PassThroughTrafficTracker<'_> {
 
     fn on_sent_to_server(&mut self, bytes: &[u8]) {
         self.framing.client_sent(bytes);
+        self.activity.on_traffic(&self.framing);
         self.port.to_server.inc_by(bytes.len() as u64);
     }
 
@@ -191,7 +318,8 @@ impl PumpHooks for PassThroughTrafficTracker<'_> {
     }
 
     fn on_sent_to_client(&mut self, bytes: &[u8]) {
-        self.framing.server_sent(bytes);
+        self.framing.observe_server_bytes(bytes, &mut self.activity);
+        self.activity.on_traffic(&self.framing);
         if let Some(commit_notifier) = &mut self.commit_notifier {
             commit_notifier.end_write_assuming_commit();
         }

@@ -7,6 +7,7 @@ use quorate_mysql_wire::ConnectError;
 use quorate_types::{NodeId, error_chain};
 
 use crate::LoginCheckError;
+use crate::backend::drain::SHUTDOWN_LABEL;
 use crate::backend::error::FindBackendError;
 use crate::backend::port_kind::PortKind;
 use crate::fresh::error::{FreshReadError, FreshnessRequirementError};
@@ -47,6 +48,9 @@ pub(super) enum CloseReason {
     Silent(&'static str),
     /// The client receives an error with this message.
     WithError(&'static str, String),
+    /// A shutdown closes the session between transactions, with this message. No part of the
+    /// client's next command has reached a server.
+    NotExecuted(String),
     /// The client receives the port's generic error for a lost server.
     ServerLost,
     /// The session could not be migrated, because of the [`MigrationError`] with this message.
@@ -76,6 +80,7 @@ impl CloseReason {
     pub(super) fn label(&self, port: &PortKind) -> &'static str {
         match self {
             Self::Silent(label) | Self::WithError(label, _) => label,
+            Self::NotExecuted(_) => SHUTDOWN_LABEL,
             Self::ServerLost | Self::NotMigrated(_) => port.server_lost_error().0,
         }
     }
@@ -84,7 +89,7 @@ impl CloseReason {
     pub(super) fn cause(&self, port: &PortKind) -> Option<String> {
         match self {
             Self::Silent(_) => None,
-            Self::WithError(_, text) => Some(text.clone()),
+            Self::WithError(_, text) | Self::NotExecuted(text) => Some(text.clone()),
             Self::ServerLost => Some(port.server_lost_error().1.to_owned()),
             Self::NotMigrated(obstacle) => Some(format!(
                 "Quorate: this session's server changed or closed the connection, and the session \

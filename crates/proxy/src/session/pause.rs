@@ -8,27 +8,48 @@ use crate::backend::switchover_pause::SessionBusyFlag;
 /// A session's view of the switchover pause.
 pub(super) struct SessionPause<'p> {
     proxy: &'p Proxy,
-    /// `None` on the read-only port, where a switchover does not pause commands.
-    busy: Option<SessionBusyFlag>,
+    busy: SessionBusyFlag,
+    /// On the read-only port, only the handover for a shutdown pauses commands.
+    is_writable: bool,
+    /// Whether the session has to leave between transactions, because a node shuts down.
+    is_draining: bool,
 }
 
 impl<'p> SessionPause<'p> {
     /// Registers a session, which starts out busy with its login.
     pub(super) fn new(proxy: &'p Proxy, port: &PortKind) -> Self {
-        let track = || proxy.switchover_pause.track_session();
-        let busy = port.is_writable().then(track);
-        Self { proxy, busy }
-    }
-
-    pub(super) fn set_busy(&mut self, is_busy: bool) {
-        if let Some(busy) = &mut self.busy {
-            busy.set_busy(is_busy);
+        let is_writable = port.is_writable();
+        let busy = match is_writable {
+            true => proxy.switchover_pause.track_session(),
+            false => proxy.switchover_pause.track_read_only_session(),
+        };
+        Self {
+            proxy,
+            busy,
+            is_writable,
+            is_draining: false,
         }
     }
 
-    /// Returns whether a pause was requested, even if it has expired.
+    pub(super) fn is_draining(&self) -> bool {
+        self.is_draining
+    }
+
+    pub(super) fn set_draining(&mut self, is_draining: bool) {
+        self.is_draining = is_draining;
+    }
+
+    pub(super) fn set_busy(&mut self, is_busy: bool) {
+        self.busy.set_busy(is_busy);
+    }
+
+    /// Returns whether a pause of this session was requested, even if it has expired.
     pub(super) fn is_requested(&self) -> bool {
-        self.busy.is_some() && self.proxy.switchover_pause.is_requested()
+        let pause = &self.proxy.switchover_pause;
+        match self.is_writable {
+            true => pause.is_requested(),
+            false => pause.shutdown_epoch().is_some(),
+        }
     }
 
     /// Returns whether the next command must wait, because it could start a transaction during the
@@ -44,15 +65,11 @@ impl<'p> SessionPause<'p> {
 
     /// Returns a future that resolves when the pause request changes after this call.
     pub(super) fn next_change(&self) -> impl Future<Output = ()> + use<> {
-        let pause = &self.proxy.switchover_pause;
-        let updates = self.busy.is_some().then(|| pause.subscribe());
+        let mut updates = self.proxy.switchover_pause.subscribe();
         async move {
-            if let Some(mut updates) = updates
-                && updates.changed().await.is_ok()
-            {
-                return;
+            if updates.changed().await.is_err() {
+                std::future::pending().await
             }
-            std::future::pending().await
         }
     }
 }

@@ -8,6 +8,7 @@ mod selection;
 
 use std::time::Duration;
 
+use quorate_types::NodeId;
 use tokio::time::Instant;
 
 use super::error::{CloseReason, MigrationError, PreparedStatementError};
@@ -16,6 +17,7 @@ use super::relay::{FULL_PACKET_BYTES, SessionRelay};
 use super::route::{CommandStage, Delivery, PendingCommand, PreStep, kill_by_proxy_id};
 use super::state::{FoundRowsSource, SessionState};
 use crate::backend::BackendPrimaryOrReplica;
+use crate::backend::drain::DrainStage;
 use crate::backend::port_kind::PortKind;
 use crate::backend::proxy::Proxy;
 use crate::backend::route::RoutingState;
@@ -110,6 +112,17 @@ impl<'a> ReadRouter<'a> {
         Ok(Some(command))
     }
 
+    /// Closes the replica connection if its node shuts down. Returns the node of the replica
+    /// connection that remains.
+    pub(super) fn leave_stopping_replica(&mut self, proxy: &Proxy) -> Option<NodeId> {
+        let node = self.replicas.current()?.node();
+        if proxy.route.borrow().stopping.contains(&node) {
+            self.replicas.disconnect();
+            return None;
+        }
+        Some(node)
+    }
+
     /// Keeps serving reads from replicas while there is no primary. Returns when a new primary is
     /// known, or when a command needs the primary. That command is then `pending`.
     pub(super) async fn serve_without_primary(
@@ -133,6 +146,7 @@ impl<'a> ReadRouter<'a> {
                     tokio::select! {
                         biased;
                         _ = route.wait_for(is_replaced) => return Ok(()),
+                        () = relay.proxy.drain.wait_for(DrainStage::Notice) => return Ok(()),
                         input = relay.client.wait_for_input() => input?,
                     }
                     relay.client.read_packet().await?

@@ -131,20 +131,22 @@ impl<'p> SessionTracker<'p> {
         self.commit_notifier = None;
     }
 
-    /// Returns whether the session state must be refreshed now: a switchover is pending, and the
-    /// server has not yet reported what changed before its last error.
+    /// Returns whether the session state must be refreshed now: a switchover or shutdown is pending,
+    /// and the server has not yet reported what changed before its last error.
     pub(super) fn needs_state_refresh(&self) -> bool {
         self.state.status().is_stale()
             && self.framing.is_between_commands()
-            && self.pause.is_requested()
+            && (self.pause.is_requested() || self.pause.is_draining())
     }
 
     /// Updates the session's busy flag. A switchover waits for a session that is running a command,
-    /// has an open transaction, or needs a state refresh after an error.
+    /// has an open transaction, or needs a state refresh after an error. It cannot wait for the end
+    /// of a binlog dump.
     pub(super) fn update_activity(&mut self) {
         let (status, is_idle) = (self.state.status(), self.framing.is_between_commands());
         let is_busy = !is_idle || status.in_transaction() || status.is_stale();
-        self.pause.set_busy(is_busy);
+        self.pause
+            .set_busy(is_busy && !self.framing.is_dumping_binlog());
     }
 }
 
@@ -155,7 +157,7 @@ impl PumpHooks for SessionTracker<'_> {
             return false;
         }
         self.sent_after = self.proxy.parts.outcomes.applied_index();
-        self.route(bytes, CommandStage::New) != Action::Forward
+        self.pause.is_draining() || self.route(bytes, CommandStage::New) != Action::Forward
     }
 
     fn forwardable_len(&self, bytes: &[u8]) -> usize {

@@ -1,5 +1,5 @@
 //! Notifies systemd when the node is ready (`sd_notify(3)`), so that `systemctl restart` waits
-//! until then.
+//! until then, and when it starts to shut down.
 
 use std::ffi::OsStr;
 use std::io;
@@ -37,6 +37,17 @@ pub(super) fn notify_when_ready(node: NodeId) -> oneshot::Sender<ViewReceiver> {
         });
     }
     views_tx
+}
+
+/// Notifies systemd that the shutdown has begun and may take this long. Otherwise a long drain
+/// timeout could outlast `TimeoutStopSec`, after which systemd kills the node.
+pub(super) fn notify_stopping(longest: Duration) {
+    let state = format!("STOPPING=1\nEXTEND_TIMEOUT_USEC={}", longest.as_micros());
+    if let Some(socket) = std::env::var_os("NOTIFY_SOCKET")
+        && let Err(error) = send(&socket, state.as_bytes())
+    {
+        tracing::info!(%error, "failed to notify systemd that the node is shutting down");
+    }
 }
 
 /// Waits until the node is healthy, or has run for `NO_QUORUM_TIMEOUT` and cannot reach a majority. Returns

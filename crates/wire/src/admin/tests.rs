@@ -19,6 +19,7 @@ fn node_view(role: Role) -> NodeView {
         lag_transactions: 3,
         lag_ms: 1500,
         is_stale: role == Role::Replica,
+        is_stopping: role == Role::Primary,
         server_version: "9.7.4".to_owned(),
         learner: role == Role::Cloning,
         sessions: 12,

@@ -1788,6 +1788,9 @@ pub struct Node {
     /// reads.
     #[prost(bool, tag = "31")]
     pub is_stale: bool,
+    /// Whether the node is shutting down. It still serves its open sessions, but should get no new ones.
+    #[prost(bool, tag = "32")]
+    pub is_stopping: bool,
     /// The host name of the node's machine, for display only.
     #[prost(string, tag = "50")]
     pub host: ::prost::alloc::string::String,
@@ -2121,6 +2124,9 @@ pub struct HoldRequest {
     /// first Hold request for this epoch.
     #[prost(bool, tag = "4")]
     pub leaves_long_out: bool,
+    /// Whether the primary hands over because its node shuts down.
+    #[prost(bool, tag = "5")]
+    pub is_shutdown: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HoldReply {

@@ -77,7 +77,9 @@ fn check_replica<'v>(
     let (role, message) = (node.role, node.message.clone());
     match role {
         Role::Down => Err(SwitchoverError::Down { to, message }),
-        Role::Replica if !node.healthy => Err(SwitchoverError::Unhealthy { to, message }),
+        Role::Replica if !node.healthy || node.is_stopping => {
+            Err(SwitchoverError::Unhealthy { to, message })
+        }
         Role::Replica if node.learner => Err(SwitchoverError::Joining(to)),
         Role::Replica => Ok(node),
         _ => Err(SwitchoverError::NotReplica { to, role, message }),

@@ -9,6 +9,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::backend::proxy::ProxySettings;
 use crate::testing::{TestClient, TestCluster, packet};
 
+mod shutdown;
 mod throughput;
 
 /// The start of an ERR payload with code 1053. The next constant has code 2013.

@@ -81,7 +81,7 @@ impl ReplicaSession {
         }
     }
 
-    fn node(&self) -> NodeId {
+    pub(super) fn node(&self) -> NodeId {
         self.server.served_by().node()
     }
 

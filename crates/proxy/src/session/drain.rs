@@ -1,0 +1,254 @@
+//! One session's part in a shutdown: it leaves between transactions (protocol 6).
+//!
+//! If this node shuts down, the session is closed. If it only reads, and the node of its server
+//! shuts down, it migrates or is closed. While a primary that shuts down hands over, all other
+//! sessions are paused between transactions.
+
+use std::time::Duration;
+
+use quorate_net::BoxIo;
+use quorate_types::NodeId;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::error::{CloseReason, Interrupt};
+use super::relay::SessionRelay;
+use crate::backend::BackendPrimaryOrReplica;
+use crate::backend::drain::{ConnectionGuard, DrainStage, LOGIN_GRACE, SHUTDOWN_LABEL};
+use crate::backend::port_kind::PortKind;
+use crate::backend::proxy::Proxy;
+use crate::backend::route::RoutingState;
+
+/// How often a session that has to leave checks whether its transaction has ended. Each new command
+/// triggers the same check, so this only concerns clients that have become idle.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How long a new session may stay. Drivers do not expect an error right after the login, and many
+/// clients use a connection for one short request.
+const NEW_SESSION_GRACE: Duration = Duration::from_millis(500);
+/// How long a pinned session may stay to release its locks, cursors or temporary tables.
+const PINNED_GRACE: Duration = Duration::from_secs(1);
+/// How long an encrypted pass-through session must be silent to count as idle.
+const OPAQUE_SILENCE: Duration = Duration::from_secs(2);
+
+/// The state of a session, as far as it decides whether the session can leave now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum SessionActivity {
+    LoggingIn,
+    InCommand,
+    DumpingBinlog,
+    /// Between commands, and a transaction is or may be open.
+    InTransaction,
+    /// Between transactions, with state that exists only on the session's server.
+    Pinned,
+    Idle,
+    /// TLS or compression hides the packets. Holds the time of the last traffic.
+    Opaque(Instant),
+}
+
+/// The way in which a session ends, and the node whose shutdown is the cause.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Departure {
+    /// No command is in flight, and no transaction is open.
+    Idle(NodeId),
+    /// No command is in flight, but the drain timeout has ended a transaction.
+    RolledBack(NodeId),
+    /// The client expects no error packet.
+    Silent,
+    /// Nothing more is forwarded to the server, which closes the session after any response that it
+    /// still owes.
+    HalfClose,
+}
+
+/// Returns the message for [`Departure::Idle`].
+pub(crate) fn not_executed_message(node: NodeId) -> String {
+    format!(
+        "Quorate: node {node} is shutting down and closed this session between transactions. The \
+         statement was not executed. Reconnect to continue."
+    )
+}
+
+/// Returns the message for [`Departure::RolledBack`].
+pub(crate) fn rolled_back_message(node: NodeId) -> String {
+    format!(
+        "Quorate: node {node} is shutting down and could not wait for this session's transaction, \
+         which was rolled back. Reconnect to continue."
+    )
+}
+
+/// Returns the message for a client that has not logged in when the ports close.
+pub(crate) fn refusal_message(node: NodeId) -> String {
+    format!("Quorate: node {node} is shutting down. Connect to another node.")
+}
+
+/// Decides when a session leaves because a node shuts down.
+pub(super) struct SessionDrain<'p> {
+    proxy: &'p Proxy,
+    is_read_only: bool,
+    /// When the client logged in, or connected if it has not logged in yet.
+    started_at: Instant,
+    /// When the session noticed the shutdown.
+    noticed_at: Option<Instant>,
+    _counted: ConnectionGuard,
+}
+
+impl<'p> SessionDrain<'p> {
+    pub(super) fn new(proxy: &'p Proxy, port: &PortKind) -> Self {
+        Self {
+            proxy,
+            is_read_only: !port.is_writable(),
+            started_at: Instant::now(),
+            noticed_at: None,
+            _counted: proxy.drain.track_session(),
+        }
+    }
+
+    pub(super) fn on_login(&mut self) {
+        self.started_at = Instant::now();
+    }
+
+    /// Returns the node whose shutdown the session has to leave for, if any.
+    fn stopping_node(&self, served_by: BackendPrimaryOrReplica) -> Option<NodeId> {
+        if self.proxy.drain.stage() > DrainStage::Serving {
+            return Some(self.proxy.parts.node);
+        }
+        let is_stopping = |node: &NodeId| self.proxy.route.borrow().stopping.contains(node);
+        let server = self.is_read_only.then(|| served_by.node());
+        server.filter(is_stopping)
+    }
+
+    /// Returns the node whose shutdown explains the loss of this server, if any.
+    pub(super) fn stopped_server(&self, lost: BackendPrimaryOrReplica) -> Option<NodeId> {
+        if self.is_read_only && self.proxy.route.borrow().stopping.contains(&lost.node()) {
+            return Some(lost.node());
+        }
+        let epoch = self.proxy.switchover_pause.shutdown_epoch()?;
+        let primary = BackendPrimaryOrReplica::Primary(epoch);
+        // The handover also closes the read-only sessions on the replica that it promotes.
+        (self.is_read_only || lost == primary).then(|| primary.node())
+    }
+
+    /// Returns a future that resolves when the session should check again whether it must leave.
+    /// `replica` is the node from which a session on the split port reads.
+    pub(super) fn next_check(
+        &self,
+        served_by: BackendPrimaryOrReplica,
+        replica: Option<NodeId>,
+    ) -> impl Future<Output = ()> + use<'p> {
+        let (proxy, is_draining) = (self.proxy, self.stopping_node(served_by).is_some());
+        let watched = self.is_read_only.then(|| served_by.node()).or(replica);
+        async move {
+            if is_draining {
+                return sleep(POLL_INTERVAL).await;
+            }
+            let server_stops = async {
+                let Some(node) = watched else {
+                    return std::future::pending().await;
+                };
+                let is_stopping = |route: &RoutingState| route.stopping.contains(&node);
+                // The proxy owns the sender, so the wait cannot fail.
+                let _ = proxy.route.subscribe().wait_for(is_stopping).await;
+            };
+            tokio::select! {
+                biased;
+                () = proxy.drain.wait_for(DrainStage::Notice) => {}
+                () = server_stops => {}
+            }
+        }
+    }
+
+    /// Returns how the session ends, if it has to leave and can do so now.
+    pub(super) fn departure(
+        &mut self,
+        served_by: BackendPrimaryOrReplica,
+        activity: impl FnOnce() -> SessionActivity,
+    ) -> Option<Departure> {
+        let Some(node) = self.stopping_node(served_by) else {
+            self.noticed_at = None;
+            return None;
+        };
+        let noticed_at = *self.noticed_at.get_or_insert_with(Instant::now);
+        let stage = self.proxy.drain.stage();
+        let is_expired = stage == DrainStage::Expired;
+        let has_passed = |grace: Duration, since: Instant| is_expired || since.elapsed() >= grace;
+        match activity() {
+            SessionActivity::InCommand => None,
+            SessionActivity::DumpingBinlog => Some(Departure::Silent),
+            SessionActivity::LoggingIn => {
+                let is_late = has_passed(LOGIN_GRACE, self.started_at);
+                (is_late && stage >= DrainStage::PortsClosed).then_some(Departure::Silent)
+            }
+            SessionActivity::InTransaction => is_expired.then_some(Departure::RolledBack(node)),
+            SessionActivity::Pinned if !has_passed(PINNED_GRACE, noticed_at) => None,
+            SessionActivity::Pinned | SessionActivity::Idle => {
+                has_passed(NEW_SESSION_GRACE, self.started_at).then_some(Departure::Idle(node))
+            }
+            SessionActivity::Opaque(last_traffic) => {
+                let is_silent = has_passed(OPAQUE_SILENCE, last_traffic.max(noticed_at));
+                is_silent.then_some(Departure::HalfClose)
+            }
+        }
+    }
+
+    /// Interrupts a session that can migrate, if it has to leave and can do so now.
+    ///
+    /// Until then the pump intercepts every command, so that this check precedes each of them. A
+    /// pending command has not reached any server.
+    pub(super) fn check(&mut self, relay: &mut SessionRelay<'_>) -> Result<(), Interrupt> {
+        let departure = self.departure(relay.server.served_by(), || activity(relay));
+        let is_draining = self.noticed_at.is_some();
+        relay.tracker.pause().set_draining(is_draining);
+        match departure {
+            None => Ok(()),
+            Some(Departure::Idle(_)) if self.proxy.drain.stage() == DrainStage::Serving => {
+                // Close the connection now: the server's node waits for that, whereas the migration
+                // of an idle session is delayed.
+                *relay.server.io() = BoxIo::new(tokio::io::empty());
+                Err(Interrupt::ServerLost)
+            }
+            Some(departure) => Err(close_reason(departure).into()),
+        }
+    }
+
+    /// Resolves when this node's shutdown should end the search for a new server, given the
+    /// session's activity when it lost its server. A command in flight waits for its outcome.
+    pub(super) async fn cancel_migration(&self, activity: SessionActivity) -> CloseReason {
+        let node = self.proxy.parts.node;
+        let departure = match activity {
+            SessionActivity::Idle | SessionActivity::Pinned => Departure::Idle(node),
+            SessionActivity::InTransaction => Departure::RolledBack(node),
+            _ => return std::future::pending().await,
+        };
+        self.proxy.drain.wait_for(DrainStage::Notice).await;
+        sleep_until(self.started_at + NEW_SESSION_GRACE).await;
+        close_reason(departure)
+    }
+}
+
+/// Returns the activity of a session that can migrate.
+pub(super) fn activity(relay: &mut SessionRelay<'_>) -> SessionActivity {
+    let is_transaction_lost = relay.tracker.continuity().is_transaction_lost();
+    let (framing, state) = (relay.tracker.framing(), relay.tracker.state());
+    if framing.is_dumping_binlog() {
+        SessionActivity::DumpingBinlog
+    } else if !framing.is_between_commands() {
+        SessionActivity::InCommand
+    } else if state.status().in_transaction() || state.status().is_stale() || is_transaction_lost {
+        SessionActivity::InTransaction
+    } else if state.migration_blocker().is_some() {
+        SessionActivity::Pinned
+    } else {
+        SessionActivity::Idle
+    }
+}
+
+pub(super) fn close_reason(departure: Departure) -> CloseReason {
+    match departure {
+        Departure::Idle(node) => CloseReason::NotExecuted(not_executed_message(node)),
+        Departure::RolledBack(node) => {
+            CloseReason::WithError(SHUTDOWN_LABEL, rolled_back_message(node))
+        }
+        Departure::Silent | Departure::HalfClose => CloseReason::Silent(SHUTDOWN_LABEL),
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,137 @@
+//! Tracks the transactions of a session that cannot migrate, so that a shutdown can pause or close
+//! it between two of them.
+
+use quorate_types::NodeId;
+use tokio::time::Instant;
+
+use super::drain::{Departure, SessionActivity, SessionDrain};
+use super::pause::SessionPause;
+use crate::backend::BackendPrimaryOrReplica;
+use crate::backend::port_kind::PortKind;
+use crate::backend::proxy::Proxy;
+use crate::packets::framing::{PacketObserver, ProtocolTracker};
+use crate::packets::protocol::{
+    HEADER_EOF, HEADER_ERR, HEADER_OK, SERVER_STATUS_AUTOCOMMIT, SERVER_STATUS_IN_TRANS,
+};
+use crate::packets::response::{ExpectedPacket, status_flags};
+
+/// The payload length of a classic EOF packet. One in the format of an OK packet is longer.
+const CLASSIC_EOF_BYTES: usize = 5;
+
+/// The activity of a pass-through session, as far as the server's status flags show it.
+pub(crate) struct PassThroughActivity<'p> {
+    proxy: &'p Proxy,
+    served_by: BackendPrimaryOrReplica,
+    pause: SessionPause<'p>,
+    drain: SessionDrain<'p>,
+    /// The last status flags. `None` until the login has succeeded.
+    flags: Option<u16>,
+    /// When bytes were last forwarded. Only updated once the packets are unreadable.
+    last_traffic: Instant,
+}
+
+impl<'p> PassThroughActivity<'p> {
+    pub(crate) fn new(
+        proxy: &'p Proxy,
+        port: &PortKind,
+        served_by: BackendPrimaryOrReplica,
+    ) -> Self {
+        Self {
+            proxy,
+            served_by,
+            pause: SessionPause::new(proxy, port),
+            drain: SessionDrain::new(proxy, port),
+            flags: None,
+            last_traffic: Instant::now(),
+        }
+    }
+
+    fn current(&self, framing: &ProtocolTracker) -> SessionActivity {
+        match self.flags {
+            _ if framing.is_opaque() => SessionActivity::Opaque(self.last_traffic),
+            None => SessionActivity::LoggingIn,
+            Some(_) if framing.is_dumping_binlog() => SessionActivity::DumpingBinlog,
+            Some(_) if !framing.is_between_commands() => SessionActivity::InCommand,
+            Some(flags) if flags & SERVER_STATUS_IN_TRANS != 0 => SessionActivity::InTransaction,
+            Some(_) => SessionActivity::Idle,
+        }
+    }
+
+    /// Records that bytes were forwarded in either direction.
+    pub(crate) fn on_traffic(&mut self, framing: &ProtocolTracker) {
+        if framing.is_opaque() {
+            self.last_traffic = Instant::now();
+        }
+        let is_busy = matches!(
+            self.current(framing),
+            SessionActivity::LoggingIn
+                | SessionActivity::InCommand
+                | SessionActivity::InTransaction
+        );
+        self.pause.set_busy(is_busy);
+    }
+
+    /// Returns how the session ends, if it has to leave and can do so now.
+    pub(crate) fn departure(&mut self, framing: &ProtocolTracker) -> Option<Departure> {
+        let activity = self.current(framing);
+        self.drain.departure(self.served_by, || activity)
+    }
+
+    /// Returns a future that resolves when [`Self::departure`] should be called again.
+    pub(crate) fn next_check(&self) -> impl Future<Output = ()> + use<'p> {
+        self.drain.next_check(self.served_by, None)
+    }
+
+    /// Returns whether the client's next bytes start a command that must not be forwarded now,
+    /// because the session leaves or a primary hands over for a shutdown.
+    pub(crate) fn must_hold(&mut self, framing: &ProtocolTracker) -> bool {
+        if !framing.is_between_commands() {
+            return false;
+        }
+        if self.departure(framing).is_some() {
+            return true;
+        }
+        // The session must be busy before the check. See `SessionBusyFlag`.
+        self.pause.set_busy(true);
+        let in_transaction = self.current(framing) != SessionActivity::Idle;
+        self.proxy.switchover_pause.shutdown_epoch().is_some()
+            && self.pause.must_wait(in_transaction)
+    }
+
+    /// Returns the node whose shutdown explains the loss of the session's server, if the session was
+    /// between transactions.
+    pub(crate) fn left_idle_by(&self, framing: &ProtocolTracker) -> Option<NodeId> {
+        let is_idle = self.current(framing) == SessionActivity::Idle;
+        self.drain
+            .stopped_server(self.served_by)
+            .filter(|_| is_idle)
+    }
+}
+
+impl PacketObserver for PassThroughActivity<'_> {
+    fn on_response(&mut self, head: &[u8], before: ExpectedPacket, after: ExpectedPacket) {
+        let ends_result = matches!(after, ExpectedPacket::Command | ExpectedPacket::Result)
+            && !matches!(
+                before,
+                ExpectedPacket::PrepareResponse | ExpectedPacket::Trailing(_)
+            );
+        match head.first().copied() {
+            Some(HEADER_OK | HEADER_EOF) if ends_result => {
+                let flags = status_flags(head, head.len() == CLASSIC_EOF_BYTES);
+                if self.flags.replace(flags).is_none() {
+                    self.drain.on_login();
+                }
+            }
+            // An error has no status flags. Without autocommit, its statement may have opened a
+            // transaction.
+            Some(HEADER_ERR) => {
+                if let Some(flags) = &mut self.flags
+                    && *flags & SERVER_STATUS_AUTOCOMMIT == 0
+                {
+                    *flags |= SERVER_STATUS_IN_TRANS;
+                }
+            }
+            _ => {}
+        }
+    }
+}
