@@ -14,6 +14,7 @@ mod random_sessions;
 mod read_only_migration;
 mod read_only_port;
 mod refusing_replica;
+mod rolling_restart;
 mod session_migration;
 mod split_port;
 mod split_port_consistency;

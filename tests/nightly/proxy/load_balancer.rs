@@ -30,7 +30,7 @@ const CLIENT_IP_QUERY: &str = "SELECT ATTR_VALUE FROM performance_schema.session
     WHERE PROCESSLIST_ID = CONNECTION_ID() AND ATTR_NAME = '_client_ip'";
 const MANUAL: &str = include_str!("../../../docs/applications/load-balancers.md");
 
-struct HaProxy(Child);
+pub(super) struct HaProxy(Child);
 
 impl Drop for HaProxy {
     fn drop(&mut self) {
@@ -104,21 +104,24 @@ async fn haproxy_finds_the_primary_and_passes_client_addresses() {
 ///
 /// Quorate treats the address `127.1` as non-loopback, so this also shows that the listener needs
 /// no certificate there.
-fn add_health_listeners(cluster: &Cluster) -> BTreeMap<NodeId, u16> {
+pub(super) fn add_health_listeners(cluster: &Cluster) -> BTreeMap<NodeId, u16> {
     let ports = free_ports(cluster.nodes.len());
     for (node, port) in cluster.nodes.values().zip(&ports) {
         let text = std::fs::read_to_string(node.config()).expect("failed to read the config file");
-        let replacement = format!(
-            "[applications]\nbalancers = [\"{BALANCER_ADDRESS}\"]\n[listen]\nhealth = \"127.1:{port}\"\n"
-        );
-        let text = text.replacen("[listen]\n", &replacement, 1);
+        let listen = format!("[listen]\nhealth = \"127.1:{port}\"\n");
+        let mut text = text.replacen("[listen]\n", &listen, 1);
+        if !text.contains("[applications]\n") {
+            text.push_str("\n[applications]\n");
+        }
+        let balancers = format!("[applications]\nbalancers = [\"{BALANCER_ADDRESS}\"]\n");
+        let text = text.replacen("[applications]\n", &balancers, 1);
         std::fs::write(node.config(), text).expect("failed to write the config file");
     }
     cluster.nodes.keys().copied().zip(ports).collect()
 }
 
 /// Starts HAProxy with the example configuration from the manual, adapted to this cluster's ports.
-async fn start_haproxy(
+pub(super) async fn start_haproxy(
     cluster: &Cluster,
     health: &BTreeMap<NodeId, u16>,
     frontends: &[u16],
@@ -259,7 +262,7 @@ async fn connect(port: u16) -> BoxIo {
 }
 
 /// Sends an HTTP GET request, and returns the status code and the body, separated by a space.
-async fn http_get(port: u16, path: &str) -> String {
+pub(super) async fn http_get(port: u16, path: &str) -> String {
     let mut io = connect(port).await;
     let request = format!("GET {path} HTTP/1.0\r\n\r\n");
     let mut response = String::new();
