@@ -247,7 +247,7 @@ impl Proxy {
                 },
             }
         };
-        // The server responds to every complete request before it notices the end of the stream.
+        // The server finishes its response before it reads the end of the stream.
         if departure == Departure::HalfClose && gate.shutdown().await.is_ok() {
             hooks.is_half_closed = true;
             pump_buffered(&mut requests, &mut responses, client, gate, hooks).await;
@@ -289,7 +289,8 @@ struct PassThroughTrafficTracker<'a, 'p> {
 
 impl PumpHooks for PassThroughTrafficTracker<'_, '_> {
     fn should_intercept(&mut self, _bytes: &[u8]) -> bool {
-        self.activity.must_hold(&self.framing)
+        // After a half-close, the pump must go on until the response is complete.
+        !self.is_half_closed && self.activity.must_hold(&self.framing)
     }
 
     fn forwardable_len(&self, bytes: &[u8]) -> usize {
@@ -307,7 +308,7 @@ impl PumpHooks for PassThroughTrafficTracker<'_, '_> {
 
     fn on_sent_to_server(&mut self, bytes: &[u8]) {
         self.framing.client_sent(bytes);
-        self.activity.on_traffic(&self.framing);
+        self.activity.on_sent_to_server(&self.framing);
         self.port.to_server.inc_by(bytes.len() as u64);
     }
 
@@ -319,7 +320,7 @@ impl PumpHooks for PassThroughTrafficTracker<'_, '_> {
 
     fn on_sent_to_client(&mut self, bytes: &[u8]) {
         self.framing.observe_server_bytes(bytes, &mut self.activity);
-        self.activity.on_traffic(&self.framing);
+        self.activity.on_sent_to_client(&self.framing);
         if let Some(commit_notifier) = &mut self.commit_notifier {
             commit_notifier.end_write_assuming_commit();
         }

@@ -40,8 +40,9 @@ pub(super) enum SessionActivity {
     /// Between transactions, with state that exists only on the session's server.
     Pinned,
     Idle,
-    /// TLS or compression hides the packets. Holds the time of the last traffic.
-    Opaque(Instant),
+    /// TLS or compression hides the packets. Holds the time of the server's last bytes, or `None`
+    /// if the client has sent bytes since.
+    Opaque(Option<Instant>),
 }
 
 /// The way in which a session ends, and the node whose shutdown is the cause.
@@ -53,8 +54,8 @@ pub(crate) enum Departure {
     RolledBack(NodeId),
     /// The client expects no error packet.
     Silent,
-    /// Nothing more is forwarded to the server, which closes the session after any response that it
-    /// still owes.
+    /// Nothing more is forwarded to the server, which closes the session after the rest of its
+    /// response.
     HalfClose,
 }
 
@@ -170,7 +171,9 @@ impl<'p> SessionDrain<'p> {
         let is_expired = stage == DrainStage::Expired;
         let has_passed = |grace: Duration, since: Instant| is_expired || since.elapsed() >= grace;
         match activity() {
-            SessionActivity::InCommand => None,
+            // A half-close is no way to end a running statement: mysqld takes it for a disconnect,
+            // and ends a `SLEEP()` early with the result of a complete one.
+            SessionActivity::InCommand | SessionActivity::Opaque(None) => None,
             SessionActivity::DumpingBinlog => Some(Departure::Silent),
             SessionActivity::LoggingIn => {
                 let is_late = has_passed(LOGIN_GRACE, self.started_at);
@@ -181,8 +184,8 @@ impl<'p> SessionDrain<'p> {
             SessionActivity::Pinned | SessionActivity::Idle => {
                 has_passed(NEW_SESSION_GRACE, self.started_at).then_some(Departure::Idle(node))
             }
-            SessionActivity::Opaque(last_traffic) => {
-                let is_silent = has_passed(OPAQUE_SILENCE, last_traffic.max(noticed_at));
+            SessionActivity::Opaque(Some(responded_at)) => {
+                let is_silent = has_passed(OPAQUE_SILENCE, responded_at.max(noticed_at));
                 is_silent.then_some(Departure::HalfClose)
             }
         }

@@ -26,8 +26,8 @@ pub(crate) struct PassThroughActivity<'p> {
     drain: SessionDrain<'p>,
     /// The last status flags. `None` until the login has succeeded.
     flags: Option<u16>,
-    /// When bytes were last forwarded. Only updated once the packets are unreadable.
-    last_traffic: Instant,
+    /// When the server last sent unreadable bytes. `None` if the client has sent bytes since.
+    responded_at: Option<Instant>,
 }
 
 impl<'p> PassThroughActivity<'p> {
@@ -42,13 +42,13 @@ impl<'p> PassThroughActivity<'p> {
             pause: SessionPause::new(proxy, port),
             drain: SessionDrain::new(proxy, port),
             flags: None,
-            last_traffic: Instant::now(),
+            responded_at: None,
         }
     }
 
     fn current(&self, framing: &ProtocolTracker) -> SessionActivity {
         match self.flags {
-            _ if framing.is_opaque() => SessionActivity::Opaque(self.last_traffic),
+            _ if framing.is_opaque() => SessionActivity::Opaque(self.responded_at),
             None => SessionActivity::LoggingIn,
             Some(_) if framing.is_dumping_binlog() => SessionActivity::DumpingBinlog,
             Some(_) if !framing.is_between_commands() => SessionActivity::InCommand,
@@ -57,11 +57,17 @@ impl<'p> PassThroughActivity<'p> {
         }
     }
 
-    /// Records that bytes were forwarded in either direction.
-    pub(crate) fn on_traffic(&mut self, framing: &ProtocolTracker) {
-        if framing.is_opaque() {
-            self.last_traffic = Instant::now();
-        }
+    pub(crate) fn on_sent_to_server(&mut self, framing: &ProtocolTracker) {
+        self.responded_at = None;
+        self.update_busy_flag(framing);
+    }
+
+    pub(crate) fn on_sent_to_client(&mut self, framing: &ProtocolTracker) {
+        self.responded_at = framing.is_opaque().then(Instant::now);
+        self.update_busy_flag(framing);
+    }
+
+    fn update_busy_flag(&mut self, framing: &ProtocolTracker) {
         let is_busy = matches!(
             self.current(framing),
             SessionActivity::LoggingIn
@@ -85,6 +91,9 @@ impl<'p> PassThroughActivity<'p> {
     /// Returns whether the client's next bytes start a command that must not be forwarded now,
     /// because the session leaves or a primary hands over for a shutdown.
     pub(crate) fn must_hold(&mut self, framing: &ProtocolTracker) -> bool {
+        if framing.is_opaque() {
+            return self.departure(framing).is_some();
+        }
         if !framing.is_between_commands() {
             return false;
         }
@@ -133,5 +142,32 @@ impl PacketObserver for PassThroughActivity<'_> {
             }
             _ => {}
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::backend::drain::DrainStage;
+    use crate::backend::proxy::ProxySettings;
+    use crate::packets::protocol::CLIENT_SSL;
+    use crate::testing::{TestCluster, epoch, login_packet, packet};
+
+    #[tokio::test(start_paused = true)]
+    async fn encrypted_session_is_half_closed_only_after_a_response() {
+        let cluster = TestCluster::start(1, ProxySettings::default()).await;
+        let (proxy, mut framing) = (&cluster.node(1).proxy, ProtocolTracker::default());
+        let primary = BackendPrimaryOrReplica::Primary(epoch(5));
+        let mut activity = PassThroughActivity::new(proxy, &PortKind::ReadWrite, primary);
+        framing.server_sent(&packet(0, &[10, 0]));
+        framing.client_sent(&login_packet(1, CLIENT_SSL, b""));
+        activity.on_sent_to_server(&framing);
+        proxy.drain.advance(DrainStage::Expired);
+        assert_eq!(activity.departure(&framing), None);
+        assert!(!activity.must_hold(&framing), "the rest of a request");
+
+        activity.on_sent_to_client(&framing);
+        assert!(activity.must_hold(&framing), "the next request");
+        assert_eq!(activity.departure(&framing), Some(Departure::HalfClose));
     }
 }
