@@ -50,7 +50,7 @@ pub(super) enum SessionActivity {
 pub(crate) enum Departure {
     /// No command is in flight, and no transaction is open.
     Idle(NodeId),
-    /// No command is in flight, but the drain timeout has ended a transaction.
+    /// No command is in flight, but a transaction is or may be open.
     RolledBack(NodeId),
     /// The client expects no error packet.
     Silent,

@@ -26,6 +26,9 @@ pub(crate) struct PassThroughActivity<'p> {
     drain: SessionDrain<'p>,
     /// The last status flags. `None` until the login has succeeded.
     flags: Option<u16>,
+    /// Whether an error followed those flags. Even in autocommit mode, a procedure may have opened a
+    /// transaction before it failed.
+    are_flags_stale: bool,
     /// When the server last sent unreadable bytes. `None` if the client has sent bytes since.
     responded_at: Option<Instant>,
 }
@@ -42,6 +45,7 @@ impl<'p> PassThroughActivity<'p> {
             pause: SessionPause::new(proxy, port),
             drain: SessionDrain::new(proxy, port),
             flags: None,
+            are_flags_stale: false,
             responded_at: None,
         }
     }
@@ -53,6 +57,8 @@ impl<'p> PassThroughActivity<'p> {
             Some(_) if framing.is_dumping_binlog() => SessionActivity::DumpingBinlog,
             Some(_) if !framing.is_between_commands() => SessionActivity::InCommand,
             Some(flags) if flags & SERVER_STATUS_IN_TRANS != 0 => SessionActivity::InTransaction,
+            // This gives the client a moment to send a command that shows the real flags.
+            Some(_) if self.are_flags_stale => SessionActivity::Pinned,
             Some(_) => SessionActivity::Idle,
         }
     }
@@ -80,7 +86,10 @@ impl<'p> PassThroughActivity<'p> {
     /// Returns how the session ends, if it has to leave and can do so now.
     pub(crate) fn departure(&mut self, framing: &ProtocolTracker) -> Option<Departure> {
         let activity = self.current(framing);
-        self.drain.departure(self.served_by, || activity)
+        match self.drain.departure(self.served_by, || activity)? {
+            Departure::Idle(node) if self.are_flags_stale => Some(Departure::RolledBack(node)),
+            departure => Some(departure),
+        }
     }
 
     /// Returns a future that resolves when [`Self::departure`] should be called again.
@@ -102,7 +111,10 @@ impl<'p> PassThroughActivity<'p> {
         }
         // The session must be busy before the check. See `SessionBusyFlag`.
         self.pause.set_busy(true);
-        let in_transaction = self.current(framing) != SessionActivity::Idle;
+        let in_transaction = !matches!(
+            self.current(framing),
+            SessionActivity::Idle | SessionActivity::Pinned
+        );
         self.proxy.switchover_pause.shutdown_epoch().is_some()
             && self.pause.must_wait(in_transaction)
     }
@@ -127,6 +139,7 @@ impl PacketObserver for PassThroughActivity<'_> {
         match head.first().copied() {
             Some(HEADER_OK | HEADER_EOF) if ends_result => {
                 let flags = status_flags(head, head.len() == CLASSIC_EOF_BYTES);
+                self.are_flags_stale = false;
                 if self.flags.replace(flags).is_none() {
                     self.drain.on_login();
                 }
@@ -134,6 +147,7 @@ impl PacketObserver for PassThroughActivity<'_> {
             // An error has no status flags. Without autocommit, its statement may have opened a
             // transaction.
             Some(HEADER_ERR) => {
+                self.are_flags_stale = true;
                 if let Some(flags) = &mut self.flags
                     && *flags & SERVER_STATUS_AUTOCOMMIT == 0
                 {

@@ -72,6 +72,21 @@ async fn statement_that_races_with_the_close_is_not_executed() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn failed_statement_may_have_left_a_transaction_open() {
+    let cluster = with_primary().await;
+    let mut failed = established(cluster.read_write(1).await, false).await;
+    let mut continued = established(cluster.read_write(1).await, false).await;
+    // The echo is a duplicate key error.
+    let error = packet(0, b"\xff\x26\x04#23000duplicate");
+    failed.round_trip(&error).await;
+    continued.round_trip(&error).await;
+    cluster.node(1).handle.drain().advance(DrainStage::Notice);
+    continued.round_trip(&command(false)).await;
+    assert_eq!(final_error(continued).await, NOT_EXECUTED);
+    lost_connection_message(&failed.read_to_end().await, 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn mariadb_client_gets_a_server_side_code() {
     let cluster = with_primary().await;
     let mut client = cluster.read_write(1).await;
