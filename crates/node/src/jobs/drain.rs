@@ -69,12 +69,14 @@ impl<N: Net, H: Host> JobRunner<N, H> {
                 .iter()
                 .filter(|(_, node)| node.role == Role::Down);
             let down: BTreeSet<_> = down.map(|(id, _)| *id).collect();
+            let paused_at = Instant::now();
             let answers = self.connections.hold_and_ask(epoch, true, &down).await;
             if answers.iter().all(|(_, is_idle)| *is_idle != Some(false)) {
                 return down.is_empty() && answers.iter().all(|(_, is_idle)| is_idle.is_some());
             }
             self.connections.release(epoch);
-            sleep(RETRY_INTERVAL).await;
+            // A long transaction that began after the first attempt makes every pause a full one.
+            sleep(RETRY_INTERVAL.max(paused_at.elapsed() * 2)).await;
         }
         false
     }
