@@ -30,6 +30,8 @@ const ROW_CHECK_ATTEMPTS: u64 = 4;
 const BULK_INSERT_ONE_IN: u64 = 60;
 /// Average number of requests before a client reconnects.
 const REQUESTS_PER_CONNECTION: u64 = 20;
+/// The error with which a stopping node closes a session between transactions.
+const NOT_EXECUTED: u16 = 2006;
 
 /// Whether a client of the read-write ports relies on session migration.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -279,6 +281,7 @@ pub(crate) async fn execute(
         (Ok(Ok(_)), Request::Write(_) | Request::Load { .. }) => Reply::Done,
         // Error 1290: the server is read-only, so the statement was not executed.
         (Ok(Err(QueryError::Server(error))), _) if error.code == 1290 => Reply::Refused,
+        (Ok(Err(QueryError::Server(error))), _) if error.code == NOT_EXECUTED => Reply::Refused,
         (_, Request::Read { .. }) => Reply::Refused,
         (Err(_), _) => Reply::GaveUp,
         (Ok(_), _) => Reply::Unknown,

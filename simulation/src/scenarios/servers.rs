@@ -275,7 +275,8 @@ pub(super) fn newer_series(cluster: &mut Cluster) -> Result<(), Violation> {
         )));
     }
     cluster.stop_sidecar(last);
-    // The node drains its own clients before it hands over.
+    // The node first drains its clients, and new sessions may stay for half a second. The bound is
+    // still far below the drain timeout.
     wait_for_new_primary(cluster, last, seconds(3))?;
     cluster.run_until("the node has stopped", seconds(20), |cluster| {
         cluster.has_exited(last)

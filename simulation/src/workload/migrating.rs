@@ -8,7 +8,7 @@ use quorate_mysql_wire::{Connection, QueryError};
 use quorate_types::{Gtid, NodeId, Secret};
 use tokio::time::timeout;
 
-use super::open_as;
+use super::{NOT_EXECUTED, open_as};
 use crate::history::{Reply, Request};
 use crate::mysqld::{Change, MIGRATING_USER};
 use crate::node::READ_WRITE_PORT;
@@ -133,7 +133,7 @@ fn classify_error(error: &QueryError) -> StatementOutcome {
     };
     let text = &server_error.message;
     match server_error.code {
-        ROLLED_BACK | READ_ONLY => StatementOutcome::Reply(Reply::Refused),
+        ROLLED_BACK | READ_ONLY | NOT_EXECUTED => StatementOutcome::Reply(Reply::Refused),
         // The proxy's error contains a GTID, delimited by spaces or periods, only if the
         // transaction committed.
         _ if contains_gtid(text) => StatementOutcome::Reply(Reply::Done),
