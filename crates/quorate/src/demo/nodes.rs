@@ -9,8 +9,8 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::dir::DemoDir;
 
-/// How long a node may take to hand over and shut down its mysqld before it is killed.
-const STOP_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long a node may take to drain, hand over and shut down its mysqld before it is killed.
+const STOP_TIMEOUT: Duration = Duration::from_secs(40);
 
 struct NodeProcess {
     id: u16,
