@@ -27,9 +27,10 @@ pub(super) struct StatementIdMap {
 }
 
 /// Returns whether an error of a translation comes from the connection, in which case the command
-/// was not sent. The errors of this module carry a message.
+/// was not sent. Any error but this module's own does, including those of TLS and of fresh reads.
 pub(super) fn is_connection_error(error: &Error) -> bool {
-    error.get_ref().is_none()
+    let cause = error.get_ref();
+    !cause.is_some_and(|cause| cause.is::<PreparedStatementError>())
 }
 
 impl StatementIdMap {
@@ -127,5 +128,19 @@ impl StatementIdMap {
         let server_id = server_id.ok_or_else(changed)?;
         self.ids.insert(id, server_id);
         Ok(server_id)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn error_with_message_can_come_from_connection() {
+        let tls = Error::new(ErrorKind::UnexpectedEof, "closed without close_notify");
+        assert!(is_connection_error(&tls));
+        assert!(is_connection_error(&Error::from(ErrorKind::BrokenPipe)));
+        let changed = Error::other(PreparedStatementError::DefinitionChanged);
+        assert!(!is_connection_error(&changed));
     }
 }
