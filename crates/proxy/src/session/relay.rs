@@ -101,7 +101,9 @@ impl<'p> SessionRelay<'p> {
             if let Some(sql) = self.server.translate_kill(kill).await? {
                 return Ok(Some(packet(0, &state.status().query_payload(sql))));
             }
-        } else if state.prepared().needs_translation(&command[HEADER_BYTES..]) {
+        }
+        // This includes a prepared `KILL` whose target was not found, which the server reports.
+        if state.prepared().needs_translation(&command[HEADER_BYTES..]) {
             return self.server.translate(state, command).await;
         }
         Ok(Some(command.to_vec()))
@@ -198,5 +200,52 @@ impl<'p> SessionRelay<'p> {
             self.send_to_client(&packet).await?;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_types::NodeId;
+    use tokio::io::{AsyncWriteExt, duplex};
+
+    use super::*;
+    use crate::backend::proxy::ProxySettings;
+    use crate::sql::kill::KillStatement;
+    use crate::testing::TestCluster;
+
+    const OK: &[u8] = &[0, 0, 0, 2, 0, 0, 0];
+
+    fn prepare_response(id: u8) -> Vec<u8> {
+        packet(1, &[0, id, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0])
+    }
+
+    fn execute(id: u8) -> Vec<u8> {
+        packet(0, &[0x17, id, 0, 0, 0, 0, 1, 0, 0, 0])
+    }
+
+    #[tokio::test]
+    async fn translates_id_of_prepared_kill_without_target() {
+        let cluster = TestCluster::start(1, ProxySettings::default()).await;
+        let (proxy, port) = (&cluster.node(1).proxy, PortKind::ReadWrite);
+        let ((client, _application), (gate, mut server)) = (duplex(4096), duplex(4096));
+        let backend = BackendConnection::replica(BoxIo::new(gate), NodeId(1), None);
+        let mut relay = SessionRelay::new(proxy, &port, BoxIo::new(client), backend);
+        let tracker = &mut relay.tracker;
+        tracker.on_sent_to_client(&packet(0, &[10, 0]));
+        tracker.on_sent_to_server(&packet(1, &[0; 36]));
+        tracker.on_sent_to_client(&packet(2, OK));
+        tracker.on_sent_to_server(&packet(0, b"\x16KILL 2147483653"));
+        tracker.on_sent_to_client(&prepare_response(1));
+        tracker.on_migrated();
+
+        // The search for the target returns no row, and the statement gets another id.
+        let responses = [packet(1, OK), prepare_response(9)].concat();
+        server.write_all(&responses).await.unwrap();
+        let kill = Delivery::Kill(KillStatement {
+            only_query: false,
+            id: 2_147_483_653,
+        });
+        let translated = relay.translate(&execute(1), kill).await.unwrap();
+        assert_eq!(translated, Some(execute(9)));
     }
 }
