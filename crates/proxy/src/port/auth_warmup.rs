@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quorate_mysql_wire::{ConnectOptions, Connection};
+use quorate_mysql_wire::{ConnectError, ConnectOptions, Connection};
 use quorate_types::{NodeId, Secret, error_chain};
 use tokio::time::{sleep, timeout};
 
@@ -31,14 +31,15 @@ impl Proxy {
         }
         let mut route = self.route.subscribe();
         let mut inserts = self.migration.passwords.subscribe_inserts();
-        let mut warmed = BTreeSet::new();
+        // The pairs of replica and user that need no further attempt.
+        let mut finished = BTreeSet::new();
         let mut is_complete = true;
         loop {
             let changed = tokio::select! {
                 changed = route.changed() => changed,
                 () = sleep(RETRY_INTERVAL), if !is_complete => Ok(()),
                 changed = inserts.changed() => {
-                    warmed.clear();
+                    finished.clear();
                     changed
                 }
             };
@@ -49,16 +50,16 @@ impl Proxy {
             inserts.mark_unchanged();
             let healthy = route.borrow_and_update().healthy_replicas.clone();
             // The mysqld of an unhealthy replica may restart, which empties its cache.
-            warmed.retain(|(node, _)| healthy.contains(node));
+            finished.retain(|(node, _)| healthy.contains(node));
             is_complete = true;
             for (user, password) in self.migration.passwords.newest_per_user() {
                 for node in &healthy {
                     let entry = (*node, user.clone());
-                    if warmed.contains(&entry) {
+                    if finished.contains(&entry) {
                         continue;
                     }
                     match self.log_in_once(*node, &user, &password).await {
-                        true => _ = warmed.insert(entry),
+                        true => _ = finished.insert(entry),
                         false => is_complete = false,
                     }
                 }
@@ -67,7 +68,8 @@ impl Proxy {
     }
 
     /// Logs in to the node's mysqld and disconnects. Returns false if the attempt should be retried
-    /// later.
+    /// later, which applies to every failure but a denied login: repeating that could lock the
+    /// account.
     async fn log_in_once(&self, node: NodeId, user: &str, password: &Secret) -> bool {
         if let Err(rejection) = self.parts.accounts.verify_login(node, user, password).await {
             tracing::debug!(
@@ -91,7 +93,10 @@ impl Proxy {
             ..ConnectOptions::default()
         };
         match timeout(LOGIN_STEP_TIMEOUT, Connection::connect(gate, &options)).await {
-            Ok(Ok(session)) => drop(session.close().await),
+            Ok(Ok(session)) => {
+                drop(session.close().await);
+                true
+            }
             Ok(Err(error)) => {
                 let cause = error_chain(&error);
                 tracing::debug!(
@@ -100,9 +105,26 @@ impl Proxy {
                     error = %cause,
                     "authentication cache warm-up login failed on replica"
                 );
+                matches!(error, ConnectError::Server(_)) && !error.is_retryable()
             }
-            Err(_) => {}
+            Err(_) => false,
         }
-        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::backend::proxy::ProxySettings;
+    use crate::testing::{TestCluster, VALID_PASSWORD};
+
+    #[tokio::test]
+    async fn failed_login_is_retried() {
+        let cluster = TestCluster::start(2, ProxySettings::default()).await;
+        cluster.make_replica(2, 0, 0);
+        let password = Secret::new(VALID_PASSWORD.to_owned());
+        // The gate admits the connection, but the test server's greeting is invalid.
+        let proxy = &cluster.node(1).proxy;
+        assert!(!proxy.log_in_once(NodeId(2), "web", &password).await);
     }
 }
