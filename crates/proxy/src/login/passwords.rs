@@ -160,21 +160,11 @@ impl PasswordCache {
             .find(|cached| proof.matches(cached))
     }
 
-    /// Returns the passwords to try for a new login: the one that matches the challenge response,
-    /// then the user's newest.
-    pub(crate) fn candidates(&self, user: &str, proof: &AuthChallengeResponse) -> Vec<Secret> {
-        if proof.response.is_empty() {
-            return vec![Secret::default()];
-        }
-        let cached = self.passwords_of(user);
-        let matching = cached.iter().find(|cached| proof.matches(cached));
-        let mut found: Vec<_> = matching
-            .into_iter()
-            .chain(cached.first())
-            .cloned()
-            .collect();
-        found.dedup();
-        found
+    /// Returns the only password with which a session may log in again: the one that its client
+    /// proved to know. The empty password needs no entry in the cache.
+    pub(crate) fn proven(&self, user: &str, proof: &AuthChallengeResponse) -> Option<Secret> {
+        let empty = Some(Secret::default()).filter(|empty| proof.matches(empty));
+        empty.or_else(|| self.find(user, proof))
     }
 
     /// Returns the user's passwords, newest first.
@@ -314,12 +304,6 @@ mod tests {
             "old"
         );
         assert!(passwords.find("other", &proof("old")).is_none());
-        let candidates = passwords.candidates("app", &proof("old"));
-        assert_eq!(
-            candidates.iter().map(Secret::expose).collect::<Vec<_>>(),
-            ["old", "new"]
-        );
-        assert!(passwords.candidates("stranger", &proof("wrong")).is_empty());
         assert_eq!(passwords.newest_per_user().len(), 2);
         passwords.remove("app", &Secret::new("old".to_owned()));
         assert!(passwords.find("app", &proof("old")).is_none());
@@ -329,6 +313,26 @@ mod tests {
             .map(|(user, password)| (user.as_str(), password.expose()))
             .collect();
         assert_eq!(all_entries, [("app", "new"), ("other", "else")]);
+    }
+
+    /// Covers threat A47: a session must not inherit the password of a later client.
+    #[test]
+    fn session_gets_no_password_but_its_own() {
+        let (passwords, peer) = (PasswordCache::default(), PasswordCache::default());
+        let proven = |proof: AuthChallengeResponse| {
+            let password = passwords.proven("app", &proof);
+            password.map(|password| password.expose().to_owned())
+        };
+        passwords.insert("app", "new");
+        assert_eq!(proven(proof("old")), None);
+        peer.insert("app", "old");
+        passwords.import(&peer.export());
+        assert_eq!(proven(proof("old")).as_deref(), Some("old"));
+        assert_eq!(proven(proof("wrong")), None);
+        assert_eq!(
+            proven(AuthChallengeResponse::default()),
+            Some(String::new())
+        );
     }
 
     #[test]
@@ -342,7 +346,7 @@ mod tests {
         two.import(&one.export());
         one.import(&outdated);
         for passwords in [&one, &two] {
-            let newest = &passwords.candidates("app", &proof("wrong"))[0];
+            let newest = &passwords.passwords_of("app")[0];
             assert_eq!(newest.expose(), "new");
             assert!(passwords.find("app", &proof("old")).is_some());
         }

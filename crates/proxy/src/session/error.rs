@@ -171,7 +171,7 @@ pub(super) enum PreparedStatementError {
 /// The reason why a backend session could not be opened.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum LoginFailure {
-    #[error("this node has not cached the account's password")]
+    #[error("the session's password has changed, or this node has not cached it")]
     PasswordNotCached,
     #[error("a login with this account was denied recently")]
     RecentlyDenied,
@@ -188,13 +188,9 @@ pub(super) enum LoginFailure {
 }
 
 impl LoginFailure {
-    /// Returns whether the server denies the login, in which case another cached password may work.
-    pub(super) fn is_denied(&self) -> bool {
-        match self {
-            Self::Check(error) => error.is_refusal(),
-            Self::Connect(error @ ConnectError::Server(_)) => !error.is_retryable(),
-            _ => false,
-        }
+    /// Returns whether the login was attempted, and the server denied access.
+    pub(super) fn is_denied_by_server(&self) -> bool {
+        matches!(self, Self::Connect(error @ ConnectError::Server(_)) if !error.is_retryable())
     }
 
     /// Returns whether another attempt with the same password may succeed.

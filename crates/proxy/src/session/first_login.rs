@@ -107,7 +107,7 @@ async fn finish_interrupted(
     let password = password.ok_or(CloseReason::ServerLost)?;
     let relogin = Relogin::new(relay.proxy, relay.port, &login.account);
     let (peer, state) = (relay.client.peer(), SessionState::default());
-    let server = relogin.connect(peer, None, vec![password.clone()], &state);
+    let server = relogin.connect(peer, None, &password, &state);
     relay.server = server.await?;
     if !password.expose().is_empty() {
         let passwords = &relay.proxy.migration.passwords;

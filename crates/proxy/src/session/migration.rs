@@ -79,12 +79,13 @@ impl<'a> Migration<'a> {
         };
         let (lost, connection) = (relay.server.served_by(), relay.server.connection_id());
         let (state, sent_after) = (relay.tracker.state(), relay.tracker.sent_after());
-        let (peer, passwords) = (relay.client.peer(), self.relogin.cached_passwords());
+        let peer = relay.client.peer();
+        let password = self.relogin.password().map_err(MigrationError::Login)?;
         let needs_log = matches!(response, PlannedResponse::FromLog(_));
         let migration = async {
             let server = self
                 .relogin
-                .connect(peer, Some(lost), passwords, state)
+                .connect(peer, Some(lost), &password, state)
                 .await?;
             let accepted = match needs_log {
                 true => self.accepted_gtids(lost, connection, sent_after).await,
@@ -168,11 +169,10 @@ impl<'a> Migration<'a> {
         let Ok(backend) = find_read_backend(self.proxy, peer, freshness, search).await else {
             return;
         };
-        let passwords = self.relogin.cached_passwords();
-        let Some(password) = passwords.first() else {
+        let Ok(password) = self.relogin.password() else {
             return;
         };
-        let opened = self.relogin.open(backend, password, state).await;
+        let opened = self.relogin.open(backend, &password, state).await;
         if let Ok(server) = opened {
             relay.switch_server(server);
             relay.tracker.on_migrated();

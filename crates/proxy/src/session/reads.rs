@@ -28,6 +28,7 @@ use crate::packets::frames::HEADER_BYTES;
 use crate::packets::protocol::{
     COM_CHANGE_USER, COM_PING, COM_QUERY, COM_RESET_CONNECTION, COM_STMT_CLOSE, COM_STMT_EXECUTE,
 };
+use crate::sql::pin_reason::SessionPinReason;
 use crate::sql::split::{RouteTarget, route_statement};
 use replica::{ReplicaReadOutcome, ReplicaSession};
 use selection::ReplicaSelection;
@@ -224,7 +225,10 @@ impl<'a> ReadRouter<'a> {
         self.primary_used_at = Instant::now();
         let (last_read, info) = (self.last_read.take(), relay.state().analyze(payload));
         if let Some(kill) = kill_by_proxy_id(&info) {
-            self.replicas.kill_on_all(kill).await;
+            // The logins on the replicas would use the account that the session has given up.
+            if relay.state().pinned_by() != Some(SessionPinReason::UserChanged) {
+                self.replicas.kill_on_all(kill).await;
+            }
         } else if let Some(read) = last_read.filter(|_| info.reads_diagnostics) {
             repeat_on_primary(relay, &read).await;
         } else if relay.state().found_rows().must_repeat_for(&info)

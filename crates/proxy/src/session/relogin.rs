@@ -33,35 +33,31 @@ impl<'a> Relogin<'a> {
         }
     }
 
-    /// Returns the cached passwords to try, ending with the user's newest.
-    pub(super) fn cached_passwords(self) -> Vec<Secret> {
+    /// Returns the password that the client proved at its login. Another password of the account
+    /// will not do, because the client may never have known it (A47).
+    pub(super) fn password(self) -> Result<Secret, LoginFailure> {
         let (user, proof) = (&self.account.login.user, &self.account.proof);
-        self.proxy.migration.passwords.candidates(user, proof)
+        let password = self.proxy.migration.passwords.proven(user, proof);
+        password.ok_or(LoginFailure::PasswordNotCached)
     }
 
     /// Opens a session on the server that replaces `lost`, or else on the server that a new session
-    /// would get. Tries the passwords in order, and retries temporary failures until the wait
-    /// timeout expires.
+    /// would get. Retries temporary failures until the wait timeout expires.
     pub(super) async fn connect(
         self,
         peer: Option<IpAddr>,
         lost: Option<BackendPrimaryOrReplica>,
-        passwords: Vec<Secret>,
+        password: &Secret,
         state: &SessionState,
     ) -> Result<BackendSession, MigrationError> {
-        let mut passwords = passwords.into_iter();
-        let mut password = passwords.next().ok_or(LoginFailure::PasswordNotCached)?;
         let deadline = Instant::now() + self.proxy.parts.settings.connection_wait;
         loop {
             let backend = match lost {
                 Some(lost) => self.port.connect_next(self.proxy, peer, lost).await?,
                 None => self.port.connect_first(self.proxy, peer).await?,
             };
-            match self.open(backend, &password, state).await {
+            match self.open(backend, password, state).await {
                 Ok(server) => return Ok(server),
-                Err(failure) if failure.is_denied() => {
-                    password = passwords.next().ok_or(failure)?
-                }
                 Err(failure) if failure.is_transient() && Instant::now() < deadline => {
                     tracing::debug!(
                         why = %failure,
@@ -74,8 +70,8 @@ impl<'a> Relogin<'a> {
         }
     }
 
-    /// Opens a session on a replica for the split port. A denied account is not tried again for a
-    /// while.
+    /// Opens a session on a replica for the split port. An account whose login a server denied is
+    /// not tried again for a while.
     pub(super) async fn open_for_reads(
         self,
         backend: BackendConnection,
@@ -86,11 +82,13 @@ impl<'a> Relogin<'a> {
         if denials.is_recent(user) {
             return Err(LoginFailure::RecentlyDenied);
         }
-        // If any cached password is correct, it is the newest one.
-        let password = self.cached_passwords().pop();
-        let password = password.ok_or(LoginFailure::PasswordNotCached)?;
+        let password = self.password()?;
         let result = Box::pin(self.open(backend, &password, state)).await;
-        if result.as_ref().is_err_and(LoginFailure::is_denied) {
+        // Credentials that fail the check before the login may be outdated for this session only.
+        if result
+            .as_ref()
+            .is_err_and(LoginFailure::is_denied_by_server)
+        {
             denials.record(user);
         }
         result
@@ -194,15 +192,18 @@ mod tests {
             refused,
             LoginFailure::Check(LoginCheckError::PasswordChanged)
         ));
-        assert!(refused.is_denied() && !refused.is_transient());
+        assert!(!refused.is_denied_by_server() && !refused.is_transient());
         let undecided = failure(&cluster, UNCHECKABLE_USER, VALID_PASSWORD).await;
         assert!(matches!(
             undecided,
             LoginFailure::Check(LoginCheckError::Timeout { .. })
         ));
-        assert!(undecided.is_transient() && !undecided.is_denied());
+        assert!(undecided.is_transient() && !undecided.is_denied_by_server());
         // Only this attempt reaches the server.
         let tried = failure(&cluster, "web", VALID_PASSWORD).await;
-        assert!(!tried.is_denied() && !tried.is_transient(), "{tried:?}");
+        assert!(
+            !tried.is_denied_by_server() && !tried.is_transient(),
+            "{tried:?}"
+        );
     }
 }
