@@ -95,6 +95,9 @@ impl Passwords for PasswordCacheService {
             plugin: account.plugin,
             sealed: self.seal(account.password_hashes.join(",").as_bytes())?,
             obstacle: account.denial_reason.unwrap_or_default(),
+            name: account.name,
+            password_set_at: account.password_set_at,
+            tls_requirement: account.tls_requirement,
         }))
     }
 }

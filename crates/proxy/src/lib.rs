@@ -28,6 +28,7 @@
 //!   gate.
 
 mod accept;
+mod account_snapshot;
 mod backend;
 mod fresh;
 mod gate;
@@ -42,6 +43,7 @@ mod sql;
 mod traits;
 
 pub use crate::backend::proxy::{Proxy, ProxyDependencies, ProxyHandle, ProxySettings};
+pub use account_snapshot::AccountSnapshot;
 pub use backend::clone_tunnel::{CloneTunnel, CloneTunnelError};
 pub use backend::dial::GateAddressResolver;
 pub use backend::drain::{DrainStage, PortDrain};

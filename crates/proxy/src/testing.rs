@@ -26,9 +26,9 @@ use crate::metrics::ProxyMetrics;
 use crate::packets::frames::HEADER_BYTES;
 pub(crate) use crate::packets::frames::packet;
 use crate::{
-    AccountVerifier, CommitOutcomes, FrontendConfig, Gate, GateDependencies, GateHandle,
-    LoginCheckError, MysqldSessionControl, Proxy, ProxyDependencies, ProxyHandle, ProxySettings,
-    RoleWatch, WritingRoutineKind,
+    AccountSnapshot, AccountVerifier, CommitOutcomes, FrontendConfig, Gate, GateDependencies,
+    GateHandle, LoginCheckError, MysqldSessionControl, Proxy, ProxyDependencies, ProxyHandle,
+    ProxySettings, RoleWatch, WritingRoutineKind,
 };
 
 pub(crate) const CLUSTER: ClusterId = ClusterId(0xc1);
@@ -87,6 +87,7 @@ pub(crate) fn account(capabilities: u32, proof_bytes: usize) -> ClientAccount {
         },
         has_tls: false,
         connection_id: 1,
+        snapshot: std::sync::OnceLock::new(),
     }
 }
 
@@ -362,10 +363,13 @@ impl AccountVerifier for FakeAccounts {
         _: NodeId,
         user: &'a str,
         password: &'a Secret,
-    ) -> BoxFuture<'a, std::result::Result<(), LoginCheckError>> {
+    ) -> BoxFuture<'a, std::result::Result<Option<AccountSnapshot>, LoginCheckError>> {
         ready(match (user, password.expose()) {
             (UNCHECKABLE_USER, _) => Err(LoginCheckError::Timeout { node: NodeId(2) }),
-            (_, VALID_PASSWORD) => Ok(()),
+            (_, VALID_PASSWORD) => Ok(Some(AccountSnapshot {
+                password_hashes: vec![VALID_PASSWORD.to_owned()],
+                ..AccountSnapshot::default()
+            })),
             _ => Err(LoginCheckError::PasswordChanged),
         })
         .boxed()

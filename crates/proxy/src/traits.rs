@@ -15,7 +15,7 @@ use quorate_types::{
 };
 use tokio::sync::watch;
 
-use crate::{FreshReadSource, StoredPrograms};
+use crate::{AccountSnapshot, FreshReadSource, StoredPrograms};
 
 /// The object-safe subset of [`Net`] that the proxy and the gate need.
 pub trait StreamConnector: Send + Sync + 'static {
@@ -179,7 +179,7 @@ pub enum OnlineAlterStepResult {
 /// Checks client credentials against a server without attempting a login.
 pub trait AccountVerifier: Send + Sync + 'static {
     /// Checks whether the node's mysqld would accept this user and password through its gate, as of
-    /// some time after the call.
+    /// some time after the call. Returns the account, unless no node could look it up.
     ///
     /// The proxy must call this before it logs in on behalf of a client, because a server may lock
     /// an account after failed logins.
@@ -188,7 +188,17 @@ pub trait AccountVerifier: Send + Sync + 'static {
         node: NodeId,
         user: &'a str,
         password: &'a Secret,
-    ) -> BoxFuture<'a, Result<(), LoginCheckError>>;
+    ) -> BoxFuture<'a, Result<Option<AccountSnapshot>, LoginCheckError>>;
+
+    /// Returns the account that the node's mysqld has for this user, as of some time after the
+    /// call, or `None` if the lookup fails.
+    fn snapshot<'a>(
+        &'a self,
+        _node: NodeId,
+        _user: &'a str,
+    ) -> BoxFuture<'a, Option<AccountSnapshot>> {
+        ready(None).boxed()
+    }
 
     /// Returns whether the server of a node is known not to have died. Call it as soon as a session there is lost: a
     /// server that has been restarted since cannot be distinguished from one that kept running.

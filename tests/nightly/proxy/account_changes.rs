@@ -25,7 +25,7 @@ struct AccountChange {
     final_login: (&'static str, &'static str),
 }
 
-const CHANGES: [AccountChange; 11] = [
+const CHANGES: [AccountChange; 14] = [
     AccountChange {
         user: "untouched",
         statements: &[],
@@ -105,6 +105,30 @@ const CHANGES: [AccountChange; 11] = [
         restore_access: None,
         final_login: ("replugged", "old"),
     },
+    AccountChange {
+        user: "recreated",
+        statements: &[
+            "DROP USER recreated",
+            "CREATE USER recreated IDENTIFIED BY 'old'",
+        ],
+        sessions_survive: false,
+        restore_access: None,
+        final_login: ("recreated", "old"),
+    },
+    AccountChange {
+        user: "moved",
+        statements: &["RENAME USER moved TO moved@'127.0.0.%'"],
+        sessions_survive: false,
+        restore_access: None,
+        final_login: ("moved", "old"),
+    },
+    AccountChange {
+        user: "secured",
+        statements: &["ALTER USER secured REQUIRE SSL"],
+        sessions_survive: false,
+        restore_access: None,
+        final_login: ("secured", "old"),
+    },
     // The proxy connects to mysqld from the same host, so its clients now match this more specific
     // account.
     AccountChange {
@@ -141,7 +165,9 @@ async fn session_migration_never_locks_a_changed_account() {
         assert!(logged_in, "{user}");
         for _ in 0..SESSIONS {
             let session = SqlClient::connect_as(ports.read_write, user, Some("old"), None).await;
-            sessions.push((change, session.expect(user)));
+            let mut session = session.expect(user);
+            session.run("DO 1").await.expect(user);
+            sessions.push((change, session));
         }
     }
     cluster.wait_until_healthy(TIMEOUT).await;
@@ -150,13 +176,16 @@ async fn session_migration_never_locks_a_changed_account() {
         root.run(statement).await.expect(statement);
     }
     // A new login makes the proxy present all passwords that it knows to the replicas, which must
-    // not lock an account.
-    assert!(can_log_in(
-        &mysql,
-        ("app", "app"),
-        ports.read_write,
-        "REQUIRED"
-    ));
+    // not lock an account. The proxy learns the new passwords, but must not use them for sessions
+    // that logged in with the old ones (A47).
+    for user in ["altered", "dropped", "discarded", "retained"] {
+        assert!(can_log_in(
+            &mysql,
+            (user, "new"),
+            ports.read_write,
+            "REQUIRED"
+        ));
+    }
     cluster.switch_over(next).await;
     let sessions = sessions.into_iter();
     let checks: Vec<_> = sessions

@@ -28,6 +28,12 @@ pub struct ClientAccount {
     pub password_hashes: Vec<String>,
     /// The reason why the proxy cannot log in to this account, even with the right password.
     pub denial_reason: Option<String>,
+    /// The account's name, as `user@host`.
+    pub name: String,
+    /// When the primary password was set, in seconds since the Unix epoch.
+    pub password_set_at: String,
+    /// The columns that store the account's `REQUIRE` clause. Empty if it has none.
+    pub tls_requirement: String,
 }
 
 impl ClientAccount {
@@ -77,7 +83,9 @@ impl AdminSession {
              IFNULL(JSON_CONTAINS_PATH(User_attributes, 'one', '$.multi_factor_authentication'), 0), \
              account_locked = 'Y', password_expired = 'Y' OR \
              IFNULL({lifetime} > 0 AND password_last_changed + INTERVAL {lifetime} DAY < NOW(), 0), \
-             {} FROM mysql.user WHERE User IN ('', {})",
+             {}, UNIX_TIMESTAMP(password_last_changed), \
+             IF(ssl_type = '', '', CONCAT_WS(' ', ssl_type, HEX(ssl_cipher), HEX(x509_issuer), HEX(x509_subject))) \
+             FROM mysql.user WHERE User IN ('', {})",
             host_pattern_condition(),
             quote(name)
         );
@@ -108,6 +116,9 @@ impl AdminSession {
                     plugin,
                     password_hashes: [Some(hash), row.text(4)].into_iter().flatten().collect(),
                     denial_reason: denial_reason.map(str::to_owned),
+                    name: format!("{user}@{host}"),
+                    password_set_at: row.text(9).unwrap_or_default(),
+                    tls_requirement: row.text(10).unwrap_or_default(),
                 },
             });
         }
@@ -230,7 +241,7 @@ mod tests {
         ClientAccount {
             plugin: plugin.to_owned(),
             password_hashes: hashes.iter().map(|hashes| (*hashes).to_owned()).collect(),
-            denial_reason: None,
+            ..ClientAccount::default()
         }
     }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use quorate_mysqld::{CONTROL_USER, ClientAccount};
-use quorate_proxy::{AccountVerifier, LoginCheckError};
+use quorate_proxy::{AccountSnapshot, AccountVerifier, LoginCheckError};
 use quorate_types::{NodeId, Role, Secret};
 use quorate_wire::v1::AccountRequest;
 use quorate_wire::v1::passwords_client::PasswordsClient;
@@ -165,6 +165,9 @@ impl MysqlPasswordVerifier {
                 .map(str::to_owned)
                 .collect(),
             denial_reason: Some(reply.obstacle).filter(|reason| !reason.is_empty()),
+            name: reply.name,
+            password_set_at: reply.password_set_at,
+            tls_requirement: reply.tls_requirement,
         })
     }
 
@@ -211,17 +214,31 @@ impl MysqlPasswordVerifier {
         &self,
         account: ClientAccount,
         password: &Secret,
-    ) -> Result<(), LoginCheckError> {
+    ) -> Result<Option<AccountSnapshot>, LoginCheckError> {
         if account.plugin.is_empty() {
             return Err(LoginCheckError::AccountMissing);
         }
         if let Some(reason) = &account.denial_reason {
             return Err(LoginCheckError::AccountDenied(reason.clone()));
         }
+        let snapshot = to_snapshot(account.clone());
         match self.has_password(account, password).await {
-            true => Ok(()),
+            true => Ok(Some(snapshot)),
             false => Err(LoginCheckError::PasswordChanged),
         }
+    }
+}
+
+/// Converts the result of a lookup. A missing account has no hashes, so that no account matches it.
+fn to_snapshot(account: ClientAccount) -> AccountSnapshot {
+    match account.plugin.is_empty() {
+        true => AccountSnapshot::default(),
+        false => AccountSnapshot {
+            name: account.name,
+            password_hashes: account.password_hashes,
+            password_set_at: account.password_set_at,
+            tls_requirement: account.tls_requirement,
+        },
     }
 }
 
@@ -231,12 +248,20 @@ impl AccountVerifier for MysqlPasswordVerifier {
         responds.map(|responds| responds.unwrap_or(false)).boxed()
     }
 
+    fn snapshot<'a>(
+        &'a self,
+        node: NodeId,
+        user: &'a str,
+    ) -> BoxFuture<'a, Option<AccountSnapshot>> {
+        async move { self.account(node, user).await.ok().map(to_snapshot) }.boxed()
+    }
+
     fn verify_login<'a>(
         &'a self,
         node: NodeId,
         user: &'a str,
         password: &'a Secret,
-    ) -> BoxFuture<'a, Result<(), LoginCheckError>> {
+    ) -> BoxFuture<'a, Result<Option<AccountSnapshot>, LoginCheckError>> {
         async move {
             match self.account(node, user).await {
                 Ok(account) => self.validate_login(account, password).await,
@@ -249,7 +274,7 @@ impl AccountVerifier for MysqlPasswordVerifier {
                 Err(AccountLookupError::Unsupported) => {
                     match self.account(self.context.node(), user).await {
                         Ok(account) => self.validate_login(account, password).await,
-                        Err(_) => Ok(()),
+                        Err(_) => Ok(None),
                     }
                 }
             }

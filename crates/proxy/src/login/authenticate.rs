@@ -5,6 +5,7 @@
 
 use std::io::{Error, ErrorKind, Result};
 use std::pin::Pin;
+use std::sync::OnceLock;
 
 use bytes::Bytes;
 use quorate_mysql_wire::{
@@ -14,6 +15,7 @@ use quorate_net::BoxIo;
 use quorate_types::Secret;
 use tokio::time::timeout;
 
+use crate::AccountSnapshot;
 use crate::login::ClientHandshake;
 use crate::login::passwords::{AuthChallengeResponse, PasswordCache};
 use crate::login::rsa_key::PUBLIC_KEY_REQUEST;
@@ -42,6 +44,8 @@ pub(crate) struct ClientAccount {
     pub(crate) has_tls: bool,
     /// The connection ID that the session's first server assigned.
     pub(crate) connection_id: u32,
+    /// The account as it was first seen for this session. Every later login must find the same.
+    pub(crate) snapshot: OnceLock<AccountSnapshot>,
 }
 
 impl ClientAccount {
@@ -58,6 +62,7 @@ impl ClientAccount {
             login,
             has_tls: handshake.has_tls,
             connection_id: greeting.connection_id,
+            snapshot: OnceLock::new(),
         })
     }
 

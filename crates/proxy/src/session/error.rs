@@ -8,6 +8,7 @@ use quorate_types::{NodeId, error_chain};
 
 use crate::LoginCheckError;
 use crate::backend::drain::SHUTDOWN_LABEL;
+use crate::account_snapshot::AccountChange;
 use crate::backend::error::FindBackendError;
 use crate::backend::port_kind::PortKind;
 use crate::fresh::error::{FreshReadError, FreshnessRequirementError};
@@ -177,6 +178,8 @@ pub(super) enum LoginFailure {
     RecentlyDenied,
     #[error(transparent)]
     Check(#[from] LoginCheckError),
+    #[error(transparent)]
+    AccountChanged(#[from] AccountChange),
     #[error("{}", error_chain(.0))]
     Connect(ConnectError),
     #[error("timed out logging in to the new server")]
@@ -199,7 +202,7 @@ impl LoginFailure {
             Self::PasswordNotCached | Self::RecentlyDenied | Self::Timeout | Self::Io(_) => true,
             Self::Connect(error) => error.is_retryable(),
             Self::Check(error) => !error.is_refusal(),
-            Self::SettingRejected => false,
+            Self::AccountChanged(_) | Self::SettingRejected => false,
         }
     }
 }

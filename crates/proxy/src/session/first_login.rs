@@ -50,6 +50,8 @@ pub(super) async fn log_in(relay: &mut SessionRelay<'_>) -> Result<ClientAccount
         AuthOutcome::Success(account) => {
             let capabilities = account.login.capabilities;
             relay.server.on_login(account.connection_id, capabilities);
+            let relogin = Relogin::new(proxy, relay.port, &account);
+            relogin.record_account(served_by).await;
             (account, false)
         }
         AuthOutcome::ServerLost(login) => (finish_interrupted(relay, login).await?, true),

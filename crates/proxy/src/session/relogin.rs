@@ -1,6 +1,7 @@
 //! Logs in to another server on behalf of a client, and replays the session's settings there.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
 use quorate_mysql_wire::log_in_as_client;
 use quorate_types::Secret;
@@ -14,6 +15,9 @@ use crate::backend::proxy::Proxy;
 use crate::backend::{BackendConnection, BackendPrimaryOrReplica};
 use crate::login::authenticate::ClientAccount;
 use crate::packets::frames::LOGIN_STEP_TIMEOUT;
+
+/// Maximum time that the lookup of a session's account delays its first command.
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Opens backend sessions with a client's account. Every login that the proxy makes for a session
 /// goes through [`Self::open`].
@@ -39,6 +43,21 @@ impl<'a> Relogin<'a> {
         let (user, proof) = (&self.account.login.user, &self.account.proof);
         let password = self.proxy.migration.passwords.proven(user, proof);
         password.ok_or(LoginFailure::PasswordNotCached)
+    }
+
+    /// Records the account with which the client has just logged in to a server. Call this before
+    /// the session's first command. If the lookup fails, the next login records the account.
+    pub(super) async fn record_account(self, served_by: BackendPrimaryOrReplica) {
+        let accounts = &self.proxy.parts.accounts;
+        let lookup = accounts.snapshot(served_by.node(), &self.account.login.user);
+        let snapshot = tokio::select! {
+            biased;
+            snapshot = timeout(SNAPSHOT_TIMEOUT, lookup) => snapshot.ok().flatten(),
+            () = self.proxy.wait_until_backend_lost(served_by) => None,
+        };
+        if let Some(snapshot) = snapshot {
+            self.account.snapshot.get_or_init(|| snapshot);
+        }
     }
 
     /// Opens a session on the server that replaces `lost`, or else on the server that a new session
@@ -94,8 +113,8 @@ impl<'a> Relogin<'a> {
         result
     }
 
-    /// Opens a backend session with the given state. The password is verified before the login,
-    /// because a failed login could lock the account.
+    /// Opens a backend session with the given state. The password and the account are verified
+    /// before the login, because a failed login could lock the account.
     pub(super) async fn open(
         self,
         backend: BackendConnection,
@@ -105,7 +124,10 @@ impl<'a> Relogin<'a> {
         let attempt = async {
             let (node, user) = (backend.served_by.node(), &self.account.login.user);
             let accounts = &self.proxy.parts.accounts;
-            accounts.verify_login(node, user, password).await?;
+            if let Some(current) = accounts.verify_login(node, user, password).await? {
+                let original = self.account.snapshot.get_or_init(|| current.clone());
+                original.check_unchanged(&current)?;
+            }
             self.log_in(backend, password, state).await
         };
         let result = timeout(LOGIN_STEP_TIMEOUT, attempt).await;
@@ -159,16 +181,24 @@ mod tests {
     use quorate_types::NodeId;
 
     use super::*;
-    use crate::LoginCheckError;
     use crate::backend::proxy::ProxySettings;
     use crate::gate::protocol::RequestedSessionKind;
     use crate::testing::{TestCluster, UNCHECKABLE_USER, VALID_PASSWORD, account};
+    use crate::{AccountSnapshot, LoginCheckError};
 
     /// Tries to open a session on a test node that has no real mysqld, and returns the failure.
     async fn failure(cluster: &TestCluster, user: &str, password: &str) -> LoginFailure {
-        let proxy = &cluster.node(1).proxy;
         let mut account = account(0, 0);
         account.login.user = user.to_owned();
+        failure_of(cluster, &account, password).await
+    }
+
+    async fn failure_of(
+        cluster: &TestCluster,
+        account: &ClientAccount,
+        password: &str,
+    ) -> LoginFailure {
+        let proxy = &cluster.node(1).proxy;
         let gate = proxy.connect_to_gate(
             NodeId(2),
             RequestedSessionKind::ReadOnly,
@@ -178,9 +208,23 @@ mod tests {
         let backend = BackendConnection::replica(gate, NodeId(2), None);
         let (password, state) = (Secret::new(password.to_owned()), SessionState::default());
         let port = PortKind::ReadWrite;
-        let relogin = Relogin::new(proxy, &port, &account);
+        let relogin = Relogin::new(proxy, &port, account);
         let result = relogin.open(backend, &password, &state).await;
         result.err().unwrap()
+    }
+
+    #[tokio::test]
+    async fn refuses_replaced_account_with_same_password() {
+        let cluster = TestCluster::start(2, ProxySettings::default()).await;
+        cluster.make_replica(2, 0, 0);
+        let account = account(0, 0);
+        account.snapshot.get_or_init(|| AccountSnapshot {
+            password_hashes: vec!["hash with another salt".to_owned()],
+            ..AccountSnapshot::default()
+        });
+        let refused = failure_of(&cluster, &account, VALID_PASSWORD).await;
+        assert!(matches!(refused, LoginFailure::AccountChanged(_)));
+        assert!(!refused.is_transient());
     }
 
     #[tokio::test]

@@ -5441,6 +5441,15 @@ pub struct AccountReply {
     /// accepted.
     #[prost(string, tag = "3")]
     pub obstacle: ::prost::alloc::string::String,
+    /// The account's name, as `user@host`. Older nodes leave this and the next two fields empty.
+    #[prost(string, tag = "8")]
+    pub name: ::prost::alloc::string::String,
+    /// When the primary password was set, in seconds since the Unix epoch.
+    #[prost(string, tag = "9")]
+    pub password_set_at: ::prost::alloc::string::String,
+    /// The account's `REQUIRE` clause in an arbitrary encoding. Empty if it has none.
+    #[prost(string, tag = "10")]
+    pub tls_requirement: ::prost::alloc::string::String,
 }
 /// Generated client implementations.
 pub mod passwords_client {
