@@ -11,8 +11,11 @@ pub struct CommitTimeAndConnectionId {
     /// Commit time on the server that wrote these events, in microseconds since the Unix epoch.
     pub commit_us: u64,
     /// `CONNECTION_ID()` of the session that committed the transaction, or `None` if the events do
-    /// not record it.
+    /// not record it. This is the session's `pseudo_thread_id`, which can be set to any value.
     pub connection: Option<u32>,
+    /// Whether the transaction was first committed on this server. Otherwise an applier or a
+    /// replay of `mysqlbinlog` output wrote it, and `connection` was copied from another binlog.
+    pub is_original: bool,
 }
 
 impl CommitTimeAndConnectionId {
@@ -24,7 +27,7 @@ impl CommitTimeAndConnectionId {
     pub fn parse(events: &[u8], algorithm: ChecksumAlgorithm) -> Result<Self, EventError> {
         let mut rest = events;
         let (first, body) = next_event(&mut rest, algorithm)?;
-        let commit_us = GtidEvent::parse_body(first, body)?.immediate_commit_us;
+        let gtid = GtidEvent::parse_body(first, body)?;
         let mut connection = None;
         while !rest.is_empty() {
             connection = match next_event(&mut rest, algorithm)? {
@@ -37,8 +40,9 @@ impl CommitTimeAndConnectionId {
             break;
         }
         Ok(Self {
-            commit_us,
+            commit_us: gtid.immediate_commit_us,
             connection,
+            is_original: gtid.is_original(),
         })
     }
 }

@@ -50,7 +50,9 @@ fn has_ended(epoch: Epoch, set_primary: Option<LogId>, applied: LogIndex) -> boo
 /// before this call.
 ///
 /// A transaction belongs to the connection of its first statement, so an `XA COMMIT` belongs to the
-/// session that sent it.
+/// session that sent it. Replicated and replayed transactions are skipped, because their ids are
+/// those of another server's connections (A45). The result is therefore incomplete for a connection
+/// that has replayed a binlog, or has set `pseudo_thread_id` or `original_commit_timestamp`.
 ///
 /// # Errors
 /// Fails if the log cannot be read, or if a transaction in the range has no connection id and so
@@ -70,6 +72,7 @@ pub async fn accepted_by_connection<L: CommittedLog>(
             break;
         }
         match transaction.origin.connection {
+            _ if !transaction.origin.is_original => {}
             None => return Err(CommitOutcomeLookupError::NoConnectionId(transaction.gtid)),
             Some(id) if id == connection => found.push((transaction.index, transaction.gtid)),
             Some(_) => {}

@@ -82,8 +82,10 @@ struct CommitStatusLookupReport {
     is_final: bool,
     /// The number of accepted transactions that precede those in `accepted`.
     omitted_transactions: u64,
-    /// The number of the server's accepted transactions that do not record a connection ID.
+    /// The number of the server's accepted transactions that record no connection ID of that server.
     unattributed_transactions: u64,
+    /// Whether a listed transaction may belong to another connection that had the same ID.
+    id_may_be_reused: bool,
     /// The time of the oldest commit in the log, if the log does not cover the requested period.
     log_starts_at: Option<DateTime<Utc>>,
 }
@@ -108,6 +110,7 @@ impl CommitStatusLookupReport {
             is_final: !reply.goes_on,
             omitted_transactions: reply.left_out,
             unattributed_transactions: reply.unnamed,
+            id_may_be_reused: reply.id_may_be_reused,
             log_starts_at: reply.log_since_ms.map(from_unix_ms),
         }
     }
@@ -148,6 +151,9 @@ fn format_outcome(report: &CommitStatusLookupReport) -> String {
         let prefix =
             format!("No transaction of connection {connection} to node {node} was accepted");
         text += &match report.is_final {
+            _ if report.unattributed_transactions > 0 => {
+                format!("The outcome for connection {connection} to node {node} is unknown.\n")
+            }
             true => {
                 format!("{prefix}, and none will be: that server's epoch as primary has ended.\n")
             }
@@ -172,6 +178,10 @@ fn format_outcome(report: &CommitStatusLookupReport) -> String {
             true => "This list is final: that server's epoch as primary has ended.\n",
             false => "More may be accepted: that server is still the primary.\n",
         };
+    }
+    if report.id_may_be_reused {
+        text += "Connection IDs start over when a server restarts, so these may belong to another \
+                 connection: compare their times with that of the lost commit.\n";
     }
     if report.unattributed_transactions > 0 {
         let _ = writeln!(
@@ -236,6 +246,19 @@ mod tests {
     }
 
     #[test]
+    fn unattributed_transactions_make_empty_result_unknown() {
+        let reply = OutcomeReply {
+            unnamed: 1,
+            ..OutcomeReply::default()
+        };
+        let output = format_outcome(&CommitStatusLookupReport::new(17, &reply));
+        assert!(
+            output.contains("is unknown") && !output.contains("none will be"),
+            "{output}"
+        );
+    }
+
+    #[test]
     fn lists_gtid_and_commit_time() {
         let reply = OutcomeReply {
             accepted: vec![found(7), found(9)],
@@ -271,6 +294,7 @@ mod tests {
             goes_on: true,
             unnamed: 1,
             log_since_ms: Some(1_766_312_400_000),
+            id_may_be_reused: true,
         };
         let expected = json!({
             "node": 2, "connection": 17, "final": false,
@@ -279,7 +303,7 @@ mod tests {
                 "committed_at": "2025-12-21T10:20:00.250Z",
                 "epoch": null,
             }],
-            "omitted_transactions": 3, "unattributed_transactions": 1,
+            "omitted_transactions": 3, "unattributed_transactions": 1, "id_may_be_reused": true,
             "log_starts_at": "2025-12-21T10:20:00Z",
         });
         assert_eq!(json!(CommitStatusLookupReport::new(17, &reply)), expected);

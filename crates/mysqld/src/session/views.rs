@@ -15,10 +15,11 @@ const STORED_OBJECTS_SQL: &str = "SELECT ROUTINE_NAME AS name, ROUTINE_DEFINITIO
                         VIEW_DEFINITION FROM information_schema.VIEWS WHERE TABLE_SCHEMA <> 'sys'";
 
 /// A regular expression for SQL that changes session state without being reported by MySQL's
-/// session state trackers.
+/// session state trackers, or that hides the session's commits from the proxy's search of the log.
 const UNTRACKED_EFFECTS_REGEX: &str = "get_lock|create[[:space:]]+temporary|flush[[:space:]]|lock[[:space:]]+instance|\
                       handler[[:space:]]+[^[:space:]]+[[:space:]]+open|set[[:space:]]+(role|resource|names|char)|\
                       collation_connection|rand_seed|last_insert_id[[:space:]]*[(][[:space:]]*[^)[:space:]]|\
+                      pseudo_thread_id|original_commit_timestamp|\
                       execute[[:space:]]|@[^@[:space:]]*[[:space:]]*:=|into[^;]*@";
 
 impl AdminSession {

@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 
 use quorate_replication::CommittedLog;
-use quorate_types::{GtidSet, LogIndex, LogReadError, NodeId};
+use quorate_types::{Epoch, GtidSet, LogIndex, LogReadError, NodeId};
 
 use super::CommitOutcomeLookupError;
 use super::cursor::{TransactionCursor, TransactionMetadata};
@@ -32,9 +32,14 @@ pub(super) struct TransactionSearchResult {
     pub(super) accepted: VecDeque<TransactionMetadata>,
     /// Number of older matching transactions that were omitted from `accepted`.
     pub(super) omitted: u64,
-    /// Number of the server's transactions that have no connection id, and so might belong to the
-    /// connection.
+    /// Number of the server's transactions that have no connection id, or one that was copied from
+    /// another binlog, and so might belong to the connection.
     pub(super) without_connection_id: u64,
+    /// Whether a matching transaction may belong to another connection with the same id, because its
+    /// epoch is not known to have been current at the start of the time range.
+    pub(super) id_may_be_reused: bool,
+    /// The epoch of the last transaction before the time range.
+    epoch_before: Option<Epoch>,
     /// If part of the requested time range has been purged, the commit time of the oldest
     /// transaction that is still in the log.
     pub(super) log_since_us: Option<u64>,
@@ -53,7 +58,8 @@ pub(super) async fn search<L: CommittedLog>(
     };
     let mut result = TransactionSearchResult::default();
     if query.since_us > 0 {
-        let start = find_start_index(log, first, last, query.since_us).await?;
+        let (start, epoch_before) = find_start_index(log, first, last, query.since_us).await?;
+        result.epoch_before = epoch_before;
         is_purged &= start == first;
         first = start;
     }
@@ -80,13 +86,22 @@ pub(super) async fn search<L: CommittedLog>(
 
 impl TransactionSearchResult {
     fn add_if_matching(&mut self, transaction: TransactionMetadata, query: &CommitOutcomeQuery) {
-        let is_of_server = transaction.epoch.0.leader.node == query.node;
-        if !is_of_server || transaction.origin.commit_us < query.since_us {
+        let origin = transaction.origin;
+        if origin.commit_us < query.since_us {
+            // Transactions that the node generates itself have no commit time.
+            if origin.commit_us > 0 {
+                self.epoch_before = Some(transaction.epoch);
+            }
             return;
         }
-        match transaction.origin.connection {
+        if transaction.epoch.0.leader.node != query.node {
+            return;
+        }
+        // The connection may itself have been replaying a binlog, under any id.
+        match origin.connection.filter(|_| origin.is_original) {
             None => self.without_connection_id += 1,
             Some(connection) if connection == query.connection => {
+                self.id_may_be_reused |= self.epoch_before != Some(transaction.epoch);
                 self.accepted.push_back(transaction);
                 if self.accepted.len() > MAX_RESULTS {
                     self.accepted.pop_front();
@@ -98,15 +113,17 @@ impl TransactionSearchResult {
     }
 }
 
-/// Returns a log index before which no transaction was committed at or after `since_us`. It uses
-/// binary search, because the log may hold gigabytes.
+/// Returns a log index before which no transaction was committed at or after `since_us`, and the
+/// epoch of the last transaction before that index. It uses binary search, because the log may hold
+/// gigabytes.
 async fn find_start_index<L: CommittedLog>(
     log: &L,
     first: LogIndex,
     last: LogIndex,
     since_us: u64,
-) -> Result<LogIndex, CommitOutcomeLookupError> {
+) -> Result<(LogIndex, Option<Epoch>), CommitOutcomeLookupError> {
     let (mut low, mut high) = (first, last.next());
+    let mut epoch_before = None;
     while low < high {
         let middle = LogIndex(low.0 + (high.0 - low.0) / 2);
         match next_with_time(log, middle, last).await {
@@ -114,6 +131,7 @@ async fn find_start_index<L: CommittedLog>(
                 if transaction.origin.commit_us + MAX_CLOCK_SKEW_US < since_us =>
             {
                 low = transaction.index.next();
+                epoch_before = Some(transaction.epoch);
             }
             // A concurrent purge can be ignored here, because the scan that follows detects it.
             Ok(_) | Err(CommitOutcomeLookupError::Read(LogReadError::Purged { .. })) => {
@@ -122,7 +140,7 @@ async fn find_start_index<L: CommittedLog>(
             Err(error) => return Err(error),
         }
     }
-    Ok(low)
+    Ok((low, epoch_before))
 }
 
 async fn next_with_time<L: CommittedLog>(

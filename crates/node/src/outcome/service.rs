@@ -141,6 +141,7 @@ fn to_reply(node: NodeId, is_primary: bool, found: &TransactionSearchResult) -> 
         goes_on: is_primary,
         unnamed: found.without_connection_id,
         log_since_ms: found.log_since_us.map(|since| since / 1000),
+        id_may_be_reused: found.id_may_be_reused,
     }
 }
 
@@ -164,8 +165,11 @@ struct CommitOutcomeJson {
     /// a new connection reuses its id.
     #[serde(rename = "final")]
     is_final: bool,
-    /// Number of transactions that have no connection id, and so might belong to this connection.
+    /// Number of transactions that have no connection id of this server, and so might belong to this
+    /// connection.
     unnamed: u64,
+    /// Whether a listed transaction may belong to another connection that had the same id.
+    id_may_be_reused: bool,
     /// The time, in milliseconds since the Unix epoch, before which transactions have been purged
     /// from the log.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -275,6 +279,7 @@ fn to_json(connection: u32, reply: OutcomeReply) -> CommitOutcomeJson {
         left_out: reply.left_out,
         is_final: !reply.goes_on,
         unnamed: reply.unnamed,
+        id_may_be_reused: reply.id_may_be_reused,
         log_since_ms: reply.log_since_ms,
     }
 }

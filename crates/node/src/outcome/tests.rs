@@ -161,3 +161,43 @@ async fn search_reports_start_of_purged_log() {
     let (found, rest) = run_search(&log, 1, 2 * DAY_US + SECOND_US).await;
     assert_eq!((found, rest.log_since_us), (vec![32, 36], None));
 }
+
+/// Covers threat A45: a replicated or replayed transaction carries another server's connection id.
+#[tokio::test]
+async fn replayed_transaction_belongs_to_no_connection() {
+    let (log, epoch) = (log(), epoch(1, 30));
+    // A replay without GTIDs has no original commit time.
+    for (index, original_us) in [(37, DAY_US), (38, 0)] {
+        let builder = EventBuilder {
+            commit_us: 4 * DAY_US,
+            original_commit_us: Some(original_us),
+            connection: 17,
+            ..EventBuilder::new(1)
+        };
+        let events = [
+            builder.gtid(gtid(index), 0, 1),
+            builder.begin("app"),
+            builder.xid(1),
+        ];
+        log.add(epoch, index, events.concat().into(), false);
+    }
+    let found = accepted_by_connection(&log, epoch, 17, LogIndex(33)).await;
+    assert_eq!(found.unwrap(), [(LogIndex(36), gtid(36))]);
+    let (found, rest) = run_search(&log, 1, 4 * DAY_US).await;
+    assert_eq!((found, rest.without_connection_id), (vec![], 2));
+}
+
+#[tokio::test]
+async fn search_reports_that_id_may_be_reused_in_later_epoch() {
+    let log = log();
+    for (node, since, expected) in [
+        (1, 0, true),
+        (1, DAY_US + SECOND_US, true),
+        (1, 3 * DAY_US + SECOND_US, false),
+        (2, 2 * DAY_US + SECOND_US, false),
+        (1, 4 * DAY_US, false),
+    ] {
+        let (_, result) = run_search(&log, node, since).await;
+        assert_eq!(result.id_may_be_reused, expected, "{node} {since}");
+    }
+}

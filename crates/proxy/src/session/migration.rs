@@ -8,6 +8,8 @@
 mod outcome;
 mod rebuilt_response;
 mod retry;
+#[cfg(test)]
+mod testing;
 
 use std::time::Duration;
 

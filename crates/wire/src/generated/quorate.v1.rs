@@ -5084,14 +5084,18 @@ pub struct OutcomeReply {
     /// result is final.
     #[prost(bool, tag = "4")]
     pub goes_on: bool,
-    /// The number of the server's compressed transactions that do not record a connection id, and so
-    /// may belong to this connection.
+    /// The number of the server's transactions that do not record a connection id, or that were
+    /// replicated or replayed with another server's id, and so may belong to this connection.
     #[prost(uint64, tag = "5")]
     pub unnamed: u64,
     /// Transactions that committed before this Unix timestamp in milliseconds were purged from the
     /// log. Unset if the log covers the entire requested period.
     #[prost(uint64, optional, tag = "6")]
     pub log_since_ms: ::core::option::Option<u64>,
+    /// Whether a transaction in `accepted` may belong to another connection with the same id, because
+    /// the server may have restarted since `since_ms`. Older nodes never set this.
+    #[prost(bool, tag = "7")]
+    pub id_may_be_reused: bool,
 }
 /// An accepted transaction of the requested connection.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -14,7 +14,8 @@ use crate::session::continuity::Continuity;
 use crate::session::error::{CloseReason, Interrupt, MigrationError};
 use crate::session::relay::SessionRelay;
 use crate::session::tracker::SessionTracker;
-use crate::sql::analysis::StatementCommitBehavior;
+use crate::sql::analysis::{SessionStateEffect, StatementCommitBehavior};
+use crate::sql::pin_reason::SessionPinReason;
 
 /// The response that a client receives once its session has migrated.
 pub(super) enum PlannedResponse {
@@ -46,6 +47,8 @@ pub(super) fn plan_response(
         ErrorPacketPlacement::Packet(sequence) if framing.is_awaiting_response() => {
             if state.command().info().commit_effect == StatementCommitBehavior::Rollback {
                 is_rollback_unreported = false;
+            } else if let Some(reason) = hides_commits(&state.command().info().effect) {
+                return Err(MigrationError::Pinned(reason));
             } else if state.command().code() != Some(COM_PING) {
                 // Consult the log even inside a transaction, because an error may have ended the
                 // transaction unnoticed.
@@ -61,6 +64,28 @@ pub(super) fn plan_response(
     }
     tracker.state_mut().status_mut().clear_transaction();
     Ok(response)
+}
+
+/// Returns the reason why a command in flight may have committed under another connection id, so
+/// that a search of the log proves nothing (A46). It may have set `pseudo_thread_id` and then
+/// written, before any response could pin the session.
+fn hides_commits(effect: &SessionStateEffect) -> Option<SessionPinReason> {
+    const UNANALYZED: [SessionPinReason; 6] = [
+        SessionPinReason::ExecutableComment,
+        SessionPinReason::LongStatement,
+        SessionPinReason::MultiStatement,
+        SessionPinReason::QueryAttributes,
+        SessionPinReason::SqlPrepare,
+        SessionPinReason::UnknownStatement,
+    ];
+    match effect {
+        SessionStateEffect::Pin(reason) => UNANALYZED.contains(reason).then_some(*reason),
+        SessionStateEffect::Multiple(parts) => parts.iter().find_map(|(_, part)| match part {
+            SessionStateEffect::Pin(reason) => Some(*reason),
+            _ => None,
+        }),
+        _ => None,
+    }
 }
 
 /// Responds to a command that may have committed, based on the session's accepted transactions in
@@ -167,4 +192,27 @@ async fn fail_command(
     relay.send_to_client(error).await?;
     relay.state_mut().status_mut().mark_current();
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::session::migration::testing::{AUTOCOMMIT, in_flight};
+
+    /// Covers threat A46.
+    #[test]
+    fn log_is_not_trusted_if_command_may_change_its_id() {
+        for (text, expected) in [
+            ("SET pseudo_thread_id = 5; INSERT INTO t VALUES (1)", true),
+            ("SET original_commit_timestamp = 5; DELETE FROM t", true),
+            ("SET gtid_next = 'x:1'; BEGIN; COMMIT", true),
+            ("BINLOG 'AAAA'", true),
+            ("SET @a = 1; INSERT INTO t VALUES (1)", false),
+            ("INSERT INTO t VALUES (1)", false),
+        ] {
+            let state = in_flight(AUTOCOMMIT, text, None);
+            let reason = hides_commits(&state.command().info().effect);
+            assert_eq!(reason.is_some(), expected, "{text}");
+        }
+    }
 }

@@ -16,11 +16,12 @@ const UNSUPPORTED: SessionStateEffect = SessionStateEffect::Pin(SessionPinReason
 
 /// Variables that must not be replayed: their values would be wrong the second time, or are
 /// consumed by the next statement.
-const NOT_REPLAYABLE: [&[u8]; 11] = [
+const NOT_REPLAYABLE: [&[u8]; 12] = [
     b"gtid_next",
     b"identity",
     b"insert_id",
     b"last_insert_id",
+    b"original_commit_timestamp",
     b"pseudo_replica_mode",
     b"pseudo_slave_mode",
     b"pseudo_thread_id",
