@@ -38,6 +38,7 @@ mod payload;
 mod recomputed;
 mod rewrite;
 mod row_image;
+mod row_values;
 mod server_text;
 mod split_rows;
 mod statement;
@@ -75,6 +76,7 @@ pub use rewrite::{
     empty_transaction, empty_transaction_checksum, fake_rotate, heartbeat_v1, heartbeat_v2,
     is_accepted_inert, previous_gtids_event, rewrite_event, stream_format_description,
 };
+pub use row_values::RowValues;
 pub use server_text::correct_server_text;
 pub use split_rows::{decompress_transaction, split_row_events};
 pub use table_ddl::TableDdlStatementInfo;

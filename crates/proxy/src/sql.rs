@@ -10,6 +10,7 @@ pub(crate) mod analysis;
 pub(crate) mod autocommit;
 mod functions;
 pub(crate) mod kill;
+pub(crate) mod logged_form;
 pub(crate) mod names;
 pub(crate) mod pin_reason;
 pub(crate) mod read_only_check;

@@ -7,8 +7,9 @@ Usage: answers.py PORT CA_FILE
 3. It prints `ready` and the number of transactions that the statements commit, not counting prepared statements, and
    waits for a line of input.
 4. All statements run concurrently in their second schemas, while the test kills the primary.
-5. It prints one tab-separated line per statement: `same` if the responses should be equal or `told` if an error with
-   the GTID is expected, the statement, the recorded response, and the response after the crash.
+5. It prints one tab-separated line per statement: `same` if the responses should be equal, `told` if an error with
+   the GTID is expected or `unknown` if one without it, the statement, the recorded response, and the response after
+   the crash.
 """
 
 import re
@@ -107,10 +108,14 @@ GTID_ONLY = [
     (FOUR_ROWS, "INSERT INTO t (id, v) VALUES (1, 1) ON DUPLICATE KEY UPDATE v = 5"),
     (FOUR_ROWS, "REPLACE INTO t (id, v) VALUES (1, 5)"),
     (FOUR_ROWS, "UPDATE t SET v = LAST_INSERT_ID(v + 7) WHERE id = 1"),
-    ([*FOUR_ROWS, "CREATE VIEW w AS SELECT * FROM t"], "INSERT INTO w (v) VALUES (1)"),
     (FOUR_ROWS, "ALTER TABLE t MODIFY v BIGINT"),
     (FOUR_ROWS, "CREATE TABLE u SELECT * FROM t"),
     (["CREATE DATABASE {db}_more"], "DROP DATABASE {db}_more"),
+]
+# Statements whose transactions cannot be checked against their text. The client is told that the outcome is unknown.
+UNKNOWN = [
+    ([*FOUR_ROWS, "CREATE VIEW w AS SELECT * FROM t"], "INSERT INTO w (v) VALUES (1)"),
+    ([*FOUR_ROWS, "CREATE PROCEDURE p() DELETE FROM t"], "CALL p()"),
 ]
 
 
@@ -147,8 +152,8 @@ class Case:
             self.cursor.execute("SELECT LAST_INSERT_ID()")
             self.response.append(self.cursor.fetchone()[0])
         except (pymysql.MySQLError, mysql.connector.Error) as error:
-            was_committed = GTID.search(str(error))
-            self.response = [error.args[0], "committed" if was_committed else str(error)]
+            was_committed, is_unknown = GTID.search(str(error)), "may or may not have happened" in str(error)
+            self.response = [error.args[0], "committed" if was_committed else "unknown" if is_unknown else str(error)]
 
     def run_across_crash(self):
         """Runs the statement while its server is killed.
@@ -166,6 +171,7 @@ class Case:
 def all_cases():
     yield from (Case(True, *args) for args in RECONSTRUCTED)
     yield from (Case(False, *args) for args in GTID_ONLY)
+    yield from (Case(None, *args) for args in UNKNOWN)
     insert, delete = "INSERT INTO t (v, s) VALUES (%s, %s)", "DELETE FROM t WHERE v > %s"
     yield Case(True, FOUR_ROWS, insert, values=(5, "x"))
     yield Case(True, FOUR_ROWS, delete, values=(1,))
@@ -206,7 +212,8 @@ def main():
     for thread in threads:
         thread.join()
     for case, response in zip(cases, recorded):
-        print("same" if case.is_reconstructed else "told", case.statement, response, case.response, sep="\t", flush=True)
+        expected = {True: "same", False: "told", None: "unknown"}[case.is_reconstructed]
+        print(expected, case.statement, response, case.response, sep="\t", flush=True)
 
 
 main()

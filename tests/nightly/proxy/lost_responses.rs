@@ -18,8 +18,10 @@ use crate::BINARY;
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// The client script's notation for a lost-connection error that names the committed GTID.
 const COMMITTED_ERROR: &str = "[2013, 'committed']";
-/// The number of reconstructible responses that may be errors instead. The proxy gets the insert ID
-/// from the new primary, which may time out on a busy machine.
+/// The same for an error that reports an unknown outcome.
+const UNKNOWN_ERROR: &str = "[2013, 'unknown']";
+/// The number of responses that may be less precise than expected. The proxy gets the columns and
+/// the insert ID from the new primary, which may time out on a busy machine.
 const MAX_NOT_RECONSTRUCTED: usize = 2;
 const PACKAGES: [&str; 3] = [
     "pymysql==1.2.4",
@@ -85,9 +87,10 @@ async fn response_is_reconstructed_from_the_log() {
             .success()
     );
     println!("{} statements, {count} transactions", lines.len());
-    let not_reconstructed = lines
-        .iter()
-        .filter(|line| line.starts_with("same") && line.ends_with(COMMITTED_ERROR));
+    let not_reconstructed = lines.iter().filter(|line| {
+        (line.starts_with("same") && line.ends_with(COMMITTED_ERROR))
+            || (!line.starts_with("unknown") && line.ends_with(UNKNOWN_ERROR))
+    });
     let not_reconstructed: Vec<_> = not_reconstructed.collect();
     println!("reconstructible responses that were returned as errors: {not_reconstructed:#?}");
     assert!(not_reconstructed.len() <= MAX_NOT_RECONSTRUCTED);
@@ -119,9 +122,10 @@ async fn start_cluster() -> (Cluster, TempDir) {
 }
 
 /// Returns whether a line of the script's output is acceptable: the response after the crash names
-/// the GTID, or it is reconstructible and equals the recorded one.
+/// the GTID or an unknown outcome, or it is reconstructible and equals the recorded one.
 fn is_acceptable(line: &str) -> bool {
     match line.split('\t').collect::<Vec<_>>()[..] {
+        [_, _, _, UNKNOWN_ERROR] => true,
         ["same", _, recorded, after_crash] => {
             recorded == after_crash || after_crash == COMMITTED_ERROR
         }

@@ -24,14 +24,18 @@ pub(super) struct AutoIncrementInfo {
 /// used.
 fn auto_increment_sql(schema: Option<&[u8]>, table: &[u8]) -> String {
     const IS_AUTO_INCREMENT: &str = "EXTRA LIKE 'auto_increment%'";
-    let text = |name| format!("CONVERT(X'{}' USING utf8mb4)", hex(name));
-    let schema = schema.map_or("DATABASE()".to_owned(), text);
+    let schema = schema.map_or("DATABASE()".to_owned(), name_literal);
     format!(
         "SELECT CONCAT_WS(' ', COUNT(*), MAX(IF({IS_AUTO_INCREMENT}, ORDINAL_POSITION, 0)), \
          MAX({IS_AUTO_INCREMENT} AND COLUMN_TYPE LIKE '%unsigned%'), HEX(MAX(IF({IS_AUTO_INCREMENT}, COLUMN_NAME, '')))) \
          FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = {schema} AND TABLE_NAME = {}",
-        text(table),
+        name_literal(table),
     )
+}
+
+/// Returns an SQL expression for a name that means the same in every character set and SQL mode.
+pub(super) fn name_literal(name: &[u8]) -> String {
+    format!("CONVERT(X'{}' USING utf8mb4)", hex(name))
 }
 
 fn hex(name: &[u8]) -> String {

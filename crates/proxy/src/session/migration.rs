@@ -5,6 +5,7 @@
 //! error that reports the rollback. If a commit received no response, the Raft log shows whether it
 //! was accepted.
 
+mod attribution;
 mod outcome;
 mod rebuilt_response;
 mod retry;

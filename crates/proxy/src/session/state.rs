@@ -39,6 +39,7 @@ use crate::sql::pin_reason::SessionPinReason;
 use crate::sql::session_setting::SessionSetting;
 use crate::sql::stored_programs::StoredPrograms;
 use crate::sql::syntax::contains_ignore_case;
+use crate::sql::{SqlToken, SqlTokenizer};
 use command::LastCommand;
 use commits::SessionCommits;
 pub(super) use found_rows::FoundRowsSource;
@@ -219,6 +220,14 @@ impl SessionState {
     /// Returns the stored part of the last command's SQL text.
     fn last_text(&self) -> Option<&[u8]> {
         self.sql_text(self.command.stored())
+    }
+
+    /// Returns the tokens of the stored part of the last command's SQL text, without a final `;`.
+    pub(super) fn last_tokens(&self) -> Option<Vec<SqlToken<'_>>> {
+        let tokens = SqlTokenizer::new(self.last_text()?, self.status.backslash_escapes());
+        let mut tokens: Vec<_> = tokens.collect();
+        tokens.pop_if(|last| *last == SqlToken::Symbol(b';'));
+        Some(tokens)
     }
 
     /// Parses the last command, if it is complete and its OK packet could be reconstructed.

@@ -3,6 +3,7 @@
 
 use quorate_types::Gtid;
 
+use super::attribution::fits_last_command;
 use super::rebuilt_response::{OkPacketFields, rebuild_response};
 use super::retry::{is_plain_setting, retryable_command};
 use crate::packets::error_packet;
@@ -96,11 +97,15 @@ pub(super) async fn respond_from_log(
     accepted: Option<Vec<Gtid>>,
     server_survived: bool,
 ) -> Result<Option<Vec<u8>>, CloseReason> {
-    let state = relay.state_mut();
+    let state = relay.state();
     let gtids = accepted.and_then(|accepted| state.commits().gtids_of_last_command(accepted));
     let gtids = gtids.ok_or(CloseReason::ServerLost)?;
     // These describe the session on the lost server, so read them before ending its transaction.
     let was_open = state.status().in_transaction();
+    if !gtids.is_empty() && !fits_last_command(relay, &gtids, was_open).await {
+        return Err(CloseReason::ServerLost);
+    }
+    let state = relay.state_mut();
     let expects_transaction = state.expects_open_transaction();
     let retry = retryable_command(state).map(|command| packet(0, command));
     state.status_mut().clear_transaction();
