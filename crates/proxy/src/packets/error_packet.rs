@@ -69,7 +69,7 @@ pub(crate) fn rolled_back(sequence: u8) -> Vec<u8> {
     )
 }
 
-/// Builds the error for a read whose server died while running it. It has the code of
+/// Builds the error for a statement whose server died while running it. It has the code of
 /// [`rolled_back`], which applications already handle after a failover.
 pub(crate) fn not_retried(sequence: u8) -> Vec<u8> {
     error(

@@ -426,7 +426,7 @@ impl SessionState {
 
     /// Returns whether the last statement can only have changed rows: its text has no effect on the
     /// session, and it ran no stored program.
-    fn changed_only_rows(&self) -> bool {
+    pub(super) fn changed_only_rows(&self) -> bool {
         let (info, escapes) = (self.command.info(), self.status.backslash_escapes());
         let text = self.command.complete().and_then(|_| self.last_text());
         info.commit_effect == StatementCommitBehavior::Transactional

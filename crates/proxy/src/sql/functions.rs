@@ -57,7 +57,7 @@ pub(super) fn is_pure(name: &[u8]) -> bool {
     WORDS.contains(&*name.to_ascii_lowercase())
 }
 
-pub(super) fn may_precede_parenthesis(name: &[u8]) -> bool {
+pub(in crate::sql) fn may_precede_parenthesis(name: &[u8]) -> bool {
     static WORDS: NameList = LazyLock::new(|| name_set(KEYWORDS));
     WORDS.contains(&*name.to_ascii_lowercase())
 }

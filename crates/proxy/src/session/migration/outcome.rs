@@ -121,8 +121,10 @@ pub(super) async fn respond_from_log(
             state.command_mut().mark_retried();
             return Ok(retry);
         }
-        // With `autocommit=0`, pipelined commands belong to the same transaction.
-        [] => fail_command(relay, &error_packet::not_retried(sequence), true).await?,
+        [] => {
+            let error = error_packet::not_retried(sequence);
+            fail_command(relay, &error, expects_transaction).await?;
+        }
         [_] if commit_effect == StatementCommitBehavior::Commit => {
             let ok = error_packet::ok(sequence, status);
             relay.send_to_client(&ok).await?;

@@ -2,16 +2,36 @@
 //!
 //! If the server died, the statement may be the cause, and would crash the next server too. So a
 //! statement is retried only if its server is known to have outlived it, as after a switchover, a
-//! lost lease or too much replication lag.
+//! lost lease or too much replication lag. A write that had reached its commit is no exception: only
+//! the dead server's binlog shows that it had, and the commit itself may have caused the crash.
 
-use crate::session::state::SessionState;
+use crate::session::state::{SessionState, statement_id};
 use crate::sql::analysis::SessionStateEffect;
+use crate::sql::external_effects::may_have_external_effects;
 
 /// Returns the payload of the command in flight, if it is of a kind that can run again without the
-/// client noticing.
+/// client noticing, provided that it committed nothing.
 pub(super) fn retryable_command(state: &SessionState) -> Option<&[u8]> {
-    let is_retryable = !state.status().in_transaction() && state.command().may_retry();
-    state.command().complete().filter(|_| is_retryable)
+    let payload = state.command().complete()?;
+    let is_retryable = state.command().may_retry() || is_retryable_write(state, payload);
+    (is_retryable && !state.status().in_transaction()).then_some(payload)
+}
+
+/// Returns whether the command in flight is a write or a locking read that is a transaction of its
+/// own, and that leaves no trace if it is rolled back.
+///
+/// DDL is not retried. Tools that swap tables let a `RENAME` wait for another session's lock, and
+/// rely on it to fail together with that session.
+fn is_retryable_write(state: &SessionState, payload: &[u8]) -> bool {
+    let command = state.command();
+    !command.is_retry()
+        && command.is_reproducible()
+        && state.status().autocommits()
+        && state.changed_only_rows()
+        && statement_id(payload).is_none_or(|id| state.has_same_meaning(id))
+        && state
+            .last_tokens()
+            .is_some_and(|tokens| !may_have_external_effects(&tokens))
 }
 
 /// Returns whether the command in flight is retried even if its server died.
@@ -24,4 +44,56 @@ pub(super) fn is_plain_setting(state: &SessionState) -> bool {
         && command
             .complete()
             .is_some_and(|payload| !payload.contains(&b'('))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::session::migration::testing::{AUTOCOMMIT, in_flight};
+
+    #[test]
+    fn retries_write_without_other_effects() {
+        for (text, expected) in [
+            ("INSERT INTO t (a, b) VALUES (NOW(), UUID())", true),
+            (
+                "INSERT `app`.`t` (a) VALUE (1) ON DUPLICATE KEY UPDATE a = VALUES(a)",
+                true,
+            ),
+            (
+                "UPDATE t SET a = LAST_INSERT_ID(a + 1) WHERE b IN (1, 2)",
+                true,
+            ),
+            ("DELETE FROM t", true),
+            ("SELECT a FROM t FOR UPDATE", true),
+            ("INSERT INTO audited VALUES (1)", false),
+            ("INSERT INTO t VALUES (send_mail('a'))", false),
+            ("INSERT INTO t VALUES (`send_mail`('a'))", false),
+            ("INSERT INTO t VALUES (CONNECTION_ID())", false),
+            ("INSERT INTO t VALUES (ROW_COUNT())", false),
+            ("UPDATE t SET a = @n := 1", false),
+            ("SELECT a FROM t INTO OUTFILE 'x'", false),
+            ("DELETE FROM t; DELETE FROM u", false),
+            ("LOAD DATA INFILE 'x' INTO TABLE t", false),
+            ("RENAME TABLE t TO u", false),
+            ("CALL p()", false),
+            ("COMMIT", false),
+        ] {
+            let state = in_flight(AUTOCOMMIT, text, None);
+            assert_eq!(retryable_command(&state).is_some(), expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn retries_write_only_once_and_only_under_autocommit() {
+        const IN_TRANSACTION: u8 = 3;
+        let (text, parameters) = ("DELETE FROM t WHERE a = ?", [0, 1, 1, 0, 7]);
+        let mut state = in_flight(AUTOCOMMIT, text, Some(&parameters[..]));
+        assert!(retryable_command(&state).is_some_and(|payload| payload.ends_with(&parameters)));
+        state.command_mut().mark_retried();
+        assert_eq!(retryable_command(&state), None);
+        for status in [0, IN_TRANSACTION] {
+            let state = in_flight(status, "DELETE FROM t", None);
+            assert_eq!(retryable_command(&state), None, "{status}");
+        }
+    }
 }

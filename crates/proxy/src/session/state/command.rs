@@ -64,12 +64,14 @@ impl LastCommand {
         self.is_retry = true;
     }
 
-    /// Returns whether the command may be sent to another server, although the lost server had
-    /// received it.
+    pub(crate) fn is_retry(&self) -> bool {
+        self.is_retry
+    }
+
+    /// Returns whether the command is a read or a setting that may be sent to another server,
+    /// although the lost server had received it.
     ///
-    /// Writes are not retried, because they may have been waiting for a lock that another session
-    /// held on the lost server. A command is retried only once, because one that crashes its server
-    /// would crash them all.
+    /// A command is retried only once, because one that crashes its server would crash them all.
     pub(crate) fn may_retry(&self) -> bool {
         let is_setting = matches!(self.info.effect, SessionStateEffect::Setting(_));
         !self.is_retry && (self.info.is_read_only || is_setting) && self.is_reproducible()

@@ -1,0 +1,44 @@
+//! Detects queries and DML statements whose effects a rollback may not undo.
+
+use crate::sql::SqlToken;
+use crate::sql::functions::{is_pure, may_precede_parenthesis};
+
+/// Built-in functions and keywords before `(` that a replica must not execute, but that have no
+/// effect outside the transaction and the session.
+const REPEATABLE: [&str; 6] = [
+    "default",
+    "last_insert_id",
+    "sleep",
+    "uuid",
+    "uuid_short",
+    "value",
+];
+/// Keywords after which a name with a list in parentheses is a table or an alias.
+const BEFORE_TABLE: [&str; 8] = [
+    "as",
+    "high_priority",
+    "ignore",
+    "insert",
+    "into",
+    "low_priority",
+    "recursive",
+    "replace",
+];
+
+/// Returns whether a statement writes a file, or calls a function that is not known to be harmless.
+/// A loadable function can do anything, such as send a message. Stored programs are not checked.
+pub(crate) fn may_have_external_effects(tokens: &[SqlToken<'_>]) -> bool {
+    let calls_unknown_function = |window: &[SqlToken<'_>]| match *window {
+        // The name of a loadable function has no schema.
+        [before, ..] if before.is_any(&BEFORE_TABLE) || before == SqlToken::Symbol(b'.') => false,
+        [_, word @ SqlToken::Word(name), SqlToken::Symbol(b'(')] => {
+            !(is_pure(name) || may_precede_parenthesis(name) || word.is_any(&REPEATABLE))
+        }
+        [_, SqlToken::Quoted(_), SqlToken::Symbol(b'(')] => true,
+        _ => false,
+    };
+    tokens
+        .iter()
+        .any(|token| token.is_any(&["dumpfile", "outfile"]))
+        || tokens.windows(3).any(calls_unknown_function)
+}
