@@ -74,7 +74,10 @@ fn has_expected_form(
         kind => kind == Kind::Query && !info.is_read_only,
     };
     if writes_rows {
-        return matches!(transactions, [Some(effects)] if !effects.is_ddl);
+        // DML commits only under autocommit, but an error may have ended a transaction unnoticed.
+        let may_commit = state.status().autocommits() || state.status().is_stale();
+        return may_commit
+            && matches!(transactions, [Some(effects)] if names_any_table(&tokens, effects));
     }
     if info.commit_effect == StatementCommitBehavior::Transactional {
         return false;
@@ -93,6 +96,16 @@ fn has_expected_form(
         [None] => matches!(info.kind, Kind::Create(_) | Kind::Alter(_)),
         _ => false,
     }
+}
+
+/// Returns whether a statement names a table whose rows the transaction may have changed. DDL has no
+/// such table.
+fn names_any_table(tokens: &[SqlToken<'_>], effects: &TransactionChangeSummary) -> bool {
+    let mut names = tokens.iter().filter_map(SqlToken::identifier);
+    names.any(|name| {
+        let mut tables = effects.tables.iter();
+        tables.any(|table| table.name().eq_ignore_ascii_case(&name))
+    })
 }
 
 /// Predicts the first changed row from the last command's text and parameters.

@@ -186,3 +186,21 @@ fn transactions_must_have_form_of_command() {
         assert_eq!(fits, expected, "{text} {transactions:?}");
     }
 }
+
+#[test]
+fn write_must_be_able_to_commit_and_must_name_changed_table() {
+    const IN_TRANSACTION: u8 = 3;
+    let transactions = [Some(rows(EventType::WRITE_ROWS))];
+    for (status, text, expected) in [
+        (AUTOCOMMIT, "LOAD DATA INFILE 'x' INTO TABLE `T`", true),
+        (AUTOCOMMIT, "LOAD DATA INFILE 't' INTO TABLE u", false),
+        (AUTOCOMMIT, "UPDATE u, v SET u.a = v.a", false),
+        (AUTOCOMMIT, "WITH c AS (SELECT 1) DELETE FROM u", false),
+        (IN_TRANSACTION, "INSERT INTO t VALUES (7, 'a')", false),
+        (0, "INSERT INTO t VALUES (7, 'a')", false),
+    ] {
+        let state = in_flight(status, text, None);
+        let fits = has_expected_form(&state, &transactions, status == IN_TRANSACTION);
+        assert_eq!(fits, expected, "{status} {text}");
+    }
+}
