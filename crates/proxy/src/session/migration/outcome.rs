@@ -71,12 +71,13 @@ pub(super) fn plan_response(
 /// that a search of the log proves nothing (A46). It may have set `pseudo_thread_id` and then
 /// written, before any response could pin the session.
 fn hides_commits(effect: &SessionStateEffect) -> Option<SessionPinReason> {
-    const UNANALYZED: [SessionPinReason; 6] = [
+    const UNANALYZED: [SessionPinReason; 7] = [
         SessionPinReason::ExecutableComment,
         SessionPinReason::LongStatement,
         SessionPinReason::MultiStatement,
         SessionPinReason::QueryAttributes,
         SessionPinReason::SqlPrepare,
+        SessionPinReason::UnknownSet,
         SessionPinReason::UnknownStatement,
     ];
     match effect {
@@ -213,6 +214,7 @@ mod tests {
             ("SET pseudo_thread_id = 5; INSERT INTO t VALUES (1)", true),
             ("SET original_commit_timestamp = 5; DELETE FROM t", true),
             ("SET gtid_next = 'x:1'; BEGIN; COMMIT", true),
+            ("SET original_commit_timestamp = 5, autocommit = 1", true),
             ("BINLOG 'AAAA'", true),
             ("SET @a = 1; INSERT INTO t VALUES (1)", false),
             ("INSERT INTO t VALUES (1)", false),
