@@ -13,10 +13,10 @@ const REPEATABLE: [&str; 6] = [
     "uuid_short",
     "value",
 ];
-/// Keywords after which a name with a list in parentheses is a table or an alias.
-const BEFORE_TABLE: [&str; 8] = [
+/// Keywords after which a name with a list in parentheses is a table or an alias. `HIGH_PRIORITY` is
+/// not one of them, because it can also start a select list.
+const BEFORE_TABLE: [&str; 7] = [
     "as",
-    "high_priority",
     "ignore",
     "insert",
     "into",

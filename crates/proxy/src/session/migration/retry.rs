@@ -68,6 +68,7 @@ mod tests {
             ("INSERT INTO audited VALUES (1)", false),
             ("INSERT INTO t VALUES (send_mail('a'))", false),
             ("INSERT INTO t VALUES (`send_mail`('a'))", false),
+            ("INSERT INTO t SELECT HIGH_PRIORITY send_mail('a')", false),
             ("INSERT INTO t VALUES (CONNECTION_ID())", false),
             ("INSERT INTO t VALUES (ROW_COUNT())", false),
             ("UPDATE t SET a = @n := 1", false),
