@@ -68,8 +68,7 @@ impl Proxy {
     }
 
     /// Logs in to the node's mysqld and disconnects. Returns false if the attempt should be retried
-    /// later, which applies to every failure but a denied login: repeating that could lock the
-    /// account.
+    /// later, which applies to every failure but those that [`may_lock_account`] names.
     async fn log_in_once(&self, node: NodeId, user: &str, password: &Secret) -> bool {
         if let Err(rejection) = self.parts.accounts.verify_login(node, user, password).await {
             tracing::debug!(
@@ -105,10 +104,22 @@ impl Proxy {
                     error = %cause,
                     "authentication cache warm-up login failed on replica"
                 );
-                matches!(error, ConnectError::Server(_)) && !error.is_retryable()
+                may_lock_account(&error)
             }
             Err(_) => false,
         }
+    }
+}
+
+/// Returns whether a login would fail in the same way again, and count towards the account's
+/// `FAILED_LOGIN_ATTEMPTS` each time. mysqld also counts a login that its client abandons.
+fn may_lock_account(error: &ConnectError) -> bool {
+    match error {
+        ConnectError::Server(_) => !error.is_retryable(),
+        ConnectError::UnsupportedPlugin(_)
+        | ConnectError::InvalidPublicKey
+        | ConnectError::UnexpectedPacket => true,
+        _ => false,
     }
 }
 
@@ -117,6 +128,13 @@ mod tests {
     use super::*;
     use crate::backend::proxy::ProxySettings;
     use crate::testing::{TestCluster, VALID_PASSWORD};
+
+    #[test]
+    fn login_that_is_always_abandoned_is_not_retried() {
+        let plugin = ConnectError::UnsupportedPlugin("sha256_password".to_owned());
+        assert!(may_lock_account(&plugin));
+        assert!(may_lock_account(&ConnectError::InvalidPublicKey));
+    }
 
     #[tokio::test]
     async fn failed_login_is_retried() {
