@@ -6,7 +6,8 @@ mod driver;
 use driver::FuzzRun;
 use quorate_net::BoxIo;
 use quorate_sql::{
-    ClientCharset, ServerVersion, SqlDialect, SqlToken, SqlTokenizer, StatementKind, unquote,
+    ClientCharset, ServerVersion, SqlDialect, SqlToken, SqlTokenizer, StatementKind,
+    split_statements, unquote,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
 
@@ -18,7 +19,7 @@ use crate::packets::protocol::MIGRATION_CAPABILITIES;
 use crate::packets::session_track::SessionStateChanges;
 use crate::packets::{greeting, response};
 use crate::sql::alter::{AlterStatement, can_run_separately};
-use crate::sql::analysis::{StatementCommitBehavior, StatementInfo, split_statements};
+use crate::sql::analysis::{StatementCommitBehavior, StatementInfo};
 use crate::sql::autocommit::AutocommitStatement;
 use crate::sql::read_only_check::ReadOnlySessionStatement;
 use crate::sql::split::{RouteTarget, route_statement};
@@ -61,9 +62,10 @@ fn check_lexer(text: &[u8], dialect: SqlDialect) {
     }
 }
 
-fn check_analysis(text: &[u8], escapes: bool) {
-    let info = StatementInfo::analyze(text, escapes);
-    if route_statement(text, escapes) == RouteTarget::Replica {
+fn check_analysis(text: &[u8], dialect: SqlDialect) {
+    let escapes = dialect.backslash_escapes;
+    let info = StatementInfo::analyze(text, dialect);
+    if route_statement(text, dialect) == RouteTarget::Replica {
         let is_transactional = info.commit_effect == StatementCommitBehavior::Transactional;
         assert!(
             info.kind.is_query() && is_transactional,
@@ -71,8 +73,8 @@ fn check_analysis(text: &[u8], escapes: bool) {
             text.escape_ascii()
         );
     }
-    let _ = can_run_separately(&split_statements(text, escapes), escapes);
-    let _ = AutocommitStatement::parse(text, escapes);
+    let _ = can_run_separately(&split_statements(text, dialect), escapes);
+    let _ = AutocommitStatement::parse(text, dialect);
     if let Some(alter) = AlterStatement::parse(text, escapes) {
         let _ = (alter.alter_clause(), alter.to_instant_sql("t"));
     }
@@ -85,11 +87,11 @@ fn check_analysis(text: &[u8], escapes: bool) {
         statement.is_temporary_table_ddl(),
         statement.reads_diagnostics(),
     );
-    let _ = ServerDependentViewNames::from_list([b"v".to_vec()]).may_be_read_by(text, escapes);
+    let _ = ServerDependentViewNames::from_list([b"v".to_vec()]).may_be_read_by(text, dialect);
     let mut programs = StoredPrograms::default();
     programs.add_pending_ddl(text);
-    let _ = programs.may_run_untracked(text, escapes);
-    let _ = programs.is_tracked_call(text, escapes);
+    let _ = programs.may_run_untracked(text, dialect);
+    let _ = programs.is_tracked_call(text, dialect);
 }
 
 #[test]
@@ -112,7 +114,7 @@ fn fuzz_statement_analysis() {
             ]),
         };
         check_lexer(&text, dialect);
-        check_analysis(&text, dialect.backslash_escapes);
+        check_analysis(&text, dialect);
     }
 }
 

@@ -21,4 +21,4 @@ pub(crate) mod split;
 pub(crate) mod stored_programs;
 pub(crate) mod syntax;
 
-pub(crate) use quorate_sql::{SqlToken, SqlTokenizer};
+pub(crate) use quorate_sql::{SqlDialect, SqlToken, SqlTokenizer};

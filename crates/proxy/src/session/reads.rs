@@ -246,7 +246,7 @@ fn target_of(payload: &[u8], state: &SessionState) -> RouteTarget {
         && payload.get(5).is_none_or(|flags| flags & CURSOR != 0);
     match state.sql_text(payload) {
         Some(text) if !opens_cursor && text.len() <= MAX_READ_SQL_BYTES => {
-            route_statement(text, state.status().backslash_escapes())
+            route_statement(text, state.dialect())
         }
         _ => RouteTarget::Primary,
     }

@@ -223,7 +223,7 @@ fn may_need_action(command: &Command<'_>, state: &mut RouteState<'_, '_>) -> boo
 /// Long commands that carry data start with other keywords.
 fn may_start_alter(payload: &[u8], session: &SessionState) -> bool {
     let text = session.sql_text(payload).unwrap_or_default();
-    let first = SqlTokenizer::new(text, session.status().backslash_escapes()).next();
+    let first = SqlTokenizer::with_dialect(text, session.dialect()).next();
     first.is_none_or(|first| first.is_any(&["alter", "create", "drop", "set", "begin", "start"]))
         && payload.first() == Some(&COM_QUERY)
 }

@@ -7,6 +7,8 @@
 mod change;
 mod checks;
 
+use quorate_sql::split_statements;
+
 use super::error::{CloseReason, Interrupt, MigrationError};
 use super::relay::SessionRelay;
 use super::state::statement_id;
@@ -17,7 +19,6 @@ use crate::packets::internal_query::{read_payload, send_command};
 use crate::packets::protocol::{COM_PING, COM_QUERY};
 use crate::packets::response::{ExpectedPacket, MAX_PAYLOAD_LENGTH, error_code, set_more_results};
 use crate::sql::alter::AlterStatement;
-use crate::sql::analysis::split_statements;
 use crate::{OnlineAlterStepResult, OnlineSchemaChanges};
 use change::PendingSchemaChange;
 use checks::{is_table_shared, may_split, resolve_alteration};
@@ -77,7 +78,7 @@ impl<'a> SchemaChanges<'a> {
             is_query || statement_id(payload).is_some_and(|id| state.has_same_meaning(id));
         let text = state.sql_text(payload).filter(|_| is_text_valid);
         let text = text.unwrap_or_default().to_vec();
-        let mut parts = split_statements(&text, state.status().backslash_escapes());
+        let mut parts = split_statements(&text, state.dialect());
         // The server rejects an empty statement between two others as a syntax error, so such a
         // command is sent unchanged.
         if !text.starts_with(&parts.join(&b';')) {

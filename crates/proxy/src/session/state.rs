@@ -31,6 +31,7 @@ use crate::packets::protocol::{
     SERVER_STATUS_LAST_ROW_SENT,
 };
 use crate::packets::response::{ExpectedPacket, error_code, parse_ok_counts, status_flags};
+use crate::sql::SqlDialect;
 use crate::sql::analysis::{
     SessionStateEffect, StatementCommitBehavior, StatementInfo, StatementKind,
 };
@@ -130,6 +131,14 @@ impl SessionState {
 
     pub(super) fn found_rows_mut(&mut self) -> &mut FoundRowsSource {
         &mut self.found_rows
+    }
+
+    /// Returns the rules by which the server reads the session's SQL text.
+    pub(super) fn dialect(&self) -> SqlDialect {
+        SqlDialect {
+            backslash_escapes: self.status.backslash_escapes(),
+            ..SqlDialect::DEFAULT
+        }
     }
 
     /// Returns the reason why the session cannot migrate to another server right now, if any.
@@ -233,7 +242,7 @@ impl SessionState {
     /// Parses the last command, if it is complete and its OK packet could be reconstructed.
     pub(super) fn last_statement(&self) -> Option<AutocommitStatement> {
         let text = self.sql_text(self.command.complete()?)?;
-        AutocommitStatement::parse(text, self.status.backslash_escapes())
+        AutocommitStatement::parse(text, self.dialect())
     }
 
     /// Analyzes a command as the server would parse it in the session's current state.
@@ -243,7 +252,7 @@ impl SessionState {
         }
         Arc::new(match payload.first().copied().unwrap_or_default() {
             COM_QUERY | COM_STMT_EXECUTE => match self.sql_text(payload) {
-                Some(text) => StatementInfo::analyze(text, self.status.backslash_escapes()),
+                Some(text) => StatementInfo::analyze(text, self.dialect()),
                 None => StatementInfo::unknown(SessionPinReason::QueryAttributes),
             },
             COM_INIT_DB => StatementInfo::for_setting("database"),
@@ -318,15 +327,15 @@ impl SessionState {
         if !Arc::ptr_eq(&self.programs, programs) {
             self.programs = programs.clone();
         }
-        let (Some(text), escapes) = (self.last_text(), self.status.backslash_escapes()) else {
+        let (Some(text), dialect) = (self.last_text(), self.dialect()) else {
             return;
         };
         if self.command.info().kind == StatementKind::Call {
-            if !programs.is_tracked_call(text, escapes) {
+            if !programs.is_tracked_call(text, dialect) {
                 self.pins
                     .pin_unless_pinned(SessionPinReason::StoredProcedure);
             }
-        } else if programs.may_run_untracked(text, escapes)
+        } else if programs.may_run_untracked(text, dialect)
             || self.command.complete().is_none() && programs.has_untracked()
         {
             self.pins
@@ -393,9 +402,9 @@ impl SessionState {
         if before == ExpectedPacket::PrepareResponse || self.was_not_executed(head) {
             return;
         }
-        let (info, escapes) = (self.command.info(), self.status.backslash_escapes());
+        let (info, dialect) = (self.command.info(), self.dialect());
         // A failed statement may still have generated ids or committed.
-        let statement = AutocommitStatement::parse(self.last_text().unwrap_or_default(), escapes);
+        let statement = AutocommitStatement::parse(self.last_text().unwrap_or_default(), dialect);
         self.insert_id.on_error(info, statement);
         if info.commit_effect != StatementCommitBehavior::Transactional {
             self.commits.mark_missed_commit();
@@ -427,11 +436,11 @@ impl SessionState {
     /// Returns whether the last statement can only have changed rows: its text has no effect on the
     /// session, and it ran no stored program.
     pub(super) fn changed_only_rows(&self) -> bool {
-        let (info, escapes) = (self.command.info(), self.status.backslash_escapes());
+        let (info, dialect) = (self.command.info(), self.dialect());
         let text = self.command.complete().and_then(|_| self.last_text());
         info.commit_effect == StatementCommitBehavior::Transactional
             && info.effect == SessionStateEffect::Nothing
-            && text.is_some_and(|text| self.programs.none_run_by(text, escapes))
+            && text.is_some_and(|text| self.programs.none_run_by(text, dialect))
     }
 
     /// Applies the effects of the last command after it has succeeded.
@@ -554,9 +563,9 @@ impl PacketObserver for SessionState {
         let (command, status) = (&self.command, &self.status);
         if before == ExpectedPacket::PrepareResponse {
             let hash = self.context_hash(command.stored());
-            let escapes = status.backslash_escapes();
+            let dialect = self.dialect();
             self.prepared
-                .record_prepare(head, command, escapes, hash, &mut self.pins);
+                .record_prepare(head, command, dialect, hash, &mut self.pins);
         } else if before == ExpectedPacket::Result {
             self.prepared
                 .record_execute(command.stored(), status.has_attributes());

@@ -7,15 +7,15 @@ mod set;
 
 use std::collections::BTreeSet;
 
-use quorate_sql::SqlDialect;
 pub(crate) use quorate_sql::StatementKind;
+use quorate_sql::split_statements;
 
 use crate::sql::kill::KillStatement;
 use crate::sql::pin_reason::SessionPinReason;
 use crate::sql::resources::{LockOrTempTableChange, resource_change};
 use crate::sql::session_setting::SessionSetting;
 use crate::sql::syntax::is_one_of;
-use crate::sql::{SqlToken, SqlTokenizer};
+use crate::sql::{SqlDialect, SqlToken, SqlTokenizer};
 use scanner::{TokenScanner, scan_effect};
 use set::analyze_set;
 
@@ -110,13 +110,13 @@ pub(crate) struct StatementInfo {
 }
 
 impl StatementInfo {
-    /// Analyzes the SQL text of a command. `escapes` is whether a backslash is an escape character.
-    pub(crate) fn analyze(text: &[u8], escapes: bool) -> Self {
-        let parts = split_statements(text, escapes);
+    /// Analyzes the SQL text of a command.
+    pub(crate) fn analyze(text: &[u8], dialect: SqlDialect) -> Self {
+        let parts = split_statements(text, dialect);
         match parts.as_slice() {
             [] => Self::default(),
-            [one] => Self::analyze_single(one, escapes),
-            _ => Self::analyze_multiple(text, &parts, escapes),
+            [one] => Self::analyze_single(one, dialect),
+            _ => Self::analyze_multiple(text, &parts, dialect),
         }
     }
 
@@ -139,14 +139,14 @@ impl StatementInfo {
 
     /// Analyzes each statement of a multi-statement command. The server reports only that session
     /// state changed, not which statement changed it, and does not report locks at all.
-    fn analyze_multiple(text: &[u8], parts: &[&[u8]], escapes: bool) -> Self {
-        let all = parts.iter().map(|part| Self::analyze_single(part, escapes));
+    fn analyze_multiple(text: &[u8], parts: &[&[u8]], dialect: SqlDialect) -> Self {
+        let all = parts.iter().map(|part| Self::analyze_single(part, dialect));
         let all: Vec<_> = all.collect();
         let is_untrackable = |one: &Self| {
             one.kind == StatementKind::Call
                 || matches!(one.effect, SessionStateEffect::TransientPin(_))
         };
-        let effect = if defines_program(text, escapes) {
+        let effect = if defines_program(text, dialect) {
             SessionStateEffect::Nothing
         } else if all.iter().any(is_untrackable) {
             SessionStateEffect::Pin(SessionPinReason::MultiStatement)
@@ -176,8 +176,8 @@ impl StatementInfo {
         }
     }
 
-    fn analyze_single(text: &[u8], escapes: bool) -> Self {
-        let mut tokens = SqlTokenizer::new(text, escapes).peekable();
+    fn analyze_single(text: &[u8], dialect: SqlDialect) -> Self {
+        let mut tokens = SqlTokenizer::with_dialect(text, dialect).peekable();
         // Some clients enclose a query in parentheses.
         while tokens.next_if_eq(&SqlToken::Symbol(b'(')).is_some() {}
         // The text may consist only of comments.
@@ -215,7 +215,7 @@ impl StatementInfo {
             }
         };
         let held = may_hold
-            .then(|| sole_resource_change(text, escapes))
+            .then(|| sole_resource_change(text, dialect))
             .flatten();
         let reads = kind.is_query() || matches!(kind, StatementKind::Show | StatementKind::Explain);
         Self {
@@ -232,21 +232,11 @@ impl StatementInfo {
     }
 }
 
-/// Splits a command into its non-empty statements. Text without a semicolon is returned as one
-/// statement.
-pub(crate) fn split_statements(text: &[u8], escapes: bool) -> Vec<&[u8]> {
-    let dialect = SqlDialect {
-        backslash_escapes: escapes,
-        ..SqlDialect::DEFAULT
-    };
-    quorate_sql::split_statements(text, dialect)
-}
-
 /// Returns whether the text defines a stored program, whose statements are not executed now.
 /// Returns `false` if it contains anything with untracked effects, because that could follow the
 /// end of the definition.
-fn defines_program(text: &[u8], escapes: bool) -> bool {
-    let mut tokens = SqlTokenizer::new(text, escapes);
+fn defines_program(text: &[u8], dialect: SqlDialect) -> bool {
+    let mut tokens = SqlTokenizer::with_dialect(text, dialect);
     let is_definition = tokens.next().is_some_and(|first| first.is_word("create"))
         && (0..12)
             .map_while(|_| tokens.next())
@@ -256,8 +246,8 @@ fn defines_program(text: &[u8], escapes: bool) -> bool {
 
 /// Returns the resource that a statement acquires or releases, if it has no other effect on the
 /// session.
-fn sole_resource_change(text: &[u8], escapes: bool) -> Option<LockOrTempTableChange> {
-    let tokens: Vec<_> = SqlTokenizer::new(text, escapes).collect();
+fn sole_resource_change(text: &[u8], dialect: SqlDialect) -> Option<LockOrTempTableChange> {
+    let tokens: Vec<_> = SqlTokenizer::with_dialect(text, dialect).collect();
     let found = resource_change(&tokens)?;
     // The keyword that identifies the resource is not an additional effect.
     let keyword = match &found {

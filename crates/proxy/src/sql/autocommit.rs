@@ -6,7 +6,7 @@ use quorate_sql::{DdlTarget, StatementKind, split_at_commas, split_parenthesized
 
 use crate::sql::names::{TableName, parse_table_name};
 use crate::sql::syntax::is_one_of;
-use crate::sql::{SqlToken, SqlTokenizer};
+use crate::sql::{SqlDialect, SqlToken, SqlTokenizer};
 
 /// A statement whose OK packet can be reconstructed from its text and its transaction in the Raft
 /// log.
@@ -64,8 +64,8 @@ pub(crate) enum AutoIncrementValue {
 impl AutocommitStatement {
     /// Parses a statement. Returns `None` if its response cannot be predicted. The caller must also
     /// exclude statements that call `LAST_INSERT_ID(expr)`.
-    pub(crate) fn parse(text: &[u8], escapes: bool) -> Option<Self> {
-        let mut tokens: Vec<_> = SqlTokenizer::new(text, escapes).collect();
+    pub(crate) fn parse(text: &[u8], dialect: SqlDialect) -> Option<Self> {
+        let mut tokens: Vec<_> = SqlTokenizer::with_dialect(text, dialect).collect();
         while tokens.last() == Some(&SqlToken::Symbol(b';')) {
             tokens.pop();
         }

@@ -38,11 +38,12 @@ impl KillStatement {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::sql::SqlDialect;
     use crate::sql::analysis::StatementInfo;
 
     #[test]
     fn parses_kill_variants() {
-        let parse = |text: &str| StatementInfo::analyze(text.as_bytes(), true).kill;
+        let parse = |text: &str| StatementInfo::analyze(text.as_bytes(), SqlDialect::DEFAULT).kill;
         let id = 0x8000_0005;
         for (text, only_query) in [
             (format!("KILL QUERY {id}"), true),

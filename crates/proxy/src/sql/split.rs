@@ -11,7 +11,7 @@ use quorate_sql::{StatementKind, is_system_schema};
 use crate::sql::analysis::{DIAGNOSTIC_KEYWORDS, DIAGNOSTIC_VARIABLES};
 use crate::sql::functions::{is_pure, is_space_sensitive, may_precede_parenthesis};
 use crate::sql::names::unquoted_name;
-use crate::sql::{SqlToken, SqlTokenizer};
+use crate::sql::{SqlDialect, SqlToken, SqlTokenizer};
 
 /// The server that a statement on the split port may be sent to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,8 +29,8 @@ pub(crate) enum RouteTarget {
 pub(crate) const WRITE_KEYWORDS: [&str; 4] = ["delete", "into", "lock", "update"];
 
 /// Chooses the server for a statement, based on its SQL text.
-pub(crate) fn route_statement(text: &[u8], escapes: bool) -> RouteTarget {
-    let mut tokens = SqlTokenizer::new(text, escapes);
+pub(crate) fn route_statement(text: &[u8], dialect: SqlDialect) -> RouteTarget {
+    let mut tokens = SqlTokenizer::with_dialect(text, dialect);
     let Some(first) = tokens.find(|token| *token != SqlToken::Symbol(b'(')) else {
         return RouteTarget::Primary;
     };

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use crate::sql::names::{SqlObjectNameSet, defined_names, is_unambiguous, unquoted_name};
-use crate::sql::{SqlToken, SqlTokenizer};
+use crate::sql::{SqlDialect, SqlToken, SqlTokenizer};
 
 /// The names of a server's stored programs and views, without schemas, grouped by their possible
 /// effects on a session.
@@ -60,26 +60,28 @@ impl StoredPrograms {
 
     /// Returns whether a statement may run a program with untracked effects. Called for every
     /// statement.
-    pub(crate) fn may_run_untracked(&self, text: &[u8], escapes: bool) -> bool {
+    pub(crate) fn may_run_untracked(&self, text: &[u8], dialect: SqlDialect) -> bool {
         let is_match =
             |token| unquoted_name(token).is_some_and(|name| self.untracked.may_contain(name));
-        self.has_untracked() && SqlTokenizer::new(text, escapes).any(is_match)
+        self.has_untracked() && SqlTokenizer::with_dialect(text, dialect).any(is_match)
     }
 
     /// Returns whether a statement certainly runs no function, view or trigger. Procedures are not
     /// checked.
-    pub(crate) fn none_run_by(&self, text: &[u8], escapes: bool) -> bool {
+    pub(crate) fn none_run_by(&self, text: &[u8], dialect: SqlDialect) -> bool {
         let all = self.implicitly_run.as_ref();
         let is_match = |all: &SqlObjectNameSet, token| {
             unquoted_name(token).is_some_and(|name| all.may_contain(name))
         };
-        all.is_some_and(|all| !SqlTokenizer::new(text, escapes).any(|token| is_match(all, token)))
+        all.is_some_and(|all| {
+            !SqlTokenizer::with_dialect(text, dialect).any(|token| is_match(all, token))
+        })
     }
 
     /// Returns whether a `CALL` names a procedure whose state changes the server reports
     /// completely. The arguments are not checked.
-    pub(crate) fn is_tracked_call(&self, text: &[u8], escapes: bool) -> bool {
-        let mut tokens = SqlTokenizer::new(text, escapes).skip(1);
+    pub(crate) fn is_tracked_call(&self, text: &[u8], dialect: SqlDialect) -> bool {
+        let mut tokens = SqlTokenizer::with_dialect(text, dialect).skip(1);
         let mut name = tokens.next();
         if tokens.next() == Some(SqlToken::Symbol(b'.')) {
             name = tokens.next();
@@ -107,16 +109,24 @@ mod tests {
             "DO app.`TAKE_JOB`('a')",
             "INSERT INTO queue VALUES (1)",
         ] {
-            assert!(catalog.may_run_untracked(text.as_bytes(), true), "{text}");
+            assert!(
+                catalog.may_run_untracked(text.as_bytes(), SqlDialect::DEFAULT),
+                "{text}"
+            );
         }
         for text in [
             "SELECT 'queue' FROM queues",
             "INSERT INTO `größe` VALUES (1)",
         ] {
-            assert!(!catalog.may_run_untracked(text.as_bytes(), true), "{text}");
+            assert!(
+                !catalog.may_run_untracked(text.as_bytes(), SqlDialect::DEFAULT),
+                "{text}"
+            );
         }
         let catalog = programs(&["größe"], &[]);
-        assert!(catalog.may_run_untracked(b"INSERT INTO gr\xf6\xdfe VALUES (1)", true));
+        assert!(
+            catalog.may_run_untracked(b"INSERT INTO gr\xf6\xdfe VALUES (1)", SqlDialect::DEFAULT)
+        );
     }
 
     #[test]
@@ -128,17 +138,20 @@ mod tests {
         ] {
             catalog.add_pending_ddl(text.as_bytes());
         }
-        assert!(!catalog.is_tracked_call(b"CALL pay(5)", true));
-        assert!(catalog.may_run_untracked(b"SELECT take(5)", true));
-        assert!(catalog.may_run_untracked(b"INSERT INTO queue VALUES (1)", true));
-        assert!(!catalog.may_run_untracked(b"SELECT a, n FROM t", true));
+        assert!(!catalog.is_tracked_call(b"CALL pay(5)", SqlDialect::DEFAULT));
+        assert!(catalog.may_run_untracked(b"SELECT take(5)", SqlDialect::DEFAULT));
+        assert!(catalog.may_run_untracked(b"INSERT INTO queue VALUES (1)", SqlDialect::DEFAULT));
+        assert!(!catalog.may_run_untracked(b"SELECT a, n FROM t", SqlDialect::DEFAULT));
     }
 
     #[test]
     fn only_known_procedure_is_tracked() {
         let catalog = programs(&["both"], &["Pay", "both", "größe"]);
         for text in ["CALL pay(5)", "call app . `Pay`()", "CALL pay"] {
-            assert!(catalog.is_tracked_call(text.as_bytes(), true), "{text}");
+            assert!(
+                catalog.is_tracked_call(text.as_bytes(), SqlDialect::DEFAULT),
+                "{text}"
+            );
         }
         for text in [
             "CALL both()",
@@ -147,17 +160,23 @@ mod tests {
             "CALL größe()",
             "CALL",
         ] {
-            assert!(!catalog.is_tracked_call(text.as_bytes(), true), "{text}");
+            assert!(
+                !catalog.is_tracked_call(text.as_bytes(), SqlDialect::DEFAULT),
+                "{text}"
+            );
         }
     }
 
     #[test]
     fn excludes_programs_only_when_all_are_known() {
         let mut catalog = StoredPrograms::new([], [], ["Audited".to_owned()]);
-        assert!(!catalog.none_run_by(b"INSERT INTO audited VALUES (1)", true));
-        assert!(catalog.none_run_by(b"INSERT INTO plain VALUES (1)", true));
-        assert!(!StoredPrograms::default().none_run_by(b"INSERT INTO plain VALUES (1)", true));
+        assert!(!catalog.none_run_by(b"INSERT INTO audited VALUES (1)", SqlDialect::DEFAULT));
+        assert!(catalog.none_run_by(b"INSERT INTO plain VALUES (1)", SqlDialect::DEFAULT));
+        assert!(
+            !StoredPrograms::default()
+                .none_run_by(b"INSERT INTO plain VALUES (1)", SqlDialect::DEFAULT)
+        );
         catalog.add_pending_ddl(b"CREATE TRIGGER t BEFORE INSERT ON plain FOR EACH ROW SET @a = 1");
-        assert!(!catalog.none_run_by(b"INSERT INTO plain VALUES (1)", true));
+        assert!(!catalog.none_run_by(b"INSERT INTO plain VALUES (1)", SqlDialect::DEFAULT));
     }
 }

@@ -24,6 +24,7 @@ use crate::session::relay::SessionRelay;
 use crate::session::server::BackendSession;
 use crate::session::state::{SessionState, statement_id};
 use crate::session::statement_ids::{StatementIdMap, is_connection_error};
+use crate::sql::SqlDialect;
 
 /// Maximum number of bytes of a replica's response to buffer while it may still turn out to be an
 /// error, after which the primary would execute the read.
@@ -100,10 +101,10 @@ impl ReplicaSession {
     pub(super) async fn may_read_local_view(
         &mut self,
         text: &[u8],
-        escapes: bool,
+        dialect: SqlDialect,
         freshness: &SessionReadFreshness,
     ) -> bool {
-        if self.local_views.may_be_read_by(text, escapes)
+        if self.local_views.may_be_read_by(text, dialect)
             && self.views_loaded_at.elapsed() > VIEW_RELOAD_INTERVAL
         {
             let loaded = timeout(READY_TIMEOUT, freshness.local_views(self.node())).await;
@@ -112,7 +113,7 @@ impl ReplicaSession {
             }
             self.views_loaded_at = Instant::now();
         }
-        self.local_views.may_be_read_by(text, escapes)
+        self.local_views.may_be_read_by(text, dialect)
     }
 
     /// Replays the settings that the session has changed since the last read, and returns their

@@ -19,6 +19,7 @@ use crate::session::error::ReplicaReadError;
 use crate::session::fingerprint::SettingsFingerprint;
 use crate::session::relogin::Relogin;
 use crate::session::state::SessionState;
+use crate::sql::SqlDialect;
 use crate::sql::kill::KillStatement;
 
 /// How long a session sends its reads to the primary after a replica failed or timed out.
@@ -78,8 +79,8 @@ impl<'a> ReplicaSelection<'a> {
         state: &SessionState,
         primary: Option<SettingsFingerprint>,
     ) -> Option<&mut ReplicaSession> {
-        let escapes = state.status().backslash_escapes();
-        if self.may_read_local_view(text, escapes).await {
+        let dialect = state.dialect();
+        if self.may_read_local_view(text, dialect).await {
             return None;
         }
         let checked_views = self.replica.as_ref().map(ReplicaSession::local_views);
@@ -89,17 +90,17 @@ impl<'a> ReplicaSelection<'a> {
         }
         // The session may have switched to another replica, whose views must be checked too.
         let is_same = self.replica.as_ref().map(ReplicaSession::local_views) == checked_views;
-        if !is_same && self.may_read_local_view(text, escapes).await {
+        if !is_same && self.may_read_local_view(text, dialect).await {
             return None;
         }
         self.current()
     }
 
-    async fn may_read_local_view(&mut self, text: &[u8], escapes: bool) -> bool {
+    async fn may_read_local_view(&mut self, text: &[u8], dialect: SqlDialect) -> bool {
         let (Some(replica), Some(freshness)) = (&mut self.replica, self.freshness) else {
             return false;
         };
-        replica.may_read_local_view(text, escapes, freshness).await
+        replica.may_read_local_view(text, dialect, freshness).await
     }
 
     /// Returns whether a replica became ready in time, and starts a backoff if none did.

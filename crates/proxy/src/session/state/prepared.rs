@@ -14,6 +14,7 @@ use crate::packets::protocol::{
     COM_STMT_SEND_LONG_DATA, HEADER_OK,
 };
 use crate::packets::response::{MAX_PAYLOAD_LENGTH, lenenc_bytes, lenenc_int};
+use crate::sql::SqlDialect;
 use crate::sql::analysis::{SessionStateEffect, StatementInfo};
 use crate::sql::pin_reason::SessionPinReason;
 use crate::sql::resources::LockOrTempTableChange;
@@ -209,7 +210,7 @@ impl PreparedStatements {
         &mut self,
         head: &[u8],
         command: &LastCommand,
-        escapes: bool,
+        dialect: SqlDialect,
         context_hash: u64,
         pins: &mut SessionPins,
     ) {
@@ -218,7 +219,7 @@ impl PreparedStatements {
         };
         let info = match (command.tail(), command.stored().get(1..)) {
             (CommandTail::Suspect, _) | (_, None) => command.info().clone(),
-            (_, Some(text)) => Arc::new(StatementInfo::analyze(text, escapes)),
+            (_, Some(text)) => Arc::new(StatementInfo::analyze(text, dialect)),
         };
         match &info.effect {
             SessionStateEffect::Setting(_) => pins.pin(SessionPinReason::PreparedSet),

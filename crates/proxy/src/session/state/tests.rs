@@ -88,7 +88,7 @@ impl TestSession {
 }
 
 fn analyze(text: &str) -> StatementInfo {
-    StatementInfo::analyze(text.as_bytes(), true)
+    StatementInfo::analyze(text.as_bytes(), SqlDialect::DEFAULT)
 }
 
 #[test]

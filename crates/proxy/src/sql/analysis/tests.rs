@@ -3,7 +3,7 @@
 use super::*;
 
 fn analyze(text: &str) -> StatementInfo {
-    StatementInfo::analyze(text.as_bytes(), true)
+    StatementInfo::analyze(text.as_bytes(), SqlDialect::DEFAULT)
 }
 
 fn effects(text: &str) -> (StatementCommitBehavior, SessionStateEffect) {

@@ -3,7 +3,7 @@
 use super::*;
 
 fn parse(text: &str) -> Option<AutocommitStatement> {
-    AutocommitStatement::parse(text.as_bytes(), true)
+    AutocommitStatement::parse(text.as_bytes(), SqlDialect::DEFAULT)
 }
 
 fn table(name: &str) -> TableName {

@@ -5,7 +5,7 @@
 
 use super::{RouteTarget, route_statement};
 use crate::sql::names::{SqlObjectNameSet, defined_names, unquoted_name};
-use crate::sql::{SqlToken, SqlTokenizer};
+use crate::sql::{SqlDialect, SqlToken, SqlTokenizer};
 
 /// The names of one server's views whose rows may depend on the server or the session, including
 /// views that are about to be created.
@@ -33,8 +33,9 @@ impl ServerDependentViewNames {
             remaining.retain(|view| {
                 let definition = view.definition.as_bytes();
                 // The server always writes view definitions with backslash escapes.
-                let is_portable = route_statement(definition, true) == RouteTarget::Replica
-                    && !local.may_be_read_by(definition, true);
+                let is_portable = route_statement(definition, SqlDialect::DEFAULT)
+                    == RouteTarget::Replica
+                    && !local.may_be_read_by(definition, SqlDialect::DEFAULT);
                 if !is_portable {
                     local.0.add(view.name.as_bytes());
                 }
@@ -64,14 +65,14 @@ impl ServerDependentViewNames {
     }
 
     /// Returns whether a query may read one of these views.
-    pub(crate) fn may_be_read_by(&self, text: &[u8], escapes: bool) -> bool {
+    pub(crate) fn may_be_read_by(&self, text: &[u8], dialect: SqlDialect) -> bool {
         if self.0.is_empty() {
             return false;
         }
         let mut clause = QueryClause::Other;
         let mut enclosing = Vec::new();
         let mut before = SqlToken::Symbol(b' ');
-        SqlTokenizer::new(text, escapes).any(|token| {
+        SqlTokenizer::with_dialect(text, dialect).any(|token| {
             match token {
                 SqlToken::Symbol(b'(') => {
                     enclosing.push(clause);
@@ -176,7 +177,7 @@ mod tests {
         let local = ServerDependentViewNames::from_views(&views[1..3], &[pending_ddl.to_vec()]);
         assert_eq!(local, names(&["app", "t", "plain", "over_plain"]));
         let local = ServerDependentViewNames::from_views(&[], &[b"RENAME TABLE a TO b".to_vec()]);
-        assert!(local.may_be_read_by(b"SELECT * FROM b", true));
+        assert!(local.may_be_read_by(b"SELECT * FROM b", SqlDialect::DEFAULT));
     }
 
     #[test]
@@ -201,7 +202,10 @@ mod tests {
             "SELECT 1.FROM mine",
             "SELECT a) FROM t WHERE b) , mine",
         ] {
-            assert!(local.may_be_read_by(text.as_bytes(), true), "{text}");
+            assert!(
+                local.may_be_read_by(text.as_bytes(), SqlDialect::DEFAULT),
+                "{text}"
+            );
         }
         for text in [
             "SELECT mine FROM t WHERE mine = 1 GROUP BY mine",
@@ -209,7 +213,10 @@ mod tests {
             "SELECT 'mine' FROM mines -- mine",
             "SELECT * FROM `größe`",
         ] {
-            assert!(!local.may_be_read_by(text.as_bytes(), true), "{text}");
+            assert!(
+                !local.may_be_read_by(text.as_bytes(), SqlDialect::DEFAULT),
+                "{text}"
+            );
         }
     }
 
@@ -217,9 +224,9 @@ mod tests {
     #[test]
     fn non_ascii_names_match_each_other() {
         let local = names(&["größe"]);
-        assert!(local.may_be_read_by(b"SELECT * FROM gr\xf6\xdfe", true));
-        assert!(local.may_be_read_by(b"SELECT * FROM `a``b`", true));
-        assert!(!local.may_be_read_by(b"SELECT * FROM `a b`", true));
+        assert!(local.may_be_read_by(b"SELECT * FROM gr\xf6\xdfe", SqlDialect::DEFAULT));
+        assert!(local.may_be_read_by(b"SELECT * FROM `a``b`", SqlDialect::DEFAULT));
+        assert!(!local.may_be_read_by(b"SELECT * FROM `a b`", SqlDialect::DEFAULT));
         assert_eq!(ServerDependentViewNames::from_list(local.to_list()), local);
         assert!(local.is_subset(&names(&["a", "ä"])) && !local.is_subset(&names(&["a"])));
     }

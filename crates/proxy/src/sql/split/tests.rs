@@ -5,7 +5,11 @@ use super::*;
 #[track_caller]
 fn assert_routes(expected: RouteTarget, texts: &[&str]) {
     for text in texts {
-        assert_eq!(route_statement(text.as_bytes(), true), expected, "{text}");
+        assert_eq!(
+            route_statement(text.as_bytes(), SqlDialect::DEFAULT),
+            expected,
+            "{text}"
+        );
     }
 }
 
@@ -131,9 +135,16 @@ fn routes_diagnostics_to_previous_server() {
 #[test]
 fn honors_session_quoting_mode() {
     let text = br"SELECT a FROM t WHERE b = 'c\' FOR UPDATE";
-    assert_eq!(route_statement(text, false), RouteTarget::Primary);
+    let no_escapes = SqlDialect {
+        backslash_escapes: false,
+        ..SqlDialect::DEFAULT
+    };
+    assert_eq!(route_statement(text, no_escapes), RouteTarget::Primary);
     let text = br"SELECT a FROM t WHERE b = 'c\' FOR UPDATE'";
-    assert_eq!(route_statement(text, true), RouteTarget::Replica);
+    assert_eq!(
+        route_statement(text, SqlDialect::DEFAULT),
+        RouteTarget::Replica
+    );
     assert_routes(
         RouteTarget::Primary,
         &["SELECT * FROM \"performance_schema\".\"threads\""],

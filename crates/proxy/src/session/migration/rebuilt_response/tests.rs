@@ -5,6 +5,7 @@ use quorate_binlog::{ChecksumAlgorithm, EventType};
 use quorate_types::Uuid;
 
 use super::*;
+use crate::sql::SqlDialect;
 
 /// Builds the effects of a transaction in the schema `app`. Each entry is a table name, a row event
 /// type and a row count.
@@ -35,7 +36,7 @@ fn effects(rows: &[(&str, EventType, u8)]) -> TransactionChangeSummary {
 }
 
 fn parse(text: &str) -> AutocommitStatement {
-    AutocommitStatement::parse(text.as_bytes(), true).unwrap()
+    AutocommitStatement::parse(text.as_bytes(), SqlDialect::DEFAULT).unwrap()
 }
 
 #[test]

@@ -4,6 +4,7 @@ use super::*;
 use crate::packets::protocol::COM_QUERY;
 use crate::session::state::SessionState;
 use crate::session::state::tests::TestSession;
+use crate::sql::SqlDialect;
 use crate::sql::autocommit::AutoIncrementValue;
 
 /// Returns the session state after these statements, each with the row count and insert id of its
@@ -105,7 +106,7 @@ fn deduplicates_and_limits_candidates() {
 
 #[test]
 fn restores_id_only_after_migration() {
-    let command = |text: &str| StatementInfo::analyze(text.as_bytes(), true);
+    let command = |text: &str| StatementInfo::analyze(text.as_bytes(), SqlDialect::DEFAULT);
     let mut state = state_after(&[("INSERT INTO t (v) VALUES (1)", [1, 20])]);
     let (reads_id, other) = (command("SELECT last_insert_id() + 1"), command("SELECT 1"));
     assert!(!state.insert_id().is_missing_for(&reads_id));

@@ -1,10 +1,11 @@
 //! Tests of deciding which SET statements can be replayed.
 
 use super::*;
+use crate::sql::SqlDialect;
 use crate::sql::analysis::StatementInfo;
 
 fn effect_of(text: &str) -> SessionStateEffect {
-    StatementInfo::analyze(text.as_bytes(), true).effect
+    StatementInfo::analyze(text.as_bytes(), SqlDialect::DEFAULT).effect
 }
 
 #[test]
