@@ -30,6 +30,7 @@ mod pre_steps;
 mod reads;
 mod relay;
 mod relogin;
+mod replay;
 mod route;
 mod schema_change;
 mod server;
@@ -172,6 +173,10 @@ impl<'s, 'p> ClientSession<'s, 'p> {
             relay.tracker.continuity().lose_statement();
             relay.tracker.update_activity();
         }
+        if relay.tracker.must_read_settings() {
+            return pre_steps::run(PreStep::ReadSettings, relay).await;
+        }
+        let settings_unread = relay.tracker.wait_for_unread_settings();
         let lost = relay.server_lost();
         let (served_by, connected_at) = (relay.server.served_by(), relay.server.connected_at());
         let reads = self.reads.as_mut();
@@ -180,6 +185,7 @@ impl<'s, 'p> ClientSession<'s, 'p> {
         let stop = tokio::select! {
             biased;
             () = lost => return Err(Interrupt::ServerLost),
+            () = settings_unread => return Ok(()),
             _permit = self.migration.wait_for_replica(served_by, connected_at) => {
                 Box::pin(self.migration.move_to_replica(relay)).await;
                 return Ok(());

@@ -55,10 +55,11 @@ impl ServerVersion {
 /// The value of `character_set_client`, as far as it affects token boundaries.
 ///
 /// `swe7`, which has letters in place of some ASCII punctuation, is read like ASCII.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ClientCharset {
     /// UTF-8, and every other character set in which a non-ASCII character is never whitespace and
     /// never contains the byte of a quote or a backslash.
+    #[default]
     Utf8,
     /// A single-byte character set, such as `latin1`, in which this byte is whitespace.
     WithNoBreakSpace(u8),
@@ -90,6 +91,20 @@ impl ClientCharset {
             }
             // cp852, cp866 and keybcs2.
             36 | 37 | 40 | 68 | 73 | 81 => Self::WithNoBreakSpace(0xff),
+            _ => Self::Utf8,
+        }
+    }
+
+    /// Returns the character set with this name, as `@@character_set_client` spells it.
+    #[must_use]
+    pub fn from_name(name: &[u8]) -> Self {
+        match name {
+            b"big5" => Self::Big5,
+            b"gbk" | b"gb18030" => Self::Gbk,
+            b"sjis" | b"cp932" => Self::ShiftJis,
+            b"latin1" | b"latin2" | b"latin5" | b"latin7" | b"armscii8" | b"cp1250" | b"dec8"
+            | b"geostd8" | b"greek" | b"hebrew" => Self::WithNoBreakSpace(0xa0),
+            b"cp852" | b"cp866" | b"keybcs2" => Self::WithNoBreakSpace(0xff),
             _ => Self::Utf8,
         }
     }

@@ -175,6 +175,11 @@ async fn select(process: &Arc<Process>, session: u64, sql: &str) -> StatementRes
     if lower == "select 1" || lower.starts_with("select unix_timestamp") {
         return StatementResponse::row(["1".to_owned()]);
     }
+    // The proxy's query for a session's settings, and the one that restores `FOUND_ROWS()` after
+    // it. A simulated session inherits no settings.
+    if lower.contains("as quorate_settings") || lower.starts_with("select 1 limit") {
+        return StatementResponse::row(["0".to_owned()]);
+    }
     if lower.starts_with("select @source_binlog_checksum") {
         return StatementResponse::row(["CRC32".to_owned()]);
     }

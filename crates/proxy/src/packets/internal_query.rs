@@ -33,6 +33,14 @@ pub(crate) async fn query_row(
     capabilities: u32,
 ) -> Result<std::result::Result<TextRow, Vec<u8>>> {
     write(server, &packet(0, query)).await?;
+    read_row(server, capabilities).await
+}
+
+/// Reads the response to a query that was already sent. See [`query_row`].
+pub(crate) async fn read_row(
+    server: &mut BoxIo,
+    capabilities: u32,
+) -> Result<std::result::Result<TextRow, Vec<u8>>> {
     let mut expected = ExpectedPacket::Result;
     let mut row = TextRow::new();
     loop {

@@ -188,6 +188,10 @@ pub(super) enum LoginFailure {
     Io(#[from] io::Error),
     #[error("the new server rejected one of the session's settings")]
     SettingRejected,
+    #[error(
+        "the new server has another default for `{0}`, and the session cannot set its own value"
+    )]
+    SettingDiffers(&'static str),
 }
 
 impl LoginFailure {
@@ -202,7 +206,7 @@ impl LoginFailure {
             Self::PasswordNotCached | Self::RecentlyDenied | Self::Timeout | Self::Io(_) => true,
             Self::Connect(error) => error.is_retryable(),
             Self::Check(error) => !error.is_refusal(),
-            Self::AccountChanged(_) | Self::SettingRejected => false,
+            Self::AccountChanged(_) | Self::SettingRejected | Self::SettingDiffers(_) => false,
         }
     }
 }
@@ -222,8 +226,6 @@ pub(super) enum ReplicaReadError {
     Login(#[from] LoginFailure),
     #[error(transparent)]
     Io(#[from] io::Error),
-    #[error("the replica rejected one of the session's settings")]
-    SettingRejected,
     #[error("the session's settings require the primary or differ on the replica")]
     SettingsDiffer,
     #[error("node {node} has not yet applied the session's last commit")]
@@ -237,7 +239,6 @@ impl ReplicaReadError {
     pub(super) fn is_transient(&self) -> bool {
         match self {
             Self::Login(failure) => failure.is_transient(),
-            Self::SettingRejected => false,
             Self::Timeout
             | Self::NodeStarting
             | Self::NoReplica

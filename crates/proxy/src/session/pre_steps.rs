@@ -9,7 +9,9 @@ use super::error::{Interrupt, MigrationError};
 use super::relay::SessionRelay;
 use super::route::PreStep;
 use super::server::BackendSession;
-use super::state::{SessionState, UnreadVariables};
+use super::state::{
+    FoundRowsSource, SessionState, SettingsSnapshot, UnreadVariables, found_rows_query,
+};
 use crate::packets::frames::LOGIN_STEP_TIMEOUT;
 use crate::packets::internal_query::send_command;
 use crate::packets::protocol::COM_PING;
@@ -29,12 +31,17 @@ pub(super) async fn run(step: PreStep, relay: &mut SessionRelay<'_>) -> Result<(
             state.on_refreshed(&response);
         }
         PreStep::EnableTracking => {
-            let sql = match state.status().in_transaction() {
-                true => ENABLE_TRACKING_IN_TXN,
-                false => ENABLE_TRACKING,
-            };
-            let is_enabled = server.set(sql).await?;
+            let is_enabled = server.set(tracking_sql(state)).await?;
             state.commits_mut().set_tracking(is_enabled);
+        }
+        PreStep::ReadSettings => {
+            let lost = relay.server_lost();
+            let read = Box::pin(read_settings(&mut relay.server, relay.tracker.state_mut()));
+            tokio::select! {
+                biased;
+                () = lost => return Err(Interrupt::ServerLost),
+                result = read => result?,
+            }
         }
         PreStep::ReadVariables => read_variables(server, state).await?,
         PreStep::RestoreInsertId => {
@@ -44,6 +51,46 @@ pub(super) async fn run(step: PreStep, relay: &mut SessionRelay<'_>) -> Result<(
             let id = id.ok_or(MigrationError::InsertIdNotRestored)?;
             state.insert_id_mut().set(id);
         }
+    }
+    Ok(())
+}
+
+fn tracking_sql(state: &SessionState) -> &'static str {
+    match state.commits().needs_tracking() && !state.status().in_transaction() {
+        true => ENABLE_TRACKING,
+        false => ENABLE_TRACKING_IN_TXN,
+    }
+}
+
+/// Reads the session's unread settings, and enables tracking in the same round trip.
+///
+/// Afterwards `FOUND_ROWS()` has its previous value, and the diagnostics are those of a `SET`
+/// without warnings. A second round trip is needed only if `FOUND_ROWS()` had an unusual value.
+async fn read_settings(server: &mut BackendSession, state: &mut SessionState) -> io::Result<()> {
+    let Some(query) = state.inherited_mut().begin_reading() else {
+        state.on_settings_read(None);
+        return Ok(());
+    };
+    let usual_count = u64::from(!state.inherited().is_after_login());
+    let count_query = found_rows_query(usual_count).unwrap_or_default();
+    let queries = [query.as_str(), count_query.as_str(), tracking_sql(state)];
+    let [row, mut counted, tracked] = server.query_pipelined(queries).await?;
+    if state.commits().needs_tracking() {
+        state.commits_mut().set_tracking(tracked.is_some());
+    }
+    let snapshot = row.and_then(SettingsSnapshot::parse);
+    let count = snapshot.as_ref().map(|snapshot| snapshot.found_rows);
+    state.on_settings_read(snapshot);
+    if count != Some(usual_count) && state.found_rows() == FoundRowsSource::CurrentServer {
+        counted = None;
+        if let Some(count_query) = count.and_then(found_rows_query) {
+            let queries = [count_query.as_str(), ENABLE_TRACKING_IN_TXN];
+            let [recounted, _] = server.query_pipelined(queries).await?;
+            counted = recounted;
+        }
+    }
+    if counted.is_none() {
+        state.found_rows_mut().invalidate();
     }
     Ok(())
 }

@@ -8,6 +8,7 @@ use quorate_types::Secret;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::error::{LoginFailure, MigrationError};
+use super::replay::{ReplayTarget, replay_settings};
 use super::server::BackendSession;
 use super::state::SessionState;
 use crate::backend::port_kind::{PortKind, RECONNECT_DELAY};
@@ -169,10 +170,11 @@ impl<'a> Relogin<'a> {
         backend.gate = stream.into_io().0;
         let mut server = BackendSession::new(backend);
         server.on_login(greeting.connection_id, account.login.capabilities);
-        match server.execute_pipelined(&state.replay_commands()).await? {
-            true => Ok(server),
-            false => Err(LoginFailure::SettingRejected),
-        }
+        let is_primary = matches!(server.served_by(), BackendPrimaryOrReplica::Primary(_));
+        let may_write = is_primary && self.port.is_writable();
+        let (commands, target) = (state.replay_commands(), ReplayTarget::New { may_write });
+        replay_settings(&mut server, state, &commands, target).await?;
+        Ok(server)
     }
 }
 

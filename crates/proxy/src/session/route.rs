@@ -53,6 +53,8 @@ pub(super) enum PreStep {
     RefreshState,
     /// Enable the reporting of each commit's GTID on the server.
     EnableTracking,
+    /// Read the values that the session's settings have taken from the server.
+    ReadSettings,
     /// Read the values of user variables from the server.
     ReadVariables,
     /// Restore the value that `LAST_INSERT_ID()` had on the previous server.
@@ -213,6 +215,7 @@ fn may_need_action(command: &Command<'_>, state: &mut RouteState<'_, '_>) -> boo
         || state.pause.must_wait(session.status().in_transaction())
         || session.uses_old_scramble(payload)
         || session.commits().needs_tracking()
+        || session.inherited().needs_reading()
         || session.status().is_stale()
         || session.found_rows() != FoundRowsSource::CurrentServer
         || session.insert_id().needs_restore()
@@ -279,11 +282,16 @@ fn pre_step(
         // The proxy's own queries would consume the changes that the server has yet to report.
         return Some(PreStep::RefreshState);
     }
+    if session.inherited().may_read_unnoticed() {
+        return Some(PreStep::ReadSettings);
+    }
     if info.reads_diagnostics {
         // Any query that the proxy inserted here would become the previous statement.
         return None;
     }
-    let step = if session.commits().needs_tracking() {
+    let step = if session.inherited().needs_reading() {
+        Some(PreStep::ReadSettings)
+    } else if session.commits().needs_tracking() {
         Some(PreStep::EnableTracking)
     } else if session.may_read_variables(info) {
         Some(PreStep::ReadVariables)

@@ -12,7 +12,7 @@ use super::statement_ids::StatementIdMap;
 use crate::backend::read_balancer::ReadSessionCountGuard;
 use crate::backend::{BackendConnection, BackendPrimaryOrReplica};
 use crate::packets::frames::{HEADER_BYTES, packet, query, read_frame, write};
-use crate::packets::internal_query::{TextRow, query_row, send_command};
+use crate::packets::internal_query::{TextRow, query_row, read_row, send_command};
 use crate::packets::protocol::{CLIENT_QUERY_ATTRIBUTES, HEADER_ERR, HEADER_OK};
 use crate::sql::kill::KillStatement;
 
@@ -117,6 +117,22 @@ impl BackendSession {
         let row = self.query_row(sql).await?.unwrap_or_default();
         let first = row.into_iter().next().flatten();
         Ok(first.and_then(|value| str::from_utf8(&value).ok()?.parse().ok()))
+    }
+
+    /// Runs short queries in one round trip. Returns the last row of each, or `None` for an error.
+    pub(super) async fn query_pipelined<const N: usize>(
+        &mut self,
+        queries: [&str; N],
+    ) -> Result<[Option<TextRow>; N]> {
+        let packets = queries
+            .map(|sql| packet(0, &self.query_payload(sql)))
+            .concat();
+        write(&mut self.io, &packets).await?;
+        let mut rows: [Option<TextRow>; N] = std::array::from_fn(|_| None);
+        for row in &mut rows {
+            *row = read_row(&mut self.io, self.capabilities).await?.ok();
+        }
+        Ok(rows)
     }
 
     /// Sends a command, and discards its complete response.

@@ -10,6 +10,7 @@
 mod command;
 mod commits;
 mod found_rows;
+mod inherited;
 mod insert_id;
 mod login;
 mod pins;
@@ -20,6 +21,8 @@ mod variables;
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
+
+use quorate_sql::ClientCharset;
 
 use crate::login::authenticate::ClientAccount;
 use crate::packets::framing::PacketObserver;
@@ -43,7 +46,9 @@ use crate::sql::syntax::contains_ignore_case;
 use crate::sql::{SqlToken, SqlTokenizer};
 use command::LastCommand;
 use commits::SessionCommits;
-pub(super) use found_rows::FoundRowsSource;
+pub(super) use found_rows::{FoundRowsSource, found_rows_query};
+use inherited::InheritedSettings;
+pub(super) use inherited::SettingsSnapshot;
 use insert_id::InsertIdTracker;
 use login::LoginParams;
 use pins::SessionPins;
@@ -67,6 +72,7 @@ pub(super) struct SessionState {
     next_info: Option<Arc<StatementInfo>>,
     /// The stored programs that were known when the last command was sent.
     programs: Arc<StoredPrograms>,
+    inherited: InheritedSettings,
     settings: SessionSettings,
     variables: UnreadVariables,
     prepared: PreparedStatements,
@@ -91,6 +97,14 @@ impl SessionState {
 
     pub(super) fn command_mut(&mut self) -> &mut LastCommand {
         &mut self.command
+    }
+
+    pub(super) fn inherited(&self) -> &InheritedSettings {
+        &self.inherited
+    }
+
+    pub(super) fn inherited_mut(&mut self) -> &mut InheritedSettings {
+        &mut self.inherited
     }
 
     pub(super) fn settings(&self) -> &SessionSettings {
@@ -137,6 +151,8 @@ impl SessionState {
     pub(super) fn dialect(&self) -> SqlDialect {
         SqlDialect {
             backslash_escapes: self.status.backslash_escapes(),
+            ansi_quotes: self.inherited.has_ansi_quotes(),
+            charset: self.inherited.charset(),
             ..SqlDialect::DEFAULT
         }
     }
@@ -144,8 +160,10 @@ impl SessionState {
     /// Returns the reason why the session cannot migrate to another server right now, if any.
     pub(super) fn migration_blocker(&self) -> Option<SessionPinReason> {
         let after_error = self.status.may_hide_changes();
+        let has_unread_settings = self.inherited.blocks_migration();
         self.pinned_by()
             .or(self.pins.transient())
+            .or(has_unread_settings.then_some(SessionPinReason::UnreadSettings))
             .or(after_error.then_some(SessionPinReason::UnknownAfterError))
             .or_else(|| self.prepared.pin_reason())
     }
@@ -159,7 +177,9 @@ impl SessionState {
 
     /// Returns whether a replica may execute the next command if it is a read.
     pub(super) fn may_read_from_replica(&self) -> bool {
-        self.status.autocommits() && self.migration_blocker().is_none()
+        self.status.autocommits()
+            && !self.inherited.needs_reading()
+            && self.migration_blocker().is_none()
     }
 
     /// Returns whether the client may expect a transaction to be open after the command in flight.
@@ -278,8 +298,9 @@ impl SessionState {
     pub(super) fn on_login(&mut self, account: &ClientAccount) {
         let capabilities = account.login.capabilities;
         self.status.set_capabilities(capabilities);
-        self.commits
-            .on_login(capabilities & CLIENT_SESSION_TRACK != 0);
+        let supports_tracking = capabilities & CLIENT_SESSION_TRACK != 0;
+        self.commits.on_login(supports_tracking);
+        self.inherited.on_login(supports_tracking);
         self.login = LoginParams::new(account);
         self.login.check_collation(&mut self.pins);
     }
@@ -302,6 +323,24 @@ impl SessionState {
         }
         self.status.set_flags(status_flags(head, false));
         self.status.mark_current();
+    }
+
+    /// Applies the result of the settings query. A failed query pins the session.
+    pub(super) fn on_settings_read(&mut self, snapshot: Option<SettingsSnapshot>) {
+        let Some(assignments) = self.inherited.finish_reading(snapshot) else {
+            return self.pins.pin(SessionPinReason::UnreadSettings);
+        };
+        for assignment in assignments {
+            let payload = self.status.query_payload(assignment.sql);
+            let setting = SessionSetting::for_target(assignment.name);
+            self.settings.record(payload, setting, &mut self.pins);
+        }
+        if matches!(
+            self.inherited.charset(),
+            ClientCharset::Big5 | ClientCharset::Gbk | ClientCharset::ShiftJis
+        ) {
+            self.pins.pin(SessionPinReason::UnsupportedCharset);
+        }
     }
 
     /// Records the names and values of the user variables that were read from the server. A
@@ -363,8 +402,11 @@ impl SessionState {
         let statement = if id > 0 { self.last_statement() } else { None };
         self.insert_id
             .on_success(info, statement, rows, id, context);
+        let is_plain_ok = matches!(head, [HEADER_OK, 0, 0, _, _, 0, 0, ..])
+            && !matches!(info.effect, SessionStateEffect::Multiple(_));
         // Parse the command as the server did: with the status flags from before its execution.
         self.apply_command();
+        self.inherited.on_success(is_plain_ok);
         let flags = status_flags(head, false);
         self.status.set_flags(flags);
         if self.status.in_transaction() {
@@ -488,6 +530,7 @@ impl SessionState {
                 if setting.targets.keys().any(is_tracking_setting) {
                     self.commits.renew_tracking();
                 }
+                self.inherited.on_setting(&setting);
                 if self.variables.propagate(&setting, &mut self.pins) {
                     return;
                 }
@@ -503,6 +546,7 @@ impl SessionState {
     /// Applies `COM_RESET_CONNECTION`.
     fn reset(&mut self) {
         self.status.reset();
+        self.inherited.reset();
         self.settings.reset();
         self.prepared.reset();
         self.pins.reset();

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use quorate_types::LogIndex;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use super::continuity::Continuity;
 use super::pause::SessionPause;
@@ -38,6 +38,8 @@ pub(super) struct SessionTracker<'p> {
     /// read-only port.
     commit_notifier: Option<CommitNotifier>,
     programs: watch::Receiver<Arc<StoredPrograms>>,
+    /// Wakes the main loop when [`Self::must_read_settings`] becomes true while the pump runs.
+    settings_unread: Arc<Notify>,
 }
 
 impl<'p> SessionTracker<'p> {
@@ -55,6 +57,7 @@ impl<'p> SessionTracker<'p> {
             pin: is_writable.then(|| PinnedSessionCountGuard::new(&proxy.migration.pinned)),
             commit_notifier: is_writable.then(|| CommitNotifier::new(&proxy.commit_tracker)),
             programs: proxy.parts.role.stored_programs(),
+            settings_unread: Arc::new(Notify::new()),
         }
     }
 
@@ -116,6 +119,18 @@ impl<'p> SessionTracker<'p> {
             pin.mark_password_unknown(&account.login.user);
         }
         self.state.on_login(account);
+    }
+
+    /// Returns whether the proxy should read settings from the server now. It does not wait for the
+    /// next command, because the server may be lost while the session is idle.
+    pub(super) fn must_read_settings(&self) -> bool {
+        self.state.inherited().may_read_unnoticed() && self.framing.is_between_commands()
+    }
+
+    /// Returns a future that resolves when [`Self::must_read_settings`] may have become true.
+    pub(super) fn wait_for_unread_settings(&self) -> impl Future<Output = ()> + use<> {
+        let notify = self.settings_unread.clone();
+        async move { notify.notified().await }
     }
 
     /// Completes a migration, after the client has received the response to any lost command.
@@ -190,6 +205,9 @@ impl PumpHooks for SessionTracker<'_> {
         self.framing.observe_server_bytes(bytes, &mut self.state);
         if let Some(commit_notifier) = &mut self.commit_notifier {
             commit_notifier.end_write(self.state.commits().observed().count);
+        }
+        if self.must_read_settings() {
+            self.settings_unread.notify_one();
         }
         if let Some(pin) = &mut self.pin {
             pin.set_reason(self.state.pinned_by().map(SessionPinReason::label));

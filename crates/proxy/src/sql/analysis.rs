@@ -146,19 +146,33 @@ impl StatementInfo {
             one.kind == StatementKind::Call
                 || matches!(one.effect, SessionStateEffect::TransientPin(_))
         };
+        let changes_dialect = |one: &Self| match &one.effect {
+            SessionStateEffect::Setting(setting) => setting.affects_dialect(),
+            _ => false,
+        };
+        // The server reads each statement with the settings that the earlier ones have left.
+        let may_be_misread = all[..all.len() - 1].iter().any(changes_dialect)
+            && text.iter().any(|byte| matches!(byte, b'\\' | 0xa0 | 0xff));
+        let each = || {
+            let each = parts.iter().zip(&all);
+            each.map(|(part, one)| (part.to_vec(), one.effect.clone()))
+        };
         let effect = if defines_program(text, dialect) {
             SessionStateEffect::Nothing
-        } else if all.iter().any(is_untrackable) {
-            SessionStateEffect::Pin(SessionPinReason::MultiStatement)
+        } else if may_be_misread || all.iter().any(is_untrackable) {
+            let pin = SessionStateEffect::Pin(SessionPinReason::MultiStatement);
+            // A reset ends the pin but keeps the default database, so `USE` must be recorded.
+            match all.iter().any(|one| one.kind == StatementKind::Use) {
+                true => SessionStateEffect::Multiple(each().chain([(Vec::new(), pin)]).collect()),
+                false => pin,
+            }
         } else if all
             .iter()
             .all(|one| one.effect == SessionStateEffect::Nothing)
         {
             SessionStateEffect::Nothing
         } else {
-            let each = parts.iter().zip(&all);
-            let each = each.map(|(part, one)| (part.to_vec(), one.effect.clone()));
-            SessionStateEffect::Multiple(each.collect())
+            SessionStateEffect::Multiple(each().collect())
         };
         let any = |is: fn(&Self) -> bool| all.iter().any(is);
         Self {

@@ -19,6 +19,8 @@ pub(crate) enum SessionPinReason {
     SettingFromVariable,
     /// The session has more settings than the proxy records for replay.
     TooManySettings,
+    /// The proxy has not read the values that the session's settings took from the server.
+    UnreadSettings,
     /// `SET TRANSACTION` is in effect, and the transaction that it applies to has not begun.
     NextTransaction,
     /// The next statement may read the row count of a `SQL_CALC_FOUND_ROWS` query.
@@ -56,8 +58,8 @@ pub(crate) enum SessionPinReason {
     /// The text of a command is unavailable: a query has query attributes, or the id of a prepared
     /// statement is unknown.
     QueryAttributes,
-    /// The client logged in with a character set in which a quote or backslash byte can be part of
-    /// a multibyte character, so its statements cannot be tokenized reliably.
+    /// The client uses a character set in which a quote or backslash byte can be part of a
+    /// multibyte character.
     UnsupportedCharset,
     /// The client prepared a `SET` statement, whose executions the proxy does not record.
     PreparedSet,
@@ -92,6 +94,7 @@ impl SessionPinReason {
             Self::UserVariable => "a user variable",
             Self::SettingFromVariable => "a setting from a user variable",
             Self::TooManySettings => "too many settings",
+            Self::UnreadSettings => "settings with unknown values",
             Self::NextTransaction => "SET TRANSACTION",
             Self::CalcFoundRows => "SQL_CALC_FOUND_ROWS",
             Self::Handler => "HANDLER",
@@ -132,6 +135,7 @@ impl SessionPinReason {
             Self::UserVariable => "the value of a user variable is unknown",
             Self::SettingFromVariable => "a setting depends on an unknown user variable",
             Self::TooManySettings => "the session has too many settings to replay",
+            Self::UnreadSettings => "the values of the session's settings are unknown",
             Self::NextTransaction => "SET TRANSACTION is in effect",
             Self::CalcFoundRows => "the session used SQL_CALC_FOUND_ROWS",
             Self::Handler => "the session used a HANDLER statement",

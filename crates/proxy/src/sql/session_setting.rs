@@ -19,6 +19,19 @@ pub(crate) struct SessionSetting {
     /// The expression assigned to each variable, or `None` if only the complete statement describes
     /// the value.
     pub(crate) targets: BTreeMap<Vec<u8>, Option<SetExpression>>,
+    pub(crate) server_dependence: ServerDependence,
+}
+
+/// The part of a setting's result that its text does not show, so that the proxy has to read the
+/// new values from the server.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum ServerDependence {
+    #[default]
+    Nothing,
+    /// The setting may enable `ANSI_QUOTES`, or select a client character set other than UTF-8.
+    Dialect,
+    /// A value comes from outside the session, as with `DEFAULT`, so a replay may yield another.
+    GlobalValue,
 }
 
 /// The expression that a `SET` assigns, as a list of tokens.
@@ -65,11 +78,18 @@ impl SessionSetting {
         let targets = targets.iter().map(|name| (name.as_bytes().to_vec(), None));
         Self {
             targets: targets.collect(),
+            ..Self::default()
         }
     }
 
     pub(crate) fn sets_database(&self) -> bool {
         self.targets.contains_key(&b"database"[..])
+    }
+
+    /// Returns whether the setting may change how the server splits SQL text into tokens.
+    pub(crate) fn affects_dialect(&self) -> bool {
+        self.targets.contains_key(&b"sql_mode"[..])
+            || self.targets.contains_key(&b"character_set_client"[..])
     }
 
     /// Returns the variables that the assigned values depend on.

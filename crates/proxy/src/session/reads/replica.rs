@@ -21,6 +21,7 @@ use crate::packets::response::{ExpectedPacket, error_code};
 use crate::session::error::{CloseReason, ReplicaReadError};
 use crate::session::fingerprint::SettingsFingerprint;
 use crate::session::relay::SessionRelay;
+use crate::session::replay::{ReplayTarget, replay_settings};
 use crate::session::server::BackendSession;
 use crate::session::state::{SessionState, statement_id};
 use crate::session::statement_ids::{StatementIdMap, is_connection_error};
@@ -124,9 +125,7 @@ impl ReplicaSession {
     ) -> Result<Option<SettingsFingerprint>, ReplicaReadError> {
         if self.settings_count != state.settings().count() {
             let new = state.settings().commands_after(self.settings_count);
-            if !self.server.execute_pipelined(&new).await? {
-                return Err(ReplicaReadError::SettingRejected);
-            }
+            replay_settings(&mut self.server, state, &new, ReplayTarget::Replica).await?;
             if new.contains(&vec![COM_RESET_CONNECTION]) {
                 *self.server.statement_ids() = StatementIdMap::default();
             }

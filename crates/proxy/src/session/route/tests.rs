@@ -169,7 +169,7 @@ async fn offers_command_to_replicas_once_and_before_pre_steps() {
     for command in [query("SELECT a FROM t"), packet(0, &[COM_PING])] {
         assert_eq!(action(&mut session, &command), Action::RouteRead);
         for stage in [CommandStage::LeftToPrimary, CommandStage::Retry] {
-            let expected = Action::RunFirst(PreStep::EnableTracking);
+            let expected = Action::RunFirst(PreStep::ReadSettings);
             assert_eq!(session.route(&command, stage), expected);
         }
     }

@@ -39,3 +39,21 @@ impl FoundRowsSource {
         }
     }
 }
+
+/// Returns a query that sets `FOUND_ROWS()` to `count` without reading a table, or `None` if that
+/// would take too long. The rows that `LIMIT` skips count as found.
+pub(crate) fn found_rows_query(count: u64) -> Option<String> {
+    const MAX_COUNT: u64 = 2_000_000;
+    const DIGITS: &str = "ROW(0),ROW(1),ROW(2),ROW(3),ROW(4),ROW(5),ROW(6),ROW(7),ROW(8),ROW(9)";
+    match count {
+        0 | 1 => Some(format!("SELECT 1 LIMIT {count}")),
+        2..=MAX_COUNT => {
+            let tables: Vec<_> = (0..=count.ilog10()).map(|at| format!("d d{at}")).collect();
+            let (tables, skipped) = (tables.join(","), count - 1);
+            Some(format!(
+                "WITH d AS (VALUES {DIGITS}) SELECT 1 FROM {tables} LIMIT {skipped},1"
+            ))
+        }
+        _ => None,
+    }
+}

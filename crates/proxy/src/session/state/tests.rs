@@ -81,7 +81,7 @@ impl TestSession {
         Some(found.iter().map(|gtid| gtid.sequence).collect())
     }
 
-    fn replayed(&self) -> Vec<String> {
+    pub(super) fn replayed(&self) -> Vec<String> {
         let text = |payload: Vec<u8>| String::from_utf8(payload[1..].to_vec()).unwrap();
         self.state.replay_commands().into_iter().map(text).collect()
     }

@@ -3,14 +3,16 @@
 
 use std::collections::BTreeSet;
 
-use quorate_sql::split_at_commas;
+use quorate_sql::{contains_ignore_case, split_at_commas};
 
 use super::SessionStateEffect;
 use super::scanner::scan_effect;
 use crate::sql::SqlToken;
 use crate::sql::names::unquoted_name;
 use crate::sql::pin_reason::SessionPinReason;
-use crate::sql::session_setting::{ExpressionToken, SessionSetting, SetExpression};
+use crate::sql::session_setting::{
+    ExpressionToken, ServerDependence, SessionSetting, SetExpression,
+};
 
 const UNSUPPORTED: SessionStateEffect = SessionStateEffect::Pin(SessionPinReason::UnknownSet);
 
@@ -39,11 +41,10 @@ const CHARSET_VARIABLES: [&str; 4] = [
     "character_set_results",
     "collation_connection",
 ];
-/// Name prefixes of the character sets in which a quote or backslash byte can be part of a
-/// multibyte character.
-const UNSAFE_CHARSETS: [&[u8]; 4] = [b"big5", b"cp932", b"gb", b"sjis"];
-/// System variables that a replayed expression may read, because they are equal on all servers
-/// until a session changes them.
+/// Prefixes of the functions that need no parentheses, such as `CURRENT_TIMESTAMP` and `UTC_DATE`.
+const BARE_FUNCTION_PREFIXES: [&[u8]; 3] = [b"current", b"localtime", b"utc_"];
+/// System variables that a replayed expression may read, because the replay gives them the values
+/// that they had in the original session.
 const SHARED_VARIABLES: [&[u8]; 16] = [
     b"autocommit",
     b"character_set_client",
@@ -85,7 +86,7 @@ pub(super) fn analyze_set<'t>(tokens: impl Iterator<Item = SqlToken<'t>>) -> Ses
     if tokens.last() == Some(&SqlToken::Symbol(b';')) {
         tokens.pop();
     }
-    if tokens.contains(&SqlToken::ConditionalComment) || tokens.iter().any(is_unsafe_charset) {
+    if tokens.contains(&SqlToken::ConditionalComment) {
         return UNSUPPORTED;
     }
     let is = |at: usize, word| tokens.get(at).is_some_and(|token| token.is_word(word));
@@ -112,26 +113,14 @@ pub(super) fn analyze_set<'t>(tokens: impl Iterator<Item = SqlToken<'t>>) -> Ses
         };
     }
     if is(0, "role") {
-        return SessionStateEffect::Setting(SessionSetting::for_target("role"));
+        let mut setting = SessionSetting::for_target("role");
+        // These forms depend on the roles that the account has at the time.
+        if is(1, "default") || is(1, "all") {
+            setting.server_dependence = ServerDependence::GlobalValue;
+        }
+        return SessionStateEffect::Setting(setting);
     }
     UNSUPPORTED
-}
-
-/// Returns whether a token names a character set in which a quote or backslash byte can be part of
-/// a multibyte character.
-fn is_unsafe_charset(token: &SqlToken<'_>) -> bool {
-    let name = match token {
-        SqlToken::Word(name) | SqlToken::Quoted(name) => name.to_ascii_lowercase(),
-        _ => return false,
-    };
-    let name = name.trim_ascii_start();
-    let name = match name {
-        [b'\'' | b'"' | b'`', name @ ..] => name,
-        _ => name,
-    };
-    UNSAFE_CHARSETS
-        .iter()
-        .any(|prefix| name.starts_with(prefix))
 }
 
 /// Returns the effect of `SET SESSION TRANSACTION`, which sets the isolation level, the access
@@ -156,15 +145,22 @@ fn analyze_assignments(tokens: &[SqlToken<'_>]) -> SessionStateEffect {
             setting
                 .targets
                 .extend(SessionSetting::for_targets(&CHARSET_VARIABLES).targets);
+            let dependence = charset_dependence(assignment);
+            setting.server_dependence = setting.server_dependence.max(dependence);
             continue;
         }
         match parse_assignment(assignment) {
             Some((VariableScope::Global, _, _)) => global = true,
             Some((VariableScope::Session, name, tokens)) => {
-                let value = parse_expression(tokens).map(|value| match name.starts_with(b"@") {
-                    true => value.with_implicit_dependencies(),
-                    false => value,
-                });
+                let dependence = value_dependence(&name, tokens);
+                setting.server_dependence = setting.server_dependence.max(dependence);
+                let value = match (name.starts_with(b"@"), dependence) {
+                    (true, ServerDependence::GlobalValue) => None,
+                    (true, _) => {
+                        parse_expression(tokens).map(SetExpression::with_implicit_dependencies)
+                    }
+                    (false, _) => parse_expression(tokens),
+                };
                 if value.is_none() {
                     match scan_effect(tokens.iter().copied()) {
                         None => {}
@@ -198,6 +194,64 @@ fn analyze_assignments(tokens: &[SqlToken<'_>]) -> SessionStateEffect {
 fn sets_charset(tokens: &[SqlToken<'_>]) -> bool {
     let is = |at: usize, word| tokens.get(at).is_some_and(|token| token.is_word(word));
     is(0, "names") || is(0, "charset") || is(0, "character") && is(1, "set")
+}
+
+/// Classifies `SET NAMES` or `SET CHARACTER SET`. The latter takes the connection's collation from
+/// the default database.
+fn charset_dependence(tokens: &[SqlToken<'_>]) -> ServerDependence {
+    let has_default = tokens.iter().any(|token| token.is_word("default"));
+    match tokens {
+        [names, charset, ..] if names.is_word("names") && !has_default => match is_utf8(*charset) {
+            true => ServerDependence::Nothing,
+            false => ServerDependence::Dialect,
+        },
+        _ => ServerDependence::GlobalValue,
+    }
+}
+
+/// Classifies the assignment of an expression to the variable `name`.
+fn value_dependence(name: &[u8], value: &[SqlToken<'_>]) -> ServerDependence {
+    let is_global = |token: &SqlToken<'_>| match token {
+        SqlToken::Variable(name) => starts_with_ignore_case(name, b"@global."),
+        _ => token.is_word("default"),
+    };
+    match (name, value) {
+        _ if value.iter().any(is_global) => ServerDependence::GlobalValue,
+        (b"character_set_client", [charset]) if is_utf8(*charset) => ServerDependence::Nothing,
+        (b"character_set_client", _) => ServerDependence::Dialect,
+        (b"sql_mode", _) if may_enable_ansi_quotes(value) => ServerDependence::Dialect,
+        _ => ServerDependence::Nothing,
+    }
+}
+
+fn is_utf8(charset: SqlToken<'_>) -> bool {
+    matches!(
+        charset,
+        SqlToken::Word(name) | SqlToken::Quoted([_, name @ ..])
+            if starts_with_ignore_case(name, b"utf8")
+    )
+}
+
+/// Returns `false` only for the values of `sql_mode` that connectors send, which are not worth a
+/// query: strings without `ANSI`, possibly concatenated with the current value.
+fn may_enable_ansi_quotes(value: &[SqlToken<'_>]) -> bool {
+    let mut letters = Vec::new();
+    for token in value {
+        match token {
+            SqlToken::Quoted(text) if !text.iter().any(u8::is_ascii_digit) => {
+                letters.extend(text.iter().copied().filter(u8::is_ascii_alphabetic));
+            }
+            SqlToken::Symbol(b'(' | b')' | b',') => {}
+            _ if token.is_word("concat") || token.is_system_variable(&["sql_mode"]) => {}
+            _ => return true,
+        }
+    }
+    contains_ignore_case(&letters, b"ansi")
+}
+
+fn starts_with_ignore_case(text: &[u8], prefix: &[u8]) -> bool {
+    let start = text.get(..prefix.len());
+    start.is_some_and(|start| start.eq_ignore_ascii_case(prefix))
 }
 
 #[derive(PartialEq, Eq)]
@@ -243,6 +297,11 @@ fn parse_assignment<'a, 't>(
     is_supported.then_some((scope, name, value))
 }
 
+fn is_bare_function(word: &[u8]) -> bool {
+    let mut prefixes = BARE_FUNCTION_PREFIXES.iter();
+    prefixes.any(|prefix| starts_with_ignore_case(word, prefix))
+}
+
 fn lowercase_name(name: &SqlToken<'_>) -> Option<Vec<u8>> {
     unquoted_name(*name).map(<[u8]>::to_ascii_lowercase)
 }
@@ -259,14 +318,10 @@ fn parse_expression(tokens: &[SqlToken<'_>]) -> Option<SetExpression> {
                     .iter()
                     .find(|name| token.is_word(name))?;
             }
+            SqlToken::Quoted(_) if calls => return None,
             // A subquery reads table data.
             SqlToken::Word(_) if token.is_word("from") || token.is_word("table") => return None,
-            // `CURRENT_TIMESTAMP` and similar functions can be called without parentheses.
-            SqlToken::Word(word)
-                if word.len() > 7 && word[..7].eq_ignore_ascii_case(b"current") =>
-            {
-                return None;
-            }
+            SqlToken::Word(word) if is_bare_function(word) => return None,
             SqlToken::Variable(name) => {
                 let name = name.to_ascii_lowercase();
                 let name = match name.strip_prefix(b"@") {

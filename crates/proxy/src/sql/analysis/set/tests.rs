@@ -105,9 +105,6 @@ fn unreplayable_set_pins_session() {
         "SET @@transaction_isolation = 'SERIALIZABLE'",
         "SET GLOBAL x = 1, SESSION y = 2",
         "SET RESOURCE GROUP g",
-        "SET NAMES gbk",
-        "SET NAMES `big5`",
-        "SET character_set_client = 'sjis'",
         "SET",
         "SET a",
     ] {
@@ -115,5 +112,35 @@ fn unreplayable_set_pins_session() {
             matches!(effect_of(text), SessionStateEffect::Pin(_)),
             "{text}"
         );
+    }
+}
+
+#[test]
+fn finds_results_that_only_the_server_knows() {
+    use ServerDependence::{Dialect, GlobalValue, Nothing};
+    for (text, expected) in [
+        ("SET NAMES 'utf8mb4' COLLATE 'utf8mb4_bin'", Nothing),
+        ("SET character_set_client = UTF8MB4", Nothing),
+        ("SET character_set_results = NULL, @country = 'GB'", Nothing),
+        ("SET sql_mode = 'STRICT_TRANS_TABLES,NO_ZERO_DATE'", Nothing),
+        ("SET sql_mode = CONCAT(@@sql_mode, ',TRADITIONAL')", Nothing),
+        ("SET ROLE admin", Nothing),
+        ("SET NAMES latin1", Dialect),
+        ("SET autocommit = 1, NAMES `big5`", Dialect),
+        ("SET character_set_client = 28", Dialect),
+        ("SET character_set_client = CONCAT('g', 'bk')", Dialect),
+        ("SET sql_mode = 4", Dialect),
+        ("SET sql_mode = CONCAT('AN', 'SI')", Dialect),
+        ("SET sql_mode = @saved", Dialect),
+        ("SET sql_select_limit = DEFAULT, NAMES latin1", GlobalValue),
+        ("SET sql_mode = CONCAT(@@GLOBAL.sql_mode, '')", GlobalValue),
+        ("SET NAMES DEFAULT", GlobalValue),
+        ("SET CHARACTER SET utf8mb4", GlobalValue),
+        ("SET ROLE DEFAULT", GlobalValue),
+    ] {
+        let SessionStateEffect::Setting(setting) = effect_of(text) else {
+            panic!("{text}");
+        };
+        assert_eq!(setting.server_dependence, expected, "{text}");
     }
 }
