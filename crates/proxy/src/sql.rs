@@ -14,6 +14,7 @@ pub(crate) mod kill;
 pub(crate) mod logged_form;
 pub(crate) mod names;
 pub(crate) mod pin_reason;
+pub(crate) mod raw_text;
 pub(crate) mod read_only_check;
 pub(crate) mod resources;
 pub(crate) mod session_setting;

@@ -145,11 +145,8 @@ pub(super) enum UnmigratableSessionState {
     Scramble,
     #[error("the value of FOUND_ROWS() is not available on the current server")]
     FoundRows,
-    #[error(
-        "the statement refers to an earlier statement or a connection id that the current server \
-         does not know"
-    )]
-    DiagnosticsOrConnectionId,
+    #[error("the statement refers to an earlier statement that the current server does not know")]
+    Diagnostics,
     #[error("the value of LAST_INSERT_ID() is not available on the current server")]
     InsertId,
 }

@@ -1,13 +1,14 @@
 //! Passes packets between a session's client and its current server, and records them in the
 //! tracker.
 
+use std::borrow::Cow;
 use std::io;
 
 use quorate_net::BoxIo;
 
 use super::binlog_dump::parse_gtid;
 use super::client::ClientConnection;
-use super::error::{CloseReason, Interrupt};
+use super::error::{CloseReason, Interrupt, MigrationError, UnmigratableSessionState};
 use super::route::{Delivery, PendingCommand};
 use super::server::BackendSession;
 use super::state::SessionState;
@@ -140,16 +141,26 @@ impl<'p> SessionRelay<'p> {
         first: &[u8],
         should_send: bool,
     ) -> Result<(), Interrupt> {
-        let mut length = first.len();
-        while length == FULL_PACKET_BYTES {
+        let (mut previous, mut is_allowed) = (Cow::Borrowed(first), true);
+        while previous.len() == FULL_PACKET_BYTES {
             let next_part = self.client.read_packet().await?;
-            length = next_part.len();
-            if should_send {
+            if should_send && is_allowed {
+                let (before, payload) = (&previous[HEADER_BYTES..], &next_part[HEADER_BYTES..]);
+                is_allowed = self.state_mut().check_continuation(before, payload);
+            }
+            // The server does not execute a command whose last packet it has not received.
+            if should_send && is_allowed {
                 self.server.write(&next_part).await?;
             }
             self.tracker.on_sent_to_server(&next_part);
+            previous = Cow::Owned(next_part);
         }
-        Ok(())
+        match is_allowed {
+            true => Ok(()),
+            false => {
+                Err(MigrationError::MissingState(UnmigratableSessionState::Diagnostics).into())
+            }
+        }
     }
 
     /// Forwards the first packet of a `COM_STMT_PREPARE` response, replacing the server's statement

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use super::continuity::Continuity;
 use super::error::UnmigratableSessionState;
 use super::pause::SessionPause;
-use super::state::{FoundRowsSource, SessionState};
+use super::state::{FoundRowsSource, MAX_STORED_BYTES, SessionState};
 use crate::backend::migration_state::FIRST_PROXY_SESSION_ID;
 use crate::packets::frames::{HEADER_BYTES, payload_length};
 use crate::packets::protocol::{
@@ -208,8 +208,12 @@ fn concerns_replica(payload: &[u8], session: &SessionState) -> bool {
 fn may_need_action(command: &Command<'_>, state: &mut RouteState<'_, '_>) -> bool {
     let (payload, session) = (command.payload, state.session);
     let may_alter = state.online_alter && command.length < MAX_PAYLOAD_LENGTH as usize;
+    // The tracker keeps too little of such a command to analyze it while it is forwarded.
+    let is_long_sql =
+        command.length > MAX_STORED_BYTES && matches!(payload, [COM_QUERY | COM_STMT_PREPARE, ..]);
     // Some clients send the packet header separately from the payload.
     payload.is_empty()
+        || is_long_sql
         || command.length <= SHORT_COMMAND_BYTES
         || delivery_by_code(payload, state).is_some()
         || state.pause.must_wait(session.status().in_transaction())
@@ -261,9 +265,7 @@ fn obstacle(
     } else if session.found_rows().is_missing_for(info) {
         Some(Action::Close(UnmigratableSessionState::FoundRows))
     } else if state.continuity != Continuity::Intact && refers_to_server {
-        Some(Action::Close(
-            UnmigratableSessionState::DiagnosticsOrConnectionId,
-        ))
+        Some(Action::Close(UnmigratableSessionState::Diagnostics))
     } else {
         // Restoring the insert id would destroy the diagnostics.
         let is_missing = info.reads_diagnostics && session.insert_id().is_missing_for(info);

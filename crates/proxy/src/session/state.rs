@@ -33,18 +33,22 @@ use crate::packets::protocol::{
     COM_STMT_RESET, HEADER_EOF, HEADER_OK, SERVER_STATUS_CURSOR_EXISTS,
     SERVER_STATUS_LAST_ROW_SENT,
 };
-use crate::packets::response::{ExpectedPacket, error_code, parse_ok_counts, status_flags};
+use crate::packets::response::{
+    ExpectedPacket, MAX_PAYLOAD_LENGTH, error_code, parse_ok_counts, status_flags,
+};
 use crate::sql::SqlDialect;
 use crate::sql::analysis::{
     SessionStateEffect, StatementCommitBehavior, StatementInfo, StatementKind,
 };
 use crate::sql::autocommit::AutocommitStatement;
 use crate::sql::pin_reason::SessionPinReason;
+use crate::sql::raw_text;
 use crate::sql::session_setting::SessionSetting;
 use crate::sql::stored_programs::StoredPrograms;
 use crate::sql::syntax::contains_ignore_case;
 use crate::sql::{SqlToken, SqlTokenizer};
 use command::LastCommand;
+pub(super) use command::MAX_STORED_BYTES;
 use commits::SessionCommits;
 pub(super) use found_rows::{FoundRowsSource, found_rows_query};
 use inherited::InheritedSettings;
@@ -220,7 +224,7 @@ impl SessionState {
     /// Returns whether a prepared statement would have the same meaning if it were prepared again
     /// now.
     pub(super) fn has_same_meaning(&self, statement: u32) -> bool {
-        let prepared = self.prepared.get(statement);
+        let prepared = self.prepared.get(statement).filter(|one| !one.is_truncated);
         prepared.is_some_and(|one| one.context_hash == self.context_hash(&one.command))
     }
 
@@ -237,12 +241,15 @@ impl SessionState {
     }
 
     /// Returns the SQL text that a command payload executes. Returns `None` if the query has
-    /// attributes, or if the command executes no SQL.
+    /// attributes, if a prepared statement was too long to keep, or if the command executes no SQL.
     pub(super) fn sql_text<'p>(&'p self, payload: &'p [u8]) -> Option<&'p [u8]> {
         match payload.split_first()? {
             (&COM_QUERY, text) if self.status.has_attributes() => text.strip_prefix(&[0, 1]),
             (&COM_QUERY, text) => Some(text),
-            _ => self.prepared.executed_by(payload)?.command.get(1..),
+            _ => {
+                let prepared = self.prepared.executed_by(payload)?;
+                prepared.command.get(1..).filter(|_| !prepared.is_truncated)
+            }
         }
     }
 
@@ -270,14 +277,28 @@ impl SessionState {
         if let Some(prepared) = self.prepared.executed_by(payload) {
             return prepared.info.clone();
         }
+        let analyze = |text: &[u8]| match payload.len() < MAX_PAYLOAD_LENGTH as usize {
+            true => StatementInfo::analyze(text, self.dialect()),
+            false => StatementInfo::analyze_start(text, self.dialect()),
+        };
         Arc::new(match payload.first().copied().unwrap_or_default() {
-            COM_QUERY | COM_STMT_EXECUTE => match self.sql_text(payload) {
-                Some(text) => StatementInfo::analyze(text, self.dialect()),
+            COM_QUERY => match self.sql_text(payload) {
+                Some(text) => analyze(text),
+                None if raw_text::may_read_history(payload) => {
+                    StatementInfo::unknown_with_history(SessionPinReason::QueryAttributes)
+                }
                 None => StatementInfo::unknown(SessionPinReason::QueryAttributes),
             },
+            // The server rejects the id of a statement that the client has not prepared.
+            COM_STMT_EXECUTE => StatementInfo::unknown(SessionPinReason::UnknownCommand),
             COM_INIT_DB => StatementInfo::for_setting("database"),
             COM_SET_OPTION => StatementInfo::for_setting("option"),
-            COM_STMT_PREPARE | COM_STMT_RESET => StatementInfo {
+            COM_STMT_PREPARE => StatementInfo {
+                is_read_only: true,
+                prepared: Some(Arc::new(analyze(&payload[1..]))),
+                ..StatementInfo::default()
+            },
+            COM_STMT_RESET => StatementInfo {
                 is_read_only: true,
                 ..StatementInfo::default()
             },
@@ -287,6 +308,26 @@ impl SessionState {
             },
             _ => StatementInfo::default(),
         })
+    }
+
+    /// Checks a continuation packet of the command that is being sent. `previous` and `payload` are
+    /// the payloads of the packet before it and of this one. Returns `false` if the command must not
+    /// be completed, because it may refer to results that the server does not have.
+    pub(super) fn check_continuation(&mut self, previous: &[u8], payload: &[u8]) -> bool {
+        if !matches!(self.command.code(), Some(COM_QUERY | COM_STMT_PREPARE)) {
+            return true;
+        }
+        let before = &previous[previous.len().saturating_sub(raw_text::MAX_MATCH_BYTES)..];
+        let after = &payload[..payload.len().min(raw_text::MAX_MATCH_BYTES)];
+        let boundary = [before, after].concat();
+        let texts = [boundary.as_slice(), payload];
+        if texts.into_iter().any(raw_text::may_change_state) {
+            let info = StatementInfo::unknown(SessionPinReason::LongStatement);
+            self.command.set_info(Arc::new(info));
+        }
+        let has_history =
+            self.found_rows == FoundRowsSource::CurrentServer && !self.insert_id.needs_restore();
+        has_history || !texts.into_iter().any(raw_text::may_read_history)
     }
 
     /// Stores the analysis of the next command, so that it is not parsed twice.
@@ -366,16 +407,20 @@ impl SessionState {
         if !Arc::ptr_eq(&self.programs, programs) {
             self.programs = programs.clone();
         }
-        let (Some(text), dialect) = (self.last_text(), self.dialect()) else {
+        if !matches!(self.command.code(), Some(COM_QUERY | COM_STMT_EXECUTE)) {
             return;
-        };
+        }
+        let (text, dialect) = (self.last_text(), self.dialect());
+        let is_long_query =
+            self.command.code() == Some(COM_QUERY) && self.command.complete().is_none();
+        let (is_partial, text) = (is_long_query || text.is_none(), text.unwrap_or_default());
         if self.command.info().kind == StatementKind::Call {
             if !programs.is_tracked_call(text, dialect) {
                 self.pins
                     .pin_unless_pinned(SessionPinReason::StoredProcedure);
             }
         } else if programs.may_run_untracked(text, dialect)
-            || self.command.complete().is_none() && programs.has_untracked()
+            || is_partial && programs.has_untracked()
         {
             self.pins
                 .pin_unless_pinned(SessionPinReason::UntrackedProgram);
@@ -444,9 +489,8 @@ impl SessionState {
         if before == ExpectedPacket::PrepareResponse || self.was_not_executed(head) {
             return;
         }
-        let (info, dialect) = (self.command.info(), self.dialect());
         // A failed statement may still have generated ids or committed.
-        let statement = AutocommitStatement::parse(self.last_text().unwrap_or_default(), dialect);
+        let (info, statement) = (self.command.info(), self.last_statement());
         self.insert_id.on_error(info, statement);
         if info.commit_effect != StatementCommitBehavior::Transactional {
             self.commits.mark_missed_commit();
@@ -534,11 +578,15 @@ impl SessionState {
                 if self.variables.propagate(&setting, &mut self.pins) {
                     return;
                 }
-                if setting.sets_database() {
-                    self.pins.set_database_unknown(false);
-                }
                 let payload = self.command.replace_payload(Vec::new());
-                self.settings.record(payload, setting, &mut self.pins);
+                let is_too_long = payload.len() >= MAX_STORED_BYTES;
+                if setting.sets_database() {
+                    self.pins.set_database_unknown(is_too_long);
+                }
+                match is_too_long {
+                    true => self.pins.pin(SessionPinReason::LongStatement),
+                    false => self.settings.record(payload, setting, &mut self.pins),
+                }
             }
         }
     }
@@ -599,7 +647,9 @@ impl PacketObserver for SessionState {
         self.command.append(bytes);
         let analyzed = self.next_info.take_if(|_| is_complete);
         let info = analyzed.or_else(|| is_complete.then(|| self.analyze(self.command.stored())));
-        self.command.update_info(info);
+        if let Some(info) = info {
+            self.command.set_info(info);
+        }
         self.prepared.on_command(self.command.stored());
     }
 
@@ -607,9 +657,8 @@ impl PacketObserver for SessionState {
         let (command, status) = (&self.command, &self.status);
         if before == ExpectedPacket::PrepareResponse {
             let hash = self.context_hash(command.stored());
-            let dialect = self.dialect();
             self.prepared
-                .record_prepare(head, command, dialect, hash, &mut self.pins);
+                .record_prepare(head, command, hash, &mut self.pins);
         } else if before == ExpectedPacket::Result {
             self.prepared
                 .record_execute(command.stored(), status.has_attributes());

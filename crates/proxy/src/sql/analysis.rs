@@ -6,6 +6,7 @@ mod scanner;
 mod set;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 pub(crate) use quorate_sql::StatementKind;
 use quorate_sql::split_statements;
@@ -67,7 +68,9 @@ impl SessionStateEffect {
     /// statements may have completed the first ones, and a lock or variable that was set before the
     /// error stays set.
     pub(crate) fn after_failure(&self) -> Self {
-        const SURVIVE_FAILURE: [SessionPinReason; 6] = [
+        const SURVIVE_FAILURE: [SessionPinReason; 8] = [
+            SessionPinReason::LongStatement,
+            SessionPinReason::QueryAttributes,
             SessionPinReason::MultiStatement,
             SessionPinReason::SqlPrepare,
             SessionPinReason::ExecutableComment,
@@ -107,6 +110,8 @@ pub(crate) struct StatementInfo {
     pub(crate) sets_insert_id: bool,
     /// Whether the command contains an `ALTER TABLE` or a `CREATE INDEX`.
     pub(crate) alters_table: bool,
+    /// For `COM_STMT_PREPARE`, the analysis of the statement that it prepares.
+    pub(crate) prepared: Option<Arc<StatementInfo>>,
 }
 
 impl StatementInfo {
@@ -134,6 +139,29 @@ impl StatementInfo {
             effect: SessionStateEffect::Pin(pin_reason),
             reveals_data: true,
             ..Self::default()
+        }
+    }
+
+    /// Like [`Self::unknown`], for a command that may also refer to earlier statements.
+    pub(crate) fn unknown_with_history(pin_reason: SessionPinReason) -> Self {
+        Self {
+            reads_diagnostics: true,
+            reads_found_rows: true,
+            uses_insert_id: true,
+            ..Self::unknown(pin_reason)
+        }
+    }
+
+    /// Analyzes the first packet of a command that has several. Only DML is this long in practice,
+    /// and the caller checks the rest of its text with [`crate::sql::raw_text`].
+    pub(crate) fn analyze_start(text: &[u8], dialect: SqlDialect) -> Self {
+        use StatementKind::{Delete, Insert, Replace, Update};
+        let info = Self::analyze(text, dialect);
+        let is_dml = matches!(info.kind, Insert | Replace | Update | Delete)
+            && info.commit_effect == StatementCommitBehavior::Transactional;
+        match is_dml {
+            true => info,
+            false => Self::unknown_with_history(SessionPinReason::LongStatement),
         }
     }
 
@@ -187,6 +215,7 @@ impl StatementInfo {
             uses_insert_id: any(|one| one.uses_insert_id),
             sets_insert_id: any(|one| one.sets_insert_id),
             alters_table: any(|one| one.alters_table),
+            prepared: None,
         }
     }
 

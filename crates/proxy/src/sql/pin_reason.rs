@@ -53,10 +53,10 @@ pub(crate) enum SessionPinReason {
     UnknownSet,
     /// The client sent a protocol command whose effects the proxy does not track.
     UnknownCommand,
-    /// A statement is too long to parse completely, and its remainder may change session state.
+    /// A setting is too long to keep, or a statement that spans several packets may change session
+    /// state.
     LongStatement,
-    /// The text of a command is unavailable: a query has query attributes, or the id of a prepared
-    /// statement is unknown.
+    /// The text of a query is unavailable, because it follows query attributes.
     QueryAttributes,
     /// The client uses a character set in which a quote or backslash byte can be part of a
     /// multibyte character.
@@ -153,7 +153,7 @@ impl SessionPinReason {
             Self::UnknownSet => "a SET statement cannot be replayed safely",
             Self::UnknownCommand => "the client sent a command that the proxy does not track",
             Self::LongStatement => "a statement was too long for the proxy to parse",
-            Self::QueryAttributes => "a command had query attributes or an unknown statement id",
+            Self::QueryAttributes => "a query had query attributes",
             Self::UnsupportedCharset => "the proxy cannot parse the session's character set",
             Self::PreparedSet => "the session prepared a SET statement",
             Self::LongPreparedStatement => "a prepared statement is too long to prepare again",

@@ -105,6 +105,18 @@ async fn reassembles_every_prefix_of_a_short_command() {
 }
 
 #[tokio::test]
+async fn reassembles_sql_that_is_too_long_to_store() {
+    let (cluster, port) = (start_cluster().await, PortKind::ReadWrite);
+    let mut session = new_session(&cluster, &port);
+    let text = format!("SELECT '{}' INTO @a", "x".repeat(MAX_STORED_BYTES));
+    for command in [query(&text), prepare(&text)] {
+        assert_eq!(action(&mut session, &command[..999]), Action::Reassemble);
+    }
+    let execute = packet(0, &[EXECUTE_7, text.as_bytes()].concat());
+    assert_eq!(action(&mut session, &execute[..999]), Action::Forward);
+}
+
+#[tokio::test]
 async fn inspects_prepared_statements_like_queries() {
     let (cluster, port) = (start_cluster().await, PortKind::ReadWrite);
     let mut session = new_session(&cluster, &port);
@@ -236,7 +248,7 @@ async fn first_command_after_migration_may_not_refer_to_old_server() {
     let (cluster, port) = (start_cluster().await, PortKind::ReadWrite);
     let mut session = new_session(&cluster, &port);
     session.on_migrated();
-    let unknown = Action::Close(UnmigratableSessionState::DiagnosticsOrConnectionId);
+    let unknown = Action::Close(UnmigratableSessionState::Diagnostics);
     let no_found_rows = Action::Close(UnmigratableSessionState::FoundRows);
     for (text, expected) in [
         ("SHOW WARNINGS", unknown),

@@ -6,12 +6,11 @@ use crate::packets::protocol::{
     COM_INIT_DB, COM_QUERY, COM_STMT_EXECUTE, COM_STMT_PREPARE, COM_STMT_RESET,
 };
 use crate::sql::analysis::{SessionStateEffect, StatementInfo, StatementKind};
-use crate::sql::pin_reason::SessionPinReason;
 use crate::sql::resources::LockOrTempTableChange;
 
-/// Maximum number of bytes of a command that are stored. The rest is only scanned as it is
-/// forwarded.
-pub(super) const MAX_STORED_BYTES: usize = 64 << 10;
+/// Maximum number of bytes of a command that are stored. Longer SQL text is analyzed before it is
+/// sent.
+pub(crate) const MAX_STORED_BYTES: usize = 64 << 10;
 
 /// The command that was last sent to the server.
 #[derive(Debug, Default)]
@@ -19,21 +18,9 @@ pub(crate) struct LastCommand {
     /// The payload, truncated to `MAX_STORED_BYTES`.
     payload: Vec<u8>,
     info: Arc<StatementInfo>,
-    tail: CommandTail,
-    /// The last eight bytes of the tail, in lower case.
-    tail_window: u64,
+    is_truncated: bool,
     /// Whether the command has already been retried on another server.
     is_retry: bool,
-}
-
-/// The part of a command that was too long to store.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum CommandTail {
-    #[default]
-    Absent,
-    Data,
-    /// The tail is SQL text with `;`, `:=` or `GET_LOCK`, which may change session state.
-    Suspect,
 }
 
 impl LastCommand {
@@ -47,16 +34,12 @@ impl LastCommand {
 
     /// Returns the payload, unless it was too long to store completely.
     pub(crate) fn complete(&self) -> Option<&[u8]> {
-        (self.tail == CommandTail::Absent).then_some(&self.payload)
+        (!self.is_truncated).then_some(&self.payload)
     }
 
     /// Returns the payload, which may be truncated.
     pub(super) fn stored(&self) -> &[u8] {
         &self.payload
-    }
-
-    pub(super) fn tail(&self) -> CommandTail {
-        self.tail
     }
 
     /// Records that the command is being retried on another server.
@@ -99,39 +82,18 @@ impl LastCommand {
     /// Starts a new command. The buffer is reused.
     pub(super) fn begin(&mut self) {
         self.payload.clear();
-        (self.tail, self.tail_window, self.is_retry) = (CommandTail::Absent, 0, false);
+        (self.is_truncated, self.is_retry) = (false, false);
     }
 
-    /// Stores more of the payload, and scans the part that does not fit.
+    /// Stores as much more of the payload as fits.
     pub(super) fn append(&mut self, bytes: &[u8]) {
-        const GET_LOCK: u64 = u64::from_be_bytes(*b"get_lock");
-        const ASSIGN: u64 = u16::from_be_bytes(*b":=") as u64;
         let room = MAX_STORED_BYTES - self.payload.len();
-        let (stored, tail) = bytes.split_at(bytes.len().min(room));
-        self.payload.extend(stored);
-        if !tail.is_empty() && self.tail == CommandTail::Absent {
-            self.tail = CommandTail::Data;
-        }
-        // Scan only SQL text, not the parameter values of a prepared statement.
-        if !matches!(self.code(), Some(COM_QUERY | COM_STMT_PREPARE)) {
-            return;
-        }
-        for byte in tail {
-            let window = self.tail_window << 8 | u64::from(byte.to_ascii_lowercase());
-            self.tail_window = window;
-            if *byte == b';' || window & 0xffff == ASSIGN || window == GET_LOCK {
-                self.tail = CommandTail::Suspect;
-            }
-        }
+        self.payload.extend(&bytes[..bytes.len().min(room)]);
+        self.is_truncated |= bytes.len() > room;
     }
 
-    /// Sets the analysis of the command, if it has become available. A suspect tail overrides it.
-    pub(super) fn update_info(&mut self, info: Option<Arc<StatementInfo>>) {
-        if self.tail == CommandTail::Suspect {
-            self.info = Arc::new(StatementInfo::unknown(SessionPinReason::LongStatement));
-        } else if let Some(info) = info {
-            self.info = info;
-        }
+    pub(super) fn set_info(&mut self, info: Arc<StatementInfo>) {
+        self.info = info;
     }
 
     /// Replaces the payload of a completed command, and returns the previous one.

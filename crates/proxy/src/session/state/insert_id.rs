@@ -137,11 +137,14 @@ impl InsertIdTracker {
         info: &StatementInfo,
         statement: Option<AutocommitStatement>,
     ) {
-        let is_multi_row = match statement {
+        let may_be_multi_row = match statement {
             Some(AutocommitStatement::Insert(insert)) => insert.values.single_row().is_none(),
-            _ => false,
+            _ => matches!(
+                info.kind,
+                StatementKind::Insert | StatementKind::Replace | StatementKind::Load
+            ),
         };
-        if info.sets_insert_id || is_multi_row {
+        if info.sets_insert_id || may_be_multi_row {
             self.mark_unknown();
         }
     }

@@ -6,7 +6,7 @@ mod parameters;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::command::{CommandTail, LastCommand};
+use super::command::LastCommand;
 use super::pins::SessionPins;
 use crate::packets::frames::{HEADER_BYTES, packet};
 use crate::packets::protocol::{
@@ -14,7 +14,6 @@ use crate::packets::protocol::{
     COM_STMT_SEND_LONG_DATA, HEADER_OK,
 };
 use crate::packets::response::{MAX_PAYLOAD_LENGTH, lenenc_bytes, lenenc_int};
-use crate::sql::SqlDialect;
 use crate::sql::analysis::{SessionStateEffect, StatementInfo};
 use crate::sql::pin_reason::SessionPinReason;
 use crate::sql::resources::LockOrTempTableChange;
@@ -44,6 +43,8 @@ pub(crate) fn statement_id(payload: &[u8]) -> Option<u32> {
 pub(crate) struct PreparedStatement {
     /// The payload of the `COM_STMT_PREPARE` command.
     pub(crate) command: Vec<u8>,
+    /// Whether `command` is only the start of the payload, so that it cannot be prepared again.
+    pub(super) is_truncated: bool,
     pub(super) info: Arc<StatementInfo>,
     /// The column count and the parameter count, as encoded in the server's response.
     pub(crate) counts: [u8; 4],
@@ -186,7 +187,12 @@ impl PreparedStatements {
     }
 
     pub(super) fn pin_reason(&self) -> Option<SessionPinReason> {
-        self.by_id.values().find_map(|prepared| prepared.pin_reason)
+        self.by_id
+            .values()
+            .find_map(|prepared| match prepared.is_truncated {
+                true => Some(SessionPinReason::LongPreparedStatement),
+                false => prepared.pin_reason,
+            })
     }
 
     /// Returns the statement that a command executes.
@@ -210,17 +216,15 @@ impl PreparedStatements {
         &mut self,
         head: &[u8],
         command: &LastCommand,
-        dialect: SqlDialect,
         context_hash: u64,
         pins: &mut SessionPins,
     ) {
         let [HEADER_OK, i0, i1, i2, i3, c0, c1, p0, p1, ..] = *head else {
             return;
         };
-        let info = match (command.tail(), command.stored().get(1..)) {
-            (CommandTail::Suspect, _) | (_, None) => command.info().clone(),
-            (_, Some(text)) => Arc::new(StatementInfo::analyze(text, dialect)),
-        };
+        // The command has no analysis of its statement if its text could not be parsed.
+        let info = command.info();
+        let info = info.prepared.as_ref().unwrap_or(info).clone();
         match &info.effect {
             SessionStateEffect::Setting(_) => pins.pin(SessionPinReason::PreparedSet),
             SessionStateEffect::Variables(_) => pins.pin(SessionPinReason::UserVariable),
@@ -234,12 +238,11 @@ impl PreparedStatements {
             | SessionStateEffect::Resource(LockOrTempTableChange::Release(..))
             | SessionStateEffect::Multiple(_) => {}
         }
-        let is_truncated = command.complete().is_none();
         let prepared = PreparedStatement {
             command: command.stored().to_vec(),
+            is_truncated: command.complete().is_none(),
             info,
             counts: [c0, c1, p0, p1],
-            pin_reason: is_truncated.then_some(SessionPinReason::LongPreparedStatement),
             context_hash,
             ..PreparedStatement::default()
         };

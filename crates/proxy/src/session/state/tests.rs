@@ -1,11 +1,11 @@
 //! Tests of session state tracking, driven by scripted client and server packets.
 
 mod commits;
+mod long_statements;
 mod replica_reads;
 
 use quorate_types::Gtid;
 
-use super::command::MAX_STORED_BYTES;
 use super::*;
 use crate::packets::framing::ProtocolTracker;
 use crate::packets::protocol::{COM_STMT_CLOSE, COM_STMT_SEND_LONG_DATA};
@@ -322,40 +322,6 @@ fn tracks_prepared_statement_until_closed() {
     session.client(0, &[COM_STMT_CLOSE, 5, 0, 0, 0]);
     assert!(session.state.prepared().get(5).is_none());
     assert_eq!(session.state.prepared().last_id(), 5);
-}
-
-#[test]
-fn scans_tail_of_long_statement() {
-    for (end, can_migrate) in [
-        ("'a')", true),
-        ("GET_LOCK('a', 1))", false),
-        ("@a:=1)", false),
-    ] {
-        let mut session = TestSession::new();
-        let text = format!(
-            "INSERT INTO t VALUES ('{}', {end}",
-            "x".repeat(MAX_STORED_BYTES)
-        );
-        session.ok(&text, 0, AUTOCOMMIT);
-        assert_eq!(
-            session.state.migration_blocker().is_none(),
-            can_migrate,
-            "{end}"
-        );
-    }
-    // The parameter values of a prepared statement are not scanned as SQL.
-    let mut session = TestSession::new();
-    session.command(COM_STMT_PREPARE, "INSERT INTO t VALUES (?)");
-    session.server(1, &[0, 5, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]);
-    let front = [COM_STMT_EXECUTE, 5, 0, 0, 0, 0, 1, 0, 0, 0];
-    session.client(
-        0,
-        &[&front[..], "a;".repeat(MAX_STORED_BYTES).as_bytes()].concat(),
-    );
-    assert_eq!(
-        session.state.command().info().commit_effect,
-        StatementCommitBehavior::Transactional
-    );
 }
 
 #[test]
