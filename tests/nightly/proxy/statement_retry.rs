@@ -72,8 +72,7 @@ async fn read_is_retried_after_a_switchover_but_not_after_a_crash() {
             "{result:?}"
         );
         if port == split {
-            // The proxy serves `SHOW WARNINGS` by repeating the last read on the primary, so it
-            // must have forgotten the read that crashed.
+            // The proxy must not refer `SHOW WARNINGS` to the replica that crashed.
             let warnings = session.run_within("SHOW WARNINGS", TIMEOUT).await;
             warnings.expect("the session did not survive the server crash");
         }

@@ -21,6 +21,8 @@ const UNTRACKED_EFFECTS_REGEX: &str = "get_lock|create[[:space:]]+temporary|flus
                       collation_connection|rand_seed|last_insert_id[[:space:]]*[(][[:space:]]*[^)[:space:]]|\
                       pseudo_(thread_id|replica_mode|slave_mode)|original_commit_timestamp|\
                       execute[[:space:]]|@[^@[:space:]]*[[:space:]]*:=|into[^;]*@";
+/// A regular expression for `LAST_INSERT_ID()` and the two variables that have its value.
+const INSERT_ID_REGEX: &str = "last_insert_id|@@([a-z]+[.])?identity";
 
 impl AdminSession {
     /// Returns the name and definition of every view outside the system schemas.
@@ -49,8 +51,29 @@ impl AdminSession {
         &mut self,
     ) -> Result<BTreeSet<String>, AdminSessionError> {
         let action = "list the stored objects with untracked session effects";
+        self.objects_using(action, UNTRACKED_EFFECTS_REGEX).await
+    }
+
+    /// Returns the lowercase names of the routines, views and tables with triggers that use
+    /// `LAST_INSERT_ID()`, either directly or through other objects.
+    ///
+    /// # Errors
+    /// If a query fails.
+    pub async fn objects_reading_insert_id(
+        &mut self,
+    ) -> Result<BTreeSet<String>, AdminSessionError> {
+        let action = "list the stored objects that use LAST_INSERT_ID()";
+        self.objects_using(action, INSERT_ID_REGEX).await
+    }
+
+    /// Returns the objects whose definitions match `regex`, and those that mention one of them.
+    async fn objects_using(
+        &mut self,
+        action: &'static str,
+        regex: &str,
+    ) -> Result<BTreeSet<String>, AdminSessionError> {
         let mut found = BTreeSet::new();
-        let mut regex = UNTRACKED_EFFECTS_REGEX.to_owned();
+        let mut regex = regex.to_owned();
         loop {
             let sql = format!(
                 "SELECT DISTINCT LOWER(name) FROM ({STORED_OBJECTS_SQL}) programs WHERE definition IS NULL OR \

@@ -1,6 +1,9 @@
 //! Tracks whether the server knows the history that the client's next command builds on.
 
-use crate::packets::protocol::{COM_PING, COM_QUIT, COM_RESET_CONNECTION, COM_STMT_CLOSE};
+use crate::packets::protocol::{
+    COM_CHANGE_USER, COM_PING, COM_QUERY, COM_QUIT, COM_RESET_CONNECTION, COM_STMT_CLOSE,
+    COM_STMT_EXECUTE,
+};
 use crate::sql::analysis::{StatementCommitBehavior, StatementInfo, StatementKind};
 
 /// The difference between the session as the client knows it and the session on the server.
@@ -37,15 +40,20 @@ impl Continuity {
         }
     }
 
-    /// Records that a command was not rejected, and is about to be sent.
+    /// Records that a command was not rejected, and is about to be sent. Other commands than these
+    /// keep the previous statement's warnings or its row count.
     pub(super) fn on_sending(&mut self, payload: &[u8]) {
-        if !is_stateless(payload) {
+        if let [
+            COM_QUERY | COM_STMT_EXECUTE | COM_RESET_CONNECTION | COM_CHANGE_USER,
+            ..,
+        ] = payload
+        {
             *self = Self::Intact;
         }
     }
 }
 
-/// Returns whether a command neither depends on nor changes the results of the previous statement.
+/// Returns whether a command does the same inside and outside a transaction.
 fn is_stateless(payload: &[u8]) -> bool {
     matches!(payload, [COM_PING | COM_STMT_CLOSE | COM_QUIT, ..])
 }

@@ -14,8 +14,8 @@ use tokio::time::Instant;
 use super::error::{CloseReason, MigrationError, PreparedStatementError};
 use super::pre_steps;
 use super::relay::{FULL_PACKET_BYTES, SessionRelay};
-use super::route::{CommandStage, Delivery, PendingCommand, PreStep, kill_by_proxy_id};
-use super::state::{FoundRowsSource, SessionState};
+use super::route::{CommandStage, PendingCommand, PreStep, kill_by_proxy_id};
+use super::state::{FoundRowsSource, SessionState, found_rows_query};
 use crate::backend::BackendPrimaryOrReplica;
 use crate::backend::drain::DrainStage;
 use crate::backend::port_kind::PortKind;
@@ -42,10 +42,9 @@ const PRIMARY_PING_INTERVAL: Duration = Duration::from_secs(1);
 /// Sends the reads of one session to a replica.
 pub(super) struct ReadRouter<'a> {
     replicas: ReplicaSelection<'a>,
-    /// The session's last command, if a replica executed it.
-    last_read: Option<Vec<u8>>,
-    /// The last query that a replica executed, which `FOUND_ROWS()` refers to.
-    last_query: Option<Vec<u8>>,
+    /// Set if a replica executed the session's last statement. Holds the primary's count of
+    /// responses at that time: a later command such as `COM_PING` changes part of the diagnostics.
+    last_read_at: Option<u64>,
     /// When the primary last received a command. The server closes connections that are idle for
     /// too long.
     primary_used_at: Instant,
@@ -55,8 +54,7 @@ impl<'a> ReadRouter<'a> {
     pub(super) fn new(proxy: &'a Proxy, port: &'a PortKind, account: &'a ClientAccount) -> Self {
         Self {
             replicas: ReplicaSelection::new(proxy, port, account),
-            last_read: None,
-            last_query: None,
+            last_read_at: None,
             primary_used_at: Instant::now(),
         }
     }
@@ -89,7 +87,7 @@ impl<'a> ReadRouter<'a> {
         match outcome {
             ReplicaReadOutcome::Forwarded => {
                 proxy.parts.metrics.record_read("replica");
-                self.on_replica_response(relay, target, command).await;
+                self.on_replica_response(relay, target, &command).await;
                 return Ok(None);
             }
             ReplicaReadOutcome::Declined => {}
@@ -100,10 +98,9 @@ impl<'a> ReadRouter<'a> {
             }
             ReplicaReadOutcome::Disconnected(node) => {
                 self.replicas.back_off();
-                // The read may have crashed the replica, so no other server may run it. Do not
-                // remember it either: a later `SHOW WARNINGS` would run it on the primary.
+                // The read may have crashed the replica, so no other server may run it.
                 if !proxy.parts.accounts.server_survived(node).await {
-                    self.last_read = None;
+                    self.last_read_at = None;
                     return fail_read(relay, &command).await.map(|()| None);
                 }
                 proxy.parts.metrics.record_read("primary");
@@ -172,7 +169,8 @@ impl<'a> ReadRouter<'a> {
             return None;
         }
         if target == RouteTarget::PreviousServer {
-            return self.last_read.as_ref().and(self.replicas.current());
+            let was_last_command = self.last_read_at == Some(relay.state().response_count());
+            return self.replicas.current().filter(|_| was_last_command);
         }
         if relay.tracker.continuity().is_transaction_lost()
             || !relay.state().may_read_from_replica()
@@ -180,8 +178,9 @@ impl<'a> ReadRouter<'a> {
             return None;
         }
         let lost = relay.server_lost();
-        let (primary, state) = (&mut relay.server, relay.tracker.state());
+        let (primary, state) = (&mut relay.server, relay.tracker.state_mut());
         if primary.fingerprint(state).is_none() {
+            state.found_rows_mut().invalidate();
             unless_lost(lost, primary.read_fingerprint(state)).await;
         }
         let text = state.sql_text(&command[HEADER_BYTES..])?;
@@ -195,14 +194,13 @@ impl<'a> ReadRouter<'a> {
         &mut self,
         relay: &mut SessionRelay<'_>,
         target: RouteTarget,
-        command: Vec<u8>,
+        command: &[u8],
     ) {
         let state = relay.state_mut();
-        if target == RouteTarget::Replica || is_query(&command, state) {
+        if target == RouteTarget::Replica || is_query(command, state) {
             *state.found_rows_mut() = FoundRowsSource::Replica;
-            self.last_query = Some(command.clone());
         }
-        self.last_read = Some(command);
+        self.last_read_at = Some(state.response_count());
         if self.primary_used_at.elapsed() > PRIMARY_PING_INTERVAL {
             self.primary_used_at = Instant::now();
             unless_lost(relay.server_lost(), relay.server.run_silently(&[COM_PING])).await;
@@ -223,19 +221,36 @@ impl<'a> ReadRouter<'a> {
             _ => return,
         }
         self.primary_used_at = Instant::now();
-        let (last_read, info) = (self.last_read.take(), relay.state().analyze(payload));
+        let (state, last_read_at) = (relay.state(), self.last_read_at.take());
+        let info = state.analyze(payload);
         if let Some(kill) = kill_by_proxy_id(&info) {
             // The logins on the replicas would use the account that the session has given up.
-            if relay.state().pinned_by() != Some(SessionPinReason::UserChanged) {
+            if state.pinned_by() != Some(SessionPinReason::UserChanged) {
                 self.replicas.kill_on_all(kill).await;
             }
-        } else if let Some(read) = last_read.filter(|_| info.reads_diagnostics) {
-            repeat_on_primary(relay, &read).await;
-        } else if relay.state().found_rows().must_repeat_for(&info)
-            && let Some(query) = &self.last_query
+        } else if state.found_rows().must_copy_for(&info)
+            || last_read_at.is_some() && info.reads_diagnostics
         {
-            repeat_on_primary(relay, query).await;
+            let was_last_command = last_read_at == Some(state.response_count());
+            let has_warnings = self.copy_found_rows(relay).await;
+            if !was_last_command || has_warnings != Some(false) {
+                relay.tracker.continuity().lose_statement();
+            }
         }
+    }
+
+    /// Copies the value of `FOUND_ROWS()` from the replica to the primary. Returns whether the
+    /// replica's last statement had warnings, which cannot be copied, or `None` after a failure.
+    async fn copy_found_rows(&mut self, relay: &mut SessionRelay<'_>) -> Option<bool> {
+        if relay.state().found_rows() != FoundRowsSource::Replica {
+            return None;
+        }
+        // Reading the value overwrites it on the replica.
+        *relay.state_mut().found_rows_mut() = FoundRowsSource::Unknown;
+        let (count, has_warnings) = self.replicas.read_last_results().await?;
+        set_found_rows(relay, count).await?;
+        *relay.state_mut().found_rows_mut() = FoundRowsSource::CurrentServer;
+        Some(has_warnings)
     }
 }
 
@@ -266,36 +281,28 @@ async fn fail_read(relay: &mut SessionRelay<'_>, command: &[u8]) -> Result<(), C
     Ok(())
 }
 
-/// Executes a replica's read again on the primary, so that the primary can run a statement that
-/// refers to it, such as `FOUND_ROWS()`.
-async fn repeat_on_primary(relay: &mut SessionRelay<'_>, read: &[u8]) {
-    if relay.state().commits().needs_tracking()
-        && pre_steps::run(PreStep::EnableTracking, relay)
-            .await
-            .is_err()
-    {
-        return;
+/// Sets the value of `FOUND_ROWS()` on the primary, which then has the diagnostics of a query
+/// without warnings. The replica's query is not repeated, because the data may have changed.
+async fn set_found_rows(relay: &mut SessionRelay<'_>, count: u64) -> Option<()> {
+    let sql = found_rows_query(count)?;
+    // The query would consume the changes that the server has yet to report after an error.
+    if relay.state().status().is_stale() {
+        pre_steps::run(PreStep::RefreshState, relay).await.ok()?;
     }
-    let Ok(Some(translated)) = relay.translate(read, Delivery::Plain).await else {
-        return;
-    };
-    let payload = &translated[HEADER_BYTES..];
-    unless_lost(relay.server_lost(), relay.server.run_silently(payload)).await;
-    if is_query(read, relay.state()) {
-        *relay.state_mut().found_rows_mut() = FoundRowsSource::CurrentServer;
-    }
+    let result = unless_lost(relay.server_lost(), relay.server.query_row(&sql)).await?;
+    result.ok().map(drop)
 }
 
 /// Runs an exchange with the primary until that server is lost. A lost connection is ignored here,
 /// because the next command detects it.
-async fn unless_lost(
+async fn unless_lost<T>(
     lost: impl Future<Output = ()>,
-    exchange: impl Future<Output = std::io::Result<()>>,
-) {
+    exchange: impl Future<Output = std::io::Result<T>>,
+) -> Option<T> {
     tokio::select! {
         biased;
-        () = lost => {}
-        _ = exchange => {}
+        () = lost => None,
+        result = exchange => result.ok(),
     }
 }
 

@@ -179,9 +179,9 @@ pub(super) fn route(command: &mut Command<'_>, state: &mut RouteState<'_, '_>) -
         None => delivery_by_code(payload, state),
     };
     let action = obstacle(payload, &info, state)
-        .or_else(|| pre_step(&info, delivery, session).map(Action::RunFirst))
+        .or_else(|| pre_step(payload, &info, delivery, session).map(Action::RunFirst))
         .unwrap_or(delivery.map_or(Action::Forward, Action::Send));
-    let needs_attention = action != Action::Forward || session.found_rows().must_repeat_for(&info);
+    let needs_attention = action != Action::Forward || session.found_rows().must_copy_for(&info);
     command.info = Some(info);
     // The read router comes first, because it may have to prepare the primary or the replicas.
     match is_for_read_router && needs_attention {
@@ -268,13 +268,15 @@ fn obstacle(
         Some(Action::Close(UnmigratableSessionState::Diagnostics))
     } else {
         // Restoring the insert id would destroy the diagnostics.
-        let is_missing = info.reads_diagnostics && session.insert_id().is_missing_for(info);
+        let is_missing =
+            info.reads_previous_results() && session.is_insert_id_missing(payload, info);
         is_missing.then_some(Action::Close(UnmigratableSessionState::InsertId))
     }
 }
 
 /// Returns the next query that must run before the command.
 fn pre_step(
+    payload: &[u8],
     info: &StatementInfo,
     delivery: Option<Delivery>,
     session: &SessionState,
@@ -287,7 +289,7 @@ fn pre_step(
     if session.inherited().may_read_unnoticed() {
         return Some(PreStep::ReadSettings);
     }
-    if info.reads_diagnostics {
+    if info.reads_previous_results() {
         // Any query that the proxy inserted here would become the previous statement.
         return None;
     }
@@ -298,7 +300,7 @@ fn pre_step(
     } else if session.may_read_variables(info) {
         Some(PreStep::ReadVariables)
     } else {
-        let is_missing = session.insert_id().is_missing_for(info);
+        let is_missing = session.is_insert_id_missing(payload, info);
         is_missing.then_some(PreStep::RestoreInsertId)
     };
     // A state change from before the last error would be reported with the next response, where it

@@ -84,6 +84,8 @@ pub(super) struct SessionState {
     commits: SessionCommits,
     insert_id: InsertIdTracker,
     found_rows: FoundRowsSource,
+    /// The number of commands that the session's own server has responded to.
+    response_count: u64,
 }
 
 impl SessionState {
@@ -151,6 +153,10 @@ impl SessionState {
         &mut self.found_rows
     }
 
+    pub(super) fn response_count(&self) -> u64 {
+        self.response_count
+    }
+
     /// Returns the rules by which the server reads the session's SQL text.
     pub(super) fn dialect(&self) -> SqlDialect {
         SqlDialect {
@@ -210,7 +216,15 @@ impl SessionState {
         !self.variables.is_empty()
             && self.pins.transient().is_none()
             && command.kind == StatementKind::Select
-            && !command.reads_diagnostics
+            && !command.reads_previous_results()
+    }
+
+    /// Returns whether a command may read `LAST_INSERT_ID()`, itself or through a function, a
+    /// trigger or a view, while the current server may have the wrong value.
+    pub(super) fn is_insert_id_missing(&self, payload: &[u8], info: &StatementInfo) -> bool {
+        let runs_reader = |text: &[u8]| self.programs.may_read_insert_id(text, self.dialect());
+        self.insert_id.is_missing_for(info)
+            || self.insert_id.needs_restore() && self.sql_text(payload).is_some_and(runs_reader)
     }
 
     /// Returns the commands that recreate this session's settings on another server.
@@ -401,12 +415,16 @@ impl SessionState {
         self.variables.finish_reading(values.len(), &mut self.pins);
     }
 
-    /// Pins the session if the command that was just sent may run a stored program whose state
-    /// changes the server does not report.
-    pub(super) fn check_programs(&mut self, programs: &Arc<StoredPrograms>) {
+    pub(super) fn set_programs(&mut self, programs: &Arc<StoredPrograms>) {
         if !Arc::ptr_eq(&self.programs, programs) {
             self.programs = programs.clone();
         }
+    }
+
+    /// Pins the session if the command that was just sent may run a stored program whose state
+    /// changes the server does not report.
+    pub(super) fn check_programs(&mut self, programs: &Arc<StoredPrograms>) {
+        self.set_programs(programs);
         if !matches!(self.command.code(), Some(COM_QUERY | COM_STMT_EXECUTE)) {
             return;
         }
@@ -439,10 +457,7 @@ impl SessionState {
         }
         self.status.mark_current();
         let info = self.command.info();
-        // Only some forms of `SHOW` count as a query, so `SHOW` leaves the source unchanged.
-        if info.kind.is_query() {
-            self.found_rows = FoundRowsSource::CurrentServer;
-        }
+        self.found_rows.on_success(info, head);
         let ((rows, id), context) = (ok_counts(head), self.settings.context_count());
         let statement = if id > 0 { self.last_statement() } else { None };
         self.insert_id
@@ -492,6 +507,7 @@ impl SessionState {
         // A failed statement may still have generated ids or committed.
         let (info, statement) = (self.command.info(), self.last_statement());
         self.insert_id.on_error(info, statement);
+        self.found_rows.on_uncertain_effect(info);
         if info.commit_effect != StatementCommitBehavior::Transactional {
             self.commits.mark_missed_commit();
         }
@@ -591,7 +607,7 @@ impl SessionState {
         }
     }
 
-    /// Applies `COM_RESET_CONNECTION`.
+    /// Applies `COM_RESET_CONNECTION`, which keeps the value of `FOUND_ROWS()`.
     fn reset(&mut self) {
         self.status.reset();
         self.inherited.reset();
@@ -604,7 +620,6 @@ impl SessionState {
         self.programs = Arc::default();
         self.variables = UnreadVariables::default();
         self.insert_id = InsertIdTracker::default();
-        self.found_rows = FoundRowsSource::default();
     }
 
     /// Applies `COM_CHANGE_USER`, which resets the session like a new login.
@@ -679,6 +694,7 @@ impl PacketObserver for SessionState {
             _ => {}
         }
         if after.is_response_complete() {
+            self.response_count += 1;
             let is_error = after == ExpectedPacket::CommandOrClose;
             self.commits
                 .on_response_end(is_error || self.command.info().reveals_data);

@@ -99,6 +99,9 @@ impl<'p> SessionTracker<'p> {
     /// Routes the command at the start of these client bytes, and keeps its analysis for the moment
     /// when it is sent.
     pub(super) fn route(&mut self, bytes: &[u8], stage: CommandStage) -> Action {
+        if self.state.insert_id().needs_restore() {
+            self.state.set_programs(&self.programs.borrow());
+        }
         let mut command = Command::new(bytes, stage);
         let mut state = RouteState {
             session: &self.state,

@@ -33,6 +33,18 @@ pub(crate) enum StatementCommitBehavior {
     Unknown,
 }
 
+/// The effect that a successful statement has on the value of `FOUND_ROWS()`. Among several
+/// statements, the later variant prevails.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum FoundRowsEffect {
+    #[default]
+    Keeps,
+    /// The effect depends on how the server executes the statement. An `UPDATE`, for example, sets
+    /// the value unless the optimizer finds that no row can match.
+    MaySet,
+    Sets,
+}
+
 /// The effect of a statement on session state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) enum SessionStateEffect {
@@ -100,10 +112,11 @@ pub(crate) struct StatementInfo {
     pub(crate) is_read_only: bool,
     /// Whether the response may reveal table data.
     pub(crate) reveals_data: bool,
-    /// Whether the statement refers to the previous one, as `SHOW WARNINGS` and `ROW_COUNT()` do.
+    /// Whether the statement reads the diagnostics area, as `SHOW WARNINGS` and `ROW_COUNT()` do.
     /// Only the server that ran the previous statement can execute it correctly.
     pub(crate) reads_diagnostics: bool,
     pub(crate) reads_found_rows: bool,
+    pub(crate) found_rows_effect: FoundRowsEffect,
     pub(crate) uses_insert_id: bool,
     /// Whether the statement calls `LAST_INSERT_ID(expr)`, which sets the value. Without an
     /// argument the function only reads it.
@@ -125,6 +138,11 @@ impl StatementInfo {
         }
     }
 
+    /// Returns whether a query of the proxy before this statement would change its result.
+    pub(crate) fn reads_previous_results(&self) -> bool {
+        self.reads_diagnostics || self.reads_found_rows
+    }
+
     /// Describes a protocol command whose only effect is to change the setting `target`.
     pub(crate) fn for_setting(target: &str) -> Self {
         Self {
@@ -137,6 +155,7 @@ impl StatementInfo {
     pub(crate) fn unknown(pin_reason: SessionPinReason) -> Self {
         Self {
             effect: SessionStateEffect::Pin(pin_reason),
+            found_rows_effect: FoundRowsEffect::MaySet,
             reveals_data: true,
             ..Self::default()
         }
@@ -160,7 +179,10 @@ impl StatementInfo {
         let is_dml = matches!(info.kind, Insert | Replace | Update | Delete)
             && info.commit_effect == StatementCommitBehavior::Transactional;
         match is_dml {
-            true => info,
+            true => Self {
+                found_rows_effect: FoundRowsEffect::MaySet,
+                ..info
+            },
             false => Self::unknown_with_history(SessionPinReason::LongStatement),
         }
     }
@@ -202,6 +224,7 @@ impl StatementInfo {
         } else {
             SessionStateEffect::Multiple(each().collect())
         };
+        let found_rows_effects = all.iter().map(|one| one.found_rows_effect);
         let any = |is: fn(&Self) -> bool| all.iter().any(is);
         Self {
             kind: all[0].kind,
@@ -212,6 +235,7 @@ impl StatementInfo {
             reveals_data: any(|one| one.reveals_data),
             reads_diagnostics: any(|one| one.reads_diagnostics),
             reads_found_rows: any(|one| one.reads_found_rows),
+            found_rows_effect: found_rows_effects.max().unwrap_or_default(),
             uses_insert_id: any(|one| one.uses_insert_id),
             sets_insert_id: any(|one| one.sets_insert_id),
             alters_table: any(|one| one.alters_table),
@@ -235,11 +259,17 @@ impl StatementInfo {
         tokens.for_each(|token| scanner.scan(token));
         let (mut info, locks_or_writes) =
             (std::mem::take(&mut scanner.info), scanner.locks_or_writes);
+        // The statement that `EXECUTE` runs may call the function.
+        info.uses_insert_id |= kind == StatementKind::Prepare;
         if kind == StatementKind::Show {
             info.reads_diagnostics |=
                 second.is_some_and(|subject| subject.is_any(&DIAGNOSTIC_KEYWORDS));
             info.reveals_data = !shows_server_state(rest.clone());
         }
+        info.found_rows_effect = match kind {
+            StatementKind::Show if info.reads_diagnostics => FoundRowsEffect::Keeps,
+            _ => scanner.found_rows_effect(kind, second),
+        };
         let effect = match keyword_effect {
             SessionStateEffect::Pin(_) => keyword_effect,
             _ if kind == StatementKind::Set => keyword_effect,

@@ -21,6 +21,8 @@ pub struct StoredPrograms {
     /// All functions, views and tables with triggers, regardless of their effects. `None` while
     /// they are unknown.
     implicitly_run: Option<SqlObjectNameSet>,
+    /// Functions and views that use `LAST_INSERT_ID()`, and tables whose triggers do.
+    insert_id_readers: SqlObjectNameSet,
 }
 
 impl StoredPrograms {
@@ -40,7 +42,15 @@ impl StoredPrograms {
             untracked,
             tracked_procedures,
             implicitly_run: Some(implicitly_run.into_iter().collect()),
+            insert_id_readers: SqlObjectNameSet::default(),
         }
+    }
+
+    /// Adds the names of the objects that use `LAST_INSERT_ID()`.
+    #[must_use]
+    pub fn with_insert_id_readers(mut self, names: impl IntoIterator<Item = String>) -> Self {
+        self.insert_id_readers = names.into_iter().collect();
+        self
     }
 
     /// Accounts for a DDL statement that is about to define a stored program, whose effects are
@@ -50,6 +60,7 @@ impl StoredPrograms {
         self.tracked_procedures.clear();
         for name in defined_names(text) {
             self.untracked.add(name);
+            self.insert_id_readers.add(name);
             self.implicitly_run.iter_mut().for_each(|all| all.add(name));
         }
     }
@@ -64,6 +75,13 @@ impl StoredPrograms {
         let is_match =
             |token| unquoted_name(token).is_some_and(|name| self.untracked.may_contain(name));
         self.has_untracked() && SqlTokenizer::with_dialect(text, dialect).any(is_match)
+    }
+
+    /// Returns whether a statement may run a program that uses `LAST_INSERT_ID()`.
+    pub(crate) fn may_read_insert_id(&self, text: &[u8], dialect: SqlDialect) -> bool {
+        let readers = &self.insert_id_readers;
+        let is_match = |token| unquoted_name(token).is_some_and(|name| readers.may_contain(name));
+        !readers.is_empty() && SqlTokenizer::with_dialect(text, dialect).any(is_match)
     }
 
     /// Returns whether a statement certainly runs no function, view or trigger. Procedures are not

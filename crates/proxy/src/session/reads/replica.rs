@@ -174,6 +174,15 @@ impl ReplicaSession {
         Ok(result.map_err(ReplicaReadError::Freshness))
     }
 
+    /// Returns the value of `FOUND_ROWS()`, and whether the last statement had warnings. The first
+    /// query keeps that value.
+    pub(super) async fn read_last_results(&mut self) -> io::Result<Option<(u64, bool)>> {
+        let warning = self.server.query_row("SHOW WARNINGS LIMIT 1").await?;
+        let sql = "SELECT CAST(FOUND_ROWS() AS BINARY) LIMIT 1";
+        let count: Option<u64> = self.server.query_value(sql).await?;
+        Ok(count.zip(warning.ok().map(|row| !row.is_empty())))
+    }
+
     /// Sends a command with this replica's statement id. Returns `false` if it was not sent,
     /// because the replica cannot prepare the statement with the same meaning. The connection
     /// remains usable for other statements then.

@@ -193,6 +193,16 @@ impl<'a> ReplicaSelection<'a> {
         Err(ReplicaReadError::NoReplica)
     }
 
+    /// Returns the replica's value of `FOUND_ROWS()`, and whether its last statement had warnings.
+    pub(super) async fn read_last_results(&mut self) -> Option<(u64, bool)> {
+        // The connection is dropped if the exchange does not complete.
+        let mut replica = self.replica.take()?;
+        let results = timeout(READY_TIMEOUT, replica.read_last_results()).await;
+        let results = results.ok()?.ok()?;
+        self.replica = Some(replica);
+        results
+    }
+
     /// Closes a prepared statement on the replica after the client has closed it.
     pub(super) async fn close_statement(&mut self, state: &SessionState, command: &[u8]) {
         if let Some(mut replica) = self.replica.take() {

@@ -5,7 +5,9 @@ use std::time::Duration;
 use super::*;
 use crate::backend::port_kind::PortKind;
 use crate::backend::proxy::ProxySettings;
-use crate::packets::protocol::{CLIENT_SESSION_TRACK, COM_PING, COM_QUIT, COM_STMT_CLOSE};
+use crate::packets::protocol::{
+    CLIENT_SESSION_TRACK, COM_INIT_DB, COM_PING, COM_QUIT, COM_STMT_CLOSE,
+};
 use crate::pump::PumpHooks;
 use crate::session::tracker::SessionTracker;
 use crate::testing::{TestCluster, account, epoch, packet};
@@ -257,6 +259,11 @@ async fn first_command_after_migration_may_not_refer_to_old_server() {
         ("SELECT 1", SEND),
     ] {
         assert_eq!(action(&mut session, &query(text)), expected, "{text}");
+    }
+    // These commands keep the previous statement's warnings or its row count.
+    for code in [COM_PING, COM_INIT_DB, COM_STMT_PREPARE] {
+        session.continuity().on_sending(&[code]);
+        assert_eq!(action(&mut session, &query("SELECT ROW_COUNT()")), unknown);
     }
     session.continuity().on_sending(&[COM_QUERY]);
     assert_eq!(

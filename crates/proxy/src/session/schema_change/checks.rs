@@ -28,7 +28,7 @@ pub(super) async fn may_split(
     statements: &[&[u8]],
 ) -> io::Result<bool> {
     let state = relay.state();
-    if state.command().info().reads_diagnostics
+    if state.command().info().reads_previous_results()
         || !can_run_separately(statements, state.status().backslash_escapes())
     {
         return Ok(false);

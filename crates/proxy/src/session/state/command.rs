@@ -75,7 +75,7 @@ impl LastCommand {
         );
         // On another server, the same connection id refers to a different session.
         let depends_on_server =
-            self.info.kind == StatementKind::Kill || self.info.reads_diagnostics;
+            self.info.kind == StatementKind::Kill || self.info.reads_previous_results();
         is_known_command && has_known_effect && !depends_on_server
     }
 

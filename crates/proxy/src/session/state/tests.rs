@@ -600,31 +600,21 @@ fn found_rows_follows_last_select() {
             .is_missing_for(&analyze("SELECT 'found_rows'"))
     );
     // A query that a replica executed earlier is no longer the last query.
-    assert!(
-        !session
-            .state
-            .found_rows()
-            .must_repeat_for(&reads_found_rows)
-    );
+    assert!(!session.state.found_rows().must_copy_for(&reads_found_rows));
     *session.state.found_rows_mut() = FoundRowsSource::Replica;
     session.state.on_migrated();
+    assert!(session.state.found_rows().must_copy_for(&reads_found_rows));
     assert!(
         session
             .state
             .found_rows()
-            .must_repeat_for(&reads_found_rows)
-    );
-    assert!(
-        session
-            .state
-            .found_rows()
-            .must_repeat_for(&analyze("SHOW TABLES"))
+            .must_copy_for(&analyze("SHOW TABLES"))
     );
     assert!(
         !session
             .state
             .found_rows()
-            .must_repeat_for(&analyze("SHOW WARNINGS"))
+            .must_copy_for(&analyze("SHOW WARNINGS"))
     );
     session.command_ok(COM_QUERY, "SELECT 1");
     assert!(!session.state.found_rows().is_missing_for(&reads_found_rows));

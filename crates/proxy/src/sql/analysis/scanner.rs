@@ -3,7 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use super::{DIAGNOSTIC_VARIABLES, SessionStateEffect, StatementInfo, StatementKind};
+use super::{
+    DIAGNOSTIC_VARIABLES, FoundRowsEffect, SessionStateEffect, StatementInfo, StatementKind,
+};
 use crate::sql::SqlToken;
 use crate::sql::functions::is_pure;
 use crate::sql::pin_reason::SessionPinReason;
@@ -35,6 +37,8 @@ pub(super) struct TokenScanner<'t> {
     pin_reason: Option<SessionPinReason>,
     variables: BTreeSet<Vec<u8>>,
     calculates_found_rows: bool,
+    /// Whether the statement may contain a query or a join.
+    has_query: bool,
 }
 
 impl<'t> TokenScanner<'t> {
@@ -105,16 +109,18 @@ impl<'t> TokenScanner<'t> {
         match &*lowercase {
             b"get_lock" => self.pin(SessionPinReason::NamedLock),
             b"row_count" => info.reads_diagnostics = true,
-            b"found_rows" => {
-                info.reads_diagnostics = true;
-                info.reads_found_rows = true;
-            }
+            b"found_rows" => info.reads_found_rows = true,
             b"last_insert_id" => info.uses_insert_id = true,
             _ if is_quoted => {}
             b"diagnostics" => info.reads_diagnostics = true,
             b"temporary" => self.pin(SessionPinReason::TemporaryTable),
             b"sql_calc_found_rows" => self.calculates_found_rows = true,
-            b"from" | b"select" | b"table" => info.reveals_data = true,
+            b"from" => info.reveals_data = true,
+            b"select" | b"table" => {
+                info.reveals_data = true;
+                self.has_query = true;
+            }
+            b"using" => self.has_query = true,
             b"delete" | b"into" | b"lock" | b"share" | b"update" => self.locks_or_writes = true,
             _ => {}
         }
@@ -126,6 +132,28 @@ impl<'t> TokenScanner<'t> {
 
     fn pin(&mut self, pin_reason: SessionPinReason) {
         self.pin_reason.get_or_insert(pin_reason);
+    }
+
+    /// Returns the effect on `FOUND_ROWS()` of the scanned statement, whose second token is
+    /// `second`. Functions and triggers have none, because the server restores the value after them.
+    pub(super) fn found_rows_effect(
+        &self,
+        kind: StatementKind,
+        second: Option<SqlToken<'_>>,
+    ) -> FoundRowsEffect {
+        use StatementKind as Kind;
+        let is_from_one_table = second.is_some_and(|second| second.is_word("from"));
+        match kind {
+            Kind::Select | Kind::Do => FoundRowsEffect::Sets,
+            // `WITH` can also start an `UPDATE` or a `DELETE`.
+            Kind::Query if !self.locks_or_writes => FoundRowsEffect::Sets,
+            Kind::Insert | Kind::Replace | Kind::Set if !self.has_query => FoundRowsEffect::Keeps,
+            Kind::Delete if is_from_one_table && !self.has_query => FoundRowsEffect::Keeps,
+            Kind::Begin | Kind::Commit | Kind::Rollback | Kind::Savepoint | Kind::Use => {
+                FoundRowsEffect::Keeps
+            }
+            _ => FoundRowsEffect::MaySet,
+        }
     }
 
     /// Returns the effect on session state of the scanned tokens, or `None` if they have none.

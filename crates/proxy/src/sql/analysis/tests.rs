@@ -228,7 +228,7 @@ fn lists_variables_with_unknown_values() {
 
 #[test]
 fn detects_references_to_previous_statement() {
-    let reads_diagnostics = |text: &str| analyze(text).reads_diagnostics;
+    let reads_diagnostics = |text: &str| analyze(text).reads_previous_results();
     for text in [
         "SHOW WARNINGS",
         "show count(*) errors",
@@ -280,5 +280,32 @@ fn detects_statements_that_reveal_table_data() {
         "SELECT /*!99999 a FROM t */ 1",
     ] {
         assert!(reveals_data(text), "{text}");
+    }
+}
+
+/// The effects in this test were observed on a real server.
+#[test]
+fn classifies_effect_on_found_rows() {
+    use FoundRowsEffect::{Keeps, MaySet, Sets};
+    for (text, expected) in [
+        ("SELECT a INTO @a FROM t", Sets),
+        ("DO 1", Sets),
+        ("TABLE t", Sets),
+        ("BEGIN; SELECT 1; DELETE FROM t", Sets),
+        (
+            "INSERT INTO t VALUES (1) ON DUPLICATE KEY UPDATE a = 1",
+            Keeps,
+        ),
+        ("DELETE FROM t WHERE a = 1", Keeps),
+        ("SET @a = 1; COMMIT", Keeps),
+        ("SHOW WARNINGS", Keeps),
+        ("UPDATE t SET a = 1", MaySet),
+        ("WITH c AS (SELECT 1) DELETE FROM t", MaySet),
+        ("DELETE t FROM t, u", MaySet),
+        ("INSERT INTO t SELECT a FROM u", MaySet),
+        ("SHOW TABLES", MaySet),
+        ("CALL p()", MaySet),
+    ] {
+        assert_eq!(analyze(text).found_rows_effect, expected, "{text}");
     }
 }

@@ -118,3 +118,18 @@ fn restores_id_only_after_migration() {
     assert!(!state.insert_id().is_missing_for(&reads_id));
     assert_eq!(state.replay_commands().len(), 1);
 }
+
+#[test]
+fn restores_id_before_program_that_reads_it() {
+    let programs = crate::StoredPrograms::default().with_insert_id_readers(["items".to_owned()]);
+    let mut state = state_after(&[("INSERT INTO t (v) VALUES (1)", [1, 20])]);
+    state.set_programs(&programs.into());
+    let is_missing = |state: &SessionState, payload: &[u8]| {
+        state.is_insert_id_missing(payload, &state.analyze(payload))
+    };
+    assert!(!is_missing(&state, b"\x03INSERT INTO items VALUES (1)"));
+    state.on_migrated();
+    assert!(is_missing(&state, b"\x03INSERT INTO items VALUES (1)"));
+    assert!(is_missing(&state, b"\x03EXECUTE s"));
+    assert!(!is_missing(&state, b"\x03INSERT INTO t VALUES (1)"));
+}

@@ -124,3 +124,28 @@ fn user_variable_change_alters_prepared_meaning() {
     session.ok("SET @v = 'five'", 0, AUTOCOMMIT);
     assert!(!session.state.has_same_meaning(7) && session.state.has_same_meaning(8));
 }
+
+#[test]
+fn found_rows_of_replica_lasts_until_primary_may_set_it() {
+    use FoundRowsSource::{CurrentServer, Replica, Unknown};
+    let updated = |matched: u8| {
+        let message = format!("Rows matched: {matched}  Changed: 0  Warnings: 1");
+        [OK, &[message.len() as u8], message.as_bytes()].concat()
+    };
+    for (text, response, expected) in [
+        ("UPDATE t SET a = a", updated(10), CurrentServer),
+        ("UPDATE t SET a = 1 WHERE a < 0", updated(0), Unknown),
+        ("DO 1", OK.to_vec(), CurrentServer),
+        ("INSERT INTO t VALUES (1)", OK.to_vec(), Replica),
+        ("INSERT INTO t VALUES (1)", ERROR.to_vec(), Replica),
+        ("INSERT INTO t SELECT 1", OK.to_vec(), Unknown),
+        ("SELECT (TABLE t)", ERROR.to_vec(), Unknown),
+    ] {
+        let mut session = session();
+        *session.state.found_rows_mut() = Replica;
+        session.exchange(text, &response);
+        assert_eq!(session.state.found_rows(), expected, "{text}");
+        session.command_ok(COM_RESET_CONNECTION, "");
+        assert_eq!(session.state.found_rows(), expected, "{text}, reset");
+    }
+}
