@@ -23,6 +23,9 @@ const UNTRACKED_EFFECTS_REGEX: &str = "get_lock|create[[:space:]]+temporary|flus
                       execute[[:space:]]|@[^@[:space:]]*[[:space:]]*:=|into[^;]*@";
 /// A regular expression for `LAST_INSERT_ID()` and the two variables that have its value.
 const INSERT_ID_REGEX: &str = "last_insert_id|@@([a-z]+[.])?identity";
+/// A regular expression for `CONNECTION_ID()` and its variable. A column may have the same name, so
+/// a parenthesis or a comment must follow.
+const CONNECTION_ID_REGEX: &str = "connection_id[`[:space:]]*[(/#-]|pseudo_thread_id";
 
 impl AdminSession {
     /// Returns the name and definition of every view outside the system schemas.
@@ -64,6 +67,17 @@ impl AdminSession {
     ) -> Result<BTreeSet<String>, AdminSessionError> {
         let action = "list the stored objects that use LAST_INSERT_ID()";
         self.objects_using(action, INSERT_ID_REGEX).await
+    }
+
+    /// Like [`Self::objects_reading_insert_id`], for `CONNECTION_ID()`.
+    ///
+    /// # Errors
+    /// If a query fails.
+    pub async fn objects_reading_connection_id(
+        &mut self,
+    ) -> Result<BTreeSet<String>, AdminSessionError> {
+        let action = "list the stored objects that use CONNECTION_ID()";
+        self.objects_using(action, CONNECTION_ID_REGEX).await
     }
 
     /// Returns the objects whose definitions match `regex`, and those that mention one of them.

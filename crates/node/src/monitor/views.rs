@@ -87,7 +87,9 @@ async fn refresh_cache<N: Net, H: Host>(
         let procedures = session.procedures().await?;
         let routines =
             StoredPrograms::new(silent, procedures, session.stored_object_names().await?);
-        let routines = routines.with_insert_id_readers(session.objects_reading_insert_id().await?);
+        let routines = routines
+            .with_insert_id_readers(session.objects_reading_insert_id().await?)
+            .with_connection_id_readers(session.objects_reading_connection_id().await?);
         set_if_changed(&views.routines, routines.into());
         Ok::<_, ServerAccessError>((executed, listed))
     };

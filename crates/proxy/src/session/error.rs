@@ -149,6 +149,8 @@ pub(super) enum UnmigratableSessionState {
     Diagnostics,
     #[error("the value of LAST_INSERT_ID() is not available on the current server")]
     InsertId,
+    #[error("the statement may depend on a connection id that a previous server assigned")]
+    ConnectionId,
 }
 
 /// The reason why a prepared statement cannot run on another server than the one that prepared it.

@@ -165,7 +165,7 @@ impl<'a> Migration<'a> {
         let (state, peer) = (relay.tracker.state(), relay.client.peer());
         let is_idle =
             relay.tracker.framing().is_between_commands() && !state.status().in_transaction();
-        if !is_idle || state.migration_blocker().is_some() {
+        if !is_idle || state.migration_blocker().is_some() || state.connection_id().was_read() {
             return;
         }
         let (freshness, search) = (self.port.freshness(), ReadBackendPreference::ReplicasOnly);

@@ -223,6 +223,7 @@ fn may_need_action(command: &Command<'_>, state: &mut RouteState<'_, '_>) -> boo
         || session.status().is_stale()
         || session.found_rows() != FoundRowsSource::CurrentServer
         || session.insert_id().needs_restore()
+        || session.connection_id().has_changed()
         || may_alter && may_start_alter(payload, session)
 }
 
@@ -255,7 +256,9 @@ fn obstacle(
 ) -> Option<Action> {
     let session = state.session;
     let kills_server_id = info.kind == StatementKind::Kill && kill_by_proxy_id(info).is_none();
-    let refers_to_server = info.reads_diagnostics || kills_server_id;
+    let ids = session.connection_id();
+    let uses_old_id = ids.has_migrated() && kills_server_id
+        || ids.has_changed() && session.may_read_connection_id(payload, info);
     if state.pause.must_wait(session.status().in_transaction()) {
         Some(Action::WaitForSwitchover)
     } else if session.uses_old_scramble(payload) {
@@ -264,7 +267,9 @@ fn obstacle(
         Some(Action::ReportRollback)
     } else if session.found_rows().is_missing_for(info) {
         Some(Action::Close(UnmigratableSessionState::FoundRows))
-    } else if state.continuity != Continuity::Intact && refers_to_server {
+    } else if uses_old_id {
+        Some(Action::Close(UnmigratableSessionState::ConnectionId))
+    } else if state.continuity != Continuity::Intact && info.reads_diagnostics {
         Some(Action::Close(UnmigratableSessionState::Diagnostics))
     } else {
         // Restoring the insert id would destroy the diagnostics.

@@ -9,6 +9,7 @@
 
 mod command;
 mod commits;
+mod connection_id;
 mod found_rows;
 mod inherited;
 mod insert_id;
@@ -50,6 +51,7 @@ use crate::sql::{SqlToken, SqlTokenizer};
 use command::LastCommand;
 pub(super) use command::MAX_STORED_BYTES;
 use commits::SessionCommits;
+use connection_id::ConnectionIdTracker;
 pub(super) use found_rows::{FoundRowsSource, found_rows_query};
 use inherited::InheritedSettings;
 pub(super) use inherited::SettingsSnapshot;
@@ -83,6 +85,7 @@ pub(super) struct SessionState {
     pins: SessionPins,
     commits: SessionCommits,
     insert_id: InsertIdTracker,
+    connection_id: ConnectionIdTracker,
     found_rows: FoundRowsSource,
     /// The number of commands that the session's own server has responded to.
     response_count: u64,
@@ -143,6 +146,14 @@ impl SessionState {
 
     pub(super) fn insert_id_mut(&mut self) -> &mut InsertIdTracker {
         &mut self.insert_id
+    }
+
+    pub(super) fn connection_id(&self) -> &ConnectionIdTracker {
+        &self.connection_id
+    }
+
+    pub(super) fn connection_id_mut(&mut self) -> &mut ConnectionIdTracker {
+        &mut self.connection_id
     }
 
     pub(super) fn found_rows(&self) -> FoundRowsSource {
@@ -225,6 +236,12 @@ impl SessionState {
         let runs_reader = |text: &[u8]| self.programs.may_read_insert_id(text, self.dialect());
         self.insert_id.is_missing_for(info)
             || self.insert_id.needs_restore() && self.sql_text(payload).is_some_and(runs_reader)
+    }
+
+    /// Returns whether a command may read `CONNECTION_ID()`, itself or through a stored program.
+    pub(super) fn may_read_connection_id(&self, payload: &[u8], info: &StatementInfo) -> bool {
+        let runs_reader = |text: &[u8]| self.programs.may_read_connection_id(text, self.dialect());
+        info.reads_connection_id || self.sql_text(payload).is_some_and(runs_reader)
     }
 
     /// Returns the commands that recreate this session's settings on another server.
@@ -339,9 +356,13 @@ impl SessionState {
             let info = StatementInfo::unknown(SessionPinReason::LongStatement);
             self.command.set_info(Arc::new(info));
         }
-        let has_history =
-            self.found_rows == FoundRowsSource::CurrentServer && !self.insert_id.needs_restore();
-        has_history || !texts.into_iter().any(raw_text::may_read_history)
+        if !texts.into_iter().any(raw_text::may_read_history) {
+            return true;
+        }
+        self.connection_id.on_read();
+        self.found_rows == FoundRowsSource::CurrentServer
+            && !self.insert_id.needs_restore()
+            && !self.connection_id.has_changed()
     }
 
     /// Stores the analysis of the next command, so that it is not parsed twice.
@@ -422,15 +443,21 @@ impl SessionState {
     }
 
     /// Pins the session if the command that was just sent may run a stored program whose state
-    /// changes the server does not report.
+    /// changes the server does not report. Also records whether it may read the connection id.
     pub(super) fn check_programs(&mut self, programs: &Arc<StoredPrograms>) {
         self.set_programs(programs);
         if !matches!(self.command.code(), Some(COM_QUERY | COM_STMT_EXECUTE)) {
             return;
         }
-        let (text, dialect) = (self.last_text(), self.dialect());
         let is_long_query =
             self.command.code() == Some(COM_QUERY) && self.command.complete().is_none();
+        if !self.connection_id.was_read()
+            && (self.may_read_connection_id(self.command.stored(), self.command.info())
+                || is_long_query && programs.has_connection_id_readers())
+        {
+            self.connection_id.on_read();
+        }
+        let (text, dialect) = (self.last_text(), self.dialect());
         let (is_partial, text) = (is_long_query || text.is_none(), text.unwrap_or_default());
         if self.command.info().kind == StatementKind::Call {
             if !programs.is_tracked_call(text, dialect) {

@@ -99,7 +99,7 @@ impl<'p> SessionTracker<'p> {
     /// Routes the command at the start of these client bytes, and keeps its analysis for the moment
     /// when it is sent.
     pub(super) fn route(&mut self, bytes: &[u8], stage: CommandStage) -> Action {
-        if self.state.insert_id().needs_restore() {
+        if self.state.insert_id().needs_restore() || self.state.connection_id().has_changed() {
             self.state.set_programs(&self.programs.borrow());
         }
         let mut command = Command::new(bytes, stage);
@@ -139,6 +139,7 @@ impl<'p> SessionTracker<'p> {
     /// Completes a migration, after the client has received the response to any lost command.
     pub(super) fn on_migrated(&mut self) {
         self.state.on_migrated();
+        self.state.connection_id_mut().on_migrated();
         self.continuity.lose_statement();
         // The session's transaction has ended, so a switchover need not wait for it.
         self.update_activity();

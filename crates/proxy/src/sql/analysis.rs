@@ -117,6 +117,7 @@ pub(crate) struct StatementInfo {
     pub(crate) reads_diagnostics: bool,
     pub(crate) reads_found_rows: bool,
     pub(crate) found_rows_effect: FoundRowsEffect,
+    pub(crate) reads_connection_id: bool,
     pub(crate) uses_insert_id: bool,
     /// Whether the statement calls `LAST_INSERT_ID(expr)`, which sets the value. Without an
     /// argument the function only reads it.
@@ -166,6 +167,7 @@ impl StatementInfo {
         Self {
             reads_diagnostics: true,
             reads_found_rows: true,
+            reads_connection_id: true,
             uses_insert_id: true,
             ..Self::unknown(pin_reason)
         }
@@ -236,6 +238,7 @@ impl StatementInfo {
             reads_diagnostics: any(|one| one.reads_diagnostics),
             reads_found_rows: any(|one| one.reads_found_rows),
             found_rows_effect: found_rows_effects.max().unwrap_or_default(),
+            reads_connection_id: any(|one| one.reads_connection_id),
             uses_insert_id: any(|one| one.uses_insert_id),
             sets_insert_id: any(|one| one.sets_insert_id),
             alters_table: any(|one| one.alters_table),
@@ -259,7 +262,8 @@ impl StatementInfo {
         tokens.for_each(|token| scanner.scan(token));
         let (mut info, locks_or_writes) =
             (std::mem::take(&mut scanner.info), scanner.locks_or_writes);
-        // The statement that `EXECUTE` runs may call the function.
+        // The statement that `EXECUTE` runs may call these functions.
+        info.reads_connection_id |= kind == StatementKind::Prepare;
         info.uses_insert_id |= kind == StatementKind::Prepare;
         if kind == StatementKind::Show {
             info.reads_diagnostics |=

@@ -16,11 +16,13 @@ const STATE_NAMES: [SplitName; 5] = [
     (b"pseudo", b"_thread_id"),
     (b"sql", b"_calc_found_rows"),
 ];
-const HISTORY_NAMES: [SplitName; 6] = [
+const HISTORY_NAMES: [SplitName; 8] = [
     (b"", b"@@identity"),
+    (b"connection", b"_id"),
     (b"error", b"_count"),
     (b"found", b"_rows"),
     (b"last", b"_insert_id"),
+    (b"pseudo", b"_thread_id"),
     (b"row", b"_count"),
     (b"warning", b"_count"),
 ];
@@ -31,7 +33,7 @@ pub(crate) fn may_change_state(text: &[u8]) -> bool {
     text.contains(&b';') || text.windows(2).any(|two| two == b":=") || mentions(text, &STATE_NAMES)
 }
 
-/// Returns whether the text may refer to the results of earlier statements.
+/// Returns whether the text may refer to the results of earlier statements, or to the connection id.
 pub(crate) fn may_read_history(text: &[u8]) -> bool {
     mentions(text, &HISTORY_NAMES)
 }
@@ -62,6 +64,7 @@ mod tests {
             ("'); DO 1", true, false),
             ("x', Last_Insert_Id(5))", true, true),
             ("x', ROW_COUNT())", false, true),
+            ("x', CONNECTION_ID())", true, true),
             ("@@IDENTITY", false, true),
         ] {
             assert_eq!(may_change_state(text.as_bytes()), changes_state, "{text}");

@@ -23,6 +23,8 @@ pub struct StoredPrograms {
     implicitly_run: Option<SqlObjectNameSet>,
     /// Functions and views that use `LAST_INSERT_ID()`, and tables whose triggers do.
     insert_id_readers: SqlObjectNameSet,
+    /// Routines and views that use `CONNECTION_ID()`, and tables whose triggers do.
+    connection_id_readers: SqlObjectNameSet,
 }
 
 impl StoredPrograms {
@@ -42,7 +44,7 @@ impl StoredPrograms {
             untracked,
             tracked_procedures,
             implicitly_run: Some(implicitly_run.into_iter().collect()),
-            insert_id_readers: SqlObjectNameSet::default(),
+            ..Self::default()
         }
     }
 
@@ -50,6 +52,13 @@ impl StoredPrograms {
     #[must_use]
     pub fn with_insert_id_readers(mut self, names: impl IntoIterator<Item = String>) -> Self {
         self.insert_id_readers = names.into_iter().collect();
+        self
+    }
+
+    /// Adds the names of the objects that use `CONNECTION_ID()`.
+    #[must_use]
+    pub fn with_connection_id_readers(mut self, names: impl IntoIterator<Item = String>) -> Self {
+        self.connection_id_readers = names.into_iter().collect();
         self
     }
 
@@ -61,6 +70,7 @@ impl StoredPrograms {
         for name in defined_names(text) {
             self.untracked.add(name);
             self.insert_id_readers.add(name);
+            self.connection_id_readers.add(name);
             self.implicitly_run.iter_mut().for_each(|all| all.add(name));
         }
     }
@@ -72,16 +82,21 @@ impl StoredPrograms {
     /// Returns whether a statement may run a program with untracked effects. Called for every
     /// statement.
     pub(crate) fn may_run_untracked(&self, text: &[u8], dialect: SqlDialect) -> bool {
-        let is_match =
-            |token| unquoted_name(token).is_some_and(|name| self.untracked.may_contain(name));
-        self.has_untracked() && SqlTokenizer::with_dialect(text, dialect).any(is_match)
+        mentions_any(text, dialect, &self.untracked)
     }
 
     /// Returns whether a statement may run a program that uses `LAST_INSERT_ID()`.
     pub(crate) fn may_read_insert_id(&self, text: &[u8], dialect: SqlDialect) -> bool {
-        let readers = &self.insert_id_readers;
-        let is_match = |token| unquoted_name(token).is_some_and(|name| readers.may_contain(name));
-        !readers.is_empty() && SqlTokenizer::with_dialect(text, dialect).any(is_match)
+        mentions_any(text, dialect, &self.insert_id_readers)
+    }
+
+    pub(crate) fn has_connection_id_readers(&self) -> bool {
+        !self.connection_id_readers.is_empty()
+    }
+
+    /// Returns whether a statement may run a program that uses `CONNECTION_ID()`.
+    pub(crate) fn may_read_connection_id(&self, text: &[u8], dialect: SqlDialect) -> bool {
+        mentions_any(text, dialect, &self.connection_id_readers)
     }
 
     /// Returns whether a statement certainly runs no function, view or trigger. Procedures are not
@@ -107,6 +122,11 @@ impl StoredPrograms {
         let name = name.and_then(unquoted_name);
         name.is_some_and(|name| self.tracked_procedures.contains(&name.to_ascii_lowercase()))
     }
+}
+
+fn mentions_any(text: &[u8], dialect: SqlDialect, names: &SqlObjectNameSet) -> bool {
+    let is_match = |token| unquoted_name(token).is_some_and(|name| names.may_contain(name));
+    !names.is_empty() && SqlTokenizer::with_dialect(text, dialect).any(is_match)
 }
 
 #[cfg(test)]

@@ -254,7 +254,6 @@ async fn first_command_after_migration_may_not_refer_to_old_server() {
     let no_found_rows = Action::Close(UnmigratableSessionState::FoundRows);
     for (text, expected) in [
         ("SHOW WARNINGS", unknown),
-        ("KILL 5", unknown),
         ("SELECT FOUND_ROWS()", no_found_rows),
         ("SELECT 1", SEND),
     ] {
@@ -270,6 +269,31 @@ async fn first_command_after_migration_may_not_refer_to_old_server() {
         action(&mut session, &query("SHOW WARNINGS")),
         Action::Forward
     );
+}
+
+#[tokio::test]
+async fn connection_ids_of_previous_server_are_not_used() {
+    let (cluster, port) = (start_cluster().await, PortKind::ReadWrite);
+    let closed = Action::Close(UnmigratableSessionState::ConnectionId);
+    let read_id = query("DELETE FROM t WHERE owner = CONNECTION_ID()");
+    for (before, expected) in [
+        ("DO 1", Action::Forward),
+        ("DELETE FROM t WHERE connection_id = 5", Action::Forward),
+        ("DO CONNECTION_ID()", closed),
+        ("DO 1; DO `connection_id` /* now */ ()", closed),
+        ("DO @@session.pseudo_thread_id", closed),
+    ] {
+        let mut session = new_session(&cluster, &port);
+        exchange(&mut session, &query(before), OK);
+        assert_eq!(session.state().migration_blocker(), None, "{before}");
+        assert_eq!(action(&mut session, &read_id), Action::Forward, "{before}");
+        assert_eq!(action(&mut session, &query("KILL 5")), Action::Forward);
+        session.on_migrated();
+        session.continuity().on_sending(&[COM_QUERY]);
+        assert_eq!(action(&mut session, &query("DO 1")), Action::Forward);
+        assert_eq!(action(&mut session, &read_id), expected, "{before}");
+        assert_eq!(action(&mut session, &query("KILL 5")), closed, "{before}");
+    }
 }
 
 #[tokio::test]

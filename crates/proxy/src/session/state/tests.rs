@@ -1,6 +1,7 @@
 //! Tests of session state tracking, driven by scripted client and server packets.
 
 mod commits;
+mod connection_id;
 mod long_statements;
 mod replica_reads;
 

@@ -8,6 +8,7 @@ use super::{
 };
 use crate::sql::SqlToken;
 use crate::sql::functions::is_pure;
+use crate::sql::names::unquoted_name;
 use crate::sql::pin_reason::SessionPinReason;
 
 /// Functions whose results depend only on the session or the server, not on table data.
@@ -54,6 +55,11 @@ impl<'t> TokenScanner<'t> {
         let [before, last] = self.last;
         self.last = [last, Some(token)];
         let info = &mut self.info;
+        // Without parentheses, the name is that of a column.
+        info.reads_connection_id |= token == SqlToken::Symbol(b'(')
+            && last
+                .and_then(unquoted_name)
+                .is_some_and(|name| name.eq_ignore_ascii_case(b"connection_id"));
         match token {
             SqlToken::Assign => match last {
                 Some(SqlToken::Variable(name)) => self.assign(name),
@@ -61,6 +67,7 @@ impl<'t> TokenScanner<'t> {
             },
             SqlToken::Variable(name) => {
                 info.reads_diagnostics |= token.is_system_variable(&DIAGNOSTIC_VARIABLES);
+                info.reads_connection_id |= token.is_system_variable(&["pseudo_thread_id"]);
                 info.uses_insert_id |= token.is_system_variable(&["identity", "last_insert_id"]);
                 if self.in_into_list || self.assigns {
                     self.assign(name);
@@ -68,6 +75,7 @@ impl<'t> TokenScanner<'t> {
             }
             SqlToken::ConditionalComment => {
                 info.reveals_data = true;
+                info.reads_connection_id = true;
                 info.uses_insert_id = true;
                 self.pin(SessionPinReason::ExecutableComment);
             }
