@@ -26,10 +26,12 @@ pub(crate) const GLOBAL_SETUP: [&str; 12] = [
 pub(crate) const GRANT_ROLE: &str = "GRANT reader TO player";
 
 /// Definitions of the tables in each of a slot's two schemas.
-const TABLES: [&str; 3] = [
+const TABLES: [&str; 4] = [
     "t (id INT PRIMARY KEY, v VARCHAR(40), n INT)",
     "orders (id BIGINT AUTO_INCREMENT PRIMARY KEY, v VARCHAR(40)) AUTO_INCREMENT = 1000000",
     "items (id BIGINT, v VARCHAR(40))",
+    // Holds connection ids, so its rows are not compared.
+    "owners (id BIGINT)",
 ];
 
 /// The objects that scripts can create: for each, a text that reveals its creation and the
@@ -49,7 +51,8 @@ fn for_slot(slot: usize, text: &str) -> String {
     text.replace(SLOT_PLACEHOLDER, &slot.to_string())
 }
 
-async fn execute(admin: &mut RawClient, text: &str) -> Result<Vec<Response>, String> {
+/// Runs a query that must succeed.
+pub(crate) async fn execute(admin: &mut RawClient, text: &str) -> Result<Vec<Response>, String> {
     let responses = admin.query(text).await;
     match responses.last() {
         Some(Response::Ok { .. } | Response::ResultSet { .. }) => Ok(responses),
@@ -87,7 +90,7 @@ pub(crate) async fn reset_slot(
     }
     let mut text = "BEGIN".to_owned();
     for schema in ["north", "south"] {
-        for table in ["t", "orders", "items"] {
+        for table in ["t", "orders", "items", "owners"] {
             text += &format!("; DELETE FROM {schema}~.{table}");
         }
         text += &format!(

@@ -113,7 +113,7 @@ pub(crate) async fn run_lock_waits(
 
 impl Testbed {
     /// Waits until `count` commands of the test sessions are blocked on the primary.
-    async fn wait_until_blocked(&self, count: usize) {
+    pub(crate) async fn wait_until_blocked(&self, count: usize) {
         const RUNNING: &str = "SELECT COUNT(*) FROM performance_schema.processlist \
              WHERE USER = 'player' AND COMMAND = 'Query' AND TIME > 0";
         let primary = self.cluster.wait_for_primary(WAIT_TIMEOUT).await;

@@ -4,9 +4,11 @@
 //! them on a standalone reference server. Each session must get the same responses from both, or an
 //! error that reports the loss of its connection or transaction. See docs/develop/testing.md.
 
+mod borrowed_ids;
 mod client;
 mod compare;
 mod fixtures;
+mod global_settings;
 mod lock_waits;
 mod minimize;
 mod mysql_suite;

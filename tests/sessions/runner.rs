@@ -16,8 +16,9 @@ use tokio::time::Instant;
 use crate::minimize::minimize_script;
 use crate::reference_server::ReferenceServer;
 use crate::script::Script;
+use crate::statements::{GLOBALS_KIND, is_selected};
 use crate::testbed::{PrimaryChange, ResponseMismatch, Testbed};
-use crate::{lock_waits, mysql_suite, statements};
+use crate::{borrowed_ids, lock_waits, mysql_suite, statements};
 
 /// Run random client sessions against a cluster while its primary changes, and compare the
 /// responses with those of a standalone MySQL server.
@@ -36,8 +37,8 @@ struct Args {
     /// Continue after a wrong response, and report each distinct mismatch once.
     #[arg(long)]
     all: bool,
-    /// Generate only these statement kinds, as named in `tests/sessions/statements.rs`. Use `waits`
-    /// to test only commands that are waiting for a lock during a failover.
+    /// Generate only these statement kinds, as named in `tests/sessions/statements.rs`. The kinds
+    /// `waits` and `borrowed-ids` select the rounds in which commands wait during a failover.
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
     /// Do not generate these statement kinds.
@@ -47,6 +48,9 @@ struct Args {
     /// mismatch reports use.
     #[arg(long)]
     scripts: Option<PathBuf>,
+    /// Do not start with the scripts that revealed bugs in the past.
+    #[arg(long)]
+    skip_regressions: bool,
     /// Run MySQL's own regression tests through the read-write port, instead of random scripts.
     #[arg(long)]
     mysql_tests: bool,
@@ -55,12 +59,21 @@ struct Args {
     program: Option<PathBuf>,
 }
 
+impl Args {
+    fn selects(&self, kind: &str) -> bool {
+        is_selected(kind, &self.only, &self.without)
+    }
+}
+
 const FAILOVER_ONE_ROUND_IN: u64 = 4;
 /// Scripts that revealed bugs in the past. They run first, unless `--scripts` replaces them.
 const REGRESSION_SCRIPTS: &str = include_str!("found.txt");
 /// The value of `--only` that selects the rounds in which commands wait for a lock.
 const LOCK_WAITS_KIND: &str = "waits";
-const LOCK_WAITS_ONE_ROUND_IN: u64 = 6;
+/// The value of `--only` that selects the rounds in which other connections use the sessions' ids.
+const BORROWED_IDS_KIND: &str = "borrowed-ids";
+/// The frequency of each of these two kinds, and of the rounds that change global settings.
+const SPECIAL_ONE_ROUND_IN: u64 = 6;
 /// Number of session pairs in a lock wait round. In each pair, one session waits for a lock that
 /// the other holds.
 const LOCK_WAIT_PAIRS: usize = 12;
@@ -118,6 +131,8 @@ async fn start(args: &Args) -> Result<Testbed, String> {
         split_port,
         reference,
         last_scripts: Vec::new(),
+        changes_globals: false,
+        global_change_count: 0,
     };
     testbed.prepare(args.sessions).await?;
     Ok(testbed)
@@ -146,18 +161,22 @@ async fn run(args: &Args) -> Result<usize, String> {
     };
     let fixed_scripts = Script::parse_all(fixed_scripts)?;
     let deadline = Instant::now() + Duration::from_secs(args.seconds);
-    test.run_round(args, PrimaryChange::Switchover, fixed_scripts.clone())
-        .await?;
+    if !args.skip_regressions {
+        test.testbed.changes_globals = args.selects(GLOBALS_KIND);
+        test.run_round(args, PrimaryChange::Switchover, fixed_scripts.clone())
+            .await?;
+    }
     while Instant::now() < deadline && (args.all || test.mismatches == 0) {
         let change = match test.random.below(FAILOVER_ONE_ROUND_IN) {
             0 => PrimaryChange::Failover,
             _ => PrimaryChange::Switchover,
         };
-        let only_waits = args.only == [LOCK_WAITS_KIND];
-        let may_wait = args.scripts.is_none() && test.random.below(LOCK_WAITS_ONE_ROUND_IN) == 0;
-        if only_waits || may_wait {
+        if args.scripts.is_none() && test.is_due(args, LOCK_WAITS_KIND) {
             test.run_lock_wait_round().await?;
+        } else if args.scripts.is_none() && test.is_due(args, BORROWED_IDS_KIND) {
+            test.run_borrowed_ids_round().await?;
         } else {
+            test.testbed.changes_globals = test.is_due(args, GLOBALS_KIND);
             let scripts = match args.scripts {
                 Some(_) => fixed_scripts.clone(),
                 None => test.generate_scripts(args),
@@ -184,6 +203,11 @@ struct SessionTest {
 }
 
 impl SessionTest {
+    /// Decides whether the next round is of a special kind, as all are if no other is selected.
+    fn is_due(&mut self, args: &Args, kind: &str) -> bool {
+        args.only == [kind] || args.selects(kind) && self.random.below(SPECIAL_ONE_ROUND_IN) == 0
+    }
+
     fn generate_scripts(&mut self, args: &Args) -> Vec<Script> {
         let generate = |_| statements::random_script(&mut self.random, &args.only, &args.without);
         (0..args.sessions).map(generate).collect()
@@ -241,8 +265,12 @@ impl SessionTest {
             Some(step) => format!("the response to `{}`", script.steps[step]),
             None => "the table contents after the script".to_owned(),
         };
+        let globals = match self.testbed.changes_globals {
+            true => ", SET GLOBAL after the login",
+            false => "",
+        };
         println!(
-            "\nMISMATCH ({reproducibility}, {change:?}) in {location}\n  reference: {}\n  cluster:   {}\n{}",
+            "\nMISMATCH ({reproducibility}, {change:?}{globals}) in {location}\n  reference: {}\n  cluster:   {}\n{}",
             mismatch.reference,
             mismatch.cluster,
             script.to_text(&mismatch.transcript)
@@ -258,13 +286,29 @@ impl SessionTest {
             "Failover round with {LOCK_WAIT_PAIRS} commands waiting for a lock: {} were wrongly executed",
             mismatches.len()
         );
+        self.report_failover_mismatches(mismatches);
+        Ok(())
+    }
+
+    async fn run_borrowed_ids_round(&mut self) -> Result<(), String> {
+        let (testbed, random) = (&mut self.testbed, &mut self.random);
+        let mismatches = borrowed_ids::run_borrowed_ids(testbed, LOCK_WAIT_PAIRS, random).await?;
+        println!(
+            "Failover round with {LOCK_WAIT_PAIRS} borrowed connection ids: {} wrong outcomes",
+            mismatches.len()
+        );
+        self.report_failover_mismatches(mismatches);
+        Ok(())
+    }
+
+    fn report_failover_mismatches(&mut self, mismatches: Vec<String>) {
         for mismatch in mismatches {
-            if self.seen_signatures.insert(mismatch.clone()) {
+            let signature = mismatch.replace(|c: char| c.is_ascii_digit(), "");
+            if self.seen_signatures.insert(signature) {
                 self.mismatches += 1;
                 println!("\nMISMATCH (Failover): {mismatch}");
             }
         }
-        Ok(())
     }
 }
 

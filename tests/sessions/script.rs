@@ -5,6 +5,9 @@ use std::fmt;
 /// Placeholder in SQL text for the session's slot number. It gives concurrent sessions separate
 /// schemas and lock names.
 pub(crate) const SLOT_PLACEHOLDER: char = '~';
+/// Placeholder in SQL text for [`LONG_TEXT_BYTES`] letters, which keeps saved scripts readable.
+const LONG_TEXT_PLACEHOLDER: &str = "<long>";
+const LONG_TEXT_BYTES: usize = 77_000;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ParameterValue {
@@ -40,9 +43,12 @@ pub(crate) enum ScriptStep {
 }
 
 impl ScriptStep {
-    /// Returns this step with the slot placeholder replaced by `slot`.
+    /// Returns this step with its placeholders replaced, for the session in `slot`.
     pub(crate) fn for_slot(&self, slot: usize) -> Self {
-        let substitute = |text: &String| text.replace(SLOT_PLACEHOLDER, &slot.to_string());
+        let substitute = |text: &String| {
+            let text = text.replace(SLOT_PLACEHOLDER, &slot.to_string());
+            text.replace(LONG_TEXT_PLACEHOLDER, &"x".repeat(LONG_TEXT_BYTES))
+        };
         match self {
             Self::Query(text) => Self::Query(substitute(text)),
             Self::Use(database) => Self::Use(substitute(database)),

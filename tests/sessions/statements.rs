@@ -1,12 +1,13 @@
 //! Generates random scripts by interleaving several short command sequences.
 //!
 //! The statements do not target suspected bugs in the proxy: each kind simply uses the forms from
-//! the MySQL manual. Scripts never query values that differ between two correct servers, such as
+//! the MySQL manual. Scripts never display values that differ between two correct servers, such as
 //! times, UUIDs or connection ids.
 
 mod generator;
 mod probes;
 mod sequences;
+mod server_state;
 mod settings;
 mod stored_programs;
 
@@ -52,7 +53,13 @@ const SEQUENCE_KINDS: &[SequenceKind] = &[
     ("views", 2, stored_programs::view),
     ("resets", 3, sequences::reset),
     ("users", 1, sequences::change_user),
+    ("connection-ids", 4, server_state::connection_id),
+    (GLOBALS_KIND, 4, server_state::global_values),
+    ("found-rows", 5, server_state::found_rows),
+    ("long", 4, server_state::long_statement),
 ];
+/// The kind that also enables the rounds in which global settings change.
+pub(crate) const GLOBALS_KIND: &str = "globals";
 /// Maximum number of statement kinds per script. It is low because a single kind can pin a session,
 /// which then ends at the primary change.
 const MAX_KINDS_PER_SCRIPT: u64 = 4;
@@ -62,17 +69,21 @@ const SPLIT_PORT_ONE_IN: u64 = 3;
 const RUN_DURING_CHANGE_ONE_IN: u64 = 4;
 const FINAL_PROBES: usize = 3;
 
-/// Generates a random script. It uses the kinds named in `only`, or all kinds if that is empty,
-/// except those named in `without`.
+/// Returns whether a kind is named in `only` or that list is empty, and is not named in `without`.
+pub(crate) fn is_selected(kind: &str, only: &[String], without: &[String]) -> bool {
+    let has = |list: &[String]| list.iter().any(|item| item == kind);
+    (only.is_empty() || has(only)) && !has(without)
+}
+
+/// Generates a random script from the kinds that `only` and `without` select.
 pub(crate) fn random_script(
     random: &mut SplitMix64,
     only: &[String],
     without: &[String],
 ) -> Script {
-    let has = |list: &[String], name: &str| list.iter().any(|item| item == name);
     let all: Vec<_> = SEQUENCE_KINDS
         .iter()
-        .filter(|(name, ..)| (only.is_empty() || has(only, name)) && !has(without, name))
+        .filter(|(name, ..)| is_selected(name, only, without))
         .collect();
     assert!(
         !all.is_empty(),

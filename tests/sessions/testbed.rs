@@ -11,6 +11,7 @@ use quorate_types::NodeId;
 use crate::client::RawClient;
 use crate::compare::AutoIncrementMap;
 use crate::fixtures::{self, ADMIN_ACCOUNT, SESSION_ACCOUNT};
+use crate::global_settings::GlobalChange;
 use crate::reference_server::ReferenceServer;
 use crate::response::Response;
 use crate::script::{Script, ScriptStep};
@@ -67,6 +68,9 @@ pub(crate) struct Testbed {
     pub(crate) reference: ReferenceServer,
     /// The script that last ran in each slot, which determines what must be cleaned up.
     pub(crate) last_scripts: Vec<Option<Script>>,
+    /// Whether global settings change between the logins and the first commands of the scripts.
+    pub(crate) changes_globals: bool,
+    pub(crate) global_change_count: usize,
 }
 
 struct ScriptSession {
@@ -145,13 +149,15 @@ impl Testbed {
         for (last_script, script) in self.last_scripts.iter_mut().zip(scripts) {
             *last_script = Some(script.clone());
         }
-        let sessions = self.run_on_cluster(scripts, change).await;
+        let number = self.global_change_count;
+        let globals = self.changes_globals.then_some(GlobalChange { number });
+        self.global_change_count += usize::from(self.changes_globals);
+        let sessions = self.run_on_cluster(scripts, change, globals).await;
         let [port, reference] = self.admin_ports();
         let actual_rows = for_each_slot(port, scripts.len(), fixtures::read_all_rows).await?;
-        let compared = sessions
-            .iter()
-            .enumerate()
-            .map(|(slot, session)| compare_with_reference(reference, slot, session));
+        let clients = self.connect_to_reference(scripts, globals).await?;
+        let compared = clients.into_iter().zip(&sessions);
+        let compared = compared.map(|(client, session)| compare_with_reference(client, session));
         let compared = join_all(compared).await;
         let expected_rows =
             for_each_slot(reference, scripts.len(), fixtures::read_all_rows).await?;
@@ -160,7 +166,7 @@ impl Testbed {
         for (((compared, session), actual_rows), expected_rows) in
             compared.zip(actual_rows).zip(expected_rows)
         {
-            let (mut result, mut ids) = compared?;
+            let (mut result, mut ids) = compared;
             // If a session was disconnected while it was sending commands, the outcome of its last
             // command is unknown.
             let is_known = result.disconnect_reason.is_none() || !session.script.runs_during_change;
@@ -178,6 +184,26 @@ impl Testbed {
             results.push(result);
         }
         Ok(results)
+    }
+
+    /// Opens a session on the reference server for each script, and then applies `globals` there.
+    async fn connect_to_reference(
+        &self,
+        scripts: &[Script],
+        globals: Option<GlobalChange>,
+    ) -> Result<Vec<RawClient>, String> {
+        let port = self.reference.port;
+        let clients = scripts.iter().enumerate().map(async |(slot, script)| {
+            let schema = format!("north{slot}");
+            RawClient::connect(port, SESSION_ACCOUNT, &schema, script.capabilities).await
+        });
+        let clients = try_join_all(clients).await?;
+        if let Some(globals) = globals {
+            let root = SqlClient::connect_root(&self.reference.socket).await;
+            let mut root = root.map_err(|error| error.to_string())?;
+            globals.apply(&mut root).await;
+        }
+        Ok(clients)
     }
 
     /// Resets the first `slots` slots to their initial contents, and waits for the replicas to
@@ -198,6 +224,7 @@ impl Testbed {
         &mut self,
         scripts: &[Script],
         change: PrimaryChange,
+        globals: Option<GlobalChange>,
     ) -> Vec<ScriptSession> {
         let ports = [
             self.cluster.node(self.entry_node).ports.read_write,
@@ -221,6 +248,9 @@ impl Testbed {
             }
         });
         let mut sessions = join_all(sessions).await;
+        if let Some(globals) = globals {
+            globals.apply_to_cluster(&self.cluster).await;
+        }
         let changes = scripts
             .iter()
             .map(|script| script.primary_changes.len())
@@ -394,16 +424,12 @@ async fn for_each_slot<T>(
 /// Replays the commands that a session sent to the cluster on the reference server, and compares
 /// the responses.
 async fn compare_with_reference(
-    port: u16,
-    slot: usize,
+    mut reference: RawClient,
     session: &ScriptSession,
-) -> Result<(ScriptResult, AutoIncrementMap), String> {
+) -> (ScriptResult, AutoIncrementMap) {
     /// Raises the error that Quorate returns when a primary change rolls back a transaction, so
     /// that the reference session has the same state.
     const DEADLOCK: &str = "SIGNAL SQLSTATE '40001' SET MYSQL_ERRNO = 1213";
-    let schema = format!("north{slot}");
-    let mut reference =
-        RawClient::connect(port, SESSION_ACCOUNT, &schema, session.script.capabilities).await?;
     let mut ids = AutoIncrementMap::default();
     let mut result = ScriptResult {
         mismatch: None,
@@ -447,9 +473,9 @@ async fn compare_with_reference(
             break;
         }
     }
-    Ok((result, ids))
+    (result, ids)
 }
 
-fn is_rolled_back(responses: &[Response]) -> bool {
+pub(crate) fn is_rolled_back(responses: &[Response]) -> bool {
     matches!(responses, [Response::Error { code: 1213, text, .. }] if text.contains("Quorate"))
 }
