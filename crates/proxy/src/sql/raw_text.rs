@@ -33,7 +33,7 @@ pub(crate) fn may_change_state(text: &[u8]) -> bool {
     text.contains(&b';') || text.windows(2).any(|two| two == b":=") || mentions(text, &STATE_NAMES)
 }
 
-/// Returns whether the text may refer to the results of earlier statements, or to the connection id.
+/// Returns whether the text may refer to earlier statements or to the connection id.
 pub(crate) fn may_read_history(text: &[u8]) -> bool {
     mentions(text, &HISTORY_NAMES)
 }

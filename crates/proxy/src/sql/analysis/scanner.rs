@@ -143,7 +143,7 @@ impl<'t> TokenScanner<'t> {
     }
 
     /// Returns the effect on `FOUND_ROWS()` of the scanned statement, whose second token is
-    /// `second`. Functions and triggers have none, because the server restores the value after them.
+    /// `second`. Functions and triggers have none: the server restores the value after them.
     pub(super) fn found_rows_effect(
         &self,
         kind: StatementKind,
