@@ -37,8 +37,13 @@ impl BoxIo {
         boxed
     }
 
+    /// Replaces the recorded address of the remote peer.
+    pub fn set_peer(&mut self, peer: Option<IpAddr>) {
+        self.caller.address = peer;
+    }
+
     /// Returns the IP address of the remote peer, if known. Behind a load balancer, all clients
-    /// have the balancer's address.
+    /// have the balancer's address, unless it was replaced with [`Self::set_peer`].
     #[must_use]
     pub fn peer(&self) -> Option<IpAddr> {
         self.caller.address

@@ -13,6 +13,7 @@
 //!   immediately, in one write.
 
 mod any_certificate;
+mod bind_address;
 mod caller;
 mod certificate;
 mod endpoint;
@@ -26,6 +27,7 @@ mod tls_interceptor;
 mod tokio_net;
 mod unix_io;
 
+pub use bind_address::BindAddress;
 pub use caller::CallerIdentity;
 pub use certificate::{PeerCertificate, node_server_name};
 pub use endpoint::{Endpoint, ParseEndpointError};
@@ -42,6 +44,7 @@ pub use tls_interceptor::TlsInterceptor;
 pub use tokio_net::TokioNet;
 
 use std::future::Future;
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::time::Duration;
 
@@ -62,6 +65,21 @@ pub struct Listener {
 pub trait Net: Clone + Send + Sync + 'static {
     /// Opens a connection to an endpoint. There is no timeout, so the caller must apply one.
     fn connect(&self, to: &Endpoint) -> impl Future<Output = std::io::Result<BoxIo>> + Send;
+
+    /// Like [`Self::connect`], but from the given source address. Fails unless the server sees
+    /// exactly that address. The host of `to` must be an IP address of the same family.
+    fn connect_from(
+        &self,
+        _source: BindAddress,
+        _to: &Endpoint,
+    ) -> impl Future<Output = std::io::Result<BoxIo>> + Send {
+        std::future::ready(Err(std::io::ErrorKind::Unsupported.into()))
+    }
+
+    /// Returns the addresses of the machine's network interfaces, primary addresses first.
+    fn interface_addresses(&self) -> Vec<IpAddr> {
+        Vec::new()
+    }
 
     /// Binds a listening socket immediately, so that a port conflict is reported by this call and
     /// not later.

@@ -6,12 +6,14 @@
 )]
 
 use std::io::{Error, ErrorKind, Result};
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use futures_util::stream;
 use rustix::net::sockopt;
 use tokio::net::{TcpListener, TcpStream, UnixListener};
 
+use crate::bind_address::{BindAddress, interface_addresses};
 use crate::unix_io::UnixSocketIo;
 use crate::{BoxIo, Endpoint, Listener, Net};
 
@@ -43,6 +45,20 @@ impl Net for TokioNet {
             }
             Endpoint::Unix(path) => Ok(BoxIo::new(UnixSocketIo::connect(path).await?)),
         }
+    }
+
+    async fn connect_from(&self, source: BindAddress, to: &Endpoint) -> Result<BoxIo> {
+        let to = to.to_string().parse::<SocketAddr>();
+        let to = to.map_err(|error| Error::new(ErrorKind::InvalidInput, error))?;
+        let socket = source.bind()?;
+        let stream = socket.connect(to).await?;
+        source.verify(stream.local_addr()?)?;
+        set_tcp_options(&stream)?;
+        Ok(BoxIo::new(stream))
+    }
+
+    fn interface_addresses(&self) -> Vec<IpAddr> {
+        interface_addresses()
     }
 
     async fn listen(&self, endpoint: &Endpoint) -> Result<Listener> {
