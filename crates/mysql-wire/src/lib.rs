@@ -22,6 +22,7 @@ mod command;
 mod cursor;
 mod error;
 mod handshake;
+mod host_pattern;
 mod packet;
 mod password_key;
 mod replica;
@@ -41,6 +42,7 @@ pub use command::{
 pub use cursor::ParseError;
 pub use error::ServerError;
 pub use handshake::{AuthSwitchRequest, CACHING_SHA2, HandshakeResponse, Scramble, ServerGreeting};
+pub use host_pattern::HostPattern;
 pub use packet::{CHUNK_BYTES_MAX, PacketError, PacketReader, PacketStream, PacketWriter};
 pub use password_key::{RsaPasswordKey, encrypt_password};
 pub use replica::{
