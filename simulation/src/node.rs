@@ -145,6 +145,8 @@ async fn start(world: &SharedSimulationState, node: NodeId) -> Result<Node, Erro
     // Bypass config validation, because a short run needs smaller limits than a config file may
     // set.
     config.retention = retention;
+    // Simulated connections have no source addresses.
+    config.applications.host_restrictions = Some(quorate_node::config::HostRestrictions::Ignore);
     std::fs::create_dir_all(&config.dir)?;
     let settings = quorate_mysqld::MysqldSettings::new(
         node.0 as u32,

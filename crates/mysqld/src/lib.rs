@@ -86,7 +86,7 @@ pub use session::admin::{AdminSession, AdminSessionError, MysqldIdentity};
 pub use session::applier_activity::{ApplierState, ApplierThreadSample};
 pub use session::apply_cost::RowLookupMethod;
 pub use session::channels::ReplicationChannel;
-pub use session::client_accounts::ClientAccount;
+pub use session::client_accounts::{ClientAccount, ClientHost};
 pub use session::clone::{
     CloneProgress, OrphanedSchemaCleanupError, isolated_settings, remove_orphaned_schema_dirs,
 };

@@ -39,6 +39,8 @@ pub struct MysqldSettings {
     pub server_id: u32,
     /// The TCP port, on which mysqld listens on loopback only.
     pub port: u16,
+    /// Whether mysqld listens on `::1` in addition to 127.0.0.1.
+    pub listens_on_ipv6: bool,
     pub socket: PathBuf,
     pub max_connections: u32,
     pub buffer_pool_bytes: u64,
@@ -55,6 +57,7 @@ impl MysqldSettings {
         Self {
             server_id,
             port,
+            listens_on_ipv6: false,
             socket,
             max_connections: 1000,
             buffer_pool_bytes: 128 << 20,
@@ -124,7 +127,10 @@ impl MysqldSettings {
             // A server may have to reapply its own transactions after a repair. GTIDs prevent
             // loops.
             number("replicate-same-server-id", 1),
-            "--bind-address=127.0.0.1".into(),
+            match self.listens_on_ipv6 {
+                true => "--bind-address=127.0.0.1,::1".into(),
+                false => "--bind-address=127.0.0.1".into(),
+            },
             "--loose-mysqlx=OFF".into(),
             "--log-bin=binlog".into(),
             "--relay-log=relay".into(),

@@ -16,10 +16,10 @@ const LOOPBACK_HOSTS: [&str; 6] = [
     "127.0.0.0/8",
     "127.0.0.0/255.255.255.0",
 ];
-const OTHER_HOSTS: [&str; 5] = ["127.0.0.9", "10.0.%", "10.0.0.0/8", "::1", "db.example"];
+const OTHER_HOSTS: [&str; 4] = ["127.0.0.9", "10.0.%", "10.0.0.0/8", "::1"];
 
 async fn warnings(root: &mut AdminSession) -> Vec<PreflightFinding> {
-    let mut findings = root.preflight().await.expect("check the server");
+    let mut findings = root.preflight(false).await.expect("check the server");
     findings.retain(|finding| finding.severity == Severity::Warning);
     findings
 }
@@ -79,6 +79,19 @@ async fn preflight_warns_about_host_restricted_accounts() {
     for host in OTHER_HOSTS {
         let result = try_host(&fixture, &mut root, host).await;
         assert_eq!(result, (false, unreachable.clone()), "{host}");
+    }
+    let (logged_in, advice) = try_host(&fixture, &mut root, "db.example").await;
+    assert!(!logged_in && advice.is_some());
+
+    // The warnings list every account, and become notes when host restrictions are enforced.
+    let accounts: Vec<_> = (0..60).map(|n| format!("'u{n}'@'127.0.0.1'")).collect();
+    run(&mut root, &format!("CREATE USER {}", accounts.join(", "))).await;
+    for (enforces_hosts, severity) in [(false, Severity::Warning), (true, Severity::Info)] {
+        let findings = root.preflight(enforces_hosts).await.expect("check");
+        for account in &accounts {
+            let naming = findings.iter().find(|one| one.problem.contains(account));
+            assert_eq!(naming.map(|one| one.severity), Some(severity), "{account}");
+        }
     }
     fixture.kill(&process).await;
 }

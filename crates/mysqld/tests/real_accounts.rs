@@ -5,6 +5,7 @@ mod fixture;
 
 use fixture::ServerFixture;
 use quorate_mysql_wire::{ConnectOptions, Connection};
+use quorate_mysqld::ClientHost;
 use quorate_net::{Endpoint, Net, TokioNet};
 use quorate_types::Secret;
 
@@ -69,7 +70,7 @@ async fn predicts_account_that_mysqld_chooses() {
     let mut order = Vec::new();
     loop {
         let account = root
-            .client_account(USER)
+            .client_account(USER, ClientHost::LOOPBACK)
             .await
             .expect("look up the client's account");
         if account.plugin.is_empty() {

@@ -147,7 +147,7 @@ async fn run_admin_lifecycle(fixture: &ServerFixture, root: u64) -> TestResult<(
     control.probe().await?;
     control.identity().await?;
     control.check_settings().await?;
-    let findings = control.preflight().await?;
+    let findings = control.preflight(true).await?;
     if let Some(missing) = findings
         .iter()
         .find(|finding| finding.problem.contains("plugin"))

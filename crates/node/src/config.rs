@@ -15,7 +15,7 @@ mod secrets;
 #[cfg(test)]
 pub(crate) mod tests;
 
-pub use applications::{AlterTablePolicy, ApplicationPortsConfig};
+pub use applications::{AlterTablePolicy, ApplicationPortsConfig, HostRestrictions};
 pub use flow_control::FlowControlConfig;
 pub use hooks::HooksConfig;
 pub use problem::{ConfigLoadError, ConfigProblem};
@@ -485,6 +485,16 @@ impl Config {
     #[must_use]
     pub fn mysql_dir(&self) -> PathBuf {
         self.dir.join("mysql")
+    }
+
+    /// Returns whether an application port listens on an IPv6 address. mysqld then also listens on
+    /// `::1`, so that it can see IPv6 addresses of clients.
+    #[must_use]
+    pub fn serves_ipv6_clients(&self) -> bool {
+        let listen = &self.listen;
+        let ports = [&listen.read_write, &listen.read_only].into_iter();
+        let mut hosts = ports.chain(&listen.read_write_split).map(Endpoint::host);
+        hosts.any(|host| host.is_some_and(|host| host.contains(':')))
     }
 
     /// Returns the address of the local mysqld for display, or an empty string for a witness.

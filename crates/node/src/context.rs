@@ -70,6 +70,11 @@ impl NodeContext {
         self.config.node
     }
 
+    /// Returns whether this node applies the host part of accounts to the addresses of clients.
+    pub(crate) fn enforces_hosts(&self) -> bool {
+        self.config.applications.enforces_hosts(Some(self.cluster))
+    }
+
     pub(crate) fn applied_state(&self) -> Arc<AppliedState> {
         self.consensus.applied_state().borrow().clone()
     }

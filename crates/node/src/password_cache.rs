@@ -7,6 +7,7 @@
 //! cluster's control password. A password is forgotten once its account no longer has it.
 
 mod check;
+mod client_host;
 mod local_accounts;
 
 use std::collections::BTreeMap;
@@ -89,8 +90,10 @@ impl Passwords for PasswordCacheService {
     }
 
     async fn account(&self, request: Request<AccountRequest>) -> RpcResult<AccountReply> {
-        let user = require_node_caller(request)?.user;
-        let account = self.accounts.find(&user).await.map_err(unavailable)?;
+        let request = require_node_caller(request)?;
+        let host = client_host::from_request(&request, self.context.enforces_hosts());
+        let account = self.accounts.find(&request.user, host).await;
+        let account = account.map_err(unavailable)?;
         Ok(Response::new(AccountReply {
             plugin: account.plugin,
             sealed: self.seal(account.password_hashes.join(",").as_bytes())?,

@@ -4,6 +4,7 @@
 //! cluster's, and serve it the feed. The periodic checks are in `monitor`, and changes of its role
 //! are left to the jobs in `jobs`.
 
+pub(crate) mod account_list;
 pub(crate) mod applier;
 pub(crate) mod bypass;
 pub(crate) mod client_sessions;

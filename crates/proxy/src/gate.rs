@@ -13,6 +13,7 @@ pub(crate) mod read_guard;
 pub(crate) mod throttle;
 
 mod admission;
+mod hosts;
 mod orphans;
 mod service;
 mod session_counts;
@@ -28,6 +29,7 @@ use tokio::sync::{mpsc, watch};
 use crate::accept::accept_loop;
 use admission::{AdmissionControl, AdmittedSessionKind};
 use dependencies::GateDependencies;
+use hosts::MysqldConnector;
 use service::GateConnectionHandler;
 use session_counts::SessionCounts;
 
@@ -60,6 +62,7 @@ impl Gate {
         };
         let service = GateConnectionHandler {
             metrics: parts.metrics.port("gate"),
+            mysqld: MysqldConnector::new(Arc::clone(&parts)),
             parts,
             admission,
         };
@@ -96,6 +99,7 @@ impl Gate {
             () = sessions => {}
             () = in_process_sessions => {}
             () = service.admission.poll_read_health() => {}
+            () = service.mysqld.poll_accounts() => {}
         }
     }
 }

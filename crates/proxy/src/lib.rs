@@ -24,6 +24,8 @@
 //!   (A2).
 //! - A client receives an error that explains why its connection is closed, whenever the protocol
 //!   state allows it.
+//! - If host restrictions are enforced, a client logs in only to the account that mysqld matches for
+//!   the client's own address (A45).
 //! - A proxy never connects directly to another node's mysqld, and a gate never forwards to another
 //!   gate.
 
@@ -49,7 +51,9 @@ pub use backend::dial::GateAddressResolver;
 pub use backend::drain::{DrainStage, PortDrain};
 pub use fresh::error::{FreshReadError, ParseFreshnessError};
 pub use fresh::{FreshReadSource, ReadFreshness};
-pub use gate::dependencies::{ClonePermitCheck, GateDependencies, MembershipCheck};
+pub use gate::dependencies::{
+    AccountLister, ClonePermitCheck, GateDependencies, GateHostSettings, MembershipCheck,
+};
 pub use gate::throttle::WriteThrottle;
 pub use gate::{Gate, GateHandle};
 pub use login::FrontendConfig;

@@ -40,6 +40,9 @@ pub struct FrontendConfig {
     pub balancers: Vec<IpNetwork>,
     /// Whether sessions migrate to another server when the primary changes. Requires [`Self::tls`].
     pub keeps_sessions: bool,
+    /// Whether every gate must apply the host part of accounts to the client's address. A PROXY
+    /// header is then read before the proxy connects to a gate, and otherwise after the greeting.
+    pub enforces_hosts: bool,
 }
 
 /// A client's handshake response that has been read but not yet forwarded to mysqld.
@@ -53,6 +56,8 @@ pub(crate) struct ClientHandshake {
     pub(crate) has_tls: bool,
     /// The capabilities that the client itself requested. Only set by [`Self::add_capabilities`].
     pub(crate) client_capabilities: u32,
+    /// The address from which the client connected.
+    pub(crate) peer: Option<IpAddr>,
 }
 
 impl ClientHandshake {
@@ -76,9 +81,39 @@ impl ClientHandshake {
 }
 
 impl FrontendConfig {
+    /// If host restrictions are enforced, replaces the peer of a load balancer's connection with the
+    /// client in its PROXY header. A header without a client leaves the load balancer's address.
+    pub(crate) async fn identify_client(&self, client: &mut BoxIo) -> Result<()> {
+        if self.enforces_hosts
+            && is_within(&self.balancers, client.peer())
+            && let Some(address) = read_proxy_header(client).await?
+        {
+            client.set_peer(Some(address));
+        }
+        Ok(())
+    }
+
+    /// Returns the networks whose connections still have an unread PROXY header after
+    /// [`Self::identify_client`].
+    fn unread_balancers(&self) -> &[IpNetwork] {
+        match self.enforces_hosts {
+            true => &[],
+            false => &self.balancers,
+        }
+    }
+
+    /// Returns `peer` if it is the client's own address, and not that of a load balancer.
+    pub(crate) fn known_client_address(&self, peer: Option<IpAddr>) -> Option<IpAddr> {
+        peer.filter(|_| !is_within(self.unread_balancers(), peer))
+    }
+
     /// Returns whether this client's handshake has to be inspected.
     fn must_inspect(&self, client: &BoxIo) -> bool {
-        self.tls.is_some() || is_within(&self.balancers, client.peer())
+        let may_have_balancer = match self.enforces_hosts {
+            true => !self.balancers.is_empty(),
+            false => is_within(&self.balancers, client.peer()),
+        };
+        self.tls.is_some() || may_have_balancer
     }
 
     /// Relays the greeting and the handshake response. Afterwards both streams yield plaintext,
@@ -120,7 +155,7 @@ impl FrontendConfig {
     pub(crate) fn login_relay(&self) -> LoginRelay<'_> {
         LoginRelay {
             tls: self.tls.as_ref().map(TlsCertificateSource::Proxy),
-            balancers: Some(&self.balancers),
+            balancers: Some(self.unread_balancers()),
         }
     }
 }
@@ -140,7 +175,7 @@ impl TlsCertificateSource<'_> {
     ///
     /// If the handshake with mysqld fails, `server` is left as an empty stream, so the next read
     /// reports the server as lost.
-    async fn terminate_tls(self, client: &mut BoxIo, server: &mut BoxIo) -> Result<()> {
+    pub(crate) async fn terminate_tls(self, client: &mut BoxIo, server: &mut BoxIo) -> Result<()> {
         match self {
             Self::Proxy(tls) => {
                 *client = timeout(LOGIN_STEP_TIMEOUT, tls.accept(take_stream(client))).await??;
@@ -238,6 +273,7 @@ impl LoginRelay<'_> {
             login,
             has_tls,
             client_capabilities: 0,
+            peer: client.peer(),
         }))
     }
 
@@ -250,15 +286,18 @@ impl LoginRelay<'_> {
         if !is_within(balancers, peer) {
             return Ok(peer);
         }
-        let header = timeout(LOGIN_STEP_TIMEOUT, proxy_header::read(client)).await?;
-        header.inspect_err(|error| {
-            tracing::warn!(
-                %error,
-                balancer = ?peer,
-                "failed to read PROXY header from load balancer"
-            );
-        })
+        read_proxy_header(client).await
     }
+}
+
+/// Reads the PROXY header of a load balancer's connection, and logs a failure.
+async fn read_proxy_header(client: &mut BoxIo) -> Result<Option<IpAddr>> {
+    let balancer = client.peer();
+    let header = timeout(LOGIN_STEP_TIMEOUT, proxy_header::read(client)).await;
+    let header = header.unwrap_or_else(|elapsed| Err(elapsed.into()));
+    header.inspect_err(|error| {
+        tracing::warn!(%error, ?balancer, "failed to read PROXY header from load balancer");
+    })
 }
 
 /// Reads the server's greeting packet. Returns `None` if the connection fails or times out first.

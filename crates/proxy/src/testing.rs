@@ -10,7 +10,9 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, FutureExt, ready};
 use quorate_mysql_wire::HandshakeResponse;
-use quorate_net::{ApplicationPortTls, BoxIo, Endpoint, Listener, Net, TlsInterceptor};
+use quorate_net::{
+    ApplicationPortTls, BindAddress, BoxIo, Endpoint, Listener, Net, TlsInterceptor,
+};
 use quorate_types::{
     ClusterId, ClusterView, Epoch, Gtid, LeaderId, LogId, LogIndex, NodeId, NodeView, Role, Secret,
     Term,
@@ -26,12 +28,14 @@ use crate::metrics::ProxyMetrics;
 use crate::packets::frames::HEADER_BYTES;
 pub(crate) use crate::packets::frames::packet;
 use crate::{
-    AccountSnapshot, AccountVerifier, CommitOutcomes, FrontendConfig, Gate, GateDependencies,
-    GateHandle, LoginCheckError, MysqldSessionControl, Proxy, ProxyDependencies, ProxyHandle,
-    ProxySettings, RoleWatch, WritingRoutineKind,
+    AccountLister, AccountSnapshot, AccountVerifier, CommitOutcomes, FrontendConfig, Gate, GateDependencies,
+    GateHandle, GateHostSettings, LoginCheckError, MysqldSessionControl, Proxy, ProxyDependencies,
+    ProxyHandle, ProxySettings, RoleWatch, WritingRoutineKind,
 };
 
 pub(crate) const CLUSTER: ClusterId = ClusterId(0xc1);
+/// The only address of a test node besides loopback.
+pub(crate) const NODE_ADDRESS: [u8; 4] = [10, 0, 0, 1];
 const PIPE_BYTES: usize = 32 * 1024;
 
 pub(crate) fn epoch(index: u64) -> Epoch {
@@ -88,6 +92,7 @@ pub(crate) fn account(capabilities: u32, proof_bytes: usize) -> ClientAccount {
         has_tls: false,
         connection_id: 1,
         snapshot: std::sync::OnceLock::new(),
+        peer: None,
     }
 }
 
@@ -157,6 +162,19 @@ impl MemoryNet {
 impl Net for MemoryNet {
     async fn connect(&self, to: &Endpoint) -> Result<BoxIo> {
         self.dial(to, None)
+    }
+
+    async fn connect_from(&self, source: BindAddress, to: &Endpoint) -> Result<BoxIo> {
+        match source {
+            BindAddress::Local(ip) if !ip.is_loopback() && ip != IpAddr::from(NODE_ADDRESS) => {
+                Err(ErrorKind::AddrNotAvailable.into())
+            }
+            _ => self.dial(to, Some(source.ip())),
+        }
+    }
+
+    fn interface_addresses(&self) -> Vec<IpAddr> {
+        vec![IpAddr::from([127, 0, 0, 1]), IpAddr::from(NODE_ADDRESS)]
     }
 
     async fn listen(&self, at: &Endpoint) -> Result<Listener> {
@@ -361,6 +379,7 @@ impl AccountVerifier for FakeAccounts {
     fn verify_login<'a>(
         &'a self,
         _: NodeId,
+        _: Option<IpAddr>,
         user: &'a str,
         password: &'a Secret,
     ) -> BoxFuture<'a, std::result::Result<Option<AccountSnapshot>, LoginCheckError>> {
@@ -426,6 +445,16 @@ impl MysqldSessionControl for FakeSessions {
     }
 }
 
+/// The user names and hosts of a fake server's accounts.
+#[derive(Default)]
+pub(crate) struct FakeAccountList(pub(crate) Mutex<Vec<(String, String)>>);
+
+impl AccountLister for FakeAccountList {
+    fn list_accounts(&self) -> BoxFuture<'_, Result<Vec<(String, String)>>> {
+        ready(Ok(self.0.lock().unwrap().clone())).boxed()
+    }
+}
+
 /// Returns gate dependencies in which node IDs below 9 are members and no node may clone.
 pub(crate) fn gate_parts(
     net: &impl Net,
@@ -441,6 +470,12 @@ pub(crate) fn gate_parts(
         is_member: Arc::new(|node| node.0 < 9),
         may_clone: Arc::new(|_| false),
         server,
+        hosts: GateHostSettings {
+            is_enforced: false,
+            is_transparent: false,
+            server_ipv6: None,
+            accounts: Arc::new(FakeAccountList::default()),
+        },
         server_sessions: Arc::new(FakeSessions::default()),
         throttle: crate::WriteThrottle::default(),
         metrics: ProxyMetrics::default(),

@@ -2,6 +2,7 @@
 //! implements them.
 
 use std::error::Error;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, ready};
 use quorate_binlog::TransactionChangeSummary;
 use quorate_mysql_wire::ServerError;
-use quorate_net::{BoxIo, Endpoint, Net, TlsInterceptor};
+use quorate_net::{BindAddress, BoxIo, Endpoint, Net, TlsInterceptor};
 use quorate_types::{
     ClusterView, Epoch, Gtid, LogIndex, NodeId, SchemaChangeSpec, Secret, error_chain,
 };
@@ -22,6 +23,16 @@ pub trait StreamConnector: Send + Sync + 'static {
     /// Opens a connection to the endpoint.
     fn open_stream<'a>(&'a self, to: &'a Endpoint) -> BoxFuture<'a, std::io::Result<BoxIo>>;
 
+    /// Opens a connection to the endpoint from exactly this source address.
+    fn open_stream_from<'a>(
+        &'a self,
+        source: BindAddress,
+        to: &'a Endpoint,
+    ) -> BoxFuture<'a, std::io::Result<BoxIo>>;
+
+    /// Returns the addresses of the machine's network interfaces.
+    fn own_addresses(&self) -> Vec<IpAddr>;
+
     /// Returns the time since the machine booted, which is the clock used for lease checks.
     fn since_boot(&self) -> Duration;
 }
@@ -29,6 +40,18 @@ pub trait StreamConnector: Send + Sync + 'static {
 impl<N: Net> StreamConnector for N {
     fn open_stream<'a>(&'a self, to: &'a Endpoint) -> BoxFuture<'a, std::io::Result<BoxIo>> {
         self.connect(to).boxed()
+    }
+
+    fn open_stream_from<'a>(
+        &'a self,
+        source: BindAddress,
+        to: &'a Endpoint,
+    ) -> BoxFuture<'a, std::io::Result<BoxIo>> {
+        self.connect_from(source, to).boxed()
+    }
+
+    fn own_addresses(&self) -> Vec<IpAddr> {
+        self.interface_addresses()
     }
 
     fn since_boot(&self) -> Duration {
@@ -178,14 +201,16 @@ pub enum OnlineAlterStepResult {
 
 /// Checks client credentials against a server without attempting a login.
 pub trait AccountVerifier: Send + Sync + 'static {
-    /// Checks whether the node's mysqld would accept this user and password through its gate, as of
-    /// some time after the call. Returns the account, unless no node could look it up.
+    /// Checks whether the node's mysqld would accept this user and password through its gate, from
+    /// the address `client`, as of some time after the call. Returns the account, unless no node
+    /// could look it up.
     ///
     /// The proxy must call this before it logs in on behalf of a client, because a server may lock
     /// an account after failed logins.
     fn verify_login<'a>(
         &'a self,
         node: NodeId,
+        client: Option<IpAddr>,
         user: &'a str,
         password: &'a Secret,
     ) -> BoxFuture<'a, Result<Option<AccountSnapshot>, LoginCheckError>>;
@@ -195,6 +220,7 @@ pub trait AccountVerifier: Send + Sync + 'static {
     fn snapshot<'a>(
         &'a self,
         _node: NodeId,
+        _client: Option<IpAddr>,
         _user: &'a str,
     ) -> BoxFuture<'a, Option<AccountSnapshot>> {
         ready(None).boxed()

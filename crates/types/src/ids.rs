@@ -71,6 +71,30 @@ random_id! {
     Incarnation
 }
 
+impl ClusterId {
+    /// The XOR of the two halves of a marked id. Ids from older versions are entirely random, so one
+    /// in 2^32 has the mark by chance.
+    const HOSTS_MARK: u64 = 0x686f_7374;
+
+    /// Creates an id from random bits, with the value for [`Self::enforces_hosts_by_default`].
+    #[must_use]
+    pub fn generate(random: u64, enforces_hosts: bool) -> Self {
+        let high = random >> 32;
+        match enforces_hosts {
+            true => Self((high << 32) | (high ^ Self::HOSTS_MARK)),
+            false => Self(random),
+        }
+    }
+
+    /// Returns whether the cluster was bootstrapped by a version that applies the host part of
+    /// accounts to clients. The id records this, because every node knows it before it serves a
+    /// client, and older versions pass it on unchanged.
+    #[must_use]
+    pub fn enforces_hosts_by_default(self) -> bool {
+        (self.0 >> 32) ^ (self.0 & 0xffff_ffff) == Self::HOSTS_MARK
+    }
+}
+
 /// The identity of a Raft leader. openraft can elect two leaders in one term, so the node id
 /// distinguishes and orders them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]

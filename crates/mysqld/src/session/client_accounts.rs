@@ -5,24 +5,48 @@
 //! the proxy verifies a remembered password this way before it logs in on a client's behalf.
 
 use std::cmp::Ordering;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
+use quorate_mysql_wire::HostPattern;
 use quorate_types::Secret;
 
-use crate::session::admin::{AdminSession, AdminSessionError, quote};
+use crate::session::admin::{AdminSession, AdminSessionError, quote, text_pair};
 use crate::session::password_hash;
 
-/// The address from which mysqld sees all connections that come through the gate.
-const GATE_ADDRESS: Ipv4Addr = Ipv4Addr::LOCALHOST;
-/// The host name of those connections if mysqld resolves names.
-const GATE_HOST_NAME: &str = "localhost";
-
 const CACHING_SHA2: &str = "caching_sha2_password";
+/// The start of a [`CACHING_SHA2`] hash, `$A$`, in hex. Another plugin's hash could be misread as
+/// millions of rounds.
+const SHA2_PREFIX: &str = "244124";
 const NATIVE: &str = "mysql_native_password";
+
+/// The client for which an account is looked up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ClientHost {
+    /// A client at this address. If that is unknown, only the accounts for every host match.
+    Address(Option<IpAddr>),
+    /// Any client. The result has the passwords of all accounts for the user name.
+    Any,
+}
+
+impl ClientHost {
+    /// A client at 127.0.0.1, as which mysqld sees all clients if host restrictions are ignored.
+    pub const LOOPBACK: Self = Self::Address(Some(IpAddr::V4(Ipv4Addr::LOCALHOST)));
+
+    /// Returns whether an account's host matches this client. `matches_localhost` is whether mysqld
+    /// resolves names, and the host matches the name `localhost`.
+    fn matches(self, host: &str, matches_localhost: bool) -> bool {
+        let Self::Address(address) = self else {
+            return true;
+        };
+        HostPattern::parse(host).matches(address) == Some(true)
+            || (matches_localhost && self == Self::LOOPBACK)
+    }
+}
 
 /// The MySQL account that mysqld matches for a client that connects through the gate.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClientAccount {
+    /// The authentication plugin. For [`ClientHost::Any`], a comma-separated list.
     pub plugin: String,
     /// The account's password hashes, in hex. There are two while a secondary password is retained.
     pub password_hashes: Vec<String>,
@@ -42,36 +66,50 @@ impl ClientAccount {
     #[must_use]
     pub fn matches_password(&self, password: &Secret) -> bool {
         let password = password.expose();
-        self.password_hashes
-            .iter()
-            .any(|hash| match self.plugin.as_str() {
+        self.password_hashes.iter().any(|hash| {
+            self.plugin.split(',').any(|plugin| match plugin {
                 // An empty password is stored as an empty hash.
                 _ if hash.is_empty() || password.is_empty() => {
                     hash.is_empty() && password.is_empty()
                 }
-                CACHING_SHA2 => password_hash::verify_sha2(password, hash),
+                CACHING_SHA2 if hash.starts_with(SHA2_PREFIX) => {
+                    password_hash::verify_sha2(password, hash)
+                }
                 NATIVE => password_hash::verify_native(password, hash),
                 _ => false,
             })
+        })
     }
 }
 
 /// A row of `mysql.user` whose user name matches the client, or is anonymous.
 #[derive(Clone, Debug, Default)]
 struct CandidateMysqlUserRow {
-    /// How specifically the account matches. `None` if its host does not match connections from the
-    /// gate.
+    /// How specifically the account matches. `None` if its host does not match the client.
     specificity: Option<AccountMatchPriority>,
     account: ClientAccount,
 }
 
 impl AdminSession {
+    /// Returns the user name and host of every account.
+    ///
+    /// # Errors
+    /// If the query fails.
+    pub async fn account_hosts(&mut self) -> Result<Vec<(String, String)>, AdminSessionError> {
+        let sql = "SELECT User, Host FROM mysql.user";
+        self.collect_rows("list the accounts", sql, text_pair).await
+    }
+
     /// Returns the account that mysqld matches for a client that logs in through the gate as
     /// `name`. If none matches, all fields are empty.
     ///
     /// # Errors
     /// If a query fails.
-    pub async fn client_account(&mut self, name: &str) -> Result<ClientAccount, AdminSessionError> {
+    pub async fn client_account(
+        &mut self,
+        name: &str,
+        client: ClientHost,
+    ) -> Result<ClientAccount, AdminSessionError> {
         // This statement waits for the ACL cache lock, and so for any account change in progress.
         let wait = "SHOW CREATE USER CURRENT_USER()";
         self.run("wait for account changes in progress", wait)
@@ -83,10 +121,9 @@ impl AdminSession {
              IFNULL(JSON_CONTAINS_PATH(User_attributes, 'one', '$.multi_factor_authentication'), 0), \
              account_locked = 'Y', password_expired = 'Y' OR \
              IFNULL({lifetime} > 0 AND password_last_changed + INTERVAL {lifetime} DAY < NOW(), 0), \
-             {}, UNIX_TIMESTAMP(password_last_changed), \
+             NOT @@GLOBAL.skip_name_resolve AND 'localhost' LIKE Host, UNIX_TIMESTAMP(password_last_changed), \
              IF(ssl_type = '', '', CONCAT_WS(' ', ssl_type, HEX(ssl_cipher), HEX(x509_issuer), HEX(x509_subject))) \
              FROM mysql.user WHERE User IN ('', {})",
-            host_pattern_condition(),
             quote(name)
         );
         let action = "read a client's account";
@@ -110,8 +147,10 @@ impl AdminSession {
                     "the account uses an authentication plugin that the proxy does not support",
                 ),
             };
+            let matches = client.matches(&host, is_set(8));
             candidates.push(CandidateMysqlUserRow {
-                specificity: AccountMatchPriority::for_host(&host, is_set(8), !user.is_empty()),
+                specificity: matches
+                    .then(|| AccountMatchPriority::for_host(&host, !user.is_empty())),
                 account: ClientAccount {
                     plugin,
                     password_hashes: [Some(hash), row.text(4)].into_iter().flatten().collect(),
@@ -122,22 +161,26 @@ impl AdminSession {
                 },
             });
         }
-        Ok(best_match(candidates))
+        Ok(match client {
+            ClientHost::Address(_) => best_match(candidates),
+            ClientHost::Any => merge_passwords(candidates),
+        })
     }
 }
 
-/// Returns an SQL condition on `mysql.user` that is true if the host, read as a `LIKE` pattern,
-/// matches connections from the gate.
-pub(super) fn host_pattern_condition() -> String {
-    format!(
-        "Host = '' OR '{GATE_ADDRESS}' LIKE Host OR NOT @@GLOBAL.skip_name_resolve AND '{GATE_HOST_NAME}' LIKE Host"
-    )
-}
-
-/// Returns whether a host matches connections from the gate, given the value of
-/// [`host_pattern_condition`] for it.
-pub(super) fn matches_gate(host: &str, pattern_matches: bool) -> bool {
-    AccountMatchPriority::for_host(host, pattern_matches, true).is_some()
+/// Combines the plugins and password hashes of all candidates.
+fn merge_passwords(candidates: Vec<CandidateMysqlUserRow>) -> ClientAccount {
+    let accounts = candidates.into_iter().map(|candidate| candidate.account);
+    let (mut plugins, hashes): (Vec<String>, Vec<Vec<String>>) = accounts
+        .map(|account| (account.plugin, account.password_hashes))
+        .unzip();
+    plugins.sort();
+    plugins.dedup();
+    ClientAccount {
+        plugin: plugins.join(","),
+        password_hashes: hashes.concat(),
+        ..ClientAccount::default()
+    }
 }
 
 /// Returns the candidate that mysqld would choose: the most specific match.
@@ -172,7 +215,7 @@ fn best_match(candidates: Vec<CandidateMysqlUserRow>) -> ClientAccount {
     best.map(|(_, account)| account).unwrap_or_default()
 }
 
-/// How specifically an account matches clients of the gate. mysqld chooses the account with the
+/// How specifically an account matches a client. mysqld chooses the account with the
 /// greatest value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct AccountMatchPriority {
@@ -186,30 +229,20 @@ struct AccountMatchPriority {
 }
 
 impl AccountMatchPriority {
-    /// Ranks `host`, or returns `None` if it does not match the gate's address. `pattern_matches` is the
-    /// server's `LIKE` result, which applies only to hosts without a netmask.
-    fn for_host(host: &str, pattern_matches: bool, has_user_name: bool) -> Option<Self> {
-        let for_address = |syntax_rank, mask| Self {
-            syntax_rank,
-            mask,
-            prefix_rank: 0,
-            has_user_name,
-        };
-        if let Some((network, rest)) = host.split_once('/') {
-            let (syntax_rank, mask) = match rest.parse::<u32>() {
-                Ok(bits) => {
-                    let rest = 32_u32.checked_sub(bits)?;
-                    (2, u32::MAX.checked_shl(rest).unwrap_or(0))
-                }
-                Err(_) => (1, rest.parse::<Ipv4Addr>().ok()?.to_bits()),
+    /// Ranks a host that matches the client.
+    fn for_host(host: &str, has_user_name: bool) -> Self {
+        if let HostPattern::Network { mask, .. } = HostPattern::parse(host) {
+            let syntax_rank = match host.split_once('/') {
+                None => 3,
+                Some((_, rest)) if rest.contains('.') => 1,
+                Some(_) => 2,
             };
-            let network: Ipv4Addr = network.parse().ok()?;
-            let is_within = GATE_ADDRESS.to_bits() & mask == network.to_bits();
-            // MySQL matches no client against `0.0.0.0/0`.
-            return (is_within && mask != 0).then(|| for_address(syntax_rank, mask));
-        }
-        if host.parse() == Ok(GATE_ADDRESS) {
-            return Some(for_address(3, u32::MAX));
+            return Self {
+                syntax_rank,
+                mask,
+                prefix_rank: 0,
+                has_user_name,
+            };
         }
         let prefix_rank = match (host, host.find(['%', '_'])) {
             ("", _) => 0,
@@ -217,12 +250,12 @@ impl AccountMatchPriority {
             (_, Some(at)) => at + 2,
             (_, None) => usize::MAX,
         };
-        pattern_matches.then_some(Self {
+        Self {
             syntax_rank: 0,
             mask: 0,
             prefix_rank,
             has_user_name,
-        })
+        }
     }
 }
 
@@ -281,37 +314,23 @@ mod tests {
             ("%", false),
             ("", true),
         ];
-        let specificity = order.map(|(host, has_user_name)| {
-            AccountMatchPriority::for_host(host, true, has_user_name).unwrap()
-        });
+        let specificity =
+            order.map(|(host, has_user_name)| AccountMatchPriority::for_host(host, has_user_name));
         assert!(specificity.is_sorted_by(|a, b| a > b), "{specificity:?}");
-        for host in [
-            "10.0.0.0/8",
-            "127.0.0.1/8",
-            "127.0.0.0/99",
-            "127.0.0.0/x",
-            "0.0.0.0/0",
-            "/",
-        ] {
-            assert_eq!(
-                AccountMatchPriority::for_host(host, true, true),
-                None,
-                "{host}"
-            );
-        }
-        assert_eq!(
-            AccountMatchPriority::for_host("localhost", false, true),
-            None
-        );
 
         let candidate = |host, hash| CandidateMysqlUserRow {
-            specificity: AccountMatchPriority::for_host(host, true, true),
+            specificity: Some(AccountMatchPriority::for_host(host, true)),
             account: account(CACHING_SHA2, &[hash]),
         };
         let [any, near, equal] = [("%", "1"), ("127.0.0.%", "2"), ("127.0.0._", "3")]
             .map(|(host, hash)| candidate(host, hash));
         let found = best_match(vec![any.clone(), near.clone()]);
         assert_eq!(found, near.account);
+        let mut native = candidate("10.%", SHA1);
+        native.account.plugin = NATIVE.to_owned();
+        let merged = merge_passwords(vec![candidate("%", SHA2), native]);
+        let has = |password: &str| merged.matches_password(&Secret::new(password.to_owned()));
+        assert!(has("x") && has("password") && !has("other"));
         assert!(best_match(vec![near, equal, any]).denial_reason.is_some());
         assert_eq!(best_match(Vec::new()), ClientAccount::default());
     }

@@ -200,8 +200,12 @@ const LISTED_NAMES_MAX: usize = 5;
 
 impl AdminSession {
     /// Runs all preflight checks on the server's settings, plugins, accounts, tables and
-    /// replication channels. Returns the most severe findings first.
-    pub async fn preflight(&mut self) -> Result<Vec<PreflightFinding>, AdminSessionError> {
+    /// replication channels. Returns the most severe findings first. `enforces_hosts` is whether the
+    /// application ports apply the host part of accounts to clients.
+    pub async fn preflight(
+        &mut self,
+        enforces_hosts: bool,
+    ) -> Result<Vec<PreflightFinding>, AdminSessionError> {
         let mut findings: Vec<PreflightFinding> = Vec::new();
         for finding in self.check_settings().await? {
             let problem = match &finding.value {
@@ -218,7 +222,7 @@ impl AdminSession {
         findings.extend(check_facts(&facts));
         findings.extend(self.check_plugins().await?);
         findings.extend(self.check_accounts().await?);
-        findings.extend(self.check_account_hosts().await?);
+        findings.extend(self.check_account_hosts(enforces_hosts).await?);
         findings.extend(self.check_tables().await?);
         findings.extend(self.check_external_tablespaces().await?);
         findings.extend(self.check_channels().await?);

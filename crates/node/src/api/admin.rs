@@ -292,7 +292,8 @@ impl Admin for AdminService {
     }
 
     async fn check(&self, _: Request<CheckRequest>) -> RpcResult<CheckReply> {
-        Ok(Response::new(check_server(&*self.handlers.server).await?))
+        let reply = check_server(&*self.handlers.server, self.context.enforces_hosts());
+        Ok(Response::new(reply.await?))
     }
 
     async fn change_member(

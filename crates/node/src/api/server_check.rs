@@ -13,10 +13,16 @@ use crate::server::ServerHandle;
 const CHECK_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
 
 /// Checks the local mysqld, and returns its settings and the problems found.
-pub(super) async fn check_server(server: &dyn ServerHandle) -> Result<v1::CheckReply, Status> {
+pub(super) async fn check_server(
+    server: &dyn ServerHandle,
+    enforces_hosts: bool,
+) -> Result<v1::CheckReply, Status> {
     let check = async {
         let mut session = server.open_session().await.map_err(unavailable)?;
-        let findings = session.preflight().await.map_err(unavailable)?;
+        let findings = session
+            .preflight(enforces_hosts)
+            .await
+            .map_err(unavailable)?;
         let facts = session.server_facts().await.map_err(unavailable)?;
         Ok(to_reply(&facts, &findings))
     };

@@ -4,6 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use quorate_proxy::IpNetwork;
+use quorate_types::ClusterId;
 use serde::Deserialize;
 
 /// The `[applications]` section: how the application ports handle client connections. `N` is
@@ -25,6 +26,33 @@ pub struct ApplicationPortsConfig<N = IpNetwork> {
     /// Networks of load balancers that start each connection with a PROXY protocol header. Default:
     /// none.
     pub balancers: Vec<N>,
+    /// Whether the host part of an account applies to the client's address. Default: enforced, except
+    /// in a cluster that an older version bootstrapped.
+    pub host_restrictions: Option<HostRestrictions>,
+}
+
+/// How the application ports treat the host part of accounts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum HostRestrictions {
+    /// mysqld sees every client as 127.0.0.1.
+    Ignore,
+    /// A client gets only the account that matches its address. Some accounts for other machines
+    /// cannot be used.
+    Enforce,
+    /// Like `Enforce`, on a machine that is set up so that mysqld sees every client's own address.
+    Transparent,
+}
+
+impl ApplicationPortsConfig {
+    /// Returns whether host restrictions are enforced in `cluster`, or in a new cluster if `None`.
+    #[must_use]
+    pub fn enforces_hosts(&self, cluster: Option<ClusterId>) -> bool {
+        match self.host_restrictions {
+            Some(configured) => configured != HostRestrictions::Ignore,
+            None => cluster.is_none_or(ClusterId::enforces_hosts_by_default),
+        }
+    }
 }
 
 /// How the application ports handle an `ALTER TABLE` or `CREATE INDEX` that would read all rows of
@@ -52,6 +80,7 @@ impl<N> Default for ApplicationPortsConfig<N> {
             migrate_sessions: true,
             alter_table: AlterTablePolicy::Plain,
             balancers: Vec::new(),
+            host_restrictions: None,
         }
     }
 }
@@ -94,6 +123,32 @@ impl ApplicationPortsConfig<String> {
             migrate_sessions: self.migrate_sessions,
             alter_table: self.alter_table,
             balancers: networks.filter_map(Result::ok).collect(),
+            host_restrictions: self.host_restrictions,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn host_restrictions_default_to_the_age_of_the_cluster() {
+        let random = 0x1234_5678_9abc_def0;
+        let (old, new) = (ClusterId(random), ClusterId::generate(random, true));
+        assert_eq!(ClusterId::generate(random, false), old);
+        for (host_restrictions, expected) in [
+            (None, [false, true, true]),
+            (Some(HostRestrictions::Ignore), [false; 3]),
+            (Some(HostRestrictions::Enforce), [true; 3]),
+            (Some(HostRestrictions::Transparent), [true; 3]),
+        ] {
+            let config: ApplicationPortsConfig = ApplicationPortsConfig {
+                host_restrictions,
+                ..ApplicationPortsConfig::default()
+            };
+            let found = [Some(old), Some(new), None].map(|cluster| config.enforces_hosts(cluster));
+            assert_eq!(found, expected, "{host_restrictions:?}");
         }
     }
 }

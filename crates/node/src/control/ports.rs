@@ -9,17 +9,19 @@ use quorate_consensus::Consensus;
 use quorate_mysqld::Host;
 use quorate_net::{Endpoint, Listener, Net};
 use quorate_proxy::{
-    CommitOutcomes, Gate, GateDependencies, GateHandle, OnlineSchemaChanges, Proxy,
-    ProxyDependencies, ProxyHandle, ProxySettings,
+    CommitOutcomes, FrontendConfig, Gate, GateDependencies, GateHandle, GateHostSettings,
+    OnlineSchemaChanges, Proxy, ProxyDependencies, ProxyHandle, ProxySettings,
 };
 use quorate_types::{Epoch, Gtid, LogIndex, NodeId, Rule};
 use tokio::sync::watch;
 
+use crate::config::HostRestrictions;
 use crate::context::NodeContext;
 use crate::log::RaftLogTransactionReader;
 use crate::outcome::{accepted_by_connection, effects_of, is_epoch_over};
 use crate::password_cache::{self, LocalAccountLookup, MysqlPasswordVerifier};
 use crate::server::ManagedServer;
+use crate::server::account_list::MysqldAccountLister;
 use crate::tasks::BackgroundTasks;
 
 /// Looks up in the Raft log whether a commit was accepted, for clients whose server was lost before
@@ -121,6 +123,8 @@ pub(crate) fn start_gate<N: Net, H: Host>(
                 .gtid_reuse_check
                 .is_clean(donor.ready_process().as_ref())
     };
+    let config = &context.config;
+    let server_ipv6 = Endpoint::Tcp(format!("[::1]:{}", config.mysqld.port));
     let (gate, handle) = Gate::new(GateDependencies {
         net: Arc::new(server.client_sessions.login_probe.limiter.clone()),
         role: Arc::new(context.serving.clone()),
@@ -130,7 +134,17 @@ pub(crate) fn start_gate<N: Net, H: Host>(
         may_clone: Arc::new(may_clone),
         // Use TCP rather than the Unix socket. On the socket, mysqld would let any client log in as
         // the passwordless root account, and would treat a login without TLS as secure.
-        server: Endpoint::Tcp(format!("127.0.0.1:{}", context.config.mysqld.port)),
+        server: Endpoint::Tcp(format!("127.0.0.1:{}", config.mysqld.port)),
+        hosts: GateHostSettings {
+            is_enforced: context.enforces_hosts(),
+            is_transparent: config.applications.host_restrictions
+                == Some(HostRestrictions::Transparent),
+            server_ipv6: config.serves_ipv6_clients().then_some(server_ipv6),
+            accounts: Arc::new(MysqldAccountLister::new(
+                server.clone(),
+                server.variables.clone(),
+            )),
+        },
         server_sessions: server.client_sessions.clone(),
         throttle: context.throttle.clone(),
         metrics: context.metrics.ports.clone(),
@@ -168,7 +182,10 @@ pub(crate) fn start_proxy<N: Net>(
         role: Arc::new(context.serving.clone()),
         gate_resolver: Arc::new(dialer),
         tls: context.tls.clone(),
-        frontend: context.reception.clone(),
+        frontend: FrontendConfig {
+            enforces_hosts: context.enforces_hosts(),
+            ..context.reception.clone()
+        },
         node: config.node,
         local_gate: Some(own_gate.clone()),
         settings: ProxySettings {

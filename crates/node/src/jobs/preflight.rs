@@ -18,7 +18,8 @@ impl<N: Net, H: Host> JobRunner<N, H> {
     /// Runs the preflight checks. Fails on a finding that forbids using the server, and logs each
     /// other finding once. After a timeout the session may be unusable.
     pub(super) async fn preflight(&self, session: &mut AdminSession) -> Result<(), JobError> {
-        let Ok(findings) = timeout(PREFLIGHT_TIMEOUT, session.preflight()).await else {
+        let checks = session.preflight(self.context.enforces_hosts());
+        let Ok(findings) = timeout(PREFLIGHT_TIMEOUT, checks).await else {
             tracing::info!(
                 bound = ?PREFLIGHT_TIMEOUT,
                 "preflight checks timed out and were skipped; run `quorate check`, which \

@@ -93,8 +93,11 @@ async fn find_problem<N: Net, H: Host>(
 /// or `None` if the peer does not reply.
 async fn has_same_secret(context: &NodeContext, peer: NodeId) -> Option<bool> {
     let mut client = PasswordsClient::new(context.clients.channel(peer)?);
-    let user = CONTROL_USER.to_owned();
-    let reply = timeout(RESPONSE_TIMEOUT, client.account(AccountRequest { user })).await;
+    let request = AccountRequest {
+        user: CONTROL_USER.to_owned(),
+        ..AccountRequest::default()
+    };
+    let reply = timeout(RESPONSE_TIMEOUT, client.account(request)).await;
     let sealed = reply.ok()?.ok()?.into_inner().sealed;
     Some(unseal(&context.secrets.control, &sealed).is_some())
 }

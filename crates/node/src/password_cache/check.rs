@@ -4,21 +4,22 @@
 //! compares the password locally.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use quorate_mysqld::{CONTROL_USER, ClientAccount};
+use quorate_mysqld::{CONTROL_USER, ClientAccount, ClientHost};
 use quorate_proxy::{AccountSnapshot, AccountVerifier, LoginCheckError};
 use quorate_types::{NodeId, Role, Secret};
-use quorate_wire::v1::AccountRequest;
 use quorate_wire::v1::passwords_client::PasswordsClient;
 use ring::digest;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Code;
 
+use super::client_host;
 use super::local_accounts::LocalAccountLookup;
 use super::{RESPONSE_TIMEOUT, random_bytes, unseal};
 use crate::context::NodeContext;
@@ -57,7 +58,7 @@ enum AccountLookupError {
 pub(crate) struct MysqlPasswordVerifier {
     context: Arc<NodeContext>,
     local_accounts: LocalAccountLookup,
-    lookups: Mutex<BTreeMap<(NodeId, String), AccountLookupSlot>>,
+    lookups: Mutex<BTreeMap<(NodeId, String, ClientHost), AccountLookupSlot>>,
     /// Cached comparison results, keyed by [`Self::cache_key`]. Locked during a comparison, because
     /// concurrent callers usually need the same result.
     comparisons: tokio::sync::Mutex<BTreeMap<[u8; 32], bool>>,
@@ -76,10 +77,10 @@ impl MysqlPasswordVerifier {
         }
     }
 
-    /// Returns whether `password` is no longer valid for the account on `node`. Returns false if
-    /// the lookup fails.
+    /// Returns whether `password` is no longer valid for any of the user's accounts on `node`.
+    /// Returns false if the lookup fails.
     pub(crate) async fn is_outdated(&self, node: NodeId, user: &str, password: &Secret) -> bool {
-        match self.account(node, user).await {
+        match self.account(node, user, ClientHost::Any).await {
             Ok(account) => !self.has_password(account, password).await,
             Err(_) => false,
         }
@@ -90,7 +91,7 @@ impl MysqlPasswordVerifier {
     async fn responds(&self, node: NodeId) -> bool {
         let deadline = Instant::now() + LIVENESS_RETRY_TIMEOUT;
         while Instant::now() < deadline {
-            let result = self.account(node, CONTROL_USER).await;
+            let result = self.account(node, CONTROL_USER, ClientHost::LOOPBACK).await;
             if matches!(result, Ok(_) | Err(AccountLookupError::SecretsMismatch))
                 || self.is_shutting_down(node)
             {
@@ -111,12 +112,12 @@ impl MysqlPasswordVerifier {
 
     /// Returns the state of the account at some time after this call began. Concurrent callers
     /// share a lookup that started after their calls.
-    async fn account(&self, node: NodeId, user: &str) -> AccountLookupResult {
+    async fn account(&self, node: NodeId, user: &str, host: ClientHost) -> AccountLookupResult {
         let called_at = Instant::now();
         let slot = {
             let mut lookups = lock(&self.lookups);
             lookups.retain(|_, slot| Arc::strong_count(slot) > 1);
-            let slot = lookups.entry((node, user.to_owned()));
+            let slot = lookups.entry((node, user.to_owned(), host));
             slot.or_default().clone()
         };
         let mut last = slot.lock().await;
@@ -126,14 +127,21 @@ impl MysqlPasswordVerifier {
             return result.clone();
         }
         let started_at = Instant::now();
-        let result = self.fetch_account(node, user).await;
+        let result = self.fetch_account(node, user, host).await;
         *last = Some((started_at, result.clone()));
         result
     }
 
-    async fn fetch_account(&self, node: NodeId, user: &str) -> AccountLookupResult {
+    async fn fetch_account(
+        &self,
+        node: NodeId,
+        user: &str,
+        host: ClientHost,
+    ) -> AccountLookupResult {
+        let request = client_host::to_request(user, host, self.context.enforces_hosts());
         if node == self.context.node() {
-            let result = self.local_accounts.find(user).await;
+            let host = client_host::from_request(&request, request.enforces_hosts);
+            let result = self.local_accounts.find(user, host).await;
             return result.map_err(|error| {
                 AccountLookupError::Failed(LoginCheckError::Mysqld(Arc::new(error)))
             });
@@ -141,9 +149,6 @@ impl MysqlPasswordVerifier {
         let failed = AccountLookupError::Failed;
         let channel = self.context.clients.channel(node);
         let channel = channel.ok_or_else(|| failed(LoginCheckError::UnknownAddress { node }))?;
-        let request = AccountRequest {
-            user: user.to_owned(),
-        };
         let mut client = PasswordsClient::new(channel);
         let reply = timeout(RESPONSE_TIMEOUT, client.account(request)).await;
         let reply = match reply.map_err(|_| failed(LoginCheckError::Timeout { node }))? {
@@ -251,19 +256,23 @@ impl AccountVerifier for MysqlPasswordVerifier {
     fn snapshot<'a>(
         &'a self,
         node: NodeId,
+        client: Option<IpAddr>,
         user: &'a str,
     ) -> BoxFuture<'a, Option<AccountSnapshot>> {
-        async move { self.account(node, user).await.ok().map(to_snapshot) }.boxed()
+        let lookup = self.account(node, user, ClientHost::Address(client));
+        lookup.map(|account| account.ok().map(to_snapshot)).boxed()
     }
 
     fn verify_login<'a>(
         &'a self,
         node: NodeId,
+        client: Option<IpAddr>,
         user: &'a str,
         password: &'a Secret,
     ) -> BoxFuture<'a, Result<Option<AccountSnapshot>, LoginCheckError>> {
         async move {
-            match self.account(node, user).await {
+            let host = ClientHost::Address(client);
+            match self.account(node, user, host).await {
                 Ok(account) => self.validate_login(account, password).await,
                 Err(AccountLookupError::Failed(error)) => Err(error),
                 Err(AccountLookupError::SecretsMismatch) => {
@@ -272,7 +281,7 @@ impl AccountVerifier for MysqlPasswordVerifier {
                 // The local mysqld has the same accounts, apart from replication lag. If it is
                 // unavailable too, allow the login attempt.
                 Err(AccountLookupError::Unsupported) => {
-                    match self.account(self.context.node(), user).await {
+                    match self.account(self.context.node(), user, host).await {
                         Ok(account) => self.validate_login(account, password).await,
                         Err(_) => Ok(None),
                     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_mysqld::{AdminSession, ClientAccount};
+use quorate_mysqld::{AdminSession, ClientAccount, ClientHost};
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
@@ -37,9 +37,13 @@ impl LocalAccountLookup {
         Self { server, session }
     }
 
-    pub(super) async fn find(&self, user: &str) -> Result<ClientAccount, LocalAccountLookupError> {
+    pub(super) async fn find(
+        &self,
+        user: &str,
+        host: ClientHost,
+    ) -> Result<ClientAccount, LocalAccountLookupError> {
         let mut cached_session = self.session.lock().await;
-        let query = query_account(&*self.server, &mut cached_session, user);
+        let query = query_account(&*self.server, &mut cached_session, user, host);
         let result = timeout(LOOKUP_TIMEOUT, query).await;
         let result = result.map_err(|_| LocalAccountLookupError::Timeout)?;
         result.map_err(LocalAccountLookupError::Server)
@@ -52,16 +56,17 @@ async fn query_account(
     server: &dyn ServerHandle,
     cached_session: &mut Option<AdminSession>,
     user: &str,
+    host: ClientHost,
 ) -> Result<ClientAccount, ServerAccessError> {
     // Fall back to a new session on error, because a promotion kills all sessions.
     if let Some(mut session) = cached_session.take()
-        && let Ok(account) = session.client_account(user).await
+        && let Ok(account) = session.client_account(user, host).await
     {
         *cached_session = Some(session);
         return Ok(account);
     }
     let mut session = server.open_session().await?;
-    let account = session.client_account(user).await?;
+    let account = session.client_account(user, host).await?;
     *cached_session = Some(session);
     Ok(account)
 }

@@ -4,9 +4,10 @@
 //! promote a server that is full of client sessions.
 
 use std::io;
+use std::net::IpAddr;
 use std::time::Duration;
 
-use quorate_net::{BoxIo, Endpoint, Listener, Net};
+use quorate_net::{BindAddress, BoxIo, Endpoint, Listener, Net};
 use tokio::io::AsyncWriteExt;
 
 use crate::connection_counter::{ConnectionCounter, too_many_connections};
@@ -43,17 +44,33 @@ impl<N: Net> ConnectionLimiter<N> {
             .unwrap_or(usize::MAX);
         total - RESERVED_CONNECTIONS.min(total / 2)
     }
-}
 
-impl<N: Net> Net for ConnectionLimiter<N> {
-    async fn connect(&self, to: &Endpoint) -> io::Result<BoxIo> {
+    /// Runs `connect` if a connection is available to clients.
+    async fn within_limit(
+        &self,
+        connect: impl Future<Output = io::Result<BoxIo>>,
+    ) -> io::Result<BoxIo> {
         let Some(slot) = self.open_connections.try_acquire(self.client_limit()) else {
             let packet = too_many_connections();
             let (mut server, client) = tokio::io::duplex(packet.len());
             server.write_all(&packet).await?;
             return Ok(BoxIo::new(client));
         };
-        Ok(slot.attach(self.net.connect(to).await?))
+        Ok(slot.attach(connect.await?))
+    }
+}
+
+impl<N: Net> Net for ConnectionLimiter<N> {
+    async fn connect(&self, to: &Endpoint) -> io::Result<BoxIo> {
+        self.within_limit(self.net.connect(to)).await
+    }
+
+    async fn connect_from(&self, source: BindAddress, to: &Endpoint) -> io::Result<BoxIo> {
+        self.within_limit(self.net.connect_from(source, to)).await
+    }
+
+    fn interface_addresses(&self) -> Vec<IpAddr> {
+        self.net.interface_addresses()
     }
 
     async fn listen(&self, at: &Endpoint) -> io::Result<Listener> {

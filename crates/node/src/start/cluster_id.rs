@@ -67,7 +67,7 @@ impl<'a, N: Net> ClusterFinder<'a, N> {
         if let Some((node, cluster)) = self.find_peer_in_cluster(PEER_CHECK_TIMEOUT).await {
             return Err(BootstrapError::PeerHasCluster { node, cluster });
         }
-        Ok(ClusterId(random.next_u64()))
+        Ok(ClusterId::generate(random.next_u64(), true))
     }
 
     /// Polls the peers until one of them belongs to a cluster, and returns that cluster's id.

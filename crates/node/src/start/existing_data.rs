@@ -235,7 +235,8 @@ async fn check_and_prepare(
     session: &mut AdminSession,
 ) -> Result<BootstrapDataFingerprint, BootstrapFromDatadirError> {
     let mut forbidden = String::new();
-    for finding in session.preflight().await? {
+    // A new cluster enforces host restrictions by default.
+    for finding in session.preflight(true).await? {
         match finding.severity {
             Severity::Blocking => forbidden.push_str(&format!("\n  {finding}")),
             Severity::Warning | Severity::Info => {

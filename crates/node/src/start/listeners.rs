@@ -104,6 +104,8 @@ pub(crate) fn client_port_settings(config: &Config) -> Result<FrontendConfig, Tl
         tls: files.map(load).transpose()?,
         balancers: applications.balancers.clone(),
         keeps_sessions: files.is_some() && applications.migrate_sessions,
+        // `start_proxy` sets this, because the default depends on the cluster.
+        enforces_hosts: true,
     })
 }
 

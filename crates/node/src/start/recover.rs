@@ -96,7 +96,8 @@ pub async fn force_new_cluster<N: Net, H: Host, D: LogDisk>(
         return Err(ForcedRecoveryError::PeerReachable { node, cluster });
     }
     let marker = read_matching_marker(&parts.host, &identity)?;
-    let new_cluster = ClusterId(SplitMix64::new(parts.seed).next_u64());
+    let random = SplitMix64::new(parts.seed).next_u64();
+    let new_cluster = ClusterId::generate(random, old_cluster.enforces_hosts_by_default());
     let member = Member {
         incarnation: identity.incarnation,
         address: config.advertised.grpc.to_string(),

@@ -64,6 +64,8 @@ impl<N: Net> CloneTunnel<N> {
             to: self.donor,
             purpose: RequestedSessionKind::Clone,
             wait: GATE_WAIT,
+            client: None,
+            enforces_hosts: false,
         };
         match connector.open().await {
             Ok((mut gate, _)) => {

@@ -1,5 +1,6 @@
 //! Connects to a node's gate and performs the gate handshake.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use crate::StreamConnector;
 use crate::gate::GateHandle;
 use crate::gate::protocol::{
     GateConnectionRejection, GateHandshakeError, GateHandshakeReply, GateHandshakeRequest,
-    RequestedSessionKind,
+    LOOPBACK, RequestedSessionKind,
 };
 
 /// Timeout for connecting to a gate, including TLS. It is short so that the caller can soon try
@@ -43,6 +44,11 @@ pub(crate) enum GateConnectError {
         node: NodeId,
         cause: GateHandshakeError,
     },
+    #[error(
+        "node {0} runs a version that cannot enforce the host part of accounts: upgrade it, or set \
+         applications.host_restrictions = \"ignore\""
+    )]
+    HostsNotEnforced(NodeId),
     #[error("{}", .0.text)]
     Refused(GateConnectionRejection),
 }
@@ -59,6 +65,10 @@ pub(crate) struct GateConnector<'a> {
     pub(crate) to: NodeId,
     pub(crate) purpose: RequestedSessionKind,
     pub(crate) wait: Duration,
+    /// The address of the client, if it is known.
+    pub(crate) client: Option<IpAddr>,
+    /// Whether the connection fails unless the gate enforces host restrictions for `client`.
+    pub(crate) enforces_hosts: bool,
 }
 
 impl GateConnector<'_> {
@@ -96,6 +106,8 @@ impl GateConnector<'_> {
             to: node,
             purpose: self.purpose,
             wait_ms: u32::try_from(self.wait.as_millis()).unwrap_or(u32::MAX),
+            client: self.client,
+            enforces_hosts: self.enforces_hosts,
         };
         let exchange = async {
             hello.write(&mut io).await?;
@@ -105,8 +117,15 @@ impl GateConnector<'_> {
             .await
             .map_err(timed_out)?
             .map_err(|cause| GateConnectError::Handshake { node, cause })?;
+        // An older gate connects from 127.0.0.1, which is correct only for a client at that address.
+        let needs_address = hello.enforces_hosts && hello.client != Some(LOOPBACK);
         match reply {
-            GateHandshakeReply::Open { epoch } => Ok((io, epoch)),
+            GateHandshakeReply::LegacyOpen { .. } if needs_address => {
+                Err(GateConnectError::HostsNotEnforced(node))
+            }
+            GateHandshakeReply::Open { epoch } | GateHandshakeReply::LegacyOpen { epoch } => {
+                Ok((io, epoch))
+            }
             GateHandshakeReply::Refused(refusal) => Err(GateConnectError::Refused(refusal)),
         }
     }
@@ -115,6 +134,44 @@ impl GateConnector<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::{CLUSTER, MemoryNet, gate_port};
+
+    #[tokio::test]
+    async fn enforcing_proxy_refuses_older_gate() {
+        let (net, node) = (MemoryNet::new(), NodeId(1));
+        let older_gate = |mut io: BoxIo| async move {
+            GateHandshakeRequest::read(&mut io).await.unwrap();
+            let reply = GateHandshakeReply::LegacyOpen { epoch: None };
+            reply.write(&mut io).await.unwrap();
+        };
+        net.serve(&gate_port(node), older_gate).await;
+        let remote = Some(IpAddr::from([192, 0, 2, 7]));
+        for (client, enforces_hosts, is_opened) in [
+            (remote, false, true),
+            (remote, true, false),
+            (None, true, false),
+            (Some(LOOPBACK), true, true),
+        ] {
+            let connector = GateConnector {
+                net: &net,
+                tls: None,
+                local_gate: None,
+                endpoint: Some(gate_port(node)),
+                cluster: CLUSTER,
+                from: NodeId(2),
+                to: node,
+                purpose: RequestedSessionKind::ReadOnly,
+                wait: Duration::ZERO,
+                client,
+                enforces_hosts,
+            };
+            match connector.open().await {
+                Ok(_) => assert!(is_opened, "{client:?}"),
+                Err(GateConnectError::HostsNotEnforced(_)) => assert!(!is_opened, "{client:?}"),
+                Err(error) => panic!("{error}"),
+            }
+        }
+    }
 
     #[test]
     fn handshake_error_prints_io_cause_once() {

@@ -1,5 +1,6 @@
 //! Finds the primary and connects to it, waiting through a failover or switchover if necessary.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout_at};
@@ -16,9 +17,12 @@ const MAX_GATE_WAIT: Duration = Duration::from_secs(1);
 /// gate is about to open.
 const RETRY_DELAY: Duration = Duration::from_millis(25);
 
-/// Connects to the primary, retrying until the connection wait timeout. The error describes what
-/// prevented it.
-pub(crate) async fn find_primary(proxy: &Proxy) -> Result<BackendConnection, FindBackendError> {
+/// Connects to the primary for the client at `peer`, retrying until the connection wait timeout.
+/// The error describes what prevented it.
+pub(crate) async fn find_primary(
+    proxy: &Proxy,
+    peer: Option<IpAddr>,
+) -> Result<BackendConnection, FindBackendError> {
     let deadline = Instant::now() + proxy.parts.settings.connection_wait;
     let mut route = proxy.route.subscribe();
     let mut last_error = None;
@@ -39,7 +43,7 @@ pub(crate) async fn find_primary(proxy: &Proxy) -> Result<BackendConnection, Fin
             let opened = tokio::select! {
                 biased;
                 _ = route.wait_for(|route| route.primary != current_primary) => return Ok(None),
-                opened = proxy.connect_to_gate(primary, RequestedSessionKind::ReadWrite, wait) => opened,
+                opened = proxy.connect_to_gate(primary, peer, RequestedSessionKind::ReadWrite, wait) => opened,
             };
             match opened {
                 Ok((gate, Some(epoch))) => Ok(Some(BackendConnection::primary(gate, epoch))),

@@ -90,11 +90,12 @@ pub(crate) async fn try_read_backends(
     let falls_back = settings.read_only_falls_back
         && allows_primary
         && !proxy.switchover_pause.is_paused(&proxy.route.borrow());
-    let (local, purpose) = match search {
-        ReadBackendPreference::SplitReads => (None, RequestedSessionKind::SplitReads),
-        _ => (Some(proxy.parts.node), RequestedSessionKind::ReadOnly),
+    // Split reads prefer neither the local replica nor one that the client already uses.
+    let (local, affinity, purpose) = match search {
+        ReadBackendPreference::SplitReads => (None, None, RequestedSessionKind::SplitReads),
+        _ => (Some(proxy.parts.node), peer, RequestedSessionKind::ReadOnly),
     };
-    while let Some(slot) = proxy.read_balancer.reserve(peer, |load| {
+    while let Some(slot) = proxy.read_balancer.reserve(affinity, |load| {
         let found = ranked_replicas(&view, local, settings.max_lag_transactions, load);
         let primary = view.primary.filter(|_| falls_back);
         let first = primary.filter(|_| search == ReadBackendPreference::PreferPrimary);
@@ -103,7 +104,7 @@ pub(crate) async fn try_read_backends(
     }) {
         let node = slot.node;
         tried.insert(node);
-        match proxy.connect_to_gate(node, purpose, GATE_WAIT).await {
+        match proxy.connect_to_gate(node, peer, purpose, GATE_WAIT).await {
             Ok((_, Some(_))) if !allows_primary => {}
             // A primary that holds the lease has every acknowledged commit, so no freshness check
             // is needed.

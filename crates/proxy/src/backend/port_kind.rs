@@ -13,7 +13,7 @@ use crate::backend::find_read_backend::{ReadBackendPreference, find_read_backend
 use crate::backend::proxy::Proxy;
 use crate::backend::{BackendConnection, BackendPrimaryOrReplica};
 use crate::fresh::session::SessionReadFreshness;
-use crate::gate::protocol::RequestedSessionKind;
+use crate::gate::protocol::{LOOPBACK, RequestedSessionKind};
 use crate::metrics::PortMetrics;
 use crate::packets::disconnect::{PRIMARY_LOST, REPLICA_LOST};
 use crate::packets::frames::{HEADER_BYTES, LOGIN_STEP_TIMEOUT, read_login_frame};
@@ -68,7 +68,7 @@ impl PortKind {
         peer: Option<IpAddr>,
     ) -> Result<BackendConnection, FindBackendError> {
         match self {
-            Self::ReadWrite | Self::Split(_) => find_primary(proxy).await,
+            Self::ReadWrite | Self::Split(_) => find_primary(proxy, peer).await,
             Self::ReadOnly(freshness) => {
                 find_read_backend(
                     proxy,
@@ -90,7 +90,7 @@ impl PortKind {
         lost: BackendPrimaryOrReplica,
     ) -> Result<BackendConnection, FindBackendError> {
         let Self::ReadOnly(freshness) = self else {
-            return next_primary(proxy, lost).await;
+            return next_primary(proxy, peer, lost).await;
         };
         let timeout_error = freshness
             .as_ref()
@@ -117,11 +117,12 @@ impl PortKind {
 /// serving.
 async fn next_primary(
     proxy: &Proxy,
+    peer: Option<IpAddr>,
     lost: BackendPrimaryOrReplica,
 ) -> Result<BackendConnection, FindBackendError> {
     let deadline = Instant::now() + proxy.parts.settings.connection_wait;
     loop {
-        let backend = find_primary(proxy).await?;
+        let backend = find_primary(proxy, peer).await?;
         if backend.served_by > lost {
             return Ok(backend);
         }
@@ -156,7 +157,12 @@ async fn is_still_serving(proxy: &Proxy, lost: BackendPrimaryOrReplica) -> bool 
         return false;
     };
     match proxy
-        .connect_to_gate(node, RequestedSessionKind::ReadOnly, Duration::ZERO)
+        .connect_to_gate(
+            node,
+            Some(LOOPBACK),
+            RequestedSessionKind::ReadOnly,
+            Duration::ZERO,
+        )
         .await
     {
         Ok((_, Some(epoch))) => lost == BackendPrimaryOrReplica::Primary(epoch),

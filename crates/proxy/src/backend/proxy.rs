@@ -2,6 +2,7 @@
 //! it.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -213,9 +214,12 @@ impl Proxy {
         }
     }
 
+    /// Connects to a node's mysqld for the client at `peer`, whose address decides which accounts
+    /// the connection can log in to.
     pub(crate) async fn connect_to_gate(
         &self,
         to: NodeId,
+        peer: Option<IpAddr>,
         purpose: RequestedSessionKind,
         wait: Duration,
     ) -> Result<(BoxIo, Option<Epoch>), GateConnectError> {
@@ -233,6 +237,8 @@ impl Proxy {
             to,
             purpose,
             wait,
+            client: parts.frontend.known_client_address(peer),
+            enforces_hosts: parts.frontend.enforces_hosts,
         };
         gate.open().await
     }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use quorate_net::{ClusterTls, Endpoint};
 use quorate_types::NodeId;
 
@@ -15,6 +16,24 @@ pub type MembershipCheck = Arc<dyn Fn(NodeId) -> bool + Send + Sync>;
 /// A predicate that returns whether a node holds an open permit to clone this node's mysqld.
 pub type ClonePermitCheck = Arc<dyn Fn(NodeId) -> bool + Send + Sync>;
 
+/// Lists the accounts of this node's mysqld.
+pub trait AccountLister: Send + Sync + 'static {
+    /// Returns the user name and host of every account, including locked ones, as of some time after
+    /// the call. Fails if mysqld also matches hosts by name. Cancellation safe.
+    fn list_accounts(&self) -> BoxFuture<'_, std::io::Result<Vec<(String, String)>>>;
+}
+
+/// How a gate applies the host part of accounts to clients.
+pub struct GateHostSettings {
+    /// Whether host restrictions are enforced even if the client's proxy does not request it.
+    pub is_enforced: bool,
+    /// Whether the machine is set up for connecting to mysqld from other machines' addresses.
+    pub is_transparent: bool,
+    /// The IPv6 loopback address of this node's mysqld, if it has one.
+    pub server_ipv6: Option<Endpoint>,
+    pub accounts: Arc<dyn AccountLister>,
+}
+
 /// The dependencies and settings needed to construct a [`Gate`](crate::Gate).
 pub struct GateDependencies {
     pub net: Arc<dyn StreamConnector>,
@@ -27,6 +46,7 @@ pub struct GateDependencies {
     pub may_clone: ClonePermitCheck,
     /// The address of this node's mysqld: a Unix socket or a loopback port.
     pub server: Endpoint,
+    pub hosts: GateHostSettings,
     pub server_sessions: Arc<dyn MysqldSessionControl>,
     pub throttle: WriteThrottle,
     pub metrics: ProxyMetrics,

@@ -5,6 +5,7 @@
 //! bytes at the end of a body, so later versions can append fields.
 
 use std::io;
+use std::net::{IpAddr, Ipv4Addr};
 
 use bytes::{Buf, TryGetError};
 use quorate_types::{ClusterId, Epoch, LeaderId, LogId, LogIndex, NodeId, Term};
@@ -19,6 +20,10 @@ const HEADER_BYTES: usize = 7;
 /// rejected before the body is read.
 const MAX_BODY_BYTES: usize = 1024;
 const MAX_TEXT_BYTES: usize = 512;
+
+/// The client address of a proxy's own connections, such as probes, which no client gets to use. A
+/// gate that ignores host restrictions connects from this address for every client.
+pub(crate) const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
 /// The kind of session that a proxy requests from a gate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,6 +50,10 @@ pub(crate) struct GateHandshakeRequest {
     pub(crate) purpose: RequestedSessionKind,
     /// How long the gate may wait for its node to become able to serve, in milliseconds.
     pub(crate) wait_ms: u32,
+    /// The address of the client. `None` if it is unknown, as in the request of an older proxy.
+    pub(crate) client: Option<IpAddr>,
+    /// Whether the gate must enforce host restrictions even if its own node ignores them.
+    pub(crate) enforces_hosts: bool,
 }
 
 /// The gate's handshake reply. After `Open`, the connection carries only the MySQL protocol.
@@ -53,6 +62,10 @@ pub(crate) enum GateHandshakeReply {
     /// The connection is admitted. `epoch` is set if the session is only valid during that epoch,
     /// as on a primary.
     Open {
+        epoch: Option<Epoch>,
+    },
+    /// The `Open` reply of an older gate, which has ignored the client's address.
+    LegacyOpen {
         epoch: Option<Epoch>,
     },
     Refused(GateConnectionRejection),
@@ -120,7 +133,7 @@ pub(crate) enum GateHandshakeError {
 
 impl GateHandshakeRequest {
     pub(crate) async fn write(&self, io: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
-        let mut body = Vec::with_capacity(29);
+        let mut body = Vec::with_capacity(48);
         body.extend_from_slice(&self.cluster.0.to_le_bytes());
         body.extend_from_slice(&self.from.0.to_le_bytes());
         body.extend_from_slice(&self.to.0.to_le_bytes());
@@ -133,6 +146,18 @@ impl GateHandshakeRequest {
         // Older gates ignore this byte. That is safe: their nodes do not report server-local views,
         // so they never receive split reads.
         body.push(u8::from(self.purpose == RequestedSessionKind::SplitReads));
+        body.push(u8::from(self.enforces_hosts));
+        match self.client {
+            None => body.push(0),
+            Some(IpAddr::V4(client)) => {
+                body.push(4);
+                body.extend_from_slice(&client.octets());
+            }
+            Some(IpAddr::V6(client)) => {
+                body.push(6);
+                body.extend_from_slice(&client.octets());
+            }
+        }
         write_message(io, &body).await
     }
 
@@ -152,12 +177,21 @@ impl GateHandshakeRequest {
                 value => return Err(GateHandshakeError::UnknownValue("purpose", value)),
             },
             wait_ms: fields.try_get_u32_le()?,
+            client: None,
+            enforces_hosts: false,
         };
-        if hello.purpose == RequestedSessionKind::ReadOnly
-            && fields.try_get_u8().is_ok_and(|reads| reads == 1)
-        {
+        // Older proxies do not send the remaining fields.
+        let is_split = fields.try_get_u8().unwrap_or(0) == 1;
+        if is_split && hello.purpose == RequestedSessionKind::ReadOnly {
             hello.purpose = RequestedSessionKind::SplitReads;
         }
+        hello.enforces_hosts = fields.try_get_u8().unwrap_or(0) == 1;
+        hello.client = match fields.try_get_u8().unwrap_or(0) {
+            0 => None,
+            4 => Some(IpAddr::from(fields.try_get_u32()?.to_be_bytes())),
+            6 => Some(IpAddr::from(fields.try_get_u128()?.to_be_bytes()).to_canonical()),
+            value => return Err(GateHandshakeError::UnknownValue("IP version", value)),
+        };
         Ok(hello)
     }
 }
@@ -165,20 +199,18 @@ impl GateHandshakeRequest {
 const REPLY_OPEN: u8 = 0;
 const REPLY_OPEN_IN_EPOCH: u8 = 1;
 const REPLY_REFUSED: u8 = 2;
+/// The last byte of an `Open` reply, which confirms that the gate has read the client's address.
+const KNOWS_CLIENT_ADDRESS: u8 = 1;
 
 impl GateHandshakeReply {
     pub(crate) async fn write(&self, io: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
         let mut body = Vec::with_capacity(32);
         match self {
-            Self::Open { epoch: None } => body.push(REPLY_OPEN),
-            Self::Open {
-                epoch: Some(Epoch(LogId { leader, index })),
-            } => {
-                body.push(REPLY_OPEN_IN_EPOCH);
-                body.extend_from_slice(&leader.term.0.to_le_bytes());
-                body.extend_from_slice(&leader.node.0.to_le_bytes());
-                body.extend_from_slice(&index.0.to_le_bytes());
+            Self::Open { epoch } => {
+                put_open(&mut body, *epoch);
+                body.push(KNOWS_CLIENT_ADDRESS);
             }
+            Self::LegacyOpen { epoch } => put_open(&mut body, *epoch),
             Self::Refused(GateConnectionRejection { reason, text }) => {
                 body.push(REPLY_REFUSED);
                 body.push(*reason as u8);
@@ -194,16 +226,14 @@ impl GateHandshakeReply {
         let body = read_message(io).await?;
         let mut fields = &body[..];
         match fields.try_get_u8()? {
-            REPLY_OPEN => Ok(Self::Open { epoch: None }),
+            REPLY_OPEN => Ok(Self::open(None, fields)),
             REPLY_OPEN_IN_EPOCH => {
                 let leader = LeaderId {
                     term: Term(fields.try_get_u64_le()?),
                     node: NodeId(fields.try_get_u64_le()?),
                 };
                 let index = LogIndex(fields.try_get_u64_le()?);
-                Ok(Self::Open {
-                    epoch: Some(Epoch(LogId { leader, index })),
-                })
+                Ok(Self::open(Some(Epoch(LogId { leader, index })), fields))
             }
             REPLY_REFUSED => {
                 let value = fields.try_get_u8()?;
@@ -219,6 +249,24 @@ impl GateHandshakeReply {
             value => Err(GateHandshakeError::UnknownValue("reply type", value)),
         }
     }
+
+    /// Returns the reply to an admitted connection, given the bytes that follow the epoch.
+    fn open(epoch: Option<Epoch>, rest: &[u8]) -> Self {
+        match rest {
+            [KNOWS_CLIENT_ADDRESS, ..] => Self::Open { epoch },
+            _ => Self::LegacyOpen { epoch },
+        }
+    }
+}
+
+fn put_open(body: &mut Vec<u8>, epoch: Option<Epoch>) {
+    let Some(Epoch(LogId { leader, index })) = epoch else {
+        return body.push(REPLY_OPEN);
+    };
+    body.push(REPLY_OPEN_IN_EPOCH);
+    body.extend_from_slice(&leader.term.0.to_le_bytes());
+    body.extend_from_slice(&leader.node.0.to_le_bytes());
+    body.extend_from_slice(&index.0.to_le_bytes());
 }
 
 async fn write_message(io: &mut (impl AsyncWrite + Unpin), body: &[u8]) -> io::Result<()> {

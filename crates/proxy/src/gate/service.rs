@@ -15,9 +15,11 @@ use tokio::time::{Instant, Sleep, sleep, timeout};
 
 use super::admission::{AdmissionControl, AdmittedSessionKind, accept_handshake};
 use super::dependencies::GateDependencies;
+use super::hosts::MysqldConnector;
 use super::session_counts::SessionCountGuard;
 use crate::gate::protocol::{
-    ConnectionRejectionReason, GateConnectionRejection, GateHandshakeReply, RequestedSessionKind,
+    ConnectionRejectionReason, GateConnectionRejection, GateHandshakeReply, GateHandshakeRequest,
+    RequestedSessionKind,
 };
 use crate::gate::read_guard;
 use crate::metrics::PortMetrics;
@@ -52,6 +54,7 @@ enum MysqldConnectError {
 pub(super) struct GateConnectionHandler {
     pub(super) parts: Arc<GateDependencies>,
     pub(super) admission: AdmissionControl,
+    pub(super) mysqld: MysqldConnector,
     pub(super) metrics: PortMetrics,
 }
 
@@ -80,7 +83,7 @@ impl GateConnectionHandler {
             admitted => admitted,
         };
         let refusal = match admitted {
-            Ok(guard) => match self.serve(client, guard, hello.purpose).await {
+            Ok(guard) => match self.serve(client, guard, &hello).await {
                 Ok(()) => return,
                 Err((returned, refusal)) => {
                     client = returned;
@@ -105,14 +108,14 @@ impl GateConnectionHandler {
         &self,
         mut client: BoxIo,
         guard: SessionCountGuard<AdmittedSessionKind>,
-        purpose: RequestedSessionKind,
+        hello: &GateHandshakeRequest,
     ) -> Result<(), (BoxIo, GateConnectionRejection)> {
         let local_views = || self.parts.role.local_views_version();
         let mut hooks = LeaseCheckingForwardHooks {
             service: self,
             grant: guard.key,
             greeting: GreetingBuffer::default(),
-            local_views: (purpose == RequestedSessionKind::SplitReads).then(local_views),
+            local_views: (hello.purpose == RequestedSessionKind::SplitReads).then(local_views),
             has_responded: true,
             lease_poll_timer: None,
             throttled: None,
@@ -124,7 +127,7 @@ impl GateConnectionHandler {
                 orphan = revoked_orphan;
                 Ok(ForwardingStopReason::Denied)
             }
-            result = self.run(&mut client, &mut server, &mut hooks) => result,
+            result = self.run(hello, &mut client, &mut server, &mut hooks) => result,
         };
         let exit = match result {
             Ok(exit) => exit,
@@ -168,14 +171,14 @@ impl GateConnectionHandler {
     /// Fails only before the reply has been sent.
     async fn run(
         &self,
+        hello: &GateHandshakeRequest,
         client: &mut BoxIo,
         server: &mut Option<BoxIo>,
         hooks: &mut LeaseCheckingForwardHooks<'_>,
     ) -> Result<ForwardingStopReason, MysqldConnectError> {
-        let parts = &self.parts;
-        let connected = timeout(CONNECT_TIMEOUT, parts.net.open_stream(&parts.server)).await;
-        let server = match connected {
-            Ok(Ok(connected)) => server.insert(connected),
+        let connected = timeout(CONNECT_TIMEOUT, self.mysqld.connect(hello).boxed()).await;
+        let (server, unguarded) = match connected {
+            Ok(Ok((connected, unguarded))) => (server.insert(connected), unguarded),
             Ok(Err(error)) => return Err(MysqldConnectError::Io(error)),
             Err(_) => return Err(MysqldConnectError::Timeout),
         };
@@ -186,17 +189,31 @@ impl GateConnectionHandler {
             return Ok(ForwardingStopReason::ClientClosed);
         }
         let _open = self.metrics.track_session();
-        let exit = match hooks.grant {
-            // Only the primary is writable, so read-only sessions need a guard only there.
-            AdmittedSessionKind::Primary {
-                read_only: true, ..
-            } => read_guard::serve(client, server, hooks, &*parts.server_sessions).await,
-            _ => pump(client, server, hooks).await,
+        let exit = tokio::select! {
+            biased;
+            () = self.mysqld.wait_until_unsafe(unguarded) => ForwardingStopReason::ServerClosed,
+            exit = self.forward(client, server, hooks) => exit,
         };
         if matches!(exit, ForwardingStopReason::ServerClosed) {
             let _ = timeout(CONNECT_TIMEOUT, client.shutdown()).await;
         }
         Ok(exit)
+    }
+
+    async fn forward(
+        &self,
+        client: &mut BoxIo,
+        server: &mut BoxIo,
+        hooks: &mut LeaseCheckingForwardHooks<'_>,
+    ) -> ForwardingStopReason {
+        let parts = &self.parts;
+        match hooks.grant {
+            // Only the primary is writable, so read-only sessions need a guard only there.
+            AdmittedSessionKind::Primary {
+                read_only: true, ..
+            } => read_guard::serve(client, server, hooks, &*parts.server_sessions).await,
+            _ => pump(client, server, hooks).await,
+        }
     }
 }
 

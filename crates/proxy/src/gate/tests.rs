@@ -41,6 +41,8 @@ fn hello(purpose: RequestedSessionKind) -> GateHandshakeRequest {
         to: NodeId(1),
         purpose,
         wait_ms: 0,
+        client: None,
+        enforces_hosts: false,
     }
 }
 

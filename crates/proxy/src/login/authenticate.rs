@@ -4,6 +4,7 @@
 //! can, so that the session can later log in to another server.
 
 use std::io::{Error, ErrorKind, Result};
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::OnceLock;
 
@@ -46,6 +47,8 @@ pub(crate) struct ClientAccount {
     pub(crate) connection_id: u32,
     /// The account as it was first seen for this session. Every later login must find the same.
     pub(crate) snapshot: OnceLock<AccountSnapshot>,
+    /// The address from which the client connected.
+    pub(crate) peer: Option<IpAddr>,
 }
 
 impl ClientAccount {
@@ -63,6 +66,7 @@ impl ClientAccount {
             has_tls: handshake.has_tls,
             connection_id: greeting.connection_id,
             snapshot: OnceLock::new(),
+            peer: handshake.peer,
         })
     }
 

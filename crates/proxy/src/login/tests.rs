@@ -43,6 +43,7 @@ struct RelayFixture {
 fn start_relay(tls: Option<ApplicationPortTls>, balancers: &str) -> RelayFixture {
     let config = FrontendConfig {
         keeps_sessions: false,
+        enforces_hosts: false,
         tls,
         balancers: vec![balancers.parse().unwrap()],
     };
@@ -129,6 +130,26 @@ async fn direct_client_needs_no_proxy_header() {
                 "{received:?}"
             ),
         }
+    }
+}
+
+#[tokio::test]
+async fn load_balancer_is_never_taken_for_the_client() {
+    let (balancer, real) = (IpAddr::from([10, 0, 0, 2]), IpAddr::from([192, 0, 2, 7]));
+    for (enforces_hosts, expected) in [(true, Some(real)), (false, None)] {
+        let config = FrontendConfig {
+            // The client is in a load balancer network too, but only the first header counts.
+            balancers: vec!["0.0.0.0/0".parse().unwrap()],
+            enforces_hosts,
+            ..FrontendConfig::default()
+        };
+        let (mut client, near) = duplex(1 << 10);
+        client.write_all(HEADER).await.unwrap();
+        let mut near = BoxIo::from_peer(near, balancer);
+        config.identify_client(&mut near).await.unwrap();
+        assert_eq!(config.unread_balancers().is_empty(), enforces_hosts);
+        crate::packets::downgrade::downgrade_responses(&mut near, 0, 0);
+        assert_eq!(config.known_client_address(near.peer()), expected);
     }
 }
 

@@ -34,6 +34,7 @@ const PER_RESPONSE_FLAGS: u16 = SERVER_MORE_RESULTS_EXISTS
 /// Wraps a logged-in client's connection so that responses match the capabilities that it
 /// requested. `status` holds the session's current status flags.
 pub(crate) fn downgrade_responses(client: &mut BoxIo, client_capabilities: u32, status: u16) {
+    let peer = client.peer();
     let inner = std::mem::replace(client, BoxIo::new(empty()));
     *client = BoxIo::new(CapabilityDowngradeStream {
         client: inner,
@@ -52,6 +53,7 @@ pub(crate) fn downgrade_responses(client: &mut BoxIo, client_capabilities: u32, 
         },
         written: 0,
     });
+    client.set_peer(peer);
 }
 
 /// A client connection that rewrites the responses written to it for the client's capabilities.

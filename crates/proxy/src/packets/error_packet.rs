@@ -24,6 +24,12 @@ pub(crate) fn instead_of_greeting(text: &str) -> Vec<u8> {
     error(0, ER_SERVER_SHUTDOWN, b"", text)
 }
 
+/// Builds the error for a login that is not allowed.
+pub(crate) fn access_denied(sequence: u8, text: &str) -> Vec<u8> {
+    const ER_ACCESS_DENIED_ERROR: u16 = 1045;
+    error(sequence, ER_ACCESS_DENIED_ERROR, b"#28000", text)
+}
+
 /// Builds the "lost connection" error that closes an established session.
 pub(crate) fn connection_lost(sequence: u8, text: &str) -> Vec<u8> {
     let text = format!("{LOST_CONNECTION_TEXT}. {text}");

@@ -2,7 +2,9 @@
 //!
 //! A server accepts fast authentication for an account only after it has seen the password once
 //! since it started. Clients without TLS may not send the password, so the proxy logs in to each
-//! replica with the cached passwords before clients need that server.
+//! replica with the cached passwords before clients need that server. It logs in from 127.0.0.1, so
+//! accounts for other hosts are warmed only by their first client, for which the proxy supplies the
+//! cached password.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,7 +14,7 @@ use quorate_types::{NodeId, Secret, error_chain};
 use tokio::time::{sleep, timeout};
 
 use crate::backend::proxy::Proxy;
-use crate::gate::protocol::RequestedSessionKind;
+use crate::gate::protocol::{LOOPBACK, RequestedSessionKind};
 use crate::packets::frames::LOGIN_STEP_TIMEOUT;
 
 /// Delay before retrying accounts that could not be warmed. A lagging replica accepts a changed
@@ -70,7 +72,8 @@ impl Proxy {
     /// Logs in to the node's mysqld and disconnects. Returns false if the attempt should be retried
     /// later, which applies to every failure but those that [`may_lock_account`] names.
     async fn log_in_once(&self, node: NodeId, user: &str, password: &Secret) -> bool {
-        if let Err(rejection) = self.parts.accounts.verify_login(node, user, password).await {
+        let (accounts, client) = (&self.parts.accounts, Some(LOOPBACK));
+        if let Err(rejection) = accounts.verify_login(node, client, user, password).await {
             tracing::debug!(
                 %node,
                 user,
@@ -80,7 +83,7 @@ impl Proxy {
             return false;
         }
         let Ok((gate, _)) = self
-            .connect_to_gate(node, RequestedSessionKind::ReadOnly, GATE_WAIT)
+            .connect_to_gate(node, client, RequestedSessionKind::ReadOnly, GATE_WAIT)
             .await
         else {
             return false;

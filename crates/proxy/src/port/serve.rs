@@ -84,10 +84,14 @@ impl Proxy {
     /// Serves one connection to any of the ports.
     async fn serve_client(
         self: Arc<Self>,
-        client: BoxIo,
+        mut client: BoxIo,
         port: PortKind,
         _counted: ConnectionGuard,
     ) {
+        if let Err(error) = self.parts.frontend.identify_client(&mut client).await {
+            let text = format!("Quorate: failed to read the load balancer's PROXY header: {error}");
+            return reject_connection(client, &text).await;
+        }
         let found = tokio::select! {
             biased;
             found = port.connect_first(&self, client.peer()) => Some(found),

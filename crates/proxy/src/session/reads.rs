@@ -21,7 +21,7 @@ use crate::backend::drain::DrainStage;
 use crate::backend::port_kind::PortKind;
 use crate::backend::proxy::Proxy;
 use crate::backend::route::RoutingState;
-use crate::gate::protocol::RequestedSessionKind;
+use crate::gate::protocol::{LOOPBACK, RequestedSessionKind};
 use crate::login::authenticate::ClientAccount;
 use crate::packets::error_packet;
 use crate::packets::frames::HEADER_BYTES;
@@ -314,6 +314,7 @@ async fn is_serving(proxy: &Proxy, lost: BackendPrimaryOrReplica) -> bool {
     let Some(primary) = route.primary.filter(|_| is_same_epoch) else {
         return false;
     };
-    let gate = proxy.connect_to_gate(primary, RequestedSessionKind::ReadWrite, Duration::ZERO);
+    let purpose = RequestedSessionKind::ReadWrite;
+    let gate = proxy.connect_to_gate(primary, Some(LOOPBACK), purpose, Duration::ZERO);
     gate.await.is_ok()
 }

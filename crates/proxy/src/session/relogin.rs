@@ -38,6 +38,11 @@ impl<'a> Relogin<'a> {
         }
     }
 
+    /// Returns the address from which the client connected.
+    pub(super) fn peer(self) -> Option<IpAddr> {
+        self.account.peer
+    }
+
     /// Returns the password that the client proved at its login. Another password of the account
     /// will not do, because the client may never have known it (A47).
     pub(super) fn password(self) -> Result<Secret, LoginFailure> {
@@ -50,7 +55,8 @@ impl<'a> Relogin<'a> {
     /// the session's first command. If the lookup fails, the next login records the account.
     pub(super) async fn record_account(self, served_by: BackendPrimaryOrReplica) {
         let accounts = &self.proxy.parts.accounts;
-        let lookup = accounts.snapshot(served_by.node(), &self.account.login.user);
+        let client = self.proxy.parts.frontend.known_client_address(self.peer());
+        let lookup = accounts.snapshot(served_by.node(), client, &self.account.login.user);
         let snapshot = tokio::select! {
             biased;
             snapshot = timeout(SNAPSHOT_TIMEOUT, lookup) => snapshot.ok().flatten(),
@@ -125,7 +131,8 @@ impl<'a> Relogin<'a> {
         let attempt = async {
             let (node, user) = (backend.served_by.node(), &self.account.login.user);
             let accounts = &self.proxy.parts.accounts;
-            if let Some(current) = accounts.verify_login(node, user, password).await? {
+            let client = self.proxy.parts.frontend.known_client_address(self.peer());
+            if let Some(current) = accounts.verify_login(node, client, user, password).await? {
                 let original = self.account.snapshot.get_or_init(|| current.clone());
                 original.check_unchanged(&current)?;
             }
@@ -203,6 +210,7 @@ mod tests {
         let proxy = &cluster.node(1).proxy;
         let gate = proxy.connect_to_gate(
             NodeId(2),
+            None,
             RequestedSessionKind::ReadOnly,
             LOGIN_STEP_TIMEOUT,
         );

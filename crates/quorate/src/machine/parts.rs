@@ -1,5 +1,6 @@
 //! Builds the production network, mysqld host and log disk that a node runs on.
 
+use std::net::Ipv6Addr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -9,7 +10,7 @@ use quorate_mysqld::{
     MysqlInstallation, MysqldSettings, PreflightFinding, TemplateDatadir, Version, check_apparmor,
     default_cache, find_or_fetch, prepare_seed_with,
 };
-use quorate_net::TokioNet;
+use quorate_net::{Net, TokioNet};
 use quorate_node::NodeDependencies;
 use quorate_node::config::Config;
 use quorate_storage::{SledDisk, SledOptions};
@@ -138,6 +139,13 @@ pub(crate) fn settings(config: &Config) -> anyhow::Result<MysqldSettings> {
         config.mysqld.port,
         config.mysqld.socket.clone(),
     );
+    // mysqld would not start on a machine that has IPv6 disabled.
+    let has_ipv6 = || {
+        TokioNet
+            .interface_addresses()
+            .contains(&Ipv6Addr::LOCALHOST.into())
+    };
+    settings.listens_on_ipv6 = config.serves_ipv6_clients() && has_ipv6();
     settings.buffer_pool_bytes = config.mysqld.buffer_pool;
     settings.replica_parallel_workers = config.mysqld.parallel_workers();
     settings.extra.clone_from(&config.mysqld.extra);

@@ -17,10 +17,11 @@ const SCRUBBED_LEN_MIN: usize = 8;
 const WORD_LEN_MAX: usize = 12;
 
 /// The config keys whose strings are paths, names or fixed values.
-const HARMLESS_KEYS: [&str; 18] = [
+const HARMLESS_KEYS: [&str; 19] = [
     "applications.alter_table",
     "applications.balancers",
     "applications.cert",
+    "applications.host_restrictions",
     "applications.key",
     "cluster_name",
     "dir",

@@ -5430,6 +5430,17 @@ pub struct AccountRequest {
     /// The user name with which the application logs in.
     #[prost(string, tag = "1")]
     pub user: ::prost::alloc::string::String,
+    /// The client's IP address. Empty if it is unknown.
+    #[prost(string, tag = "2")]
+    pub client_address: ::prost::alloc::string::String,
+    /// Whether the caller enforces host restrictions. If neither node does, the account is the one for
+    /// 127.0.0.1.
+    #[prost(bool, tag = "3")]
+    pub enforces_hosts: bool,
+    /// Whether to return the passwords of all accounts for the user name, whatever their host. The
+    /// reply's `plugin` is then a comma-separated list.
+    #[prost(bool, tag = "4")]
+    pub any_host: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AccountReply {

@@ -1,51 +1,84 @@
-//! Warns about accounts whose host part does not restrict clients as it would on a standalone server.
-//!
-//! The gate connects to mysqld from 127.0.0.1 for every client of an application port, so mysqld never sees the
-//! client's real address.
+//! Reports accounts whose host part does not restrict clients of the application ports as it would on a
+//! standalone server.
 
-use quorate_mysql_wire::Row;
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
 
-use super::{PreflightFinding, Severity, abbreviate_list};
+use quorate_mysql_wire::HostPattern;
+
+use super::{PreflightFinding, Severity};
 use crate::session::accounts::NODE_USERS;
-use crate::session::admin::{AdminSession, AdminSessionError, quote};
-use crate::session::client_accounts::{host_pattern_condition, matches_gate};
+use crate::session::admin::{AdminSession, AdminSessionError, quote, text_pair};
+
+/// The maximum number of accounts in one finding. Any others are listed in further findings.
+const ACCOUNTS_PER_FINDING: usize = 50;
 
 /// A way in which the host part of an account behaves unexpectedly at the application ports.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum AccountHostPatternProblem {
-    /// The host looks like a restriction, but matches every client.
+    /// Host restrictions are ignored, and the host matches 127.0.0.1.
     MatchesEveryClient,
-    /// The host names other machines, and so matches no client.
+    /// Host restrictions are ignored, and the host names other machines.
     MatchesNoClient,
+    /// Host restrictions are enforced, and the host matches 127.0.0.1.
+    MatchesLocalClients,
+    /// Host restrictions are enforced, and the host names other machines by their addresses.
+    DependsOnNodeAddress,
+    /// The host is a name, and mysqld does not resolve names.
+    IsHostName,
 }
 
 impl AccountHostPatternProblem {
-    fn classify(host: &str, matches_gate: bool) -> Option<Self> {
-        let is_unrestricted = host.chars().all(|ch| matches!(ch, '%' | '.'));
-        match matches_gate {
-            true if is_unrestricted => None,
-            true => Some(Self::MatchesEveryClient),
-            // With `skip_name_resolve`, `localhost` means the Unix socket only, as on a standalone server.
-            false if host.eq_ignore_ascii_case("localhost") => None,
-            false => Some(Self::MatchesNoClient),
+    fn classify(host: &str, enforces_hosts: bool) -> Option<Self> {
+        // With `skip_name_resolve`, `localhost` means the Unix socket only, as on a standalone server.
+        if host.eq_ignore_ascii_case("localhost") || host.chars().all(|ch| matches!(ch, '%' | '.'))
+        {
+            return None;
         }
+        let pattern = HostPattern::parse(host);
+        let matches_loopback = pattern.matches(Some(Ipv4Addr::LOCALHOST.into())) == Some(true);
+        Some(match (enforces_hosts, matches_loopback) {
+            _ if pattern == HostPattern::Name => Self::IsHostName,
+            (false, true) => Self::MatchesEveryClient,
+            (false, false) => Self::MatchesNoClient,
+            (true, true) => Self::MatchesLocalClients,
+            (true, false) => Self::DependsOnNodeAddress,
+        })
     }
 
     fn finding(self, accounts: &[String]) -> PreflightFinding {
-        let (problem, advice) = match self {
+        let (severity, problem, advice) = match self {
             Self::MatchesEveryClient => (
+                Severity::Warning,
                 "accounts for the loopback address are open to every client of the application ports",
-                "mysqld sees all these clients as 127.0.0.1. Drop or lock the accounts, or give them strong \
-                 passwords. For local access use the host 'localhost' and the Unix socket",
+                "mysqld sees all these clients as 127.0.0.1. If applications on other machines use these accounts, \
+                 change their host with RENAME USER. Then set applications.host_restrictions = \"enforce\" on all nodes",
             ),
             Self::MatchesNoClient => (
+                Severity::Warning,
                 "accounts for other hosts cannot log in through the application ports",
-                "mysqld sees all clients as 127.0.0.1. Change the host to '%' with RENAME USER, and restrict \
-                 clients with a firewall",
+                "mysqld sees all clients as 127.0.0.1. Set applications.host_restrictions = \"enforce\" or \
+                 \"transparent\" on all nodes",
+            ),
+            Self::MatchesLocalClients => (
+                Severity::Info,
+                "accounts for the loopback address admit only clients on a node's machine",
+                "if applications on other machines use these accounts, change their host with RENAME USER",
+            ),
+            Self::DependsOnNodeAddress => (
+                Severity::Info,
+                "accounts are restricted to client addresses",
+                "clients on other machines can use such an account only if its host also covers the nodes, or \
+                 with applications.host_restrictions = \"transparent\"",
+            ),
+            Self::IsHostName => (
+                Severity::Warning,
+                "accounts for host names cannot log in through the application ports",
+                "mysqld runs with skip_name_resolve. Change the host to an address or a subnet with RENAME USER",
             ),
         };
-        let problem = format!("{problem}: {}", abbreviate_list(accounts));
-        PreflightFinding::new(Severity::Warning, problem, advice)
+        let problem = format!("{problem}: {}", accounts.join(", "));
+        PreflightFinding::new(severity, problem, advice)
     }
 }
 
@@ -53,32 +86,25 @@ impl AdminSession {
     /// Checks the host part of all accounts except Quorate's own and locked ones, which include roles.
     pub(super) async fn check_account_hosts(
         &mut self,
+        enforces_hosts: bool,
     ) -> Result<Vec<PreflightFinding>, AdminSessionError> {
-        let sql = format!(
-            "SELECT User, Host, {} FROM mysql.user WHERE account_locked = 'N' ORDER BY User, Host",
-            host_pattern_condition()
-        );
-        let classify = |row: &Row| {
-            let [user, host, pattern_matches] = row.texts();
-            let problem = AccountHostPatternProblem::classify(
-                &host,
-                matches_gate(&host, pattern_matches == "1"),
-            )?;
-            let account = format!("{}@{}", quote(&user), quote(&host));
-            (!NODE_USERS.contains(&user.as_str())).then_some((problem, account))
-        };
+        let sql =
+            "SELECT User, Host FROM mysql.user WHERE account_locked = 'N' ORDER BY User, Host";
         let action = "list the hosts of accounts";
-        let accounts: Vec<_> = self.collect_rows(action, &sql, classify).await?;
-        let mut findings = Vec::new();
-        for problem in [
-            AccountHostPatternProblem::MatchesEveryClient,
-            AccountHostPatternProblem::MatchesNoClient,
-        ] {
-            let affected = accounts.iter().filter(|(found, _)| *found == problem);
-            let names: Vec<_> = affected.map(|(_, account)| account.clone()).collect();
-            if !names.is_empty() {
-                findings.push(problem.finding(&names));
+        let accounts: Vec<_> = self.collect_rows(action, sql, text_pair).await?;
+        let mut affected: BTreeMap<AccountHostPatternProblem, Vec<String>> = BTreeMap::new();
+        for (user, host) in accounts {
+            if let Some(problem) = AccountHostPatternProblem::classify(&host, enforces_hosts)
+                && !NODE_USERS.contains(&user.as_str())
+            {
+                let account = format!("{}@{}", quote(&user), quote(&host));
+                affected.entry(problem).or_default().push(account);
             }
+        }
+        let mut findings = Vec::new();
+        for (problem, accounts) in affected {
+            let lists = accounts.chunks(ACCOUNTS_PER_FINDING);
+            findings.extend(lists.map(|list| problem.finding(list)));
         }
         Ok(findings)
     }

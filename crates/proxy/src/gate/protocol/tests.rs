@@ -17,6 +17,8 @@ fn hello() -> GateHandshakeRequest {
         to: NodeId(1),
         purpose: RequestedSessionKind::ReadOnly,
         wait_ms: 1500,
+        client: Some(IpAddr::from([192, 0, 2, 7])),
+        enforces_hosts: true,
     }
 }
 
@@ -35,6 +37,8 @@ async fn messages_round_trip() {
     let mut replies = vec![
         GateHandshakeReply::Open { epoch: None },
         GateHandshakeReply::Open { epoch: Some(epoch) },
+        GateHandshakeReply::LegacyOpen { epoch: None },
+        GateHandshakeReply::LegacyOpen { epoch: Some(epoch) },
     ];
     for reason in ConnectionRejectionReason::ALL {
         let text = reason.label().to_owned();
@@ -50,6 +54,43 @@ async fn messages_round_trip() {
             GateHandshakeReply::read(&mut &bytes[..]).await.unwrap(),
             reply
         );
+    }
+}
+
+#[tokio::test]
+async fn client_address_round_trips_for_every_purpose() {
+    let ipv6 = Some("2001:db8::7".parse().unwrap());
+    for purpose in [
+        RequestedSessionKind::ReadWrite,
+        RequestedSessionKind::SplitReads,
+    ] {
+        for client in [None, Some(LOOPBACK), ipv6] {
+            let sent = GateHandshakeRequest {
+                purpose,
+                client,
+                ..hello()
+            };
+            let mut bytes = Vec::new();
+            sent.write(&mut bytes).await.unwrap();
+            let read = GateHandshakeRequest::read(&mut &bytes[..]).await;
+            assert_eq!(read.unwrap(), sent);
+        }
+    }
+}
+
+#[tokio::test]
+async fn request_of_released_proxy_has_no_client_address() {
+    let mut bytes = Vec::new();
+    hello().write(&mut bytes).await.unwrap();
+    let expected = GateHandshakeRequest {
+        client: None,
+        enforces_hosts: false,
+        ..hello()
+    };
+    for body_length in [29, 30] {
+        bytes[5] = body_length;
+        let read = GateHandshakeRequest::read(&mut &bytes[..]).await;
+        assert_eq!(read.unwrap(), expected);
     }
 }
 

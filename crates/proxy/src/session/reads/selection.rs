@@ -171,7 +171,7 @@ impl<'a> ReplicaSelection<'a> {
     ) -> Result<ReplicaSession, ReplicaReadError> {
         let (search, mut tried) = (ReadBackendPreference::SplitReads, BTreeSet::new());
         while let Some(backend) =
-            try_read_backends(self.proxy, None, None, search, &mut tried).await
+            try_read_backends(self.proxy, self.relogin.peer(), None, search, &mut tried).await
         {
             let node = backend.served_by.node();
             let opened = async {
@@ -219,7 +219,10 @@ impl<'a> ReplicaSelection<'a> {
         let mut servers = Vec::new();
         for node in healthy {
             let session = async {
-                let gate = self.proxy.connect_to_gate(node, purpose, Duration::ZERO);
+                let peer = self.relogin.peer();
+                let gate = self
+                    .proxy
+                    .connect_to_gate(node, peer, purpose, Duration::ZERO);
                 let Ok((gate, None)) = gate.await else {
                     return None;
                 };
