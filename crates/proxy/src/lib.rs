@@ -25,7 +25,7 @@
 //! - A client receives an error that explains why its connection is closed, whenever the protocol
 //!   state allows it.
 //! - If host restrictions are enforced, a client logs in only to the account that mysqld matches for
-//!   the client's own address (A45).
+//!   the client's own address (A48).
 //! - A proxy never connects directly to another node's mysqld, and a gate never forwards to another
 //!   gate.
 

@@ -1,5 +1,5 @@
 //! Connects to mysqld so that the host part of accounts applies to the client's address (protocol
-//! 6, A45).
+//! 6, A48).
 //!
 //! The gate connects from the client's own address if it can, and mysqld then decides by itself.
 //! Otherwise it connects from a *substitute address*. If some account distinguishes that address
