@@ -282,6 +282,29 @@ async fn unguarded_session_closes_when_a_wrong_account_becomes_reachable() {
     assert_eq!(closed.unwrap().unwrap(), None);
 }
 
+/// MySQL 8.0 and 8.4 convert each refused name to `maint`, given the right character set.
+#[test]
+fn guard_refuses_names_that_end_in_an_incomplete_character() {
+    let accounts = AccountHosts::new(parse_accounts(&["app@%", "maint@127.%"]));
+    let substitution = Substitution {
+        client: Some(ip(CLIENT)),
+        source: LOOPBACK_SUBSTITUTE,
+    };
+    let cases: [(&[u8], bool); 8] = [
+        (b"maint\xe0\x01", false),
+        (b"maint\xf0\x01\x01", false),
+        (b"'maint'\xe0\x01", false),
+        (b"maint\x81\x30\x01", false),
+        (b"maint\x8f\x01", false),
+        (b"maint\xf0\x01\x01\x01", true),
+        (b"maint\x01", true),
+        (b"\x01", true),
+    ];
+    for (name, is_admitted) in cases {
+        assert_eq!(accounts.admits(substitution, name), is_admitted, "{name:?}");
+    }
+}
+
 const USERS: [&str; 3] = ["", "a", "b"];
 const HOSTS: [&str; 6] = ["%", "127.%", "10.0.%", "10.0.7.7", "10.0.0.0/24", "%.1"];
 
