@@ -1,4 +1,5 @@
-//! The preflight check warns about accounts whose host part behaves unexpectedly at the application ports.
+//! The preflight check warns about accounts whose host part behaves unexpectedly at the application ports,
+//! and the gate gets the hosts of all accounts.
 
 mod fixture;
 
@@ -92,6 +93,29 @@ async fn preflight_warns_about_host_restricted_accounts() {
             let naming = findings.iter().find(|one| one.problem.contains(account));
             assert_eq!(naming.map(|one| one.severity), Some(severity), "{account}");
         }
+    }
+    fixture.kill(&process).await;
+}
+
+#[tokio::test]
+async fn lists_the_accounts_that_logins_use() {
+    let fixture = ServerFixture::new().await;
+    let statements = [
+        "CREATE USER app@'%', App@'%', ''@'10.1.%', 'a''@''b'@'10.%', deleted@'127.%'",
+        "DELETE FROM mysql.user WHERE User = 'deleted'",
+        "SET SESSION sql_select_limit = 1",
+    ];
+    let (process, mut root) = fixture.start_writable(&statements).await;
+    let listed = root.account_hosts().await.expect("list the accounts");
+    for (user, host) in [
+        ("app", "%"),
+        ("App", "%"),
+        ("", "10.1.%"),
+        ("a'@'b", "10.%"),
+        ("deleted", "127.%"),
+    ] {
+        let account = (user.to_owned(), host.to_owned());
+        assert!(listed.contains(&account), "{account:?} in {listed:?}");
     }
     fixture.kill(&process).await;
 }

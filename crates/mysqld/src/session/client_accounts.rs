@@ -7,10 +7,10 @@
 use std::cmp::Ordering;
 use std::net::{IpAddr, Ipv4Addr};
 
-use quorate_mysql_wire::HostPattern;
+use quorate_mysql_wire::{HostPattern, Row};
 use quorate_types::Secret;
 
-use crate::session::admin::{AdminSession, AdminSessionError, quote, text_pair};
+use crate::session::admin::{AdminSession, AdminSessionError, quote};
 use crate::session::password_hash;
 
 const CACHING_SHA2: &str = "caching_sha2_password";
@@ -91,13 +91,21 @@ struct CandidateMysqlUserRow {
 }
 
 impl AdminSession {
-    /// Returns the user name and host of every account.
+    /// Returns the user name and host of every account that mysqld currently uses for logins.
+    ///
+    /// It reads mysqld's in-memory list, and so waits only for the lock that a login needs too. The
+    /// table `mysql.user` can be locked while logins work, and can differ from that list until
+    /// `FLUSH PRIVILEGES`.
     ///
     /// # Errors
     /// If the query fails.
     pub async fn account_hosts(&mut self) -> Result<Vec<(String, String)>, AdminSessionError> {
-        let sql = "SELECT User, Host FROM mysql.user";
-        self.collect_rows("list the accounts", sql, text_pair).await
+        // Every account has a row, at least for `USAGE`. The column's collation ignores case, but
+        // user names do not. The `LIMIT` overrides `sql_select_limit`.
+        let sql = "SELECT DISTINCT CAST(GRANTEE AS BINARY) \
+                   FROM information_schema.USER_PRIVILEGES LIMIT 18446744073709551615";
+        self.collect_rows("list the accounts", sql, parse_grantee)
+            .await
     }
 
     /// Returns the account that mysqld matches for a client that logs in through the gate as
@@ -166,6 +174,14 @@ impl AdminSession {
             ClientHost::Any => merge_passwords(candidates),
         })
     }
+}
+
+/// Splits `'user'@'host'`. mysqld escapes neither part, but a host cannot contain `@`.
+fn parse_grantee(row: &Row) -> Option<(String, String)> {
+    let grantee = row.text(0)?;
+    let unquoted = grantee.strip_prefix('\'')?.strip_suffix('\'')?;
+    let (user, host) = unquoted.rsplit_once("'@'")?;
+    Some((user.to_owned(), host.to_owned()))
 }
 
 /// Combines the plugins and password hashes of all candidates.
