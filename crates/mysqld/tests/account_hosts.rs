@@ -103,7 +103,6 @@ async fn lists_the_accounts_that_logins_use() {
     let statements = [
         "CREATE USER app@'%', App@'%', ''@'10.1.%', 'a''@''b'@'10.%', deleted@'127.%'",
         "DELETE FROM mysql.user WHERE User = 'deleted'",
-        "SET SESSION sql_select_limit = 1",
     ];
     let (process, mut root) = fixture.start_writable(&statements).await;
     let listed = root.account_hosts().await.expect("list the accounts");

@@ -101,9 +101,8 @@ impl AdminSession {
     /// If the query fails.
     pub async fn account_hosts(&mut self) -> Result<Vec<(String, String)>, AdminSessionError> {
         // Every account has a row, at least for `USAGE`. The column's collation ignores case, but
-        // user names do not. The `LIMIT` overrides `sql_select_limit`.
-        let sql = "SELECT DISTINCT CAST(GRANTEE AS BINARY) \
-                   FROM information_schema.USER_PRIVILEGES LIMIT 18446744073709551615";
+        // user names do not.
+        let sql = "SELECT DISTINCT CAST(GRANTEE AS BINARY) FROM information_schema.USER_PRIVILEGES";
         self.collect_rows("list the accounts", sql, parse_grantee)
             .await
     }
