@@ -25,6 +25,8 @@ pub enum TrafficMode {
     Pass,
     /// Traffic stalls but the connection stays open, as if a router were dropping packets.
     Hold,
+    /// Each read of up to 64 KiB is delayed in turn, so this also limits the bandwidth: to about
+    /// 2 MB/s at 30 ms.
     Delay(Duration),
 }
 
