@@ -17,6 +17,7 @@ use quorate_storage::LogRead;
 pub(crate) use reader::LogReader;
 pub use size_history::{LogSizeHistory, LogSizeSamplingInterval};
 pub(crate) use store::LogStore;
+pub(crate) use tail::entry_bytes;
 pub use writer::LogWriterExecutionMode;
 pub(crate) use writer::{LogWriteCompletionMode, LogWriter};
 

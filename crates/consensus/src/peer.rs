@@ -9,6 +9,7 @@ mod client;
 mod dialer;
 mod identity;
 mod piggyback;
+mod probe;
 mod raft_dir_checks;
 mod server;
 mod start_history;

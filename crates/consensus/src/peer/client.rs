@@ -220,7 +220,7 @@ impl PeerClient {
         Ok(result)
     }
 
-    async fn append(
+    pub(super) async fn append(
         &self,
         input: impl Stream<Item = AppendEntriesRequest<OpenraftTypeConfig>> + Send + Unpin + 'static,
         timeout: Duration,
@@ -313,10 +313,14 @@ impl NetStreamAppend<OpenraftTypeConfig> for PeerClient {
                 let result = self.heartbeat(first, option.hard_ttl()).await?;
                 return Ok(stream::iter([Ok(result)]).boxed());
             }
-            let input = stream::iter([first]).chain(input);
             // The response stream starts only after the peer has received the first request, which
             // can be a full batch of entries.
             let timeout = option.hard_ttl().max(REPLICATION_TIMEOUT);
+            if let Some(result) = Box::pin(self.probe(&first, timeout)).await? {
+                // openraft continues with a new stream.
+                return Ok(stream::iter([Ok(result)]).boxed());
+            }
+            let input = stream::iter([first]).chain(input);
             self.append(AppendCoalescingStream::new(input), timeout)
                 .await
         })

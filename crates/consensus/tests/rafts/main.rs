@@ -6,6 +6,7 @@ mod harness;
 mod heartbeats;
 mod interrupted_requests;
 mod members;
+mod new_leader;
 mod purge;
 mod replaced_raft_dirs;
 mod restored_raft_dirs;
