@@ -49,6 +49,12 @@ impl PacketScanner {
         self.remaining == 0 && !self.is_continuation
     }
 
+    /// Returns whether the current packet is an empty message, which ends a file upload. An empty
+    /// packet after one of the maximum length only ends that packet's message.
+    pub(crate) fn is_empty_message(&self) -> bool {
+        self.length == 0 && !self.is_continuation
+    }
+
     /// Returns whether `piece`, the bytes just scanned, is the start of the current packet's
     /// payload.
     pub(crate) fn is_packet_start(&self, piece: &[u8]) -> bool {

@@ -38,6 +38,27 @@ pub(crate) fn packet(sequence: u8, payload: &[u8]) -> Vec<u8> {
     packet
 }
 
+/// Builds the packets for a payload of any length. The last one is shorter than the maximum, and
+/// empty if necessary.
+pub(crate) fn message(mut sequence: u8, payload: &[u8]) -> Vec<u8> {
+    const MAX: usize = MAX_PAYLOAD_LENGTH as usize;
+    let count = payload.len() / MAX + 1;
+    let mut packets = Vec::with_capacity(payload.len() + count * HEADER_BYTES);
+    for start in (0..count).map(|index| index * MAX) {
+        let part = &payload[start..payload.len().min(start + MAX)];
+        packets.extend_from_slice(&(part.len() as u32).to_le_bytes()[..HEADER_BYTES - 1]);
+        packets.push(sequence);
+        packets.extend_from_slice(part);
+        sequence = sequence.wrapping_add(1);
+    }
+    packets
+}
+
+/// Returns whether the next packet continues the message of this packet's payload.
+pub(crate) fn is_continued(payload: &[u8]) -> bool {
+    payload.len() == MAX_PAYLOAD_LENGTH as usize
+}
+
 /// Builds the payload of a `COM_QUERY`. `has_attributes` is whether the session uses
 /// `CLIENT_QUERY_ATTRIBUTES`, which adds a prefix to every query.
 pub(crate) fn query(sql: impl AsRef<[u8]>, has_attributes: bool) -> Vec<u8> {

@@ -214,9 +214,14 @@ impl ProtocolTracker {
             _ if last == Some(MAX_PAYLOAD_LENGTH) => NextPacketSender::Client,
             ExpectedPacket::Command | ExpectedPacket::CommandOrClose => NextPacketSender::Command,
             ExpectedPacket::LoginReply if last.is_none() => NextPacketSender::Client,
-            ExpectedPacket::LocalFile if last != Some(0) => NextPacketSender::Client,
+            ExpectedPacket::LocalFile if !self.has_uploaded_file() => NextPacketSender::Client,
             _ => NextPacketSender::Server,
         }
+    }
+
+    /// Returns whether the client has ended the file that the server requested.
+    fn has_uploaded_file(&self) -> bool {
+        self.client_sent_last && self.client.is_empty_message()
     }
 
     /// Returns whether the client accepts error 2013 (lost connection) from a server.
@@ -243,7 +248,8 @@ impl ProtocolTracker {
         }
         if self.client_sent_last {
             let client = &self.client;
-            let is_uploading = self.expected == ExpectedPacket::LocalFile && client.length > 0;
+            let is_uploading =
+                self.expected == ExpectedPacket::LocalFile && !self.has_uploaded_file();
             if is_uploading
                 || client.length == MAX_PAYLOAD_LENGTH
                 || self.expected == ExpectedPacket::CommandOrClose
@@ -267,5 +273,7 @@ impl ProtocolTracker {
     }
 }
 
+#[cfg(test)]
+mod boundary_tests;
 #[cfg(test)]
 mod tests;

@@ -5,12 +5,12 @@ use std::io::{ErrorKind, Result};
 
 use quorate_net::BoxIo;
 
-use crate::packets::frames::{HEADER_BYTES, packet, read_frame, write};
+use crate::packets::frames::{HEADER_BYTES, is_continued, message, packet, read_frame, write};
 use crate::packets::response::{ExpectedPacket, lenenc_bytes};
 
 /// Sends a command and returns the payload of the first response packet.
 pub(crate) async fn send_command(server: &mut BoxIo, command: &[u8]) -> Result<Vec<u8>> {
-    write(server, &packet(0, command)).await?;
+    write(server, &message(0, command)).await?;
     read_payload(server).await
 }
 
@@ -45,6 +45,12 @@ pub(crate) async fn read_row(
     let mut row = TextRow::new();
     loop {
         let payload = read_payload(server).await?;
+        // Skip the rest of a row of 16 MiB or more, whose bytes can look like any kind of packet.
+        // The values that do not fit in its first packet are missing from the result.
+        let mut has_more = is_continued(&payload);
+        while has_more {
+            has_more = is_continued(&read_payload(server).await?);
+        }
         let after = expected.after_packet(&payload, payload.len() as u32, capabilities);
         match after {
             ExpectedPacket::Command => return Ok(Ok(row)),

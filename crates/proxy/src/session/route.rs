@@ -171,7 +171,7 @@ pub(super) fn route(command: &mut Command<'_>, state: &mut RouteState<'_, '_>) -
     }
     let info = session.analyze(payload);
     let fits_one_packet = HEADER_BYTES + command.length < MAX_PAYLOAD_LENGTH as usize;
-    let delivery = match kill_by_proxy_id(&info) {
+    let delivery = match kill_by_proxy_id(&info).filter(|_| fits_one_packet) {
         Some(kill) => Some(Delivery::Kill(kill)),
         None if state.online_alter && info.alters_table && fits_one_packet => {
             Some(Delivery::SchemaChange)
