@@ -6,7 +6,7 @@
 
 use crate::packets::PacketScanner;
 use crate::packets::protocol::{CLIENT_QUERY_ATTRIBUTES, CLIENT_SSL, COMPRESSION};
-use crate::packets::response::{ExpectedPacket, MAX_PAYLOAD_LENGTH};
+use crate::packets::response::{ExpectedPacket, MAX_PAYLOAD_LENGTH, requests_cursor};
 
 /// Client capabilities that make the session's packets unreadable to a proxy.
 const OPAQUE_CAPABILITIES: u32 = CLIENT_SSL | COMPRESSION;
@@ -63,6 +63,8 @@ pub(crate) struct ProtocolTracker {
     in_command: bool,
     /// Whether [`ExpectedPacket::is_request_response`] holds for the last command.
     is_request_response: bool,
+    /// Whether the last command asked for a cursor.
+    wants_cursor: bool,
     /// The client's capability flags, known once its first packet is complete.
     capabilities: Option<u32>,
     /// Whether tracking has stopped, because TLS or compression hides the packets or because a
@@ -90,6 +92,7 @@ impl ProtocolTracker {
         let (in_command, is_request_response) =
             (&mut self.in_command, &mut self.is_request_response);
         let is_mariadb_client = &mut self.is_mariadb_client;
+        let wants_cursor = &mut self.wants_cursor;
         let mut is_opaque = false;
         let new_packet = self.client.advance(bytes, |packet, piece| {
             let is_first = packet.is_message_start(piece);
@@ -117,6 +120,7 @@ impl ProtocolTracker {
                 let command = packet.head().first().copied().unwrap_or_default();
                 *expected = ExpectedPacket::after_command(command);
                 *is_request_response = ExpectedPacket::is_request_response(command);
+                *wants_cursor = requests_cursor(packet.head());
             }
         });
         self.is_opaque = is_opaque;
@@ -141,11 +145,15 @@ impl ProtocolTracker {
         }
         let (expected, is_closed) = (&mut self.expected, &mut self.is_closed);
         let capabilities = self.capabilities.unwrap_or_default();
+        let after_packet = match self.wants_cursor {
+            true => ExpectedPacket::after_cursor_packet,
+            false => ExpectedPacket::after_packet,
+        };
         let new_packet = self.server.advance(bytes, |packet, _| {
             if packet.is_complete() {
                 let before = *expected;
                 *is_closed = before.is_fatal_error(packet.head());
-                *expected = before.after_packet(packet.head(), packet.length, capabilities);
+                *expected = after_packet(before, packet.head(), packet.length, capabilities);
                 observer.on_response(packet.head(), before, *expected);
             }
         });

@@ -6,7 +6,7 @@
 use crate::packets::protocol::{
     AUTH_FAST_OK, CLIENT_DEPRECATE_EOF, COM_BINLOG_DUMP, COM_BINLOG_DUMP_GTID, COM_CHANGE_USER,
     COM_FIELD_LIST, COM_INIT_DB, COM_PING, COM_QUIT, COM_RESET_CONNECTION, COM_STATISTICS,
-    COM_STMT_CLOSE, COM_STMT_FETCH, COM_STMT_PREPARE, COM_STMT_SEND_LONG_DATA,
+    COM_STMT_CLOSE, COM_STMT_EXECUTE, COM_STMT_FETCH, COM_STMT_PREPARE, COM_STMT_SEND_LONG_DATA,
     HEADER_AUTH_MORE_DATA, HEADER_EOF, HEADER_ERR, HEADER_LOCAL_INFILE, HEADER_OK,
     SERVER_MORE_RESULTS_EXISTS, SERVER_SESSION_STATE_CHANGED, SERVER_STATUS_CURSOR_EXISTS,
 };
@@ -41,7 +41,7 @@ pub(crate) enum ExpectedPacket {
     Columns(u64),
     /// This many packets, which complete the response.
     Trailing(u64),
-    /// The EOF packet after the column definitions. If it reports an open cursor, no rows follow.
+    /// The EOF packet after the column definitions. If it opens a cursor, no rows follow.
     ColumnsEnd,
     /// Rows, or any other sequence of packets that ends with an EOF.
     Rows,
@@ -109,14 +109,14 @@ impl ExpectedPacket {
             Self::Result => match first {
                 Some(HEADER_OK | HEADER_EOF) => Self::after_result(head, has_eof),
                 Some(HEADER_LOCAL_INFILE) => Self::LocalFile,
-                _ => match column_definition_count(head, capabilities) {
-                    0 => Self::Rows,
-                    columns => Self::Columns(columns),
-                },
+                _ => Self::Columns(column_definition_count(head, capabilities))
+                    .advance_if_exhausted(has_eof),
             },
             Self::PrepareResponse => {
-                // Each non-empty list of definitions ends with its own EOF.
-                let packets = |count: u64| count + u64::from(has_eof && count > 0);
+                // Each non-empty list of definitions ends with its own EOF, even if the definitions
+                // themselves are omitted.
+                let is_sent = u64::from(has_metadata(head.get(12), capabilities));
+                let packets = |count: u64| count * is_sent + u64::from(has_eof && count > 0);
                 let (columns, parameters) = prepared_counts(head);
                 Self::Trailing(packets(columns) + packets(parameters)).advance_if_exhausted(has_eof)
             }
@@ -126,9 +126,9 @@ impl ExpectedPacket {
             Self::Trailing(remaining) => {
                 Self::Trailing(remaining.saturating_sub(1)).advance_if_exhausted(has_eof)
             }
-            Self::ColumnsEnd if status_flags(head, has_eof) & SERVER_STATUS_CURSOR_EXISTS != 0 => {
-                Self::Command
-            }
+            // The server ends a response like this if a statement that once opened a cursor is
+            // executed without one.
+            Self::ColumnsEnd if first == Some(HEADER_OK) => Self::Command,
             Self::ColumnsEnd => Self::Rows,
             Self::Rows if first == Some(HEADER_EOF) && length < MAX_PAYLOAD_LENGTH => {
                 Self::after_result(head, has_eof)
@@ -137,6 +137,21 @@ impl ExpectedPacket {
             // state unchanged.
             Self::LocalFile => Self::after_result(head, has_eof),
             Self::Rows | Self::Command | Self::CommandOrClose => self,
+        }
+    }
+
+    /// Works like [`Self::after_packet`] for the response to a command that [`requests_cursor`].
+    ///
+    /// The status flag for an open cursor means nothing in other responses, or in the results of a
+    /// procedure: the cursors of stored routines set it too, and then the rows do follow.
+    pub(crate) fn after_cursor_packet(self, head: &[u8], length: u32, capabilities: u32) -> Self {
+        const FLAGS: u16 = SERVER_STATUS_CURSOR_EXISTS | SERVER_MORE_RESULTS_EXISTS;
+        let has_cursor = self == Self::ColumnsEnd
+            && head.first() == Some(&HEADER_EOF)
+            && status_flags(head, true) & FLAGS == SERVER_STATUS_CURSOR_EXISTS;
+        match has_cursor {
+            true => Self::Command,
+            false => self.after_packet(head, length, capabilities),
         }
     }
 
@@ -159,14 +174,22 @@ impl ExpectedPacket {
     }
 }
 
+/// Returns whether a command executes a prepared statement and asks for a cursor.
+pub(crate) fn requests_cursor(command: &[u8]) -> bool {
+    const CURSOR_TYPE_READ_ONLY: u8 = 1;
+    matches!(command, [COM_STMT_EXECUTE, _, _, _, _, flags, ..] if flags & CURSOR_TYPE_READ_ONLY != 0)
+}
+
+/// Returns whether definitions follow a packet with this metadata flag.
+fn has_metadata(flag: Option<&u8>, capabilities: u32) -> bool {
+    capabilities & CLIENT_OPTIONAL_RESULTSET_METADATA == 0 || flag != Some(&0)
+}
+
 /// Returns how many column definitions follow the first packet of a result set: one per column, or
 /// none if the metadata is omitted.
 fn column_definition_count(head: &[u8], capabilities: u32) -> u64 {
-    let has_metadata = |rest: &[u8]| {
-        capabilities & CLIENT_OPTIONAL_RESULTSET_METADATA == 0 || rest.first() != Some(&0)
-    };
     match lenenc_int(head) {
-        Some((count, rest)) if has_metadata(rest) => count,
+        Some((count, rest)) if has_metadata(rest.first(), capabilities) => count,
         _ => 0,
     }
 }

@@ -85,6 +85,9 @@ const ROW: &[u8] = b"\x011";
 /// A binary protocol row, which starts with the same byte as an OK packet.
 const BINARY_ROW: &[u8] = &[0, 0, 1, 0, 0, 0];
 
+/// A `COM_STMT_EXECUTE` that asks for a cursor.
+const WITH_CURSOR: &[u8] = &[0x17, 1, 0, 0, 0, 1, 1, 0, 0, 0];
+
 /// Feeds in a command and its response. Each response packet is paired with the sequence ID that an
 /// error sent right after it must have.
 fn assert_sequence_ids(capabilities: u32, command: &[u8], response: &[(&[u8], u8)]) {
@@ -158,8 +161,30 @@ fn tracks_prepared_statement_responses() {
     assert_sequence_ids(DEPRECATE_EOF, b"\x17\x01", &rows);
     assert_sequence_ids(0, b"\x17\x01", &[(OK, 1)]);
     let cursor = &[0xfe, 0, 0, 0x42, 0][..];
-    assert_sequence_ids(0, b"\x17\x01", &[(&[1], 2), (COLUMN, 3), (cursor, 1)]);
+    assert_sequence_ids(0, WITH_CURSOR, &[(&[1], 2), (COLUMN, 3), (cursor, 1)]);
     assert_sequence_ids(0, b"\x1c\x01", &[(BINARY_ROW, 2), (EOF, 1)]);
+}
+
+/// The status flags were captured from a real server, for routines that use a cursor.
+#[test]
+fn rows_follow_the_cursor_flag_of_a_stored_routine() {
+    let end = &[0xfe, 0, 0, 0x42, 0][..];
+    let function = [(&[1][..], 2), (COLUMN, 3), (end, 4), (ROW, 5), (end, 1)];
+    assert_sequence_ids(0, b"\x03SELECT f()", &function);
+    let end = &[0xfe, 0, 0, 0x4a, 0][..];
+    let procedure = [(&[1][..], 2), (COLUMN, 3), (end, 4), (end, 5), (OK, 1)];
+    assert_sequence_ids(0, WITH_CURSOR, &procedure);
+}
+
+#[test]
+fn classic_eof_follows_omitted_definitions() {
+    let rows = [(&[1, 0][..], 2), (EOF, 3), (ROW, 4), (EOF, 1)];
+    assert_sequence_ids(OPTIONAL_METADATA, b"\x03SELECT 1", &rows);
+    let prepared = &[0, 1, 0, 0, 0, 1, 0, 1, 0, 0, 0, 0, 0][..];
+    let lists = [(prepared, 2), (EOF, 3), (EOF, 1)];
+    assert_sequence_ids(OPTIONAL_METADATA, b"\x16SELECT ?", &lists);
+    let capabilities = DEPRECATE_EOF | OPTIONAL_METADATA;
+    assert_sequence_ids(capabilities, b"\x16SELECT ?", &[(prepared, 1)]);
 }
 
 #[test]
