@@ -27,7 +27,6 @@ pub(crate) mod password_rotation;
 pub(crate) mod preflight;
 pub(crate) mod process_list;
 pub(crate) mod replication;
-pub(crate) mod routines;
 pub(crate) mod shared_settings;
 pub(crate) mod source_channel;
 pub(crate) mod stale_tablespaces;

@@ -78,15 +78,7 @@ fn check_analysis(text: &[u8], dialect: SqlDialect) {
     if let Some(alter) = AlterStatement::parse(text, escapes) {
         let _ = (alter.alter_clause(), alter.to_instant_sql("t"));
     }
-    let statement = ReadOnlySessionStatement::new(text);
-    let _ = (
-        statement.requests_write_access(),
-        statement.may_call_procedure(),
-    );
-    let _ = (
-        statement.is_temporary_table_ddl(),
-        statement.reads_diagnostics(),
-    );
+    let _ = ReadOnlySessionStatement::parse(text, dialect);
     let _ = ServerDependentViewNames::from_list([b"v".to_vec()]).may_be_read_by(text, dialect);
     let mut programs = StoredPrograms::default();
     programs.add_pending_ddl(text);
@@ -156,6 +148,7 @@ fn mutated_packets(run: &mut FuzzRun, first_sequence: u8, payloads: &[&[u8]]) ->
         let _ = SessionStateChanges::parse(&payload);
         let _ = response::strip_session_track(&payload);
         let _ = response::to_classic_eof(&payload);
+        let _ = crate::packets::query_attributes::split_attributes(&payload);
         response::set_more_results(&mut payload, 0);
     }
     match run.one_in(8) {

@@ -64,7 +64,7 @@ pub use sql::stored_programs::StoredPrograms;
 pub use traits::{
     AccountVerifier, CommitOutcomes, LoginCheckError, MysqldNotAcceptingClientsError,
     MysqldSessionControl, OnlineAlterStep, OnlineAlterStepResult, OnlineSchemaChanges, RoleWatch,
-    StreamConnector, WritingRoutineKind,
+    StreamConnector,
 };
 
 #[cfg(test)]

@@ -49,6 +49,9 @@ pub struct FrontendConfig {
 pub(crate) struct ClientHandshake {
     /// mysqld's original greeting packet, before it was modified for the client.
     pub(crate) greeting: Vec<u8>,
+    /// The capabilities in the client's first packet, if they are valid. With TLS, mysqld ignores
+    /// those in the handshake response.
+    pub(crate) first_capabilities: Option<u32>,
     /// The client's handshake response packet, with the client's IP address added as a connection
     /// attribute.
     pub(crate) login: Vec<u8>,
@@ -242,6 +245,7 @@ impl LoginRelay<'_> {
         let Some(mut login) = timeout(LOGIN_STEP_TIMEOUT, read_login_frame(client)).await?? else {
             return Ok(Err(ForwardingStopReason::ClientClosed));
         };
+        let first_capabilities = capabilities(&login).ok();
         let mut has_tls = false;
         if let Some(tls) = self.tls
             && capabilities(&login)? & CLIENT_SSL != 0
@@ -270,6 +274,7 @@ impl LoginRelay<'_> {
         }
         Ok(Ok(ClientHandshake {
             greeting,
+            first_capabilities,
             login,
             has_tls,
             client_capabilities: 0,

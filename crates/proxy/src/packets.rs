@@ -12,6 +12,7 @@ pub(crate) mod framing;
 pub(crate) mod greeting;
 pub(crate) mod internal_query;
 pub(crate) mod protocol;
+pub(crate) mod query_attributes;
 pub(crate) mod response;
 pub(crate) mod session_track;
 

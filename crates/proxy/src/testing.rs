@@ -30,7 +30,7 @@ pub(crate) use crate::packets::frames::packet;
 use crate::{
     AccountLister, AccountSnapshot, AccountVerifier, CommitOutcomes, FrontendConfig, Gate, GateDependencies,
     GateHandle, GateHostSettings, LoginCheckError, MysqldSessionControl, Proxy, ProxyDependencies,
-    ProxyHandle, ProxySettings, RoleWatch, WritingRoutineKind,
+    ProxyHandle, ProxySettings, RoleWatch,
 };
 
 pub(crate) const CLUSTER: ClusterId = ClusterId(0xc1);
@@ -409,8 +409,6 @@ pub(crate) struct FakeSessions {
     /// have been killed.
     pub(crate) open: AtomicU64,
     pub(crate) open_when_stopped: Mutex<Vec<u64>>,
-    /// The kind of writing routines that the server has, if any.
-    pub(crate) writing: Option<WritingRoutineKind>,
     pub(crate) tls: Option<TlsInterceptor>,
 }
 
@@ -434,10 +432,6 @@ impl MysqldSessionControl for FakeSessions {
     fn may_commit(&self, _: u32) -> BoxFuture<'_, bool> {
         let until = *self.commit_until.lock().unwrap();
         ready(until.is_some_and(|until| Instant::now() < until)).boxed()
-    }
-
-    fn has_writing_routines(&self, kind: WritingRoutineKind) -> BoxFuture<'_, bool> {
-        ready(self.writing == Some(kind)).boxed()
     }
 
     fn load_server_tls(&self) -> Result<TlsInterceptor> {

@@ -305,10 +305,6 @@ pub trait MysqldSessionControl: Send + Sync + 'static {
     /// returns false without a response from the server.
     fn may_commit(&self, id: u32) -> BoxFuture<'_, bool>;
 
-    /// Returns whether the server has stored routines of this kind. Also returns true if the server
-    /// does not respond.
-    fn has_writing_routines(&self, kind: WritingRoutineKind) -> BoxFuture<'_, bool>;
-
     /// Checks that the server accepts application connections. The error gives the reason why it
     /// does not, such as `offline_mode` or too many connections.
     fn check_accepts_clients(&self) -> BoxFuture<'_, Result<(), MysqldNotAcceptingClientsError>> {
@@ -320,13 +316,4 @@ pub trait MysqldSessionControl: Send + Sync + 'static {
     /// # Errors
     /// Fails if mysqld has no certificate, or if it cannot be read.
     fn load_server_tls(&self) -> std::io::Result<TlsInterceptor>;
-}
-
-/// The kinds of stored routines that could write even though the caller's session is read-only.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum WritingRoutineKind {
-    /// Procedures that start a read-write transaction.
-    Procedures,
-    /// Functions that write, which succeeds if the calling statement is allowed to write.
-    Functions,
 }

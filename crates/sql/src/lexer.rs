@@ -89,6 +89,12 @@ impl<'t> SqlTokenizer<'t> {
         &self.text[self.span.end..]
     }
 
+    /// Returns whether the last token returned is inside a version comment that the server executes.
+    #[must_use]
+    pub fn is_in_version_comment(&self) -> bool {
+        self.in_version_comment
+    }
+
     /// Returns the remaining tokens with their positions in the text.
     pub fn with_spans(mut self) -> impl Iterator<Item = (Range<usize>, SqlToken<'t>)> {
         std::iter::from_fn(move || self.next().map(|token| (self.span(), token)))

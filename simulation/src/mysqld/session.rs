@@ -16,6 +16,10 @@ use super::machine::process::{Process, SimulatedProcessListEntry};
 use super::session_state::{APP_PASSWORD, APP_USER, MIGRATING_USER, SimulatedSession};
 use super::statement::{self, StatementResponse};
 
+const COM_SET_OPTION: u8 = 0x1b;
+/// The response to `COM_SET_OPTION`: an EOF packet, which is valid in both of its formats.
+const EOF: [u8; 7] = [0xfe, 0, 0, 2, 0, 0, 0];
+
 /// Guard that removes a session from the process list when it is dropped.
 struct SessionGuard {
     process: Arc<Process>,
@@ -124,6 +128,8 @@ async fn command_loop(
             Ok(
                 ClientCommand::RegisterReplica(_) | ClientCommand::Ping | ClientCommand::InitDb(_),
             ) => connection.send_ok().await,
+            // Multi-statements are not supported, so there is no option to change.
+            Ok(ClientCommand::Other(COM_SET_OPTION)) => connection.send_ok_payload(&EOF).await,
             Ok(ClientCommand::BinlogDumpGtid(request)) => {
                 let dump = dump::run(process, connection, request.executed, session.semi_sync);
                 tokio::select! {

@@ -1,7 +1,7 @@
 //! Inspects and controls the client sessions in mysqld on behalf of the gate.
 //!
-//! It lists open transactions, stops the statements of sessions that were disconnected when the
-//! lease expired, and finds routines through which a read-only session could write.
+//! It lists open transactions, and stops the statements of sessions that were disconnected when the
+//! lease expired.
 
 use std::io;
 use std::path::PathBuf;
@@ -12,7 +12,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use quorate_mysqld::{AdminSession, AdminSessionError, OpenTransaction};
 use quorate_net::{Net, TlsInterceptor};
-use quorate_proxy::{MysqldNotAcceptingClientsError, MysqldSessionControl, WritingRoutineKind};
+use quorate_proxy::{MysqldNotAcceptingClientsError, MysqldSessionControl};
 use quorate_types::error_chain;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
@@ -152,14 +152,6 @@ impl<N: Net> MysqldSessionControl for ClientSessions<N> {
             let mut open = open.iter();
             open.any(|txn| txn.session == u64::from(id) && !txn.is_rolling_back)
         })
-    }
-
-    fn has_writing_routines(&self, kind: WritingRoutineKind) -> BoxFuture<'_, bool> {
-        let query = async move |session: &mut AdminSession| match kind {
-            WritingRoutineKind::Procedures => session.has_read_write_procedures().await,
-            WritingRoutineKind::Functions => session.has_writing_functions().await,
-        };
-        Box::pin(async move { self.with_session(query).await.unwrap_or(true) })
     }
 
     fn check_accepts_clients(&self) -> BoxFuture<'_, Result<(), MysqldNotAcceptingClientsError>> {

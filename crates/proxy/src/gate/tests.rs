@@ -491,7 +491,8 @@ async fn closes_read_only_session_on_unhealthy_replica() {
 async fn read_only_session_on_primary_closes_with_epoch() {
     let cluster = one_primary().await;
     let mut client = open(&cluster, RequestedSessionKind::ReadOnly).await;
-    client.round_trip(&packet(1, &[0; 36])).await;
+    // The session is waiting for the rest of its login.
+    client.send(&packet(1, &[0; 36])[..20]).await;
     cluster.node(1).role.set_open_epoch(None);
     assert_eq!(client.read_to_end().await, b"");
 }

@@ -63,6 +63,14 @@ pub(crate) fn read_only_port(sequence: u8) -> Vec<u8> {
     )
 }
 
+/// Builds the error for a command that is too long for the gate to check.
+pub(crate) fn too_large_for_read_only_port(sequence: u8) -> Vec<u8> {
+    const ER_NET_PACKET_TOO_LARGE: u16 = 1153;
+    let text = "Quorate: a command on the read-only port is limited to 64 MiB while the primary \
+         serves that port";
+    error(sequence, ER_NET_PACKET_TOO_LARGE, CONNECTION_SQLSTATE, text)
+}
+
 /// Builds the error for a statement whose transaction was rolled back by a change of primary. It
 /// starts with MySQL's own deadlock message, because some clients match on that text.
 pub(crate) fn rolled_back(sequence: u8) -> Vec<u8> {

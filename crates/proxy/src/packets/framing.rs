@@ -5,7 +5,7 @@
 //! payloads are inspected.
 
 use crate::packets::PacketScanner;
-use crate::packets::protocol::{CLIENT_QUERY_ATTRIBUTES, CLIENT_SSL, COMPRESSION};
+use crate::packets::protocol::{CLIENT_SSL, COMPRESSION};
 use crate::packets::response::{ExpectedPacket, MAX_PAYLOAD_LENGTH, requests_cursor};
 
 /// Client capabilities that make the session's packets unreadable to a proxy.
@@ -238,12 +238,6 @@ impl ProtocolTracker {
     /// by itself if the connection just closes.
     pub(crate) fn accepts_lost_connection_error(&self) -> bool {
         !self.is_mariadb_client
-    }
-
-    /// Returns whether the session uses query attributes, which precede the SQL text in
-    /// `COM_QUERY`.
-    pub(crate) fn has_query_attributes(&self) -> bool {
-        self.capabilities.unwrap_or_default() & CLIENT_QUERY_ATTRIBUTES != 0
     }
 
     /// Returns how an error could be delivered to the client if the session were closed now.

@@ -224,6 +224,41 @@ pub(crate) fn set_more_results(payload: &mut [u8], capabilities: u32) {
     }
 }
 
+/// Clears these status flags if the payload is an OK or EOF packet.
+pub(crate) fn clear_status_flags(payload: &mut [u8], capabilities: u32, flags: u16) {
+    if matches!(payload.first(), Some(&(HEADER_OK | HEADER_EOF)))
+        && let Some(at) = status_offset(payload, capabilities & CLIENT_DEPRECATE_EOF == 0)
+    {
+        let cleared = read_u16_le(&payload[at..at + 2]) & !flags;
+        payload[at..at + 2].copy_from_slice(&cleared.to_le_bytes());
+    }
+}
+
+/// Returns the session tracking data of an OK packet, including its length, if there is any.
+pub(crate) fn session_track_data(payload: &[u8]) -> Option<&[u8]> {
+    let has_data = payload.first() == Some(&HEADER_OK)
+        && status_flags(payload, false) & SERVER_SESSION_STATE_CHANGED != 0;
+    let (_, rest) = parse_ok_counts(payload).filter(|_| has_data)?;
+    // Skip the status flags, the warning count and the message.
+    Some(lenenc_bytes(rest.get(4..)?)?.1)
+}
+
+/// Appends the result of [`session_track_data`] to a packet in OK format, unless it has its own.
+pub(crate) fn add_session_track(payload: &mut Vec<u8>, data: &[u8]) {
+    let Some(at) = status_offset(payload, false) else {
+        return;
+    };
+    let flags = read_u16_le(&payload[at..at + 2]);
+    if flags & SERVER_SESSION_STATE_CHANGED == 0 {
+        payload[at..at + 2].copy_from_slice(&(flags | SERVER_SESSION_STATE_CHANGED).to_le_bytes());
+        if payload.len() == at + 4 {
+            // The data follows a message, which was omitted because it is empty.
+            payload.push(0);
+        }
+        payload.extend_from_slice(data);
+    }
+}
+
 /// Returns the error code if the payload is an ERR packet.
 pub(crate) fn error_code(payload: &[u8]) -> Option<u16> {
     let code = payload.strip_prefix(&[HEADER_ERR])?.first_chunk()?;
