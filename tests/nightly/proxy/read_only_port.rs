@@ -1,6 +1,9 @@
 //! The read-only port refuses writes, with and without TLS, even when it falls back to the primary
 //! because no replica is healthy.
 
+mod raw_session;
+mod scripts;
+
 use std::time::Duration;
 
 use quorate_mysqld::MysqlInstallation;
@@ -8,6 +11,7 @@ use quorate_tests::{Cluster, ClusterOptions, SqlClient, Sysbench, eventually, my
 use quorate_types::NodeId;
 
 use crate::BINARY;
+use raw_session::{MAX_PAYLOAD, QUERY_ATTRIBUTES, RawSession, SESSION_TRACK, StatementResult};
 
 /// A statement that makes a replica unhealthy, so that it serves no reads.
 const MAKE_UNHEALTHY: &str = "SET GLOBAL binlog_row_image=MINIMAL";
@@ -121,6 +125,87 @@ async fn refuses_writes_even_when_the_primary_serves_it() {
     let expected = ["binlog_row_image=MINIMAL"];
     assert_eq!(cluster.unexpected_log_lines(&expected), [] as [String; 0]);
     cluster.stop();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_statement_text_writes_and_reads_match_a_direct_connection() {
+    let options = ClusterOptions {
+        mysqld_extra: vec!["--local-infile=ON".to_owned()],
+        ..ClusterOptions::default()
+    };
+    let cluster = Cluster::start("read-only-texts", BINARY, options).await;
+    let primary = cluster.wait_for_primary(TIMEOUT).await;
+    // With all privileges, only the gate stands between a statement and the binlog.
+    let grant: &[&str] = &["GRANT ALL ON *.* TO app"];
+    for statements in [TABLES, WRITING_ROUTINES, scripts::OBJECTS, grant] {
+        run_sql(&cluster, primary, statements).await;
+    }
+    cluster.wait_until_healthy(TIMEOUT).await;
+    let ports = &cluster.node(primary).ports;
+    assert_long_messages_pass(ports.read_write).await;
+    for other in cluster.others(primary) {
+        run_sql(&cluster, other, &[MAKE_UNHEALTHY]).await;
+    }
+    wait_until_served_by(&cluster, ports.read_only, primary).await;
+
+    let mut root = cluster.node(primary).root().await;
+    let executed = root.gtid_executed().await;
+    for capabilities in [0, SESSION_TRACK | QUERY_ATTRIBUTES] {
+        let run = async |port: u16, script: &str| {
+            let mut session = RawSession::connect(port, capabilities).await;
+            session.run(script).await
+        };
+        for &script in scripts::REJECTED {
+            let results = run(ports.read_only, script).await;
+            assert_eq!(
+                results.last(),
+                Some(&StatementResult::Error(1792)),
+                "{script}"
+            );
+            assert_eq!(root.gtid_executed().await, executed, "{script}");
+        }
+        for &script in scripts::READS {
+            let direct = run(ports.mysql, script).await;
+            let guarded = run(ports.read_only, script).await;
+            if guarded != direct {
+                // Some rows are too long to print in full.
+                let (guarded, direct) = (format!("{guarded:?}"), format!("{direct:?}"));
+                panic!("{script}: {guarded:.2000} instead of {direct:.2000}");
+            }
+        }
+    }
+    assert_long_messages_pass(ports.read_only).await;
+    assert_eq!(root.gtid_executed().await, executed);
+    let rows = root.value("SELECT GROUP_CONCAT(id) FROM app.t").await;
+    assert_eq!(rows.expect("failed to read the rows"), "1,2,3");
+
+    for other in cluster.others(primary) {
+        run_sql(&cluster, other, &["SET GLOBAL binlog_row_image=FULL"]).await;
+    }
+    cluster.wait_until_healthy(TIMEOUT).await;
+    let expected = ["binlog_row_image=MINIMAL"];
+    assert_eq!(cluster.unexpected_log_lines(&expected), [] as [String; 0]);
+    cluster.stop();
+}
+
+/// Sends files and queries whose length is at or next to the maximum of one packet.
+async fn assert_long_messages_pass(port: u16) {
+    const LOAD: &str = "LOAD DATA LOCAL INFILE 'file' INTO TABLE u";
+    for length in [MAX_PAYLOAD - 1, MAX_PAYLOAD, MAX_PAYLOAD + 1] {
+        let mut session = RawSession::connect(port, 0).await;
+        let created = session.run("CREATE TEMPORARY TABLE u (v LONGBLOB)").await;
+        assert_eq!(created, [StatementResult::Ok]);
+        let loaded = session.upload(LOAD, &vec![b'a'; length]).await;
+        assert_eq!(loaded, [StatementResult::Ok], "{length}");
+        // The command byte is part of the payload.
+        let query = "SELECT LENGTH(v) FROM u # ";
+        let query = query.to_owned() + &"a".repeat(length - 1 - query.len());
+        let row = format!("\x08{length}").into();
+        assert_eq!(
+            session.run(&query).await,
+            [StatementResult::Rows(vec![row])]
+        );
+    }
 }
 
 async fn run_sql(cluster: &Cluster, node: NodeId, statements: &[&str]) {
