@@ -28,9 +28,9 @@ use crate::metrics::ProxyMetrics;
 use crate::packets::frames::HEADER_BYTES;
 pub(crate) use crate::packets::frames::packet;
 use crate::{
-    AccountLister, AccountSnapshot, AccountVerifier, CommitOutcomes, FrontendConfig, Gate, GateDependencies,
-    GateHandle, GateHostSettings, LoginCheckError, MysqldSessionControl, Proxy, ProxyDependencies,
-    ProxyHandle, ProxySettings, RoleWatch,
+    AccountLister, AccountSnapshot, AccountVerifier, CommitOutcomes, FrontendConfig, Gate,
+    GateDependencies, GateHandle, GateHostSettings, LoginCheckError, MysqldSessionControl, Proxy,
+    ProxyDependencies, ProxyHandle, ProxySettings, RoleWatch,
 };
 
 pub(crate) const CLUSTER: ClusterId = ClusterId(0xc1);

@@ -15,7 +15,6 @@ use crate::install::version::{Version, VersionError};
 use crate::settings::rules::{COMMIT_SAFETY, SEMI_SYNC, TRANSACTION_BYTES_MAX};
 use crate::settings::{SettingViolation, validate_variables};
 
-
 /// The statement that initializes every admin session. It overrides the global defaults, which
 /// operators may tune for their applications, so that no value can break the node's SQL. In
 /// particular, [`quote`] relies on backslash escapes, and an idle session must not time out.

@@ -7,8 +7,8 @@ use quorate_mysql_wire::ConnectError;
 use quorate_types::{NodeId, error_chain};
 
 use crate::LoginCheckError;
-use crate::backend::drain::SHUTDOWN_LABEL;
 use crate::account_snapshot::AccountChange;
+use crate::backend::drain::SHUTDOWN_LABEL;
 use crate::backend::error::FindBackendError;
 use crate::backend::port_kind::PortKind;
 use crate::fresh::error::{FreshReadError, FreshnessRequirementError};
