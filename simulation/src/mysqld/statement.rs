@@ -201,23 +201,7 @@ async fn select(process: &Arc<Process>, session: u64, sql: &str) -> StatementRes
         return StatementResponse::row(["2 0 0 ".to_owned()]);
     }
     if lower.contains("from mysql.user where user in") {
-        // Only the account for migrating sessions is listed. It has no password.
-        let is_requested = quoted(sql).iter().any(|user| user == MIGRATING_USER);
-        let account = || {
-            [
-                MIGRATING_USER,
-                "%",
-                "caching_sha2_password",
-                "",
-                "",
-                "0",
-                "0",
-                "0",
-                "1",
-            ]
-        };
-        let rows = is_requested.then(|| account().map(str::to_owned).to_vec());
-        return StatementResponse::table(&["v"; 9], rows.into_iter().collect());
+        return client_account(sql);
     }
     if lower.contains("information_schema.events") {
         return StatementResponse::table(&["EVENT_SCHEMA", "EVENT_NAME", "DEFINER"], vec![]);
@@ -244,6 +228,17 @@ async fn select(process: &Arc<Process>, session: u64, sql: &str) -> StatementRes
         return variables(process, &lower);
     }
     unsupported(sql)
+}
+
+/// Responds to the lookup of a client's account. Only the account for migrating sessions is listed.
+/// It has no password.
+fn client_account(sql: &str) -> StatementResponse {
+    let is_requested = quoted(sql).iter().any(|user| user == MIGRATING_USER);
+    let name_and_passwords = [MIGRATING_USER, "%", "caching_sha2_password", "", ""];
+    let flags = ["0", "0", "0", "1"];
+    let columns = name_and_passwords.into_iter().chain(flags);
+    let rows = is_requested.then(|| columns.map(str::to_owned).collect());
+    StatementResponse::table(&["v"; 9], rows.into_iter().collect())
 }
 
 /// Responds to the queries with which a sidecar validates its server. All results describe a server
