@@ -42,6 +42,8 @@ impl PeerClient {
             (_, Some(response @ (Ok(_) | Err(HigherVote(_))))) => Some(response),
             // The request would be rejected in the same way.
             (Some(Err(rejection)), _) => Some(Err(rejection)),
+            // Neither a success at the previous entry nor a conflict at the last one may be
+            // returned: openraft could then repeat the same request forever.
             _ => None,
         })
     }
