@@ -47,9 +47,10 @@ impl SettingsSnapshot {
     /// snapshot. Both must be results of [`Self::full_query`].
     pub(crate) fn differences(&self, current: &Self, for_writes: bool) -> Vec<SettingAssignment> {
         let values = self.values().zip(current.values());
-        let differing = VARIABLES.iter().zip(values).filter(|(variable, values)| {
-            values.0 != values.1 && (for_writes || variable.rule != RestoreRule::ForWrites)
-        });
+        let differing = VARIABLES
+            .iter()
+            .zip(values)
+            .filter(|(variable, values)| !variable.accepts(values.0, values.1, for_writes));
         differing
             .map(|(variable, (value, _))| SettingAssignment::new(variable, value))
             .collect()

@@ -74,6 +74,15 @@ fn assigns_the_values_that_differ() {
 }
 
 #[test]
+fn accepts_only_a_higher_packet_limit() {
+    let limit = |bytes: &str| full_snapshot(&[("max_allowed_packet", bytes)]);
+    let (low, high) = (limit("67108864"), limit("134217728"));
+    assert!(low.differences(&high, true).is_empty());
+    let lowered = high.differences(&low, true);
+    assert!(matches!(&lowered[..], [one] if one.is_required));
+}
+
+#[test]
 fn reads_again_only_after_reset_or_unusual_setting() {
     let mut session = logged_in(&[]);
     for text in [

@@ -16,7 +16,7 @@ const PLAIN_VARIABLES: &str = "\
     generated_random_password_length group_concat_max_len information_schema_stats_expiry \
     innodb_ddl_buffer_size innodb_ddl_threads innodb_ft_enable_stopword innodb_lock_wait_timeout \
     innodb_parallel_read_threads innodb_table_locks interactive_timeout join_buffer_size \
-    lc_messages lc_time_names lock_wait_timeout long_query_time max_allowed_packet \
+    lc_messages lc_time_names lock_wait_timeout long_query_time \
     max_error_count max_execution_time max_heap_table_size max_join_size max_points_in_geometry \
     max_seeks_for_key max_sort_length max_sp_recursion_depth net_read_timeout net_retry_count \
     net_write_timeout old_alter_table optimizer_prune_level optimizer_search_depth \
@@ -53,6 +53,9 @@ pub(super) enum RestoreRule {
     /// Sessions that may write. Replicas and the read-only port change some of these variables on
     /// purpose.
     ForWrites,
+    /// All sessions, unless the server's value is higher. No session can set this limit, and a
+    /// higher one only lets statements succeed that would have exceeded it.
+    AtLeast,
     /// All sessions, as far as the server allows. The possible values depend on its version.
     BestEffort,
 }
@@ -79,6 +82,7 @@ pub(super) static VARIABLES: LazyLock<Vec<InheritedVariable>> = LazyLock::new(||
     for (names, rule) in [
         (PLAIN_VARIABLES, RestoreRule::Always),
         (WRITE_VARIABLES, RestoreRule::ForWrites),
+        ("max_allowed_packet", RestoreRule::AtLeast),
         ("optimizer_switch", RestoreRule::BestEffort),
     ] {
         for name in names.split(' ') {
@@ -104,6 +108,16 @@ pub(super) fn query<'v>(variables: impl Iterator<Item = &'v InheritedVariable>) 
 }
 
 impl InheritedVariable {
+    /// Returns whether a session that had the `original` value can keep the `current` one.
+    pub(super) fn accepts(&self, original: &[u8], current: &[u8], for_writes: bool) -> bool {
+        match self.rule {
+            RestoreRule::ForWrites if !for_writes => true,
+            // The values are decimal numbers without leading zeros.
+            RestoreRule::AtLeast => (current.len(), current) >= (original.len(), original),
+            _ => current == original,
+        }
+    }
+
     /// Builds the statement that assigns a value which [`query`] has returned.
     pub(super) fn assignment(&self, value: &[u8]) -> Vec<u8> {
         if self.name == ROLE {
