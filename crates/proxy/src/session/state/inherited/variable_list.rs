@@ -100,8 +100,9 @@ pub(super) static VARIABLES: LazyLock<Vec<InheritedVariable>> = LazyLock::new(||
     all
 });
 
-/// Builds the query for `FOUND_ROWS()` and these variables. It returns one binary string, which no
-/// character set converts, with a NUL between the values.
+/// Builds the query for `FOUND_ROWS()` and these variables. It returns one string in the session's
+/// `character_set_results`, with a NUL between the values. In UTF-16 or UTF-32 it cannot be parsed,
+/// which pins the session.
 pub(super) fn query<'v>(variables: impl Iterator<Item = &'v InheritedVariable>) -> String {
     let arguments: String = variables.map(|one| one.argument.as_str()).collect();
     format!("SELECT CONCAT_WS(0x00,FOUND_ROWS(){arguments}) AS quorate_settings LIMIT 1")
