@@ -63,11 +63,13 @@ async fn restore_inherited(
         let current = row.and_then(SettingsSnapshot::parse);
         let current = current.ok_or(LoginFailure::SettingRejected)?;
         let differences = original.differences(&current, may_write);
-        if differences.is_empty() || rounds == RESTORE_ROUNDS {
-            return match differences.iter().find(|one| one.is_required) {
-                Some(one) => Err(LoginFailure::SettingDiffers(one.name)),
-                None => Ok(()),
-            };
+        let required = differences.iter().find(|one| one.is_required);
+        match required {
+            Some(one) if rounds == RESTORE_ROUNDS => {
+                return Err(LoginFailure::SettingDiffers(one.name));
+            }
+            None if differences.is_empty() || rounds > 0 => return Ok(()),
+            _ => {}
         }
         let commands: Vec<_> = differences
             .iter()
@@ -75,6 +77,10 @@ async fn restore_inherited(
             .collect();
         // The next query shows which assignments were rejected.
         server.execute_pipelined(&commands).await?;
+        // Between release series, `optimizer_switch` differs even after it was set.
+        if required.is_none() {
+            return Ok(());
+        }
         rounds += 1;
     }
 }
