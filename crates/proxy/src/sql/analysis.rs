@@ -265,6 +265,7 @@ impl StatementInfo {
         // The statement that `EXECUTE` runs may call these functions.
         info.reads_connection_id |= kind == StatementKind::Prepare;
         info.uses_insert_id |= kind == StatementKind::Prepare;
+        info.reads_diagnostics |= first.is_word("get");
         if kind == StatementKind::Show {
             info.reads_diagnostics |=
                 second.is_some_and(|subject| subject.is_any(&DIAGNOSTIC_KEYWORDS));

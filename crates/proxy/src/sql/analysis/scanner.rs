@@ -56,10 +56,13 @@ impl<'t> TokenScanner<'t> {
         self.last = [last, Some(token)];
         let info = &mut self.info;
         // Without parentheses, the name is that of a column.
-        info.reads_connection_id |= token == SqlToken::Symbol(b'(')
-            && last
-                .and_then(unquoted_name)
-                .is_some_and(|name| name.eq_ignore_ascii_case(b"connection_id"));
+        if matches!(token, SqlToken::Symbol(b'(') | SqlToken::ConditionalComment)
+            && let Some(name) = last.and_then(unquoted_name)
+        {
+            info.reads_connection_id |= name.eq_ignore_ascii_case(b"connection_id");
+            info.reads_diagnostics |= name.eq_ignore_ascii_case(b"row_count");
+            info.reads_found_rows |= name.eq_ignore_ascii_case(b"found_rows");
+        }
         match token {
             SqlToken::Assign => match last {
                 Some(SqlToken::Variable(name)) => self.assign(name),
@@ -116,11 +119,8 @@ impl<'t> TokenScanner<'t> {
         let info = &mut self.info;
         match &*lowercase {
             b"get_lock" => self.pin(SessionPinReason::NamedLock),
-            b"row_count" => info.reads_diagnostics = true,
-            b"found_rows" => info.reads_found_rows = true,
             b"last_insert_id" => info.uses_insert_id = true,
             _ if is_quoted => {}
-            b"diagnostics" => info.reads_diagnostics = true,
             b"temporary" => self.pin(SessionPinReason::TemporaryTable),
             b"sql_calc_found_rows" => self.calculates_found_rows = true,
             b"from" => info.reveals_data = true,

@@ -236,6 +236,8 @@ fn detects_references_to_previous_statement() {
         "SELECT ROW_COUNT() AS n",
         "SELECT @@session.warning_count",
         "GET DIAGNOSTICS @n = ROW_COUNT",
+        "DO 1; GET CURRENT DIAGNOSTICS @n = NUMBER",
+        "SELECT `found_rows` /* all */ ()",
     ] {
         assert!(reads_diagnostics(text), "{text}");
     }
@@ -243,6 +245,8 @@ fn detects_references_to_previous_statement() {
         "SHOW TABLES",
         "SELECT warnings FROM t",
         "SELECT 'row_count'",
+        "SELECT COUNT(*) AS found_rows FROM t",
+        "INSERT INTO diagnostics (`row_count`) VALUES (1)",
     ] {
         assert!(!reads_diagnostics(text), "{text}");
     }
