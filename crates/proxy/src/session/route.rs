@@ -13,8 +13,8 @@ use super::state::{FoundRowsSource, MAX_STORED_BYTES, SessionState};
 use crate::backend::migration_state::FIRST_PROXY_SESSION_ID;
 use crate::packets::frames::{HEADER_BYTES, payload_length};
 use crate::packets::protocol::{
-    COM_BINLOG_DUMP, COM_BINLOG_DUMP_GTID, COM_CHANGE_USER, COM_QUERY, COM_RESET_CONNECTION,
-    COM_STMT_EXECUTE, COM_STMT_FETCH, COM_STMT_PREPARE,
+    COM_BINLOG_DUMP, COM_BINLOG_DUMP_GTID, COM_CHANGE_USER, COM_PROCESS_KILL, COM_QUERY,
+    COM_RESET_CONNECTION, COM_STMT_EXECUTE, COM_STMT_FETCH, COM_STMT_PREPARE,
 };
 use crate::packets::response::MAX_PAYLOAD_LENGTH;
 use crate::sql::SqlTokenizer;
@@ -255,7 +255,12 @@ fn obstacle(
     state: &mut RouteState<'_, '_>,
 ) -> Option<Action> {
     let session = state.session;
-    let kills_server_id = info.kind == StatementKind::Kill && kill_by_proxy_id(info).is_none();
+    let kills_server_id = match *payload {
+        [COM_PROCESS_KILL, i0, i1, i2, i3, ..] => {
+            u32::from_le_bytes([i0, i1, i2, i3]) < FIRST_PROXY_SESSION_ID
+        }
+        _ => info.has_kill && kill_by_proxy_id(info).is_none(),
+    };
     let ids = session.connection_id();
     let uses_old_id = ids.has_migrated() && kills_server_id
         || ids.has_changed() && session.may_read_connection_id(payload, info);

@@ -107,6 +107,8 @@ pub(crate) struct StatementInfo {
     pub(crate) commit_effect: StatementCommitBehavior,
     pub(crate) effect: SessionStateEffect,
     pub(crate) kill: Option<KillStatement>,
+    /// Whether any statement of the command is a `KILL`, whatever its target.
+    pub(crate) has_kill: bool,
     /// Whether the statement only reads, so that executing it twice is harmless. A locking read
     /// does not count, because the lock that it was waiting for may no longer be held.
     pub(crate) is_read_only: bool,
@@ -233,6 +235,7 @@ impl StatementInfo {
             commit_effect: StatementCommitBehavior::Unknown,
             effect,
             kill: None,
+            has_kill: any(|one| one.has_kill),
             is_read_only: false,
             reveals_data: any(|one| one.reveals_data),
             reads_diagnostics: any(|one| one.reads_diagnostics),
@@ -303,6 +306,7 @@ impl StatementInfo {
             kill: (kind == StatementKind::Kill)
                 .then(|| KillStatement::parse(rest))
                 .flatten(),
+            has_kill: kind == StatementKind::Kill,
             is_read_only: reads && !locks_or_writes,
             alters_table: kind.alters_table(),
             ..info

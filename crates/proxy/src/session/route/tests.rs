@@ -292,7 +292,10 @@ async fn connection_ids_of_previous_server_are_not_used() {
         session.continuity().on_sending(&[COM_QUERY]);
         assert_eq!(action(&mut session, &query("DO 1")), Action::Forward);
         assert_eq!(action(&mut session, &read_id), expected, "{before}");
-        assert_eq!(action(&mut session, &query("KILL 5")), closed, "{before}");
+        let kill_command = packet(0, &[COM_PROCESS_KILL, 5, 0, 0, 0]);
+        for kill in [query("KILL 5"), query("DO 1; KILL 5"), kill_command] {
+            assert_eq!(action(&mut session, &kill), closed, "{before}");
+        }
     }
 }
 
