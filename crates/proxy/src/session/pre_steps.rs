@@ -22,6 +22,9 @@ const ENABLE_TRACKING: &str =
 /// Variant of the tracking statement for an open transaction, in which `session_track_gtids` cannot
 /// be set and so cannot have changed.
 const ENABLE_TRACKING_IN_TXN: &str = "SET SESSION session_track_state_change = ON";
+/// The highest value of `FOUND_ROWS()` that is restored after a reset. That takes time in proportion
+/// to the value, which a pool would spend again on every reset until the session's next query.
+const MAX_FOUND_ROWS_AFTER_RESET: u64 = 1000;
 
 pub(super) async fn run(step: PreStep, relay: &mut SessionRelay<'_>) -> Result<(), Interrupt> {
     let (server, state) = (&mut relay.server, relay.tracker.state_mut());
@@ -72,6 +75,7 @@ async fn read_settings(server: &mut BackendSession, state: &mut SessionState) ->
         return Ok(());
     };
     let usual_count = u64::from(!state.inherited().is_after_login());
+    let is_after_reset = state.inherited().is_after_reset();
     let count_query = found_rows_query(usual_count).unwrap_or_default();
     let queries = [query.as_str(), count_query.as_str(), tracking_sql(state)];
     let [row, mut counted, tracked] = server.query_pipelined(queries).await?;
@@ -83,6 +87,7 @@ async fn read_settings(server: &mut BackendSession, state: &mut SessionState) ->
     state.on_settings_read(snapshot);
     if count != Some(usual_count) && state.found_rows() == FoundRowsSource::CurrentServer {
         counted = None;
+        let count = count.filter(|count| !is_after_reset || *count <= MAX_FOUND_ROWS_AFTER_RESET);
         if let Some(count_query) = count.and_then(found_rows_query) {
             let queries = [count_query.as_str(), ENABLE_TRACKING_IN_TXN];
             let [recounted, _] = server.query_pipelined(queries).await?;

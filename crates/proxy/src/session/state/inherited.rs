@@ -142,6 +142,10 @@ impl InheritedSettings {
         self.unread.reason == ReadReason::Login
     }
 
+    pub(crate) fn is_after_reset(&self) -> bool {
+        self.unread.reason == ReadReason::Reset
+    }
+
     pub(super) fn on_login(&mut self, supports_tracking: bool) {
         self.is_enabled = supports_tracking;
         self.reset();
