@@ -204,7 +204,10 @@ impl<'s, W: PumpHooks> PacketRelay<'s, W> {
                 self.write_client(&payload).await?;
             }
             match expected {
-                ExpectedPacket::LoginReply => drop(self.forward_client_packet().await?),
+                ExpectedPacket::LoginReply => {
+                    let reply = self.read_client().await?;
+                    self.write_requested(&reply).await?;
+                }
                 ExpectedPacket::LocalFile if rules.allows_upload => self.forward_file().await?,
                 ExpectedPacket::LocalFile => return Err(ServerClosed),
                 _ => {}
@@ -212,25 +215,37 @@ impl<'s, W: PumpHooks> PacketRelay<'s, W> {
         }
     }
 
-    /// Forwards a file up to the empty message that ends it. mysqld reads up to that message even
-    /// if the statement fails.
+    /// Forwards a file up to the empty message that ends it.
+    ///
+    /// mysqld can stop reading earlier, as `LOAD XML` does at an invalid character. It then executes
+    /// the next packet as a command if its sequence ID has wrapped around to 0, and otherwise closes
+    /// the session. Such a packet therefore gets only one byte, which leaves no room for a statement.
     async fn forward_file(&mut self) -> RelayResult<()> {
         let mut is_continuation = false;
         loop {
-            let payload = self.forward_client_packet().await?;
+            let payload = self.read_client().await?;
             if payload.is_empty() && !is_continuation {
-                return Ok(());
+                return self.write_requested(&payload).await;
             }
             is_continuation = is_continued(&payload);
+            // mysqld joins the messages of a file, so each packet can be a message of its own.
+            let mut rest = &payload[..];
+            while !rest.is_empty() {
+                let limit = match self.server_sequence {
+                    0 => 1,
+                    _ => MAX_PAYLOAD_LENGTH as usize - 1,
+                };
+                let (part, after) = rest.split_at(rest.len().min(limit));
+                self.write_requested(part).await?;
+                rest = after;
+            }
         }
     }
 
-    /// Forwards a packet that mysqld has asked for, and returns its payload.
-    async fn forward_client_packet(&mut self) -> RelayResult<Vec<u8>> {
-        let payload = self.read_client().await?;
-        let frame = packet(self.server_sequence, &payload);
-        self.write_server(&frame).await?;
-        Ok(payload)
+    /// Sends a packet that mysqld has asked for.
+    async fn write_requested(&mut self, payload: &[u8]) -> RelayResult<()> {
+        let frame = packet(self.server_sequence, payload);
+        self.write_server(&frame).await
     }
 
     async fn read_client(&mut self) -> RelayResult<Vec<u8>> {

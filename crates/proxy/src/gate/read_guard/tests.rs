@@ -4,12 +4,13 @@ use quorate_net::TlsInterceptor;
 use tokio::io::{AsyncRead, AsyncWrite, duplex};
 
 use super::access_mode::{DISABLE_MULTI_STATEMENTS, READ_ONLY_TRANSACTION};
+use super::relay::ResponseRules;
 use super::*;
 use crate::packets::frames::{capabilities, is_continued, message, read_frame, write};
 use crate::packets::protocol::{
     CLIENT_SSL, COM_QUERY, COM_REFRESH, COM_RESET_CONNECTION, COM_SET_OPTION, COM_STMT_PREPARE,
-    COMPRESSION, HEADER_OK, SERVER_MORE_RESULTS_EXISTS, SERVER_STATUS_AUTOCOMMIT,
-    SERVER_STATUS_IN_TRANS,
+    COMPRESSION, HEADER_LOCAL_INFILE, HEADER_OK, SERVER_MORE_RESULTS_EXISTS,
+    SERVER_STATUS_AUTOCOMMIT, SERVER_STATUS_IN_TRANS,
 };
 use crate::packets::response::{MAX_PAYLOAD_LENGTH, error_code, status_flags};
 use crate::testing::{
@@ -268,6 +269,49 @@ async fn checks_commands_of_several_packets() {
     let batch = [&read[..], &b"; SET a = 0; INSERT"[..]].concat();
     let codes = run_session(&[&read[..], &batch[..]], None).await;
     assert_eq!(codes, [0, 0, 0, READ_ONLY]);
+}
+
+#[tokio::test]
+async fn no_packet_of_a_file_can_be_taken_for_a_statement() {
+    const PART: &[u8] = b"\x03INSERT";
+    const PARTS: usize = 600;
+    let (client, mut port) = duplex(1 << 16);
+    let (server, mut mysqld) = duplex(1 << 16);
+    let (mut client, mut server) = (BoxIo::new(client), BoxIo::new(server));
+    let mut hooks = AllowAll;
+    let mut relay = PacketRelay::new(&mut client, &mut server, &mut hooks, CAPABILITIES);
+    let parts = std::iter::repeat_n(PART, PARTS).chain([&b""[..]]);
+    for (index, part) in parts.enumerate() {
+        let frame = packet((index + 1) as u8, part);
+        write(&mut port, &frame).await.unwrap();
+    }
+    let receive = async {
+        read_frame(&mut mysqld).await.unwrap().unwrap();
+        let request = packet(1, &[HEADER_LOCAL_INFILE]);
+        write(&mut mysqld, &request).await.unwrap();
+        let (mut file, mut sequence) = (Vec::new(), 2_u8);
+        loop {
+            let frame = read_frame(&mut mysqld).await.unwrap().unwrap();
+            let payload = &frame[HEADER_BYTES..];
+            assert_eq!(frame[3], sequence);
+            assert!(sequence != 0 || payload.len() <= 1);
+            sequence = sequence.wrapping_add(1);
+            if payload.is_empty() {
+                break;
+            }
+            file.extend_from_slice(payload);
+        }
+        let ok = packet(sequence, &FakeMysqld::default().ok());
+        write(&mut mysqld, &ok).await.unwrap();
+        file
+    };
+    let rules = ResponseRules {
+        allows_upload: true,
+        ..ResponseRules::default()
+    };
+    let (last, file) = tokio::join!(relay.forward(b"\x03LOAD", rules), receive);
+    assert!(last.is_ok_and(|last| last[0] == HEADER_OK));
+    assert_eq!(file, PART.repeat(PARTS));
 }
 
 #[test]
