@@ -1,7 +1,7 @@
 //! Refuses the logins for which a substitute address would get another account than the client's.
 //!
 //! A client names a user in its handshake response and in `COM_CHANGE_USER`. To read both, the guard
-//! terminates TLS with mysqld's own certificate, and does not allow compression.
+//! terminates TLS with mysqld's own certificate, and allows neither compression nor file uploads.
 
 use std::io::{ErrorKind, Result};
 use std::sync::Arc;
@@ -23,6 +23,8 @@ use crate::packets::protocol::{CLIENT_SSL, COM_CHANGE_USER};
 
 /// Buffer size, per direction, between the gate's session and its guard.
 const BUFFER_BYTES: usize = 16 * 1024;
+/// The capability for `LOAD DATA LOCAL`, in the first byte of the flags.
+const CLIENT_LOCAL_FILES: u8 = 1 << 7;
 const CLIENT_PROTOCOL_41: u32 = 1 << 9;
 /// The offset of the user name in a handshake response with [`CLIENT_PROTOCOL_41`].
 const LOGIN_USER_OFFSET: usize = HEADER_BYTES + 4 + 4 + 1 + 23;
@@ -119,8 +121,8 @@ impl LoginGuard {
         server: &mut (impl AsyncWrite + Unpin),
     ) -> Result<Option<Vec<u8>>> {
         while let Some(frame) = read_frame(&mut client).await? {
-            // mysqld accepts a command only with sequence ID 0. The check does not rely on tracking
-            // the protocol's state, so it also applies to file contents that start like this.
+            // mysqld closes the session if a command's sequence ID is not 0, so the check need not
+            // track the protocol's state.
             if matches!(frame[HEADER_BYTES - 1..], [0, COM_CHANGE_USER, ..])
                 && let Some(refusal) = self.check(&frame, HEADER_BYTES + 1).await?
             {
@@ -161,7 +163,15 @@ impl LoginGuard {
     }
 }
 
+/// Reads a TLS request or a handshake response, and clears its [`CLIENT_LOCAL_FILES`].
+///
+/// If a packet of a file has a wrong sequence ID, mysqld fails only the statement, and reads its next
+/// command from within that packet's payload. The guard would not see that command.
 async fn read_login_packet(client: &mut BoxIo) -> Result<Vec<u8>> {
     let frame = timeout(LOGIN_STEP_TIMEOUT, read_login_frame(client)).await??;
-    Ok(frame.ok_or(ErrorKind::UnexpectedEof)?)
+    let mut frame = frame.ok_or(ErrorKind::UnexpectedEof)?;
+    if let Some(flags) = frame.get_mut(HEADER_BYTES) {
+        *flags &= !CLIENT_LOCAL_FILES;
+    }
+    Ok(frame)
 }

@@ -246,8 +246,8 @@ async fn guarded_stream_ends_only_after_mysqld_has_closed() {
     assert!(closed_at.elapsed() >= EXIT_DELAY);
 }
 
-#[tokio::test(start_paused = true)]
-async fn dropping_a_guarded_stream_stops_an_endless_response() {
+/// Returns a guarded stream whose greeting has been read, and mysqld's end of the connection.
+async fn attach_guard() -> (BoxIo, tokio::io::DuplexStream) {
     let (near, mut mysqld) = tokio::io::duplex(1 << 10);
     let guard = LoginGuard {
         substitution: Substitution {
@@ -261,6 +261,25 @@ async fn dropping_a_guarded_stream_stops_an_endless_response() {
     let mut io = guard.attach(BoxIo::new(near));
     write(&mut mysqld, &greeting()).await.unwrap();
     read_frame(&mut io).await.unwrap().unwrap();
+    (io, mysqld)
+}
+
+#[tokio::test(start_paused = true)]
+async fn guard_disables_file_uploads() {
+    const LOCAL_FILES: u32 = 1 << 7;
+    // With TLS, mysqld takes the capabilities from the request for it.
+    for kept in [PROTOCOL_41, PROTOCOL_41 | CLIENT_SSL] {
+        let (mut io, mut mysqld) = attach_guard().await;
+        let first = login_packet(1, kept | LOCAL_FILES, b"app\0\0");
+        write(&mut io, &first).await.unwrap();
+        let received = read_frame(&mut mysqld).await.unwrap().unwrap();
+        assert_eq!(capabilities(&received).unwrap(), kept);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn dropping_a_guarded_stream_stops_an_endless_response() {
+    let (mut io, mut mysqld) = attach_guard().await;
     write(&mut io, &login("app")).await.unwrap();
     read_frame(&mut mysqld).await.unwrap().unwrap();
     drop(io);
