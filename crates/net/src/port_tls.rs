@@ -4,16 +4,17 @@ use std::io::Result;
 use std::path::Path;
 use std::sync::Arc;
 
-use rustls::ClientConfig;
+use rustls::crypto::ring;
 use rustls::pki_types::ServerName;
+use rustls::{ClientConfig, ConfigBuilder, NamedGroup, WantsVerifier};
 use tokio::sync::watch;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use crate::BoxIo;
 use crate::any_certificate::AcceptAnyCertificate;
 use crate::tls::{
-    TlsError, client_builder, key_mismatch_error, placeholder_server_name, read_certificates,
-    read_key, server_builder,
+    TlsError, key_mismatch_error, placeholder_server_name, read_certificates, read_key,
+    server_builder,
 };
 
 /// TLS configuration of the application ports. Clients see one certificate that is shared by all
@@ -46,7 +47,7 @@ impl ApplicationPortTls {
         let (acceptor, expiry) = load_acceptor(certificate, key)?;
         // The backend node is already authenticated, so the certificate of its mysqld needs no
         // verification.
-        let client = client_builder()
+        let client = backend_client_builder()
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(AcceptAnyCertificate))
             .with_no_client_auth();
@@ -130,4 +131,19 @@ fn load_acceptor(
         .with_single_cert(chain, private_key)
         .map_err(key_mismatch_error(certificate, key))?;
     Ok((Arc::new(server).into(), expiry))
+}
+
+/// Starts the configuration for backend connections, which prefers the key exchange group that
+/// mysqld uses.
+///
+/// The other end is either mysqld or a gate that intercepts TLS, and both share one session cache
+/// here. If the gate asked for another group than mysqld did, the client would withdraw the ticket
+/// that it had offered, and the gate would abort the handshake.
+fn backend_client_builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {
+    let mut provider = ring::default_provider();
+    let groups = &mut provider.kx_groups;
+    groups.sort_by_key(|group| group.name() != NamedGroup::secp256r1);
+    ClientConfig::builder_with_provider(Arc::new(provider))
+        .with_safe_default_protocol_versions()
+        .expect("ring supports the TLS 1.2 and 1.3 cipher suites")
 }

@@ -284,6 +284,42 @@ fn application_certificate_expiry_follows_reloads() {
     assert_eq!(*expiry.borrow(), Some(1_893_456_000));
 }
 
+#[tokio::test]
+async fn backend_connects_to_an_intercepting_gate_with_a_ticket_from_mysqld() {
+    let dir = issue_named_certificates(&["db1"]);
+    let (certificate, key) = (dir.path("1.pem"), dir.path("1.key"));
+    let proxy = crate::ApplicationPortTls::load(&certificate, &key).unwrap();
+    let gate = crate::TlsInterceptor::load(&certificate, &key).unwrap();
+    // mysqld chooses another key exchange group and another hash function than rustls does.
+    let provider = CryptoProvider {
+        kx_groups: vec![ring::kx_group::SECP256R1],
+        cipher_suites: vec![ring::cipher_suite::TLS13_AES_128_GCM_SHA256],
+        ..ring::default_provider()
+    };
+    let mysqld = ServerConfig::builder_with_provider(Arc::new(provider))
+        .with_protocol_versions(&[&rustls::version::TLS13])
+        .unwrap()
+        .with_no_client_auth()
+        .with_single_cert(
+            read_certificates(&certificate).unwrap(),
+            read_key(&key).unwrap(),
+        )
+        .unwrap();
+    let mysqld = TlsAcceptor::from(Arc::new(mysqld));
+
+    let (near, far) = tokio::io::duplex(1 << 16);
+    let (client, server) = tokio::join!(proxy.connect(BoxIo::new(near)), mysqld.accept(far));
+    let (mut client, mut server) = (client.unwrap(), server.unwrap());
+    // The tickets arrive before this byte.
+    server.write_u8(0).await.unwrap();
+    server.flush().await.unwrap();
+    client.read_u8().await.unwrap();
+
+    let (near, far) = tokio::io::duplex(1 << 16);
+    let (client, server) = tokio::join!(proxy.connect(BoxIo::new(near)), gate.accept(far));
+    assert!(client.is_ok() && server.is_ok(), "{:?}", server.err());
+}
+
 #[test]
 fn reports_foreign_or_missing_files() {
     let dir = issue_node_certificates(&[1, 2]);
