@@ -114,14 +114,16 @@ def compare_login(accounts, address, user, port):
     tls, by_change_user = rng.random() < 0.5, rng.random() < 0.3
     connect = connect_through_balancer if ":" in address or rng.random() < 0.5 else connect_from
     expected = account(connect_from(address, cluster["server_port"]), user, tls, by_change_user)
-    found = account(connect(address, port), user, tls, by_change_user)
+    case = f"{user} from {address} at port {port} ({connect.__name__}, {tls=}, {by_change_user=})"
+    case += f"; accounts: {sorted(accounts)}"
+    try:
+        found = account(connect(address, port), user, tls, by_change_user)
+    except AssertionError as error:
+        raise AssertionError(f"unexpected error for {case}") from error
     names = ("", user, "entry")
     is_unrestricted = all(host == "%" for name, host in accounts if name in names)
     must_admit = cluster["is_transparent"] or address in LOCAL or is_unrestricted
-    assert found == expected or (found is None and not must_admit), (
-        f"{user} from {address} got {found} instead of {expected} at port {port} "
-        f"({connect.__name__}, {tls=}, {by_change_user=}); accounts: {sorted(accounts)}"
-    )
+    assert found == expected or (found is None and not must_admit), f"{found} instead of {expected} for {case}"
 
 
 def compare_random_accounts():

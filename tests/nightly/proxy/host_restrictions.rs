@@ -38,7 +38,7 @@ async fn ports_match_accounts_like_mysqld() {
     let with_certificate = client_port_tls_config(&dir.path().join("certs"), BINARY) + BALANCERS;
 
     // The default of a new cluster, with session migration.
-    let mut cluster = prepare("hosts", 3, with_certificate.clone()).await;
+    let cluster = prepare("hosts", 3, with_certificate.clone()).await;
     let split_ports = free_ports(cluster.nodes.len());
     for (node, port) in cluster.nodes.values().zip(&split_ports) {
         node.add_listener("read_write_split", *port);
