@@ -67,7 +67,7 @@ impl UnreadVariables {
              CASE JSON_TYPE(JSON_EXTRACT(JSON_ARRAY({name}), '$[0]')) WHEN 'NULL' THEN 'NULL' \
              WHEN 'INTEGER' THEN CONCAT({name}) \
              WHEN 'UNSIGNED INTEGER' THEN CONCAT('CAST(', {name}, ' AS UNSIGNED)') \
-             WHEN 'DECIMAL' THEN CONCAT({name}) \
+             WHEN 'DECIMAL' THEN CONCAT({name}, IF(LOCATE('.', {name}), '', '.')) \
              WHEN 'DOUBLE' THEN CONCAT({name}, IF(LOCATE('e', {name}), '', 'e0')) \
              ELSE CONCAT('_', CHARSET({name}), ' X''', HEX({name}), ''' COLLATE `', COLLATION({name}), '`') END)"
         )
