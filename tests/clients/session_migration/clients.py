@@ -140,14 +140,15 @@ class ResetConnection:
 
 
 class MultiPacketCommand:
-    """A command that spans several protocol packets works before and after the migration."""
+    """DML that spans several protocol packets works before and after the migration."""
 
     def __init__(self):
         self.session = connect_pymysql(autocommit=True, max_allowed_packet=64 << 20)
+        execute(self.session, "CREATE TABLE IF NOT EXISTS long_command (id INT PRIMARY KEY)")
         self.check()
 
     def check(self):
-        execute(self.session, "DO LENGTH(%s)", ("x" * (17 << 20),))
+        execute(self.session, "DELETE FROM long_command WHERE id = LENGTH(%s)", ("x" * (17 << 20),))
         assert execute(self.session, "SELECT 7") == ((7,),)
 
 
