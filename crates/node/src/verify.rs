@@ -38,7 +38,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_mysqld::{AdminSession, BaseTable};
-use quorate_net::Net;
 use quorate_proxy::RoleWatch;
 use quorate_types::{Epoch, NodeId, Role};
 use quorate_wire::v1::{
@@ -56,7 +55,7 @@ use self::results::{TableComparison, TableComparisonResult, update_differing};
 use self::snapshot::ChecksumSessionFactory;
 use crate::context::NodeContext;
 use crate::rpc::unavailable;
-use crate::server::connector::ServerConnector;
+use crate::server::ServerHandle;
 use crate::tasks::BackgroundTasks;
 
 /// The maximum total time for which writes to a table are blocked, both while the lock is pending
@@ -80,26 +79,11 @@ const REMOTE_SNAPSHOTS_MAX: usize = 4;
 pub(crate) type VerifyResult = Result<VerifyReply, Status>;
 pub(crate) type ChecksumResult = Result<ChecksumTableReply, Status>;
 
-/// The consistency check operations that operators and other nodes can request from a node.
-pub(crate) trait ConsistencyService: Send + Sync {
-    /// Compares all tables now, forwarding the request to the primary if necessary. Dropping the
-    /// returned stream cancels the comparison.
-    fn compare_all(&self) -> ReceiverStream<VerifyResult>;
-
-    /// Runs a replica's side of a comparison: takes a snapshot once mysqld has executed the
-    /// requested GTID set, then computes the table's checksum.
-    fn checksum(&self, request: ChecksumTableRequest) -> ReceiverStream<ChecksumResult>;
-
-    /// Handles the primary's comparison result for a table of this node, and starts a clone if the
-    /// primary requests one.
-    fn on_comparison_result(&self, verdict: VerdictRequest);
-}
-
 /// Runs the consistency checks of a node, both as the primary and as a replica.
 #[derive(Clone)]
-pub(crate) struct ConsistencyChecker<N> {
+pub(crate) struct ConsistencyChecker {
     context: Arc<NodeContext>,
-    server: ChecksumSessionFactory<N>,
+    server: ChecksumSessionFactory,
     locks: Arc<ConsistencyCheckLocks>,
     snapshot_slots: Arc<Semaphore>,
 }
@@ -114,8 +98,10 @@ struct ConsistencyCheckLocks {
 /// A table, and the replicas on which it still has to be compared.
 type PendingTable = (BaseTable, Vec<NodeId>);
 
-impl<N: Net> ConsistencyService for ConsistencyChecker<N> {
-    fn compare_all(&self) -> ReceiverStream<VerifyResult> {
+impl ConsistencyChecker {
+    /// Compares all tables now, forwarding the request to the primary if necessary. Dropping the
+    /// returned stream cancels the comparison.
+    pub(crate) fn compare_all(&self) -> ReceiverStream<VerifyResult> {
         let (replies, receiver) = mpsc::channel(REPLY_QUEUE_CAPACITY);
         let checker = self.clone();
         tokio::spawn(async move {
@@ -140,7 +126,9 @@ impl<N: Net> ConsistencyService for ConsistencyChecker<N> {
         ReceiverStream::new(receiver)
     }
 
-    fn checksum(&self, request: ChecksumTableRequest) -> ReceiverStream<ChecksumResult> {
+    /// Runs a replica's side of a comparison: takes a snapshot once mysqld has executed the
+    /// requested GTID set, then computes the table's checksum.
+    pub(crate) fn checksum(&self, request: ChecksumTableRequest) -> ReceiverStream<ChecksumResult> {
         let (replies, receiver) = mpsc::channel(REPLY_QUEUE_CAPACITY);
         let checker = self.clone();
         tokio::spawn(async move {
@@ -156,7 +144,9 @@ impl<N: Net> ConsistencyService for ConsistencyChecker<N> {
         ReceiverStream::new(receiver)
     }
 
-    fn on_comparison_result(&self, verdict: VerdictRequest) {
+    /// Handles the primary's comparison result for a table of this node, and starts a clone if the
+    /// primary requests one.
+    pub(crate) fn on_comparison_result(&self, verdict: VerdictRequest) {
         let (table, difference) = (verdict.table, verdict.wrong);
         if verdict.must_clone {
             let reason = format!("{table} differs from the primary's: {difference}");
@@ -171,19 +161,16 @@ impl<N: Net> ConsistencyService for ConsistencyChecker<N> {
         }
         self.set_table_differs(&table, !difference.is_empty());
     }
-}
 
-impl<N: Net> ConsistencyChecker<N> {
     pub(crate) fn start(
         context: &Arc<NodeContext>,
-        net: &N,
+        server: Arc<dyn ServerHandle>,
         tasks: &mut BackgroundTasks,
-    ) -> Arc<dyn ConsistencyService> {
+    ) -> Self {
         let checker = Self {
             context: context.clone(),
             server: ChecksumSessionFactory {
-                net: net.clone(),
-                logins: ServerConnector::new(&context.config, &context.secrets),
+                server,
                 flag_file: context.config.dir.join("comparing"),
                 stop_words_lock: Arc::default(),
             },
@@ -201,7 +188,7 @@ impl<N: Net> ConsistencyChecker<N> {
             tasks.spawn(checker.clone().check_in_background());
             tasks.spawn(background::report_pass_age(context.clone()));
         }
-        Arc::new(checker)
+        checker
     }
 
     /// Returns the time limit for reading one table.
@@ -254,10 +241,10 @@ impl<N: Net> ConsistencyChecker<N> {
             .map_err(already_running)?;
         self.serving_epoch().map_err(unavailable)?;
         let mut session = self.session().await.map_err(unavailable)?;
-        let tables = with_timeout(OPERATION_TIMEOUT, session.base_tables()).await;
+        let tables = with_timeout(session.base_tables()).await;
         let tables = tables.map_err(unavailable)?;
         // The sizes serve only to report progress, so the check also runs without them.
-        let sizes = with_timeout(OPERATION_TIMEOUT, session.table_sizes()).await;
+        let sizes = with_timeout(session.table_sizes()).await;
         let mut replies = VerifyReplySender::new(replies, sizes.unwrap_or_default());
         drop(session);
         self.clear_dropped_tables(&tables).await;
@@ -299,7 +286,7 @@ impl<N: Net> ConsistencyChecker<N> {
     }
 
     async fn session(&self) -> Result<AdminSession, ServerQueryError> {
-        with_timeout(OPERATION_TIMEOUT, self.server.session()).await
+        with_timeout(self.server.session()).await
     }
 
     /// Returns the replicas that can be compared, and a "not compared" result for every other node
@@ -403,12 +390,11 @@ impl<N: Net> ConsistencyChecker<N> {
     }
 }
 
-/// Awaits a mysqld operation with a timeout.
+/// Awaits a mysqld operation for at most [`OPERATION_TIMEOUT`].
 async fn with_timeout<T, E: Into<ServerQueryError>>(
-    limit: Duration,
     operation: impl Future<Output = Result<T, E>>,
 ) -> Result<T, ServerQueryError> {
-    match timeout(limit, operation).await {
+    match timeout(OPERATION_TIMEOUT, operation).await {
         Ok(result) => result.map_err(Into::into),
         Err(_) => Err(ServerQueryError::Timeout),
     }

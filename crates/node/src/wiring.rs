@@ -93,7 +93,7 @@ pub(crate) fn start_components<N: Net, H: Host>(
     feed::start(context, &server, feed, own_feed, &mut tasks);
 
     // Role control, its jobs, and the monitoring of mysqld.
-    let verifier = ConsistencyChecker::start(context, &server.net, &mut tasks);
+    let verifier = ConsistencyChecker::start(context, server.clone(), &mut tasks);
     let connections = ClientConnectionPauser::new(context, &gate, &proxy);
     let drain = ClientDrain::new(context, &gate, &proxy);
     let jobs = JobRunner::new(

@@ -41,7 +41,7 @@ use crate::rpc::{RpcResult, invalid, require_node_caller, require_same_cluster, 
 use crate::server::ServerHandle;
 use crate::server::errant::LocalErrantGtidHandler;
 use crate::server::statement_settings::AlterAndSettingsRpcService;
-use crate::verify::{ChecksumResult, ConsistencyService, VerifyResult};
+use crate::verify::{ChecksumResult, ConsistencyChecker, VerifyResult};
 use crate::view::own::LocalNodeStatusBuilder;
 
 /// Implementation of the gRPC admin service for a node that belongs to a cluster.
@@ -61,7 +61,7 @@ pub(crate) struct MysqldRequestHandlers {
     pub(crate) exporter: BinlogExporter,
     pub(crate) server: Arc<dyn ServerHandle>,
     pub(crate) accounts: LocalAccountLookup,
-    pub(crate) tables: Arc<dyn ConsistencyService>,
+    pub(crate) tables: ConsistencyChecker,
     pub(crate) server_validator: LocalErrantGtidHandler,
     pub(crate) statements: AlterAndSettingsRpcService,
     pub(crate) alter: AlterTableHandler,

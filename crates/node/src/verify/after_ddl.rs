@@ -21,7 +21,6 @@ mod schedule;
 use std::time::Duration;
 
 use quorate_mysqld::{BaseTable, PossiblyDivergedTables};
-use quorate_net::Net;
 use quorate_proxy::RoleWatch;
 use quorate_types::{Epoch, NodeId, Role, error_chain};
 use tokio::time::{Instant, timeout};
@@ -33,9 +32,7 @@ use self::schedule::{
 use super::error::PostDdlConsistencyCheckError;
 use super::pending_checks::{CHECKS_FILE, scan_log_for_ddl, sync_from_primary};
 use super::results::TableComparisonResult;
-use super::{
-    ConsistencyChecker, OPERATION_TIMEOUT, TABLE_ATTEMPTS, TABLE_RETRY_DELAY, with_timeout,
-};
+use super::{ConsistencyChecker, TABLE_ATTEMPTS, TABLE_RETRY_DELAY, with_timeout};
 use crate::shared_state::pending_checks::ConsistencyChecksSnapshot;
 
 /// The poll interval while a replica is known to differ.
@@ -49,7 +46,7 @@ const EARLY_CLONE_AFTER: Duration = Duration::from_secs(10);
 /// the log index from which a restarted node resumes its scan.
 const SAVE_INTERVAL: Duration = Duration::from_secs(60);
 
-impl<N: Net> ConsistencyChecker<N> {
+impl ConsistencyChecker {
     /// Runs the check after DDL while this node is the primary, and otherwise copies the primary's
     /// pending checks. Saves them to disk in both cases.
     pub(super) async fn compare_after_ddl(self, mut saved: ConsistencyChecksSnapshot) {
@@ -176,10 +173,10 @@ impl<N: Net> ConsistencyChecker<N> {
         let mut session = self.session().await?;
         let pending = &self.context.shared.pending_checks;
         let proposed = pending.borrow().proposed().clone();
-        if !with_timeout(OPERATION_TIMEOUT, session.wait_for_gtids(&proposed, 1.0)).await? {
+        if !with_timeout(session.wait_for_gtids(&proposed, 1.0)).await? {
             return Err(PostDdlConsistencyCheckError::NotExecuted);
         }
-        let tables = with_timeout(OPERATION_TIMEOUT, session.list_suspect_tables(suspects)).await?;
+        let tables = with_timeout(session.list_suspect_tables(suspects)).await?;
         drop(session);
         let started = Instant::now();
         let mut summary = ReplicaComparisonSummary {

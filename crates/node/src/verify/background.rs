@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_mysqld::{BaseTable, KeyRange, TableName};
-use quorate_net::Net;
 use quorate_proxy::RoleWatch;
 use quorate_types::error_chain;
 use tokio::time::{Instant, sleep};
@@ -28,8 +27,8 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The state of the background consistency check during one epoch. Anything that must outlive the
 /// epoch is in the [`ConsistencyCheckCheckpoint`].
-struct BackgroundConsistencyCheck<'a, N> {
-    checker: &'a ConsistencyChecker<N>,
+struct BackgroundConsistencyCheck<'a> {
+    checker: &'a ConsistencyChecker,
     throttle: TableChecksumThrottle,
     /// The tables of this pass, sorted; `None` until they are listed.
     tables: Option<Vec<TableName>>,
@@ -37,7 +36,7 @@ struct BackgroundConsistencyCheck<'a, N> {
     recheck_at: Instant,
 }
 
-impl<N: Net> ConsistencyChecker<N> {
+impl ConsistencyChecker {
     /// Runs the check whenever this node is the primary. The end of the epoch cancels it at once.
     pub(super) async fn check_in_background(self) {
         let mut serving = self.context.serving.serving_epoch();
@@ -62,7 +61,7 @@ impl<N: Net> ConsistencyChecker<N> {
     }
 }
 
-impl<N: Net> BackgroundConsistencyCheck<'_, N> {
+impl BackgroundConsistencyCheck<'_> {
     async fn run(mut self) {
         sleep(START_DELAY).await;
         loop {
@@ -265,12 +264,8 @@ impl<N: Net> BackgroundConsistencyCheck<'_, N> {
         let rows = self.throttle.range_rows();
         let range = async {
             let mut session = self.checker.session().await?;
-            with_timeout(OPERATION_TIMEOUT, session.begin_snapshot(OPERATION_TIMEOUT)).await?;
-            with_timeout(
-                OPERATION_TIMEOUT,
-                session.next_key_range(&position.table, &position.after, rows),
-            )
-            .await
+            with_timeout(session.begin_snapshot(OPERATION_TIMEOUT)).await?;
+            with_timeout(session.next_key_range(&position.table, &position.after, rows)).await
         };
         let range = range.await;
         self.throttle.charge(started.elapsed());
@@ -279,13 +274,7 @@ impl<N: Net> BackgroundConsistencyCheck<'_, N> {
 
     async fn list_tables(&mut self) -> Option<Vec<TableName>> {
         let started = self.throttle.acquire().await;
-        let tables = async {
-            with_timeout(
-                OPERATION_TIMEOUT,
-                self.checker.session().await?.base_tables(),
-            )
-            .await
-        };
+        let tables = async { with_timeout(self.checker.session().await?.base_tables()).await };
         let tables = tables.await;
         self.throttle.charge(started.elapsed());
         let tables = tables.ok()?;

@@ -7,7 +7,6 @@
 use std::time::Duration;
 
 use quorate_mysqld::{KeyRange, TableName};
-use quorate_net::Net;
 use quorate_types::{NodeId, Role, Standing, error_chain};
 
 use super::ConsistencyChecker;
@@ -45,7 +44,7 @@ pub(super) struct ReplicaAvailability {
     pub(super) total: usize,
 }
 
-impl<N: Net> ConsistencyChecker<N> {
+impl ConsistencyChecker {
     pub(super) fn member_replicas(&self) -> ReplicaAvailability {
         let (members, view) = (self.context.members(), self.context.cluster_view());
         let servers = members.iter().filter(|(id, member)| {

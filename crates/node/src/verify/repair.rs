@@ -5,14 +5,13 @@ use std::time::Duration;
 
 use quorate_consensus::write_in_background;
 use quorate_mysqld::{RetainDatadirError, RetainedDatadir, TableName};
-use quorate_net::Net;
 use quorate_proxy::RoleWatch;
 use quorate_role::{CloneRequiredReason, RoleInput};
 use quorate_types::{NodeId, Role, error_chain};
 use tokio::time::timeout;
 
 use super::vote::{AutoRepairBlocker, RepairAction, ServersGroupedByChecksum};
-use super::{ConsistencyChecker, OPERATION_TIMEOUT, with_timeout};
+use super::{ConsistencyChecker, with_timeout};
 use crate::context::NodeContext;
 use crate::leader::switchover::switch_over_once;
 
@@ -25,7 +24,7 @@ const CLONE_START_TIMEOUT: Duration = Duration::from_secs(10);
 const CANDIDATE_WAIT: Duration = Duration::from_secs(1);
 const RETENTION_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-impl<N: Net> ConsistencyChecker<N> {
+impl ConsistencyChecker {
     /// Handles a confirmed mismatch: marks the suspect servers in the status, and starts a repair
     /// if one is allowed.
     pub(super) async fn resolve_mismatch(
@@ -34,13 +33,8 @@ impl<N: Net> ConsistencyChecker<N> {
         mut vote: ServersGroupedByChecksum,
     ) {
         if vote.majority_against_primary().is_some() {
-            let check = async {
-                with_timeout(
-                    OPERATION_TIMEOUT,
-                    self.session().await?.replicas_compute_rows(table),
-                )
-                .await
-            };
+            let check =
+                async { with_timeout(self.session().await?.replicas_compute_rows(table)).await };
             match check.await {
                 Ok(true) => vote.exclude_computed_rows(),
                 Ok(false) => {}

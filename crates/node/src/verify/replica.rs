@@ -2,15 +2,14 @@
 //! its checksum.
 
 use quorate_mysqld::{KeyRange, TableName, Version};
-use quorate_net::Net;
 use quorate_types::{Epoch, GtidSet};
 use quorate_wire::v1::{ChecksumTableReply, ChecksumTableRequest};
 use tokio::sync::mpsc;
 
 use super::error::ServeChecksumError;
-use super::{ChecksumResult, ConsistencyChecker, OPERATION_TIMEOUT, WRITE_BLOCK_MAX, with_timeout};
+use super::{ChecksumResult, ConsistencyChecker, WRITE_BLOCK_MAX, with_timeout};
 
-impl<N: Net> ConsistencyChecker<N> {
+impl ConsistencyChecker {
     /// Serves a checksum request with two replies: the first when the snapshot is taken, the second
     /// with the checksum.
     pub(super) async fn serve_checksum(
@@ -29,9 +28,7 @@ impl<N: Net> ConsistencyChecker<N> {
             table: request.table,
         };
         let (mut session, mut monitor) = (self.session().await?, self.session().await?);
-        let own_version = with_timeout(OPERATION_TIMEOUT, monitor.identity())
-            .await?
-            .version;
+        let own_version = with_timeout(monitor.identity()).await?.version;
         let primary_version = Version::parse_supported(&request.server_version);
         let primary_version = primary_version.map_err(ServeChecksumError::PrimaryVersion)?;
         if !own_version.same_series(primary_version) {
@@ -41,13 +38,13 @@ impl<N: Net> ConsistencyChecker<N> {
             });
         }
         let wait_s = WRITE_BLOCK_MAX.as_secs_f64();
-        if !with_timeout(OPERATION_TIMEOUT, session.wait_for_gtids(&executed, wait_s)).await? {
+        if !with_timeout(session.wait_for_gtids(&executed, wait_s)).await? {
             return Err(ServeChecksumError::Lagging);
         }
         let snapshot = self
             .server
             .snapshot(session, monitor, &table, self.table_timeout());
-        let snapshot = with_timeout(OPERATION_TIMEOUT, snapshot).await?;
+        let snapshot = with_timeout(snapshot).await?;
         // The feed sends no transaction of an epoch before the start of that epoch is applied on
         // this node. If the epoch still matches, the snapshot therefore contains nothing from a
         // later one.

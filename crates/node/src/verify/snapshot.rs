@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_mysqld::{AdminSession, AdminSessionError, KeyRange, TableName};
-use quorate_net::Net;
 use quorate_types::Epoch;
 use quorate_wire::v1::ChecksumTableReply;
 use tokio::sync::Mutex;
@@ -18,7 +17,8 @@ use tokio::time::timeout;
 use super::error::ChecksumError;
 use super::{OPERATION_TIMEOUT, with_timeout};
 use crate::context::NodeContext;
-use crate::server::connector::{ServerAccessError, ServerConnector};
+use crate::server::ServerHandle;
+use crate::server::connector::ServerAccessError;
 
 /// The interval at which a running checksum checks whether it must be aborted, for example because
 /// it blocks another statement.
@@ -63,9 +63,8 @@ impl TableDigest {
 
 /// Opens the sessions for consistency checks on this node's mysqld, and kills abandoned ones.
 #[derive(Clone)]
-pub(crate) struct ChecksumSessionFactory<N> {
-    pub(crate) net: N,
-    pub(crate) logins: ServerConnector,
+pub(crate) struct ChecksumSessionFactory {
+    pub(crate) server: Arc<dyn ServerHandle>,
     /// A file whose existence means that checksum queries may be running on mysqld, even after a
     /// restart of the node.
     pub(crate) flag_file: PathBuf,
@@ -75,19 +74,19 @@ pub(crate) struct ChecksumSessionFactory<N> {
 
 /// An open snapshot of one table. If it is dropped while its checksum is being computed, the query
 /// is killed on mysqld.
-pub(super) struct TableSnapshot<N: Net> {
+pub(super) struct TableSnapshot {
     table: TableName,
     pub(super) session: AdminSession,
     /// A second session, which detects whether the snapshot blocks other statements.
     monitor: AdminSession,
     /// The time limit for computing the checksum.
     time_limit: Duration,
-    server: ChecksumSessionFactory<N>,
+    server: ChecksumSessionFactory,
 }
 
-impl<N: Net> ChecksumSessionFactory<N> {
+impl ChecksumSessionFactory {
     pub(super) async fn session(&self) -> Result<AdminSession, ServerAccessError> {
-        self.logins.control_session(&self.net).await
+        self.server.open_session().await
     }
 
     /// Opens a snapshot of `table`, or returns `None` if the table does not exist. DDL on the table
@@ -98,7 +97,7 @@ impl<N: Net> ChecksumSessionFactory<N> {
         monitor: AdminSession,
         table: &TableName,
         time_limit: Duration,
-    ) -> Result<Option<TableSnapshot<N>>, AdminSessionError> {
+    ) -> Result<Option<TableSnapshot>, AdminSessionError> {
         session.begin_snapshot(time_limit).await?;
         if !session.lock_definition(table).await? {
             return Ok(None);
@@ -114,7 +113,7 @@ impl<N: Net> ChecksumSessionFactory<N> {
 
     /// Returns a guard that, unless it is disarmed, kills the comparison running in `session` when
     /// it is dropped.
-    pub(super) fn kill_on_drop(&self, session: &AdminSession) -> KillSessionGuard<N> {
+    pub(super) fn kill_on_drop(&self, session: &AdminSession) -> KillSessionGuard {
         KillSessionGuard {
             server: self.clone(),
             id: Some(session.id()),
@@ -151,7 +150,7 @@ impl<N: Net> ChecksumSessionFactory<N> {
     }
 }
 
-impl<N: Net> TableSnapshot<N> {
+impl TableSnapshot {
     /// Computes the checksum of `range`, or of the whole table. Aborts if this node leaves `epoch`.
     pub(super) async fn checksum(
         mut self,
@@ -190,8 +189,7 @@ impl<N: Net> TableSnapshot<N> {
         }
         let _only_reader = self.server.stop_words_lock.lock().await;
         // Not all MySQL versions report stopwords. The rows are compared regardless.
-        let stop_words =
-            with_timeout(OPERATION_TIMEOUT, self.session.stopword_config(&self.table)).await;
+        let stop_words = with_timeout(self.session.stopword_config(&self.table)).await;
         Ok(TableDigest {
             rows,
             stop_words: stop_words.ok().flatten().unwrap_or_default(),
@@ -210,7 +208,7 @@ async fn wait_for_abort_reason(
         if context.applied_state().epoch != Some(epoch) {
             return ChecksumError::PrimaryChanged;
         }
-        match with_timeout(OPERATION_TIMEOUT, monitor.has_table_lock_waiters()).await {
+        match with_timeout(monitor.has_table_lock_waiters()).await {
             Ok(false) => {}
             Ok(true) => return ChecksumError::BlocksStatement,
             Err(error) => return ChecksumError::Monitor(error),
@@ -219,19 +217,19 @@ async fn wait_for_abort_reason(
 }
 
 /// A guard that kills a comparison's session on mysqld when it is dropped.
-pub(super) struct KillSessionGuard<N: Net> {
-    server: ChecksumSessionFactory<N>,
+pub(super) struct KillSessionGuard {
+    server: ChecksumSessionFactory,
     /// The id of the session to kill, or `None` once the guard is disarmed.
     id: Option<u64>,
 }
 
-impl<N: Net> KillSessionGuard<N> {
+impl KillSessionGuard {
     pub(super) fn disarm(mut self) {
         self.id = None;
     }
 }
 
-impl<N: Net> Drop for KillSessionGuard<N> {
+impl Drop for KillSessionGuard {
     fn drop(&mut self) {
         let (Some(id), Ok(runtime)) = (self.id, tokio::runtime::Handle::try_current()) else {
             return;

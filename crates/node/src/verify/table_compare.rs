@@ -4,7 +4,6 @@
 use std::time::Duration;
 
 use quorate_mysqld::{AdminSession, BaseTable, KeyRange, TableName};
-use quorate_net::Net;
 use quorate_proxy::RoleWatch;
 use quorate_types::{Epoch, NodeId, error_chain};
 use quorate_wire::v1::{self, ChecksumTableReply, ChecksumTableRequest};
@@ -78,13 +77,13 @@ struct SnapshotSessions {
 
 /// The snapshots of one table on the primary and on the replicas, with an error for each replica
 /// that has none.
-struct ClusterTableSnapshots<N: Net> {
-    primary: TableSnapshot<N>,
+struct ClusterTableSnapshots {
+    primary: TableSnapshot,
     replicas: Vec<(NodeId, Result<ReplicaChecksumStream, ReplicaChecksumError>)>,
     replica_wait: Duration,
 }
 
-impl<N: Net> ConsistencyChecker<N> {
+impl ConsistencyChecker {
     /// Compares one table on the primary with the same table on `nodes`. Returns no results if the
     /// table was dropped.
     pub(super) async fn compare_table(
@@ -198,7 +197,7 @@ impl<N: Net> ConsistencyChecker<N> {
         nodes: &[NodeId],
         epoch: Epoch,
         lock: TableLockTimeouts,
-    ) -> Result<Option<ClusterTableSnapshots<N>>, ReadTableError> {
+    ) -> Result<Option<ClusterTableSnapshots>, ReadTableError> {
         let mut locking = self.session().await?;
         let sessions = SnapshotSessions {
             reader: self.session().await?,
@@ -251,7 +250,7 @@ impl<N: Net> ConsistencyChecker<N> {
         epoch: Epoch,
         mut sessions: SnapshotSessions,
         deadline: Instant,
-    ) -> Result<Option<ClusterTableSnapshots<N>>, ReadTableError> {
+    ) -> Result<Option<ClusterTableSnapshots>, ReadTableError> {
         let identity = sessions.monitor.identity().await?;
         let primary = self.server.snapshot(
             sessions.reader,
