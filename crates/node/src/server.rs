@@ -189,6 +189,9 @@ pub(crate) trait ServerHandle: Send + Sync {
     /// Returns whether there is a mysqld process, even one that no job has validated.
     fn is_running(&self) -> bool;
 
+    /// Returns whether there is a mysqld process that a job has validated.
+    fn is_ready(&self) -> bool;
+
     /// Subscribes to [`ManagedServer::no_client_writes_epoch`].
     fn watch_no_client_writes(&self) -> watch::Receiver<Option<Epoch>>;
 }
@@ -201,6 +204,10 @@ impl<N: Net, H: Host> ServerHandle for ManagedServer<N, H> {
 
     fn is_running(&self) -> bool {
         self.running.borrow().is_some()
+    }
+
+    fn is_ready(&self) -> bool {
+        self.ready_process().is_some()
     }
 
     fn watch_no_client_writes(&self) -> watch::Receiver<Option<Epoch>> {

@@ -45,18 +45,12 @@ const BARRIER_TIMEOUT: Duration = Duration::from_secs(3);
 /// An item of the backup response stream: a message, or the error that ends the stream.
 type BackupStreamItem = Result<CopyDataReply, Status>;
 
-/// A [`BackupCopier`] without its type parameters.
-trait BackupSource: Send + Sync {
-    /// Starts a physical copy of the local mysqld's data, and returns the response stream.
-    fn start(self: Arc<Self>, request: CopyDataRequest) -> ReceiverStream<BackupStreamItem>;
-}
-
 /// Implementation of the gRPC backup service. The `Net` and `Host` type parameters are erased, so
 /// that it is compiled only once.
 #[derive(Clone)]
 pub(crate) struct BackupService {
     context: Arc<NodeContext>,
-    copier: Arc<dyn BackupSource>,
+    copier: Arc<BackupCopier>,
     exporter: BinlogExporter,
 }
 
@@ -68,7 +62,7 @@ impl BackupService {
     ) -> Self {
         Self {
             context: context.clone(),
-            copier: BackupCopier::<N, H>::new(context, server),
+            copier: BackupCopier::new(context, server.clone(), server.host.datadir()),
             exporter,
         }
     }

@@ -5,15 +5,14 @@ use std::collections::BTreeSet;
 use std::pin::pin;
 use std::time::Duration;
 
-use quorate_mysqld::{AdminSession, AdminSessionError, Host, TableName};
-use quorate_net::Net;
+use quorate_mysqld::{AdminSession, AdminSessionError, TableName};
 use quorate_role::MysqldLifecycleState;
 use quorate_types::{GtidSet, error_chain};
 use quorate_wire::v1::{CopyEnd, TableRows};
 use tokio::time::{sleep, timeout};
 
 use crate::context::NodeContext;
-use crate::server::ManagedServer;
+use crate::server::ServerHandle;
 
 /// Number of attempts to open a snapshot while no transaction commits. On a replica, each attempt
 /// blocks the applier for at most one second.
@@ -39,10 +38,7 @@ pub(super) struct ChecksumSnapshot {
 impl ChecksumSnapshot {
     /// Opens the snapshot. Returns `None` if every attempt overlaps with a commit or fails; the
     /// backup is also valid without checksums.
-    pub(super) async fn begin<N: Net, H: Host>(
-        context: &NodeContext,
-        server: &ManagedServer<N, H>,
-    ) -> Option<Self> {
+    pub(super) async fn begin(context: &NodeContext, server: &dyn ServerHandle) -> Option<Self> {
         let mut locked_tables = BTreeSet::new();
         for _ in 0..SNAPSHOT_ATTEMPTS {
             match timeout(
@@ -90,13 +86,13 @@ impl ChecksumSnapshot {
 
 /// Tries once to open a snapshot. Returns `None` if a transaction committed meanwhile. Tables in
 /// `locked_tables` are skipped; tables that other transactions keep locked are added to it.
-async fn try_open_snapshot<N: Net, H: Host>(
+async fn try_open_snapshot(
     context: &NodeContext,
-    server: &ManagedServer<N, H>,
+    server: &dyn ServerHandle,
     locked_tables: &mut BTreeSet<TableName>,
 ) -> Result<Option<ChecksumSnapshot>, AdminSessionError> {
     let session = || async {
-        let session = server.session().await;
+        let session = server.open_session().await;
         session.map_err(|_| AdminSessionError::UnexpectedResponse {
             action: "open a session for table checksums",
         })

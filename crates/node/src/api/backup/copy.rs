@@ -1,14 +1,13 @@
 //! Takes a physical backup: clones the local mysqld into a temporary directory with MySQL's `CLONE`
 //! statement, streams the files to the client, and removes the directory.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_mysql_wire::Row;
-use quorate_mysqld::{AdminSession, AdminSessionError, Host, MysqldSettings};
-use quorate_net::Net;
+use quorate_mysqld::{AdminSession, AdminSessionError, MysqldSettings};
 use quorate_types::GtidSet;
 use quorate_wire::v1::copy_data_reply::Reply;
 use quorate_wire::v1::{CopyDataReply, CopyDataRequest, CopyEnd, CopyHead, Fact};
@@ -18,12 +17,12 @@ use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
+use super::BackupStreamItem;
 use super::checksums::ChecksumSnapshot;
 use super::files::{self, DirListing};
-use super::{BackupSource, BackupStreamItem};
 use crate::context::NodeContext;
 use crate::rpc::unavailable;
-use crate::server::{ManagedServer, settings_history};
+use crate::server::{ServerHandle, settings_history};
 
 /// Capacity of the response channel, in file chunks. It lets disk reads run slightly ahead of the
 /// network.
@@ -44,17 +43,22 @@ const SESSION_CLOSED_MESSAGE: &str =
 const BANDWIDTH_VARIABLE: &str = "clone_max_data_bandwidth";
 
 /// Takes physical backups of the local mysqld, one at a time.
-pub(super) struct BackupCopier<N: Net, H: Host> {
+pub(super) struct BackupCopier {
     context: Arc<NodeContext>,
-    server: Arc<ManagedServer<N, H>>,
+    server: Arc<dyn ServerHandle>,
+    datadir: PathBuf,
     backup_lock: Mutex<()>,
     /// The runtime that runs backups. Requests may arrive on the Raft runtime, which must not do
     /// such heavy work.
     runtime: Handle,
 }
 
-impl<N: Net, H: Host> BackupSource for BackupCopier<N, H> {
-    fn start(self: Arc<Self>, request: CopyDataRequest) -> ReceiverStream<BackupStreamItem> {
+impl BackupCopier {
+    /// Starts a physical copy of the local mysqld's data, and returns the response stream.
+    pub(super) fn start(
+        self: Arc<Self>,
+        request: CopyDataRequest,
+    ) -> ReceiverStream<BackupStreamItem> {
         let (replies, receiver) = mpsc::channel(REPLY_CHANNEL_CAPACITY);
         let runtime = self.runtime.clone();
         runtime.spawn(async move {
@@ -66,15 +70,18 @@ impl<N: Net, H: Host> BackupSource for BackupCopier<N, H> {
         });
         ReceiverStream::new(receiver)
     }
-}
 
-impl<N: Net, H: Host> BackupCopier<N, H> {
     /// Creates the copier and removes any partial backup left by a crashed node process. mysqld may
     /// still be writing that backup, so a background task cleans up again later.
-    pub(super) fn new(context: &Arc<NodeContext>, server: &Arc<ManagedServer<N, H>>) -> Arc<Self> {
+    pub(super) fn new(
+        context: &Arc<NodeContext>,
+        server: Arc<dyn ServerHandle>,
+        datadir: &Path,
+    ) -> Arc<Self> {
         let copier = Arc::new(Self {
             context: context.clone(),
-            server: server.clone(),
+            server,
+            datadir: datadir.to_owned(),
             backup_lock: Mutex::default(),
             runtime: Handle::current(),
         });
@@ -94,13 +101,13 @@ impl<N: Net, H: Host> BackupCopier<N, H> {
 
     async fn clean_up_when_ready(self: Arc<Self>) {
         let _guard = self.backup_lock.lock().await;
-        while self.server.ready_process().is_none() || self.clean_up_abandoned().await.is_err() {
+        while !self.server.is_ready() || self.clean_up_abandoned().await.is_err() {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     fn backup_dir(&self) -> PathBuf {
-        self.server.host.datadir().with_file_name(BACKUP_DIR_NAME)
+        self.datadir.with_file_name(BACKUP_DIR_NAME)
     }
 
     async fn run(
@@ -110,7 +117,7 @@ impl<N: Net, H: Host> BackupCopier<N, H> {
     ) -> Result<(), Status> {
         let busy = |_| Status::resource_exhausted("another backup of this node is in progress");
         let guard = self.backup_lock.try_lock().map_err(busy)?;
-        if self.server.ready_process().is_none() {
+        if !self.server.is_ready() {
             let reason = "mysqld on this node is not ready: take the backup from another node";
             return Err(Status::unavailable(reason));
         }
@@ -134,7 +141,7 @@ impl<N: Net, H: Host> BackupCopier<N, H> {
     /// Kills and removes an abandoned backup. mysqld continues a `CLONE` statement even after the
     /// node process has exited.
     async fn clean_up_abandoned(&self) -> Result<(), Status> {
-        let mut session = self.server.session().await.map_err(unavailable)?;
+        let mut session = self.server.open_session().await.map_err(unavailable)?;
         let dir = self.quoted_backup_dir();
         let sql = "SELECT PROCESSLIST_ID, PROCESSLIST_INFO FROM performance_schema.threads \
                    WHERE PROCESSLIST_INFO LIKE 'CLONE %'";
@@ -182,10 +189,10 @@ impl<N: Net, H: Host> BackupCopier<N, H> {
         request: &CopyDataRequest,
         replies: &mpsc::Sender<BackupStreamItem>,
     ) -> Result<(CopyHead, Option<ChecksumSnapshot>), Status> {
-        let data = self.server.host.datadir().to_owned();
+        let data = self.datadir.clone();
         run_blocking(move || files::check_free_space(&data)).await??;
-        let mut session = self.server.session().await.map_err(unavailable)?;
-        let mut monitor = self.server.session().await.map_err(unavailable)?;
+        let mut session = self.server.open_session().await.map_err(unavailable)?;
+        let mut monitor = self.server.open_session().await.map_err(unavailable)?;
         let before = session.gtid_executed().await.map_err(unavailable)?;
         let begun_ms = self.context.clock.wall_ms();
         let id = session.id();
@@ -205,7 +212,7 @@ impl<N: Net, H: Host> BackupCopier<N, H> {
             true => unavailable(error),
             false => Status::aborted(SESSION_CLOSED_MESSAGE),
         })?;
-        let snapshot = ChecksumSnapshot::begin(&self.context, &self.server).await;
+        let snapshot = ChecksumSnapshot::begin(&self.context, &*self.server).await;
         let after = session.gtid_executed().await.map_err(unavailable)?;
         let variables = monitor.global_variables().await.map_err(unavailable)?;
         let setting = |name: &&str| {
@@ -282,7 +289,7 @@ impl<N: Net, H: Host> BackupCopier<N, H> {
             () = &mut reading => (sending.await, true),
         };
         drop(reading);
-        if !is_read && let Ok(mut session) = self.server.session().await {
+        if !is_read && let Ok(mut session) = self.server.open_session().await {
             // mysqld is still computing the checksum of the current table, so kill that session.
             let _ = session.kill_check_sessions(Some(id)).await;
         }
