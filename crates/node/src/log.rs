@@ -22,15 +22,9 @@ const READ_BATCH_BYTES: usize = 4 << 20;
 pub(crate) struct RaftLogTransactionReader {
     consensus: Consensus,
     accepted: AcceptedTransactionReader,
-    observer: Option<SqlViewCacheUpdater>,
-}
-
-/// Inspects transactions as they are read from the log. Only readers that feed this node's mysqld
-/// have one.
-#[derive(Clone)]
-pub(crate) struct SqlViewCacheUpdater {
-    /// Receives the definitions of views before mysqld creates them.
-    pub(crate) views: Arc<SqlViewCache>,
+    /// Receives the definitions of views before mysqld creates them. Only readers that feed this
+    /// node's mysqld have one.
+    views: Option<Arc<SqlViewCache>>,
 }
 
 impl RaftLogTransactionReader {
@@ -38,25 +32,13 @@ impl RaftLogTransactionReader {
         Self {
             accepted: consensus.accepted_log(),
             consensus,
-            observer: None,
+            views: None,
         }
     }
 
-    pub(crate) fn with_observer(mut self, observer: SqlViewCacheUpdater) -> Self {
-        self.observer = Some(observer);
+    pub(crate) fn with_view_cache(mut self, views: Arc<SqlViewCache>) -> Self {
+        self.views = Some(views);
         self
-    }
-}
-
-impl SqlViewCacheUpdater {
-    fn observe(&self, batch: &TransactionReadBatch) {
-        let entries = batch.entries.iter();
-        for transaction in entries.flat_map(|entry| &entry.transactions) {
-            if let AcceptedTransaction::Complete(complete) = transaction {
-                self.views
-                    .record_transaction(complete.gtid, &complete.events);
-            }
-        }
     }
 }
 
@@ -83,8 +65,12 @@ impl CommittedLog for RaftLogTransactionReader {
         bytes_max: usize,
     ) -> Result<TransactionReadBatch, LogReadError> {
         let batch = self.accepted.read(from, bytes_max).await?;
-        if let Some(observer) = &self.observer {
-            observer.observe(&batch);
+        if let Some(views) = &self.views {
+            for transaction in batch.entries.iter().flat_map(|entry| &entry.transactions) {
+                if let AcceptedTransaction::Complete(complete) = transaction {
+                    views.record_transaction(complete.gtid, &complete.events);
+                }
+            }
         }
         Ok(batch)
     }
@@ -95,8 +81,8 @@ impl CommittedLog for RaftLogTransactionReader {
     ) -> Result<Vec<Bytes>, LogReadError> {
         let (gtid, is_first) = (unread.gtid, unread.part == FRAGMENT_FIRST);
         let parts = self.accepted.read_parts(unread).await?;
-        if let (true, Some(observer), Some(first)) = (is_first, &self.observer, parts.first()) {
-            observer.views.record_transaction(gtid, first);
+        if let (true, Some(views), Some(first)) = (is_first, &self.views, parts.first()) {
+            views.record_transaction(gtid, first);
         }
         Ok(parts)
     }

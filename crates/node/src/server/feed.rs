@@ -13,7 +13,7 @@ use quorate_types::{GtidSet, error_chain};
 
 use crate::config::Secrets;
 use crate::context::NodeContext;
-use crate::log::{RaftLogTransactionReader, SqlViewCacheUpdater};
+use crate::log::RaftLogTransactionReader;
 use crate::server::ManagedServer;
 use crate::server::ddl_barriers::feed_hook;
 use crate::tasks::BackgroundTasks;
@@ -98,11 +98,8 @@ fn serve<N: Net, H: Host>(
         seed: random.next_u64(),
         workarounds: server.workarounds.clone(),
     };
-    let log = RaftLogTransactionReader::new(context.consensus.clone()).with_observer(
-        SqlViewCacheUpdater {
-            views: context.serving.views.clone(),
-        },
-    );
+    let log = RaftLogTransactionReader::new(context.consensus.clone())
+        .with_view_cache(context.serving.views.clone());
     let state = context.consensus.applied_state();
     let server_uuids = move || {
         let members = state.borrow().members.clone();
