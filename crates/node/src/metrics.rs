@@ -13,11 +13,6 @@ use quorate_replication::{CaptureMetrics, FeedMetrics, SemiSyncAckDelay};
 
 use self::log::RaftLogMetrics;
 
-/// Number of primary changes, both failovers and switchovers, since this process started.
-const PRIMARY_CHANGES: &str = "quorate_primary_changes";
-/// Number of failovers since this process started. Requested switchovers are not counted.
-const FAILOVERS: &str = "quorate_failovers";
-
 /// Handles to the metrics of all components of a node.
 pub(crate) struct NodeMetrics {
     pub(crate) feed: Arc<FeedMetrics>,
@@ -72,11 +67,11 @@ impl NodeMetrics {
         let primary_changes = Counter::default();
         let help =
             "Number of primary changes (failovers and switchovers) since this process started";
-        registry.register(PRIMARY_CHANGES, help, primary_changes.clone());
+        registry.register("quorate_primary_changes", help, primary_changes.clone());
         let failovers = Counter::default();
         let help =
             "Number of failovers since this process started, excluding requested switchovers";
-        registry.register(FAILOVERS, help, failovers.clone());
+        registry.register("quorate_failovers", help, failovers.clone());
         Self {
             feed,
             ports,

@@ -16,63 +16,6 @@ use tokio::sync::watch;
 use crate::context::NodeContext;
 use crate::telemetry;
 
-/// Number of arbitrary node failures that the cluster can currently survive without losing a commit
-/// or needing an operator.
-const SURVIVES: &str = "quorate_survives";
-/// Number of node failures that the cluster could survive if every node were healthy.
-const SURVIVES_AT_BEST: &str = "quorate_survives_at_best";
-/// 1 while the primary accepts writes, as far as this node knows.
-const TAKES_WRITES: &str = "quorate_takes_writes";
-/// The estimated time that a new primary would need to apply its backlog.
-const FAILOVER_DELAY: &str = "quorate_failover_delay";
-/// The estimated failover delay, labelled with the table that causes most of it. Omitted unless the
-/// delay exceeds two seconds.
-const TABLE_FAILOVER_DELAY: &str = "quorate_table_failover_delay";
-/// 1 while the cluster replicates from its external source without errors. Omitted while clients
-/// write to the cluster.
-const FOLLOWING: &str = "quorate_following";
-/// Replication lag behind the external source: the age of the oldest missing transaction or the
-/// time since the source last responded, whichever is greater.
-const SOURCE_LAG: &str = "quorate_source_lag";
-/// The current Raft term, which increases with each election.
-const TERM: &str = "quorate_term";
-/// Node id of the Raft leader, or 0 if no leader is known.
-const LEADER: &str = "quorate_leader";
-/// 1 if this node is healthy. Unlike `/healthz`, it ignores replication lag, which [`STALE`] reports,
-/// so that a lagging replica and a broken one raise different alerts.
-const HEALTHY: &str = "quorate_healthy";
-/// One series per value of the label `role`: 1 for this node's current role, 0 for all others.
-const ROLE: &str = "quorate_role";
-/// Number of accepted transactions that the local mysqld has not executed yet.
-const LAG: &str = "quorate_lag_transactions";
-/// Replication lag: the age of the oldest accepted transaction that the local mysqld has not
-/// executed yet.
-const LAG_TIME: &str = "quorate_lag";
-/// Number of tables on the local mysqld that were found to differ from the primary.
-const DIFFERING: &str = "quorate_differing_tables";
-/// Expiry time of this node's certificate, in seconds since the Unix epoch. Omitted without
-/// `[tls]`.
-const CERTIFICATE_EXPIRY: &str = "quorate_certificate_end_timestamp";
-/// Expiry time of the certificate of the application ports. Omitted without `applications.cert`.
-const APPLICATION_CERTIFICATE_EXPIRY: &str = "quorate_application_certificate_end_timestamp";
-/// Number of log messages that this process dropped because the log output was too slow or failed.
-const MESSAGES_LOST: &str = "quorate_messages_lost";
-/// 1 while the local replica exceeds the replication lag limit and serves no reads.
-const STALE: &str = "quorate_stale";
-/// Number of nodes, including those that are down, whose older Quorate version keeps the cluster
-/// from using newer features.
-const OLDER_NODES: &str = "quorate_older_nodes";
-/// Age of the point in time up to which the binlog archive is complete. Omitted if no node knows of
-/// an archive.
-const ARCHIVE_AGE: &str = "quorate_archive_age";
-/// Age of the cluster's last complete backup. Omitted if no node knows of one.
-const BACKUP_AGE: &str = "quorate_backup_age";
-/// Time since a backup was last verified by a test restore. Omitted if no node knows of one.
-const BACKUP_PROOF_AGE: &str = "quorate_backup_proof_age";
-/// Number of saved copies of transactions that repairs discarded from this node's binlog, kept for
-/// operators to inspect.
-const KEPT_CUTS: &str = "quorate_kept_cuts";
-
 /// Prometheus collector that reads the cluster status on every scrape.
 #[derive(Debug)]
 struct ClusterStatusCollector {
@@ -105,19 +48,19 @@ impl Collector for ClusterStatusCollector {
             let (survives, at_best) = (safety.survives, safety.survives_at_best);
             let takes_writes = u32::from(safety.no_writes.is_empty() && view.following().is_none());
             writer.gauge(
-                SURVIVES,
+                "quorate_survives",
                 "Number of node failures that the cluster can currently survive without data loss \
                  or operator action.",
                 survives,
             )?;
             writer.gauge(
-                SURVIVES_AT_BEST,
+                "quorate_survives_at_best",
                 "Number of node failures that the cluster could survive if \
                  all nodes were healthy.",
                 at_best,
             )?;
             writer.gauge(
-                TAKES_WRITES,
+                "quorate_takes_writes",
                 "1 if the primary accepts writes, otherwise 0.",
                 takes_writes,
             )?;
@@ -126,10 +69,10 @@ impl Collector for ClusterStatusCollector {
         if let Some(following) = view.following() {
             writer.following(following)?;
         }
-        writer.gauge(TERM, "Current Raft term.", view.term.0)?;
+        writer.gauge("quorate_term", "Current Raft term.", view.term.0)?;
         let leader = view.leader.map_or(0, |leader| leader.0);
         writer.gauge(
-            LEADER,
+            "quorate_leader",
             "Node id of the Raft leader, or 0 if none is known.",
             leader,
         )?;
@@ -138,23 +81,27 @@ impl Collector for ClusterStatusCollector {
             *self.application_certificate_expiry.borrow(),
         )?;
         writer.gauge(
-            OLDER_NODES,
+            "quorate_older_nodes",
             "Number of nodes whose older Quorate version keeps the cluster from using newer features.",
             view.held_up.len(),
         )?;
         if let Some(age) = view.archive_age_s {
             let help = "Age of the point in time up to which the binlog archive is complete.";
-            writer.seconds(ARCHIVE_AGE, help, age)?;
+            writer.seconds("quorate_archive_age", help, age)?;
         }
         if let Some(age) = view.backup_age_s {
-            writer.seconds(BACKUP_AGE, "Age of the last complete backup.", age)?;
+            writer.seconds(
+                "quorate_backup_age",
+                "Age of the last complete backup.",
+                age,
+            )?;
         }
         if let Some(age) = view.backup_proof_age_s {
             let help = "Time since a backup was last verified by a test restore.";
-            writer.seconds(BACKUP_PROOF_AGE, help, age)?;
+            writer.seconds("quorate_backup_proof_age", help, age)?;
         }
         writer.counter(
-            MESSAGES_LOST,
+            "quorate_messages_lost",
             "Number of log messages dropped because the log output was too slow or failed.",
             telemetry::dropped_messages(),
         )?;
@@ -211,7 +158,7 @@ impl MetricWriter<'_> {
     fn failover_delay(&mut self, view: &ClusterView) -> Result<(), Error> {
         let delay = view.failover_delay_ms() as f64 / 1000.0;
         let help = "Estimated time that a new primary would need to apply its backlog.";
-        self.seconds(FAILOVER_DELAY, help, delay)?;
+        self.seconds("quorate_failover_delay", help, delay)?;
         let Some(table) = view.failover_delay_table() else {
             return Ok(());
         };
@@ -220,9 +167,9 @@ impl MetricWriter<'_> {
         let labels = [("table", table.replace('\n', r"\n"))];
         let help = "Estimated failover delay, labelled with the table that causes most of it.";
         let (unit, gauge) = (Some(&Unit::Seconds), MetricType::Gauge);
-        let mut family = self
-            .0
-            .encode_descriptor(TABLE_FAILOVER_DELAY, help, unit, gauge)?;
+        let mut family =
+            self.0
+                .encode_descriptor("quorate_table_failover_delay", help, unit, gauge)?;
         family.encode_family(&labels)?.encode_gauge(&delay)
     }
 
@@ -233,11 +180,11 @@ impl MetricWriter<'_> {
     ) -> Result<(), Error> {
         if let Some(end) = node {
             let help = "Expiry time of this node's TLS certificate, as a Unix timestamp.";
-            self.seconds(CERTIFICATE_EXPIRY, help, end)?;
+            self.seconds("quorate_certificate_end_timestamp", help, end)?;
         }
         if let Some(end) = application {
             let help = "Expiry time of the application ports' certificate, as a Unix timestamp.";
-            self.seconds(APPLICATION_CERTIFICATE_EXPIRY, help, end)?;
+            self.seconds("quorate_application_certificate_end_timestamp", help, end)?;
         }
         Ok(())
     }
@@ -245,13 +192,13 @@ impl MetricWriter<'_> {
     fn following(&mut self, view: &FollowStatus) -> Result<(), Error> {
         let follows = u32::from(!view.source.is_empty() && view.trouble.is_empty());
         self.gauge(
-            FOLLOWING,
+            "quorate_following",
             "1 if the cluster replicates from its external source without errors, otherwise 0.",
             follows,
         )?;
         let lag = view.lag_ms.max(view.silent_ms) as f64 / 1000.0;
         self.seconds(
-            SOURCE_LAG,
+            "quorate_source_lag",
             "Replication lag behind the external source, or the time since the source last \
              responded if that is greater.",
             lag,
@@ -260,34 +207,36 @@ impl MetricWriter<'_> {
 
     fn local_node(&mut self, own: &NodeView) -> Result<(), Error> {
         let lag = own.lag_ms as f64 / 1000.0;
+        // Unlike `/healthz`, this ignores replication lag, which `quorate_stale` reports, so that a
+        // lagging replica and a broken one raise different alerts.
         self.gauge(
-            HEALTHY,
+            "quorate_healthy",
             "1 if this node is healthy, otherwise 0.",
             u32::from(own.healthy),
         )?;
         self.gauge(
-            LAG,
+            "quorate_lag_transactions",
             "Number of accepted transactions that the local mysqld has not executed yet.",
             own.lag_transactions,
         )?;
         self.seconds(
-            LAG_TIME,
+            "quorate_lag",
             "Age of the oldest accepted transaction that the local mysqld has \
              not executed yet.",
             lag,
         )?;
         self.gauge(
-            STALE,
+            "quorate_stale",
             "1 if replication lag exceeds the configured limit and the replica serves no reads.",
             u32::from(own.is_stale),
         )?;
         self.gauge(
-            KEPT_CUTS,
+            "quorate_kept_cuts",
             "Number of saved copies of transactions that repairs discarded from this node's binlog.",
             own.kept_cuts.len(),
         )?;
         self.gauge(
-            DIFFERING,
+            "quorate_differing_tables",
             "Number of tables on this node that differ from the primary.",
             own.differs.len(),
         )?;
@@ -295,7 +244,9 @@ impl MetricWriter<'_> {
             "1 for the current role of this node, 0 for all other roles.",
             MetricType::Gauge,
         );
-        let mut roles = self.0.encode_descriptor(ROLE, help, None, gauge)?;
+        let mut roles = self
+            .0
+            .encode_descriptor("quorate_role", help, None, gauge)?;
         for role in Role::ALL {
             let labels = [("role", role.to_string())];
             let is_current = u32::from(own.role == role);

@@ -4,25 +4,6 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::{Registry, Unit};
 use quorate_types::{LogIndex, RaftLogStats};
 
-/// Index of the first retained entry of the Raft log.
-const FIRST_INDEX: &str = "quorate_log_first_index";
-/// Index of the last entry of the Raft log.
-const LAST_INDEX: &str = "quorate_log_last_index";
-/// Index up to which the cluster has agreed to purge the Raft log.
-const PURGED_INDEX: &str = "quorate_log_purged_index";
-/// Total size of the retained Raft log entries, in bytes.
-const RETAINED: &str = "quorate_log_retained";
-/// Size of the Raft log's files on disk, in bytes.
-const DISK: &str = "quorate_log_disk";
-/// Free space on the file system of the Raft log, in bytes.
-const FREE: &str = "quorate_log_free";
-/// Size budget for the Raft log, in bytes. Writes stop at 80 % of it.
-const BUDGET: &str = "quorate_log_budget";
-/// Lower bound on the age of the oldest retained Raft log entry.
-const AGE: &str = "quorate_log_age";
-/// 1 while writes are stopped because the Raft log is close to its size budget.
-const FULL: &str = "quorate_log_full";
-
 #[derive(Debug, Default)]
 pub(crate) struct RaftLogMetrics {
     first: Gauge,
@@ -40,18 +21,22 @@ impl RaftLogMetrics {
     pub(crate) fn register(&self, registry: &mut Registry) {
         for (name, help, gauge) in [
             (
-                FIRST_INDEX,
+                "quorate_log_first_index",
                 "Index of the first retained Raft log entry",
                 &self.first,
             ),
-            (LAST_INDEX, "Index of the last Raft log entry", &self.last),
             (
-                PURGED_INDEX,
+                "quorate_log_last_index",
+                "Index of the last Raft log entry",
+                &self.last,
+            ),
+            (
+                "quorate_log_purged_index",
                 "Index up to which the cluster has agreed to purge the Raft log",
                 &self.purged,
             ),
             (
-                FULL,
+                "quorate_log_full",
                 "1 if writes are stopped because the Raft log is close to its size budget",
                 &self.full,
             ),
@@ -60,31 +45,31 @@ impl RaftLogMetrics {
         }
         for (name, help, unit, gauge) in [
             (
-                RETAINED,
+                "quorate_log_retained",
                 "Total size of the retained Raft log entries",
                 Unit::Bytes,
                 &self.retained,
             ),
             (
-                DISK,
+                "quorate_log_disk",
                 "Size of the Raft log's files on disk",
                 Unit::Bytes,
                 &self.disk,
             ),
             (
-                FREE,
+                "quorate_log_free",
                 "Free space on the file system of the Raft log",
                 Unit::Bytes,
                 &self.free,
             ),
             (
-                BUDGET,
+                "quorate_log_budget",
                 "Size budget for Raft log entries; writes stop at 80 % of it",
                 Unit::Bytes,
                 &self.budget,
             ),
             (
-                AGE,
+                "quorate_log_age",
                 "Age of the oldest retained Raft log entry",
                 Unit::Seconds,
                 &self.age,
