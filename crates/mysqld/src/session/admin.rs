@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::str::FromStr;
 
 use quorate_mysql_wire::{
     ConnectError, ConnectOptions, Connection, QueryError, QueryResult, Row, ServerError,
@@ -198,6 +199,16 @@ impl AdminSession {
         }
     }
 
+    /// Runs a query that must return a row, and returns the first one.
+    pub(super) async fn query_first_row(
+        &mut self,
+        action: &'static str,
+        sql: &str,
+    ) -> Result<Row, AdminSessionError> {
+        let first = self.run(action, sql).await?.rows.into_iter().next();
+        first.ok_or(AdminSessionError::UnexpectedResponse { action })
+    }
+
     /// Runs a query and converts each row with `parse_row`. Skips rows for which `parse_row` returns `None`.
     pub(crate) async fn collect_rows<T, C: FromIterator<T>>(
         &mut self,
@@ -257,20 +268,10 @@ impl AdminSession {
     pub async fn identity(&mut self) -> Result<MysqldIdentity, AdminSessionError> {
         let action = "read the server UUID and version";
         let sql = "SELECT @@GLOBAL.server_uuid, @@GLOBAL.version";
-        let result = self.run(action, sql).await?;
-        let row = result
-            .rows
-            .first()
-            .ok_or(AdminSessionError::UnexpectedResponse { action })?;
-        let text = |i| {
-            row.text(i)
-                .ok_or(AdminSessionError::UnexpectedResponse { action })
-        };
-        let version_text = text(1)?;
+        let row = self.query_first_row(action, sql).await?;
+        let version_text: String = required_column(action, &row, 1)?;
         Ok(MysqldIdentity {
-            uuid: text(0)?
-                .parse()
-                .map_err(|_| AdminSessionError::UnexpectedResponse { action })?,
+            uuid: required_column(action, &row, 0)?,
             version: Version::parse_supported(&version_text)?,
             version_text,
         })
@@ -376,11 +377,8 @@ impl AdminSession {
         let action = "read the semi-sync settings";
         let all = [required, SEMI_SYNC].concat();
         let names = comma_list(all.iter().map(|(name, _)| format!("@@GLOBAL.{name}")));
-        let result = self.run(action, &format!("SELECT {names}")).await?;
-        let row = result
-            .rows
-            .first()
-            .ok_or(AdminSessionError::UnexpectedResponse { action })?;
+        let sql = format!("SELECT {names}");
+        let row = self.query_first_row(action, &sql).await?;
         for (index, (variable, expected)) in all.into_iter().enumerate() {
             expect_value(variable, row.text(index), expected)?;
         }
@@ -539,6 +537,16 @@ fn expect_value(
 
 fn is_on(value: &str) -> bool {
     value == "1" || value.eq_ignore_ascii_case("ON")
+}
+
+/// Parses a column that must not be `NULL`. `action` is that of the query.
+pub(super) fn required_column<T: FromStr>(
+    action: &'static str,
+    row: &Row,
+    column: usize,
+) -> Result<T, AdminSessionError> {
+    let value = row.text(column).and_then(|text| text.parse().ok());
+    value.ok_or(AdminSessionError::UnexpectedResponse { action })
 }
 
 /// Returns the first two columns of a row, or `None` if either is `NULL`.

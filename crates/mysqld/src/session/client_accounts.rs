@@ -4,7 +4,6 @@
 //! mysqld counts failed logins and can lock an account after a few (`FAILED_LOGIN_ATTEMPTS`). So
 //! the proxy verifies a remembered password this way before it logs in on a client's behalf.
 
-use std::cmp::Ordering;
 use std::net::{IpAddr, Ipv4Addr};
 
 use quorate_mysql_wire::{HostPattern, Row};
@@ -199,35 +198,16 @@ fn merge_passwords(candidates: Vec<CandidateMysqlUserRow>) -> ClientAccount {
 }
 
 /// Returns the candidate that mysqld would choose: the most specific match.
-fn best_match(candidates: Vec<CandidateMysqlUserRow>) -> ClientAccount {
-    let mut best: Option<(AccountMatchPriority, ClientAccount)> = None;
-    for CandidateMysqlUserRow {
-        specificity,
-        account,
-    } in candidates
-    {
-        let Some(specificity) = specificity else {
-            continue;
-        };
-        let order = best
-            .as_ref()
-            .map(|(best_so_far, _)| specificity.cmp(best_so_far));
-        match order {
-            None | Some(Ordering::Greater) => best = Some((specificity, account)),
-            Some(Ordering::Less) => {}
-            // mysqld breaks a tie by the order of creation, which cannot be queried.
-            Some(Ordering::Equal) => {
-                let denial_reason =
-                    "two accounts with this user name match the client equally well";
-                let ambiguous = ClientAccount {
-                    denial_reason: Some(denial_reason.to_owned()),
-                    ..account
-                };
-                best = Some((specificity, ambiguous));
-            }
-        }
+fn best_match(mut candidates: Vec<CandidateMysqlUserRow>) -> ClientAccount {
+    let best = candidates.iter().filter_map(|row| row.specificity).max();
+    candidates.retain(|row| best.is_some() && row.specificity == best);
+    let mut account = candidates.pop().unwrap_or_default().account;
+    // mysqld breaks a tie by the order of creation, which cannot be queried.
+    if !candidates.is_empty() {
+        let reason = "two accounts with this user name match the client equally well";
+        account.denial_reason = Some(reason.to_owned());
     }
-    best.map(|(_, account)| account).unwrap_or_default()
+    account
 }
 
 /// How specifically an account matches a client. mysqld chooses the account with the

@@ -8,7 +8,7 @@ use quorate_types::Secret;
 
 use crate::host::{DatadirOrProcessError, Host};
 use crate::session::accounts::CLONE_USER;
-use crate::session::admin::{AdminSession, AdminSessionError, quote};
+use crate::session::admin::{AdminSession, AdminSessionError, quote, required_column};
 use crate::settings::MysqldSettings;
 
 /// The progress of a clone, as reported by the recipient in `performance_schema.clone_progress`.
@@ -164,24 +164,11 @@ impl AdminSession {
                    CAST(COALESCE(SUM(DATA), 0) AS UNSIGNED), \
                    CAST(COALESCE(SUM(ESTIMATE), 0) AS UNSIGNED) \
                    FROM performance_schema.clone_progress";
-        let result = self.run(action, sql).await?;
-        let row = result
-            .rows
-            .first()
-            .ok_or(AdminSessionError::UnexpectedResponse { action })?;
-        let text = |i| {
-            row.text(i)
-                .ok_or(AdminSessionError::UnexpectedResponse { action })
-        };
-        let number = |i| {
-            text(i)?
-                .parse()
-                .map_err(|_| AdminSessionError::UnexpectedResponse { action })
-        };
+        let row = self.query_first_row(action, sql).await?;
         Ok(CloneProgress {
-            stage: text(0)?,
-            copied_bytes: number(1)?,
-            estimated_bytes: number(2)?,
+            stage: required_column(action, &row, 0)?,
+            copied_bytes: required_column(action, &row, 1)?,
+            estimated_bytes: required_column(action, &row, 2)?,
         })
     }
 }

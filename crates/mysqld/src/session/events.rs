@@ -4,7 +4,7 @@
 use quorate_mysql_wire::Row;
 
 use crate::install::version::Version;
-use crate::session::admin::{AdminSession, AdminSessionError, quote, quote_name};
+use crate::session::admin::{AdminSession, AdminSessionError, quote, quote_name, required_column};
 
 /// The first version with `DISABLE ON REPLICA`.
 const DISABLE_ON_REPLICA_SINCE: Version = Version::new(8, 2, 0);
@@ -89,11 +89,7 @@ impl AdminSession {
     /// `ALTER EVENT` always stores the current session's settings in the event, and a different
     /// character set or collation could change its comparisons or make it unreadable.
     async fn alter_event(&mut self, row: &Row, change: &str) -> Result<(), AdminSessionError> {
-        let text = |i| {
-            row.text(i).ok_or(AdminSessionError::UnexpectedResponse {
-                action: LIST_EVENTS_ACTION,
-            })
-        };
+        let text = |i| required_column::<String>(LIST_EVENTS_ACTION, row, i);
         let definer = text(2)?;
         let (user, host) =
             definer

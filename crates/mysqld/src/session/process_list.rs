@@ -1,7 +1,7 @@
 //! Lists the sessions on mysqld, and kills them or their statements.
 
 use crate::session::accounts::{CAPTURE_USER, CLONE_USER, CONTROL_USER};
-use crate::session::admin::{AdminSession, AdminSessionError};
+use crate::session::admin::{AdminSession, AdminSessionError, required_column};
 
 const NO_SUCH_THREAD: u16 = 1094;
 
@@ -85,11 +85,9 @@ impl AdminSession {
         let action = "read the process list";
         let result = self.run(action, "SHOW PROCESSLIST").await?;
         let listed = result.rows.iter().map(|row| {
-            let [id, user, _, _, _, _, state, statement] = row.texts();
+            let [_, user, _, _, _, _, state, statement] = row.texts();
             Ok(ProcessListEntry {
-                id: id
-                    .parse()
-                    .map_err(|_| AdminSessionError::UnexpectedResponse { action })?,
+                id: required_column(action, row, 0)?,
                 user,
                 state,
                 statement,

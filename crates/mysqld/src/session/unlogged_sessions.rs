@@ -2,7 +2,7 @@
 //! the Raft log.
 
 use crate::session::accounts::NODE_USERS;
-use crate::session::admin::{AdminSession, AdminSessionError, comma_list, quote};
+use crate::session::admin::{AdminSession, AdminSessionError, comma_list, quote, required_column};
 
 /// The privileges that allow an account to turn off `sql_log_bin`.
 const SQL_LOG_BIN_PRIVILEGES: &str = "'SUPER', 'SYSTEM_VARIABLES_ADMIN', 'SESSION_VARIABLES_ADMIN'";
@@ -45,10 +45,8 @@ impl AdminSession {
         let result = self.run(action, &sql).await?;
         let mut killed = Vec::new();
         for row in &result.rows {
-            let [id, account] = row.texts();
-            let id = id
-                .parse()
-                .map_err(|_| AdminSessionError::UnexpectedResponse { action })?;
+            let id = required_column(action, row, 0)?;
+            let [_, account] = row.texts();
             self.kill_session("kill a session with sql_log_bin=OFF", id)
                 .await?;
             killed.push(account);

@@ -83,8 +83,11 @@ pub(crate) const COMMIT_SAFETY: &[(&str, &str)] = &[
     ("binlog_error_action", "ABORT_SERVER"),
 ];
 
-const SEMI_SYNC_REASON: &str =
-    "every commit must wait for a Raft majority, however long that takes";
+const fn semi_sync_rule(index: usize) -> SystemVariableRequirement {
+    let (name, value) = SEMI_SYNC[index];
+    let reason = "every commit must wait for a Raft majority, however long that takes";
+    rule(name, value, AllowedVariableValues::StartupValue, reason)
+}
 
 pub(crate) const RULES: &[SystemVariableRequirement] = &[
     rule(
@@ -111,30 +114,10 @@ pub(crate) const RULES: &[SystemVariableRequirement] = &[
         AllowedVariableValues::Any,
         "a semi-sync source blocks the applier on a replica",
     ),
-    rule(
-        SEMI_SYNC[0].0,
-        SEMI_SYNC[0].1,
-        AllowedVariableValues::StartupValue,
-        SEMI_SYNC_REASON,
-    ),
-    rule(
-        SEMI_SYNC[1].0,
-        SEMI_SYNC[1].1,
-        AllowedVariableValues::StartupValue,
-        SEMI_SYNC_REASON,
-    ),
-    rule(
-        SEMI_SYNC[2].0,
-        SEMI_SYNC[2].1,
-        AllowedVariableValues::StartupValue,
-        SEMI_SYNC_REASON,
-    ),
-    rule(
-        SEMI_SYNC[3].0,
-        SEMI_SYNC[3].1,
-        AllowedVariableValues::StartupValue,
-        SEMI_SYNC_REASON,
-    ),
+    semi_sync_rule(0),
+    semi_sync_rule(1),
+    semi_sync_rule(2),
+    semi_sync_rule(3),
     rule(
         "gtid_mode",
         "ON",
