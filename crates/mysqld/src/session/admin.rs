@@ -111,6 +111,9 @@ pub struct MysqldIdentity {
 
 /// An administrative SQL connection to mysqld, normally as the node's control account.
 ///
+/// **Errors.** Every method fails if one of its statements does. Only other causes, and the
+/// exceptions, are documented.
+///
 /// **Timeouts.** No method has a timeout, so the caller must set one. After a call is cancelled,
 /// all later calls on the session fail, and the caller must open a new session.
 pub struct AdminSession {
@@ -244,9 +247,6 @@ impl AdminSession {
 
     /// Flushes InnoDB's redo log to disk. Returns the GTIDs that were executed before the flush,
     /// which now survive a power loss.
-    ///
-    /// # Errors
-    /// If a statement fails.
     pub async fn sync_engine(&mut self) -> Result<GtidSet, AdminSessionError> {
         let executed = self.gtid_executed().await?;
         // `LOCAL` keeps the statement out of the binlog.

@@ -69,9 +69,6 @@ impl AdminSession {
 
     /// Reloads the account cache from the grant tables. A replica applies direct changes to those
     /// tables without updating its cache.
-    ///
-    /// # Errors
-    /// If the statement fails.
     pub async fn reload_accounts(&mut self) -> Result<(), AdminSessionError> {
         // `LOCAL` keeps the statement out of the binlog.
         let action = "reload the grant tables";
@@ -100,9 +97,6 @@ impl AdminSession {
     }
 
     /// Starts the applier of a replica if it is stopped.
-    ///
-    /// # Errors
-    /// If a statement fails.
     pub async fn start_applier(&mut self) -> Result<(), AdminSessionError> {
         self.allow_applier_writes().await?;
         let action = "start the replication applier";

@@ -58,9 +58,6 @@ struct InnodbTransaction {
 
 impl AdminSession {
     /// Samples the applier's threads.
-    ///
-    /// # Errors
-    /// If a query fails.
     pub async fn applier_activity(&mut self) -> Result<ApplierThreadSample, AdminSessionError> {
         let sessions = self.process_list().await?;
         if !sessions.iter().any(is_replication_thread) {
@@ -80,9 +77,6 @@ impl AdminSession {
 
     /// Kills the sessions that hold contended locks, or all client sessions if the Performance Schema names none.
     /// Returns their number.
-    ///
-    /// # Errors
-    /// If a query fails.
     pub async fn kill_applier_blockers(&mut self) -> Result<usize, AdminSessionError> {
         let action = "find the sessions that block the applier";
         let ids = self.collect_rows(action, BLOCKERS_SQL, |row| row.text(0)?.parse::<u64>().ok());

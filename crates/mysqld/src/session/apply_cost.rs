@@ -27,9 +27,6 @@ struct RowLookupIndex {
 impl AdminSession {
     /// Determines how the applier finds rows in a table. Returns `None` if the table does not
     /// exist.
-    ///
-    /// # Errors
-    /// If a query fails.
     pub async fn row_lookup(
         &mut self,
         table: &TableName,
@@ -65,9 +62,6 @@ impl AdminSession {
 
     /// Returns the number of rows that the oldest uncommitted write transaction has changed so far.
     /// On a replica this is the progress of the transaction that the applier commits next.
-    ///
-    /// # Errors
-    /// If the query fails.
     pub async fn rows_applied(&mut self) -> Result<Option<u64>, AdminSessionError> {
         // Prepared XA transactions have no thread.
         let sql = "SELECT trx_rows_modified FROM information_schema.innodb_trx \

@@ -18,9 +18,6 @@ const APPLIER_USER: &str = "system user";
 impl AdminSession {
     /// Returns a status message that names the statements which block logins, or `None` if logins
     /// work. The check itself never waits for a lock.
-    ///
-    /// # Errors
-    /// If the process list cannot be read.
     pub async fn describe_blocked_logins(&mut self) -> Result<Option<String>, AdminSessionError> {
         let own_id = self.id();
         let mut sessions = self.process_list().await?;

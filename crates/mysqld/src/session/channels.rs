@@ -40,9 +40,6 @@ impl AdminSession {
 
     /// Stops and removes all channels of a replica except the node's default channel. Returns the
     /// removed channels.
-    ///
-    /// # Errors
-    /// If a statement fails.
     pub async fn remove_named_channels(
         &mut self,
     ) -> Result<Vec<ReplicationChannel>, AdminSessionError> {
@@ -52,9 +49,6 @@ impl AdminSession {
 
     /// Stops and removes every channel of a primary whose applier is running, and returns the
     /// removed channels. If the cluster `follows` an external source, that channel is kept.
-    ///
-    /// # Errors
-    /// If a statement fails.
     pub async fn remove_applying_channels(
         &mut self,
         follows: bool,

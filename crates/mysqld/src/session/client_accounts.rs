@@ -95,9 +95,6 @@ impl AdminSession {
     /// It reads mysqld's in-memory list, and so waits only for the lock that a login needs too. The
     /// table `mysql.user` can be locked while logins work, and can differ from that list until
     /// `FLUSH PRIVILEGES`.
-    ///
-    /// # Errors
-    /// If the query fails.
     pub async fn account_hosts(&mut self) -> Result<Vec<(String, String)>, AdminSessionError> {
         // Every account has a row, at least for `USAGE`. The column's collation ignores case, but
         // user names do not.
@@ -108,9 +105,6 @@ impl AdminSession {
 
     /// Returns the account that mysqld matches for a client that logs in through the gate as
     /// `name`. If none matches, all fields are empty.
-    ///
-    /// # Errors
-    /// If a query fails.
     pub async fn client_account(
         &mut self,
         name: &str,

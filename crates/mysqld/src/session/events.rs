@@ -69,9 +69,6 @@ impl AdminSession {
 
     /// Marks all enabled events as replica-side disabled, so that none runs until this server
     /// becomes a primary. The changes are not written to the binlog.
-    ///
-    /// # Errors
-    /// If a statement fails.
     pub async fn disable_events(&mut self) -> Result<(), AdminSessionError> {
         let sql = format!("{SELECT_EVENTS_SQL} WHERE STATUS = 'ENABLED'");
         let result = self.run("list the enabled events", &sql).await?;

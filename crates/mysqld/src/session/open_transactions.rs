@@ -18,9 +18,6 @@ impl AdminSession {
     ///
     /// Returns `None` if InnoDB served a stale list. It refreshes the list only after no session
     /// has read it for 100 ms.
-    ///
-    /// # Errors
-    /// If a query fails.
     pub async fn open_transactions(
         &mut self,
     ) -> Result<Option<Vec<OpenTransaction>>, AdminSessionError> {
@@ -30,9 +27,6 @@ impl AdminSession {
     /// Returns whether a transaction that has modified rows may still be open, on a read-only
     /// server that is not a replica. An open XA transaction could still be prepared and committed
     /// despite `super_read_only`. With `kill`, also kills the sessions of those transactions.
-    ///
-    /// # Errors
-    /// If a statement fails.
     pub async fn has_open_writes(&mut self, kill: bool) -> Result<bool, AdminSessionError> {
         let has_written = " AND (trx_rows_modified > 0 OR trx_mysql_thread_id = CONNECTION_ID())";
         let Some(open) = self.open_transactions_with(has_written).await? else {

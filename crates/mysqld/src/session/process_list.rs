@@ -43,9 +43,6 @@ impl AdminSession {
 
     /// Kills all sessions except the node's own and the server's internal threads. Returns their
     /// number.
-    ///
-    /// # Errors
-    /// If a statement fails.
     pub async fn kill_client_sessions(&mut self) -> Result<usize, AdminSessionError> {
         self.kill_sessions_except(ProcessListEntry::is_node_session)
             .await
@@ -65,9 +62,6 @@ impl AdminSession {
 
     /// Kills the running statements of all clients, and returns their number. The sessions stay
     /// open and keep their locks, so statements that wait for those locks cannot proceed.
-    ///
-    /// # Errors
-    /// If a statement fails.
     pub async fn kill_client_statements(&mut self) -> Result<usize, AdminSessionError> {
         let mut sessions = self.process_list().await?;
         sessions.retain(|session| {
@@ -98,9 +92,6 @@ impl AdminSession {
 
     /// Kills the running statement of session `id`, but not the session. Succeeds if the session no
     /// longer exists.
-    ///
-    /// # Errors
-    /// If the statement fails.
     pub async fn kill_query(&mut self, id: u64) -> Result<(), AdminSessionError> {
         self.kill("kill a running statement", &format!("KILL QUERY {id}"))
             .await
@@ -108,9 +99,6 @@ impl AdminSession {
 
     /// Kills another session of the node, which releases its locks. Succeeds if the session no
     /// longer exists.
-    ///
-    /// # Errors
-    /// If the statement fails.
     pub async fn kill_node_session(&mut self, id: u64) -> Result<(), AdminSessionError> {
         self.kill_session("kill one of the node's sessions", id)
             .await

@@ -146,9 +146,6 @@ impl AdminSession {
     }
 
     /// Returns whether all replication threads are idle.
-    ///
-    /// # Errors
-    /// If the process list cannot be read.
     pub async fn is_replica_idle(&mut self) -> Result<bool, AdminSessionError> {
         let sessions = self.process_list().await?;
         let mut threads = sessions
@@ -167,18 +164,12 @@ impl AdminSession {
     }
 
     /// Stops the receiver and the applier, after they have finished their current work.
-    ///
-    /// # Errors
-    /// If the statement fails.
     pub async fn stop_replication(&mut self) -> Result<(), AdminSessionError> {
         self.execute("stop replication", "STOP REPLICA").await
     }
 
     /// Removes the stopped feed channel from a primary. Does not affect the channel for an external
     /// source, which may already be running.
-    ///
-    /// # Errors
-    /// If the statement fails.
     pub async fn remove_feed_channel(&mut self) -> Result<(), AdminSessionError> {
         let (action, sql) = (
             "remove the replication channel for the feed",

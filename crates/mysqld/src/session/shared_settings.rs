@@ -48,9 +48,6 @@ impl AdminSession {
 
     /// Makes generated columns use the new values of the `changed` settings, as they would after a
     /// restart.
-    ///
-    /// # Errors
-    /// If a statement fails.
     pub async fn refresh_generated_columns<'a>(
         &mut self,
         changed: impl IntoIterator<Item = &'a String>,
@@ -64,9 +61,6 @@ impl AdminSession {
 
     /// Restarts the applier if it caches one of the `changed` settings, or if it has stopped with
     /// an error. Returns whether it was restarted.
-    ///
-    /// # Errors
-    /// If a statement fails.
     pub async fn restart_applier_if_needed<'a>(
         &mut self,
         changed: impl IntoIterator<Item = &'a str>,
@@ -89,9 +83,6 @@ impl AdminSession {
 
     /// Returns the time at which each variable was last set, at global or session scope, in Unix
     /// microseconds. The map is empty if the Performance Schema is disabled.
-    ///
-    /// # Errors
-    /// If the query fails.
     pub async fn setting_change_times(
         &mut self,
     ) -> Result<BTreeMap<String, u64>, AdminSessionError> {

@@ -62,9 +62,6 @@ const APPLIER_THREADS: &str = "NAME IN ('thread/sql/replica_sql', 'thread/sql/re
 impl AdminSession {
     /// Returns the unlogged settings of the client session with connection id `client`. Falls back
     /// to the values in `defaults` if the session has ended or the server does not report them.
-    ///
-    /// # Errors
-    /// If the query fails.
     pub async fn client_session_settings(
         &mut self,
         client: u32,
@@ -78,9 +75,6 @@ impl AdminSession {
     }
 
     /// Returns the global values of all unlogged settings, which a new session would use.
-    ///
-    /// # Errors
-    /// If the query fails.
     pub async fn new_session_settings(&mut self) -> Result<SharedSettings, AdminSessionError> {
         self.read_global_values(&[&SESSION_SCOPED[..], &GLOBAL_SCOPED, &STOPWORD_SETTINGS].concat())
             .await
@@ -88,9 +82,6 @@ impl AdminSession {
 
     /// Returns the applier's values of the unlogged session settings, or the global values if no
     /// applier is running.
-    ///
-    /// # Errors
-    /// If a query fails.
     pub async fn applier_settings(&mut self) -> Result<SharedSettings, AdminSessionError> {
         let mut all = self.read_global_values(&SESSION_SCOPED).await?;
         all.extend(
@@ -101,9 +92,6 @@ impl AdminSession {
     }
 
     /// Returns whether the applier is running and uses the values in `settings`.
-    ///
-    /// # Errors
-    /// If a query fails.
     pub async fn applier_uses_settings(
         &mut self,
         settings: &SharedSettings,
@@ -174,9 +162,6 @@ impl AdminSession {
     }
 
     /// Returns the global values of the session settings that choose full-text stopwords.
-    ///
-    /// # Errors
-    /// If the server does not respond.
     pub async fn stopword_settings(&mut self) -> Result<SharedSettings, AdminSessionError> {
         self.read_global_values(&STOPWORD_SETTINGS).await
     }
@@ -210,9 +195,6 @@ impl AdminSession {
 
     /// Returns whether the replication channel has `REQUIRE_ROW_FORMAT`, with which the applier
     /// ignores the thread id of a statement.
-    ///
-    /// # Errors
-    /// If the server does not respond.
     pub async fn requires_row_format(&mut self) -> Result<bool, AdminSessionError> {
         let sql =
             "SELECT Require_row_format FROM mysql.slave_relay_log_info WHERE Channel_name = ''";
@@ -224,9 +206,6 @@ impl AdminSession {
     ///
     /// An open table evaluates these columns for all sessions with the settings of the session that
     /// opened it, and an applier recomputes the stored ones.
-    ///
-    /// # Errors
-    /// If a statement fails.
     pub async fn flush_generated_column_tables(&mut self) -> Result<(), AdminSessionError> {
         let action = "flush the tables with setting-dependent generated columns";
         let sql = "SELECT DISTINCT TABLE_SCHEMA, TABLE_NAME FROM information_schema.COLUMNS \

@@ -167,9 +167,6 @@ impl AdminSession {
     /// Lists the tables on which transactions currently hold write locks, each with an id of the
     /// lock. A prepared XA transaction can hold such a lock indefinitely. The set is empty if the
     /// Performance Schema is disabled.
-    ///
-    /// # Errors
-    /// If the query fails.
     pub async fn write_locked_tables(
         &mut self,
     ) -> Result<BTreeSet<(TableName, String)>, AdminSessionError> {

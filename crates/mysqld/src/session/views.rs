@@ -29,9 +29,6 @@ const CONNECTION_ID_REGEX: &str = "connection_id[`[:space:]]*[(/#-]|pseudo_threa
 
 impl AdminSession {
     /// Returns the name and definition of every view outside the system schemas.
-    ///
-    /// # Errors
-    /// If the query fails.
     pub async fn views(&mut self) -> Result<Vec<(String, String)>, AdminSessionError> {
         let action = "list the views";
         let sql = format!(
@@ -47,9 +44,6 @@ impl AdminSession {
     /// Returns the lowercase names of the routines, views and tables with triggers that may change
     /// session state without the server reporting it, either directly or through other objects that
     /// they use.
-    ///
-    /// # Errors
-    /// If a query fails.
     pub async fn objects_with_untracked_effects(
         &mut self,
     ) -> Result<BTreeSet<String>, AdminSessionError> {
@@ -59,9 +53,6 @@ impl AdminSession {
 
     /// Returns the lowercase names of the routines, views and tables with triggers that use
     /// `LAST_INSERT_ID()`, either directly or through other objects.
-    ///
-    /// # Errors
-    /// If a query fails.
     pub async fn objects_reading_insert_id(
         &mut self,
     ) -> Result<BTreeSet<String>, AdminSessionError> {
@@ -70,9 +61,6 @@ impl AdminSession {
     }
 
     /// Like [`Self::objects_reading_insert_id`], for `CONNECTION_ID()`.
-    ///
-    /// # Errors
-    /// If a query fails.
     pub async fn objects_reading_connection_id(
         &mut self,
     ) -> Result<BTreeSet<String>, AdminSessionError> {
@@ -108,9 +96,6 @@ impl AdminSession {
 
     /// Returns the names of all routines, views and tables with triggers outside `sys`. A statement
     /// that mentions one of these names may run stored code.
-    ///
-    /// # Errors
-    /// If the query fails.
     pub async fn stored_object_names(&mut self) -> Result<Vec<String>, AdminSessionError> {
         let sql = format!("SELECT DISTINCT name FROM ({STORED_OBJECTS_SQL}) programs");
         self.collect_rows(
@@ -122,9 +107,6 @@ impl AdminSession {
     }
 
     /// Returns the names of all stored procedures outside `sys`.
-    ///
-    /// # Errors
-    /// If the query fails.
     pub async fn procedures(&mut self) -> Result<Vec<String>, AdminSessionError> {
         let sql = "SELECT DISTINCT ROUTINE_NAME FROM information_schema.ROUTINES \
                    WHERE ROUTINE_TYPE = 'PROCEDURE' AND ROUTINE_SCHEMA <> 'sys'";

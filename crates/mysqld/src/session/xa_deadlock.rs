@@ -37,9 +37,6 @@ pub struct XaDeadlock {
 
 impl AdminSession {
     /// Checks whether the applier is deadlocked with a prepared XA transaction.
-    ///
-    /// # Errors
-    /// If a query fails.
     pub async fn find_xa_deadlock(
         &mut self,
         activity: &ApplierThreadSample,
@@ -54,9 +51,6 @@ impl AdminSession {
 
     /// Interrupts the worker. The applier then stops with an error that names the blocked transaction, as for any other
     /// transaction that it cannot apply.
-    ///
-    /// # Errors
-    /// If a query fails.
     pub async fn interrupt_applier(
         &mut self,
         deadlock: XaDeadlock,

@@ -146,9 +146,6 @@ impl AdminSession {
     /// Returns the range of about `rows` rows that follows the bound `after`, or `None` if the
     /// table has no usable key. If the key has changed since `after` was read, the range starts at
     /// the beginning of the table.
-    ///
-    /// # Errors
-    /// If the server rejects the query, or does not respond.
     pub async fn next_key_range(
         &mut self,
         table: &TableName,
@@ -185,9 +182,6 @@ impl AdminSession {
     }
 
     /// Like [`AdminSession::checksum_table`], for the rows in `range`. Returns `None` if the range belongs to another key.
-    ///
-    /// # Errors
-    /// If the server rejects the query, or does not respond.
     pub async fn checksum_range(
         &mut self,
         table: &TableName,
