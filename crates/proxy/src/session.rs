@@ -87,11 +87,11 @@ pub(crate) async fn serve_session(
     drop((relay.server, open_session));
     relay.tracker.on_closing();
     metrics.record_close(reason.label(&port));
-    let framing = relay.tracker.framing();
+    let framing = &relay.tracker.framing;
     if let CloseReason::NotExecuted(text) = &reason {
-        close_idle_session(relay.client.into_io(), framing, text).await;
+        close_idle_session(relay.client.io, framing, text).await;
     } else if let Some(text) = reason.message(&port, framing.is_between_commands()) {
-        close_with_error(relay.client.into_io(), framing, &text).await;
+        close_with_error(relay.client.io, framing, &text).await;
     }
 }
 
@@ -167,10 +167,10 @@ impl<'s, 'p> ClientSession<'s, 'p> {
     async fn forward(&mut self) -> Result<(), Interrupt> {
         let relay = &mut *self.relay;
         // Subscribe before the check, so that no pause request is missed.
-        let pause_changed = relay.tracker.pause().next_change();
+        let pause_changed = relay.tracker.pause.next_change();
         if relay.tracker.needs_state_refresh() {
             pre_steps::run(PreStep::RefreshState, relay).await?;
-            relay.tracker.continuity().lose_statement();
+            relay.tracker.continuity.lose_statement();
             relay.tracker.update_activity();
         }
         if relay.tracker.must_read_settings() {
@@ -178,7 +178,7 @@ impl<'s, 'p> ClientSession<'s, 'p> {
         }
         let settings_unread = relay.tracker.wait_for_unread_settings();
         let lost = relay.server_lost();
-        let (served_by, connected_at) = (relay.server.served_by(), relay.server.connected_at());
+        let (served_by, connected_at) = (relay.server.served_by, relay.server.connected_at);
         let reads = self.reads.as_mut();
         let replica = reads.and_then(|reads| reads.leave_stopping_replica(relay.proxy));
         let drain_check = self.drain.next_check(served_by, replica);
@@ -231,7 +231,7 @@ impl<'s, 'p> ClientSession<'s, 'p> {
     async fn send(&mut self, command: PendingCommand, delivery: Delivery) -> Result<(), Interrupt> {
         let relay = &mut *self.relay;
         let payload = &command.packet[HEADER_BYTES..];
-        relay.tracker.continuity().on_sending(payload);
+        relay.tracker.continuity.on_sending(payload);
         let translation = relay.translate(&command.packet, delivery).await;
         let translated = match translation {
             Ok(translated) => translated,
@@ -282,7 +282,7 @@ impl<'s, 'p> ClientSession<'s, 'p> {
         }
         let activity = drain::activity(self.relay);
         let is_idle = matches!(activity, SessionActivity::Idle | SessionActivity::Pinned);
-        let stopped = self.drain.stopped_server(self.relay.server.served_by());
+        let stopped = self.drain.stopped_server(self.relay.server.served_by);
         // Between commands, a migration sends nothing to the client, so it can be dropped.
         let migrated = tokio::select! {
             biased;

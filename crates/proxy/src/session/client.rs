@@ -15,7 +15,7 @@ use crate::pump::{ForwardingBuffer, ForwardingStopReason, PumpHooks, pump_buffer
 /// The pump and the `wait_for` methods are cancellation safe: bytes that they have read stay in the
 /// buffer. Reading or writing a packet is not.
 pub(super) struct ClientConnection {
-    io: BoxIo,
+    pub(super) io: BoxIo,
     /// Bytes received from the client and not yet sent to the server.
     buffer: ForwardingBuffer,
 }
@@ -24,15 +24,6 @@ impl ClientConnection {
     pub(super) fn new(io: BoxIo) -> Self {
         let buffer = ForwardingBuffer::new();
         Self { io, buffer }
-    }
-
-    /// Returns the stream for the login, during which nothing is buffered.
-    pub(super) fn io(&mut self) -> &mut BoxIo {
-        &mut self.io
-    }
-
-    pub(super) fn into_io(self) -> BoxIo {
-        self.io
     }
 
     pub(super) fn peer(&self) -> Option<IpAddr> {

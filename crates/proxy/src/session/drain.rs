@@ -196,15 +196,15 @@ impl<'p> SessionDrain<'p> {
     /// Until then the pump intercepts every command, so that this check precedes each of them. A
     /// pending command has not reached any server.
     pub(super) fn check(&mut self, relay: &mut SessionRelay<'_>) -> Result<(), Interrupt> {
-        let departure = self.departure(relay.server.served_by(), || activity(relay));
+        let departure = self.departure(relay.server.served_by, || activity(relay));
         let is_draining = self.noticed_at.is_some();
-        relay.tracker.pause().set_draining(is_draining);
+        relay.tracker.pause.set_draining(is_draining);
         match departure {
             None => Ok(()),
             Some(Departure::Idle(_)) if self.proxy.drain.stage() == DrainStage::Serving => {
                 // Close the connection now: the server's node waits for that, whereas the migration
                 // of an idle session is delayed.
-                *relay.server.io() = BoxIo::new(tokio::io::empty());
+                relay.server.io = BoxIo::new(tokio::io::empty());
                 Err(Interrupt::ServerLost)
             }
             Some(departure) => Err(close_reason(departure).into()),
@@ -227,14 +227,14 @@ impl<'p> SessionDrain<'p> {
 }
 
 /// Returns the activity of a session that can migrate.
-pub(super) fn activity(relay: &mut SessionRelay<'_>) -> SessionActivity {
-    let is_transaction_lost = relay.tracker.continuity().is_transaction_lost();
-    let (framing, state) = (relay.tracker.framing(), relay.tracker.state());
+pub(super) fn activity(relay: &SessionRelay<'_>) -> SessionActivity {
+    let is_transaction_lost = relay.tracker.continuity.is_transaction_lost();
+    let (framing, state) = (&relay.tracker.framing, &relay.tracker.state);
     if framing.is_dumping_binlog() {
         SessionActivity::DumpingBinlog
     } else if !framing.is_between_commands() {
         SessionActivity::InCommand
-    } else if state.status().in_transaction() || state.status().is_stale() || is_transaction_lost {
+    } else if state.status.in_transaction() || state.status.is_stale() || is_transaction_lost {
         SessionActivity::InTransaction
     } else if state.migration_blocker().is_some() {
         SessionActivity::Pinned

@@ -27,8 +27,12 @@ pub(super) async fn log_in(relay: &mut SessionRelay<'_>) -> Result<ClientAccount
     let proxy = relay.proxy;
     let id = proxy.migration.new_session_id();
     let greeting = first_greeting(relay).await?;
-    let (served_by, lost) = (relay.server.served_by(), relay.server_lost());
-    let (client, server, hooks) = (relay.client.io(), relay.server.io(), &mut relay.tracker);
+    let (served_by, lost) = (relay.server.served_by, relay.server_lost());
+    let (client, server, hooks) = (
+        &mut relay.client.io,
+        &mut relay.server.io,
+        &mut relay.tracker,
+    );
     let login_relay = proxy.parts.frontend.login_relay();
     let greeted = login_relay.exchange_greeting(client, server, hooks, greeting, Some(id));
     let greeted = greeted.await.map_err(CloseReason::client_io)?;
@@ -66,8 +70,8 @@ pub(super) async fn log_in(relay: &mut SessionRelay<'_>) -> Result<ClientAccount
         relay.state_mut().on_migrated();
     }
     if greeted.client_capabilities & MIGRATION_CAPABILITIES != MIGRATION_CAPABILITIES {
-        let status = relay.state().status().flags_after_rollback();
-        downgrade_responses(relay.client.io(), greeted.client_capabilities, status);
+        let status = relay.state().status.flags_after_rollback();
+        downgrade_responses(&mut relay.client.io, greeted.client_capabilities, status);
     }
     Ok(account)
 }
@@ -81,7 +85,7 @@ async fn first_greeting(relay: &mut SessionRelay<'_>) -> Result<Vec<u8>, CloseRe
         let lost = relay.server_lost();
         let greeting = tokio::select! {
             biased;
-            greeting = read_greeting(relay.server.io()) => greeting,
+            greeting = read_greeting(&mut relay.server.io) => greeting,
             () = lost => None,
         };
         if let Some(greeting) = greeting {
@@ -127,7 +131,7 @@ async fn retry_declined(
 ) -> Result<ClientAccount, CloseReason> {
     let (proxy, port, peer) = (relay.proxy, relay.port, relay.client.peer());
     let password = find_password(relay, &mut login).await?;
-    let mut tried = BTreeSet::from([relay.server.served_by().node()]);
+    let mut tried = BTreeSet::from([relay.server.served_by.node()]);
     let search = ReadBackendPreference::PreferReplica;
     let state = SessionState::default();
     while let Some(password) = &password
@@ -159,7 +163,7 @@ async fn find_password(
         };
     }
     if login.password.is_none() {
-        let request = login.request_password(relay.client.io(), &mut relay.tracker);
+        let request = login.request_password(&mut relay.client.io, &mut relay.tracker);
         request.await.map_err(CloseReason::client_io)?;
     }
     Ok(login.password.clone())

@@ -80,8 +80,8 @@ impl<'a> Migration<'a> {
             },
             false => None,
         };
-        let (lost, connection) = (relay.server.served_by(), relay.server.connection_id());
-        let (state, sent_after) = (relay.tracker.state(), relay.tracker.sent_after());
+        let (lost, connection) = (relay.server.served_by, relay.server.connection_id);
+        let (state, sent_after) = (&relay.tracker.state, relay.tracker.sent_after);
         let peer = relay.client.peer();
         let password = self.relogin.password().map_err(MigrationError::Login)?;
         let needs_log = matches!(response, PlannedResponse::FromLog(_));
@@ -162,10 +162,9 @@ impl<'a> Migration<'a> {
     /// available, or if it is busy or pinned.
     pub(super) async fn move_to_replica(&mut self, relay: &mut SessionRelay<'_>) {
         self.replica_searched_at = Some(Instant::now());
-        let (state, peer) = (relay.tracker.state(), relay.client.peer());
-        let is_idle =
-            relay.tracker.framing().is_between_commands() && !state.status().in_transaction();
-        if !is_idle || state.migration_blocker().is_some() || state.connection_id().was_read() {
+        let (state, peer) = (&relay.tracker.state, relay.client.peer());
+        let is_idle = relay.tracker.framing.is_between_commands() && !state.status.in_transaction();
+        if !is_idle || state.migration_blocker().is_some() || state.connection_id.was_read() {
             return;
         }
         let (freshness, search) = (self.port.freshness(), ReadBackendPreference::ReplicasOnly);

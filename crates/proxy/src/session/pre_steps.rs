@@ -27,19 +27,19 @@ const ENABLE_TRACKING_IN_TXN: &str = "SET SESSION session_track_state_change = O
 const MAX_FOUND_ROWS_AFTER_RESET: u64 = 1000;
 
 pub(super) async fn run(step: PreStep, relay: &mut SessionRelay<'_>) -> Result<(), Interrupt> {
-    let (server, state) = (&mut relay.server, relay.tracker.state_mut());
+    let (server, state) = (&mut relay.server, &mut relay.tracker.state);
     match step {
         PreStep::RefreshState => {
-            let response = send_command(server.io(), &[COM_PING]).await?;
+            let response = send_command(&mut server.io, &[COM_PING]).await?;
             state.on_refreshed(&response);
         }
         PreStep::EnableTracking => {
             let is_enabled = server.set(tracking_sql(state)).await?;
-            state.commits_mut().set_tracking(is_enabled);
+            state.commits.set_tracking(is_enabled);
         }
         PreStep::ReadSettings => {
             let lost = relay.server_lost();
-            let read = Box::pin(read_settings(&mut relay.server, relay.tracker.state_mut()));
+            let read = Box::pin(read_settings(&mut relay.server, &mut relay.tracker.state));
             tokio::select! {
                 biased;
                 () = lost => return Err(Interrupt::ServerLost),
@@ -48,18 +48,18 @@ pub(super) async fn run(step: PreStep, relay: &mut SessionRelay<'_>) -> Result<(
         }
         PreStep::ReadVariables => read_variables(server, state).await?,
         PreStep::RestoreInsertId => {
-            state.found_rows_mut().invalidate();
+            state.found_rows.invalidate();
             let restored = timeout(LOGIN_STEP_TIMEOUT, restore_insert_id(server, state)).await;
             let id = restored.ok().flatten();
             let id = id.ok_or(MigrationError::InsertIdNotRestored)?;
-            state.insert_id_mut().set(id);
+            state.insert_id.set(id);
         }
     }
     Ok(())
 }
 
 fn tracking_sql(state: &SessionState) -> &'static str {
-    match state.commits().needs_tracking() && !state.status().in_transaction() {
+    match state.commits.needs_tracking() && !state.status.in_transaction() {
         true => ENABLE_TRACKING,
         false => ENABLE_TRACKING_IN_TXN,
     }
@@ -70,22 +70,22 @@ fn tracking_sql(state: &SessionState) -> &'static str {
 /// Afterwards `FOUND_ROWS()` has its previous value, and the diagnostics are those of a `SET`
 /// without warnings. A second round trip is needed only if `FOUND_ROWS()` had an unusual value.
 async fn read_settings(server: &mut BackendSession, state: &mut SessionState) -> io::Result<()> {
-    let Some(query) = state.inherited_mut().begin_reading() else {
+    let Some(query) = state.inherited.begin_reading() else {
         state.on_settings_read(None);
         return Ok(());
     };
-    let usual_count = u64::from(!state.inherited().is_after_login());
-    let is_after_reset = state.inherited().is_after_reset();
+    let usual_count = u64::from(!state.inherited.is_after_login());
+    let is_after_reset = state.inherited.is_after_reset();
     let count_query = found_rows_query(usual_count).unwrap_or_default();
     let queries = [query.as_str(), count_query.as_str(), tracking_sql(state)];
     let [row, mut counted, tracked] = server.query_pipelined(queries).await?;
-    if state.commits().needs_tracking() {
-        state.commits_mut().set_tracking(tracked.is_some());
+    if state.commits.needs_tracking() {
+        state.commits.set_tracking(tracked.is_some());
     }
     let snapshot = row.and_then(SettingsSnapshot::parse);
     let count = snapshot.as_ref().map(|snapshot| snapshot.found_rows);
     state.on_settings_read(snapshot);
-    if count != Some(usual_count) && state.found_rows() == FoundRowsSource::CurrentServer {
+    if count != Some(usual_count) && state.found_rows == FoundRowsSource::CurrentServer {
         counted = None;
         let count = count.filter(|count| !is_after_reset || *count <= MAX_FOUND_ROWS_AFTER_RESET);
         if let Some(count_query) = count.and_then(found_rows_query) {
@@ -95,7 +95,7 @@ async fn read_settings(server: &mut BackendSession, state: &mut SessionState) ->
         }
     }
     if counted.is_none() {
-        state.found_rows_mut().invalidate();
+        state.found_rows.invalidate();
     }
     Ok(())
 }
@@ -103,7 +103,7 @@ async fn read_settings(server: &mut BackendSession, state: &mut SessionState) ->
 /// Reads the values that the session's recent statements assigned to user variables.
 async fn read_variables(server: &mut BackendSession, state: &mut SessionState) -> io::Result<()> {
     let mut values = Vec::new();
-    for name in state.variables().names() {
+    for name in state.variables.names() {
         let sql = UnreadVariables::value_sql(&name);
         let value = timeout(LOGIN_STEP_TIMEOUT, server.query_value(&sql)).await??;
         values.push((name, value));
@@ -115,9 +115,9 @@ async fn read_variables(server: &mut BackendSession, state: &mut SessionState) -
 /// Determines which recorded insert last generated an id, and sets that id on the server. Returns
 /// `None` if this is uncertain.
 async fn restore_insert_id(server: &mut BackendSession, state: &SessionState) -> Option<u64> {
-    let mut id = state.insert_id().last_certain();
-    for inserted in state.insert_id().candidates() {
-        if !inserted.is_same_table(state.settings().context_count()) {
+    let mut id = state.insert_id.last_certain();
+    for inserted in state.insert_id.candidates() {
+        if !inserted.is_same_table(state.settings.context_count()) {
             return None;
         }
         let (schema, table) = (&inserted.insert.table.schema, &inserted.insert.table.name);

@@ -74,8 +74,8 @@ impl<'a> ReadRouter<'a> {
         let target = target_of(&command[HEADER_BYTES..], relay.state());
         let mut outcome = ReplicaReadOutcome::Declined;
         if target != RouteTarget::Primary {
-            let has_attributes = relay.state().status().has_attributes();
-            let prepared = relay.state_mut().prepared_mut();
+            let has_attributes = relay.state().status.has_attributes();
+            let prepared = &mut relay.tracker.state.prepared;
             let typed = prepared.with_param_types(command, has_attributes);
             let too_long = PreparedStatementError::ParameterTooLong;
             command = typed.ok_or(MigrationError::Prepared(too_long))?;
@@ -128,13 +128,13 @@ impl<'a> ReadRouter<'a> {
         relay: &mut SessionRelay<'_>,
         pending: &mut Option<PendingCommand>,
     ) -> Result<(), CloseReason> {
-        let (mut route, lost) = (relay.proxy.route.subscribe(), relay.server.served_by());
+        let (mut route, lost) = (relay.proxy.route.subscribe(), relay.server.served_by);
         let is_replaced = |route: &RoutingState| {
             route.primary.is_some()
                 && route.epoch.map(BackendPrimaryOrReplica::Primary) > Some(lost)
         };
         // A command that is being retried counts as in flight too.
-        if !relay.tracker.framing().is_between_commands() || is_serving(relay.proxy, lost).await {
+        if !relay.tracker.framing.is_between_commands() || is_serving(relay.proxy, lost).await {
             return Ok(());
         }
         while !is_replaced(&route.borrow_and_update()) {
@@ -169,18 +169,17 @@ impl<'a> ReadRouter<'a> {
             return None;
         }
         if target == RouteTarget::PreviousServer {
-            let was_last_command = self.last_read_at == Some(relay.state().response_count());
+            let was_last_command = self.last_read_at == Some(relay.state().response_count);
             return self.replicas.current().filter(|_| was_last_command);
         }
-        if relay.tracker.continuity().is_transaction_lost()
-            || !relay.state().may_read_from_replica()
+        if relay.tracker.continuity.is_transaction_lost() || !relay.state().may_read_from_replica()
         {
             return None;
         }
         let lost = relay.server_lost();
-        let (primary, state) = (&mut relay.server, relay.tracker.state_mut());
+        let (primary, state) = (&mut relay.server, &mut relay.tracker.state);
         if primary.fingerprint(state).is_none() {
-            state.found_rows_mut().invalidate();
+            state.found_rows.invalidate();
             unless_lost(lost, primary.read_fingerprint(state)).await;
         }
         let text = state.sql_text(&command[HEADER_BYTES..])?;
@@ -198,9 +197,9 @@ impl<'a> ReadRouter<'a> {
     ) {
         let state = relay.state_mut();
         if target == RouteTarget::Replica || is_query(command, state) {
-            *state.found_rows_mut() = FoundRowsSource::Replica;
+            state.found_rows = FoundRowsSource::Replica;
         }
-        self.last_read_at = Some(state.response_count());
+        self.last_read_at = Some(state.response_count);
         if self.primary_used_at.elapsed() > PRIMARY_PING_INTERVAL {
             self.primary_used_at = Instant::now();
             unless_lost(relay.server_lost(), relay.server.run_silently(&[COM_PING])).await;
@@ -228,13 +227,13 @@ impl<'a> ReadRouter<'a> {
             if state.pinned_by() != Some(SessionPinReason::UserChanged) {
                 self.replicas.kill_on_all(kill).await;
             }
-        } else if state.found_rows().must_copy_for(&info)
+        } else if state.found_rows.must_copy_for(&info)
             || last_read_at.is_some() && info.reads_diagnostics
         {
-            let was_last_command = last_read_at == Some(state.response_count());
+            let was_last_command = last_read_at == Some(state.response_count);
             let has_warnings = self.copy_found_rows(relay).await;
             if !was_last_command || has_warnings != Some(false) {
-                relay.tracker.continuity().lose_statement();
+                relay.tracker.continuity.lose_statement();
             }
         }
     }
@@ -242,14 +241,14 @@ impl<'a> ReadRouter<'a> {
     /// Copies the value of `FOUND_ROWS()` from the replica to the primary. Returns whether the
     /// replica's last statement had warnings, which cannot be copied, or `None` after a failure.
     async fn copy_found_rows(&mut self, relay: &mut SessionRelay<'_>) -> Option<bool> {
-        if relay.state().found_rows() != FoundRowsSource::Replica {
+        if relay.state().found_rows != FoundRowsSource::Replica {
             return None;
         }
         // Reading the value overwrites it on the replica.
-        *relay.state_mut().found_rows_mut() = FoundRowsSource::Unknown;
+        relay.state_mut().found_rows = FoundRowsSource::Unknown;
         let (count, has_warnings) = self.replicas.read_last_results().await?;
         set_found_rows(relay, count).await?;
-        *relay.state_mut().found_rows_mut() = FoundRowsSource::CurrentServer;
+        relay.state_mut().found_rows = FoundRowsSource::CurrentServer;
         Some(has_warnings)
     }
 }
@@ -275,9 +274,9 @@ fn is_query(command: &[u8], state: &SessionState) -> bool {
 /// continues.
 async fn fail_read(relay: &mut SessionRelay<'_>, command: &[u8]) -> Result<(), CloseReason> {
     let error = error_packet::not_retried(1);
-    relay.tracker.framing_mut().client_sent(command);
+    relay.tracker.framing.client_sent(command);
     relay.client.write(&error).await?;
-    relay.tracker.framing_mut().server_sent(&error);
+    relay.tracker.framing.server_sent(&error);
     Ok(())
 }
 
@@ -286,7 +285,7 @@ async fn fail_read(relay: &mut SessionRelay<'_>, command: &[u8]) -> Result<(), C
 async fn set_found_rows(relay: &mut SessionRelay<'_>, count: u64) -> Option<()> {
     let sql = found_rows_query(count)?;
     // The query would consume the changes that the server has yet to report after an error.
-    if relay.state().status().is_stale() {
+    if relay.state().status.is_stale() {
         pre_steps::run(PreStep::RefreshState, relay).await.ok()?;
     }
     let result = unless_lost(relay.server_lost(), relay.server.query_row(&sql)).await?;

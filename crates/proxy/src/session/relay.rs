@@ -54,30 +54,30 @@ impl<'p> SessionRelay<'p> {
     }
 
     pub(super) fn state(&self) -> &SessionState {
-        self.tracker.state()
+        &self.tracker.state
     }
 
     pub(super) fn state_mut(&mut self) -> &mut SessionState {
-        self.tracker.state_mut()
+        &mut self.tracker.state
     }
 
     /// Returns a future that resolves when the current server has lost its role, which its
     /// connection may not reveal.
     pub(super) fn server_lost(&self) -> impl Future<Output = ()> + use<'p> {
         let proxy: &'p Proxy = self.proxy;
-        proxy.wait_until_backend_lost(self.server.served_by())
+        proxy.wait_until_backend_lost(self.server.served_by)
     }
 
     /// Replaces the server, and discards the previous server's undelivered bytes.
     pub(super) fn switch_server(&mut self, server: BackendSession) {
         self.server = server;
         self.server_buf.clear();
-        self.tracker.metrics().record_migration();
+        self.tracker.metrics.record_migration();
     }
 
     /// Forwards bytes in both directions until the pump stops. Cancellation safe.
     pub(super) async fn pump(&mut self) -> ForwardingStopReason {
-        let (server, buffer) = (self.server.io(), &mut self.server_buf);
+        let (server, buffer) = (&mut self.server.io, &mut self.server_buf);
         self.client.pump(server, buffer, &mut self.tracker).await
     }
 
@@ -96,15 +96,15 @@ impl<'p> SessionRelay<'p> {
         command: &[u8],
         delivery: Delivery,
     ) -> io::Result<Option<Vec<u8>>> {
-        let state = self.tracker.state_mut();
+        let state = &mut self.tracker.state;
         if let Delivery::Kill(kill) = delivery {
-            state.found_rows_mut().invalidate();
+            state.found_rows.invalidate();
             if let Some(sql) = self.server.translate_kill(kill).await? {
-                return Ok(Some(packet(0, &state.status().query_payload(sql))));
+                return Ok(Some(packet(0, &state.status.query_payload(sql))));
             }
         }
         // This includes a prepared `KILL` whose target was not found, which the server reports.
-        if state.prepared().needs_translation(&command[HEADER_BYTES..]) {
+        if state.prepared.needs_translation(&command[HEADER_BYTES..]) {
             return self.server.translate(state, command).await;
         }
         Ok(Some(command.to_vec()))
@@ -166,12 +166,12 @@ impl<'p> SessionRelay<'p> {
     /// Forwards the first packet of a `COM_STMT_PREPARE` response, replacing the server's statement
     /// id with one that the client has never received.
     pub(super) async fn forward_prepare_response(&mut self) -> Result<(), Interrupt> {
-        let response = read_frame(self.server.io()).await?;
+        let response = read_frame(&mut self.server.io).await?;
         let mut response = response.ok_or(Interrupt::ServerLost)?;
         if let [0, i0, i1, i2, i3, ..] = response[HEADER_BYTES..] {
             let server_id = u32::from_le_bytes([i0, i1, i2, i3]);
-            let id = self.state().prepared().last_id().wrapping_add(1);
-            self.server.statement_ids().insert(id, server_id);
+            let id = self.state().prepared.last_id().wrapping_add(1);
+            self.server.statement_ids.insert(id, server_id);
             response[HEADER_BYTES + 1..][..4].copy_from_slice(&id.to_le_bytes());
         }
         Ok(self.send_to_client(&response).await?)
@@ -182,13 +182,13 @@ impl<'p> SessionRelay<'p> {
     pub(super) async fn forward_binlog_dump(&mut self) -> Result<(), Interrupt> {
         // A replica receives only accepted transactions, and its clients are disconnected before it
         // is promoted.
-        if matches!(self.server.served_by(), BackendPrimaryOrReplica::Replica(_)) {
+        if matches!(self.server.served_by, BackendPrimaryOrReplica::Replica(_)) {
             return Ok(());
         }
         let (proxy, mut is_continued) = (self.proxy, false);
-        while !self.tracker.framing().is_between_commands() {
+        while !self.tracker.framing.is_between_commands() {
             let lost = self.server_lost();
-            let (server, buffer) = (self.server.io(), &mut self.server_buf);
+            let (server, buffer) = (&mut self.server.io, &mut self.server_buf);
             let next = async {
                 let packet = buffer.read_packet(server).await.ok()??;
                 if let Some(gtid) = parse_gtid(&packet[HEADER_BYTES..]).filter(|_| !is_continued) {

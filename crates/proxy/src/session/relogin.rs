@@ -177,7 +177,7 @@ impl<'a> Relogin<'a> {
         backend.gate = stream.into_io().0;
         let mut server = BackendSession::new(backend);
         server.on_login(greeting.connection_id, account.login.capabilities);
-        let is_primary = matches!(server.served_by(), BackendPrimaryOrReplica::Primary(_));
+        let is_primary = matches!(server.served_by, BackendPrimaryOrReplica::Primary(_));
         let may_write = is_primary && self.port.is_writable();
         let (commands, target) = (state.replay_commands(), ReplayTarget::New { may_write });
         replay_settings(&mut server, state, &commands, target).await?;

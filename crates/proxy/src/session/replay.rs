@@ -54,7 +54,7 @@ async fn restore_inherited(
     state: &SessionState,
     may_write: bool,
 ) -> Result<(), LoginFailure> {
-    let Some(original) = state.inherited().snapshot() else {
+    let Some(original) = state.inherited.snapshot() else {
         return Ok(());
     };
     let (query, mut rounds) = (SettingsSnapshot::full_query(), 0);
@@ -73,7 +73,7 @@ async fn restore_inherited(
         }
         let commands: Vec<_> = differences
             .iter()
-            .map(|one| state.status().query_payload(&one.sql))
+            .map(|one| state.status.query_payload(&one.sql))
             .collect();
         // The next query shows which assignments were rejected.
         server.execute_pipelined(&commands).await?;

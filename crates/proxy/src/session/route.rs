@@ -181,7 +181,7 @@ pub(super) fn route(command: &mut Command<'_>, state: &mut RouteState<'_, '_>) -
     let action = obstacle(payload, &info, state)
         .or_else(|| pre_step(payload, &info, delivery, session).map(Action::RunFirst))
         .unwrap_or(delivery.map_or(Action::Forward, Action::Send));
-    let needs_attention = action != Action::Forward || session.found_rows().must_copy_for(&info);
+    let needs_attention = action != Action::Forward || session.found_rows.must_copy_for(&info);
     command.info = Some(info);
     // The read router comes first, because it may have to prepare the primary or the replicas.
     match is_for_read_router && needs_attention {
@@ -198,7 +198,7 @@ pub(super) fn kill_by_proxy_id(info: &StatementInfo) -> Option<KillStatement> {
 /// Returns whether a command may run on a replica, or affects the session's replica connection.
 fn concerns_replica(payload: &[u8], session: &SessionState) -> bool {
     match payload.first().copied() {
-        Some(COM_QUERY) => !session.status().in_transaction(),
+        Some(COM_QUERY) => !session.status.in_transaction(),
         Some(COM_RESET_CONNECTION | COM_CHANGE_USER | COM_STMT_EXECUTE..=COM_STMT_FETCH) => true,
         _ => false,
     }
@@ -216,14 +216,14 @@ fn may_need_action(command: &Command<'_>, state: &mut RouteState<'_, '_>) -> boo
         || is_long_sql
         || command.length <= SHORT_COMMAND_BYTES
         || delivery_by_code(payload, state).is_some()
-        || state.pause.must_wait(session.status().in_transaction())
+        || state.pause.must_wait(session.status.in_transaction())
         || session.uses_old_scramble(payload)
-        || session.commits().needs_tracking()
-        || session.inherited().needs_reading()
-        || session.status().is_stale()
-        || session.found_rows() != FoundRowsSource::CurrentServer
-        || session.insert_id().needs_restore()
-        || session.connection_id().has_changed()
+        || session.commits.needs_tracking()
+        || session.inherited.needs_reading()
+        || session.status.is_stale()
+        || session.found_rows != FoundRowsSource::CurrentServer
+        || session.insert_id.needs_restore()
+        || session.connection_id.has_changed()
         || may_alter && may_start_alter(payload, session)
 }
 
@@ -239,7 +239,7 @@ fn may_start_alter(payload: &[u8], session: &SessionState) -> bool {
 /// Returns the delivery that a command needs whatever its SQL text is, or `None` if the pump may
 /// forward it.
 fn delivery_by_code(payload: &[u8], state: &RouteState<'_, '_>) -> Option<Delivery> {
-    let is_translated = state.session.prepared().needs_translation(payload);
+    let is_translated = state.session.prepared.needs_translation(payload);
     match payload.first().copied() {
         Some(COM_BINLOG_DUMP | COM_BINLOG_DUMP_GTID) => Some(Delivery::BinlogDump),
         Some(COM_STMT_PREPARE) if is_translated => Some(Delivery::RenumberedPrepare),
@@ -261,16 +261,16 @@ fn obstacle(
         }
         _ => info.has_kill && kill_by_proxy_id(info).is_none(),
     };
-    let ids = session.connection_id();
+    let ids = &session.connection_id;
     let uses_old_id = ids.has_migrated() && kills_server_id
         || ids.has_changed() && session.may_read_connection_id(payload, info);
-    if state.pause.must_wait(session.status().in_transaction()) {
+    if state.pause.must_wait(session.status.in_transaction()) {
         Some(Action::WaitForSwitchover)
     } else if session.uses_old_scramble(payload) {
         Some(Action::Close(UnmigratableSessionState::Scramble))
     } else if state.continuity.must_reject(payload, info) {
         Some(Action::ReportRollback)
-    } else if session.found_rows().is_missing_for(info) {
+    } else if session.found_rows.is_missing_for(info) {
         Some(Action::Close(UnmigratableSessionState::FoundRows))
     } else if uses_old_id {
         Some(Action::Close(UnmigratableSessionState::ConnectionId))
@@ -291,21 +291,21 @@ fn pre_step(
     delivery: Option<Delivery>,
     session: &SessionState,
 ) -> Option<PreStep> {
-    let is_stale = session.status().is_stale();
+    let is_stale = session.status.is_stale();
     if is_stale && delivery == Some(Delivery::SchemaChange) {
         // The proxy's own queries would consume the changes that the server has yet to report.
         return Some(PreStep::RefreshState);
     }
-    if session.inherited().may_read_unnoticed() {
+    if session.inherited.may_read_unnoticed() {
         return Some(PreStep::ReadSettings);
     }
     if info.reads_previous_results() {
         // Any query that the proxy inserted here would become the previous statement.
         return None;
     }
-    let step = if session.inherited().needs_reading() {
+    let step = if session.inherited.needs_reading() {
         Some(PreStep::ReadSettings)
-    } else if session.commits().needs_tracking() {
+    } else if session.commits.needs_tracking() {
         Some(PreStep::EnableTracking)
     } else if session.may_read_variables(info) {
         Some(PreStep::ReadVariables)

@@ -97,7 +97,7 @@ impl<'a> SchemaChanges<'a> {
             AlterOutcome::PassThrough => relay.server.write(translated).await?,
             AlterOutcome::Response(response) => {
                 relay.send_to_client(&packet(1, &response)).await?;
-                relay.state_mut().commits_mut().mark_missed_commit();
+                relay.state_mut().commits.mark_missed_commit();
             }
         }
         Ok(())
@@ -127,7 +127,7 @@ impl<'a> SchemaChanges<'a> {
             };
             let is_last = index + 1 == statements.len() || error_code(&last_packet).is_some();
             if !is_last {
-                set_more_results(&mut last_packet, relay.state().status().capabilities());
+                set_more_results(&mut last_packet, relay.state().status.capabilities());
             }
             relay
                 .send_to_client(&packet(sequence, &last_packet))
@@ -137,7 +137,7 @@ impl<'a> SchemaChanges<'a> {
                 break;
             }
         }
-        relay.state_mut().commits_mut().mark_missed_commit();
+        relay.state_mut().commits.mark_missed_commit();
         Ok(())
     }
 
@@ -146,7 +146,7 @@ impl<'a> SchemaChanges<'a> {
         relay: &mut SessionRelay<'_>,
         text: &[u8],
     ) -> Result<AlterOutcome, Interrupt> {
-        let escapes = relay.state().status().backslash_escapes();
+        let escapes = relay.state().status.backslash_escapes();
         let Some(statement) = AlterStatement::parse(text, escapes) else {
             return Ok(AlterOutcome::PassThrough);
         };
@@ -210,7 +210,7 @@ impl<'a> SchemaChanges<'a> {
             // The OK packet of a ping has the session's status flags, so it can serve as the
             // response.
             Ok(OnlineAlterStepResult::Completed) => {
-                let ping = send_command(relay.server.io(), &[COM_PING]).await;
+                let ping = send_command(&mut relay.server.io, &[COM_PING]).await;
                 ping.map(AlterOutcome::Response).map_err(Interrupt::from)
             }
             Ok(_) => {
@@ -253,8 +253,8 @@ async fn try_statement(
         Some(code) if expected_errors.contains(&code) => {
             // Like all DDL, the statement committed the open transaction, but an error packet does
             // not report that.
-            relay.state_mut().status_mut().clear_transaction();
-            relay.state_mut().commits_mut().mark_missed_commit();
+            relay.state_mut().status.clear_transaction();
+            relay.state_mut().commits.mark_missed_commit();
             None
         }
         _ => Some(AlterOutcome::Response(response)),
@@ -267,13 +267,13 @@ async fn forward_result(
     text: &[u8],
     sequence: &mut u8,
 ) -> Result<Vec<u8>, Interrupt> {
-    let status = relay.state().status();
+    let status = &relay.state().status;
     let command = packet(0, &status.query_payload(text));
     let capabilities = status.capabilities();
     relay.server.write(&command).await?;
     let (mut expected, mut is_continued) = (ExpectedPacket::Result, false);
     loop {
-        let (lost, next) = (relay.server_lost(), read_payload(relay.server.io()));
+        let (lost, next) = (relay.server_lost(), read_payload(&mut relay.server.io));
         let payload = relay.client.wait_for(lost, next).await?;
         let length = payload.len() as u32;
         if !is_continued {

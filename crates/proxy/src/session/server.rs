@@ -24,14 +24,14 @@ pub(super) const SESSION_ID_ATTRIBUTE: &str = "_quorate_session";
 ///
 /// No exchange is cancellation safe: after one is dropped, the session must not be used again.
 pub(super) struct BackendSession {
-    io: BoxIo,
-    served_by: BackendPrimaryOrReplica,
+    pub(super) io: BoxIo,
+    pub(super) served_by: BackendPrimaryOrReplica,
     _read_slot: Option<ReadSessionCountGuard>,
-    connected_at: Instant,
+    pub(super) connected_at: Instant,
     /// The server's connection id, by which the session's transactions are found in the Raft log.
-    connection_id: u32,
+    pub(super) connection_id: u32,
     capabilities: u32,
-    statement_ids: StatementIdMap,
+    pub(super) statement_ids: StatementIdMap,
     fingerprint: Option<SettingsFingerprint>,
 }
 
@@ -51,26 +51,6 @@ impl BackendSession {
 
     pub(super) fn on_login(&mut self, connection_id: u32, capabilities: u32) {
         (self.connection_id, self.capabilities) = (connection_id, capabilities);
-    }
-
-    pub(super) fn io(&mut self) -> &mut BoxIo {
-        &mut self.io
-    }
-
-    pub(super) fn served_by(&self) -> BackendPrimaryOrReplica {
-        self.served_by
-    }
-
-    pub(super) fn connected_at(&self) -> Instant {
-        self.connected_at
-    }
-
-    pub(super) fn connection_id(&self) -> u32 {
-        self.connection_id
-    }
-
-    pub(super) fn statement_ids(&mut self) -> &mut StatementIdMap {
-        &mut self.statement_ids
     }
 
     pub(super) async fn write(&mut self, bytes: &[u8]) -> Result<()> {
@@ -179,14 +159,14 @@ impl BackendSession {
     /// Returns the fingerprint of the session's settings, unless they have changed since it was
     /// read.
     pub(super) fn fingerprint(&self, state: &SessionState) -> Option<SettingsFingerprint> {
-        let count = state.settings().count();
+        let count = state.settings.count();
         self.fingerprint.filter(|read| read.settings_count == count)
     }
 
     pub(super) async fn read_fingerprint(&mut self, state: &SessionState) -> Result<()> {
         let checksum = self.query_value(FINGERPRINT_SQL).await?;
         self.fingerprint = checksum.map(|checksum| SettingsFingerprint {
-            settings_count: state.settings().count(),
+            settings_count: state.settings.count(),
             checksum,
         });
         Ok(())

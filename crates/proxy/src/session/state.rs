@@ -68,106 +68,30 @@ use variables::has_user_variable;
 const ER_PARSE_ERROR: u16 = 1064;
 
 /// The state of one client session, derived from its commands and the final packets of their
-/// responses.
+/// responses. The visible parts keep their own fields private.
 #[derive(Debug, Default)]
 pub(super) struct SessionState {
     login: LoginParams,
-    status: SessionStatus,
-    command: LastCommand,
+    pub(super) status: SessionStatus,
+    pub(super) command: LastCommand,
     /// The analysis of the next command, if it was already analyzed before being sent.
     next_info: Option<Arc<StatementInfo>>,
     /// The stored programs that were known when the last command was sent.
     programs: Arc<StoredPrograms>,
-    inherited: InheritedSettings,
-    settings: SessionSettings,
-    variables: UnreadVariables,
-    prepared: PreparedStatements,
+    pub(super) inherited: InheritedSettings,
+    pub(super) settings: SessionSettings,
+    pub(super) variables: UnreadVariables,
+    pub(super) prepared: PreparedStatements,
     pins: SessionPins,
-    commits: SessionCommits,
-    insert_id: InsertIdTracker,
-    connection_id: ConnectionIdTracker,
-    found_rows: FoundRowsSource,
+    pub(super) commits: SessionCommits,
+    pub(super) insert_id: InsertIdTracker,
+    pub(super) connection_id: ConnectionIdTracker,
+    pub(super) found_rows: FoundRowsSource,
     /// The number of commands that the session's own server has responded to.
-    response_count: u64,
+    pub(super) response_count: u64,
 }
 
 impl SessionState {
-    pub(super) fn status(&self) -> &SessionStatus {
-        &self.status
-    }
-
-    pub(super) fn status_mut(&mut self) -> &mut SessionStatus {
-        &mut self.status
-    }
-
-    pub(super) fn command(&self) -> &LastCommand {
-        &self.command
-    }
-
-    pub(super) fn command_mut(&mut self) -> &mut LastCommand {
-        &mut self.command
-    }
-
-    pub(super) fn inherited(&self) -> &InheritedSettings {
-        &self.inherited
-    }
-
-    pub(super) fn inherited_mut(&mut self) -> &mut InheritedSettings {
-        &mut self.inherited
-    }
-
-    pub(super) fn settings(&self) -> &SessionSettings {
-        &self.settings
-    }
-
-    pub(super) fn variables(&self) -> &UnreadVariables {
-        &self.variables
-    }
-
-    pub(super) fn prepared(&self) -> &PreparedStatements {
-        &self.prepared
-    }
-
-    pub(super) fn prepared_mut(&mut self) -> &mut PreparedStatements {
-        &mut self.prepared
-    }
-
-    pub(super) fn commits(&self) -> &SessionCommits {
-        &self.commits
-    }
-
-    pub(super) fn commits_mut(&mut self) -> &mut SessionCommits {
-        &mut self.commits
-    }
-
-    pub(super) fn insert_id(&self) -> &InsertIdTracker {
-        &self.insert_id
-    }
-
-    pub(super) fn insert_id_mut(&mut self) -> &mut InsertIdTracker {
-        &mut self.insert_id
-    }
-
-    pub(super) fn connection_id(&self) -> &ConnectionIdTracker {
-        &self.connection_id
-    }
-
-    pub(super) fn connection_id_mut(&mut self) -> &mut ConnectionIdTracker {
-        &mut self.connection_id
-    }
-
-    pub(super) fn found_rows(&self) -> FoundRowsSource {
-        self.found_rows
-    }
-
-    pub(super) fn found_rows_mut(&mut self) -> &mut FoundRowsSource {
-        &mut self.found_rows
-    }
-
-    pub(super) fn response_count(&self) -> u64 {
-        self.response_count
-    }
-
     /// Returns the rules by which the server reads the session's SQL text.
     pub(super) fn dialect(&self) -> SqlDialect {
         SqlDialect {

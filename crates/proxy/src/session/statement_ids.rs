@@ -58,7 +58,7 @@ impl StatementIdMap {
         let Some(id) = statement_id(payload) else {
             return Ok(Some(command.to_vec()));
         };
-        let (kind, prepared, status) = (payload[0], state.prepared().get(id), state.status());
+        let (kind, prepared, status) = (payload[0], state.prepared.get(id), &state.status);
         let server_id = match self.ids.get(&id).copied() {
             Some(server_id) => server_id,
             None if kind == COM_STMT_CLOSE => return Ok(None),

@@ -26,12 +26,14 @@ use crate::sql::pin_reason::SessionPinReason;
 pub(super) struct SessionTracker<'p> {
     proxy: &'p Proxy,
     port: &'p PortKind,
-    metrics: &'p PortMetrics,
-    framing: ProtocolTracker,
-    state: SessionState,
-    continuity: Continuity,
-    sent_after: LogIndex,
-    pause: SessionPause<'p>,
+    pub(super) metrics: &'p PortMetrics,
+    pub(super) framing: ProtocolTracker,
+    pub(super) state: SessionState,
+    pub(super) continuity: Continuity,
+    /// The Raft log index that this node had applied before the last command was sent. Any
+    /// transaction of that command has a higher index.
+    pub(super) sent_after: LogIndex,
+    pub(super) pause: SessionPause<'p>,
     /// This session's entry in the counts of pinned sessions. `None` on the read-only port.
     pin: Option<PinnedSessionCountGuard<'p>>,
     /// Reports to fresh reads when this client may have learned of a commit. `None` on the
@@ -61,45 +63,10 @@ impl<'p> SessionTracker<'p> {
         }
     }
 
-    pub(super) fn metrics(&self) -> &'p PortMetrics {
-        self.metrics
-    }
-
-    pub(super) fn framing(&self) -> &ProtocolTracker {
-        &self.framing
-    }
-
-    /// Returns the framing for an exchange that bypasses the session's server and its state.
-    pub(super) fn framing_mut(&mut self) -> &mut ProtocolTracker {
-        &mut self.framing
-    }
-
-    pub(super) fn state(&self) -> &SessionState {
-        &self.state
-    }
-
-    pub(super) fn state_mut(&mut self) -> &mut SessionState {
-        &mut self.state
-    }
-
-    pub(super) fn continuity(&mut self) -> &mut Continuity {
-        &mut self.continuity
-    }
-
-    pub(super) fn pause(&mut self) -> &mut SessionPause<'p> {
-        &mut self.pause
-    }
-
-    /// Returns the Raft log index that this node had applied before the last command was sent. Any
-    /// transaction of that command has a higher index.
-    pub(super) fn sent_after(&self) -> LogIndex {
-        self.sent_after
-    }
-
     /// Routes the command at the start of these client bytes, and keeps its analysis for the moment
     /// when it is sent.
     pub(super) fn route(&mut self, bytes: &[u8], stage: CommandStage) -> Action {
-        if self.state.insert_id().needs_restore() || self.state.connection_id().has_changed() {
+        if self.state.insert_id.needs_restore() || self.state.connection_id.has_changed() {
             self.state.set_programs(&self.programs.borrow());
         }
         let mut command = Command::new(bytes, stage);
@@ -127,7 +94,7 @@ impl<'p> SessionTracker<'p> {
     /// Returns whether the proxy should read settings from the server now. It does not wait for the
     /// next command, because the server may be lost while the session is idle.
     pub(super) fn must_read_settings(&self) -> bool {
-        self.state.inherited().may_read_unnoticed() && self.framing.is_between_commands()
+        self.state.inherited.may_read_unnoticed() && self.framing.is_between_commands()
     }
 
     /// Returns a future that resolves when [`Self::must_read_settings`] may have become true.
@@ -139,7 +106,7 @@ impl<'p> SessionTracker<'p> {
     /// Completes a migration, after the client has received the response to any lost command.
     pub(super) fn on_migrated(&mut self) {
         self.state.on_migrated();
-        self.state.connection_id_mut().on_migrated();
+        self.state.connection_id.on_migrated();
         self.continuity.lose_statement();
         // The session's transaction has ended, so a switchover need not wait for it.
         self.update_activity();
@@ -153,7 +120,7 @@ impl<'p> SessionTracker<'p> {
     /// Returns whether the session state must be refreshed now: a switchover or shutdown is pending,
     /// and the server has not yet reported what changed before its last error.
     pub(super) fn needs_state_refresh(&self) -> bool {
-        self.state.status().is_stale()
+        self.state.status.is_stale()
             && self.framing.is_between_commands()
             && (self.pause.is_requested() || self.pause.is_draining())
     }
@@ -162,7 +129,7 @@ impl<'p> SessionTracker<'p> {
     /// has an open transaction, or needs a state refresh after an error. It cannot wait for the end
     /// of a binlog dump.
     pub(super) fn update_activity(&mut self) {
-        let (status, is_idle) = (self.state.status(), self.framing.is_between_commands());
+        let (status, is_idle) = (&self.state.status, self.framing.is_between_commands());
         let is_busy = !is_idle || status.in_transaction() || status.is_stale();
         self.pause
             .set_busy(is_busy && !self.framing.is_dumping_binlog());
@@ -208,7 +175,7 @@ impl PumpHooks for SessionTracker<'_> {
         self.metrics.to_client.inc_by(bytes.len() as u64);
         self.framing.observe_server_bytes(bytes, &mut self.state);
         if let Some(commit_notifier) = &mut self.commit_notifier {
-            commit_notifier.end_write(self.state.commits().observed().count);
+            commit_notifier.end_write(self.state.commits.observed().count);
         }
         if self.must_read_settings() {
             self.settings_unread.notify_one();

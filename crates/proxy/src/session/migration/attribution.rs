@@ -30,8 +30,8 @@ pub(super) async fn fits_last_command(
     if accepted.len() > MAX_TRANSACTIONS {
         return false;
     }
-    let (state, server) = (relay.tracker.state(), &mut relay.server);
-    let (outcomes, after) = (&relay.proxy.parts.outcomes, relay.tracker.sent_after());
+    let (state, server) = (&relay.tracker.state, &mut relay.server);
+    let (outcomes, after) = (&relay.proxy.parts.outcomes, relay.tracker.sent_after);
     let mut transactions = Vec::new();
     for gtid in accepted {
         transactions.push(outcomes.effects(*gtid, after).await);
@@ -62,7 +62,7 @@ fn has_expected_form(
     was_open: bool,
 ) -> bool {
     use StatementKind as Kind;
-    let (info, Some(tokens)) = (state.command().info(), state.last_tokens()) else {
+    let (info, Some(tokens)) = (state.command.info(), state.last_tokens()) else {
         return false;
     };
     // A procedure and a multi-statement command may have been interrupted after any commit.
@@ -75,7 +75,7 @@ fn has_expected_form(
     };
     if writes_rows {
         // DML commits only under autocommit, but an error may have ended a transaction unnoticed.
-        let may_commit = state.status().autocommits() || state.status().is_stale();
+        let may_commit = state.status.autocommits() || state.status.is_stale();
         return may_commit
             && matches!(transactions, [Some(effects)] if names_any_table(&tokens, effects));
     }
@@ -89,7 +89,7 @@ fn has_expected_form(
     match own {
         [] => true,
         [Some(effects)] => {
-            let logged = SqlTokenizer::new(&effects.statement, state.status().backslash_escapes());
+            let logged = SqlTokenizer::new(&effects.statement, state.status.backslash_escapes());
             effects.is_ddl && may_be_logged_as(info.kind, &tokens, &logged.collect::<Vec<_>>())
         }
         // `CREATE TABLE ... SELECT` and annotated statements have no summary.
@@ -110,9 +110,9 @@ fn names_any_table(tokens: &[SqlToken<'_>], effects: &TransactionChangeSummary) 
 
 /// Predicts the first changed row from the last command's text and parameters.
 fn expected_row(state: &SessionState) -> Option<ExpectedRow> {
-    let literals = state.command().complete().and_then(|payload| {
-        let prepared = state.prepared().get(statement_id(payload)?)?;
-        prepared.parameter_literals(payload, state.status().has_attributes())
+    let literals = state.command.complete().and_then(|payload| {
+        let prepared = state.prepared.get(statement_id(payload)?)?;
+        prepared.parameter_literals(payload, state.status.has_attributes())
     });
     let mut literals = literals.iter().flatten();
     let mut tokens = Vec::new();

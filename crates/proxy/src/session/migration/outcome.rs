@@ -35,35 +35,35 @@ pub(super) fn plan_response(
     tracker: &mut SessionTracker<'_>,
     is_retry: bool,
 ) -> Result<PlannedResponse, MigrationError> {
-    let (framing, state) = (tracker.framing(), tracker.state());
+    let (framing, state) = (&tracker.framing, &tracker.state);
     if let Some(blocker) = state.migration_blocker() {
         return Err(MigrationError::Pinned(blocker));
     }
     if is_retry {
         return Ok(PlannedResponse::Nothing);
     }
-    let mut is_rollback_unreported = state.status().in_transaction();
+    let mut is_rollback_unreported = state.status.in_transaction();
     let response = match framing.error_delivery() {
         _ if framing.is_between_commands() => PlannedResponse::Nothing,
         ErrorPacketPlacement::Packet(sequence) if framing.is_awaiting_response() => {
-            if state.command().info().commit_effect == StatementCommitBehavior::Rollback {
+            if state.command.info().commit_effect == StatementCommitBehavior::Rollback {
                 is_rollback_unreported = false;
-            } else if let Some(reason) = hides_commits(&state.command().info().effect) {
+            } else if let Some(reason) = hides_commits(&state.command.info().effect) {
                 return Err(MigrationError::Pinned(reason));
-            } else if state.command().code() != Some(COM_PING) {
+            } else if state.command.code() != Some(COM_PING) {
                 // Consult the log even inside a transaction, because an error may have ended the
                 // transaction unnoticed.
                 return Ok(PlannedResponse::FromLog(sequence));
             }
-            let status = state.status().flags_after_rollback();
+            let status = state.status.flags_after_rollback();
             PlannedResponse::Packet(error_packet::ok(sequence, status))
         }
         _ => return Err(MigrationError::PartialTransfer),
     };
     if is_rollback_unreported {
-        *tracker.continuity() = Continuity::RollbackUnreported;
+        tracker.continuity = Continuity::RollbackUnreported;
     }
-    tracker.state_mut().status_mut().clear_transaction();
+    tracker.state.status.clear_transaction();
     Ok(response)
 }
 
@@ -99,19 +99,19 @@ pub(super) async fn respond_from_log(
     server_survived: bool,
 ) -> Result<Option<Vec<u8>>, CloseReason> {
     let state = relay.state();
-    let gtids = accepted.and_then(|accepted| state.commits().gtids_of_last_command(accepted));
+    let gtids = accepted.and_then(|accepted| state.commits.gtids_of_last_command(accepted));
     let gtids = gtids.ok_or(CloseReason::ServerLost)?;
     // These describe the session on the lost server, so read them before ending its transaction.
-    let was_open = state.status().in_transaction();
+    let was_open = state.status.in_transaction();
     if !gtids.is_empty() && !fits_last_command(relay, &gtids, was_open).await {
         return Err(CloseReason::ServerLost);
     }
     let state = relay.state_mut();
     let expects_transaction = state.expects_open_transaction();
     let retry = retryable_command(state).map(|command| packet(0, command));
-    state.status_mut().clear_transaction();
-    let status = state.status().flags_after_rollback();
-    let commit_effect = state.command().info().commit_effect;
+    state.status.clear_transaction();
+    let status = state.status.flags_after_rollback();
+    let commit_effect = state.command.info().commit_effect;
     match gtids.as_slice() {
         // No transaction of the command is in the log, and none can be accepted any more.
         [] if retry.is_none() => {
@@ -119,7 +119,7 @@ pub(super) async fn respond_from_log(
             fail_command(relay, &error, expects_transaction).await?;
         }
         [] if server_survived || is_plain_setting(state) => {
-            state.command_mut().mark_retried();
+            state.command.mark_retried();
             return Ok(retry);
         }
         [] => {
@@ -170,12 +170,12 @@ pub(in crate::session) async fn reject_command(
 ) -> Result<(), Interrupt> {
     relay.tracker.on_sent_to_server(command);
     relay.forward_continuation(command, false).await?;
-    let framing = relay.tracker.framing();
+    let framing = &relay.tracker.framing;
     // If this type of command has no response, the command that it belongs to will get the error.
     if !framing.is_between_commands()
         && let ErrorPacketPlacement::Packet(sequence) = framing.error_delivery()
     {
-        let commit_effect = relay.state().command().info().commit_effect;
+        let commit_effect = relay.state().command.info().commit_effect;
         let is_commit = commit_effect == StatementCommitBehavior::Commit;
         fail_command(relay, &error_packet::rolled_back(sequence), !is_commit).await?;
     }
@@ -193,12 +193,12 @@ async fn fail_command(
     expects_transaction: bool,
 ) -> Result<(), CloseReason> {
     // Check before sending the error, to which the client may react with a new transaction.
-    *relay.tracker.continuity() = match expects_transaction && relay.client.has_pipelined() {
+    relay.tracker.continuity = match expects_transaction && relay.client.has_pipelined() {
         true => Continuity::RollbackReported,
         false => Continuity::Intact,
     };
     relay.send_to_client(error).await?;
-    relay.state_mut().status_mut().mark_current();
+    relay.state_mut().status.mark_current();
     Ok(())
 }
 
@@ -220,7 +220,7 @@ mod tests {
             ("INSERT INTO t VALUES (1)", false),
         ] {
             let state = in_flight(AUTOCOMMIT, text, None);
-            let reason = hides_commits(&state.command().info().effect);
+            let reason = hides_commits(&state.command.info().effect);
             assert_eq!(reason.is_some(), expected, "{text}");
         }
     }

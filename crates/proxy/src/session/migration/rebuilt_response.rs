@@ -30,14 +30,14 @@ pub(super) async fn rebuild_response(
     accepted: &[Gtid],
     was_open: bool,
 ) -> Option<OkPacketFields> {
-    let (state, server) = (relay.tracker.state(), &mut relay.server);
-    if !state.command().is_reproducible() || state.command().info().sets_insert_id {
+    let (state, server) = (&relay.tracker.state, &mut relay.server);
+    if !state.command.is_reproducible() || state.command.info().sets_insert_id {
         return None;
     }
     let statement = state.last_statement()?;
     let (last, before) = accepted.split_last()?;
     let outcomes = &relay.proxy.parts.outcomes;
-    let effects = outcomes.effects(*last, relay.tracker.sent_after()).await?;
+    let effects = outcomes.effects(*last, relay.tracker.sent_after).await?;
     if let AutocommitStatement::Ddl(rows) = statement {
         let is_match = effects.is_ddl && before.len() <= usize::from(was_open);
         return is_match.then_some(OkPacketFields { rows, id: 0 });
@@ -45,7 +45,7 @@ pub(super) async fn rebuild_response(
     if was_open || !before.is_empty() || !effects.is_strict {
         return None;
     }
-    let counts_found = state.status().capabilities() & CLIENT_FOUND_ROWS != 0;
+    let counts_found = state.status.capabilities() & CLIENT_FOUND_ROWS != 0;
     let rows = affected_rows(&statement, &effects, counts_found)?;
     let AutocommitStatement::Insert(insert) = &statement else {
         return Some(OkPacketFields { rows, id: 0 });

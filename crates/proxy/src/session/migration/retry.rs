@@ -12,9 +12,9 @@ use crate::sql::external_effects::may_have_external_effects;
 /// Returns the payload of the command in flight, if it is of a kind that can run again without the
 /// client noticing, provided that it committed nothing.
 pub(super) fn retryable_command(state: &SessionState) -> Option<&[u8]> {
-    let payload = state.command().complete()?;
-    let is_retryable = state.command().may_retry() || is_retryable_write(state, payload);
-    (is_retryable && !state.status().in_transaction()).then_some(payload)
+    let payload = state.command.complete()?;
+    let is_retryable = state.command.may_retry() || is_retryable_write(state, payload);
+    (is_retryable && !state.status.in_transaction()).then_some(payload)
 }
 
 /// Returns whether the command in flight is a write or a locking read that is a transaction of its
@@ -23,10 +23,10 @@ pub(super) fn retryable_command(state: &SessionState) -> Option<&[u8]> {
 /// DDL is not retried. Tools that swap tables let a `RENAME` wait for another session's lock, and
 /// rely on it to fail together with that session.
 fn is_retryable_write(state: &SessionState, payload: &[u8]) -> bool {
-    let command = state.command();
+    let command = &state.command;
     !command.is_retry()
         && command.is_reproducible()
-        && state.status().autocommits()
+        && state.status.autocommits()
         && state.changed_only_rows()
         && statement_id(payload).is_none_or(|id| state.has_same_meaning(id))
         && state
@@ -39,7 +39,7 @@ fn is_retryable_write(state: &SessionState, payload: &[u8]) -> bool {
 /// Connection pools do not expect `SET autocommit=0` to fail. A setting that calls a function is
 /// not retried, because it may have crashed the server.
 pub(super) fn is_plain_setting(state: &SessionState) -> bool {
-    let command = state.command();
+    let command = &state.command;
     matches!(command.info().effect, SessionStateEffect::Setting(_))
         && command
             .complete()
@@ -90,7 +90,7 @@ mod tests {
         let (text, parameters) = ("DELETE FROM t WHERE a = ?", [0, 1, 1, 0, 7]);
         let mut state = in_flight(AUTOCOMMIT, text, Some(&parameters[..]));
         assert!(retryable_command(&state).is_some_and(|payload| payload.ends_with(&parameters)));
-        state.command_mut().mark_retried();
+        state.command.mark_retried();
         assert_eq!(retryable_command(&state), None);
         for status in [0, IN_TRANSACTION] {
             let state = in_flight(status, "DELETE FROM t", None);

@@ -78,13 +78,13 @@ impl ReplicaSession {
             server,
             local_views,
             views_loaded_at: Instant::now(),
-            settings_count: state.settings().count(),
+            settings_count: state.settings.count(),
             caught_up_to: (!has_read).then_some(0),
         }
     }
 
     pub(super) fn node(&self) -> NodeId {
-        self.server.served_by().node()
+        self.server.served_by.node()
     }
 
     pub(super) fn local_views(&self) -> Arc<ServerDependentViewNames> {
@@ -94,7 +94,7 @@ impl ReplicaSession {
     /// Returns whether the replica is healthy, and can still be given the session's settings.
     pub(super) fn is_usable(&self, proxy: &Proxy, state: &SessionState) -> bool {
         let is_healthy = proxy.route.borrow().healthy_replicas.contains(&self.node());
-        is_healthy && state.settings().can_replay_from(self.settings_count)
+        is_healthy && state.settings.can_replay_from(self.settings_count)
     }
 
     /// Returns whether a query may read a view whose rows on this replica may differ from those on
@@ -123,13 +123,13 @@ impl ReplicaSession {
         &mut self,
         state: &SessionState,
     ) -> Result<Option<SettingsFingerprint>, ReplicaReadError> {
-        if self.settings_count != state.settings().count() {
-            let new = state.settings().commands_after(self.settings_count);
+        if self.settings_count != state.settings.count() {
+            let new = state.settings.commands_after(self.settings_count);
             replay_settings(&mut self.server, state, &new, ReplayTarget::Replica).await?;
             if new.contains(&vec![COM_RESET_CONNECTION]) {
-                *self.server.statement_ids() = StatementIdMap::default();
+                self.server.statement_ids = StatementIdMap::default();
             }
-            self.settings_count = state.settings().count();
+            self.settings_count = state.settings.count();
         }
         if self.server.fingerprint(state).is_none() {
             self.server.read_fingerprint(state).await?;
@@ -145,8 +145,8 @@ impl ReplicaSession {
         freshness: &SessionReadFreshness,
     ) -> io::Result<Result<(), ReplicaReadError>> {
         const FULLY_CURRENT: ReadFreshness = ReadFreshness::Within(Duration::ZERO);
-        let (node, connected_at) = (self.node(), self.server.connected_at());
-        let observed = state.commits().observed();
+        let (node, connected_at) = (self.node(), self.server.connected_at);
+        let observed = state.commits.observed();
         let requested = match freshness.requested() {
             Ok(requested) => requested,
             Err(error) => return Ok(Err(error.into())),
@@ -188,7 +188,7 @@ impl ReplicaSession {
     /// remains usable for other statements then.
     pub(super) async fn send(&mut self, state: &SessionState, command: &[u8]) -> io::Result<bool> {
         if let Some(id) = statement_id(&command[HEADER_BYTES..])
-            && !self.server.statement_ids().contains(id)
+            && !self.server.statement_ids.contains(id)
             && !state.has_same_meaning(id)
         {
             return Ok(false);
@@ -208,10 +208,10 @@ impl ReplicaSession {
         relay: &mut SessionRelay<'_>,
         command: &[u8],
     ) -> Result<ReplicaReadOutcome, CloseReason> {
-        let (proxy, metrics, node) = (relay.proxy, relay.tracker.metrics(), self.node());
+        let (proxy, metrics, node) = (relay.proxy, relay.tracker.metrics, self.node());
         // The only unsolicited packet that a server sends is the error with which it closes the
         // connection.
-        if self.server.io().read(&mut [0]).now_or_never().is_some() {
+        if self.server.io.read(&mut [0]).now_or_never().is_some() {
             return Ok(ReplicaReadOutcome::NotSent);
         }
         match self.send(relay.state(), command).await {
@@ -219,7 +219,7 @@ impl ReplicaSession {
             Ok(false) => return Ok(ReplicaReadOutcome::Declined),
             Err(_) => return Ok(ReplicaReadOutcome::NotSent),
         }
-        let mut framing = relay.tracker.framing().clone();
+        let mut framing = relay.tracker.framing.clone();
         framing.client_sent(command);
         let mut buffered = Vec::with_capacity(BUFFERED_RESPONSE_BYTES);
         let mut probe = ReplicaResponseInspector::default();
@@ -234,11 +234,11 @@ impl ReplicaSession {
             }
         }
         metrics.to_server.inc_by(command.len() as u64);
-        *relay.tracker.framing_mut() = framing;
+        relay.tracker.framing = framing;
         loop {
             relay.client.write(&buffered).await?;
             metrics.to_client.inc_by(buffered.len() as u64);
-            if relay.tracker.framing().is_between_commands() {
+            if relay.tracker.framing.is_between_commands() {
                 return Ok(ReplicaReadOutcome::Forwarded);
             }
             buffered.clear();
@@ -247,18 +247,18 @@ impl ReplicaSession {
                      sending the result. Reconnect to continue.";
                 return Err(CloseReason::WithError("replica_unfit", text.to_owned()));
             }
-            relay.tracker.framing_mut().server_sent(&buffered);
+            relay.tracker.framing.server_sent(&buffered);
         }
     }
 
     /// Reads more of the response, and returns the number of bytes. Returns 0 if the connection
     /// ends or the replica becomes unhealthy.
     async fn read_response(&mut self, proxy: &Proxy, buffered: &mut Vec<u8>) -> usize {
-        let served_by = self.server.served_by();
+        let served_by = self.server.served_by;
         tokio::select! {
             biased;
             () = proxy.wait_until_backend_lost(served_by) => 0,
-            count = self.server.io().read_buf(buffered) => count.unwrap_or(0),
+            count = self.server.io.read_buf(buffered) => count.unwrap_or(0),
         }
     }
 }

@@ -44,7 +44,7 @@ fn new_session<'p>(cluster: &'p TestCluster, port: &'p PortKind) -> SessionTrack
 }
 
 fn exchange(session: &mut SessionTracker<'_>, command: &[u8], response: &[u8]) {
-    session.state_mut().set_next_info(None);
+    session.state.set_next_info(None);
     session.on_sent_to_server(command);
     session.on_sent_to_client(&packet(1, response));
 }
@@ -82,10 +82,10 @@ async fn inspects_each_command_completely_and_separately() {
     assert!(!session.should_intercept(&long) && !session.should_intercept(&long[..500]));
     let insert = query("INSERT INTO t (v) VALUES (1)");
     exchange(&mut session, &insert, OK_WITH_INSERT_ID);
-    session.state_mut().on_migrated();
+    session.state.on_migrated();
     assert!(session.should_intercept(&long) && session.should_intercept(&long[..500]));
-    session.state_mut().insert_id_mut().set(20);
-    *session.state_mut().found_rows_mut() = FoundRowsSource::CurrentServer;
+    session.state.insert_id.set(20);
+    session.state.found_rows = FoundRowsSource::CurrentServer;
     assert!(!session.should_intercept(&long));
 
     // The buffer may already hold the following command too.
@@ -149,7 +149,7 @@ async fn inserts_no_query_before_diagnostics_statement() {
     }
     let insert = query("INSERT INTO t (v) VALUES (1)");
     exchange(&mut session, &insert, OK_WITH_INSERT_ID);
-    session.state_mut().on_migrated();
+    session.state.on_migrated();
     assert_eq!(
         action(&mut session, &query("SELECT LAST_INSERT_ID()")),
         Action::RunFirst(PreStep::RestoreInsertId)
@@ -164,7 +164,7 @@ async fn inserts_no_query_before_diagnostics_statement() {
 async fn intercepts_statements_that_may_keep_found_rows() {
     let (cluster, port) = (start_cluster().await, PortKind::Split(None));
     let mut session = new_session(&cluster, &port);
-    *session.state_mut().found_rows_mut() = FoundRowsSource::Replica;
+    session.state.found_rows = FoundRowsSource::Replica;
     exchange(&mut session, &query("BEGIN"), OK_IN_TRANSACTION);
     assert_eq!(
         action(&mut session, &query("SHOW TABLES")),
@@ -177,9 +177,7 @@ async fn intercepts_statements_that_may_keep_found_rows() {
 async fn offers_command_to_replicas_once_and_before_pre_steps() {
     let (cluster, port) = (start_cluster().await, PortKind::Split(None));
     let mut session = new_session(&cluster, &port);
-    session
-        .state_mut()
-        .on_login(&account(CLIENT_SESSION_TRACK, 32));
+    session.state.on_login(&account(CLIENT_SESSION_TRACK, 32));
     for command in [query("SELECT a FROM t"), packet(0, &[COM_PING])] {
         assert_eq!(action(&mut session, &command), Action::RouteRead);
         for stage in [CommandStage::LeftToPrimary, CommandStage::Retry] {
@@ -233,14 +231,14 @@ async fn rejects_commands_that_continue_a_lost_transaction() {
         (packet(0, &[COM_QUIT]), SEND, SEND, false),
         (close, SEND, SEND, false),
     ] {
-        *session.continuity() = Continuity::RollbackUnreported;
+        session.continuity = Continuity::RollbackUnreported;
         assert_eq!(action(&mut session, &command), unreported, "{command:?}");
-        *session.continuity() = Continuity::RollbackReported;
+        session.continuity = Continuity::RollbackReported;
         assert_eq!(action(&mut session, &command), reported, "{command:?}");
         if reported == SEND {
-            session.continuity().on_sending(&command[HEADER_BYTES..]);
+            session.continuity.on_sending(&command[HEADER_BYTES..]);
         }
-        let is_lost = session.continuity().is_transaction_lost();
+        let is_lost = session.continuity.is_transaction_lost();
         assert_eq!(is_lost, !ends_transaction, "{command:?}");
     }
 }
@@ -261,10 +259,10 @@ async fn first_command_after_migration_may_not_refer_to_old_server() {
     }
     // These commands keep the previous statement's warnings or its row count.
     for code in [COM_PING, COM_INIT_DB, COM_STMT_PREPARE] {
-        session.continuity().on_sending(&[code]);
+        session.continuity.on_sending(&[code]);
         assert_eq!(action(&mut session, &query("SELECT ROW_COUNT()")), unknown);
     }
-    session.continuity().on_sending(&[COM_QUERY]);
+    session.continuity.on_sending(&[COM_QUERY]);
     assert_eq!(
         action(&mut session, &query("SHOW WARNINGS")),
         Action::Forward
@@ -285,11 +283,11 @@ async fn connection_ids_of_previous_server_are_not_used() {
     ] {
         let mut session = new_session(&cluster, &port);
         exchange(&mut session, &query(before), OK);
-        assert_eq!(session.state().migration_blocker(), None, "{before}");
+        assert_eq!(session.state.migration_blocker(), None, "{before}");
         assert_eq!(action(&mut session, &read_id), Action::Forward, "{before}");
         assert_eq!(action(&mut session, &query("KILL 5")), Action::Forward);
         session.on_migrated();
-        session.continuity().on_sending(&[COM_QUERY]);
+        session.continuity.on_sending(&[COM_QUERY]);
         assert_eq!(action(&mut session, &query("DO 1")), Action::Forward);
         assert_eq!(action(&mut session, &read_id), expected, "{before}");
         let kill_command = packet(0, &[COM_PROCESS_KILL, 5, 0, 0, 0]);
@@ -307,7 +305,7 @@ async fn translates_statement_ids_only_after_migration() {
     exchange(&mut session, &statement, PREPARED_AS_7);
     assert_eq!(action(&mut session, &statement), Action::Forward);
     assert_eq!(action(&mut session, &execute), Action::Forward);
-    session.state_mut().on_migrated();
+    session.state.on_migrated();
     assert_eq!(action(&mut session, &execute), SEND);
     // The client's earlier ids stay invalid after a reset.
     exchange(&mut session, &packet(0, &[COM_RESET_CONNECTION]), OK);
@@ -343,13 +341,13 @@ async fn schema_change_needs_complete_text_and_current_state() {
         (&insert[..600], Action::Forward),
     ] {
         assert_eq!(
-            action_with_online_alter(&cluster, session.state(), bytes),
+            action_with_online_alter(&cluster, &session.state, bytes),
             expected
         );
     }
     exchange(&mut session, &insert, ERROR);
     assert_eq!(
-        action_with_online_alter(&cluster, session.state(), &alter),
+        action_with_online_alter(&cluster, &session.state, &alter),
         REFRESH
     );
 }

@@ -83,7 +83,7 @@ impl PendingSchemaChange {
     ) -> Result<OnlineAlterStepResult, Interrupt> {
         let (is_killed, is_done) = (AtomicBool::new(self.is_cancelled), AtomicBool::new(false));
         // Mark the session idle, because a switchover need not wait for the change.
-        relay.tracker.pause().set_busy(false);
+        relay.tracker.pause.set_busy(false);
         let (lost, server) = (relay.server_lost(), &mut relay.server);
         let drive = async {
             let response = self.drive(changes, &is_killed).await;

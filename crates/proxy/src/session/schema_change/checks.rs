@@ -18,7 +18,7 @@ async fn run_query(
     relay: &mut SessionRelay<'_>,
     sql: &str,
 ) -> io::Result<Result<TextRow, Vec<u8>>> {
-    relay.state_mut().found_rows_mut().invalidate();
+    relay.state_mut().found_rows.invalidate();
     relay.server.query_row(sql).await
 }
 
@@ -28,8 +28,8 @@ pub(super) async fn may_split(
     statements: &[&[u8]],
 ) -> io::Result<bool> {
     let state = relay.state();
-    if state.command().info().reads_previous_results()
-        || !can_run_separately(statements, state.status().backslash_escapes())
+    if state.command.info().reads_previous_results()
+        || !can_run_separately(statements, state.status.backslash_escapes())
     {
         return Ok(false);
     }

@@ -78,7 +78,7 @@ impl TestSession {
     /// the session's accepted transactions.
     fn last_command_gtids(&self, accepted: &[u64]) -> Option<Vec<u64>> {
         let accepted = accepted.iter().copied().map(gtid).collect();
-        let found = self.state.commits().gtids_of_last_command(accepted)?;
+        let found = self.state.commits.gtids_of_last_command(accepted)?;
         Some(found.iter().map(|gtid| gtid.sequence).collect())
     }
 
@@ -174,15 +174,15 @@ fn compaction_invalidates_partial_replay() {
             "SET sql_mode = @old",
         ] {
             session.ok(text, 0, AUTOCOMMIT);
-            counts.push(session.state.settings().count());
+            counts.push(session.state.settings.count());
         }
     }
     let last = counts.pop().unwrap();
-    assert!(session.state.settings().can_replay_from(last));
+    assert!(session.state.settings.can_replay_from(last));
     assert!(
         counts
             .iter()
-            .any(|counts| !session.state.settings().can_replay_from(*counts))
+            .any(|counts| !session.state.settings.can_replay_from(*counts))
     );
 }
 
@@ -199,7 +199,7 @@ fn reads_user_variables_only_when_unobservable() {
     assert!(may_read("SELECT 1"));
     // The proxy's query would change the result of `FOUND_ROWS()`.
     assert!(!may_read("UPDATE t SET a = 1") && !may_read("SELECT FOUND_ROWS()"));
-    let names = session.state.variables().names();
+    let names = session.state.variables.names();
     assert_eq!(names, ["@a", "@b"]);
     let values = ["5", "_utf8mb4 X'41' COLLATE utf8mb4_bin"].map(|value| Some(value.to_owned()));
     session
@@ -209,18 +209,18 @@ fn reads_user_variables_only_when_unobservable() {
     let found = analyze("SELECT FOUND_ROWS()");
     session.exchange("SELECT f()", b"\xff\x6c\x06#45000no");
     assert!(
-        session.state.found_rows().is_missing_for(&found),
+        session.state.found_rows.is_missing_for(&found),
         "FOUND_ROWS() now refers to the proxy's own query"
     );
     session.ok("SELECT 1", 0, AUTOCOMMIT);
-    assert!(!session.state.found_rows().is_missing_for(&found));
+    assert!(!session.state.found_rows.is_missing_for(&found));
     let expected = ["SET @a = 5", "SET @b = _utf8mb4 X'41' COLLATE utf8mb4_bin"];
     assert_eq!(session.replayed(), expected);
 
     session.client(0, b"\x03SELECT @\xe4 := 1");
     session.server(1, &[0, 1, 0, AUTOCOMMIT, 0, 0, 0]);
     assert!(
-        session.state.variables().names().is_empty(),
+        session.state.variables.names().is_empty(),
         "a variable name that is not UTF-8 cannot be queried"
     );
     session.state.set_variable_values(Vec::new());
@@ -278,11 +278,11 @@ fn error_blocks_migration_until_next_ok() {
     session.ok("BEGIN", 0, IN_TRANS);
     session.command(COM_QUERY, "INSERT INTO t VALUES (1)");
     assert_eq!(
-        session.state.command().info().commit_effect,
+        session.state.command.info().commit_effect,
         StatementCommitBehavior::Transactional
     );
     session.server(1, ERROR);
-    assert!(session.state.status().in_transaction() && session.state.migration_blocker().is_some());
+    assert!(session.state.status.in_transaction() && session.state.migration_blocker().is_some());
     session.ok("INSERT INTO t VALUES (2)", 0, IN_TRANS);
     assert_eq!(
         session.state.migration_blocker(),
@@ -292,9 +292,7 @@ fn error_blocks_migration_until_next_ok() {
     session.exchange("CREATE TABLE t (a INT)", b"\xff\x1a\x04#42S01exists");
     assert!(session.state.migration_blocker().is_some());
     session.ok("SELECT 1 INTO OUTFILE 'x'", 0, AUTOCOMMIT);
-    assert!(
-        !session.state.status().in_transaction() && session.state.migration_blocker().is_none()
-    );
+    assert!(!session.state.status.in_transaction() && session.state.migration_blocker().is_none());
 }
 
 #[test]
@@ -303,12 +301,12 @@ fn tracks_prepared_statement_until_closed() {
     session.command(COM_STMT_PREPARE, "UPDATE t SET a = 1");
     session.server(1, &[0, 5, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]);
     assert_eq!(
-        session.state.prepared().get(5).unwrap().command,
+        session.state.prepared.get(5).unwrap().command,
         b"\x16UPDATE t SET a = 1"
     );
     session.client(0, &[COM_STMT_EXECUTE, 5, 0, 0, 0, 0, 1, 0, 0, 0]);
     assert_eq!(
-        session.state.command().info().commit_effect,
+        session.state.command.info().commit_effect,
         StatementCommitBehavior::Transactional
     );
     session.server(1, OK);
@@ -321,8 +319,8 @@ fn tracks_prepared_statement_until_closed() {
     session.server(1, OK);
     assert_eq!(session.state.migration_blocker(), None);
     session.client(0, &[COM_STMT_CLOSE, 5, 0, 0, 0]);
-    assert!(session.state.prepared().get(5).is_none());
-    assert_eq!(session.state.prepared().last_id(), 5);
+    assert!(session.state.prepared.get(5).is_none());
+    assert_eq!(session.state.prepared.last_id(), 5);
 }
 
 #[test]
@@ -362,7 +360,7 @@ fn procedure_pins_session_unless_fully_tracked() {
         session.state.check_programs(programs);
         session.server(1, OK);
         assert_eq!(session.state.pinned_by().is_some(), is_pinned, "{text}");
-        assert_eq!(session.state.insert_id().last_certain(), None, "{text}");
+        assert_eq!(session.state.insert_id.last_certain(), None, "{text}");
     }
 }
 
@@ -442,7 +440,7 @@ fn unexplained_state_change_pins_session() {
     }
     let mut session = TestSession::new();
     session.exchange("INSERT INTO t VALUES (1)", ERROR);
-    assert!(session.state.status().is_stale());
+    assert!(session.state.status.is_stale());
     session.state.on_refreshed(OK);
     assert_eq!(session.state.migration_blocker(), None);
 }
@@ -461,7 +459,7 @@ fn plain_error_in_transaction_allows_migration() {
         let mut session = TestSession::new();
         session.ok(first, 0, flags);
         assert!(
-            !fails(&mut session, "t") && session.state.status().in_transaction(),
+            !fails(&mut session, "t") && session.state.status.in_transaction(),
             "{first}"
         );
         assert!(
@@ -589,36 +587,36 @@ fn found_rows_follows_last_select() {
     let mut session = TestSession::new();
     let reads_found_rows = analyze("SELECT FOUND_ROWS()");
     session.ok("SELECT 1 INTO OUTFILE 'x'", 0, AUTOCOMMIT);
-    assert!(!session.state.found_rows().is_missing_for(&reads_found_rows));
+    assert!(!session.state.found_rows.is_missing_for(&reads_found_rows));
     session.state.on_migrated();
     session.ok("USE shop", 0, AUTOCOMMIT);
     session.ok("INSERT INTO t VALUES (1)", 0, AUTOCOMMIT);
-    assert!(session.state.found_rows().is_missing_for(&reads_found_rows));
+    assert!(session.state.found_rows.is_missing_for(&reads_found_rows));
     assert!(
         !session
             .state
-            .found_rows()
+            .found_rows
             .is_missing_for(&analyze("SELECT 'found_rows'"))
     );
     // A query that a replica executed earlier is no longer the last query.
-    assert!(!session.state.found_rows().must_copy_for(&reads_found_rows));
-    *session.state.found_rows_mut() = FoundRowsSource::Replica;
+    assert!(!session.state.found_rows.must_copy_for(&reads_found_rows));
+    session.state.found_rows = FoundRowsSource::Replica;
     session.state.on_migrated();
-    assert!(session.state.found_rows().must_copy_for(&reads_found_rows));
+    assert!(session.state.found_rows.must_copy_for(&reads_found_rows));
     assert!(
         session
             .state
-            .found_rows()
+            .found_rows
             .must_copy_for(&analyze("SHOW TABLES"))
     );
     assert!(
         !session
             .state
-            .found_rows()
+            .found_rows
             .must_copy_for(&analyze("SHOW WARNINGS"))
     );
     session.command_ok(COM_QUERY, "SELECT 1");
-    assert!(!session.state.found_rows().is_missing_for(&reads_found_rows));
+    assert!(!session.state.found_rows.is_missing_for(&reads_found_rows));
 }
 
 #[test]
@@ -642,7 +640,7 @@ fn applies_each_effect_of_multi_statement() {
         ["SET time_zone = '+01:00'", " USE shop"]
     );
     assert_eq!(
-        session.state.insert_id().last_certain(),
+        session.state.insert_id.last_certain(),
         None,
         "the insert id of an intermediate result is not tracked"
     );

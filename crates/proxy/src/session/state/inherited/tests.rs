@@ -25,14 +25,14 @@ fn full_snapshot(values: &[(&str, &str)]) -> SettingsSnapshot {
 
 /// Responds to the settings query.
 fn read(session: &mut TestSession, values: &[(&str, &str)]) {
-    let snapshot = snapshot_of(&session.state.inherited().unread.variables, values);
+    let snapshot = snapshot_of(&session.state.inherited.unread.variables, values);
     session.state.on_settings_read(Some(snapshot));
 }
 
 fn logged_in(values: &[(&str, &str)]) -> TestSession {
     let mut session = TestSession::new();
     session.state.on_login(&account(CLIENT_SESSION_TRACK, 32));
-    assert!(session.state.inherited().may_read_unnoticed());
+    assert!(session.state.inherited.may_read_unnoticed());
     read(&mut session, values);
     session
 }
@@ -93,11 +93,11 @@ fn reads_again_only_after_reset_or_unusual_setting() {
         "SELECT 1",
     ] {
         session.ok(text, 0, AUTOCOMMIT);
-        assert!(!session.state.inherited().needs_reading(), "{text}");
+        assert!(!session.state.inherited.needs_reading(), "{text}");
         assert!(session.state.may_read_from_replica(), "{text}");
     }
     session.command_ok(COM_RESET_CONNECTION, "");
-    let inherited = session.state.inherited();
+    let inherited = &session.state.inherited;
     assert!(inherited.may_read_unnoticed() && inherited.snapshot().is_none());
     assert!(!session.state.may_read_from_replica());
     assert_eq!(session.state.migration_blocker(), None);
@@ -107,13 +107,13 @@ fn reads_again_only_after_reset_or_unusual_setting() {
 fn replays_the_value_that_default_had() {
     let mut session = logged_in(&[]);
     session.command_ok(COM_QUERY, "SET sql_select_limit = DEFAULT");
-    assert!(session.state.inherited().may_read_unnoticed());
+    assert!(session.state.inherited.may_read_unnoticed());
     read(&mut session, &[("sql_select_limit", "70")]);
     assert_eq!(session.replayed(), ["SET SESSION sql_select_limit = 70"]);
 
     // The query would destroy the warning, so it waits for the next statement.
     session.exchange("SET time_zone = @@GLOBAL.time_zone", OK_WITH_WARNING);
-    assert!(!session.state.inherited().may_read_unnoticed());
+    assert!(!session.state.inherited.may_read_unnoticed());
     let unread = Some(SessionPinReason::UnreadSettings);
     assert_eq!(session.state.migration_blocker(), unread);
     read(&mut session, &[]);
@@ -124,11 +124,11 @@ fn replays_the_value_that_default_had() {
 fn failed_query_pins_session() {
     let mut session = TestSession::new();
     session.state.on_login(&account(CLIENT_SESSION_TRACK, 32));
-    let inherited = session.state.inherited_mut();
+    let inherited = &mut session.state.inherited;
     let attempts = std::iter::from_fn(|| inherited.begin_reading()).count();
     assert_eq!(attempts, usize::from(MAX_READ_ATTEMPTS));
     session.state.on_settings_read(None);
-    assert!(!session.state.inherited().needs_reading());
+    assert!(!session.state.inherited.needs_reading());
     let unread = Some(SessionPinReason::UnreadSettings);
     assert_eq!(session.state.pinned_by(), unread);
 }
@@ -148,10 +148,10 @@ fn analyzes_statements_in_the_sessions_dialect() {
         let mut session = logged_in(&[setting]);
         session.client(0, statement);
         session.server(1, &[0, 1, 0, AUTOCOMMIT, 0, 0, 0]);
-        assert_eq!(session.state.variables().names(), ["@a"], "{setting:?}");
+        assert_eq!(session.state.variables.names(), ["@a"], "{setting:?}");
         // The return to the default dialect must be noticed too.
         session.command_ok(COM_QUERY, "SET NAMES utf8mb4, sql_mode = ''");
-        assert!(session.state.inherited().needs_reading(), "{setting:?}");
+        assert!(session.state.inherited.needs_reading(), "{setting:?}");
     }
 }
 

@@ -24,7 +24,7 @@ fn state_after(statements: &[(&str, [u8; 2])]) -> SessionState {
 /// Returns the last certain value and the ids of the later candidates, newest first.
 fn tracked_ids(statements: &[(&str, [u8; 2])]) -> (Option<u64>, Vec<u64>) {
     let state = state_after(statements);
-    let id = state.insert_id();
+    let id = &state.insert_id;
     (
         id.last_certain(),
         id.candidates().map(|one| one.id).collect(),
@@ -90,7 +90,7 @@ fn deduplicates_and_limits_candidates() {
     }
     assert_eq!(tracked_ids(&statements), (Some(0), vec![99]));
     let state = state_after(&statements);
-    let candidate = state.insert_id().candidates().next().unwrap();
+    let candidate = state.insert_id.candidates().next().unwrap();
     let expected = Some(&vec![
         AutoIncrementValue::Explicit,
         AutoIncrementValue::Explicit,
@@ -109,13 +109,11 @@ fn restores_id_only_after_migration() {
     let command = |text: &str| StatementInfo::analyze(text.as_bytes(), SqlDialect::DEFAULT);
     let mut state = state_after(&[("INSERT INTO t (v) VALUES (1)", [1, 20])]);
     let (reads_id, other) = (command("SELECT last_insert_id() + 1"), command("SELECT 1"));
-    assert!(!state.insert_id().is_missing_for(&reads_id));
+    assert!(!state.insert_id.is_missing_for(&reads_id));
     state.on_migrated();
-    assert!(
-        state.insert_id().is_missing_for(&reads_id) && !state.insert_id().is_missing_for(&other)
-    );
-    state.insert_id_mut().set(20);
-    assert!(!state.insert_id().is_missing_for(&reads_id));
+    assert!(state.insert_id.is_missing_for(&reads_id) && !state.insert_id.is_missing_for(&other));
+    state.insert_id.set(20);
+    assert!(!state.insert_id.is_missing_for(&reads_id));
     assert_eq!(state.replay_commands().len(), 1);
 }
 

@@ -13,9 +13,9 @@ fn does_not_attribute_earlier_commit_to_last_command() {
         "GTID tracking is not enabled yet"
     );
     assert_eq!(session.last_command_gtids(&[]), Some(Vec::new()));
-    assert!(session.state.commits().needs_tracking());
-    session.state.commits_mut().set_tracking(true);
-    assert!(!session.state.commits().needs_tracking());
+    assert!(session.state.commits.needs_tracking());
+    session.state.commits.set_tracking(true);
+    assert!(!session.state.commits.needs_tracking());
 
     session.exchange("INSERT INTO t VALUES (1)", &ok_with_gtid(gtid(4)));
     session.command(COM_QUERY, "INSERT INTO t VALUES (2)");
@@ -63,19 +63,19 @@ fn retries_only_reads_and_settings() {
     ] {
         session.ok("SELECT 1 INTO OUTFILE 'x'", 0, AUTOCOMMIT);
         session.command(COM_QUERY, text);
-        assert_eq!(session.state.command().may_retry(), may_retry, "{text}");
+        assert_eq!(session.state.command.may_retry(), may_retry, "{text}");
         session.server(1, OK);
     }
 
     session.command(COM_QUERY, "SELECT 1");
-    session.state.command_mut().mark_retried();
+    session.state.command.mark_retried();
     assert!(
-        !session.state.command().may_retry(),
+        !session.state.command.may_retry(),
         "a command is retried only once"
     );
     session.server(1, &[0, 1, 0, AUTOCOMMIT, 0, 0, 0]);
     session.command(COM_QUERY, "SELECT 1");
-    assert!(session.state.command().may_retry());
+    assert!(session.state.command.may_retry());
 }
 
 #[test]

@@ -12,10 +12,10 @@ fn id_read_by_stored_program_is_remembered_across_reset() {
         session.state.check_programs(&programs);
         session.server(1, OK);
         session.command_ok(COM_RESET_CONNECTION, "");
-        assert!(!session.state.connection_id().has_changed(), "{text}");
-        session.state.connection_id_mut().on_migrated();
+        assert!(!session.state.connection_id.has_changed(), "{text}");
+        session.state.connection_id.on_migrated();
         assert_eq!(
-            session.state.connection_id().has_changed(),
+            session.state.connection_id.has_changed(),
             reads_id,
             "{text}"
         );

@@ -63,7 +63,7 @@ fn parameter_values_are_not_sql() {
     session.client(0, &[EXECUTE_5, data.as_bytes()].concat());
     assert!(session.state.check_continuation(b"a;", b"GET_LOCK"));
     assert_eq!(
-        session.state.command().info().commit_effect,
+        session.state.command.info().commit_effect,
         StatementCommitBehavior::Transactional
     );
 }
@@ -98,5 +98,5 @@ fn failed_long_insert_may_have_generated_ids() {
     let mut session = TestSession::new();
     send_long(&mut session, COM_QUERY, "INSERT t VALUES (1) /*PAD*/, (2)");
     session.server(1, ERROR);
-    assert_eq!(session.state.insert_id().last_certain(), None);
+    assert_eq!(session.state.insert_id.last_certain(), None);
 }

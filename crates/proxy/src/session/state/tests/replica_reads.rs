@@ -5,7 +5,7 @@ use crate::packets::response::MAX_PAYLOAD_LENGTH;
 
 fn session() -> TestSession {
     let mut session = TestSession::new();
-    session.state.commits_mut().set_tracking(true);
+    session.state.commits.set_tracking(true);
     session
 }
 
@@ -13,17 +13,17 @@ fn session() -> TestSession {
 fn replays_only_missing_settings() {
     let mut session = session();
     session.ok("SET time_zone = '+01:00'", 0, AUTOCOMMIT);
-    let replayed = session.state.settings().count();
+    let replayed = session.state.settings.count();
     session.ok("SET time_zone = '+02:00'", 0, AUTOCOMMIT);
     session.command_ok(COM_INIT_DB, "shop");
     let settings_after = |session: &TestSession, replayed| -> Vec<String> {
         let text = |payload: Vec<u8>| String::from_utf8(payload[1..].to_vec()).unwrap();
-        let commands = session.state.settings().commands_after(replayed);
+        let commands = session.state.settings.commands_after(replayed);
         commands.into_iter().map(text).collect()
     };
     let expected = ["SET time_zone = '+02:00'", "shop"];
     assert_eq!(settings_after(&session, replayed), expected);
-    let replayed = session.state.settings().count();
+    let replayed = session.state.settings.count();
     assert!(settings_after(&session, replayed).is_empty());
     // A reset clears everything except the default database.
     session.command_ok(COM_RESET_CONNECTION, "");
@@ -60,24 +60,21 @@ fn transaction_or_pin_prevents_replica_reads() {
 #[test]
 fn tracks_observed_data_and_last_commit() {
     let mut session = session();
-    let before = session.state.commits().observed().count;
+    let before = session.state.commits.observed().count;
     session.ok("SET time_zone = '+01:00'", 0, AUTOCOMMIT);
-    assert_eq!(session.state.commits().observed().count, before);
+    assert_eq!(session.state.commits.observed().count, before);
     session.exchange("INSERT INTO t VALUES (1)", &ok_with_gtid(gtid(23)));
-    assert_eq!(session.state.commits().observed().count, before + 1);
-    assert_eq!(
-        session.state.commits().observed().last_commit,
-        Some(gtid(23))
-    );
+    assert_eq!(session.state.commits.observed().count, before + 1);
+    assert_eq!(session.state.commits.observed().last_commit, Some(gtid(23)));
     // The failed statement may have dropped the first table.
     session.exchange("DROP TABLE t, nowhere", b"\xff\x1b\x04#42S02unknown");
-    assert_eq!(session.state.commits().observed().count, before + 2);
-    assert_eq!(session.state.commits().observed().last_commit, None);
+    assert_eq!(session.state.commits.observed().count, before + 2);
+    assert_eq!(session.state.commits.observed().last_commit, None);
     session.state.on_migrated();
-    assert_eq!(session.state.commits().observed().count, before + 3);
+    assert_eq!(session.state.commits.observed().count, before + 3);
     // This result may contain newer rows than any that a replica read has waited for.
     session.ok("SELECT a FROM t FOR UPDATE", 0, AUTOCOMMIT);
-    assert_eq!(session.state.commits().observed().count, before + 4);
+    assert_eq!(session.state.commits.observed().count, before + 4);
 }
 
 /// Covers MaxScale bug MXS-2521: without the parameter types, rows were compared with `NULL`.
@@ -87,12 +84,7 @@ fn adds_omitted_parameter_types() {
     session.command(COM_STMT_PREPARE, "SELECT a FROM t WHERE b = ?");
     session.server(1, &[0, 7, 0, 0, 0, 1, 0, 1, 0, 0, 0, 0]);
     let front = [COM_STMT_EXECUTE, 7, 0, 0, 0, 0, 1, 0, 0, 0, 0];
-    let mut with_types = |command| {
-        session
-            .state
-            .prepared_mut()
-            .with_param_types(command, false)
-    };
+    let mut with_types = |command| session.state.prepared.with_param_types(command, false);
     let with = packet(0, &[&front[..], &[1, 3, 0, 5, 0, 0, 0]].concat());
     let without = packet(0, &[&front[..], &[0, 5, 0, 0, 0]].concat());
     assert_eq!(with_types(with.clone()), Some(with.clone()));
@@ -142,10 +134,10 @@ fn found_rows_of_replica_lasts_until_primary_may_set_it() {
         ("SELECT (TABLE t)", ERROR.to_vec(), Unknown),
     ] {
         let mut session = session();
-        *session.state.found_rows_mut() = Replica;
+        session.state.found_rows = Replica;
         session.exchange(text, &response);
-        assert_eq!(session.state.found_rows(), expected, "{text}");
+        assert_eq!(session.state.found_rows, expected, "{text}");
         session.command_ok(COM_RESET_CONNECTION, "");
-        assert_eq!(session.state.found_rows(), expected, "{text}, reset");
+        assert_eq!(session.state.found_rows, expected, "{text}, reset");
     }
 }
