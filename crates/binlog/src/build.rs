@@ -196,8 +196,19 @@ impl EventBuilder {
     /// Builds a `BEGIN` statement with the default `sql_mode`.
     #[must_use]
     pub fn begin(&self, schema: &str) -> Bytes {
+        self.begin_with_variables(schema, &[])
+    }
+
+    /// Like [`Self::begin`], for a session with the proxy's commit mark.
+    #[must_use]
+    pub fn marked_begin(&self, schema: &str) -> Bytes {
+        // The collations of the client, the connection and the server.
+        self.begin_with_variables(schema, &[4, 241, 0, 255, 0, 255, 0])
+    }
+
+    fn begin_with_variables(&self, schema: &str, more: &[u8]) -> Bytes {
         const DEFAULT_SQL_MODE: u64 = 0x45a0_0020;
-        let variables = [&[1][..], &DEFAULT_SQL_MODE.to_le_bytes()].concat();
+        let variables = [&[1][..], &DEFAULT_SQL_MODE.to_le_bytes(), more].concat();
         self.query_with_variables(&variables, schema, b"BEGIN")
     }
 

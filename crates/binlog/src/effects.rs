@@ -9,7 +9,6 @@ use crate::event::{ChecksumAlgorithm, EventError, EventHeader, EventType};
 use crate::origin::next_event;
 use crate::payload::TransactionPayload;
 use crate::row_image::{RowEventHeader, TableMap};
-use crate::row_values::RowValues;
 
 /// Maximum decompressed size of a compressed transaction, which is held in memory.
 const DECOMPRESSED_BYTES_MAX: u64 = 16 << 20;
@@ -24,8 +23,6 @@ pub struct TransactionChangeSummary {
     /// Whether the transaction is a standalone statement without row events, such as DDL or an
     /// account statement.
     pub is_ddl: bool,
-    /// The text of that standalone statement, or `BEGIN`.
-    pub statement: Vec<u8>,
     /// Whether strict SQL mode was on, in which a value that does not fit its column is an error
     /// instead of a warning.
     pub is_strict: bool,
@@ -43,10 +40,6 @@ pub struct TableAffectedRows {
     /// Whether the counts may include rows changed by foreign key cascades, which MySQL does not
     /// report as affected rows.
     pub may_cascade: bool,
-    /// The first row that was deleted, or was updated from these values.
-    pub first_old_row: Option<RowValues>,
-    /// The first row that was inserted, or was updated to these values.
-    pub first_new_row: Option<RowValues>,
     /// Integer values of the first inserted row, indexed by column.
     first_row_integers: Vec<Option<i64>>,
 }
@@ -157,7 +150,6 @@ impl ChangeSummaryParser {
             .sql_mode
             .is_some_and(|mode| mode & STRICT_MODE_BITS != 0);
         self.effects.is_ddl = query.text != b"BEGIN";
-        self.effects.statement = query.text.to_vec();
         self.is_complete = self.effects.is_ddl;
         Ok(())
     }
@@ -188,8 +180,6 @@ impl ChangeSummaryParser {
                 updated: 0,
                 deleted: 0,
                 may_cascade: false,
-                first_old_row: None,
-                first_new_row: None,
                 first_row_integers: Vec::new(),
             });
         }
@@ -207,18 +197,6 @@ impl ChangeSummaryParser {
             return Err(EventError::Malformed("column count"));
         }
         table.may_cascade |= head.flags & NO_FOREIGN_KEY_CHECKS != 0;
-        if !cursor.is_empty() {
-            let mut first = Cursor::new(cursor.rest());
-            let image = RowValues::read(&table.map, &mut first, head.present)?;
-            match event_type {
-                EventType::WRITE_ROWS => table.first_new_row.get_or_insert(image),
-                _ => table.first_old_row.get_or_insert(image),
-            };
-            if let Some(present) = head.present_after {
-                let image = RowValues::read(&table.map, &mut first, present)?;
-                table.first_new_row.get_or_insert(image);
-            }
-        }
         while !cursor.is_empty() {
             let is_first = event_type == EventType::WRITE_ROWS && table.inserted == 0;
             let integers = is_first.then_some(&mut table.first_row_integers);

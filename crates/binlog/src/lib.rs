@@ -38,7 +38,6 @@ mod payload;
 mod recomputed;
 mod rewrite;
 mod row_image;
-mod row_values;
 mod server_text;
 mod split_rows;
 mod statement;
@@ -70,13 +69,12 @@ pub use file::{
 };
 pub use format::FormatDescription;
 pub use gtid_event::{GtidEvent, LOGICAL_CLOCK_END, limit_parallelism};
-pub use origin::CommitTimeAndConnectionId;
+pub use origin::{COMMIT_MARKS, CommitTimeAndConnectionId};
 pub use recomputed::NondeterministicChanges;
 pub use rewrite::{
     empty_transaction, empty_transaction_checksum, fake_rotate, heartbeat_v1, heartbeat_v2,
     is_accepted_inert, previous_gtids_event, rewrite_event, stream_format_description,
 };
-pub use row_values::RowValues;
 pub use server_text::correct_server_text;
 pub use split_rows::{decompress_transaction, split_row_events};
 pub use table_ddl::TableDdlStatementInfo;

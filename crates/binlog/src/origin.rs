@@ -1,9 +1,22 @@
 //! Reads the commit time and the client connection of a transaction from its first events.
 
+use std::borrow::Cow;
+
+use crate::body::QueryEvent;
 use crate::event::cursor::Cursor;
 use crate::event::{ChecksumAlgorithm, EventError, EventHeader, EventType};
 use crate::gtid_event::GtidEvent;
 use crate::payload::TransactionPayload;
+
+/// The proxy's commit mark for each character set that has one: a rarely used collation, which the
+/// proxy selects for `character_set_client`. That variable shows only the character set, but the
+/// binlog records the collation.
+pub const COMMIT_MARKS: [(&str, u16); 4] = [
+    ("utf8mb4", 241),
+    ("utf8mb3", 209),
+    ("latin1", 49),
+    ("ascii", 65),
+];
 
 /// The commit time of a transaction and the client connection that committed it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -16,6 +29,9 @@ pub struct CommitTimeAndConnectionId {
     /// Whether the transaction was first committed on this server. Otherwise an applier or a
     /// replay of `mysqlbinlog` output wrote it, and `connection` was copied from another binlog.
     pub is_original: bool,
+    /// Whether the session had one of the [`COMMIT_MARKS`] when it began to write. The proxy gives
+    /// them only to sessions that use their real connection id.
+    pub is_marked: bool,
 }
 
 impl CommitTimeAndConnectionId {
@@ -28,23 +44,39 @@ impl CommitTimeAndConnectionId {
         let mut rest = events;
         let (first, body) = next_event(&mut rest, algorithm)?;
         let gtid = GtidEvent::parse_body(first, body)?;
-        let mut connection = None;
+        let mut query = None;
         while !rest.is_empty() {
-            connection = match next_event(&mut rest, algorithm)? {
-                (EventType::QUERY, body) => Some(Cursor::new(body).u32()?),
-                (EventType::TRANSACTION_PAYLOAD, body) => payload_connection_id(body)?,
+            query = match next_event(&mut rest, algorithm)? {
+                (EventType::QUERY, body) => Some(Cow::Borrowed(body)),
+                (EventType::TRANSACTION_PAYLOAD, body) => first_query(body)?.map(Cow::Owned),
                 // Context events precede the statement that uses them.
                 (EventType::INTVAR | EventType::RAND | EventType::USER_VAR, _) => continue,
                 _ => None,
             };
             break;
         }
+        let query: Option<&[u8]> = query.as_deref();
         Ok(Self {
             commit_us: gtid.immediate_commit_us,
-            connection,
+            connection: query.map(|body| Cursor::new(body).u32()).transpose()?,
             is_original: gtid.is_original(),
+            is_marked: query.is_some_and(has_commit_mark),
         })
     }
+}
+
+/// Returns whether the body of a `QUERY` event has a commit mark. A client that merely uses such a
+/// collation has none, because its login and `SET NAMES` select it for the connection too.
+fn has_commit_mark(body: &[u8]) -> bool {
+    let charset = QueryEvent::parse_body(body)
+        .ok()
+        .and_then(|query| query.charset);
+    let is_mark = |client: &[u8]| {
+        COMMIT_MARKS
+            .iter()
+            .any(|(_, id)| id.to_le_bytes() == client)
+    };
+    charset.is_some_and(|ids| is_mark(&ids[..2]) && ids[..2] != ids[2..4])
 }
 
 /// Removes the next event from `rest`, and returns its type and body. The body is truncated if
@@ -66,9 +98,10 @@ pub(crate) fn next_event<'a>(
     Ok((header.event_type, body))
 }
 
-fn payload_connection_id(body: &[u8]) -> Result<Option<u32>, EventError> {
+/// Returns the start of the first event of a compressed transaction, if that is a statement.
+fn first_query(body: &[u8]) -> Result<Option<Vec<u8>>, EventError> {
     match TransactionPayload::parse(body)?.first_event() {
-        Ok((EventType::QUERY, statement)) => Cursor::new(&statement).u32().map(Some),
+        Ok((EventType::QUERY, statement)) => Ok(Some(statement)),
         _ => Ok(None),
     }
 }
@@ -125,6 +158,30 @@ mod tests {
         // The first fragment of a large transaction.
         let long = query(&"x".repeat(400));
         assert_eq!(read(&[&gtid(), &long[..100]]), expected);
+    }
+
+    /// Covers threat A45.
+    #[test]
+    fn mark_is_a_rare_collation_that_only_the_client_has() {
+        let is_marked = |begin: &[u8]| {
+            let events = [&gtid()[..], begin].concat();
+            let origin = CommitTimeAndConnectionId::parse(&events, ChecksumAlgorithm::Crc32);
+            origin.unwrap().is_marked
+        };
+        for (client, connection, expected) in [
+            (241, 255, true),
+            (49, 8, true),
+            (255, 255, false),
+            (255, 45, false),
+            (241, 241, false),
+        ] {
+            let variables = [4, client, 0, connection, 0, 255, 0];
+            let begin = builder().query_with_variables(&variables, "app", b"BEGIN");
+            assert_eq!(is_marked(&begin), expected, "{client} {connection}");
+        }
+        let marked = builder().marked_begin("app");
+        assert!(is_marked(&marked) && is_marked(&compressed(0, &marked)));
+        assert!(!is_marked(&builder().begin("app")));
     }
 
     #[test]

@@ -14,6 +14,7 @@ mod tests;
 
 use quorate_binlog::EventError;
 use quorate_consensus::Consensus;
+use quorate_proxy::LoggedCommit;
 use quorate_replication::CommittedLog;
 use quorate_types::{Epoch, Gtid, LogId, LogIndex, LogReadError};
 
@@ -62,7 +63,7 @@ pub async fn accepted_by_connection<L: CommittedLog>(
     epoch: Epoch,
     connection: u32,
     after: LogIndex,
-) -> Result<Vec<(LogIndex, Gtid)>, CommitOutcomeLookupError> {
+) -> Result<Vec<LoggedCommit>, CommitOutcomeLookupError> {
     let last = *log.applied().borrow();
     let mut cursor = TransactionCursor::new(log, after.max(epoch.0.index), last);
     let mut found = Vec::new();
@@ -74,7 +75,10 @@ pub async fn accepted_by_connection<L: CommittedLog>(
         match transaction.origin.connection {
             _ if !transaction.origin.is_original => {}
             None => return Err(CommitOutcomeLookupError::NoConnectionId(transaction.gtid)),
-            Some(id) if id == connection => found.push((transaction.index, transaction.gtid)),
+            Some(id) if id == connection => found.push(LoggedCommit {
+                gtid: transaction.gtid,
+                is_marked: transaction.origin.is_marked,
+            }),
             Some(_) => {}
         }
     }

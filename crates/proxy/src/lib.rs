@@ -62,7 +62,7 @@ pub use metrics::ProxyMetrics;
 pub use sql::split::local_views::{ServerDependentViewNames, ViewDefinition};
 pub use sql::stored_programs::StoredPrograms;
 pub use traits::{
-    AccountVerifier, CommitOutcomes, LoginCheckError, MysqldNotAcceptingClientsError,
+    AccountVerifier, CommitOutcomes, LoggedCommit, LoginCheckError, MysqldNotAcceptingClientsError,
     MysqldSessionControl, OnlineAlterStep, OnlineAlterStepResult, OnlineSchemaChanges, RoleWatch,
     StreamConnector,
 };

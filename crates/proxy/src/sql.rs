@@ -11,7 +11,6 @@ pub(crate) mod autocommit;
 pub(crate) mod external_effects;
 mod functions;
 pub(crate) mod kill;
-pub(crate) mod logged_form;
 pub(crate) mod names;
 pub(crate) mod pin_reason;
 pub(crate) mod raw_text;

@@ -14,8 +14,7 @@ use quorate_net::{
     ApplicationPortTls, BindAddress, BoxIo, Endpoint, Listener, Net, TlsInterceptor,
 };
 use quorate_types::{
-    ClusterId, ClusterView, Epoch, Gtid, LeaderId, LogId, LogIndex, NodeId, NodeView, Role, Secret,
-    Term,
+    ClusterId, ClusterView, Epoch, LeaderId, LogId, LogIndex, NodeId, NodeView, Role, Secret, Term,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{mpsc, watch};
@@ -29,8 +28,8 @@ use crate::packets::frames::HEADER_BYTES;
 pub(crate) use crate::packets::frames::packet;
 use crate::{
     AccountLister, AccountSnapshot, AccountVerifier, CommitOutcomes, FrontendConfig, Gate,
-    GateDependencies, GateHandle, GateHostSettings, LoginCheckError, MysqldSessionControl, Proxy,
-    ProxyDependencies, ProxyHandle, ProxySettings, RoleWatch,
+    GateDependencies, GateHandle, GateHostSettings, LoggedCommit, LoginCheckError,
+    MysqldSessionControl, Proxy, ProxyDependencies, ProxyHandle, ProxySettings, RoleWatch,
 };
 
 pub(crate) const CLUSTER: ClusterId = ClusterId(0xc1);
@@ -363,7 +362,12 @@ impl CommitOutcomes for FakeUnknownCommitOutcomes {
         LogIndex(0)
     }
 
-    fn accepted_gtids(&self, _: Epoch, _: u32, _: LogIndex) -> BoxFuture<'_, Option<Vec<Gtid>>> {
+    fn accepted_commits(
+        &self,
+        _: Epoch,
+        _: u32,
+        _: LogIndex,
+    ) -> BoxFuture<'_, Option<Vec<LoggedCommit>>> {
         ready(None).boxed()
     }
 }

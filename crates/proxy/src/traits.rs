@@ -107,22 +107,30 @@ pub trait RoleWatch: Send + Sync + 'static {
     }
 }
 
+/// An accepted transaction that has a given connection id.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LoggedCommit {
+    pub gtid: Gtid,
+    /// Whether the transaction has the commit mark, which proves that the id is its writer's own.
+    pub is_marked: bool,
+}
+
 /// Looks up in the Raft log the outcome of commits whose responses were lost.
 pub trait CommitOutcomes: Send + Sync + 'static {
     /// Returns the index of the last Raft log entry that this node has applied.
     fn applied_index(&self) -> LogIndex;
 
-    /// Returns the GTIDs of the accepted transactions that `connection` wrote on the primary of
-    /// `epoch`, in log order. Only entries after the index `after` are searched.
+    /// Returns the accepted transactions that were written under the id `connection` on the primary
+    /// of `epoch`, in log order. Only entries after the index `after` are searched.
     ///
     /// Waits until the epoch has ended, so the list is final. Returns `None` if the list cannot be
     /// determined.
-    fn accepted_gtids(
+    fn accepted_commits(
         &self,
         epoch: Epoch,
         connection: u32,
         after: LogIndex,
-    ) -> BoxFuture<'_, Option<Vec<Gtid>>>;
+    ) -> BoxFuture<'_, Option<Vec<LoggedCommit>>>;
 
     /// Waits until the transaction with this GTID is accepted, which may never happen.
     fn wait_until_accepted(&self, _gtid: Gtid) -> BoxFuture<'_, ()> {

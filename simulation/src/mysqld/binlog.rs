@@ -217,11 +217,11 @@ fn encode_transaction(
         // Each transaction depends on the previous one, because the simulated applier is
         // single-threaded.
         events.gtid(gtid, xid as i64 - 1, xid as i64),
-        // The session id is logged only for sessions whose commits the proxy may look up in the
-        // log.
+        // The session id and the commit mark are logged only for sessions whose commits the proxy
+        // may look up in the log.
         match events.connection {
             0 => events.query("", "BEGIN", None),
-            _ => events.begin("app"),
+            _ => events.marked_begin("app"),
         },
     ];
     for change in changes {

@@ -64,9 +64,8 @@ RECONSTRUCTED = [
     (FOUR_ROWS, "REPLACE INTO t (v) VALUES (1)"),
     (NO_AUTO_INCREMENT, "INSERT INTO t VALUES (5, 5)"),
     (NO_AUTO_INCREMENT, "INSERT INTO t VALUES (5, 5), (6, 6)"),
-    (with_trigger("BEFORE", "INSERT"), "INSERT INTO t (v) VALUES (1)"),
     (with_trigger("AFTER", "INSERT"), "INSERT INTO t (v) VALUES (1), (2)"),
-    (with_trigger("BEFORE", "UPDATE"), "UPDATE t SET v = 3"),
+    (with_trigger("AFTER", "UPDATE"), "UPDATE t SET v = 3"),
     (with_trigger("AFTER", "DELETE"), "DELETE FROM t WHERE v = 3"),
     (["CREATE TABLE t (v INT, id BIGINT UNSIGNED AUTO_INCREMENT, KEY (id)) AUTO_INCREMENT = 18446744073709551000"],
      "INSERT INTO t (v) VALUES (1)"),
@@ -111,10 +110,11 @@ GTID_ONLY = [
     (FOUR_ROWS, "ALTER TABLE t MODIFY v BIGINT"),
     (FOUR_ROWS, "CREATE TABLE u SELECT * FROM t"),
     (["CREATE DATABASE {db}_more"], "DROP DATABASE {db}_more"),
-]
-# Statements whose transactions cannot be checked against their text. The client is told that the outcome is unknown.
-UNKNOWN = [
     ([*FOUR_ROWS, "CREATE VIEW w AS SELECT * FROM t"], "INSERT INTO w (v) VALUES (1)"),
+]
+# Statements whose first write comes from a stored program. The client is told that the outcome is unknown.
+UNKNOWN = [
+    (with_trigger("BEFORE", "INSERT"), "INSERT INTO t (v) VALUES (1)"),
     ([*FOUR_ROWS, "CREATE PROCEDURE p() DELETE FROM t"], "CALL p()"),
 ]
 

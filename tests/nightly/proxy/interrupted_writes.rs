@@ -68,11 +68,11 @@ async fn write_is_retried_only_if_it_is_certainly_safe() {
     let mut confused = Vec::new();
     for (sql, other) in [
         (
-            "INSERT INTO t VALUES (5, 0)",
+            "INSERT INTO t VALUES (4 + 1, 0)",
             "INSERT INTO t VALUES (12, 0)",
         ),
         (
-            "UPDATE t SET v = 9 WHERE id = 2",
+            "UPDATE t SET v = 9 WHERE id = 1 + 1",
             "UPDATE t SET v = 9 WHERE id = 11",
         ),
     ] {

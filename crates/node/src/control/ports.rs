@@ -10,7 +10,7 @@ use quorate_mysqld::Host;
 use quorate_net::{Endpoint, Listener, Net};
 use quorate_proxy::{
     CommitOutcomes, FrontendConfig, Gate, GateDependencies, GateHandle, GateHostSettings,
-    OnlineSchemaChanges, Proxy, ProxyDependencies, ProxyHandle, ProxySettings,
+    LoggedCommit, OnlineSchemaChanges, Proxy, ProxyDependencies, ProxyHandle, ProxySettings,
 };
 use quorate_types::{Epoch, Gtid, LogIndex, NodeId, Rule};
 use tokio::sync::watch;
@@ -36,12 +36,12 @@ impl CommitOutcomes for RaftCommitOutcomeLookup {
         *self.applied.borrow()
     }
 
-    fn accepted_gtids(
+    fn accepted_commits(
         &self,
         epoch: Epoch,
         connection: u32,
         after: LogIndex,
-    ) -> BoxFuture<'_, Option<Vec<Gtid>>> {
+    ) -> BoxFuture<'_, Option<Vec<LoggedCommit>>> {
         async move {
             let mut applied = self.applied.clone();
             if !Rule::LostCommitsAreLookedUp.holds() {
@@ -61,7 +61,7 @@ impl CommitOutcomes for RaftCommitOutcomeLookup {
                     "failed to determine the outcome of a commit"
                 );
             });
-            Some(found.ok()?.into_iter().map(|(_, gtid)| gtid).collect())
+            found.ok()
         }
         .boxed()
     }

@@ -54,7 +54,7 @@ async fn finds_connection_transactions_within_epoch() {
         found
             .unwrap()
             .iter()
-            .map(|(index, _)| index.0)
+            .map(|commit| commit.gtid.sequence)
             .collect::<Vec<_>>()
     };
     assert_eq!(indexes(epoch(1, 10), 17, 0).await, [12, 16]);
@@ -182,7 +182,11 @@ async fn replayed_transaction_belongs_to_no_connection() {
         log.add(epoch, index, events.concat().into(), false);
     }
     let found = accepted_by_connection(&log, epoch, 17, LogIndex(33)).await;
-    assert_eq!(found.unwrap(), [(LogIndex(36), gtid(36))]);
+    let expected = LoggedCommit {
+        gtid: gtid(36),
+        is_marked: false,
+    };
+    assert_eq!(found.unwrap(), [expected]);
     let (found, rest) = run_search(&log, 1, 4 * DAY_US).await;
     assert_eq!((found, rest.without_connection_id), (vec![], 2));
 }

@@ -34,7 +34,7 @@ fn auto_increment_sql(schema: Option<&[u8]>, table: &[u8]) -> String {
 }
 
 /// Returns an SQL expression for a name that means the same in every character set and SQL mode.
-pub(super) fn name_literal(name: &[u8]) -> String {
+fn name_literal(name: &[u8]) -> String {
     format!("CONVERT(X'{}' USING utf8mb4)", hex(name))
 }
 

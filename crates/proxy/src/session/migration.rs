@@ -5,7 +5,6 @@
 //! error that reports the rollback. If a commit received no response, the Raft log shows whether it
 //! was accepted.
 
-mod attribution;
 mod outcome;
 mod rebuilt_response;
 mod retry;
@@ -16,7 +15,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::join;
-use quorate_types::{Gtid, LogIndex};
+use quorate_types::LogIndex;
 use tokio::sync::SemaphorePermit;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -24,6 +23,7 @@ use super::error::{CloseReason, MigrationError};
 use super::relay::SessionRelay;
 use super::relogin::Relogin;
 use super::route::{CommandStage, PendingCommand};
+use crate::LoggedCommit;
 use crate::backend::BackendPrimaryOrReplica;
 use crate::backend::find_read_backend::{ReadBackendPreference, find_read_backend};
 use crate::backend::port_kind::PortKind;
@@ -91,7 +91,7 @@ impl<'a> Migration<'a> {
                 .connect(peer, Some(lost), &password, state)
                 .await?;
             let accepted = match needs_log {
-                true => self.accepted_gtids(lost, connection, sent_after).await,
+                true => self.accepted_commits(lost, connection, sent_after).await,
                 false => None,
             };
             Ok::<_, MigrationError>((server, accepted))
@@ -122,18 +122,18 @@ impl<'a> Migration<'a> {
 
     /// Returns the final list of a lost connection's accepted transactions after a log index, or
     /// `None` if it is unknown.
-    async fn accepted_gtids(
+    async fn accepted_commits(
         &self,
         lost: BackendPrimaryOrReplica,
         connection: u32,
         after: LogIndex,
-    ) -> Option<Vec<Gtid>> {
+    ) -> Option<Vec<LoggedCommit>> {
         let BackendPrimaryOrReplica::Primary(epoch) = lost else {
             // A replica commits nothing for its clients.
             return Some(Vec::new());
         };
         let outcomes = &self.proxy.parts.outcomes;
-        outcomes.accepted_gtids(epoch, connection, after).await
+        outcomes.accepted_commits(epoch, connection, after).await
     }
 
     /// Waits until a read-only session that fell back to the primary may search for a replica

@@ -10,15 +10,14 @@ use super::relay::SessionRelay;
 use super::route::PreStep;
 use super::server::BackendSession;
 use super::state::{
-    FoundRowsSource, SessionState, SettingsSnapshot, UnreadVariables, found_rows_query,
+    CommitMark, ENABLE_TRACKING, FoundRowsSource, SessionState, SettingsSnapshot, UnreadVariables,
+    found_rows_query,
 };
 use crate::packets::frames::LOGIN_STEP_TIMEOUT;
 use crate::packets::internal_query::send_command;
 use crate::packets::protocol::COM_PING;
 use crate::sql::autocommit::AutoIncrementValue;
 
-const ENABLE_TRACKING: &str =
-    "SET SESSION session_track_gtids = OWN_GTID, SESSION session_track_state_change = ON";
 /// Variant of the tracking statement for an open transaction, in which `session_track_gtids` cannot
 /// be set and so cannot have changed.
 const ENABLE_TRACKING_IN_TXN: &str = "SET SESSION session_track_state_change = ON";
@@ -36,6 +35,13 @@ pub(super) async fn run(step: PreStep, relay: &mut SessionRelay<'_>) -> Result<(
         PreStep::EnableTracking => {
             let is_enabled = server.set(tracking_sql(state)).await?;
             state.commits.set_tracking(is_enabled);
+        }
+        PreStep::ChangeMark(is_present) => {
+            state.mark = match server.set(&CommitMark::sql(is_present)).await? {
+                true if is_present => CommitMark::Present,
+                true => CommitMark::Absent,
+                false => CommitMark::Rejected,
+            };
         }
         PreStep::ReadSettings => {
             let lost = relay.server_lost();

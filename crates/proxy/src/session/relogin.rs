@@ -179,7 +179,11 @@ impl<'a> Relogin<'a> {
         server.on_login(greeting.connection_id, account.login.capabilities);
         let is_primary = matches!(server.served_by, BackendPrimaryOrReplica::Primary(_));
         let may_write = is_primary && self.port.is_writable();
-        let (commands, target) = (state.replay_commands(), ReplayTarget::New { may_write });
+        let (mut commands, target) = (state.replay_commands(), ReplayTarget::New { may_write });
+        // These would otherwise cost the client's first command two more round trips.
+        if may_write {
+            commands.extend(state.commit_setup_commands());
+        }
         replay_settings(&mut server, state, &commands, target).await?;
         Ok(server)
     }

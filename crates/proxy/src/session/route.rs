@@ -53,6 +53,8 @@ pub(super) enum PreStep {
     RefreshState,
     /// Enable the reporting of each commit's GTID on the server.
     EnableTracking,
+    /// Set (`true`) or remove (`false`) the commit mark.
+    ChangeMark(bool),
     /// Read the values that the session's settings have taken from the server.
     ReadSettings,
     /// Read the values of user variables from the server.
@@ -219,6 +221,7 @@ fn may_need_action(command: &Command<'_>, state: &mut RouteState<'_, '_>) -> boo
         || state.pause.must_wait(session.status.in_transaction())
         || session.uses_old_scramble(payload)
         || session.commits.needs_tracking()
+        || session.may_change_mark(payload)
         || session.inherited.needs_reading()
         || session.status.is_stale()
         || session.found_rows != FoundRowsSource::CurrentServer
@@ -307,6 +310,8 @@ fn pre_step(
         Some(PreStep::ReadSettings)
     } else if session.commits.needs_tracking() {
         Some(PreStep::EnableTracking)
+    } else if let Some(is_present) = session.mark_change(payload, info) {
+        Some(PreStep::ChangeMark(is_present))
     } else if session.may_read_variables(info) {
         Some(PreStep::ReadVariables)
     } else {

@@ -8,6 +8,7 @@
 //! answers the questions that involve several of them.
 
 mod command;
+mod commit_mark;
 mod commits;
 mod connection_id;
 mod found_rows;
@@ -50,6 +51,8 @@ use crate::sql::syntax::contains_ignore_case;
 use crate::sql::{SqlToken, SqlTokenizer};
 use command::LastCommand;
 pub(super) use command::MAX_STORED_BYTES;
+pub(super) use commit_mark::CommitMark;
+pub(super) use commits::ENABLE_TRACKING;
 use commits::SessionCommits;
 use connection_id::ConnectionIdTracker;
 pub(super) use found_rows::{FoundRowsSource, found_rows_query};
@@ -84,6 +87,7 @@ pub(super) struct SessionState {
     pub(super) prepared: PreparedStatements,
     pins: SessionPins,
     pub(super) commits: SessionCommits,
+    pub(super) mark: CommitMark,
     pub(super) insert_id: InsertIdTracker,
     pub(super) connection_id: ConnectionIdTracker,
     pub(super) found_rows: FoundRowsSource,
@@ -174,6 +178,46 @@ impl SessionState {
         let insert_id = self.insert_id.replay_sql();
         commands.extend(insert_id.map(|sql| self.status.query_payload(sql)));
         commands
+    }
+
+    /// Returns the commands that restore session tracking and the commit mark on a new primary. They
+    /// follow those of [`Self::replay_commands`].
+    pub(super) fn commit_setup_commands(&self) -> Vec<Vec<u8>> {
+        let tracking = self
+            .commits
+            .is_tracking()
+            .then(|| ENABLE_TRACKING.to_owned());
+        let mark = (self.mark == CommitMark::Present).then(|| CommitMark::sql(true));
+        let all = tracking.into_iter().chain(mark);
+        all.map(|sql| self.status.query_payload(sql)).collect()
+    }
+
+    /// Returns whether the commit mark must be set (`true`) or removed (`false`) before a command.
+    pub(super) fn mark_change(&self, payload: &[u8], info: &StatementInfo) -> Option<bool> {
+        let is_present = self.mark == CommitMark::Present;
+        if !is_present && !self.mark.is_missing_for(info) {
+            return None;
+        }
+        let runs_untracked = |text: &[u8]| self.programs.may_run_untracked(text, self.dialect());
+        // A routine would keep the mark, and give it to every session that calls it.
+        let may_have_mark = !info.defines_routine
+            && !self.pins.is_pinned_until_reset()
+            && info.effect.may_change_id().is_none()
+            && !self.sql_text(payload).is_some_and(runs_untracked);
+        (may_have_mark != is_present).then_some(may_have_mark)
+    }
+
+    /// Returns whether [`Self::mark_change`] may depend on the rest of an incomplete command.
+    pub(super) fn may_change_mark(&self, payload: &[u8]) -> bool {
+        let is_pinned = self.pins.is_pinned_until_reset();
+        match (self.mark, payload.first().copied()) {
+            (CommitMark::Absent, Some(COM_QUERY | COM_STMT_EXECUTE)) => !is_pinned,
+            (CommitMark::Present, Some(COM_QUERY)) => true,
+            (CommitMark::Present, Some(COM_STMT_EXECUTE)) => {
+                is_pinned || self.programs.has_untracked()
+            }
+            _ => false,
+        }
     }
 
     /// Returns whether a prepared statement would have the same meaning if it were prepared again
@@ -310,7 +354,7 @@ impl SessionState {
         self.login.on_migrated();
         self.status.mark_current();
         self.prepared.on_migrated();
-        self.commits.on_migrated();
+        self.commits.on_migrated(self.mark != CommitMark::Unused);
         self.insert_id.on_migrated();
         self.found_rows.invalidate();
     }
@@ -541,6 +585,9 @@ impl SessionState {
                 if setting.targets.keys().any(is_tracking_setting) {
                     self.commits.renew_tracking();
                 }
+                if setting.targets.contains_key(&b"character_set_client"[..]) {
+                    self.mark.on_charset_set();
+                }
                 self.inherited.on_setting(&setting);
                 if self.variables.propagate(&setting, &mut self.pins) {
                     return;
@@ -566,6 +613,7 @@ impl SessionState {
         self.prepared.reset();
         self.pins.reset();
         self.commits.reset();
+        self.mark.on_charset_set();
         self.command = LastCommand::default();
         self.next_info = None;
         self.programs = Arc::default();

@@ -9,7 +9,7 @@ use tokio::sync::{Notify, watch};
 use super::continuity::Continuity;
 use super::pause::SessionPause;
 use super::route::{Action, Command, CommandStage, RouteState, route};
-use super::state::SessionState;
+use super::state::{CommitMark, SessionState};
 use crate::StoredPrograms;
 use crate::backend::pinned::PinnedSessionCountGuard;
 use crate::backend::port_kind::PortKind;
@@ -89,6 +89,9 @@ impl<'p> SessionTracker<'p> {
             pin.mark_password_unknown(&account.login.user);
         }
         self.state.on_login(account);
+        if self.port.is_writable() {
+            self.state.mark = CommitMark::Absent;
+        }
     }
 
     /// Returns whether the proxy should read settings from the server now. It does not wait for the

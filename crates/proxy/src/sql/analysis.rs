@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 pub(crate) use quorate_sql::StatementKind;
-use quorate_sql::split_statements;
+use quorate_sql::{DdlTarget, split_statements};
 
 use crate::sql::kill::KillStatement;
 use crate::sql::pin_reason::SessionPinReason;
@@ -76,6 +76,28 @@ impl SessionStateEffect {
         matches!(self, Self::Multiple(all) if all.iter().any(sets))
     }
 
+    /// Returns the reason why the command may set `pseudo_thread_id` or a similar variable, and then
+    /// write before any response could pin the session.
+    pub(crate) fn may_change_id(&self) -> Option<SessionPinReason> {
+        const UNANALYZED: [SessionPinReason; 7] = [
+            SessionPinReason::ExecutableComment,
+            SessionPinReason::LongStatement,
+            SessionPinReason::MultiStatement,
+            SessionPinReason::QueryAttributes,
+            SessionPinReason::SqlPrepare,
+            SessionPinReason::UnknownSet,
+            SessionPinReason::UnknownStatement,
+        ];
+        match self {
+            Self::Pin(reason) => UNANALYZED.contains(reason).then_some(*reason),
+            Self::Multiple(parts) => parts.iter().find_map(|(_, part)| match part {
+                Self::Pin(reason) => Some(*reason),
+                _ => None,
+            }),
+            _ => None,
+        }
+    }
+
     /// Returns the effect that may remain if the statement fails. A statement that runs other
     /// statements may have completed the first ones, and a lock or variable that was set before the
     /// error stays set.
@@ -126,6 +148,8 @@ pub(crate) struct StatementInfo {
     pub(crate) sets_insert_id: bool,
     /// Whether the command contains an `ALTER TABLE` or a `CREATE INDEX`.
     pub(crate) alters_table: bool,
+    /// Whether the command may create or alter a procedure, a function or an event.
+    pub(crate) defines_routine: bool,
     /// For `COM_STMT_PREPARE`, the analysis of the statement that it prepares.
     pub(crate) prepared: Option<Arc<StatementInfo>>,
 }
@@ -245,6 +269,7 @@ impl StatementInfo {
             uses_insert_id: any(|one| one.uses_insert_id),
             sets_insert_id: any(|one| one.sets_insert_id),
             alters_table: any(|one| one.alters_table),
+            defines_routine: any(|one| one.defines_routine),
             prepared: None,
         }
     }
@@ -309,9 +334,17 @@ impl StatementInfo {
             has_kill: kind == StatementKind::Kill,
             is_read_only: reads && !locks_or_writes,
             alters_table: kind.alters_table(),
+            defines_routine: defines_routine(kind, text, dialect),
             ..info
         }
     }
+}
+
+fn defines_routine(kind: StatementKind, text: &[u8], dialect: SqlDialect) -> bool {
+    use StatementKind::{Alter, Create};
+    let mut tokens = SqlTokenizer::with_dialect(text, dialect);
+    matches!(kind, Create(DdlTarget::Other) | Alter(DdlTarget::Other))
+        && tokens.any(|token| token.is_any(&["event", "function", "procedure"]))
 }
 
 /// Returns whether the text defines a stored program, whose statements are not executed now.

@@ -3,9 +3,9 @@
 
 use quorate_types::Gtid;
 
-use super::attribution::fits_last_command;
 use super::rebuilt_response::{OkPacketFields, rebuild_response};
 use super::retry::{is_plain_setting, retryable_command};
+use crate::LoggedCommit;
 use crate::packets::error_packet;
 use crate::packets::frames::packet;
 use crate::packets::framing::ErrorPacketPlacement;
@@ -14,9 +14,10 @@ use crate::pump::PumpHooks;
 use crate::session::continuity::Continuity;
 use crate::session::error::{CloseReason, Interrupt, MigrationError};
 use crate::session::relay::SessionRelay;
+use crate::session::state::SessionState;
 use crate::session::tracker::SessionTracker;
-use crate::sql::analysis::{SessionStateEffect, StatementCommitBehavior};
-use crate::sql::pin_reason::SessionPinReason;
+use crate::sql::SqlToken;
+use crate::sql::analysis::{StatementCommitBehavior, StatementKind};
 
 /// The response that a client receives once its session has migrated.
 pub(super) enum PlannedResponse {
@@ -48,7 +49,8 @@ pub(super) fn plan_response(
         ErrorPacketPlacement::Packet(sequence) if framing.is_awaiting_response() => {
             if state.command.info().commit_effect == StatementCommitBehavior::Rollback {
                 is_rollback_unreported = false;
-            } else if let Some(reason) = hides_commits(&state.command.info().effect) {
+            } else if let Some(reason) = state.command.info().effect.may_change_id() {
+                // A search of the log would prove nothing (A46).
                 return Err(MigrationError::Pinned(reason));
             } else if state.command.code() != Some(COM_PING) {
                 // Consult the log even inside a transaction, because an error may have ended the
@@ -67,27 +69,26 @@ pub(super) fn plan_response(
     Ok(response)
 }
 
-/// Returns the reason why a command in flight may have committed under another connection id, so
-/// that a search of the log proves nothing (A46). It may have set `pseudo_thread_id` and then
-/// written, before any response could pin the session.
-fn hides_commits(effect: &SessionStateEffect) -> Option<SessionPinReason> {
-    const UNANALYZED: [SessionPinReason; 7] = [
-        SessionPinReason::ExecutableComment,
-        SessionPinReason::LongStatement,
-        SessionPinReason::MultiStatement,
-        SessionPinReason::QueryAttributes,
-        SessionPinReason::SqlPrepare,
-        SessionPinReason::UnknownSet,
-        SessionPinReason::UnknownStatement,
-    ];
-    match effect {
-        SessionStateEffect::Pin(reason) => UNANALYZED.contains(reason).then_some(*reason),
-        SessionStateEffect::Multiple(parts) => parts.iter().find_map(|(_, part)| match part {
-            SessionStateEffect::Pin(reason) => Some(*reason),
-            _ => None,
-        }),
-        _ => None,
-    }
+/// Selects the transactions of the command in flight from those with its connection id. Returns
+/// `None` if they leave the command's outcome unknown.
+fn commits_of_command(state: &SessionState, accepted: &[LoggedCommit]) -> Option<Vec<Gtid>> {
+    let commits = state.commits.of_last_command(accepted)?;
+    let info = state.command.info();
+    // A procedure and a multi-statement command may have been interrupted after any commit.
+    let is_one_statement = info.commit_effect != StatementCommitBehavior::Unknown
+        || info.kind != StatementKind::Call
+            && state.command.complete().is_some()
+            && state
+                .last_tokens()
+                .is_some_and(|tokens| !tokens.contains(&SqlToken::Symbol(b';')));
+    // A statement commits at most the open transaction and then its own.
+    let max_count = match is_one_statement {
+        true => 1 + usize::from(state.status.in_transaction()),
+        false => 0,
+    };
+    // Without the mark, another connection may have set `pseudo_thread_id` to this id (A45).
+    let is_certain = commits.len() <= max_count && commits.iter().all(|commit| commit.is_marked);
+    is_certain.then(|| commits.iter().map(|commit| commit.gtid).collect())
 }
 
 /// Responds to a command that may have committed, based on the session's accepted transactions in
@@ -95,18 +96,14 @@ fn hides_commits(effect: &SessionStateEffect) -> Option<SessionPinReason> {
 pub(super) async fn respond_from_log(
     relay: &mut SessionRelay<'_>,
     sequence: u8,
-    accepted: Option<Vec<Gtid>>,
+    accepted: Option<Vec<LoggedCommit>>,
     server_survived: bool,
 ) -> Result<Option<Vec<u8>>, CloseReason> {
-    let state = relay.state();
-    let gtids = accepted.and_then(|accepted| state.commits.gtids_of_last_command(accepted));
+    let state = relay.state_mut();
+    let gtids = accepted.and_then(|accepted| commits_of_command(state, &accepted));
     let gtids = gtids.ok_or(CloseReason::ServerLost)?;
     // These describe the session on the lost server, so read them before ending its transaction.
     let was_open = state.status.in_transaction();
-    if !gtids.is_empty() && !fits_last_command(relay, &gtids, was_open).await {
-        return Err(CloseReason::ServerLost);
-    }
-    let state = relay.state_mut();
     let expects_transaction = state.expects_open_transaction();
     let retry = retryable_command(state).map(|command| packet(0, command));
     state.status.clear_transaction();
@@ -207,6 +204,38 @@ mod tests {
     use super::*;
     use crate::session::migration::testing::{AUTOCOMMIT, in_flight};
 
+    /// Covers threat A45.
+    #[test]
+    fn only_marked_transactions_of_one_statement_count_as_committed() {
+        const IN_TRANSACTION: u8 = 3;
+        let cases: [(u8, &str, &[bool], bool); 10] = [
+            (AUTOCOMMIT, "INSERT INTO t VALUES (1)", &[true], true),
+            (AUTOCOMMIT, "INSERT INTO t VALUES (1)", &[false], false),
+            (AUTOCOMMIT, "INSERT INTO t VALUES (1)", &[true, true], false),
+            (IN_TRANSACTION, "COMMIT", &[true], true),
+            (IN_TRANSACTION, "COMMIT", &[false], false),
+            (IN_TRANSACTION, "TRUNCATE t;", &[true, true], true),
+            (IN_TRANSACTION, "TRUNCATE t", &[true, false], false),
+            (AUTOCOMMIT, "DELETE FROM t; DELETE FROM u", &[true], false),
+            (AUTOCOMMIT, "CALL p()", &[true], false),
+            (AUTOCOMMIT, "CALL p()", &[], true),
+        ];
+        for (status, text, marks, is_known) in cases {
+            let mut state = in_flight(status, text, None);
+            state.commits.set_tracking(true);
+            let commit = |(sequence, is_marked): (u64, &bool)| LoggedCommit {
+                gtid: Gtid {
+                    source: quorate_types::Uuid([7; 16]).into(),
+                    sequence,
+                },
+                is_marked: *is_marked,
+            };
+            let accepted: Vec<_> = (1..).zip(marks).map(commit).collect();
+            let gtids = commits_of_command(&state, &accepted);
+            assert_eq!(gtids.is_some(), is_known, "{text} {marks:?}");
+        }
+    }
+
     /// Covers threat A46.
     #[test]
     fn log_is_not_trusted_if_command_may_change_its_id() {
@@ -220,7 +249,7 @@ mod tests {
             ("INSERT INTO t VALUES (1)", false),
         ] {
             let state = in_flight(AUTOCOMMIT, text, None);
-            let reason = hides_commits(&state.command.info().effect);
+            let reason = state.command.info().effect.may_change_id();
             assert_eq!(reason.is_some(), expected, "{text}");
         }
     }

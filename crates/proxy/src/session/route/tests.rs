@@ -9,6 +9,7 @@ use crate::packets::protocol::{
     CLIENT_SESSION_TRACK, COM_INIT_DB, COM_PING, COM_QUIT, COM_STMT_CLOSE,
 };
 use crate::pump::PumpHooks;
+use crate::session::state::CommitMark;
 use crate::session::tracker::SessionTracker;
 use crate::testing::{TestCluster, account, epoch, packet};
 
@@ -350,4 +351,39 @@ async fn schema_change_needs_complete_text_and_current_state() {
         action_with_online_alter(&cluster, &session.state, &alter),
         REFRESH
     );
+}
+
+/// Covers threat A45.
+#[tokio::test]
+async fn session_has_commit_mark_only_while_it_uses_its_own_id() {
+    let (cluster, port) = (start_cluster().await, PortKind::ReadWrite);
+    let mut session = new_session(&cluster, &port);
+    let [set, remove] = [true, false].map(|mark| Action::RunFirst(PreStep::ChangeMark(mark)));
+    let none = Action::Forward;
+    for (text, if_absent, if_present) in [
+        ("SELECT a FROM t", none, none),
+        ("SET NAMES latin1", none, none),
+        ("INSERT INTO t VALUES (1)", set, none),
+        ("CREATE TABLE t (event INT)", set, none),
+        ("SET pseudo_thread_id = 5", none, remove),
+        (
+            "BEGIN; SET @@pseudo_thread_id = 5; DELETE FROM t",
+            none,
+            remove,
+        ),
+        ("EXECUTE s", none, remove),
+        ("CREATE PROCEDURE p() DELETE FROM t", none, remove),
+    ] {
+        session.state.mark = CommitMark::Absent;
+        assert_eq!(action(&mut session, &query(text)), if_absent, "{text}");
+        session.state.mark = CommitMark::Present;
+        assert_eq!(action(&mut session, &query(text)), if_present, "{text}");
+    }
+    let insert = query(&format!("INSERT INTO t VALUES ('{}')", "x".repeat(999)));
+    assert_eq!(action(&mut session, &insert[..600]), Action::Reassemble);
+    // The procedure is unknown, so it may have changed the id.
+    exchange(&mut session, &query("CALL p()"), OK);
+    assert_eq!(action(&mut session, &insert), remove);
+    session.state.mark = CommitMark::Absent;
+    assert_eq!(action(&mut session, &insert), none);
 }

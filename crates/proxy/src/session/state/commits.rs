@@ -4,7 +4,12 @@
 
 use quorate_types::Gtid;
 
+use crate::LoggedCommit;
 use crate::packets::session_track::SessionStateChanges;
+
+/// The statement that makes the server report the GTID of each commit, and other state changes.
+pub(crate) const ENABLE_TRACKING: &str =
+    "SET SESSION session_track_gtids = OWN_GTID, SESSION session_track_state_change = ON";
 
 /// Whether the server reports the GTID of each commit, and other state changes, in its OK packets.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -62,17 +67,15 @@ impl SessionCommits {
 
     /// Selects, from the session's `accepted` transactions, those of the command whose response was
     /// lost. Returns `None` if they cannot be distinguished from earlier ones.
-    pub(crate) fn gtids_of_last_command(&self, accepted: Vec<Gtid>) -> Option<Vec<Gtid>> {
-        match (accepted.is_empty(), self.tracking) {
-            (true, _) => Some(accepted),
-            (false, SessionTrackingState::Enabled) => {
-                let previous = accepted
-                    .iter()
-                    .position(|gtid| Some(gtid) == self.last_gtid.as_ref());
-                Some(accepted[previous.map_or(0, |at| at + 1)..].to_vec())
-            }
-            (false, _) => None,
-        }
+    pub(crate) fn of_last_command<'a>(
+        &self,
+        accepted: &'a [LoggedCommit],
+    ) -> Option<&'a [LoggedCommit]> {
+        let previous = accepted
+            .iter()
+            .position(|commit| Some(commit.gtid) == self.last_gtid);
+        let is_known = accepted.is_empty() || self.tracking == SessionTrackingState::Enabled;
+        is_known.then(|| &accepted[previous.map_or(0, |at| at + 1)..])
     }
 
     /// Records that the session may have committed a transaction whose GTID the server did not
@@ -88,7 +91,7 @@ impl SessionCommits {
         self.observed
     }
 
-    fn is_tracking(&self) -> bool {
+    pub(super) fn is_tracking(&self) -> bool {
         matches!(
             self.tracking,
             SessionTrackingState::Enabled | SessionTrackingState::CommitMissed
@@ -117,8 +120,12 @@ impl SessionCommits {
         }
     }
 
-    pub(super) fn on_migrated(&mut self) {
-        self.renew_tracking();
+    /// `is_tracking_restored` is whether the login on the new server has enabled tracking again.
+    pub(super) fn on_migrated(&mut self, is_tracking_restored: bool) {
+        match is_tracking_restored && self.is_tracking() {
+            true => self.tracking = SessionTrackingState::Enabled,
+            false => self.renew_tracking(),
+        }
         self.last_gtid = None;
         // The client may have learned of a commit from the Raft log that the server never reported.
         self.observe(None);

@@ -32,6 +32,10 @@ impl SessionPins {
         user.or(self.until_reset).or(database).or_else(resources)
     }
 
+    pub(super) fn is_pinned_until_reset(&self) -> bool {
+        self.until_reset.is_some()
+    }
+
     pub(super) fn transient(&self) -> Option<SessionPinReason> {
         self.transient
     }

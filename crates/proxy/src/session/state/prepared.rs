@@ -1,8 +1,6 @@
 //! Records prepared statements, with everything that is needed to prepare and execute them on
 //! another server.
 
-mod parameters;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

@@ -77,9 +77,13 @@ impl TestSession {
     /// Returns the GTID sequence numbers that are attributed to the last command, given those of
     /// the session's accepted transactions.
     fn last_command_gtids(&self, accepted: &[u64]) -> Option<Vec<u64>> {
-        let accepted = accepted.iter().copied().map(gtid).collect();
-        let found = self.state.commits.gtids_of_last_command(accepted)?;
-        Some(found.iter().map(|gtid| gtid.sequence).collect())
+        let commit = |sequence: &u64| crate::LoggedCommit {
+            gtid: gtid(*sequence),
+            is_marked: true,
+        };
+        let accepted: Vec<_> = accepted.iter().map(commit).collect();
+        let found = self.state.commits.of_last_command(&accepted)?;
+        Some(found.iter().map(|commit| commit.gtid.sequence).collect())
     }
 
     pub(super) fn replayed(&self) -> Vec<String> {

@@ -99,3 +99,21 @@ fn first_statement_of_a_transaction_counts_as_part_of_it() {
         assert_eq!(is_open, expected, "{statement} with status {status}");
     }
 }
+
+#[test]
+fn login_on_new_primary_restores_tracking_and_mark() {
+    let mut session = TestSession::new();
+    assert!(session.state.commit_setup_commands().is_empty());
+    session.state.commits.set_tracking(true);
+    session.state.mark = CommitMark::Present;
+    assert_eq!(session.state.commit_setup_commands().len(), 2);
+    session.state.on_migrated();
+    assert!(!session.state.commits.needs_tracking());
+    assert_eq!(session.state.mark, CommitMark::Present);
+
+    session.ok("SET NAMES latin1", 0, AUTOCOMMIT);
+    assert_eq!(session.state.mark, CommitMark::Absent);
+    session.state.mark = CommitMark::Present;
+    session.command_ok(COM_RESET_CONNECTION, "");
+    assert_eq!(session.state.mark, CommitMark::Absent);
+}
