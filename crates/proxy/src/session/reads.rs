@@ -30,6 +30,7 @@ use crate::packets::protocol::{
 };
 use crate::sql::pin_reason::SessionPinReason;
 use crate::sql::split::{RouteTarget, route_statement};
+use crate::sql::syntax::contains_ignore_case;
 use replica::{ReplicaReadOutcome, ReplicaSession};
 use selection::ReplicaSelection;
 
@@ -258,8 +259,12 @@ fn target_of(payload: &[u8], state: &SessionState) -> RouteTarget {
     const CURSOR: u8 = 7;
     let opens_cursor = payload.first() == Some(&COM_STMT_EXECUTE)
         && payload.get(5).is_none_or(|flags| flags & CURSOR != 0);
+    // A hint can enable this setting, which makes a read depend on the session's last insert.
+    let may_read_insert_id = |text: &[u8]| contains_ignore_case(text, b"sql_auto_is_null");
     match state.sql_text(payload) {
-        Some(text) if !opens_cursor && text.len() <= MAX_READ_SQL_BYTES => {
+        Some(text)
+            if !opens_cursor && text.len() <= MAX_READ_SQL_BYTES && !may_read_insert_id(text) =>
+        {
             route_statement(text, state.dialect())
         }
         _ => RouteTarget::Primary,

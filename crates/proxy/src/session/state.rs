@@ -154,6 +154,7 @@ impl SessionState {
     pub(super) fn may_read_variables(&self, command: &StatementInfo) -> bool {
         !self.variables.is_empty()
             && self.pins.transient().is_none()
+            && !self.pins.is_pinned_until_reset()
             && command.kind == StatementKind::Select
             && !command.reads_previous_results()
     }
@@ -161,9 +162,26 @@ impl SessionState {
     /// Returns whether a command may read `LAST_INSERT_ID()`, itself or through a function, a
     /// trigger or a view, while the current server may have the wrong value.
     pub(super) fn is_insert_id_missing(&self, payload: &[u8], info: &StatementInfo) -> bool {
-        let runs_reader = |text: &[u8]| self.programs.may_read_insert_id(text, self.dialect());
-        self.insert_id.is_missing_for(info)
-            || self.insert_id.needs_restore() && self.sql_text(payload).is_some_and(runs_reader)
+        if !self.insert_id.needs_restore() {
+            return false;
+        }
+        let (programs, dialect) = (&self.programs, self.dialect());
+        let Some(text) = self.sql_text(payload) else {
+            return self.insert_id.is_missing_for(info);
+        };
+        // A `SET_VAR` hint can enable the setting too, and a view can contain the `IS NULL`.
+        let has_auto_is_null = self.inherited.auto_is_null
+            || info.kind != StatementKind::Set && contains_ignore_case(text, b"sql_auto_is_null");
+        let tests_for_null =
+            || contains_ignore_case(text, b"null") || !programs.none_run_by(text, dialect);
+        // A value that is lost for good need not close a session whose procedure does not read it.
+        let is_harmless_call = info.kind == StatementKind::Call
+            && !info.uses_insert_id
+            && self.insert_id.is_lost()
+            && programs.is_tracked_call(text, dialect);
+        self.insert_id.is_missing_for(info) && !is_harmless_call
+            || programs.may_read_insert_id(text, dialect)
+            || has_auto_is_null && tests_for_null()
     }
 
     /// Returns whether a command may read `CONNECTION_ID()`, itself or through a stored program.
@@ -385,6 +403,9 @@ impl SessionState {
         ) {
             self.pins.pin(SessionPinReason::UnsupportedCharset);
         }
+        if self.inherited.is_traced {
+            self.pins.pin(SessionPinReason::OptimizerTrace);
+        }
     }
 
     /// Records the names and values of the user variables that were read from the server. A
@@ -548,6 +569,9 @@ impl SessionState {
         match command {
             COM_QUERY => {
                 self.pins.on_statement();
+                if self.command.info().kind == StatementKind::Begin {
+                    self.pins.on_begin();
+                }
                 if self.command.info().commit_effect == StatementCommitBehavior::Commit {
                     self.pins.on_transaction();
                 }
@@ -580,7 +604,8 @@ impl SessionState {
                     self.apply_effect(effect);
                 }
             }
-            SessionStateEffect::Setting(setting) => {
+            SessionStateEffect::Setting(mut setting) => {
+                self.settings.add_null_dependencies(&mut setting);
                 let is_tracking_setting = |name: &Vec<u8>| name.starts_with(b"session_track_");
                 if setting.targets.keys().any(is_tracking_setting) {
                     self.commits.renew_tracking();

@@ -21,6 +21,8 @@ pub(crate) enum SessionPinReason {
     TooManySettings,
     /// The proxy has not read the values that the session's settings took from the server.
     UnreadSettings,
+    /// The optimizer trace is on, and only the current server has its contents.
+    OptimizerTrace,
     /// `SET TRANSACTION` is in effect, and the transaction that it applies to has not begun.
     NextTransaction,
     /// The next statement may read the row count of a `SQL_CALC_FOUND_ROWS` query.
@@ -95,6 +97,7 @@ impl SessionPinReason {
             Self::SettingFromVariable => "a setting from a user variable",
             Self::TooManySettings => "too many settings",
             Self::UnreadSettings => "settings with unknown values",
+            Self::OptimizerTrace => "the optimizer trace",
             Self::NextTransaction => "SET TRANSACTION",
             Self::CalcFoundRows => "SQL_CALC_FOUND_ROWS",
             Self::Handler => "HANDLER",
@@ -136,6 +139,7 @@ impl SessionPinReason {
             Self::SettingFromVariable => "a setting depends on an unknown user variable",
             Self::TooManySettings => "the session has too many settings to replay",
             Self::UnreadSettings => "the values of the session's settings are unknown",
+            Self::OptimizerTrace => "the optimizer trace is on",
             Self::NextTransaction => "SET TRANSACTION is in effect",
             Self::CalcFoundRows => "the session used SQL_CALC_FOUND_ROWS",
             Self::Handler => "the session used a HANDLER statement",

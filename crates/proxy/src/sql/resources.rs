@@ -30,9 +30,14 @@ pub(crate) fn resource_change(tokens: &[SqlToken<'_>]) -> Option<LockOrTempTable
     let kind = StatementKind::from_tokens(*first, rest.first().copied());
     let names_tables = is_one_of(rest.first(), &["table", "tables"]);
     if kind == StatementKind::Lock && names_tables || kind == StatementKind::Flush {
+        // `BEGIN` releases the locks with the empty name, but not a global read lock.
+        let name = match kind {
+            StatementKind::Flush => b"flush".to_vec(),
+            _ => Vec::new(),
+        };
         return Some(LockOrTempTableChange::Acquire(
             SessionPinReason::LockedTables,
-            Vec::new(),
+            name,
         ));
     }
     if kind == StatementKind::Unlock && names_tables {

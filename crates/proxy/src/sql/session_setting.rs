@@ -28,7 +28,8 @@ pub(crate) struct SessionSetting {
 pub(crate) enum ServerDependence {
     #[default]
     Nothing,
-    /// The setting may enable `ANSI_QUOTES`, or select a client character set other than UTF-8.
+    /// The setting may enable `ANSI_QUOTES` or `sql_auto_is_null`, or select a client character set
+    /// other than UTF-8.
     Dialect,
     /// A value comes from outside the session, as with `DEFAULT`, so a replay may yield another.
     GlobalValue,
@@ -47,6 +48,35 @@ pub(crate) enum ExpressionToken {
 }
 
 impl SetExpression {
+    pub(crate) fn refers_to(&self, name: &[u8]) -> bool {
+        let is_name =
+            |part: &ExpressionToken| matches!(part, ExpressionToken::Variable(one) if one == name);
+        self.0.iter().any(is_name)
+    }
+
+    /// Returns whether the value may be `NULL`, given the same knowledge about user variables.
+    pub(crate) fn may_be_null(&self, variable_may_be_null: impl Fn(&[u8]) -> bool) -> bool {
+        const NULL_SOURCES: &str =
+            "% / \\ case cast convert div interval mod null nullif regexp_replace select";
+        self.0.iter().any(|part| match part {
+            ExpressionToken::Text(text) => {
+                let mut sources = NULL_SOURCES.split(' ');
+                sources.any(|source| text.eq_ignore_ascii_case(source.as_bytes()))
+            }
+            ExpressionToken::Variable(name) if name.starts_with(b"@") => variable_may_be_null(name),
+            ExpressionToken::Variable(name) => name.ends_with(b"character_set_results"),
+        })
+    }
+
+    /// Returns whether the expression is a plain `NULL`. Variables after it are only dependencies.
+    pub(crate) fn is_null(&self) -> bool {
+        matches!(
+            self.0.as_slice(),
+            [ExpressionToken::Text(text)] | [ExpressionToken::Text(text), ExpressionToken::Variable(_)]
+                if text.eq_ignore_ascii_case(b"null")
+        )
+    }
+
     /// Adds the implicit dependencies of a value that is assigned to a user variable: it is
     /// evaluated in the current character set, SQL mode and time zone.
     pub(super) fn with_implicit_dependencies(mut self) -> Self {
@@ -59,7 +89,7 @@ impl SetExpression {
                     .all(|byte| byte.is_ascii_digit() || *byte == b'.'),
             },
         };
-        if !self.0.iter().all(is_context_free) {
+        if !self.is_null() && !self.0.iter().all(is_context_free) {
             let all = EVALUATION_SETTINGS
                 .iter()
                 .map(|name| ExpressionToken::Variable(name.as_bytes().to_vec()));

@@ -107,6 +107,10 @@ pub(crate) struct InheritedSettings {
     unread: UnreadSettings,
     charset: ClientCharset,
     ansi_quotes: bool,
+    /// Whether `sql_auto_is_null` is on, with which `id IS NULL` reads `LAST_INSERT_ID()`.
+    pub(super) auto_is_null: bool,
+    /// Whether the session inherited an enabled optimizer trace.
+    pub(super) is_traced: bool,
 }
 
 impl InheritedSettings {
@@ -167,16 +171,19 @@ impl InheritedSettings {
     /// Marks the targets of a setting as unread, unless its text shows all that the proxy needs.
     pub(super) fn on_setting(&mut self, setting: &SessionSetting) {
         let has_default_dialect = self.charset == ClientCharset::Utf8 && !self.ansi_quotes;
+        let sets = |name: &str| setting.targets.contains_key(name.as_bytes());
         let reason = match setting.server_dependence {
             _ if !self.is_enabled => return,
             ServerDependence::GlobalValue => ReadReason::GlobalValue,
             ServerDependence::Dialect => ReadReason::Dialect,
+            ServerDependence::Nothing if self.auto_is_null && sets("sql_auto_is_null") => {
+                ReadReason::Dialect
+            }
             ServerDependence::Nothing if has_default_dialect || !setting.affects_dialect() => {
                 return;
             }
             ServerDependence::Nothing => ReadReason::Dialect,
         };
-        let sets = |name: &str| setting.targets.contains_key(name.as_bytes());
         let unread = &self.unread.variables;
         let variables = VARIABLES.iter().filter(|variable| {
             // A character set is listed as its collation.
@@ -217,6 +224,8 @@ impl InheritedSettings {
         for (variable, value) in unread.variables.into_iter().zip(snapshot.values()) {
             match variable.name {
                 "character_set_client" => self.charset = ClientCharset::from_name(value),
+                "optimizer_trace" => self.is_traced = value.starts_with(b"enabled=on"),
+                "sql_auto_is_null" => self.auto_is_null = value == b"1",
                 "sql_mode" => {
                     let mut modes = value.split(|byte| *byte == b',');
                     self.ansi_quotes = modes.any(|mode| mode == b"ANSI_QUOTES");

@@ -74,6 +74,11 @@ impl InsertIdTracker {
         (!self.is_unknown).then_some(self.last_certain)
     }
 
+    /// Returns whether the value certainly cannot be restored on another server.
+    pub(super) fn is_lost(&self) -> bool {
+        self.is_unknown && self.candidates.is_empty()
+    }
+
     pub(crate) fn needs_restore(&self) -> bool {
         self.needs_restore
     }

@@ -67,6 +67,12 @@ impl SessionPins {
             .take_if(|reason| *reason == SessionPinReason::NextTransaction);
     }
 
+    /// Applies `BEGIN`, which releases the locks of `LOCK TABLES`.
+    pub(super) fn on_begin(&mut self) {
+        self.resources
+            .remove(&(SessionPinReason::LockedTables, Vec::new(), 0));
+    }
+
     pub(super) fn set_database_unknown(&mut self, is_unknown: bool) {
         self.is_database_unknown = is_unknown;
     }

@@ -85,12 +85,47 @@ impl SessionSettings {
         }
     }
 
+    /// Makes each user variable that may become `NULL` depend on its previous value, whose type and
+    /// collation it would keep.
+    pub(super) fn add_null_dependencies(&self, setting: &mut SessionSetting) {
+        let may_be_null = |name: &[u8]| {
+            let last = self
+                .last_assignment(name)
+                .map(|one| &one.setting.targets[name]);
+            last.is_none_or(|value| value.as_ref().is_some_and(|value| value.refers_to(name)))
+        };
+        for (name, value) in &mut setting.targets {
+            if let Some(value) = value
+                && name.starts_with(b"@")
+                && value.may_be_null(may_be_null)
+            {
+                value.0.push(ExpressionToken::Variable(name.clone()));
+            }
+        }
+    }
+
+    fn last_assignment(&self, name: &[u8]) -> Option<&ReplayableSetCommand> {
+        let mut log = self.replay_log.iter();
+        log.rfind(|one| one.setting.targets.contains_key(name))
+    }
+
     pub(super) fn record(
         &mut self,
         payload: Vec<u8>,
         setting: SessionSetting,
         pins: &mut SessionPins,
     ) {
+        // Pools clear their variables again and again, which changes nothing after the first time.
+        let is_cleared_again = |(name, value): (&Vec<u8>, &Option<SetExpression>)| {
+            name.starts_with(b"@")
+                && value.as_ref().is_some_and(SetExpression::is_null)
+                && self
+                    .last_assignment(name)
+                    .is_some_and(|last| last.payload == payload)
+        };
+        if setting.targets.iter().all(is_cleared_again) {
+            return;
+        }
         self.push(payload, setting);
         drop_overwritten(&mut self.replay_log);
         if self.replay_log.len() > COMPACTION_THRESHOLD && drop_restored(&mut self.replay_log) {

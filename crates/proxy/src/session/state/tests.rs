@@ -3,6 +3,7 @@
 mod commits;
 mod connection_id;
 mod long_statements;
+mod remaining_state;
 mod replica_reads;
 
 use quorate_types::Gtid;

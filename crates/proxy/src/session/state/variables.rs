@@ -60,11 +60,12 @@ impl UnreadVariables {
     }
 
     /// Returns the query that yields the value of a variable as an SQL literal, or `NULL` if the
-    /// value is too long.
+    /// value is too long or is `NULL`. A variable that is `NULL` keeps a type, a collation and a sign
+    /// from its earlier values, which no query shows completely.
     pub(crate) fn value_sql(name: &str) -> String {
         format!(
             "SELECT IF(LENGTH({name}) > {MAX_VALUE_BYTES}, NULL, \
-             CASE JSON_TYPE(JSON_EXTRACT(JSON_ARRAY({name}), '$[0]')) WHEN 'NULL' THEN 'NULL' \
+             CASE JSON_TYPE(JSON_EXTRACT(JSON_ARRAY({name}), '$[0]')) WHEN 'NULL' THEN NULL \
              WHEN 'INTEGER' THEN CONCAT({name}) \
              WHEN 'UNSIGNED INTEGER' THEN CONCAT('CAST(', {name}, ' AS UNSIGNED)') \
              WHEN 'DECIMAL' THEN CONCAT({name}, IF(LOCATE('.', {name}), '', '.')) \

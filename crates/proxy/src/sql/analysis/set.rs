@@ -16,14 +16,16 @@ use crate::sql::session_setting::{
 
 const UNSUPPORTED: SessionStateEffect = SessionStateEffect::Pin(SessionPinReason::UnknownSet);
 
-/// Variables that must not be replayed: their values would be wrong the second time, or are
-/// consumed by the next statement.
-const NOT_REPLAYABLE: [&[u8]; 12] = [
+/// Variables that must not be replayed: their values would be wrong the second time, are consumed
+/// by the next statement, or make the server collect data about the session's statements.
+const NOT_REPLAYABLE: [&[u8]; 14] = [
     b"gtid_next",
     b"identity",
     b"insert_id",
     b"last_insert_id",
+    b"optimizer_trace",
     b"original_commit_timestamp",
+    b"profiling",
     b"pseudo_replica_mode",
     b"pseudo_slave_mode",
     b"pseudo_thread_id",
@@ -219,6 +221,8 @@ fn value_dependence(name: &[u8], value: &[SqlToken<'_>]) -> ServerDependence {
         _ if value.iter().any(is_global) => ServerDependence::GlobalValue,
         (b"character_set_client", [charset]) if is_utf8(*charset) => ServerDependence::Nothing,
         (b"character_set_client", _) => ServerDependence::Dialect,
+        (b"sql_auto_is_null", [SqlToken::Number(b"0")]) => ServerDependence::Nothing,
+        (b"sql_auto_is_null", _) => ServerDependence::Dialect,
         (b"sql_mode", _) if may_enable_ansi_quotes(value) => ServerDependence::Dialect,
         _ => ServerDependence::Nothing,
     }
