@@ -13,8 +13,8 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use crate::BoxIo;
 use crate::any_certificate::AcceptAnyCertificate;
 use crate::tls::{
-    TlsError, key_mismatch_error, placeholder_server_name, read_certificates, read_key,
-    server_builder,
+    TlsError, client_builder_with, key_mismatch_error, placeholder_server_name, read_certificates,
+    read_key, server_builder,
 };
 
 /// TLS configuration of the application ports. Clients see one certificate that is shared by all
@@ -143,7 +143,5 @@ fn backend_client_builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {
     let mut provider = ring::default_provider();
     let groups = &mut provider.kx_groups;
     groups.sort_by_key(|group| group.name() != NamedGroup::secp256r1);
-    ClientConfig::builder_with_provider(Arc::new(provider))
-        .with_safe_default_protocol_versions()
-        .expect("ring supports the TLS 1.2 and 1.3 cipher suites")
+    client_builder_with(Arc::new(provider))
 }

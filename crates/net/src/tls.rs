@@ -277,7 +277,13 @@ pub(crate) fn server_builder() -> ConfigBuilder<ServerConfig, WantsVerifier> {
 }
 
 pub(crate) fn client_builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {
-    ClientConfig::builder_with_provider(crypto_provider())
+    client_builder_with(crypto_provider())
+}
+
+pub(crate) fn client_builder_with(
+    provider: Arc<CryptoProvider>,
+) -> ConfigBuilder<ClientConfig, WantsVerifier> {
+    ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .expect("ring supports the TLS 1.2 and 1.3 cipher suites")
 }

@@ -51,9 +51,7 @@ pub use backend::dial::GateAddressResolver;
 pub use backend::drain::{DrainStage, PortDrain};
 pub use fresh::error::{FreshReadError, ParseFreshnessError};
 pub use fresh::{FreshReadSource, ReadFreshness};
-pub use gate::dependencies::{
-    AccountLister, ClonePermitCheck, GateDependencies, GateHostSettings, MembershipCheck,
-};
+pub use gate::dependencies::{AccountLister, GateDependencies, GateHostSettings, PeerPermissions};
 pub use gate::throttle::WriteThrottle;
 pub use gate::{Gate, GateHandle};
 pub use login::FrontendConfig;

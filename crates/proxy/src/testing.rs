@@ -372,6 +372,29 @@ impl CommitOutcomes for FakeUnknownCommitOutcomes {
     }
 }
 
+/// Treats the nodes below 9 as members, and lets a closure decide which may clone.
+pub(crate) struct FakeClonePermits<F>(pub(crate) F);
+
+impl<F: Fn(NodeId) -> bool + Send + Sync + 'static> crate::PeerPermissions for FakeClonePermits<F> {
+    fn is_member(&self, node: NodeId) -> bool {
+        node.0 < 9
+    }
+
+    fn may_clone(&self, node: NodeId) -> bool {
+        (self.0)(node)
+    }
+}
+
+pub(crate) struct FakeGateAddresses<F>(pub(crate) F);
+
+impl<F: Fn(NodeId) -> Endpoint + Send + Sync + 'static> crate::GateAddressResolver
+    for FakeGateAddresses<F>
+{
+    fn gate_address(&self, node: NodeId) -> Option<Endpoint> {
+        Some((self.0)(node))
+    }
+}
+
 /// Accepts the password [`VALID_PASSWORD`] for every user and rejects all others. Checks for the user
 /// [`UNCHECKABLE_USER`] are inconclusive.
 struct FakeAccounts;
@@ -465,8 +488,7 @@ pub(crate) fn gate_parts(
         role: Arc::new(role.clone()),
         tls: None,
         node,
-        is_member: Arc::new(|node| node.0 < 9),
-        may_clone: Arc::new(|_| false),
+        peers: Arc::new(FakeClonePermits(|_: NodeId| false)),
         server,
         hosts: GateHostSettings {
             is_enforced: false,
@@ -484,7 +506,7 @@ pub(crate) fn proxy_parts(net: &impl Net, role: &FakeRole, node: NodeId) -> Prox
     ProxyDependencies {
         net: Arc::new(net.clone()),
         role: Arc::new(role.clone()),
-        gate_resolver: Arc::new(|node| Some(gate_port(node))),
+        gate_resolver: Arc::new(FakeGateAddresses(gate_port)),
         tls: None,
         node,
         local_gate: None,
@@ -518,7 +540,9 @@ async fn start_node(
     let session = move |io| echo(io, id, Arc::clone(&all));
     net.serve(&port(id, 5), session).await;
     let mut parts = gate_parts(net, &role, id, port(id, 5));
-    parts.may_clone = Arc::new(move |node| *permitted.lock().unwrap() == Some(node));
+    parts.peers = Arc::new(FakeClonePermits(move |node: NodeId| {
+        *permitted.lock().unwrap() == Some(node)
+    }));
     let gate = start_gate(net, parts).await;
     let (proxy, handle) = Proxy::new(ProxyDependencies {
         local_gate: Some(gate.clone()),

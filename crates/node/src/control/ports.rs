@@ -9,8 +9,9 @@ use quorate_consensus::Consensus;
 use quorate_mysqld::Host;
 use quorate_net::{Endpoint, Listener, Net};
 use quorate_proxy::{
-    CommitOutcomes, FrontendConfig, Gate, GateDependencies, GateHandle, GateHostSettings,
-    LoggedCommit, OnlineSchemaChanges, Proxy, ProxyDependencies, ProxyHandle, ProxySettings,
+    CommitOutcomes, FrontendConfig, Gate, GateAddressResolver, GateDependencies, GateHandle,
+    GateHostSettings, LoggedCommit, OnlineSchemaChanges, PeerPermissions, Proxy, ProxyDependencies,
+    ProxyHandle, ProxySettings,
 };
 use quorate_types::{Epoch, Gtid, LogIndex, NodeId, Rule};
 use tokio::sync::watch;
@@ -101,6 +102,39 @@ impl CommitOutcomes for RaftCommitOutcomeLookup {
     }
 }
 
+/// Admits the members and the clone recipients that the Raft log names to this node's gate.
+struct GatePermissions<N: Net, H: Host> {
+    consensus: Consensus,
+    own: NodeId,
+    server: Arc<ManagedServer<N, H>>,
+}
+
+impl<N: Net, H: Host> PeerPermissions for GatePermissions<N, H> {
+    fn is_member(&self, node: NodeId) -> bool {
+        let view = self.consensus.view();
+        let view = view.borrow();
+        node == self.own || view.voters.contains(&node) || view.learners.contains(&node)
+    }
+
+    fn may_clone(&self, node: NodeId) -> bool {
+        let (state, donor) = (self.consensus.applied_state(), &self.server);
+        let permit = state.borrow().permits.open;
+        permit.is_some_and(|permit| (permit.recipient, permit.donor) == (node, self.own))
+            && donor
+                .gtid_reuse_check
+                .is_clean(donor.ready_process().as_ref())
+    }
+}
+
+impl GateAddressResolver for NodeContext {
+    fn gate_address(&self, node: NodeId) -> Option<Endpoint> {
+        match node == self.config.node {
+            true => Some(self.config.listen.gate.clone()),
+            false => self.address_book.gate(node),
+        }
+    }
+}
+
 /// Starts the gate, through which the proxies of all members reach this node's mysqld.
 pub(crate) fn start_gate<N: Net, H: Host>(
     context: &Arc<NodeContext>,
@@ -108,30 +142,18 @@ pub(crate) fn start_gate<N: Net, H: Host>(
     listener: Listener,
     tasks: &mut BackgroundTasks,
 ) -> GateHandle {
-    let (members, own) = (context.consensus.clone(), context.node());
-    let is_member = move |node: NodeId| {
-        let view = members.view();
-        let view = view.borrow();
-        node == own || view.voters.contains(&node) || view.learners.contains(&node)
-    };
-    let state = context.consensus.applied_state();
-    let donor = server.clone();
-    let may_clone = move |node: NodeId| {
-        let permit = state.borrow().permits.open;
-        permit.is_some_and(|permit| (permit.recipient, permit.donor) == (node, own))
-            && donor
-                .gtid_reuse_check
-                .is_clean(donor.ready_process().as_ref())
-    };
     let config = &context.config;
     let server_ipv6 = Endpoint::Tcp(format!("[::1]:{}", config.mysqld.port));
     let (gate, handle) = Gate::new(GateDependencies {
         net: Arc::new(server.client_sessions.login_probe.limiter.clone()),
         role: Arc::new(context.serving.clone()),
         tls: context.tls.clone(),
-        node: own,
-        is_member: Arc::new(is_member),
-        may_clone: Arc::new(may_clone),
+        node: context.node(),
+        peers: Arc::new(GatePermissions {
+            consensus: context.consensus.clone(),
+            own: context.node(),
+            server: server.clone(),
+        }),
         // Use TCP rather than the Unix socket. On the socket, mysqld would let any client log in as
         // the passwordless root account, and would treat a login without TLS as secure.
         server: Endpoint::Tcp(format!("127.0.0.1:{}", config.mysqld.port)),
@@ -170,17 +192,12 @@ pub(crate) fn start_proxy<N: Net>(
     ports: ApplicationListeners,
     tasks: &mut BackgroundTasks,
 ) -> ProxyHandle {
-    let (config, address_book) = (context.config.clone(), context.address_book.clone());
-    let dialer = move |node: NodeId| match node == config.node {
-        true => Some(config.listen.gate.clone()),
-        false => address_book.gate(node),
-    };
     let config = &context.config;
     let accounts = Arc::new(MysqlPasswordVerifier::new(context, accounts));
     let (proxy, handle) = Proxy::new(ProxyDependencies {
         net: Arc::new(net.clone()),
         role: Arc::new(context.serving.clone()),
-        gate_resolver: Arc::new(dialer),
+        gate_resolver: context.clone(),
         tls: context.tls.clone(),
         frontend: FrontendConfig {
             enforces_hosts: context.enforces_hosts(),

@@ -1,7 +1,6 @@
 //! Connects to a node's gate and performs the gate handshake.
 
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_net::{BoxIo, ClusterTls, Endpoint, node_server_name};
@@ -24,7 +23,9 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A function that returns the address of a node's gate: the configured override if there is one,
 /// otherwise the address in the cluster view.
-pub type GateAddressResolver = Arc<dyn Fn(NodeId) -> Option<Endpoint> + Send + Sync>;
+pub trait GateAddressResolver: Send + Sync + 'static {
+    fn gate_address(&self, node: NodeId) -> Option<Endpoint>;
+}
 
 /// An error while opening a connection through a node's gate.
 #[derive(Debug, thiserror::Error)]

@@ -50,7 +50,7 @@ impl Default for ProxySettings {
 pub struct ProxyDependencies {
     pub net: Arc<dyn StreamConnector>,
     pub role: Arc<dyn RoleWatch>,
-    pub gate_resolver: GateAddressResolver,
+    pub gate_resolver: Arc<dyn GateAddressResolver>,
     pub tls: Option<ClusterTls>,
     /// How client connections are handled: TLS, load balancers and session migration.
     pub frontend: FrontendConfig,
@@ -231,7 +231,7 @@ impl Proxy {
             net: &*parts.net,
             tls: parts.tls.as_ref(),
             local_gate: parts.local_gate.as_ref().filter(|_| to == parts.node),
-            endpoint: (parts.gate_resolver)(to),
+            endpoint: parts.gate_resolver.gate_address(to),
             cluster,
             from: parts.node,
             to,

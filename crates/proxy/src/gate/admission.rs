@@ -121,7 +121,7 @@ impl AdmissionControl {
         } else if hello.to != node {
             let text = format!("connected to node {node} instead of node {}", hello.to);
             (ConnectionRejectionReason::WrongNode, text)
-        } else if !(self.parts.is_member)(hello.from) {
+        } else if !self.parts.peers.is_member(hello.from) {
             let text = format!("node {} is not a member of the cluster", hello.from);
             (ConnectionRejectionReason::NotAMember, text)
         } else {
@@ -237,7 +237,7 @@ impl AdmissionControl {
                 parts.role.may_serve(epoch, parts.net.since_boot())
             }
             AdmittedSessionKind::Replica => parts.role.may_serve_reads(),
-            AdmittedSessionKind::Clone(recipient) => (parts.may_clone)(recipient),
+            AdmittedSessionKind::Clone(recipient) => parts.peers.may_clone(recipient),
         }
     }
 

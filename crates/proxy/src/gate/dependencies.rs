@@ -10,11 +10,14 @@ use super::throttle::WriteThrottle;
 use crate::metrics::ProxyMetrics;
 use crate::{MysqldSessionControl, RoleWatch, StreamConnector};
 
-/// A predicate that returns whether a node is a cluster member, including learners.
-pub type MembershipCheck = Arc<dyn Fn(NodeId) -> bool + Send + Sync>;
+/// Decides which nodes may use this node's gate.
+pub trait PeerPermissions: Send + Sync + 'static {
+    /// Returns whether a node is a cluster member, including learners.
+    fn is_member(&self, node: NodeId) -> bool;
 
-/// A predicate that returns whether a node holds an open permit to clone this node's mysqld.
-pub type ClonePermitCheck = Arc<dyn Fn(NodeId) -> bool + Send + Sync>;
+    /// Returns whether a node holds an open permit to clone this node's mysqld.
+    fn may_clone(&self, node: NodeId) -> bool;
+}
 
 /// Lists the accounts of this node's mysqld.
 pub trait AccountLister: Send + Sync + 'static {
@@ -42,8 +45,7 @@ pub struct GateDependencies {
     /// This node's ID. The cluster ID is read from the view instead, because a node may learn it
     /// after startup.
     pub node: NodeId,
-    pub is_member: MembershipCheck,
-    pub may_clone: ClonePermitCheck,
+    pub peers: Arc<dyn PeerPermissions>,
     /// The address of this node's mysqld: a Unix socket or a loopback port.
     pub server: Endpoint,
     pub hosts: GateHostSettings,

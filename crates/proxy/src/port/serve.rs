@@ -293,7 +293,7 @@ struct PassThroughTrafficTracker<'a, 'p> {
 
 impl PumpHooks for PassThroughTrafficTracker<'_, '_> {
     fn should_intercept(&mut self, _bytes: &[u8]) -> bool {
-        // After a half-close, the pump must go on until the response is complete.
+        // After a half-close, the pump must continue until the response is complete.
         !self.is_half_closed && self.activity.must_hold(&self.framing)
     }
 

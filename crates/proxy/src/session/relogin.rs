@@ -43,6 +43,10 @@ impl<'a> Relogin<'a> {
         self.account.peer
     }
 
+    fn client_address(self) -> Option<IpAddr> {
+        self.proxy.parts.frontend.known_client_address(self.peer())
+    }
+
     /// Returns the password that the client proved at its login. Another password of the account
     /// will not do, because the client may never have known it (A47).
     pub(super) fn password(self) -> Result<Secret, LoginFailure> {
@@ -55,7 +59,7 @@ impl<'a> Relogin<'a> {
     /// the session's first command. If the lookup fails, the next login records the account.
     pub(super) async fn record_account(self, served_by: BackendPrimaryOrReplica) {
         let accounts = &self.proxy.parts.accounts;
-        let client = self.proxy.parts.frontend.known_client_address(self.peer());
+        let client = self.client_address();
         let lookup = accounts.snapshot(served_by.node(), client, &self.account.login.user);
         let snapshot = tokio::select! {
             biased;
@@ -131,7 +135,7 @@ impl<'a> Relogin<'a> {
         let attempt = async {
             let (node, user) = (backend.served_by.node(), &self.account.login.user);
             let accounts = &self.proxy.parts.accounts;
-            let client = self.proxy.parts.frontend.known_client_address(self.peer());
+            let client = self.client_address();
             if let Some(current) = accounts.verify_login(node, client, user, password).await? {
                 let original = self.account.snapshot.get_or_init(|| current.clone());
                 original.check_unchanged(&current)?;

@@ -98,12 +98,11 @@ impl AccountHosts {
 
     /// Returns whether mysqld treats the two addresses alike for a user name as the client sent it.
     pub(super) fn admits(&self, substitution: Substitution, name: &[u8]) -> bool {
-        // mysqld converts a name from the client's character set, removes quotes around it and
-        // truncates it. So accept only names that cannot turn into the name of another account.
+        // mysqld converts a name from the client's character set, drops an incomplete character at
+        // its end, removes quotes around it and truncates it. So accept only names that cannot turn
+        // into the name of another account.
         let is_unambiguous = (name.len() <= MAX_USER_CHARS && name.iter().all(is_plain))
-            || self.0.iter().any(|account| account.user.as_bytes() == name)
-            // Such a "name" is usually binary data of `LOAD DATA LOCAL` that looks like a command.
-            || keeps_control_character(name);
+            || self.0.iter().any(|account| account.user.as_bytes() == name);
         let mut distinguishing = self.distinguishing(substitution);
         is_unambiguous && !distinguishing.any(|account| account.is_considered_for(name))
     }
@@ -118,17 +117,6 @@ impl AccountHosts {
 /// Returns whether the byte is a character on its own in every client character set.
 fn is_plain(byte: &u8) -> bool {
     byte.is_ascii_alphanumeric() || b"_-.".contains(byte)
-}
-
-/// Returns whether a name has a control character that mysqld cannot drop. mysqld drops an incomplete
-/// multibyte character at the end without looking at its bytes, so `app\xE0\x01` logs in as `app`.
-fn keeps_control_character(name: &[u8]) -> bool {
-    const MAX_INCOMPLETE_BYTES: usize = 3;
-    let mut start = name.iter().take(MAX_USER_CHARS);
-    start.position(u8::is_ascii_control).is_some_and(|at| {
-        // An incomplete character would have to start before the control character.
-        name[..at].iter().all(is_plain) || name.len() - at >= MAX_INCOMPLETE_BYTES
-    })
 }
 
 /// The most recently listed accounts, shared by all sessions of a gate.

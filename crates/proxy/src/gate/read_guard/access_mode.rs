@@ -58,7 +58,7 @@ pub(super) fn may_write_error() -> Vec<u8> {
     error_packet::read_only_port(0).split_off(HEADER_BYTES)
 }
 
-/// What remains to be done for a statement after [`AccessModeGuard::set_up`].
+/// The step that the caller takes for a statement after [`AccessModeGuard::set_up`].
 pub(super) enum StatementSetup {
     /// Send the statement.
     Ready,
@@ -68,7 +68,7 @@ pub(super) enum StatementSetup {
     Replaced(Vec<u8>),
 }
 
-/// What the gate has done to a session on the server.
+/// The state that the gate's own commands have given a session on the server.
 #[derive(Default)]
 pub(super) struct AccessModeGuard {
     /// The XID of the gate's XA transactions, as an SQL literal.

@@ -53,7 +53,9 @@ async fn start(server: Endpoint) -> Endpoint {
     let gate_address = listener.local.clone();
     tokio::spawn(gate.run(listener));
     let (proxy, _) = Proxy::new(ProxyDependencies {
-        gate_resolver: Arc::new(move |_| Some(gate_address.clone())),
+        gate_resolver: Arc::new(crate::testing::FakeGateAddresses(
+            move |_: quorate_types::NodeId| gate_address.clone(),
+        )),
         ..proxy_parts(&TokioNet, &role, NodeId(1))
     });
     let (read_write, read_only) = (listen().await, listen().await);
