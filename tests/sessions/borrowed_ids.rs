@@ -4,13 +4,14 @@
 //! The response must describe the session's own write: after an OK its row exists, and after a
 //! rollback error it does not.
 
+use futures_util::FutureExt;
 use futures_util::future::join_all;
 use quorate_types::SplitMix64;
 
 use crate::client::RawClient;
 use crate::fixtures::{ADMIN_ACCOUNT, SESSION_ACCOUNT, execute};
 use crate::response::Response;
-use crate::testbed::{PrimaryChange, Testbed, is_rolled_back};
+use crate::testbed::{Testbed, is_rolled_back};
 
 /// Locks the rows that [`OWN_WRITES`] need, so that these are still running at the failover.
 const TAKE_LOCKS: &str =
@@ -20,6 +21,9 @@ const OWN_WRITES: &[&str] = &[
     "INSERT INTO t (id, v) VALUES (9, 'own'), (10, 'own')",
     "REPLACE INTO t VALUES (9, 'own', 1)",
     "UPDATE t SET v = 'own' WHERE id = 1",
+    // No constant distinguishes the rows of these from those of `OTHER_WRITES`.
+    "INSERT INTO t VALUES (4 + 5, LOWER('OWN'), 1)",
+    "UPDATE t SET v = LOWER('OWN') WHERE id = 0 + 1",
 ];
 const HAS_OWN_ROW: &str = "SELECT COUNT(*) > 0 FROM t WHERE v = 'own'";
 const OTHER_WRITES: &[&str] = &[
@@ -67,16 +71,15 @@ pub(crate) async fn run_borrowed_ids(
     let writes = sessions.iter_mut().zip(&cases);
     let writes = writes.map(|(session, case)| session.query(case.own_write));
     let change = async {
-        testbed.wait_until_blocked(count).await;
+        let primary = testbed.wait_until_blocked(count).await?;
         for case in &cases {
             let mut other = RawClient::connect(port, ADMIN_ACCOUNT, &case.schema, 0).await?;
             execute(&mut other, &case.other_write).await?;
         }
-        testbed.change_primary(PrimaryChange::Failover).await;
+        testbed.cluster.kill_node(primary).await;
         Ok::<_, String>(())
     };
-    let (responses, changed) = tokio::join!(join_all(writes), change);
-    changed?;
+    let (responses, ()) = tokio::try_join!(join_all(writes).map(Ok), change)?;
     drop(holders);
     testbed.restore_cluster().await;
     let mut violations = Vec::new();

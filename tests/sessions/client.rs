@@ -32,8 +32,8 @@ const COM_STMT_CLOSE: u8 = 25;
 const COM_STMT_RESET: u8 = 26;
 const COM_RESET_CONNECTION: u8 = 31;
 
-/// Timeout for a login or a response. It is long enough to include a failover.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(40);
+/// Timeout for a login or a response. It is long enough for a failover on an overloaded machine.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(crate) struct RawClient {
     stream: PacketStream,

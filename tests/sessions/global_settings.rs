@@ -1,11 +1,11 @@
 //! Changes global settings while sessions are open. A session must keep the values that it had at
 //! its login, on every server that it uses.
 
-use std::time::Duration;
+use std::path::Path;
 
 use quorate_tests::{Cluster, SqlClient, eventually};
 
-const SHARING_TIMEOUT: Duration = Duration::from_secs(60);
+use crate::testbed::{CLUSTER_TIMEOUT, holds};
 
 /// Settings that the cluster shares between its servers, each with two values as SQL literals. The
 /// second is MySQL's default.
@@ -29,22 +29,26 @@ impl GlobalChange {
         SETTINGS.map(|(name, values)| format!("@@GLOBAL.{name} = {}", values[self.number % 2]))
     }
 
-    pub(crate) async fn apply(self, root: &mut SqlClient) {
+    pub(crate) async fn apply(self, socket: &Path) -> Result<(), String> {
+        let root = SqlClient::connect_root(socket).await;
+        let mut root = root.map_err(|error| error.to_string())?;
         let sql = format!("SET {}", self.equations().join(", "));
-        root.run(&sql).await.expect(&sql);
+        root.run(&sql).await.map_err(|error| error.to_string())
     }
 
-    /// Changes the settings on the primary, and waits until all servers have them.
+    /// Changes the settings on the primary, and waits until all servers have them. Repeats the
+    /// change if a failover has lost it.
     pub(crate) async fn apply_to_cluster(self, cluster: &Cluster) {
-        let primary = cluster.wait_for_primary(SHARING_TIMEOUT).await;
-        self.apply(&mut cluster.node(primary).root().await).await;
         let sql = format!("SELECT {}", self.equations().join(" AND "));
-        for other in cluster.others(primary) {
-            let mut root = cluster.node(other).root().await;
-            let is_shared = eventually(SHARING_TIMEOUT, async || {
-                root.value(&sql).await.is_ok_and(|value| value == "1")
-            });
-            assert!(is_shared.await, "node {other} does not satisfy {sql}");
-        }
+        let is_shared = eventually(CLUSTER_TIMEOUT, async || {
+            let primary = cluster.wait_for_primary(CLUSTER_TIMEOUT).await;
+            let socket = cluster.node(primary).socket();
+            let mut is_set = holds(&socket, &sql).await || self.apply(&socket).await.is_ok();
+            for other in cluster.others(primary) {
+                is_set &= holds(&cluster.node(other).socket(), &sql).await;
+            }
+            is_set
+        });
+        assert!(is_shared.await, "not all servers satisfy {sql}");
     }
 }

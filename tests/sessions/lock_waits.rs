@@ -6,15 +6,16 @@
 
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use futures_util::future::join_all;
-use quorate_tests::wait_for;
-use quorate_types::SplitMix64;
+use quorate_tests::eventually;
+use quorate_types::{NodeId, SplitMix64};
 
 use crate::client::RawClient;
 use crate::fixtures::SESSION_ACCOUNT;
 use crate::response::Response;
 use crate::script::ScriptStep;
-use crate::testbed::{PrimaryChange, Testbed};
+use crate::testbed::{Testbed, holds};
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -91,10 +92,11 @@ pub(crate) async fn run_lock_waits(
         )
     });
     let change = async {
-        testbed.wait_until_blocked(pairs).await;
-        testbed.change_primary(PrimaryChange::Failover).await;
+        let primary = testbed.wait_until_blocked(pairs).await?;
+        testbed.cluster.kill_node(primary).await;
+        Ok::<_, String>(())
     };
-    let (responses, ()) = tokio::join!(join_all(waiting), change);
+    let (responses, ()) = tokio::try_join!(join_all(waiting).map(Ok), change)?;
     drop(holders);
     testbed.restore_cluster().await;
     let mut violations = Vec::new();
@@ -112,20 +114,19 @@ pub(crate) async fn run_lock_waits(
 }
 
 impl Testbed {
-    /// Waits until `count` commands of the test sessions are blocked on the primary.
-    pub(crate) async fn wait_until_blocked(&self, count: usize) {
-        const RUNNING: &str = "SELECT COUNT(*) FROM performance_schema.processlist \
-             WHERE USER = 'player' AND COMMAND = 'Query' AND TIME > 0";
+    /// Waits until `count` commands of the test sessions are blocked on the primary, and returns its
+    /// node. Fails if an unplanned failover has released the locks or promoted the entry node.
+    pub(crate) async fn wait_until_blocked(&self, count: usize) -> Result<NodeId, String> {
+        let sql = format!(
+            "SELECT COUNT(*) = {count} FROM performance_schema.processlist \
+             WHERE USER = 'player' AND COMMAND = 'Query' AND TIME > 0"
+        );
         let primary = self.cluster.wait_for_primary(WAIT_TIMEOUT).await;
-        let mut root = self.cluster.node(primary).root().await;
-        let running = wait_for(WAIT_TIMEOUT, async || {
-            root.value(RUNNING)
-                .await
-                .expect("failed to count the blocked commands")
-                == count.to_string()
-        });
-        if !running.await {
-            println!("warning: not all commands were waiting for their lock before the timeout");
+        let socket = self.cluster.node(primary).socket();
+        let is_blocked = eventually(WAIT_TIMEOUT, async || holds(&socket, &sql).await).await;
+        match is_blocked && primary != self.entry_node {
+            true => Ok(primary),
+            false => Err("not all commands were waiting for their locks".to_owned()),
         }
     }
 }

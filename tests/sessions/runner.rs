@@ -17,7 +17,7 @@ use crate::minimize::minimize_script;
 use crate::reference_server::ReferenceServer;
 use crate::script::Script;
 use crate::statements::{GLOBALS_KIND, is_selected};
-use crate::testbed::{PrimaryChange, ResponseMismatch, Testbed};
+use crate::testbed::{MAX_ATTEMPTS, PrimaryChange, ResponseMismatch, Testbed, attempt};
 use crate::{borrowed_ids, lock_waits, mysql_suite, statements};
 
 /// Run random client sessions against a cluster while its primary changes, and compare the
@@ -72,7 +72,7 @@ const REGRESSION_SCRIPTS: &str = include_str!("found.txt");
 const LOCK_WAITS_KIND: &str = "waits";
 /// The value of `--only` that selects the rounds in which other connections use the sessions' ids.
 const BORROWED_IDS_KIND: &str = "borrowed-ids";
-/// The frequency of each of these two kinds, and of the rounds that change global settings.
+/// The frequency of each of these two kinds.
 const SPECIAL_ONE_ROUND_IN: u64 = 6;
 /// Number of session pairs in a lock wait round. In each pair, one session waits for a lock that
 /// the other holds.
@@ -161,27 +161,17 @@ async fn run(args: &Args) -> Result<usize, String> {
     };
     let fixed_scripts = Script::parse_all(fixed_scripts)?;
     let deadline = Instant::now() + Duration::from_secs(args.seconds);
-    if !args.skip_regressions {
-        test.testbed.changes_globals = args.selects(GLOBALS_KIND);
-        test.run_round(args, PrimaryChange::Switchover, fixed_scripts.clone())
-            .await?;
-    }
-    while Instant::now() < deadline && (args.all || test.mismatches == 0) {
-        let change = match test.random.below(FAILOVER_ONE_ROUND_IN) {
-            0 => PrimaryChange::Failover,
-            _ => PrimaryChange::Switchover,
-        };
-        if args.scripts.is_none() && test.is_due(args, LOCK_WAITS_KIND) {
-            test.run_lock_wait_round().await?;
-        } else if args.scripts.is_none() && test.is_due(args, BORROWED_IDS_KIND) {
-            test.run_borrowed_ids_round().await?;
-        } else {
-            test.testbed.changes_globals = test.is_due(args, GLOBALS_KIND);
-            let scripts = match args.scripts {
-                Some(_) => fixed_scripts.clone(),
-                None => test.generate_scripts(args),
-            };
-            test.run_round(args, change, scripts).await?;
+    let (mut regressions_due, mut failures) = (!args.skip_regressions, 0);
+    while (regressions_due || Instant::now() < deadline) && (args.all || test.mismatches == 0) {
+        // An unplanned failover can interrupt the setup of a round, which then proves nothing.
+        match attempt(test.run_next_round(args, &fixed_scripts, regressions_due)).await {
+            Ok(()) => (regressions_due, failures) = (false, 0),
+            Err(error) if failures + 1 == MAX_ATTEMPTS => return Err(error),
+            Err(error) => {
+                println!("Round abandoned: {error}");
+                failures += 1;
+                test.stats.abandoned_rounds += 1;
+            }
         }
     }
     test.stats.print();
@@ -206,6 +196,32 @@ impl SessionTest {
     /// Decides whether the next round is of a special kind, as all are if no other is selected.
     fn is_due(&mut self, args: &Args, kind: &str) -> bool {
         args.only == [kind] || args.selects(kind) && self.random.below(SPECIAL_ONE_ROUND_IN) == 0
+    }
+
+    async fn run_next_round(
+        &mut self,
+        args: &Args,
+        fixed_scripts: &[Script],
+        regressions_due: bool,
+    ) -> Result<(), String> {
+        let change = match self.random.below(FAILOVER_ONE_ROUND_IN) {
+            0 if !regressions_due => PrimaryChange::Failover,
+            _ => PrimaryChange::Switchover,
+        };
+        let is_random = args.scripts.is_none() && !regressions_due;
+        if is_random && self.is_due(args, LOCK_WAITS_KIND) {
+            return self.run_lock_wait_round().await;
+        }
+        if is_random && self.is_due(args, BORROWED_IDS_KIND) {
+            return self.run_borrowed_ids_round().await;
+        }
+        self.testbed.changes_globals = args.selects(GLOBALS_KIND)
+            && (regressions_due || !args.only.is_empty() || self.random.below(2) == 0);
+        let scripts = match is_random {
+            true => self.generate_scripts(args),
+            false => fixed_scripts.to_vec(),
+        };
+        self.run_round(args, change, scripts).await
     }
 
     fn generate_scripts(&mut self, args: &Args) -> Vec<Script> {
@@ -236,7 +252,7 @@ impl SessionTest {
         );
         for (script, mismatch) in mismatches {
             if self.seen_signatures.insert(mismatch.signature(script)) {
-                self.report_mismatch(script, mismatch, change).await?;
+                self.report_mismatch(script, mismatch, change).await;
             }
             if !args.all && self.mismatches > 0 {
                 break;
@@ -250,15 +266,25 @@ impl SessionTest {
         script: &Script,
         mismatch: ResponseMismatch,
         change: PrimaryChange,
-    ) -> Result<(), String> {
-        let minimized = minimize_script(&mut self.testbed, script, change).await?;
+    ) {
+        println!(
+            "Minimizing a script that got `{}` instead of `{}`",
+            mismatch.cluster, mismatch.reference
+        );
+        let minimized = match attempt(minimize_script(&mut self.testbed, script, change)).await {
+            Ok(None) if mismatch.is_doubtful => {
+                println!("Ignored: not reproducible, and a lost session or a timeout explains it");
+                return;
+            }
+            minimized => minimized.ok().flatten(),
+        };
         let reproducibility = match minimized {
             Some(_) => "reproducible",
             None => "not reproducible",
         };
         let (script, mismatch) = minimized.unwrap_or_else(|| (script.clone(), mismatch));
         if !self.seen_signatures.insert(script.signature()) {
-            return Ok(());
+            return;
         }
         self.mismatches += 1;
         let location = match mismatch.step {
@@ -275,7 +301,6 @@ impl SessionTest {
             mismatch.cluster,
             script.to_text(&mismatch.transcript)
         );
-        Ok(())
     }
 
     async fn run_lock_wait_round(&mut self) -> Result<(), String> {
@@ -317,6 +342,7 @@ impl SessionTest {
 struct SessionStats {
     scripts: u64,
     primary_changes: usize,
+    abandoned_rounds: usize,
     disconnects: BTreeMap<String, u64>,
 }
 
@@ -337,6 +363,7 @@ impl SessionStats {
     }
 
     fn print(&self) {
+        println!("{} rounds were abandoned", self.abandoned_rounds);
         let disconnected: u64 = self.disconnects.values().sum();
         println!(
             "{} sessions ran with {} primary changes between their commands; {disconnected} were disconnected:",

@@ -54,9 +54,9 @@ const SEQUENCE_KINDS: &[SequenceKind] = &[
     ("resets", 3, sequences::reset),
     ("users", 1, sequences::change_user),
     ("connection-ids", 4, server_state::connection_id),
-    (GLOBALS_KIND, 4, server_state::global_values),
+    (GLOBALS_KIND, 8, server_state::global_values),
     ("found-rows", 5, server_state::found_rows),
-    ("long", 4, server_state::long_statement),
+    ("long", 8, server_state::long_statement),
 ];
 /// The kind that also enables the rounds in which global settings change.
 pub(crate) const GLOBALS_KIND: &str = "globals";

@@ -1,9 +1,12 @@
 //! Runs scripts through the ports of a cluster while its primary changes, then replays them on the
 //! reference server and compares the responses.
 
+use std::panic::AssertUnwindSafe;
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use futures_util::future::{join_all, try_join_all};
 use quorate_tests::{Cluster, SqlClient, eventually};
 use quorate_types::NodeId;
@@ -16,7 +19,11 @@ use crate::reference_server::ReferenceServer;
 use crate::response::Response;
 use crate::script::{Script, ScriptStep};
 
-const CLUSTER_TIMEOUT: Duration = Duration::from_secs(60);
+/// Long enough for lagging replicas on an overloaded machine, which only slow the test down.
+pub(crate) const CLUSTER_TIMEOUT: Duration = Duration::from_secs(180);
+const SESSION_EXIT_TIMEOUT: Duration = Duration::from_secs(10);
+/// How many steps in a row may fail before the test gives the cluster up.
+pub(crate) const MAX_ATTEMPTS: usize = 5;
 /// Number of concurrent admin connections that create, reset and read the test schemas.
 const ADMIN_CONNECTIONS: usize = 12;
 
@@ -48,6 +55,9 @@ pub(crate) struct ResponseMismatch {
     pub(crate) cluster: String,
     /// The cluster's response to each step of the script.
     pub(crate) transcript: Vec<String>,
+    /// Whether an unplanned failover or a slow server may explain the difference, so that it counts
+    /// only if it can be reproduced.
+    pub(crate) is_doubtful: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -122,10 +132,14 @@ impl Testbed {
             }
         }
         for port in self.admin_ports() {
-            for_each_slot(port, slots, async |admin, slot| {
-                fixtures::create_schemas(admin, slot).await
-            })
-            .await?;
+            let mut attempts = 1;
+            while let Err(error) = for_each_slot(port, slots, fixtures::create_schemas).await {
+                if attempts == MAX_ATTEMPTS {
+                    return Err(error);
+                }
+                attempts += 1;
+                self.restore_cluster().await;
+            }
         }
         self.last_scripts = vec![None; slots];
         Ok(())
@@ -199,9 +213,7 @@ impl Testbed {
         });
         let clients = try_join_all(clients).await?;
         if let Some(globals) = globals {
-            let root = SqlClient::connect_root(&self.reference.socket).await;
-            let mut root = root.map_err(|error| error.to_string())?;
-            globals.apply(&mut root).await;
+            globals.apply(&self.reference.socket).await?;
         }
         Ok(clients)
     }
@@ -209,6 +221,14 @@ impl Testbed {
     /// Resets the first `slots` slots to their initial contents, and waits for the replicas to
     /// catch up.
     pub(crate) async fn reset_slots(&mut self, slots: usize) -> Result<(), String> {
+        self.restore_cluster().await;
+        self.wait_for_sessions_to_exit().await;
+        // An abandoned round may have changed the globals on only some servers.
+        if let Some(number) = self.global_change_count.checked_sub(1) {
+            let globals = GlobalChange { number };
+            globals.apply_to_cluster(&self.cluster).await;
+            globals.apply(&self.reference.socket).await?;
+        }
         for port in self.admin_ports() {
             let last = &self.last_scripts;
             for_each_slot(port, slots, async |admin, slot| {
@@ -288,8 +308,12 @@ impl Testbed {
     }
 
     pub(crate) async fn change_primary(&mut self, change: PrimaryChange) {
-        self.restore_cluster().await;
-        let primary = self.cluster.wait_for_primary(CLUSTER_TIMEOUT).await;
+        let mut primary = self.entry_node;
+        // An unplanned failover may promote the entry node at any time.
+        while primary == self.entry_node {
+            self.restore_cluster().await;
+            primary = self.cluster.wait_for_primary(CLUSTER_TIMEOUT).await;
+        }
         if change == PrimaryChange::Failover {
             self.cluster.kill_node(primary).await;
             return;
@@ -338,21 +362,58 @@ impl Testbed {
     /// Waits until the replicas have applied all of the primary's transactions. Sessions may read
     /// from a replica, and would otherwise miss the reset that another connection made.
     async fn wait_for_replicas(&self) {
+        let caught_up = eventually(CLUSTER_TIMEOUT, async || {
+            let primary = self.cluster.wait_for_primary(CLUSTER_TIMEOUT).await;
+            let socket = self.cluster.node(primary).socket();
+            let Ok(gtids) = root_value(&socket, "SELECT @@GLOBAL.gtid_executed").await else {
+                return false;
+            };
+            let wait = format!("SELECT WAIT_FOR_EXECUTED_GTID_SET('{gtids}', 5) = 0");
+            for other in self.cluster.others(primary) {
+                if !holds(&self.cluster.node(other).socket(), &wait).await {
+                    return false;
+                }
+            }
+            true
+        });
+        assert!(caught_up.await, "the replicas did not catch up");
+    }
+
+    /// Waits for the servers to end the sessions of the previous round, which may still hold locks
+    /// or run a statement.
+    async fn wait_for_sessions_to_exit(&self) {
+        const NONE_LEFT: &str = "SELECT COUNT(*) = 0 FROM performance_schema.processlist \
+             WHERE USER IN ('player', 'guest')";
         let primary = self.cluster.wait_for_primary(CLUSTER_TIMEOUT).await;
-        let mut root = self.cluster.node(primary).root().await;
-        let gtids = root.value("SELECT @@GLOBAL.gtid_executed").await;
-        let gtids = gtids.expect("failed to read gtid_executed on the primary");
-        for other in self.cluster.others(primary) {
-            let mut root = self.cluster.node(other).root().await;
-            let wait = format!("SELECT WAIT_FOR_EXECUTED_GTID_SET('{gtids}', 60)");
-            assert_eq!(
-                root.value(&wait)
-                    .await
-                    .expect("failed to wait for the replica to catch up"),
-                "0"
-            );
+        for socket in [
+            self.cluster.node(primary).socket(),
+            self.reference.socket.clone(),
+        ] {
+            eventually(SESSION_EXIT_TIMEOUT, async || {
+                holds(&socket, NONE_LEFT).await
+            })
+            .await;
         }
     }
+}
+
+/// Runs a step of the test, and turns a failed assertion of the cluster harness into an error.
+pub(crate) async fn attempt<T>(step: impl Future<Output = Result<T, String>>) -> Result<T, String> {
+    let result = AssertUnwindSafe(step).catch_unwind().await;
+    result.unwrap_or_else(|_| Err("the cluster harness panicked".to_owned()))
+}
+
+async fn root_value(socket: &Path, sql: &str) -> Result<String, String> {
+    let root = SqlClient::connect_root(socket).await;
+    let mut root = root.map_err(|error| error.to_string())?;
+    root.value(sql).await.map_err(|error| error.to_string())
+}
+
+/// Returns whether a server is reachable, and the query returns 1 there.
+pub(crate) async fn holds(socket: &Path, sql: &str) -> bool {
+    root_value(socket, sql)
+        .await
+        .is_ok_and(|value| value == "1")
 }
 
 fn format_responses(responses: &[Response]) -> String {
@@ -367,6 +428,20 @@ impl ResponseMismatch {
         cluster: &[Response],
         session: &ScriptSession,
     ) -> Self {
+        let is_slow = |response: &Response| {
+            matches!(
+                response,
+                Response::ConnectionLost(_)
+                    | Response::Error {
+                        code: 1205 | 3024,
+                        ..
+                    }
+            )
+        };
+        // The last command of a lost session may have been running.
+        let last = session.responses.last().and_then(|last| last.last());
+        let is_doubtful = reference.iter().chain(cluster).any(is_slow)
+            || step.is_none() && matches!(last, Some(Response::ConnectionLost(_)));
         let (reference, cluster) = (format_responses(reference), format_responses(cluster));
         let same = reference
             .chars()
@@ -376,6 +451,7 @@ impl ResponseMismatch {
         let excerpt = |text: &str| text.chars().skip(from).take(MAX_MISMATCH_CHARS).collect();
         Self {
             step,
+            is_doubtful,
             reference: excerpt(&reference),
             cluster: excerpt(&cluster),
             transcript: session

@@ -21,6 +21,8 @@ const PROBES: &[&str] = &[
     "SELECT @a = 'A', @a + 1, CONCAT(@b, 'x'), @c IS NULL",
     "SELECT 1/3, 'a' || 'b', 'a\\\\b', HEX('ü'), 'a' = 'A'",
     "SELECT GROUP_CONCAT(v ORDER BY id), DAYNAME('2026-01-05'), WEEK('2026-01-05') FROM t",
+    "SELECT COLLATION(COALESCE(@a, 'x')), COALESCE(@b, 1) / 2",
+    "SELECT id FROM orders WHERE id IS NULL",
     "SELECT LAST_INSERT_ID()",
     "SELECT ROW_COUNT()",
     "SELECT FOUND_ROWS()",
