@@ -141,7 +141,8 @@ class Case:
         else:
             self.session = pymysql.connect(client_flag=self.flags, **login, **options)
             self.cursor = self.session.cursor()
-        for statement in self.before:
+        # The proxy sets its commit mark before the first possible write, and needs the server's response to that.
+        for statement in ["DO 0", *self.before]:
             self.cursor.execute(statement)
 
     def run(self):

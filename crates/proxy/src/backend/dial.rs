@@ -21,7 +21,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// request permits.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A function that returns the address of a node's gate: the configured override if there is one,
+/// Finds the address of a node's gate: the configured override if there is one,
 /// otherwise the address in the cluster view.
 pub trait GateAddressResolver: Send + Sync + 'static {
     fn gate_address(&self, node: NodeId) -> Option<Endpoint>;
