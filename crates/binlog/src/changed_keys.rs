@@ -9,9 +9,10 @@ use quorate_sql::{DdlTarget, SqlToken, SqlTokenizer, StatementKind, contains_ign
 use crate::body::QueryEvent;
 use crate::event::cursor::Cursor;
 use crate::event::{ChecksumAlgorithm, EventError, EventHeader, EventType};
+use crate::key_value::KeyColumnValue;
 use crate::origin::next_event;
 use crate::payload::TransactionPayload;
-use crate::row_image::{ColumnInfo, RowEventHeader, TableMap};
+use crate::row_image::{RowEventHeader, TableMap};
 use crate::statement::{
     LoggedStatementKind, classify_statement, ddl_effects, may_write_rows, strip_prefix_ignore_case,
 };
@@ -28,18 +29,6 @@ pub struct ChangeTrackedTable {
     pub column_count: usize,
     /// Zero-based indexes of the columns that form the row key.
     pub key_columns: Vec<usize>,
-}
-
-/// The value of one key column, decoded from a row image.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum KeyColumnValue {
-    /// An integer of `bits` bits. `value` is always sign-extended, so the caller must reinterpret
-    /// it for an unsigned column.
-    Integer { value: i64, bits: u32 },
-    /// A string in the column's character set, without padding.
-    Bytes(Vec<u8>),
-    /// A `DATE` or `DATETIME` value, formatted as MySQL prints it.
-    Time(String),
 }
 
 /// The values of a row's key columns, in the order of [`ChangeTrackedTable::key_columns`].
@@ -79,6 +68,10 @@ pub struct ChangedKeyScanner<'t> {
     xa_id: String,
     keys: BTreeSet<RowKeyValues>,
     side_effect: Option<XaOrUntrackedStatement>,
+    /// The connection id in the transaction's statements.
+    connection_id: Option<u32>,
+    /// The schemas that the transaction's table maps and statements name as written.
+    written_schemas: BTreeSet<Vec<u8>>,
 }
 
 impl<'t> ChangedKeyScanner<'t> {
@@ -93,6 +86,8 @@ impl<'t> ChangedKeyScanner<'t> {
             xa_id: String::new(),
             keys: BTreeSet::new(),
             side_effect: None,
+            connection_id: None,
+            written_schemas: BTreeSet::new(),
         }
     }
 
@@ -112,6 +107,13 @@ impl<'t> ChangedKeyScanner<'t> {
     /// Returns the keys found since the last call.
     pub fn take_keys(&mut self) -> BTreeSet<RowKeyValues> {
         std::mem::take(&mut self.keys)
+    }
+
+    /// Returns the connection id of the transaction's session, if the transaction wrote to `schema`.
+    #[must_use]
+    pub fn writer_of(&self, schema: &str) -> Option<u32> {
+        let is_written = self.written_schemas.contains(schema.as_bytes());
+        self.connection_id.filter(|_| is_written)
     }
 
     /// Returns the transaction's XA state change or untracked statement, if any. Call this after
@@ -140,10 +142,14 @@ impl<'t> ChangedKeyScanner<'t> {
 
     fn scan_event(&mut self, event_type: EventType, body: &[u8]) -> Result<(), EventError> {
         match event_type {
-            EventType::QUERY => self.scan_statement(&QueryEvent::parse_body(body)?),
+            EventType::QUERY => {
+                self.connection_id = Some(Cursor::new(body).u32()?);
+                self.scan_statement(&QueryEvent::parse_body(body)?);
+            }
             EventType::EXECUTE_LOAD_QUERY => self.record_untracked(b"LOAD DATA"),
             EventType::TABLE_MAP => {
                 let map = TableMap::parse(body)?;
+                self.written_schemas.insert(map.schema.clone());
                 let is_tracked = map.schema == self.table.schema.as_bytes()
                     && map.name == self.table.name.as_bytes();
                 if is_tracked && map.column_count() != self.table.column_count {
@@ -195,6 +201,9 @@ impl<'t> ChangedKeyScanner<'t> {
 
     fn scan_statement(&mut self, query: &QueryEvent<'_>) {
         let text = query.text;
+        for schema in query.written_schemas().unwrap_or_default() {
+            self.written_schemas.insert(schema.as_bytes().to_vec());
+        }
         if let Some(id) = strip_prefix_ignore_case(text, "XA START ") {
             (self.in_transaction, self.xa_id) = (true, lossy_string(id));
         } else if text == b"BEGIN" {
@@ -287,7 +296,7 @@ fn read_key(
 ) -> Result<(), EventError> {
     map.for_each_value(cursor, present, |at, column, value| {
         if let Some(place) = key_columns.iter().position(|place| *place == at) {
-            key[place] = value.and_then(|value| column.key_value(value));
+            key[place] = value.and_then(|value| KeyColumnValue::decode(column, value));
         }
     })
 }
@@ -351,60 +360,6 @@ fn may_refer_to_table(query: &QueryEvent<'_>, table: &ChangeTrackedTable) -> boo
                 .is_some_and(|word| word.is_any(&TABLE_NAME_KEYWORDS));
             is_in_schema && (!defines || is_table)
         })
-}
-
-impl ColumnInfo {
-    /// Decodes a key column's value. Returns `None` if the column type is not supported in keys.
-    fn key_value(self, value: &[u8]) -> Option<KeyColumnValue> {
-        const DATE: [u8; 2] = [10, 14];
-        const DATETIME: u8 = 18;
-        const STRINGS: [u8; 3] = [15, 253, 254];
-        if let Some(bits) = self.integer_bits() {
-            let value = self.integer(value)?;
-            return Some(KeyColumnValue::Integer { value, bits });
-        }
-        if DATE.contains(&self.kind) {
-            let packed = Cursor::new(value).uint(3).ok()?;
-            let (year, month, day) = (packed >> 9, packed >> 5 & 15, packed & 31);
-            return Some(KeyColumnValue::Time(format!(
-                "{year:04}-{month:02}-{day:02}"
-            )));
-        }
-        match self.kind {
-            DATETIME => format_datetime(value, self.metadata).map(KeyColumnValue::Time),
-            // `ENUM` and `SET` are logged as type 254 (`CHAR`), with the real type in the metadata.
-            254 if matches!(self.metadata >> 8, 247 | 248) => None,
-            kind if STRINGS.contains(&kind) => Some(KeyColumnValue::Bytes(value.to_vec())),
-            _ => None,
-        }
-    }
-}
-
-/// Formats a binary `DATETIME2` value: five big-endian bytes, followed by the fractional seconds
-/// with `digits` digits.
-fn format_datetime(value: &[u8], digits: u16) -> Option<String> {
-    const SIGN: u64 = 1 << 39;
-    let (integer_part, fraction) = value.split_at_checked(5)?;
-    let number = |bytes: &[u8]| {
-        bytes
-            .iter()
-            .fold(0_u64, |all, byte| all << 8 | u64::from(*byte))
-    };
-    let packed = number(integer_part).checked_sub(SIGN)?;
-    let (date, time) = (packed >> 17, packed & 0x1_ffff);
-    let (months, day) = (date >> 5, date & 31);
-    let (hour, minute, second) = (time >> 12, time >> 6 & 63, time & 63);
-    let mut text = format!(
-        "{:04}-{:02}-{day:02} {hour:02}:{minute:02}:{second:02}",
-        months / 13,
-        months % 13
-    );
-    if digits > 0 {
-        let us = number(fraction) * 100_u64.pow(3_u32.checked_sub(fraction.len() as u32)?);
-        let us = format!("{us:06}");
-        text = format!("{text}.{}", us.get(..usize::from(digits))?);
-    }
-    Some(text)
 }
 
 #[cfg(test)]

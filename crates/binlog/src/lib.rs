@@ -33,6 +33,7 @@ mod file;
 mod format;
 mod frame;
 mod gtid_event;
+mod key_value;
 mod origin;
 mod payload;
 mod recomputed;
@@ -53,7 +54,7 @@ pub use boundary::{
 };
 pub use chained_updates::BlobUpdateEventSplitter;
 pub use changed_keys::{
-    ChangeTrackedTable, ChangedKeyScanner, KeyColumnValue, RowKeyValues, XaOrUntrackedStatement,
+    ChangeTrackedTable, ChangedKeyScanner, RowKeyValues, XaOrUntrackedStatement,
 };
 pub use checksum::{HEAD_BYTES, TransactionChecksummer};
 pub use classify::{RollbackBlocker, RollbackEligibility, RollbackableTxnKind};
@@ -69,6 +70,7 @@ pub use file::{
 };
 pub use format::FormatDescription;
 pub use gtid_event::{GtidEvent, LOGICAL_CLOCK_END, limit_parallelism};
+pub use key_value::KeyColumnValue;
 pub use origin::{COMMIT_MARKS, CommitTimeAndConnectionId};
 pub use recomputed::NondeterministicChanges;
 pub use rewrite::{

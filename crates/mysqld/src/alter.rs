@@ -6,6 +6,7 @@
 //! module of the node crate drives the process on the primary.
 
 mod clauses;
+mod compare;
 mod conversion;
 mod copy;
 mod cutover;
@@ -13,18 +14,22 @@ mod definition;
 mod dependents;
 mod dry_run;
 mod existing_table;
+mod key;
+mod key_range;
 mod lossy;
 mod plan;
 mod refusal;
 mod session_settings;
 mod statistics;
+mod value_check;
 mod work_schemas;
 
 pub use self::clauses::AlterClauseError;
+pub use self::compare::{RowDifference, RowDifferences, ShadowTableComparison};
 pub use self::copy::{ChunkCopyResult, ShadowTableCopy};
 pub use self::dry_run::AlterDryRun;
 pub use self::existing_table::TableSizeEstimate;
-pub use self::plan::KeyText;
+pub use self::key::KeyText;
 pub use self::refusal::{NoCommonUniqueKeyError, OnlineAlterRejectionReason};
 pub use self::session_settings::CLIENT_SETTINGS;
 pub use self::work_schemas::{AlterTempSchemaSql, InterruptedAlterState};

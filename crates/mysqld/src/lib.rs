@@ -30,7 +30,8 @@ mod settings;
 pub use alter::{
     AlterClauseError, AlterDryRun, AlterError, AlterTempSchemaSql, CLIENT_SETTINGS,
     ChunkCopyResult, InterruptedAlterState, KeyText, NoCommonUniqueKeyError,
-    OnlineAlterRejectionReason, ShadowTableCopy, TableSizeEstimate,
+    OnlineAlterRejectionReason, RowDifference, RowDifferences, ShadowTableComparison,
+    ShadowTableCopy, TableSizeEstimate,
 };
 pub use binlog::discarded::prune_discarded;
 pub use binlog::error::RepairError;

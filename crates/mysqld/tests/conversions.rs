@@ -96,6 +96,9 @@ async fn copy_convertible(copier: &mut AdminSession, columns: &mut Vec<usize>) -
                 copy.copy_chunk(copier, None, 100)
                     .await
                     .expect("copy the rows");
+                let compared = copy.comparison().compare_range(copier, None, 100).await;
+                let (differences, _) = compared.expect("compare the rows");
+                assert!(differences.is_empty(), "false alarm: {differences:?}");
                 run(copier, "COMMIT").await;
                 return alteration.change;
             }

@@ -6,21 +6,21 @@ use std::collections::BTreeSet;
 use quorate_binlog::{ChangeTrackedTable, KeyColumnValue};
 use quorate_types::SchemaChangeSpec;
 
+use super::compare::ShadowTableComparison;
 use super::definition::{TableDefinition, create_empty_copy, show_create, split_auto_increment};
 use super::dependents::{refuse_columnless_checks, refuse_dependent_objects, refuse_foreign_keys};
+use super::key::{KeyText, refuse_time_zone_dependent_checks};
+use super::key_range::KeyedTable;
 use super::lossy::{refuse_date_conversions, refuse_non_ascii_text};
-use super::plan::{GUARD_COLUMN, KeyColumn, KeyText, ShadowTableCopyPlan};
+use super::plan::{GUARD_COLUMN, ShadowTableCopyPlan};
 use super::work_schemas::AlterTempSchemaSql;
-use super::{AlterError, OnlineAlterRejectionReason, refuse, session_settings};
+use super::{AlterError, OnlineAlterRejectionReason, SHADOW_SCHEMA, refuse, session_settings};
 use crate::session::admin::{AdminSession, AdminSessionError, comma_list, quote_name};
 use crate::session::verify::TableName;
 
 pub(super) const PREPARE_ACTION: &str = "prepare the shadow table for the cutover";
 
 const COPY_ACTION: &str = "copy rows into the shadow table";
-/// The maximum number of keys in one `IN` list. With more, the range optimizer would exceed its
-/// memory limit and fall back to a full table scan.
-const KEYS_PER_STATEMENT: usize = 1000;
 
 /// The result of copying one chunk of rows into the shadow table.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,6 +37,9 @@ pub struct ChunkCopyResult {
 pub struct ShadowTableCopy {
     pub(super) table: TableName,
     pub(super) plan: ShadowTableCopyPlan,
+    original_rows: KeyedTable,
+    shadow_rows: KeyedTable,
+    comparison: ShadowTableComparison,
     /// The original table's `CREATE TABLE` statement, without its `AUTO_INCREMENT` counter.
     pub(super) definition: String,
     /// Whether the `ALTER TABLE` sets the `AUTO_INCREMENT` counter explicitly.
@@ -44,6 +47,9 @@ pub struct ShadowTableCopy {
 }
 
 impl ShadowTableCopy {
+    /// The schema of the shadow table.
+    pub const SCHEMA: &'static str = SHADOW_SCHEMA;
+
     /// Applies the session settings that the other methods rely on.
     ///
     /// # Errors
@@ -113,8 +119,25 @@ impl ShadowTableCopy {
         if allows_invalid_dates {
             refuse_date_conversions(&old, &new, &clauses)?;
         }
+        let plan = ShadowTableCopyPlan::new(&table, &old, &new, &clauses, started_s)?;
+        refuse_time_zone_dependent_checks(&plan.key, &new, &new_definition)?;
+        let original_rows = KeyedTable::new(&table, &old, &plan.old_index, &plan.key, |key| {
+            key.old.clone()
+        });
+        let shadow_rows = KeyedTable::new(&shadow, &new, &plan.new_index, &plan.key, |key| {
+            key.new.clone()
+        });
+        let comparison = ShadowTableComparison::new(
+            (&original_rows, &old),
+            (&shadow_rows, &new),
+            &clauses,
+            allows_invalid_dates,
+        );
         Ok(Self {
-            plan: ShadowTableCopyPlan::new(&table, &old, &new, &clauses, started_s)?,
+            plan,
+            original_rows,
+            shadow_rows,
+            comparison,
             table,
             definition,
             sets_auto_increment: clauses.sets_auto_increment,
@@ -147,8 +170,48 @@ impl ShadowTableCopy {
         &self.plan.followed
     }
 
-    /// Copies up to `rows` rows whose keys are greater than `after`. Starts at the first row if
-    /// `after` is `None`.
+    #[must_use]
+    pub fn comparison(&self) -> &ShadowTableComparison {
+        &self.comparison
+    }
+
+    /// Returns whether older releases would copy the rows by another key or in another order, or not at all.
+    #[must_use]
+    pub fn has_extended_key(&self) -> bool {
+        self.plan.key.iter().any(|column| column.is_extended)
+    }
+
+    /// Returns the total number of partitions and subpartitions of both tables. Commits.
+    ///
+    /// # Errors
+    /// Fails if the server rejects the query.
+    pub async fn count_partitions(
+        &self,
+        session: &mut AdminSession,
+    ) -> Result<u32, AdminSessionError> {
+        let mut total = 0;
+        for table in [
+            self.table.clone(),
+            AlterTempSchemaSql::shadow_table(&self.table),
+        ] {
+            let sql = format!(
+                "SELECT COUNT(PARTITION_NAME) FROM information_schema.PARTITIONS WHERE {}",
+                table.condition()
+            );
+            let count = session
+                .run("count the table's partitions", &sql)
+                .await?
+                .scalar();
+            total += count
+                .and_then(|count| count.parse::<u32>().ok())
+                .unwrap_or(0);
+        }
+        session.run(COPY_ACTION, "COMMIT").await?;
+        Ok(total)
+    }
+
+    /// Copies about `rows` rows that follow the key `after` in the order of the key's index. Starts at the first row
+    /// if `after` is `None`.
     ///
     /// # Errors
     /// Fails if the server rejects a statement. If [`AlterError::is_duplicate`] is true, the caller
@@ -159,33 +222,15 @@ impl ShadowTableCopy {
         after: Option<&[KeyText]>,
         rows: u64,
     ) -> Result<ChunkCopyResult, AlterError> {
-        let begin =
-            after.map(|after| self.key_comparison(">", after, OriginalOrShadowTable::Original));
-        let (table, index) = (self.table.quoted(), quote_name(&self.plan.old_index));
-        let sql = format!(
-            "SELECT {} FROM {table} FORCE INDEX ({index}) WHERE {} ORDER BY {} LIMIT {}, 1",
-            self.plan.key_select_list(),
-            begin.as_deref().unwrap_or("TRUE"),
-            comma_list(self.plan.key.iter().map(|key| quote_name(&key.old))),
-            rows.max(1) - 1,
-        );
-        let result = session.run(COPY_ACTION, &sql).await?;
-        let last: Option<Vec<_>> = result.rows.first().map(|row| {
-            let values = 0..self.plan.key.len();
-            values
-                .map(|index| row.text(index).unwrap_or_default())
-                .collect()
-        });
-        let end = last
-            .as_ref()
-            .map(|key| self.key_comparison("<=", key, OriginalOrShadowTable::Original));
-        let bounds: Vec<_> = begin.into_iter().chain(end).collect();
-        self.insert(session, &bounds).await?;
-        Ok(ChunkCopyResult { last_key: last })
+        let range = self.original_rows.next_range(session, after, rows).await?;
+        self.insert(session, &range.condition).await?;
+        Ok(ChunkCopyResult {
+            last_key: range.last_key,
+        })
     }
 
     /// Copies the rows with the given keys again, replacing their outdated versions in the shadow
-    /// table. Skips keys that are greater than `copied_up_to`, if that bound is given.
+    /// table. Skips keys that follow `copied_up_to`, if that bound is given.
     ///
     /// # Errors
     /// Same as [`ShadowTableCopy::copy_chunk`].
@@ -195,111 +240,48 @@ impl ShadowTableCopy {
         keys: &BTreeSet<Vec<KeyText>>,
         copied_up_to: Option<&[KeyText]>,
     ) -> Result<(), AlterError> {
-        let keys: Vec<_> = keys.iter().collect();
-        let conditions = |keys: &[&Vec<KeyText>], side| {
-            let bound =
-                copied_up_to.map(|copied_up_to| self.key_comparison("<=", copied_up_to, side));
-            let keys = std::iter::once(self.key_in_list(keys, side));
-            keys.chain(bound).collect::<Vec<_>>()
+        let bound = |table: &KeyedTable| {
+            copied_up_to.map_or_else(|| "TRUE".to_owned(), |key| table.up_to(key))
         };
+        let (shadow_bound, original_bound) = (bound(&self.shadow_rows), bound(&self.original_rows));
         // Delete all outdated rows before inserting any: an outdated row may hold a unique value
         // that now belongs to another row.
-        for keys in keys.chunks(KEYS_PER_STATEMENT) {
-            self.delete(session, &conditions(keys, OriginalOrShadowTable::Shadow))
+        for keys in self.shadow_rows.conditions_for(keys) {
+            self.delete(session, &format!("{keys} AND {shadow_bound}"))
                 .await?;
         }
-        for keys in keys.chunks(KEYS_PER_STATEMENT) {
-            self.insert(session, &conditions(keys, OriginalOrShadowTable::Original))
+        for keys in self.original_rows.conditions_for(keys) {
+            self.insert(session, &format!("{keys} AND {original_bound}"))
                 .await?;
         }
         Ok(())
     }
 
-    async fn delete(
-        &self,
-        session: &mut AdminSession,
-        conditions: &[String],
-    ) -> Result<(), AlterError> {
-        let shadow = AlterTempSchemaSql::shadow_table(&self.table);
+    async fn delete(&self, session: &mut AdminSession, condition: &str) -> Result<(), AlterError> {
         let sql = format!(
-            "DELETE /*+ INDEX({} {}) */ FROM {} WHERE {}",
-            quote_name(&shadow.table),
-            quote_name(&self.plan.new_index),
-            shadow.quoted(),
-            conditions.join(" AND "),
+            "DELETE /*+ {} INDEX({} {}) */ FROM {} WHERE {condition}",
+            self.shadow_rows.hints(),
+            quote_name(&self.table.table),
+            self.shadow_rows.index,
+            self.shadow_rows.name,
         );
         Ok(session
             .execute("delete outdated rows from the shadow table", &sql)
             .await?)
     }
 
-    async fn insert(
-        &self,
-        session: &mut AdminSession,
-        conditions: &[String],
-    ) -> Result<(), AlterError> {
+    async fn insert(&self, session: &mut AdminSession, condition: &str) -> Result<(), AlterError> {
         let names = self.plan.values.iter().map(|(name, _)| quote_name(name));
         let values = self.plan.values.iter().map(|(_, value)| value.clone());
-        let conditions = match conditions {
-            [] => "TRUE".to_owned(),
-            all => all.join(" AND "),
-        };
         let sql = format!(
-            "INSERT INTO {} ({}) SELECT {} FROM {} FORCE INDEX ({}) WHERE {conditions}",
-            AlterTempSchemaSql::shadow_table(&self.table).quoted(),
+            "INSERT /*+ {} */ INTO {} ({}) SELECT {} FROM {} WHERE {condition}",
+            self.original_rows.hints(),
+            self.shadow_rows.name,
             comma_list(names),
             comma_list(values),
-            self.table.quoted(),
-            quote_name(&self.plan.old_index),
+            self.original_rows.source(),
         );
         Ok(session.execute(COPY_ACTION, &sql).await?)
-    }
-
-    /// Builds a condition that compares the key columns with `key`, using the operator `operator` (`>`
-    /// or `<=`). The comparison is expanded column by column, so that the server can use an index
-    /// range scan.
-    fn key_comparison(
-        &self,
-        operator: &str,
-        key: &[KeyText],
-        side: OriginalOrShadowTable,
-    ) -> String {
-        let columns: Vec<_> = self.key_literals(key, side).collect();
-        let Some(((last, last_value), before)) = columns.split_last() else {
-            return "TRUE".to_owned();
-        };
-        let strict = &operator[..1];
-        let mut text = format!("{last} {operator} {last_value}");
-        for (column, value) in before.iter().rev() {
-            text = format!("({column} {strict} {value} OR {column} = {value} AND ({text}))");
-        }
-        format!("({text})")
-    }
-
-    /// Builds an `IN` condition that matches the rows with the given keys.
-    fn key_in_list(&self, keys: &[&Vec<KeyText>], side: OriginalOrShadowTable) -> String {
-        let row = |items: Vec<String>| match items.len() {
-            1 => items.concat(),
-            _ => format!("({})", items.join(", ")),
-        };
-        let columns = self.plan.key.iter().map(|key| side.column_name(key));
-        let values = keys.iter().map(|key| {
-            row(self
-                .key_literals(key, side)
-                .map(|(_, value)| value)
-                .collect())
-        });
-        format!("{} IN ({})", row(columns.collect()), comma_list(values))
-    }
-
-    /// Pairs the quoted name of each key column with the SQL literal of its value in `key`.
-    fn key_literals<'a>(
-        &'a self,
-        key: &'a [KeyText],
-        side: OriginalOrShadowTable,
-    ) -> impl Iterator<Item = (String, String)> + 'a {
-        let columns = self.plan.key.iter().zip(key);
-        columns.map(move |(column, value)| (side.column_name(column), column.kind.literal(value)))
     }
 
     /// Converts a key from a binlog row event for use with [`ShadowTableCopy::recopy_rows`]. Returns `None` if
@@ -307,22 +289,6 @@ impl ShadowTableCopy {
     #[must_use]
     pub fn key_text(&self, key: &[KeyColumnValue]) -> Option<Vec<KeyText>> {
         self.plan.key_text(key)
-    }
-}
-
-/// Selects whether a condition uses the column names of the original table or of the shadow table.
-#[derive(Clone, Copy)]
-enum OriginalOrShadowTable {
-    Original,
-    Shadow,
-}
-
-impl OriginalOrShadowTable {
-    fn column_name(self, key: &KeyColumn) -> String {
-        quote_name(match self {
-            Self::Original => &key.old,
-            Self::Shadow => &key.new,
-        })
     }
 }
 

@@ -43,19 +43,22 @@ impl ColumnDefinition {
     }
 }
 
-/// A visible unique index whose columns are all `NOT NULL` and indexed in full, without a prefix
-/// length.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// A visible unique index whose columns are all `NOT NULL`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct UniqueIndex {
     pub(super) name: String,
     pub(super) columns: Vec<String>,
+    /// The columns that are sorted in descending order.
+    pub(super) descending: Vec<String>,
+    /// The columns that are indexed with a prefix length.
+    pub(super) prefixes: Vec<String>,
 }
 
 /// The parts of a table's definition that are needed to plan its copy into a shadow table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct TableDefinition {
     pub(super) columns: Vec<ColumnDefinition>,
-    /// The unique indexes that can identify a row, starting with the primary key.
+    /// The unique indexes that can identify a row, starting with the primary key. Those with prefixes come last.
     pub(super) keys: Vec<UniqueIndex>,
     /// The expressions of generated columns and functional indexes. Column names appear in
     /// backticks.
@@ -118,26 +121,7 @@ impl TableDefinition {
             }
         });
         let columns: Vec<_> = columns.collect();
-        let sql = format!(
-            "SELECT INDEX_NAME, COLUMN_NAME FROM information_schema.STATISTICS AS one WHERE {table_filter} \
-             AND NON_UNIQUE = 0 AND IS_VISIBLE = 'YES' AND NOT EXISTS (SELECT 1 FROM information_schema.STATISTICS AS part \
-             WHERE part.TABLE_SCHEMA = one.TABLE_SCHEMA AND part.TABLE_NAME = one.TABLE_NAME \
-             AND part.INDEX_NAME = one.INDEX_NAME \
-             AND (part.NULLABLE = 'YES' OR part.SUB_PART IS NOT NULL OR part.COLUMN_NAME IS NULL)) \
-             ORDER BY INDEX_NAME <> 'PRIMARY', INDEX_NAME, SEQ_IN_INDEX"
-        );
-        let result = session.run("read the table's unique keys", &sql).await?;
-        let mut keys: Vec<UniqueIndex> = Vec::new();
-        for row in &result.rows {
-            let [name, column] = row.texts();
-            match keys.last_mut().filter(|key| key.name == name) {
-                Some(key) => key.columns.push(column),
-                None => keys.push(UniqueIndex {
-                    name,
-                    columns: vec![column],
-                }),
-            }
-        }
+        let keys = read_unique_indexes(session, &table_filter).await?;
         let sql = format!(
             "SELECT GENERATION_EXPRESSION FROM information_schema.COLUMNS WHERE {table_filter} \
              AND GENERATION_EXPRESSION <> '' UNION ALL \
@@ -157,6 +141,37 @@ impl TableDefinition {
             expressions,
         })
     }
+}
+
+async fn read_unique_indexes(
+    session: &mut AdminSession,
+    table_filter: &str,
+) -> Result<Vec<UniqueIndex>, AdminSessionError> {
+    let sql = format!(
+        "SELECT INDEX_NAME, COLUMN_NAME, COLLATION, SUB_PART FROM information_schema.STATISTICS AS one \
+         WHERE {table_filter} \
+         AND NON_UNIQUE = 0 AND IS_VISIBLE = 'YES' AND NOT EXISTS (SELECT 1 FROM information_schema.STATISTICS AS part \
+         WHERE part.TABLE_SCHEMA = one.TABLE_SCHEMA AND part.TABLE_NAME = one.TABLE_NAME \
+         AND part.INDEX_NAME = one.INDEX_NAME AND (part.NULLABLE = 'YES' OR part.COLUMN_NAME IS NULL)) \
+         ORDER BY INDEX_NAME <> 'PRIMARY', INDEX_NAME, SEQ_IN_INDEX"
+    );
+    let result = session.run("read the table's unique keys", &sql).await?;
+    let mut keys: Vec<UniqueIndex> = Vec::new();
+    for parts in result.rows.chunk_by(|a, b| a.get(0) == b.get(0)) {
+        let mut key = UniqueIndex::default();
+        for part in parts {
+            let [name, column, order, prefix_length] = part.texts();
+            key.name = name;
+            key.descending
+                .extend((order == "D").then(|| column.clone()));
+            key.prefixes
+                .extend((!prefix_length.is_empty()).then(|| column.clone()));
+            key.columns.push(column);
+        }
+        keys.push(key);
+    }
+    keys.sort_by_key(|key| !key.prefixes.is_empty());
+    Ok(keys)
 }
 
 /// Returns the current output of `SHOW CREATE TABLE`.

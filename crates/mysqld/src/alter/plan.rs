@@ -6,42 +6,14 @@ use quorate_binlog::{ChangeTrackedTable, KeyColumnValue};
 use super::clauses::AlterClauses;
 use super::conversion::conversion_expression;
 use super::definition::{ColumnDefinition, TableDefinition};
-use super::{AlterError, NoCommonUniqueKeyError, OnlineAlterRejectionReason, refuse};
-use crate::session::admin::{comma_list, hex, quote, quote_name};
+use super::key::{KeyColumn, KeyText, find_shared_key};
+use super::{AlterError, OnlineAlterRejectionReason, refuse};
 use crate::session::verify::TableName;
 
 /// The name of an extra column of the shadow table that is dropped at the cutover. Dropping it
 /// makes transactions with an older snapshot fail with an error, instead of seeing a partly filled
 /// table.
 pub(super) const GUARD_COLUMN: &str = "quorate_copied";
-
-/// The value of a key column as text: a decimal integer, hexadecimal digits, or a date and time. It
-/// must be turned into SQL only with [`KeyColumnType::literal`].
-pub type KeyText = String;
-
-/// The type of a key column, which determines how its values are written as SQL literals.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum KeyColumnType {
-    Integer {
-        unsigned: bool,
-    },
-    Text {
-        charset: String,
-    },
-    /// A binary string. `BINARY` values are zero-padded to `bytes`, which is 0 for `VARBINARY`.
-    Binary {
-        bytes: usize,
-    },
-    Time,
-}
-
-/// A key column, with its name in the original table (`old`) and in the shadow table (`new`).
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct KeyColumn {
-    pub(super) old: String,
-    pub(super) new: String,
-    pub(super) kind: KeyColumnType,
-}
 
 /// The plan for copying rows from the original table into the shadow table.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -114,7 +86,9 @@ impl ShadowTableCopyPlan {
                 });
             }
         }
-        let (old_index, new_index, key) = find_shared_key(old, new, clauses)?;
+        let source_of =
+            |column: &ColumnDefinition| source_column(column, old, clauses).ok().flatten();
+        let (old_index, new_index, key) = find_shared_key(old, new, &source_of)?;
         let position =
             |key: &KeyColumn| old.columns.iter().position(|column| column.name == key.old);
         Ok(Self {
@@ -138,16 +112,6 @@ impl ShadowTableCopyPlan {
         values
             .map(|(column, value)| column.kind.format_value(value))
             .collect()
-    }
-
-    /// Returns the select list that reads each key column of the original table as a [`KeyText`].
-    pub(super) fn key_select_list(&self) -> String {
-        comma_list(self.key.iter().map(|column| match column.kind {
-            KeyColumnType::Text { .. } | KeyColumnType::Binary { .. } => {
-                format!("HEX({})", quote_name(&column.old))
-            }
-            KeyColumnType::Integer { .. } | KeyColumnType::Time => quote_name(&column.old),
-        }))
     }
 }
 
@@ -193,153 +157,6 @@ fn implicit_value(column: &ColumnDefinition) -> Result<&'static str, AlterError>
     Ok(value)
 }
 
-/// The index name in the original table, the index name in the shadow table, and the key columns.
-type SharedKey = (String, String, Vec<KeyColumn>);
-
-/// Finds a unique key that both tables have, and whose values identify the same rows in both.
-fn find_shared_key(
-    old: &TableDefinition,
-    new: &TableDefinition,
-    clauses: &AlterClauses,
-) -> Result<SharedKey, AlterError> {
-    let mut reason = NoCommonUniqueKeyError::NoUniqueKey;
-    for index in &old.keys {
-        let columns = index.columns.iter().map(|name| {
-            let is_copy_of_column = |column: &&ColumnDefinition| {
-                let source = source_column(column, old, clauses).ok().flatten();
-                source.is_some_and(|source| source.name == *name)
-            };
-            Some((
-                old.column(name)?,
-                new.columns.iter().find(is_copy_of_column)?,
-            ))
-        });
-        let Some(columns) = columns.collect::<Option<Vec<_>>>() else {
-            reason = NoCommonUniqueKeyError::ColumnDropped {
-                index: index.name.clone(),
-            };
-            continue;
-        };
-        let key = columns.iter().map(|(old, new)| key_column(old, new));
-        let key = match key.collect::<Result<Vec<_>, _>>() {
-            Ok(key) => key,
-            Err(error) => {
-                reason = error;
-                continue;
-            }
-        };
-        let has_all = |other: &[String]| {
-            other.len() == key.len() && key.iter().all(|column| other.contains(&column.new))
-        };
-        match new.keys.iter().find(|other| has_all(&other.columns)) {
-            Some(other) => return Ok((index.name.clone(), other.name.clone(), key)),
-            None => {
-                reason = NoCommonUniqueKeyError::KeyRemoved {
-                    index: index.name.clone(),
-                }
-            }
-        }
-    }
-    refuse(OnlineAlterRejectionReason::NoSharedKey(reason))
-}
-
-fn key_column(
-    old: &ColumnDefinition,
-    new: &ColumnDefinition,
-) -> Result<KeyColumn, NoCommonUniqueKeyError> {
-    let name = &old.name;
-    if new.is_generated || old.is_generated {
-        // The same row could get a different key value in the shadow table.
-        return Err(NoCommonUniqueKeyError::GeneratedColumn {
-            column: name.clone(),
-        });
-    }
-    let type_changed = || NoCommonUniqueKeyError::IncompatibleType {
-        column: name.clone(),
-    };
-    let grows = old.data_type == new.data_type && old.length <= new.length;
-    let (kind, is_compatible) = match (old.integer_bits(), old.data_type.as_str()) {
-        (Some(bits), _) => {
-            let unsigned = old.is_unsigned();
-            let new_bits = new.integer_bits().ok_or_else(type_changed)?;
-            let fits = match (unsigned, new.is_unsigned()) {
-                (true, false) => new_bits > bits,
-                (false, true) => false,
-                _ => new_bits >= bits,
-            };
-            (KeyColumnType::Integer { unsigned }, fits)
-        }
-        (_, "char" | "varchar") => {
-            let charset = old.charset.clone().unwrap_or_default();
-            let is_compatible = old.collation == new.collation && grows;
-            (KeyColumnType::Text { charset }, is_compatible)
-        }
-        (_, "varbinary") => (KeyColumnType::Binary { bytes: 0 }, grows),
-        (_, "binary") => {
-            let bytes = old.length.unwrap_or_default() as usize;
-            (
-                KeyColumnType::Binary { bytes },
-                old.column_type == new.column_type,
-            )
-        }
-        (_, "date" | "datetime") => (KeyColumnType::Time, old.column_type == new.column_type),
-        (_, other) => {
-            return Err(NoCommonUniqueKeyError::UnsupportedType {
-                column: name.clone(),
-                data_type: other.to_owned(),
-            });
-        }
-    };
-    match is_compatible {
-        true => Ok(KeyColumn {
-            old: old.name.clone(),
-            new: new.name.clone(),
-            kind,
-        }),
-        false => Err(type_changed()),
-    }
-}
-
-impl KeyColumnType {
-    fn format_value(&self, value: &KeyColumnValue) -> Option<KeyText> {
-        Some(match (self, value) {
-            (Self::Integer { unsigned: false }, KeyColumnValue::Integer { value, .. }) => {
-                value.to_string()
-            }
-            (Self::Integer { unsigned: true }, KeyColumnValue::Integer { value, bits }) => {
-                (*value as u64 & u64::MAX >> (64 - bits)).to_string()
-            }
-            (Self::Text { .. }, KeyColumnValue::Bytes(bytes)) => hex(bytes),
-            (Self::Binary { bytes: padded_len }, KeyColumnValue::Bytes(bytes)) => {
-                let mut bytes = bytes.clone();
-                bytes.resize(bytes.len().max(*padded_len), 0);
-                hex(&bytes)
-            }
-            (Self::Time, KeyColumnValue::Time(text)) => text.clone(),
-            _ => return None,
-        })
-    }
-
-    /// Formats `text` as an SQL literal. The result is a single value whatever `text` contains,
-    /// which prevents SQL injection.
-    pub(super) fn literal(&self, text: &str) -> String {
-        match self {
-            Self::Integer { .. } => {
-                let digits = text.parse::<i128>();
-                digits.map_or_else(|_| "NULL".to_owned(), |digits| digits.to_string())
-            }
-            Self::Text { charset } => format!("_{} X{}", sanitize(charset), quote(&sanitize(text))),
-            Self::Binary { .. } => format!("X{}", quote(&sanitize(text))),
-            Self::Time => quote(text),
-        }
-    }
-}
-
-/// Removes all characters except ASCII letters, digits and underscores.
-fn sanitize(text: &str) -> String {
-    text.replace(|c: char| !c.is_ascii_alphanumeric() && c != '_', "")
-}
-
 #[cfg(test)]
 mod tests {
     use super::super::definition::UniqueIndex;
@@ -369,6 +186,7 @@ mod tests {
             keys: vec![UniqueIndex {
                 name: "PRIMARY".to_owned(),
                 columns: vec![columns[0].0.to_owned()],
+                ..UniqueIndex::default()
             }],
             expressions: Vec::new(),
         }
@@ -429,6 +247,7 @@ mod tests {
             ("varchar(10)", "varchar(20)"),
             ("binary(16)", "binary(16)"),
             ("datetime(3)", "datetime(3)"),
+            ("timestamp", "timestamp"),
         ] {
             assert!(is_accepted(from, to), "{from} {to}");
         }
@@ -440,7 +259,7 @@ mod tests {
             ("varchar(20)", "varchar(10)"),
             ("varchar(10)", "char(10)"),
             ("binary(8)", "binary(16)"),
-            ("timestamp", "timestamp"),
+            ("timestamp", "datetime"),
         ] {
             assert!(!is_accepted(from, to), "{from} {to}");
         }
@@ -468,37 +287,5 @@ mod tests {
         let with_b = table(&[("id", "int"), ("b", "int")]);
         assert!(plan(&old, &with_b, "ADD a INT").is_err());
         assert!(plan(&with_b, &old, "ADD INDEX (id)").is_err());
-    }
-
-    #[test]
-    fn formats_event_keys_as_safe_literals() {
-        let integer = |unsigned| KeyColumnType::Integer { unsigned };
-        let text = KeyColumnType::Text {
-            charset: "latin1".to_owned(),
-        };
-        let minus_one = KeyColumnValue::Integer {
-            value: -1,
-            bits: 16,
-        };
-        let bytes = KeyColumnValue::Bytes(vec![0xe4, b'\'']);
-        let time = "2026-01-02 03:04:05";
-        for (kind, value, expected) in [
-            (integer(false), &minus_one, "-1"),
-            (integer(true), &minus_one, "65535"),
-            (text, &bytes, "_latin1 X'E427'"),
-            (KeyColumnType::Binary { bytes: 0 }, &bytes, "X'E427'"),
-            (KeyColumnType::Binary { bytes: 4 }, &bytes, "X'E4270000'"),
-            (
-                KeyColumnType::Time,
-                &KeyColumnValue::Time(time.to_owned()),
-                "'2026-01-02 03:04:05'",
-            ),
-        ] {
-            assert_eq!(kind.literal(&kind.format_value(value).unwrap()), expected);
-        }
-        assert_eq!(integer(false).format_value(&bytes), None);
-        // A tampered progress row must not allow SQL injection.
-        assert_eq!(integer(false).literal("1 OR 1"), "NULL");
-        assert_eq!(KeyColumnType::Time.literal("' OR '"), r"'\' OR \''");
     }
 }

@@ -94,8 +94,8 @@ pub enum OnlineAlterRejectionReason {
     )]
     PreparedXaTransaction,
     #[error(
-        "the cutover exceeded its time limit of {time_limit:?} in {attempts} consecutive attempts; \
-         try again when the write load is lower"
+        "the cutover did not finish in {attempts} consecutive attempts, with a time limit of up to \
+         {time_limit:?}; try again when the write load is lower"
     )]
     CutoverTooSlow { time_limit: Duration, attempts: u32 },
     #[error(
@@ -107,12 +107,16 @@ pub enum OnlineAlterRejectionReason {
     UnreadableEvent(EventError),
     #[error("the key in a row event does not match the type of the table's key column")]
     KeyTypeMismatch,
+    #[error(
+        "the shadow table does not match the original table, which was left unchanged: {detail}"
+    )]
+    RowMismatch { detail: String },
 }
 
 /// The reason why no unique key can match rows between the original table and the shadow table.
 #[derive(Debug, thiserror::Error)]
 pub enum NoCommonUniqueKeyError {
-    #[error("the table has no visible unique key on NOT NULL columns without prefix lengths")]
+    #[error("the table has no visible unique key on NOT NULL columns")]
     NoUniqueKey,
     #[error("the change drops a column of the unique key `{index}`")]
     ColumnDropped { index: String },
@@ -127,6 +131,16 @@ pub enum NoCommonUniqueKeyError {
          changed rows"
     )]
     UnsupportedType { column: String, data_type: String },
+    #[error(
+        "the unique key has a prefix of `{column}`, whose collation sorts prefixes differently \
+         from complete values"
+    )]
+    UnorderedPrefix { column: String },
+    #[error(
+        "the TIMESTAMP key column `{column}` requires copying in UTC, but a conversion, default or \
+         CHECK constraint depends on the time zone"
+    )]
+    TimeZoneDependent { column: String },
 }
 
 fn quoted_list(columns: &[String]) -> String {
