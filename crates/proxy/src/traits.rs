@@ -190,8 +190,9 @@ pub enum OnlineAlterStep {
 /// The response of the primary's node to an [`OnlineAlterStep`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OnlineAlterStepResult {
-    /// No online schema change is made: the statement goes to the server unchanged.
-    PassThrough,
+    /// No online schema change is made: the statement goes to the server unchanged. Holds the
+    /// reason for the client, which is empty if the primary runs an older release.
+    PassThrough(String),
     /// The step succeeded, and the next one may follow.
     NextStep,
     /// Another schema change has to finish first.

@@ -62,7 +62,7 @@ pub(super) fn service(
                 Step::Look | Step::Try => {
                     let classify = async move { worker.classify(step, &alteration).await };
                     let result = runtime.spawn(classify).await.map_err(unavailable)?;
-                    return result.map(simple_reply).map_err(unavailable);
+                    return result.map_err(unavailable);
                 }
                 Step::Wait => return worker.wait_for_ticket(&ticket).await.map_err(unavailable),
                 Step::Start => AlterCommand::Start { alteration, ticket },
@@ -154,7 +154,11 @@ impl SchemaChangeWorker {
         &self,
         step: Step,
         alteration: &SchemaChangeSpec,
-    ) -> Result<WireAnswer, SchemaChangeError> {
+    ) -> Result<AlterReply, SchemaChangeError> {
+        let plain = |reason: &str| AlterReply {
+            message: reason.to_owned(),
+            ..simple_reply(WireAnswer::Plain)
+        };
         let mut session = self.session().await?;
         let existing =
             match TableSizeEstimate::find(&mut session, &TableName::from_alteration(alteration))
@@ -164,7 +168,9 @@ impl SchemaChangeWorker {
                 Err(error) => {
                     return match SchemaChangeError::from(error) {
                         // Pass the statement on, so that mysqld reports the error to the client.
-                        SchemaChangeError::Fatal(_) => Ok(WireAnswer::Plain),
+                        SchemaChangeError::Fatal(_) => {
+                            Ok(plain("the table is temporary or does not exist"))
+                        }
                         failure => Err(failure),
                     };
                 }
@@ -177,15 +183,21 @@ impl SchemaChangeWorker {
         };
         let last = self.wait_for_latest(|last| !must_wait_for(last)).await?;
         Ok(match last {
-            Some(last) if must_wait_for(&last) => WireAnswer::Later,
-            Some(last) if last.is_running_for(alteration) => WireAnswer::NextStep,
-            _ if existing.is_small() || !AlterDryRun::is_supported(alteration) => WireAnswer::Plain,
+            Some(last) if must_wait_for(&last) => simple_reply(WireAnswer::Later),
+            Some(last) if last.is_running_for(alteration) => simple_reply(WireAnswer::NextStep),
+            _ if existing.is_small() => plain("the table is small"),
+            _ if AlterDryRun::has_algorithm_clause(alteration) => {
+                plain("the statement specifies ALGORITHM or LOCK")
+            }
+            _ if !AlterDryRun::is_supported(alteration) => {
+                plain("the statement has a clause that requires a plain ALTER TABLE")
+            }
             _ if step == Step::Try
                 && AlterDryRun::is_metadata_only(&mut session, alteration).await? =>
             {
-                WireAnswer::Plain
+                plain("only metadata changes")
             }
-            _ => WireAnswer::NextStep,
+            _ => simple_reply(WireAnswer::NextStep),
         })
     }
 }
@@ -228,7 +240,7 @@ impl SchemaChangeClient {
         let message = &reply.message;
         Some(match reply.answer() {
             WireAnswer::Unspecified => return None,
-            WireAnswer::Plain => OnlineAlterStepResult::PassThrough,
+            WireAnswer::Plain => OnlineAlterStepResult::PassThrough(message.clone()),
             WireAnswer::NextStep => OnlineAlterStepResult::NextStep,
             WireAnswer::Later => OnlineAlterStepResult::RetryLater,
             WireAnswer::Runs => OnlineAlterStepResult::Running(reply.ticket),
@@ -252,7 +264,7 @@ impl SchemaChangeClient {
                     "online schema change is not possible; running the client's statement as a \
                      plain ALTER TABLE"
                 );
-                OnlineAlterStepResult::PassThrough
+                OnlineAlterStepResult::PassThrough(message.clone())
             }
             WireAnswer::Unsuitable => {
                 /// MySQL's `ER_ALTER_OPERATION_NOT_SUPPORTED_REASON`.
@@ -309,7 +321,7 @@ impl OnlineSchemaChanges for SchemaChangeClient {
                     if status.code() == Code::Unimplemented
                         && step == OnlineAlterStep::CheckSize =>
                 {
-                    Some(OnlineAlterStepResult::PassThrough)
+                    Some(OnlineAlterStepResult::PassThrough(String::new()))
                 }
                 Err(status) => {
                     tracing::debug!(

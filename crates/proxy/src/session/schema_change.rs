@@ -6,6 +6,7 @@
 
 mod change;
 mod checks;
+mod info;
 
 use quorate_sql::split_statements;
 
@@ -22,6 +23,7 @@ use crate::sql::alter::AlterStatement;
 use crate::{OnlineAlterStepResult, OnlineSchemaChanges};
 use change::PendingSchemaChange;
 use checks::{is_table_shared, may_split, resolve_alteration};
+use info::{mark_online, mark_plain};
 
 /// Errors with which the server rejects `ALGORITHM=INSTANT`: the change does not support it, or the
 /// table has reached its limit of instant changes.
@@ -36,8 +38,16 @@ const PARSE_ERROR: u16 = 1064;
 enum AlterOutcome {
     /// No online schema change is used: the statement must be sent to the server unchanged.
     PassThrough,
+    /// Like `PassThrough`, for a single `ALTER TABLE` or `CREATE INDEX`. Holds the reason for the client.
+    Plain(String),
     /// The payload of the OK or error packet for the client.
     Response(Vec<u8>),
+}
+
+impl AlterOutcome {
+    fn plain(reason: &str) -> Self {
+        Self::Plain(reason.to_owned())
+    }
 }
 
 /// Runs the schema changes of one session.
@@ -95,6 +105,13 @@ impl<'a> SchemaChanges<'a> {
         };
         match outcome {
             AlterOutcome::PassThrough => relay.server.write(translated).await?,
+            AlterOutcome::Plain(reason) => {
+                relay.server.write(translated).await?;
+                let (lost, next) = (relay.server_lost(), read_payload(&mut relay.server.io));
+                let response = relay.client.wait_for(lost, next).await?;
+                let response = mark_plain(response, &reason);
+                relay.send_to_client(&packet(1, &response)).await?;
+            }
             AlterOutcome::Response(response) => {
                 relay.send_to_client(&packet(1, &response)).await?;
                 relay.state_mut().commits.mark_missed_commit();
@@ -114,6 +131,10 @@ impl<'a> SchemaChanges<'a> {
         for (index, text) in statements.iter().enumerate() {
             let last_packet = match self.alter_one(relay, text).await {
                 Ok(AlterOutcome::PassThrough) => forward_result(relay, text, &mut sequence).await,
+                Ok(AlterOutcome::Plain(reason)) => {
+                    let response = forward_result(relay, text, &mut sequence).await;
+                    response.map(|response| mark_plain(response, &reason))
+                }
                 Ok(AlterOutcome::Response(response)) => Ok(response),
                 Err(interrupt) => Err(interrupt),
             };
@@ -152,7 +173,9 @@ impl<'a> SchemaChanges<'a> {
         };
         let settings = self.table_changes().relevant_settings();
         let Some(alteration) = resolve_alteration(relay, settings, &statement, text).await? else {
-            return Ok(AlterOutcome::PassThrough);
+            return Ok(AlterOutcome::plain(
+                "the session's character set or settings are not supported",
+            ));
         };
         let name = [&alteration.schema, &alteration.table]
             .map(|name| format!("`{}`", name.replace('`', "``")));
@@ -160,12 +183,16 @@ impl<'a> SchemaChanges<'a> {
         let mut change = Box::new(PendingSchemaChange::new(self.table_changes(), alteration));
         // Most tables are small. Check that first, so that their statements are not delayed.
         let size_check = change.check_size(self.table_changes()).await;
-        if size_check == Some(OnlineAlterStepResult::PassThrough) {
-            return Ok(AlterOutcome::PassThrough);
+        if let Some(OnlineAlterStepResult::PassThrough(reason)) = &size_check {
+            return Ok(AlterOutcome::plain(reason));
         }
         match is_table_shared(relay, &name).await? {
             Ok(true) => {}
-            Ok(false) => return Ok(AlterOutcome::PassThrough),
+            Ok(false) => {
+                return Ok(AlterOutcome::plain(
+                    "the table is temporary, or LOCK TABLES is in effect",
+                ));
+            }
             Err(error) => return Ok(AlterOutcome::Response(error)),
         }
         if size_check != Some(OnlineAlterStepResult::NextStep) {
@@ -180,6 +207,9 @@ impl<'a> SchemaChanges<'a> {
                 OnlineAlterStepResult::NextStep => {}
                 OnlineAlterStepResult::Failed(error) => {
                     return Ok(AlterOutcome::Response(error.to_payload()));
+                }
+                OnlineAlterStepResult::PassThrough(reason) => {
+                    return Ok(AlterOutcome::Plain(reason));
                 }
                 _ => return Ok(AlterOutcome::PassThrough),
             }
@@ -203,7 +233,7 @@ impl<'a> SchemaChanges<'a> {
     ) -> Result<AlterOutcome, Interrupt> {
         let result = change.wait(self.table_changes(), relay).await;
         let outcome = match result {
-            Ok(OnlineAlterStepResult::PassThrough) => Ok(AlterOutcome::PassThrough),
+            Ok(OnlineAlterStepResult::PassThrough(reason)) => Ok(AlterOutcome::Plain(reason)),
             Ok(OnlineAlterStepResult::Failed(error)) => {
                 Ok(AlterOutcome::Response(error.to_payload()))
             }
@@ -211,7 +241,8 @@ impl<'a> SchemaChanges<'a> {
             // response.
             Ok(OnlineAlterStepResult::Completed) => {
                 let ping = send_command(&mut relay.server.io, &[COM_PING]).await;
-                ping.map(AlterOutcome::Response).map_err(Interrupt::from)
+                ping.map(|ok| AlterOutcome::Response(mark_online(ok)))
+                    .map_err(Interrupt::from)
             }
             Ok(_) => {
                 Err(CloseReason::WithError("primary_changed", change.describe_outcome(None)).into())
@@ -249,7 +280,9 @@ async fn try_statement(
     let (lost, execution) = (relay.server_lost(), relay.server.execute(sql));
     let response = relay.client.wait_for(lost, execution).await?;
     Ok(match error_code(&response) {
-        Some(PARSE_ERROR) => Some(AlterOutcome::PassThrough),
+        Some(PARSE_ERROR) => Some(AlterOutcome::plain(
+            "the statement cannot be combined with ALGORITHM=INSTANT",
+        )),
         Some(code) if expected_errors.contains(&code) => {
             // Like all DDL, the statement committed the open transaction, but an error packet does
             // not report that.
@@ -257,7 +290,10 @@ async fn try_statement(
             relay.state_mut().commits.mark_missed_commit();
             None
         }
-        _ => Some(AlterOutcome::Response(response)),
+        _ => Some(AlterOutcome::Response(mark_plain(
+            response,
+            "only metadata changes",
+        ))),
     })
 }
 
