@@ -3,20 +3,23 @@
 //!
 //! A plain `ALTER TABLE` would keep every replica busy with one long statement, and none could take
 //! over meanwhile. Instead, a worker on the primary copies the rows in chunks, reads the Raft log
-//! to copy again the rows that changed, and finally swaps the tables (the cutover). Requests come
-//! from `quorate alter` and from the proxy, and the SQL is in the `mysqld` crate. Design decision 9
-//! in `docs/decisions` lists the steps and explains why no row is lost.
+//! to copy again the rows that changed, checks the result, and finally swaps the tables (the
+//! cutover). Requests come from `quorate alter` and from the proxy, and the SQL is in the `mysqld`
+//! crate. Design decision 9 in `docs/decisions` lists the steps and explains why no row is lost.
 //!
 //! # Invariants
 //! - Everything that the next primary needs in order to resume is written to the progress row in
 //!   the transaction of each step, and nowhere else.
-//! - No client is blocked on the table for longer than [`LOCK_TIMEOUT`] plus [`LOCK_HOLD_MAX`], unless
-//!   overlapping transactions never leave the table free (see the `lock_retry` module).
+//! - No client is blocked on the table for longer than [`LOCK_TIMEOUT`] plus [`LOCK_HOLD_INITIAL`], unless
+//!   overlapping transactions never leave the table free, or the cutover needs longer (see the
+//!   `lock_retry` module).
+//! - The tables are swapped only after the row check has passed on the same server.
 
 mod changed_rows;
 mod client_requests;
 mod lock_retry;
 mod requests;
+mod row_check;
 mod row_copier;
 mod state;
 mod table_lock;
@@ -44,8 +47,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The initial timeout for acquiring the table lock. Later statements on the table queue behind the
 /// pending lock request.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(200);
-/// The maximum time for which the table lock may be held.
-const LOCK_HOLD_MAX: Duration = Duration::from_millis(700);
+/// The time for which the lock on a table without partitions may be held at the first attempt.
+const LOCK_HOLD_INITIAL: Duration = Duration::from_millis(700);
 
 /// Spawns the online schema change worker. Returns the handlers for admin requests and for requests
 /// from the proxy.

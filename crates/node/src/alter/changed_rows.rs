@@ -8,7 +8,7 @@ use quorate_binlog::{
     ChangeTrackedTable, ChangedKeyScanner, ChecksumAlgorithm, EventError, FormatDescription,
     RowKeyValues, XaOrUntrackedStatement,
 };
-use quorate_mysqld::OnlineAlterRejectionReason;
+use quorate_mysqld::{KeyText, OnlineAlterRejectionReason, ShadowTableCopy};
 use quorate_replication::CommittedLog;
 use quorate_types::{AcceptedEntry, AcceptedTransaction, GtidSet, LogIndex, LogReadError};
 
@@ -28,6 +28,17 @@ pub(super) struct ChangedRows {
     pub(super) gtids: GtidSet,
 }
 
+impl ChangedRows {
+    /// Returns the keys in the form that the statements of `copy` take.
+    pub(super) fn key_texts(
+        &self,
+        copy: &ShadowTableCopy,
+    ) -> Result<BTreeSet<Vec<KeyText>>, SchemaChangeError> {
+        let keys: Option<BTreeSet<_>> = self.keys.iter().map(|key| copy.key_text(key)).collect();
+        keys.ok_or_else(|| SchemaChangeError::fatal(OnlineAlterRejectionReason::KeyTypeMismatch))
+    }
+}
+
 /// A consumer of changed rows, which copies them into the shadow table again.
 pub(super) trait RecopyRows: Send {
     /// Copies a batch of changed rows again. `checkpoint` is the checkpoint from which tracking must
@@ -37,6 +48,9 @@ pub(super) trait RecopyRows: Send {
         changed: ChangedRows,
         checkpoint: ShadowTableCheckpoint,
     ) -> impl Future<Output = Result<(), SchemaChangeError>> + Send;
+
+    /// Reports that the session with this connection id wrote to the shadow table's schema in the log entry `index`.
+    fn on_shadow_write(&mut self, _connection_id: u64, _index: LogIndex) {}
 }
 
 /// Reads the Raft log from a checkpoint, and passes the keys of a table's changed rows to a
@@ -216,6 +230,9 @@ impl<L: CommittedLog> ChangedRowTracker<L> {
                 self.flush(copier).await?;
             }
             let Some(parts) = unread.as_mut().filter(|parts| !parts.is_empty()) else {
+                if let Some(writer) = reader.writer_of(ShadowTableCopy::SCHEMA) {
+                    copier.on_shadow_write(writer.into(), self.next);
+                }
                 return Ok((has_changes, reader.into_side_effect()));
             };
             for part in self.log.read_fragments(parts).await? {

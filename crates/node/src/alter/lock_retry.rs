@@ -1,14 +1,43 @@
 //! The retry policy for the table lock of an online schema change. Lock waits are kept short,
-//! because all later statements on the table queue behind the lock request.
+//! because all later statements on the table queue behind the lock request. The time for which the lock may
+//! be held grows until the cutover fits into it.
 
 use std::time::Duration;
 
-use super::LOCK_TIMEOUT;
+use super::{LOCK_HOLD_INITIAL, LOCK_TIMEOUT};
 
 /// The upper limit both for the delay between two attempts and for the lock timeout.
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
 /// The number of initial attempts that always use the short lock timeout.
 const SHORT_ATTEMPTS: u32 = 4;
+/// The additional time for which the lock may be held for each partition of either table. The cutover renames a file
+/// for each.
+const LOCK_HOLD_PER_PARTITION: Duration = Duration::from_millis(10);
+/// How many steps under the lock may exceed their time limit before the change is abandoned.
+const TIMEOUTS_MAX: u32 = 7;
+/// How many consecutive steps under the lock may be interrupted for any reason before the change is abandoned.
+const INTERRUPTIONS_MAX: u32 = 20;
+
+/// The steps that were granted the table lock, but did not finish.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct UnfinishedLockedSteps {
+    /// The number of consecutive steps that were interrupted, including by their time limit.
+    pub(super) interruptions: u32,
+    /// The number of steps that exceeded their time limit.
+    pub(super) timeouts: u32,
+}
+
+impl UnfinishedLockedSteps {
+    /// Returns the time for which the next step may hold the lock, if both tables together have this many partitions.
+    pub(super) fn time_limit(self, partitions: u32) -> Duration {
+        let doublings = self.timeouts.min(TIMEOUTS_MAX - 1);
+        (LOCK_HOLD_INITIAL + LOCK_HOLD_PER_PARTITION * partitions) * 2_u32.pow(doublings)
+    }
+
+    pub(super) fn must_give_up(self) -> bool {
+        self.timeouts >= TIMEOUTS_MAX || self.interruptions >= INTERRUPTIONS_MAX
+    }
+}
 
 /// The backoff state after consecutive failed attempts to lock the table.
 pub(super) struct LockBackoff {
@@ -67,6 +96,20 @@ mod tests {
             backoff.lock_timeout().as_millis()
         });
         timeouts.collect()
+    }
+
+    #[test]
+    fn time_limit_grows_with_partitions_and_timeouts_only() {
+        let steps = |interruptions, timeouts| UnfinishedLockedSteps {
+            interruptions,
+            timeouts,
+        };
+        assert_eq!(steps(9, 0).time_limit(0), Duration::from_millis(700));
+        assert_eq!(steps(0, 0).time_limit(730), Duration::from_secs(8));
+        assert_eq!(steps(6, 6).time_limit(0), Duration::from_millis(44_800));
+        assert!(!steps(6, 6).must_give_up());
+        assert!(steps(7, 7).must_give_up());
+        assert!(steps(20, 0).must_give_up());
     }
 
     #[test]

@@ -1,14 +1,14 @@
 //! Executes the copy steps of an online schema change. Each step is one transaction that also
 //! updates the progress row.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quorate_mysqld::{
-    AdminSession, AlterError, AlterTempSchemaSql, OnlineAlterRejectionReason, ShadowTableCopy,
-};
+use quorate_mysqld::{AdminSession, AlterError, AlterTempSchemaSql, ShadowTableCopy};
+use quorate_types::{GtidSet, LogIndex};
+use tokio::time::Instant;
 
-use super::changed_rows::{ChangedRows, RecopyRows};
+use super::changed_rows::{BATCH_KEYS, ChangedRows, RecopyRows};
+use super::row_check::RowCheck;
 use super::state::{
     SchemaChangeError, SchemaChangeState, ShadowTableCheckpoint, ShadowTableCopyProgress,
 };
@@ -26,11 +26,14 @@ pub(super) struct RowCopier {
     pub(super) change: SchemaChangeState,
     /// Whether this session holds the exclusive lock on the tables.
     pub(super) is_locked: bool,
+    /// Whether a chunk is copied next. The last batch of changed rows then shares its transaction and commit.
+    pub(super) chunk_follows: bool,
+    pub(super) check: RowCheck,
 }
 
 impl RowCopier {
     /// Copies the next chunk of up to `rows` rows, and commits it together with the checkpoint
-    /// `checkpoint`.
+    /// `checkpoint`. Returns the time that this took without the commit.
     ///
     /// # Errors
     /// On error the chunk is rolled back, except that its outcome is unknown after
@@ -39,14 +42,16 @@ impl RowCopier {
         &mut self,
         rows: u64,
         checkpoint: ShadowTableCheckpoint,
-    ) -> Result<(), SchemaChangeError> {
+    ) -> Result<Duration, SchemaChangeError> {
         let after = match &self.change.copied {
             ShadowTableCopyProgress::None => None,
             ShadowTableCopyProgress::To(key) => Some(key.as_slice()),
-            ShadowTableCopyProgress::All => return Ok(()),
+            ShadowTableCopyProgress::All => return Ok(Duration::ZERO),
         };
+        let started = Instant::now();
         let chunk = self.copy.copy_chunk(&mut self.session, after, rows).await;
         let chunk = self.rollback_on_error(chunk).await?;
+        let elapsed = started.elapsed();
         let mut next = self.change.clone();
         next.followed = checkpoint;
         // The size of the last chunk is not known, so it counts as one row.
@@ -54,7 +59,22 @@ impl RowCopier {
         next.copied = chunk
             .last_key
             .map_or(ShadowTableCopyProgress::All, ShadowTableCopyProgress::To);
-        self.commit(next).await
+        self.commit(next).await?;
+        Ok(elapsed)
+    }
+
+    /// Waits until mysqld has executed these accepted transactions.
+    pub(super) async fn wait_for_execution(
+        &mut self,
+        gtids: &GtidSet,
+    ) -> Result<(), SchemaChangeError> {
+        let wait_s = EXECUTION_TIMEOUT.as_secs_f64();
+        match self.session.wait_for_gtids(gtids, wait_s).await? {
+            true => Ok(()),
+            false => Err(SchemaChangeError::Interrupted(format!(
+                "timed out waiting for mysqld to execute the transactions {gtids}"
+            ))),
+        }
     }
 
     /// Writes `next` to the progress row and commits the open transaction.
@@ -92,14 +112,7 @@ impl RecopyRows for RowCopier {
         // Transactions reach the Raft log before InnoDB commits them. Reading the rows any earlier
         // would lose these changes permanently.
         if !self.is_locked {
-            let wait_s = EXECUTION_TIMEOUT.as_secs_f64();
-            if !self.session.wait_for_gtids(&changed.gtids, wait_s).await? {
-                let reason = format!(
-                    "timed out waiting for mysqld to execute the transactions {}",
-                    changed.gtids
-                );
-                return Err(SchemaChangeError::Interrupted(reason));
-            }
+            self.wait_for_execution(&changed.gtids).await?;
         }
         let copied = match &self.change.copied {
             // No row has been copied yet, so none can be outdated.
@@ -107,20 +120,24 @@ impl RecopyRows for RowCopier {
             ShadowTableCopyProgress::To(key) => Some(key.as_slice()),
             ShadowTableCopyProgress::All => None,
         };
-        let keys = changed.keys.iter().map(|key| self.copy.key_text(key));
-        let keys: Option<BTreeSet<_>> = keys.collect();
-        let type_mismatch =
-            || SchemaChangeError::fatal(OnlineAlterRejectionReason::KeyTypeMismatch);
-        let keys = keys.ok_or_else(type_mismatch)?;
+        let keys = changed.key_texts(&self.copy)?;
+        self.check.on_recopy(&keys);
         let result = self
             .copy
             .recopy_rows(&mut self.session, &keys, copied)
             .await;
         self.rollback_on_error(result).await?;
+        if self.chunk_follows && changed.keys.len() < BATCH_KEYS {
+            return Ok(());
+        }
         let next = SchemaChangeState {
             followed: checkpoint,
             ..self.change.clone()
         };
         self.commit(next).await
+    }
+
+    fn on_shadow_write(&mut self, connection_id: u64, index: LogIndex) {
+        self.check.on_shadow_write(connection_id, index);
     }
 }

@@ -120,8 +120,12 @@ pub(super) struct SchemaChangeState {
     /// The start time, in seconds since the Unix epoch.
     pub(super) started_s: u64,
     pub(super) followed: ShadowTableCheckpoint,
-    /// Whether the shadow table has been created.
+    /// Whether the shadow table has been created, and `made_with_extended_key` does not apply.
     pub(super) made: bool,
+    /// Whether the shadow table has been created, and is filled by a key that older releases would not use in the same
+    /// way. They see only that `made` is false, and restart the copy instead of misreading `copied`.
+    #[serde(default)]
+    pub(super) made_with_extended_key: bool,
     pub(super) copied: ShadowTableCopyProgress,
     /// The number of rows copied so far.
     pub(super) rows: u64,

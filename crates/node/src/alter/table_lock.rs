@@ -9,7 +9,6 @@ use quorate_replication::CommittedLog;
 use quorate_types::error_chain;
 use tokio::time::timeout;
 
-use super::LOCK_HOLD_MAX;
 use super::changed_rows::{ChangedRowTracker, UNLIMITED_KEYS};
 use super::row_copier::RowCopier;
 use super::state::{
@@ -19,7 +18,7 @@ use super::state::{
 /// An operation to perform while the tables are locked against all other sessions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum OperationUnderTableLock {
-    /// Renames the shadow table into the original's place.
+    /// Finishes the row check, and renames the shadow table into the original's place.
     Cutover,
     /// Copies this many rows. No row can be outdated under the lock, so a duplicate key error is
     /// genuine.
@@ -28,9 +27,21 @@ pub(super) enum OperationUnderTableLock {
 
 /// MySQL errors for a killed query and for a lock wait timeout.
 const LOCK_NOT_GRANTED_CODES: [u16; 2] = [1317, 1205];
+/// The largest `lock_wait_timeout`, with which an admin session starts.
+const UNLIMITED_LOCK_WAIT_S: u32 = 31_536_000;
 
-/// Locks the tables and performs `operation`. Returns false if the lock was not granted within
-/// `lock_timeout`; new statements on the table were blocked for that long.
+/// The result of [`run_under_lock`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum LockedStepOutcome {
+    /// The lock was not granted in time. New statements on the table were blocked while it was awaited.
+    NotGranted,
+    /// The step held the lock for too long, and its session was killed. It may have taken effect.
+    TimedOut,
+    /// The lock was granted and released again.
+    Finished,
+}
+
+/// Waits up to `lock_timeout` for the lock on the tables, and performs `operation` within `time_limit`.
 ///
 /// All changes before `checkpoint` must have been copied already. `killer` is a second session, used to
 /// kill work that takes too long.
@@ -44,28 +55,26 @@ pub(super) async fn run_under_lock<L: CommittedLog>(
     operation: OperationUnderTableLock,
     checkpoint: &ShadowTableCheckpoint,
     lock_timeout: Duration,
-) -> Result<bool, SchemaChangeError> {
+    time_limit: Duration,
+) -> Result<LockedStepOutcome, SchemaChangeError> {
     if !try_lock(copier, killer, lock_timeout).await? {
-        return Ok(false);
+        return Ok(LockedStepOutcome::NotGranted);
     }
     copier.is_locked = true;
-    let Ok(result) = timeout(
-        LOCK_HOLD_MAX,
-        run_locked(copier, log, operation, checkpoint),
-    )
-    .await
+    let Ok(result) = timeout(time_limit, run_locked(copier, log, operation, checkpoint)).await
     else {
         killer.kill_node_session(copier.session.id()).await?;
-        let reason = "the step that locks the table exceeded its time limit";
-        return Err(SchemaChangeError::Interrupted(reason.to_owned()));
+        return Ok(LockedStepOutcome::TimedOut);
     };
     copier.is_locked = false;
     if !matches!(result, Err(SchemaChangeError::Interrupted(_))) {
         let unlocked = copier.copy.unlock(&mut copier.session).await;
         unlocked.map_err(SchemaChangeError::interrupted)?;
+        let restored = set_lock_wait_timeout(&mut copier.session, UNLIMITED_LOCK_WAIT_S).await;
+        restored.map_err(SchemaChangeError::interrupted)?;
     }
-    result?;
-    if operation == OperationUnderTableLock::Cutover {
+    let is_cut_over = result?;
+    if is_cut_over {
         // If this commit is lost, the next worker still detects the cutover from the location of
         // the original table.
         let ended = SchemaChangeState {
@@ -77,7 +86,16 @@ pub(super) async fn run_under_lock<L: CommittedLog>(
             .await
             .map_err(SchemaChangeError::interrupted)?;
     }
-    Ok(true)
+    Ok(LockedStepOutcome::Finished)
+}
+
+async fn set_lock_wait_timeout(
+    session: &mut AdminSession,
+    seconds: u32,
+) -> Result<(), AdminSessionError> {
+    let sql = format!("SET SESSION lock_wait_timeout={seconds}");
+    session.run("set lock_wait_timeout", &sql).await?;
+    Ok(())
 }
 
 /// Awaits `statement`, which runs in the session `id`. If it takes longer than `limit`, kills it
@@ -115,12 +133,15 @@ async fn try_lock(
 }
 
 /// Copies the remaining changed rows and performs `operation`. The tables must be locked.
+/// Returns whether the tables were swapped.
 async fn run_locked<L: CommittedLog>(
     copier: &mut RowCopier,
     log: &L,
     operation: OperationUnderTableLock,
     checkpoint: &ShadowTableCheckpoint,
-) -> Result<(), SchemaChangeError> {
+) -> Result<bool, SchemaChangeError> {
+    // The time limit is for work. A wait for any further lock interrupts the step without raising that limit.
+    set_lock_wait_timeout(&mut copier.session, 1).await?;
     // Every writer of the table has finished its commit, so its transaction is committed in the
     // Raft log. After the barrier it is also applied on this node.
     let barrier = log.barrier().await;
@@ -130,8 +151,16 @@ async fn run_locked<L: CommittedLog>(
     tracker.catch_up(copier).await?;
     match operation {
         OperationUnderTableLock::Copy { rows } => {
-            copier.copy_rows(rows, tracker.checkpoint()).await
+            copier.copy_rows(rows, tracker.checkpoint()).await?;
+            Ok(false)
         }
-        OperationUnderTableLock::Cutover => Ok(copier.copy.cut_over(&mut copier.session).await?),
+        // The changes that were just read have restarted the row check.
+        OperationUnderTableLock::Cutover if !copier.check.is_ready_for_cutover() => Ok(false),
+        OperationUnderTableLock::Cutover => {
+            let comparison = copier.copy.comparison();
+            copier.check.finish(&mut copier.session, comparison).await?;
+            copier.copy.cut_over(&mut copier.session).await?;
+            Ok(true)
+        }
     }
 }

@@ -8,9 +8,13 @@ use quorate_types::{ClusterView, NodeId, Role};
 const INITIAL_CHUNK_ROWS: u64 = 200;
 const CHUNK_ROWS_MAX: u64 = 20_000;
 const CHUNK_BYTES_MAX: u64 = 4 << 20;
-/// The target duration of one chunk. Replicas need about as long to apply it, and concurrent
-/// commits wait behind it.
-const TARGET_CHUNK_TIME: Duration = Duration::from_millis(60);
+/// The target duration of one chunk, without its commit, whose cost is mostly fixed. Replicas need about as long to
+/// apply the chunk, and concurrent commits wait behind it.
+const TARGET_CHUNK_TIME: Duration = Duration::from_millis(80);
+/// The target duration of a chunk that has less than [`SMALL_CHUNK_SHARE`] of the maximum size. If so few rows miss
+/// the usual target, the cause is probably a fixed cost per statement, which smaller chunks would only pay more often.
+const SMALL_CHUNK_TIME: Duration = Duration::from_secs(1);
+const SMALL_CHUNK_SHARE: f64 = 0.125;
 /// The replication lag above which the copy pauses.
 const LAG_MAX_MS: u64 = 500;
 
@@ -37,9 +41,13 @@ impl ChunkSizer {
 
     /// Adjusts the chunk size, given the time that the last chunk took.
     pub(super) fn record_duration(&mut self, elapsed: Duration) {
-        let factor = TARGET_CHUNK_TIME.as_secs_f64() / elapsed.as_secs_f64().max(0.001);
-        // At most double the size, because the next rows may be larger.
-        let rows = self.rows as f64 * factor.clamp(0.25, 2.0);
+        let rows_within = |target: Duration| {
+            let factor = target.as_secs_f64() / elapsed.as_secs_f64().max(0.001);
+            // At most double the size, because the next rows may be larger.
+            self.rows as f64 * factor.clamp(0.25, 2.0)
+        };
+        let small = rows_within(SMALL_CHUNK_TIME).min(self.rows_max as f64 * SMALL_CHUNK_SHARE);
+        let rows = rows_within(TARGET_CHUNK_TIME).max(small);
         self.rows = (rows as u64).clamp(1, self.rows_max);
     }
 }
@@ -66,14 +74,25 @@ mod tests {
             // A thousand rows take 20 ms.
             sizer.record_duration(Duration::from_micros(20 * sizer.rows()));
         }
-        assert!((2900..=3000).contains(&sizer.rows()), "{}", sizer.rows());
+        assert!((3900..=4000).contains(&sizer.rows()), "{}", sizer.rows());
         sizer.record_duration(Duration::from_secs(10));
-        assert!(sizer.rows() < 800);
+        assert!(sizer.rows() <= 1000);
         // Each row is one megabyte.
         let mut large = ChunkSizer::new(1000, 1000 << 20);
         assert_eq!(large.rows(), 4);
         large.record_duration(Duration::from_millis(1));
         assert_eq!(large.rows(), 4);
+    }
+
+    #[test]
+    fn fixed_cost_per_chunk_does_not_shrink_chunks() {
+        for fixed_ms in [70, 79, 200, 900] {
+            let mut sizer = ChunkSizer::new(1_000_000, 50_000_000);
+            for _ in 0..200 {
+                sizer.record_duration(Duration::from_micros(1000 * fixed_ms + 20 * sizer.rows()));
+            }
+            assert!(sizer.rows() >= 2500, "{fixed_ms}: {}", sizer.rows());
+        }
     }
 
     #[test]

@@ -5,7 +5,6 @@ mod begin;
 mod job;
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU32;
 use std::time::Duration;
 
 use quorate_mysqld::{AdminSession, AlterDryRun, AlterError, AlterTempSchemaSql, ShadowTableCopy};
@@ -15,7 +14,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
 use self::begin::SchemaChangeStartOutcome;
-use self::job::SchemaChangeJob;
+use self::job::{SchemaChangeJob, UnsavedProgress};
 use super::requests::{AlterCommand, AlterResponse, AlterWorkerRequest};
 use super::state::{SchemaChangeError, SchemaChangeOutcome, SchemaChangeState};
 use crate::context::NodeContext;
@@ -33,9 +32,6 @@ pub(super) struct SchemaChangeWorker {
     pub(super) context: Arc<NodeContext>,
     pub(super) log: RaftLogTransactionReader,
     server: Arc<dyn ServerHandle>,
-    /// The number of consecutive steps under the table lock that were interrupted, usually by the
-    /// time limit.
-    pub(super) interrupted_locks: AtomicU32,
     pub(super) latest: watch::Sender<LatestSchemaChangeStatus>,
 }
 
@@ -56,13 +52,13 @@ impl SchemaChangeWorker {
             context: context.clone(),
             log: RaftLogTransactionReader::new(context.consensus.clone()),
             server,
-            interrupted_locks: AtomicU32::new(0),
             latest: watch::Sender::default(),
         }
     }
 
     pub(super) async fn run(self: Arc<Self>, mut requests: mpsc::Receiver<AlterWorkerRequest>) {
         let mut serving = self.context.serving.serving_epoch();
+        let (mut unsaved, mut unsaved_epoch) = (UnsavedProgress::default(), None);
         loop {
             let epoch = *serving.borrow_and_update();
             let Some(epoch) = epoch else {
@@ -74,6 +70,9 @@ impl SchemaChangeWorker {
                 }
                 continue;
             };
+            if unsaved_epoch.replace(epoch) != Some(epoch) {
+                unsaved = UnsavedProgress::default();
+            }
             let ended = async {
                 let _ = serving.wait_for(|serves| *serves != Some(epoch)).await;
             };
@@ -82,7 +81,7 @@ impl SchemaChangeWorker {
             let error = tokio::select! {
                 biased;
                 () = ended => None,
-                error = self.serve(&mut requests) => Some(error),
+                error = self.serve(&mut requests, &mut unsaved) => Some(error),
             };
             self.latest
                 .send_replace(LatestSchemaChangeStatus::Unavailable);
@@ -98,7 +97,11 @@ impl SchemaChangeWorker {
 
     /// Resumes any unfinished change and handles requests until an error occurs. Returns that
     /// error.
-    async fn serve(&self, requests: &mut mpsc::Receiver<AlterWorkerRequest>) -> SchemaChangeError {
+    async fn serve(
+        &self,
+        requests: &mut mpsc::Receiver<AlterWorkerRequest>,
+        unsaved: &mut UnsavedProgress,
+    ) -> SchemaChangeError {
         self.wait_until_writable(requests).await;
         let mut change = match self.recover_state().await {
             Ok(recovered) => recovered,
@@ -108,15 +111,22 @@ impl SchemaChangeWorker {
             self.publish_latest(change.as_ref());
             let next = match change {
                 Some(running) if running.ended.is_none() => {
-                    match SchemaChangeJob::resume(self, running.clone()).await {
-                        Ok(job) => job.run(requests).await.map(Some),
+                    match SchemaChangeJob::resume(self, running.clone(), unsaved).await {
+                        Ok(mut job) => {
+                            let result = Box::pin(job.run(requests)).await;
+                            *unsaved = job.into_unsaved_progress();
+                            result.map(Some)
+                        }
                         Err(SchemaChangeError::Fatal(error)) => {
                             self.abort_change(running, &error).await.map(Some)
                         }
                         Err(failure) => Err(failure),
                     }
                 }
-                ended => self.wait_for_request(ended, requests).await,
+                ended => {
+                    *unsaved = UnsavedProgress::default();
+                    self.wait_for_request(ended, requests).await
+                }
             };
             change = match next {
                 Ok(next) => next,

@@ -2,7 +2,6 @@
 //! shadow table.
 
 use std::pin::pin;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_mysql_wire::ServerError;
@@ -74,6 +73,7 @@ impl SchemaChangeWorker {
             started_s: started_ms / 1000,
             followed: ShadowTableCheckpoint::default(),
             made: false,
+            made_with_extended_key: false,
             copied: ShadowTableCopyProgress::None,
             rows: 0,
             rows_in_all: existing.rows,
@@ -81,7 +81,6 @@ impl SchemaChangeWorker {
             ended: None,
             earlier,
         };
-        self.interrupted_locks.store(0, Ordering::Relaxed);
         match self.create_shadow_table(&mut session, state).await? {
             Ok((state, _)) => Ok(SchemaChangeStartOutcome::Running(Box::new(state))),
             Err(AlterError::Server(error)) => Err(error.into()),
@@ -150,7 +149,8 @@ impl SchemaChangeWorker {
         session: &mut AdminSession,
         mut change: SchemaChangeState,
     ) -> Result<Result<(SchemaChangeState, ShadowTableCopy), AlterError>, SchemaChangeError> {
-        (change.made, change.copied, change.rows) = (false, ShadowTableCopyProgress::None, 0);
+        (change.made, change.made_with_extended_key) = (false, false);
+        (change.copied, change.rows) = (ShadowTableCopyProgress::None, 0);
         change.followed = ShadowTableCheckpoint {
             next: self.wait_for_applied_log(session).await?.next().0,
             ..ShadowTableCheckpoint::default()
@@ -164,7 +164,8 @@ impl SchemaChangeWorker {
             Ok(copy) => copy,
             Err(error) => return Ok(Err(error)),
         };
-        change.made = true;
+        change.made_with_extended_key = copy.has_extended_key();
+        change.made = !change.made_with_extended_key;
         AlterTempSchemaSql::write_progress(session, &change.to_json())
             .await
             .map_err(SchemaChangeError::interrupted)?;

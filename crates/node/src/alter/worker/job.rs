@@ -1,23 +1,23 @@
 //! The main loop of one online schema change, from the first copied row to the cutover.
 
-use std::sync::atomic::Ordering;
-
 use quorate_mysqld::{AlterError, OnlineAlterRejectionReason, ShadowTableCopy, TableSizeEstimate};
+use quorate_replication::CommittedLog;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
 use super::SchemaChangeWorker;
+use crate::alter::POLL_INTERVAL;
 use crate::alter::changed_rows::{BATCH_KEYS, ChangedRowTracker, UNLIMITED_KEYS};
-use crate::alter::lock_retry::LockBackoff;
+use crate::alter::lock_retry::{LockBackoff, UnfinishedLockedSteps};
 use crate::alter::requests::{AlterCommand, AlterResponse, AlterWorkerRequest};
+use crate::alter::row_check::{RowCheck, UncopiedChanges};
 use crate::alter::row_copier::RowCopier;
 use crate::alter::state::{
     SchemaChangeError, SchemaChangeOutcome, SchemaChangeState, ShadowTableCheckpoint,
     ShadowTableCopyProgress,
 };
-use crate::alter::table_lock::{OperationUnderTableLock, run_under_lock};
+use crate::alter::table_lock::{LockedStepOutcome, OperationUnderTableLock, run_under_lock};
 use crate::alter::throttle::{ChunkSizer, lagging_replica};
-use crate::alter::{LOCK_HOLD_MAX, POLL_INTERVAL};
 use crate::log::RaftLogTransactionReader;
 
 /// How many times a step is retried after a duplicate key error before the table is locked to
@@ -29,9 +29,15 @@ const CHECKPOINT_INTERVAL_ENTRIES: u64 = 10_000;
 /// The maximum number of unread log entries at the start of the cutover. They must be processed
 /// while the table is locked.
 const CUTOVER_BACKLOG_MAX: u64 = 100;
-/// How many consecutive steps under the table lock may be interrupted, usually by the time limit,
-/// before the change is abandoned.
-const INTERRUPTED_LOCKS_MAX: u32 = 20;
+/// How many times the worker tries to get below [`CUTOVER_BACKLOG_MAX`]. With slow commits, it may never succeed.
+const CUTOVER_CATCH_UP_ROUNDS: u32 = 10;
+
+/// The progress of a change that is not in the progress row. It survives an interruption, but not the epoch.
+#[derive(Default)]
+pub(super) struct UnsavedProgress {
+    check: RowCheck,
+    unfinished: UnfinishedLockedSteps,
+}
 
 /// A running online schema change on the primary.
 pub(super) struct SchemaChangeJob<'w> {
@@ -45,38 +51,53 @@ pub(super) struct SchemaChangeJob<'w> {
     /// attempt.
     lock_backoff: LockBackoff,
     next_lock_attempt: Instant,
+    unfinished: UnfinishedLockedSteps,
+    /// The number of partitions of both tables together.
+    partitions: u32,
+    is_prepared_for_cutover: bool,
 }
 
 impl<'w> SchemaChangeJob<'w> {
     /// Resumes a change from its saved state. Creates the shadow table first if that has not
-    /// happened yet.
+    /// happened yet. Takes over `unsaved` if it succeeds.
     pub(super) async fn resume(
         worker: &'w SchemaChangeWorker,
         change: SchemaChangeState,
+        unsaved: &mut UnsavedProgress,
     ) -> Result<Self, SchemaChangeError> {
         let mut session = worker.open_copy_session().await?;
         let alteration = change.alteration();
         let size = TableSizeEstimate::find(&mut session, &change.table_name()).await?;
-        let (change, copy) = match change.made {
+        let resumed = match change.made || change.made_with_extended_key {
             true => {
-                let resumed = ShadowTableCopy::resume(&mut session, &alteration, change.started_s);
-                (change, resumed.await?)
+                Some(ShadowTableCopy::resume(&mut session, &alteration, change.started_s).await?)
             }
-            // The previous primary failed before it had created the shadow table.
-            false => worker.create_shadow_table(&mut session, change).await??,
+            false => None,
         };
-        let interrupted_locks = worker.interrupted_locks.load(Ordering::Relaxed);
-        if interrupted_locks >= INTERRUPTED_LOCKS_MAX {
+        let (change, copy) = match resumed {
+            Some(copy) if copy.has_extended_key() == change.made_with_extended_key => {
+                (change, copy)
+            }
+            // The previous primary failed before it had created the shadow table, or ran an older release that
+            // copied the rows in another order.
+            _ => {
+                unsaved.check.restart();
+                worker.create_shadow_table(&mut session, change).await??
+            }
+        };
+        let partitions = copy.count_partitions(&mut session).await?;
+        let unfinished = unsaved.unfinished;
+        if unfinished.must_give_up() {
             let reason = OnlineAlterRejectionReason::CutoverTooSlow {
-                time_limit: LOCK_HOLD_MAX,
-                attempts: interrupted_locks,
+                time_limit: unfinished.time_limit(partitions),
+                attempts: unfinished.interruptions,
             };
             return Err(SchemaChangeError::fatal(reason));
         }
-        let (table, lock_backoff) = (
-            copy.followed_table().clone(),
-            LockBackoff::new(interrupted_locks),
-        );
+        let mut check = std::mem::take(&mut unsaved.check);
+        check.add_copy_session(session.id());
+        let table = copy.followed_table().clone();
+        let lock_backoff = LockBackoff::new(unfinished.interruptions);
         Ok(Self {
             worker,
             tracker: ChangedRowTracker::new(
@@ -90,17 +111,30 @@ impl<'w> SchemaChangeJob<'w> {
                 copy,
                 change,
                 is_locked: false,
+                chunk_follows: false,
+                check,
             },
             chunk_sizer: ChunkSizer::new(size.rows, size.bytes),
             duplicates: 0,
             next_lock_attempt: Instant::now() + lock_backoff.retry_delay(),
             lock_backoff,
+            unfinished,
+            partitions,
+            is_prepared_for_cutover: false,
         })
+    }
+
+    /// Closes the job's session, and returns the progress that the next job for the same change can use.
+    pub(super) fn into_unsaved_progress(self) -> UnsavedProgress {
+        UnsavedProgress {
+            check: self.copier.check,
+            unfinished: self.unfinished,
+        }
     }
 
     /// Runs the change until it has succeeded, failed or been stopped, and returns its final state.
     pub(super) async fn run(
-        mut self,
+        &mut self,
         requests: &mut mpsc::Receiver<AlterWorkerRequest>,
     ) -> Result<SchemaChangeState, SchemaChangeError> {
         loop {
@@ -143,6 +177,8 @@ impl<'w> SchemaChangeJob<'w> {
                         )
                     }
                 }
+                // Abandon any running count of the rows.
+                self.copier.check.restart();
                 let change = self.copier.change.clone();
                 self.worker
                     .clean_up(&mut self.copier.session, &change)
@@ -167,6 +203,8 @@ impl<'w> SchemaChangeJob<'w> {
 
     async fn restart_copy(&mut self, reason: &str) -> Result<(), SchemaChangeError> {
         tracing::info!(reason = %reason, "restarting the row copy of the online schema change");
+        self.copier.check.restart();
+        self.is_prepared_for_cutover = false;
         let change = self.copier.change.clone();
         let result = self
             .worker
@@ -190,19 +228,28 @@ impl<'w> SchemaChangeJob<'w> {
                 .run_locked(OperationUnderTableLock::Copy { rows }, checkpoint)
                 .await;
         }
-        self.tracker.catch_up(&mut self.copier).await?;
-        let change = &self.copier.change;
-        if change.copied == ShadowTableCopyProgress::All && self.duplicates > 0 {
+        let is_paused = self.copier.change.paused;
+        let is_copied = self.copier.change.copied == ShadowTableCopyProgress::All;
+        let lagging = lagging_replica(&self.worker.context.cluster_view());
+        self.copier.chunk_follows =
+            !is_copied && !is_paused && lagging.is_none() && self.duplicates == 0;
+        let caught_up = self.catch_up().await;
+        self.copier.chunk_follows = false;
+        caught_up?;
+        if is_copied && self.duplicates > 0 {
             self.reset_duplicates();
-        } else if change.paused {
+        } else if is_paused {
             self.idle("is paused").await?;
-        } else if let Some((node, lag)) = lagging_replica(&self.worker.context.cluster_view()) {
+        } else if is_copied && !self.copier.check.is_ready_for_cutover() {
+            // The check writes nothing, so replicas can catch up meanwhile.
+            self.check_rows().await?;
+        } else if let Some((node, lag)) = lagging {
             let lag = lag.as_secs_f64();
             self.idle(&format!(
                 "is waiting for node {node}, which lags by {lag:.1} s"
             ))
             .await?;
-        } else if change.copied != ShadowTableCopyProgress::All {
+        } else if !is_copied {
             self.copy_next_chunk().await?;
         } else if Instant::now() < self.next_lock_attempt {
             self.idle("is waiting for a transaction that uses the table")
@@ -210,6 +257,49 @@ impl<'w> SchemaChangeJob<'w> {
         } else {
             self.cut_over().await?;
         }
+        Ok(())
+    }
+
+    /// Copies the changed rows again. Once the row check has started, also compares them.
+    async fn catch_up(&mut self) -> Result<(), SchemaChangeError> {
+        self.tracker.catch_up(&mut self.copier).await?;
+        let copier = &mut self.copier;
+        let uncopied = UncopiedChanges {
+            log: &self.worker.log,
+            copy: &copier.copy,
+            checkpoint: self.tracker.checkpoint(),
+        };
+        copier.check.recheck(&mut copier.session, uncopied).await
+    }
+
+    /// Performs the next step of the row check.
+    async fn check_rows(&mut self) -> Result<(), SchemaChangeError> {
+        let (worker, copier) = (self.worker, &mut self.copier);
+        worker.publish_status(Some(copier.change.to_status("is checking the copied rows")));
+        if !copier.check.has_started() {
+            let index = *worker.log.applied().borrow();
+            copier.wait_for_execution(&worker.log.accepted()).await?;
+            copier.check.start(index);
+        }
+        if copier.check.must_start_count() {
+            let session = worker.session().await?;
+            let uncopied = UncopiedChanges {
+                log: &worker.log,
+                copy: &copier.copy,
+                checkpoint: self.tracker.checkpoint(),
+            };
+            copier.check.start_count(session, uncopied).await?;
+        }
+        if copier.check.has_compared_all() {
+            return copier.check.wait_for_count(POLL_INTERVAL).await;
+        }
+        let (rows, started) = (self.chunk_sizer.rows(), Instant::now());
+        let (session, comparison) = (&mut copier.session, copier.copy.comparison());
+        copier
+            .check
+            .compare_next_range(session, comparison, rows)
+            .await?;
+        self.chunk_sizer.record_duration(started.elapsed());
         Ok(())
     }
 
@@ -239,11 +329,11 @@ impl<'w> SchemaChangeJob<'w> {
         self.worker
             .publish_status(Some(self.copier.change.to_status("is copying rows")));
         let rows = self.chunk_sizer.rows();
-        let started = Instant::now();
-        self.copier
+        let elapsed = self
+            .copier
             .copy_rows(rows, self.tracker.checkpoint())
             .await?;
-        self.chunk_sizer.record_duration(started.elapsed());
+        self.chunk_sizer.record_duration(elapsed);
         if self.duplicates > 0 {
             self.reset_duplicates();
         }
@@ -254,12 +344,16 @@ impl<'w> SchemaChangeJob<'w> {
         self.worker.publish_status(Some(
             self.copier.change.to_status("is performing the cutover"),
         ));
-        self.copier
-            .copy
-            .prepare_cutover(&mut self.copier.session)
-            .await?;
-        while self.tracker.unread_entries() > CUTOVER_BACKLOG_MAX {
-            self.tracker.catch_up(&mut self.copier).await?;
+        if !self.is_prepared_for_cutover {
+            let copier = &mut self.copier;
+            copier.copy.prepare_cutover(&mut copier.session).await?;
+            self.is_prepared_for_cutover = true;
+        }
+        for _ in 0..CUTOVER_CATCH_UP_ROUNDS {
+            self.catch_up().await?;
+            if self.tracker.unread_entries() <= CUTOVER_BACKLOG_MAX {
+                break;
+            }
         }
         self.run_locked(OperationUnderTableLock::Cutover, self.tracker.checkpoint())
             .await
@@ -273,29 +367,34 @@ impl<'w> SchemaChangeJob<'w> {
         checkpoint: ShadowTableCheckpoint,
     ) -> Result<(), SchemaChangeError> {
         let mut killer = self.worker.session().await?;
-        let (log, interrupted_locks) = (&self.worker.log, &self.worker.interrupted_locks);
-        // Count the attempt as interrupted until it is known to have finished.
-        interrupted_locks.fetch_add(1, Ordering::Relaxed);
-        let lock_timeout = self.lock_backoff.lock_timeout();
         let result = run_under_lock(
             &mut self.copier,
-            log,
+            &self.worker.log,
             &mut killer,
             operation,
             &checkpoint,
-            lock_timeout,
+            self.lock_backoff.lock_timeout(),
+            self.unfinished.time_limit(self.partitions),
         )
         .await;
-        if !matches!(result, Err(SchemaChangeError::Interrupted(_))) {
-            interrupted_locks.store(0, Ordering::Relaxed);
-        }
+        self.unfinished.interruptions = match result {
+            Ok(LockedStepOutcome::TimedOut) | Err(SchemaChangeError::Interrupted(_)) => {
+                self.unfinished.interruptions + 1
+            }
+            _ => 0,
+        };
         match result {
-            Ok(true) => {
+            Ok(LockedStepOutcome::TimedOut) => {
+                self.unfinished.timeouts += 1;
+                let reason = "the step that locks the table exceeded its time limit";
+                Err(SchemaChangeError::Interrupted(reason.to_owned()))
+            }
+            Ok(LockedStepOutcome::Finished) => {
                 self.lock_backoff = LockBackoff::new(0);
                 self.reset_duplicates();
                 Ok(())
             }
-            Ok(false) => {
+            Ok(LockedStepOutcome::NotGranted) => {
                 let holders = self.copier.copy.lock_holders(&mut killer).await?;
                 self.lock_backoff.record_failure(holders);
                 self.next_lock_attempt = Instant::now() + self.lock_backoff.retry_delay();
