@@ -170,6 +170,15 @@ impl SqlClient {
         id.ok_or_else(|| SqlError::Unknown(format!("no last insert ID returned by {sql}")))
     }
 
+    /// Executes a statement and returns the info text of its OK packet.
+    ///
+    /// # Errors
+    /// If the server returns an error or the outcome is unknown.
+    pub async fn run_for_info(&mut self, sql: &str) -> Result<String, SqlError> {
+        self.run(sql).await?;
+        Ok(self.connection.info().into_owned())
+    }
+
     /// Executes a `LOAD DATA LOCAL INFILE` statement, sending `chunks` as the file's contents.
     ///
     /// # Errors
