@@ -98,6 +98,27 @@ impl MysqldSettings {
             .collect()
     }
 
+    /// Returns the value of `default-time-zone` in `extra` if it is a name such as `Europe/Berlin`.
+    /// mysqld does not start unless its time zone tables contain that name.
+    #[must_use]
+    pub fn named_time_zone(&self) -> Option<&str> {
+        let is_zone = |option: &&String| OptionName::parse(option).matches("default_time_zone");
+        let zone = self.extra.iter().rfind(is_zone)?.split_once('=')?.1.trim();
+        let is_offset = zone.starts_with(['+', '-']);
+        (!is_offset && !zone.eq_ignore_ascii_case("SYSTEM")).then_some(zone)
+    }
+
+    /// Lets mysqld start on a data directory whose time zone tables may be empty, by overriding a
+    /// [named time zone](Self::named_time_zone). Returns a statement that sets that zone if the
+    /// tables do contain it.
+    pub fn defer_named_time_zone(&mut self) -> Option<String> {
+        let zone = quorate_sql::quote(self.named_time_zone()?);
+        self.extra.push("default-time-zone=SYSTEM".to_owned());
+        Some(format!(
+            "SET GLOBAL time_zone=COALESCE((SELECT Name FROM mysql.time_zone_name WHERE Name={zone}), 'SYSTEM')"
+        ))
+    }
+
     /// Returns the command line options of mysqld for the data directory `datadir`. Later
     /// options override earlier ones.
     #[must_use]
@@ -306,6 +327,22 @@ mod tests {
         let mut variables = valid_variables();
         variables.remove("gtid_mode");
         assert_eq!(validate_variables(&variables, version).len(), 1);
+    }
+
+    #[test]
+    fn only_a_named_time_zone_is_deferred() {
+        for (option, zone) in [
+            ("--default-time-zone=Europe/Berlin", Some("Europe/Berlin")),
+            ("loose_default_time_zone=UTC", Some("UTC")),
+            ("default-time-zone=-05:00", None),
+            ("default-time-zone=system", None),
+        ] {
+            let mut settings = MysqldSettings::new(1, 1, "/s".into());
+            settings.extra = vec!["default-time-zone=CET".into(), option.into()];
+            assert_eq!(settings.named_time_zone(), zone);
+            assert_eq!(settings.defer_named_time_zone().is_some(), zone.is_some());
+            assert_eq!(settings.named_time_zone(), None);
+        }
     }
 
     #[test]

@@ -67,7 +67,7 @@ impl<N: Net, H: Host> JobRunner<N, H> {
         self.set_progress("starting mysqld");
         let version = Version::parse_supported(&self.context.server_version);
         let version = version.map_err(AdminSessionError::from)?;
-        let statements = match passwords {
+        let mut statements = match passwords {
             StartupPasswordResetMode::Keep => InternalAccountPasswords::upgrade_script(version),
             StartupPasswordResetMode::Reset => {
                 let script =
@@ -75,14 +75,24 @@ impl<N: Net, H: Host> JobRunner<N, H> {
                 script.map_err(AdminSessionError::Random)?
             }
         };
+        let mut settings = state.settings.clone();
+        // A new node must start before it has cloned the cluster's time zone tables.
+        if settings.named_time_zone().is_some()
+            && let Some(marker) = state.host.read_marker()?
+            && marker.executed.is_some_and(|executed| executed.is_empty())
+            && let Some(set_zone) = settings.defer_named_time_zone()
+        {
+            tracing::info!("default-time-zone is ignored if the time zone tables are still empty");
+            statements += &format!("{set_zone};\n");
+        }
         state.host.write_init_file(&statements)?;
         record_boot(&state.host)?;
-        let settings = state.settings.clone();
+        let configured = std::mem::replace(&mut state.settings, settings);
         if !Rule::ReadOnlyUntilPromoted.holds() {
             state.settings.extra.push("super-read-only=OFF".to_owned());
         }
         let started = state.start().await;
-        state.settings = settings;
+        state.settings = configured;
         started?;
         self.watch_exit(state);
         let process = state

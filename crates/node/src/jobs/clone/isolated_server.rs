@@ -17,7 +17,9 @@ pub(super) struct TempCloneServerConfig<N> {
 
 impl<N: Net> TempCloneServerConfig<N> {
     pub(super) fn new<H: Host>(state: &MysqldProcessAndSessions<N, H>) -> Self {
-        let settings = isolated_settings(&state.settings);
+        let mut settings = isolated_settings(&state.settings);
+        // The scratch server's time zone tables are empty, and it needs no time zone.
+        settings.defer_named_time_zone();
         Self {
             net: state.net.clone(),
             connector: ServerConnector {
