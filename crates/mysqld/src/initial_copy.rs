@@ -6,26 +6,34 @@
 //! stored programs and accounts.
 //!
 //! # Invariants
-//! - Nothing is written to the source, and nothing is written to the target's binlog.
+//! - Nothing but temporary tables is written to the source, and nothing to the target's binlog.
 //! - Anything that is not copied is reported as an error or as a note to the user. Every row and
 //!   object is verified on the target.
 //! - No trigger or event runs on the target during the copy.
+//! - Every problem that can be found without reading rows is reported before any row is copied.
+//! - The result equals one snapshot, even if an interrupted copy is resumed: whatever the target
+//!   already has is compared with the new snapshot, and dropped if it differs.
 
 mod accounts;
 mod checks;
 mod chunks;
 mod connection;
 mod definitions;
+mod dictionary;
 mod error;
 mod grants;
 mod json;
 mod objects;
+mod partial_copy;
 mod rows;
 mod snapshot;
 mod sql_text;
 mod stored_programs;
 mod table;
+mod table_statement;
+mod trial;
 
+use std::collections::BTreeSet;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -36,16 +44,22 @@ use tokio::time::timeout;
 use crate::initial_copy::accounts::AccountCopyPlan;
 use crate::initial_copy::connection::CopyConnection;
 pub use crate::initial_copy::connection::SessionFactory;
-use crate::initial_copy::definitions::{SchemaObjectDefinitions, SchemaObjectKind};
+use crate::initial_copy::definitions::{
+    SchemaObjectDefinitions, SchemaObjectKind, SchemaObjectName,
+};
 pub use crate::initial_copy::error::{InitialCopyError, SnapshotAttemptError};
+pub use crate::initial_copy::partial_copy::PARTIAL_COPY_SCHEMA;
+use crate::initial_copy::partial_copy::PartialCopy;
 pub use crate::initial_copy::rows::CopyProgress;
 use crate::initial_copy::snapshot::SourceSnapshot;
+use crate::initial_copy::trial::PreflightFindings;
 
 /// The interval between keepalive queries on idle sessions. Cloud firewalls drop connections that
 /// are idle for a few minutes.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The parameters of an initial copy from a source server to an empty target server.
+/// The parameters of an initial copy from a source server to a target server that is empty, or
+/// holds an interrupted copy.
 pub struct InitialCopyOptions {
     /// Opens sessions on the source. All of them must connect to the same server.
     pub source: SessionFactory,
@@ -73,26 +87,60 @@ impl InitialCopyOptions {
     /// Runs the copy. Dropping the future closes the copy's sessions, which releases its locks.
     ///
     /// # Errors
-    /// After [`InitialCopyError::Refused`] the target is unchanged. After any other error it may contain a
-    /// partial copy.
+    /// After [`InitialCopyError::Refused`], a target that was empty is empty again. After any other
+    /// error it may contain a partial copy, which the next run resumes.
     pub async fn run(
         self,
         progress: &watch::Sender<CopyProgress>,
     ) -> Result<InitialCopyReport, InitialCopyError> {
-        // The future is large, so box it to keep the caller's future small.
-        Box::pin(self.copy(progress)).await
+        self.run_with_problems(Vec::new(), progress).await
     }
 
-    async fn copy(
+    /// Like [`Self::run`], but the caller has already found `problems`. If there are any, the copy
+    /// only looks for more, and refuses with all of them.
+    pub async fn run_with_problems(
         self,
+        problems: Vec<String>,
         progress: &watch::Sender<CopyProgress>,
     ) -> Result<InitialCopyReport, InitialCopyError> {
+        let mut findings = PreflightFindings {
+            problems,
+            notes: Vec::new(),
+        };
+        // The future is large, so box it to keep the caller's future small.
+        let copied = Box::pin(self.copy(&mut findings, progress)).await;
+        let PreflightFindings {
+            mut problems,
+            notes,
+        } = findings;
+        progress.send_modify(|progress| progress.notes.clone_from(&notes));
+        match copied {
+            Ok(Some(executed)) => return Ok(InitialCopyReport { executed, notes }),
+            Ok(None) => {}
+            Err(error) if problems.is_empty() => return Err(error),
+            Err(error) => {
+                let cause = quorate_types::error_chain(&error);
+                problems.push(format!("The remaining checks failed: {cause}."));
+            }
+        }
+        Err(InitialCopyError::Refused(problems))
+    }
+
+    /// Returns the snapshot's GTID set, or `None` if `findings` has reasons to refuse the copy.
+    async fn copy(
+        self,
+        findings: &mut PreflightFindings,
+        progress: &watch::Sender<CopyProgress>,
+    ) -> Result<Option<GtidSet>, InitialCopyError> {
         let set_phase = |phase| progress.send_modify(|progress| progress.phase = phase);
         set_phase("checking both servers");
         let mut source = CopyConnection::open_source(&self.source).await?;
         let mut target = CopyConnection::open_target(&self.target).await?;
-        let mut notes =
-            checks::run_preflight(&mut source, &mut target, &self.skip_accounts).await?;
+        let mut partial = PartialCopy::read(&mut target).await?;
+        let (is_resumed, skip) = (!partial.is_empty(), &self.skip_accounts);
+        if !checks::run_preflight(&mut source, &mut target, skip, &partial, findings).await? {
+            return Ok(None);
+        }
         let (mut readers, mut writers) = (Vec::new(), Vec::new());
         for _ in 0..self.threads.max(1) {
             readers.push(CopyConnection::open_source(&self.source).await?);
@@ -102,64 +150,87 @@ impl InitialCopyOptions {
         set_phase(
             "taking a snapshot (waits for long-running statements and prepared XA transactions)",
         );
-        let SourceSnapshot {
-            executed,
-            definitions,
-            accounts,
-            table_ids,
-        } = SourceSnapshot::take(&mut source, &mut readers, &self.skip_accounts).await?;
+        let snapshot = match findings.problems.is_empty() {
+            true => SourceSnapshot::take(&mut source, &mut readers, skip).await?,
+            false => SourceSnapshot::without_rows(&mut source, skip).await?,
+        };
+        let definitions = &snapshot.definitions;
 
-        // Create the objects that the target may reject before copying the rows, which can take
-        // hours.
         set_phase("creating tables and accounts");
-        let accounts =
-            AccountCopyPlan::build(&mut source, &mut target, accounts, &mut notes).await?;
-        objects::create_tables(&mut target, &definitions, &mut notes).await?;
-        accounts.create_new(&mut target).await?;
-        stored_programs::create_all(
-            &mut target,
-            definitions.of_kinds(SchemaObjectKind::is_routine),
-        )
-        .await?;
-        objects::create_views(&mut target, &definitions, &accounts, &mut notes).await?;
-        accounts
-            .set_new_default_roles(&mut target, &mut notes)
-            .await?;
-        notes.extend(objects::missing_definer_notes(&definitions, &accounts));
-
-        notes.extend(objects::missing_function_notes(&mut target, &definitions).await?);
+        let wanted = definitions.of_kinds(SchemaObjectKind::is_schema_or_table);
+        let kept = partial.drop_outdated(&mut target, &wanted).await?;
+        let accounts = snapshot.accounts;
+        let accounts = AccountCopyPlan::build(&mut source, &mut target, accounts, findings).await?;
+        let names = accounts.new_names();
+        partial.record(&mut target, &wanted, &kept, names).await?;
+        let (from, to) = (&mut source, &mut target);
+        trial::create_objects(from, to, definitions, &kept, &accounts, findings).await?;
+        if !findings.problems.is_empty() {
+            if !is_resumed {
+                partial.drop_outdated(&mut target, &[]).await?;
+                partial.forget(&mut target).await?;
+            }
+            return Ok(None);
+        }
+        let notes = &mut findings.notes;
+        progress.send_modify(|progress| progress.notes.clone_from(notes));
 
         set_phase("copying rows");
-        let tables = chunks::sized_tables(&mut source, &definitions).await?;
-        let mut copying = pin!(chunks::copy_all_rows(tables, readers, writers, progress));
-        notes.extend(loop {
-            if let Ok(copied) = timeout(KEEPALIVE_INTERVAL, &mut copying).await {
-                break copied?;
-            }
-            source
-                .run("keep the session with the backup lock alive", "DO 0")
-                .await?;
-            target.run("keep the session alive", "DO 0").await?;
-        });
-        snapshot::check_tables_unchanged(&mut source, &definitions, &table_ids).await?;
+        let tables = chunks::sized_tables(&mut source, definitions).await?;
+        let copying = chunks::copy_all_rows(tables, &kept, readers, writers, progress);
+        notes.extend(keep_alive_during(&mut source, &mut target, copying).await?);
+        snapshot::check_tables_unchanged(&mut source, definitions, &snapshot.table_ids).await?;
         source.close().await;
 
-        // InnoDB updates statistics in the background, after a delay. Until then the optimizer
-        // would treat the tables as empty.
         set_phase("analyzing tables");
-        for table in definitions.of_kinds(|kind| kind == SchemaObjectKind::Table) {
-            let sql = format!("ANALYZE LOCAL TABLE {}", table.name.quoted());
-            target.run("analyze a table", sql).await?;
-        }
+        finish_tables(&mut target, definitions, &kept).await?;
 
         set_phase("creating triggers and events");
-        let is_trigger_or_event =
-            |kind| matches!(kind, SchemaObjectKind::Trigger | SchemaObjectKind::Event);
-        stored_programs::create_all(&mut target, definitions.of_kinds(is_trigger_or_event)).await?;
+        let remaining = definitions.of_kinds(SchemaObjectKind::is_trigger_or_event);
+        stored_programs::create_all(&mut target, remaining).await?;
         let target_objects = SchemaObjectDefinitions::list(&mut target).await?;
-        objects::verify_and_finish(&mut target, &definitions, &target_objects, &mut notes).await?;
-        accounts.update_existing(&mut target, &mut notes).await?;
+        objects::verify_and_finish(&mut target, definitions, &target_objects, notes).await?;
+        partial.forget(&mut target).await?;
+        accounts.update_existing(&mut target, notes).await?;
         target.close().await;
-        Ok(InitialCopyReport { executed, notes })
+        Ok(Some(snapshot.executed))
     }
+}
+
+/// Awaits `work`, and keeps the two otherwise idle sessions from being disconnected meanwhile.
+async fn keep_alive_during<T>(
+    source: &mut CopyConnection,
+    target: &mut CopyConnection,
+    work: impl Future<Output = Result<T, InitialCopyError>>,
+) -> Result<T, InitialCopyError> {
+    let mut work = pin!(work);
+    loop {
+        if let Ok(result) = timeout(KEEPALIVE_INTERVAL, &mut work).await {
+            return result;
+        }
+        source
+            .run("keep the session with the backup lock alive", "DO 0")
+            .await?;
+        target.run("keep the session alive", "DO 0").await?;
+    }
+}
+
+/// Updates the statistics of all tables, and the `AUTO_INCREMENT` counters of those that were `kept`
+/// from an earlier run.
+async fn finish_tables(
+    target: &mut CopyConnection,
+    definitions: &SchemaObjectDefinitions,
+    kept: &BTreeSet<SchemaObjectName>,
+) -> Result<(), InitialCopyError> {
+    for table in definitions.of_kinds(|kind| kind == SchemaObjectKind::Table) {
+        if kept.contains(&table.name) {
+            let sql = table.set_counter_statement();
+            target.run("set an AUTO_INCREMENT counter", sql).await?;
+        }
+        // InnoDB updates statistics in the background, after a delay. Until then the optimizer
+        // would treat the table as empty.
+        let sql = format!("ANALYZE LOCAL TABLE {}", table.name.quoted());
+        target.run("analyze a table", sql).await?;
+    }
+    Ok(())
 }

@@ -60,8 +60,8 @@ pub use host::{
     Signal,
 };
 pub use initial_copy::{
-    CopyProgress, InitialCopyError, InitialCopyOptions, InitialCopyReport, SessionFactory,
-    SnapshotAttemptError,
+    CopyProgress, InitialCopyError, InitialCopyOptions, InitialCopyReport, PARTIAL_COPY_SCHEMA,
+    SessionFactory, SnapshotAttemptError,
 };
 pub use install::debian::{
     PackageDownloadError, UnpackedPackageDir, fetch_debian_packages, fetch_debian_tool,

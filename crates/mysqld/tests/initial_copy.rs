@@ -293,7 +293,7 @@ async fn lists_all_obstacles_and_works_with_cloud_account() {
 }
 
 #[tokio::test]
-async fn long_select_blocks_no_writer_and_mismatch_fails() {
+async fn long_select_blocks_no_writer_and_unread_label_fails() {
     let mut pair = ServerPair::start(&format!("{SMALL_SOURCE_SQL}{REPLICA_USER_SQL}")).await;
     let mut other = pair.from.session("root", "").await.expect("log in");
     let id = other.id();
@@ -305,16 +305,120 @@ async fn long_select_blocks_no_writer_and_mismatch_fails() {
     pair.replicate(&copied).await;
     pair.assert_same_rows().await;
 
-    // MySQL prints this ENUM label as a question mark, so the target gets a different label.
+    // MySQL prints this ENUM label as a question mark, and the account cannot create the temporary
+    // table that would reveal it.
     let empty = "STOP REPLICA;\nSET sql_log_bin=0;\nDROP SCHEMA app";
     run_all(&mut pair.target, empty).await;
-    let label = "CREATE TABLE app.moods (mood ENUM('😀'));\nINSERT INTO app.moods VALUES (1)";
+    let label = "CREATE TABLE app.moods (mood ENUM('😀'));\nINSERT INTO app.moods VALUES (1);\n\
+                 GRANT reader TO owner";
     run_all(&mut pair.source, label).await;
     let error = pair
-        .copy("root", "")
+        .copy("owner", "secret")
         .await
         .expect_err("the copied rows must differ");
     assert_eq!(error.to_string(), "failed to copy table `app`.`moods`");
     let causes = quorate_types::error_chain(&error);
     assert!(causes.contains("rows do not match"), "{causes}");
+}
+
+/// Definitions that `SHOW CREATE TABLE` prints inexactly, or that only a non-strict session accepts.
+const AWKWARD_SQL: &str = "SET sql_mode='ALLOW_INVALID_DATES', innodb_strict_mode=0;\nCREATE SCHEMA app;\n\
+    CREATE TABLE app.t (id INT PRIMARY KEY COMMENT 'sha1(name)', e ENUM('😀', '?', 'a') NOT NULL, \
+    s SET('a', '🔥') DEFAULT '🔥', b ENUM(X'ff01') CHARSET binary, w ENUM('😀') CHARSET utf16 DEFAULT '😀', \
+    f FLOAT NOT NULL DEFAULT 1.2345678, j VARCHAR(4) CHARSET cp932 DEFAULT X'ed40', d DATE DEFAULT '2020-02-31', \
+    g VARCHAR(20) AS (CONCAT(id, '😀')) STORED, CHECK (j <> 'x')) ROW_FORMAT=COMPACT KEY_BLOCK_SIZE=4;\n\
+    INSERT INTO app.t (id, e, s, b) VALUES (1, 1, 3, 1), (2, 2, 0, NULL)";
+
+#[tokio::test]
+async fn inexactly_printed_definitions_are_copied_exactly() {
+    let mut pair = ServerPair::start(AWKWARD_SQL).await;
+    let copied = pair.copy("root", "").await.expect("copy the server");
+    assert!(copied.notes.is_empty(), "{:?}", copied.notes);
+    for session in [&mut pair.source, &mut pair.target] {
+        let defaults =
+            "SET sql_log_bin=0, sql_mode='ALLOW_INVALID_DATES';\nINSERT INTO app.t (id) VALUES (3)";
+        run_all(session, defaults).await;
+    }
+    let values = "SELECT id, HEX(e), HEX(s), HEX(b), HEX(w), f * 1e0, HEX(j), d, HEX(g) FROM app.t";
+    pair.assert_same_result(values).await;
+}
+
+#[tokio::test]
+async fn one_report_lists_settings_and_rejected_objects() {
+    let statements = "CREATE SCHEMA app;\nCREATE TABLE app.csv (a INT NOT NULL) ENGINE=CSV;\n\
+        CREATE VIEW app.innocent AS SELECT a FROM app.csv;\nCREATE TABLE app.gone (a INT);\n\
+        CREATE VIEW app.broken AS SELECT a FROM app.gone;\nCREATE VIEW app.dependent AS SELECT a FROM app.broken;\n\
+        DROP TABLE app.gone;\nCREATE USER owner IDENTIFIED BY 'secret';\n\
+        GRANT SELECT, SHOW VIEW, TRIGGER, EVENT ON *.* TO owner;\n\
+        CREATE SERVER remote FOREIGN DATA WRAPPER mysql OPTIONS (USER 'u');\n\
+        SET GLOBAL binlog_format=MIXED;\nSET GLOBAL gtid_mode=ON_PERMISSIVE";
+    let mut pair = ServerPair::start(statements).await;
+    let Err(InitialCopyError::Refused(problems)) = pair.copy("owner", "secret").await else {
+        panic!("the copy must be refused");
+    };
+    let expected = [
+        "gtid_mode",
+        "binlog_format",
+        "app.csv",
+        "LOCK TABLES",
+        "remote",
+        "view `app`.`broken`",
+    ];
+    assert_eq!(problems.len(), expected.len(), "{problems:#?}");
+    for (problem, expected) in problems.iter().zip(expected) {
+        assert!(problem.contains(expected), "{expected}: {problem}");
+    }
+    let leftovers = format!(
+        "SELECT SCHEMA_NAME FROM information_schema.SCHEMATA WHERE SCHEMA_NAME {USER_SCHEMAS} \
+         UNION ALL SELECT 'owner' FROM mysql.user WHERE User = 'owner'"
+    );
+    assert_eq!(run(&mut pair.target, &leftovers).await.rows, []);
+}
+
+#[tokio::test]
+async fn failed_copy_resumes_and_keeps_only_unchanged_chunks() {
+    // The tables are copied from the largest to the smallest, so `wide` fails last. Its rows are
+    // too large for the target only as SQL text. `big` has two chunks, of 100,001 and 999 rows.
+    let statements = "CREATE SCHEMA app;\nUSE app;\nSET cte_max_recursion_depth=200000;\n\
+        CREATE TABLE big (id INT AUTO_INCREMENT PRIMARY KEY, u INT UNIQUE);\n\
+        INSERT INTO big WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 101000) \
+        SELECT i, i FROM n;\nCREATE TABLE wide (b BLOB);\nINSERT INTO wide VALUES (REPEAT(X'27', 60000));\n\
+        CREATE TABLE altered (a INT);\nCREATE TABLE dropped (a INT);\nCREATE VIEW v AS SELECT 1 AS a;\n\
+        CREATE USER temporary;\nANALYZE TABLE big, wide";
+    let mut pair = ServerPair::start(statements).await;
+    let options = |pair: &ServerPair| InitialCopyOptions {
+        source: session_opener(&pair.from, "root", ""),
+        target: session_opener(&pair.to, "root", ""),
+        threads: 1,
+        skip_accounts: Vec::new(),
+    };
+    run(&mut pair.target, "SET GLOBAL max_allowed_packet=102400").await;
+    let progress = watch::Sender::new(CopyProgress::default());
+    let failed = options(&pair).run(&progress).await;
+    let Err(InitialCopyError::Object { source, .. }) = failed else {
+        panic!("a table must fail: {failed:?}");
+    };
+    assert!(matches!(*source, InitialCopyError::RowTooLarge { .. }));
+
+    run(&mut pair.target, "SET GLOBAL max_allowed_packet=DEFAULT").await;
+    let changes = "UPDATE app.big SET u = -1 WHERE id = 100500;\nDELETE FROM app.big WHERE id = 101000;\n\
+        ALTER TABLE app.big AUTO_INCREMENT=500000;\nALTER TABLE app.altered ADD b INT;\nDROP TABLE app.dropped;\n\
+        ALTER VIEW app.v AS SELECT 2 AS a;\nDROP USER temporary";
+    run_all(&mut pair.source, changes).await;
+    let progress = watch::Sender::new(CopyProgress::default());
+    let resumed = options(&pair).run(&progress).await;
+    resumed.expect("resume the copy");
+    let totals = progress.borrow().clone();
+    assert_eq!((totals.reused_rows, totals.rows), (100_001, 998 + 1));
+    pair.assert_same_rows().await;
+    for query in [
+        "SHOW SCHEMAS",
+        "SHOW TABLES FROM app",
+        "SHOW CREATE TABLE app.big",
+        "SHOW CREATE TABLE app.altered",
+        "SELECT * FROM app.v",
+        "SELECT User FROM mysql.user WHERE User = 'temporary'",
+    ] {
+        pair.assert_same_result(query).await;
+    }
 }

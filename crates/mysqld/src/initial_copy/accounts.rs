@@ -10,6 +10,7 @@ use crate::initial_copy::grants::{
     active_plugins,
 };
 use crate::initial_copy::sql_text::{split_list, split_top_level};
+use crate::initial_copy::trial::PreflightFindings;
 use crate::session::admin::quote_name;
 
 /// The privilege that MySQL 8.2 split into the two [`DEFINER_PRIVILEGES`].
@@ -35,8 +36,10 @@ impl AccountCopyPlan {
         source: &mut CopyConnection,
         target: &mut CopyConnection,
         accounts: AccountList,
-        notes: &mut Vec<String>,
+        findings: &mut PreflightFindings,
     ) -> Result<Self, InitialCopyError> {
+        let PreflightFindings { problems, notes } = findings;
+        let has_partial_revokes = target.variable("partial_revokes").await?.as_deref() == Some("1");
         let supported = supported_privileges(target).await?;
         let plugins = active_plugins(target).await?;
         let target_accounts = AccountList::read(target, &[]).await?.copied;
@@ -55,6 +58,16 @@ impl AccountCopyPlan {
         }
         for mut account in accounts.copied {
             translate_grants(&mut account, &supported, &names, notes);
+            // The preflight checks have refused a source with partial revokes in this case.
+            account
+                .grants
+                .retain(|grant| has_partial_revokes || !grant.is_revoke);
+            if let Some(problem) = account.plugin_problem(&plugins) {
+                account.statement = placeholder_statement(&account);
+                if !problems.contains(&problem) {
+                    problems.push(problem);
+                }
+            }
             if account.is_role && !plugins.contains(&account.plugin) {
                 let old = format!(" IDENTIFIED WITH '{}'", account.plugin);
                 if let Some((before, after)) = split_top_level(&account.statement, &old) {
@@ -82,11 +95,27 @@ impl AccountCopyPlan {
     pub(crate) async fn create_new(
         &self,
         target: &mut CopyConnection,
+        problems: &mut Vec<String>,
     ) -> Result<(), InitialCopyError> {
         for account in &self.new {
-            run_for_account(target, account, &split_default_roles(account).0).await?;
+            let sql = split_default_roles(account).0;
+            if let Err(error) = run_for_account(target, account, &sql).await {
+                let (name, reason) = (&account.name, error.unless_fatal()?.server_message());
+                problems.push(format!(
+                    "The target rejects the account {name}: {reason}. Change it on the source, or \
+                     exclude it with --skip-account."
+                ));
+                let sql = placeholder_statement(account);
+                if let Err(error) = run_for_account(target, account, &sql).await {
+                    error.unless_fatal()?;
+                }
+            }
         }
         Ok(())
+    }
+
+    pub(crate) fn new_names(&self) -> Vec<&str> {
+        self.new.iter().map(|item| item.name.as_str()).collect()
     }
 
     /// Sets the default roles of the new accounts. The roles must have been granted already.
@@ -177,6 +206,12 @@ impl AccountCopyPlan {
         revokes.sort_by_key(ParsedGrantStatement::is_global);
         revokes
     }
+}
+
+/// Returns the statement that creates a locked stand-in for an account that makes the copy fail.
+/// Without it, the account's grants and views would be reported as further problems.
+fn placeholder_statement(account: &AccountDefinition) -> String {
+    format!("CREATE USER {} ACCOUNT LOCK", account.name)
 }
 
 /// Groups the granted privileges by the object that they apply to. Roles have the key `None`.

@@ -1,5 +1,5 @@
-//! Preflight checks that find every obstacle to the initial copy before anything is locked or
-//! written.
+//! Preflight checks that find obstacles to the initial copy before anything is locked or written.
+//! `trial` then adds the objects that the target rejects to the same report.
 
 use std::collections::BTreeSet;
 
@@ -8,6 +8,8 @@ use quorate_sql::SYSTEM_SCHEMAS;
 use crate::initial_copy::connection::CopyConnection;
 use crate::initial_copy::error::InitialCopyError;
 use crate::initial_copy::grants::{AccountList, ParsedGrantStatement, active_plugins};
+use crate::initial_copy::partial_copy::{PARTIAL_COPY_SCHEMA, PartialCopy};
+use crate::initial_copy::trial::PreflightFindings;
 
 /// The privileges needed to see all objects. Without them, the server silently hides objects from
 /// the account.
@@ -16,6 +18,8 @@ const VISIBILITY_PRIVILEGES: [&str; 4] = ["SELECT", "SHOW VIEW", "TRIGGER", "EVE
 /// spatial reference systems.
 const NAMES_PER_NOTE_MAX: usize = 20;
 const NO_SUCH_TABLE: [u16; 2] = [1109, 1146];
+pub(crate) const LOCK_DENIED: &str =
+    "The account on the source is not allowed to take a read lock. Grant it LOCK TABLES ON *.*.";
 
 /// Kinds of objects that are not copied although copied objects may depend on them, each with the
 /// query that lists them. The copy is refused if the target is missing any.
@@ -60,17 +64,23 @@ const SKIPPED_WITH_NOTE: [(&str, &str); 5] = [
     ),
 ];
 
-/// Runs all preflight checks, and returns notes about the objects that will not be copied.
+/// Runs all preflight checks. Returns whether the source's objects can be read and created on the
+/// target, to find further problems.
 pub(crate) async fn run_preflight(
     source: &mut CopyConnection,
     target: &mut CopyConnection,
     skip_accounts: &[String],
-) -> Result<Vec<String>, InitialCopyError> {
-    let mut reasons = check_settings(source, target).await?;
+    earlier: &PartialCopy,
+    findings: &mut PreflightFindings,
+) -> Result<bool, InitialCopyError> {
+    let (reasons, notes) = (&mut findings.problems, &mut findings.notes);
+    reasons.extend(check_settings(source, target).await?);
     let sql = format!(
         "SELECT SCHEMA_NAME FROM information_schema.SCHEMATA WHERE SCHEMA_NAME NOT IN {SYSTEM_SCHEMAS}"
     );
-    let schemas = target.query_names("list the schemas", &sql).await?;
+    let mut schemas = target.query_names("list the schemas", &sql).await?;
+    schemas.retain(|schema| schema != PARTIAL_COPY_SCHEMA && !earlier.owns_schema(schema));
+    let is_target_empty = schemas.is_empty();
     let text = "The target must be empty, but it contains these schemas";
     reasons.extend(format_list(text, schemas));
     let sql = format!(
@@ -89,8 +99,10 @@ pub(crate) async fn run_preflight(
         // Without these privileges, the remaining queries would be denied or return incomplete
         // results.
         reasons.extend(privilege_problems);
-        return Err(InitialCopyError::Refused(reasons));
+        return Ok(false);
     }
+    reasons.extend(check_lock_privilege(source).await?);
+    check_cascades(source, reasons, notes).await?;
     reasons.extend(check_accounts(source, target, skip_accounts).await?);
     for (kind, sql) in REQUIRED_ON_TARGET {
         let text = format!(
@@ -102,10 +114,6 @@ pub(crate) async fn run_preflight(
             only_on_source(source, target, sql).await?,
         ));
     }
-    if !reasons.is_empty() {
-        return Err(InitialCopyError::Refused(reasons));
-    }
-    let mut notes = Vec::new();
     for (kind, sql) in SKIPPED_WITH_NOTE {
         let names = only_on_source(source, target, sql).await?;
         let text = match names.len() {
@@ -119,7 +127,44 @@ pub(crate) async fn run_preflight(
             names.into_iter().take(NAMES_PER_NOTE_MAX).collect(),
         ));
     }
-    Ok(notes)
+    Ok(is_target_empty)
+}
+
+/// Refuses a source that performs cascades outside InnoDB, as MySQL 9.6 and later do by default.
+/// If no foreign key cascades yet, this only adds a note.
+async fn check_cascades(
+    source: &mut CopyConnection,
+    reasons: &mut Vec<String>,
+    notes: &mut Vec<String>,
+) -> Result<(), InitialCopyError> {
+    let is_native = source.variable("innodb_native_foreign_keys").await?;
+    if is_native.as_deref() != Some("0") {
+        return Ok(());
+    }
+    let sql = "SELECT CONCAT(CONSTRAINT_SCHEMA, '.', TABLE_NAME) FROM information_schema.REFERENTIAL_CONSTRAINTS \
+               WHERE UPDATE_RULE IN ('CASCADE', 'SET NULL') OR DELETE_RULE IN ('CASCADE', 'SET NULL')";
+    let tables = source.query_names("list the foreign keys", sql).await?;
+    let text = "The source has innodb_native_foreign_keys=OFF, so it logs cascades in a way that can \
+                give a follower different rows. Restart it with innodb_native_foreign_keys=ON";
+    let because = format!("{text}, because foreign keys of these tables cascade");
+    match format_list(&because, tables) {
+        Some(reason) => reasons.push(reason),
+        None => notes.push(format!(
+            "{text} before you add a foreign key with CASCADE or SET NULL."
+        )),
+    }
+    Ok(())
+}
+
+/// Returns a message if the account may take neither of the locks that a snapshot can use.
+async fn check_lock_privilege(
+    source: &mut CopyConnection,
+) -> Result<Option<String>, InitialCopyError> {
+    let grants = ParsedGrantStatement::read(source, "SHOW GRANTS").await?;
+    let may_lock = |item: &ParsedGrantStatement| {
+        item.has("LOCK TABLES") || item.has("RELOAD") || item.has("FLUSH_TABLES")
+    };
+    Ok((!grants.iter().any(may_lock)).then(|| LOCK_DENIED.to_owned()))
 }
 
 /// Returns one message for each server setting that prevents the copy.
@@ -139,6 +184,15 @@ async fn check_settings(
     if source.variable("log_bin").await?.as_deref() != Some("1") {
         reasons.push(
             "Binary logging is disabled on the source. Restart it with log_bin enabled.".to_owned(),
+        );
+    }
+    let format = source.variable("binlog_format").await?;
+    if format.is_some_and(|format| format != "ROW") {
+        reasons.push(
+            "The source does not use row-based logging, so its statements could have different \
+             effects on the follower. Set binlog_format=ROW on the source, and make the \
+             applications reconnect."
+                .to_owned(),
         );
     }
     let gipk_variable = "show_gipk_in_create_table_and_information_schema";
@@ -229,14 +283,7 @@ async fn check_accounts(
     let plugins = active_plugins(target).await?;
     let mut reasons = Vec::new();
     for account in AccountList::read(source, skip).await?.copied {
-        let (name, plugin) = (&account.name, &account.plugin);
-        if !account.is_role && !plugins.contains(plugin) {
-            reasons.push(format!(
-                "The account {name} authenticates with {plugin}, which is not active on the \
-                 target. Run ALTER USER {name} IDENTIFIED WITH caching_sha2_password BY '...' on \
-                 the source, or exclude the account with --skip-account."
-            ));
-        }
+        reasons.extend(account.plugin_problem(&plugins));
     }
     // `partial_revokes` also determines whether `_` and `%` in the schema name of a grant are
     // wildcards.

@@ -1,4 +1,9 @@
 //! Splits tables into chunks by key range, and distributes the chunks to parallel copy tasks.
+//!
+//! A table that may already have rows on the target is visited twice. The first pass deletes each
+//! chunk whose checksum differs from the snapshot's, and the second copies the chunks that are
+//! missing. All deletions come first, because an outdated row could have the unique key of a new
+//! row in another chunk.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,7 +16,7 @@ use crate::initial_copy::definitions::{
     SchemaObjectDefinitions, SchemaObjectKind, SchemaObjectName, TIME_ZONE_TABLES,
 };
 use crate::initial_copy::error::InitialCopyError;
-use crate::initial_copy::rows::{ChunkCopier, CopyProgress};
+use crate::initial_copy::rows::{ALL_ROWS, ChunkCopier, CopyProgress};
 use crate::initial_copy::table::TableColumnLayout;
 
 /// The target size of a chunk. A chunk of this size is still in the caches of both servers when it
@@ -25,6 +30,7 @@ const CHUNK_ROWS_MAX: u64 = 100_000;
 const TABLE_CHANGED_CODES: [u16; 3] = [1054, 1146, 1412];
 
 /// A table with the source's estimates of its row count and data size.
+#[derive(Clone)]
 pub(crate) struct SourceTableSize {
     name: SchemaObjectName,
     rows: u64,
@@ -120,7 +126,7 @@ impl ChunkQueue {
     ) -> Result<TableChunk, InitialCopyError> {
         let mut chunk = TableChunk {
             table: remaining.table.clone(),
-            clause: "WHERE TRUE".to_owned(),
+            clause: ALL_ROWS.to_owned(),
             is_last_of_several: false,
         };
         let Some(key) = &chunk.table.key else {
@@ -153,81 +159,143 @@ impl ChunkQueue {
     }
 }
 
-/// The row counts and notes that one copy task has collected.
+/// The row count of each chunk that is identical on the target, by table and clause.
+type IdenticalChunks = BTreeMap<(SchemaObjectName, String), u64>;
+
+/// The work that the tasks do for each chunk.
+#[derive(Clone)]
+enum ChunkPass {
+    DeleteOutdated,
+    CopyExcept(Arc<IdenticalChunks>),
+}
+
+/// The row counts that one copy task has collected.
 #[derive(Default)]
 struct CopyWorkerRowCounts {
     copied: BTreeMap<SchemaObjectName, u64>,
     /// The source's `COUNT(*)` for each table with several chunks. It detects rows that fall into
     /// no key range, which the per-chunk comparison would miss on both servers.
     counted: BTreeMap<SchemaObjectName, u64>,
-    notes: BTreeSet<String>,
+    identical: IdenticalChunks,
 }
 
-/// Copies the rows of all tables in parallel, and returns notes for the user.
+/// Copies the rows of all tables in parallel, and returns notes for the user. The tables in `kept`
+/// may have rows from an earlier copy.
 pub(crate) async fn copy_all_rows(
     tables: Vec<SourceTableSize>,
+    kept: &BTreeSet<SchemaObjectName>,
     readers: Vec<CopyConnection>,
     writers: Vec<CopyConnection>,
     progress: &watch::Sender<CopyProgress>,
 ) -> Result<BTreeSet<String>, InitialCopyError> {
     let total_rows = tables.iter().map(|table| table.rows).sum();
     progress.send_modify(|progress| progress.total_rows = total_rows);
+    let mut copiers = Vec::new();
+    for (reader, writer) in readers.into_iter().zip(writers) {
+        copiers.push(ChunkCopier::new(reader, writer, progress.clone()).await?);
+    }
+    // The time zones come first, because generated columns and constraints may use them.
+    let (zones, others): (Vec<_>, Vec<_>) = tables.into_iter().partition(is_time_zone_table);
+    for tables in [zones, others] {
+        let mut filled = tables.clone();
+        filled.retain(|table| is_time_zone_table(table) || kept.contains(&table.name));
+        let compared = run_pass(&mut copiers, filled, ChunkPass::DeleteOutdated).await?;
+        let pass = ChunkPass::CopyExcept(Arc::new(compared.identical));
+        let mut total = run_pass(&mut copiers, tables, pass).await?;
+        for (name, source_rows) in total.counted {
+            let target_rows = total.copied.remove(&name).unwrap_or_default();
+            if source_rows != target_rows {
+                let mismatch = InitialCopyError::RowMismatch {
+                    source_rows,
+                    target_rows,
+                };
+                return Err(mismatch.for_object(&name));
+            }
+        }
+    }
+    let mut notes = BTreeSet::new();
+    for copier in copiers {
+        notes.extend(copier.notes);
+        copier.reader.close().await;
+        copier.writer.close().await;
+    }
+    Ok(notes)
+}
+
+fn is_time_zone_table(table: &SourceTableSize) -> bool {
+    table.name.schema == "mysql" && TIME_ZONE_TABLES.contains(&table.name.name.as_str())
+}
+
+/// Visits all chunks of `tables`, with one task for each of the `copiers`. The same snapshot and
+/// sizes yield the same chunks in every pass.
+async fn run_pass(
+    copiers: &mut Vec<ChunkCopier>,
+    tables: Vec<SourceTableSize>,
+    pass: ChunkPass,
+) -> Result<CopyWorkerRowCounts, InitialCopyError> {
     let queue = Arc::new(Mutex::new(ChunkQueue {
         tables,
         remaining: None,
     }));
     // Returning on the first error drops the `JoinSet`, which aborts the other tasks.
     let mut tasks = JoinSet::new();
-    for (reader, writer) in readers.into_iter().zip(writers) {
-        let copier = ChunkCopier::new(reader, writer, progress.clone()).await?;
-        tasks.spawn(run_copy_task(copier, queue.clone()));
+    for copier in std::mem::take(copiers) {
+        tasks.spawn(run_copy_task(copier, queue.clone(), pass.clone()));
     }
     let mut total = CopyWorkerRowCounts::default();
-    while let Some(summary) = tasks.join_next().await {
-        let summary = summary.map_err(InitialCopyError::Task)??;
+    while let Some(finished) = tasks.join_next().await {
+        let (copier, summary) = finished.map_err(InitialCopyError::Task)??;
         for (name, rows) in summary.copied {
             *total.copied.entry(name).or_default() += rows;
         }
         total.counted.extend(summary.counted);
-        total.notes.extend(summary.notes);
+        total.identical.extend(summary.identical);
+        copiers.push(copier);
     }
-    for (name, source_rows) in total.counted {
-        let target_rows = total.copied.remove(&name).unwrap_or_default();
-        if source_rows != target_rows {
-            let mismatch = InitialCopyError::RowMismatch {
-                source_rows,
-                target_rows,
-            };
-            return Err(mismatch.for_object(&name));
-        }
-    }
-    Ok(total.notes)
+    Ok(total)
 }
 
-/// Copies chunks from the queue until it is empty.
+/// Processes chunks from the queue until it is empty, and hands the copier back.
 async fn run_copy_task(
     mut copier: ChunkCopier,
     queue: Arc<Mutex<ChunkQueue>>,
-) -> Result<CopyWorkerRowCounts, InitialCopyError> {
+    pass: ChunkPass,
+) -> Result<(ChunkCopier, CopyWorkerRowCounts), InitialCopyError> {
     let mut summary = CopyWorkerRowCounts::default();
     loop {
         let next = queue.lock().await.next_chunk(&mut copier).await?;
         let Some(chunk) = next else { break };
-        let table = &chunk.table;
-        if chunk.is_last_of_several {
-            let sql = format!("SELECT COUNT(*) FROM {}", table.aliased_name());
-            let rows = copier.reader.query_value("count the rows", &sql).await;
-            let rows = rows.map_err(|error| table_error(error, table))?;
-            summary.counted.insert(table.name.clone(), rows);
-        }
-        let rows = copier.copy_chunk(table, &chunk.clause).await;
-        let rows = rows.map_err(|error| table_error(error, table))?;
-        *summary.copied.entry(table.name.clone()).or_default() += rows;
+        let processed = process_chunk(&mut copier, &chunk, &pass, &mut summary).await;
+        processed.map_err(|error| table_error(error, &chunk.table))?;
     }
-    summary.notes.extend(copier.notes);
-    copier.reader.close().await;
-    copier.writer.close().await;
-    Ok(summary)
+    Ok((copier, summary))
+}
+
+async fn process_chunk(
+    copier: &mut ChunkCopier,
+    chunk: &TableChunk,
+    pass: &ChunkPass,
+    summary: &mut CopyWorkerRowCounts,
+) -> Result<(), InitialCopyError> {
+    let table = &chunk.table;
+    let key = (table.name.clone(), chunk.clause.clone());
+    let ChunkPass::CopyExcept(identical) = pass else {
+        if let Some(rows) = copier.keep_or_delete_chunk(table, &chunk.clause).await? {
+            summary.identical.insert(key, rows);
+        }
+        return Ok(());
+    };
+    if chunk.is_last_of_several {
+        let sql = format!("SELECT COUNT(*) FROM {}", table.aliased_name());
+        let rows = copier.reader.query_value("count the rows", &sql).await?;
+        summary.counted.insert(table.name.clone(), rows);
+    }
+    let rows = match identical.get(&key) {
+        Some(rows) => copier.release_table().await.map(|()| *rows)?,
+        None => copier.copy_chunk(table, &chunk.clause).await?,
+    };
+    *summary.copied.entry(table.name.clone()).or_default() += rows;
+    Ok(())
 }
 
 /// Adds the table's name to an error, or converts it to [`InitialCopyError::SchemaChanged`] if concurrent DDL

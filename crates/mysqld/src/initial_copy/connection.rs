@@ -33,9 +33,12 @@ const SESSION_SETTINGS: &str = "SET SESSION character_set_client=utf8mb4, collat
 /// Additional session settings for the target. They keep the copy out of the binlog, and let it
 /// create tables unchanged, whatever rules the target enforces for new tables. Older release series
 /// do not have all of these variables.
-const TARGET_SETTINGS: [&str; 7] = [
+const TARGET_SETTINGS: [&str; 9] = [
     "sql_log_bin=0",
     "foreign_key_checks=0",
+    "sql_safe_updates=0",
+    // Without gap locks, tasks that delete and insert adjacent chunks cannot deadlock.
+    "transaction_isolation='READ-COMMITTED'",
     "explicit_defaults_for_timestamp=1",
     "innodb_strict_mode=0",
     "sql_require_primary_key=0",

@@ -3,13 +3,17 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::ops::Range;
 
 use bytes::Bytes;
-use quorate_sql::{SYSTEM_SCHEMAS, quote_name};
+use quorate_sql::{ClientCharset, SYSTEM_SCHEMAS, SqlDialect, SqlToken, SqlTokenizer, quote_name};
 
 use crate::initial_copy::connection::CopyConnection;
 use crate::initial_copy::error::InitialCopyError;
-use crate::initial_copy::sql_text::find_top_level;
+use crate::initial_copy::sql_text::{SHOW_DIALECT, find_top_level};
+use crate::initial_copy::table_statement;
+
+const COUNTER_OPTION: &str = " AUTO_INCREMENT=";
 
 /// The time zone tables in the `mysql` schema. Their rows are copied, because events and
 /// `CONVERT_TZ` need them.
@@ -52,6 +56,14 @@ impl SchemaObjectKind {
         matches!(self, Self::Function | Self::Procedure)
     }
 
+    pub(crate) fn is_schema_or_table(self) -> bool {
+        matches!(self, Self::Schema | Self::Table)
+    }
+
+    pub(crate) fn is_trigger_or_event(self) -> bool {
+        matches!(self, Self::Trigger | Self::Event)
+    }
+
     /// Returns the keyword for `SHOW CREATE`, and the index of the result column that contains the
     /// statement.
     fn show_create_layout(self) -> (&'static str, usize) {
@@ -78,6 +90,11 @@ pub(crate) struct SchemaObjectName {
 }
 
 impl SchemaObjectName {
+    pub(crate) fn drop_statement(&self) -> String {
+        let keyword = self.kind.show_create_layout().0;
+        format!("DROP {keyword} IF EXISTS {}", self.quoted())
+    }
+
     pub(crate) fn quoted(&self) -> String {
         match self.kind {
             SchemaObjectKind::Schema => quote_name(&self.schema),
@@ -98,6 +115,8 @@ impl fmt::Display for SchemaObjectName {
 pub(crate) struct SchemaObjectDefinition {
     pub(crate) name: SchemaObjectName,
     pub(crate) statement: Vec<u8>,
+    /// The `ENUM` and `SET` columns of a table whose labels in `statement` may be inexact.
+    pub(crate) unread_labels: Vec<String>,
     /// The creation time of a table or an event. It distinguishes two tables with identical
     /// definitions that have swapped names.
     pub(crate) created: String,
@@ -121,9 +140,15 @@ impl SchemaObjectDefinition {
         let statement = row.and_then(|row| row.get(name.kind.show_create_layout().1));
         let statement: &Bytes =
             statement.ok_or_else(|| conn.unexpected_result(action).for_object(&name))?;
+        let (mut statement, mut unread_labels) = (statement.to_vec(), Vec::new());
+        if name.kind == SchemaObjectKind::Table {
+            let unread = table_statement::make_exact(conn, &name, &mut statement).await;
+            unread_labels = unread.map_err(|error| error.for_object(&name))?;
+        }
         Ok(Self {
             name,
-            statement: statement.to_vec(),
+            statement,
+            unread_labels,
             created,
             sql_mode: result.value_by_name("sql_mode"),
             time_zone: result.value_by_name("time_zone"),
@@ -135,17 +160,42 @@ impl SchemaObjectDefinition {
 
     /// Returns the definition without a table's `AUTO_INCREMENT` counter, so that inserts do not
     /// look like a schema change.
-    fn without_auto_increment(&self) -> Self {
-        const COUNTER: &str = " AUTO_INCREMENT=";
+    pub(crate) fn without_auto_increment(&self) -> Self {
         let mut stripped = self.clone();
-        if let (SchemaObjectKind::Table, Some(at)) =
-            (self.name.kind, find_top_level(&self.statement, COUNTER))
-        {
-            let rest = self.statement[at + COUNTER.len()..].iter();
-            let digits = rest.take_while(|byte| byte.is_ascii_digit()).count();
-            stripped.statement.drain(at..at + COUNTER.len() + digits);
+        if let Some(option) = self.counter_option() {
+            stripped.statement.drain(option);
         }
         stripped
+    }
+
+    /// Returns the statement that gives an existing table this table's `AUTO_INCREMENT` counter.
+    pub(crate) fn set_counter_statement(&self) -> String {
+        let option = match self.counter_option() {
+            Some(option) => String::from_utf8_lossy(&self.statement[option]).into_owned(),
+            None => format!("{COUNTER_OPTION}1"),
+        };
+        format!("ALTER {}{option}", self.name)
+    }
+
+    fn counter_option(&self) -> Option<Range<usize>> {
+        let at = find_top_level(&self.statement, COUNTER_OPTION)
+            .filter(|_| self.name.kind == SchemaObjectKind::Table)?;
+        let rest = self.statement[at + COUNTER_OPTION.len()..].iter();
+        let digits = rest.take_while(|byte| byte.is_ascii_digit()).count();
+        Some(at..at + COUNTER_OPTION.len() + digits)
+    }
+
+    /// Returns the statement's tokens, as the server reads them under the object's settings.
+    pub(crate) fn tokens(&self) -> Vec<SqlToken<'_>> {
+        let has_mode = |mode: &str| self.sql_mode.as_ref().is_some_and(|all| all.contains(mode));
+        let character_set = self.character_set.as_deref().unwrap_or("utf8mb4");
+        let dialect = SqlDialect {
+            backslash_escapes: !has_mode("NO_BACKSLASH_ESCAPES"),
+            ansi_quotes: has_mode("ANSI_QUOTES"),
+            charset: ClientCharset::from_name(character_set.as_bytes()),
+            ..SHOW_DIALECT
+        };
+        SqlTokenizer::with_dialect(&self.statement, dialect).collect()
     }
 }
 

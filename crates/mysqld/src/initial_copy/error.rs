@@ -26,7 +26,7 @@ pub enum SnapshotAttemptError {
 /// An error that prevents or aborts the initial copy.
 #[derive(Debug, thiserror::Error)]
 pub enum InitialCopyError {
-    /// The copy was refused before the target was modified. Each message includes its remedy.
+    /// The copy was refused before any row was copied. Each message includes its remedy.
     #[error("cannot copy the source server:\n- {}", .0.join("\n- "))]
     Refused(Vec<String>),
     #[error("error on the {side} server")]
@@ -57,7 +57,7 @@ pub enum InitialCopyError {
     #[error(
         "the copied rows do not match: the source returned {source_rows} rows, and the target has \
          {target_rows}. If the counts are equal, the target modified a value, such as text that is \
-         invalid in its character set or an ENUM label with an emoji"
+         invalid in its character set or an ENUM label that a note names"
     )]
     RowMismatch { source_rows: u64, target_rows: u64 },
     #[error(
@@ -85,6 +85,21 @@ impl InitialCopyError {
             Self::Object { source, .. } => source.server_error(),
             _ => None,
         }
+    }
+
+    /// Returns the error as a value if a server rejected a statement. Passes on any other error,
+    /// which aborts the copy.
+    pub(crate) fn unless_fatal(self) -> Result<Self, Self> {
+        match self.server_error().is_some() {
+            true => Ok(self),
+            false => Err(self),
+        }
+    }
+
+    /// Returns the text of the underlying MySQL error, or else of this error.
+    pub(crate) fn server_message(&self) -> String {
+        self.server_error()
+            .map_or_else(|| self.to_string(), ToString::to_string)
     }
 
     /// Returns whether a server rejected a statement with one of these error codes.

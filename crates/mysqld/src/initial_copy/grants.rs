@@ -147,6 +147,20 @@ pub(crate) struct AccountDefinition {
     pub(crate) grants: Vec<ParsedGrantStatement>,
 }
 
+impl AccountDefinition {
+    /// Returns the reason why the account cannot log in to a server with these active `plugins`.
+    pub(crate) fn plugin_problem(&self, plugins: &BTreeSet<String>) -> Option<String> {
+        let (name, plugin) = (&self.name, &self.plugin);
+        (!self.is_role && !plugins.contains(plugin)).then(|| {
+            format!(
+                "The account {name} authenticates with {plugin}, which is not active on the \
+                 target. Run ALTER USER {name} IDENTIFIED WITH caching_sha2_password BY '...' on \
+                 the source, or exclude the account with --skip-account."
+            )
+        })
+    }
+}
+
 /// The accounts of a server, divided into those to copy and those to skip.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct AccountList {

@@ -3,81 +3,55 @@
 
 use std::collections::BTreeSet;
 
-use quorate_sql::SYSTEM_SCHEMAS;
+use quorate_sql::SqlToken;
 
 use crate::initial_copy::accounts::AccountCopyPlan;
 use crate::initial_copy::connection::CopyConnection;
 use crate::initial_copy::definitions::{
     SchemaObjectDefinition, SchemaObjectDefinitions, SchemaObjectKind, SchemaObjectName,
-    TIME_ZONE_TABLES,
 };
 use crate::initial_copy::error::InitialCopyError;
 use crate::initial_copy::grants::NO_SUCH_OBJECT;
 use crate::initial_copy::sql_text::{find_top_level, split_top_level};
 use crate::initial_copy::stored_programs;
+use crate::initial_copy::trial::{PreflightFindings, RejectedObject};
 use crate::session::admin::quote_name;
 
 const NO_SUCH_TABLESPACE: u16 = 3510;
-
-/// Creates all schemas and tables, and empties the target's time zone tables so that the source's
-/// rows can be copied into them.
-pub(crate) async fn create_tables(
-    target: &mut CopyConnection,
-    definitions: &SchemaObjectDefinitions,
-    notes: &mut Vec<String>,
-) -> Result<(), InitialCopyError> {
-    let mut failures = Vec::new();
-    for definition in definitions
-        .of_kinds(|kind| matches!(kind, SchemaObjectKind::Schema | SchemaObjectKind::Table))
-    {
-        if let Err(error) = create_table(target, definition).await {
-            failures.push(format!(
-                "{}: {}",
-                definition.name,
-                server_error_text(error)?
-            ));
-        }
-    }
-    if !failures.is_empty() {
-        return Err(InitialCopyError::NotCreated(failures));
-    }
-    for table in TIME_ZONE_TABLES {
-        let sql = format!("TRUNCATE mysql.{table}");
-        target.run("empty the time zone tables", sql).await?;
-    }
-    let sql = format!(
-        "SELECT CONCAT_WS('.', TABLE_SCHEMA, TABLE_NAME, COLUMN_NAME) FROM information_schema.COLUMNS \
-         WHERE TABLE_SCHEMA NOT IN {SYSTEM_SCHEMAS} AND DATA_TYPE IN ('enum', 'set') AND COLUMN_TYPE LIKE '%?%'"
-    );
-    for column in target
-        .query_names("check the ENUM and SET labels", &sql)
-        .await?
-    {
-        notes.push(format!(
-            "An ENUM or SET label of {column} contains a question mark. MySQL also prints an emoji \
-             as a question mark; if the original label has an emoji, correct the label on the \
-             target."
-        ));
-    }
-    Ok(())
-}
+/// The keywords that precede a name which is followed by a parenthesis but is not a function.
+const BEFORE_OTHER_NAMES: [&str; 9] = [
+    "CALL",
+    "EXISTS",
+    "INDEX",
+    "INSERT",
+    "INTO",
+    "KEY",
+    "REFERENCES",
+    "TABLE",
+    "WITH",
+];
 
 /// Creates one schema or table, and the table's general tablespace if the target does not have it
-/// yet.
-async fn create_table(
+/// yet. If the copy `is_refused` already, the table is created with InnoDB whatever its engine.
+pub(crate) async fn create_table(
     target: &mut CopyConnection,
     definition: &SchemaObjectDefinition,
+    is_refused: bool,
 ) -> Result<(), InitialCopyError> {
     if definition.name.kind == SchemaObjectKind::Table {
         let sql = format!("USE {}", quote_name(&definition.name.schema));
         target.run("select the default schema", sql).await?;
     }
+    let statement = match is_refused {
+        true => with_innodb(&definition.statement),
+        false => definition.statement.clone(),
+    };
     let created = target
-        .run("create the schema or table", &definition.statement)
+        .run("create the schema or table", &statement)
         .await
         .map(drop);
-    let statement = String::from_utf8_lossy(&definition.statement);
-    let tablespace = statement.split_once("\n) /*!50100 TABLESPACE ");
+    let text = String::from_utf8_lossy(&definition.statement);
+    let tablespace = text.split_once("\n) /*!50100 TABLESPACE ");
     match (
         created,
         tablespace.and_then(|(_, rest)| split_top_level(rest, " */")),
@@ -85,55 +59,66 @@ async fn create_table(
         (Err(error), Some((tablespace, _))) if error.has_code(&[NO_SUCH_TABLESPACE]) => {
             let sql = format!("CREATE TABLESPACE {tablespace}");
             target.run("create the table's tablespace", sql).await?;
-            target
-                .run("create the table", &definition.statement)
-                .await
-                .map(drop)
+            target.run("create the table", &statement).await.map(drop)
         }
         (created, _) => created,
     }
 }
 
-/// Creates the views, and executes the grants of the new accounts.
+/// Replaces a table's storage engine with InnoDB. A copy with another engine is refused, but the
+/// table's other problems, and those of its views and triggers, belong in the same report.
+fn with_innodb(statement: &[u8]) -> Vec<u8> {
+    const ENGINE: &str = " ENGINE=";
+    let Some(at) = find_top_level(statement, ENGINE) else {
+        return statement.to_vec();
+    };
+    let (head, rest) = statement.split_at(at + ENGINE.len());
+    let engine = rest.iter().take_while(|byte| !byte.is_ascii_whitespace());
+    [head, b"InnoDB".as_slice(), &rest[engine.count()..]].concat()
+}
+
+/// Creates the views, and executes the grants of the new accounts. Returns the rejected views.
 ///
 /// Views depend on other views and on the grants of their definers, and grants depend on views.
 /// Failed statements are therefore retried for as long as each round makes progress.
-pub(crate) async fn create_views(
+pub(crate) async fn create_views<'d>(
     target: &mut CopyConnection,
-    definitions: &SchemaObjectDefinitions,
+    definitions: &'d SchemaObjectDefinitions,
     accounts: &AccountCopyPlan,
-    notes: &mut Vec<String>,
-) -> Result<(), InitialCopyError> {
+    findings: &mut PreflightFindings,
+) -> Result<Vec<RejectedObject<'d>>, InitialCopyError> {
     let mut grants = accounts.new_grants();
     let mut views = definitions.of_kinds(|kind| kind == SchemaObjectKind::View);
     loop {
         let before = grants.len() + views.len();
-        let mut failures = Vec::new();
+        let (mut failures, mut rejected, mut dangling) = (Vec::new(), Vec::new(), Vec::new());
         for (account, grant) in std::mem::take(&mut grants) {
             let sql = grant.statement(account);
             if let Err(error) = target.run("grant privileges", &sql).await {
-                if !error.has_code(&NO_SUCH_OBJECT) {
-                    failures.push(format!("{sql}: {}", server_error_text(error)?));
+                if error.has_code(&NO_SUCH_OBJECT) {
+                    dangling.push((account, grant));
+                } else {
+                    let reason = error.unless_fatal()?.server_message();
+                    failures.push(format!("The target rejects {sql}: {reason}."));
                 }
                 grants.push((account, grant));
             }
         }
         for view in std::mem::take(&mut views) {
             if let Err(error) = stored_programs::create(target, view).await {
-                failures.push(format!("{}: {}", view.name, server_error_text(error)?));
+                rejected.push((view, error.unless_fatal()?));
                 views.push(view);
             }
         }
         if (1..before).contains(&(grants.len() + views.len())) {
             continue;
         }
-        if !failures.is_empty() {
-            return Err(InitialCopyError::NotCreated(failures));
+        findings.problems.extend(failures);
+        for (account, grant) in dangling {
+            let note = grant.grant_on_missing_object(target, account).await?;
+            findings.notes.extend(note);
         }
-        for (account, grant) in grants {
-            notes.extend(grant.grant_on_missing_object(target, account).await?);
-        }
-        return Ok(());
+        return Ok(rejected);
     }
 }
 
@@ -158,7 +143,7 @@ pub(crate) fn missing_definer_notes(
     objects.into_iter().filter_map(note).collect()
 }
 
-/// Returns a note for each object that may call a hash function which the target does not have.
+/// Returns a note for each object that calls a hash function which the target does not have.
 /// Newer release series provide these functions only in a component. Creating such an object
 /// succeeds without a warning, but running it fails.
 pub(crate) async fn missing_function_notes(
@@ -174,12 +159,11 @@ pub(crate) async fn missing_function_notes(
         else {
             continue;
         };
-        server_error_text(error)?;
+        error.unless_fatal()?;
         for definition in definitions.of_kinds(|_| true) {
-            let text = String::from_utf8_lossy(&definition.statement).to_uppercase();
-            if text.contains(&format!("{function}(")) {
+            if calls_function(&definition.tokens(), function) {
                 notes.push(format!(
-                    "The {} may call {function}(), which does not exist on the target. Change it \
+                    "The {} calls {function}(), which does not exist on the target. Change it \
                      before you switch writes to the target.",
                     definition.name
                 ));
@@ -189,10 +173,14 @@ pub(crate) async fn missing_function_notes(
     Ok(notes)
 }
 
-/// Returns the text of the MySQL error if the server rejected a statement. Passes on any other
-/// error, which aborts the copy.
-fn server_error_text(error: InitialCopyError) -> Result<String, InitialCopyError> {
-    error.server_error().map(ToString::to_string).ok_or(error)
+/// Returns whether the tokens contain a call of the built-in `function`.
+fn calls_function(tokens: &[SqlToken<'_>], function: &str) -> bool {
+    tokens.windows(3).any(|window| {
+        window[1].is_word(function)
+            && window[2] == SqlToken::Symbol(b'(')
+            && window[0] != SqlToken::Symbol(b'.')
+            && !window[0].is_any(&BEFORE_OTHER_NAMES)
+    })
 }
 
 /// Verifies that every object exists on the target, and sets `READ ONLY` on the schemas that have
@@ -229,5 +217,33 @@ pub(crate) async fn verify_and_finish(
     match missing.is_empty() {
         true => Ok(()),
         false => Err(InitialCopyError::NotCreated(missing)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_sql::SqlTokenizer;
+
+    use super::*;
+
+    #[test]
+    fn only_calls_count_as_uses_of_a_function() {
+        for (text, is_call) in [
+            ("RETURN sha1 /* */ (a)", true),
+            ("`a` text COMMENT 'sha1(name)'", false),
+            ("DO 1 -- sha1(a)", false),
+            ("DO my_sha1(a), app.sha1(a)", false),
+            ("INSERT INTO sha1(a) SELECT sha1 FROM t", false),
+        ] {
+            let tokens: Vec<_> = SqlTokenizer::new(text.as_bytes(), true).collect();
+            assert_eq!(calls_function(&tokens, "SHA1"), is_call, "{text}");
+        }
+    }
+
+    #[test]
+    fn only_the_engine_option_is_replaced() {
+        let statement = with_innodb(b"t (a INT COMMENT ' ENGINE=x') ENGINE=MyISAM CHECKSUM=1");
+        let expected = b"t (a INT COMMENT ' ENGINE=x') ENGINE=InnoDB CHECKSUM=1";
+        assert_eq!(statement, expected);
     }
 }

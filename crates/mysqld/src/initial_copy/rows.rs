@@ -10,6 +10,8 @@ use crate::initial_copy::error::InitialCopyError;
 use crate::initial_copy::json;
 use crate::initial_copy::table::TableColumnLayout;
 
+/// The clause of a chunk that consists of a complete table.
+pub(crate) const ALL_ROWS: &str = "WHERE TRUE";
 /// The target size of an `INSERT` statement. Larger statements are no faster.
 const STATEMENT_BYTES: usize = 1 << 20;
 
@@ -23,6 +25,10 @@ pub struct CopyProgress {
     pub bytes: u64,
     /// The source's estimate of the total number of rows.
     pub total_rows: u64,
+    /// The rows that the target already had, usually from an interrupted copy.
+    pub reused_rows: u64,
+    /// The notes for the user so far. They are only ever appended to.
+    pub notes: Vec<String>,
 }
 
 /// A row count and sums of row checksums, which do not depend on the order of the rows. Copied and
@@ -100,12 +106,7 @@ impl ChunkCopier {
         clause: &str,
     ) -> Result<u64, InitialCopyError> {
         let sent = self.transfer_rows(table, clause).await?;
-        // Release the metadata lock. Otherwise DDL would wait for it until the copy ends, and the
-        // application's statements would queue behind the DDL.
-        let sql = "ROLLBACK TO SAVEPOINT unlocked";
-        self.reader
-            .run("release the table's metadata lock", sql)
-            .await?;
+        self.release_table().await?;
         let action = "read back the copied rows";
         let sql = format!("{} {clause}", table.select_on_target());
         self.writer.begin_rows(action, &sql).await?;
@@ -127,6 +128,41 @@ impl ChunkCopier {
             ));
         }
         Ok(sent.rows)
+    }
+
+    /// Compares the target's rows in a chunk with the snapshot. Returns their count if they are
+    /// identical. Otherwise it leaves the chunk empty on the target.
+    pub(crate) async fn keep_or_delete_chunk(
+        &mut self,
+        table: &TableColumnLayout,
+        clause: &str,
+    ) -> Result<Option<u64>, InitialCopyError> {
+        let action = "compare the rows of an earlier copy";
+        let sql = format!("{} {clause}", table.select_checksum());
+        let stored = self.writer.query_rows::<2>(action, &sql).await?;
+        let rows = stored.first().and_then(|[rows, _]| rows.parse().ok());
+        let rows: u64 = rows.ok_or_else(|| self.writer.unexpected_result(action))?;
+        let is_identical = rows > 0 && self.reader.query_rows::<2>(action, &sql).await? == stored;
+        self.release_table().await?;
+        if is_identical {
+            self.progress
+                .send_modify(|progress| progress.reused_rows += rows);
+        } else if rows > 0 {
+            let sql = match clause {
+                ALL_ROWS => format!("TRUNCATE {}", table.name),
+                _ => format!("DELETE FROM {} {clause}", table.aliased_name()),
+            };
+            self.writer.run("delete outdated rows", sql).await?;
+        }
+        Ok(is_identical.then_some(rows))
+    }
+
+    /// Releases the reader's metadata lock. Otherwise DDL would wait for it until the copy ends, and
+    /// the application's statements would queue behind the DDL.
+    pub(crate) async fn release_table(&mut self) -> Result<(), InitialCopyError> {
+        let sql = "ROLLBACK TO SAVEPOINT unlocked";
+        let action = "release the table's metadata lock";
+        self.reader.run(action, sql).await.map(drop)
     }
 
     /// Streams the selected rows from the source into batched `INSERT` statements on the target,

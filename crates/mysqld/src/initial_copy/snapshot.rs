@@ -8,6 +8,7 @@ use std::time::Duration;
 use quorate_types::GtidSet;
 use tokio::time::{sleep, timeout};
 
+use crate::initial_copy::checks::LOCK_DENIED;
 use crate::initial_copy::connection::CopyConnection;
 use crate::initial_copy::definitions::{SchemaObjectDefinitions, SchemaObjectKind};
 use crate::initial_copy::error::{InitialCopyError, SnapshotAttemptError};
@@ -22,9 +23,9 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// MySQL errors for a lock wait timeout, a deadlock and a killed query.
 const BUSY_CODES: [u16; 3] = [1205, 1213, 1317];
-/// MySQL errors which mean that a schema, table, account, routine, trigger or event was dropped
-/// after it was listed.
-const OBJECT_DROPPED_CODES: [u16; 7] = [1049, 1141, 1146, 1305, 1360, 1396, 1539];
+/// MySQL errors which mean that a schema, table, column, account, routine, trigger or event was
+/// dropped after it was listed.
+const OBJECT_DROPPED_CODES: [u16; 8] = [1049, 1054, 1141, 1146, 1305, 1360, 1396, 1539];
 /// The error that `XA RECOVER` returns if the account is missing the required privilege.
 const XA_DENIED: u16 = 1401;
 
@@ -79,6 +80,20 @@ impl SourceSnapshot {
             }
             sleep(RETRY_DELAY).await;
         }
+    }
+
+    /// Reads only the definitions and accounts, without any lock. This is enough to find the
+    /// remaining problems of a copy that will be refused anyway.
+    pub(crate) async fn without_rows(
+        source: &mut CopyConnection,
+        skip_accounts: &[String],
+    ) -> Result<Self, InitialCopyError> {
+        Ok(Self {
+            executed: GtidSet::new(),
+            definitions: SchemaObjectDefinitions::read(source, |_| true).await?,
+            accounts: AccountList::read(source, skip_accounts).await?,
+            table_ids: BTreeSet::new(),
+        })
     }
 
     async fn try_once(
@@ -154,15 +169,13 @@ async fn block_commits(
         };
         locked = try_lock(source, other, &sql).await?;
     }
-    let denied = "The account on the source is not allowed to take a read lock. Grant it LOCK \
-         TABLES ON *.*.";
     match locked {
         Some(true) if has_prepared_xa(source).await? == Some(true) => {
             Ok(Err(SnapshotAttemptError::PreparedXa))
         }
         Some(true) => Ok(Ok(())),
         Some(false) => Ok(Err(SnapshotAttemptError::LockBlocked)),
-        None => Err(InitialCopyError::Refused(vec![denied.to_owned()])),
+        None => Err(InitialCopyError::Refused(vec![LOCK_DENIED.to_owned()])),
     }
 }
 

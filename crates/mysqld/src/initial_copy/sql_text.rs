@@ -4,7 +4,7 @@
 use quorate_sql::{ServerVersion, SqlDialect, SqlTokenizer};
 
 /// The dialect in which `SHOW` prints. It uses double quotes only for identifiers.
-const SHOW_DIALECT: SqlDialect = SqlDialect {
+pub(crate) const SHOW_DIALECT: SqlDialect = SqlDialect {
     ansi_quotes: true,
     version: ServerVersion::TextFromServer,
     ..SqlDialect::DEFAULT

@@ -54,6 +54,8 @@ pub(crate) struct TableColumnLayout {
     labels: Vec<String>,
     generated: Vec<String>,
     json_columns: Vec<String>,
+    /// For each stored column, the expressions that represent its value in a row's checksum.
+    checksum_parts: Vec<String>,
 }
 
 impl TableColumnLayout {
@@ -79,11 +81,13 @@ impl TableColumnLayout {
             labels: Vec::new(),
             generated: Vec::new(),
             json_columns: Vec::new(),
+            checksum_parts: Vec::new(),
         };
         for [name, kind, collation, _, _, _, extra] in target.query_rows(action, &columns).await? {
             let kind = kind.split(['(', ' ']).next().unwrap_or_default();
             let column = format!("copied.{}", quote_name(&name));
             if extra.contains("STORED GENERATED") {
+                table.checksum_parts.push(checksum_part(&column, kind));
                 table.generated.push(column);
             } else if !extra.contains("VIRTUAL GENERATED") {
                 if key.as_ref() == Some(&name) {
@@ -114,13 +118,30 @@ impl TableColumnLayout {
                 )
             }
             "json" => {
+                // The text of a document does not show the types of its values.
+                let types = json::fixup_expression(&column, false);
+                self.checksum_parts.push(checksum_part(&types, kind));
                 self.json_columns.push(column.clone());
                 (InsertLiteralKind::Json, column)
             }
             _ => (InsertLiteralKind::Bytes, column),
         };
         self.literal_kinds.push(literal_kind);
+        self.checksum_parts.push(checksum_part(&value, kind));
         self.values.push(value);
+    }
+
+    /// Returns a query for the number of rows and a 64-bit checksum of their values, which does not
+    /// depend on their order. A `WHERE` clause may be appended.
+    pub(crate) fn select_checksum(&self) -> String {
+        let parts = self.checksum_parts.iter();
+        let parts: String = parts.map(|part| format!(", {part}, ','")).collect();
+        // A result longer than `max_allowed_packet` is NULL, and must not match anything.
+        let hash = format!("SHA2(IFNULL(CONCAT(''{parts}), RAND()), 256)");
+        format!(
+            "SELECT COUNT(*), SUM(CAST(CONV(LEFT({hash}, 16), 16, 10) AS UNSIGNED)) FROM {}",
+            self.aliased_name()
+        )
     }
 
     /// Returns the table reference for a `FROM` clause, including the alias that the column
@@ -199,6 +220,30 @@ fn is_exact_number(kind: &str) -> bool {
         kind,
         "tinyint" | "smallint" | "mediumint" | "int" | "bigint" | "decimal" | "year"
     )
+}
+
+/// Returns an expression that is short, is never NULL, and differs for different values of type
+/// `kind`.
+fn checksum_part(value: &str, kind: &str) -> String {
+    const SHORT_TYPES: [&str; 13] = [
+        "binary",
+        "bit",
+        "char",
+        "date",
+        "datetime",
+        "double",
+        "enum",
+        "float",
+        "set",
+        "time",
+        "timestamp",
+        "varbinary",
+        "varchar",
+    ];
+    match is_exact_number(kind) || SHORT_TYPES.contains(&kind) {
+        true => format!("IFNULL(HEX(CAST({value} AS BINARY)), 'NULL')"),
+        false => format!("IFNULL(SHA2({value}, 256), '')"),
+    }
 }
 
 /// Returns the chunking key for a column, or `None` if its type is unsuitable. Comparisons with

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{bail, ensure};
 use quorate_mysqld::{AdminSession, CopyProgress, InitialCopyOptions, SessionFactory};
 use quorate_net::TokioNet;
 use quorate_node::config::Config;
@@ -70,13 +70,6 @@ pub(crate) struct InitialDataCopyArgs {
 pub(super) async fn run(args: &InitialDataCopyArgs) -> anyhow::Result<()> {
     let started_at = Instant::now();
     let source = ReplicationEndpointConfig::read(&args.source)?;
-    // Detect an unsuitable source now, instead of after hours of copying.
-    if source.nodes.is_empty() {
-        ReplicationEndpoint::read(&args.source)?
-            .fetch_state()
-            .await?;
-    }
-    check_binlog_login(&source).await?;
     let copied = match (&args.config, &args.follower) {
         (Some(config), _) => copy_to_new_cluster(args, &source, config).await?,
         (None, Some(follower)) => copy_to_server(args, &source, follower).await?,
@@ -105,13 +98,16 @@ async fn copy_to_new_cluster(
     });
     let work = async {
         let (process, mut session) = temp.start().await?;
-        let copied = copy(args, source, target, &mut session).await?;
+        let zone = temp.named_time_zone.as_deref();
+        let copied = copy(args, source, target, &mut session, zone).await?;
         temp.finish((process, session), &source.binlog()?.login)
             .await?;
         Ok(copied)
     };
     let result = unless_interrupted("interrupted", Box::pin(work)).await;
-    temp.remove().await?;
+    if temp.clean_up().await? {
+        eprintln!("The rows that were copied are kept. Run the command again to resume the copy.");
+    }
     let copied = result?;
     print_step(
         args.output,
@@ -141,9 +137,8 @@ async fn copy_to_server(
     );
     let login = follower.config.sql()?.clone();
     let mut session = connect(&login).await?;
-    let copied = copy(args, source, session_factory(&login).await?, &mut session).await;
-    let copied = copied
-        .context("the initial copy failed (drop the partially copied data before retrying)")?;
+    let target = session_factory(&login).await?;
+    let copied = copy(args, source, target, &mut session, None).await?;
     let mut source = ReplicationEndpoint::read(&args.source)?;
     start_replication(&mut source, &mut follower, args.output).await?;
     wait_until_caught_up(&mut source, &mut follower, args.output).await?;
@@ -163,17 +158,23 @@ async fn session_factory(login: &LoginWithTlsFiles) -> anyhow::Result<SessionFac
 
 /// Copies the source into `target`, and marks the snapshot's GTIDs as executed there.
 /// `target_session` is an existing session on the target, which stays usable after the copy has
-/// changed the target's accounts.
+/// changed the target's accounts. `time_zone` is the named zone that the target will start with.
 async fn copy(
     args: &InitialDataCopyArgs,
     source: &ReplicationEndpointConfig,
     target: SessionFactory,
     target_session: &mut AdminSession,
+    time_zone: Option<&str>,
 ) -> anyhow::Result<InitialCopySummary> {
     let started_at = Instant::now();
-    let source = session_factory(source.sql()?).await?;
+    let config = source;
+    let source = session_factory(config.sql()?).await?;
+    let mut session = source().await?;
+    let problems = Box::pin(find_source_problems(args, config, &mut session, time_zone)).await?;
+    let is_temp_server = args.config.is_some();
     let mut notes =
-        compare_settings(&mut source().await?, target_session, args.config.is_some()).await?;
+        compare_settings(&mut session, target_session, is_temp_server, time_zone).await?;
+    drop(session);
     print_notes(&notes);
     let copy = InitialCopyOptions {
         source,
@@ -182,11 +183,14 @@ async fn copy(
         skip_accounts: args.skip_account.clone(),
     };
     let progress = watch::Sender::new(CopyProgress::default());
+    let mut printed_notes = 0;
     let copied = tokio::select! {
         biased;
-        copied = Box::pin(copy.run(&progress)) => copied?,
-        never = print_progress(&progress) => match never {},
+        copied = Box::pin(copy.run_with_problems(problems, &progress)) => copied,
+        never = print_progress(&progress, &mut printed_notes) => match never {},
     };
+    print_notes(&progress.borrow().notes[printed_notes..]);
+    let copied = copied?;
     if !copied.executed.is_empty() {
         target_session.mark_as_executed(&copied.executed).await?;
     }
@@ -196,7 +200,6 @@ async fn copy(
         "the copy has executed transactions that are not in the source's snapshot: {}",
         executed.difference(&copied.executed)
     );
-    print_notes(&copied.notes);
     notes.extend(copied.notes);
     let (totals, seconds) = (progress.borrow().clone(), started_at.elapsed().as_secs());
     let (rows, size) = (totals.rows, format_size(totals.bytes));
@@ -204,12 +207,51 @@ async fn copy(
         args.output,
         format_args!("Copied and verified {rows} rows ({size}) in {seconds} s."),
     );
+    let reused_rows = totals.reused_rows;
+    if reused_rows > 0 {
+        print_step(
+            args.output,
+            format_args!("Verified and kept {reused_rows} rows that the follower already had."),
+        );
+    }
     Ok(InitialCopySummary {
         copied_rows: rows,
+        reused_rows,
         size_bytes: totals.bytes,
         gtid_set: executed.to_string(),
         notes,
     })
+}
+
+/// Returns the reasons why the follower could not replicate from the source after the copy.
+async fn find_source_problems(
+    args: &InitialDataCopyArgs,
+    source: &ReplicationEndpointConfig,
+    session: &mut AdminSession,
+    time_zone: Option<&str>,
+) -> anyhow::Result<Vec<String>> {
+    let mut errors = Vec::new();
+    if source.nodes.is_empty() {
+        let mut server = ReplicationEndpoint::read(&args.source)?;
+        errors.extend(server.fetch_state().await.err());
+    }
+    errors.extend(check_binlog_login(source).await.err());
+    let describe = |error: &anyhow::Error| format!("The source cannot be followed: {error:#}.");
+    let mut problems: Vec<_> = errors.iter().map(describe).collect();
+    if let Some(zone) = time_zone {
+        let digits: Vec<_> = zone.bytes().map(|byte| format!("{byte:02x}")).collect();
+        let name = format!("_utf8mb4 X'{}'", digits.concat());
+        let sql = format!("SELECT CONVERT_TZ('2026-01-15', '+00:00', {name})");
+        let converted = session.run("look up a time zone", &sql).await?;
+        if converted.scalar().is_none() {
+            problems.push(format!(
+                "mysqld.extra has default-time-zone={zone}, but the source does not know that zone, \
+                 so the nodes could not start. Load the time zone tables on the source, or remove \
+                 the option."
+            ));
+        }
+    }
+    Ok(problems)
 }
 
 fn print_notes(notes: &[String]) {
@@ -218,11 +260,17 @@ fn print_notes(notes: &[String]) {
     }
 }
 
-async fn print_progress(progress: &watch::Sender<CopyProgress>) -> std::convert::Infallible {
+/// Prints the progress and each new note, and counts those in `printed_notes`.
+async fn print_progress(
+    progress: &watch::Sender<CopyProgress>,
+    printed_notes: &mut usize,
+) -> std::convert::Infallible {
     let mut meter = ProgressMeter::new(ProgressUnit::Rows);
     loop {
         sleep(PROGRESS_INTERVAL).await;
         let current = progress.borrow().clone();
+        print_notes(&current.notes[*printed_notes..]);
+        *printed_notes = current.notes.len();
         let phase = current.phase;
         // The total is set when the copying of rows begins.
         if current.total_rows == 0 && current.rows == 0 {
@@ -230,29 +278,22 @@ async fn print_progress(progress: &watch::Sender<CopyProgress>) -> std::convert:
             continue;
         }
         let total = ProgressTotal::Approximate(current.total_rows);
-        meter.update(current.rows, total, |amount| {
+        meter.update(current.rows + current.reused_rows, total, |amount| {
             format!("{phase}: {}, {amount}", format_size(current.bytes))
         });
     }
 }
 
-/// Requires row-based logging on the source, and returns a note for each setting that is unsafe or
-/// differs between the sides.
+/// Returns a note for each setting that is unsafe or differs between the sides.
 async fn compare_settings(
     source: &mut AdminSession,
     target: &mut AdminSession,
     is_temp_server: bool,
+    time_zone: Option<&str>,
 ) -> anyhow::Result<Vec<String>> {
     let (on_source, mut on_target) = (
         source.global_variables().await?,
         target.global_variables().await?,
-    );
-    ensure!(
-        on_source
-            .get("binlog_format")
-            .is_none_or(|format| format == "ROW"),
-        "the source does not use row-based logging, so its statements could have different effects \
-         on the follower; set binlog_format=ROW on the source and make the applications reconnect"
     );
     let mut notes = Vec::new();
     // A Quorate cluster does not need `sync_binlog=1`: its Raft log provides durability.
@@ -270,6 +311,9 @@ async fn compare_settings(
     if is_temp_server {
         // The temporary server disables the event scheduler only for the duration of the copy.
         on_target.insert("event_scheduler".to_owned(), "ON".to_owned());
+    }
+    if let Some(zone) = time_zone {
+        on_target.insert("time_zone".to_owned(), zone.to_owned());
     }
     for name in COMPARED_VARIABLES {
         if let (Some(on_source), Some(on_target)) = (on_source.get(name), on_target.get(name))

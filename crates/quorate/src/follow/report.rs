@@ -79,6 +79,8 @@ pub(super) struct InitialDataCopyReport {
 #[derive(Debug, Serialize)]
 pub(super) struct InitialCopySummary {
     pub(super) copied_rows: u64,
+    /// The rows that the follower already had from an interrupted copy.
+    pub(super) reused_rows: u64,
     /// The total size of the `INSERT` statements.
     pub(super) size_bytes: u64,
     pub(super) gtid_set: String,
@@ -211,6 +213,7 @@ mod tests {
         let copy = InitialDataCopyReport {
             copied: InitialCopySummary {
                 copied_rows: 10,
+                reused_rows: 3,
                 size_bytes: 200,
                 gtid_set: "u:1-5".to_owned(),
                 notes: vec!["a note".to_owned()],
@@ -220,6 +223,7 @@ mod tests {
         };
         let expected = json!({
             "copied_rows": 10,
+            "reused_rows": 3,
             "size_bytes": 200,
             "gtid_set": "u:1-5",
             "notes": ["a note"],

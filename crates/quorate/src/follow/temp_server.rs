@@ -6,9 +6,10 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, ensure};
 use quorate_mysql_wire::ConnectOptions;
 use quorate_mysqld::{
-    AdminSession, FileLock, Host, LocalMysqldManager, LocalMysqldOptions, ServerProcess, Signal,
-    default_cache, ensure_stopped, find_or_fetch, isolated_settings, open_first_session,
-    prepare_seed_with, replace_file, sync_dir, wait_until_free,
+    AdminSession, FileLock, Host, LocalMysqldManager, LocalMysqldOptions, PARTIAL_COPY_SCHEMA,
+    ServerProcess, Signal, StartupConnectError, default_cache, ensure_stopped, find_or_fetch,
+    isolated_settings, open_first_session, prepare_seed_with, replace_file, sync_dir,
+    wait_until_free,
 };
 use quorate_net::{Endpoint, TokioNet};
 use quorate_node::INITIAL_SOURCE_FILE;
@@ -19,15 +20,18 @@ use quorate_wire::{encode_message, writer_to_wire};
 use crate::files::access;
 use crate::machine::parts;
 
-/// Extra mysqld options for the load. An interrupted copy is discarded, so the data does not have
-/// to survive a crash.
-const BULK_LOAD_OPTIONS: [&str; 5] = [
+/// Extra mysqld options for the load. The redo log and the doublewrite buffer stay enabled, so that
+/// the copy can be resumed after a crash.
+const BULK_LOAD_OPTIONS: [&str; 4] = [
     "event-scheduler=OFF",
     "max-allowed-packet=1G",
-    "innodb-doublewrite=OFF",
     "super-read-only=OFF",
     "read-only=OFF",
 ];
+
+/// The file that marks the working directory as holding a complete, crash-safe data directory.
+/// Earlier Quorate versions loaded the data without a redo log.
+const RESUMABLE_FILE: &str = "resumable";
 
 /// A temporary mysqld whose data directory becomes the node's once the initial copy is complete.
 pub(super) struct TempServer {
@@ -35,6 +39,8 @@ pub(super) struct TempServer {
     work_dir: PathBuf,
     final_datadir: PathBuf,
     pub(super) socket: Endpoint,
+    /// The named time zone in the node's options, which the temporary server does not use.
+    pub(super) named_time_zone: Option<String>,
     settings: quorate_mysqld::MysqldSettings,
     _lock: FileLock,
 }
@@ -74,6 +80,8 @@ impl TempServer {
         .await?;
         settings.socket = config.dir.join("mysqld.sock");
         let mut settings = isolated_settings(&settings);
+        let named_time_zone = settings.named_time_zone().map(str::to_owned);
+        settings.defer_named_time_zone();
         settings.extra.extend(BULK_LOAD_OPTIONS.map(str::to_owned));
         let host = LocalMysqldManager::new(LocalMysqldOptions {
             installation,
@@ -90,35 +98,77 @@ impl TempServer {
             work_dir,
             final_datadir,
             socket: Endpoint::Unix(settings.socket.clone()),
+            named_time_zone,
             settings,
             _lock: lock,
         })
     }
 
-    /// Starts the server on a new data directory, after removing anything that an earlier copy left
-    /// behind.
+    /// Starts the server on the data of an interrupted copy if there is one, and otherwise on a new
+    /// data directory.
     pub(super) async fn start(&self) -> anyhow::Result<(ServerProcess, AdminSession)> {
+        let resumed = self.resume().await.with_context(|| {
+            let dir = self.work_dir.display();
+            format!("failed to resume the interrupted copy (to start over, remove {dir})")
+        })?;
+        if let Some(running) = resumed {
+            return Ok(running);
+        }
         self.remove().await?;
         access::create_private_dir(&self.work_dir)?;
         self.host.create_datadir().await?;
         let process = self.host.start(&self.settings).await?;
-        let session =
-            open_first_session(&self.host, &process, &TokioNet, &self.socket, &root_login()).await;
-        let mut session = session.context("failed to start the temporary server for the copy")?;
-        let disable_sql = "ALTER INSTANCE DISABLE INNODB REDO_LOG";
-        session.run("disable the redo log", disable_sql).await?;
+        let session = self.first_session(&process).await;
+        let session = session.context("failed to start the temporary server for the copy")?;
+        replace_file(&self.work_dir, RESUMABLE_FILE, "resumable.new", b"")?;
         Ok((process, session))
+    }
+
+    /// Restarts the server of an interrupted copy. Returns `None` if there is nothing to resume.
+    async fn resume(&self) -> anyhow::Result<Option<(ServerProcess, AdminSession)>> {
+        if !self.work_dir.join(RESUMABLE_FILE).exists() || !self.host.datadir_exists() {
+            return Ok(None);
+        }
+        ensure_stopped(&self.host).await?;
+        if !self.has_partial_copy() {
+            return Ok(None);
+        }
+        let process = self.host.start(&self.settings).await?;
+        let session = self.first_session(&process).await?;
+        Ok(Some((process, session)))
+    }
+
+    async fn first_session(
+        &self,
+        process: &ServerProcess,
+    ) -> Result<AdminSession, StartupConnectError> {
+        open_first_session(&self.host, process, &TokioNet, &self.socket, &root_login()).await
+    }
+
+    /// Returns whether the data directory holds an incomplete copy. The copy drops this schema
+    /// before it changes the account of `root`.
+    fn has_partial_copy(&self) -> bool {
+        self.host.datadir().join(PARTIAL_COPY_SCHEMA).exists()
+    }
+
+    /// Stops the server, and removes the working directory unless it holds a copy that can be
+    /// resumed. Returns whether it was kept.
+    pub(super) async fn clean_up(&self) -> anyhow::Result<bool> {
+        let is_resumable = self.has_partial_copy();
+        match is_resumable {
+            true => ensure_stopped(&self.host).await?,
+            false => self.remove().await?,
+        }
+        Ok(is_resumable)
     }
 
     /// Shuts the server down cleanly, records `source` in the data directory, and moves that
     /// directory into place for the node.
     pub(super) async fn finish(
         &self,
-        (process, mut session): (ServerProcess, AdminSession),
+        (process, session): (ServerProcess, AdminSession),
         source: &SourceLogin,
     ) -> anyhow::Result<()> {
-        let enable_sql = "ALTER INSTANCE ENABLE INNODB REDO_LOG";
-        session.run("enable the redo log", enable_sql).await?;
         drop(session);
         self.host.signal(&process, Signal::Terminate)?;
         self.host.wait_for_exit(&process).await;
@@ -142,7 +192,7 @@ impl TempServer {
 
     /// Stops the temporary server, even one that an earlier process started, and removes the
     /// working directory.
-    pub(super) async fn remove(&self) -> anyhow::Result<()> {
+    async fn remove(&self) -> anyhow::Result<()> {
         if self.host.datadir_exists() {
             ensure_stopped(&self.host).await?;
         }

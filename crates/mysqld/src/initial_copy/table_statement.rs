@@ -1,0 +1,295 @@
+//! Parses the output of `SHOW CREATE TABLE`, and restores the values that MySQL prints inexactly.
+//!
+//! With `character_set_results=binary`, expressions and partition bounds arrive unchanged. `ENUM`
+//! and `SET` labels and string defaults are converted to utf8mb3 first, and a `FLOAT` default is
+//! rounded to six digits. The data dictionary's views have the same losses, so these values are
+//! read through queries that make the server use them.
+
+use std::ops::Range;
+
+use quorate_sql::{SqlToken, SqlTokenizer, quote_name};
+
+use crate::initial_copy::connection::CopyConnection;
+use crate::initial_copy::definitions::SchemaObjectName;
+use crate::initial_copy::error::InitialCopyError;
+use crate::initial_copy::sql_text::SHOW_DIALECT;
+use crate::session::admin::comma_list;
+
+type SpannedToken<'t> = (Range<usize>, SqlToken<'t>);
+
+/// The tokens of a column, a key, a constraint, or the options after the closing parenthesis.
+pub(crate) struct TableClause<'t>(Vec<SpannedToken<'t>>);
+
+/// Splits a `CREATE TABLE` statement into its clauses. The last one holds the table's options and
+/// partitions.
+pub(crate) fn split_clauses(statement: &[u8]) -> Vec<TableClause<'_>> {
+    let tokens = SqlTokenizer::with_dialect(statement, SHOW_DIALECT).with_spans();
+    let tokens = tokens.skip_while(|(_, token)| *token != SqlToken::Symbol(b'('));
+    let (mut clauses, mut current) = (Vec::new(), Vec::new());
+    let (mut depth, mut is_in_list) = (1, true);
+    for (span, token) in tokens.skip(1) {
+        depth += token.depth_change();
+        if is_in_list && (depth == 0 || depth == 1 && token == SqlToken::Symbol(b',')) {
+            clauses.push(TableClause(std::mem::take(&mut current)));
+            is_in_list = depth > 0;
+        } else {
+            current.push((span, token));
+        }
+    }
+    clauses.push(TableClause(current));
+    clauses
+}
+
+impl<'t> TableClause<'t> {
+    /// Returns the column's name if the clause defines a column.
+    pub(crate) fn column(&self) -> Option<String> {
+        match self.0.first()? {
+            (_, name @ SqlToken::Quoted(_)) => String::from_utf8(name.identifier()?).ok(),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn span(&self) -> Range<usize> {
+        span_of(&self.0)
+    }
+
+    /// Returns the tokens in a form that is equal for equivalent clauses of two servers. A column's
+    /// character set and collation are left out, because MySQL prints them depending on how they
+    /// were specified.
+    pub(crate) fn comparable(&self, statement: &[u8]) -> Vec<Vec<u8>> {
+        let is_column = self.column().is_some();
+        let (mut texts, mut depth, mut skipped) = (Vec::new(), 0, 0);
+        for (span, token) in &self.0 {
+            depth += token.depth_change();
+            if is_column && depth == 0 && token.is_any(&["CHARACTER", "COLLATE"]) {
+                skipped = 2 + usize::from(token.is_word("CHARACTER"));
+            }
+            match (skipped, token) {
+                // Before 8.0.30, MySQL prints utf8mb3 as utf8.
+                (0, SqlToken::Word(word)) => {
+                    let word = String::from_utf8_lossy(word).replace("utf8mb3", "utf8");
+                    texts.push(word.into_bytes());
+                }
+                (0, _) => texts.push(statement[span.clone()].to_vec()),
+                _ => skipped -= 1,
+            }
+        }
+        texts
+    }
+
+    fn has_type(&self, types: &[&str]) -> bool {
+        self.0.get(1).is_some_and(|(_, token)| token.is_any(types))
+    }
+
+    /// Returns the token that is `distance` tokens after `keyword`, which must be outside
+    /// parentheses.
+    fn token_after(&self, keyword: &str, distance: usize) -> Option<&SpannedToken<'t>> {
+        let mut depth = 0;
+        let at = self.0.iter().position(|(_, token)| {
+            depth += token.depth_change();
+            depth == 0 && token.is_word(keyword)
+        })?;
+        self.0.get(at + distance)
+    }
+
+    /// Returns the position of each label of an `ENUM` or `SET` column.
+    fn labels(&self) -> Vec<Range<usize>> {
+        let list = self.0.get(3..).filter(|_| self.has_type(&["enum", "set"]));
+        let mut lists = list
+            .unwrap_or_default()
+            .split(|(_, token)| *token == SqlToken::Symbol(b')'));
+        let list = lists.next().unwrap_or_default();
+        let labels = list.split(|(_, token)| *token == SqlToken::Symbol(b','));
+        let labels = labels.filter(|label| !label.is_empty());
+        labels.map(span_of).collect()
+    }
+}
+
+fn span_of(tokens: &[SpannedToken<'_>]) -> Range<usize> {
+    let start = tokens.first().map_or(0, |(span, _)| span.start);
+    start..tokens.last().map_or(0, |(span, _)| span.end)
+}
+
+/// Returns whether the printed `literal` may differ from the stored value in this character set.
+fn may_be_inexact(literal: &[u8], character_set: SqlToken<'_>) -> bool {
+    if character_set.is_any(&["utf8", "utf8mb3", "latin1"]) {
+        return false;
+    }
+    if character_set.is_any(&["utf8mb4", "utf16", "utf16le", "utf32"]) {
+        return literal.contains(&b'?');
+    }
+    // Some character sets have two codes for one character, and a hexadecimal label is printed
+    // without the leading zero of each byte.
+    let is_special = |byte: &u8| matches!(byte, b'?' | b'\\' | 0x80..);
+    literal.starts_with(b"x") || literal.iter().any(is_special)
+}
+
+/// The parts of a column's definition that may be printed inexactly.
+#[derive(Debug, PartialEq, Eq)]
+struct InexactColumn {
+    name: String,
+    is_float: bool,
+    default: Option<Range<usize>>,
+    /// The position of each such label, with the number that selects it in an `INSERT`.
+    labels: Vec<(Range<usize>, u64)>,
+}
+
+fn find_inexact_columns(statement: &[u8]) -> Vec<InexactColumn> {
+    let clauses = split_clauses(statement);
+    let options = clauses.last();
+    let table_character_set = options.and_then(|options| options.token_after("CHARSET", 2));
+    let mut columns = Vec::new();
+    for clause in &clauses {
+        let character_set = clause.token_after("CHARACTER", 2).or(table_character_set);
+        let (Some(name), Some((_, character_set))) = (clause.column(), character_set) else {
+            continue;
+        };
+        let is_inexact =
+            |span: &Range<usize>| may_be_inexact(&statement[span.clone()], *character_set);
+        let is_float = clause.has_type(&["float"]);
+        let is_text = clause.has_type(&["char", "varchar", "enum", "set"]);
+        let default = match clause.token_after("DEFAULT", 1) {
+            Some((span, SqlToken::Quoted(_))) if is_float || is_text && is_inexact(span) => {
+                Some(span.clone())
+            }
+            _ => None,
+        };
+        let mut labels = Vec::new();
+        for (at, span) in clause.labels().into_iter().enumerate() {
+            let number: u64 = match clause.has_type(&["set"]) {
+                true => 1 << at.min(63),
+                false => at as u64 + 1,
+            };
+            if is_inexact(&span) {
+                labels.push((span, number));
+            }
+        }
+        if default.is_some() || !labels.is_empty() {
+            columns.push(InexactColumn {
+                name,
+                is_float,
+                default,
+                labels,
+            });
+        }
+    }
+    columns
+}
+
+/// Replaces the inexact labels and defaults in `statement` with exact literals. Returns the columns
+/// whose labels could not be read.
+pub(crate) async fn make_exact(
+    conn: &mut CopyConnection,
+    table: &SchemaObjectName,
+    statement: &mut Vec<u8>,
+) -> Result<Vec<String>, InitialCopyError> {
+    let (mut replacements, mut unread) = (Vec::new(), Vec::new());
+    for column in find_inexact_columns(statement) {
+        match read_labels(conn, table, &column).await? {
+            Some(labels) => {
+                let spans = column.labels.iter().map(|(span, _)| span.clone());
+                replacements.extend(spans.zip(labels));
+            }
+            None => unread.push(column.name.clone()),
+        }
+        if let Some(span) = column.default.clone() {
+            replacements.push((span, read_default(conn, table, &column).await?));
+        }
+    }
+    for (span, literal) in replacements.into_iter().rev() {
+        statement.splice(span, literal.into_bytes());
+    }
+    Ok(unread)
+}
+
+/// Returns the column's default as an exact literal.
+async fn read_default(
+    conn: &mut CopyConnection,
+    table: &SchemaObjectName,
+    column: &InexactColumn,
+) -> Result<String, InitialCopyError> {
+    let literal = match column.is_float {
+        true => "QUOTE(DEFAULT(probe.value) * 1e0)",
+        false => "CONCAT('X''', HEX(DEFAULT(probe.value)), '''')",
+    };
+    // The outer join yields a row even if the table is empty. `LIMIT` materializes it, without which
+    // the default of a `NOT NULL` column would be NULL.
+    let sql = format!(
+        "SELECT {literal} FROM (SELECT copied.{} AS value FROM (SELECT 1) one \
+         LEFT JOIN {} copied ON FALSE LIMIT 1) probe",
+        quote_name(&column.name),
+        table.quoted()
+    );
+    conn.query_value("read a column's default", &sql).await
+}
+
+/// Returns the column's inexact labels as hexadecimal literals, by storing their numbers in a
+/// temporary table. Returns `None` if the session cannot create one without logging it.
+async fn read_labels(
+    conn: &mut CopyConnection,
+    table: &SchemaObjectName,
+    column: &InexactColumn,
+) -> Result<Option<Vec<String>>, InitialCopyError> {
+    let action = "read the labels of an ENUM or SET column";
+    if column.labels.is_empty() {
+        return Ok(Some(Vec::new()));
+    }
+    if conn.variable("binlog_format").await?.as_deref() == Some("STATEMENT") {
+        return Ok(None);
+    }
+    let probe = format!("{}.quorate_label_probe", quote_name(&table.schema));
+    let sql = format!(
+        "CREATE TEMPORARY TABLE {probe} (n BIGINT UNSIGNED PRIMARY KEY) ENGINE=InnoDB \
+         SELECT 0 AS n, copied.{} AS label FROM {} copied LIMIT 0",
+        quote_name(&column.name),
+        table.quoted()
+    );
+    match conn.run(action, sql).await {
+        Err(error) if error.is_access_denied() => return Ok(None),
+        result => result?,
+    };
+    let rows = comma_list(column.labels.iter().map(|(_, n)| format!("({n}, {n})")));
+    let sql = format!("INSERT INTO {probe} (n, label) VALUES {rows}");
+    conn.run(action, sql).await?;
+    let sql = format!("SELECT HEX(label) FROM {probe} ORDER BY n");
+    let labels = conn.query_rows(action, &sql).await?;
+    let sql = format!("DROP TEMPORARY TABLE {probe}");
+    conn.run(action, sql).await?;
+    let labels = labels.into_iter().map(|[label]| format!("X'{label}'"));
+    Ok(Some(labels.collect()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn finds_only_literals_that_may_be_inexact() {
+        let statement = "CREATE TABLE `t(` (`s` set('a,)','é','?') DEFAULT 'é' COMMENT '?', \
+            `b` enum('b',x'ff1') CHARACTER SET binary, `l` enum('?') CHARACTER SET latin1, \
+            `f` float DEFAULT '1.5', `g` float DEFAULT (_utf8mb4'?'), KEY `k` (`s`,`b`)) \
+            ENGINE=InnoDB DEFAULT CHARSET=utf8mb4";
+        let mut found = Vec::new();
+        for column in find_inexact_columns(statement.as_bytes()) {
+            for (span, number) in column.labels {
+                found.push(format!("{} {} {number}", column.name, &statement[span]));
+            }
+            if let Some(span) = column.default {
+                found.push(format!("{} {}", column.name, &statement[span]));
+            }
+        }
+        assert_eq!(found, ["s '?' 4", "b x'ff1' 2", "f '1.5'"]);
+    }
+
+    #[test]
+    fn comparison_ignores_only_the_spelling_of_character_sets() {
+        let first = |statement: &str| {
+            split_clauses(statement.as_bytes())[0].comparable(statement.as_bytes())
+        };
+        let plain = first("(`a` text AS (_utf8'x'))");
+        let explicit = "(`a` text CHARACTER SET latin1 COLLATE latin1_bin AS (_utf8mb3'x'))";
+        assert_eq!(plain, first(explicit));
+        assert_ne!(plain, first("(`a` text AS (_utf8'X'))"));
+        assert_ne!(plain, first("(`a` text AS (_latin1'x'))"));
+    }
+}

@@ -1,0 +1,109 @@
+//! Creates every object on the target before any row is copied, and collects all that the target
+//! rejects. The target server is the only reliable judge of what its release series accepts.
+
+use std::collections::BTreeSet;
+
+use quorate_sql::SqlToken;
+
+use crate::initial_copy::accounts::AccountCopyPlan;
+use crate::initial_copy::connection::CopyConnection;
+use crate::initial_copy::definitions::{
+    SchemaObjectDefinition, SchemaObjectDefinitions, SchemaObjectKind, SchemaObjectName,
+};
+use crate::initial_copy::error::InitialCopyError;
+use crate::initial_copy::{dictionary, objects, stored_programs};
+
+/// The errors for a missing schema, table, routine or view.
+const MISSING_OBJECT: [u16; 4] = [1049, 1146, 1305, 1356];
+
+/// The findings of the preflight checks and of the trial creation, each in complete sentences.
+#[derive(Debug, Default)]
+pub(crate) struct PreflightFindings {
+    /// The reasons to refuse the copy.
+    pub(crate) problems: Vec<String>,
+    pub(crate) notes: Vec<String>,
+}
+
+/// An object that the target did not create, with the error.
+pub(crate) type RejectedObject<'d> = (&'d SchemaObjectDefinition, InitialCopyError);
+
+/// Creates the new accounts and all objects that were not `kept` from an earlier run. Triggers and
+/// events are dropped again, because they must not exist while rows are copied.
+pub(crate) async fn create_objects(
+    source: &mut CopyConnection,
+    target: &mut CopyConnection,
+    definitions: &SchemaObjectDefinitions,
+    kept: &BTreeSet<SchemaObjectName>,
+    accounts: &AccountCopyPlan,
+    findings: &mut PreflightFindings,
+) -> Result<(), InitialCopyError> {
+    let (mut rejected, is_refused) = (Vec::new(), !findings.problems.is_empty());
+    for definition in definitions.of_kinds(SchemaObjectKind::is_schema_or_table) {
+        if !kept.contains(&definition.name) {
+            if let Err(error) = objects::create_table(target, definition, is_refused).await {
+                rejected.push((definition, error.unless_fatal()?));
+            }
+        } else if let Some(rest) = definition.statement.strip_prefix(b"CREATE DATABASE ") {
+            // The earlier run may have stopped while a stored program needed another collation.
+            let sql = [b"ALTER DATABASE ".as_slice(), rest].concat();
+            target.run("restore a schema's collation", sql).await?;
+        }
+    }
+    accounts.create_new(target, &mut findings.problems).await?;
+    for definition in definitions.of_kinds(SchemaObjectKind::is_routine) {
+        if let Err(error) = stored_programs::create(target, definition).await {
+            rejected.push((definition, error.unless_fatal()?));
+        }
+    }
+    rejected.extend(objects::create_views(target, definitions, accounts, findings).await?);
+    let mut temporary = Vec::new();
+    for definition in definitions.of_kinds(SchemaObjectKind::is_trigger_or_event) {
+        // The target does not know named time zones until their tables have been copied.
+        let in_utc = SchemaObjectDefinition {
+            time_zone: None,
+            ..definition.clone()
+        };
+        match stored_programs::create(target, &in_utc).await {
+            Ok(()) => temporary.push(definition.name.drop_statement()),
+            Err(error) => rejected.push((definition, error.unless_fatal()?)),
+        }
+    }
+    findings.problems.extend(describe_rejected(&rejected));
+    let notes = &mut findings.notes;
+    accounts.set_new_default_roles(target, notes).await?;
+    notes.extend(objects::missing_definer_notes(definitions, accounts));
+    notes.extend(objects::missing_function_notes(target, definitions).await?);
+    notes.extend(dictionary::difference_notes(source, target, definitions).await?);
+    for sql in temporary {
+        target.run("drop a trigger or event again", sql).await?;
+    }
+    Ok(())
+}
+
+/// Describes the rejected objects, except for those that merely use another rejected object.
+fn describe_rejected(rejected: &[RejectedObject<'_>]) -> Vec<String> {
+    let is_consequence = |(definition, error): &RejectedObject<'_>| {
+        let tokens = definition.tokens();
+        let used: BTreeSet<_> = tokens.iter().filter_map(SqlToken::identifier).collect();
+        let is_used = |other: &SchemaObjectName| match other.kind {
+            SchemaObjectKind::Schema => other.schema == definition.name.schema,
+            _ => used.contains(other.name.as_bytes()),
+        };
+        error.has_code(&MISSING_OBJECT)
+            && rejected
+                .iter()
+                .any(|(other, _)| other.name != definition.name && is_used(&other.name))
+    };
+    // Objects with equal names can look like each other's cause, but one must always be reported.
+    let has_cause = !rejected.iter().all(is_consequence);
+    let mut problems = Vec::new();
+    for object in rejected {
+        if !(has_cause && is_consequence(object)) {
+            let (name, reason) = (&object.0.name, object.1.server_message());
+            problems.push(format!(
+                "The target rejects the {name}: {reason}. Change or drop it on the source."
+            ));
+        }
+    }
+    problems
+}
