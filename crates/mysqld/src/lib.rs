@@ -96,6 +96,10 @@ pub use session::new_account::NewAccount;
 pub use session::open_transactions::OpenTransaction;
 pub use session::preflight::{PreflightFinding, ServerFacts, Severity, compare_facts};
 pub use session::replication::{ReplicaRowFormatRequirement, ReplicationSource, ReplicationStatus};
+pub use session::side_comparison::{
+    ComparisonSessions, ComparisonStep, ComparisonStepResult, ListedTable, TableListing,
+    TimedChecksum,
+};
 pub use session::source_channel::{
     ExternalSourceChannelConfig, ExternalSourceChannelStatus, SOURCE_CHANNEL, SourceTlsFiles,
 };

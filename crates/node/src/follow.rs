@@ -12,6 +12,7 @@
 //! - The channel runs only while commits wait for the Raft log. It is started only while no job is
 //!   changing the server, and only in the current epoch.
 
+mod comparison;
 mod configurator;
 mod controller;
 mod requests;
@@ -23,6 +24,7 @@ use quorate_mysqld::Host;
 use quorate_net::Net;
 use tokio::sync::{Mutex, mpsc, watch};
 
+use self::comparison::ComparisonRunner;
 use self::controller::ExternalReplicationController;
 pub(crate) use self::requests::FollowHandler;
 use crate::context::NodeContext;
@@ -56,5 +58,6 @@ pub(crate) fn start<N: Net, H: Host>(
         server: server.clone(),
         request_tx,
         observation,
+        comparison: ComparisonRunner::default(),
     }
 }

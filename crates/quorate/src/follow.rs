@@ -11,6 +11,8 @@
 //! - Every command can safely be run again after being interrupted at any point.
 
 mod cluster;
+mod compare;
+mod compared_tables;
 mod copy;
 mod report;
 mod server;

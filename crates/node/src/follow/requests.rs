@@ -12,6 +12,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 use tonic::Status;
 
+use super::comparison::{ComparisonRunner, open_current_session};
 use crate::context::NodeContext;
 use crate::leadership::{LEADER_STEP_TIMEOUT, LeaderHandle};
 use crate::rpc::{invalid, unavailable};
@@ -50,6 +51,7 @@ pub(crate) struct FollowHandler {
     pub(super) server: Arc<dyn ServerHandle>,
     pub(super) request_tx: mpsc::Sender<ClusterWriterChangeRequest>,
     pub(super) observation: watch::Receiver<Option<ExternalReplicationState>>,
+    pub(super) comparison: ComparisonRunner,
 }
 
 impl FollowHandler {
@@ -77,7 +79,16 @@ impl FollowHandler {
         if let Some(gtid) = &request.skip {
             skip_transaction(server, gtid).await?;
         }
+        let mut comparison_result = None;
+        if let Some(step) = &request.comparison_step {
+            let result = self
+                .comparison
+                .run(context, server, request.comparison_id, step);
+            comparison_result = Some(result.await?);
+        }
+        // This confirms that the node is still the leader, and so was during a comparison step.
         let mut reply = build_reply(context, &self.observation).await?;
+        reply.comparison_result = comparison_result;
         let is_closed = server.watch_no_client_writes().borrow().is_some();
         if reply.following.is_none() && is_closed {
             return Err(Status::unavailable(
@@ -163,9 +174,7 @@ async fn query_server(
     kill_writers: bool,
     reply: &mut FollowReply,
 ) -> Result<(), ServerAccessError> {
-    let (accepted, mut session) = (context.accepted(), server.open_session().await?);
-    // A transaction is accepted shortly before it becomes visible on the server.
-    while !session.wait_for_gtids(&accepted, 1.0).await? {}
+    let mut session = open_current_session(context, server).await?;
     let is_source = context.applied_state().settings.writer == ClusterWriteMode::Nobody;
     // Check in this order, because an open transaction may become a prepared one in between.
     reply.may_commit = is_source && session.has_open_writes(kill_writers).await?

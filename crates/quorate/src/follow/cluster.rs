@@ -3,7 +3,8 @@
 
 use std::time::Duration;
 
-use anyhow::{anyhow, bail};
+use anyhow::{Context, anyhow, bail};
+use quorate_mysqld::{ComparisonStep, ComparisonStepResult};
 use quorate_types::{ClusterWriteMode, Gtid, GtidSet};
 use quorate_wire::v1::admin_client::AdminClient;
 use quorate_wire::v1::{FollowReply, FollowRequest, WriterChange};
@@ -18,6 +19,7 @@ use super::state::{
 };
 use crate::cluster::address::NodeAddressArgs;
 use crate::cluster::admin;
+use crate::output::time::{now, to_unix_ms};
 
 /// Timeout of one request. After it, the request is retried on the next node.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -31,6 +33,8 @@ pub(super) struct ClusterAdminClient {
     /// The addresses of the nodes. Requests go to the first; the list is rotated after a failure.
     nodes: Vec<NodeAddressArgs>,
     client: Option<AdminClient<Channel>>,
+    /// Distinguishes this command's comparison steps from those of other commands.
+    comparison_id: u64,
 }
 
 impl ClusterAdminClient {
@@ -42,6 +46,7 @@ impl ClusterAdminClient {
         Self {
             nodes,
             client: None,
+            comparison_id: (to_unix_ms(now()) << 22) ^ u64::from(std::process::id()),
         }
     }
 
@@ -111,6 +116,25 @@ impl ClusterAdminClient {
         })
         .await
         .map(drop)
+    }
+
+    /// Runs a comparison step on the primary. The step is sent once, and has no timeout.
+    pub(super) async fn run_comparison_step(
+        &mut self,
+        step: &ComparisonStep,
+    ) -> anyhow::Result<ComparisonStepResult> {
+        let request = FollowRequest {
+            by: Some(admin::requester()),
+            comparison_step: Some(serde_json::to_string(step)?),
+            comparison_id: self.comparison_id,
+            ..FollowRequest::default()
+        };
+        let reply = self.request_once(request).await?;
+        let reply = reply.map_err(|status| anyhow!("{}", status.message()))?;
+        let result = reply.comparison_result.context(
+            "a node runs an older Quorate version that cannot compare the data; upgrade the nodes",
+        )?;
+        Ok(serde_json::from_str(&result)?)
     }
 
     pub(super) async fn fetch_status(&mut self) -> anyhow::Result<FollowReply> {

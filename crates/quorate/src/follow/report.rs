@@ -102,8 +102,18 @@ pub(super) struct WriteSwitchoverReport {
     pub(super) to: ReplicationEndpointLabel,
     /// `None` if the writes had been switched before the command ran.
     pub(super) pause_ms: Option<u64>,
+    /// `None` if the command compared no data.
+    pub(super) comparison: Option<DataComparisonReport>,
     pub(super) reverse_replication: ReverseReplicationStatus,
     pub(super) duration_ms: u64,
+}
+
+/// The extent of a comparison that found no difference.
+#[derive(Debug, Default, Serialize)]
+pub(super) struct DataComparisonReport {
+    pub(super) tables: usize,
+    /// Tables that changed after their comparison, and were too large to compare during the pause.
+    pub(super) not_rechecked: Vec<String>,
 }
 
 /// The state of replication from the side that now accepts writes to the former source.
@@ -251,6 +261,10 @@ mod tests {
             from: side("server"),
             to: side("cluster"),
             pause_ms: Some(300),
+            comparison: Some(DataComparisonReport {
+                tables: 2,
+                not_rechecked: vec!["app.t".to_owned()],
+            }),
             reverse_replication: CaughtUp,
             duration_ms: 900,
         };
@@ -258,6 +272,7 @@ mod tests {
             "from": side_json("server"),
             "to": side_json("cluster"),
             "pause_ms": 300,
+            "comparison": {"tables": 2, "not_rechecked": ["app.t"]},
             "reverse_replication": "caught_up",
             "duration_ms": 900,
         });

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use quorate_mysqld::{
-    AdminSession, AdminSessionError, ExternalSourceChannelConfig, SOURCE_CHANNEL, Version,
+    AdminSession, AdminSessionError, ComparisonSessions, ComparisonStep, ComparisonStepResult,
+    ExternalSourceChannelConfig, SOURCE_CHANNEL, Version,
 };
 use quorate_net::{Endpoint, TokioNet};
 use quorate_types::{Gtid, GtidSet, error_chain};
@@ -31,6 +32,7 @@ pub(super) struct StandaloneServerClient {
     /// The cached session. It is taken out during a call, so that a cancelled call does not leave a
     /// half-used session behind.
     session: Option<AdminSession>,
+    comparison: ComparisonSessions,
 }
 
 pub(super) async fn connect(login: &LoginWithTlsFiles) -> anyhow::Result<AdminSession> {
@@ -62,6 +64,7 @@ impl StandaloneServerClient {
         Self {
             login,
             session: None,
+            comparison: ComparisonSessions::default(),
         }
     }
 
@@ -115,6 +118,21 @@ impl StandaloneServerClient {
             })
         })
         .await
+    }
+
+    /// Checks that the account sees all tables, because a hidden one would not be compared.
+    pub(super) async fn check_can_compare(&mut self) -> anyhow::Result<()> {
+        self.with_session(async |session| require_privileges(session, &["SELECT"]).await)
+            .await
+    }
+
+    /// Runs a comparison step, without a timeout.
+    pub(super) async fn run_comparison_step(
+        &mut self,
+        step: ComparisonStep,
+    ) -> anyhow::Result<ComparisonStepResult> {
+        let new_session = Box::pin(connect(&self.login));
+        self.comparison.run(step, new_session).await
     }
 
     /// Returns the GTIDs received from the source, whether applied or not.

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use quorate_mysqld::{ComparisonStep, ComparisonStepResult};
 use quorate_types::{ClusterWriteMode, Gtid, GtidSet, NodeId};
 use tokio::time::{Instant, sleep};
 
@@ -102,6 +103,36 @@ impl ReplicationEndpoint {
             ServerOrClusterClient::Cluster(cluster) => cluster.fetch_pending_work(scope).await,
         };
         pending.with_context(|| format!("failed to query {self}"))
+    }
+
+    /// Checks that this side's tables could be compared, without changing anything.
+    pub(super) async fn check_can_compare(&mut self) -> anyhow::Result<()> {
+        let ServerOrClusterClient::Server(server) = &mut self.kind else {
+            return Ok(());
+        };
+        let checked = server.check_can_compare().await;
+        checked.with_context(|| format!("cannot read all tables of {self}"))
+    }
+
+    /// Runs a comparison step, without a timeout. An interrupted step is an error.
+    pub(super) async fn run_comparison_step(
+        &mut self,
+        step: ComparisonStep,
+    ) -> anyhow::Result<ComparisonStepResult> {
+        let result = match &mut self.kind {
+            ServerOrClusterClient::Server(server) => {
+                Box::pin(server.run_comparison_step(step)).await
+            }
+            ServerOrClusterClient::Cluster(cluster) => {
+                Box::pin(cluster.run_comparison_step(&step)).await
+            }
+        };
+        match result.with_context(|| format!("failed to compare the data of {self}"))? {
+            ComparisonStepResult::Interrupted => bail!(
+                "the comparison on {self} was interrupted by a failover, DDL or another switch"
+            ),
+            result => Ok(result),
+        }
     }
 
     pub(super) async fn skip(&mut self, gtid: Gtid) -> anyhow::Result<()> {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail, ensure};
 use tokio::time::{Instant, sleep, timeout};
 
+use super::compare::DataComparison;
 use super::report::{ReverseReplicationStatus, WriteSwitchoverReport};
 use super::side::{ReplicationEndpoint, SourceAndFollowerArgs};
 use super::start::{start_replication, wait_until_caught_up};
@@ -35,6 +36,9 @@ const FINAL_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 /// that fails, writes on the source are enabled again. To fail back, run the command with the two
 /// files swapped.
 ///
+/// The rows of all tables are compared first, under writes. Changed tables are compared again during
+/// the pause. If a table differs, the writes stay on the source.
+///
 /// After the switch, the command waits until reverse replication has caught up. Ctrl-C ends only
 /// that wait: the writes stay switched, and reverse replication keeps running.
 #[derive(Debug, clap::Args)]
@@ -45,6 +49,9 @@ pub(crate) struct WriteSwitchoverArgs {
     /// stopped.
     #[arg(long, value_name = "TIME", value_parser = parse_duration_arg, default_value = "4s")]
     pause: Duration,
+    /// Do not compare the rows of the two sides.
+    #[arg(long)]
+    no_compare: bool,
     /// Do not throttle commits on the source server if the follower is not keeping up. The command
     /// may then wait indefinitely.
     #[arg(long, alias = "no-slow-down")]
@@ -64,11 +71,26 @@ pub(crate) struct WriteSwitchoverArgs {
 pub(super) async fn run(args: &WriteSwitchoverArgs) -> anyhow::Result<()> {
     let started_at = Instant::now();
     let (mut source, mut follower) = args.sides.read().await?;
-    let pause = switch_writes(args, &mut source, &mut follower).await?;
+    let mut comparison = (!args.no_compare).then(|| DataComparison::new(args.pause, args.output));
+    let pause = switch_writes(args, &mut source, &mut follower, comparison.as_mut()).await?;
+    let comparison = pause.and(comparison).map(|comparison| comparison.report);
+    if let Some(report) = comparison
+        .as_ref()
+        .filter(|report| !report.not_rechecked.is_empty())
+    {
+        print_step(
+            args.output,
+            format_args!(
+                "These tables were equal before the pause, and too large to compare again during it: {}.",
+                report.not_rechecked.join(", ")
+            ),
+        );
+    }
     let mut report = WriteSwitchoverReport {
         from: source.summary(),
         to: follower.summary(),
         pause_ms: pause.map(duration_ms),
+        comparison,
         reverse_replication: ReverseReplicationStatus::NotRequested,
         duration_ms: 0,
     };
@@ -127,6 +149,7 @@ async fn switch_writes(
     args: &WriteSwitchoverArgs,
     source: &mut ReplicationEndpoint,
     follower: &mut ReplicationEndpoint,
+    mut comparison: Option<&mut DataComparison>,
 ) -> anyhow::Result<Option<Duration>> {
     if !args.no_reverse_replication {
         let checked = source.check_can_follow(follower).await;
@@ -175,15 +198,13 @@ async fn switch_writes(
         let mut throttle = SourceCommitThrottle::for_source(source).filter(|_| !args.no_throttle);
         let switched = async {
             // An interrupted switch may have stopped the follower's replication already.
-            if source_state.accepts_writes
-                || !follower_state.executed.contains_set(&source_state.executed)
-            {
-                let sides = (&mut *source, &mut *follower);
-                wait_until_near(sides, throttle.as_mut(), &mut interrupt).await?;
-            }
+            let may_lag = source_state.accepts_writes
+                || !follower_state.executed.contains_set(&source_state.executed);
+            let (sides, first) = ((&mut *source, &mut *follower), comparison.as_deref_mut());
+            prepare_pause(sides, may_lag, first, throttle.as_mut(), &mut interrupt).await?;
             follower.ensure_no_other_source(source).await?;
             let from = (&mut *source, is_writable);
-            move_writes(args, from, follower, &mut interrupt).await
+            move_writes(args, from, follower, comparison, &mut interrupt).await
         };
         let switched = Box::pin(switched).await;
         if let Some(throttle) = throttle {
@@ -193,9 +214,12 @@ async fn switch_writes(
     }
 }
 
-/// Waits until the follower has nearly caught up, throttling the source if a throttle is given.
-async fn wait_until_near(
+/// Compares the data, and waits until the follower has nearly caught up. Throttles the source if a
+/// throttle is given.
+async fn prepare_pause(
     (source, follower): (&mut ReplicationEndpoint, &mut ReplicationEndpoint),
+    may_lag: bool,
+    comparison: Option<&mut DataComparison>,
     throttle: Option<&mut SourceCommitThrottle>,
     interrupt: &mut InterruptListener,
 ) -> anyhow::Result<()> {
@@ -206,10 +230,23 @@ async fn wait_until_near(
             None => std::future::pending().await,
         }
     };
+    let prepare = Box::pin(async {
+        if let Some(comparison) = comparison {
+            if may_lag {
+                follower.catch_up(source).await?;
+            }
+            let compared = comparison.compare_under_writes(source, follower).await;
+            compared.context("writes were not switched")?;
+        }
+        match may_lag {
+            true => follower.catch_up(source).await,
+            false => Ok(()),
+        }
+    });
     tokio::select! {
         biased;
         () = interrupt.recv() => bail!("interrupted; writes were not switched"),
-        caught_up = follower.catch_up(source) => caught_up,
+        prepared = prepare => prepared,
         never = throttling => match never {},
     }
 }
@@ -220,6 +257,7 @@ async fn move_writes(
     args: &WriteSwitchoverArgs,
     (source, was_writable): (&mut ReplicationEndpoint, bool),
     follower: &mut ReplicationEndpoint,
+    comparison: Option<&mut DataComparison>,
     interrupt: &mut InterruptListener,
 ) -> anyhow::Result<Duration> {
     let started_at = Instant::now();
@@ -234,7 +272,7 @@ async fn move_writes(
         let drained = tokio::select! {
             biased;
             () = interrupt.recv() => bail!("interrupted"),
-            drained = timeout(remaining, drain(args, (source, follower), &mut timeout_reason)) => drained,
+            drained = timeout(remaining, drain(args, (source, follower), comparison, &mut timeout_reason)) => drained,
         };
         drained.map_err(|_| anyhow!("{timeout_reason} within the maximum write pause (--pause)"))?
     };
@@ -278,10 +316,12 @@ async fn move_writes(
 }
 
 /// Waits until the follower has all transactions of the source and the source cannot commit any
-/// more. Sets `timeout_reason` to the reason to report if the caller's timeout expires.
+/// more, and finishes the comparison. Sets `timeout_reason` to the reason to report if the caller's
+/// timeout expires.
 async fn drain(
     args: &WriteSwitchoverArgs,
     (source, follower): (&mut ReplicationEndpoint, &mut ReplicationEndpoint),
+    comparison: Option<&mut DataComparison>,
     timeout_reason: &mut &'static str,
 ) -> anyhow::Result<SwitchoverGtidsAndDisabledEvents> {
     let started_at = Instant::now();
@@ -315,6 +355,10 @@ async fn drain(
     };
     if args.writes_are_stopped {
         sleep(QUIET_PERIOD).await;
+    }
+    if let Some(comparison) = comparison {
+        *timeout_reason = "the tables that changed after their comparison were not compared again";
+        Box::pin(comparison.compare_in_pause(source, follower)).await?;
     }
     // Check the source again, because `read_only` does not block administrators.
     let final_state = source.fetch_state().await?;
