@@ -1,5 +1,6 @@
 //! The JSON documents of the `quorate follow` commands.
 
+use quorate_types::GtidSet;
 use serde::Serialize;
 
 use super::state::GtidAndReplicationStatus;
@@ -19,6 +20,8 @@ pub(super) struct ReplicationStatusReport {
     pub(super) source: ReplicationEndpointStatus,
     pub(super) follower: ReplicationEndpointStatus,
     pub(super) lag_transactions: u64,
+    /// Transactions of the follower that the source does not have.
+    pub(super) errant_gtid_set: String,
     /// Whether the follower is receiving transactions.
     pub(super) receiving: bool,
     /// The follower's replication error.
@@ -38,6 +41,7 @@ impl ReplicationStatusReport {
     pub(super) fn new(
         (source, source_state): (ReplicationEndpointLabel, GtidAndReplicationStatus),
         (follower, follower_state): (ReplicationEndpointLabel, GtidAndReplicationStatus),
+        errant: &GtidSet,
     ) -> Self {
         let status = |side, state: &GtidAndReplicationStatus| ReplicationEndpointStatus {
             side,
@@ -51,6 +55,7 @@ impl ReplicationStatusReport {
             source: status(source, &source_state),
             follower: status(follower, &follower_state),
             lag_transactions: missing.count(),
+            errant_gtid_set: errant.to_string(),
             receiving: replication.is_receiving,
             error: Some(replication.error).filter(|error| !error.is_empty()),
         }
@@ -182,8 +187,11 @@ mod tests {
                 ..ReplicationStatus::default()
             }),
         };
-        let report =
-            ReplicationStatusReport::new((side("server"), source), (side("cluster"), follower));
+        let report = ReplicationStatusReport::new(
+            (side("server"), source),
+            (side("cluster"), follower),
+            &GtidSet::new(),
+        );
         let expected = json!({
             "source": {
                 "file": "server.toml",
@@ -200,6 +208,7 @@ mod tests {
                 "gtid_set": set("1-5").to_string(),
             },
             "lag_transactions": 4,
+            "errant_gtid_set": "",
             "receiving": true,
             "error": null,
         });

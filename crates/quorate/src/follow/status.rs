@@ -6,12 +6,13 @@ use anyhow::{bail, ensure};
 
 use super::report::ReplicationStatusReport;
 use super::side::SourceAndFollowerArgs;
+use super::state::describe_gtids;
 use crate::output::json::OutputArgs;
 
 /// Show which side accepts writes, and how far the follower lags behind.
 ///
-/// Nothing is changed. The exit code is 1 if the follower is not receiving transactions. Use this
-/// to monitor a standalone server that follows a cluster.
+/// Nothing is changed. The exit code is 1 if the follower is not receiving transactions, or if both
+/// sides accept writes. Use this to monitor a standalone server that follows a cluster.
 #[derive(Debug, clap::Args)]
 pub(crate) struct StatusArgs {
     #[command(flatten)]
@@ -24,9 +25,14 @@ pub(super) async fn run(args: &StatusArgs) -> anyhow::Result<()> {
     let (mut source, mut follower) = args.sides.read().await?;
     let (source_state, follower_state) =
         (source.fetch_state().await?, follower.fetch_state().await?);
+    // Read the source again, so that the follower cannot appear to be ahead of it.
+    let errant = follower_state
+        .executed
+        .difference(&source.fetch_state().await?.executed);
     let report = ReplicationStatusReport::new(
         (source.summary(), source_state),
         (follower.summary(), follower_state),
+        &errant,
     );
     args.output.print(&report, |report| {
         let mut text = String::new();
@@ -44,8 +50,24 @@ pub(super) async fn run(args: &StatusArgs) -> anyhow::Result<()> {
             text,
             "the follower is {missing} transactions behind the source"
         );
+        if !errant.is_empty() {
+            let errant = describe_gtids(&errant);
+            let _ = writeln!(
+                text,
+                "the follower has {errant} that the source does not have"
+            );
+        }
         text
     })?;
+    ensure!(
+        !(report.source.accepts_writes && report.follower.accepts_writes),
+        "{source} and {follower} both accept writes, and the follower has {} that the source does \
+         not have. Keep applications away from the follower, and run `quorate follow start`",
+        match errant.is_empty() {
+            true => "no transactions".to_owned(),
+            false => describe_gtids(&errant),
+        }
+    );
     if let Some(error) = report.error {
         bail!("{error}");
     }
