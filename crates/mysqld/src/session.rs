@@ -29,6 +29,7 @@ pub(crate) mod process_list;
 pub(crate) mod replication;
 pub(crate) mod shared_settings;
 pub(crate) mod side_comparison;
+pub(crate) mod source_applier;
 pub(crate) mod source_channel;
 pub(crate) mod stale_tablespaces;
 pub(crate) mod suspect_tables;

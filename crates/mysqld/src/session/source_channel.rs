@@ -8,6 +8,7 @@ use quorate_types::{Gtid, GtidSet, SourceLogin};
 use crate::session::admin::{AdminSession, AdminSessionError, parse_gtid_set, quote, text_pair};
 use crate::session::external_source::SourceAddress;
 use crate::session::replication::SOURCE_REFUSED_CODES;
+use crate::session::source_applier::name_likely_setting;
 
 /// The name of the replication channel for an external source.
 pub const SOURCE_CHANNEL: &str = "quorate_source";
@@ -232,7 +233,7 @@ impl AdminSession {
             return Ok(None);
         };
         let text = |name| result.value_by_name(name).unwrap_or_default();
-        let (_, apply_error) = self.read_applier_error(&result).await?;
+        let (code, apply_error) = self.read_applier_error(&result).await?;
         let receiver_stopped = text("Replica_IO_Running") == "No";
         Ok(Some(ExternalSourceChannelStatus {
             receiving: text("Replica_IO_Running") == "Yes",
@@ -240,7 +241,7 @@ impl AdminSession {
             applying: text("Replica_SQL_Running") == "Yes",
             received: parse_gtid_set(action, Some(text("Retrieved_Gtid_Set")))?,
             receive_error: text("Last_IO_Error"),
-            apply_error,
+            apply_error: name_likely_setting(code, apply_error),
             is_refused: receiver_stopped
                 && SOURCE_REFUSED_CODES.contains(&text("Last_IO_Errno").as_str()),
             source_uuid: text("Source_UUID"),

@@ -69,7 +69,7 @@ const SHARED_VARIABLES: &[&str] = &[
 /// The values that replicas use regardless of the cluster's values. These settings can only reject
 /// statements, and the primary may have accepted a statement in a session with its own value, which
 /// the binlog does not record.
-const REPLICA_OVERRIDES: &[(&str, &str)] = &[
+pub(crate) const REPLICA_OVERRIDES: &[(&str, &str)] = &[
     ("innodb_strict_mode", "OFF"),
     ("log_bin_trust_function_creators", "ON"),
 ];

@@ -4,11 +4,12 @@
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_mysqld::{
     AdminSession, AdminSessionError, ExternalSourceChannelConfig, ExternalSourceChannelStatus,
-    Host, SourceAddress, SourceTlsFiles,
+    Host, SharedSettings, SourceAddress, SourceTlsFiles,
 };
 use quorate_net::Net;
 use quorate_proxy::RoleWatch;
@@ -156,6 +157,9 @@ impl<'a, N: Net, H: Host> ExternalReplicationConfigurator<'a, N, H> {
         session: &mut AdminSession,
     ) -> Result<(), ExternalReplicationSetupError> {
         self.remove_channel(session).await?;
+        session
+            .restore_after_source(&self.cluster_settings())
+            .await?;
         if *self.server.log_full_epoch.borrow() != Some(self.epoch) {
             // As in a promotion, make sure that every commit waits for its semi-sync ACK.
             session.verify_semi_sync_source().await?;
@@ -182,6 +186,10 @@ impl<'a, N: Net, H: Host> ExternalReplicationConfigurator<'a, N, H> {
         (self.configured_for, self.channel) = (None, ExternalSourceChannelStatus::default());
         write_tls_files(&self.context.config.dir, &SourceLogin::default())?;
         Ok(())
+    }
+
+    fn cluster_settings(&self) -> Arc<SharedSettings> {
+        self.context.shared.settings.borrow().clone()
     }
 
     /// Returns whether mysqld will apply no more of the transactions that it has received from the
@@ -224,6 +232,13 @@ impl<'a, N: Net, H: Host> ExternalReplicationConfigurator<'a, N, H> {
         let has_stopped = self.channel.receiver_stopped || !self.channel.applying;
         match desired {
             Some((_, ref address)) if is_new => {
+                // A new cluster learns its settings within a second of its first promotion.
+                if !session
+                    .override_for_source(&self.cluster_settings())
+                    .await?
+                {
+                    return Ok(());
+                }
                 session.verify_semi_sync_source().await?;
                 let files = &write_tls_files(&self.context.config.dir, login)?;
                 let source = ExternalSourceChannelConfig {
@@ -239,6 +254,9 @@ impl<'a, N: Net, H: Host> ExternalReplicationConfigurator<'a, N, H> {
             _ if is_same_writer && has_stopped && self.started_at.elapsed() >= RESTART_INTERVAL => {
                 session.verify_semi_sync_source().await?;
                 session.reload_accounts().await?;
+                session
+                    .override_for_source(&self.cluster_settings())
+                    .await?;
                 session.start_following(login).await?;
             }
             _ => return Ok(()),

@@ -247,7 +247,11 @@ impl<N: Net, H: Host> SettingsSynchronizer<N, H> {
         session: &mut AdminSession,
         local: &SharedSettings,
     ) -> Result<SharedSettings, AdminSessionError> {
-        let diff = SettingsDiff::on_primary(&self.cluster.get(), &self.process.last_seen, local);
+        let mut diff =
+            SettingsDiff::on_primary(&self.cluster.get(), &self.process.last_seen, local);
+        if self.server.no_client_writes_epoch.borrow().is_some() {
+            diff.ignore_overrides(&self.cluster.get());
+        }
         for (name, value) in &diff.changed {
             tracing::info!(
                 name,

@@ -297,6 +297,7 @@ impl StandaloneServerClient {
             if had_channel {
                 session.remove_source_channel().await?;
             }
+            session.restore_standalone().await?;
             if session.is_read_only().await? {
                 session.persist_writable().await?;
             }
@@ -330,6 +331,12 @@ impl StandaloneServerClient {
         };
         self.stop_writes().await?;
         self.with_session(async |session| {
+            if let Some(statement) = session.override_standalone().await? {
+                eprintln!(
+                    "The server may reject statements that its source accepts. It has its own \
+                     init_replica, so its settings were not changed; run: {statement}"
+                );
+            }
             let followed = session
                 .follow_source_standalone(channel, &all_addresses)
                 .await;

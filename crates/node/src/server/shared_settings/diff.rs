@@ -31,6 +31,15 @@ impl SettingsDiff {
         Self { missing, changed }
     }
 
+    /// Disregards the replica overrides, which a primary has while it follows an external source.
+    pub(super) fn ignore_overrides(&mut self, cluster: &SharedSettings) {
+        let overridden = with_replica_overrides(cluster);
+        self.missing.retain(|name, _| !is_replica_override(name));
+        self.changed.retain(|name, value| {
+            !is_replica_override(name) || overridden.get(name) != Some(&*value)
+        });
+    }
+
     pub(super) fn on_replica(
         cluster: &SharedSettings,
         last_seen: &SharedSettings,
@@ -82,6 +91,17 @@ mod tests {
             SettingsDiff::on_primary(&cluster, &last_seen, &local),
             expected
         );
+    }
+
+    #[test]
+    fn overrides_of_a_following_primary_are_neither_shared_nor_reverted() {
+        let strict = settings([("innodb_strict_mode", "ON")]);
+        let relaxed = settings([("innodb_strict_mode", "OFF")]);
+        for last_seen in [&strict, &relaxed] {
+            let mut diff = SettingsDiff::on_primary(&strict, last_seen, &relaxed);
+            diff.ignore_overrides(&strict);
+            assert_eq!(diff, SettingsDiff::default());
+        }
     }
 
     #[test]
