@@ -2,5 +2,7 @@
 
 mod existing_replica;
 mod initial_copy;
+mod refusals;
 mod second_region;
 mod source_errors;
+mod switch_checks;

@@ -80,6 +80,18 @@ pub const EXPORT_TRANSACTIONS_PURGED: &str = "no longer has";
 
 // `quorate follow`.
 pub const SOURCE_STILL_WRITABLE: &str = "still accepts writes";
+pub const SIDES_ARE_THE_SAME: &str = "have the same server_uuid";
+pub const SOURCE_UNAVAILABLE: &str = "the source is unavailable";
+pub const NO_REVERSE_REPLICATION: &str = "reverse replication is not possible";
+pub const BOTH_SIDES_WRITABLE: &str = "both accept writes";
+pub const WRITER_MISSES_TRANSACTIONS: &str = "accepts writes, but is missing";
+pub const SOURCE_IS_A_FOLLOWER: &str = "itself replicates from another source";
+pub const FOLLOWS_OTHER_SOURCE: &str = "follows a source other than";
+pub const SCHEMAS_WITHOUT_GTIDS: &str = "has schemas but no GTIDs";
+pub const SOURCE_PURGED_BINLOGS: &str = "no longer has in its binlogs";
+pub const SERVER_BELONGS_TO_CLUSTER: &str = "the server belongs to a Quorate cluster";
+pub const SERVER_FILTERS_REPLICATION: &str = "the server filters replication";
+pub const SIDES_DIFFER: &str = "differ between the two sides";
 pub const SOURCE_REFUSED: &str = "the source refused to continue replication";
 pub const TAKE_OVER_MAY_LOSE_DATA: &str = "after its last response";
 

@@ -1,0 +1,149 @@
+//! The `quorate follow` commands refuse unsafe requests, and leave the writes where they are.
+//! Standalone servers stand in for both sides.
+
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+use quorate_tests::{
+    CREATE_ADMIN_SQL, SqlClient, StandaloneServer, messages, run_follow, write_follow_config,
+};
+
+use crate::BINARY;
+
+const START: &str = "start --source a.toml --follower b.toml";
+const SWITCH: &str = "switch --source a.toml --follower b.toml";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn unsafe_requests_are_refused() {
+    let temp = tempfile::tempdir().expect("create a directory");
+    let dir = temp.path();
+    let a = start_server(dir, "a", 5).await;
+    let b = start_server(dir, "b", 6).await;
+    let mut c = start_server(dir, "c", 7).await;
+    refuses_unusable_sides(dir, &a).await;
+    refuses_unrelated_sides(dir, &a, &b).await;
+    run_follow(BINARY, dir, START).await.expect(START);
+    refuses_missing_privileges(dir, &a, &b).await;
+    refuses_while_following(dir, &a).await;
+
+    a.run("FLUSH LOCAL BINARY LOGS").await;
+    a.run("PURGE BINARY LOGS BEFORE NOW() + INTERVAL 1 DAY")
+        .await;
+    let start = "start --source a.toml --follower c.toml";
+    assert_refused(dir, start, messages::SOURCE_PURGED_BINLOGS).await;
+    c.run("SET GLOBAL gtid_mode=ON_PERMISSIVE").await;
+    assert_refused(dir, start, "gtid_mode").await;
+    c.stop(true).await;
+    let switch = "switch --source c.toml --follower b.toml";
+    assert_refused(dir, switch, messages::SOURCE_UNAVAILABLE).await;
+
+    a.run("INSERT INTO app.t VALUES (1)").await;
+    run_follow(BINARY, dir, SWITCH).await.expect(SWITCH);
+}
+
+async fn start_server(dir: &Path, name: &str, server_id: u32) -> StandaloneServer {
+    let server = StandaloneServer::create(&dir.join(name), server_id).await;
+    run_unlogged(&server, &CREATE_ADMIN_SQL).await;
+    write_follow_config(dir.join(format!("{name}.toml")), &server.follow_config());
+    server
+}
+
+async fn run_unlogged(server: &StandaloneServer, statements: &[&str]) {
+    let mut sql = SqlClient::connect_root(&server.socket)
+        .await
+        .expect("connect as root");
+    sql.run_all(&["SET sql_log_bin=0"]).await;
+    sql.run_all(statements).await;
+}
+
+async fn assert_refused(dir: &Path, args: &str, expected: &str) {
+    let output = run_follow(BINARY, dir, args).await.expect_err(args);
+    assert!(output.contains(expected), "{args}: {output}");
+}
+
+async fn refuses_unusable_sides(dir: &Path, a: &StandaloneServer) {
+    let same = "switch --source a.toml --follower a.toml";
+    assert_refused(dir, same, messages::SIDES_ARE_THE_SAME).await;
+
+    let (file, args) = (
+        dir.join("bad.toml"),
+        "switch --source b.toml --follower bad.toml",
+    );
+    for (password, expected) in [
+        ("wrong".to_owned(), messages::NO_REVERSE_REPLICATION),
+        ("x".repeat(33), "32 bytes"),
+    ] {
+        let config = format!(
+            "{}[binlog]\naddress = '127.0.0.1:{}'\nuser = 'admin'\npassword = '{password}'\n",
+            a.follow_config(),
+            a.port
+        );
+        write_follow_config(file.clone(), &config);
+        assert_refused(dir, args, expected).await;
+    }
+    let readable = std::fs::Permissions::from_mode(0o644);
+    std::fs::set_permissions(&file, readable).expect("set the permissions");
+    assert_refused(dir, args, "chmod 600").await;
+
+    a.run("CHANGE REPLICATION FILTER REPLICATE_IGNORE_DB = (other)")
+        .await;
+    assert_refused(dir, SWITCH, messages::SERVER_FILTERS_REPLICATION).await;
+    a.run("CHANGE REPLICATION FILTER REPLICATE_IGNORE_DB = ()")
+        .await;
+}
+
+async fn refuses_unrelated_sides(dir: &Path, a: &StandaloneServer, b: &StandaloneServer) {
+    a.run("CREATE DATABASE app").await;
+    a.run("CREATE TABLE app.t (id INT PRIMARY KEY)").await;
+    assert_refused(dir, SWITCH, messages::BOTH_SIDES_WRITABLE).await;
+    a.run("SET GLOBAL read_only=ON").await;
+    assert_refused(dir, SWITCH, messages::WRITER_MISSES_TRANSACTIONS).await;
+    assert_refused(dir, START, "--source and --follower").await;
+    a.run("SET GLOBAL read_only=OFF").await;
+
+    run_unlogged(b, &["CREATE DATABASE partial"]).await;
+    assert_refused(dir, START, messages::SCHEMAS_WITHOUT_GTIDS).await;
+    run_unlogged(b, &["DROP DATABASE partial"]).await;
+
+    let errant = a.gtid_executed().await.to_string();
+    assert_refused(dir, "start --source b.toml --follower a.toml", &errant).await;
+}
+
+async fn refuses_missing_privileges(dir: &Path, a: &StandaloneServer, b: &StandaloneServer) {
+    for privilege in ["PROCESS", "SELECT"] {
+        run_unlogged(a, &[&format!("REVOKE {privilege} ON *.* FROM admin")]).await;
+        assert_refused(dir, SWITCH, privilege).await;
+        run_unlogged(a, &[&format!("GRANT {privilege} ON *.* TO admin")]).await;
+    }
+    b.run("SET GLOBAL super_read_only=OFF").await;
+    run_unlogged(b, &["REVOKE RELOAD ON *.* FROM admin"]).await;
+    assert_refused(dir, SWITCH, "RELOAD").await;
+    run_unlogged(b, &["GRANT RELOAD ON *.* TO admin"]).await;
+    b.run("SET GLOBAL super_read_only=ON").await;
+}
+
+async fn refuses_while_following(dir: &Path, a: &StandaloneServer) {
+    let other_source = "switch --source c.toml --follower b.toml";
+    assert_refused(dir, other_source, messages::FOLLOWS_OTHER_SOURCE).await;
+    assert_refused(dir, "take-over --follower b.toml", "--force").await;
+    let gtid = "3e11fa47-71ca-11e1-9e33-c80aa9429562:1";
+    assert_refused(dir, &format!("skip --follower b.toml {gtid}"), gtid).await;
+
+    let mut sql = SqlClient::connect_root(&a.socket)
+        .await
+        .expect("connect as root");
+    sql.run_all(&["LOCK TABLES app.t WRITE"]).await;
+    assert_refused(dir, SWITCH, "--no-compare").await;
+    let unchecked = format!("{SWITCH} --no-compare");
+    assert_refused(dir, &unchecked, messages::SOURCE_STILL_WRITABLE).await;
+    sql.run_all(&["UNLOCK TABLES"]).await;
+
+    let third = start_server(dir, "d", 8).await;
+    let chained = "start --source b.toml --follower d.toml";
+    third.run("SET GLOBAL super_read_only=ON").await;
+    run_follow(BINARY, dir, chained)
+        .await
+        .expect("follow a follower");
+    let switch = "switch --source b.toml --follower d.toml";
+    assert_refused(dir, switch, messages::SOURCE_IS_A_FOLLOWER).await;
+}
