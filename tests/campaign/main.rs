@@ -10,6 +10,7 @@ mod clones;
 mod convergence;
 mod expected_schema;
 mod faults;
+mod following;
 mod image_restore;
 mod images;
 mod load;

@@ -18,6 +18,7 @@ use tokio::time::Instant;
 
 use crate::checks::Violation;
 use crate::faults::FaultInjector;
+use crate::following;
 use crate::load::{self, ClientHistory};
 use crate::round_plan::RoundPlanner;
 use crate::startup_writes;
@@ -67,6 +68,10 @@ struct Args {
     /// repeated.
     #[arg(long)]
     workload: Vec<Workload>,
+    /// Instead of the usual rounds, let the cluster follow a standalone server under load, and
+    /// switch the writes back and forth during the faults.
+    #[arg(long, conflicts_with_all = ["full_disks", "lose_packets", "keep_sessions", "workload", "list_rounds"])]
+    follow: bool,
     /// Print the workloads and faults of the first COUNT rounds for the seed, and exit.
     #[arg(long, value_name = "COUNT")]
     list_rounds: Option<u64>,
@@ -142,15 +147,28 @@ pub(crate) struct ChaosTest {
     pub(crate) recovery_timeout: Duration,
 }
 
-async fn run(args: &Args, duration: Duration) -> Result<(), Violation> {
+/// Returns the absolute path of the `quorate` binary to test.
+fn binary_path(args: &Args) -> String {
     let current_exe = std::env::current_exe().expect("failed to find the path of the test binary");
     let binary = args.program.as_ref().unwrap_or(&current_exe);
     let binary = binary
         .canonicalize()
         .expect("the quorate binary to test should exist");
-    let binary = binary
+    binary
         .to_str()
-        .expect("the path of the quorate binary should be valid UTF-8");
+        .expect("the path of the quorate binary should be valid UTF-8")
+        .to_owned()
+}
+
+async fn run(args: &Args, duration: Duration) -> Result<(), Violation> {
+    let binary = binary_path(args);
+    let binary = binary.as_str();
+    let recovery_timeout = Duration::from_secs(args.recovery_timeout);
+    if args.follow {
+        let name = test_name(args.seed);
+        let test = following::run(&name, binary, args.seed, duration, recovery_timeout);
+        return Box::pin(test).await;
+    }
     let mut filter = None;
     if args.lose_packets {
         // Download MySQL first, because the private network namespace has no internet access.
@@ -172,7 +190,6 @@ async fn run(args: &Args, duration: Duration) -> Result<(), Violation> {
     };
     let mut random = SplitMix64::new(args.seed);
     let mut cluster = Cluster::prepare(&test_name(args.seed), binary, options).await;
-    let recovery_timeout = Duration::from_secs(args.recovery_timeout);
     match random.below(BOOTSTRAP_WRITES_ONE_IN) {
         0 => startup_writes::bootstrap_with_writes(&mut cluster, recovery_timeout).await?,
         _ => cluster.start_all().await,

@@ -35,6 +35,22 @@ pub(crate) fn choose_focused_faults(random: &mut SplitMix64) -> Vec<FaultKind> {
 }
 
 impl FaultInjector {
+    /// Injects one random fault and undoes it. Unlike a round, this does not expect the cluster to accept writes.
+    pub(crate) async fn single_fault(&mut self, cluster: &mut Cluster) -> Result<(), Violation> {
+        let kind = match pick(&mut self.random, COMMON_FAULTS) {
+            // See `choose_focused_faults`.
+            FaultKind::TermServer => FaultKind::KillServer,
+            kind => kind,
+        };
+        let duration = self.random_duration(200, 4000);
+        if let Some(fault) = self.inject(cluster, kind).await? {
+            sleep(duration).await;
+            undo_fault(cluster, &self.log_disks, fault).await?;
+            self.log("fault ended");
+        }
+        Ok(())
+    }
+
     /// Injects one fault at a time. The next one follows as soon as writes resume, while the previous victim is still
     /// restarting, catching up or being cloned.
     pub(crate) async fn focused_round(
