@@ -3,9 +3,11 @@
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
+use std::time::Duration;
 
 use quorate_tests::{
-    CREATE_ADMIN_SQL, SqlClient, StandaloneServer, messages, run_follow, write_follow_config,
+    CREATE_ADMIN_SQL, SqlClient, StandaloneServer, eventually, messages, run_follow,
+    write_follow_config,
 };
 
 use crate::BINARY;
@@ -26,13 +28,14 @@ async fn unsafe_requests_are_refused() {
     refuses_missing_privileges(dir, &a, &b).await;
     refuses_while_following(dir, &a).await;
 
-    a.run("FLUSH LOCAL BINARY LOGS").await;
-    a.run("PURGE BINARY LOGS BEFORE NOW() + INTERVAL 1 DAY")
-        .await;
+    purge_binlogs(&a).await;
     let start = "start --source a.toml --follower c.toml";
     assert_refused(dir, start, messages::SOURCE_PURGED_BINLOGS).await;
     c.run("SET GLOBAL gtid_mode=ON_PERMISSIVE").await;
     assert_refused(dir, start, "gtid_mode").await;
+    c.run("CHANGE REPLICATION FILTER REPLICATE_IGNORE_DB = (other)")
+        .await;
+    assert_refused(dir, start, messages::SERVER_FILTERS_REPLICATION).await;
     c.stop(true).await;
     let switch = "switch --source c.toml --follower b.toml";
     assert_refused(dir, switch, messages::SOURCE_UNAVAILABLE).await;
@@ -54,6 +57,22 @@ async fn run_unlogged(server: &StandaloneServer, statements: &[&str]) {
         .expect("connect as root");
     sql.run_all(&["SET sql_log_bin=0"]).await;
     sql.run_all(statements).await;
+}
+
+async fn purge_binlogs(server: &StandaloneServer) {
+    server.run("FLUSH LOCAL BINARY LOGS").await;
+    let mut sql = SqlClient::connect_root(&server.socket)
+        .await
+        .expect("connect as root");
+    // A file is kept while a follower still reads it.
+    let is_purged = eventually(Duration::from_secs(30), async || {
+        sql.run_all(&["PURGE BINARY LOGS BEFORE NOW() + INTERVAL 1 DAY"])
+            .await;
+        sql.value("SELECT @@gtid_purged")
+            .await
+            .is_ok_and(|purged| !purged.is_empty())
+    });
+    assert!(is_purged.await, "the binlogs were not purged");
 }
 
 async fn assert_refused(dir: &Path, args: &str, expected: &str) {
@@ -84,12 +103,6 @@ async fn refuses_unusable_sides(dir: &Path, a: &StandaloneServer) {
     let readable = std::fs::Permissions::from_mode(0o644);
     std::fs::set_permissions(&file, readable).expect("set the permissions");
     assert_refused(dir, args, "chmod 600").await;
-
-    a.run("CHANGE REPLICATION FILTER REPLICATE_IGNORE_DB = (other)")
-        .await;
-    assert_refused(dir, SWITCH, messages::SERVER_FILTERS_REPLICATION).await;
-    a.run("CHANGE REPLICATION FILTER REPLICATE_IGNORE_DB = ()")
-        .await;
 }
 
 async fn refuses_unrelated_sides(dir: &Path, a: &StandaloneServer, b: &StandaloneServer) {
