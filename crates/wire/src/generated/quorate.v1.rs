@@ -1862,6 +1862,14 @@ pub struct FollowRequest {
     /// empty transaction.
     #[prost(string, optional, tag = "6")]
     pub skip: ::core::option::Option<::prost::alloc::string::String>,
+    /// A step of the data comparison before a switch, as JSON, which the primary runs on its mysqld.
+    /// Such a request must not be resent.
+    #[prost(string, optional, tag = "7")]
+    pub comparison_step: ::core::option::Option<::prost::alloc::string::String>,
+    /// Identifies the command that compares. A step with another id closes the locks and snapshots of
+    /// earlier steps.
+    #[prost(uint64, tag = "8")]
+    pub comparison_id: u64,
 }
 /// A change of who writes to the cluster. It is safe to resend if the reply was lost.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1922,6 +1930,9 @@ pub struct FollowReply {
     /// The node ids of the cluster members.
     #[prost(uint64, repeated, tag = "13")]
     pub nodes: ::prost::alloc::vec::Vec<u64>,
+    /// The result of `comparison_step`, as JSON. Unset if a node does not support comparisons.
+    #[prost(string, optional, tag = "14")]
+    pub comparison_result: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// The progress of an online schema change.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6370,7 +6381,7 @@ pub mod alter_reply {
     #[repr(i32)]
     pub enum Answer {
         Unspecified = 0,
-        /// Send the client's statement to the server unchanged.
+        /// Send the client's statement to the server unchanged. `message` gives the reason.
         Plain = 1,
         /// Continue with the next step.
         NextStep = 2,
