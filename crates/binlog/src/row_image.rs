@@ -183,6 +183,15 @@ impl ColumnInfo {
         matches!(self.kind, 242 | JSON | 249..=252 | 255)
     }
 
+    /// Returns whether the column stores a string as it is: CHAR, VARCHAR, TEXT and their binary
+    /// variants.
+    pub(crate) fn is_string(self) -> bool {
+        match self.kind {
+            254 => !matches!(self.metadata >> 8, ENUM | SET),
+            kind => matches!(kind, 15 | 249..=253),
+        }
+    }
+
     /// Reads the bytes of one non-NULL value of this column.
     fn read_value<'a>(self, cursor: &mut Cursor<'a>) -> Result<&'a [u8], EventError> {
         let metadata = usize::from(self.metadata);
