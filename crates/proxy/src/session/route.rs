@@ -302,7 +302,13 @@ fn pre_step(
     if session.inherited.may_read_unnoticed() {
         return Some(PreStep::ReadSettings);
     }
-    if info.reads_previous_results() {
+    // In the definition of a routine, `ROW_COUNT()` refers to the routine's own statements.
+    let is_definition = info.defines_routine
+        && matches!(
+            info.kind,
+            StatementKind::Create(_) | StatementKind::Alter(_)
+        );
+    if info.reads_previous_results() && !is_definition {
         // Any query that the proxy inserted here would become the previous statement.
         return None;
     }

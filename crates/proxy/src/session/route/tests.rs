@@ -373,6 +373,7 @@ async fn session_has_commit_mark_only_while_it_uses_its_own_id() {
         ),
         ("EXECUTE s", none, remove),
         ("CREATE PROCEDURE p() DELETE FROM t", none, remove),
+        ("CREATE PROCEDURE p() SELECT ROW_COUNT()", none, remove),
     ] {
         session.state.mark = CommitMark::Absent;
         assert_eq!(action(&mut session, &query(text)), if_absent, "{text}");
