@@ -213,7 +213,9 @@ impl SessionState {
     /// Returns whether the commit mark must be set (`true`) or removed (`false`) before a command.
     pub(super) fn mark_change(&self, payload: &[u8], info: &StatementInfo) -> Option<bool> {
         let is_present = self.mark == CommitMark::Present;
-        if !is_present && !self.mark.is_missing_for(info) {
+        // Other commands write nothing, and some must keep the last statement's diagnostics.
+        let executes_sql = matches!(payload, [COM_QUERY | COM_STMT_EXECUTE, ..]);
+        if !executes_sql || !is_present && !self.mark.is_missing_for(info) {
             return None;
         }
         let runs_untracked = |text: &[u8]| self.programs.may_run_untracked(text, self.dialect());

@@ -385,6 +385,8 @@ async fn session_has_commit_mark_only_while_it_uses_its_own_id() {
     // The procedure is unknown, so it may have changed the id.
     exchange(&mut session, &query("CALL p()"), OK);
     assert_eq!(action(&mut session, &insert), remove);
+    let close = packet(0, &[COM_STMT_CLOSE, 7, 0, 0, 0]);
+    assert_eq!(action(&mut session, &close), none);
     session.state.mark = CommitMark::Absent;
     assert_eq!(action(&mut session, &insert), none);
 }
