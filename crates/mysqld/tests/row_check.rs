@@ -158,3 +158,27 @@ async fn comparison_finds_each_kind_of_damage() {
     }
     fixture.kill(&process).await;
 }
+
+#[tokio::test]
+async fn recopies_row_whose_prefix_sorts_after_the_bound() {
+    let fixture = ServerFixture::new().await;
+    let setup = [
+        "CREATE DATABASE app",
+        "CREATE TABLE app.t (k VARCHAR(9) COLLATE utf8mb4_0900_ai_ci, v INT, PRIMARY KEY (k(2)))",
+        // The first value is a sharp s followed by "az". It sorts before "ssb", but its prefix sorts after "ss".
+        "INSERT INTO app.t VALUES (_utf8mb4 X'C39F617A', 1), ('ssb', 2), ('a', 3)",
+    ];
+    let (process, _root) = fixture.start_writable(&setup).await;
+    let mut copier = fixture.wait_for_root(&process).await;
+    let copy = start_copy(&mut copier, "MODIFY v BIGINT", "").await;
+    let chunk = copy.copy_chunk(&mut copier, None, 10).await;
+    chunk.expect("copy the rows");
+    run(&mut copier, "UPDATE quorate_alter.t SET v = -1").await;
+    let keys = BTreeSet::from([vec!["C39F617A".to_owned()], vec!["61".to_owned()]]);
+    let bound = ["737362".to_owned()];
+    let recopied = copy.recopy_rows(&mut copier, &keys, Some(&bound[..])).await;
+    recopied.expect("copy the rows again");
+    let differences = copy.comparison().compare_keys(&mut copier, &keys).await;
+    assert!(differences.expect("compare the rows").is_empty());
+    fixture.kill(&process).await;
+}

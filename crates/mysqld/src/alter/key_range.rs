@@ -176,9 +176,10 @@ impl KeyedTable {
         }
     }
 
-    /// Returns the condition for the rows up to and including `key`.
+    /// Returns the condition for the rows up to and including `key`, as a filter on rows that are found by their keys.
     pub(super) fn up_to(&self, key: &[KeyText]) -> String {
-        self.compare(key, 0, false)
+        // `IF` hides the condition from the range optimizer. A prefix may sort after `key` although its value does not.
+        format!("IF({}, 1, 0)", self.compare(key, 0, false))
     }
 
     /// Returns the condition for the rows after `key`, or for all other rows, ignoring the first `skipped` columns.
