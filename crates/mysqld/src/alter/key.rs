@@ -67,7 +67,14 @@ pub(super) fn find_shared_key<'d>(
     source_of: &impl Fn(&ColumnDefinition) -> Option<&'d ColumnDefinition>,
 ) -> Result<SharedKey, AlterError> {
     let mut reason = NoCommonUniqueKeyError::NoUniqueKey;
-    for index in &old.keys {
+    // A `TIMESTAMP` key restricts the change, so another key on complete columns is better.
+    let mut indexes: Vec<_> = old.keys.iter().collect();
+    indexes.sort_by_key(|index| {
+        let mut columns = index.columns.iter().filter_map(|name| old.column(name));
+        let has_timestamp = columns.any(|column| column.data_type == "timestamp");
+        (!index.prefixes.is_empty(), has_timestamp)
+    });
+    for index in indexes {
         let columns = index.columns.iter().map(|name| {
             let is_copy_of_column = |column: &&ColumnDefinition| {
                 source_of(column).is_some_and(|source| source.name == *name)

@@ -274,6 +274,17 @@ mod tests {
     }
 
     #[test]
+    fn prefers_key_without_timestamp() {
+        let mut both = table(&[("at", "timestamp"), ("id", "int")]);
+        both.keys.push(UniqueIndex {
+            name: "id".to_owned(),
+            columns: vec!["id".to_owned()],
+            ..UniqueIndex::default()
+        });
+        assert_eq!(plan(&both, &both, "FORCE").unwrap().old_index, "id");
+    }
+
+    #[test]
     fn refuses_columns_that_cannot_be_filled() {
         let old = table(&[("id", "int")]);
         for kind in ["datetime", "geometry"] {
