@@ -161,9 +161,9 @@ async fn check_lock_privilege(
     source: &mut CopyConnection,
 ) -> Result<Option<String>, InitialCopyError> {
     let grants = ParsedGrantStatement::read(source, "SHOW GRANTS").await?;
-    let may_lock = |item: &ParsedGrantStatement| {
-        item.has("LOCK TABLES") || item.has("RELOAD") || item.has("FLUSH_TABLES")
-    };
+    // `SHOW GRANTS` does not expand `ALL PRIVILEGES` on a schema.
+    let sufficient = ["LOCK TABLES", "RELOAD", "FLUSH_TABLES", "ALL PRIVILEGES"];
+    let may_lock = |item: &ParsedGrantStatement| sufficient.iter().any(|name| item.has(name));
     Ok((!grants.iter().any(may_lock)).then(|| LOCK_DENIED.to_owned()))
 }
 
