@@ -15,6 +15,9 @@ use crate::initial_copy::error::InitialCopyError;
 use crate::initial_copy::sql_text::SHOW_DIALECT;
 use crate::session::admin::comma_list;
 
+/// The error for creating a temporary table with `transaction_read_only=ON`.
+const READ_ONLY_TRANSACTION: u16 = 1792;
+
 type SpannedToken<'t> = (Range<usize>, SqlToken<'t>);
 
 /// The tokens of a column, a key, a constraint, or the options after the closing parenthesis.
@@ -234,7 +237,9 @@ async fn read_labels(
     if column.labels.is_empty() {
         return Ok(Some(Vec::new()));
     }
-    if conn.variable("binlog_format").await?.as_deref() == Some("STATEMENT") {
+    // The session keeps the format that it started with, even if the global value has changed.
+    let sql = "SELECT @@SESSION.binlog_format";
+    if conn.query_value::<String>(action, sql).await? == "STATEMENT" {
         return Ok(None);
     }
     let probe = format!("{}.quorate_label_probe", quote_name(&table.schema));
@@ -245,7 +250,9 @@ async fn read_labels(
         table.quoted()
     );
     match conn.run(action, sql).await {
-        Err(error) if error.is_access_denied() => return Ok(None),
+        Err(error) if error.is_access_denied() || error.has_code(&[READ_ONLY_TRANSACTION]) => {
+            return Ok(None);
+        }
         result => result?,
     };
     let rows = comma_list(column.labels.iter().map(|(_, n)| format!("({n}, {n})")));
