@@ -487,6 +487,13 @@ impl AdminSession {
         Ok(result.and_then(|result| result.scalar()))
     }
 
+    /// Returns whether the server can convert times to `zone`.
+    pub async fn knows_time_zone(&mut self, zone: &str) -> Result<bool, AdminSessionError> {
+        let sql = format!("SELECT CONVERT_TZ('2026-01-15', '+00:00', {})", quote(zone));
+        let converted = self.run("look up a time zone", &sql).await?;
+        Ok(converted.scalar().is_some())
+    }
+
     async fn is_on(&mut self, name: &'static str) -> Result<bool, AdminSessionError> {
         Ok(self
             .global_variable(name)

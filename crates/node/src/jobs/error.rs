@@ -49,6 +49,11 @@ pub(crate) enum JobError {
     NoResponse(Duration),
     #[error("mysqld refuses this node's login, even after a password reset")]
     LoginRefused,
+    #[error(
+        "mysqld.extra has default-time-zone={0}, but the time zone tables do not contain that \
+         zone; remove the option until they are loaded"
+    )]
+    UnknownTimeZone(String),
     #[error("another process has locked the data directory")]
     DatadirLocked,
     #[error("the data directory has no marker file, so its data does not belong to this node")]
@@ -180,6 +185,8 @@ pub(crate) enum MustCloneReason {
         "the server would replay statements that originally ran with a different value of {setting}"
     )]
     ReplayWithChangedSetting { setting: String },
+    #[error("the server has no data yet, and needs the cluster's definition of the time zone {0}")]
+    MissingTimeZone(String),
     /// A forced recovery has finished, and the server waits until its new GTID is accepted.
     #[error("{}", describe_forced_recovery(.skipped))]
     ForcedRecoveryFinished { skipped: GtidSet },
@@ -206,9 +213,9 @@ impl MustCloneReason {
             Self::CrashRecoveryFailed(_) => CloneRequiredReason::Suspect,
             Self::Errant(_) | Self::ForcedRecoveryFinished { .. } => CloneRequiredReason::Errant,
             Self::Purged(_) => CloneRequiredReason::MissingPurged,
-            Self::ReplayMayRenumberRows | Self::ReplayWithChangedSetting { .. } => {
-                CloneRequiredReason::Outdated
-            }
+            Self::ReplayMayRenumberRows
+            | Self::ReplayWithChangedSetting { .. }
+            | Self::MissingTimeZone(_) => CloneRequiredReason::Outdated,
         }
     }
 }

@@ -10,10 +10,11 @@ use quorate_mysqld::{
     open_first_session, record_boot,
 };
 use quorate_net::Net;
-use quorate_types::Rule;
+use quorate_types::{GtidSet, Rule};
 use tokio::time::timeout;
 
-use super::{JobError, JobRunner};
+use super::{JobError, JobRunner, MustCloneReason};
+use crate::server::applier::has_serving_primary;
 use crate::server::connector::{ServerAccessError, ServerConnector};
 use crate::server::state::MysqldProcessAndSessions;
 
@@ -82,7 +83,7 @@ impl<N: Net, H: Host> JobRunner<N, H> {
             && marker.executed.is_some_and(|executed| executed.is_empty())
             && let Some(set_zone) = settings.defer_named_time_zone()
         {
-            tracing::info!("default-time-zone is ignored if the time zone tables are still empty");
+            tracing::info!("deferring default-time-zone: the time zone tables may be empty");
             statements += &format!("{set_zone};\n");
         }
         state.host.write_init_file(&statements)?;
@@ -119,5 +120,24 @@ impl<N: Net, H: Host> JobRunner<N, H> {
         };
         state.host.remove_init_file()?;
         Ok(logged_in)
+    }
+
+    /// Keeps the server out of service if it started without the named time zone in its options.
+    /// It would serve clients in the wrong zone, and fail to start once it has data.
+    pub(super) async fn check_named_time_zone(
+        &self,
+        state: &mut MysqldProcessAndSessions<N, H>,
+        executed: &GtidSet,
+    ) -> Result<(), JobError> {
+        let Some(zone) = state.settings.named_time_zone().map(str::to_owned) else {
+            return Ok(());
+        };
+        if state.session().await?.knows_time_zone(&zone).await? {
+            return Ok(());
+        }
+        if executed.is_empty() && has_serving_primary(&self.context.cluster_view()) {
+            return Err(MustCloneReason::MissingTimeZone(zone).into());
+        }
+        Err(JobError::UnknownTimeZone(zone))
     }
 }

@@ -225,6 +225,10 @@ impl<N: Net, H: Host> JobRunner<N, H> {
         {
             return Err(reason.into());
         }
+        // An adopted mysqld with data may predate the option, and keeps its zone until it restarts.
+        if started || executed.is_empty() {
+            self.check_named_time_zone(state, &executed).await?;
+        }
         self.set_progress("loading foreign keys");
         state.session().await?.load_foreign_keys().await?;
         self.set_progress("starting replication");
