@@ -146,7 +146,10 @@ impl AdminSession {
         // times out behind a long statement, that statement's tables stay blocked until it ends.
         let mut is_locked = false;
         if self.run(action, sql).await?.rows.is_empty() {
-            self.run(action, "SET SESSION lock_wait_timeout=1").await?;
+            // Set the idle timeout first: the command may be lost as soon as the lock is granted.
+            let sql =
+                format!("SET SESSION lock_wait_timeout=1, wait_timeout={BLOCK_IDLE_TIMEOUT_S}");
+            self.run(action, &sql).await?;
             let sql = "FLUSH LOCAL TABLES WITH READ LOCK";
             let locked = self.run_ignoring(&ACCESS_DENIED_CODES, action, sql);
             is_locked = locked.await?.is_some();
