@@ -71,7 +71,7 @@ pub(crate) struct WriteSwitchoverArgs {
 pub(super) async fn run(args: &WriteSwitchoverArgs) -> anyhow::Result<()> {
     let started_at = Instant::now();
     let (mut source, mut follower) = args.sides.read().await?;
-    let mut comparison = (!args.no_compare).then(|| DataComparison::new(args.pause, args.output));
+    let mut comparison = Box::pin(select_comparison(args, &mut source, &mut follower)).await?;
     let pause = switch_writes(args, &mut source, &mut follower, comparison.as_mut()).await?;
     let comparison = pause.and(comparison).map(|comparison| comparison.report);
     if let Some(report) = comparison
@@ -103,6 +103,26 @@ pub(super) async fn run(args: &WriteSwitchoverArgs) -> anyhow::Result<()> {
     report.duration_ms = elapsed_ms(started_at);
     args.output.print(&report, |_| String::new())?;
     reversed
+}
+
+/// Returns the comparison for this switch, or `None` if it compares no data.
+async fn select_comparison(
+    args: &WriteSwitchoverArgs,
+    source: &mut ReplicationEndpoint,
+    follower: &mut ReplicationEndpoint,
+) -> anyhow::Result<Option<DataComparison>> {
+    if args.no_compare {
+        return Ok(None);
+    }
+    // The writes have moved already, or return to the side that had them before an interrupted
+    // switch. That side has the original rows, and the other one may lag behind it.
+    let state = follower.fetch_state().await?;
+    if state.replication.is_none()
+        && (state.accepts_writes || source.is_following(follower).await? == Some(true))
+    {
+        return Ok(None);
+    }
+    Ok(Some(DataComparison::new(args.pause, args.output)))
 }
 
 /// Makes the former source follow the new writer and waits until it has caught up. Keeps `state` up
