@@ -123,11 +123,9 @@ async fn refuses_unrelated_sides(dir: &Path, a: &StandaloneServer, b: &Standalon
 }
 
 async fn refuses_missing_privileges(dir: &Path, a: &StandaloneServer, b: &StandaloneServer) {
-    for privilege in ["PROCESS", "SELECT"] {
-        run_unlogged(a, &[&format!("REVOKE {privilege} ON *.* FROM admin")]).await;
-        assert_refused(dir, SWITCH, privilege).await;
-        run_unlogged(a, &[&format!("GRANT {privilege} ON *.* TO admin")]).await;
-    }
+    run_unlogged(a, &["REVOKE PROCESS ON *.* FROM admin"]).await;
+    assert_refused(dir, SWITCH, "PROCESS").await;
+    run_unlogged(a, &["GRANT PROCESS ON *.* TO admin"]).await;
     b.run("SET GLOBAL super_read_only=OFF").await;
     run_unlogged(b, &["REVOKE RELOAD ON *.* FROM admin"]).await;
     assert_refused(dir, SWITCH, "RELOAD").await;

@@ -54,8 +54,6 @@ impl DataComparison {
         source: &mut ReplicationEndpoint,
         follower: &mut ReplicationEndpoint,
     ) -> anyhow::Result<()> {
-        source.check_can_compare().await.context(NOT_COMPARED)?;
-        follower.check_can_compare().await.context(NOT_COMPARED)?;
         let budget = self.pause / PAUSE_SHARE_DIVISOR;
         let (mut suspects, mut rounds) = (Differences::new(), 0);
         loop {

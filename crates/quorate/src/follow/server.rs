@@ -120,10 +120,21 @@ impl StandaloneServerClient {
         .await
     }
 
-    /// Checks that the account sees all tables, because a hidden one would not be compared.
-    pub(super) async fn check_can_compare(&mut self) -> anyhow::Result<()> {
-        self.with_session(async |session| require_privileges(session, &["SELECT"]).await)
-            .await
+    /// Returns what the account lacks for a comparison. It must see all tables, because a hidden
+    /// one would not be compared, and it must be able to block the writes on a source.
+    pub(super) async fn comparison_obstacle(
+        &mut self,
+        is_source: bool,
+    ) -> anyhow::Result<Option<&'static str>> {
+        let wanted = ["SELECT", "RELOAD", "LOCK TABLES"];
+        let missing = self
+            .with_session(async |session| missing_privileges(session, &wanted).await)
+            .await?;
+        if missing.contains(&"SELECT") {
+            return Ok(Some("the account needs SELECT on *.*"));
+        }
+        let cannot_lock = missing.contains(&"RELOAD") && missing.contains(&"LOCK TABLES");
+        Ok((is_source && cannot_lock).then_some("the account needs RELOAD or LOCK TABLES on *.*"))
     }
 
     /// Runs a comparison step, without a timeout.

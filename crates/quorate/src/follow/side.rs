@@ -105,13 +105,16 @@ impl ReplicationEndpoint {
         pending.with_context(|| format!("failed to query {self}"))
     }
 
-    /// Checks that this side's tables could be compared, without changing anything.
-    pub(super) async fn check_can_compare(&mut self) -> anyhow::Result<()> {
-        let ServerOrClusterClient::Server(server) = &mut self.kind else {
-            return Ok(());
+    /// Returns the reason why this side cannot take part in a comparison, if there is one.
+    pub(super) async fn comparison_obstacle(
+        &mut self,
+        is_source: bool,
+    ) -> anyhow::Result<Option<&'static str>> {
+        let obstacle = match &mut self.kind {
+            ServerOrClusterClient::Server(server) => server.comparison_obstacle(is_source).await,
+            ServerOrClusterClient::Cluster(cluster) => cluster.comparison_obstacle().await,
         };
-        let checked = server.check_can_compare().await;
-        checked.with_context(|| format!("cannot read all tables of {self}"))
+        obstacle.with_context(|| format!("failed to query {self}"))
     }
 
     /// Runs a comparison step, without a timeout. An interrupted step is an error.
