@@ -1,0 +1,231 @@
+//! Command line and main loop of the random table test. It runs all cases, and then shrinks one
+//! failure of each kind.
+
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use clap::{Parser, ValueEnum};
+use quorate_tests::Cluster;
+use tokio::time::Instant;
+
+use crate::alter::AlterTestbed;
+use crate::case::Case;
+use crate::copy::CopyTestbed;
+use crate::generator::generate;
+use crate::report::{FailureGroup, Report, Verdict};
+use crate::shrink::smaller_cases;
+
+/// The number of cases that share one `quorate follow copy`.
+const CASES_PER_COPY: u64 = 25;
+const PROGRESS_INTERVAL_CASES: u64 = 100;
+
+/// Change or copy random tables with Quorate, and compare the results with those of MySQL.
+#[derive(Debug, Parser)]
+#[command(name = "tables")]
+struct Args {
+    #[arg(long, value_enum, default_value_t = Mode::Alter)]
+    mode: Mode,
+    /// Random seed, which determines the cases.
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// Number of cases [default: 100, or unlimited with --seconds].
+    #[arg(long)]
+    cases: Option<u64>,
+    /// Start no case after this many seconds.
+    #[arg(long)]
+    seconds: Option<u64>,
+    /// Number of the first case.
+    #[arg(long, default_value_t = 0)]
+    first: u64,
+    /// Run the cases in these files, which a failed run has saved, instead of random ones.
+    #[arg(long, value_name = "FILE", num_args = 1..)]
+    replay: Vec<PathBuf>,
+    /// Time limit for shrinking each kind of failure.
+    #[arg(long, default_value_t = 60)]
+    shrink_seconds: u64,
+    /// Use three nodes, and kill the primary during half of the online schema changes.
+    #[arg(long)]
+    failovers: bool,
+    /// Path of the `quorate` binary to test [default: the version built into this test].
+    #[arg(long)]
+    program: Option<PathBuf>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Mode {
+    /// Online schema change.
+    Alter,
+    /// `quorate follow copy`.
+    Copy,
+}
+
+enum Testbed {
+    Alter(Box<AlterTestbed>),
+    Copy(Box<CopyTestbed>),
+}
+
+impl Testbed {
+    async fn start(args: &Args, name: &str) -> anyhow::Result<Self> {
+        let binary = args
+            .program
+            .clone()
+            .map_or_else(std::env::current_exe, Ok)?;
+        let binary = binary
+            .canonicalize()
+            .context("failed to find the quorate binary")?;
+        let binary = binary
+            .to_str()
+            .context("the path of the quorate binary is not valid UTF-8")?;
+        let nodes = if args.failovers { 3 } else { 1 };
+        Ok(match args.mode {
+            Mode::Alter => Self::Alter(Box::new(
+                Box::pin(AlterTestbed::start(name, binary, nodes)).await?,
+            )),
+            Mode::Copy => Self::Copy(Box::new(Box::pin(CopyTestbed::start(name, binary)).await?)),
+        })
+    }
+
+    async fn check(&mut self, cases: &[Case]) -> anyhow::Result<Vec<Verdict>> {
+        match self {
+            Self::Copy(testbed) => Box::pin(testbed.check(cases)).await,
+            Self::Alter(testbed) => {
+                let mut verdicts = Vec::new();
+                for case in cases {
+                    verdicts.push(Box::pin(testbed.check(case)).await?);
+                }
+                Ok(verdicts)
+            }
+        }
+    }
+
+    /// Replaces the group's case with smaller ones that fail in the same way, until none is left or
+    /// the time is up.
+    async fn shrink(&mut self, group: &mut FailureGroup, deadline: Instant) -> anyhow::Result<()> {
+        let (mut candidates, mut next, mut has_shrunk) = (smaller_cases(&group.case), 0, false);
+        while Instant::now() < deadline {
+            let Some(candidate) = candidates.get(next..=next) else {
+                if !has_shrunk {
+                    break;
+                }
+                (next, has_shrunk) = (0, false);
+                continue;
+            };
+            let verdicts = self.check(candidate).await?;
+            let mut differences = verdicts.into_iter().flat_map(|it| it.differences);
+            match differences.find(|it| it.kind == group.difference.kind) {
+                // Stay at this position, because the candidates before it have just been tried.
+                Some(difference) => {
+                    (group.case, group.difference) = (candidate[0].clone(), difference);
+                    (candidates, has_shrunk) = (smaller_cases(&group.case), true);
+                }
+                None => next += 1,
+            }
+        }
+        Ok(())
+    }
+}
+
+pub(crate) fn main() -> ExitCode {
+    let args = Args::parse();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .expect("failed to start the async runtime");
+    match runtime.block_on(Box::pin(run(&args))) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            println!("\nFAILED, seed {}: {error:#}", args.seed);
+            ExitCode::FAILURE
+        }
+    }
+}
+
+async fn run(args: &Args) -> anyhow::Result<()> {
+    let replayed: Vec<_> = args
+        .replay
+        .iter()
+        .map(|file| load_case(file))
+        .collect::<Result<_, _>>()?;
+    let name = format!("tables-{:?}-{}", args.mode, args.seed).to_lowercase();
+    let mut testbed = Testbed::start(args, &name).await?;
+    let mut report = Report::default();
+    if replayed.is_empty() {
+        run_random_cases(args, &mut testbed, &mut report).await?;
+    }
+    for (number, (case, verdict)) in (0..).zip(replayed.iter().zip(testbed.check(&replayed).await?))
+    {
+        report.record(number, case, verdict);
+    }
+    let saved = Cluster::test_dir(&name).with_extension("failures");
+    for (kind, group) in &mut report.groups {
+        let deadline = Instant::now() + Duration::from_secs(args.shrink_seconds);
+        testbed.shrink(group, deadline).await?;
+        let file = saved.join(kind.replace(|it: char| !it.is_ascii_alphanumeric(), "-") + ".json");
+        std::fs::create_dir_all(&saved)?;
+        std::fs::write(&file, serde_json::to_string_pretty(&group.case)?)?;
+        let (count, numbers) = (group.numbers.len(), &group.numbers);
+        println!(
+            "\n== {kind}: {count} cases, first {:?}",
+            &numbers[..count.min(5)]
+        );
+        println!("{}{}", group.case, group.difference.detail);
+        println!("  repeat with --replay {}", file.canonicalize()?.display());
+    }
+    println!("\n{}", report.summary());
+    match testbed {
+        // Other versions word their log lines differently.
+        Testbed::Alter(testbed) => Box::pin(testbed.finish(args.program.is_none())).await?,
+        Testbed::Copy(testbed) => testbed.finish(),
+    }
+    ensure!(report.groups.is_empty(), "the results differ from MySQL's");
+    ensure!(
+        report.is_meaningful() || !replayed.is_empty(),
+        "too few cases ran online or were copied"
+    );
+    Ok(())
+}
+
+async fn run_random_cases(
+    args: &Args,
+    testbed: &mut Testbed,
+    report: &mut Report,
+) -> anyhow::Result<()> {
+    let count = args.cases.unwrap_or(args.seconds.map_or(100, |_| u64::MAX));
+    let (started, end) = (Instant::now(), args.first.saturating_add(count));
+    let step = if args.mode == Mode::Copy {
+        CASES_PER_COPY
+    } else {
+        1
+    };
+    for first in (args.first..end).step_by(step as usize) {
+        if args
+            .seconds
+            .is_some_and(|limit| started.elapsed().as_secs() >= limit)
+        {
+            break;
+        }
+        let numbers = first..end.min(first + step);
+        let cases: Vec<_> = numbers
+            .clone()
+            .map(|number| generate(args.seed, number))
+            .collect();
+        let verdicts = testbed
+            .check(&cases)
+            .await
+            .with_context(|| format!("failed to run cases {numbers:?}"))?;
+        for (number, (case, verdict)) in numbers.zip(cases.iter().zip(verdicts)) {
+            report.record(number, case, verdict);
+            if (number + 1).is_multiple_of(PROGRESS_INTERVAL_CASES) {
+                println!("after {:.0?}: {}", started.elapsed(), report.summary());
+            }
+        }
+    }
+    Ok(())
+}
+
+fn load_case(file: &Path) -> anyhow::Result<Case> {
+    let context = || format!("failed to read the case in {}", file.display());
+    serde_json::from_slice(&std::fs::read(file).with_context(context)?).with_context(context)
+}
