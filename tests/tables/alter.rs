@@ -10,7 +10,10 @@ use quorate_tests::{
     Cluster, ClusterOptions, assert_servers_equal, client_port_tls_config, eventually,
 };
 
-use self::online::{AlterResult, ClusterRun, ClusterUnderTest, TIMEOUT, UNKNOWN_CODE, send_alter};
+use self::online::{
+    AlterResult, ClusterRun, ClusterUnderTest, TIMEOUT, UNKNOWN_CODE, inflate_statistics,
+    send_alter,
+};
 use crate::case::{Case, Change, Column, Table};
 use crate::compare::{Difference, Servers, compare_case, compare_tables};
 use crate::generator::LARGE_ROWS;
@@ -217,6 +220,8 @@ impl AlterTestbed {
         (before, after): (&[Write], &[Write]),
     ) -> anyhow::Result<(AlterResult, Vec<Difference>)> {
         let mut session = row_session(&self.reference.socket, schema, case).await?;
+        // MySQL reserves `AUTO_INCREMENT` values by the estimated number of rows.
+        inflate_statistics(&mut session, schema, case).await?;
         let first = replay(&mut session, before).await?;
         let result = send_alter(self.reference.port, schema, case).await?;
         let second = replay(&mut session, after).await?;
@@ -283,6 +288,8 @@ async fn start_reference(cluster: &Cluster, number: u64) -> anyhow::Result<Refer
     let server = ReferenceServer::start(&cluster.dir.join(format!("bare{number}"))).await;
     let mut root = Session::root(&server.socket).await?;
     root.run("SET GLOBAL sync_binlog = 0, innodb_flush_log_at_trx_commit = 0")
+        .await?;
+    root.run("SET GLOBAL innodb_stats_auto_recalc = OFF")
         .await?;
     for sql in CREATE_ACCOUNT {
         root.run(sql).await?;

@@ -202,7 +202,7 @@ impl fmt::Display for Case {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         const PRINTED_ROWS: u64 = 4;
         let options = self.schema_options.join(" ");
-        writeln!(f, "CREATE DATABASE s {options}; USE s;")?;
+        writeln!(f, "CREATE DATABASE shop {options}; USE shop;")?;
         writeln!(f, "{};", self.set_sql(&self.create_settings))?;
         for table in self.tables() {
             writeln!(f, "{};", table.create_sql().trim_end())?;

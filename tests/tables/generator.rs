@@ -91,7 +91,7 @@ pub(crate) fn generate(seed: u64, number: u64) -> Case {
     case.writes = (!is_large && dice.one_in(3)).then(|| dice.below(1 << 32));
     case.kill_after_ms = dice.one_in(2).then(|| dice.below(200));
     let is_alter_table = !matches!(case.changes[..], [Change::Statement(_)]);
-    if is_alter_table && case.charset == "utf8mb4" && dice.one_in(10) {
+    if is_alter_table && case.charset == "utf8mb4" && !allows_odd_names && dice.one_in(10) {
         (case.uses_command, case.alter_settings) = (true, Vec::new());
     }
     let (table, key) = (&case.table.name, &case.table.key_columns[0].name);

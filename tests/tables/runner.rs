@@ -18,7 +18,9 @@ use crate::report::{FailureGroup, Report, Verdict};
 use crate::shrink::smaller_cases;
 
 /// The number of cases that share one `quorate follow copy`.
-const CASES_PER_COPY: u64 = 25;
+const CASES_PER_COPY: usize = 25;
+/// Ends a run in which `--only` matches nothing.
+const CASES_MAX: u64 = 1_000_000;
 const PROGRESS_INTERVAL_CASES: u64 = 100;
 
 /// Change or copy random tables with Quorate, and compare the results with those of MySQL.
@@ -32,13 +34,19 @@ struct Args {
     seed: u64,
     /// Number of cases [default: 100, or unlimited with --seconds].
     #[arg(long)]
-    cases: Option<u64>,
+    cases: Option<usize>,
     /// Start no case after this many seconds.
     #[arg(long)]
     seconds: Option<u64>,
     /// Number of the first case.
     #[arg(long, default_value_t = 0)]
     first: u64,
+    /// Run only the cases whose SQL contains this text. May be repeated.
+    #[arg(long, value_name = "TEXT")]
+    only: Vec<String>,
+    /// Print every case with its result.
+    #[arg(long)]
+    verbose: bool,
     /// Run the cases in these files, which a failed run has saved, instead of random ones.
     #[arg(long, value_name = "FILE", num_args = 1..)]
     replay: Vec<PathBuf>,
@@ -192,32 +200,42 @@ async fn run_random_cases(
     testbed: &mut Testbed,
     report: &mut Report,
 ) -> anyhow::Result<()> {
-    let count = args.cases.unwrap_or(args.seconds.map_or(100, |_| u64::MAX));
-    let (started, end) = (Instant::now(), args.first.saturating_add(count));
+    let count = args
+        .cases
+        .unwrap_or(args.seconds.map_or(100, |_| usize::MAX));
+    let is_selected = |(_, case): &(u64, Case)| {
+        let sql = case.to_string();
+        args.only.iter().all(|text| sql.contains(text))
+    };
+    let all =
+        (args.first..args.first + CASES_MAX).map(|number| (number, generate(args.seed, number)));
+    let mut selected = all.filter(is_selected).take(count);
+    let (started, mut done) = (Instant::now(), 0_u64);
     let step = if args.mode == Mode::Copy {
         CASES_PER_COPY
     } else {
         1
     };
-    for first in (args.first..end).step_by(step as usize) {
-        if args
-            .seconds
-            .is_some_and(|limit| started.elapsed().as_secs() >= limit)
-        {
+    while args
+        .seconds
+        .is_none_or(|limit| started.elapsed().as_secs() < limit)
+    {
+        let (numbers, cases): (Vec<_>, Vec<_>) = selected.by_ref().take(step).unzip();
+        if cases.is_empty() {
             break;
         }
-        let numbers = first..end.min(first + step);
-        let cases: Vec<_> = numbers
-            .clone()
-            .map(|number| generate(args.seed, number))
-            .collect();
-        let verdicts = testbed
-            .check(&cases)
-            .await
-            .with_context(|| format!("failed to run cases {numbers:?}"))?;
-        for (number, (case, verdict)) in numbers.zip(cases.iter().zip(verdicts)) {
+        let verdicts = testbed.check(&cases).await;
+        let verdicts = verdicts.with_context(|| format!("failed to run cases {numbers:?}"))?;
+        for (number, (case, verdict)) in numbers.into_iter().zip(cases.iter().zip(verdicts)) {
+            if args.verbose {
+                println!(
+                    "-- case {number} at {:.1?}: {verdict:?}\n{case}",
+                    started.elapsed()
+                );
+            }
             report.record(number, case, verdict);
-            if (number + 1).is_multiple_of(PROGRESS_INTERVAL_CASES) {
+            done += 1;
+            if done.is_multiple_of(PROGRESS_INTERVAL_CASES) {
                 println!("after {:.0?}: {}", started.elapsed(), report.summary());
             }
         }

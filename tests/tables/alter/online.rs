@@ -132,7 +132,10 @@ impl ClusterUnderTest {
         if !case.uses_command {
             return send_alter(self.cluster.node(node).ports.read_write, schema, case).await;
         }
-        let (table, started) = (format!("{schema}.{}", case.table.name), Instant::now());
+        let (table, started) = (
+            format!("{schema}.{}", case.table.name.trim_matches('`')),
+            Instant::now(),
+        );
         let args = ["alter", "--table", &table, &case.alter_clauses()];
         let error = self.cluster.run_command(node, &args).await.err();
         Ok(AlterResult {
@@ -245,7 +248,11 @@ impl ClusterUnderTest {
 /// Makes the tables look large, so that the port changes them online, and their rows look long, so
 /// that a few of them fill a chunk of 4 MiB. Quorate takes both from InnoDB's persistent statistics,
 /// which an administrator may edit. A table without such statistics gets a plain `ALTER TABLE`.
-async fn inflate_statistics(root: &mut Session, schema: &str, case: &Case) -> anyhow::Result<()> {
+pub(super) async fn inflate_statistics(
+    root: &mut Session,
+    schema: &str,
+    case: &Case,
+) -> anyhow::Result<()> {
     const CHUNKS: u64 = 64;
     const PAGES_PER_CHUNK: u64 = 256;
     let update = format!(

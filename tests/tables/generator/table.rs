@@ -143,7 +143,7 @@ impl<'d> TableBuilder<'d> {
         let mut name = format!("{prefix}{}", self.name_count);
         if self.allows_odd_names && self.dice.one_in(2) {
             name += &self.dice.expand("{é|日本| x|`|'|.y|-Z|%|?|_ibfk_1|_chk_1}");
-        } else if self.dice.one_in(60) {
+        } else if prefix != "t" && self.dice.one_in(60) {
             name = format!("{name:x<64}");
         }
         quote_name(&name)
@@ -282,7 +282,15 @@ impl<'d> TableBuilder<'d> {
                 false => format!("INDEX {name} ({key})"),
             };
         }
-        let mut parts = vec![self.dice.expand(family.key_part).replace("$c", &column)];
+        let mut part = self.dice.expand(family.key_part);
+        // A prefix must not be longer than its column.
+        let is_short = |it: &Column| {
+            it.name == column && it.data_type.contains("CHAR") && it.data_type.len() < 11
+        };
+        if part.starts_with("$c(") && self.table.columns.iter().any(is_short) {
+            "$c".clone_into(&mut part);
+        }
+        let mut parts = vec![part.replace("$c", &column)];
         let is_unique = self.dice.one_in(5);
         if self.dice.one_in(3) || is_unique && (is_partitioned || self.dice.one_in(2)) {
             parts.insert(self.dice.below(2) as usize, key);
