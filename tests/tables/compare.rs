@@ -8,7 +8,7 @@ use std::path::Path;
 use crate::case::{Case, VOLATILE_COLUMN, join, quote_name};
 use crate::session::{Response, Session, row_session};
 
-/// The views of `information_schema` that are compared: the name, the column that holds the schema,
+/// The views of `information_schema` that are compared: the name, the expression for the schema,
 /// and the columns that do not depend on statistics or on the time.
 const DICTIONARY: [(&str, &str, &str); 12] = [
     (
@@ -41,9 +41,10 @@ const DICTIONARY: [(&str, &str, &str); 12] = [
     ),
     ("COLUMNS_EXTENSIONS", "TABLE_SCHEMA", "*"),
     ("TABLES_EXTENSIONS", "TABLE_SCHEMA", "*"),
+    // The names of the auxiliary tables of a full-text index contain InnoDB's ids.
     (
         "INNODB_TABLES",
-        "SUBSTRING_INDEX(NAME, '/', 1)",
+        "NAME NOT LIKE '%/fts%' AND SUBSTRING_INDEX(NAME, '/', 1)",
         "NAME, ROW_FORMAT, ZIP_PAGE_SIZE, SPACE_TYPE",
     ),
 ];
@@ -206,7 +207,7 @@ impl SessionPair {
         let expression = |(name, data_type): &(String, String)| {
             let column = quote_name(name);
             match data_type.as_str() {
-                _ if name == VOLATILE_COLUMN => format!("{column} > '1'"),
+                _ if name == VOLATILE_COLUMN => format!("CONCAT({column}) LIKE '0000-00-%'"),
                 // The text of these types does not show everything that is stored.
                 "float" => format!("{column} + 0e0"),
                 "enum" | "set" => format!("CONCAT({column} + 0, ':', CAST({column} AS BINARY))"),

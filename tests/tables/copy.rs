@@ -194,8 +194,9 @@ impl CopyTestbed {
         let output = output.context("failed to run quorate")?;
         if !output.status.success() {
             let text = String::from_utf8_lossy(&output.stderr);
-            let start = text.find("\nerror").unwrap_or_default();
-            return Ok(Some(text[start..].trim().to_owned()));
+            // Notes name tables too, but not those that made the copy fail.
+            let lines = text.lines().filter(|line| !line.starts_with("note:"));
+            return Ok(Some(lines.collect::<Vec<_>>().join("\n")));
         }
         self.wait_for_follower().await
     }
@@ -275,13 +276,14 @@ impl CopyTestbed {
     }
 }
 
-/// Describes a failed copy. Its kind is MySQL's error code, or else the first words of the error.
+/// Describes a failed copy. Its kind is MySQL's error code, or else the first words of the cause.
 fn copy_failure(error: &str, schema: &str) -> Difference {
     let line = error
         .lines()
         .find(|line| line.contains(schema))
         .unwrap_or(error);
-    let words = || line.split([' ', ':', ',', ';', '(', ')', '\n']);
+    let cause = line.rsplit(schema).next().unwrap_or(line);
+    let words = || cause.split([' ', ':', ',', ';', '(', ')', '\n']);
     let code = words().find(|word| word.len() == 4 && word.parse::<u16>().is_ok());
     let plain =
         words().filter(|word| !word.is_empty() && word.bytes().all(|it| it.is_ascii_lowercase()));

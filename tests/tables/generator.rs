@@ -36,7 +36,7 @@ const SETTINGS: [(u64, &str); 8] = [
     ),
     (
         30,
-        "{div_precision_increment = 9|auto_increment_increment = 5|sql_quote_show_create = 0}",
+        "{div_precision_increment = 9|auto_increment_increment = 5}",
     ),
 ];
 /// Statements that give the table a history or a dependent object. `$t` stands for the table.
@@ -60,8 +60,8 @@ pub(crate) fn generate(seed: u64, number: u64) -> Case {
     let is_large = dice.one_in(14);
     let mut builder = TableBuilder::new(&mut dice, allows_odd_names);
     builder.build(is_large);
-    let changes = builder.new_changes();
     let has_dates = builder.typed.iter().any(|(_, it)| it.kind == Kind::Date);
+    let changes = builder.new_changes();
     let mut case = Case {
         charset,
         parents: builder.parents,

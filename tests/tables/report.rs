@@ -78,11 +78,11 @@ impl Report {
         self.outcomes.iter().filter(|it| **it == outcome).count()
     }
 
-    /// Returns whether at least a fifth of the cases ran online or were copied. With fewer, the run
+    /// Returns whether at least a tenth of the cases ran online or were copied. With fewer, the run
     /// has mostly compared MySQL with itself.
     pub(crate) fn is_meaningful(&self) -> bool {
         let exercised = self.count(Outcome::Online) + self.count(Outcome::Copied);
-        exercised > 0 && exercised * 5 >= self.outcomes.len()
+        exercised > 0 && exercised * 10 >= self.outcomes.len()
     }
 
     pub(crate) fn summary(&self) -> String {

@@ -44,8 +44,6 @@ pub(super) async fn send_alter(
     let response = session.attempt(&case.alter_sql()).await?;
     let duration = started.elapsed();
     let mut warnings = session.run("SHOW WARNINGS").await?;
-    // Quorate's own notes tell the client how its statement ran.
-    warnings.retain(|row| !row[2].starts_with("Quorate"));
     for row in &mut warnings {
         row[2] = without_temporary_names(&row[2]);
     }

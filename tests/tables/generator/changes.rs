@@ -26,10 +26,10 @@ impl TableBuilder<'_> {
         let named = self.named.clone();
         let mut clauses = Vec::new();
         // Only a change that touches the rows runs online.
-        if !self.dice.one_in(12) {
+        if !self.dice.one_in(20) {
             clauses.push(self.copying_clause());
         }
-        while clauses.is_empty() || self.dice.below(5) < 2 {
+        while clauses.is_empty() || self.dice.one_in(3) {
             clauses.push(match self.dice.below(6) {
                 0 | 1 => self.copying_clause(),
                 2 if !named.is_empty() => self.constraint_clause(&named),
@@ -66,8 +66,16 @@ impl TableBuilder<'_> {
         }
     }
 
+    /// Chooses a column to change. MySQL rejects most statements that change a column twice.
+    fn take_column(&mut self) -> (String, &'static Family) {
+        match self.typed.len() {
+            1 => self.typed[0].clone(),
+            count => self.typed.remove(self.dice.below(count as u64) as usize),
+        }
+    }
+
     fn conversion_clause(&mut self) -> String {
-        let (name, old) = self.dice.pick(&self.typed).clone();
+        let (name, old) = self.take_column();
         let mut family: &Family = old;
         if self.dice.one_in(3) || matches!(old.kind, Kind::Json | Kind::Vector) {
             family = random_family(self.dice);
@@ -142,7 +150,7 @@ impl TableBuilder<'_> {
     }
 
     fn other_clause(&mut self) -> String {
-        let (name, family) = self.dice.pick(&self.typed).clone();
+        let (name, family) = self.take_column();
         let template = match self.dice.below(20) {
             0..7 => return self.addition_clause(),
             7..9 => "DROP COLUMN $c",

@@ -11,7 +11,7 @@ pub(super) const TABLE_OPTIONS: [(u64, &str); 12] = [
     (4, CHARSETS),
     (
         6,
-        "ROW_FORMAT = {DEFAULT|DYNAMIC|COMPACT|REDUNDANT|COMPRESSED}",
+        "ROW_FORMAT = {{DEFAULT|DYNAMIC|COMPACT|REDUNDANT}|DYNAMIC|COMPACT|COMPRESSED}",
     ),
     (50, "KEY_BLOCK_SIZE = {0|4|8|16}"),
     (6, "COMMENT = '{$text}'"),
@@ -53,7 +53,7 @@ const INDEX_OPTIONS: [(u64, &str); 4] = [
         "{KEY_BLOCK_SIZE = 8|SECONDARY_ENGINE_ATTRIBUTE '{$json}'}",
     ),
 ];
-const ACTIONS: &str = "{|| MATCH FULL}{| ON DELETE {RESTRICT|NO ACTION|CASCADE|SET NULL|SET DEFAULT}}\
+const ACTIONS: &str = "{||||||||| MATCH {FULL|SIMPLE}}{| ON DELETE {RESTRICT|NO ACTION|CASCADE|SET NULL|SET DEFAULT}}\
     {|| ON UPDATE {RESTRICT|NO ACTION|CASCADE|SET NULL}}";
 
 /// A table under construction, with what the generator must know to write valid statements for it.
@@ -130,7 +130,7 @@ impl<'d> TableBuilder<'d> {
             self.table.constraints.push(check);
         }
         self.table.options = self.dice.some_of(&TABLE_OPTIONS);
-        if self.table.partitioning.is_none() && self.dice.one_in(4) {
+        if self.table.partitioning.is_none() && self.dice.one_in(5) {
             self.add_foreign_keys();
         }
         if !is_large && self.dice.one_in(10) {
@@ -160,10 +160,10 @@ impl<'d> TableBuilder<'d> {
 
     fn add_key(&mut self, is_large: bool) {
         let mut types = Vec::new();
-        while types.len() < 2 && self.dice.below(4) < if is_large { 3 } else { 1 } {
+        while types.len() < 2 && self.dice.below(8) < if is_large { 5 } else { 1 } {
             types.push(self.dice.pick(&SKEWED_KEYS));
         }
-        let is_integer = self.dice.below(5) < 3;
+        let is_integer = !self.dice.one_in(3);
         types.push(match is_integer {
             true => &INTEGER_KEY,
             false => self.dice.pick(&OTHER_KEYS),
@@ -179,7 +179,7 @@ impl<'d> TableBuilder<'d> {
             _ => column.name.clone(),
         };
         let parts = join(columns.iter().map(part), ", ");
-        self.table.key = match self.dice.below(24) {
+        self.table.key = match self.dice.below(30) {
             0 if columns[0].attributes.len() == 1 => None,
             1 => Some(format!("KEY ({parts})")),
             2..5 => Some(format!("UNIQUE KEY ({parts})")),

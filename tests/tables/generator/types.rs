@@ -182,9 +182,9 @@ const VECTORS: Family = Family {
     types: "VECTOR{|({3..9})}",
     values: "STRING_TO_VECTOR('[{1|0.1|-1e30}, 2, 3]')",
     defaults: "(STRING_TO_VECTOR('[1]'))",
-    generated: "INT AS (VECTOR_DIM($c))",
-    check: "VECTOR_DIM($c) < 9",
-    key_part: "(VECTOR_DIM($c))",
+    generated: "INT AS (LENGTH($c))",
+    check: "LENGTH($c) < 99",
+    key_part: "(LENGTH($c))",
 };
 
 const fn shape(types: &'static str, values: &'static str) -> Family {
