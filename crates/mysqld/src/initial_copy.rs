@@ -47,12 +47,12 @@ pub use crate::initial_copy::connection::SessionFactory;
 use crate::initial_copy::definitions::{
     SchemaObjectDefinitions, SchemaObjectKind, SchemaObjectName,
 };
+use crate::initial_copy::error::PreflightFindings;
 pub use crate::initial_copy::error::{InitialCopyError, SnapshotAttemptError};
 pub use crate::initial_copy::partial_copy::PARTIAL_COPY_SCHEMA;
 use crate::initial_copy::partial_copy::PartialCopy;
 pub use crate::initial_copy::rows::CopyProgress;
 use crate::initial_copy::snapshot::SourceSnapshot;
-use crate::initial_copy::trial::PreflightFindings;
 
 /// The interval between keepalive queries on idle sessions. Cloud firewalls drop connections that
 /// are idle for a few minutes.

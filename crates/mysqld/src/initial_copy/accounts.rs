@@ -4,13 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::initial_copy::connection::CopyConnection;
-use crate::initial_copy::error::InitialCopyError;
+use crate::initial_copy::error::{InitialCopyError, PreflightFindings};
 use crate::initial_copy::grants::{
     AccountDefinition, AccountList, GLOBAL_SCOPE, NO_SUCH_OBJECT, ParsedGrantStatement,
     active_plugins,
 };
 use crate::initial_copy::sql_text::{split_list, split_top_level};
-use crate::initial_copy::trial::PreflightFindings;
 use crate::session::admin::quote_name;
 
 /// The privilege that MySQL 8.2 split into the two [`DEFINER_PRIVILEGES`].

@@ -6,10 +6,9 @@ use std::collections::BTreeSet;
 use quorate_sql::SYSTEM_SCHEMAS;
 
 use crate::initial_copy::connection::CopyConnection;
-use crate::initial_copy::error::InitialCopyError;
+use crate::initial_copy::error::{InitialCopyError, PreflightFindings};
 use crate::initial_copy::grants::{AccountList, ParsedGrantStatement, active_plugins};
 use crate::initial_copy::partial_copy::{PARTIAL_COPY_SCHEMA, PartialCopy};
-use crate::initial_copy::trial::PreflightFindings;
 
 /// The privileges needed to see all objects. Without them, the server silently hides objects from
 /// the account.

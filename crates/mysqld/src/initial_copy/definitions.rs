@@ -142,7 +142,8 @@ impl SchemaObjectDefinition {
             statement.ok_or_else(|| conn.unexpected_result(action).for_object(&name))?;
         let (mut statement, mut unread_labels) = (statement.to_vec(), Vec::new());
         if name.kind == SchemaObjectKind::Table {
-            let unread = table_statement::make_exact(conn, &name, &mut statement).await;
+            let unread =
+                table_statement::make_exact(conn, &name.schema, &name.name, &mut statement).await;
             unread_labels = unread.map_err(|error| error.for_object(&name))?;
         }
         Ok(Self {

@@ -1,6 +1,14 @@
-//! The error type of the initial copy.
+//! The errors and preflight findings of the initial copy.
 
 use crate::session::admin::AdminSessionError;
+
+/// The findings of the preflight checks and of the trial creation, each in complete sentences.
+#[derive(Debug, Default)]
+pub(crate) struct PreflightFindings {
+    /// The reasons to refuse the copy.
+    pub(crate) problems: Vec<String>,
+    pub(crate) notes: Vec<String>,
+}
 
 /// The reason why one attempt to take a snapshot of the source failed, which a retry may fix.
 #[derive(Debug, thiserror::Error)]

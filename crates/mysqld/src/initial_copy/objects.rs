@@ -10,12 +10,14 @@ use crate::initial_copy::connection::CopyConnection;
 use crate::initial_copy::definitions::{
     SchemaObjectDefinition, SchemaObjectDefinitions, SchemaObjectKind, SchemaObjectName,
 };
-use crate::initial_copy::error::InitialCopyError;
+use crate::initial_copy::error::{InitialCopyError, PreflightFindings};
 use crate::initial_copy::grants::NO_SUCH_OBJECT;
 use crate::initial_copy::sql_text::{find_top_level, split_top_level};
 use crate::initial_copy::stored_programs;
-use crate::initial_copy::trial::{PreflightFindings, RejectedObject};
 use crate::session::admin::quote_name;
+
+/// An object that the target did not create, with the error.
+pub(crate) type RejectedObject<'d> = (&'d SchemaObjectDefinition, InitialCopyError);
 
 const NO_SUCH_TABLESPACE: u16 = 3510;
 /// The keywords that precede a name which is followed by a parenthesis but is not a function.

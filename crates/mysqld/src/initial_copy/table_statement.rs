@@ -10,7 +10,6 @@ use std::ops::Range;
 use quorate_sql::{SqlToken, SqlTokenizer, quote_name};
 
 use crate::initial_copy::connection::CopyConnection;
-use crate::initial_copy::definitions::SchemaObjectName;
 use crate::initial_copy::error::InitialCopyError;
 use crate::initial_copy::sql_text::SHOW_DIALECT;
 use crate::session::admin::comma_list;
@@ -183,12 +182,13 @@ fn find_inexact_columns(statement: &[u8]) -> Vec<InexactColumn> {
 /// whose labels could not be read.
 pub(crate) async fn make_exact(
     conn: &mut CopyConnection,
-    table: &SchemaObjectName,
+    schema: &str,
+    table: &str,
     statement: &mut Vec<u8>,
 ) -> Result<Vec<String>, InitialCopyError> {
     let (mut replacements, mut unread) = (Vec::new(), Vec::new());
     for column in find_inexact_columns(statement) {
-        match read_labels(conn, table, &column).await? {
+        match read_labels(conn, schema, table, &column).await? {
             Some(labels) => {
                 let spans = column.labels.iter().map(|(span, _)| span.clone());
                 replacements.extend(spans.zip(labels));
@@ -196,7 +196,7 @@ pub(crate) async fn make_exact(
             None => unread.push(column.name.clone()),
         }
         if let Some(span) = column.default.clone() {
-            replacements.push((span, read_default(conn, table, &column).await?));
+            replacements.push((span, read_default(conn, schema, table, &column).await?));
         }
     }
     for (span, literal) in replacements.into_iter().rev() {
@@ -208,7 +208,8 @@ pub(crate) async fn make_exact(
 /// Returns the column's default as an exact literal.
 async fn read_default(
     conn: &mut CopyConnection,
-    table: &SchemaObjectName,
+    schema: &str,
+    table: &str,
     column: &InexactColumn,
 ) -> Result<String, InitialCopyError> {
     let literal = match column.is_float {
@@ -219,9 +220,10 @@ async fn read_default(
     // the default of a `NOT NULL` column would be NULL.
     let sql = format!(
         "SELECT {literal} FROM (SELECT copied.{} AS value FROM (SELECT 1) one \
-         LEFT JOIN {} copied ON FALSE LIMIT 1) probe",
+         LEFT JOIN {}.{} copied ON FALSE LIMIT 1) probe",
         quote_name(&column.name),
-        table.quoted()
+        quote_name(schema),
+        quote_name(table)
     );
     conn.query_value("read a column's default", &sql).await
 }
@@ -230,7 +232,8 @@ async fn read_default(
 /// temporary table. Returns `None` if the session cannot create one without logging it.
 async fn read_labels(
     conn: &mut CopyConnection,
-    table: &SchemaObjectName,
+    schema: &str,
+    table: &str,
     column: &InexactColumn,
 ) -> Result<Option<Vec<String>>, InitialCopyError> {
     let action = "read the labels of an ENUM or SET column";
@@ -242,12 +245,13 @@ async fn read_labels(
     if conn.query_value::<String>(action, sql).await? == "STATEMENT" {
         return Ok(None);
     }
-    let probe = format!("{}.quorate_label_probe", quote_name(&table.schema));
+    let probe = format!("{}.quorate_label_probe", quote_name(schema));
     let sql = format!(
         "CREATE TEMPORARY TABLE {probe} (n BIGINT UNSIGNED PRIMARY KEY) ENGINE=InnoDB \
-         SELECT 0 AS n, copied.{} AS label FROM {} copied LIMIT 0",
+         SELECT 0 AS n, copied.{} AS label FROM {}.{} copied LIMIT 0",
         quote_name(&column.name),
-        table.quoted()
+        quote_name(schema),
+        quote_name(table)
     );
     match conn.run(action, sql).await {
         Err(error) if error.is_access_denied() || error.has_code(&[READ_ONLY_TRANSACTION]) => {

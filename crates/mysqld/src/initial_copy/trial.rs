@@ -1,5 +1,5 @@
 //! Creates every object on the target before any row is copied, and collects all that the target
-//! rejects. The target server is the only reliable judge of what its release series accepts.
+//! rejects. Only the target server itself can show what its release series accepts.
 
 use std::collections::BTreeSet;
 
@@ -10,22 +10,12 @@ use crate::initial_copy::connection::CopyConnection;
 use crate::initial_copy::definitions::{
     SchemaObjectDefinition, SchemaObjectDefinitions, SchemaObjectKind, SchemaObjectName,
 };
-use crate::initial_copy::error::InitialCopyError;
+use crate::initial_copy::error::{InitialCopyError, PreflightFindings};
+use crate::initial_copy::objects::RejectedObject;
 use crate::initial_copy::{dictionary, objects, stored_programs};
 
 /// The errors for a missing schema, table, routine or view.
 const MISSING_OBJECT: [u16; 4] = [1049, 1146, 1305, 1356];
-
-/// The findings of the preflight checks and of the trial creation, each in complete sentences.
-#[derive(Debug, Default)]
-pub(crate) struct PreflightFindings {
-    /// The reasons to refuse the copy.
-    pub(crate) problems: Vec<String>,
-    pub(crate) notes: Vec<String>,
-}
-
-/// An object that the target did not create, with the error.
-pub(crate) type RejectedObject<'d> = (&'d SchemaObjectDefinition, InitialCopyError);
 
 /// Creates the new accounts and all objects that were not `kept` from an earlier run. Triggers and
 /// events are dropped again, because they must not exist while rows are copied.

@@ -174,7 +174,7 @@ impl SessionState {
             || info.kind != StatementKind::Set && contains_ignore_case(text, b"sql_auto_is_null");
         let tests_for_null =
             || contains_ignore_case(text, b"null") || !programs.none_run_by(text, dialect);
-        // A value that is lost for good need not close a session whose procedure does not read it.
+        // A value that is permanently lost need not close a session whose procedure does not read it.
         let is_harmless_call = info.kind == StatementKind::Call
             && !info.uses_insert_id
             && self.insert_id.is_lost()
