@@ -44,6 +44,9 @@ struct Args {
     /// Run only the cases whose SQL contains this text. May be repeated.
     #[arg(long, value_name = "TEXT")]
     only: Vec<String>,
+    /// Print the cases as SQL and as JSON for --replay, without starting a server.
+    #[arg(long)]
+    list: bool,
     /// Print every case with its result.
     #[arg(long)]
     verbose: bool,
@@ -151,6 +154,15 @@ pub(crate) fn main() -> ExitCode {
 }
 
 async fn run(args: &Args) -> anyhow::Result<()> {
+    if args.list {
+        for (number, case) in selected_cases(args) {
+            println!(
+                "-- case {number}\n{case}-- {}",
+                serde_json::to_string(&case)?
+            );
+        }
+        return Ok(());
+    }
     let replayed: Vec<_> = args
         .replay
         .iter()
@@ -195,11 +207,8 @@ async fn run(args: &Args) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn run_random_cases(
-    args: &Args,
-    testbed: &mut Testbed,
-    report: &mut Report,
-) -> anyhow::Result<()> {
+/// Returns the random cases that the arguments select, each with its number.
+fn selected_cases(args: &Args) -> impl Iterator<Item = (u64, Case)> {
     let count = args
         .cases
         .unwrap_or(args.seconds.map_or(100, |_| usize::MAX));
@@ -209,7 +218,15 @@ async fn run_random_cases(
     };
     let all =
         (args.first..args.first + CASES_MAX).map(|number| (number, generate(args.seed, number)));
-    let mut selected = all.filter(is_selected).take(count);
+    all.filter(is_selected).take(count)
+}
+
+async fn run_random_cases(
+    args: &Args,
+    testbed: &mut Testbed,
+    report: &mut Report,
+) -> anyhow::Result<()> {
+    let mut selected = selected_cases(args);
     let (started, mut done) = (Instant::now(), 0_u64);
     let step = if args.mode == Mode::Copy {
         CASES_PER_COPY
