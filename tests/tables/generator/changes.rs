@@ -47,8 +47,9 @@ impl TableBuilder<'_> {
 
     /// Returns a clause for which MySQL usually has to read or write every row.
     fn copying_clause(&mut self) -> String {
-        match self.dice.below(24) {
-            0..9 => self.conversion_clause(),
+        match self.dice.below(27) {
+            0..5 => self.conversion_clause(),
+            5..9 | 24..27 => self.retyping_clauses(),
             9..14 => format!("ADD {}", self.new_index()),
             14..16 => self.dice.expand("{FORCE|ENGINE = InnoDB}"),
             16 => self
@@ -86,6 +87,14 @@ impl TableBuilder<'_> {
         };
         let definition = self.column_of(new_name, family).definition();
         format!("{verb} {definition}{}", self.position())
+    }
+
+    /// Gives every column another type of its family, so that one case tries several conversions.
+    fn retyping_clauses(&mut self) -> String {
+        let clause = |(name, family): &(String, &Family)| {
+            format!("MODIFY {name} {}", self.dice.expand(family.types))
+        };
+        join(self.typed.iter().map(clause), ", ")
     }
 
     fn position(&mut self) -> String {
