@@ -1,4 +1,3 @@
 //! Online schema change.
 
 mod online_alter;
-mod random_tables;

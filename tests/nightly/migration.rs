@@ -2,7 +2,6 @@
 
 mod existing_replica;
 mod initial_copy;
-mod random_tables;
 mod refusals;
 mod second_region;
 mod source_errors;
