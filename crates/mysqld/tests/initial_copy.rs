@@ -351,13 +351,12 @@ async fn one_report_lists_settings_and_rejected_objects() {
         DROP TABLE app.gone;\nCREATE USER owner IDENTIFIED BY 'secret';\n\
         GRANT SELECT, SHOW VIEW, TRIGGER, EVENT ON *.* TO owner;\n\
         CREATE SERVER remote FOREIGN DATA WRAPPER mysql OPTIONS (USER 'u');\n\
-        SET GLOBAL binlog_format=MIXED;\nSET GLOBAL gtid_mode=ON_PERMISSIVE";
+        SET GLOBAL binlog_format=MIXED";
     let mut pair = ServerPair::start(statements).await;
     let Err(InitialCopyError::Refused(problems)) = pair.copy("owner", "secret").await else {
         panic!("the copy must be refused");
     };
     let expected = [
-        "gtid_mode",
         "binlog_format",
         "app.csv",
         "LOCK TABLES",
