@@ -66,9 +66,8 @@ impl<'p> SessionTracker<'p> {
     /// Routes the command at the start of these client bytes, and keeps its analysis for the moment
     /// when it is sent.
     pub(super) fn route(&mut self, bytes: &[u8], stage: CommandStage) -> Action {
-        if self.state.insert_id.needs_restore() || self.state.connection_id.has_changed() {
-            self.state.set_programs(&self.programs.borrow());
-        }
+        // Stored programs may have been defined since the session's last command.
+        self.state.set_programs(&self.programs.borrow());
         let mut command = Command::new(bytes, stage);
         let mut state = RouteState {
             session: &self.state,
