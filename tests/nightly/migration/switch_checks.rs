@@ -56,7 +56,8 @@ async fn writes_move_only_to_an_equal_side() {
     run_follow(BINARY, &dir, &format!("switch {TO_CLUSTER}"))
         .await
         .expect("switch to the cluster");
-    assert_eq!(new.value(STRICT_SETTINGS).await.expect("read"), "10");
+    // A cluster has `log_bin_trust_function_creators=ON` by default.
+    assert_eq!(new.value(STRICT_SETTINGS).await.expect("read"), "11");
 
     let mut new = cluster.node(NODE).root().await;
     assert_lenient_ddl_is_applied(&mut new, &mut old, "second").await;
