@@ -27,7 +27,7 @@ const ZONE_SQL: [&str; 3] = [
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn copy_reports_all_problems_resumes_and_keeps_named_time_zone() {
     let options = ClusterOptions {
-        mysqld_extra: vec!["default-time-zone=Test/Zone".to_owned()],
+        mysqld_extra: vec!["--default-time-zone=Test/Zone".to_owned()],
         ..ClusterOptions::default()
     };
     let mut cluster = Cluster::prepare("zone", BINARY, options).await;
