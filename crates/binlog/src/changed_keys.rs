@@ -57,6 +57,8 @@ pub enum XaOrUntrackedStatement {
 /// have been changed back to its old values.
 pub struct ChangedKeyScanner<'t> {
     table: &'t ChangeTrackedTable,
+    /// Whether the key columns are those that a foreign key references (see [`Self::for_parent`]).
+    is_parent: bool,
     algorithm: ChecksumAlgorithm,
     /// Buffered start of an incomplete event.
     pending: Vec<u8>,
@@ -79,6 +81,7 @@ impl<'t> ChangedKeyScanner<'t> {
     pub fn new(table: &'t ChangeTrackedTable, algorithm: ChecksumAlgorithm) -> Self {
         Self {
             table,
+            is_parent: false,
             algorithm,
             pending: Vec::new(),
             table_map: None,
@@ -88,6 +91,17 @@ impl<'t> ChangedKeyScanner<'t> {
             side_effect: None,
             connection_id: None,
             written_schemas: BTreeSet::new(),
+        }
+    }
+
+    /// Returns a scanner for the parent of a foreign key, whose key columns are the referenced ones. It reports only
+    /// the values that can affect child rows: those of deleted rows, and the old and new ones of an update that changes
+    /// them. Values with a `NULL` are left out, because no row references them.
+    #[must_use]
+    pub fn for_parent(table: &'t ChangeTrackedTable, algorithm: ChecksumAlgorithm) -> Self {
+        Self {
+            is_parent: true,
+            ..Self::new(table, algorithm)
         }
     }
 
@@ -266,25 +280,37 @@ impl<'t> ChangedKeyScanner<'t> {
         if head.column_count != map.column_count() {
             return Err(EventError::Malformed("column count"));
         }
+        let columns = &self.table.key_columns;
         while !cursor.is_empty() {
-            let mut key = vec![None; self.table.key_columns.len()];
-            read_key(
-                &self.table.key_columns,
-                map,
-                &mut cursor,
-                head.present,
-                &mut key,
-            )?;
-            self.keys.insert(complete_key(&key)?);
+            let mut before = vec![LoggedValue::Unknown; columns.len()];
+            read_key(columns, map, &mut cursor, head.present, &mut before)?;
+            // A column that is absent from the after image keeps its value.
+            let mut after = before.clone();
             if let Some(present) = head.present_after {
                 map.skip_partial_json_bits(event_type, &mut cursor)?;
-                // A column that is absent from the after image keeps its value.
-                read_key(&self.table.key_columns, map, &mut cursor, present, &mut key)?;
-                self.keys.insert(complete_key(&key)?);
+                read_key(columns, map, &mut cursor, present, &mut after)?;
+            }
+            if self.is_parent && event_type != EventType::DELETE_ROWS && before == after {
+                continue;
+            }
+            let after = (after != before).then_some(after);
+            for key in std::iter::once(before).chain(after) {
+                if !(self.is_parent && key.contains(&LoggedValue::Null)) {
+                    self.keys.insert(complete_key(key)?);
+                }
             }
         }
         Ok(())
     }
+}
+
+/// The value of a key column in a row image.
+#[derive(Clone, PartialEq)]
+enum LoggedValue {
+    /// The image lacks the column, or its type is not supported.
+    Unknown,
+    Null,
+    Known(KeyColumnValue),
 }
 
 fn read_key(
@@ -292,18 +318,24 @@ fn read_key(
     map: &TableMap,
     cursor: &mut Cursor<'_>,
     present: &[u8],
-    key: &mut [Option<KeyColumnValue>],
+    key: &mut [LoggedValue],
 ) -> Result<(), EventError> {
     map.for_each_value(cursor, present, |at, column, value| {
         if let Some(place) = key_columns.iter().position(|place| *place == at) {
-            key[place] = value.and_then(|value| KeyColumnValue::decode(column, value));
+            key[place] = value.map_or(LoggedValue::Null, |value| {
+                KeyColumnValue::decode(column, value)
+                    .map_or(LoggedValue::Unknown, LoggedValue::Known)
+            });
         }
     })
 }
 
-fn complete_key(key: &[Option<KeyColumnValue>]) -> Result<RowKeyValues, EventError> {
-    let key: Option<RowKeyValues> = key.iter().cloned().collect();
-    key.ok_or(EventError::Malformed("row key"))
+fn complete_key(key: Vec<LoggedValue>) -> Result<RowKeyValues, EventError> {
+    let values = key.into_iter().map(|value| match value {
+        LoggedValue::Known(value) => Ok(value),
+        LoggedValue::Unknown | LoggedValue::Null => Err(EventError::Malformed("row key")),
+    });
+    values.collect()
 }
 
 fn lossy_string(bytes: &[u8]) -> String {

@@ -17,27 +17,20 @@ const CLIENTS: u64 = 3;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn from_dcb3c58() {
-    upgrade_downgrade_and_upgrade(Release::DCB3C58, FeatureSupport::SomeMissing).await;
+    upgrade_downgrade_and_upgrade(Release::DCB3C58).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn from_fb90f36() {
-    upgrade_downgrade_and_upgrade(Release::FB90F36, FeatureSupport::SomeMissing).await;
+    upgrade_downgrade_and_upgrade(Release::FB90F36).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn from_f3db468a() {
-    upgrade_downgrade_and_upgrade(Release::F3DB468A, FeatureSupport::All).await;
+    upgrade_downgrade_and_upgrade(Release::F3DB468A).await;
 }
 
-/// Whether a release has the features that the current version enables only when every node supports them.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum FeatureSupport {
-    All,
-    SomeMissing,
-}
-
-async fn upgrade_downgrade_and_upgrade(release: Release, features: FeatureSupport) {
+async fn upgrade_downgrade_and_upgrade(release: Release) {
     let released = released_binary(release).await;
     let options = ClusterOptions {
         certs: true,
@@ -57,7 +50,6 @@ async fn upgrade_downgrade_and_upgrade(release: Release, features: FeatureSuppor
 
     let mut upgrade = RollingUpgrade {
         release,
-        features,
         binaries: [BINARY, &released],
         cluster: &mut cluster,
         writer: &writer,
@@ -82,7 +74,6 @@ async fn upgrade_downgrade_and_upgrade(release: Release, features: FeatureSuppor
 
 struct RollingUpgrade<'a> {
     release: Release,
-    features: FeatureSupport,
     binaries: [&'a str; 2],
     cluster: &'a mut Cluster,
     writer: &'a RowWriter,
@@ -173,7 +164,6 @@ impl RollingUpgrade<'_> {
             return !blocks_features && version == env!("CARGO_PKG_VERSION");
         }
         // 0.1.0 does not report its version, so the status adds a remark to the number.
-        version.starts_with(self.release.version)
-            && blocks_features == (self.features == FeatureSupport::SomeMissing)
+        version.starts_with(self.release.version) && blocks_features
     }
 }

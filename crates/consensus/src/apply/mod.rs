@@ -18,7 +18,9 @@ pub use permit::ClonePermits;
 pub use record::{EventLocationInRaftLog, TransactionIndexEntry, TransactionIndexRecord};
 pub use snapshot::{Snapshot, SnapshotGtidRecord};
 pub(crate) use snapshot::{SnapshotDecoder, SnapshotEncoder};
-pub use state::{ACCEPT_ERRANT_LEVEL, APPLY_LEVEL, FOLLOW_LEVEL, ReplicatedState};
+pub use state::{
+    ACCEPT_ERRANT_LEVEL, APPLY_LEVEL, FOLLOW_LEVEL, FOREIGN_KEY_CUTOVER_LEVEL, ReplicatedState,
+};
 
 #[cfg(test)]
 mod tests;

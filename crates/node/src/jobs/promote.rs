@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_mysql_wire::ReplicaConnection;
-use quorate_mysqld::{AdminSession, DatadirMarker, Host};
+use quorate_mysqld::{AdminSession, DatadirMarker, ForeignKeyCutover, Host};
 use quorate_net::Net;
 use quorate_replication::{Capture, CaptureOptions, feed_identity};
 use quorate_role::{MysqldJobId, RoleInput};
@@ -24,6 +24,8 @@ const SESSION_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// How long mysqld may take to start the binlog dump for capture. It does so at once unless it is
 /// overloaded.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(5);
+/// How often a promotion reports progress while it finishes a cutover. Dropping a large table can take seconds.
+const CUTOVER_PROGRESS_INTERVAL: Duration = Duration::from_millis(50);
 
 impl<N: Net, H: Host> JobRunner<N, H> {
     /// Promotes the server to primary (protocol 4.1), up to and including `super_read_only=OFF`.
@@ -100,8 +102,43 @@ impl<N: Net, H: Host> JobRunner<N, H> {
             .map_err(|_| step_timeout("enabling writes"))??;
         self.watch_capture(&capture, epoch);
         state.capture = Some(capture);
+        if self.server.no_client_writes_epoch.borrow().is_none() {
+            self.settle_cutover(state.session().await?, id).await?;
+        }
         self.set_progress("");
         Ok(())
+    }
+
+    /// Completes or undoes the cutover of a table with foreign keys, if the previous primary failed during it. Until
+    /// then those keys are not enforced correctly, so this must precede the first client write (decision 12).
+    async fn settle_cutover(
+        &self,
+        session: &mut AdminSession,
+        id: MysqldJobId,
+    ) -> Result<(), JobError> {
+        let report_progress = async {
+            loop {
+                self.report_promotion_progress(id).await;
+                tokio::time::sleep(CUTOVER_PROGRESS_INTERVAL).await;
+            }
+        };
+        let result = tokio::select! {
+            biased;
+            result = timeout(PROMOTION_STEP_TIMEOUT, ForeignKeyCutover::settle(session)) => result,
+            never = report_progress => never,
+        };
+        match result.map_err(|_| step_timeout("finishing the cutover of a schema change"))? {
+            // Every server would reject the statement, so failing the promotion would stop all writes for good.
+            Err(error) if error.session_is_usable() => {
+                tracing::error!(
+                    error = quorate_types::error_chain(&error),
+                    "failed to finish the cutover of an online schema change; the table's foreign keys may \
+                     not be enforced"
+                );
+                Ok(())
+            }
+            result => Ok(result?),
+        }
     }
 
     /// Makes the server writable, unless the cluster's settings name a writer other than the

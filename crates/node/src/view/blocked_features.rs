@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_consensus::apply::{ACCEPT_ERRANT_LEVEL, FOLLOW_LEVEL};
+use quorate_consensus::apply::{ACCEPT_ERRANT_LEVEL, FOLLOW_LEVEL, FOREIGN_KEY_CUTOVER_LEVEL};
 use quorate_types::{Incarnation, Member, Members, NodeId, NodeView, OutdatedNode, Role, Standing};
 
 /// The version of this Quorate binary.
@@ -41,6 +41,10 @@ const FEATURES: &[VersionGatedFeature] = &[
     VersionGatedFeature {
         name: "`quorate follow`",
         requirement: MinVersionForFeature::ApplyLevel(FOLLOW_LEVEL),
+    },
+    VersionGatedFeature {
+        name: "online schema change with foreign keys",
+        requirement: MinVersionForFeature::ApplyLevel(FOREIGN_KEY_CUTOVER_LEVEL),
     },
 ];
 
@@ -148,8 +152,8 @@ mod tests {
     #[test]
     fn older_version_blocks_unsupported_features() {
         let old = NodeView::OLDEST_PROGRAM;
-        let features =
-            "backups and the archive, settings that hold for every server, `quorate follow`";
+        let features = "backups and the archive, settings that hold for every server, `quorate follow`, \
+             online schema change with foreign keys";
         let remedy =
             "restart it with the new version, or remove it: `quorate members remove --id 3`";
         for (role, version, expected) in [
@@ -185,7 +189,11 @@ mod tests {
         let older_log = blocked(node(Role::Replica, VERSION), member(1)).unwrap();
         assert_eq!(
             older_log.features,
-            ["`quorate recover --accept-errant`", "`quorate follow`"]
+            [
+                "`quorate recover --accept-errant`",
+                "`quorate follow`",
+                "online schema change with foreign keys"
+            ]
         );
     }
 

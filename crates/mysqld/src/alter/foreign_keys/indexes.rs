@@ -1,0 +1,136 @@
+//! Reads the indexes that foreign keys depend on.
+
+use std::collections::BTreeSet;
+
+use quorate_sql::{SqlToken, SqlTokenizer, split_at_commas, split_parenthesized};
+
+use super::constraint::are_same_names;
+use crate::session::admin::{AdminSession, AdminSessionError, quote};
+use crate::session::verify::TableName;
+
+/// A B-tree index, as far as a foreign key can use it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct IndexColumns {
+    pub(super) name: String,
+    pub(super) is_unique: bool,
+    pub(super) is_visible: bool,
+    /// The name of each key part's column. Empty for a prefix or an expression.
+    pub(super) columns: Vec<String>,
+}
+
+impl IndexColumns {
+    pub(super) async fn of_table(
+        session: &mut AdminSession,
+        table: &TableName,
+    ) -> Result<Vec<Self>, AdminSessionError> {
+        let sql = format!(
+            "SELECT INDEX_NAME, NON_UNIQUE, IS_VISIBLE, IF(SUB_PART IS NULL, COLUMN_NAME, NULL) \
+             FROM information_schema.STATISTICS WHERE {} AND INDEX_TYPE = 'BTREE' ORDER BY INDEX_NAME, SEQ_IN_INDEX",
+            table.condition()
+        );
+        let rows = session.run("read the table's indexes", &sql).await?.rows;
+        let indexes = rows.chunk_by(|a, b| a.get(0) == b.get(0)).map(|parts| {
+            let [name, non_unique, is_visible] = parts[0].texts();
+            let columns = parts.iter().map(|part| part.text(3).unwrap_or_default());
+            Self {
+                name,
+                is_unique: non_unique == "0",
+                is_visible: is_visible == "YES",
+                columns: columns.collect(),
+            }
+        });
+        Ok(indexes.collect())
+    }
+
+    pub(super) fn starts_with(&self, columns: &[String]) -> bool {
+        let start = self.columns.get(..columns.len());
+        start.is_some_and(|start| are_same_names(start, columns))
+    }
+}
+
+/// An index that is not unique, as `SHOW CREATE TABLE` prints it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct IndexDefinition {
+    pub(super) name: String,
+    /// The complete definition, starting with `KEY` or `SPATIAL KEY`.
+    pub(super) text: String,
+    /// The columns, if the definition has nothing else. Only such an index can have been created by a foreign key.
+    pub(super) plain_columns: Option<Vec<String>>,
+}
+
+impl IndexDefinition {
+    /// Returns the indexes of a `CREATE TABLE` statement that MySQL lists in the order of their creation.
+    pub(super) fn parse_all(create_table: &str) -> Vec<Self> {
+        let (mut indexes, mut depth, mut start) = (Vec::new(), 0, 0);
+        for (span, token) in SqlTokenizer::new(create_table.as_bytes(), true).with_spans() {
+            depth += token.depth_change();
+            match (token, depth) {
+                (SqlToken::Symbol(b'('), 1) => start = span.end,
+                (SqlToken::Symbol(b','), 1) | (SqlToken::Symbol(b')'), 0) => {
+                    indexes.extend(create_table.get(start..span.start).and_then(Self::parse));
+                    start = span.end;
+                    if depth == 0 {
+                        break;
+                    }
+                }
+                _ => {}
+            }
+        }
+        indexes
+    }
+
+    fn parse(item: &str) -> Option<Self> {
+        let text = item.trim();
+        let after_keyword = text.strip_prefix("SPATIAL ").unwrap_or(text);
+        let after_keyword = after_keyword.strip_prefix("KEY ")?;
+        let tokens: Vec<_> = SqlTokenizer::new(after_keyword.as_bytes(), true).collect();
+        let (name, rest) = tokens.split_first()?;
+        let (parts, options) = split_parenthesized(rest)?;
+        let columns = split_at_commas(parts).map(|part| match part {
+            [column] => identifier(column),
+            _ => None,
+        });
+        let is_plain = text.starts_with("KEY ") && options.is_empty();
+        Some(Self {
+            name: identifier(name)?,
+            text: text.to_owned(),
+            plain_columns: columns.collect::<Option<_>>().filter(|_| is_plain),
+        })
+    }
+}
+
+pub(super) fn identifier(token: &SqlToken<'_>) -> Option<String> {
+    String::from_utf8(token.identifier()?).ok()
+}
+
+/// Returns the InnoDB ids of all indexes in a schema. InnoDB gives a new id to every index that it builds.
+pub(in crate::alter) async fn index_ids(
+    session: &mut AdminSession,
+    schema: &str,
+) -> Result<BTreeSet<String>, AdminSessionError> {
+    let sql = format!(
+        "SELECT INDEX_ID FROM information_schema.INNODB_TABLES AS t \
+         JOIN information_schema.INNODB_INDEXES USING (TABLE_ID) WHERE SUBSTRING_INDEX(t.NAME, '/', 1) = {}",
+        quote(schema)
+    );
+    let action = "read the ids of the table's indexes";
+    session.collect_rows(action, &sql, |row| row.text(0)).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parses_only_non_unique_indexes() {
+        let create = "CREATE TABLE `t (` (\n  `a,\n  KEY ``x`` (` int COMMENT 'KEY `y` (a), ',\n  PRIMARY KEY (`id`),\n  \
+             UNIQUE KEY `u` (`a`),\n  KEY `k``1` (`a`,`b`),\n  KEY `p` (`c`(3),`d` DESC),\n  SPATIAL KEY `s` (`g`),\n  \
+             KEY `i` (`a`) /*!80000 INVISIBLE */\n) ENGINE=InnoDB /*!50100 PARTITION BY KEY (a) */";
+        let indexes = IndexDefinition::parse_all(create);
+        let names: Vec<_> = indexes.iter().map(|index| index.name.as_str()).collect();
+        assert_eq!(names, ["k`1", "p", "s", "i"]);
+        let plain = indexes.iter().filter_map(|index| index.plain_columns.clone());
+        assert_eq!(plain.collect::<Vec<_>>(), [["a", "b"]]);
+        assert_eq!(indexes[3].text, "KEY `i` (`a`) /*!80000 INVISIBLE */");
+    }
+}

@@ -1,0 +1,160 @@
+//! The statements that move foreign keys from the original table to the shadow table during the cutover.
+//!
+//! `RENAME TABLE` makes the children follow the original table, so the cutover takes several statements, each of which
+//! commits. All related tables stay locked until the last one. If the primary fails in between, its successor calls
+//! [`ForeignKeyCutover::settle`] before it admits clients.
+
+use std::collections::BTreeSet;
+
+use super::ForeignKeyPlan;
+use super::attach::{MISSING_PARENT, detach, run_unchecked};
+use super::constraint::ForeignKey;
+use super::stand_ins::find_parent;
+use crate::alter::work_schemas::AlterTempSchemaSql;
+use crate::alter::{AlterError, ForeignKeyRefusal, RETIRED_SCHEMA, SHADOW_SCHEMA};
+use crate::session::admin::{AdminSession, AdminSessionError, quote};
+use crate::session::verify::TableName;
+
+/// The name of an empty table that moves to the retired schema together with the original table. It shows that the
+/// swap has happened even after the original has been dropped. Its comment is the name of the altered table's schema.
+const MARKER_TABLE: &str = "quorate_alter_swap";
+
+/// The tables that a foreign key connects with the altered table, at one point in time.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ForeignKeyCutover {
+    /// The parents before and after the change, and the children. May include the table itself.
+    related: BTreeSet<TableName>,
+}
+
+impl ForeignKeyCutover {
+    /// Finds the parents of `table`, and refuses any that does not exist.
+    pub(in crate::alter) async fn new(
+        session: &mut AdminSession,
+        table: &TableName,
+        plan: &ForeignKeyPlan,
+        children: Vec<TableName>,
+    ) -> Result<Self, AlterError> {
+        let current = ForeignKey::of_table(session, table).await?;
+        let mut related = BTreeSet::from_iter(children);
+        for key in current.iter().chain(plan.keys()) {
+            related.insert(find_parent(session, &key.parent).await?);
+        }
+        Ok(Self { related })
+    }
+
+    /// Returns whether the table has foreign keys or children, before or after the change.
+    pub(in crate::alter) fn is_needed(&self) -> bool {
+        !self.related.is_empty()
+    }
+
+    /// Returns the further tables that the cutover must lock for writing.
+    pub(in crate::alter) fn tables_to_lock(&self) -> impl Iterator<Item = TableName> {
+        let marker = self.is_needed().then(|| marker_in(SHADOW_SCHEMA));
+        self.related.iter().cloned().chain(marker)
+    }
+
+    /// Creates the marker table if it is needed and missing. Commits.
+    pub(in crate::alter) async fn create_marker(
+        &self,
+        session: &mut AdminSession,
+        table: &TableName,
+    ) -> Result<(), AdminSessionError> {
+        let marker = marker_in(SHADOW_SCHEMA);
+        if !self.is_needed() || AlterTempSchemaSql::list_tables(session).await?.contains(&marker) {
+            return Ok(());
+        }
+        // Under `LOCK TABLES`, a new foreign key may reference only a locked table. Locking the marker also locks the
+        // name of its missing parent, which the temporary keys of an attachment reference.
+        let sql = format!(
+            "CREATE TABLE {} (id INT PRIMARY KEY, FOREIGN KEY (id) REFERENCES {MISSING_PARENT} (id)) \
+             ENGINE=InnoDB COMMENT={}",
+            marker.quoted(),
+            quote(&table.schema)
+        );
+        run_unchecked(session, "create the marker table for the cutover", &sql).await
+    }
+
+    /// Adds the planned foreign keys to the shadow table, and checks the result. Commits.
+    pub(in crate::alter) async fn attach_shadow_table(
+        session: &mut AdminSession,
+        table: &TableName,
+        plan: &ForeignKeyPlan,
+    ) -> Result<(), AlterError> {
+        let shadow = AlterTempSchemaSql::shadow_table(table);
+        let parent_for = |parent: &TableName| match parent == table {
+            true => shadow.clone(),
+            false => parent.clone(),
+        };
+        plan.attachment.apply(session, &shadow, &parent_for).await?;
+        let expected = plan.keys().iter().map(|key| ForeignKey {
+            parent: parent_for(&key.parent),
+            ..key.clone()
+        });
+        let expected: Vec<_> = expected.collect();
+        match ForeignKey::of_table(session, &shadow).await? == expected {
+            true => Ok(()),
+            false => Err(ForeignKeyRefusal::NotReproducible {
+                detail: "a parent table has changed".to_owned(),
+            }
+            .into()),
+        }
+    }
+
+    /// Returns the addition to the `RENAME TABLE` statement that swaps the tables.
+    pub(in crate::alter) fn marker_rename(&self) -> String {
+        let (from, to) = (marker_in(SHADOW_SCHEMA), marker_in(RETIRED_SCHEMA));
+        match self.is_needed() {
+            true => format!(", {} TO {}", from.quoted(), to.quoted()),
+            false => String::new(),
+        }
+    }
+
+    /// Completes a cutover whose tables have been swapped, or undoes one whose tables have not. Afterwards no foreign
+    /// key connects a table of the application with one of Quorate's. Changes nothing if that is already so.
+    ///
+    /// # Errors
+    /// Fails if the server rejects a statement. The call can be repeated.
+    pub async fn settle(session: &mut AdminSession) -> Result<(), AdminSessionError> {
+        let tables = AlterTempSchemaSql::list_tables(session).await?;
+        let others_in = |schema: &str| -> Vec<_> {
+            let is_other = |one: &&TableName| one.schema == schema && one.table != MARKER_TABLE;
+            tables.iter().filter(is_other).collect()
+        };
+        if tables.contains(&marker_in(SHADOW_SCHEMA)) {
+            for table in others_in(SHADOW_SCHEMA) {
+                detach(session, table).await?;
+            }
+        } else if tables.contains(&marker_in(RETIRED_SCHEMA)) {
+            for table in others_in(RETIRED_SCHEMA) {
+                let sql = format!("DROP TABLE {}", table.quoted());
+                run_unchecked(session, "drop the replaced table", &sql).await?;
+            }
+            reattach_children(session).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Makes the foreign keys that still reference the dropped original reference the altered table. A table adopts the
+/// keys that reference its new name, and takes them along when it is renamed again.
+async fn reattach_children(session: &mut AdminSession) -> Result<(), AdminSessionError> {
+    let action = "point the foreign keys of the child tables to the altered table";
+    let sql = format!(
+        "SELECT (SELECT TABLE_COMMENT FROM information_schema.TABLES WHERE {}), REFERENCED_TABLE_NAME \
+         FROM information_schema.REFERENTIAL_CONSTRAINTS WHERE UNIQUE_CONSTRAINT_SCHEMA = {} LIMIT 1",
+        marker_in(RETIRED_SCHEMA).condition(),
+        quote(RETIRED_SCHEMA)
+    );
+    let result = session.run(action, &sql).await?;
+    let Some(table) = result.rows.first().and_then(TableName::from_row) else {
+        return Ok(());
+    };
+    let retired = AlterTempSchemaSql::retired_table(&table).quoted();
+    let table = table.quoted();
+    let sql = format!("RENAME TABLE {table} TO {retired}, {retired} TO {table}");
+    run_unchecked(session, action, &sql).await
+}
+
+fn marker_in(schema: &str) -> TableName {
+    TableName::new(schema, MARKER_TABLE)
+}
