@@ -85,7 +85,7 @@ impl AlterTestbed {
     pub(crate) async fn check(&mut self, case: &Case) -> anyhow::Result<Verdict> {
         let mut last_error = String::new();
         for _ in 0..2 {
-            match Box::pin(self.judge(case)).await {
+            match Box::pin(self.compare_result_and_cost(case)).await {
                 Ok(verdict) => return Ok(verdict),
                 Err(error) => last_error = format!("{error:#}"),
             }
@@ -104,7 +104,7 @@ impl AlterTestbed {
         Ok(Verdict::new(Outcome::Aborted, [difference]))
     }
 
-    async fn judge(&mut self, case: &Case) -> anyhow::Result<Verdict> {
+    async fn compare_result_and_cost(&mut self, case: &Case) -> anyhow::Result<Verdict> {
         let (mut verdict, cost) = self.execute(case).await?;
         let is_online = verdict.outcome == Outcome::Online;
         if case.writes.is_some() && cost.is_none() && !verdict.differences.is_empty() {
@@ -363,9 +363,10 @@ fn compare_results(expected: &AlterResult, run: &ClusterRun) -> Vec<Difference> 
             .map(|row| &row[..compared])
             .collect::<BTreeSet<_>>()
     });
+    // The manual states that an online schema change returns no warnings.
     let missing = wanted
         .iter()
-        .find(|row| !found_set.contains(&row[..compared]));
+        .find(|row| !run.is_online && !found_set.contains(&row[..compared]));
     let missing = missing.map(|row| match row[2].contains(" at row ") {
         true => Difference::new(
             "warnings: missing for a row",

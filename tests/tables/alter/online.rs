@@ -20,7 +20,7 @@ const ROWS_READ: &str = "SHOW GLOBAL STATUS LIKE 'Innodb_rows_read'";
 /// Stands for the error of a change whose code is unknown, because only its message is reported.
 pub(super) const UNKNOWN_CODE: u16 = u16::MAX;
 
-/// What a client sees of an `ALTER TABLE`.
+/// The result of an `ALTER TABLE`, as its client sees it.
 #[derive(Default)]
 pub(super) struct AlterResult {
     pub(super) response: Response,
