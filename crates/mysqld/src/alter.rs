@@ -9,6 +9,7 @@ mod clauses;
 mod compare;
 mod conversion;
 mod copy;
+mod create_table;
 mod cutover;
 mod definition;
 mod dependents;
@@ -19,6 +20,7 @@ mod key_range;
 mod lossy;
 mod plan;
 mod refusal;
+mod row_error;
 mod session_settings;
 mod statistics;
 mod value_check;
@@ -27,6 +29,7 @@ mod work_schemas;
 pub use self::clauses::AlterClauseError;
 pub use self::compare::{RowDifference, RowDifferences, ShadowTableComparison};
 pub use self::copy::{ChunkCopyResult, ShadowTableCopy};
+pub use self::create_table::ExpectedDefinitions;
 pub use self::dry_run::AlterDryRun;
 pub use self::existing_table::TableSizeEstimate;
 pub use self::key::KeyText;
@@ -62,22 +65,20 @@ impl AlterError {
     /// server.
     #[must_use]
     pub fn to_plain_alter_error(&self, schema: &str) -> Option<ServerError> {
-        /// MySQL's "Column cannot be null", which `INSERT` returns where `ALTER TABLE` returns
-        /// error 1138.
-        const ER_BAD_NULL_ERROR: u16 = 1048;
         let Self::Server(error) = self else {
             return None;
         };
         let error = error.server_error()?;
-        // Strip the row number: it counts from the start of one chunk, not of the table.
-        let message = error
-            .message
-            .rsplit_once(" at row ")
-            .map_or(&*error.message, |(prefix, _)| prefix);
-        Some(match error.code {
-            ER_BAD_NULL_ERROR => ServerError::new(1138, "22004", "Invalid use of NULL value"),
-            code => ServerError::new(code, &error.state, message.replace(SHADOW_SCHEMA, schema)),
-        })
+        let message = error.message.replace(SHADOW_SCHEMA, schema);
+        Some(ServerError::new(error.code, &error.state, message))
+    }
+
+    /// Returns whether the same statement may succeed later, or on the next primary.
+    #[must_use]
+    pub fn is_transient(&self) -> bool {
+        /// Lock wait timeouts, deadlocks, killed sessions, server shutdown and `super_read_only`.
+        const TRANSIENT_CODES: [u16; 9] = [1053, 1205, 1213, 1290, 1317, 1792, 1836, 3024, 3169];
+        matches!(self, Self::Server(error) if error.server_code().is_none_or(|code| TRANSIENT_CODES.contains(&code)))
     }
 
     /// Returns whether the error is a duplicate entry in a unique key. This may be transient,
@@ -91,4 +92,20 @@ impl AlterError {
 /// Returns [`AlterError::Refused`] with the given reason.
 fn refuse<T>(reason: OnlineAlterRejectionReason) -> Result<T, AlterError> {
     Err(AlterError::Refused(reason))
+}
+
+/// Refuses the change if the server rejects one of Quorate's own statements on the empty shadow table. Such an error
+/// does not mean that a plain `ALTER TABLE` would fail, so the client must not receive its code.
+fn refuse_if_rejected(result: Result<(), AdminSessionError>) -> Result<(), AlterError> {
+    let Err(error) = result else {
+        return Ok(());
+    };
+    let cause = error.server_error().cloned();
+    let error = AlterError::from(error);
+    match cause {
+        Some(cause) if !error.is_transient() => {
+            refuse(OnlineAlterRejectionReason::ShadowTableRejected { cause })
+        }
+        _ => Err(error),
+    }
 }

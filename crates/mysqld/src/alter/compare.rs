@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use super::clauses::AlterClauses;
-use super::definition::TableDefinition;
+use super::definition::{ColumnDefinition, TableDefinition};
 use super::key::KeyText;
 use super::key_range::KeyedTable;
 use super::plan::source_column;
@@ -55,9 +55,14 @@ impl ShadowTableComparison {
         (shadow, new): (&KeyedTable, &TableDefinition),
         clauses: &AlterClauses,
         allows_invalid_dates: bool,
+        uses_copy_algorithm: bool,
     ) -> Self {
         let mut columns = Vec::new();
-        for column in new.columns.iter().filter(|column| !column.is_generated) {
+        // An in-place change keeps the values of stored generated columns, but the copy computes them again.
+        let is_checked = |column: &&ColumnDefinition| {
+            !column.is_generated || column.is_stored_generated && !uses_copy_algorithm
+        };
+        for column in new.columns.iter().filter(is_checked) {
             let copied = format!("{}.{}", shadow.name, quote_name(&column.name));
             let is_wrong = match source_column(column, old, clauses) {
                 Ok(Some(source)) => CopiedColumn {
@@ -66,6 +71,7 @@ impl ShadowTableComparison {
                     original: &format!("{}.{}", original.name, quote_name(&source.name)),
                     copied: &copied,
                     allows_invalid_dates,
+                    uses_copy_algorithm,
                 }
                 .is_wrong(),
                 // An expression may give another value each time.

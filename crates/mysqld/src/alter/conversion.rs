@@ -48,6 +48,7 @@ impl ColumnTypeFamily {
 pub(super) fn conversion_expression(
     old: &ColumnDefinition,
     new: &ColumnDefinition,
+    uses_copy_algorithm: bool,
 ) -> Option<String> {
     use ColumnTypeFamily::{Date, Decimal, EnumOrSet, Float, Integer, Json, Text, Time, Year};
     let name = quote_name(&old.name);
@@ -62,6 +63,10 @@ pub(super) fn conversion_expression(
         // `INSERT` does not adjust a value that exceeds the digits of a type such as `FLOAT(9,2)`.
         (Float, Float) if new.column_type.contains('(') && old.column_type != new.column_type => {
             None
+        }
+        // `ALGORITHM=COPY` validates every date, whereas `INSERT` may copy the bytes of a bare column.
+        (Date, Date) if uses_copy_algorithm && old.column_type == new.column_type => {
+            Some(format!("COALESCE({name})"))
         }
         _ if old.data_type == new.data_type => Some(name),
         // Convert to a string first. Otherwise `INSERT` writes all digits of a FLOAT, omits leading

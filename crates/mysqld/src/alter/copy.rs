@@ -7,20 +7,25 @@ use quorate_binlog::{ChangeTrackedTable, KeyColumnValue};
 use quorate_types::SchemaChangeSpec;
 
 use super::compare::ShadowTableComparison;
-use super::definition::{TableDefinition, create_empty_copy, show_create, split_auto_increment};
+use super::create_table::{CreateTable, ExpectedDefinitions, create_empty_copy};
+use super::definition::{TableDefinition, show_create};
 use super::dependents::{refuse_columnless_checks, refuse_dependent_objects, refuse_foreign_keys};
 use super::key::{KeyText, refuse_time_zone_dependent_checks};
 use super::key_range::KeyedTable;
-use super::lossy::{refuse_date_conversions, refuse_non_ascii_text};
+use super::lossy::refuse_invalid_date_hazards;
 use super::plan::{GUARD_COLUMN, ShadowTableCopyPlan};
 use super::work_schemas::AlterTempSchemaSql;
-use super::{AlterError, OnlineAlterRejectionReason, SHADOW_SCHEMA, refuse, session_settings};
-use crate::session::admin::{AdminSession, AdminSessionError, comma_list, quote_name};
+use super::{
+    AlterError, OnlineAlterRejectionReason, SHADOW_SCHEMA, refuse, refuse_if_rejected,
+    session_settings,
+};
+use crate::session::admin::{AdminSession, AdminSessionError, comma_list, quote, quote_name};
 use crate::session::verify::TableName;
 
 pub(super) const PREPARE_ACTION: &str = "prepare the shadow table for the cutover";
 
-const COPY_ACTION: &str = "copy rows into the shadow table";
+const ALTER_ACTION: &str = "alter the shadow table";
+pub(super) const COPY_ACTION: &str = "copy rows into the shadow table";
 
 /// The result of copying one chunk of rows into the shadow table.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,11 +42,12 @@ pub struct ChunkCopyResult {
 pub struct ShadowTableCopy {
     pub(super) table: TableName,
     pub(super) plan: ShadowTableCopyPlan,
-    original_rows: KeyedTable,
-    shadow_rows: KeyedTable,
+    pub(super) original_rows: KeyedTable,
+    pub(super) shadow_rows: KeyedTable,
     comparison: ShadowTableComparison,
-    /// The original table's `CREATE TABLE` statement, without its `AUTO_INCREMENT` counter.
-    pub(super) definition: String,
+    pub(super) expected: ExpectedDefinitions,
+    /// The optimizer hint, if any, that sets the SQL mode in which rows are inserted.
+    sql_mode_hint: String,
     /// Whether the `ALTER TABLE` sets the `AUTO_INCREMENT` counter explicitly.
     pub(super) sets_auto_increment: bool,
 }
@@ -75,11 +81,10 @@ impl ShadowTableCopy {
         }
         let table = TableName::from_alteration(alteration);
         refuse_dependent_objects(session, &table).await?;
-        refuse_non_ascii_text(&show_create(session, &table).await?)?;
         AlterTempSchemaSql::create(session, progress).await?;
         let result = async {
-            Self::create_shadow_table(session, alteration).await?;
-            Self::resume(session, alteration, started_s).await
+            let expected = Self::create_shadow_table(session, alteration).await?;
+            Self::resume(session, alteration, started_s, expected).await
         };
         let result = result.await;
         if result.is_err() {
@@ -88,7 +93,8 @@ impl ShadowTableCopy {
         result
     }
 
-    /// Resumes the copy into an existing shadow table.
+    /// Resumes the copy into an existing shadow table. `expected` comes from
+    /// [`ShadowTableCopy::expected_definitions`] of the copy that created that table.
     ///
     /// # Errors
     /// Fails if the shadow table is missing or no longer matches the original table.
@@ -96,6 +102,7 @@ impl ShadowTableCopy {
         session: &mut AdminSession,
         alteration: &SchemaChangeSpec,
         started_s: u64,
+        expected: ExpectedDefinitions,
     ) -> Result<Self, AlterError> {
         let (table, clauses) = (
             TableName::from_alteration(alteration),
@@ -108,18 +115,15 @@ impl ShadowTableCopy {
         let old = TableDefinition::of(session, &table).await?;
         let shadow = AlterTempSchemaSql::shadow_table(&table);
         let new = TableDefinition::of(session, &shadow).await?;
-        let (_, definition) = split_auto_increment(&show_create(session, &table).await?);
         let new_definition = show_create(session, &shadow).await?;
-        let allows_invalid_dates =
-            session_settings::allows_invalid_dates(session, alteration).await?;
+        let modes = session_settings::copy_algorithm_modes(session, alteration).await?;
         session.run(COPY_ACTION, "COMMIT").await?;
-        // The old definition is checked again, because an older version may have begun the change.
-        refuse_non_ascii_text(&definition)?;
-        refuse_non_ascii_text(&new_definition)?;
-        if allows_invalid_dates {
-            refuse_date_conversions(&old, &new, &clauses)?;
+        let has_mode = |name: &str| modes.iter().any(|mode| mode == name);
+        let uses_copy = expected.uses_copy_algorithm;
+        if has_mode("ALLOW_INVALID_DATES") {
+            refuse_invalid_date_hazards(&old, &new, &clauses, uses_copy)?;
         }
-        let plan = ShadowTableCopyPlan::new(&table, &old, &new, &clauses, started_s)?;
+        let plan = ShadowTableCopyPlan::new(&table, &old, &new, &clauses, started_s, uses_copy)?;
         refuse_time_zone_dependent_checks(&plan.key, &new, &new_definition)?;
         let original_rows = KeyedTable::new(&table, &old, &plan.old_index, &plan.key, |key| {
             key.old.clone()
@@ -131,15 +135,21 @@ impl ShadowTableCopy {
             (&original_rows, &old),
             (&shadow_rows, &new),
             &clauses,
-            allows_invalid_dates,
+            has_mode("ALLOW_INVALID_DATES") && !has_mode("NO_ZERO_IN_DATE"),
+            uses_copy,
         );
+        let sql_mode_hint = match uses_copy {
+            true => format!("SET_VAR(sql_mode={})", quote(&modes.join(","))),
+            false => String::new(),
+        };
         Ok(Self {
             plan,
             original_rows,
             shadow_rows,
             comparison,
             table,
-            definition,
+            expected,
+            sql_mode_hint,
             sets_auto_increment: clauses.sets_auto_increment,
         })
     }
@@ -147,20 +157,43 @@ impl ShadowTableCopy {
     async fn create_shadow_table(
         session: &mut AdminSession,
         alteration: &SchemaChangeSpec,
-    ) -> Result<(), AlterError> {
+    ) -> Result<ExpectedDefinitions, AlterError> {
         let table = TableName::from_alteration(alteration);
         let shadow = AlterTempSchemaSql::shadow_table(&table);
-        create_empty_copy(session, &table, &shadow).await?;
-        let action = "alter the shadow table";
-        let sql = format!("ALTER TABLE {} {}", shadow.quoted(), alteration.change);
-        session_settings::run_with_client_settings(session, alteration, (action, &sql)).await?;
+        let original = create_empty_copy(session, &table, &shadow).await?.digest();
+        let uses_copy_algorithm = alter_empty_copy(session, alteration, &shadow).await?;
+        let altered = CreateTable::read(session, &shadow).await?.digest();
         refuse_foreign_keys(session, &shadow).await?;
         refuse_columnless_checks(session, &shadow).await?;
         add_guard_column(session, &shadow).await?;
         // Rebuild the table while it is empty, so that adding the guard column does not count
         // towards the limited number of instant changes that a table can have.
         let sql = format!("ALTER TABLE {} FORCE", shadow.quoted());
-        Ok(session.execute(action, &sql).await?)
+        refuse_if_rejected(session.execute(ALTER_ACTION, &sql).await)?;
+        // Every `ALTER TABLE` prints the expressions anew. Find out now whether that changes them.
+        let guarded = CreateTable::read(session, &shadow).await?;
+        if guarded.without_column(GUARD_COLUMN).digest() != altered {
+            return refuse(OnlineAlterRejectionReason::UnstableDefinition);
+        }
+        Ok(ExpectedDefinitions {
+            original,
+            altered,
+            uses_copy_algorithm,
+        })
+    }
+
+    /// Returns the definitions that the cutover checks. They must be saved for [`ShadowTableCopy::resume`].
+    #[must_use]
+    pub fn expected_definitions(&self) -> &ExpectedDefinitions {
+        &self.expected
+    }
+
+    /// Returns whether a statement from the binlog creates a table in one of Quorate's temporary schemas. Such a
+    /// statement names the original table after `LIKE`, but does not change it.
+    #[must_use]
+    pub fn creates_empty_copy(statement: &str) -> bool {
+        let rest = statement.strip_prefix("CREATE TABLE `");
+        rest.is_some_and(|rest| rest.starts_with(SHADOW_SCHEMA))
     }
 
     /// Returns the description of the original table that is needed to extract changed keys from
@@ -223,7 +256,13 @@ impl ShadowTableCopy {
         rows: u64,
     ) -> Result<ChunkCopyResult, AlterError> {
         let range = self.original_rows.next_range(session, after, rows).await?;
-        self.insert(session, &range.condition).await?;
+        if let Err(error) = self.insert(session, &range.condition).await {
+            let chunk = Some(range.condition.as_str());
+            return Err(self
+                .translate_row_error(session, error, chunk)
+                .await?
+                .into());
+        }
         Ok(ChunkCopyResult {
             last_key: range.last_key,
         })
@@ -251,8 +290,10 @@ impl ShadowTableCopy {
                 .await?;
         }
         for keys in self.original_rows.conditions_for(keys) {
-            self.insert(session, &format!("{keys} AND {original_bound}"))
-                .await?;
+            let condition = format!("{keys} AND {original_bound}");
+            if let Err(error) = self.insert(session, &condition).await {
+                return Err(self.translate_row_error(session, error, None).await?.into());
+            }
         }
         Ok(())
     }
@@ -270,18 +311,23 @@ impl ShadowTableCopy {
             .await?)
     }
 
-    async fn insert(&self, session: &mut AdminSession, condition: &str) -> Result<(), AlterError> {
+    async fn insert(
+        &self,
+        session: &mut AdminSession,
+        condition: &str,
+    ) -> Result<(), AdminSessionError> {
         let names = self.plan.values.iter().map(|(name, _)| quote_name(name));
         let values = self.plan.values.iter().map(|(_, value)| value.clone());
         let sql = format!(
-            "INSERT /*+ {} */ INTO {} ({}) SELECT {} FROM {} WHERE {condition}",
+            "INSERT /*+ {} {} */ INTO {} ({}) SELECT {} FROM {} WHERE {condition}",
             self.original_rows.hints(),
+            self.sql_mode_hint,
             self.shadow_rows.name,
             comma_list(names),
             comma_list(values),
             self.original_rows.source(),
         );
-        Ok(session.execute(COPY_ACTION, &sql).await?)
+        session.execute(COPY_ACTION, &sql).await
     }
 
     /// Converts a key from a binlog row event for use with [`ShadowTableCopy::recopy_rows`]. Returns `None` if
@@ -292,6 +338,27 @@ impl ShadowTableCopy {
     }
 }
 
+/// Applies the client's clauses to the empty table `copy`. Returns whether MySQL needs `ALGORITHM=COPY` for them.
+async fn alter_empty_copy(
+    session: &mut AdminSession,
+    alteration: &SchemaChangeSpec,
+    copy: &TableName,
+) -> Result<bool, AdminSessionError> {
+    /// Errors for a change that cannot run in place. A partitioning clause cannot even follow a comma.
+    const NOT_IN_PLACE_CODES: [u16; 3] = [1064, 1845, 1846];
+    let (name, change) = (copy.quoted(), &alteration.change);
+    let sql = format!("ALTER TABLE {name} ALGORITHM=INPLACE, {change}");
+    match session_settings::run_with_client_settings(session, alteration, (ALTER_ACTION, &sql))
+        .await
+    {
+        Err(error) if error.has_code(&NOT_IN_PLACE_CODES) => {}
+        result => return result.map(|()| false),
+    }
+    let sql = format!("ALTER TABLE {name} {change}");
+    session_settings::run_with_client_settings(session, alteration, (ALTER_ACTION, &sql)).await?;
+    Ok(true)
+}
+
 /// Adds the guard column [`GUARD_COLUMN`] with `ALGORITHM=INSTANT`. Refuses tables that do not support
 /// instant changes, because the cutover must drop the column instantly.
 pub(super) async fn add_guard_column(
@@ -300,11 +367,10 @@ pub(super) async fn add_guard_column(
 ) -> Result<(), AlterError> {
     let new = new.quoted();
     let sql = format!("ALTER TABLE {new} ADD COLUMN {GUARD_COLUMN} TINYINT, ALGORITHM=INSTANT");
-    match session
-        .run_ignoring(&[1845, 1846], PREPARE_ACTION, &sql)
-        .await?
-    {
-        Some(_) => Ok(()),
-        None => refuse(OnlineAlterRejectionReason::NoInstantColumns),
+    match session.execute(PREPARE_ACTION, &sql).await {
+        Err(error) if error.has_code(&[1845, 1846]) => {
+            refuse(OnlineAlterRejectionReason::NoInstantColumns)
+        }
+        result => refuse_if_rejected(result),
     }
 }

@@ -2,7 +2,8 @@
 //! original's place.
 
 use super::copy::{PREPARE_ACTION, ShadowTableCopy, add_guard_column};
-use super::definition::{TableDefinition, show_create, split_auto_increment};
+use super::create_table::CreateTable;
+use super::definition::TableDefinition;
 use super::dependents::refuse_dependent_objects;
 use super::plan::GUARD_COLUMN;
 use super::work_schemas::AlterTempSchemaSql;
@@ -74,8 +75,7 @@ impl ShadowTableCopy {
     /// Fails if, for example, another statement has altered the original table. The original then
     /// stays in place.
     pub async fn cut_over(&self, session: &mut AdminSession) -> Result<(), AlterError> {
-        let (_, definition) = split_auto_increment(&show_create(session, &self.table).await?);
-        if definition != self.definition {
+        if CreateTable::read(session, &self.table).await?.digest() != self.expected.original {
             return refuse(OnlineAlterRejectionReason::ConcurrentAlter {
                 table: self.table.clone(),
             });
@@ -85,11 +85,15 @@ impl ShadowTableCopy {
         let action = "swap the shadow table with the original table";
         let table = self.table.quoted();
         let old = AlterTempSchemaSql::retired_table(&self.table).quoted();
-        let new = AlterTempSchemaSql::shadow_table(&self.table).quoted();
+        let shadow = AlterTempSchemaSql::shadow_table(&self.table);
+        let new = shadow.quoted();
         // Transactions with an older snapshot would see a partly filled shadow table. Dropping the
         // guard column makes them fail with error 1412 instead.
         let sql = format!("ALTER TABLE {new} DROP COLUMN {GUARD_COLUMN}, ALGORITHM=INSTANT");
         session.run(action, &sql).await?;
+        if CreateTable::read(session, &shadow).await?.digest() != self.expected.altered {
+            return refuse(OnlineAlterRejectionReason::DefinitionMismatch);
+        }
         let sql = format!("RENAME TABLE {table} TO {old}, {new} TO {table}");
         Ok(session.execute(action, &sql).await?)
     }
@@ -104,8 +108,10 @@ impl ShadowTableCopy {
             return Ok(());
         }
         let new = AlterTempSchemaSql::shadow_table(&self.table);
-        let (next, _) = split_auto_increment(&show_create(session, &self.table).await?);
-        let (shadow_next, _) = split_auto_increment(&show_create(session, &new).await?);
+        let next = CreateTable::read(session, &self.table)
+            .await?
+            .auto_increment;
+        let shadow_next = CreateTable::read(session, &new).await?.auto_increment;
         if let Some(next) = next.filter(|next| shadow_next.is_none_or(|new| new < *next)) {
             let new = new.quoted();
             let sql = format!("ALTER TABLE {new} AUTO_INCREMENT={next}, ALGORITHM=INPLACE");

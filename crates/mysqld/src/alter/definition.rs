@@ -1,7 +1,7 @@
 //! Reads table definitions (columns, unique keys and expressions) from the server's data
 //! dictionary.
 
-use super::{AlterError, OnlineAlterRejectionReason, refuse, session_settings};
+use super::{AlterError, OnlineAlterRejectionReason, refuse};
 use crate::session::admin::{AdminSession, AdminSessionError, quote_name};
 use crate::session::verify::TableName;
 
@@ -23,6 +23,7 @@ pub(super) struct ColumnDefinition {
     /// Whether the default is `CURRENT_TIMESTAMP`.
     pub(super) defaults_to_now: bool,
     pub(super) is_generated: bool,
+    pub(super) is_stored_generated: bool,
     pub(super) is_auto_increment: bool,
 }
 
@@ -40,6 +41,17 @@ impl ColumnDefinition {
 
     pub(super) fn is_unsigned(&self) -> bool {
         self.column_type.contains("unsigned")
+    }
+
+    pub(super) fn is_date(&self) -> bool {
+        matches!(&*self.data_type, "date" | "datetime" | "timestamp")
+    }
+
+    /// Returns whether `column_type` may show different `ENUM` or `SET` labels as the same text. The server prints `?`
+    /// for a character outside utf8mb3, and drops leading zeros from the bytes of a hexadecimal label.
+    pub(super) fn has_inexact_labels(&self) -> bool {
+        let marks = ["?", "(x'", ",x'"];
+        marks.iter().any(|mark| self.column_type.contains(mark))
     }
 }
 
@@ -78,7 +90,11 @@ impl TableDefinition {
     pub(super) fn timestamp_in_expression(&self) -> Option<&ColumnDefinition> {
         self.columns.iter().find(|column| {
             let name = quote_name(&column.name).to_lowercase();
-            let mentions_column = |expression: &String| expression.to_lowercase().contains(&name);
+            // `information_schema` garbles the non-ASCII characters of an expression.
+            let mentions_column = |expression: &String| match name.is_ascii() {
+                true => expression.to_lowercase().contains(&name),
+                false => !expression.is_ascii(),
+            };
             column.data_type == "timestamp" && self.expressions.iter().any(mentions_column)
         })
     }
@@ -98,7 +114,7 @@ impl TableDefinition {
              COLUMN_DEFAULT IS NOT NULL OR EXTRA LIKE '%DEFAULT_GENERATED%', \
              GENERATION_EXPRESSION <> '', EXTRA LIKE '%auto_increment%', \
              COLUMN_DEFAULT LIKE 'CURRENT_TIMESTAMP%' AND DATA_TYPE IN ('datetime', 'timestamp'), \
-             EXTRA LIKE '%DEFAULT_GENERATED%' \
+             EXTRA LIKE '%DEFAULT_GENERATED%', EXTRA LIKE '%STORED GENERATED%' \
              FROM information_schema.COLUMNS WHERE {table_filter} ORDER BY ORDINAL_POSITION"
         );
         let result = session.run("read the table's columns", &sql).await?;
@@ -118,6 +134,7 @@ impl TableDefinition {
                 is_auto_increment: is_true(9),
                 defaults_to_now: is_true(10),
                 has_default_expression: is_true(11),
+                is_stored_generated: is_true(12),
             }
         });
         let columns: Vec<_> = columns.collect();
@@ -174,7 +191,7 @@ async fn read_unique_indexes(
     Ok(keys)
 }
 
-/// Returns the current output of `SHOW CREATE TABLE`.
+/// Returns the current output of `SHOW CREATE TABLE` as text, in which non-ASCII literals may be inexact.
 pub(super) async fn show_create(
     session: &mut AdminSession,
     table: &TableName,
@@ -184,66 +201,4 @@ pub(super) async fn show_create(
     let result = session.run(action, &sql).await?;
     let text = result.rows.first().and_then(|row| row.text(1));
     text.ok_or(AdminSessionError::UnexpectedResponse { action })
-}
-
-/// Creates `copy` as an empty table with the definition of `table`. The two must have the same name
-/// in different schemas.
-pub(super) async fn create_empty_copy(
-    session: &mut AdminSession,
-    table: &TableName,
-    copy: &TableName,
-) -> Result<(), AlterError> {
-    /// Access-denied errors, which the server returns if the table has an explicit tablespace or
-    /// `DATA DIRECTORY`.
-    const ACCESS_DENIED_CODES: [u16; 3] = [1044, 1142, 1227];
-    let action = "create an empty table with the same definition";
-    session_settings::apply_defaults(session).await?;
-    let create = show_create(session, table).await?;
-    // The parent tables of its foreign keys do not exist in the other schema.
-    let disable_fk_checks = "SET SESSION foreign_key_checks=0";
-    session.run(action, disable_fk_checks).await?;
-    session.run(action, &copy.use_schema_sql()).await?;
-    if session
-        .run_ignoring(&ACCESS_DENIED_CODES, action, &create)
-        .await?
-        .is_none()
-    {
-        return refuse(OnlineAlterRejectionReason::CreateDenied);
-    }
-    // Switch back, because some defaults in an `ALTER TABLE` come from the current schema.
-    session.run(action, &table.use_schema_sql()).await?;
-    Ok(session_settings::apply_defaults(session).await?)
-}
-
-/// Splits a `CREATE TABLE` statement into its `AUTO_INCREMENT` counter, which changes as rows are
-/// inserted, and the statement without the counter.
-pub(super) fn split_auto_increment(create: &str) -> (Option<u64>, String) {
-    const OPTION: &str = " AUTO_INCREMENT=";
-    // The table options follow the last closing parenthesis that starts a line.
-    let options = create.rfind("\n) ").map_or(0, |at| at + 1);
-    let Some(at) = create[options..].find(OPTION).map(|at| at + options) else {
-        return (None, create.to_owned());
-    };
-    let number = &create[at + OPTION.len()..];
-    let digits = number.find(|c: char| !c.is_ascii_digit());
-    let (number, rest) = number.split_at(digits.unwrap_or(number.len()));
-    (number.parse().ok(), format!("{}{rest}", &create[..at]))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn splits_auto_increment_counter_from_definition() {
-        let create = |next: &str| {
-            format!(
-                "CREATE TABLE `t` (\n  `id` int NOT NULL AUTO_INCREMENT COMMENT ' AUTO_INCREMENT=7',\n  \
-                 PRIMARY KEY (`id`)\n) ENGINE=InnoDB{next} DEFAULT CHARSET=utf8mb4"
-            )
-        };
-        let with_counter = split_auto_increment(&create(" AUTO_INCREMENT=42"));
-        assert_eq!(with_counter, (Some(42), create("")));
-        assert_eq!(split_auto_increment(&create("")), (None, create("")));
-    }
 }

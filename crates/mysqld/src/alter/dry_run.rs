@@ -6,7 +6,8 @@ use std::collections::BTreeSet;
 use quorate_sql::{SqlToken, SqlTokenizer};
 use quorate_types::SchemaChangeSpec;
 
-use super::definition::{create_empty_copy, show_create};
+use super::create_table::create_empty_copy;
+use super::definition::show_create;
 use super::{AlterError, session_settings};
 use crate::session::admin::{AdminSession, AdminSessionError, quote, quote_name};
 use crate::session::verify::TableName;

@@ -105,7 +105,7 @@ impl TableSizeEstimate {
         /// Errors which mean that the change cannot be executed, or cannot be parsed, with this
         /// `ALGORITHM` clause. If the change itself is invalid, the next method that is tried
         /// reports that.
-        const UNSUPPORTED_CODES: [u16; 4] = [1064, 1845, 1846, 4092];
+        const UNSUPPORTED_CODES: [u16; 8] = [1064, 1118, 1845, 1846, 4092, 4093, 4157, 4158];
         let (name, change) = (self.name.quoted(), &alteration.change);
         let sql = format!("ALTER TABLE {name} ALGORITHM={algorithm}, {change}");
         match session_settings::run_with_client_settings(

@@ -201,7 +201,8 @@ fn key_column_type(
             .column_type
             .starts_with(old.column_type.trim_end_matches(')'))
         && label_count(old) <= label_count(new)
-        && !has_empty_label(new);
+        && !has_empty_label(new)
+        && !old.has_inexact_labels();
     let unsigned_integer = KeyColumnType::Integer { unsigned: true };
     let (kind, is_compatible) = match (old.integer_bits(), old.data_type.as_str()) {
         (Some(bits), _) => {

@@ -21,6 +21,8 @@ pub(super) struct ShadowTableCopyPlan {
     /// The shadow table's columns to insert into, each with the SQL expression that is selected for
     /// it.
     pub(super) values: Vec<(String, String)>,
+    /// The `CHAR` and `BINARY` columns that keep their type and collation, except for the length.
+    pub(super) fixed_length: Vec<String>,
     pub(super) key: Vec<KeyColumn>,
     /// The name of the key's index in the original table. `new_index` is its name in the shadow
     /// table.
@@ -36,6 +38,7 @@ impl ShadowTableCopyPlan {
         new: &TableDefinition,
         clauses: &AlterClauses,
         started_s: u64,
+        uses_copy_algorithm: bool,
     ) -> Result<Self, AlterError> {
         if let Some(column) = new.timestamp_in_expression() {
             return refuse(OnlineAlterRejectionReason::TimestampInExpression {
@@ -60,10 +63,11 @@ impl ShadowTableCopyPlan {
                 continue;
             }
             let value = match source {
-                Some(source) => conversion_expression(source, column).unwrap_or_else(|| {
-                    unconvertible.push(source.name.clone());
-                    String::new()
-                }),
+                Some(source) => conversion_expression(source, column, uses_copy_algorithm)
+                    .unwrap_or_else(|| {
+                        unconvertible.push(source.name.clone());
+                        String::new()
+                    }),
                 // Use the same time for all rows, as a single `ALTER TABLE` would.
                 None if column.defaults_to_now => format!("FROM_UNIXTIME({started_s})"),
                 None if column.is_nullable || column.has_default => continue,
@@ -76,16 +80,7 @@ impl ShadowTableCopyPlan {
                 columns: unconvertible,
             });
         }
-        // Every unused column must have been dropped explicitly. Otherwise the clauses were parsed
-        // incorrectly.
-        for column in &old.columns {
-            let name = column.name.to_lowercase();
-            if !used.contains(&name) && !clauses.dropped.contains(&name) {
-                return refuse(OnlineAlterRejectionReason::UnexplainedColumn {
-                    column: column.name.clone(),
-                });
-            }
-        }
+        refuse_unexplained_columns(old, &used, clauses)?;
         let source_of =
             |column: &ColumnDefinition| source_column(column, old, clauses).ok().flatten();
         let (old_index, new_index, key) = find_shared_key(old, new, &source_of)?;
@@ -99,6 +94,7 @@ impl ShadowTableCopyPlan {
                 key_columns: key.iter().filter_map(position).collect(),
             },
             values,
+            fixed_length: fixed_length_columns(old, new, clauses),
             key,
             old_index,
             new_index,
@@ -134,6 +130,40 @@ pub(super) fn source_column<'d>(
         }),
         source => Ok(source),
     }
+}
+
+/// Refuses a change unless every column that is not `used` was dropped explicitly. Otherwise the
+/// clauses were parsed incorrectly.
+fn refuse_unexplained_columns(
+    old: &TableDefinition,
+    used: &[String],
+    clauses: &AlterClauses,
+) -> Result<(), AlterError> {
+    for column in &old.columns {
+        let name = column.name.to_lowercase();
+        if !used.contains(&name) && !clauses.dropped.contains(&name) {
+            return refuse(OnlineAlterRejectionReason::UnexplainedColumn {
+                column: column.name.clone(),
+            });
+        }
+    }
+    Ok(())
+}
+
+fn fixed_length_columns(
+    old: &TableDefinition,
+    new: &TableDefinition,
+    clauses: &AlterClauses,
+) -> Vec<String> {
+    let keeps_type = |column: &&ColumnDefinition| {
+        let source = source_column(column, old, clauses).ok().flatten();
+        matches!(&*column.data_type, "char" | "binary")
+            && source.is_some_and(|source| {
+                source.data_type == column.data_type && source.collation == column.collation
+            })
+    };
+    let columns = new.columns.iter().filter(keeps_type);
+    columns.map(|column| column.name.clone()).collect()
 }
 
 /// Returns the implicit default that `ALTER TABLE` stores in a new `NOT NULL` column without a
@@ -201,7 +231,7 @@ mod tests {
             TableName::new("app", "t"),
             AlterClauses::parse(change, true)?,
         );
-        ShadowTableCopyPlan::new(&name, old, new, &clauses, 1_766_000_000)
+        ShadowTableCopyPlan::new(&name, old, new, &clauses, 1_766_000_000, false)
     }
 
     fn values(plan: &ShadowTableCopyPlan) -> Vec<(&str, &str)> {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use quorate_binlog::EventError;
+use quorate_mysql_wire::ServerError;
 
 use super::{RETIRED_SCHEMA, SHADOW_SCHEMA};
 use crate::session::admin::{comma_list, quote_name};
@@ -34,15 +35,15 @@ pub enum OnlineAlterRejectionReason {
     )]
     ConstantCheck { check: String },
     /// The cutover needs to drop a column with `ALGORITHM=INSTANT`.
-    #[error("tables with full-text indexes or ROW_FORMAT=COMPRESSED require a plain ALTER TABLE")]
-    NoInstantColumns,
-    #[error("the node's MySQL account is not allowed to create a table with the same definition")]
-    CreateDenied,
     #[error(
-        "the table definition contains non-ASCII text, or a `?` that SHOW CREATE TABLE may have \
-         printed for such text"
+        "tables with full-text indexes, ROW_FORMAT=COMPRESSED or the maximum number of columns \
+         require a plain ALTER TABLE"
     )]
-    NonAsciiText,
+    NoInstantColumns,
+    #[error("MySQL rejected a statement that prepares the shadow table: {cause}")]
+    ShadowTableRejected { cause: ServerError },
+    #[error("CREATE TABLE ... LIKE does not reproduce the table's definition")]
+    InexactCopy,
     #[error(transparent)]
     NoSharedKey(NoCommonUniqueKeyError),
 
@@ -55,8 +56,13 @@ pub enum OnlineAlterRejectionReason {
     InvalidDatesInExpression,
     #[error("the unique key column `{column}` may hold invalid dates under ALLOW_INVALID_DATES")]
     InvalidDatesInKey { column: String },
-    #[error("the values of `{column}` cannot be converted or computed under ALLOW_INVALID_DATES")]
-    InvalidDatesConverted { column: String },
+    #[error("the default of `{column}` cannot be computed under ALLOW_INVALID_DATES")]
+    InvalidDatesInDefault { column: String },
+    #[error(
+        "MySQL would rewrite the new definition, such as a literal in a CHECK constraint, during \
+         the cutover"
+    )]
+    UnstableDefinition,
     #[error(
         "a generated column or functional index depends on the TIMESTAMP column `{column}`, and \
          the copy could evaluate it in a different time zone"
@@ -111,6 +117,11 @@ pub enum OnlineAlterRejectionReason {
         "the shadow table does not match the original table, which was left unchanged: {detail}"
     )]
     RowMismatch { detail: String },
+    #[error(
+        "the shadow table does not have the definition that the ALTER TABLE produced; the original \
+         table was left unchanged"
+    )]
+    DefinitionMismatch,
 }
 
 /// The reason why no unique key can match rows between the original table and the shadow table.

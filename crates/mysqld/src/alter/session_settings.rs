@@ -34,9 +34,8 @@ const SYNTAX_MODES: [&str; 8] = [
     "PAD_CHAR_TO_FULL_LENGTH",
     "REAL_AS_FLOAT",
 ];
-/// SQL modes under which the server does not copy temporal values unchanged. It rejects some values
-/// that a column already holds, or shifts a `TIMESTAMP` in the hour that repeats when daylight
-/// saving time ends.
+/// SQL modes under which `INSERT … SELECT` validates temporal values instead of copying their bytes,
+/// as an in-place `ALTER TABLE` does.
 const TEMPORAL_MODES: [&str; 4] = [
     "NO_ZERO_DATE",
     "NO_ZERO_IN_DATE",
@@ -117,13 +116,15 @@ pub(super) async fn apply_for_row_copy(
     session.execute(CONFIGURE_ACTION, &sql).await
 }
 
-/// Returns whether the change runs under `ALLOW_INVALID_DATES`, which [`apply_for_row_copy`] leaves out.
-pub(super) async fn allows_invalid_dates(
+/// Returns the SQL modes under which `ALGORITHM=COPY` would store the rows. They include the ones that
+/// [`apply_for_row_copy`] leaves out.
+pub(super) async fn copy_algorithm_modes(
     session: &mut AdminSession,
     alteration: &SchemaChangeSpec,
-) -> Result<bool, AdminSessionError> {
-    let modes = sql_modes(session, alteration, &[]).await?;
-    Ok(modes.iter().any(|mode| mode == "ALLOW_INVALID_DATES"))
+) -> Result<Vec<String>, AdminSessionError> {
+    let mut modes = sql_modes(session, alteration, &[]).await?;
+    modes.push("NO_AUTO_VALUE_ON_ZERO".to_owned());
+    Ok(modes)
 }
 
 /// Returns the client's SQL modes, or the global ones if the request has none, minus [`SYNTAX_MODES`]

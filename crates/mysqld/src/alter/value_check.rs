@@ -59,8 +59,10 @@ pub(super) struct CopiedColumn<'c> {
     pub(super) original: &'c str,
     /// The SQL expression for the value in the shadow table.
     pub(super) copied: &'c str,
-    /// Whether the change runs under `ALLOW_INVALID_DATES`.
+    /// Whether the SQL mode lets every invalid date keep its value.
     pub(super) allows_invalid_dates: bool,
+    /// Whether a plain `ALTER TABLE` would use `ALGORITHM=COPY`.
+    pub(super) uses_copy_algorithm: bool,
 }
 
 impl CopiedColumn<'_> {
@@ -84,9 +86,15 @@ impl CopiedColumn<'_> {
         };
         let same_time = || format!("{copied} = CAST({original} AS TIME({}))", argument(new, 0));
         match (ValueKind::of(old), ValueKind::of(new)) {
-            (Exact | Text | Label, Label) => self.has_same_label(is_same),
+            (Exact | Text | Label, Label) => {
+                self.has_same_label(is_same && !old.has_inexact_labels())
+            }
             (Date, Date) if is_same && new.data_type == "timestamp" => {
-                format!("UNIX_TIMESTAMP({copied}) = UNIX_TIMESTAMP({original})")
+                match self.uses_copy_algorithm {
+                    // That algorithm keeps only the local time, which is ambiguous when daylight saving time ends.
+                    true => format!("CONCAT({copied}) = CONCAT({original})"),
+                    false => format!("UNIX_TIMESTAMP({copied}) = UNIX_TIMESTAMP({original})"),
+                }
             }
             (Date, Date) if is_same && !self.allows_invalid_dates => format!(
                 "{copied} = {original} OR {copied} + 0 = 0 AND ({}) IS NOT TRUE",

@@ -172,6 +172,8 @@ impl<L: CommittedLog> ChangedRowTracker<L> {
                     }
                 }
                 Some(XaOrUntrackedStatement::XaRollback(id)) => drop(self.prepared.remove(&id)),
+                Some(XaOrUntrackedStatement::UntrackedStatement(statement))
+                    if ShadowTableCopy::creates_empty_copy(&statement) => {}
                 Some(XaOrUntrackedStatement::UntrackedStatement(statement)) => {
                     let statement: String = statement.chars().take(200).collect();
                     let reason = OnlineAlterRejectionReason::UntrackedStatement { statement };

@@ -4,7 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_mysql_wire::ServerError;
-use quorate_mysqld::{AlterError, KeyText, OnlineAlterRejectionReason, TableName};
+use quorate_mysqld::{
+    AlterError, ExpectedDefinitions, KeyText, OnlineAlterRejectionReason, TableName,
+};
 use quorate_types::{SchemaChangeProgress, SchemaChangeSpec, error_chain};
 use serde::{Deserialize, Serialize};
 
@@ -41,16 +43,10 @@ impl SchemaChangeError {
 
 impl From<AlterError> for SchemaChangeError {
     fn from(error: AlterError) -> Self {
-        /// Transient MySQL errors: lock wait timeouts, deadlocks, killed sessions, server shutdown
-        /// and `super_read_only`.
-        const TRANSIENT_CODES: [u16; 9] = [1053, 1205, 1213, 1290, 1317, 1792, 1836, 3024, 3169];
         match &error {
             _ if error.is_duplicate() => Self::DuplicateKey(error),
-            AlterError::Server(server) => match server.server_code() {
-                Some(code) if !TRANSIENT_CODES.contains(&code) => Self::Fatal(error),
-                _ => Self::Interrupted(error_chain(&error)),
-            },
-            AlterError::Refused(_) | AlterError::Clause(_) => Self::Fatal(error),
+            _ if error.is_transient() => Self::Interrupted(error_chain(&error)),
+            _ => Self::Fatal(error),
         }
     }
 }
@@ -126,6 +122,10 @@ pub(super) struct SchemaChangeState {
     /// way. They see only that `made` is false, and restart the copy instead of misreading `copied`.
     #[serde(default)]
     pub(super) made_with_extended_key: bool,
+    /// The definitions that the cutover checks, once the shadow table exists. Older releases neither write nor keep
+    /// this field. Their shadow tables may be inexact, so a change without it is restarted.
+    #[serde(default)]
+    pub(super) expected: Option<ExpectedDefinitions>,
     pub(super) copied: ShadowTableCopyProgress,
     /// The number of rows copied so far.
     pub(super) rows: u64,

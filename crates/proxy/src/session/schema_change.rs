@@ -26,8 +26,9 @@ use checks::{is_table_shared, may_split, resolve_alteration};
 use info::{mark_online, mark_plain};
 
 /// Errors with which the server rejects `ALGORITHM=INSTANT`: the change does not support it, or the
-/// table has reached its limit of instant changes.
-const NOT_INSTANT_ERRORS: [u16; 3] = [1845, 1846, 4092];
+/// table has reached a limit on row size, row versions or columns. If such a limit also applies to a
+/// plain `ALTER TABLE`, the change of the shadow table reports it.
+const NOT_INSTANT_ERRORS: [u16; 7] = [1118, 1845, 1846, 4092, 4093, 4157, 4158];
 /// Name of a table that does not exist. DDL on it fails, but commits the open transaction first.
 const MISSING_TABLE: &str = "`quorate_alter_none`.`none`";
 /// Errors that report that a table does not exist, or that the client may not alter it.

@@ -74,6 +74,7 @@ impl SchemaChangeWorker {
             followed: ShadowTableCheckpoint::default(),
             made: false,
             made_with_extended_key: false,
+            expected: None,
             copied: ShadowTableCopyProgress::None,
             rows: 0,
             rows_in_all: existing.rows,
@@ -150,6 +151,7 @@ impl SchemaChangeWorker {
         mut change: SchemaChangeState,
     ) -> Result<Result<(SchemaChangeState, ShadowTableCopy), AlterError>, SchemaChangeError> {
         (change.made, change.made_with_extended_key) = (false, false);
+        change.expected = None;
         (change.copied, change.rows) = (ShadowTableCopyProgress::None, 0);
         change.followed = ShadowTableCheckpoint {
             next: self.wait_for_applied_log(session).await?.next().0,
@@ -165,6 +167,7 @@ impl SchemaChangeWorker {
             Err(error) => return Ok(Err(error)),
         };
         change.made_with_extended_key = copy.has_extended_key();
+        change.expected = Some(copy.expected_definitions().clone());
         change.made = !change.made_with_extended_key;
         AlterTempSchemaSql::write_progress(session, &change.to_json())
             .await

@@ -68,18 +68,18 @@ impl<'w> SchemaChangeJob<'w> {
         let mut session = worker.open_copy_session().await?;
         let alteration = change.alteration();
         let size = TableSizeEstimate::find(&mut session, &change.table_name()).await?;
-        let resumed = match change.made || change.made_with_extended_key {
-            true => {
-                Some(ShadowTableCopy::resume(&mut session, &alteration, change.started_s).await?)
+        let resumed = match change.expected.clone() {
+            Some(expected) => {
+                let started_s = change.started_s;
+                Some(ShadowTableCopy::resume(&mut session, &alteration, started_s, expected).await?)
             }
-            false => None,
+            None => None,
         };
         let (change, copy) = match resumed {
             Some(copy) if copy.has_extended_key() == change.made_with_extended_key => {
                 (change, copy)
             }
-            // The previous primary failed before it had created the shadow table, or ran an older release that
-            // copied the rows in another order.
+            // The previous primary failed before it had created the shadow table, or ran an older release.
             _ => {
                 unsaved.check.restart();
                 worker.create_shadow_table(&mut session, change).await??
