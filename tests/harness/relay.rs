@@ -37,6 +37,8 @@ struct RelayState {
     /// The number of cuts so far. It lets a connection notice a cut that was healed before its task
     /// ran.
     cut_count: u64,
+    /// The relay cuts itself instead of forwarding this text.
+    cut_at: Option<&'static str>,
     /// The mode for traffic from the connecting side to the target.
     forward: TrafficMode,
     /// The mode for traffic from the target to the connecting side.
@@ -76,7 +78,7 @@ impl TcpRelay {
         let state_tx = state.clone();
         tokio::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
-                tokio::spawn(serve(client, target, state_tx.subscribe()));
+                tokio::spawn(serve(client, target, state_tx.clone()));
             }
         });
         Self { port, state }
@@ -94,7 +96,27 @@ impl TcpRelay {
     }
 }
 
-async fn serve(client: TcpStream, target: u16, mut state_rx: watch::Receiver<RelayState>) {
+/// Searches a byte stream for a text, ignoring the backticks that may enclose names in SQL.
+#[derive(Default)]
+struct TextSearch {
+    /// The end of the stream so far, in which a match may have begun.
+    tail: Vec<u8>,
+}
+
+impl TextSearch {
+    /// Appends `bytes` to the stream, and returns whether they complete `text`.
+    fn is_completed_by(&mut self, bytes: &[u8], text: &str) -> bool {
+        self.tail.extend(bytes.iter().filter(|byte| **byte != b'`'));
+        let mut windows = self.tail.windows(text.len());
+        let is_found = windows.any(|window| window == text.as_bytes());
+        let searched = self.tail.len().saturating_sub(text.len() - 1);
+        self.tail.drain(..searched);
+        is_found
+    }
+}
+
+async fn serve(client: TcpStream, target: u16, state_tx: watch::Sender<RelayState>) {
+    let mut state_rx = state_tx.subscribe();
     let reset = |stream: &TcpStream| {
         // Close with RST instead of FIN, as if the peer's host had disappeared.
         let _ = stream.set_zero_linger();
@@ -115,10 +137,13 @@ async fn serve(client: TcpStream, target: u16, mut state_rx: watch::Receiver<Rel
         let (client_read, client_write) = client.split();
         let (target_read, target_write) = target.split();
         let mut backward_rx = state_rx.clone();
-        tokio::select! {
-            () = forward_bytes(client_read, target_write, &mut state_rx, opened, |state| state.forward) => {}
-            () = forward_bytes(target_read, client_write, &mut backward_rx, opened, |state| state.backward) => {}
-            _ = cut_rx.wait_for(|state| state.was_cut_since(opened)) => {}
+        let must_cut = tokio::select! {
+            found = forward_bytes(client_read, target_write, &mut state_rx, opened, |state| state.forward) => found,
+            found = forward_bytes(target_read, client_write, &mut backward_rx, opened, |state| state.backward) => found,
+            _ = cut_rx.wait_for(|state| state.was_cut_since(opened)) => false,
+        };
+        if must_cut {
+            state_tx.send_modify(|state| state.set_cut(true));
         }
     }
     if cut_rx.borrow().was_cut_since(opened) {
@@ -128,14 +153,16 @@ async fn serve(client: TcpStream, target: u16, mut state_rx: watch::Receiver<Rel
 }
 
 /// Copies one direction of a connection, applying the traffic mode that `select_mode` selects.
+/// Returns true if it stopped at the text at which the relay must be cut.
 async fn forward_bytes(
     mut from: impl tokio::io::AsyncRead + Unpin,
     mut to: impl tokio::io::AsyncWrite + Unpin,
     state_rx: &mut watch::Receiver<RelayState>,
     opened: RelayState,
     select_mode: impl Fn(&RelayState) -> TrafficMode,
-) {
+) -> bool {
     let mut buffer = vec![0; 64 * 1024];
+    let mut search = TextSearch::default();
     while let Ok(count @ 1..) = from.read(&mut buffer).await {
         // Bytes that were already in flight when the link was stalled are held back too.
         let Ok(state) = state_rx
@@ -151,13 +178,19 @@ async fn forward_bytes(
         // Drop all bytes that arrive after a cut, even if this task has not been notified yet.
         // Tests that cut a link and then write rely on this.
         if state_rx.borrow().was_cut_since(opened) {
-            return;
+            return false;
+        }
+        if let Some(text) = state.cut_at
+            && search.is_completed_by(&buffer[..count], text)
+        {
+            return true;
         }
         if to.write_all(&buffer[..count]).await.is_err() {
             break;
         }
     }
     let _ = to.shutdown().await;
+    false
 }
 
 /// The network links between all nodes. Each ordered pair of nodes has two relays, through which
@@ -214,9 +247,30 @@ impl PeerLinks {
 
     /// Cuts a node off from all other nodes, or reconnects it if `cut` is false.
     pub fn isolate(&self, node: NodeId, cut: bool) {
-        let involves_node = |(from, to): &(NodeId, NodeId)| *from == node || *to == node;
-        let pairs = self.relays.iter().filter(|(pair, _)| involves_node(pair));
-        self.cut_each(pairs.flat_map(|(_, relays)| relays), cut);
+        self.cut_each(self.relays_of(node), cut);
+    }
+
+    /// Cuts each relay of `node` as soon as it would forward `text`, in which backticks are left out.
+    ///
+    /// Without TLS, Raft entries contain the text of DDL statements. The other nodes therefore receive the log only up
+    /// to the statement that contains `text`.
+    pub fn cut_at_text(&self, node: NodeId, text: &'static str) {
+        for relay in self.relays_of(node) {
+            relay.state.send_modify(|state| state.cut_at = Some(text));
+        }
+    }
+
+    /// Returns whether any relay of `node` is cut.
+    #[must_use]
+    pub fn has_cut_relay(&self, node: NodeId) -> bool {
+        self.relays_of(node).any(|relay| relay.state.borrow().cut)
+    }
+
+    /// Returns all relays from and to `node`.
+    fn relays_of(&self, node: NodeId) -> impl Iterator<Item = &TcpRelay> {
+        let pairs = self.relays.iter();
+        let pairs = pairs.filter(move |((from, to), _)| *from == node || *to == node);
+        pairs.flat_map(|(_, relays)| relays)
     }
 
     fn cut_each<'a>(&self, relays: impl Iterator<Item = &'a TcpRelay>, cut: bool) {
@@ -257,6 +311,7 @@ impl PeerLinks {
     /// Removes all network faults.
     pub fn heal(&self) {
         for relay in self.relays.values().flatten() {
+            relay.state.send_modify(|state| state.cut_at = None);
             relay.cut(false);
             relay.set_traffic(TrafficMode::Pass, TrafficMode::Pass);
         }
@@ -293,6 +348,14 @@ mod tests {
         let read = target.read_to_end(&mut arrived).await;
         read.expect("failed to read the forwarded data");
         arrived
+    }
+
+    #[test]
+    fn finds_text_across_reads_and_backticks() {
+        let mut search = TextSearch::default();
+        let reads: [&[u8]; 4] = [b"DROP TABLE `b`.`t`; DROP", b" TABLE `a`", b".`t`", b";"];
+        let found = reads.map(|bytes| search.is_completed_by(bytes, "DROP TABLE a.t"));
+        assert_eq!(found, [false, false, true, false]);
     }
 
     #[tokio::test]
