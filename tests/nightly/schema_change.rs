@@ -1,5 +1,6 @@
 //! Tests of online schema changes, started with `quorate alter` or with `ALTER TABLE` through the
 //! proxy.
 
+mod foreign_keys;
 mod random_tables;
 mod through_proxy;
