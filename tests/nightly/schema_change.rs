@@ -1,6 +1,7 @@
 //! Tests of online schema changes, started with `quorate alter` or with `ALTER TABLE` through the
 //! proxy.
 
+mod django;
 mod foreign_keys;
 mod random_tables;
 mod through_proxy;
