@@ -15,6 +15,7 @@ mod definition;
 mod dependents;
 mod dry_run;
 mod existing_table;
+mod foreign_keys;
 mod key;
 mod key_range;
 mod lossy;
@@ -22,6 +23,7 @@ mod plan;
 mod refusal;
 mod row_error;
 mod session_settings;
+mod shadow_table;
 mod statistics;
 mod value_check;
 mod work_schemas;
@@ -29,12 +31,13 @@ mod work_schemas;
 pub use self::clauses::AlterClauseError;
 pub use self::compare::{RowDifference, RowDifferences, ShadowTableComparison};
 pub use self::copy::{ChunkCopyResult, ShadowTableCopy};
-pub use self::create_table::ExpectedDefinitions;
 pub use self::dry_run::AlterDryRun;
 pub use self::existing_table::TableSizeEstimate;
+pub use self::foreign_keys::ForeignKeyCutover;
 pub use self::key::KeyText;
-pub use self::refusal::{NoCommonUniqueKeyError, OnlineAlterRejectionReason};
+pub use self::refusal::{ForeignKeyRefusal, NoCommonUniqueKeyError, OnlineAlterRejectionReason};
 pub use self::session_settings::CLIENT_SETTINGS;
+pub use self::shadow_table::ExpectedDefinitions;
 pub use self::work_schemas::{AlterTempSchemaSql, InterruptedAlterState};
 
 use quorate_mysql_wire::ServerError;
@@ -59,16 +62,24 @@ pub enum AlterError {
     Server(#[from] AdminSessionError),
 }
 
+impl From<ForeignKeyRefusal> for AlterError {
+    fn from(reason: ForeignKeyRefusal) -> Self {
+        Self::Refused(OnlineAlterRejectionReason::ForeignKey(reason))
+    }
+}
+
 impl AlterError {
     /// Translates a server error about the shadow table into the error that a plain `ALTER TABLE`
-    /// in `schema` would have returned. Returns `None` for errors that did not come from the
-    /// server.
+    /// in `schema` would have returned. Returns `None` if a plain `ALTER TABLE` has no such error.
     #[must_use]
     pub fn to_plain_alter_error(&self, schema: &str) -> Option<ServerError> {
-        let Self::Server(error) = self else {
-            return None;
+        let error = match self {
+            Self::Server(error) => error.server_error()?,
+            Self::Refused(OnlineAlterRejectionReason::OrphanRow { .. }) => {
+                return Some(ServerError::new(1452, "23000", self.to_string()));
+            }
+            Self::Refused(_) | Self::Clause(_) => return None,
         };
-        let error = error.server_error()?;
         let message = error.message.replace(SHADOW_SCHEMA, schema);
         Some(ServerError::new(error.code, &error.state, message))
     }
@@ -96,9 +107,10 @@ fn refuse<T>(reason: OnlineAlterRejectionReason) -> Result<T, AlterError> {
 
 /// Refuses the change if the server rejects one of Quorate's own statements on the empty shadow table. Such an error
 /// does not mean that a plain `ALTER TABLE` would fail, so the client must not receive its code.
-fn refuse_if_rejected(result: Result<(), AdminSessionError>) -> Result<(), AlterError> {
-    let Err(error) = result else {
-        return Ok(());
+fn refuse_if_rejected<T>(result: Result<T, AdminSessionError>) -> Result<T, AlterError> {
+    let error = match result {
+        Ok(value) => return Ok(value),
+        Err(error) => error,
     };
     let cause = error.server_error().cloned();
     let error = AlterError::from(error);

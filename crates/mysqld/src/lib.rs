@@ -29,9 +29,9 @@ mod settings;
 
 pub use alter::{
     AlterClauseError, AlterDryRun, AlterError, AlterTempSchemaSql, CLIENT_SETTINGS,
-    ChunkCopyResult, InterruptedAlterState, KeyText, NoCommonUniqueKeyError,
-    OnlineAlterRejectionReason, RowDifference, RowDifferences, ShadowTableComparison,
-    ShadowTableCopy, TableSizeEstimate,
+    ChunkCopyResult, ExpectedDefinitions, ForeignKeyCutover, ForeignKeyRefusal,
+    InterruptedAlterState, KeyText, NoCommonUniqueKeyError, OnlineAlterRejectionReason,
+    RowDifference, RowDifferences, ShadowTableComparison, ShadowTableCopy, TableSizeEstimate,
 };
 pub use binlog::discarded::prune_discarded;
 pub use binlog::error::RepairError;

@@ -57,7 +57,7 @@ pub(crate) enum LeaderLookupError {
      upgrade it first"
 )]
 pub(crate) struct MemberVersionTooOldError {
-    node: NodeId,
+    pub(crate) node: NodeId,
 }
 
 /// A handle for one term in which this node is the Raft leader. A command proposed through it is

@@ -29,7 +29,6 @@ pub(super) struct AlterClauses {
     pub(super) renamed: BTreeMap<String, String>,
     pub(super) added: BTreeSet<String>,
     pub(super) dropped: BTreeSet<String>,
-    pub(super) adds_foreign_key: bool,
     /// Whether the statement sets the table's `AUTO_INCREMENT` counter.
     pub(super) sets_auto_increment: bool,
     /// Whether the statement must run in the client's own session, because it depends on that
@@ -123,7 +122,6 @@ impl AlterClauses {
         };
         let mut clauses = Self {
             sets_auto_increment: tokens.windows(2).any(is_auto_increment_option),
-            adds_foreign_key: has(&["REFERENCES"]),
             needs_client_session: has(&["ENCRYPTION"])
                 || has(&["TABLESPACE"])
                 || has(&["CHARSET", "DEFAULT"])

@@ -7,6 +7,7 @@ use std::fmt;
 
 use super::clauses::AlterClauses;
 use super::definition::{ColumnDefinition, TableDefinition};
+use super::foreign_keys::OrphanCheck;
 use super::key::KeyText;
 use super::key_range::KeyedTable;
 use super::plan::source_column;
@@ -24,6 +25,8 @@ pub enum RowDifference {
     Extra,
     /// This column of the shadow table has a wrong value.
     Column(String),
+    /// The row violates the new foreign key that this text describes.
+    Orphan(String),
 }
 
 impl fmt::Display for RowDifference {
@@ -32,6 +35,7 @@ impl fmt::Display for RowDifference {
             Self::Missing => write!(f, "is missing"),
             Self::Extra => write!(f, "does not exist in the original table"),
             Self::Column(name) => write!(f, "has a wrong value in {}", quote_name(name)),
+            Self::Orphan(constraint) => write!(f, "violates {constraint}"),
         }
     }
 }
@@ -47,6 +51,7 @@ pub struct ShadowTableComparison {
     shadow: KeyedTable,
     /// The checked columns of the shadow table, each with the condition that its value is wrong.
     columns: Vec<(String, String)>,
+    pub(super) orphan_checks: Vec<OrphanCheck>,
 }
 
 impl ShadowTableComparison {
@@ -87,6 +92,7 @@ impl ShadowTableComparison {
             original: original.clone(),
             shadow: shadow.clone(),
             columns,
+            orphan_checks: Vec::new(),
         }
     }
 
@@ -158,7 +164,18 @@ impl ShadowTableComparison {
         condition: &str,
     ) -> Result<RowDifferences, AdminSessionError> {
         let mut cases = format!("WHEN {} THEN -1", has_no_match(&self.shadow));
-        for (at, (_, is_wrong)) in self.columns.iter().enumerate() {
+        let columns = self.columns.iter();
+        let columns =
+            columns.map(|(name, is_wrong)| (is_wrong, RowDifference::Column(name.clone())));
+        let orphans = self.orphan_checks.iter();
+        let orphans = orphans.map(|check| {
+            (
+                &check.condition,
+                RowDifference::Orphan(check.constraint.clone()),
+            )
+        });
+        let tests: Vec<_> = columns.chain(orphans).collect();
+        for (at, (is_wrong, _)) in tests.iter().enumerate() {
             cases.push_str(&format!(" WHEN {is_wrong} THEN {at}"));
         }
         let sql = format!(
@@ -172,8 +189,8 @@ impl ShadowTableComparison {
         for row in session.run(COMPARE_ACTION, &sql).await?.rows {
             let at = row.text(self.original.columns.len());
             let at = at.and_then(|at| at.parse::<usize>().ok());
-            let difference = match at.and_then(|at| self.columns.get(at)) {
-                Some((name, _)) => RowDifference::Column(name.clone()),
+            let difference = match at.and_then(|at| tests.get(at)) {
+                Some((_, difference)) => difference.clone(),
                 None => RowDifference::Missing,
             };
             differences.insert(self.original.read_key(&row), difference);

@@ -1,30 +1,25 @@
-//! Creates the shadow table and copies rows into it: in key order, and again by key for rows that
+//! Copies rows into the shadow table: in key order, and again by key for rows that
 //! changed since.
 
 use std::collections::BTreeSet;
 
-use quorate_binlog::{ChangeTrackedTable, KeyColumnValue};
+use quorate_binlog::{ChangeTrackedTable, KeyColumnValue, RowKeyValues};
 use quorate_types::SchemaChangeSpec;
 
 use super::compare::ShadowTableComparison;
-use super::create_table::{CreateTable, ExpectedDefinitions, create_empty_copy};
 use super::definition::{TableDefinition, show_create};
-use super::dependents::{refuse_columnless_checks, refuse_dependent_objects, refuse_foreign_keys};
+use super::dependents::refuse_dependent_objects;
+use super::foreign_keys::{AlteredTable, ForeignKeyCutover, WatchedParents};
 use super::key::{KeyText, refuse_time_zone_dependent_checks};
 use super::key_range::KeyedTable;
 use super::lossy::refuse_invalid_date_hazards;
-use super::plan::{GUARD_COLUMN, ShadowTableCopyPlan};
+use super::plan::ShadowTableCopyPlan;
+use super::shadow_table::{ExpectedDefinitions, create_shadow_table};
 use super::work_schemas::AlterTempSchemaSql;
-use super::{
-    AlterError, OnlineAlterRejectionReason, SHADOW_SCHEMA, refuse, refuse_if_rejected,
-    session_settings,
-};
+use super::{AlterError, SHADOW_SCHEMA, session_settings};
 use crate::session::admin::{AdminSession, AdminSessionError, comma_list, quote, quote_name};
 use crate::session::verify::TableName;
 
-pub(super) const PREPARE_ACTION: &str = "prepare the shadow table for the cutover";
-
-const ALTER_ACTION: &str = "alter the shadow table";
 pub(super) const COPY_ACTION: &str = "copy rows into the shadow table";
 
 /// The result of copying one chunk of rows into the shadow table.
@@ -46,10 +41,12 @@ pub struct ShadowTableCopy {
     pub(super) shadow_rows: KeyedTable,
     comparison: ShadowTableComparison,
     pub(super) expected: ExpectedDefinitions,
+    pub(super) definitions: AlteredTable,
+    pub(super) watched: WatchedParents,
+    /// The tables that were connected with this one by foreign keys when that was last checked.
+    pub(super) related: ForeignKeyCutover,
     /// The optimizer hint, if any, that sets the SQL mode in which rows are inserted.
     sql_mode_hint: String,
-    /// Whether the `ALTER TABLE` sets the `AUTO_INCREMENT` counter explicitly.
-    pub(super) sets_auto_increment: bool,
 }
 
 impl ShadowTableCopy {
@@ -76,14 +73,12 @@ impl ShadowTableCopy {
         started_s: u64,
         progress: &str,
     ) -> Result<Self, AlterError> {
-        if session_settings::parse_clauses(alteration)?.adds_foreign_key {
-            return refuse(OnlineAlterRejectionReason::AddsForeignKey);
-        }
+        session_settings::parse_clauses(alteration)?;
         let table = TableName::from_alteration(alteration);
         refuse_dependent_objects(session, &table).await?;
         AlterTempSchemaSql::create(session, progress).await?;
         let result = async {
-            let expected = Self::create_shadow_table(session, alteration).await?;
+            let expected = create_shadow_table(session, alteration).await?;
             Self::resume(session, alteration, started_s, expected).await
         };
         let result = result.await;
@@ -117,7 +112,6 @@ impl ShadowTableCopy {
         let new = TableDefinition::of(session, &shadow).await?;
         let new_definition = show_create(session, &shadow).await?;
         let modes = session_settings::copy_algorithm_modes(session, alteration).await?;
-        session.run(COPY_ACTION, "COMMIT").await?;
         let has_mode = |name: &str| modes.iter().any(|mode| mode == name);
         let uses_copy = expected.uses_copy_algorithm;
         if has_mode("ALLOW_INVALID_DATES") {
@@ -131,7 +125,7 @@ impl ShadowTableCopy {
         let shadow_rows = KeyedTable::new(&shadow, &new, &plan.new_index, &plan.key, |key| {
             key.new.clone()
         });
-        let comparison = ShadowTableComparison::new(
+        let mut comparison = ShadowTableComparison::new(
             (&original_rows, &old),
             (&shadow_rows, &new),
             &clauses,
@@ -142,6 +136,17 @@ impl ShadowTableCopy {
             true => format!("SET_VAR(sql_mode={})", quote(&modes.join(","))),
             false => String::new(),
         };
+        let definitions = AlteredTable {
+            name: table.clone(),
+            old,
+            new,
+            clauses,
+        };
+        let foreign_keys = &expected.foreign_keys;
+        let related = ForeignKeyCutover::find(session, &definitions, foreign_keys).await?;
+        let watched = WatchedParents::find(session, &definitions, foreign_keys).await?;
+        comparison.orphan_checks.clone_from(&watched.orphan_checks);
+        session.run(COPY_ACTION, "COMMIT").await?;
         Ok(Self {
             plan,
             original_rows,
@@ -150,35 +155,9 @@ impl ShadowTableCopy {
             table,
             expected,
             sql_mode_hint,
-            sets_auto_increment: clauses.sets_auto_increment,
-        })
-    }
-
-    async fn create_shadow_table(
-        session: &mut AdminSession,
-        alteration: &SchemaChangeSpec,
-    ) -> Result<ExpectedDefinitions, AlterError> {
-        let table = TableName::from_alteration(alteration);
-        let shadow = AlterTempSchemaSql::shadow_table(&table);
-        let original = create_empty_copy(session, &table, &shadow).await?.digest();
-        let uses_copy_algorithm = alter_empty_copy(session, alteration, &shadow).await?;
-        let altered = CreateTable::read(session, &shadow).await?.digest();
-        refuse_foreign_keys(session, &shadow).await?;
-        refuse_columnless_checks(session, &shadow).await?;
-        add_guard_column(session, &shadow).await?;
-        // Rebuild the table while it is empty, so that adding the guard column does not count
-        // towards the limited number of instant changes that a table can have.
-        let sql = format!("ALTER TABLE {} FORCE", shadow.quoted());
-        refuse_if_rejected(session.execute(ALTER_ACTION, &sql).await)?;
-        // Every `ALTER TABLE` prints the expressions anew. Find out now whether that changes them.
-        let guarded = CreateTable::read(session, &shadow).await?;
-        if guarded.without_column(GUARD_COLUMN).digest() != altered {
-            return refuse(OnlineAlterRejectionReason::UnstableDefinition);
-        }
-        Ok(ExpectedDefinitions {
-            original,
-            altered,
-            uses_copy_algorithm,
+            definitions,
+            watched,
+            related,
         })
     }
 
@@ -201,6 +180,36 @@ impl ShadowTableCopy {
     #[must_use]
     pub fn followed_table(&self) -> &ChangeTrackedTable {
         &self.plan.followed
+    }
+
+    /// Returns the parents whose deleted and updated rows affect rows of this table, each with the referenced columns
+    /// as its key.
+    #[must_use]
+    pub fn watched_parents(&self) -> Vec<ChangeTrackedTable> {
+        self.watched.tables()
+    }
+
+    /// Returns the keys of the rows that may reference one of these values of a parent. `parent` is a position in
+    /// [`ShadowTableCopy::watched_parents`].
+    ///
+    /// # Errors
+    /// Fails if the server rejects a query, or if a value does not match the type of its column.
+    pub async fn find_children(
+        &self,
+        session: &mut AdminSession,
+        parent: usize,
+        values: &BTreeSet<RowKeyValues>,
+    ) -> Result<BTreeSet<Vec<KeyText>>, AlterError> {
+        let tables = (&self.original_rows, &self.shadow_rows);
+        self.watched
+            .find_children(session, parent, values, tables)
+            .await
+    }
+
+    /// Returns whether the table has or gets foreign keys, or is referenced by any.
+    #[must_use]
+    pub fn involves_foreign_keys(&self) -> bool {
+        self.related.is_needed()
     }
 
     #[must_use]
@@ -335,42 +344,5 @@ impl ShadowTableCopy {
     #[must_use]
     pub fn key_text(&self, key: &[KeyColumnValue]) -> Option<Vec<KeyText>> {
         self.plan.key_text(key)
-    }
-}
-
-/// Applies the client's clauses to the empty table `copy`. Returns whether MySQL needs `ALGORITHM=COPY` for them.
-async fn alter_empty_copy(
-    session: &mut AdminSession,
-    alteration: &SchemaChangeSpec,
-    copy: &TableName,
-) -> Result<bool, AdminSessionError> {
-    /// Errors for a change that cannot run in place. A partitioning clause cannot even follow a comma.
-    const NOT_IN_PLACE_CODES: [u16; 3] = [1064, 1845, 1846];
-    let (name, change) = (copy.quoted(), &alteration.change);
-    let sql = format!("ALTER TABLE {name} ALGORITHM=INPLACE, {change}");
-    match session_settings::run_with_client_settings(session, alteration, (ALTER_ACTION, &sql))
-        .await
-    {
-        Err(error) if error.has_code(&NOT_IN_PLACE_CODES) => {}
-        result => return result.map(|()| false),
-    }
-    let sql = format!("ALTER TABLE {name} {change}");
-    session_settings::run_with_client_settings(session, alteration, (ALTER_ACTION, &sql)).await?;
-    Ok(true)
-}
-
-/// Adds the guard column [`GUARD_COLUMN`] with `ALGORITHM=INSTANT`. Refuses tables that do not support
-/// instant changes, because the cutover must drop the column instantly.
-pub(super) async fn add_guard_column(
-    session: &mut AdminSession,
-    new: &TableName,
-) -> Result<(), AlterError> {
-    let new = new.quoted();
-    let sql = format!("ALTER TABLE {new} ADD COLUMN {GUARD_COLUMN} TINYINT, ALGORITHM=INSTANT");
-    match session.execute(PREPARE_ACTION, &sql).await {
-        Err(error) if error.has_code(&[1845, 1846]) => {
-            refuse(OnlineAlterRejectionReason::NoInstantColumns)
-        }
-        result => refuse_if_rejected(result),
     }
 }

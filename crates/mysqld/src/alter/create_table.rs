@@ -4,7 +4,6 @@
 //! `CHECK` constraints are taken from it, because it prints expressions as they are stored.
 
 use quorate_sql::{ServerVersion, SqlDialect, SqlToken, SqlTokenizer};
-use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use super::{AlterError, OnlineAlterRejectionReason, refuse, refuse_if_rejected, session_settings};
@@ -13,26 +12,11 @@ use crate::session::verify::TableName;
 
 const COPY_ACTION: &str = "create an empty table with the same definition";
 
-/// What MySQL made of the client's `ALTER TABLE` on an exact empty copy of the table.
-///
-/// This is stored as JSON in the progress row, so its field names must not change. It holds digests instead of
-/// statements, because every step of the copy rewrites that row.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ExpectedDefinitions {
-    /// The digest of the original table's definition.
-    pub(super) original: String,
-    /// The digest of the definition after the change.
-    pub(super) altered: String,
-    /// Whether MySQL needs `ALGORITHM=COPY` for the change. That algorithm validates dates, and reports other errors
-    /// than `INPLACE`.
-    pub(super) uses_copy_algorithm: bool,
-}
-
 /// The bytes of `SHOW CREATE TABLE`, split into parts. Foreign keys are left out.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct CreateTable {
     /// The columns, indexes and `CHECK` constraints.
-    elements: Vec<Vec<u8>>,
+    pub(super) elements: Vec<Vec<u8>>,
     /// The table options and partitions, without the `AUTO_INCREMENT` counter.
     options: Vec<u8>,
     pub(super) auto_increment: Option<u64>,

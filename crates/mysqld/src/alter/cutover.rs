@@ -1,35 +1,66 @@
 //! The cutover of an online schema change: locks both tables and renames the shadow table into the
 //! original's place.
 
-use super::copy::{PREPARE_ACTION, ShadowTableCopy, add_guard_column};
+use std::collections::BTreeSet;
+
+use super::copy::ShadowTableCopy;
 use super::create_table::CreateTable;
 use super::definition::TableDefinition;
 use super::dependents::refuse_dependent_objects;
+use super::foreign_keys::ForeignKeyCutover;
 use super::plan::GUARD_COLUMN;
+use super::shadow_table::add_guard_column;
 use super::work_schemas::AlterTempSchemaSql;
 use super::{AlterError, OnlineAlterRejectionReason, refuse, statistics};
-use crate::session::admin::{AdminSession, AdminSessionError};
+use crate::session::admin::{AdminSession, AdminSessionError, comma_list};
+use crate::session::verify::TableName;
+
+const PREPARE_ACTION: &str = "prepare the shadow table for the cutover";
 
 impl ShadowTableCopy {
-    /// Write-locks the original table, the shadow table and the progress table. The caller must
-    /// limit how long this waits, because later statements on these tables queue behind the lock
-    /// request.
+    /// Finds the tables that [`ShadowTableCopy::lock`] must lock because of foreign keys. Commits.
+    ///
+    /// # Errors
+    /// Fails if those foreign keys no longer allow the change.
+    pub async fn prepare_lock(&mut self, session: &mut AdminSession) -> Result<(), AlterError> {
+        self.related = self.find_related(session).await?;
+        self.related.create_marker(session, &self.table).await?;
+        Ok(session.execute(PREPARE_ACTION, "COMMIT").await?)
+    }
+
+    async fn find_related(
+        &self,
+        session: &mut AdminSession,
+    ) -> Result<ForeignKeyCutover, AlterError> {
+        ForeignKeyCutover::find(session, &self.definitions, &self.expected.foreign_keys).await
+    }
+
+    /// Returns the original table, and the others that a cutover with foreign keys needs.
+    fn original_and_related(&self) -> BTreeSet<TableName> {
+        let tables = self.related.tables_to_lock();
+        tables.chain([self.table.clone()]).collect()
+    }
+
+    /// Write-locks the original table, its parents and children, the shadow table and the progress table. The caller
+    /// must limit how long this waits, because later statements on these tables queue behind the lock request.
     ///
     /// # Errors
     /// Fails if the statement is killed or times out.
     pub async fn lock(&self, session: &mut AdminSession) -> Result<(), AdminSessionError> {
-        let sql = format!(
-            "LOCK TABLES {} WRITE, {} WRITE, {} WRITE",
-            self.table.quoted(),
-            AlterTempSchemaSql::shadow_table(&self.table).quoted(),
-            AlterTempSchemaSql::progress_table(),
-        );
+        let mut tables = self.original_and_related();
+        tables.insert(AlterTempSchemaSql::shadow_table(&self.table));
+        let written = tables.iter().map(TableName::quoted);
+        let written = written.chain([AlterTempSchemaSql::progress_table()]);
+        let mut locks: Vec<_> = written.map(|name| format!("{name} WRITE")).collect();
+        let checks = self.watched.orphan_checks.iter();
+        locks.extend(checks.map(|check| format!("{} READ", check.parent)));
+        let sql = format!("LOCK TABLES {}", locks.join(", "));
         session
             .execute("lock the tables for the online schema change", &sql)
             .await
     }
 
-    /// Returns an identifier for each metadata lock that is held on the original table. An
+    /// Returns an identifier for each metadata lock that is held on the original table or a related one. An
     /// identifier stays the same until the transaction that holds the lock ends.
     ///
     /// # Errors
@@ -38,10 +69,14 @@ impl ShadowTableCopy {
         &self,
         session: &mut AdminSession,
     ) -> Result<Vec<String>, AdminSessionError> {
-        let (schema, name) = self.table.literals();
+        let tables = self.original_and_related().into_iter();
+        let tables = comma_list(tables.map(|table| {
+            let (schema, name) = table.literals();
+            format!("({schema}, {name})")
+        }));
         let sql = format!(
             "SELECT CONCAT_WS(' ', OWNER_THREAD_ID, OWNER_EVENT_ID) FROM performance_schema.metadata_locks \
-             WHERE OBJECT_TYPE = 'TABLE' AND OBJECT_SCHEMA = {schema} AND OBJECT_NAME = {name} AND LOCK_STATUS = 'GRANTED'"
+             WHERE OBJECT_TYPE = 'TABLE' AND (OBJECT_SCHEMA, OBJECT_NAME) IN ({tables}) AND LOCK_STATUS = 'GRANTED'"
         );
         let action = "list the metadata locks on the table";
         session.collect_rows(action, &sql, |row| row.text(0)).await
@@ -68,13 +103,15 @@ impl ShadowTableCopy {
         Ok(session.execute(PREPARE_ACTION, "COMMIT").await?)
     }
 
-    /// Renames the shadow table into the original's place, and commits. Both tables must be locked
-    /// and contain the same rows.
+    /// Performs the last checks before [`ShadowTableCopy::cut_over`], under the same lock. Returns false if the table
+    /// has a new child, so that the lock must be taken again.
     ///
     /// # Errors
-    /// Fails if, for example, another statement has altered the original table. The original then
-    /// stays in place.
-    pub async fn cut_over(&self, session: &mut AdminSession) -> Result<(), AlterError> {
+    /// Fails if, for example, another statement has altered the original table.
+    pub async fn check_before_cutover(
+        &self,
+        session: &mut AdminSession,
+    ) -> Result<bool, AlterError> {
         if CreateTable::read(session, &self.table).await?.digest() != self.expected.original {
             return refuse(OnlineAlterRejectionReason::ConcurrentAlter {
                 table: self.table.clone(),
@@ -82,11 +119,25 @@ impl ShadowTableCopy {
         }
         refuse_dependent_objects(session, &self.table).await?;
         self.sync_auto_increment(session).await?;
+        Ok(self.find_related(session).await? == self.related)
+    }
+
+    /// Renames the shadow table into the original's place, and commits. Both tables must contain the same rows.
+    ///
+    /// If the table [involves foreign keys](ShadowTableCopy::involves_foreign_keys), the caller must afterwards call
+    /// [`ForeignKeyCutover::settle`] under the same lock, whatever the result.
+    ///
+    /// # Errors
+    /// Fails if the shadow table does not have the expected definition. The original then stays in place.
+    pub async fn cut_over(&self, session: &mut AdminSession) -> Result<(), AlterError> {
         let action = "swap the shadow table with the original table";
         let table = self.table.quoted();
         let old = AlterTempSchemaSql::retired_table(&self.table).quoted();
         let shadow = AlterTempSchemaSql::shadow_table(&self.table);
         let new = shadow.quoted();
+        self.related
+            .attach_shadow_table(session, &self.table, &self.expected.foreign_keys)
+            .await?;
         // Transactions with an older snapshot would see a partly filled shadow table. Dropping the
         // guard column makes them fail with error 1412 instead.
         let sql = format!("ALTER TABLE {new} DROP COLUMN {GUARD_COLUMN}, ALGORITHM=INSTANT");
@@ -94,7 +145,8 @@ impl ShadowTableCopy {
         if CreateTable::read(session, &shadow).await?.digest() != self.expected.altered {
             return refuse(OnlineAlterRejectionReason::DefinitionMismatch);
         }
-        let sql = format!("RENAME TABLE {table} TO {old}, {new} TO {table}");
+        let marker = self.related.marker_rename();
+        let sql = format!("RENAME TABLE {table} TO {old}, {new} TO {table}{marker}");
         Ok(session.execute(action, &sql).await?)
     }
 
@@ -104,7 +156,7 @@ impl ShadowTableCopy {
         &self,
         session: &mut AdminSession,
     ) -> Result<(), AdminSessionError> {
-        if self.sets_auto_increment {
+        if self.definitions.clauses.sets_auto_increment {
             return Ok(());
         }
         let new = AlterTempSchemaSql::shadow_table(&self.table);

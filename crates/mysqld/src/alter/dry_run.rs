@@ -1,13 +1,11 @@
 //! Finds out whether an `ALTER TABLE` changes only metadata, by running it on an empty copy of the
 //! table.
 
-use std::collections::BTreeSet;
-
 use quorate_sql::{SqlToken, SqlTokenizer};
 use quorate_types::SchemaChangeSpec;
 
 use super::create_table::create_empty_copy;
-use super::definition::show_create;
+use super::foreign_keys::{attach_to_missing_parents, index_ids};
 use super::{AlterError, session_settings};
 use crate::session::admin::{AdminSession, AdminSessionError, quote, quote_name};
 use crate::session::verify::TableName;
@@ -53,8 +51,7 @@ impl AlterDryRun {
             return Ok(false);
         }
         let table = TableName::from_alteration(alteration);
-        let definition = show_create(session, &table).await?;
-        if has_qualified_reference(&definition) || has_qualified_reference(&alteration.change) {
+        if has_qualified_reference(&alteration.change) {
             return Ok(false);
         }
         Self::lock_and_drop_schema(session).await?;
@@ -64,12 +61,13 @@ impl AlterDryRun {
         let copy = TableName::new(SCRATCH_SCHEMA, &table.table);
         let result = async {
             create_empty_copy(session, &table, &copy).await?;
-            let before = index_ids(session).await?;
+            attach_to_missing_parents(session, &table, &copy).await?;
+            let before = index_ids(session, SCRATCH_SCHEMA).await?;
             let (name, change) = (copy.quoted(), &alteration.change);
             let sql = format!("ALTER TABLE {name} ALGORITHM=INPLACE, {change}");
             session_settings::run_with_client_settings(session, alteration, (DRY_RUN_ACTION, &sql))
                 .await?;
-            let after = index_ids(session).await?;
+            let after = index_ids(session, SCRATCH_SCHEMA).await?;
             Ok(!after.is_empty() && after.is_subset(&before))
         };
         let result = match result.await {
@@ -125,16 +123,4 @@ fn has_qualified_reference(text: &str) -> bool {
         let mut windows = tokens.windows(3);
         windows.any(|window| window[0].is_word("REFERENCES") && window[2] == SqlToken::Symbol(b'.'))
     })
-}
-
-/// Returns the InnoDB ids of all indexes in the scratch schema.
-async fn index_ids(session: &mut AdminSession) -> Result<BTreeSet<String>, AdminSessionError> {
-    let sql = format!(
-        "SELECT INDEX_ID FROM information_schema.INNODB_TABLES AS t \
-         JOIN information_schema.INNODB_INDEXES USING (TABLE_ID) WHERE SUBSTRING_INDEX(t.NAME, '/', 1) = {}",
-        quote(SCRATCH_SCHEMA)
-    );
-    session
-        .collect_rows(DRY_RUN_ACTION, &sql, |row| row.text(0))
-        .await
 }

@@ -8,35 +8,13 @@ mod children;
 mod constraint;
 mod indexes;
 mod parents;
+mod plan;
 mod stand_ins;
 mod swap;
 
-use serde::{Deserialize, Serialize};
-
 pub(super) use self::attach::attach_to_missing_parents;
-pub(super) use self::children::check_children;
-pub(super) use self::constraint::ForeignKey;
 pub(super) use self::indexes::index_ids;
-pub(super) use self::parents::{AlteredTable, OrphanCheck, WatchedParent};
+pub(super) use self::parents::{AlteredTable, OrphanCheck, WatchedParents};
+pub(super) use self::plan::ForeignKeyPlan;
 pub(super) use self::stand_ins::StandInParents;
 pub use self::swap::ForeignKeyCutover;
-
-/// The foreign keys of the altered table, as MySQL defined them when it ran the `ALTER TABLE` on the empty shadow
-/// table. Stored in the progress row, so its field names must not change.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct ForeignKeyPlan {
-    attachment: attach::Attachment,
-    /// The names of the new foreign keys that the existing rows must satisfy.
-    validated: Vec<String>,
-}
-
-impl ForeignKeyPlan {
-    pub(super) fn keys(&self) -> &[ForeignKey] {
-        &self.attachment.keys
-    }
-
-    pub(super) fn validated_keys(&self) -> impl Iterator<Item = &ForeignKey> {
-        let keys = self.keys().iter();
-        keys.filter(|key| self.validated.contains(&key.name))
-    }
-}

@@ -181,7 +181,8 @@ pub(super) fn refuse_time_zone_dependent_checks(
     }
 }
 
-fn key_column_type(
+/// Returns the type of a key column, if the change keeps its values and the way they are compared.
+pub(super) fn key_column_type(
     old: &ColumnDefinition,
     new: &ColumnDefinition,
     is_first: bool,

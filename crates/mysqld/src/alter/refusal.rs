@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use quorate_binlog::EventError;
 use quorate_mysql_wire::ServerError;
+use quorate_types::NodeId;
 
 use super::{RETIRED_SCHEMA, SHADOW_SCHEMA};
 use crate::session::admin::{comma_list, quote_name};
@@ -25,11 +26,6 @@ pub enum OnlineAlterRejectionReason {
     #[error("the table has the trigger `{trigger}`, and triggers are not supported")]
     Trigger { trigger: String },
     #[error(
-        "the table is part of the foreign key `{key}` of {child}, and foreign keys are not \
-         supported"
-    )]
-    ForeignKey { key: String, child: String },
-    #[error(
         "the CHECK constraint `{check}` references no column, so MySQL would drop it during the \
          cutover"
     )]
@@ -46,10 +42,10 @@ pub enum OnlineAlterRejectionReason {
     InexactCopy,
     #[error(transparent)]
     NoSharedKey(NoCommonUniqueKeyError),
+    #[error(transparent)]
+    ForeignKey(ForeignKeyRefusal),
 
     // The change is not supported, or a copy could give another result than a plain ALTER TABLE.
-    #[error("the change adds a foreign key, and foreign keys are not supported")]
-    AddsForeignKey,
     #[error(
         "generated columns and functional indexes cannot be computed under ALLOW_INVALID_DATES"
     )]
@@ -122,6 +118,49 @@ pub enum OnlineAlterRejectionReason {
          table was left unchanged"
     )]
     DefinitionMismatch,
+    /// A row violates a new foreign key. The text is that of MySQL's error 1452.
+    #[error("Cannot add or update a child row: a foreign key constraint fails ({constraint})")]
+    OrphanRow { constraint: String },
+}
+
+/// The reason why a foreign key keeps a table from being changed online.
+#[derive(Debug, thiserror::Error)]
+pub enum ForeignKeyRefusal {
+    #[error("a foreign key references {parent}, which is not an existing InnoDB table")]
+    ParentMissing { parent: TableName },
+    #[error(
+        "the change alters the column `{column}`, which the foreign key `{key}` of {child} references"
+    )]
+    ReferencedColumnChanged {
+        column: String,
+        key: String,
+        child: TableName,
+    },
+    #[error(
+        "the foreign key `{key}` of {child} needs an unpartitioned table with a unique key on exactly the \
+         referenced columns"
+    )]
+    NoReferencedKey { key: String, child: TableName },
+    #[error(
+        "the foreign key `{key}` depends on rows of {parent} that its foreign key `{cause}` changes by a \
+         cascade, and the binlog does not record cascades"
+    )]
+    UnloggedParentChanges {
+        key: String,
+        parent: TableName,
+        cause: String,
+    },
+    #[error(
+        "cannot find the rows that a parent's changes affect through the foreign key `{key}`: its columns \
+         must have a visible index and the parent's types, and the change may only widen them"
+    )]
+    Untrackable { key: String },
+    #[error("the foreign keys cannot be added to the shadow table exactly: {detail}")]
+    NotReproducible { detail: String },
+    #[error(
+        "node {node} runs an older version that does not support foreign keys in online schema changes"
+    )]
+    OutdatedNode { node: NodeId },
 }
 
 /// The reason why no unique key can match rows between the original table and the shadow table.

@@ -69,9 +69,24 @@ async fn set_between_transactions(
 pub(super) fn parse_clauses(
     alteration: &SchemaChangeSpec,
 ) -> Result<AlterClauses, AlterClauseError> {
+    AlterClauses::parse(&alteration.change, has_backslash_escapes(alteration))
+}
+
+pub(super) fn has_backslash_escapes(alteration: &SchemaChangeSpec) -> bool {
     let mode = alteration.settings.get("sql_mode");
-    let escapes = !mode.is_some_and(|mode| mode.contains("NO_BACKSLASH_ESCAPES"));
-    AlterClauses::parse(&alteration.change, escapes)
+    !mode.is_some_and(|mode| mode.contains("NO_BACKSLASH_ESCAPES"))
+}
+
+/// Returns the value of `foreign_key_checks` for the client's `ALTER TABLE`.
+pub(super) async fn checks_foreign_keys(
+    session: &mut AdminSession,
+    alteration: &SchemaChangeSpec,
+) -> Result<bool, AdminSessionError> {
+    let value = match alteration.settings.get("foreign_key_checks") {
+        Some(value) => Some(value.clone()),
+        None => session.global_variable("foreign_key_checks").await?,
+    };
+    Ok(!matches!(value.as_deref(), Some("0" | "OFF")))
 }
 
 /// Runs a statement that contains the client's clauses with the client's session settings, then

@@ -42,11 +42,11 @@ impl AlterTempSchemaSql {
         )
     }
 
-    /// Returns whether a table is in one of the temporary schemas, or has the name of the progress
-    /// table.
+    /// Returns whether a table is in one of the temporary schemas, or has the name of one of Quorate's tables there.
     pub(super) fn is_reserved(table: &TableName) -> bool {
         [SHADOW_SCHEMA, RETIRED_SCHEMA].contains(&table.schema.as_str())
             || table.table == PROGRESS_TABLE
+            || table.table.starts_with("quorate_alter_")
     }
 
     /// Reads the state that an earlier online schema change left behind. Returns `None` if there is
@@ -71,7 +71,10 @@ impl AlterTempSchemaSql {
         }))
     }
 
-    async fn list_tables(session: &mut AdminSession) -> Result<Vec<TableName>, AdminSessionError> {
+    /// Returns the tables in both temporary schemas.
+    pub(super) async fn list_tables(
+        session: &mut AdminSession,
+    ) -> Result<Vec<TableName>, AdminSessionError> {
         let sql = format!(
             "SELECT TABLE_SCHEMA, TABLE_NAME FROM information_schema.TABLES \
              WHERE TABLE_SCHEMA IN ({}, {})",

@@ -8,7 +8,7 @@ use quorate_binlog::{
     ChangeTrackedTable, ChangedKeyScanner, ChecksumAlgorithm, EventError, FormatDescription,
     RowKeyValues, XaOrUntrackedStatement,
 };
-use quorate_mysqld::{KeyText, OnlineAlterRejectionReason, ShadowTableCopy};
+use quorate_mysqld::{AdminSession, KeyText, OnlineAlterRejectionReason, ShadowTableCopy};
 use quorate_replication::CommittedLog;
 use quorate_types::{AcceptedEntry, AcceptedTransaction, GtidSet, LogIndex, LogReadError};
 
@@ -25,17 +25,100 @@ pub(super) const UNLIMITED_KEYS: usize = usize::MAX;
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct ChangedRows {
     pub(super) keys: BTreeSet<RowKeyValues>,
+    /// The referenced values of deleted and updated rows in each watched parent, by its position in
+    /// [`TrackedTables::parents`].
+    pub(super) parent_values: BTreeMap<usize, BTreeSet<RowKeyValues>>,
     pub(super) gtids: GtidSet,
 }
 
 impl ChangedRows {
-    /// Returns the keys in the form that the statements of `copy` take.
-    pub(super) fn key_texts(
+    pub(super) fn len(&self) -> usize {
+        let parent_values = self.parent_values.values().map(BTreeSet::len);
+        self.keys.len() + parent_values.sum::<usize>()
+    }
+
+    pub(super) fn extend(&mut self, other: Self) {
+        self.keys.extend(other.keys);
+        for (parent, values) in other.parent_values {
+            self.parent_values.entry(parent).or_default().extend(values);
+        }
+        self.gtids.union(&other.gtids);
+    }
+
+    /// Returns the keys in the form that the statements of `copy` take, including those of the rows that reference a
+    /// changed parent row.
+    pub(super) async fn key_texts(
         &self,
+        session: &mut AdminSession,
         copy: &ShadowTableCopy,
     ) -> Result<BTreeSet<Vec<KeyText>>, SchemaChangeError> {
         let keys: Option<BTreeSet<_>> = self.keys.iter().map(|key| copy.key_text(key)).collect();
-        keys.ok_or_else(|| SchemaChangeError::fatal(OnlineAlterRejectionReason::KeyTypeMismatch))
+        let mut keys = keys
+            .ok_or_else(|| SchemaChangeError::fatal(OnlineAlterRejectionReason::KeyTypeMismatch))?;
+        for (parent, values) in &self.parent_values {
+            keys.extend(copy.find_children(session, *parent, values).await?);
+        }
+        Ok(keys)
+    }
+}
+
+/// The tables whose row events the tracker reads.
+pub(super) struct TrackedTables {
+    pub(super) table: ChangeTrackedTable,
+    /// The parents whose changes can affect rows of the table without a row event of their own.
+    pub(super) parents: Vec<ChangeTrackedTable>,
+}
+
+impl TrackedTables {
+    pub(super) fn of(copy: &ShadowTableCopy) -> Self {
+        Self {
+            table: copy.followed_table().clone(),
+            parents: copy.watched_parents(),
+        }
+    }
+}
+
+/// Scans one transaction for changes to all tracked tables.
+struct TransactionScanner<'t> {
+    table: ChangedKeyScanner<'t>,
+    parents: Vec<ChangedKeyScanner<'t>>,
+}
+
+impl<'t> TransactionScanner<'t> {
+    fn new(tables: &'t TrackedTables, algorithm: ChecksumAlgorithm) -> Self {
+        let for_parent = |parent| ChangedKeyScanner::for_parent(parent, algorithm);
+        Self {
+            table: ChangedKeyScanner::new(&tables.table, algorithm),
+            parents: tables.parents.iter().map(for_parent).collect(),
+        }
+    }
+
+    fn push(&mut self, bytes: &[u8]) -> Result<(), EventError> {
+        let mut scanners = self.parents.iter_mut().chain([&mut self.table]);
+        scanners.try_for_each(|scanner| scanner.push(bytes))
+    }
+
+    fn take_changes(&mut self) -> ChangedRows {
+        let values = self.parents.iter_mut().map(ChangedKeyScanner::take_keys);
+        ChangedRows {
+            parent_values: values
+                .enumerate()
+                .filter(|(_, values)| !values.is_empty())
+                .collect(),
+            keys: self.table.take_keys(),
+            gtids: GtidSet::new(),
+        }
+    }
+
+    /// Returns an untracked statement on any of the tables, or else the transaction's XA state change.
+    fn into_side_effect(self) -> Option<XaOrUntrackedStatement> {
+        let mut effects = self
+            .parents
+            .into_iter()
+            .filter_map(ChangedKeyScanner::into_side_effect);
+        let untracked =
+            effects.find(|effect| matches!(effect, XaOrUntrackedStatement::UntrackedStatement(_)));
+        untracked.or(self.table.into_side_effect())
     }
 }
 
@@ -57,7 +140,7 @@ pub(super) trait RecopyRows: Send {
 /// [`RecopyRows`] in batches.
 pub(super) struct ChangedRowTracker<L> {
     log: L,
-    table: Arc<ChangeTrackedTable>,
+    tables: Arc<TrackedTables>,
     next: LogIndex,
     /// The XA transactions that are still prepared, each with the index of its `XA PREPARE` entry
     /// if it modified the table.
@@ -70,14 +153,14 @@ pub(super) struct ChangedRowTracker<L> {
 impl<L: CommittedLog> ChangedRowTracker<L> {
     pub(super) fn new(
         log: L,
-        table: ChangeTrackedTable,
+        tables: TrackedTables,
         checkpoint: &ShadowTableCheckpoint,
         keys_max: usize,
     ) -> Self {
         let unrelated = checkpoint.harmless.iter();
         Self {
             log,
-            table: Arc::new(table),
+            tables: Arc::new(tables),
             next: LogIndex(checkpoint.next),
             prepared: unrelated.map(|id| (id.clone(), None)).collect(),
             known_from: LogIndex(checkpoint.known_from),
@@ -133,9 +216,9 @@ impl<L: CommittedLog> ChangedRowTracker<L> {
 
     async fn flush(&mut self, copier: &mut impl RecopyRows) -> Result<(), SchemaChangeError> {
         let changed = std::mem::take(&mut self.pending);
-        match changed.keys.is_empty() {
-            true => Ok(()),
-            false => copier.recopy(changed, self.checkpoint()).await,
+        match changed.len() {
+            0 => Ok(()),
+            _ => copier.recopy(changed, self.checkpoint()).await,
         }
     }
 
@@ -211,8 +294,8 @@ impl<L: CommittedLog> ChangedRowTracker<L> {
         algorithm: ChecksumAlgorithm,
         copier: &mut impl RecopyRows,
     ) -> Result<(bool, Option<XaOrUntrackedStatement>), SchemaChangeError> {
-        let table = self.table.clone();
-        let mut reader = ChangedKeyScanner::new(&table, algorithm);
+        let tables = self.tables.clone();
+        let mut reader = TransactionScanner::new(&tables, algorithm);
         let mut has_changes = false;
         let mut unread = match transaction {
             AcceptedTransaction::Complete(whole) => {
@@ -222,17 +305,17 @@ impl<L: CommittedLog> ChangedRowTracker<L> {
             AcceptedTransaction::Fragmented(parts) => Some(*parts),
         };
         loop {
-            let keys = reader.take_keys();
-            if !keys.is_empty() {
+            let changes = reader.take_changes();
+            if changes.len() > 0 {
                 has_changes = true;
                 self.pending.gtids.insert(transaction.gtid());
-                self.pending.keys.extend(keys);
+                self.pending.extend(changes);
             }
-            if self.pending.keys.len() >= self.keys_max {
+            if self.pending.len() >= self.keys_max {
                 self.flush(copier).await?;
             }
             let Some(parts) = unread.as_mut().filter(|parts| !parts.is_empty()) else {
-                if let Some(writer) = reader.writer_of(ShadowTableCopy::SCHEMA) {
+                if let Some(writer) = reader.table.writer_of(ShadowTableCopy::SCHEMA) {
                     copier.on_shadow_write(writer.into(), self.next);
                 }
                 return Ok((has_changes, reader.into_side_effect()));

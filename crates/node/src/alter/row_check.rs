@@ -19,7 +19,7 @@ use quorate_types::{LogIndex, error_chain};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::changed_rows::{BATCH_KEYS, ChangedRowTracker, ChangedRows, RecopyRows};
+use super::changed_rows::{BATCH_KEYS, ChangedRowTracker, ChangedRows, RecopyRows, TrackedTables};
 use super::state::{SchemaChangeError, ShadowTableCheckpoint};
 
 /// The maximum number of uncopied changes that the check holds in memory. With more, it waits until they are copied.
@@ -140,7 +140,7 @@ impl RowCheck {
         let differences = comparison.compare_keys(session, &self.unchecked).await?;
         let differing: KeySet = differences.keys().cloned().collect();
         if !differing.is_empty()
-            && let Some(changed) = uncopied.keys().await?
+            && let Some(changed) = uncopied.keys(session).await?
         {
             let mut unexplained = differences;
             unexplained.retain(|key, _| !changed.contains(key));
@@ -163,7 +163,7 @@ impl RowCheck {
         uncopied: UncopiedChanges<'_, L>,
     ) -> Result<(), SchemaChangeError> {
         ShadowTableComparison::begin_snapshot(&mut session).await?;
-        if let Some(changed) = uncopied.keys().await? {
+        if let Some(changed) = uncopied.keys(&mut session).await? {
             let comparison = uncopied.copy.comparison().clone();
             self.count
                 .spawn(compare_counts(session, comparison, changed));
@@ -195,21 +195,21 @@ impl RowCheck {
 }
 
 impl<L: CommittedLog> UncopiedChanges<'_, L> {
-    /// Returns the keys of all uncopied changes that an existing snapshot can see, and possibly of later ones. Returns
+    /// Returns the keys of all uncopied changes that the snapshot of `session` can see, and possibly of later ones. Returns
     /// `None` if there are more than [`UNCOPIED_KEYS_MAX`].
-    async fn keys(&self) -> Result<Option<KeySet>, SchemaChangeError> {
+    async fn keys(&self, session: &mut AdminSession) -> Result<Option<KeySet>, SchemaChangeError> {
         // A snapshot sees only transactions that are committed in the Raft log. After the barrier they are also
         // applied on this node.
         let barrier = self.log.barrier().await;
         barrier.map_err(|error| SchemaChangeError::Interrupted(error_chain(&error)))?;
-        let table = self.copy.followed_table().clone();
+        let tables = TrackedTables::of(self.copy);
         let log = L::clone(self.log);
-        let mut tracker = ChangedRowTracker::new(log, table, &self.checkpoint, BATCH_KEYS);
+        let mut tracker = ChangedRowTracker::new(log, tables, &self.checkpoint, BATCH_KEYS);
         let mut collector = KeyCollector::default();
         tracker.catch_up(&mut collector).await?;
-        match collector.0.keys.len() > UNCOPIED_KEYS_MAX {
+        match collector.0.len() > UNCOPIED_KEYS_MAX {
             true => Ok(None),
-            false => collector.0.key_texts(self.copy).map(Some),
+            false => collector.0.key_texts(session, self.copy).await.map(Some),
         }
     }
 }
@@ -224,8 +224,8 @@ impl RecopyRows for KeyCollector {
         changed: ChangedRows,
         _: ShadowTableCheckpoint,
     ) -> impl Future<Output = Result<(), SchemaChangeError>> + Send {
-        if self.0.keys.len() <= UNCOPIED_KEYS_MAX {
-            self.0.keys.extend(changed.keys);
+        if self.0.len() <= UNCOPIED_KEYS_MAX {
+            self.0.extend(changed);
         }
         ready(Ok(()))
     }
@@ -262,6 +262,12 @@ fn fail_on_difference(differences: &RowDifferences) -> Result<(), SchemaChangeEr
     let Some((key, difference)) = differences.first_key_value() else {
         return Ok(());
     };
+    if let RowDifference::Orphan(constraint) = difference {
+        let constraint = constraint.clone();
+        return Err(SchemaChangeError::fatal(
+            OnlineAlterRejectionReason::OrphanRow { constraint },
+        ));
+    }
     let key: String = key.join(", ").chars().take(REPORTED_KEY_CHARS).collect();
     Err(mismatch(format!(
         "the row with the key ({key}) {difference}"

@@ -120,14 +120,14 @@ impl RecopyRows for RowCopier {
             ShadowTableCopyProgress::To(key) => Some(key.as_slice()),
             ShadowTableCopyProgress::All => None,
         };
-        let keys = changed.key_texts(&self.copy)?;
+        let keys = changed.key_texts(&mut self.session, &self.copy).await?;
         self.check.on_recopy(&keys);
         let result = self
             .copy
             .recopy_rows(&mut self.session, &keys, copied)
             .await;
         self.rollback_on_error(result).await?;
-        if self.chunk_follows && changed.keys.len() < BATCH_KEYS {
+        if self.chunk_follows && changed.len().max(keys.len()) < BATCH_KEYS {
             return Ok(());
         }
         let next = SchemaChangeState {

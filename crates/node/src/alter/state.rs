@@ -116,7 +116,7 @@ pub(super) struct SchemaChangeState {
     /// The start time, in seconds since the Unix epoch.
     pub(super) started_s: u64,
     pub(super) followed: ShadowTableCheckpoint,
-    /// Whether the shadow table has been created, and `made_with_extended_key` does not apply.
+    /// Whether the shadow table has been created, and an older release could continue to fill it.
     pub(super) made: bool,
     /// Whether the shadow table has been created, and is filled by a key that older releases would not use in the same
     /// way. They see only that `made` is false, and restart the copy instead of misreading `copied`.

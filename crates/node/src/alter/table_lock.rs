@@ -4,12 +4,13 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use quorate_mysqld::{AdminSession, AdminSessionError};
+use quorate_mysqld::{AdminSession, AdminSessionError, ForeignKeyCutover};
 use quorate_replication::CommittedLog;
 use quorate_types::error_chain;
+use tokio::sync::Mutex;
 use tokio::time::timeout;
 
-use super::changed_rows::{ChangedRowTracker, UNLIMITED_KEYS};
+use super::changed_rows::{ChangedRowTracker, TrackedTables, UNLIMITED_KEYS};
 use super::row_copier::RowCopier;
 use super::state::{
     SchemaChangeError, SchemaChangeOutcome, SchemaChangeState, ShadowTableCheckpoint,
@@ -25,10 +26,12 @@ pub(super) enum OperationUnderTableLock {
     Copy { rows: u64 },
 }
 
-/// MySQL errors for a killed query and for a lock wait timeout.
-const LOCK_NOT_GRANTED_CODES: [u16; 2] = [1317, 1205];
+/// MySQL errors for a killed query, a lock wait timeout, a deadlock, and a child table that has just been dropped.
+const LOCK_NOT_GRANTED_CODES: [u16; 4] = [1317, 1205, 1213, 1146];
 /// The largest `lock_wait_timeout`, with which an admin session starts.
-const UNLIMITED_LOCK_WAIT_S: u32 = 31_536_000;
+pub(super) const UNLIMITED_LOCK_WAIT_S: u32 = 31_536_000;
+/// How long the statements after the swap wait for a lock. Only readers of a table's definition can still hold one.
+const SETTLE_LOCK_WAIT_S: u32 = 60;
 
 /// The result of [`run_under_lock`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,13 +47,13 @@ pub(super) enum LockedStepOutcome {
 /// Waits up to `lock_timeout` for the lock on the tables, and performs `operation` within `time_limit`.
 ///
 /// All changes before `checkpoint` must have been copied already. `killer` is a second session, used to
-/// kill work that takes too long.
+/// kill work that takes too long. The time limit does not apply to the swap itself, during which `swapping` is held.
 ///
 /// # Errors
 /// After [`SchemaChangeError::Interrupted`] it is unknown whether the operation took effect.
 pub(super) async fn run_under_lock<L: CommittedLog>(
     copier: &mut RowCopier,
-    log: &L,
+    (log, swapping): (&L, &Mutex<()>),
     killer: &mut AdminSession,
     operation: OperationUnderTableLock,
     checkpoint: &ShadowTableCheckpoint,
@@ -65,6 +68,13 @@ pub(super) async fn run_under_lock<L: CommittedLog>(
     else {
         killer.kill_node_session(copier.session.id()).await?;
         return Ok(LockedStepOutcome::TimedOut);
+    };
+    let result = match result {
+        Ok(true) => {
+            let _swapping = swapping.lock().await;
+            swap_tables(copier).await.map(|()| true)
+        }
+        not_ready => not_ready,
     };
     copier.is_locked = false;
     if !matches!(result, Err(SchemaChangeError::Interrupted(_))) {
@@ -89,7 +99,23 @@ pub(super) async fn run_under_lock<L: CommittedLog>(
     Ok(LockedStepOutcome::Finished)
 }
 
-async fn set_lock_wait_timeout(
+/// Replaces the original table with the shadow table. With foreign keys this takes several statements, and releasing
+/// the lock between them would let clients violate those keys (decision 12).
+async fn swap_tables(copier: &mut RowCopier) -> Result<(), SchemaChangeError> {
+    let session = &mut copier.session;
+    let swapped = copier.copy.cut_over(session).await;
+    if copier.copy.involves_foreign_keys() {
+        // After the swap, an error must not be taken for a failed change.
+        let settled = async {
+            set_lock_wait_timeout(session, SETTLE_LOCK_WAIT_S).await?;
+            ForeignKeyCutover::settle(session).await
+        };
+        settled.await.map_err(SchemaChangeError::interrupted)?;
+    }
+    Ok(swapped?)
+}
+
+pub(super) async fn set_lock_wait_timeout(
     session: &mut AdminSession,
     seconds: u32,
 ) -> Result<(), AdminSessionError> {
@@ -132,8 +158,8 @@ async fn try_lock(
     }
 }
 
-/// Copies the remaining changed rows and performs `operation`. The tables must be locked.
-/// Returns whether the tables were swapped.
+/// Copies the remaining changed rows and performs `operation`, except for the swap itself. The tables must be
+/// locked. Returns whether they are ready to be swapped.
 async fn run_locked<L: CommittedLog>(
     copier: &mut RowCopier,
     log: &L,
@@ -146,8 +172,8 @@ async fn run_locked<L: CommittedLog>(
     // Raft log. After the barrier it is also applied on this node.
     let barrier = log.barrier().await;
     barrier.map_err(|error| SchemaChangeError::Interrupted(error_chain(&error)))?;
-    let table = copier.copy.followed_table().clone();
-    let mut tracker = ChangedRowTracker::new(log.clone(), table, checkpoint, UNLIMITED_KEYS);
+    let tables = TrackedTables::of(&copier.copy);
+    let mut tracker = ChangedRowTracker::new(log.clone(), tables, checkpoint, UNLIMITED_KEYS);
     tracker.catch_up(copier).await?;
     match operation {
         OperationUnderTableLock::Copy { rows } => {
@@ -159,8 +185,10 @@ async fn run_locked<L: CommittedLog>(
         OperationUnderTableLock::Cutover => {
             let comparison = copier.copy.comparison();
             copier.check.finish(&mut copier.session, comparison).await?;
-            copier.copy.cut_over(&mut copier.session).await?;
-            Ok(true)
+            Ok(copier
+                .copy
+                .check_before_cutover(&mut copier.session)
+                .await?)
         }
     }
 }

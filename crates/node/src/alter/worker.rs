@@ -7,17 +7,23 @@ mod job;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_mysqld::{AdminSession, AlterDryRun, AlterError, AlterTempSchemaSql, ShadowTableCopy};
+use quorate_consensus::apply::FOREIGN_KEY_CUTOVER_LEVEL;
+use quorate_mysqld::{
+    AdminSession, AlterDryRun, AlterError, AlterTempSchemaSql, ForeignKeyCutover,
+    ForeignKeyRefusal, ShadowTableCopy,
+};
 use quorate_proxy::RoleWatch;
 use quorate_types::{SchemaChangeProgress, SchemaChangeSpec, error_chain};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Mutex, mpsc, watch};
 use tokio::time::timeout;
 
 use self::begin::SchemaChangeStartOutcome;
 use self::job::{SchemaChangeJob, UnsavedProgress};
 use super::requests::{AlterCommand, AlterResponse, AlterWorkerRequest};
 use super::state::{SchemaChangeError, SchemaChangeOutcome, SchemaChangeState};
+use super::table_lock::{UNLIMITED_LOCK_WAIT_S, set_lock_wait_timeout};
 use crate::context::NodeContext;
+use crate::leadership::require_apply_level;
 use crate::log::RaftLogTransactionReader;
 use crate::server::ServerHandle;
 use crate::shared_state::set_if_changed;
@@ -33,6 +39,8 @@ pub(super) struct SchemaChangeWorker {
     pub(super) log: RaftLogTransactionReader,
     server: Arc<dyn ServerHandle>,
     pub(super) latest: watch::Sender<LatestSchemaChangeStatus>,
+    /// Held while the tables are being swapped, which must not be cancelled.
+    swapping: Mutex<()>,
 }
 
 /// The latest online schema change, as the worker publishes it to the requests that wait for its
@@ -53,6 +61,7 @@ impl SchemaChangeWorker {
             log: RaftLogTransactionReader::new(context.consensus.clone()),
             server,
             latest: watch::Sender::default(),
+            swapping: Mutex::new(()),
         }
     }
 
@@ -75,9 +84,10 @@ impl SchemaChangeWorker {
             }
             let ended = async {
                 let _ = serving.wait_for(|serves| *serves != Some(epoch)).await;
+                drop(self.swapping.lock().await);
             };
-            // Cancelling is safe: work in flight on mysqld either stops with its session or is
-            // never accepted.
+            // Cancelling is safe outside the swap: work in flight on mysqld either stops with its
+            // session or is never accepted.
             let error = tokio::select! {
                 biased;
                 () = ended => None,
@@ -256,6 +266,10 @@ impl SchemaChangeWorker {
         // An earlier session may still be executing the cutover. Take the copy lock, which waits
         // for that session to close, and read the state again.
         let mut session = self.open_copy_session().await?;
+        // Clients queue behind a pending lock on a parent table, so retry instead of waiting long.
+        set_lock_wait_timeout(&mut session, 1).await?;
+        ForeignKeyCutover::settle(&mut session).await?;
+        set_lock_wait_timeout(&mut session, UNLIMITED_LOCK_WAIT_S).await?;
         let Some(leftovers) = AlterTempSchemaSql::read_leftovers(&mut session).await? else {
             return Ok(None);
         };
@@ -307,6 +321,18 @@ impl SchemaChangeWorker {
             .await?;
         AlterTempSchemaSql::drop_tables(session, &change.table_name()).await?;
         Ok(())
+    }
+
+    /// Refuses a table with foreign keys unless every member could finish its cutover after a failover.
+    fn require_support(&self, copy: &ShadowTableCopy) -> Result<(), AlterError> {
+        let state = self.context.applied_state();
+        match require_apply_level(&state.members, FOREIGN_KEY_CUTOVER_LEVEL) {
+            Err(outdated) if copy.involves_foreign_keys() => {
+                let node = outdated.node;
+                Err(ForeignKeyRefusal::OutdatedNode { node }.into())
+            }
+            _ => Ok(()),
+        }
     }
 
     pub(super) async fn session(&self) -> Result<AdminSession, SchemaChangeError> {

@@ -9,7 +9,6 @@ use serde::{Deserialize, Serialize};
 
 use super::constraint::{ForeignKey, are_same_names, name_list};
 use super::indexes::IndexDefinition;
-use crate::alter::definition::show_create;
 use crate::session::admin::{AdminSession, AdminSessionError, comma_list, quote_name};
 use crate::session::verify::TableName;
 
@@ -40,7 +39,7 @@ impl Attachment {
         table: &TableName,
         keys: Vec<ForeignKey>,
     ) -> Result<Self, AdminSessionError> {
-        let all = IndexDefinition::parse_all(&show_create(session, table).await?);
+        let all = IndexDefinition::of_table(session, table).await?;
         let belongs_to_key = |index: &IndexDefinition| {
             let columns = index.plain_columns.as_deref().unwrap_or_default();
             keys.iter().any(|key| are_same_names(&key.columns, columns))
@@ -124,9 +123,9 @@ async fn find_implicit(
     indexes: &[&IndexDefinition],
 ) -> Result<Vec<String>, AdminSessionError> {
     let plain = indexes.iter().filter_map(|one| one.plain_columns.as_ref());
-    let clauses = plain.enumerate().map(|(at, columns)| {
-        format!("ADD INDEX {PROBE_TABLE}_{at} ({})", name_list(columns))
-    });
+    let clauses = plain
+        .enumerate()
+        .map(|(at, columns)| format!("ADD INDEX {PROBE_TABLE}_{at} ({})", name_list(columns)));
     let clauses = comma_list(clauses.collect::<Vec<_>>());
     if clauses.is_empty() {
         return Ok(Vec::new());
@@ -138,7 +137,7 @@ async fn find_implicit(
     session.run(action, &create).await?;
     let alter = format!("ALTER TABLE {name} {clauses}");
     session.run(action, &alter).await?;
-    let kept = IndexDefinition::parse_all(&show_create(session, &probe).await?);
+    let kept = IndexDefinition::of_table(session, &probe).await?;
     session.run(action, &format!("DROP TABLE {name}")).await?;
     let names = indexes.iter().map(|index| index.name.clone());
     Ok(names

@@ -15,7 +15,7 @@ use crate::session::verify::TableName;
 ///
 /// # Errors
 /// Refuses the change unless each referenced column stays as it is, and has a unique index in the shadow table.
-pub(in crate::alter) async fn check_children(
+pub(super) async fn check_children(
     session: &mut AdminSession,
     table: &AlteredTable,
 ) -> Result<Vec<TableName>, AlterError> {

@@ -10,7 +10,7 @@ const READ_ACTION: &str = "read the foreign keys of a table";
 
 /// The definition of a foreign key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::alter) struct ForeignKey {
+pub(super) struct ForeignKey {
     pub(super) name: String,
     pub(super) columns: Vec<String>,
     pub(super) parent: TableName,
@@ -24,7 +24,7 @@ pub(in crate::alter) struct ForeignKey {
 
 impl ForeignKey {
     /// Returns the foreign keys of `table`, sorted by name.
-    pub(in crate::alter) async fn of_table(
+    pub(super) async fn of_table(
         session: &mut AdminSession,
         table: &TableName,
     ) -> Result<Vec<Self>, AdminSessionError> {
@@ -77,8 +77,16 @@ impl ForeignKey {
     }
 
     fn from_row(row: &Row) -> (TableName, Self) {
-        let [schema, table, name, parent_schema, parent, match_option, on_delete, on_update] =
-            row.texts();
+        let [
+            schema,
+            table,
+            name,
+            parent_schema,
+            parent,
+            match_option,
+            on_delete,
+            on_update,
+        ] = row.texts();
         let key = Self {
             name,
             parent: TableName::new(&parent_schema, &parent),

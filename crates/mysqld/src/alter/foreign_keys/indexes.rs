@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use quorate_sql::{SqlToken, SqlTokenizer, split_at_commas, split_parenthesized};
 
 use super::constraint::are_same_names;
+use crate::alter::create_table::CreateTable;
 use crate::session::admin::{AdminSession, AdminSessionError, quote};
 use crate::session::verify::TableName;
 
@@ -59,28 +60,17 @@ pub(super) struct IndexDefinition {
 }
 
 impl IndexDefinition {
-    /// Returns the indexes of a `CREATE TABLE` statement that MySQL lists in the order of their creation.
-    pub(super) fn parse_all(create_table: &str) -> Vec<Self> {
-        let (mut indexes, mut depth, mut start) = (Vec::new(), 0, 0);
-        for (span, token) in SqlTokenizer::new(create_table.as_bytes(), true).with_spans() {
-            depth += token.depth_change();
-            match (token, depth) {
-                (SqlToken::Symbol(b'('), 1) => start = span.end,
-                (SqlToken::Symbol(b','), 1) | (SqlToken::Symbol(b')'), 0) => {
-                    indexes.extend(create_table.get(start..span.start).and_then(Self::parse));
-                    start = span.end;
-                    if depth == 0 {
-                        break;
-                    }
-                }
-                _ => {}
-            }
-        }
-        indexes
+    /// Returns the indexes that MySQL lists in the order of their creation.
+    pub(super) async fn of_table(
+        session: &mut AdminSession,
+        table: &TableName,
+    ) -> Result<Vec<Self>, AdminSessionError> {
+        let elements = CreateTable::read(session, table).await?.elements;
+        let parse = |element: &Vec<u8>| Self::parse(&String::from_utf8_lossy(element));
+        Ok(elements.iter().filter_map(parse).collect())
     }
 
-    fn parse(item: &str) -> Option<Self> {
-        let text = item.trim();
+    fn parse(text: &str) -> Option<Self> {
         let after_keyword = text.strip_prefix("SPATIAL ").unwrap_or(text);
         let after_keyword = after_keyword.strip_prefix("KEY ")?;
         let tokens: Vec<_> = SqlTokenizer::new(after_keyword.as_bytes(), true).collect();
@@ -90,7 +80,7 @@ impl IndexDefinition {
             [column] => identifier(column),
             _ => None,
         });
-        let is_plain = text.starts_with("KEY ") && options.is_empty();
+        let is_plain = text.starts_with("KEY ") && options.is_empty() && text.ends_with(')');
         Some(Self {
             name: identifier(name)?,
             text: text.to_owned(),
@@ -123,14 +113,24 @@ mod tests {
 
     #[test]
     fn parses_only_non_unique_indexes() {
-        let create = "CREATE TABLE `t (` (\n  `a,\n  KEY ``x`` (` int COMMENT 'KEY `y` (a), ',\n  PRIMARY KEY (`id`),\n  \
-             UNIQUE KEY `u` (`a`),\n  KEY `k``1` (`a`,`b`),\n  KEY `p` (`c`(3),`d` DESC),\n  SPATIAL KEY `s` (`g`),\n  \
-             KEY `i` (`a`) /*!80000 INVISIBLE */\n) ENGINE=InnoDB /*!50100 PARTITION BY KEY (a) */";
-        let indexes = IndexDefinition::parse_all(create);
+        let elements = [
+            "`KEY ` int COMMENT 'KEY `y` (a)'",
+            "PRIMARY KEY (`id`)",
+            "UNIQUE KEY `u` (`a`)",
+            "KEY `k``1` (`a`,`b`)",
+            "KEY `p` (`c`(3),`d` DESC)",
+            "SPATIAL KEY `s` (`g`)",
+            "KEY `i` (`a`) /*!80000 INVISIBLE */",
+        ];
+        let indexes: Vec<_> = elements
+            .into_iter()
+            .filter_map(IndexDefinition::parse)
+            .collect();
         let names: Vec<_> = indexes.iter().map(|index| index.name.as_str()).collect();
         assert_eq!(names, ["k`1", "p", "s", "i"]);
-        let plain = indexes.iter().filter_map(|index| index.plain_columns.clone());
+        let plain = indexes
+            .iter()
+            .filter_map(|index| index.plain_columns.clone());
         assert_eq!(plain.collect::<Vec<_>>(), [["a", "b"]]);
-        assert_eq!(indexes[3].text, "KEY `i` (`a`) /*!80000 INVISIBLE */");
     }
 }

@@ -9,6 +9,7 @@ use quorate_binlog::{ChangeTrackedTable, RowKeyValues};
 
 use super::constraint::{ForeignKey, is_same_name};
 use super::indexes::IndexColumns;
+use super::plan::ForeignKeyPlan;
 use crate::alter::clauses::AlterClauses;
 use crate::alter::definition::{ColumnDefinition, TableDefinition};
 use crate::alter::key::{KeyColumn, KeyText, key_column_type};
@@ -63,11 +64,18 @@ impl AlteredTable {
     }
 }
 
-/// A parent whose deleted and updated rows make the worker copy and check their children again.
+/// The parents whose deleted and updated rows make the worker copy and check their children again.
+#[derive(Clone, Debug, Default)]
+pub(in crate::alter) struct WatchedParents {
+    /// One entry for each foreign key, so a table may occur more than once.
+    parents: Vec<WatchedParent>,
+    pub(in crate::alter) orphan_checks: Vec<OrphanCheck>,
+}
+
 #[derive(Clone, Debug)]
-pub(in crate::alter) struct WatchedParent {
+struct WatchedParent {
     /// The parent, with the referenced columns as its key.
-    pub(in crate::alter) table: ChangeTrackedTable,
+    table: ChangeTrackedTable,
     /// The shadow table, with the referencing columns as its key.
     shadow: KeyedTable,
     /// The same for the original table, in which an update can cascade into the key of a row.
@@ -84,42 +92,101 @@ pub(in crate::alter) struct OrphanCheck {
     pub(in crate::alter) constraint: String,
 }
 
-impl WatchedParent {
-    /// Returns the parents from which changes cascade into the original table.
-    pub(in crate::alter) async fn for_cascades(
+impl WatchedParents {
+    /// Finds the parents to watch, and refuses the change if one of them cannot be watched.
+    pub(in crate::alter) async fn find(
         session: &mut AdminSession,
         table: &AlteredTable,
-    ) -> Result<Vec<Self>, AlterError> {
-        let mut watched = Vec::new();
-        for key in ForeignKey::of_table(session, &table.name).await? {
-            let (on_delete, on_update) = (key.cascades_on_delete(), key.cascades_on_update());
-            if !on_delete && !on_update {
-                continue;
+        plan: &ForeignKeyPlan,
+    ) -> Result<Self, AlterError> {
+        let mut watched = Self::default();
+        for key in &plan.original {
+            if key.cascades_on_delete() || key.cascades_on_update() {
+                let parent = WatchedParent::for_cascades(session, table, key).await?;
+                watched.parents.push(parent);
             }
-            refuse_unlogged_changes(session, &key, on_delete, on_update).await?;
-            let columns = key.columns.iter().map(|name| {
-                let (old, new) = table.old.column(name).zip(table.copy_of(name))?;
-                key_column_type(old, new, true).is_ok().then_some((old, new))
-            });
-            let columns: Option<Vec<_>> = columns.collect();
-            let columns = columns.ok_or_else(|| untrackable(&key))?;
-            watched.push(Self::new(session, table, &key, &columns, on_update).await?);
+        }
+        for (number, key) in plan.attachment.keys.iter().enumerate() {
+            let is_always_null = key.columns.iter().any(|name| table.adds_null_column(name));
+            if plan.validated.contains(&key.name) && !is_always_null {
+                let parent = WatchedParent::for_new_key(session, table, key).await?;
+                watched.parents.push(parent);
+                watched
+                    .orphan_checks
+                    .push(OrphanCheck::new(&table.name, key, number));
+            }
         }
         Ok(watched)
     }
 
-    /// Returns the parent to watch and the check to run for a new foreign key, or `None` if no row can violate it.
-    /// `number` must differ between the keys of a table.
-    pub(in crate::alter) async fn for_new_key(
+    pub(in crate::alter) fn tables(&self) -> Vec<ChangeTrackedTable> {
+        self.parents.iter().map(|one| one.table.clone()).collect()
+    }
+
+    /// Returns the keys of the rows that reference one of these values of a parent. `original` and `shadow` are the
+    /// two tables with the key that the copy uses.
+    pub(in crate::alter) async fn find_children(
+        &self,
+        session: &mut AdminSession,
+        parent: usize,
+        values: &BTreeSet<RowKeyValues>,
+        (original, shadow): (&KeyedTable, &KeyedTable),
+    ) -> Result<BTreeSet<Vec<KeyText>>, AlterError> {
+        let parent = &self.parents[parent];
+        let to_text = |values: &RowKeyValues| {
+            let pairs = parent.shadow.columns.iter().zip(values);
+            let texts = pairs.map(|((_, column), value)| column.kind.format_value(value));
+            texts.collect::<Option<Vec<_>>>()
+        };
+        let Some(values) = values.iter().map(to_text).collect::<Option<BTreeSet<_>>>() else {
+            return refuse(OnlineAlterRejectionReason::KeyTypeMismatch);
+        };
+        let mut keys = BTreeSet::new();
+        let searches = [
+            (Some(&parent.shadow), shadow),
+            (parent.original.as_ref(), original),
+        ];
+        for (by_parent, by_key) in searches {
+            let Some(by_parent) = by_parent else { continue };
+            for condition in by_parent.conditions_for(&values) {
+                let (hints, columns) = (by_key.hints(), by_key.key_select_list());
+                let source = by_parent.source();
+                let sql =
+                    format!("SELECT /*+ {hints} */ {columns} FROM {source} WHERE {condition}");
+                let action = "find the children of changed parent rows";
+                let rows = session.run(action, &sql).await?.rows;
+                keys.extend(rows.iter().map(|row| by_key.read_key(row)));
+            }
+        }
+        Ok(keys)
+    }
+}
+
+impl WatchedParent {
+    async fn for_cascades(
         session: &mut AdminSession,
         table: &AlteredTable,
         key: &ForeignKey,
-        number: usize,
-    ) -> Result<Option<(Self, OrphanCheck)>, AlterError> {
-        if key.columns.iter().any(|name| table.adds_null_column(name)) {
-            return Ok(None);
-        }
-        // The check looks for the parent rows of a self-reference in the original table.
+    ) -> Result<Self, AlterError> {
+        let on_update = key.cascades_on_update();
+        refuse_unlogged_changes(session, key, key.cascades_on_delete(), on_update).await?;
+        let columns = key.columns.iter().map(|name| {
+            let (old, new) = table.old.column(name).zip(table.copy_of(name))?;
+            key_column_type(old, new, true)
+                .is_ok()
+                .then_some((old, new))
+        });
+        let columns: Option<Vec<_>> = columns.collect();
+        let columns = columns.ok_or_else(|| untrackable(key))?;
+        Self::new(session, table, key, &columns, on_update).await
+    }
+
+    async fn for_new_key(
+        session: &mut AdminSession,
+        table: &AlteredTable,
+        key: &ForeignKey,
+    ) -> Result<Self, AlterError> {
+        // The orphan check looks for the parent rows of a self-reference in the original table.
         let mut referenced = key.parent_columns.iter();
         if key.parent == table.name && !referenced.all(|name| table.keeps_column(name)) {
             return Err(untrackable(key));
@@ -128,8 +195,7 @@ impl WatchedParent {
         let columns = key.columns.iter().map(|name| table.new.column(name));
         let columns: Option<Vec<_>> = columns.map(|column| column.zip(column)).collect();
         let columns = columns.ok_or_else(|| untrackable(key))?;
-        let parent = Self::new(session, table, key, &columns, false).await?;
-        Ok(Some((parent, OrphanCheck::new(&table.name, key, number))))
+        Self::new(session, table, key, &columns, false).await
     }
 
     /// `columns` has each referencing column of `key` before and after the change.
@@ -176,38 +242,6 @@ impl WatchedParent {
             shadow: shadow.ok_or_else(|| untrackable(key))?,
             original,
         })
-    }
-
-    /// Returns the keys of the rows that reference one of these values of the parent. `original` and `shadow` are the
-    /// two tables with the key that the copy uses.
-    pub(in crate::alter) async fn find_children(
-        &self,
-        session: &mut AdminSession,
-        values: &BTreeSet<RowKeyValues>,
-        (original, shadow): (&KeyedTable, &KeyedTable),
-    ) -> Result<BTreeSet<Vec<KeyText>>, AlterError> {
-        let to_text = |values: &RowKeyValues| {
-            let pairs = self.shadow.columns.iter().zip(values);
-            let texts = pairs.map(|((_, column), value)| column.kind.format_value(value));
-            texts.collect::<Option<Vec<_>>>()
-        };
-        let Some(values) = values.iter().map(to_text).collect::<Option<BTreeSet<_>>>() else {
-            return refuse(OnlineAlterRejectionReason::KeyTypeMismatch);
-        };
-        let mut keys = BTreeSet::new();
-        let searches = [(Some(&self.shadow), shadow), (self.original.as_ref(), original)];
-        for (by_parent, by_key) in searches {
-            let Some(by_parent) = by_parent else { continue };
-            for condition in by_parent.conditions_for(&values) {
-                let (hints, columns) = (by_key.hints(), by_key.key_select_list());
-                let source = by_parent.source();
-                let sql = format!("SELECT /*+ {hints} */ {columns} FROM {source} WHERE {condition}");
-                let action = "find the children of changed parent rows";
-                let rows = session.run(action, &sql).await?.rows;
-                keys.extend(rows.iter().map(|row| by_key.read_key(row)));
-            }
-        }
-        Ok(keys)
     }
 }
 
@@ -256,7 +290,9 @@ async fn refuse_unlogged_changes(
     on_delete: bool,
     on_update: bool,
 ) -> Result<(), AlterError> {
-    let mut keys_of_parent = ForeignKey::of_table(session, &key.parent).await?.into_iter();
+    let mut keys_of_parent = ForeignKey::of_table(session, &key.parent)
+        .await?
+        .into_iter();
     let cause = keys_of_parent.find(|cause| {
         on_delete && cause.deletes_children() || on_update && cause.updates_any(&key.parent_columns)
     });

@@ -8,14 +8,16 @@ use std::ops::Range;
 use quorate_sql::{SqlToken, SqlTokenizer};
 use quorate_types::SchemaChangeSpec;
 
-use super::ForeignKeyPlan;
 use super::attach::{Attachment, detach};
 use super::constraint::{ForeignKey, is_same_name};
-use super::indexes::{IndexDefinition, identifier, index_ids};
-use crate::alter::definition::show_create;
+use super::indexes::{identifier, index_ids};
+use super::plan::ForeignKeyPlan;
+use crate::alter::create_table::CreateTable;
 use crate::alter::work_schemas::AlterTempSchemaSql;
-use crate::alter::{AlterError, ForeignKeyRefusal, SHADOW_SCHEMA, session_settings};
-use crate::session::admin::{AdminSession, AdminSessionError, comma_list};
+use crate::alter::{
+    AlterError, ForeignKeyRefusal, SHADOW_SCHEMA, refuse_if_rejected, session_settings,
+};
+use crate::session::admin::{AdminSession, comma_list};
 use crate::session::verify::TableName;
 
 /// The stand-ins for the parents of one table, from their creation until they are dropped.
@@ -78,7 +80,10 @@ impl StandInParents {
     ) -> Result<ForeignKeyPlan, AlterError> {
         let shadow = AlterTempSchemaSql::shadow_table(&self.table);
         let keys = self.read_shadow_keys(session).await?;
-        let mut plan = ForeignKeyPlan::default();
+        let mut plan = ForeignKeyPlan {
+            original: self.original_keys.clone(),
+            ..ForeignKeyPlan::default()
+        };
         if !keys.is_empty() {
             if session_settings::checks_foreign_keys(session, alteration).await? {
                 let new = keys.iter().filter(|key| self.is_new(key, alteration));
@@ -91,7 +96,9 @@ impl StandInParents {
         if !self.parents.is_empty() {
             let names = self.parents.iter().map(|one| self.stand_in(one).quoted());
             let sql = format!("DROP TABLE {}", comma_list(names));
-            session.run("drop the copies of the parent tables", &sql).await?;
+            session
+                .run("drop the copies of the parent tables", &sql)
+                .await?;
         }
         Ok(plan)
     }
@@ -108,7 +115,7 @@ impl StandInParents {
             let (stand_in, template) = (self.stand_in(&parent).quoted(), parent.quoted());
             let sql = format!("CREATE TABLE {stand_in} LIKE {template}");
             let created = session.run("create an empty copy of a parent table", &sql);
-            created.await.map_err(not_reproducible)?;
+            refuse_if_rejected(created.await)?;
         }
         Ok(self.stand_in(&parent))
     }
@@ -130,20 +137,18 @@ impl StandInParents {
             return Ok(Attachment::default());
         }
         let shadow = AlterTempSchemaSql::shadow_table(&self.table);
-        let indexes = IndexDefinition::parse_all(&show_create(session, &shadow).await?);
+        let definition = CreateTable::read(session, &shadow).await?;
         let ids = index_ids(session, SHADOW_SCHEMA).await?;
-        let attachment = Attachment::plan(session, &shadow, keys).await;
-        let attachment = attachment.map_err(not_reproducible)?;
+        let attachment = refuse_if_rejected(Attachment::plan(session, &shadow, keys).await)?;
         let stand_in = |parent: &TableName| self.stand_in(parent);
-        let applied = attachment.apply(session, &shadow, &stand_in).await;
-        applied.map_err(not_reproducible)?;
+        refuse_if_rejected(attachment.apply(session, &shadow, &stand_in).await)?;
         let is_exact = self.read_shadow_keys(session).await? == attachment.keys
-            && IndexDefinition::parse_all(&show_create(session, &shadow).await?) == indexes
+            && CreateTable::read(session, &shadow).await? == definition
             && index_ids(session, SHADOW_SCHEMA).await? == ids;
         match is_exact {
             true => Ok(attachment),
             false => Err(ForeignKeyRefusal::NotReproducible {
-                detail: "MySQL would reorder or rebuild an index".to_owned(),
+                detail: "MySQL would rebuild an index or change the definition".to_owned(),
             }
             .into()),
         }
@@ -172,8 +177,12 @@ impl StandInParents {
         let tokens: Vec<_> = tokenize(alteration).collect();
         let is_dropped = (0..tokens.len()).any(|at| {
             let name = match &tokens[at..] {
-                [drop, kind, name, ..] if drop.is_word("DROP") && kind.is_word("CONSTRAINT") => name,
-                [drop, kind, _, name, ..] if drop.is_word("DROP") && kind.is_word("FOREIGN") => name,
+                [drop, kind, name, ..] if drop.is_word("DROP") && kind.is_word("CONSTRAINT") => {
+                    name
+                }
+                [drop, kind, _, name, ..] if drop.is_word("DROP") && kind.is_word("FOREIGN") => {
+                    name
+                }
                 _ => return false,
             };
             identifier(name).is_some_and(|name| is_same_name(&name, &key.name))
@@ -200,18 +209,6 @@ pub(super) async fn find_parent(
     Ok(parent.ok_or_else(missing)?)
 }
 
-/// Turns the server's rejection of one of Quorate's own statements into a refusal, so that the client does not take it
-/// for an error in its `ALTER TABLE`.
-fn not_reproducible(error: AdminSessionError) -> AlterError {
-    match error.server_error() {
-        Some(rejection) if !AlterError::TRANSIENT_CODES.contains(&rejection.code) => {
-            let detail = rejection.message.clone();
-            ForeignKeyRefusal::NotReproducible { detail }.into()
-        }
-        _ => error.into(),
-    }
-}
-
 fn tokenize(alteration: &SchemaChangeSpec) -> SqlTokenizer<'_> {
     let escapes = session_settings::has_backslash_escapes(alteration);
     SqlTokenizer::new(alteration.change.as_bytes(), escapes)
@@ -221,7 +218,12 @@ fn tokenize(alteration: &SchemaChangeSpec) -> SqlTokenizer<'_> {
 fn referenced_tables(alteration: &SchemaChangeSpec) -> Vec<(Range<usize>, TableName)> {
     let tokens: Vec<_> = tokenize(alteration).with_spans().collect();
     let name_after = |at: usize| match &tokens[at + 1..] {
-        [(first, schema), (_, SqlToken::Symbol(b'.')), (last, table), ..] => {
+        [
+            (first, schema),
+            (_, SqlToken::Symbol(b'.')),
+            (last, table),
+            ..,
+        ] => {
             let name = TableName::new(&identifier(schema)?, &identifier(table)?);
             Some((first.start..last.end, name))
         }

@@ -6,12 +6,17 @@
 
 use std::collections::BTreeSet;
 
-use super::ForeignKeyPlan;
 use super::attach::{MISSING_PARENT, detach, run_unchecked};
+use super::children::check_children;
 use super::constraint::ForeignKey;
+use super::parents::AlteredTable;
+use super::plan::ForeignKeyPlan;
 use super::stand_ins::find_parent;
 use crate::alter::work_schemas::AlterTempSchemaSql;
-use crate::alter::{AlterError, ForeignKeyRefusal, RETIRED_SCHEMA, SHADOW_SCHEMA};
+use crate::alter::{
+    AlterError, ForeignKeyRefusal, OnlineAlterRejectionReason, RETIRED_SCHEMA, SHADOW_SCHEMA,
+    refuse,
+};
 use crate::session::admin::{AdminSession, AdminSessionError, quote};
 use crate::session::verify::TableName;
 
@@ -27,16 +32,19 @@ pub struct ForeignKeyCutover {
 }
 
 impl ForeignKeyCutover {
-    /// Finds the parents of `table`, and refuses any that does not exist.
-    pub(in crate::alter) async fn new(
+    /// Finds the parents and children of `table`, and refuses the change if the cutover could not keep their keys.
+    pub(in crate::alter) async fn find(
         session: &mut AdminSession,
-        table: &TableName,
+        table: &AlteredTable,
         plan: &ForeignKeyPlan,
-        children: Vec<TableName>,
     ) -> Result<Self, AlterError> {
-        let current = ForeignKey::of_table(session, table).await?;
-        let mut related = BTreeSet::from_iter(children);
-        for key in current.iter().chain(plan.keys()) {
+        // Renaming a parent or one of its columns changes the keys without a statement on this table.
+        if ForeignKey::of_table(session, &table.name).await? != plan.original {
+            let table = table.name.clone();
+            return refuse(OnlineAlterRejectionReason::ConcurrentAlter { table });
+        }
+        let mut related = BTreeSet::from_iter(check_children(session, table).await?);
+        for key in plan.original.iter().chain(&plan.attachment.keys) {
             related.insert(find_parent(session, &key.parent).await?);
         }
         Ok(Self { related })
@@ -60,7 +68,11 @@ impl ForeignKeyCutover {
         table: &TableName,
     ) -> Result<(), AdminSessionError> {
         let marker = marker_in(SHADOW_SCHEMA);
-        if !self.is_needed() || AlterTempSchemaSql::list_tables(session).await?.contains(&marker) {
+        if !self.is_needed()
+            || AlterTempSchemaSql::list_tables(session)
+                .await?
+                .contains(&marker)
+        {
             return Ok(());
         }
         // Under `LOCK TABLES`, a new foreign key may reference only a locked table. Locking the marker also locks the
@@ -76,17 +88,21 @@ impl ForeignKeyCutover {
 
     /// Adds the planned foreign keys to the shadow table, and checks the result. Commits.
     pub(in crate::alter) async fn attach_shadow_table(
+        &self,
         session: &mut AdminSession,
         table: &TableName,
         plan: &ForeignKeyPlan,
     ) -> Result<(), AlterError> {
+        if !self.is_needed() {
+            return Ok(());
+        }
         let shadow = AlterTempSchemaSql::shadow_table(table);
         let parent_for = |parent: &TableName| match parent == table {
             true => shadow.clone(),
             false => parent.clone(),
         };
         plan.attachment.apply(session, &shadow, &parent_for).await?;
-        let expected = plan.keys().iter().map(|key| ForeignKey {
+        let expected = plan.attachment.keys.iter().map(|key| ForeignKey {
             parent: parent_for(&key.parent),
             ..key.clone()
         });

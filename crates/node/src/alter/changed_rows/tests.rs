@@ -81,7 +81,9 @@ async fn track(
     for (index, events) in (1..).zip(transactions) {
         log.add(epoch(1, 1, 0), index, events.clone(), false);
     }
-    let mut tracker = ChangedRowTracker::new(log, table, checkpoint, 2);
+    let parents = Vec::new();
+    let tables = TrackedTables { table, parents };
+    let mut tracker = ChangedRowTracker::new(log, tables, checkpoint, 2);
     let mut copier = RecordingCopier::default();
     let result = tracker.catch_up(&mut copier).await;
     (copier.0, result.map(|()| tracker.checkpoint()))

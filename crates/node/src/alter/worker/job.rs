@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep};
 
 use super::SchemaChangeWorker;
 use crate::alter::POLL_INTERVAL;
-use crate::alter::changed_rows::{BATCH_KEYS, ChangedRowTracker, UNLIMITED_KEYS};
+use crate::alter::changed_rows::{BATCH_KEYS, ChangedRowTracker, TrackedTables, UNLIMITED_KEYS};
 use crate::alter::lock_retry::{LockBackoff, UnfinishedLockedSteps};
 use crate::alter::requests::{AlterCommand, AlterResponse, AlterWorkerRequest};
 use crate::alter::row_check::{RowCheck, UncopiedChanges};
@@ -96,13 +96,13 @@ impl<'w> SchemaChangeJob<'w> {
         }
         let mut check = std::mem::take(&mut unsaved.check);
         check.add_copy_session(session.id());
-        let table = copy.followed_table().clone();
+        let tables = TrackedTables::of(&copy);
         let lock_backoff = LockBackoff::new(unfinished.interruptions);
         Ok(Self {
             worker,
             tracker: ChangedRowTracker::new(
                 worker.log.clone(),
-                table,
+                tables,
                 &change.followed,
                 BATCH_KEYS,
             ),
@@ -196,9 +196,10 @@ impl<'w> SchemaChangeJob<'w> {
     /// Restarts the tracking of changed rows at the last saved checkpoint, with batches of
     /// `keys_max` keys.
     fn reset_tracker(&mut self, keys_max: usize) {
-        let table = self.copier.copy.followed_table().clone();
+        let tables = TrackedTables::of(&self.copier.copy);
         let checkpoint = &self.copier.change.followed;
-        self.tracker = ChangedRowTracker::new(self.worker.log.clone(), table, checkpoint, keys_max);
+        self.tracker =
+            ChangedRowTracker::new(self.worker.log.clone(), tables, checkpoint, keys_max);
     }
 
     async fn restart_copy(&mut self, reason: &str) -> Result<(), SchemaChangeError> {
@@ -366,10 +367,13 @@ impl<'w> SchemaChangeJob<'w> {
         operation: OperationUnderTableLock,
         checkpoint: ShadowTableCheckpoint,
     ) -> Result<(), SchemaChangeError> {
+        let copier = &mut self.copier;
+        copier.copy.prepare_lock(&mut copier.session).await?;
+        self.worker.require_support(&copier.copy)?;
         let mut killer = self.worker.session().await?;
         let result = run_under_lock(
             &mut self.copier,
-            &self.worker.log,
+            (&self.worker.log, &self.worker.swapping),
             &mut killer,
             operation,
             &checkpoint,
