@@ -180,6 +180,13 @@ impl AdminSession {
         .await
     }
 
+    /// Stops receiving from the source. The applier continues with the transactions that are
+    /// already received.
+    pub async fn stop_source_receiver(&mut self) -> Result<(), AdminSessionError> {
+        self.run_on_source_channel("stop receiving from the source", "STOP REPLICA IO_THREAD")
+            .await
+    }
+
     /// Stops the source channel, and returns when none of its transactions is in flight. Succeeds
     /// if the channel does not exist.
     pub async fn stop_following(&mut self) -> Result<(), AdminSessionError> {

@@ -64,6 +64,14 @@ impl From<AdminSessionError> for ExternalReplicationSetupError {
     }
 }
 
+/// The source for which the replication channel is configured.
+struct ConfiguredSource {
+    /// The number of the writer change that named this source.
+    writer_changes: u64,
+    login: SourceLogin,
+    address: SourceAddress,
+}
+
 /// Configures the primary's mysqld and its replication channel for the current writer. A new
 /// instance is created for each epoch.
 pub(super) struct ExternalReplicationConfigurator<'a, N, H: Host> {
@@ -73,9 +81,7 @@ pub(super) struct ExternalReplicationConfigurator<'a, N, H: Host> {
     state: &'a Mutex<MysqldProcessAndSessions<N, H>>,
     epoch: Epoch,
     session: Option<AdminSession>,
-    /// The writer change number and the source address for which the replication channel is
-    /// configured.
-    configured_for: Option<(u64, SourceAddress)>,
+    configured_for: Option<ConfiguredSource>,
     started_at: Instant,
     /// The status of the replication channel, as last read from mysqld.
     pub(super) channel: ExternalSourceChannelStatus,
@@ -213,8 +219,18 @@ impl<'a, N: Net, H: Host> ExternalReplicationConfigurator<'a, N, H> {
         if *self.server.log_full_epoch.borrow() == Some(self.epoch) {
             return Ok(());
         }
-        let is_same_writer =
-            self.configured_for.as_ref().map(|configured| configured.0) == Some(changes);
+        if let Some(configured) = &mut self.configured_for
+            && configured.login == *login
+            && self.channel.receiving
+            && self.channel.applying
+        {
+            // A repeated request names the source that this channel already replicates from.
+            configured.writer_changes = changes;
+        }
+        let configured = self.configured_for.as_ref();
+        let configured = configured.filter(|configured| configured.writer_changes == changes);
+        let is_same_writer = configured.is_some();
+        let is_outdated = configured.map(|configured| &configured.address) != address.as_ref();
         if self.channel.is_refused && is_same_writer {
             // Do not reconnect: if the source has since reused the GTIDs that it lost, replication
             // would silently continue with different data.
@@ -225,31 +241,22 @@ impl<'a, N: Net, H: Host> ExternalReplicationConfigurator<'a, N, H> {
             (self.channel.is_refused, self.channel.receiving) = (false, false);
             self.channel.source_uuid.clear();
         }
-        let desired = address.map(|address| (changes, address));
         // Replacing the channel discards its received transactions, which the new address may not
         // have.
-        let is_new = current.is_none() || self.configured_for != desired && self.is_drained();
+        let is_new = current.is_none() || is_outdated && self.is_drained();
         let has_stopped = self.channel.receiver_stopped || !self.channel.applying;
-        match desired {
-            Some((_, ref address)) if is_new => {
-                // A new cluster learns its settings within a second of its first promotion.
-                if !session
-                    .override_for_source(&self.cluster_settings())
-                    .await?
-                {
-                    return Ok(());
-                }
-                session.verify_semi_sync_source().await?;
-                let files = &write_tls_files(&self.context.config.dir, login)?;
-                let source = ExternalSourceChannelConfig {
-                    login,
+        match address {
+            Some(address) if is_new => {
+                let source = ConfiguredSource {
+                    writer_changes: changes,
+                    login: login.clone(),
                     address,
-                    files,
                 };
-                // Record this first, because the channel may exist even if the call fails.
-                self.configured_for = desired.clone();
-                session.follow_source(source).await?;
-                tracing::info!(%address, "started replication from the source");
+                return self.replace_channel(session, source).await;
+            }
+            // A channel that lags never drains while it keeps receiving.
+            Some(_) if !is_same_writer && !self.channel.receiver_stopped => {
+                session.stop_source_receiver().await?;
             }
             _ if is_same_writer && has_stopped && self.started_at.elapsed() >= RESTART_INTERVAL => {
                 session.verify_semi_sync_source().await?;
@@ -258,9 +265,34 @@ impl<'a, N: Net, H: Host> ExternalReplicationConfigurator<'a, N, H> {
                     .override_for_source(&self.cluster_settings())
                     .await?;
                 session.start_following(login).await?;
+                self.started_at = Instant::now();
             }
-            _ => return Ok(()),
+            _ => {}
         }
+        Ok(())
+    }
+
+    async fn replace_channel(
+        &mut self,
+        session: &mut AdminSession,
+        source: ConfiguredSource,
+    ) -> Result<(), ExternalReplicationSetupError> {
+        // A new cluster learns its settings within a second of its first promotion.
+        let settings = self.cluster_settings();
+        if !session.override_for_source(&settings).await? {
+            return Ok(());
+        }
+        session.verify_semi_sync_source().await?;
+        let files = &write_tls_files(&self.context.config.dir, &source.login)?;
+        // Record this first, because the channel may exist even if the call fails.
+        let ConfiguredSource { login, address, .. } = &*self.configured_for.insert(source);
+        let channel = ExternalSourceChannelConfig {
+            login,
+            address,
+            files,
+        };
+        session.follow_source(channel).await?;
+        tracing::info!(%address, "started replication from the source");
         self.started_at = Instant::now();
         Ok(())
     }

@@ -9,7 +9,9 @@ use quorate_consensus::apply::FOLLOW_LEVEL;
 use quorate_mysqld::Host;
 use quorate_net::Net;
 use quorate_role::MysqldLifecycleState;
-use quorate_types::{ClusterSettings, ClusterWriteMode, Command, Epoch, FollowStatus, GtidSet};
+use quorate_types::{
+    ClusterSettings, ClusterWriteMode, Command, Epoch, FollowStatus, GtidSet, Members,
+};
 use tokio::sync::{Mutex, mpsc, watch};
 use tokio::time::sleep;
 use tonic::Status;
@@ -211,17 +213,13 @@ impl<N: Net, H: Host> ExternalReplicationController<'_, N, H> {
         }
         let missing = required.difference(&state.accepted);
         let change = self.context.shared.schema_change.borrow().clone();
-        let refusal = if state.settings.writer_changes != after {
-            Err(ClusterWriterChangeError::ConcurrentChange)
-        } else if !missing.is_empty() {
-            Err(ClusterWriterChangeError::MissingTransactions(missing))
-        } else if let Some(change) = change.filter(|change| change.ended.is_none()) {
-            Err(ClusterWriterChangeError::SchemaChangeRunning {
-                table: change.table,
-            })
-        } else {
-            require_apply_level(&state.members, FOLLOW_LEVEL).map_err(Into::into)
-        };
+        let running = change.filter(|change| change.ended.is_none());
+        let refusal = check_writer_change(
+            state.settings.writer_changes == after,
+            missing,
+            running.map(|change| change.table),
+            &state.members,
+        );
         refusal.map_err(|error| Status::failed_precondition(error.to_string()))?;
         let committed = leadership
             .commit(Command::Settings(next), LEADER_STEP_TIMEOUT)
@@ -297,9 +295,63 @@ impl<N: Net, H: Host> ExternalReplicationController<'_, N, H> {
     }
 }
 
+/// Checks that the writer may change now. `is_current` is whether the request knows of all earlier
+/// changes, and `altered_table` is the table of a running online schema change.
+fn check_writer_change(
+    is_current: bool,
+    missing: GtidSet,
+    altered_table: Option<String>,
+    members: &Members,
+) -> Result<(), ClusterWriterChangeError> {
+    if !is_current {
+        Err(ClusterWriterChangeError::ConcurrentChange)
+    } else if !missing.is_empty() {
+        Err(ClusterWriterChangeError::MissingTransactions(missing))
+    } else if let Some(table) = altered_table {
+        Err(ClusterWriterChangeError::SchemaChangeRunning { table })
+    } else {
+        Ok(require_apply_level(members, FOLLOW_LEVEL)?)
+    }
+}
+
 fn primary_epoch(phase: &MysqldLifecycleState) -> Option<Epoch> {
     match phase {
         MysqldLifecycleState::Primary { epoch } => Some(*epoch),
         _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_types::{Incarnation, Member, NodeId};
+
+    use super::ClusterWriterChangeError::{
+        ConcurrentChange, MissingTransactions, OutdatedMember, SchemaChangeRunning,
+    };
+    use super::*;
+    use crate::testing::up_to;
+
+    fn members(apply_level: u32) -> Members {
+        let member = Member {
+            incarnation: Incarnation(1),
+            apply_level,
+            ..Member::default()
+        };
+        Members::from([(NodeId(1), member)])
+    }
+
+    #[test]
+    fn each_obstacle_prevents_a_writer_change() {
+        let (current, old) = (members(FOLLOW_LEVEL), members(FOLLOW_LEVEL - 1));
+        let none = GtidSet::new;
+        assert!(check_writer_change(true, none(), None, &current).is_ok());
+        let stale = check_writer_change(false, none(), None, &current);
+        assert!(matches!(stale, Err(ConcurrentChange)));
+        let behind = check_writer_change(true, up_to(2), None, &current);
+        assert!(matches!(behind, Err(MissingTransactions(set)) if set == up_to(2)));
+        let altering = check_writer_change(true, none(), Some("app.t".to_owned()), &current);
+        assert!(matches!(altering, Err(SchemaChangeRunning { table }) if table == "app.t"));
+        let outdated = check_writer_change(true, none(), None, &old);
+        assert!(matches!(outdated, Err(OutdatedMember(_))));
     }
 }
