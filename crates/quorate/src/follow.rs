@@ -14,6 +14,7 @@ mod cluster;
 mod compare;
 mod compared_tables;
 mod copy;
+mod lag_trend;
 mod report;
 mod server;
 mod side;

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, anyhow, bail};
+use anyhow::{Context, anyhow};
 use quorate_mysqld::{ComparisonStep, ComparisonStepResult};
 use quorate_types::{ClusterWriteMode, Gtid, GtidSet};
 use quorate_wire::v1::admin_client::AdminClient;
@@ -159,25 +159,16 @@ impl ClusterAdminClient {
         request.by = Some(admin::requester());
         let started_at = Instant::now();
         loop {
-            let last_error = match timeout(REQUEST_TIMEOUT, self.request_once(request.clone()))
-                .await
-            {
-                Ok(Ok(Ok(reply))) => return Ok(reply),
-                Ok(Ok(Err(status))) => match status.code() {
-                    Code::FailedPrecondition | Code::Aborted => bail!("{}", status.message()),
-                    Code::Unimplemented => {
-                        bail!(
-                            "a node runs an older Quorate version that does not support this request"
-                        )
-                    }
-                    Code::PermissionDenied | Code::InvalidArgument => {
-                        return Err(admin::status_error(&self.nodes[0], &status));
-                    }
-                    _ => admin::status_error(&self.nodes[0], &status),
-                },
-                Ok(Err(error)) => error,
-                Err(_) => anyhow!("request to {} timed out", self.nodes[0].addr),
-            };
+            let last_error =
+                match timeout(REQUEST_TIMEOUT, self.request_once(request.clone())).await {
+                    Ok(Ok(Ok(reply))) => return Ok(reply),
+                    Ok(Ok(Err(status))) => match permanent_error(&self.nodes[0], &status) {
+                        Some(error) => return Err(error),
+                        None => admin::status_error(&self.nodes[0], &status),
+                    },
+                    Ok(Err(error)) => error,
+                    Err(_) => anyhow!("request to {} timed out", self.nodes[0].addr),
+                };
             if started_at.elapsed() > RETRY_TIMEOUT {
                 return Err(last_error);
             }
@@ -197,5 +188,45 @@ impl ClusterAdminClient {
         let reply = client.follow(request).await;
         self.client = reply.is_ok().then_some(client);
         Ok(reply.map(tonic::Response::into_inner))
+    }
+}
+
+/// Returns the error for a response that a retry would not change.
+fn permanent_error(node: &NodeAddressArgs, status: &tonic::Status) -> Option<anyhow::Error> {
+    match status.code() {
+        Code::FailedPrecondition | Code::Aborted => Some(anyhow!("{}", status.message())),
+        Code::Unimplemented => Some(anyhow!(
+            "a node runs an older Quorate version that does not support this request"
+        )),
+        Code::PermissionDenied | Code::InvalidArgument => Some(admin::status_error(node, status)),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_net::Endpoint;
+
+    use super::*;
+
+    #[test]
+    fn refusals_and_old_nodes_are_not_retried() {
+        let node = NodeAddressArgs {
+            addr: Endpoint::Tcp("db1:7013".to_owned()),
+            certs: None,
+        };
+        let error = |code| {
+            let status = tonic::Status::new(code, "the reason");
+            permanent_error(&node, &status).map(|error| error.to_string())
+        };
+        assert_eq!(error(Code::Unavailable), None);
+        assert!(error(Code::Unimplemented).is_some());
+        for code in [
+            Code::FailedPrecondition,
+            Code::Aborted,
+            Code::PermissionDenied,
+        ] {
+            assert!(error(code).unwrap().contains("the reason"), "{code:?}");
+        }
     }
 }

@@ -243,3 +243,20 @@ async fn try_open_snapshots(
     opened.context("the follower did not catch up while writes were blocked")??;
     unblocked?.map(drop)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn recheck_that_exceeds_the_pause_is_refused() {
+        let plan = RecheckPlan {
+            required: [(TableName::new("app", "large"), RecheckReason::Redefined)].into(),
+            required_duration: Duration::from_secs(5),
+            ..RecheckPlan::default()
+        };
+        assert!(ensure_fits(&plan, Duration::from_secs(5)).is_ok());
+        let error = ensure_fits(&plan, Duration::from_secs(4)).unwrap_err();
+        assert!(error.to_string().contains("app.large"), "{error}");
+    }
+}

@@ -3,6 +3,7 @@
 use quorate_types::GtidSet;
 use serde::Serialize;
 
+use super::lag_trend::CatchUpOutcome;
 use super::state::GtidAndReplicationStatus;
 
 /// Identifies the source or the follower in a report.
@@ -128,9 +129,19 @@ pub(super) enum ReverseReplicationStatus {
     #[default]
     NotRequested,
     NotStarted,
-    /// Replication was started, but the command failed or was interrupted while waiting for it.
+    /// Replication was started, but its lag did not shrink, or the wait for it failed or was
+    /// interrupted.
     Started,
     CaughtUp,
+}
+
+impl From<CatchUpOutcome> for ReverseReplicationStatus {
+    fn from(outcome: CatchUpOutcome) -> Self {
+        match outcome {
+            CatchUpOutcome::CaughtUp => Self::CaughtUp,
+            CatchUpOutcome::Lagging(_) => Self::Started,
+        }
+    }
 }
 
 /// The result of `quorate follow take-over`.

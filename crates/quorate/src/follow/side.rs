@@ -11,6 +11,7 @@ use quorate_types::{ClusterWriteMode, Gtid, GtidSet, NodeId};
 use tokio::time::{Instant, sleep};
 
 use super::cluster::ClusterAdminClient;
+use super::lag_trend::{CatchUpOutcome, LagTrend};
 use super::report::ReplicationEndpointLabel;
 use super::server::{StandaloneServerClient, check_binlog_login, connect};
 use super::side_config::ReplicationEndpointConfig;
@@ -288,7 +289,7 @@ impl ReplicationEndpoint {
         progress: &mut ProgressMeter,
     ) -> anyhow::Result<()> {
         progress.restart();
-        let mut total = 0;
+        let (mut total, mut last_executed) = (0, 0);
         let (mut last_missing, mut last_progress_at, mut last_healthy_at) =
             (u64::MAX, Instant::now(), Instant::now());
         loop {
@@ -303,7 +304,10 @@ impl ReplicationEndpoint {
             if missing == 0 && replication.is_receiving && replication.error.is_empty() {
                 return Ok(());
             }
-            if missing < last_missing || replication.is_receiving && replication.error.is_empty() {
+            // A cluster applies what its previous channel has received before it connects again.
+            let executed = state.executed.count();
+            let has_applied = executed > std::mem::replace(&mut last_executed, executed);
+            if has_applied || replication.is_receiving && replication.error.is_empty() {
                 last_healthy_at = Instant::now();
             }
             if replication.is_stuck || last_healthy_at.elapsed() > DISCONNECT_TIMEOUT {
@@ -336,19 +340,21 @@ impl ReplicationEndpoint {
         }
     }
 
-    /// Waits until this side's replication lag behind `source` is less than one second.
+    /// Waits until this side's replication lag behind `source` is less than one second, or has
+    /// stopped shrinking.
     ///
     /// Each round waits for the transactions that the source had when the round began, so the
     /// progress and its time estimate refer to the current round.
-    pub(super) async fn catch_up(&mut self, source: &mut Self) -> anyhow::Result<()> {
+    pub(super) async fn catch_up(&mut self, source: &mut Self) -> anyhow::Result<CatchUpOutcome> {
         let mut progress = ProgressMeter::new(ProgressUnit::Transactions);
+        let mut trend = LagTrend::default();
         loop {
             let wanted = source.fetch_state().await?.executed;
             let started_at = Instant::now();
             self.wait_for_gtids(&wanted, true, &mut progress).await?;
             let lag = started_at.elapsed();
-            if lag < Duration::from_secs(1) {
-                return Ok(());
+            if let Some(outcome) = trend.record_round(lag) {
+                return Ok(outcome);
             }
             progress.report(|| {
                 let lag = lag.as_secs_f64();

@@ -251,6 +251,21 @@ mod tests {
     }
 
     #[test]
+    fn cluster_without_sql_section_has_no_administrator() {
+        let cluster = parse("[cluster]\naddress = 'a:7013'\n").unwrap();
+        assert!(cluster.sql().is_err());
+    }
+
+    #[test]
+    fn empty_ca_file_is_refused() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let text = format!("{SERVER}ca = '{}'", file.path().display());
+        assert!(parse(&text).is_err());
+        std::fs::write(file.path(), "certificate").unwrap();
+        assert!(parse(&text).is_ok());
+    }
+
+    #[test]
     fn errors_do_not_leak_password() {
         for (text, expected) in [
             (String::new(), "a server needs [sql]"),

@@ -5,6 +5,7 @@ use anyhow::{Context, bail, ensure};
 use quorate_types::GtidSet;
 use tokio::time::Instant;
 
+use super::lag_trend::CatchUpOutcome;
 use super::report::StartReplicationReport;
 use super::server::connect;
 use super::side::{ReplicationEndpoint, SourceAndFollowerArgs};
@@ -97,15 +98,23 @@ pub(super) async fn start_replication(
     Ok(())
 }
 
-/// Waits until `follower` has caught up with `source`, and prints the progress.
+/// Waits until `follower` has caught up with `source`, and prints the progress. A lag that does not
+/// shrink ends the wait without an error, because replication works.
 pub(super) async fn wait_until_caught_up(
     source: &mut ReplicationEndpoint,
     follower: &mut ReplicationEndpoint,
     output: OutputArgs,
-) -> anyhow::Result<()> {
-    follower.catch_up(source).await?;
-    print_step(output, "The follower has caught up.");
-    Ok(())
+) -> anyhow::Result<CatchUpOutcome> {
+    let outcome = follower.catch_up(source).await?;
+    match outcome {
+        CatchUpOutcome::CaughtUp => print_step(output, "The follower has caught up."),
+        CatchUpOutcome::Lagging(lag) => eprintln!(
+            "Replication is running, but {follower} is {:.1} s behind and is not gaining on the \
+             source. Monitor it with `quorate follow status`.",
+            lag.as_secs_f64()
+        ),
+    }
+    Ok(outcome)
 }
 
 /// Checks that the follower has no transactions that the source is missing (apart from `ignored`),

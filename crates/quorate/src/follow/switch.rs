@@ -4,13 +4,18 @@
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
+use quorate_types::GtidSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::compare::DataComparison;
+use super::lag_trend::CatchUpOutcome;
 use super::report::{ReverseReplicationStatus, WriteSwitchoverReport};
 use super::side::{ReplicationEndpoint, SourceAndFollowerArgs};
 use super::start::{start_replication, wait_until_caught_up};
-use super::state::{OpenTransactionCheckMode, SwitchoverGtidsAndDisabledEvents, describe_gtids};
+use super::state::{
+    GtidAndReplicationStatus, OpenTransactionCheckMode, SwitchoverGtidsAndDisabledEvents,
+    describe_gtids,
+};
 use super::throttle::SourceCommitThrottle;
 use crate::output::interrupt::{InterruptListener, unless_interrupted};
 use crate::output::json::OutputArgs;
@@ -53,7 +58,7 @@ pub(crate) struct WriteSwitchoverArgs {
     #[arg(long)]
     no_compare: bool,
     /// Do not throttle commits on the source server if the follower is not keeping up. The command
-    /// may then wait indefinitely.
+    /// then fails if the lag does not shrink.
     #[arg(long, alias = "no-slow-down")]
     no_throttle: bool,
     /// Do not set up reverse replication: leave the source read-only, without following the new
@@ -152,8 +157,8 @@ async fn reverse_replication(
                  switched, and reverse replication keeps running."
             ),
         );
-        wait_until_caught_up(writer, former_source, output).await?;
-        *state = ReverseReplicationStatus::CaughtUp;
+        let outcome = wait_until_caught_up(writer, former_source, output).await?;
+        *state = outcome.into();
         Ok(())
     };
     // The switch installed signal handlers, so a signal no longer terminates the process by itself.
@@ -228,7 +233,8 @@ async fn switch_writes(
             let may_lag = source_state.accepts_writes
                 || !follower_state.executed.contains_set(&source_state.executed);
             let (sides, first) = ((&mut *source, &mut *follower), comparison.as_deref_mut());
-            prepare_pause(sides, may_lag, first, throttle.as_mut(), &mut interrupt).await?;
+            let lag_max = may_lag.then_some(args.pause / 2);
+            prepare_pause(sides, lag_max, first, throttle.as_mut(), &mut interrupt).await?;
             follower.ensure_no_other_source(source).await?;
             let from = (&mut *source, is_writable);
             move_writes(args, from, follower, comparison, &mut interrupt).await
@@ -242,10 +248,11 @@ async fn switch_writes(
 }
 
 /// Compares the data, and waits until the follower has nearly caught up. Throttles the source if a
-/// throttle is given.
+/// throttle is given. `lag_max` is the longest steady lag to accept, or `None` if the follower cannot
+/// be behind.
 async fn prepare_pause(
     (source, follower): (&mut ReplicationEndpoint, &mut ReplicationEndpoint),
-    may_lag: bool,
+    lag_max: Option<Duration>,
     comparison: Option<&mut DataComparison>,
     throttle: Option<&mut SourceCommitThrottle>,
     interrupt: &mut InterruptListener,
@@ -259,15 +266,15 @@ async fn prepare_pause(
     };
     let prepare = Box::pin(async {
         if let Some(comparison) = comparison {
-            if may_lag {
-                follower.catch_up(source).await?;
+            if let Some(lag_max) = lag_max {
+                ensure_lag_fits(follower.catch_up(source).await?, lag_max)?;
             }
             let compared = comparison.compare_under_writes(source, follower).await;
             compared.context("writes were not switched")?;
         }
-        match may_lag {
-            true => follower.catch_up(source).await,
-            false => Ok(()),
+        match lag_max {
+            Some(lag_max) => ensure_lag_fits(follower.catch_up(source).await?, lag_max),
+            None => Ok(()),
         }
     });
     tokio::select! {
@@ -275,6 +282,18 @@ async fn prepare_pause(
         () = interrupt.recv() => bail!("interrupted; writes were not switched"),
         prepared = prepare => prepared,
         never = throttling => match never {},
+    }
+}
+
+/// Fails if the follower's lag stays above `lag_max`.
+fn ensure_lag_fits(outcome: CatchUpOutcome, lag_max: Duration) -> anyhow::Result<()> {
+    match outcome {
+        CatchUpOutcome::Lagging(lag) if lag > lag_max => bail!(
+            "writes were not switched: the follower is {:.1} s behind and is not gaining on the \
+             source. Reduce the write load, or raise --pause to more than twice the lag",
+            lag.as_secs_f64()
+        ),
+        CatchUpOutcome::Lagging(_) | CatchUpOutcome::CaughtUp => Ok(()),
     }
 }
 
@@ -306,6 +325,9 @@ async fn move_writes(
     let handover = match drained.await {
         Ok(handover) => handover,
         Err(error) if was_writable => return Err(source.undo_stop_writes(error).await),
+        Err(error) if args.writes_are_stopped => {
+            return Err(error.context("writes were not switched"));
+        }
         Err(error) => {
             return Err(error.context(format!(
                 "neither side accepts writes (run the command again, or enable writes on {source} \
@@ -323,13 +345,11 @@ async fn move_writes(
     let pause = started_at.elapsed();
     // Skip this final check if the source has just become unreachable.
     if let Ok(Ok(state)) = timeout(FINAL_CHECK_TIMEOUT, source.fetch_state()).await {
-        let extra = state.executed.difference(&handover.required_gtids);
-        ensure!(
-            extra.is_empty() && (!state.accepts_writes || args.writes_are_stopped),
-            "{follower} now accepts writes, but writes were also re-enabled on {source}, which has \
-             committed {} since; stop writes there",
-            describe_gtids(&extra)
-        );
+        let stopped =
+            ensure_still_stopped(&state, &handover.required_gtids, args.writes_are_stopped);
+        stopped.with_context(|| {
+            format!("{follower} now accepts writes, so stop the writes on {source}")
+        })?;
     }
     print_step(
         args.output,
@@ -389,18 +409,65 @@ async fn drain(
     }
     // Check the source again, because `read_only` does not block administrators.
     let final_state = source.fetch_state().await?;
-    let extra = final_state.executed.difference(&source_gtids);
-    ensure!(
-        extra.is_empty(),
-        "{source} has committed {} since its writes were stopped",
-        describe_gtids(&extra)
-    );
-    ensure!(
-        !final_state.accepts_writes || args.writes_are_stopped,
-        "writes were re-enabled on {source} during the switch"
-    );
+    ensure_still_stopped(&final_state, &source_gtids, args.writes_are_stopped)?;
     Ok(SwitchoverGtidsAndDisabledEvents {
         required_gtids: source_gtids,
         disabled_events,
     })
+}
+
+/// Fails if the source has committed more than `stopped_at`, or accepts writes although the command
+/// has made it read-only.
+fn ensure_still_stopped(
+    source: &GtidAndReplicationStatus,
+    stopped_at: &GtidSet,
+    may_be_writable: bool,
+) -> anyhow::Result<()> {
+    let extra = source.executed.difference(stopped_at);
+    ensure!(
+        extra.is_empty(),
+        "the source has committed {} since its writes were stopped",
+        describe_gtids(&extra)
+    );
+    ensure!(
+        !source.accepts_writes || may_be_writable,
+        "writes were re-enabled on the source during the switch"
+    );
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn steady_lag_above_the_limit_is_refused() {
+        let seconds = Duration::from_secs;
+        assert!(ensure_lag_fits(CatchUpOutcome::CaughtUp, seconds(1)).is_ok());
+        assert!(ensure_lag_fits(CatchUpOutcome::Lagging(seconds(2)), seconds(2)).is_ok());
+        assert!(ensure_lag_fits(CatchUpOutcome::Lagging(seconds(3)), seconds(2)).is_err());
+    }
+
+    #[test]
+    fn source_must_not_commit_or_accept_writes_again() {
+        let up_to = |last: u64| -> GtidSet {
+            let text = format!("3e11fa47-71ca-11e1-9e33-c80aa9429562:1-{last}");
+            text.parse().unwrap()
+        };
+        for (last, accepts_writes, may_be_writable, is_stopped) in [
+            (5, false, false, true),
+            (5, true, true, true),
+            (5, true, false, false),
+            (6, false, false, false),
+            (6, true, true, false),
+        ] {
+            let source = GtidAndReplicationStatus {
+                executed: up_to(last),
+                accepts_writes,
+                replication: None,
+            };
+            let result = ensure_still_stopped(&source, &up_to(5), may_be_writable);
+            assert_eq!(result.is_ok(), is_stopped, "{source:?}");
+        }
+    }
 }

@@ -161,8 +161,8 @@ async fn demote_old_source(
     check_gtids_compatible(&mut promoted, &mut old_source, &GtidSet::new()).await?;
     start_replication(&mut promoted, &mut old_source, output).await?;
     report.reverse_replication = ReverseReplicationStatus::Started;
-    wait_until_caught_up(&mut promoted, &mut old_source, output).await?;
-    report.reverse_replication = ReverseReplicationStatus::CaughtUp;
+    let outcome = wait_until_caught_up(&mut promoted, &mut old_source, output).await?;
+    report.reverse_replication = outcome.into();
     Ok(())
 }
 
