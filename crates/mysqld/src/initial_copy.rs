@@ -26,6 +26,7 @@ mod json;
 mod objects;
 mod partial_copy;
 mod rows;
+mod server_settings;
 mod snapshot;
 mod sql_text;
 mod stored_programs;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use fixture::{ServerFixture, login_options, run};
 use quorate_mysqld::{
     AdminSession, CopyProgress, InitialCopyError, InitialCopyOptions, InitialCopyReport,
-    SessionFactory,
+    SessionFactory, SnapshotAttemptError,
 };
 use quorate_net::TokioNet;
 use tokio::sync::{oneshot, watch};
@@ -87,18 +87,42 @@ impl ServerPair {
         }
     }
 
+    fn options(&self, user: &str, password: &str) -> InitialCopyOptions {
+        InitialCopyOptions {
+            source: session_opener(&self.from, user, password),
+            target: session_opener(&self.to, "root", ""),
+            threads: 3,
+            skip_accounts: vec!["skipped@%".to_owned()],
+        }
+    }
+
     async fn copy(
         &self,
         user: &str,
         password: &str,
     ) -> Result<InitialCopyReport, InitialCopyError> {
-        let copy = InitialCopyOptions {
-            source: session_opener(&self.from, user, password),
-            target: session_opener(&self.to, "root", ""),
-            threads: 3,
-            skip_accounts: vec!["skipped@%".to_owned()],
-        };
-        copy.run(&watch::Sender::new(CopyProgress::default())).await
+        let progress = watch::Sender::new(CopyProgress::default());
+        self.options(user, password).run(&progress).await
+    }
+
+    /// Starts a copy, suspends it when it enters `phase`, and runs `statements` on `server` before
+    /// the copy continues. Returns the copy's error.
+    async fn disturb_copy(
+        &self,
+        phase: &str,
+        server: &ServerFixture,
+        statements: &str,
+    ) -> InitialCopyError {
+        let (progress, mut current) = watch::channel(CopyProgress::default());
+        let mut copy = Box::pin(self.options("owner", "secret").run(&progress));
+        tokio::select! {
+            biased;
+            _ = current.wait_for(|current| current.phase == phase) => {}
+            result = &mut copy => panic!("the copy ended before {phase:?}: {result:?}"),
+        }
+        let mut session = server.session("root", "").await.expect("log in");
+        run_all(&mut session, statements).await;
+        copy.await.expect_err("the copy must fail")
     }
 
     /// Runs the copy while two sessions write to the source. Also returns the duration of their
@@ -327,7 +351,9 @@ const AWKWARD_SQL: &str = "SET sql_mode='ALLOW_INVALID_DATES', innodb_strict_mod
     s SET('a', '🔥') DEFAULT '🔥', b ENUM(X'ff01') CHARSET binary, w ENUM('😀') CHARSET utf16 DEFAULT '😀', \
     f FLOAT NOT NULL DEFAULT 1.2345678, j VARCHAR(4) CHARSET cp932 DEFAULT X'ed40', d DATE DEFAULT '2020-02-31', \
     g VARCHAR(20) AS (CONCAT(id, '😀')) STORED, CHECK (j <> 'x')) ROW_FORMAT=COMPACT KEY_BLOCK_SIZE=4;\n\
-    INSERT INTO app.t (id, e, s, b) VALUES (1, 1, 3, 1), (2, 2, 0, NULL)";
+    INSERT INTO app.t (id, e, s, b) VALUES (1, 1, 3, 1), (2, 2, 0, NULL);\n\
+    CREATE TABLE app.child (id INT, inherited CHAR(1), own CHAR(1) COLLATE utf8mb4_bin, \
+    FOREIGN KEY (id) REFERENCES app.t (id) MATCH FULL ON DELETE CASCADE) COLLATE utf8mb4_bin";
 
 #[tokio::test]
 async fn inexactly_printed_definitions_are_copied_exactly() {
@@ -341,6 +367,9 @@ async fn inexactly_printed_definitions_are_copied_exactly() {
     }
     let values = "SELECT id, HEX(e), HEX(s), HEX(b), HEX(w), f * 1e0, HEX(j), d, HEX(g) FROM app.t";
     pair.assert_same_result(values).await;
+    pair.assert_same_result("SHOW CREATE TABLE app.child").await;
+    pair.assert_same_result("SELECT * FROM information_schema.REFERENTIAL_CONSTRAINTS")
+        .await;
 }
 
 #[tokio::test]
@@ -420,4 +449,72 @@ async fn failed_copy_resumes_and_keeps_only_unchanged_chunks() {
     ] {
         pair.assert_same_result(query).await;
     }
+}
+
+#[tokio::test]
+async fn one_report_lists_accounts_and_functions_that_the_target_cannot_have() {
+    // The grant tables are edited to get what a source with other plugins would have.
+    let statements = "CREATE USER legacy, corrupt;\nCREATE ROLE everyone;\n\
+        UPDATE mysql.user SET plugin = 'absent_plugin' WHERE User = 'legacy';\n\
+        UPDATE mysql.user SET User_attributes = '{\"metadata\": 1}' WHERE User = 'corrupt';\n\
+        FLUSH PRIVILEGES;\nINSERT INTO mysql.func VALUES ('absent_function', 0, 'absent.so', 'function');\n\
+        SET GLOBAL gtid_mode=ON_PERMISSIVE";
+    let mut pair = ServerPair::start(statements).await;
+    // The refused copy cannot drop this role again, which must not count as a problem.
+    run(&mut pair.target, "SET GLOBAL mandatory_roles='everyone'").await;
+    let Err(InitialCopyError::Refused(problems)) = pair.copy("root", "").await else {
+        panic!("the copy must be refused");
+    };
+    let expected = ["gtid_mode", "absent_plugin", "absent_function", "`corrupt`"];
+    assert_eq!(problems.len(), expected.len(), "{problems:#?}");
+    for (problem, expected) in problems.iter().zip(expected) {
+        assert!(problem.contains(expected), "{expected}: {problem}");
+    }
+
+    let fixes = "SET GLOBAL gtid_mode=ON;\nDELETE FROM mysql.func;\nDROP USER legacy, corrupt";
+    run_all(&mut pair.source, fixes).await;
+    pair.copy("root", "").await.expect("copy the server");
+}
+
+#[tokio::test]
+async fn concurrent_ddl_and_prepared_transaction_fail_the_copy() {
+    // The account has no BACKUP_ADMIN, so the copy cannot block DDL.
+    let statements =
+        format!("{SMALL_SOURCE_SQL}GRANT reader TO owner;\nCREATE VIEW app.v AS SELECT 1 AS a");
+    let mut pair = ServerPair::start(&statements).await;
+    let after_snapshot = "creating tables and accounts";
+    for ddl in [
+        "ALTER TABLE app.total ALTER n SET DEFAULT 1",
+        "ALTER TABLE app.total FORCE",
+    ] {
+        let error = pair.disturb_copy(after_snapshot, &pair.from, ddl).await;
+        assert!(
+            matches!(&error, InitialCopyError::SchemaChanged(tables) if tables.concat().contains("total")),
+            "{ddl}: {error:?}"
+        );
+    }
+    let drop_view = "SET sql_log_bin=0;\nDROP VIEW app.v";
+    let error = pair
+        .disturb_copy("analyzing tables", &pair.to, drop_view)
+        .await;
+    assert!(
+        matches!(error, InitialCopyError::NotCreated(_)),
+        "{error:?}"
+    );
+
+    let mut other = pair.from.session("root", "").await.expect("log in");
+    let prepare =
+        "XA START 'x';\nINSERT INTO app.total VALUES (3, 0);\nXA END 'x';\nXA PREPARE 'x'";
+    run_all(&mut other, prepare).await;
+    let failed = pair.copy("root", "").await;
+    let Err(InitialCopyError::NoSnapshot { reason, .. }) = failed else {
+        panic!("the copy must get no snapshot: {failed:?}");
+    };
+    assert!(
+        matches!(reason, SnapshotAttemptError::PreparedXa),
+        "{reason}"
+    );
+    run(&mut other, "XA COMMIT 'x'").await;
+    pair.copy("root", "").await.expect("resume the copy");
+    pair.assert_same_rows().await;
 }

@@ -9,6 +9,7 @@ use crate::initial_copy::connection::CopyConnection;
 use crate::initial_copy::error::{InitialCopyError, PreflightFindings};
 use crate::initial_copy::grants::{AccountList, ParsedGrantStatement, active_plugins};
 use crate::initial_copy::partial_copy::{PARTIAL_COPY_SCHEMA, PartialCopy};
+use crate::initial_copy::server_settings::ServerSettings;
 
 /// The privileges needed to see all objects. Without them, the server silently hides objects from
 /// the account.
@@ -73,7 +74,8 @@ pub(crate) async fn run_preflight(
     findings: &mut PreflightFindings,
 ) -> Result<bool, InitialCopyError> {
     let (reasons, notes) = (&mut findings.problems, &mut findings.notes);
-    reasons.extend(check_settings(source, target).await?);
+    let on_source = ServerSettings::read(source).await?;
+    reasons.extend(on_source.problems(&ServerSettings::read(target).await?));
     let sql = format!(
         "SELECT SCHEMA_NAME FROM information_schema.SCHEMATA WHERE SCHEMA_NAME NOT IN {SYSTEM_SCHEMAS}"
     );
@@ -164,74 +166,6 @@ async fn check_lock_privilege(
     let sufficient = ["LOCK TABLES", "RELOAD", "FLUSH_TABLES", "ALL PRIVILEGES"];
     let may_lock = |item: &ParsedGrantStatement| sufficient.iter().any(|name| item.has(name));
     Ok((!grants.iter().any(may_lock)).then(|| LOCK_DENIED.to_owned()))
-}
-
-/// Returns one message for each server setting that prevents the copy.
-async fn check_settings(
-    source: &mut CopyConnection,
-    target: &mut CopyConnection,
-) -> Result<Vec<String>, InitialCopyError> {
-    let mut reasons = Vec::new();
-    let mode = source.variable("gtid_mode").await?.unwrap_or_default();
-    if mode != "ON" {
-        reasons.push(format!(
-            "The source has gtid_mode={mode}, but GTIDs are required. On the source, set \
-             enforce_gtid_consistency=ON, then set gtid_mode to OFF_PERMISSIVE, ON_PERMISSIVE and \
-             ON, in this order."
-        ));
-    }
-    if source.variable("log_bin").await?.as_deref() != Some("1") {
-        reasons.push(
-            "Binary logging is disabled on the source. Restart it with log_bin enabled.".to_owned(),
-        );
-    }
-    let format = source.variable("binlog_format").await?;
-    if format.is_some_and(|format| format != "ROW") {
-        reasons.push(
-            "The source does not use row-based logging, so its statements could have different \
-             effects on the follower. Set binlog_format=ROW on the source, and make the \
-             applications reconnect."
-                .to_owned(),
-        );
-    }
-    let gipk_variable = "show_gipk_in_create_table_and_information_schema";
-    for (side, conn) in [("source", &mut *source), ("target", &mut *target)] {
-        if conn.variable(gipk_variable).await?.as_deref() == Some("0") {
-            reasons.push(format!(
-                "The {side} hides generated invisible primary keys. Set {gipk_variable}=ON on it."
-            ));
-        }
-    }
-    let case_variable = "lower_case_table_names";
-    let source_value = source.variable(case_variable).await?.unwrap_or_default();
-    let target_value = target.variable(case_variable).await?.unwrap_or_default();
-    if source_value != target_value {
-        reasons.push(format!(
-            "The source has {case_variable}={source_value}, but the target has {target_value}. Configure the target with \
-             the source's value before its first start (mysqld.extra)."
-        ));
-    }
-    // For a statement that runs in the time zone SYSTEM, the binlog records only that name, not the
-    // actual zone.
-    if source.variable("time_zone").await?.as_deref() == Some("SYSTEM")
-        && time_zone_offsets(source).await? != time_zone_offsets(target).await?
-    {
-        let zone = source.variable("system_time_zone").await?;
-        let zone = zone.unwrap_or_default();
-        reasons.push(format!(
-            "The source uses its host's time zone ({zone}), but the target's host has a different \
-             one. Give the target the same time zone (for a cluster, set TZ in the environment of \
-             this command and of the first node), or set time_zone on the source to an offset or a \
-             named zone."
-        ));
-    }
-    Ok(reasons)
-}
-
-/// Returns a value that identifies the UTC offsets of the host's time zone in January and in July.
-async fn time_zone_offsets(conn: &mut CopyConnection) -> Result<String, InitialCopyError> {
-    let sql = "SELECT CONCAT(CONVERT_TZ('2026-01-15', 'SYSTEM', '+00:00'), CONVERT_TZ('2026-07-15', 'SYSTEM', '+00:00'))";
-    conn.query_value("read the system time zone", sql).await
 }
 
 /// Returns one message for each missing grant or partial revoke that hides objects from the copy's

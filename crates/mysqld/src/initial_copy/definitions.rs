@@ -216,6 +216,15 @@ impl SchemaObjectDefinitions {
                 definitions.push(SchemaObjectDefinition::read(conn, name, created).await?);
             }
         }
+        let options = table_statement::read_match_options(conn).await?;
+        for SchemaObjectDefinition {
+            name, statement, ..
+        } in &mut definitions
+        {
+            if name.kind == SchemaObjectKind::Table {
+                table_statement::restore_clauses(statement, &name.schema, &options);
+            }
+        }
         Ok(Self(definitions))
     }
 

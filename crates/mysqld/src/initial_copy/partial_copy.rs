@@ -23,6 +23,8 @@ pub const PARTIAL_COPY_SCHEMA: &str = "quorate_partial_copy";
 const ACCOUNT_PREFIX: &str = "user ";
 /// The errors for a missing schema and a missing table.
 const NO_RECORD: [u16; 2] = [1049, 1146];
+/// The error for dropping a role that `mandatory_roles` names.
+const MANDATORY_ROLE: u16 = 3628;
 
 /// The schemas, tables and accounts that the copy has created, or was about to create.
 pub(crate) struct PartialCopy {
@@ -91,7 +93,11 @@ impl PartialCopy {
         for key in self.digests.keys() {
             if let Some(account) = key.strip_prefix(ACCOUNT_PREFIX) {
                 let sql = format!("DROP USER IF EXISTS {account}");
-                target.run(action, sql).await?;
+                match target.run(action, sql).await {
+                    // The next run updates the role, like any account that the target already has.
+                    Err(error) if error.has_code(&[MANDATORY_ROLE]) => {}
+                    result => result.map(drop)?,
+                }
             }
         }
         Ok(kept)

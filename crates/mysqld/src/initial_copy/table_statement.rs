@@ -3,8 +3,10 @@
 //! With `character_set_results=binary`, expressions and partition bounds arrive unchanged. `ENUM`
 //! and `SET` labels and string defaults are converted to utf8mb3 first, and a `FLOAT` default is
 //! rounded to six digits. The data dictionary's views have the same losses, so these values are
-//! read through queries that make the server use them.
+//! read through queries that make the server use them. The `MATCH` clause of a foreign key is not
+//! printed at all, and a collation that a column inherits is printed as if it were its own.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use quorate_sql::{SqlToken, SqlTokenizer, quote_name};
@@ -94,6 +96,28 @@ impl<'t> TableClause<'t> {
         self.0.get(at + distance)
     }
 
+    /// Returns the position of a column's `COLLATE` clause, with the space before it, if the column
+    /// inherits the table's collation. MySQL prints any other collation with its character set.
+    fn inherited_collation(&self) -> Option<Range<usize>> {
+        if self.column().is_none() || self.token_after("CHARACTER", 0).is_some() {
+            return None;
+        }
+        let (keyword, _) = self.token_after("COLLATE", 0)?;
+        let (collation, _) = self.token_after("COLLATE", 1)?;
+        Some(keyword.start - 1..collation.end)
+    }
+
+    /// Returns the name of a foreign key, and the offset after its list of referenced columns.
+    fn foreign_key(&self) -> Option<(String, usize)> {
+        let name = self.token_after("CONSTRAINT", 1)?.1.identifier()?;
+        let (references, _) = self.token_after("REFERENCES", 0)?;
+        let mut tokens = self.0.iter();
+        let (end, _) = tokens.find(|(span, token)| {
+            span.start > references.start && *token == SqlToken::Symbol(b')')
+        })?;
+        Some((String::from_utf8(name).ok()?, end.end))
+    }
+
     /// Returns the position of each label of an `ENUM` or `SET` column.
     fn labels(&self) -> Vec<Range<usize>> {
         let list = self.0.get(3..).filter(|_| self.has_type(&["enum", "set"]));
@@ -176,6 +200,40 @@ fn find_inexact_columns(statement: &[u8]) -> Vec<InexactColumn> {
         }
     }
     columns
+}
+
+/// The `MATCH` option of each foreign key that has one, by its schema and its name.
+pub(crate) type MatchOptions = BTreeMap<(String, String), String>;
+
+/// Reads the options of all tables at once, because the server scans all foreign keys even for one
+/// table.
+pub(crate) async fn read_match_options(
+    conn: &mut CopyConnection,
+) -> Result<MatchOptions, InitialCopyError> {
+    let sql = "SELECT CONSTRAINT_SCHEMA, CONSTRAINT_NAME, MATCH_OPTION \
+               FROM information_schema.REFERENTIAL_CONSTRAINTS WHERE MATCH_OPTION <> 'NONE'";
+    let rows = conn.query_rows("list the foreign keys", sql).await?;
+    let rows = rows.into_iter();
+    Ok(rows
+        .map(|[schema, name, option]| ((schema, name), option))
+        .collect())
+}
+
+/// Adds the `MATCH` clauses to `statement`, and removes the collations that columns inherit.
+pub(crate) fn restore_clauses(statement: &mut Vec<u8>, schema: &str, options: &MatchOptions) {
+    let mut replacements = Vec::new();
+    for clause in split_clauses(statement) {
+        if let Some(span) = clause.inherited_collation() {
+            replacements.push((span, String::new()));
+        } else if let Some((name, at)) = clause.foreign_key()
+            && let Some(option) = options.get(&(schema.to_owned(), name))
+        {
+            replacements.push((at..at, format!(" MATCH {option}")));
+        }
+    }
+    for (span, text) in replacements.into_iter().rev() {
+        statement.splice(span, text.into_bytes());
+    }
 }
 
 /// Replaces the inexact labels and defaults in `statement` with exact literals. Returns the columns
@@ -290,6 +348,27 @@ mod tests {
             }
         }
         assert_eq!(found, ["s '?' 4", "b x'ff1' 2", "f '1.5'"]);
+    }
+
+    #[test]
+    fn restores_match_clauses_and_inherited_collations() {
+        let table = |collation: &str, option: &str| {
+            format!(
+                "CREATE TABLE `t` (`a` enum('x'){collation} NOT NULL, \
+                 `b` text CHARACTER SET utf8mb4 COLLATE utf8mb4_bin, \
+                 `c` int GENERATED ALWAYS AS ((`b` collate utf8mb4_bin)) VIRTUAL, \
+                 CONSTRAINT `f` FOREIGN KEY (`a`) REFERENCES `s`.`p)` (`x`, `y`){option} ON DELETE CASCADE, \
+                 CONSTRAINT `g` FOREIGN KEY (`a`) REFERENCES `p` (`x`)) COLLATE=utf8mb4_bin"
+            )
+        };
+        let full = |schema: &str, name: &str| ((schema.into(), name.into()), "FULL".into());
+        let options = MatchOptions::from([full("app", "f"), full("other", "g")]);
+        let mut statement = table(" COLLATE utf8mb4_bin", "").into_bytes();
+        restore_clauses(&mut statement, "app", &options);
+        assert_eq!(
+            String::from_utf8(statement).unwrap(),
+            table("", " MATCH FULL")
+        );
     }
 
     #[test]
