@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use quorate_tests::{
-    CREATE_ADMIN_SQL, Cluster, ClusterOptions, StandaloneServer, write_follow_config,
+    CREATE_ADMIN_SQL, Cluster, ClusterOptions, StandaloneServer, mysql, write_follow_config,
 };
 use quorate_types::SplitMix64;
 
@@ -44,7 +44,12 @@ impl CopyTestbed {
         };
         let cluster = Cluster::prepare(name, binary, options).await;
         let start = async |name: &str, id| {
-            let server = StandaloneServer::create(&cluster.dir.join(name), id).await;
+            let mut installation = mysql().await;
+            // The copy refuses a source that performs cascades outside InnoDB.
+            let native = "--loose-innodb-native-foreign-keys=ON";
+            installation.options.push(native.into());
+            let datadir = cluster.dir.join(name);
+            let server = StandaloneServer::create_with(installation, &datadir, id).await;
             server
                 .run("SET GLOBAL sync_binlog = 0, innodb_flush_log_at_trx_commit = 0")
                 .await;
@@ -166,7 +171,13 @@ impl CopyTestbed {
                     .await?;
             }
         }
-        let differences = Box::pin(compare_case(servers, schema, case)).await?;
+        let mut differences = Box::pin(compare_case(servers, schema, case)).await?;
+        if !differences.is_empty() {
+            let sql = "SELECT CHARACTER_SET_NAME, DEFAULT_COLLATE_NAME \
+                       FROM information_schema.CHARACTER_SETS";
+            let defaults = Session::root(servers.expected).await?.run(sql).await?;
+            differences.retain(|it| !only_names_default_collation(it, &defaults));
+        }
         Ok(Verdict::new(Outcome::Copied, differences))
     }
 
@@ -274,6 +285,21 @@ impl CopyTestbed {
         drop((self.source, self.follower));
         self.cluster.stop();
     }
+}
+
+/// Returns whether the copy's column differs only by naming its character set's default collation.
+/// MySQL omits it for a column that kept its character set when the table's default was changed, a
+/// state that no `CREATE TABLE` produces. Each row of `defaults` has a character set and its collation.
+fn only_names_default_collation(difference: &Difference, defaults: &[Vec<String>]) -> bool {
+    defaults.iter().any(|row| {
+        let short = format!(" CHARACTER SET {}", row[0]);
+        let long = format!("{short} COLLATE {}", row[1]);
+        let detail = difference.detail.replace(&long, &short);
+        let mut values = detail
+            .lines()
+            .map(|line| Some(line.split_once(':')?.1.trim()));
+        detail != difference.detail && values.next() == values.next()
+    })
 }
 
 /// Describes a failed copy. Its kind is MySQL's error code, or else the first words of the cause.
