@@ -2,6 +2,7 @@
 
 mod existing_replica;
 mod initial_copy;
+mod lagging_cluster;
 mod refusals;
 mod second_region;
 mod source_errors;

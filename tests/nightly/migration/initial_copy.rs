@@ -1,8 +1,11 @@
-//! Tests `quorate follow copy` with a named default time zone: the refusals come in one report, a
-//! failed copy is resumed, and all nodes start in that zone.
+//! Tests `quorate follow copy` for a new cluster: the refusals come in one report, a failed or
+//! killed copy is resumed, and all nodes start in a named default time zone.
 
+use std::time::Duration;
+
+use quorate_mysqld::FileLock;
 use quorate_tests::{
-    CREATE_ADMIN_SQL, Cluster, ClusterOptions, SqlClient, StandaloneServer, run_follow,
+    CREATE_ADMIN_SQL, Cluster, ClusterOptions, SqlClient, StandaloneServer, eventually, run_follow,
     write_follow_config,
 };
 use quorate_types::NodeId;
@@ -86,6 +89,70 @@ async fn copy_reports_all_problems_resumes_and_keeps_named_time_zone() {
         let local = root.value(sql).await.expect("read the local time");
         assert_eq!(local, "Test/Zone 01:30:00", "node {id}");
     }
+    drop(server);
+    cluster.stop();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn copy_resumes_after_sigkill_and_refuses_unusable_nodes() {
+    let options = ClusterOptions {
+        witness: Some(3),
+        ..ClusterOptions::default()
+    };
+    let cluster = Cluster::prepare("killed-copy", BINARY, options).await;
+    let (dir, node_dir) = (cluster.dir.clone(), cluster.node(NodeId(1)).dir.clone());
+    let server = StandaloneServer::create(&dir.join("server"), 5).await;
+    for statement in CREATE_ADMIN_SQL.iter().chain(&SCHEMA_SQL[..3]) {
+        server.run(statement).await;
+    }
+    write_follow_config(dir.join("server.toml"), &server.follow_config());
+    let args = |id| {
+        let config = cluster.node(NodeId(id)).config();
+        format!(
+            "copy --json --source server.toml --config {}",
+            config.display()
+        )
+    };
+    let refusal = async |id| {
+        let output = run_follow(BINARY, &dir, &args(id)).await;
+        output.expect_err("the copy must be refused")
+    };
+    assert!(refusal(3).await.contains("witness"));
+    let lock = FileLock::try_acquire(&node_dir.join("first-copy.lock"));
+    let lock = lock.expect("open the lock file").expect("take the lock");
+    assert!(refusal(1).await.contains("already running"));
+    drop(lock);
+
+    // The copy takes seconds to create these tables, and then has yet to copy their rows.
+    for number in 0..100 {
+        let sql = format!("CREATE TABLE app.t{number} (id INT PRIMARY KEY)");
+        server.run(&sql).await;
+    }
+    let mut command = tokio::process::Command::new(BINARY);
+    command
+        .arg("follow")
+        .args(args(1).split(' '))
+        .current_dir(&dir);
+    let mut child = command.kill_on_drop(true).spawn().expect("start the copy");
+    let partial_copy = node_dir.join("first-copy/mysql");
+    let has_table = eventually(Duration::from_secs(120), async || {
+        partial_copy.join("app/parent.ibd").exists()
+    });
+    assert!(has_table.await, "the copy created no table");
+    child.kill().await.expect("kill the copy");
+    std::fs::write(partial_copy.join("marker"), "").expect("mark the incomplete copy");
+
+    server.run("INSERT INTO app.parent VALUES (4)").await;
+    let output = run_follow(BINARY, &dir, &args(1)).await;
+    let output = output.expect("resume the copy");
+    let gtids = format!("\"gtid_set\":\"{}\"", server.gtid_executed().await);
+    assert!(output.contains(&gtids), "{output}");
+    assert!(output.contains("\"copied_rows\":4,"), "{output}");
+    assert!(
+        node_dir.join("mysql/marker").exists(),
+        "the copy started over"
+    );
+    assert!(refusal(1).await.contains("is not empty"));
     drop(server);
     cluster.stop();
 }

@@ -27,6 +27,8 @@ async fn unsafe_requests_are_refused() {
     run_follow(BINARY, dir, START).await.expect(START);
     refuses_missing_privileges(dir, &a, &b).await;
     refuses_while_following(dir, &a).await;
+    refuses_unusable_copy_targets(dir, &a).await;
+    refuses_source_that_resumes_writes(dir, &a, &b).await;
 
     purge_binlogs(&a).await;
     let start = "start --source a.toml --follower c.toml";
@@ -41,7 +43,7 @@ async fn unsafe_requests_are_refused() {
     assert_refused(dir, switch, messages::SOURCE_UNAVAILABLE).await;
 
     a.run("INSERT INTO app.t VALUES (1)").await;
-    run_follow(BINARY, dir, SWITCH).await.expect(SWITCH);
+    assert_operator_can_stop_writes(dir, &a, &b).await;
 }
 
 async fn start_server(dir: &Path, name: &str, server_id: u32) -> StandaloneServer {
@@ -113,6 +115,9 @@ async fn refuses_unrelated_sides(dir: &Path, a: &StandaloneServer, b: &Standalon
     assert_refused(dir, SWITCH, messages::WRITER_MISSES_TRANSACTIONS).await;
     assert_refused(dir, START, "--source and --follower").await;
     a.run("SET GLOBAL read_only=OFF").await;
+    b.run("SET GLOBAL read_only=ON").await;
+    assert_refused(dir, SWITCH, "quorate follow start").await;
+    b.run("SET GLOBAL read_only=OFF").await;
 
     run_unlogged(b, &["CREATE DATABASE partial"]).await;
     assert_refused(dir, START, messages::SCHEMAS_WITHOUT_GTIDS).await;
@@ -126,6 +131,9 @@ async fn refuses_missing_privileges(dir: &Path, a: &StandaloneServer, b: &Standa
     run_unlogged(a, &["REVOKE PROCESS ON *.* FROM admin"]).await;
     assert_refused(dir, SWITCH, "PROCESS").await;
     run_unlogged(a, &["GRANT PROCESS ON *.* TO admin"]).await;
+    run_unlogged(a, &["REVOKE REPLICATION SLAVE ON *.* FROM admin"]).await;
+    assert_refused(dir, START, "REPLICATION SLAVE").await;
+    run_unlogged(a, &["GRANT REPLICATION SLAVE ON *.* TO admin"]).await;
     b.run("SET GLOBAL super_read_only=OFF").await;
     run_unlogged(b, &["REVOKE RELOAD ON *.* FROM admin"]).await;
     assert_refused(dir, SWITCH, "RELOAD").await;
@@ -157,4 +165,96 @@ async fn refuses_while_following(dir: &Path, a: &StandaloneServer) {
         .expect("follow a follower");
     let switch = "switch --source b.toml --follower d.toml";
     assert_refused(dir, switch, messages::SOURCE_IS_A_FOLLOWER).await;
+}
+
+async fn refuses_unusable_copy_targets(dir: &Path, a: &StandaloneServer) {
+    let used = "copy --source a.toml --follower b.toml";
+    assert_refused(dir, used, "RESET BINARY LOGS AND GTIDS").await;
+    let cluster = format!("[cluster]\naddress = '127.0.0.1:{}'\n", a.port);
+    write_follow_config(dir.join("cluster.toml"), &cluster);
+    let running = "copy --source a.toml --follower cluster.toml";
+    assert_refused(dir, running, "--config").await;
+}
+
+async fn is_read_only(server: &StandaloneServer) -> bool {
+    let mut sql = SqlClient::connect_root(&server.socket)
+        .await
+        .expect("connect as root");
+    sql.value("SELECT @@read_only").await.expect("read") == "1"
+}
+
+/// Someone makes the source writable while a prepared XA transaction keeps the switch waiting.
+async fn refuses_source_that_resumes_writes(
+    dir: &Path,
+    a: &StandaloneServer,
+    b: &StandaloneServer,
+) {
+    let mut sql = SqlClient::connect_root(&a.socket)
+        .await
+        .expect("connect as root");
+    sql.run_all(&[
+        "XA START 'x'",
+        "INSERT INTO app.t VALUES (2)",
+        "XA END 'x'",
+        "XA PREPARE 'x'",
+    ])
+    .await;
+    a.run("SET GLOBAL read_only=ON").await;
+    let brief = format!("{SWITCH} --no-compare --pause 1s");
+    assert_refused(dir, &brief, "neither side accepts writes").await;
+    sql.run_all(&["SET GLOBAL read_only=OFF", "RESET PERSIST"])
+        .await;
+
+    let patient = format!("{SWITCH} --no-compare --pause 120s");
+    let resume_writes = async {
+        // Persisting the setting is the last step of stopping the writes.
+        let persisted = "SELECT 1 FROM performance_schema.persisted_variables";
+        let is_stopped = eventually(Duration::from_secs(60), async || {
+            sql.value(persisted).await.is_ok()
+        });
+        assert!(is_stopped.await, "the switch did not stop the writes");
+        sql.run_all(&["SET GLOBAL read_only=OFF", "XA COMMIT 'x'"])
+            .await;
+    };
+    tokio::join!(assert_refused(dir, &patient, "re-enabled"), resume_writes);
+    assert!(is_read_only(b).await && !is_read_only(a).await);
+}
+
+/// An account that cannot make the source read-only needs `--writes-are-stopped`, and the command
+/// verifies that claim.
+async fn assert_operator_can_stop_writes(dir: &Path, a: &StandaloneServer, b: &StandaloneServer) {
+    run_unlogged(
+        a,
+        &["REVOKE SUPER, SYSTEM_VARIABLES_ADMIN ON *.* FROM admin"],
+    )
+    .await;
+    assert_refused(dir, SWITCH, "--no-reverse-replication").await;
+    let one_way = format!("{SWITCH} --no-reverse-replication --no-compare --pause 60s");
+    assert_refused(dir, &one_way, "--writes-are-stopped").await;
+
+    let claimed = format!("{one_way} --writes-are-stopped");
+    let mut sql = SqlClient::connect_root(&a.socket)
+        .await
+        .expect("connect as root");
+    // The procedure writes for as long as another session holds the named lock.
+    sql.run_all(&[
+        "CREATE PROCEDURE app.keep_writing() WHILE IS_USED_LOCK('writing') DO \
+         UPDATE app.t SET id = -id WHERE ABS(id) = 1; DO SLEEP(0.05); END WHILE",
+    ])
+    .await;
+    let mut lock = SqlClient::connect_root(&a.socket)
+        .await
+        .expect("connect as root");
+    lock.run_all(&["DO GET_LOCK('writing', 0)"]).await;
+    let switch = async {
+        assert_refused(dir, &claimed, "since its writes were stopped").await;
+        lock.run_all(&["DO RELEASE_LOCK('writing')"]).await;
+    };
+    tokio::join!(sql.run_all(&["CALL app.keep_writing()"]), switch);
+    assert!(is_read_only(b).await);
+
+    let compared = claimed.replace(" --no-compare", "");
+    run_follow(BINARY, dir, &compared).await.expect(&compared);
+    assert!(!is_read_only(b).await);
+    assert_eq!(b.gtid_executed().await, a.gtid_executed().await);
 }
