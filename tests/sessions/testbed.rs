@@ -385,14 +385,30 @@ impl Testbed {
         const NONE_LEFT: &str = "SELECT COUNT(*) = 0 FROM performance_schema.processlist \
              WHERE USER IN ('player', 'guest')";
         let primary = self.cluster.wait_for_primary(CLUSTER_TIMEOUT).await;
-        for socket in [
-            self.cluster.node(primary).socket(),
-            self.reference.socket.clone(),
-        ] {
-            eventually(SESSION_EXIT_TIMEOUT, async || {
-                holds(&socket, NONE_LEFT).await
-            })
-            .await;
+        let reference = &self.reference.socket;
+        for socket in [&self.cluster.node(primary).socket(), reference] {
+            let have_exited = async || holds(socket, NONE_LEFT).await;
+            if !eventually(SESSION_EXIT_TIMEOUT, have_exited).await {
+                // A session that remains on the cluster may be a fault of the proxy, so it is not killed.
+                report_remaining_sessions(socket, socket == reference).await;
+            }
+        }
+    }
+}
+
+/// Prints the sessions of scripts that are still open on a server, and optionally kills them.
+async fn report_remaining_sessions(socket: &Path, kills: bool) {
+    const LIST: &str = "SELECT GROUP_CONCAT(CONCAT_WS(' ', ID, DB, COMMAND, TIME, STATE, LEFT(INFO, 100)) \
+         SEPARATOR '|') FROM performance_schema.processlist WHERE USER IN ('player', 'guest')";
+    let sessions = root_value(socket, LIST).await.unwrap_or_default();
+    println!("Sessions remain on {}: {sessions}", socket.display());
+    let ids = sessions
+        .split('|')
+        .filter_map(|one| one.split(' ').next()?.parse::<u64>().ok());
+    if kills && let Ok(mut root) = SqlClient::connect_root(socket).await {
+        for id in ids {
+            // The session may have exited in the meantime.
+            let _ = root.run(&format!("KILL {id}")).await;
         }
     }
 }
@@ -524,6 +540,12 @@ async fn compare_with_reference(
             break;
         }
         if is_rolled_back(actual) {
+            // A failed preparation makes the client forget any earlier statement of that name.
+            if let ScriptStep::Prepare(name, _) = step {
+                reference
+                    .execute(&ScriptStep::Prepare(*name, "?".to_owned()))
+                    .await;
+            }
             reference.query("ROLLBACK").await;
             reference.query(DEADLOCK).await;
             after_rollback = true;

@@ -25,6 +25,8 @@ pub(crate) enum SessionPinReason {
     OptimizerTrace,
     /// `SET TRANSACTION` is in effect, and the transaction that it applies to has not begun.
     NextTransaction,
+    /// With `autocommit=0`, a savepoint may have been set before the transaction used any table.
+    Savepoint,
     /// The next statement may read the row count of a `SQL_CALC_FOUND_ROWS` query.
     CalcFoundRows,
     /// The session used a `HANDLER` statement.
@@ -99,6 +101,7 @@ impl SessionPinReason {
             Self::UnreadSettings => "settings with unknown values",
             Self::OptimizerTrace => "the optimizer trace",
             Self::NextTransaction => "SET TRANSACTION",
+            Self::Savepoint => "SAVEPOINT",
             Self::CalcFoundRows => "SQL_CALC_FOUND_ROWS",
             Self::Handler => "HANDLER",
             Self::Xa => "XA",
@@ -141,6 +144,7 @@ impl SessionPinReason {
             Self::UnreadSettings => "the values of the session's settings are unknown",
             Self::OptimizerTrace => "the optimizer trace is on",
             Self::NextTransaction => "SET TRANSACTION is in effect",
+            Self::Savepoint => "a savepoint may be set",
             Self::CalcFoundRows => "the session used SQL_CALC_FOUND_ROWS",
             Self::Handler => "the session used a HANDLER statement",
             Self::Xa => "the session used an XA statement",

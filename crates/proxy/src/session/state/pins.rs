@@ -15,6 +15,8 @@ pub(super) struct SessionPins {
     until_reset: Option<SessionPinReason>,
     /// A reason that pins the session only until the next statement or transaction.
     transient: Option<SessionPinReason>,
+    /// Whether the session may have a savepoint although the server reports no transaction.
+    has_savepoint: bool,
     /// Whether the default database is unknown, because a multi-statement command that contains
     /// `USE` failed midway.
     is_database_unknown: bool,
@@ -37,7 +39,12 @@ impl SessionPins {
     }
 
     pub(super) fn transient(&self) -> Option<SessionPinReason> {
-        self.transient
+        let savepoint = self.has_savepoint.then_some(SessionPinReason::Savepoint);
+        self.transient.or(savepoint)
+    }
+
+    pub(super) fn set_has_savepoint(&mut self, has_savepoint: bool) {
+        self.has_savepoint = has_savepoint;
     }
 
     /// Pins the session until its next reset, replacing an earlier reason.
@@ -116,6 +123,7 @@ impl SessionPins {
     /// Applies a reset, which restores neither the original user nor the default database.
     pub(super) fn reset(&mut self) {
         (self.until_reset, self.transient) = (None, None);
+        self.has_savepoint = false;
         self.resources.clear();
     }
 }

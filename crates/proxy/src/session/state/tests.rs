@@ -489,6 +489,22 @@ fn set_transaction_pins_until_transaction_begins() {
 }
 
 #[test]
+fn savepoint_pins_until_server_reports_transaction() {
+    for (end, flags) in [("COMMIT", 0), ("ROLLBACK", 0), ("DELETE FROM t", 1)] {
+        let mut session = TestSession::new();
+        session.ok("SAVEPOINT s", 0, AUTOCOMMIT);
+        assert_eq!(session.state.migration_blocker(), None);
+        session.ok("SET autocommit = 0", 0, 0);
+        session.ok("DO 0; SAVEPOINT s", 0, 0);
+        session.ok("ROLLBACK TO s", 0, 0);
+        let blocker = session.state.migration_blocker();
+        assert_eq!(blocker, Some(SessionPinReason::Savepoint));
+        session.ok(end, 0, flags);
+        assert_eq!(session.state.migration_blocker(), None, "{end}");
+    }
+}
+
+#[test]
 fn keeps_settings_that_variable_value_depends_on() {
     let mut session = TestSession::new();
     for text in ["SET NAMES latin1", "SET @v = 'x'", "SET NAMES utf8mb4"] {
