@@ -57,9 +57,13 @@ const REFUSALS: &[(&[&str], &str)] = &[
         REFERENCED_CODE,
         "RENAME COLUMN code TO label, ADD INDEX (n)",
     ),
+    // InnoDB compares a `CHAR` with a `VARCHAR` differently than a query does.
     (
-        REFERENCED_CODE,
-        "DROP INDEX by_code, ADD UNIQUE descending (code DESC)",
+        &[
+            "ALTER TABLE $p ADD code VARCHAR(10), ADD UNIQUE (code)",
+            "ALTER TABLE $t ADD code CHAR(10), ADD FOREIGN KEY (code) REFERENCES $p (code) ON DELETE CASCADE",
+        ],
+        ADD_INDEX,
     ),
 ];
 
@@ -158,7 +162,11 @@ async fn ddl_on_a_parent_aborts_the_change() {
     let (cluster, _certs) = start_single_node("alter-fk-parent-ddl").await;
     let mut root = cluster.node(NODE).root().await;
     let cases = [
-        (PARENT_KEY, ADD_INDEX, "ALTER TABLE $p ADD extra INT"),
+        (
+            PARENT_KEY,
+            ADD_INDEX,
+            "ALTER TABLE $p RENAME COLUMN id TO number",
+        ),
         (
             CASCADING_KEY,
             ADD_INDEX,
