@@ -107,12 +107,13 @@ pub(crate) async fn compare_case(
         pair.expected.number(&sql).await?,
         pair.actual.number(&sql).await?,
     );
-    // A copy is a rebuild, which resets the row versions. Having fewer only lifts restrictions.
-    if versions.1 > versions.0 {
+    // A copy is a rebuild, which resets the row versions. Having fewer only lifts restrictions. The
+    // cutover of an online schema change leaves one, which the manual lists as a limit.
+    if versions.1 > versions.0.max(1) {
         differences.push(Difference::new("row versions", versions.0, versions.1));
     }
     if is_equal && !case.later.is_empty() {
-        let is_comparable = |sql: &&String| versions.0 == 0 || !sql.contains(" EXCHANGE ");
+        let is_comparable = |sql: &&String| versions == (0, 0) || !sql.contains(" EXCHANGE ");
         let mut later = SessionPair {
             expected: row_session(servers.expected, schema, case).await?,
             actual: row_session(servers.actual, schema, case).await?,
