@@ -23,6 +23,7 @@ mod row_check;
 mod row_copier;
 mod state;
 mod table_lock;
+mod table_swap;
 mod throttle;
 mod worker;
 

@@ -239,6 +239,10 @@ pub enum RoleInput {
     CaptureStopped {
         epoch: Epoch,
     },
+    /// The cutover of an online schema change has left foreign keys that clients could violate.
+    CutoverInterrupted {
+        epoch: Epoch,
+    },
     Server(MysqldHealthEvent),
     /// A running replica was found to need a clone, with the same details as in
     /// [`MysqldJobResult::MustClone`].

@@ -141,6 +141,7 @@ impl ShadowTableCopy {
             old,
             new,
             clauses,
+            copy_key: plan.key.iter().map(|column| column.old.clone()).collect(),
         };
         let foreign_keys = &expected.foreign_keys;
         let related = ForeignKeyCutover::find(session, &definitions, foreign_keys).await?;

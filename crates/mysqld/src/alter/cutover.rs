@@ -35,20 +35,17 @@ impl ShadowTableCopy {
         ForeignKeyCutover::find(session, &self.definitions, &self.expected.foreign_keys).await
     }
 
-    /// Returns the original table, and the others that a cutover with foreign keys needs.
-    fn original_and_related(&self) -> BTreeSet<TableName> {
-        let tables = self.related.tables_to_lock();
-        tables.chain([self.table.clone()]).collect()
-    }
-
     /// Write-locks the original table, its parents and children, the shadow table and the progress table. The caller
     /// must limit how long this waits, because later statements on these tables queue behind the lock request.
     ///
     /// # Errors
     /// Fails if the statement is killed or times out.
     pub async fn lock(&self, session: &mut AdminSession) -> Result<(), AdminSessionError> {
-        let mut tables = self.original_and_related();
-        tables.insert(AlterTempSchemaSql::shadow_table(&self.table));
+        let mut tables = BTreeSet::from_iter(self.related.tables_to_lock());
+        tables.extend([
+            self.table.clone(),
+            AlterTempSchemaSql::shadow_table(&self.table),
+        ]);
         let written = tables.iter().map(TableName::quoted);
         let written = written.chain([AlterTempSchemaSql::progress_table()]);
         let mut locks: Vec<_> = written.map(|name| format!("{name} WRITE")).collect();
@@ -60,7 +57,7 @@ impl ShadowTableCopy {
             .await
     }
 
-    /// Returns an identifier for each metadata lock that is held on the original table or a related one. An
+    /// Returns an identifier for each metadata lock that is held on the original table or a connected one. An
     /// identifier stays the same until the transaction that holds the lock ends.
     ///
     /// # Errors
@@ -69,7 +66,8 @@ impl ShadowTableCopy {
         &self,
         session: &mut AdminSession,
     ) -> Result<Vec<String>, AdminSessionError> {
-        let tables = self.original_and_related().into_iter();
+        let connected = self.related.connected_tables(session).await?;
+        let tables = connected.iter().chain([&self.table]);
         let tables = comma_list(tables.map(|table| {
             let (schema, name) = table.literals();
             format!("({schema}, {name})")

@@ -155,6 +155,11 @@ pub enum ForeignKeyRefusal {
          must have a visible index and the parent's types, and the change may only widen them"
     )]
     Untrackable { key: String },
+    #[error(
+        "the foreign key `{key}` has ON UPDATE CASCADE, and only some of its columns are in the unique key by \
+         which rows are copied"
+    )]
+    CascadesIntoPartOfKey { key: String },
     #[error("the foreign keys cannot be added to the shadow table exactly: {detail}")]
     NotReproducible { detail: String },
     #[error(

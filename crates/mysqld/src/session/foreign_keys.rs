@@ -78,13 +78,17 @@ impl AdminSession {
         self.execute("close the tables", "FLUSH LOCAL TABLES").await
     }
 
+    /// Returns the parent and the child of every foreign key.
+    pub(crate) async fn list_foreign_keys(
+        &mut self,
+    ) -> Result<Vec<[TableName; 2]>, AdminSessionError> {
+        self.collect_rows("list foreign keys", LIST_FOREIGN_KEYS, both_ends)
+            .await
+    }
+
     /// Opens both ends of each listed foreign key. Opening the parent loads its children too, unless a background thread
     /// such as purge opened the parent first and is still loading them.
     async fn open_related_tables(&mut self, list_sql: &str) -> Result<(), AdminSessionError> {
-        let both_ends = |row: &Row| {
-            let parent = TableName::new(&row.text(2)?, &row.text(3)?);
-            Some([parent, TableName::from_row(row)?])
-        };
         let keys: Vec<_> = self
             .collect_rows("list foreign keys", list_sql, both_ends)
             .await?;
@@ -117,4 +121,10 @@ impl AdminSession {
         self.execute(action, "SET SESSION lock_wait_timeout=31536000")
             .await
     }
+}
+
+/// Reads the parent and the child from a row of [`LIST_FOREIGN_KEYS`].
+fn both_ends(row: &Row) -> Option<[TableName; 2]> {
+    let parent = TableName::new(&row.text(2)?, &row.text(3)?);
+    Some([parent, TableName::from_row(row)?])
 }

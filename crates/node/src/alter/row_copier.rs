@@ -1,9 +1,10 @@
 //! Executes the copy steps of an online schema change. Each step is one transaction that also
 //! updates the progress row.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quorate_mysqld::{AdminSession, AlterError, AlterTempSchemaSql, ShadowTableCopy};
+use quorate_mysqld::{AdminSession, AlterError, AlterTempSchemaSql, KeyText, ShadowTableCopy};
 use quorate_types::{GtidSet, LogIndex};
 use tokio::time::Instant;
 
@@ -28,6 +29,9 @@ pub(super) struct RowCopier {
     pub(super) is_locked: bool,
     /// Whether a chunk is copied next. The last batch of changed rows then shares its transaction and commit.
     pub(super) chunk_follows: bool,
+    /// Whether a batch may take several transactions. After a duplicate key error, all outdated rows must be replaced
+    /// at once.
+    pub(super) may_split: bool,
     pub(super) check: RowCheck,
 }
 
@@ -90,6 +94,18 @@ impl RowCopier {
         Ok(())
     }
 
+    async fn replace_rows(
+        &mut self,
+        keys: &BTreeSet<Vec<KeyText>>,
+        copied_up_to: Option<&[KeyText]>,
+    ) -> Result<(), SchemaChangeError> {
+        let result = self
+            .copy
+            .recopy_rows(&mut self.session, keys, copied_up_to)
+            .await;
+        self.rollback_on_error(result).await
+    }
+
     async fn rollback_on_error<T>(
         &mut self,
         result: Result<T, AlterError>,
@@ -117,16 +133,20 @@ impl RecopyRows for RowCopier {
         let copied = match &self.change.copied {
             // No row has been copied yet, so none can be outdated.
             ShadowTableCopyProgress::None => return Ok(()),
-            ShadowTableCopyProgress::To(key) => Some(key.as_slice()),
+            ShadowTableCopyProgress::To(key) => Some(key.clone()),
             ShadowTableCopyProgress::All => None,
         };
-        let keys = changed.key_texts(&mut self.session, &self.copy).await?;
+        let mut keys = changed.key_texts(&mut self.session, &self.copy).await?;
         self.check.on_recopy(&keys);
-        let result = self
-            .copy
-            .recopy_rows(&mut self.session, &keys, copied)
-            .await;
-        self.rollback_on_error(result).await?;
+        // One parent row can have any number of children. Only the last transaction advances the checkpoint.
+        while self.may_split && !self.is_locked && keys.len() > changed.keys.len() + BATCH_KEYS {
+            let part = std::iter::from_fn(|| keys.pop_first())
+                .take(BATCH_KEYS)
+                .collect();
+            self.replace_rows(&part, copied.as_deref()).await?;
+            self.commit(self.change.clone()).await?;
+        }
+        self.replace_rows(&keys, copied.as_deref()).await?;
         if self.chunk_follows && changed.len().max(keys.len()) < BATCH_KEYS {
             return Ok(());
         }

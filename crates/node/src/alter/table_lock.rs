@@ -4,10 +4,9 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use quorate_mysqld::{AdminSession, AdminSessionError, ForeignKeyCutover};
+use quorate_mysqld::{AdminSession, AdminSessionError};
 use quorate_replication::CommittedLog;
 use quorate_types::error_chain;
-use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use super::changed_rows::{ChangedRowTracker, TrackedTables, UNLIMITED_KEYS};
@@ -15,6 +14,7 @@ use super::row_copier::RowCopier;
 use super::state::{
     SchemaChangeError, SchemaChangeOutcome, SchemaChangeState, ShadowTableCheckpoint,
 };
+use super::table_swap::TableSwapper;
 
 /// An operation to perform while the tables are locked against all other sessions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,9 +29,7 @@ pub(super) enum OperationUnderTableLock {
 /// MySQL errors for a killed query, a lock wait timeout, a deadlock, and a child table that has just been dropped.
 const LOCK_NOT_GRANTED_CODES: [u16; 4] = [1317, 1205, 1213, 1146];
 /// The largest `lock_wait_timeout`, with which an admin session starts.
-pub(super) const UNLIMITED_LOCK_WAIT_S: u32 = 31_536_000;
-/// How long the statements after the swap wait for a lock. Only readers of a table's definition can still hold one.
-const SETTLE_LOCK_WAIT_S: u32 = 60;
+const UNLIMITED_LOCK_WAIT_S: u32 = 31_536_000;
 
 /// The result of [`run_under_lock`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,13 +45,13 @@ pub(super) enum LockedStepOutcome {
 /// Waits up to `lock_timeout` for the lock on the tables, and performs `operation` within `time_limit`.
 ///
 /// All changes before `checkpoint` must have been copied already. `killer` is a second session, used to
-/// kill work that takes too long. The time limit does not apply to the swap itself, during which `swapping` is held.
+/// kill work that takes too long. The time limit does not apply to the swap itself.
 ///
 /// # Errors
 /// After [`SchemaChangeError::Interrupted`] it is unknown whether the operation took effect.
 pub(super) async fn run_under_lock<L: CommittedLog>(
     copier: &mut RowCopier,
-    (log, swapping): (&L, &Mutex<()>),
+    (log, swapper): (&L, &TableSwapper),
     killer: &mut AdminSession,
     operation: OperationUnderTableLock,
     checkpoint: &ShadowTableCheckpoint,
@@ -70,10 +68,7 @@ pub(super) async fn run_under_lock<L: CommittedLog>(
         return Ok(LockedStepOutcome::TimedOut);
     };
     let result = match result {
-        Ok(true) => {
-            let _swapping = swapping.lock().await;
-            swap_tables(copier).await.map(|()| true)
-        }
+        Ok(true) => swapper.swap(copier).await.map(|()| true),
         not_ready => not_ready,
     };
     copier.is_locked = false;
@@ -99,23 +94,7 @@ pub(super) async fn run_under_lock<L: CommittedLog>(
     Ok(LockedStepOutcome::Finished)
 }
 
-/// Replaces the original table with the shadow table. With foreign keys this takes several statements, and releasing
-/// the lock between them would let clients violate those keys (decision 12).
-async fn swap_tables(copier: &mut RowCopier) -> Result<(), SchemaChangeError> {
-    let session = &mut copier.session;
-    let swapped = copier.copy.cut_over(session).await;
-    if copier.copy.involves_foreign_keys() {
-        // After the swap, an error must not be taken for a failed change.
-        let settled = async {
-            set_lock_wait_timeout(session, SETTLE_LOCK_WAIT_S).await?;
-            ForeignKeyCutover::settle(session).await
-        };
-        settled.await.map_err(SchemaChangeError::interrupted)?;
-    }
-    Ok(swapped?)
-}
-
-pub(super) async fn set_lock_wait_timeout(
+async fn set_lock_wait_timeout(
     session: &mut AdminSession,
     seconds: u32,
 ) -> Result<(), AdminSessionError> {

@@ -14,14 +14,14 @@ use quorate_mysqld::{
 };
 use quorate_proxy::RoleWatch;
 use quorate_types::{SchemaChangeProgress, SchemaChangeSpec, error_chain};
-use tokio::sync::{Mutex, mpsc, watch};
+use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
 use self::begin::SchemaChangeStartOutcome;
 use self::job::{SchemaChangeJob, UnsavedProgress};
 use super::requests::{AlterCommand, AlterResponse, AlterWorkerRequest};
 use super::state::{SchemaChangeError, SchemaChangeOutcome, SchemaChangeState};
-use super::table_lock::{UNLIMITED_LOCK_WAIT_S, set_lock_wait_timeout};
+use super::table_swap::TableSwapper;
 use crate::context::NodeContext;
 use crate::leadership::require_apply_level;
 use crate::log::RaftLogTransactionReader;
@@ -39,8 +39,7 @@ pub(super) struct SchemaChangeWorker {
     pub(super) log: RaftLogTransactionReader,
     server: Arc<dyn ServerHandle>,
     pub(super) latest: watch::Sender<LatestSchemaChangeStatus>,
-    /// Held while the tables are being swapped, which must not be cancelled.
-    swapping: Mutex<()>,
+    swapper: TableSwapper,
 }
 
 /// The latest online schema change, as the worker publishes it to the requests that wait for its
@@ -61,7 +60,7 @@ impl SchemaChangeWorker {
             log: RaftLogTransactionReader::new(context.consensus.clone()),
             server,
             latest: watch::Sender::default(),
-            swapping: Mutex::new(()),
+            swapper: TableSwapper::new(context.clone()),
         }
     }
 
@@ -82,9 +81,10 @@ impl SchemaChangeWorker {
             if unsaved_epoch.replace(epoch) != Some(epoch) {
                 unsaved = UnsavedProgress::default();
             }
+            self.swapper.set_epoch(Some(epoch)).await;
             let ended = async {
                 let _ = serving.wait_for(|serves| *serves != Some(epoch)).await;
-                drop(self.swapping.lock().await);
+                self.swapper.set_epoch(None).await;
             };
             // Cancelling is safe outside the swap: work in flight on mysqld either stops with its
             // session or is never accepted.
@@ -266,10 +266,7 @@ impl SchemaChangeWorker {
         // An earlier session may still be executing the cutover. Take the copy lock, which waits
         // for that session to close, and read the state again.
         let mut session = self.open_copy_session().await?;
-        // Clients queue behind a pending lock on a parent table, so retry instead of waiting long.
-        set_lock_wait_timeout(&mut session, 1).await?;
         ForeignKeyCutover::settle(&mut session).await?;
-        set_lock_wait_timeout(&mut session, UNLIMITED_LOCK_WAIT_S).await?;
         let Some(leftovers) = AlterTempSchemaSql::read_leftovers(&mut session).await? else {
             return Ok(None);
         };

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use quorate_mysqld::{
     AdminSession, AdminSessionError, ExternalSourceChannelConfig, ExternalSourceChannelStatus,
-    Host, SharedSettings, SourceAddress, SourceTlsFiles,
+    ForeignKeyCutover, Host, SharedSettings, SourceAddress, SourceTlsFiles,
 };
 use quorate_net::Net;
 use quorate_proxy::RoleWatch;
@@ -170,6 +170,8 @@ impl<'a, N: Net, H: Host> ExternalReplicationConfigurator<'a, N, H> {
             // As in a promotion, make sure that every commit waits for its semi-sync ACK.
             session.verify_semi_sync_source().await?;
             session.set_writable().await?;
+            // A source cluster may have failed during the cutover of an online schema change.
+            ForeignKeyCutover::settle(session).await?;
             if self.context.config.mysqld.enable_events
                 && let Err(error) = session.take_over_events(&self.disabled_events).await
             {

@@ -128,7 +128,8 @@ impl<N: Net, H: Host> JobRunner<N, H> {
             never = report_progress => never,
         };
         match result.map_err(|_| step_timeout("finishing the cutover of a schema change"))? {
-            // Every server would reject the statement, so failing the promotion would stop all writes for good.
+            // Every server would reject the statement, or wait for the same prepared XA transaction. Failing the
+            // promotion would stop all writes for good, so leave the retries to the schema change worker.
             Err(error) if error.session_is_usable() => {
                 tracing::error!(
                     error = quorate_types::error_chain(&error),

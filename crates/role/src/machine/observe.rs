@@ -31,7 +31,7 @@ impl ReplicationRoleStateMachine {
                     *advanced_at = now;
                 }
             }
-            RoleInput::CaptureStopped { epoch } => {
+            RoleInput::CaptureStopped { epoch } | RoleInput::CutoverInterrupted { epoch } => {
                 self.ended_epoch = self.ended_epoch.max(Some(epoch))
             }
             RoleInput::Server(event) => self.on_server_event(now, event, effects),

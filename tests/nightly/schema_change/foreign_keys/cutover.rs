@@ -34,6 +34,47 @@ async fn foreign_keys_hold_after_a_failover_between_any_cutover_statements() {
     cluster.stop();
 }
 
+/// `LOCK TABLES` does not exclude a backup lock, which then blocks the statements after the swap.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn foreign_keys_hold_if_a_backup_lock_blocks_the_cutover() {
+    const IS_HALF_DONE: &str = "SELECT 1 FROM information_schema.REFERENTIAL_CONSTRAINTS \
+         WHERE UNIQUE_CONSTRAINT_SCHEMA = 'quorate_altered'";
+    let options = ClusterOptions {
+        nodes: 1,
+        ..ClusterOptions::default()
+    };
+    let (cluster, _certs) = start_cluster("alter-fk-backup-lock", options).await;
+    let node = cluster.wait_for_primary(TIMEOUT).await;
+    let mut backup = cluster.node(node).root().await;
+    let setup = [PARENT_KEY, CHILD_KEY];
+    let tables = TwinTables::create(&mut backup, 0, Layout::OneSchema, &setup).await;
+    let port = cluster.node(node).ports.read_write;
+    let workload = Workload::start(port, &tables, &[DELETE_BOTTOM_UP], BOTH_DIRECTIONS).await;
+    let sql = cluster.connect(node).await;
+    let (alter, mut blocker) =
+        PendingAlter::start_and_block_cutover(&cluster, sql, &tables.online, CHANGE).await;
+    blocker.run_all(&["COMMIT"]).await;
+
+    // A request that arrives during one statement of the cutover is granted before the next.
+    backup.run_all(&["LOCK INSTANCE FOR BACKUP"]).await;
+    while backup.value(IS_HALF_DONE).await.is_err() {
+        assert!(!alter.is_finished(), "the backup lock missed the swap");
+        backup
+            .run_all(&["UNLOCK INSTANCE", "LOCK INSTANCE FOR BACKUP"])
+            .await;
+    }
+    let is_restarted = eventually(TIMEOUT, async || backup.run("DO 0").await.is_err());
+    assert!(is_restarted.await, "the node did not end its epoch");
+
+    alter.assert_completes_online().await;
+    workload.wait_for_rounds(3).await;
+    workload.finish().await;
+    let mut root = cluster.node(node).root().await;
+    tables.alter_plain(&mut root, CHANGE).await;
+    tables.assert_equivalent(&cluster).await;
+    cluster.stop();
+}
+
 /// Kills the primary when the first `accepted` statements of a cutover have been accepted.
 async fn check_failover_after(cluster: &mut Cluster, accepted: usize) {
     let primary = cluster.wait_for_primary(TIMEOUT).await;

@@ -57,6 +57,14 @@ const REFUSALS: &[(&[&str], &str)] = &[
         REFERENCED_CODE,
         "RENAME COLUMN code TO label, ADD INDEX (n)",
     ),
+    // Setting `root_id` to NULL together with `id` would move a row to a key that no query finds.
+    (
+        &[
+            "ALTER TABLE $p ADD UNIQUE (id, root_id)",
+            "ALTER TABLE $t ADD root_id INT, ADD FOREIGN KEY (id, root_id) REFERENCES $p (id, root_id) ON UPDATE CASCADE",
+        ],
+        ADD_INDEX,
+    ),
     // InnoDB compares a `CHAR` with a `VARCHAR` differently than a query does.
     (
         &[

@@ -27,6 +27,8 @@ pub(in crate::alter) struct AlteredTable {
     pub(in crate::alter) old: TableDefinition,
     pub(in crate::alter) new: TableDefinition,
     pub(in crate::alter) clauses: AlterClauses,
+    /// The original table's columns by which rows are copied.
+    pub(in crate::alter) copy_key: Vec<String>,
 }
 
 impl AlteredTable {
@@ -78,7 +80,7 @@ struct WatchedParent {
     table: ChangeTrackedTable,
     /// The shadow table, with the referencing columns as its key.
     shadow: KeyedTable,
-    /// The same for the original table, in which an update can cascade into the key of a row.
+    /// The same for the original table, if an update can cascade into the key of a row.
     original: Option<KeyedTable>,
 }
 
@@ -178,7 +180,16 @@ impl WatchedParent {
         });
         let columns: Option<Vec<_>> = columns.collect();
         let columns = columns.ok_or_else(|| untrackable(key))?;
-        Self::new(session, table, key, &columns, on_update).await
+        let is_in_copy_key =
+            |name: &String| table.copy_key.iter().any(|one| is_same_name(one, name));
+        let moves_rows = key.on_update == "CASCADE" && key.columns.iter().any(is_in_copy_key);
+        // A moved row is found by its new values. Outside the copy's key, those can be NULL, or change again without
+        // another move.
+        if moves_rows && !key.columns.iter().all(is_in_copy_key) {
+            let key = key.name.clone();
+            return Err(ForeignKeyRefusal::CascadesIntoPartOfKey { key }.into());
+        }
+        Self::new(session, table, key, &columns, moves_rows).await
     }
 
     async fn for_new_key(

@@ -61,6 +61,30 @@ impl ForeignKeyCutover {
         self.related.iter().cloned().chain(marker)
     }
 
+    /// Returns all tables that a chain of foreign keys connects with the related ones. `LOCK TABLES` extends its locks
+    /// along such chains.
+    pub(in crate::alter) async fn connected_tables(
+        &self,
+        session: &mut AdminSession,
+    ) -> Result<BTreeSet<TableName>, AdminSessionError> {
+        let mut connected = self.related.clone();
+        if !self.is_needed() {
+            return Ok(connected);
+        }
+        let keys = session.list_foreign_keys().await?;
+        loop {
+            let count = connected.len();
+            for ends in &keys {
+                if ends.iter().any(|table| connected.contains(table)) {
+                    connected.extend(ends.iter().cloned());
+                }
+            }
+            if connected.len() == count {
+                return Ok(connected);
+            }
+        }
+    }
+
     /// Creates the marker table if it is needed and missing. Commits.
     pub(in crate::alter) async fn create_marker(
         &self,
@@ -129,9 +153,26 @@ impl ForeignKeyCutover {
     /// key connects a table of the application with one of Quorate's. Changes nothing if that is already so.
     ///
     /// # Errors
-    /// Fails if the server rejects a statement. The call can be repeated.
+    /// Fails if the server rejects a statement, or does not grant a lock within a second. The call can be repeated.
     pub async fn settle(session: &mut AdminSession) -> Result<(), AdminSessionError> {
         let tables = AlterTempSchemaSql::list_tables(session).await?;
+        if !tables.iter().any(|table| table.table == MARKER_TABLE) {
+            return Ok(());
+        }
+        // Clients queue behind a pending lock on a related table.
+        let action = "set lock_wait_timeout";
+        session
+            .run(action, "SET SESSION lock_wait_timeout=1")
+            .await?;
+        let result = Self::settle_tables(session, &tables).await;
+        let restore = "SET SESSION lock_wait_timeout=31536000";
+        result.and(session.execute(action, restore).await)
+    }
+
+    async fn settle_tables(
+        session: &mut AdminSession,
+        tables: &[TableName],
+    ) -> Result<(), AdminSessionError> {
         let others_in = |schema: &str| -> Vec<_> {
             let is_other = |one: &&TableName| one.schema == schema && one.table != MARKER_TABLE;
             tables.iter().filter(is_other).collect()
@@ -140,7 +181,7 @@ impl ForeignKeyCutover {
             for table in others_in(SHADOW_SCHEMA) {
                 detach(session, table).await?;
             }
-        } else if tables.contains(&marker_in(RETIRED_SCHEMA)) {
+        } else {
             for table in others_in(RETIRED_SCHEMA) {
                 let sql = format!("DROP TABLE {}", table.quoted());
                 run_unchecked(session, "drop the replaced table", &sql).await?;

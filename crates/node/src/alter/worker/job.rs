@@ -112,6 +112,7 @@ impl<'w> SchemaChangeJob<'w> {
                 change,
                 is_locked: false,
                 chunk_follows: false,
+                may_split: true,
                 check,
             },
             chunk_sizer: ChunkSizer::new(size.rows, size.bytes),
@@ -234,6 +235,7 @@ impl<'w> SchemaChangeJob<'w> {
         let lagging = lagging_replica(&self.worker.context.cluster_view());
         self.copier.chunk_follows =
             !is_copied && !is_paused && lagging.is_none() && self.duplicates == 0;
+        self.copier.may_split = self.duplicates == 0;
         let caught_up = self.catch_up().await;
         self.copier.chunk_follows = false;
         caught_up?;
@@ -373,7 +375,7 @@ impl<'w> SchemaChangeJob<'w> {
         let mut killer = self.worker.session().await?;
         let result = run_under_lock(
             &mut self.copier,
-            (&self.worker.log, &self.worker.swapping),
+            (&self.worker.log, &self.worker.swapper),
             &mut killer,
             operation,
             &checkpoint,
