@@ -24,9 +24,28 @@ impl AutoIncrementMap {
     pub(crate) fn responses_match(&mut self, reference: &[Response], cluster: &[Response]) -> bool {
         reference.len() == cluster.len()
             && reference.iter().zip(cluster).all(|(reference, cluster)| {
-                let reference = strip_lost_info(reference, cluster).normalized();
+                let mut reference = strip_lost_info(reference, cluster);
+                self.sort_like_cluster(&mut reference);
+                let reference = reference.normalized();
                 self.texts_match(&reference, &cluster.normalized())
             })
+    }
+
+    /// Sorts rows that are ordered by an id in the first column by the cluster's ids instead. A reused value is lower
+    /// than earlier ones.
+    fn sort_like_cluster(&self, reference: &mut Response) {
+        let Response::ResultSet { rows, .. } = reference else {
+            return;
+        };
+        let id = |row: &Vec<Option<String>>| row.first()?.as_ref()?.parse::<u64>().ok();
+        // The later rows of a multi-row insert follow its reported id.
+        let on_cluster = |id: u64| match self.reference_to_cluster.range(..=id).next_back() {
+            Some((reference, cluster)) => cluster + (id - reference),
+            None => id,
+        };
+        if rows.is_sorted_by_key(id) && !self.reference_to_cluster.values().is_sorted() {
+            rows.sort_by_key(|row| id(row).map(on_cluster));
+        }
     }
 
     fn texts_match(&mut self, reference: &str, cluster: &str) -> bool {

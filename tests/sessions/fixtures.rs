@@ -28,7 +28,7 @@ pub(crate) const GRANT_ROLE: &str = "GRANT reader TO player";
 /// Definitions of the tables in each of a slot's two schemas.
 const TABLES: [&str; 4] = [
     "t (id INT PRIMARY KEY, v VARCHAR(40), n INT)",
-    "orders (id BIGINT AUTO_INCREMENT PRIMARY KEY, v VARCHAR(40)) AUTO_INCREMENT = 1000000",
+    "orders (id BIGINT AUTO_INCREMENT PRIMARY KEY, v VARCHAR(40)) AUTO_INCREMENT = FIRST_ID",
     "items (id BIGINT, v VARCHAR(40))",
     // Holds connection ids, so its rows are not compared.
     "owners (id BIGINT)",
@@ -61,11 +61,13 @@ pub(crate) async fn execute(admin: &mut RawClient, text: &str) -> Result<Vec<Res
 }
 
 pub(crate) async fn create_schemas(admin: &mut RawClient, slot: usize) -> Result<(), String> {
-    for schema in ["north~", "south~"] {
+    // The tables' ids must not overlap, because one map translates both.
+    for (schema, first_id) in [("north~", "1000000"), ("south~", "6000000")] {
         let mut text = format!("CREATE DATABASE IF NOT EXISTS {schema}");
         for table in TABLES {
             text += &format!("; CREATE TABLE IF NOT EXISTS {schema}.{table}");
         }
+        let text = text.replace("FIRST_ID", first_id);
         execute(admin, &for_slot(slot, &text)).await?;
     }
     Ok(())

@@ -527,7 +527,7 @@ async fn compare_with_reference(
         mismatch: None,
         disconnect_reason: None,
     };
-    let mut after_rollback = false;
+    let mut has_other_diagnostics = false;
     for (index, (step, actual)) in session
         .script
         .steps
@@ -548,14 +548,16 @@ async fn compare_with_reference(
             }
             reference.query("ROLLBACK").await;
             reference.query(DEADLOCK).await;
-            after_rollback = true;
+            has_other_diagnostics = true;
             continue;
         }
         let expected = reference.execute(step).await;
-        if after_rollback && step.reads_diagnostics() {
+        if has_other_diagnostics && step.reads_diagnostics() {
             continue;
         }
-        after_rollback = false;
+        // MySQL does not clear the diagnostics area for an unknown statement, so its errors add up until the next
+        // command. The proxy's own commands end that earlier.
+        has_other_diagnostics = matches!(actual[..], [Response::Error { code: 1243, .. }]);
         // The status flags of a ping may already reveal the rollback that the next command reports
         // as an error.
         if *step == ScriptStep::Ping && matches!(actual[..], [Response::Ok { .. }]) {

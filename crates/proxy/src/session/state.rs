@@ -19,6 +19,7 @@ mod pins;
 mod prepared;
 mod settings;
 mod status;
+mod transaction_control;
 mod variables;
 
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -65,6 +66,7 @@ use prepared::PreparedStatements;
 pub(super) use prepared::{PreparedStatement, statement_id};
 use settings::SessionSettings;
 use status::SessionStatus;
+use transaction_control::TransactionControl;
 pub(super) use variables::UnreadVariables;
 use variables::has_user_variable;
 
@@ -482,41 +484,16 @@ impl SessionState {
             .on_success(info, statement, rows, id, context);
         let is_plain_ok = matches!(head, [HEADER_OK, 0, 0, _, _, 0, 0, ..])
             && !matches!(info.effect, SessionStateEffect::Multiple(_));
-        let may_set_savepoint = self.may_set_savepoint();
+        let control = TransactionControl::of(info, self.last_text(), self.dialect());
         // Parse the command as the server did: with the status flags from before its execution.
         self.apply_command();
         self.inherited.on_success(is_plain_ok);
         let flags = status_flags(head, false);
         self.status.set_flags(flags);
-        if self.status.in_transaction() {
-            self.pins.on_transaction();
-        }
-        self.track_savepoint(may_set_savepoint);
+        control.update_pins(&self.status, &mut self.pins);
         if flags & SERVER_STATUS_CURSOR_EXISTS != 0 && flags & SERVER_STATUS_LAST_ROW_SENT == 0 {
             let reason = Some(SessionPinReason::OpenCursor);
             self.prepared.set_pin(self.command.stored(), reason);
-        }
-    }
-
-    fn may_set_savepoint(&self) -> bool {
-        let may_set = |kind| matches!(kind, StatementKind::Savepoint | StatementKind::Call);
-        let kind_of = |text| StatementKind::of(SqlTokenizer::with_dialect(text, self.dialect()));
-        match &self.command.info().effect {
-            SessionStateEffect::Multiple(all) => all
-                .iter()
-                .any(|(text, _)| may_set(kind_of(text.as_slice()))),
-            _ => may_set(self.command.info().kind),
-        }
-    }
-
-    /// With `autocommit=0`, the server keeps savepoints from the start of a transaction, but reports
-    /// the transaction only once it has used a table. Pins the session in between.
-    fn track_savepoint(&mut self, may_have_set: bool) {
-        use StatementCommitBehavior::{Commit, Rollback};
-        let is_unreported = !self.status.autocommits() && !self.status.in_transaction();
-        let has_ended = matches!(self.command.info().commit_effect, Commit | Rollback);
-        if may_have_set || has_ended || !is_unreported {
-            self.pins.set_has_savepoint(may_have_set && is_unreported);
         }
     }
 

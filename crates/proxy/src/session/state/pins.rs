@@ -15,6 +15,8 @@ pub(super) struct SessionPins {
     until_reset: Option<SessionPinReason>,
     /// A reason that pins the session only until the next statement or transaction.
     transient: Option<SessionPinReason>,
+    /// Whether the open transaction has an isolation level or access mode of its own.
+    has_transaction_options: bool,
     /// Whether the session may have a savepoint although the server reports no transaction.
     has_savepoint: bool,
     /// Whether the default database is unknown, because a multi-statement command that contains
@@ -70,8 +72,21 @@ impl SessionPins {
 
     /// Ends the pin of `SET TRANSACTION`, because its transaction has begun or committed.
     pub(super) fn on_transaction(&mut self) {
-        self.transient
-            .take_if(|reason| *reason == SessionPinReason::NextTransaction);
+        let is_next_transaction = |reason: &mut _| *reason == SessionPinReason::NextTransaction;
+        self.has_transaction_options |= self.transient.take_if(is_next_transaction).is_some();
+    }
+
+    /// Records that `START TRANSACTION` has set an access mode.
+    pub(super) fn on_transaction_options(&mut self) {
+        self.has_transaction_options = true;
+    }
+
+    /// Records that no transaction is open. If `SET autocommit=1` has just ended one, the server applies its options
+    /// to the next transaction too.
+    pub(super) fn on_no_transaction(&mut self, may_have_set_autocommit: bool) {
+        if std::mem::take(&mut self.has_transaction_options) && may_have_set_autocommit {
+            self.pin_transiently(SessionPinReason::NextTransaction);
+        }
     }
 
     /// Applies `BEGIN`, which releases the locks of `LOCK TABLES`.
@@ -123,7 +138,7 @@ impl SessionPins {
     /// Applies a reset, which restores neither the original user nor the default database.
     pub(super) fn reset(&mut self) {
         (self.until_reset, self.transient) = (None, None);
-        self.has_savepoint = false;
+        (self.has_savepoint, self.has_transaction_options) = (false, false);
         self.resources.clear();
     }
 }

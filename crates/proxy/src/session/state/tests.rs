@@ -489,6 +489,23 @@ fn set_transaction_pins_until_transaction_begins() {
 }
 
 #[test]
+fn options_outlive_transaction_that_autocommit_ends() {
+    for (begin, end, is_pinned) in [
+        ("START TRANSACTION READ ONLY", "SET autocommit = 1", true),
+        ("START TRANSACTION READ ONLY", "COMMIT", false),
+        ("BEGIN", "SET autocommit = 1", false),
+    ] {
+        let mut session = TestSession::new();
+        session.ok("SET autocommit = 0", 0, 0);
+        session.ok(begin, 0, 1);
+        session.ok(end, 0, AUTOCOMMIT);
+        session.ok("SET autocommit = 1", 0, AUTOCOMMIT);
+        let blocker = session.state.migration_blocker();
+        assert_eq!(blocker.is_some(), is_pinned, "{begin}; {end}");
+    }
+}
+
+#[test]
 fn savepoint_pins_until_server_reports_transaction() {
     for (end, flags) in [("COMMIT", 0), ("ROLLBACK", 0), ("DELETE FROM t", 1)] {
         let mut session = TestSession::new();

@@ -1,0 +1,13 @@
+//! An online schema change of a few random tables gives the same result as a plain `ALTER TABLE`.
+
+use quorate_tests::run_table_test;
+
+const TABLES: &str = env!("CARGO_BIN_EXE_tables");
+
+#[test]
+fn result_matches_plain_alter() {
+    run_table_test(
+        TABLES,
+        "--mode alter --seed 1 --cases 12 --shrink-seconds 0",
+    );
+}
