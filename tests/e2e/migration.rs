@@ -1,3 +1,4 @@
 //! Moving data and writes into a cluster and out of it.
 
 mod follow;
+mod random_tables;

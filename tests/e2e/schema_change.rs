@@ -1,3 +1,4 @@
 //! Online schema change.
 
 mod online_alter;
+mod random_tables;

@@ -46,6 +46,7 @@ mod standalone_server;
 mod status;
 mod steal_retry;
 mod sysbench;
+mod table_test;
 mod writer;
 
 pub use backup::{Archiver, RestorePoint, assert_restores, cluster_backup_dir};
@@ -84,4 +85,5 @@ pub use standalone_server::StandaloneServer;
 pub use status::ClusterStatus;
 pub use steal_retry::retry_on_cpu_steal;
 pub use sysbench::{Sysbench, SysbenchProcess, SysbenchReport};
+pub use table_test::run_table_test;
 pub use writer::{RowReader, RowWriter, WriteOutcomes};

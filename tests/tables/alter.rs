@@ -261,7 +261,7 @@ impl AlterTestbed {
     /// Checks what the run has left in the cluster, and stops it.
     pub(crate) async fn finish(self, checks_logs: bool) -> anyhow::Result<()> {
         let sql = "SELECT TABLE_NAME FROM information_schema.TABLES \
-                   WHERE TABLE_SCHEMA LIKE 'quorate%' AND TABLE_NAME <> 'quorate_note'";
+                   WHERE TABLE_SCHEMA LIKE 'quorate%' AND TABLE_NAME NOT IN ('quorate_note', 'quorate_alter_swap')";
         let mut root = Session::root(&self.subject.socket()).await?;
         let is_clean = eventually(TIMEOUT, async || {
             root.run(sql).await.is_ok_and(|rows| rows.is_empty())
