@@ -86,6 +86,12 @@ fn definition_cases() -> Vec<Case> {
     // The next `ALTER TABLE` would convert the literal to latin1.
     let latin1 = "c VARCHAR(9) CHARSET latin1)";
     cases.push(case(latin1, "ADD CHECK (c <> 'a')", Outcome::Refused));
+    let indexed = "c VARCHAR(9), INDEX ((CONCAT(c, 'a'))))";
+    cases.push(case(
+        indexed,
+        "CONVERT TO CHARACTER SET latin1",
+        Outcome::Refused,
+    ));
     // The guard column does not fit into a row of this table.
     let wide = "c VARBINARY(65524))";
     cases.push(case(wide, ADD_INDEX, Outcome::Refused));
@@ -100,6 +106,7 @@ fn value_cases() -> Vec<Case> {
     );
     let (zero, long) = ("SET d = '0000-00-00'", "SET c = 'abc', n = 999");
     let (strict, widen) = ("STRICT_ALL_TABLES", "MODIFY k BIGINT");
+    let date_key = "c DATE NOT NULL DEFAULT '2020-01-01') PARTITION BY KEY (c)";
     #[rustfmt::skip]
     let cases = [
         (DATES, INVALID_ROW, INVALID_DATES, "MODIFY d DATETIME", SameAsPlain),
@@ -115,6 +122,9 @@ fn value_cases() -> Vec<Case> {
         (DATES, INVALID_ROW, "", widen, SameAsPlain),
         (DATES, INVALID_ROW, strict, ADD_INDEX, SameAsPlain),
         (DATES, INVALID_ROW, strict, widen, SameError(1292)),
+        (date_key, "SET c = '2020-02-31'", strict, ADD_INDEX, Refused),
+        (date_key, "SET c = '0000-00-00'", ZERO_DATES, widen, Refused),
+        (date_key, "SET c = '2020-02-29'", ZERO_DATES, widen, SameAsPlain),
         (DATES, zero, ZERO_DATES, ADD_INDEX, SameAsPlain),
         (DATES, zero, ZERO_DATES, widen, SameError(1292)),
         (text, long, strict, "MODIFY n TINYINT", SameError(1264)),

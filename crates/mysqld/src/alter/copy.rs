@@ -12,7 +12,7 @@ use super::dependents::refuse_dependent_objects;
 use super::foreign_keys::{AlteredTable, ForeignKeyCutover, WatchedParents};
 use super::key::{KeyText, refuse_time_zone_dependent_checks};
 use super::key_range::KeyedTable;
-use super::lossy::refuse_invalid_date_hazards;
+use super::lossy::{refuse_invalid_date_hazards, refuse_invalid_key_dates};
 use super::plan::ShadowTableCopyPlan;
 use super::shadow_table::{ExpectedDefinitions, create_shadow_table};
 use super::work_schemas::AlterTempSchemaSql;
@@ -79,7 +79,11 @@ impl ShadowTableCopy {
         AlterTempSchemaSql::create(session, progress).await?;
         let result = async {
             let expected = create_shadow_table(session, alteration).await?;
-            Self::resume(session, alteration, started_s, expected).await
+            let uses_copy = expected.uses_copy_algorithm;
+            let copy = Self::resume(session, alteration, started_s, expected).await?;
+            let original = (&copy.original_rows, &copy.definitions.old);
+            refuse_invalid_key_dates(session, alteration, original, uses_copy).await?;
+            Ok(copy)
         };
         let result = result.await;
         if result.is_err() {

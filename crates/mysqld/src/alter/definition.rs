@@ -145,9 +145,10 @@ impl TableDefinition {
              SELECT EXPRESSION FROM information_schema.STATISTICS WHERE {table_filter}"
         );
         let action = "read the table's generated column and index expressions";
-        let expressions = session
+        let mut expressions: Vec<_> = session
             .collect_rows(action, &sql, |row| row.text(0))
             .await?;
+        expressions.sort();
         if columns.is_empty() {
             let table = table.clone();
             return refuse(OnlineAlterRejectionReason::TableMissing { table });

@@ -1,9 +1,14 @@
 //! Refuses online schema changes whose shadow table could differ from the result of a plain `ALTER TABLE`.
 
+use quorate_types::SchemaChangeSpec;
+
 use super::clauses::AlterClauses;
 use super::definition::TableDefinition;
+use super::key::KeyColumnType;
+use super::key_range::KeyedTable;
 use super::plan::source_column;
-use super::{AlterError, OnlineAlterRejectionReason, refuse};
+use super::{AlterError, OnlineAlterRejectionReason, refuse, session_settings};
+use crate::session::admin::AdminSession;
 
 /// Refuses a change under `ALLOW_INVALID_DATES` that could give other dates than a plain `ALTER TABLE`.
 pub(super) fn refuse_invalid_date_hazards(
@@ -33,6 +38,42 @@ pub(super) fn refuse_invalid_date_hazards(
             return refuse(OnlineAlterRejectionReason::InvalidDatesInDefault {
                 column: column.name.clone(),
             });
+        }
+    }
+    Ok(())
+}
+
+/// Searches the key for dates such as February 31, and for zero dates that the SQL mode of the copy forbids.
+///
+/// The search takes at most five seconds for each column, because the client waits for the start. If it misses such a
+/// date, the copy fails when it reaches that row, and leaves the table unchanged.
+pub(super) async fn refuse_invalid_key_dates(
+    session: &mut AdminSession,
+    alteration: &SchemaChangeSpec,
+    (rows, definition): (&KeyedTable, &TableDefinition),
+    uses_copy_algorithm: bool,
+) -> Result<(), AlterError> {
+    /// MySQL's error for a query that exceeds its `MAX_EXECUTION_TIME`.
+    const QUERY_TIMEOUT: u16 = 3024;
+    let action = "search the table's key for invalid dates";
+    let modes = session_settings::copy_algorithm_modes(session, alteration).await?;
+    let forbids_zero = uses_copy_algorithm && modes.iter().any(|mode| mode.starts_with("NO_ZERO_"));
+    for (name, key) in &rows.columns {
+        let column = definition.column(&key.old);
+        let is_timestamp = key.kind == KeyColumnType::Timestamp;
+        if !column.is_some_and(|column| column.is_date()) || is_timestamp && !forbids_zero {
+            continue;
+        }
+        let sql = format!(
+            "SELECT /*+ MAX_EXECUTION_TIME(5000) */ 1 FROM {} WHERE {forbids_zero} AND MONTH({name}) * DAY({name}) = 0 \
+             OR DAY({name}) > 28 AND DAY({name}) > DAY(LAST_DAY(DATE_FORMAT({name}, '%Y-%m-01'))) LIMIT 1",
+            rows.source()
+        );
+        let found = session.run_ignoring(&[QUERY_TIMEOUT], action, &sql).await?;
+        session.run(action, "COMMIT").await?;
+        if found.is_some_and(|found| !found.rows.is_empty()) {
+            let column = key.old.clone();
+            return refuse(OnlineAlterRejectionReason::InvalidDatesInKey { column });
         }
     }
     Ok(())

@@ -50,7 +50,9 @@ pub enum OnlineAlterRejectionReason {
         "generated columns and functional indexes cannot be computed under ALLOW_INVALID_DATES"
     )]
     InvalidDatesInExpression,
-    #[error("the unique key column `{column}` may hold invalid dates under ALLOW_INVALID_DATES")]
+    #[error(
+        "the unique key column `{column}` holds invalid dates, or may hold them under ALLOW_INVALID_DATES"
+    )]
     InvalidDatesInKey { column: String },
     #[error("the default of `{column}` cannot be computed under ALLOW_INVALID_DATES")]
     InvalidDatesInDefault { column: String },

@@ -102,7 +102,8 @@ pub(super) async fn run_with_client_settings(
         Some(value) => quote(value),
         None if name == "sql_mode" => quote(&mode.join(",")),
         None if name == "collation_connection" => format!("@@{name}"),
-        None => "DEFAULT".to_owned(),
+        // `DEFAULT` would set `foreign_key_checks` to 0.
+        None => format!("@@GLOBAL.{name}"),
     };
     let assignments = CLIENT_SETTINGS.map(|name| format!("SESSION {name}={}", value(name)));
     set_between_transactions(session, &format!("SET {}", assignments.join(", "))).await?;

@@ -5,6 +5,7 @@ use quorate_types::SchemaChangeSpec;
 use serde::{Deserialize, Serialize};
 
 use super::create_table::{CreateTable, create_empty_copy};
+use super::definition::TableDefinition;
 use super::dependents::refuse_columnless_checks;
 use super::foreign_keys::{ForeignKeyPlan, StandInParents};
 use super::plan::GUARD_COLUMN;
@@ -50,6 +51,7 @@ pub(super) async fn create_shadow_table(
     }
     let uses_copy_algorithm = result?;
     let altered = CreateTable::read(session, &shadow).await?.digest();
+    let expressions = TableDefinition::of(session, &shadow).await?.expressions;
     let foreign_keys = parents.into_plan(session, alteration).await?;
     refuse_columnless_checks(session, &shadow).await?;
     add_guard_column(session, &shadow).await?;
@@ -59,7 +61,9 @@ pub(super) async fn create_shadow_table(
     refuse_if_rejected(session.execute(ALTER_ACTION, &sql).await)?;
     // Every `ALTER TABLE` prints the expressions anew. Find out now whether that changes them.
     let guarded = CreateTable::read(session, &shadow).await?;
-    if guarded.without_column(GUARD_COLUMN).digest() != altered {
+    if guarded.without_column(GUARD_COLUMN).digest() != altered
+        || TableDefinition::of(session, &shadow).await?.expressions != expressions
+    {
         return refuse(OnlineAlterRejectionReason::UnstableDefinition);
     }
     Ok(ExpectedDefinitions {

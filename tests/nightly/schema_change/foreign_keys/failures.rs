@@ -152,6 +152,16 @@ async fn adding_a_foreign_key_over_an_orphan_fails() {
     let tables = TwinTables::create(&mut root, 0, Layout::OneSchema, &setup).await;
     let result = alter(&cluster, &tables, ADD_PARENT_KEY).await;
     assert_eq!(error_code(result), 1452);
+    // The command has no client session, and uses the global value of `foreign_key_checks`.
+    let (table, change) = (
+        tables.online.expand("$t"),
+        tables.online.expand(ADD_PARENT_KEY),
+    );
+    let result = cluster
+        .run_command(NODE, &["alter", "--table", &table, &change])
+        .await;
+    let error = result.expect_err("the command added the key over an orphan");
+    assert!(error.contains("FOREIGN KEY"), "{error}");
     tables.assert_equivalent(&cluster).await;
 
     for (number, write) in (1..).zip(orphaning_writes) {
