@@ -33,12 +33,18 @@ async fn from_f3db468a() {
         expected.update_and_delete(&cluster).await;
         cluster.restart_with(id, BINARY).await;
         let change = wait_for_change(&cluster, |_| true).await;
-        for field in ["id", "table", "change", "rows"] {
+        for field in ["id", "table", "change"] {
             assert_eq!(change[field], paused[field], "node {id}: {change}");
         }
         assert!(change["ended"].is_null(), "node {id}: {change}");
         assert_eq!(note_type(&cluster).await, OLD_TYPE);
     }
+
+    // The release's shadow table may be inexact, so the current version copies the rows again.
+    wait_for_change(&cluster, |change| {
+        change["rows"] == 0 && change["doing"] == "is paused"
+    })
+    .await;
 
     let address = primary_address(&cluster).await;
     run_quorate(BINARY, &["alter", "--resume", "--addr", &address]);
