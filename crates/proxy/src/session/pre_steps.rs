@@ -137,6 +137,14 @@ async fn restore_insert_id(server: &mut BackendSession, state: &SessionState) ->
             AutoIncrementValue::Unknown => return None,
         }
     }
+    // With `autocommit=0`, reading a table's definition opens a transaction, and fixes its snapshot.
+    if state.is_between_manual_transactions() {
+        server
+            .set("ROLLBACK AND NO CHAIN NO RELEASE")
+            .await
+            .ok()?
+            .then_some(())?;
+    }
     set_insert_id(server, id?).await?;
     id
 }

@@ -150,6 +150,13 @@ impl SessionState {
         self.login.is_scramble_outdated() && payload.first() == Some(&COM_CHANGE_USER)
     }
 
+    /// Returns whether the session has `autocommit=0`, and no state that the end of a transaction would discard.
+    pub(super) fn is_between_manual_transactions(&self) -> bool {
+        let status = &self.status;
+        let may_be_open = status.in_transaction() || status.is_stale();
+        !status.autocommits() && !may_be_open && self.migration_blocker().is_none()
+    }
+
     /// Returns whether the proxy can read the user variables before `command` without the client
     /// noticing. That holds before a `SELECT`, which overwrites everything that the proxy's queries
     /// change, unless it fails.
