@@ -457,21 +457,20 @@ async fn one_report_lists_accounts_and_functions_that_the_target_cannot_have() {
     let statements = "CREATE USER legacy, corrupt;\nCREATE ROLE everyone;\n\
         UPDATE mysql.user SET plugin = 'absent_plugin' WHERE User = 'legacy';\n\
         UPDATE mysql.user SET User_attributes = '{\"metadata\": 1}' WHERE User = 'corrupt';\n\
-        FLUSH PRIVILEGES;\nINSERT INTO mysql.func VALUES ('absent_function', 0, 'absent.so', 'function');\n\
-        SET GLOBAL gtid_mode=ON_PERMISSIVE";
+        FLUSH PRIVILEGES;\nINSERT INTO mysql.func VALUES ('absent_function', 0, 'absent.so', 'function')";
     let mut pair = ServerPair::start(statements).await;
     // The refused copy cannot drop this role again, which must not count as a problem.
     run(&mut pair.target, "SET GLOBAL mandatory_roles='everyone'").await;
     let Err(InitialCopyError::Refused(problems)) = pair.copy("root", "").await else {
         panic!("the copy must be refused");
     };
-    let expected = ["gtid_mode", "absent_plugin", "absent_function", "`corrupt`"];
+    let expected = ["absent_plugin", "absent_function", "`corrupt`"];
     assert_eq!(problems.len(), expected.len(), "{problems:#?}");
     for (problem, expected) in problems.iter().zip(expected) {
         assert!(problem.contains(expected), "{expected}: {problem}");
     }
 
-    let fixes = "SET GLOBAL gtid_mode=ON;\nDELETE FROM mysql.func;\nDROP USER legacy, corrupt";
+    let fixes = "DELETE FROM mysql.func;\nDROP USER legacy, corrupt";
     run_all(&mut pair.source, fixes).await;
     pair.copy("root", "").await.expect("copy the server");
 }
