@@ -307,7 +307,7 @@ impl<'t> ChangedKeyScanner<'t> {
 /// The value of a key column in a row image.
 #[derive(Clone, PartialEq)]
 enum LoggedValue {
-    /// The image lacks the column, or its type is not supported.
+    /// The column is missing from the image, or its type is not supported.
     Unknown,
     Null,
     Known(KeyColumnValue),

@@ -1,4 +1,4 @@
-//! A cluster that lags behind its source can be told again to follow it, with the same account or
+//! A cluster that lags behind its source accepts a repeated request to follow it, with the same account or
 //! another one. A switch refuses a clashing `server_id`, and rows that a cascade has made differ.
 
 use std::path::Path;

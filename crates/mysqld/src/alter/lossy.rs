@@ -57,7 +57,9 @@ pub(super) async fn refuse_invalid_key_dates(
     const QUERY_TIMEOUT: u16 = 3024;
     let action = "search the table's key for invalid dates";
     let modes = session_settings::copy_algorithm_modes(session, alteration).await?;
-    let forbids_zero = uses_copy_algorithm && modes.iter().any(|mode| mode.starts_with("NO_ZERO_"));
+    let is_enforced = |name: &str| uses_copy_algorithm && modes.iter().any(|mode| mode == name);
+    let (forbids_zero, forbids_zero_part) =
+        (is_enforced("NO_ZERO_DATE"), is_enforced("NO_ZERO_IN_DATE"));
     for (name, key) in &rows.columns {
         let column = definition.column(&key.old);
         let is_timestamp = key.kind == KeyColumnType::Timestamp;
@@ -65,7 +67,8 @@ pub(super) async fn refuse_invalid_key_dates(
             continue;
         }
         let sql = format!(
-            "SELECT /*+ MAX_EXECUTION_TIME(5000) */ 1 FROM {} WHERE {forbids_zero} AND MONTH({name}) * DAY({name}) = 0 \
+            "SELECT /*+ MAX_EXECUTION_TIME(5000) */ 1 FROM {} WHERE MONTH({name}) * DAY({name}) = 0 \
+             AND IF(YEAR({name}) + MONTH({name}) + DAY({name}) = 0, {forbids_zero}, {forbids_zero_part}) \
              OR DAY({name}) > 28 AND DAY({name}) > DAY(LAST_DAY(DATE_FORMAT({name}, '%Y-%m-01'))) LIMIT 1",
             rows.source()
         );

@@ -59,7 +59,7 @@ pub(super) async fn create_shadow_table(
     // towards the limited number of instant changes that a table can have.
     let sql = format!("ALTER TABLE {} FORCE", shadow.quoted());
     refuse_if_rejected(session.execute(ALTER_ACTION, &sql).await)?;
-    // Every `ALTER TABLE` prints the expressions anew. Find out now whether that changes them.
+    // Every `ALTER TABLE` prints the expressions again. Find out now whether that changes them.
     let guarded = CreateTable::read(session, &shadow).await?;
     if guarded.without_column(GUARD_COLUMN).digest() != altered
         || TableDefinition::of(session, &shadow).await?.expressions != expressions

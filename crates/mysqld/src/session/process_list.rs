@@ -44,7 +44,8 @@ impl AdminSession {
     /// Kills all sessions except the node's own and the server's internal threads. Returns their
     /// number.
     pub async fn kill_client_sessions(&mut self) -> Result<usize, AdminSessionError> {
-        self.kill_sessions_except(ProcessListEntry::is_node_session)
+        let own = self.id();
+        self.kill_sessions_except(|session| session.is_node_session() || session.id == own)
             .await
     }
 

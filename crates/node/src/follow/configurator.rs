@@ -169,9 +169,9 @@ impl<'a, N: Net, H: Host> ExternalReplicationConfigurator<'a, N, H> {
         if *self.server.log_full_epoch.borrow() != Some(self.epoch) {
             // As in a promotion, make sure that every commit waits for its semi-sync ACK.
             session.verify_semi_sync_source().await?;
-            session.set_writable().await?;
             // A source cluster may have failed during the cutover of an online schema change.
-            ForeignKeyCutover::settle(session).await?;
+            ForeignKeyCutover::settle_before_writes(session).await?;
+            session.set_writable().await?;
             if self.context.config.mysqld.enable_events
                 && let Err(error) = session.take_over_events(&self.disabled_events).await
             {

@@ -122,24 +122,13 @@ impl<N: Net, H: Host> JobRunner<N, H> {
                 tokio::time::sleep(CUTOVER_PROGRESS_INTERVAL).await;
             }
         };
+        let settle = ForeignKeyCutover::settle_before_writes(session);
         let result = tokio::select! {
             biased;
-            result = timeout(PROMOTION_STEP_TIMEOUT, ForeignKeyCutover::settle(session)) => result,
+            result = timeout(PROMOTION_STEP_TIMEOUT, settle) => result,
             never = report_progress => never,
         };
-        match result.map_err(|_| step_timeout("finishing the cutover of a schema change"))? {
-            // Every server would reject the statement, or wait for the same prepared XA transaction. Failing the
-            // promotion would stop all writes for good, so leave the retries to the schema change worker.
-            Err(error) if error.session_is_usable() => {
-                tracing::error!(
-                    error = quorate_types::error_chain(&error),
-                    "failed to finish the cutover of an online schema change; the table's foreign keys may \
-                     not be enforced"
-                );
-                Ok(())
-            }
-            result => Ok(result?),
-        }
+        Ok(result.map_err(|_| step_timeout("finishing the cutover of a schema change"))??)
     }
 
     /// Makes the server writable, unless the cluster's settings name a writer other than the

@@ -12,7 +12,7 @@ use super::{PendingAlter, TIMEOUT, start_cluster};
 
 const CHANGE: &str = "MODIFY n BIGINT";
 
-/// For each statement of the cutover, a part of its text in the binlog, without backticks, that the others lack.
+/// For each statement of the cutover, a part of its text in the binlog, without backticks, that is unique to it.
 const CUTOVER_STATEMENTS: [&str; 5] = [
     "FOREIGN KEY",
     "DROP COLUMN quorate_copied",

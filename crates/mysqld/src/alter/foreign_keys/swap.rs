@@ -2,9 +2,11 @@
 //!
 //! `RENAME TABLE` makes the children follow the original table, so the cutover takes several statements, each of which
 //! commits. All related tables stay locked until the last one. If the primary fails in between, its successor calls
-//! [`ForeignKeyCutover::settle`] before it admits clients.
+//! [`ForeignKeyCutover::settle_before_writes`] before it admits clients.
 
 use std::collections::BTreeSet;
+
+use quorate_types::error_chain;
 
 use super::attach::{MISSING_PARENT, detach, run_unchecked};
 use super::children::check_children;
@@ -23,6 +25,10 @@ use crate::session::verify::TableName;
 /// The name of an empty table that moves to the retired schema together with the original table. It shows that the
 /// swap has happened even after the original has been dropped. Its comment is the name of the altered table's schema.
 const MARKER_TABLE: &str = "quorate_alter_swap";
+/// MySQL's errors for a lock wait timeout and a deadlock.
+const LOCK_ERRORS: [u16; 2] = [1205, 1213];
+/// How often [`ForeignKeyCutover::settle_before_writes`] kills the clients and tries again.
+const LOCK_RETRIES: u32 = 4;
 
 /// The tables that a foreign key connects with the altered table, at one point in time.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -156,7 +162,7 @@ impl ForeignKeyCutover {
     /// Fails if the server rejects a statement, or does not grant a lock within a second. The call can be repeated.
     pub async fn settle(session: &mut AdminSession) -> Result<(), AdminSessionError> {
         let tables = AlterTempSchemaSql::list_tables(session).await?;
-        if !tables.iter().any(|table| table.table == MARKER_TABLE) {
+        if !has_marker(&tables) {
             return Ok(());
         }
         // Clients queue behind a pending lock on a related table.
@@ -167,6 +173,45 @@ impl ForeignKeyCutover {
         let result = Self::settle_tables(session, &tables).await;
         let restore = "SET SESSION lock_wait_timeout=31536000";
         result.and(session.execute(action, restore).await)
+    }
+
+    /// Settles a cutover on a server that is about to accept client writes, and kills the clients whose locks are in
+    /// the way. Turns `super_read_only` off if there is a cutover, but leaves `read_only` as it is.
+    ///
+    /// If the server keeps rejecting a statement, this only logs an error. Every other server would reject it too, so
+    /// an error would stop all writes permanently. The schema change worker retries later.
+    ///
+    /// # Errors
+    /// Fails if the connection is lost.
+    pub async fn settle_before_writes(session: &mut AdminSession) -> Result<(), AdminSessionError> {
+        if !has_marker(&AlterTempSchemaSql::list_tables(session).await?) {
+            return Ok(());
+        }
+        session
+            .run("turn off super_read_only", "SET GLOBAL super_read_only=OFF")
+            .await?;
+        let mut result = Self::settle(session).await;
+        for _ in 0..LOCK_RETRIES {
+            if !result
+                .as_ref()
+                .is_err_and(|error| error.has_code(&LOCK_ERRORS))
+            {
+                break;
+            }
+            session.kill_client_sessions().await?;
+            result = Self::settle(session).await;
+        }
+        match result {
+            Err(error) if error.session_is_usable() => {
+                tracing::error!(
+                    error = error_chain(&error),
+                    "failed to finish the cutover of an online schema change; the table's foreign keys may \
+                     not be enforced"
+                );
+                Ok(())
+            }
+            result => result,
+        }
     }
 
     async fn settle_tables(
@@ -210,6 +255,10 @@ async fn reattach_children(session: &mut AdminSession) -> Result<(), AdminSessio
     let table = table.quoted();
     let sql = format!("RENAME TABLE {table} TO {retired}, {retired} TO {table}");
     run_unchecked(session, action, &sql).await
+}
+
+fn has_marker(tables: &[TableName]) -> bool {
+    tables.iter().any(|table| table.table == MARKER_TABLE)
 }
 
 fn marker_in(schema: &str) -> TableName {
