@@ -70,6 +70,8 @@ impl SchemaChangeWorker {
         loop {
             let epoch = *serving.borrow_and_update();
             let Some(epoch) = epoch else {
+                // The loss of mysqld interrupts a change before its epoch ends.
+                self.publish_status(None);
                 tokio::select! {
                     changed = serving.changed() => if changed.is_err() { return },
                     Some(request) = requests.recv() => {
