@@ -1,10 +1,12 @@
 //! Transaction state that the server keeps while its status flags show no open transaction.
 
-use quorate_sql::{SqlDialect, SqlTokenizer, StatementKind, contains_ignore_case};
+use quorate_sql::{
+    SqlDialect, SqlTokenizer, StatementKind, contains_ignore_case, split_statements,
+};
 
 use super::pins::SessionPins;
 use super::status::SessionStatus;
-use crate::sql::analysis::{SessionStateEffect, StatementCommitBehavior, StatementInfo};
+use crate::sql::analysis::{StatementCommitBehavior, StatementInfo};
 
 /// The ways in which a successful command may have affected that state.
 #[derive(Default)]
@@ -22,14 +24,14 @@ impl TransactionControl {
             ends_transaction: matches!(info.commit_effect, Commit | Rollback),
             ..Self::default()
         };
-        match &info.effect {
-            SessionStateEffect::Multiple(statements) => {
-                for (text, _) in statements {
-                    let kind = StatementKind::of(SqlTokenizer::with_dialect(text, dialect));
-                    control.add_statement(kind, text);
-                }
+        let text = text.unwrap_or_default();
+        control.add_statement(info.kind, text);
+        // The commit behavior of a multi-statement command is always unknown.
+        if info.commit_effect == StatementCommitBehavior::Unknown {
+            for statement in split_statements(text, dialect).into_iter().skip(1) {
+                let kind = StatementKind::of(SqlTokenizer::with_dialect(statement, dialect));
+                control.add_statement(kind, statement);
             }
-            _ => control.add_statement(info.kind, text.unwrap_or_default()),
         }
         control
     }
