@@ -51,7 +51,7 @@ use crate::pump::ForwardingStopReason;
 pub(crate) use drain::{Departure, not_executed_message, refusal_message, rolled_back_message};
 use drain::{SessionActivity, SessionDrain};
 use error::{CloseReason, Interrupt, MigrationError};
-use migration::{Migration, reject_command};
+use migration::{Migration, reject_command, reject_write};
 pub(crate) use pass_through::PassThroughActivity;
 use reads::ReadRouter;
 use relay::SessionRelay;
@@ -149,6 +149,7 @@ impl<'s, 'p> ClientSession<'s, 'p> {
                 self.wait_for_switchover().await
             }
             Action::ReportRollback => return reject_command(self.relay, &command.packet).await,
+            Action::RejectWrite => return reject_write(self.relay, &command.packet).await,
             Action::Close(missing) => return Err(MigrationError::MissingState(missing).into()),
             Action::RunFirst(step) => pre_steps::run(step, self.relay).await,
             Action::Send(delivery) => return self.send(command, delivery).await,

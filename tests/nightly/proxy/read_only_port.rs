@@ -3,6 +3,7 @@
 
 mod raw_session;
 mod scripts;
+mod xa;
 
 use std::time::Duration;
 

@@ -30,8 +30,8 @@ use crate::backend::port_kind::PortKind;
 use crate::backend::proxy::Proxy;
 use crate::backend::route::RoutingState;
 use crate::login::authenticate::ClientAccount;
-pub(super) use outcome::reject_command;
 use outcome::{PlannedResponse, plan_response, respond_from_log};
+pub(super) use outcome::{reject_command, reject_write};
 
 /// Delay before an idle session migrates, so that sessions with waiting clients log in to the new
 /// primary first.

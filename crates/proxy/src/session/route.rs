@@ -18,7 +18,7 @@ use crate::packets::protocol::{
 };
 use crate::packets::response::MAX_PAYLOAD_LENGTH;
 use crate::sql::SqlTokenizer;
-use crate::sql::analysis::{SessionStateEffect, StatementInfo, StatementKind};
+use crate::sql::analysis::{SessionStateEffect, StatementInfo, StatementKind, XaLogging};
 use crate::sql::kill::KillStatement;
 
 /// Maximum length of a partly received command that is always reassembled, and then inspected as if
@@ -38,6 +38,8 @@ pub(super) enum Action {
     WaitForSwitchover,
     /// Respond with the rollback error, because the command continues a transaction that was lost.
     ReportRollback,
+    /// Respond with the read-only port's error, because a replica would execute this write.
+    RejectWrite,
     /// Close the session, because only the previous server could respond as the client expects.
     Close(UnmigratableSessionState),
     /// Run one of the proxy's own queries first.
@@ -151,6 +153,8 @@ pub(super) struct RouteState<'s, 'p> {
     pub(super) pause: &'s mut SessionPause<'p>,
     /// Whether the session is on the read/write split port.
     pub(super) splits_reads: bool,
+    /// Whether the session is on the read-only port.
+    pub(super) is_read_only: bool,
     /// Whether an `ALTER TABLE` on a large table runs as an online schema change.
     pub(super) online_alter: bool,
 }
@@ -181,6 +185,7 @@ pub(super) fn route(command: &mut Command<'_>, state: &mut RouteState<'_, '_>) -
         None => delivery_by_code(payload, state),
     };
     let action = obstacle(payload, &info, state)
+        .or_else(|| reject_xa_write(&info, state))
         .or_else(|| pre_step(payload, &info, delivery, session).map(Action::RunFirst))
         .unwrap_or(delivery.map_or(Action::Forward, Action::Send));
     let needs_attention = action != Action::Forward || session.found_rows.must_copy_for(&info);
@@ -216,6 +221,7 @@ fn may_need_action(command: &Command<'_>, state: &mut RouteState<'_, '_>) -> boo
     // Some clients send the packet header separately from the payload.
     payload.is_empty()
         || is_long_sql
+        || state.is_read_only && payload.first() == Some(&COM_QUERY)
         || command.length <= SHORT_COMMAND_BYTES
         || delivery_by_code(payload, state).is_some()
         || state.pause.must_wait(session.status.in_transaction())
@@ -284,6 +290,18 @@ fn obstacle(
         let is_missing =
             info.reads_previous_results() && session.is_insert_id_missing(payload, info);
         is_missing.then_some(Action::Close(UnmigratableSessionState::InsertId))
+    }
+}
+
+/// Returns the action for an XA statement with which a read-only session could change a replica.
+fn reject_xa_write(info: &StatementInfo, state: &RouteState<'_, '_>) -> Option<Action> {
+    let status = &state.session.status;
+    match info.xa_logging {
+        XaLogging::Never => None,
+        _ if !state.is_read_only => None,
+        _ if status.is_stale() => Some(Action::RunFirst(PreStep::RefreshState)),
+        XaLogging::OutsideTransaction if status.in_transaction() => None,
+        XaLogging::OutsideTransaction | XaLogging::Always => Some(Action::RejectWrite),
     }
 }
 

@@ -74,6 +74,7 @@ impl<'p> SessionTracker<'p> {
             continuity: self.continuity,
             pause: &mut self.pause,
             splits_reads: matches!(self.port, PortKind::Split(_)),
+            is_read_only: !self.port.is_writable(),
             online_alter: self.port.is_writable() && self.proxy.parts.table_changes.is_some(),
         };
         let action = route(&mut command, &mut state);

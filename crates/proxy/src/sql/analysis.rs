@@ -45,6 +45,26 @@ pub(crate) enum FoundRowsEffect {
     Sets,
 }
 
+/// When a command has an XA statement that mysqld writes to the binlog even with `super_read_only`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum XaLogging {
+    #[default]
+    Never,
+    /// `XA COMMIT` or `XA ROLLBACK`. In an open transaction, it can end only that transaction.
+    OutsideTransaction,
+    Always,
+}
+
+impl XaLogging {
+    fn of_statement(kind: StatementKind, second: Option<SqlToken<'_>>) -> Self {
+        match second.filter(|_| kind == StatementKind::Xa) {
+            Some(word) if word.is_word("prepare") => Self::Always,
+            Some(word) if word.is_any(&["commit", "rollback"]) => Self::OutsideTransaction,
+            _ => Self::Never,
+        }
+    }
+}
+
 /// The effect of a statement on session state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) enum SessionStateEffect {
@@ -150,6 +170,7 @@ pub(crate) struct StatementInfo {
     pub(crate) alters_table: bool,
     /// Whether the command may create or alter a procedure, a function or an event.
     pub(crate) defines_routine: bool,
+    pub(crate) xa_logging: XaLogging,
     /// For `COM_STMT_PREPARE`, the analysis of the statement that it prepares.
     pub(crate) prepared: Option<Arc<StatementInfo>>,
 }
@@ -270,6 +291,11 @@ impl StatementInfo {
             sets_insert_id: any(|one| one.sets_insert_id),
             alters_table: any(|one| one.alters_table),
             defines_routine: any(|one| one.defines_routine),
+            // An earlier statement of the command may end the transaction.
+            xa_logging: match any(|one| one.xa_logging != XaLogging::Never) {
+                true => XaLogging::Always,
+                false => XaLogging::Never,
+            },
             prepared: None,
         }
     }
@@ -335,6 +361,7 @@ impl StatementInfo {
             is_read_only: reads && !locks_or_writes,
             alters_table: kind.alters_table(),
             defines_routine: defines_routine(kind, text, dialect),
+            xa_logging: XaLogging::of_statement(kind, second),
             ..info
         }
     }

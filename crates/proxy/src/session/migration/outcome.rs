@@ -179,6 +179,19 @@ pub(in crate::session) async fn reject_command(
     Ok(())
 }
 
+/// Rejects a query that the read-only port must not send to a server. An open transaction stays open.
+pub(in crate::session) async fn reject_write(
+    relay: &mut SessionRelay<'_>,
+    command: &[u8],
+) -> Result<(), Interrupt> {
+    relay.tracker.on_sent_to_server(command);
+    relay.forward_continuation(command, false).await?;
+    if let ErrorPacketPlacement::Packet(sequence) = relay.tracker.framing.error_delivery() {
+        fail_command(relay, &error_packet::read_only_port(sequence), false).await?;
+    }
+    Ok(())
+}
+
 /// Sends `error` as the response to the command in flight.
 ///
 /// If the client expects a transaction to be open after that command, the commands that it has

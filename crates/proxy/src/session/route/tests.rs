@@ -65,6 +65,7 @@ fn action_with_online_alter(cluster: &TestCluster, session: &SessionState, bytes
         continuity: Continuity::Intact,
         pause: &mut pause,
         splits_reads: false,
+        is_read_only: false,
         online_alter: true,
     };
     route(&mut Command::new(bytes, CommandStage::New), &mut state)
@@ -351,6 +352,32 @@ async fn schema_change_needs_complete_text_and_current_state() {
         action_with_online_alter(&cluster, &session.state, &alter),
         REFRESH
     );
+}
+
+#[tokio::test]
+async fn read_only_port_rejects_xa_statements_that_a_replica_would_log() {
+    let (cluster, port) = (start_cluster().await, PortKind::ReadOnly(None));
+    let mut session = new_session(&cluster, &port);
+    let (rejected, forwarded) = (Action::RejectWrite, Action::Forward);
+    for (text, outside_transaction, in_transaction) in [
+        ("XA RECOVER", forwarded, forwarded),
+        ("XA START 'a'", forwarded, forwarded),
+        ("XA PREPARE 'a'", rejected, rejected),
+        ("xa /**/ commit 'a' one phase", rejected, forwarded),
+        ("/*!50000 XA ROLLBACK 'a' */", rejected, forwarded),
+        ("COMMIT; XA COMMIT 'a'", rejected, rejected),
+    ] {
+        exchange(&mut session, &query("COMMIT"), OK);
+        let found = action(&mut session, &query(text));
+        assert_eq!(found, outside_transaction, "{text}");
+        exchange(&mut session, &query("BEGIN"), OK_IN_TRANSACTION);
+        assert_eq!(action(&mut session, &query(text)), in_transaction, "{text}");
+    }
+    // After an error, the transaction may no longer be open.
+    exchange(&mut session, &query("SELECT a FROM t"), ERROR);
+    assert_eq!(action(&mut session, &query("XA COMMIT 'a'")), REFRESH);
+    let long = query(&format!("/* {} */ XA COMMIT 'a'", "x".repeat(999)));
+    assert_eq!(action(&mut session, &long[..600]), Action::Reassemble);
 }
 
 /// Covers threat A45.
