@@ -2,6 +2,7 @@
 //! proxy.
 
 mod django;
+mod duration;
 mod foreign_keys;
 mod random_tables;
 mod through_proxy;
