@@ -64,6 +64,40 @@ async fn from_f3db468a() {
     cluster.stop();
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn foreign_keys_are_refused_until_every_node_is_upgraded() {
+    const ALTER: [&str; 4] = ["alter", "--table", "app.child", "MODIFY n BIGINT"];
+    let released = released_binary(Release::F3DB468A).await;
+    let mut cluster = Cluster::start("upgrade-keys", &released, ClusterOptions::default()).await;
+    let mut sql = connect_to_primary(&cluster).await;
+    sql.run_all(&[
+        "CREATE TABLE app.parent (id INT PRIMARY KEY)",
+        "CREATE TABLE app.child (id INT PRIMARY KEY, n INT, FOREIGN KEY (id) REFERENCES parent (id))",
+    ])
+    .await;
+    let [first, second, last] = cluster.upgrade_order().await[..] else {
+        panic!("expected three nodes");
+    };
+    cluster.restart_with(first, BINARY).await;
+    cluster.restart_with(second, BINARY).await;
+    cluster.switch_over(first).await;
+    let refusal = cluster.run_command(first, &ALTER).await;
+    let refusal = refusal.expect_err("the change ran although a node is outdated");
+    let reason = format!("node {last} runs an older version");
+    assert!(refusal.contains(&reason), "{refusal}");
+
+    cluster.restart_with(last, BINARY).await;
+    // The restarted node reports its version shortly after it has become healthy.
+    let is_changed = eventually(TIMEOUT, async || {
+        let result = cluster.run_command(first, &ALTER).await;
+        let result = result.inspect_err(|error| assert!(error.contains(&reason), "{error}"));
+        result.is_ok()
+    });
+    assert!(is_changed.await, "the change is still refused");
+    assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
+    cluster.stop();
+}
+
 /// Starts the change, pauses it once some rows are copied, and returns its status.
 async fn start_and_pause(cluster: &Cluster, binary: &str) -> Value {
     // This transaction's metadata lock blocks the final rename, however fast the copy is.
