@@ -10,7 +10,7 @@ const ER_SERVER_SHUTDOWN: u16 = 1053;
 /// connection by code, SQLSTATE or message. This code, [`CONNECTION_SQLSTATE`] and [`LOST_CONNECTION_TEXT`] are on all of
 /// their lists, whereas 1053 is not.
 const CR_SERVER_LOST: u16 = 2013;
-const ER_LOCK_DEADLOCK: u16 = 1213;
+pub(crate) const ER_LOCK_DEADLOCK: u16 = 1213;
 const CONNECTION_SQLSTATE: &[u8] = b"#08S01";
 /// The C client library's message for error 2013. Clients match on it, so it must not change.
 const LOST_CONNECTION_TEXT: &str = "Lost connection to MySQL server during query";

@@ -17,9 +17,9 @@ use crate::packets::protocol::{
     COM_RESET_CONNECTION, COM_STMT_EXECUTE, COM_STMT_FETCH, COM_STMT_PREPARE,
 };
 use crate::packets::response::MAX_PAYLOAD_LENGTH;
-use crate::sql::SqlTokenizer;
 use crate::sql::analysis::{SessionStateEffect, StatementInfo, StatementKind, XaLogging};
 use crate::sql::kill::KillStatement;
+use crate::sql::{SqlTokenizer, raw_text};
 
 /// Maximum length of a partly received command that is always reassembled, and then inspected as if
 /// it had arrived in one piece.
@@ -185,7 +185,7 @@ pub(super) fn route(command: &mut Command<'_>, state: &mut RouteState<'_, '_>) -
         None => delivery_by_code(payload, state),
     };
     let action = obstacle(payload, &info, state)
-        .or_else(|| reject_xa_write(&info, state))
+        .or_else(|| reject_xa_write(payload, &info, state))
         .or_else(|| pre_step(payload, &info, delivery, session).map(Action::RunFirst))
         .unwrap_or(delivery.map_or(Action::Forward, Action::Send));
     let needs_attention = action != Action::Forward || session.found_rows.must_copy_for(&info);
@@ -294,11 +294,22 @@ fn obstacle(
 }
 
 /// Returns the action for an XA statement with which a read-only session could change a replica.
-fn reject_xa_write(info: &StatementInfo, state: &RouteState<'_, '_>) -> Option<Action> {
+fn reject_xa_write(
+    payload: &[u8],
+    info: &StatementInfo,
+    state: &RouteState<'_, '_>,
+) -> Option<Action> {
+    if !state.is_read_only || payload.first() != Some(&COM_QUERY) {
+        return None;
+    }
+    let is_unanalyzed = info.effect.may_change_id().is_some();
+    let logging = match is_unanalyzed && raw_text::may_finish_xa(payload) {
+        true => XaLogging::Always,
+        false => info.xa_logging,
+    };
     let status = &state.session.status;
-    match info.xa_logging {
+    match logging {
         XaLogging::Never => None,
-        _ if !state.is_read_only => None,
         _ if status.is_stale() => Some(Action::RunFirst(PreStep::RefreshState)),
         XaLogging::OutsideTransaction if status.in_transaction() => None,
         XaLogging::OutsideTransaction | XaLogging::Always => Some(Action::RejectWrite),

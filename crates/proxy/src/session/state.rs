@@ -28,6 +28,7 @@ use std::sync::Arc;
 use quorate_sql::ClientCharset;
 
 use crate::login::authenticate::ClientAccount;
+use crate::packets::error_packet::ER_LOCK_DEADLOCK;
 use crate::packets::framing::PacketObserver;
 use crate::packets::protocol::{
     CLIENT_SESSION_TRACK, COM_CHANGE_USER, COM_DEBUG, COM_FIELD_LIST, COM_INIT_DB, COM_PING,
@@ -527,7 +528,14 @@ impl SessionState {
     }
 
     fn on_error(&mut self, head: &[u8], before: ExpectedPacket) {
-        if before == ExpectedPacket::PrepareResponse || self.was_not_executed(head) {
+        if before == ExpectedPacket::PrepareResponse {
+            // A deadlock on a metadata lock rolls back the transaction.
+            if error_code(head) == Some(ER_LOCK_DEADLOCK) {
+                self.status.on_row_error();
+            }
+            return;
+        }
+        if self.was_not_executed(head) {
             return;
         }
         // A failed statement may still have generated ids or committed.

@@ -58,9 +58,10 @@ pub(crate) enum XaLogging {
 impl XaLogging {
     fn of_statement(kind: StatementKind, second: Option<SqlToken<'_>>) -> Self {
         match second.filter(|_| kind == StatementKind::Xa) {
-            Some(word) if word.is_word("prepare") => Self::Always,
+            None => Self::Never,
+            Some(word) if word.is_any(&["begin", "end", "recover", "start"]) => Self::Never,
             Some(word) if word.is_any(&["commit", "rollback"]) => Self::OutsideTransaction,
-            _ => Self::Never,
+            Some(_) => Self::Always,
         }
     }
 }

@@ -38,6 +38,19 @@ pub(crate) fn may_read_history(text: &[u8]) -> bool {
     mentions(text, &HISTORY_NAMES)
 }
 
+/// Returns whether the text may contain `XA PREPARE`, `XA COMMIT` or `XA ROLLBACK`.
+pub(crate) fn may_finish_xa(text: &[u8]) -> bool {
+    // Keywords can directly follow a comment's version number or the value of a query attribute.
+    let ends_with = |word: &[u8], keyword: &str| {
+        let start = word.len().checked_sub(keyword.len());
+        start.is_some_and(|start| word[start..].eq_ignore_ascii_case(keyword.as_bytes()))
+    };
+    let mut words = text.split(|byte| !byte.is_ascii_alphabetic());
+    let verbs = ["commit", "prepare", "rollback"];
+    words.any(|word| ends_with(word, "xa"))
+        && words.any(|word| verbs.iter().any(|verb| ends_with(word, verb)))
+}
+
 fn mentions(text: &[u8], names: &[SplitName]) -> bool {
     let is_at = |at: usize, (front, back): &SplitName| {
         let start = at.checked_sub(front.len());

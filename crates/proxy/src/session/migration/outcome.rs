@@ -1,6 +1,8 @@
 //! Determines the outcome of a command whose server was lost before it responded, and reports that
 //! outcome to the client.
 
+use std::sync::Arc;
+
 use quorate_types::Gtid;
 
 use super::rebuilt_response::{OkPacketFields, rebuild_response};
@@ -184,6 +186,8 @@ pub(in crate::session) async fn reject_write(
     relay: &mut SessionRelay<'_>,
     command: &[u8],
 ) -> Result<(), Interrupt> {
+    // None of its statements ran, so none has an effect on the session.
+    relay.state_mut().set_next_info(Some(Arc::default()));
     relay.tracker.on_sent_to_server(command);
     relay.forward_continuation(command, false).await?;
     if let ErrorPacketPlacement::Packet(sequence) = relay.tracker.framing.error_delivery() {

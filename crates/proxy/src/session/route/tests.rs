@@ -366,6 +366,9 @@ async fn read_only_port_rejects_xa_statements_that_a_replica_would_log() {
         ("xa /**/ commit 'a' one phase", rejected, forwarded),
         ("/*!50000 XA ROLLBACK 'a' */", rejected, forwarded),
         ("COMMIT; XA COMMIT 'a'", rejected, rejected),
+        ("/*!80400XA COMMIT 'a' */", rejected, rejected),
+        ("XA /*!99999 x */ COMMIT 'a'", rejected, rejected),
+        ("SELECT 'XA COMMIT'", forwarded, forwarded),
     ] {
         exchange(&mut session, &query("COMMIT"), OK);
         let found = action(&mut session, &query(text));
