@@ -160,6 +160,27 @@ async fn comparison_finds_each_kind_of_damage() {
 }
 
 #[tokio::test]
+async fn comparison_finds_a_generated_date_that_an_in_place_change_would_keep() {
+    let fixture = ServerFixture::new().await;
+    let setup = [
+        "CREATE DATABASE app",
+        "CREATE TABLE app.t (id INT PRIMARY KEY, at DATETIME, day DATE AS (DATE(at)) STORED)",
+        "SET sql_mode = 'ALLOW_INVALID_DATES'",
+        "INSERT INTO app.t (id, at) VALUES (1, '2021-04-31 10:00:00')",
+    ];
+    let (process, _root) = fixture.start_writable(&setup).await;
+    let mut copier = fixture.wait_for_root(&process).await;
+    let copy = start_copy(&mut copier, "ADD INDEX (at)", "").await;
+    let chunk = copy.copy_chunk(&mut copier, None, 10).await;
+    chunk.expect("copy the row");
+    let compared = copy.comparison().compare_range(&mut copier, None, 10).await;
+    let (differences, _) = compared.expect("compare the row");
+    let found: Vec<_> = differences.into_values().collect();
+    assert_eq!(found, [RowDifference::Column("day".to_owned())]);
+    fixture.kill(&process).await;
+}
+
+#[tokio::test]
 async fn recopies_row_whose_prefix_sorts_after_the_bound() {
     let fixture = ServerFixture::new().await;
     let setup = [

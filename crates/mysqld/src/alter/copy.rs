@@ -12,7 +12,9 @@ use super::dependents::refuse_dependent_objects;
 use super::foreign_keys::{AlteredTable, ForeignKeyCutover, WatchedParents};
 use super::key::{KeyText, refuse_time_zone_dependent_checks};
 use super::key_range::KeyedTable;
-use super::lossy::{refuse_invalid_date_hazards, refuse_invalid_key_dates};
+use super::lossy::{
+    refuse_invalid_date_hazards, refuse_invalid_key_dates, refuse_padded_conversions,
+};
 use super::plan::ShadowTableCopyPlan;
 use super::shadow_table::{ExpectedDefinitions, create_shadow_table};
 use super::work_schemas::AlterTempSchemaSql;
@@ -81,7 +83,11 @@ impl ShadowTableCopy {
             let expected = create_shadow_table(session, alteration).await?;
             let uses_copy = expected.uses_copy_algorithm;
             let copy = Self::resume(session, alteration, started_s, expected).await?;
-            let original = (&copy.original_rows, &copy.definitions.old);
+            let AlteredTable {
+                old, new, clauses, ..
+            } = &copy.definitions;
+            refuse_padded_conversions(session, alteration, (old, new), clauses).await?;
+            let original = (&copy.original_rows, old);
             refuse_invalid_key_dates(session, alteration, original, uses_copy).await?;
             Ok(copy)
         };

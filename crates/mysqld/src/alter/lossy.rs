@@ -43,6 +43,34 @@ pub(super) fn refuse_invalid_date_hazards(
     Ok(())
 }
 
+/// Refuses a change under `PAD_CHAR_TO_FULL_LENGTH` that converts a `CHAR` column to another type. A plain
+/// `ALTER TABLE` then keeps the padding, but the rows are copied without that mode.
+pub(super) async fn refuse_padded_conversions(
+    session: &mut AdminSession,
+    alteration: &SchemaChangeSpec,
+    (old, new): (&TableDefinition, &TableDefinition),
+    clauses: &AlterClauses,
+) -> Result<(), AlterError> {
+    let mode = match alteration.settings.get("sql_mode") {
+        Some(mode) => Some(mode.clone()),
+        None => session.global_variable("sql_mode").await?,
+    };
+    if !mode.is_some_and(|mode| mode.contains("PAD_CHAR_TO_FULL_LENGTH")) {
+        return Ok(());
+    }
+    let mut columns = Vec::new();
+    for column in new.columns.iter().filter(|it| it.data_type != "char") {
+        let source = source_column(column, old, clauses);
+        if matches!(source, Ok(Some(source)) if source.data_type == "char") {
+            columns.push(column.name.clone());
+        }
+    }
+    match columns.is_empty() {
+        true => Ok(()),
+        false => refuse(OnlineAlterRejectionReason::UnsafeConversion { columns }),
+    }
+}
+
 /// Searches the key for dates such as February 31, and for zero dates that the SQL mode of the copy forbids.
 ///
 /// The search takes at most five seconds for each column, because the client waits for the start. If it misses such a

@@ -96,10 +96,13 @@ impl CopiedColumn<'_> {
                     false => format!("UNIX_TIMESTAMP({copied}) = UNIX_TIMESTAMP({original})"),
                 }
             }
-            (Date, Date) if is_same && !self.allows_invalid_dates => format!(
-                "{copied} = {original} OR {copied} + 0 = 0 AND ({}) IS NOT TRUE",
-                is_valid_date(original)
-            ),
+            // An in-place change keeps invalid dates too, also in a stored generated column.
+            (Date, Date) if is_same && self.uses_copy_algorithm && !self.allows_invalid_dates => {
+                format!(
+                    "{copied} = {original} OR {copied} + 0 = 0 AND ({}) IS NOT TRUE",
+                    is_valid_date(original)
+                )
+            }
             (_, Text | Json | Other) if is_same => {
                 format!("CAST({copied} AS BINARY) = CAST({original} AS BINARY)")
             }
