@@ -257,7 +257,7 @@ impl CopyTestbed {
             "STOP REPLICA",
             "RESET REPLICA ALL",
             "RESET PERSIST",
-            "SET GLOBAL read_only = OFF",
+            "SET GLOBAL read_only = OFF, innodb_strict_mode = ON",
         ] {
             session.run(sql).await?;
         }
