@@ -72,7 +72,12 @@ async fn foreign_keys_are_refused_until_every_node_is_upgraded() {
     let mut sql = connect_to_primary(&cluster).await;
     sql.run_all(&[
         "CREATE TABLE app.parent (id INT PRIMARY KEY)",
-        "CREATE TABLE app.child (id INT PRIMARY KEY, n INT, FOREIGN KEY (id) REFERENCES parent (id))",
+        "CREATE TABLE app.child (id INT PRIMARY KEY, n INT, body TEXT, FOREIGN KEY (id) REFERENCES parent (id))",
+        "INSERT INTO app.parent WITH RECURSIVE s (i) AS (SELECT 0 UNION ALL SELECT i + 1 FROM s WHERE i < 49) \
+         SELECT a.i * 50 + b.i FROM s a, s b",
+        // Only a table of more than 8 MiB is changed online.
+        "INSERT INTO app.child SELECT id, id, REPEAT('x', 5000) FROM app.parent",
+        "ANALYZE TABLE app.child",
     ])
     .await;
     let [first, second, last] = cluster.upgrade_order().await[..] else {
