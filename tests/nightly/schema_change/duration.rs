@@ -1,9 +1,10 @@
 //! Measures how much longer an online schema change takes than `ALTER TABLE` on a plain server, for
 //! docs/develop/performance.md. Both must give the same rows.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_tests::{ClusterOptions, SqlClient, StandaloneServer, assert_servers_equal};
+use tokio::time::Instant;
 
 use super::foreign_keys::start_cluster;
 
