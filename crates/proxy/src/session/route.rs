@@ -302,7 +302,7 @@ fn reject_xa_write(
     if !state.is_read_only || payload.first() != Some(&COM_QUERY) {
         return None;
     }
-    let is_unanalyzed = info.effect.may_change_id().is_some();
+    let is_unanalyzed = info.effect.unanalyzed_reason().is_some();
     let logging = match is_unanalyzed && raw_text::may_finish_xa(payload) {
         true => XaLogging::Always,
         false => info.xa_logging,

@@ -232,7 +232,7 @@ impl SessionState {
         // A routine would keep the mark, and give it to every session that calls it.
         let may_have_mark = !info.defines_routine
             && !self.pins.is_pinned_until_reset()
-            && info.effect.may_change_id().is_none()
+            && info.effect.unanalyzed_reason().is_none()
             && !self.sql_text(payload).is_some_and(runs_untracked);
         (may_have_mark != is_present).then_some(may_have_mark)
     }

@@ -97,9 +97,9 @@ impl SessionStateEffect {
         matches!(self, Self::Multiple(all) if all.iter().any(sets))
     }
 
-    /// Returns the reason why the command may set `pseudo_thread_id` or a similar variable, and then
-    /// write before any response could pin the session.
-    pub(crate) fn may_change_id(&self) -> Option<SessionPinReason> {
+    /// Returns the reason why the command was not fully analyzed. Such a command may do anything: for example,
+    /// it may set `pseudo_thread_id` and then write before any response could pin the session.
+    pub(crate) fn unanalyzed_reason(&self) -> Option<SessionPinReason> {
         const UNANALYZED: [SessionPinReason; 7] = [
             SessionPinReason::ExecutableComment,
             SessionPinReason::LongStatement,

@@ -114,3 +114,24 @@ pub(super) fn parse_table_name<'a, 't>(
     };
     Some((table, &tokens[name_at + 1..]))
 }
+
+/// Returns one spelling for all ways to quote a user variable, given the text after its `@`. The result starts with the
+/// `@`, and keeps the case of letters.
+///
+/// Returns `None` if the server may treat a name with other bytes as the same: it resolves escapes, and ignores accents
+/// and trailing spaces.
+pub(crate) fn user_variable_name(text: &[u8]) -> Option<Vec<u8>> {
+    let [b'`' | b'\'' | b'"', name @ .., _] = text else {
+        return text.is_ascii().then(|| [b"@", text].concat());
+    };
+    let needs_no_quotes = |byte: &u8| byte.is_ascii_alphanumeric() || b"_$.".contains(byte);
+    let needs_no_escape = |byte: &u8| (b' '..=b'~').contains(byte) && !b"`'\"\\".contains(byte);
+    match name {
+        [] | [.., b' '] => None,
+        _ if name.iter().all(needs_no_quotes) => Some([b"@", name].concat()),
+        _ => name
+            .iter()
+            .all(needs_no_escape)
+            .then(|| [b"@`", name, b"`"].concat()),
+    }
+}

@@ -51,7 +51,7 @@ pub(super) fn plan_response(
         ErrorPacketPlacement::Packet(sequence) if framing.is_awaiting_response() => {
             if state.command.info().commit_effect == StatementCommitBehavior::Rollback {
                 is_rollback_unreported = false;
-            } else if let Some(reason) = state.command.info().effect.may_change_id() {
+            } else if let Some(reason) = state.command.info().effect.unanalyzed_reason() {
                 // A search of the log would prove nothing (A46).
                 return Err(MigrationError::Pinned(reason));
             } else if state.command.code() != Some(COM_PING) {
@@ -272,7 +272,7 @@ mod tests {
             ("INSERT INTO t VALUES (1)", false),
         ] {
             let state = in_flight(AUTOCOMMIT, text, None);
-            let reason = state.command.info().effect.may_change_id();
+            let reason = state.command.info().effect.unanalyzed_reason();
             assert_eq!(reason.is_some(), expected, "{text}");
         }
     }

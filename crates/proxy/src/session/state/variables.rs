@@ -14,7 +14,7 @@ const MAX_UNREAD_VARIABLES: usize = 16;
 const MAX_VALUE_BYTES: usize = 4096;
 
 /// The user variables whose values have not been read from the server yet. The names include the
-/// `@`, and are spelled as in the statement.
+/// `@`, and are quoted only if necessary.
 #[derive(Debug, Default, Hash)]
 pub(crate) struct UnreadVariables(BTreeSet<Vec<u8>>);
 

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::sql::SqlToken;
 use crate::sql::functions::is_pure;
-use crate::sql::names::unquoted_name;
+use crate::sql::names::{unquoted_name, user_variable_name};
 use crate::sql::pin_reason::SessionPinReason;
 
 /// Functions whose results depend only on the session or the server, not on table data.
@@ -135,7 +135,10 @@ impl<'t> TokenScanner<'t> {
     }
 
     fn assign(&mut self, name: &[u8]) {
-        self.variables.insert([b"@", name].concat());
+        match user_variable_name(name) {
+            Some(name) => self.variables.extend([name]),
+            None => self.pin(SessionPinReason::UserVariable),
+        }
     }
 
     fn pin(&mut self, pin_reason: SessionPinReason) {

@@ -8,7 +8,7 @@ use quorate_sql::{contains_ignore_case, split_at_commas};
 use super::SessionStateEffect;
 use super::scanner::scan_effect;
 use crate::sql::SqlToken;
-use crate::sql::names::unquoted_name;
+use crate::sql::names::{unquoted_name, user_variable_name};
 use crate::sql::pin_reason::SessionPinReason;
 use crate::sql::session_setting::{
     ExpressionToken, ServerDependence, SessionSetting, SetExpression,
@@ -276,7 +276,7 @@ fn parse_assignment<'a, 't>(
     let (scope, name) = match &assignment[..at] {
         [SqlToken::Variable(name)] => match name.strip_prefix(b"@") {
             None => {
-                let name = [b"@", *name].concat().to_ascii_lowercase();
+                let name = user_variable_name(name)?.to_ascii_lowercase();
                 return Some((VariableScope::Session, name, value));
             }
             Some(name) => {
@@ -337,7 +337,7 @@ fn parse_expression(tokens: &[SqlToken<'_>]) -> Option<SetExpression> {
                             .find(|shared| **shared == unscoped)?;
                         name.to_vec()
                     }
-                    None => [b"@", &*name].concat(),
+                    None => user_variable_name(&name)?,
                 };
                 parts.push(ExpressionToken::Variable(name));
                 continue;

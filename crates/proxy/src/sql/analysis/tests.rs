@@ -313,3 +313,28 @@ fn classifies_effect_on_found_rows() {
         assert_eq!(analyze(text).found_rows_effect, expected, "{text}");
     }
 }
+
+#[test]
+fn user_variable_has_one_name_however_it_is_quoted() {
+    let effect = |statement: &str, name: &str| {
+        let text = statement.replace("@x", name);
+        StatementInfo::analyze(text.as_bytes(), SqlDialect::DEFAULT).effect
+    };
+    for statement in ["DO @x := 1", "SET @x = 1", "SET @b = @x"] {
+        for (one, other) in [("@a", "@`a`"), ("@a.b", "@'a.b'"), ("@\"a-b\"", "@`a-b`")] {
+            assert_eq!(
+                effect(statement, one),
+                effect(statement, other),
+                "{statement}"
+            );
+        }
+    }
+    // MySQL takes both names for `@a`.
+    for name in ["@`ä`", r"@'\a'"] {
+        assert_eq!(effect("SET @b = @x", name), effect("SET @b = RAND()", ""));
+        assert_eq!(
+            effect("SET @x = 1", name).unanalyzed_reason(),
+            Some(SessionPinReason::UnknownSet)
+        );
+    }
+}
