@@ -1,5 +1,9 @@
 //! Creates and resets the accounts, schemas and tables that the test sessions use.
 
+use std::path::Path;
+
+use quorate_tests::SqlClient;
+
 use crate::client::RawClient;
 use crate::response::Response;
 use crate::script::{SLOT_PLACEHOLDER, Script};
@@ -9,7 +13,7 @@ pub(crate) const ADMIN_ACCOUNT: (&str, &str) = ("stage", "secret");
 
 /// Statements that create the accounts and objects shared by all slots. They run once on the
 /// cluster and once on the reference server.
-pub(crate) const GLOBAL_SETUP: [&str; 12] = [
+const GLOBAL_SETUP: [&str; 13] = [
     "CREATE USER stage IDENTIFIED BY 'secret'",
     "GRANT ALL ON *.* TO stage",
     "CREATE USER player IDENTIFIED BY 'secret'",
@@ -22,8 +26,8 @@ pub(crate) const GLOBAL_SETUP: [&str; 12] = [
     "CREATE TABLE hidden.t (v INT)",
     "CREATE ROLE reader",
     "GRANT SELECT ON hidden.* TO reader",
+    "GRANT reader TO player",
 ];
-pub(crate) const GRANT_ROLE: &str = "GRANT reader TO player";
 
 /// Definitions of the tables in each of a slot's two schemas.
 const TABLES: [&str; 4] = [
@@ -58,6 +62,16 @@ pub(crate) async fn execute(admin: &mut RawClient, text: &str) -> Result<Vec<Res
         Some(Response::Ok { .. } | Response::ResultSet { .. }) => Ok(responses),
         other => Err(format!("{text}: {other:?}")),
     }
+}
+
+pub(crate) async fn create_accounts(socket: &Path) -> Result<(), String> {
+    let root = SqlClient::connect_root(socket).await;
+    let mut root = root.map_err(|error| error.to_string())?;
+    for statement in GLOBAL_SETUP {
+        let done = root.run(statement).await;
+        done.map_err(|error| format!("{statement}: {error}"))?;
+    }
+    Ok(())
 }
 
 pub(crate) async fn create_schemas(admin: &mut RawClient, slot: usize) -> Result<(), String> {

@@ -123,13 +123,7 @@ impl Testbed {
             self.cluster.node(primary).socket(),
         ];
         for socket in sockets {
-            let mut root = SqlClient::connect_root(&socket)
-                .await
-                .map_err(|e| e.to_string())?;
-            for statement in fixtures::GLOBAL_SETUP.iter().chain([&fixtures::GRANT_ROLE]) {
-                let done = root.run(statement).await;
-                done.map_err(|error| format!("{statement}: {error}"))?;
-            }
+            fixtures::create_accounts(&socket).await?;
         }
         for port in self.admin_ports() {
             let mut attempts = 1;
@@ -142,6 +136,23 @@ impl Testbed {
             }
         }
         self.last_scripts = vec![None; slots];
+        Ok(())
+    }
+
+    /// Replaces the reference server if a script has crashed it. Its log stays in the test's directory.
+    async fn restore_reference(&mut self) -> Result<(), String> {
+        if holds(&self.reference.socket, "SELECT 1").await {
+            return Ok(());
+        }
+        println!("The reference server has crashed; starting a new one");
+        let dir = self
+            .cluster
+            .dir
+            .join(format!("bare{}", self.reference.port));
+        self.reference = ReferenceServer::start(&dir).await;
+        fixtures::create_accounts(&self.reference.socket).await?;
+        let slots = self.last_scripts.len();
+        for_each_slot(self.reference.port, slots, fixtures::create_schemas).await?;
         Ok(())
     }
 
@@ -222,6 +233,7 @@ impl Testbed {
     /// catch up.
     pub(crate) async fn reset_slots(&mut self, slots: usize) -> Result<(), String> {
         self.restore_cluster().await;
+        self.restore_reference().await?;
         self.wait_for_sessions_to_exit().await;
         // An abandoned round may have changed the globals on only some servers.
         if let Some(number) = self.global_change_count.checked_sub(1) {

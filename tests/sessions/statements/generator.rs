@@ -35,7 +35,8 @@ const VALUES: &[&str] = &[
     "(SELECT MAX(id) FROM t)",
     "(SELECT v FROM t WHERE id = 1)",
     "DATABASE()",
-    "LAST_INSERT_ID()",
+    // The ids differ between the servers, and cannot be matched once a script has computed with them.
+    "SIGN(LAST_INSERT_ID())",
     "@a",
     "@b",
     "@@sql_mode",

@@ -190,7 +190,8 @@ pub(super) fn insert_ids(sql_gen: &mut SqlGenerator<'_>) -> Vec<ScriptStep> {
         "UPDATE t SET n = LAST_INSERT_ID(n + 1) WHERE id = {key}",
         "INSERT INTO orders (id, v) VALUES (50{digit}, 'given')",
         "SET last_insert_id = 7{digit}",
-        "SET insert_id = 300000{digit}",
+        // This is below all generated ids, which differ between the servers.
+        "SET insert_id = 30{digit}",
     ]);
     let mut steps = vec![ScriptStep::Query(insert)];
     if sql_gen.one_in(3) {
@@ -248,7 +249,8 @@ pub(super) fn prepared(sql_gen: &mut SqlGenerator<'_>) -> Vec<ScriptStep> {
         "INSERT INTO {in}t VALUES (?, '{word}', ?)",
         "INSERT INTO orders (v) VALUES (?)",
         "INSERT INTO items VALUES (LAST_INSERT_ID(), ?)",
-        "SELECT ?, @a, 'a' || 'b', 1/3",
+        // Without the cast, the column's type would depend on when the server last prepared the statement.
+        "SELECT ?, CAST(@a AS CHAR(200)), 'a' || 'b', 1/3",
         "SET @b = ?",
         "SELECT @c := ?",
         "SELECT id, v FROM t WHERE n = ? OR v = ? ORDER BY id",

@@ -16,7 +16,7 @@ const ANY_PROGRAM_STATEMENTS: &[&str] = &[
     "DO GET_LOCK('l~', 0)",
     "DO LAST_INSERT_ID({digit})",
     "INSERT INTO north~.orders (v) VALUES ('{word}')",
-    "SET {var} = LAST_INSERT_ID()",
+    "SET {var} = SIGN(LAST_INSERT_ID())",
     "CREATE TEMPORARY TABLE IF NOT EXISTS north~.made (id INT, v VARCHAR(40))",
 ];
 /// Statements that are generated only in stored procedures.
