@@ -105,14 +105,23 @@ impl ChunkCopier {
         table: &TableColumnLayout,
         clause: &str,
     ) -> Result<u64, InitialCopyError> {
-        let sent = self.transfer_rows(table, clause).await?;
-        self.release_table().await?;
-        let action = "read back the copied rows";
-        let sql = format!("{} {clause}", table.select_on_target());
-        self.writer.begin_rows(action, &sql).await?;
-        let (mut stored, mut scratch) = (RowDigest::default(), Vec::new());
-        while let Some(row) = self.writer.next_row(action).await? {
-            stored.add(table, &row, &mut scratch);
+        let sent = self
+            .transfer_rows(table, clause, &table.insert_prefix())
+            .await?;
+        let mut stored = self.read_back(table, clause).await?;
+        if sent.copied != stored.copied
+            && let Some(staging) = table.staging_table()
+        {
+            let action = "copy rows through a temporary table";
+            self.delete_chunk(table, clause).await?;
+            self.progress
+                .send_modify(|progress| progress.rows -= sent.rows);
+            self.writer.run(action, staging.create).await?;
+            self.transfer_rows(table, clause, &staging.insert_prefix)
+                .await?;
+            self.writer.run(action, staging.move_rows).await?;
+            self.writer.run(action, staging.drop).await?;
+            stored = self.read_back(table, clause).await?;
         }
         if (sent.rows, sent.copied) != (stored.rows, stored.copied) {
             return Err(InitialCopyError::RowMismatch {
@@ -128,6 +137,33 @@ impl ChunkCopier {
             ));
         }
         Ok(sent.rows)
+    }
+
+    async fn read_back(
+        &mut self,
+        table: &TableColumnLayout,
+        clause: &str,
+    ) -> Result<RowDigest, InitialCopyError> {
+        let action = "read back the copied rows";
+        let sql = format!("{} {clause}", table.select_on_target());
+        self.writer.begin_rows(action, &sql).await?;
+        let (mut stored, mut scratch) = (RowDigest::default(), Vec::new());
+        while let Some(row) = self.writer.next_row(action).await? {
+            stored.add(table, &row, &mut scratch);
+        }
+        Ok(stored)
+    }
+
+    async fn delete_chunk(
+        &mut self,
+        table: &TableColumnLayout,
+        clause: &str,
+    ) -> Result<(), InitialCopyError> {
+        let sql = match clause {
+            ALL_ROWS => format!("TRUNCATE {}", table.name),
+            _ => format!("DELETE FROM {} {clause}", table.aliased_name()),
+        };
+        self.writer.run("delete outdated rows", sql).await.map(drop)
     }
 
     /// Compares the target's rows in a chunk with the snapshot. Returns their count if they are
@@ -148,11 +184,7 @@ impl ChunkCopier {
             self.progress
                 .send_modify(|progress| progress.reused_rows += rows);
         } else if rows > 0 {
-            let sql = match clause {
-                ALL_ROWS => format!("TRUNCATE {}", table.name),
-                _ => format!("DELETE FROM {} {clause}", table.aliased_name()),
-            };
-            self.writer.run("delete outdated rows", sql).await?;
+            self.delete_chunk(table, clause).await?;
         }
         Ok(is_identical.then_some(rows))
     }
@@ -171,11 +203,12 @@ impl ChunkCopier {
         &mut self,
         table: &TableColumnLayout,
         clause: &str,
+        insert_prefix: &str,
     ) -> Result<RowDigest, InitialCopyError> {
         let action = "read rows";
         let sql = format!("{} {clause}", table.select_on_source(self.same_json_parser));
         self.reader.begin_rows(action, &sql).await?;
-        let mut statement = table.insert_prefix().into_bytes();
+        let mut statement = insert_prefix.as_bytes().to_vec();
         let header_len = statement.len();
         let bytes_max = STATEMENT_BYTES.min(self.packet_bytes_max / 2);
         let (mut digest, mut scratch) = (RowDigest::default(), Vec::new());
@@ -199,6 +232,7 @@ impl ChunkCopier {
         if rows > 0 {
             self.insert(&statement[..statement.len() - 1], rows).await?;
         }
+        self.release_table().await?;
         if has_opaque {
             self.notes.push(format!(
                 "JSON documents in {} contain BLOB or BIT values. They were copied as strings with \

@@ -10,7 +10,7 @@ use crate::initial_copy::definitions::SchemaObjectName;
 use crate::initial_copy::error::InitialCopyError;
 use crate::initial_copy::json;
 use crate::initial_copy::sql_text::hex_literal;
-use crate::session::admin::quote_name;
+use crate::session::admin::{comma_list, quote_name};
 
 /// The kind of SQL literal that represents a column's values in an `INSERT`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,6 +38,17 @@ impl ChunkingKeyColumn {
     }
 }
 
+/// The statements that insert rows by way of a temporary table.
+///
+/// An in-place `ALTER TABLE` can leave a `DOUBLE(M,D)` or `FLOAT(M,D)` column with values that have more digits than its
+/// type allows. MySQL rounds such a value if it is a literal, but copies it unchanged from another column.
+pub(crate) struct StagingTable {
+    pub(crate) create: String,
+    pub(crate) insert_prefix: String,
+    pub(crate) move_rows: String,
+    pub(crate) drop: String,
+}
+
 /// The column layout of a table, which determines how its rows are read from the source and
 /// inserted into the target.
 ///
@@ -54,6 +65,8 @@ pub(crate) struct TableColumnLayout {
     labels: Vec<String>,
     generated: Vec<String>,
     json_columns: Vec<String>,
+    /// For each `FLOAT(M,D)` or `DOUBLE(M,D)` column, its definition without the digits.
+    unrounded_columns: Vec<String>,
     /// For each stored column, the expressions that represent its value in a row's checksum.
     checksum_parts: Vec<String>,
 }
@@ -81,10 +94,13 @@ impl TableColumnLayout {
             labels: Vec::new(),
             generated: Vec::new(),
             json_columns: Vec::new(),
+            unrounded_columns: Vec::new(),
             checksum_parts: Vec::new(),
         };
-        for [name, kind, collation, _, _, _, extra] in target.query_rows(action, &columns).await? {
-            let kind = kind.split(['(', ' ']).next().unwrap_or_default();
+        for [name, full_type, collation, _, _, _, extra] in
+            target.query_rows(action, &columns).await?
+        {
+            let kind = full_type.split(['(', ' ']).next().unwrap_or_default();
             let column = format!("copied.{}", quote_name(&name));
             if extra.contains("STORED GENERATED") {
                 table.checksum_parts.push(checksum_part(&column, kind));
@@ -92,6 +108,10 @@ impl TableColumnLayout {
             } else if !extra.contains("VIRTUAL GENERATED") {
                 if key.as_ref() == Some(&name) {
                     table.key = chunk_key(&column, kind, &collation);
+                }
+                if let ("float" | "double", Some((_, sign))) = (kind, full_type.split_once(')')) {
+                    let definition = format!("{} {kind}{sign}", quote_name(&name));
+                    table.unrounded_columns.push(definition);
                 }
                 table.names.push(quote_name(&name));
                 table.add_column(column, kind);
@@ -174,6 +194,29 @@ impl TableColumnLayout {
     pub(crate) fn insert_prefix(&self) -> String {
         let (table, columns) = (self.name.quoted(), self.names.join(", "));
         format!("INSERT INTO {table} ({columns}) VALUES ")
+    }
+
+    /// Returns `None` if the table has no column whose values an `INSERT` rounds.
+    pub(crate) fn staging_table(&self) -> Option<StagingTable> {
+        let (table, columns) = (self.name.quoted(), self.names.join(", "));
+        let staging = format!("{}.quorate_staged_rows", quote_name(&self.name.schema));
+        // As text, an `ENUM` or `SET` would lose an empty label.
+        let parts = self.names.iter().zip(&self.values).zip(&self.literal_kinds);
+        let values = comma_list(parts.map(|((name, value), kind)| match kind {
+            InsertLiteralKind::Number => value.clone(),
+            InsertLiteralKind::Bytes | InsertLiteralKind::Json => name.clone(),
+        }));
+        (!self.unrounded_columns.is_empty()).then(|| StagingTable {
+            create: format!(
+                "CREATE TEMPORARY TABLE {staging} ({}) SELECT {columns} FROM {table} LIMIT 0",
+                self.unrounded_columns.join(", ")
+            ),
+            insert_prefix: format!("INSERT INTO {staging} ({columns}) VALUES "),
+            move_rows: format!(
+                "INSERT INTO {table} ({columns}) SELECT {values} FROM {staging} copied"
+            ),
+            drop: format!("DROP TEMPORARY TABLE {staging}"),
+        })
     }
 
     /// Splits a selected row into the values that must be copied exactly, the generated columns
