@@ -26,6 +26,9 @@ const DEFINITION_CACHE_MAX: u32 = 524_288;
 /// Errors that need no warning: a missing schema or table (`foreign_key_checks=0` allows a missing parent), and a lock
 /// wait timeout (the DDL statement that holds the lock opens the table itself).
 const EXPECTED_ERRORS: [u16; 3] = [1049, 1146, 1205];
+const MISSING_TABLE_ERRORS: [u16; 2] = [1049, 1146];
+const ER_LOCK_DEADLOCK: u16 = 1213;
+const OPEN_ACTION: &str = "open a table to load its foreign keys";
 
 impl AdminSession {
     /// Opens every table that takes part in a foreign key. Call this after a server start, before the applier or clients
@@ -102,24 +105,44 @@ impl AdminSession {
         if tables.is_empty() {
             return Ok(());
         }
-        let action = "open a table to load its foreign keys";
-        self.run(action, "SET SESSION lock_wait_timeout=1").await?;
+        self.run(OPEN_ACTION, "SET SESSION lock_wait_timeout=1")
+            .await?;
+        let mut failures = self.open_each(tables, &EXPECTED_ERRORS).await?;
+        // Opening a parent also locks its children, which can deadlock with DDL. The parent is then cached without that
+        // child, so the child itself must be opened, and a timeout is no longer harmless.
+        if failures
+            .iter()
+            .any(|(_, error)| error.has_code(&[ER_LOCK_DEADLOCK]))
+        {
+            failures = self.open_each(tables, &MISSING_TABLE_ERRORS).await?;
+        }
+        for (table, error) in failures {
+            tracing::warn!(
+                %table,
+                error = error_chain(&error),
+                "failed to load the foreign keys of a table"
+            );
+        }
+        self.execute(OPEN_ACTION, "SET SESSION lock_wait_timeout=31536000")
+            .await
+    }
+
+    /// Returns the tables that the server failed to open, except with one of the `ignored` error codes.
+    async fn open_each<'t>(
+        &mut self,
+        tables: &'t BTreeSet<TableName>,
+        ignored: &[u16],
+    ) -> Result<Vec<(&'t TableName, AdminSessionError)>, AdminSessionError> {
+        let mut failures = Vec::new();
         for table in tables {
             let sql = format!("SELECT 1 FROM {} LIMIT 0", table.quoted());
-            match self.run_ignoring(&EXPECTED_ERRORS, action, &sql).await {
+            match self.run_ignoring(ignored, OPEN_ACTION, &sql).await {
                 Ok(_) => {}
-                Err(error) if error.session_is_usable() => {
-                    tracing::warn!(
-                        %table,
-                        error = error_chain(&error),
-                        "failed to load the foreign keys of a table"
-                    );
-                }
+                Err(error) if error.session_is_usable() => failures.push((table, error)),
                 Err(error) => return Err(error),
             }
         }
-        self.execute(action, "SET SESSION lock_wait_timeout=31536000")
-            .await
+        Ok(failures)
     }
 }
 
