@@ -84,6 +84,15 @@ impl AlterError {
         Some(ServerError::new(error.code, &error.state, message))
     }
 
+    /// Returns whether a running copy has met a row that only a plain `ALTER TABLE` can keep.
+    #[must_use]
+    pub fn requires_plain_alter(&self) -> bool {
+        matches!(
+            self,
+            Self::Refused(OnlineAlterRejectionReason::RowNotReproducible { .. })
+        )
+    }
+
     /// Returns whether the same statement may succeed later, or on the next primary.
     #[must_use]
     pub fn is_transient(&self) -> bool {

@@ -176,7 +176,7 @@ async fn comparison_finds_a_generated_date_that_an_in_place_change_would_keep() 
     let compared = copy.comparison().compare_range(&mut copier, None, 10).await;
     let (differences, _) = compared.expect("compare the row");
     let found: Vec<_> = differences.into_values().collect();
-    assert_eq!(found, [RowDifference::Column("day".to_owned())]);
+    assert_eq!(found, [RowDifference::Recomputed("day".to_owned())]);
     fixture.kill(&process).await;
 }
 

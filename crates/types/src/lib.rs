@@ -49,7 +49,7 @@ pub use ids::{ClusterId, Epoch, Incarnation, LeaderId, LogId, LogIndex, NodeId, 
 pub use outcome::{ApplyOutcome, ProposalOutcome, RejectReason};
 pub use position::BinlogPosition;
 pub use rule::{DisabledSafetyRuleGuard, Rule};
-pub use schema_change::SchemaChangeSpec;
+pub use schema_change::{GUARD_COLUMN, SchemaChangeSpec};
 pub use secret::Secret;
 pub use split_mix::SplitMix64;
 pub use units::{parse_duration, parse_size};

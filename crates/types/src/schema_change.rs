@@ -2,6 +2,11 @@
 
 use std::collections::BTreeMap;
 
+/// The name of an extra column of the shadow table that is dropped at the cutover. Dropping it
+/// makes transactions with an older snapshot fail with an error, instead of seeing a partly filled
+/// table.
+pub const GUARD_COLUMN: &str = "quorate_copied";
+
 /// A requested online schema change: the target table and the `ALTER TABLE` clauses to apply.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SchemaChangeSpec {

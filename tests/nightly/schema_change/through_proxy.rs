@@ -3,6 +3,7 @@
 
 mod exchange;
 mod finishing;
+mod late_refusal;
 mod statements;
 
 use std::time::Duration;
@@ -22,10 +23,16 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const ROWS: u32 = 2048;
 
 async fn start_cluster(name: &str) -> (Cluster, tempfile::TempDir) {
+    start_with_policy(name, 3, "online").await
+}
+
+/// Starts a cluster with `policy` as the value of `applications.alter_table`.
+async fn start_with_policy(name: &str, nodes: u64, policy: &str) -> (Cluster, tempfile::TempDir) {
     let certs = tempfile::tempdir().expect("failed to create a temporary directory");
     let ports = client_port_tls_config(&certs.path().join("ports"), BINARY);
     let options = ClusterOptions {
-        config: ports + "alter_table = \"online\"\n",
+        nodes,
+        config: format!("{ports}alter_table = \"{policy}\"\n"),
         ..ClusterOptions::default()
     };
     let cluster = Cluster::start(name, BINARY, options).await;

@@ -25,6 +25,8 @@ pub enum RowDifference {
     Extra,
     /// This column of the shadow table has a wrong value.
     Column(String),
+    /// This stored generated column got another value when the copy computed it again.
+    Recomputed(String),
     /// The row violates the new foreign key that this text describes.
     Orphan(String),
 }
@@ -35,6 +37,7 @@ impl fmt::Display for RowDifference {
             Self::Missing => write!(f, "is missing"),
             Self::Extra => write!(f, "does not exist in the original table"),
             Self::Column(name) => write!(f, "has a wrong value in {}", quote_name(name)),
+            Self::Recomputed(name) => write!(f, "gets another value in {}", quote_name(name)),
             Self::Orphan(constraint) => write!(f, "violates {constraint}"),
         }
     }
@@ -49,8 +52,8 @@ pub type RowDifferences = BTreeMap<Vec<KeyText>, RowDifference>;
 pub struct ShadowTableComparison {
     original: KeyedTable,
     shadow: KeyedTable,
-    /// The checked columns of the shadow table, each with the condition that its value is wrong.
-    columns: Vec<(String, String)>,
+    /// For each checked column of the shadow table, the condition that its value is wrong, and the result in that case.
+    columns: Vec<(String, RowDifference)>,
     pub(super) orphan_checks: Vec<OrphanCheck>,
 }
 
@@ -86,8 +89,14 @@ impl ShadowTableComparison {
                 // An implicit default, or a column that the cutover drops.
                 Ok(None) | Err(_) => continue,
             };
-            columns.push((column.name.clone(), is_wrong));
+            let difference = match column.is_generated {
+                true => RowDifference::Recomputed(column.name.clone()),
+                false => RowDifference::Column(column.name.clone()),
+            };
+            columns.push((is_wrong, difference));
         }
+        // A wrong value also changes the columns that are generated from it, and must be reported as the cause.
+        columns.sort_by_key(|(_, difference)| matches!(difference, RowDifference::Recomputed(_)));
         Self {
             original: original.clone(),
             shadow: shadow.clone(),
@@ -165,8 +174,7 @@ impl ShadowTableComparison {
     ) -> Result<RowDifferences, AdminSessionError> {
         let mut cases = format!("WHEN {} THEN -1", has_no_match(&self.shadow));
         let columns = self.columns.iter();
-        let columns =
-            columns.map(|(name, is_wrong)| (is_wrong, RowDifference::Column(name.clone())));
+        let columns = columns.map(|(is_wrong, difference)| (is_wrong, difference.clone()));
         let orphans = self.orphan_checks.iter();
         let orphans = orphans.map(|check| {
             (
@@ -179,10 +187,11 @@ impl ShadowTableComparison {
             cases.push_str(&format!(" WHEN {is_wrong} THEN {at}"));
         }
         let sql = format!(
-            "SELECT /*+ {} */ {}, CASE {cases} END AS quorate_difference FROM {} WHERE {condition} \
+            "SELECT /*+ {} */ {}, CASE {cases} END AS quorate_difference{} FROM {} WHERE {condition} \
              HAVING quorate_difference IS NOT NULL",
             self.original.hints(),
             self.original.key_select_list(),
+            self.original.uncovered,
             left_join(&self.original, &self.shadow),
         );
         let mut differences = RowDifferences::new();

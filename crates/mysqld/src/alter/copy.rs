@@ -12,9 +12,7 @@ use super::dependents::refuse_dependent_objects;
 use super::foreign_keys::{AlteredTable, ForeignKeyCutover, WatchedParents};
 use super::key::{KeyText, refuse_time_zone_dependent_checks};
 use super::key_range::KeyedTable;
-use super::lossy::{
-    refuse_invalid_date_hazards, refuse_invalid_key_dates, refuse_padded_conversions,
-};
+use super::lossy::{refuse_invalid_date_hazards, refuse_invalid_key_dates, refuse_padded_columns};
 use super::plan::ShadowTableCopyPlan;
 use super::shadow_table::{ExpectedDefinitions, create_shadow_table};
 use super::work_schemas::AlterTempSchemaSql;
@@ -83,10 +81,8 @@ impl ShadowTableCopy {
             let expected = create_shadow_table(session, alteration).await?;
             let uses_copy = expected.uses_copy_algorithm;
             let copy = Self::resume(session, alteration, started_s, expected).await?;
-            let AlteredTable {
-                old, new, clauses, ..
-            } = &copy.definitions;
-            refuse_padded_conversions(session, alteration, (old, new), clauses).await?;
+            let AlteredTable { old, new, .. } = &copy.definitions;
+            refuse_padded_columns(session, alteration, (old, new)).await?;
             let original = (&copy.original_rows, old);
             refuse_invalid_key_dates(session, alteration, original, uses_copy).await?;
             Ok(copy)
@@ -278,10 +274,7 @@ impl ShadowTableCopy {
         let range = self.original_rows.next_range(session, after, rows).await?;
         if let Err(error) = self.insert(session, &range.condition).await {
             let chunk = Some(range.condition.as_str());
-            return Err(self
-                .translate_row_error(session, error, chunk)
-                .await?
-                .into());
+            return Err(self.translate_row_error(session, error, chunk).await?);
         }
         Ok(ChunkCopyResult {
             last_key: range.last_key,
@@ -312,7 +305,7 @@ impl ShadowTableCopy {
         for keys in self.original_rows.conditions_for(keys) {
             let condition = format!("{keys} AND {original_bound}");
             if let Err(error) = self.insert(session, &condition).await {
-                return Err(self.translate_row_error(session, error, None).await?.into());
+                return Err(self.translate_row_error(session, error, None).await?);
             }
         }
         Ok(())

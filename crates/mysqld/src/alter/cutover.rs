@@ -3,12 +3,13 @@
 
 use std::collections::BTreeSet;
 
+use quorate_types::GUARD_COLUMN;
+
 use super::copy::ShadowTableCopy;
 use super::create_table::CreateTable;
 use super::definition::TableDefinition;
 use super::dependents::refuse_dependent_objects;
 use super::foreign_keys::ForeignKeyCutover;
-use super::plan::GUARD_COLUMN;
 use super::shadow_table::add_guard_column;
 use super::work_schemas::AlterTempSchemaSql;
 use super::{AlterError, OnlineAlterRejectionReason, refuse, statistics};

@@ -34,7 +34,7 @@ pub(super) struct KeyedTable {
     pub(super) columns: Vec<(String, KeyColumn)>,
     /// An addition to a select list that reads a column outside the key, if the table has one. If the index covers a
     /// query, the server may scan it from the start instead of using a large range.
-    uncovered: String,
+    pub(super) uncovered: String,
 }
 
 impl KeyedTable {
@@ -61,7 +61,8 @@ impl KeyedTable {
             )
         };
         let cheapest = definition.columns.iter().min_by_key(cost);
-        let uncovered = cheapest.map(|column| format!(", {} IS NULL", quote_name(&column.name)));
+        let uncovered =
+            cheapest.map(|column| format!(", {name}.{} IS NULL", quote_name(&column.name)));
         Self {
             name,
             index: quote_name(index),

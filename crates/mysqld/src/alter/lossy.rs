@@ -43,13 +43,12 @@ pub(super) fn refuse_invalid_date_hazards(
     Ok(())
 }
 
-/// Refuses a change under `PAD_CHAR_TO_FULL_LENGTH` that converts a `CHAR` column to another type. A plain
-/// `ALTER TABLE` then keeps the padding, but the rows are copied without that mode.
-pub(super) async fn refuse_padded_conversions(
+/// Refuses a change under `PAD_CHAR_TO_FULL_LENGTH` if the table has or gets a `CHAR` column. A plain
+/// `ALTER TABLE` then pads it in conversions, expressions and defaults, but the rows are copied without that mode.
+pub(super) async fn refuse_padded_columns(
     session: &mut AdminSession,
     alteration: &SchemaChangeSpec,
     (old, new): (&TableDefinition, &TableDefinition),
-    clauses: &AlterClauses,
 ) -> Result<(), AlterError> {
     let mode = match alteration.settings.get("sql_mode") {
         Some(mode) => Some(mode.clone()),
@@ -58,16 +57,12 @@ pub(super) async fn refuse_padded_conversions(
     if !mode.is_some_and(|mode| mode.contains("PAD_CHAR_TO_FULL_LENGTH")) {
         return Ok(());
     }
-    let mut columns = Vec::new();
-    for column in new.columns.iter().filter(|it| it.data_type != "char") {
-        let source = source_column(column, old, clauses);
-        if matches!(source, Ok(Some(source)) if source.data_type == "char") {
-            columns.push(column.name.clone());
-        }
-    }
-    match columns.is_empty() {
-        true => Ok(()),
-        false => refuse(OnlineAlterRejectionReason::UnsafeConversion { columns }),
+    let mut columns = old.columns.iter().chain(&new.columns);
+    match columns.find(|column| column.data_type == "char") {
+        Some(column) => refuse(OnlineAlterRejectionReason::PaddedChar {
+            column: column.name.clone(),
+        }),
+        None => Ok(()),
     }
 }
 

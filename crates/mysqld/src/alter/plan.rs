@@ -2,6 +2,7 @@
 //! that matches rows between the two tables.
 
 use quorate_binlog::{ChangeTrackedTable, KeyColumnValue};
+use quorate_types::GUARD_COLUMN;
 
 use super::clauses::AlterClauses;
 use super::conversion::conversion_expression;
@@ -9,11 +10,6 @@ use super::definition::{ColumnDefinition, TableDefinition};
 use super::key::{KeyColumn, KeyText, find_shared_key};
 use super::{AlterError, OnlineAlterRejectionReason, refuse};
 use crate::session::verify::TableName;
-
-/// The name of an extra column of the shadow table that is dropped at the cutover. Dropping it
-/// makes transactions with an older snapshot fail with an error, instead of seeing a partly filled
-/// table.
-pub(super) const GUARD_COLUMN: &str = "quorate_copied";
 
 /// The plan for copying rows from the original table into the shadow table.
 #[derive(Clone, Debug, PartialEq, Eq)]

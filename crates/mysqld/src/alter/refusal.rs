@@ -56,6 +56,8 @@ pub enum OnlineAlterRejectionReason {
     InvalidDatesInKey { column: String },
     #[error("the default of `{column}` cannot be computed under ALLOW_INVALID_DATES")]
     InvalidDatesInDefault { column: String },
+    #[error("the CHAR column `{column}` cannot be copied under PAD_CHAR_TO_FULL_LENGTH")]
+    PaddedChar { column: String },
     #[error(
         "MySQL would rewrite the new definition, such as a literal in a CHECK constraint, during \
          the cutover"
@@ -84,6 +86,14 @@ pub enum OnlineAlterRejectionReason {
     UnknownSourceColumn { column: String },
     #[error("the new column `{column}` must allow NULL, or have a DEFAULT unless it is spatial")]
     NoImplicitDefault { column: String },
+
+    /// An in-place `ALTER TABLE` keeps what other sessions computed under their own settings, but the copy evaluates
+    /// the table's expressions again. This is found only when the copy reaches such a row.
+    #[error(
+        "the table cannot be altered online, because an existing row is rejected or changed when it is \
+         inserted again: {detail}"
+    )]
+    RowNotReproducible { detail: String },
 
     // Other sessions, or the transactions in the log, keep the change from finishing.
     #[error("another statement altered {table} during the online schema change")]

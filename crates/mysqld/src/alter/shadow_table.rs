@@ -1,14 +1,13 @@
 //! Creates the empty shadow table, and records what MySQL makes of the client's `ALTER TABLE`.
 
 use quorate_mysql_wire::QueryError;
-use quorate_types::SchemaChangeSpec;
+use quorate_types::{GUARD_COLUMN, SchemaChangeSpec};
 use serde::{Deserialize, Serialize};
 
 use super::create_table::{CreateTable, create_empty_copy};
 use super::definition::TableDefinition;
 use super::dependents::refuse_columnless_checks;
 use super::foreign_keys::{ForeignKeyPlan, StandInParents};
-use super::plan::GUARD_COLUMN;
 use super::work_schemas::AlterTempSchemaSql;
 use super::{AlterError, OnlineAlterRejectionReason, refuse, refuse_if_rejected, session_settings};
 use crate::session::admin::{AdminSession, AdminSessionError};

@@ -21,7 +21,9 @@ use tokio::time::timeout;
 use tonic::{Code, Status};
 
 use super::requests::{AlterCommand, AlterResponse, AlterWorkerRequest, send_command};
-use super::state::{SchemaChangeError, SchemaChangeOutcome, SchemaChangeState};
+use super::state::{
+    ALTER_NOT_SUPPORTED, SchemaChangeError, SchemaChangeOutcome, SchemaChangeState,
+};
 use super::worker::{LatestSchemaChangeStatus, SchemaChangeWorker};
 use crate::config::AlterTablePolicy;
 use crate::context::NodeContext;
@@ -246,7 +248,7 @@ impl SchemaChangeClient {
             WireAnswer::Runs => OnlineAlterStepResult::Running(reply.ticket),
             WireAnswer::Changed => OnlineAlterStepResult::Completed,
             WireAnswer::Unknown => OnlineAlterStepResult::UnknownTicket,
-            WireAnswer::Failed => {
+            WireAnswer::Failed if reply.code != u32::from(ALTER_NOT_SUPPORTED) => {
                 OnlineAlterStepResult::Failed(match u16::try_from(reply.code).ok()? {
                     code @ (ServerError::UNKNOWN_ERROR | ServerError::INTERRUPTED) => {
                         let text = format!("Quorate: the table was not changed: {message}");
@@ -255,10 +257,8 @@ impl SchemaChangeClient {
                     code => ServerError::new(code, &reply.state, message),
                 })
             }
-            WireAnswer::Unsuitable
-                if self.context.config.applications.alter_table
-                    == AlterTablePolicy::OnlineOrPlain =>
-            {
+            // The change was refused at its start, or during the copy.
+            WireAnswer::Unsuitable | WireAnswer::Failed if self.allows_plain_alter() => {
                 tracing::warn!(
                     reason = %message,
                     "online schema change is not possible; running the client's statement as a \
@@ -266,14 +266,12 @@ impl SchemaChangeClient {
                 );
                 OnlineAlterStepResult::PassThrough(message.clone())
             }
-            WireAnswer::Unsuitable => {
-                /// MySQL's `ER_ALTER_OPERATION_NOT_SUPPORTED_REASON`.
-                const NOT_SUPPORTED: u16 = 1846;
+            WireAnswer::Unsuitable | WireAnswer::Failed => {
                 let text = format!(
                     "Quorate: {message}. To run it anyway, add ALGORITHM=DEFAULT, or set \
                      applications.alter_table to online_or_plain"
                 );
-                OnlineAlterStepResult::Failed(ServerError::new(NOT_SUPPORTED, "0A000", text))
+                OnlineAlterStepResult::Failed(ServerError::new(ALTER_NOT_SUPPORTED, "0A000", text))
             }
         })
     }

@@ -269,9 +269,13 @@ fn fail_on_difference(differences: &RowDifferences) -> Result<(), SchemaChangeEr
         ));
     }
     let key: String = key.join(", ").chars().take(REPORTED_KEY_CHARS).collect();
-    Err(mismatch(format!(
-        "the row with the key ({key}) {difference}"
-    )))
+    let detail = format!("the row with the key ({key}) {difference}");
+    Err(match difference {
+        RowDifference::Recomputed(_) => {
+            SchemaChangeError::fatal(OnlineAlterRejectionReason::RowNotReproducible { detail })
+        }
+        _ => mismatch(detail),
+    })
 }
 
 fn mismatch(detail: String) -> SchemaChangeError {

@@ -61,6 +61,9 @@ impl From<quorate_mysqld::AdminSessionError> for SchemaChangeError {
 /// after the next change has started.
 const OUTCOMES_KEPT: usize = 16;
 
+/// MySQL's `ER_ALTER_OPERATION_NOT_SUPPORTED_REASON`: the error for a change that needs a plain `ALTER TABLE`.
+pub(super) const ALTER_NOT_SUPPORTED: u16 = 1846;
+
 /// The final outcome of an online schema change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum SchemaChangeOutcome {
@@ -73,6 +76,9 @@ impl SchemaChangeOutcome {
     pub(super) fn failed(error: &AlterError, schema: &str) -> Self {
         match error.to_plain_alter_error(schema) {
             Some(error) => Self::Failed(error.code, error.state, error.message),
+            None if error.requires_plain_alter() => {
+                Self::Failed(ALTER_NOT_SUPPORTED, "0A000".to_owned(), error_chain(error))
+            }
             None => Self::Failed(
                 ServerError::UNKNOWN_ERROR,
                 "HY000".to_owned(),

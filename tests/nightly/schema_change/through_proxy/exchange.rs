@@ -1,9 +1,8 @@
 //! `EXCHANGE PARTITION` after an online schema change, which leaves its table with a row version.
 
-use quorate_tests::{Cluster, ClusterOptions, SqlClient, SqlError, client_port_tls_config};
+use quorate_tests::{Cluster, SqlClient, SqlError};
 
-use super::{ROWS, TIMEOUT, connect, create_large_table};
-use crate::BINARY;
+use super::{ROWS, TIMEOUT, connect, create_large_table, start_with_policy};
 
 const EXCHANGE: &str = "ALTER TABLE p EXCHANGE PARTITION x WITH TABLE app.t";
 const DIFFERENT_OPTION: u16 = 1731;
@@ -11,14 +10,7 @@ const DIFFERENT_OPTION: u16 = 1731;
 /// Starts one node with the large tables `t` and `p`. Only `p` is partitioned, and only `t` has
 /// the row with id 0.
 async fn start(name: &str, policy: &str) -> (Cluster, SqlClient, tempfile::TempDir) {
-    let certs = tempfile::tempdir().expect("failed to create a temporary directory");
-    let ports = client_port_tls_config(&certs.path().join("ports"), BINARY);
-    let options = ClusterOptions {
-        nodes: 1,
-        config: format!("{ports}alter_table = \"{policy}\"\n"),
-        ..ClusterOptions::default()
-    };
-    let cluster = Cluster::start(name, BINARY, options).await;
+    let (cluster, certs) = start_with_policy(name, 1, policy).await;
     let primary = cluster.wait_for_primary(TIMEOUT).await;
     let mut sql = connect(&cluster, primary).await;
     create_large_table(&mut sql, "t").await;

@@ -110,7 +110,11 @@ impl PendingSchemaChange {
         let result = relay.client.wait_for(lost, both).await;
         self.is_cancelled = is_killed.load(Ordering::Relaxed);
         relay.tracker.update_activity();
-        Ok(result?.0)
+        Ok(match result?.0 {
+            // The statement was cancelled, so it must not start again as a plain `ALTER TABLE`.
+            OnlineAlterStepResult::PassThrough(_) if self.is_cancelled => interrupted(),
+            response => response,
+        })
     }
 
     /// Stops the change, and describes its outcome for the client.
@@ -201,7 +205,7 @@ impl PendingSchemaChange {
             Some(OnlineAlterStepResult::Completed) => {
                 format!("Table {schema}.{table} was changed.")
             }
-            Some(OnlineAlterStepResult::Failed(_)) => {
+            Some(OnlineAlterStepResult::Failed(_) | OnlineAlterStepResult::PassThrough(_)) => {
                 format!("Table {schema}.{table} was not changed.")
             }
             _ => format!(

@@ -4,7 +4,7 @@
 use std::io;
 
 use quorate_mysql_wire::ServerError;
-use quorate_types::SchemaChangeSpec;
+use quorate_types::{GUARD_COLUMN, SchemaChangeSpec};
 
 use crate::packets::internal_query::TextRow;
 use crate::packets::response::error_code;
@@ -12,8 +12,6 @@ use crate::session::relay::SessionRelay;
 use crate::sql::alter::{AlterStatement, can_run_separately};
 
 const TABLE_NOT_LOCKED: u16 = 1100;
-/// The column that the cutover drops. Must equal `GUARD_COLUMN` in `quorate-mysqld`.
-const GUARD_COLUMN: &str = "quorate_copied";
 
 /// Returns whether this error of one of the proxy's own queries must end the client's statement.
 fn is_fatal(error: &[u8]) -> bool {
