@@ -2,8 +2,9 @@
 //! results and the costs.
 
 mod online;
+mod responses;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_tests::{
@@ -11,9 +12,10 @@ use quorate_tests::{
 };
 
 use self::online::{
-    AlterResult, ClusterRun, ClusterUnderTest, TIMEOUT, UNKNOWN_CODE, inflate_statistics,
+    AlterResult, ClusterRun, ClusterUnderTest, REFUSAL, TIMEOUT, UNKNOWN_CODE, inflate_statistics,
     send_alter,
 };
+use self::responses::compare_results;
 use crate::case::{Case, Change, Column, Table};
 use crate::compare::{Difference, Servers, compare_case, compare_tables};
 use crate::generator::LARGE_ROWS;
@@ -28,8 +30,6 @@ const COST_FACTOR: u32 = 10;
 const MEASUREMENTS: usize = 3;
 /// The only warning that the nodes may log without a fault: that a change falls back to MySQL.
 const FALLBACK_WARNING: &str = "plain ALTER TABLE";
-/// Part of the error with which `quorate alter` refuses a change.
-const REFUSAL: &str = "cannot be altered online";
 
 /// The cost of an online schema change.
 #[derive(Clone, Copy, Debug)]
@@ -135,8 +135,10 @@ impl AlterTestbed {
             return Ok((Verdict::new(Outcome::Skipped(error.code), None), None));
         }
         let run = Box::pin(self.subject.run(&schema, case)).await?;
-        // `quorate alter` never falls back to a plain `ALTER TABLE`.
-        if case.uses_command && run.result.response.message.contains(REFUSAL) {
+        // `quorate alter` never falls back to a plain `ALTER TABLE`. After a failover, the test does not know whether
+        // the port did.
+        if (case.uses_command || run.had_failover) && run.result.response.message.contains(REFUSAL)
+        {
             drop_schema(&self.reference.socket, &schema).await?;
             drop_schema(&self.subject.socket(), &schema).await?;
             return Ok((Verdict::new(Outcome::Skipped(1846), None), None));
@@ -171,7 +173,7 @@ impl AlterTestbed {
             }
             _ => differences.extend(Box::pin(compare_tables(servers, &schema)).await?),
         }
-        differences.extend(compare_results(&expected, &run));
+        differences.extend(compare_results(case, &expected, &run));
         tokio::try_join!(
             drop_schema(servers.expected, &schema),
             drop_schema(servers.actual, &schema)
@@ -342,57 +344,4 @@ fn compare_costs(case: &Case, cost: Cost, simple: Cost) -> Option<Difference> {
         format!("{:.2?}", cost.duration),
     );
     (cost.duration > limit).then(|| Difference::new("cost: duration", expected, actual))
-}
-
-/// Compares what the clients saw of the statement. Under concurrent writes, the row that a message
-/// names depends on timing, so only the codes count.
-fn compare_results(expected: &AlterResult, run: &ClusterRun) -> Vec<Difference> {
-    let (wanted, found) = (&expected.response, &run.result.response);
-    if found.code == UNKNOWN_CODE && !wanted.is_ok() {
-        return Vec::new();
-    }
-    if wanted.code != found.code {
-        let kind = match found.code {
-            UNKNOWN_CODE => "response: an error without a code instead of 0".to_owned(),
-            code => format!("response: {code} instead of {}", wanted.code),
-        };
-        return vec![Difference::new(kind, wanted, found)];
-    }
-    if !wanted.is_ok() {
-        let kind = format!("message of error {}", wanted.code);
-        let differs = run.writes.is_empty() && wanted.message != found.message;
-        return Vec::from_iter(differs.then(|| Difference::new(kind, wanted, found)));
-    }
-    let (Some(wanted), Some(found)) = (&expected.warnings, &run.result.warnings) else {
-        return Vec::new();
-    };
-    let compared = if run.writes.is_empty() { 3 } else { 2 };
-    let [wanted_set, found_set] = [wanted, found].map(|rows| {
-        rows.iter()
-            .map(|row| &row[..compared])
-            .collect::<BTreeSet<_>>()
-    });
-    // The manual states that an online schema change returns no warnings.
-    let missing = wanted
-        .iter()
-        .find(|row| !run.is_online && !found_set.contains(&row[..compared]));
-    let missing = missing.map(|row| match row[2].contains(" at row ") {
-        true => Difference::new(
-            "warnings: missing for a row",
-            row.join(" "),
-            format!("{found:?}"),
-        ),
-        false => Difference::new("warnings: missing", row.join(" "), format!("{found:?}")),
-    });
-    let surplus = found
-        .iter()
-        .find(|row| !wanted_set.contains(&row[..compared]));
-    let surplus = surplus.map(|row| {
-        Difference::new(
-            format!("warnings: unexpected {}", row[1]),
-            format!("{wanted:?}"),
-            row.join(" "),
-        )
-    });
-    missing.into_iter().chain(surplus).collect()
 }

@@ -128,6 +128,10 @@ pub(crate) async fn compare_case(
         for sql in case.later.iter().filter(is_comparable) {
             let (expected, actual) = match servers.actual_port.filter(|_| sql.contains(EXCHANGE)) {
                 Some(port) => {
+                    // The port rebuilds the table, which resets the `AUTO_INCREMENT` counter of each partition.
+                    let rebuild =
+                        format!("ALTER TABLE {} FORCE, ALGORITHM=INPLACE", case.table.name);
+                    later.expected.attempt(&rebuild).await?;
                     let client = Session::client(port).await?;
                     let mut client = client.enter(schema, &case.row_settings_sql()).await?;
                     tokio::try_join!(later.expected.attempt(sql), client.attempt(sql))?

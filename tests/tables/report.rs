@@ -54,16 +54,14 @@ impl Report {
         self.outcomes.push(verdict.outcome);
         self.failed_cases += usize::from(!verdict.differences.is_empty());
         for difference in verdict.differences {
+            println!("case {number}: {}\n{}", difference.kind, difference.detail);
             let group = self
                 .groups
                 .entry(difference.kind.clone())
-                .or_insert_with(|| {
-                    println!("case {number}: {}\n{}", difference.kind, difference.detail);
-                    FailureGroup {
-                        numbers: Vec::new(),
-                        case: case.clone(),
-                        difference: difference.clone(),
-                    }
+                .or_insert_with(|| FailureGroup {
+                    numbers: Vec::new(),
+                    case: case.clone(),
+                    difference: difference.clone(),
                 });
             if group.numbers.last() != Some(&number) {
                 group.numbers.push(number);

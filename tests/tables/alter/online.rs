@@ -16,6 +16,8 @@ use crate::writes::{JOURNAL, Write, Writer};
 pub(super) const TIMEOUT: Duration = Duration::from_secs(55);
 /// The time after which a node's status certainly shows a change that has started.
 const STATUS_DELAY: Duration = Duration::from_millis(150);
+/// Part of the error with which Quorate refuses a change, at its start or during the copy.
+pub(super) const REFUSAL: &str = "cannot be altered online";
 const ROWS_READ: &str = "SHOW GLOBAL STATUS LIKE 'Innodb_rows_read'";
 /// Stands for the error of a change whose code is unknown, because only its message is reported.
 pub(super) const UNKNOWN_CODE: u16 = u16::MAX;
@@ -59,7 +61,7 @@ pub(super) async fn send_alter(
 pub(super) struct ClusterRun {
     pub(super) result: AlterResult,
     pub(super) writes: Vec<Write>,
-    /// Whether an online schema change started, however it ended.
+    /// Whether an online schema change started, and was not refused later.
     pub(super) is_online: bool,
     pub(super) had_failover: bool,
     /// The number of rows that InnoDB read meanwhile.
@@ -169,7 +171,10 @@ impl ClusterUnderTest {
         loop {
             let is_current = started.elapsed() > STATUS_DELAY;
             match self.change_status(schema).await {
-                Some(change) if is_current || !change.is_null() => return Ok(!change.is_null()),
+                Some(change) if is_current && change.is_null() => return Ok(false),
+                Some(change) if change["ended"].is_string() => {
+                    return Ok(!change["ended"].to_string().contains(REFUSAL));
+                }
                 _ => ensure!(started.elapsed() < TIMEOUT, "failed to get the status"),
             }
             sleep(STATUS_DELAY / 3).await;

@@ -2,7 +2,7 @@
 
 use super::table::{TABLE_OPTIONS, TableBuilder};
 use super::types::{Family, Kind, random_family};
-use crate::case::{Change, VOLATILE_COLUMN, join};
+use crate::case::{Change, Column, VOLATILE_COLUMN, join};
 
 const PARTITION_COMMANDS: &str = "{{TRUNCATE|REBUILD|DROP} PARTITION p0|COALESCE PARTITION 1|\
     ADD PARTITION PARTITIONS 1|REORGANIZE PARTITION p0 INTO (PARTITION p9)}";
@@ -105,6 +105,16 @@ impl TableBuilder<'_> {
         }
     }
 
+    fn added_column(&mut self) -> Column {
+        let mut column = self.new_column().0;
+        // With `explicit_defaults_for_timestamp = 0`, a bare `TIMESTAMP` may default to the current time.
+        let is_explicit = |text: &String| text == "NULL" || text.starts_with("DEFAULT");
+        if column.data_type.starts_with("TIMESTAMP") && !column.attributes.iter().any(is_explicit) {
+            VOLATILE_COLUMN.clone_into(&mut column.name);
+        }
+        column
+    }
+
     fn addition_clause(&mut self) -> String {
         match self.dice.below(12) {
             0 => {
@@ -115,7 +125,7 @@ impl TableBuilder<'_> {
                 format!("ADD {VOLATILE_COLUMN} {definition}")
             }
             1 => {
-                let columns = [self.new_column().0, self.new_column().0];
+                let columns = [self.added_column(), self.added_column()];
                 format!(
                     "ADD ({})",
                     join(columns.iter().map(|it| it.definition()), ", ")
@@ -126,7 +136,7 @@ impl TableBuilder<'_> {
                 format!("ADD derived BLOB DEFAULT (CONCAT({source}, 'x'))")
             }
             _ => {
-                let definition = self.new_column().0.definition();
+                let definition = self.added_column().definition();
                 format!("ADD COLUMN {definition}{}", self.position())
             }
         }
