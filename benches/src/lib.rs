@@ -7,12 +7,19 @@
 //! - All compared systems give the same guarantee: before the client gets its OK, the commit is on
 //!   the primary's disk and has reached one of two replicas. The MySQL setups sync commits in each
 //!   server. Quorate syncs them in the Raft logs of a majority.
+//! - Each simulated machine gets the same share of the CPUs in every system.
 //! - A ratio only compares runs from the same invocation that were close together in time.
 
+mod chart;
+mod cpu_groups;
+mod cpu_time;
+mod haproxy;
 mod machine;
+mod mysql_replication;
 mod run;
 mod server;
 mod slow_disk;
+mod summary;
 mod system;
 mod table;
 mod versus;

@@ -1,57 +1,118 @@
-//! The systems that can be benchmarked, and the result of a single sysbench run.
+//! The systems, conditions and workloads that can be benchmarked, and the result of a single sysbench run.
 
+use std::fmt;
+use std::str::FromStr;
 use std::time::Duration;
 
+use anyhow::Context;
 use clap::ValueEnum;
 use quorate_tests::SysbenchReport;
+
+use crate::cpu_time::CpuTimes;
 
 /// A replication setup that the benchmark can measure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub(crate) enum ReplicationSetupKind {
+    /// A three-node Quorate cluster, accessed through the read-write port of the primary's node.
+    Quorate,
+    /// Like `semisync`, behind HAProxy.
+    SemisyncHaproxy,
     /// Semi-synchronous replication: one source and two replicas, `AFTER_SYNC`, one ACK required.
     Semisync,
     /// Like `semisync`, but replicas sync their relay log before they acknowledge
     /// (`sync_relay_log=1`), as Quorate does.
     SemisyncDurable,
+    /// Like `gr`, behind HAProxy.
+    GrHaproxy,
     /// Single-primary group replication with three members.
     Gr,
-    /// A three-node Quorate cluster, accessed through the read-write port of the primary's node.
-    Quorate,
 }
 
-impl std::fmt::Display for ReplicationSetupKind {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.pad(match self {
-            Self::Semisync => "semisync",
-            Self::SemisyncDurable => "semisync-durable",
-            Self::Gr => "gr",
-            Self::Quorate => "quorate",
+impl ReplicationSetupKind {
+    pub(crate) fn uses_haproxy(self) -> bool {
+        matches!(self, Self::SemisyncHaproxy | Self::GrHaproxy)
+    }
+
+    pub(crate) fn uses_group_replication(self) -> bool {
+        matches!(self, Self::Gr | Self::GrHaproxy)
+    }
+}
+
+/// A property of the environment that applies to all systems alike.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+pub(crate) enum Condition {
+    /// No TLS, and the machine's own disk.
+    Plain,
+    /// TLS for clients and between the machines.
+    Tls,
+    /// Like `plain`, but every sync takes longer (see --slower-sync-us).
+    SlowSync,
+}
+
+/// Returns the name that a system or a condition has on the command line.
+pub(crate) fn name_of(value: impl ValueEnum) -> String {
+    let value = value.to_possible_value().expect("no variant is hidden");
+    value.get_name().to_owned()
+}
+
+/// A sysbench script with a number of clients.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Workload {
+    pub(crate) script: String,
+    pub(crate) threads: u32,
+}
+
+impl FromStr for Workload {
+    type Err = anyhow::Error;
+
+    fn from_str(text: &str) -> anyhow::Result<Self> {
+        let parts = text.split_once(':');
+        let (script, threads) = parts.context("expected SCRIPT:THREADS, such as oltp_insert:8")?;
+        Ok(Self {
+            script: script.to_owned(),
+            threads: threads.parse()?,
         })
     }
 }
 
-/// The parameters and results of one sysbench run.
-#[derive(Clone, Debug)]
-pub(crate) struct BenchmarkRun {
-    pub(crate) round: usize,
-    pub(crate) system: ReplicationSetupKind,
-    pub(crate) script: String,
-    pub(crate) threads: u32,
+impl fmt::Display for Workload {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}:{}", self.script, self.threads)
+    }
+}
+
+/// The results of one sysbench run.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Measurement {
     pub(crate) report: SysbenchReport,
     pub(crate) duration: Duration,
     /// Time from the end of the run until all replicas had applied its transactions.
     pub(crate) catch_up_time: Duration,
+    /// The CPU time of the run and of the catch-up.
+    pub(crate) cpu: CpuTimes,
 }
 
-impl BenchmarkRun {
-    pub(crate) fn throughput(&self) -> f64 {
-        self.report.transactions_per_second
-    }
-
+impl Measurement {
     /// Returns transactions per second, counting the time until the last replica had applied them
     /// all.
-    pub(crate) fn replicated_throughput(&self) -> f64 {
-        let duration = self.duration.as_secs_f64();
-        self.throughput() * duration / (duration + self.catch_up_time.as_secs_f64())
+    pub(crate) fn applied_throughput(&self) -> f64 {
+        let share = self
+            .duration
+            .div_duration_f64(self.duration + self.catch_up_time);
+        self.report.transactions_per_second * share
     }
+
+    pub(crate) fn micros_per_transaction(&self, time: Duration) -> f64 {
+        time.as_secs_f64() * 1e6 / self.report.transactions as f64
+    }
+}
+
+/// A measurement with its parameters.
+#[derive(Clone, Debug)]
+pub(crate) struct BenchmarkRun {
+    pub(crate) round: usize,
+    pub(crate) condition: Condition,
+    pub(crate) workload: Workload,
+    pub(crate) system: ReplicationSetupKind,
+    pub(crate) result: Measurement,
 }

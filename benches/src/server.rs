@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use quorate_mysqld::{MysqlInstallation, MysqldSettings, TemplateDatadir};
-use quorate_tests::{SqlClient, wait_for};
+use quorate_tests::{Cluster, SqlClient, wait_for};
 use tempfile::TempDir;
 
 /// A mysqld process with the options that Quorate uses, plus those of the replication setup.
@@ -26,8 +26,11 @@ impl UnmanagedMysqldProcess {
         extra_options: &[String],
         environment: &[(String, String)],
     ) -> anyhow::Result<Self> {
-        let dir =
-            tempfile::tempdir().context("failed to create a temporary directory for mysqld")?;
+        // Use the same disk as Quorate's nodes. The system's temporary directory may be in memory.
+        let parent = Cluster::test_dir("");
+        std::fs::create_dir_all(&parent)?;
+        let dir = tempfile::tempdir_in(parent.canonicalize()?)
+            .context("failed to create a temporary directory for mysqld")?;
         let datadir = dir.path().join("data");
         seed.copy_to(&datadir)?;
         let mut settings = MysqldSettings::new(id, port, dir.path().join("s"));
@@ -37,9 +40,7 @@ impl UnmanagedMysqldProcess {
             .split_first()
             .context("the mysqld command line is empty")?;
         let log = std::fs::File::create(dir.path().join("error.log"))?;
-        // Start mysqld in its own process session, as a Quorate node does. Linux divides CPU time
-        // between sessions first (autogroups), so servers that shared a session would be scheduled
-        // differently from Quorate's.
+        // Start mysqld in its own process session, as a Quorate node does.
         let mut command = Command::new("setsid");
         command
             .arg(program)
@@ -77,6 +78,10 @@ impl UnmanagedMysqldProcess {
             );
         }
         Ok(server)
+    }
+
+    pub(crate) fn pid(&self) -> u32 {
+        self.child.id()
     }
 
     pub(crate) fn socket(&self) -> PathBuf {

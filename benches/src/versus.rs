@@ -1,46 +1,92 @@
 //! Command line and main loop of the `versus` benchmark.
 
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
 use clap::Parser;
+use clap::builder::ArgPredicate;
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::machine;
-use crate::run::{BenchmarkRun, ReplicationSetupKind};
+use crate::cpu_groups::CpuGroups;
+use crate::run::{BenchmarkRun, Condition, ReplicationSetupKind, Workload, name_of};
 use crate::slow_disk::SlowDisk;
 use crate::system::SystemUnderTest;
-use crate::table;
+use crate::{chart, machine, table};
 
-/// Run the same sysbench load against each replication system, on three fresh servers and in
-/// rotating order. Prints throughput, latencies, and the ratio of Quorate's throughput to that of
-/// each other system.
+const DEFAULT_WORKLOADS: &str = "oltp_point_select:8,oltp_read_write:8,oltp_write_only:8,oltp_insert:1,oltp_insert:8,oltp_insert:32";
+const DEFAULT_SYNC_DELAY_US: u32 = 1000;
+/// An unmeasured run that opens the tables and fills the caches of a new system.
+const WARM_UP_WORKLOAD: &str = "oltp_read_write:8";
+const WARM_UP_DURATION: Duration = Duration::from_secs(1);
+
+/// Run the same sysbench workloads against each replication system, on three fresh servers and in
+/// rotating order. Prints throughput, latencies and CPU time as a Markdown table.
 #[derive(Debug, Parser)]
 struct Args {
     /// Replication systems to measure, separated by commas.
-    #[arg(long, value_delimiter = ',', default_value = "semisync,gr,quorate")]
-    peers: Vec<ReplicationSetupKind>,
-    /// Numbers of sysbench threads to measure, separated by commas.
-    #[arg(long, value_delimiter = ',', default_value = "1,8,32")]
-    threads: Vec<u32>,
-    /// Names of the sysbench scripts to run, separated by commas.
     #[arg(
         long,
         value_delimiter = ',',
-        default_value = "oltp_insert,oltp_write_only"
+        default_value = "quorate,semisync-haproxy,semisync,gr-haproxy"
     )]
-    scripts: Vec<String>,
+    peers: Vec<ReplicationSetupKind>,
+    /// Conditions under which to measure them, separated by commas.
+    #[arg(
+        long,
+        value_delimiter = ',',
+        default_value = "plain,tls,slow-sync",
+        default_value_if("slower_sync_us", ArgPredicate::IsPresent, "slow-sync")
+    )]
+    conditions: Vec<Condition>,
+    /// Workloads as SCRIPT:THREADS, separated by commas.
+    #[arg(long, value_delimiter = ',', default_value = DEFAULT_WORKLOADS)]
+    workloads: Vec<Workload>,
+    /// Instead of --workloads, run each script with these numbers of threads [default: 1,8,32].
+    #[arg(long, value_delimiter = ',', conflicts_with = "workloads")]
+    threads: Option<Vec<u32>>,
+    /// Instead of --workloads, run these sysbench scripts [default: oltp_insert,oltp_write_only].
+    #[arg(long, value_delimiter = ',', conflicts_with = "workloads")]
+    scripts: Option<Vec<String>>,
     /// Duration of each sysbench run, in seconds.
-    #[arg(long, default_value_t = 15)]
+    #[arg(long, default_value_t = 15, value_parser = clap::value_parser!(u64).range(1..))]
     seconds: u64,
     /// Number of times to start and measure each system. Use at least three for meaningful results.
     #[arg(long, default_value_t = 3)]
     rounds: usize,
-    /// Add this many microseconds to every fsync of every server, to imitate network-attached
-    /// storage.
-    #[arg(long, default_value_t = 0)]
-    slower_sync_us: u32,
+    /// Microseconds that `slow-sync` adds to every fsync, to imitate network-attached storage
+    /// [default: 1000]. Makes that condition the default.
+    #[arg(long)]
+    slower_sync_us: Option<u32>,
+    /// Do not give the machines equal CPU shares, which needs control groups. The results are then biased.
+    #[arg(long)]
+    no_cpu_groups: bool,
+    /// Write a chart of the ratios to `semisync-haproxy` to this SVG file.
+    #[arg(long, value_name = "FILE")]
+    chart: Option<PathBuf>,
+    /// Path of the `quorate` binary to measure [default: the version built into this benchmark].
+    #[arg(long)]
+    program: Option<PathBuf>,
+}
+
+impl Args {
+    fn workloads(&self) -> Vec<Workload> {
+        if self.scripts.is_none() && self.threads.is_none() {
+            return self.workloads.clone();
+        }
+        let default_scripts = ["oltp_insert", "oltp_write_only"].map(str::to_owned);
+        let mut workloads = Vec::new();
+        for script in self.scripts.as_deref().unwrap_or(&default_scripts) {
+            for &threads in self.threads.as_deref().unwrap_or(&[1, 8, 32]) {
+                workloads.push(Workload {
+                    script: script.clone(),
+                    threads,
+                });
+            }
+        }
+        workloads
+    }
 }
 
 /// Runs the `versus` benchmark with the arguments of this process.
@@ -79,58 +125,85 @@ async fn run_until_signal(args: &Args) -> anyhow::Result<()> {
 
 async fn run_benchmark(args: &Args) -> anyhow::Result<()> {
     println!("{}", machine::describe()?);
-    if args.slower_sync_us > 0 {
-        println!(
-            "adding {} µs to every fsync of the servers",
-            args.slower_sync_us
-        );
-    }
-    let disk = SlowDisk::with_delay(args.slower_sync_us)?;
+    let groups = (!args.no_cpu_groups).then(CpuGroups::create).transpose()?;
     let mut runs = Vec::new();
-    let mut memory_kib = Vec::new();
     for round in 0..args.rounds {
         // The first system of a round runs on a cooler machine, so rotate the order.
-        let mut order = args.peers.clone();
-        if !order.is_empty() {
-            let shift = round % order.len();
-            order.rotate_left(shift);
-        }
-        for peer in order {
-            println!("round {}: {peer} ({})", round + 1, machine::load_average());
-            let system = SystemUnderTest::start(peer, &disk.environment).await?;
-            for script in &args.scripts {
-                for threads in &args.threads {
-                    let duration = Duration::from_secs(args.seconds);
-                    let report = system.measure(script, *threads, duration).await;
-                    // Waiting also keeps this run's backlog out of the next run.
-                    let catch_up_time = system.wait_for_replicas().await?;
-                    let run = BenchmarkRun {
-                        round,
-                        system: peer,
-                        script: script.clone(),
-                        threads: *threads,
-                        report,
-                        duration,
-                        catch_up_time,
-                    };
-                    println!("  {}", table::format_run(&run));
-                    runs.push(run);
-                }
+        let order = args.peers.iter().cycle().skip(round).take(args.peers.len());
+        for &condition in &args.conditions {
+            for &system in order.clone() {
+                println!("round {} ({})", round + 1, machine::load_average());
+                runs.extend(measure_system(args, groups.as_ref(), round, condition, system).await?);
             }
-            memory_kib.extend(system.peak_memory_kib());
-            system.stop();
         }
     }
-    println!("\n{}", table::format_throughput(&runs));
-    println!("{}", table::format_ratios(&runs, BenchmarkRun::throughput));
-    println!("ratios including the time for all replicas to catch up:");
-    println!(
-        "{}",
-        table::format_ratios(&runs, BenchmarkRun::replicated_throughput)
-    );
-    if let Some(peak) = memory_kib.iter().max() {
-        println!("peak memory of a Quorate node: {} MiB (VmHWM)", peak >> 10);
+    println!("\n{}\n{}", table::HEADER, table::format_rows(&runs));
+    if let Some(file) = &args.chart {
+        std::fs::write(file, chart::draw(&runs))
+            .with_context(|| format!("failed to write the chart to {}", file.display()))?;
     }
-    println!("after the benchmark: {}", machine::load_average());
     Ok(())
+}
+
+/// Starts a system, runs all workloads on it, and stops it.
+async fn measure_system(
+    args: &Args,
+    groups: Option<&CpuGroups>,
+    round: usize,
+    condition: Condition,
+    system: ReplicationSetupKind,
+) -> anyhow::Result<Vec<BenchmarkRun>> {
+    let disk = SlowDisk::with_delay(match condition {
+        Condition::SlowSync => args.slower_sync_us.unwrap_or(DEFAULT_SYNC_DELAY_US),
+        Condition::Plain | Condition::Tls => 0,
+    })?;
+    let binary = args
+        .program
+        .as_ref()
+        .map_or_else(std::env::current_exe, std::fs::canonicalize);
+    let binary = binary.context("failed to find the quorate binary")?;
+    let binary = binary
+        .to_str()
+        .context("the binary's path is not valid UTF-8")?;
+    let start = SystemUnderTest::start(
+        system,
+        binary,
+        condition == Condition::Tls,
+        &disk.environment,
+    );
+    let servers = Box::pin(start)
+        .await
+        .with_context(|| format!("failed to start {}", name_of(system)))?;
+    if let Some(groups) = groups {
+        for (machine, processes) in servers.machines().iter().enumerate() {
+            processes
+                .all()
+                .try_for_each(|pid| groups.assign(machine, pid))?;
+        }
+    }
+    servers
+        .measure(&WARM_UP_WORKLOAD.parse()?, WARM_UP_DURATION)
+        .await?;
+    let (duration, mut runs) = (Duration::from_secs(args.seconds), Vec::new());
+    for workload in args.workloads() {
+        let result = servers.measure(&workload, duration).await?;
+        let run = BenchmarkRun {
+            round,
+            condition,
+            workload,
+            system,
+            result,
+        };
+        print!("  {}", table::format_rows(std::slice::from_ref(&run)));
+        runs.push(run);
+    }
+    if let Some(peak_kib) = servers.peak_memory_kib().into_iter().max() {
+        let idle = servers.measure_idle_sidecar(duration).await?;
+        println!(
+            "  sidecar: {} MiB at most, {idle:.1} % of a core when idle",
+            peak_kib >> 10
+        );
+    }
+    servers.stop();
+    Ok(runs)
 }

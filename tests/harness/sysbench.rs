@@ -15,6 +15,8 @@ pub struct Sysbench {
     package: UnpackedPackageDir,
     /// The `--mysql-…` connection options.
     connection_args: Vec<String>,
+    /// The working directory, in which sysbench looks for its certificates.
+    dir: PathBuf,
     pub tables: u32,
     pub table_size: u32,
     pub threads: u32,
@@ -90,6 +92,7 @@ impl Sysbench {
         Self {
             package: external_tools::debian_tool("sysbench").await,
             connection_args,
+            dir: PathBuf::from("."),
             tables: 4,
             table_size: 1000,
             threads: 8,
@@ -107,6 +110,24 @@ impl Sysbench {
             "--mysql-db=app".to_owned(),
         ])
         .await
+    }
+
+    /// Makes sysbench connect with TLS. `certs` is a directory from `quorate certs`, to which this adds the file names
+    /// that sysbench expects.
+    ///
+    /// # Errors
+    /// If the certificates cannot be copied.
+    pub fn use_tls(&mut self, certs: &Path) -> std::io::Result<()> {
+        for (from, to) in [
+            ("ca.pem", "cacert.pem"),
+            ("node-1.pem", "client-cert.pem"),
+            ("node-1-key.pem", "client-key.pem"),
+        ] {
+            std::fs::copy(certs.join(from), certs.join(to))?;
+        }
+        self.connection_args.push("--mysql-ssl=on".to_owned());
+        certs.clone_into(&mut self.dir);
+        Ok(())
     }
 
     /// Starts the sysbench command `step` (`prepare` or `run`) of a Lua script, with its output
@@ -140,6 +161,7 @@ impl Sysbench {
             ])
             .args(extra_args)
             .arg(step)
+            .current_dir(&self.dir)
             .stdin(Stdio::null())
             .stdout(Stdio::from(
                 file.try_clone().expect("failed to clone the file handle"),
