@@ -28,8 +28,8 @@ use crate::writes::{JOURNAL, Write, replay};
 const COST_FACTOR: u32 = 10;
 /// The number of measurements that must all exceed the limit.
 const MEASUREMENTS: usize = 3;
-/// The only warning that the nodes may log without a fault: that a change falls back to MySQL.
-const FALLBACK_WARNING: &str = "plain ALTER TABLE";
+/// The nodes may warn that a change falls back to MySQL, and at a restart about a privilege of the test's account.
+const EXPECTED_WARNINGS: [&str; 2] = ["plain ALTER TABLE", "SESSION_VARIABLES_ADMIN"];
 
 /// The cost of an online schema change.
 #[derive(Clone, Copy, Debug)]
@@ -155,6 +155,8 @@ impl AlterTestbed {
             expected: &self.reference.socket,
             actual: &socket,
             actual_port: Some(self.subject.primary_port()),
+            // A repeated cutover adds the guard column again, and drops it again.
+            row_versions_max: if run.had_failover { 3 } else { 1 },
         };
         if run.had_failover {
             // The counter is not replicated for rolled-back inserts.
@@ -234,7 +236,7 @@ impl AlterTestbed {
         // MySQL reserves `AUTO_INCREMENT` values by the estimated number of rows.
         inflate_statistics(&mut session, schema, case).await?;
         let first = replay(&mut session, before).await?;
-        let result = send_alter(self.reference.port, schema, case).await?;
+        let result = send_alter(self.reference.port, schema, case, false).await?;
         let second = replay(&mut session, after).await?;
         Ok((result, Vec::from_iter(first.or(second))))
     }
@@ -284,7 +286,7 @@ impl AlterTestbed {
         );
         let cluster = self.subject.cluster;
         assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
-        let lines = cluster.unexpected_log_lines(&[FALLBACK_WARNING]);
+        let lines = cluster.unexpected_log_lines(&EXPECTED_WARNINGS);
         anyhow::ensure!(
             lines.is_empty() || !checks_logs,
             "unexpected log lines: {lines:#?}"

@@ -92,6 +92,8 @@ pub(crate) struct Servers<'a> {
     pub(crate) actual: &'a Path,
     /// The read-write port, if Quorate's result is in a cluster.
     pub(crate) actual_port: Option<u16>,
+    /// The number of row versions that Quorate itself may leave.
+    pub(crate) row_versions_max: u64,
 }
 
 /// Compares the schema, then runs the case's later statements on both servers and compares it
@@ -116,7 +118,7 @@ pub(crate) async fn compare_case(
     );
     // A copy is a rebuild, which resets the row versions. Having fewer only lifts restrictions. The
     // cutover of an online schema change leaves one, which the port removes before an exchange.
-    if versions.1 > versions.0.max(1) {
+    if versions.1 > versions.0.max(servers.row_versions_max) {
         differences.push(Difference::new("row versions", versions.0, versions.1));
     }
     if is_equal && !case.later.is_empty() {

@@ -160,6 +160,7 @@ impl CopyTestbed {
             expected: &self.source.socket,
             actual: &self.follower.socket,
             actual_port: None,
+            row_versions_max: 0,
         };
         let (schema, case) = (&created.schema, created.case);
         if case.writes.is_some() {

@@ -9,7 +9,7 @@ use quorate_tests::{Cluster, eventually};
 use quorate_types::NodeId;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::case::Case;
+use crate::case::{Case, STOPPED_CLOCK};
 use crate::session::{Response, Session, create_case, without_temporary_names};
 use crate::writes::{JOURNAL, Write, Writer};
 
@@ -36,8 +36,13 @@ pub(super) async fn send_alter(
     port: u16,
     schema: &str,
     case: &Case,
+    expects_failover: bool,
 ) -> anyhow::Result<AlterResult> {
-    let settings = case.set_sql(&case.alter_settings);
+    let mut settings = case.set_sql(&case.alter_settings);
+    if expects_failover {
+        // This setting would pin the session, and a failover stops the change of a pinned session.
+        settings = settings.replace(&format!(", {STOPPED_CLOCK}"), "");
+    }
     let mut session = Session::client(port)
         .await?
         .enter(schema, &settings)
@@ -93,6 +98,13 @@ impl ClusterUnderTest {
         others.first().copied().unwrap_or(self.primary)
     }
 
+    /// Returns `None` if the case runs without a failover. These character sets pin a session.
+    fn kill_after_ms(&self, case: &Case) -> Option<u64> {
+        let is_pinned = matches!(&*case.charset, "gbk" | "sjis");
+        case.kill_after_ms
+            .filter(|_| self.cluster.nodes.len() > 1 && !is_pinned)
+    }
+
     /// Creates the tables of a case, and runs its change.
     pub(super) async fn run(&mut self, schema: &str, case: &Case) -> anyhow::Result<ClusterRun> {
         if let Some(error) = create_case(&self.socket(), schema, case).await? {
@@ -100,7 +112,7 @@ impl ClusterUnderTest {
         }
         let mut root = Session::root(&self.socket()).await?;
         inflate_statistics(&mut root, schema, case).await?;
-        let kill_after = case.kill_after_ms.filter(|_| self.cluster.nodes.len() > 1);
+        let kill_after = self.kill_after_ms(case);
         let writer = Writer {
             case,
             schema,
@@ -134,7 +146,8 @@ impl ClusterUnderTest {
     async fn start_change(&self, schema: &str, case: &Case) -> anyhow::Result<AlterResult> {
         let node = self.entry_node();
         if !case.uses_command {
-            return send_alter(self.cluster.node(node).ports.read_write, schema, case).await;
+            let port = self.cluster.node(node).ports.read_write;
+            return send_alter(port, schema, case, self.kill_after_ms(case).is_some()).await;
         }
         let (table, started) = (
             format!("{schema}.{}", case.table.name.trim_matches('`')),
