@@ -13,7 +13,7 @@ use crate::initial_copy::definitions::{
 use crate::initial_copy::error::{InitialCopyError, PreflightFindings};
 use crate::initial_copy::grants::NO_SUCH_OBJECT;
 use crate::initial_copy::sql_text::{find_top_level, split_top_level};
-use crate::initial_copy::stored_programs;
+use crate::initial_copy::{stored_programs, table_statement};
 use crate::session::admin::quote_name;
 
 /// An object that the target did not create, with the error.
@@ -61,10 +61,16 @@ pub(crate) async fn create_table(
         (Err(error), Some((tablespace, _))) if error.has_code(&[NO_SUCH_TABLESPACE]) => {
             let sql = format!("CREATE TABLESPACE {tablespace}");
             target.run("create the table's tablespace", sql).await?;
-            target.run("create the table", &statement).await.map(drop)
+            target.run("create the table", &statement).await?;
         }
-        (created, _) => created,
+        (created, _) => created?,
     }
+    let clauses = table_statement::drop_default_clauses(&statement);
+    if !clauses.is_empty() {
+        let sql = format!("ALTER {} {}", definition.name, clauses.join(", "));
+        target.run("drop the defaults of columns", sql).await?;
+    }
+    Ok(())
 }
 
 /// Replaces a table's storage engine with InnoDB. A copy with another engine is refused, but the

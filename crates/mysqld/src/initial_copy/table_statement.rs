@@ -19,6 +19,11 @@ use crate::session::admin::comma_list;
 /// The error for creating a temporary table with `transaction_read_only=ON`.
 const READ_ONLY_TRANSACTION: u16 = 1792;
 
+#[rustfmt::skip]
+const BLOB_TYPES: [&str; 8] = [
+    "tinyblob", "blob", "mediumblob", "longblob", "tinytext", "text", "mediumtext", "longtext",
+];
+
 type SpannedToken<'t> = (Range<usize>, SqlToken<'t>);
 
 /// The tokens of a column, a key, a constraint, or the options after the closing parenthesis.
@@ -105,6 +110,18 @@ impl<'t> TableClause<'t> {
         let (keyword, _) = self.token_after("COLLATE", 0)?;
         let (collation, _) = self.token_after("COLLATE", 1)?;
         Some(keyword.start - 1..collation.end)
+    }
+
+    /// Returns whether the clause defines a nullable column without any default. MySQL never prints
+    /// `DEFAULT NULL` for `BLOB` and `TEXT`, so the statement does not tell for those.
+    fn has_dropped_default(&self) -> bool {
+        let is_not_null = self
+            .token_after("NOT", 1)
+            .is_some_and(|(_, token)| token.is_word("NULL"));
+        let has_value = ["DEFAULT", "GENERATED", "AUTO_INCREMENT"]
+            .iter()
+            .any(|keyword| self.token_after(keyword, 0).is_some());
+        !is_not_null && !has_value && !self.has_type(&BLOB_TYPES)
     }
 
     /// Returns the name of a foreign key, and the offset after its list of referenced columns.
@@ -234,6 +251,17 @@ pub(crate) fn restore_clauses(statement: &mut Vec<u8>, schema: &str, options: &M
     for (span, text) in replacements.into_iter().rev() {
         statement.splice(span, text.into_bytes());
     }
+}
+
+/// Returns an `ALTER TABLE` clause for each nullable column whose default was dropped. `CREATE TABLE`
+/// cannot express that, and gives such a column `DEFAULT NULL`.
+pub(crate) fn drop_default_clauses(statement: &[u8]) -> Vec<String> {
+    split_clauses(statement)
+        .iter()
+        .filter(|clause| clause.has_dropped_default())
+        .filter_map(TableClause::column)
+        .map(|column| format!("ALTER {} DROP DEFAULT", quote_name(&column)))
+        .collect()
 }
 
 /// Replaces the inexact labels and defaults in `statement` with exact literals. Returns the columns
@@ -368,6 +396,17 @@ mod tests {
         assert_eq!(
             String::from_utf8(statement).unwrap(),
             table("", " MATCH FULL")
+        );
+    }
+
+    #[test]
+    fn finds_nullable_columns_without_a_default() {
+        let statement = b"CREATE TABLE `t` (`a` int COMMENT 'DEFAULT', `b` int NOT NULL, \
+            `c` int DEFAULT NULL, `d` text, `e` int GENERATED ALWAYS AS (1) VIRTUAL, \
+            `f` timestamp NULL NOT SECONDARY, KEY `k` (`a`)) ENGINE=InnoDB";
+        assert_eq!(
+            drop_default_clauses(statement),
+            ["ALTER `a` DROP DEFAULT", "ALTER `f` DROP DEFAULT"]
         );
     }
 
