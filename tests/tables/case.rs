@@ -11,7 +11,6 @@ use serde::{Deserialize, Serialize};
 pub(crate) const ROW_NUMBER: &str = "@n";
 /// The name of a column whose values depend on the clock. Only their presence is compared.
 pub(crate) const VOLATILE_COLUMN: &str = "stamp";
-pub(crate) const STOPPED_CLOCK: &str = "timestamp = 1700000000.25";
 /// The settings under which rows are written. They let a table hold any value that MySQL can store.
 const ROW_SETTINGS: [&str; 2] = [
     "sql_mode = 'ALLOW_INVALID_DATES,NO_AUTO_VALUE_ON_ZERO'",
@@ -156,7 +155,11 @@ impl Case {
     /// Returns a `SET` statement for a new session. It stops the clock, so that defaults and
     /// `ON UPDATE` give the same values on all servers.
     pub(crate) fn set_sql(&self, settings: &[String]) -> String {
-        let fixed = format!("SET NAMES {}, {STOPPED_CLOCK}", self.charset);
+        self.set_sql_with_running_clock(settings) + ", timestamp = 1700000000.25"
+    }
+
+    pub(crate) fn set_sql_with_running_clock(&self, settings: &[String]) -> String {
+        let fixed = format!("SET NAMES {}", self.charset);
         join([fixed].into_iter().chain(settings.iter().cloned()), ", ")
     }
 

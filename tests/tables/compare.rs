@@ -130,7 +130,7 @@ pub(crate) async fn compare_case(
         for sql in case.later.iter().filter(is_comparable) {
             let (expected, actual) = match servers.actual_port.filter(|_| sql.contains(EXCHANGE)) {
                 Some(port) => {
-                    // The port rebuilds the table, which resets the `AUTO_INCREMENT` counter of each partition.
+                    // The port rebuilds the table before the exchange.
                     let rebuild =
                         format!("ALTER TABLE {} FORCE, ALGORITHM=INPLACE", case.table.name);
                     later.expected.attempt(&rebuild).await?;
@@ -147,6 +147,14 @@ pub(crate) async fn compare_case(
                 );
                 differences.push(Difference::new(kind, expected, actual).of(sql));
                 return Ok(differences);
+            }
+            if sql.contains(EXCHANGE) {
+                // An exchange exposes the counters of single partitions. In MySQL itself, they
+                // depend on the algorithm of earlier changes: only a copy raises all of them.
+                for table in [&case.table.name, "exchanged"] {
+                    let reset = format!("ALTER TABLE {table} AUTO_INCREMENT = 1");
+                    later.attempt(&reset).await?;
+                }
             }
         }
         for mut difference in pair.compare_tables().await? {

@@ -179,6 +179,7 @@ impl CopyTestbed {
                        FROM information_schema.CHARACTER_SETS";
             let defaults = Session::root(servers.expected).await?.run(sql).await?;
             differences.retain(|it| !only_names_default_collation(it, &defaults));
+            differences.retain(|it| !is_stale_on_source(it, case));
         }
         Ok(Verdict::new(Outcome::Copied, differences))
     }
@@ -302,6 +303,17 @@ fn only_names_default_collation(difference: &Difference, defaults: &[Vec<String>
             .map(|line| Some(line.split_once(':')?.1.trim()));
         detail != difference.detail && values.next() == values.next()
     })
+}
+
+/// Returns whether the source's `information_schema` disagrees with its own `SHOW CREATE TABLE`,
+/// which has been compared already. It keeps the character set that a literal in a default was
+/// written with, and the row format that a partitioned table had before an in-place change.
+fn is_stale_on_source(difference: &Difference, case: &Case) -> bool {
+    match difference.kind.as_str() {
+        "COLUMNS.COLUMN_DEFAULT" => difference.detail.contains("_binary"),
+        "TABLES.ROW_FORMAT" => case.table.partitioning.is_some(),
+        _ => false,
+    }
 }
 
 /// Describes a failed copy. Its kind is MySQL's error code, or else the first words of the cause.

@@ -9,7 +9,7 @@ use quorate_tests::{Cluster, eventually};
 use quorate_types::NodeId;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::case::{Case, STOPPED_CLOCK};
+use crate::case::Case;
 use crate::session::{Response, Session, create_case, without_temporary_names};
 use crate::writes::{JOURNAL, Write, Writer};
 
@@ -38,11 +38,12 @@ pub(super) async fn send_alter(
     case: &Case,
     expects_failover: bool,
 ) -> anyhow::Result<AlterResult> {
-    let mut settings = case.set_sql(&case.alter_settings);
-    if expects_failover {
-        // This setting would pin the session, and a failover stops the change of a pinned session.
-        settings = settings.replace(&format!(", {STOPPED_CLOCK}"), "");
-    }
+    let settings = if expects_failover {
+        // Stopping the clock pins the session, and a failover stops the change of a pinned session.
+        case.set_sql_with_running_clock(&case.alter_settings)
+    } else {
+        case.set_sql(&case.alter_settings)
+    };
     let mut session = Session::client(port)
         .await?
         .enter(schema, &settings)
