@@ -7,6 +7,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Parser;
+use quorate_tests::messages::APPLY_FAILED;
 use quorate_tests::{
     Cluster, ClusterOptions, client_port_tls_config, free_ports, mysql_test_suite,
 };
@@ -175,10 +176,22 @@ async fn run(args: &Args) -> Result<usize, String> {
         }
     }
     test.stats.print();
+    test.mismatches += report_diverged_replicas(&test.testbed.cluster);
     if test.mismatches == 0 {
         test.testbed.cluster.stop();
     }
     Ok(test.mismatches)
+}
+
+/// Prints and counts the transactions that a replica could not apply. The cluster repairs such a
+/// replica by cloning it, so the sessions' responses rarely show the difference.
+fn report_diverged_replicas(cluster: &Cluster) -> usize {
+    let mut lines = cluster.unexpected_log_lines(&[]);
+    lines.retain(|line| line.contains(APPLY_FAILED));
+    for line in &lines {
+        println!("DIVERGED REPLICA: {line}");
+    }
+    lines.len()
 }
 
 /// The state of a test run across all rounds.

@@ -40,6 +40,7 @@ mod metrics;
 mod packets;
 mod port;
 mod pump;
+mod rare_event;
 mod session;
 mod sql;
 mod traits;

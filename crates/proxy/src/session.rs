@@ -48,6 +48,7 @@ use crate::login::authenticate::ClientAccount;
 use crate::packets::disconnect::{close_idle_session, close_with_error};
 use crate::packets::frames::HEADER_BYTES;
 use crate::pump::ForwardingStopReason;
+use crate::rare_event::rare_event;
 pub(crate) use drain::{Departure, not_executed_message, refusal_message, rolled_back_message};
 use drain::{SessionActivity, SessionDrain};
 use error::{CloseReason, Interrupt, MigrationError};
@@ -185,14 +186,14 @@ impl<'s, 'p> ClientSession<'s, 'p> {
         let drain_check = self.drain.next_check(served_by, replica);
         let stop = tokio::select! {
             biased;
-            () = lost => return Err(Interrupt::ServerLost),
+            () = rare_event(lost) => return Err(Interrupt::ServerLost),
             () = settings_unread => return Ok(()),
             _permit = self.migration.wait_for_replica(served_by, connected_at) => {
                 Box::pin(self.migration.move_to_replica(relay)).await;
                 return Ok(());
             }
-            () = pause_changed => return Ok(()),
-            () = drain_check => return Ok(()),
+            () = rare_event(pause_changed) => return Ok(()),
+            () = rare_event(drain_check) => return Ok(()),
             stop = relay.pump() => stop,
         };
         match stop {
@@ -267,7 +268,10 @@ impl<'s, 'p> ClientSession<'s, 'p> {
                     result = Box::pin(relay.forward_binlog_dump()) => result,
                 }
             }
-            Delivery::Plain | Delivery::Kill(_) | Delivery::SchemaChange => Ok(()),
+            Delivery::Plain
+            | Delivery::Kill(_)
+            | Delivery::OnePhaseCommit
+            | Delivery::SchemaChange => Ok(()),
         }
     }
 

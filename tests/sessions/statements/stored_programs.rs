@@ -4,6 +4,8 @@ use super::generator::SqlGenerator;
 use super::sequences::random_write;
 use crate::script::ScriptStep;
 
+const CREATE_TEMPORARY_TABLE: &str =
+    "CREATE TEMPORARY TABLE IF NOT EXISTS north~.made (id INT, v VARCHAR(40))";
 /// Statements that are allowed in any stored program, including functions and triggers.
 const ANY_PROGRAM_STATEMENTS: &[&str] = &[
     "SET {var} = {value}",
@@ -17,7 +19,7 @@ const ANY_PROGRAM_STATEMENTS: &[&str] = &[
     "DO LAST_INSERT_ID({digit})",
     "INSERT INTO north~.orders (v) VALUES ('{word}')",
     "SET {var} = SIGN(LAST_INSERT_ID())",
-    "CREATE TEMPORARY TABLE IF NOT EXISTS north~.made (id INT, v VARCHAR(40))",
+    CREATE_TEMPORARY_TABLE,
 ];
 /// Statements that are generated only in stored procedures.
 const PROCEDURE_STATEMENTS: &[&str] = &[
@@ -51,6 +53,11 @@ fn random_body(sql_gen: &mut SqlGenerator<'_>, is_function_or_trigger: bool) -> 
             _ => random_write(sql_gen),
         };
         body += "; ";
+    }
+    // If a statement in a transaction creates a temporary table and then fails, MySQL logs the rows
+    // that it has rolled back, and the replicas diverge. So such a program does nothing else.
+    if is_function_or_trigger && body.contains("CREATE TEMPORARY") {
+        return "BEGIN ".to_owned() + CREATE_TEMPORARY_TABLE + "; ";
     }
     if sql_gen.one_in(2) {
         body += "SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = 'no'; ";

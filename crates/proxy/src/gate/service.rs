@@ -25,6 +25,7 @@ use crate::gate::read_guard;
 use crate::metrics::PortMetrics;
 use crate::packets::greeting::GreetingBuffer;
 use crate::pump::{ForwardingStopReason, PumpHooks, pump};
+use crate::rare_event::rare_event;
 
 /// Timeout for the TLS handshake and the gate request together. A cluster member needs one or two
 /// round trips.
@@ -123,7 +124,7 @@ impl GateConnectionHandler {
         let (mut server, mut orphan) = (None, None);
         let result = tokio::select! {
             biased;
-            revoked_orphan = self.admission.wait_for_revocation(guard.key) => {
+            revoked_orphan = rare_event(self.admission.wait_for_revocation(guard.key)) => {
                 orphan = revoked_orphan;
                 Ok(ForwardingStopReason::Denied)
             }

@@ -21,6 +21,7 @@ use crate::packets::disconnect::{
 };
 use crate::packets::framing::ProtocolTracker;
 use crate::pump::{ForwardingBuffer, ForwardingStopReason, PumpHooks, pump_buffered};
+use crate::rare_event::rare_event;
 use crate::session::{
     Departure, PassThroughActivity, not_executed_message, refusal_message, rolled_back_message,
     serve_session,
@@ -164,7 +165,7 @@ impl Proxy {
         let open = port.track_session();
         let exit = tokio::select! {
             biased;
-            () = self.wait_until_backend_lost(served_by) => PassThroughExit::BackendLost,
+            () = rare_event(self.wait_until_backend_lost(served_by)) => PassThroughExit::BackendLost,
             exit = self.serve(&mut client, &mut gate, &mut hooks) => exit,
         };
         drop((gate, open));
@@ -243,7 +244,7 @@ impl Proxy {
             let pump = pump_buffered(&mut requests, &mut responses, client, gate, hooks);
             tokio::select! {
                 biased;
-                () = check => {}
+                () = rare_event(check) => {}
                 () = resumed, if is_held => is_held = false,
                 stop = pump, if !is_held => match stop {
                     ForwardingStopReason::Intercepted => is_held = true,

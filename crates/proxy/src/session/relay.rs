@@ -19,6 +19,7 @@ use crate::backend::{BackendConnection, BackendPrimaryOrReplica};
 use crate::packets::frames::{HEADER_BYTES, packet, read_frame};
 use crate::packets::response::MAX_PAYLOAD_LENGTH;
 use crate::pump::{ForwardingBuffer, ForwardingStopReason, PumpHooks};
+use crate::sql::xa;
 
 /// The length of a packet that the next packet continues.
 pub(super) const FULL_PACKET_BYTES: usize = HEADER_BYTES + MAX_PAYLOAD_LENGTH as usize;
@@ -102,6 +103,17 @@ impl<'p> SessionRelay<'p> {
             if let Some(sql) = self.server.translate_kill(kill).await? {
                 return Ok(Some(packet(0, &state.status.query_payload(sql))));
             }
+        }
+        if delivery == Delivery::OnePhaseCommit
+            && !state.status.in_transaction()
+            && let Some(text) = state.sql_text(&command[HEADER_BYTES..])
+            && let Some(keywords) = xa::one_phase_clause(text, state.dialect())
+        {
+            let mut translated = command.to_vec();
+            for keyword in keywords {
+                translated[command.len() - text.len()..][keyword].fill(b' ');
+            }
+            return Ok(Some(translated));
         }
         // This includes a prepared `KILL` whose target was not found, which the server reports.
         if state.prepared.needs_translation(&command[HEADER_BYTES..]) {

@@ -19,7 +19,7 @@ use crate::packets::protocol::{
 use crate::packets::response::MAX_PAYLOAD_LENGTH;
 use crate::sql::analysis::{SessionStateEffect, StatementInfo, StatementKind, XaLogging};
 use crate::sql::kill::KillStatement;
-use crate::sql::{SqlTokenizer, raw_text};
+use crate::sql::{SqlTokenizer, raw_text, xa};
 
 /// Maximum length of a partly received command that is always reassembled, and then inspected as if
 /// it had arrived in one piece.
@@ -74,6 +74,8 @@ pub(super) enum Delivery {
     RenumberedPrepare,
     /// The connection id, which a proxy assigned, is replaced with the server's.
     Kill(KillStatement),
+    /// `XA COMMIT … ONE PHASE` loses that clause, unless it ends the session's own transaction.
+    OnePhaseCommit,
     /// The command may run as an online schema change.
     SchemaChange,
     /// Each transaction in the response is delayed until it is accepted.
@@ -182,6 +184,7 @@ pub(super) fn route(command: &mut Command<'_>, state: &mut RouteState<'_, '_>) -
         None if state.online_alter && info.alters_table && fits_one_packet => {
             Some(Delivery::SchemaChange)
         }
+        None if is_one_phase_commit(payload, &info, state) => Some(Delivery::OnePhaseCommit),
         None => delivery_by_code(payload, state),
     };
     let action = obstacle(payload, &info, state)
@@ -200,6 +203,16 @@ pub(super) fn route(command: &mut Command<'_>, state: &mut RouteState<'_, '_>) -
 /// Returns the `KILL` statement if its target is a connection id that a proxy assigned.
 pub(super) fn kill_by_proxy_id(info: &StatementInfo) -> Option<KillStatement> {
     info.kill.filter(|kill| kill.id >= FIRST_PROXY_SESSION_ID)
+}
+
+fn is_one_phase_commit(payload: &[u8], info: &StatementInfo, state: &RouteState<'_, '_>) -> bool {
+    let session = state.session;
+    info.xa_logging == XaLogging::OutsideTransaction
+        && !state.is_read_only
+        && payload.first() == Some(&COM_QUERY)
+        && session
+            .sql_text(payload)
+            .is_some_and(|text| xa::one_phase_clause(text, session.dialect()).is_some())
 }
 
 /// Returns whether a command may run on a replica, or affects the session's replica connection.
@@ -326,6 +339,10 @@ fn pre_step(
     let is_stale = session.status.is_stale();
     if is_stale && delivery == Some(Delivery::SchemaChange) {
         // The proxy's own queries would consume the changes that the server has yet to report.
+        return Some(PreStep::RefreshState);
+    }
+    if is_stale && delivery == Some(Delivery::OnePhaseCommit) {
+        // The translation depends on whether a transaction is open.
         return Some(PreStep::RefreshState);
     }
     if session.inherited.may_read_unnoticed() {
