@@ -18,6 +18,9 @@ use crate::cluster::protocol_probe;
 use crate::machine::parts::host_name;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// The HTTP/2 window of a connection. h2 closes a connection whose unread small frames, at 256 bytes
+/// each, exceed half of it. A binlog stream can fill its own window of 2 MiB with such frames.
+const CONNECTION_WINDOW_BYTES: u32 = 128 << 20;
 
 pub(crate) async fn connect(address: &NodeAddressArgs) -> anyhow::Result<AdminClient<Channel>> {
     open_channel(address).await.map(AdminClient::new)
@@ -45,7 +48,9 @@ pub(crate) async fn open_channel(address: &NodeAddressArgs) -> anyhow::Result<Ch
             Ok::<_, std::io::Error>(TokioIo::new(io))
         }
     });
-    let endpoint = Endpoint::from_static("http://quorate").connect_timeout(CONNECT_TIMEOUT);
+    let endpoint = Endpoint::from_static("http://quorate")
+        .connect_timeout(CONNECT_TIMEOUT)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
     match endpoint.connect_with_connector(connector).await {
         Ok(connected) => Ok(connected),
         Err(error) => Err(match diagnose_connection(address).await {
