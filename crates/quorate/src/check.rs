@@ -61,6 +61,7 @@ pub(crate) async fn run(args: &CheckArgs) -> anyhow::Result<()> {
         false => check_mysqld(&config, &mut facts, &mut findings).await?,
     };
     findings.extend(check_disk_space(&config));
+    findings.extend(parts::check_initial_copy(&config));
     findings.extend(paths::check_paths(&config));
     findings.extend(access::check_permissions(&config));
     facts.insert(

@@ -88,13 +88,9 @@ pub(crate) fn run(args: &NodeArgs) -> anyhow::Result<()> {
 fn run_node(args: &NodeArgs, log_format: LogFormat) -> anyhow::Result<()> {
     let config = Config::load(&args.config)?;
     let secrets = Secrets::load(&config.secrets)?;
-    let copy_dir = crate::machine::parts::initial_copy_dir(&config);
-    // Starting without the finished copy would create an empty cluster that accepts writes.
-    anyhow::ensure!(
-        !copy_dir.exists() || config.mysql_dir().exists(),
-        "an initial copy is running or was interrupted; let `quorate follow copy` finish, or remove {}",
-        copy_dir.display()
-    );
+    if let Some(finding) = crate::machine::parts::check_initial_copy(&config) {
+        anyhow::bail!("{}; {}", finding.problem, finding.advice);
+    }
     let was_restricted = access::restrict_dir(&config.dir)?;
     let messages = telemetry::init(&config.log, log_format)?;
     let has_json_log_file = log_format == LogFormat::Json && config.log.file.is_some();

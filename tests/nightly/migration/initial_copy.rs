@@ -141,6 +141,16 @@ async fn copy_resumes_after_sigkill_and_refuses_unusable_nodes() {
     assert!(has_table.await, "the copy created no table");
     child.kill().await.expect("kill the copy");
     std::fs::write(partial_copy.join("marker"), "").expect("mark the incomplete copy");
+    let check = std::process::Command::new(BINARY)
+        .args(["check", "--config"])
+        .arg(cluster.node(NodeId(1)).config())
+        .output()
+        .expect("run the check");
+    let report = String::from_utf8_lossy(&check.stdout);
+    assert!(
+        report.contains("initial copy is running or was"),
+        "{report}"
+    );
 
     server.run("INSERT INTO app.parent VALUES (4)").await;
     let output = run_follow(BINARY, &dir, &args(1)).await;

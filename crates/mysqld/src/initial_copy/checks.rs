@@ -37,7 +37,7 @@ const REQUIRED_ON_TARGET: [(&str, &str); 3] = [
 
 /// Kinds of objects that are not copied and only cause a note, because they may belong to MySQL
 /// itself or to a cloud provider. Each comes with the query that lists them.
-const SKIPPED_WITH_NOTE: [(&str, &str); 5] = [
+const SKIPPED_WITH_NOTE: [(&str, &str); 6] = [
     (
         "tables in system schemas",
         "SELECT CONCAT(TABLE_SCHEMA, '.', TABLE_NAME) FROM information_schema.TABLES \
@@ -47,6 +47,11 @@ const SKIPPED_WITH_NOTE: [(&str, &str); 5] = [
         "routines in system schemas",
         "SELECT CONCAT(ROUTINE_SCHEMA, '.', ROUTINE_NAME) FROM information_schema.ROUTINES \
          WHERE ROUTINE_SCHEMA IN ('mysql', 'sys')",
+    ),
+    (
+        "events in system schemas",
+        "SELECT CONCAT(EVENT_SCHEMA, '.', EVENT_NAME) FROM information_schema.EVENTS \
+         WHERE EVENT_SCHEMA IN ('mysql', 'sys')",
     ),
     (
         "spatial reference systems",

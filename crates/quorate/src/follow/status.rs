@@ -59,15 +59,26 @@ pub(super) async fn run(args: &StatusArgs) -> anyhow::Result<()> {
         }
         text
     })?;
-    ensure!(
-        !(report.source.accepts_writes && report.follower.accepts_writes),
-        "{source} and {follower} both accept writes, and the follower has {} that the source does \
-         not have. Keep applications away from the follower, and run `quorate follow start`",
-        match errant.is_empty() {
-            true => "no transactions".to_owned(),
-            false => describe_gtids(&errant),
+    if report.source.accepts_writes && report.follower.accepts_writes {
+        if let Some(error) = &report.error {
+            eprintln!("replication has failed: {error}");
         }
-    );
+        let (extra, advice) = match errant.is_empty() {
+            true => (
+                "no transactions".to_owned(),
+                "and run `quorate follow start`",
+            ),
+            false => (
+                describe_gtids(&errant),
+                "on a server with SET PERSIST super_read_only = ON. Then `quorate follow start` \
+                 explains how to save those transactions",
+            ),
+        };
+        bail!(
+            "{source} and {follower} both accept writes, and the follower has {extra} that the \
+             source does not have. Keep applications away from the follower, {advice}"
+        );
+    }
     if let Some(error) = report.error {
         bail!("{error}");
     }

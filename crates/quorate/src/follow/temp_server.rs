@@ -208,8 +208,9 @@ fn ensure_dirs_empty(config: &Config) -> anyhow::Result<()> {
     for dir in [config.mysql_dir(), config.raft_dir()] {
         ensure!(
             !is_used(&dir),
-            "{} is not empty, but an initial copy always starts a new cluster. Stop all nodes and \
-             move the contents of their directories ({}) elsewhere",
+            "{} is not empty, but an initial copy always starts a new cluster. If a copy has \
+             just finished, bootstrap the cluster. To copy again, stop all nodes and move the \
+             contents of their directories ({}) elsewhere",
             dir.display(),
             config.dir.display()
         );

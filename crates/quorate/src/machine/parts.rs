@@ -7,8 +7,8 @@ use std::sync::Arc;
 use anyhow::Context;
 use quorate_mysqld::{
     DatadirOrProcessError, Host, InstallationSearchOptions, LocalMysqldManager, LocalMysqldOptions,
-    MysqlInstallation, MysqldSettings, PreflightFinding, TemplateDatadir, Version, check_apparmor,
-    default_cache, find_or_fetch, prepare_seed_with,
+    MysqlInstallation, MysqldSettings, PreflightFinding, Severity, TemplateDatadir, Version,
+    check_apparmor, default_cache, find_or_fetch, prepare_seed_with,
 };
 use quorate_net::{Net, TokioNet};
 use quorate_node::NodeDependencies;
@@ -24,6 +24,22 @@ use crate::output::time::{now, to_unix_ms};
 /// that a rename can move the finished copy into place.
 pub(crate) fn initial_copy_dir(config: &Config) -> PathBuf {
     config.dir.join("first-copy")
+}
+
+/// Returns a finding if an initial copy has not finished. Starting without it would create an empty
+/// cluster that accepts writes.
+pub(crate) fn check_initial_copy(config: &Config) -> Option<PreflightFinding> {
+    let copy_dir = initial_copy_dir(config);
+    (copy_dir.exists() && !config.mysql_dir().exists()).then(|| {
+        PreflightFinding::new(
+            Severity::Blocking,
+            "an initial copy is running or was interrupted",
+            format!(
+                "let `quorate follow copy` finish, or remove {}",
+                copy_dir.display()
+            ),
+        )
+    })
 }
 
 /// Builds the components of a witness: the real network and disk, but no mysqld.
