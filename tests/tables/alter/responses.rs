@@ -18,6 +18,12 @@ pub(super) fn compare_results(
     if found.code == UNKNOWN_CODE && !wanted.is_ok() {
         return Vec::new();
     }
+    // MySQL reads one partition after another, and so may meet another bad row first.
+    let names_row =
+        |response: &Response| !response.is_ok() && response.message.contains(" at row ");
+    if run.is_online && case.table.partitioning.is_some() && names_row(wanted) && names_row(found) {
+        return Vec::new();
+    }
     if wanted.code != found.code {
         let kind = match found.code {
             UNKNOWN_CODE => "response: an error without a code instead of 0".to_owned(),
@@ -29,7 +35,7 @@ pub(super) fn compare_results(
         let kind = format!("message of error {}", wanted.code);
         let differs = run.writes.is_empty()
             && wanted.message != found.message
-            && !(run.is_online && is_documented_difference(case, wanted, found));
+            && !(run.is_online && is_documented_difference(wanted, found));
         return Vec::from_iter(differs.then(|| Difference::new(kind, wanted, found)));
     }
     let (Some(wanted), Some(found)) = (&expected.warnings, &run.result.warnings) else {
@@ -67,7 +73,7 @@ pub(super) fn compare_results(
 }
 
 /// Returns whether two messages for the same error differ only in a way that the manual describes.
-fn is_documented_difference(case: &Case, wanted: &Response, found: &Response) -> bool {
+fn is_documented_difference(wanted: &Response, found: &Response) -> bool {
     let messages = [wanted, found].map(|response| response.message.to_lowercase());
     let both_contain = |text: &str| messages.iter().all(|message| message.contains(text));
     match wanted.code {
@@ -78,7 +84,6 @@ fn is_documented_difference(case: &Case, wanted: &Response, found: &Response) ->
         }
         1366 if both_contain("incorrect decimal value") => true,
         3140 => both_contain("invalid json text"),
-        // MySQL reads one partition after another, and so may meet another bad row first.
-        _ => case.table.partitioning.is_some() && both_contain(" at row "),
+        _ => false,
     }
 }
