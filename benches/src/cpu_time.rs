@@ -57,7 +57,7 @@ impl Sub for CpuTimes {
     }
 }
 
-fn process_time(pid: u32) -> anyhow::Result<Duration> {
+pub(crate) fn process_time(pid: u32) -> anyhow::Result<Duration> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"));
     let time = stat.ok().as_deref().and_then(parse_stat);
     time.with_context(|| format!("failed to read the CPU time of process {pid}"))

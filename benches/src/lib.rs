@@ -1,7 +1,8 @@
 //! Benchmarks that compare Quorate with MySQL's built-in replication.
 //!
 //! The `versus` binary starts three servers per system on this machine, runs sysbench against each
-//! system, and prints throughput and latency. See docs/develop/performance.md for results.
+//! system, and prints throughput and latency. The `scale` binary measures Quorate alone, with many
+//! connections, many tables or a large log. See docs/develop/performance.md for results.
 //!
 //! # Invariants
 //! - All compared systems give the same guarantee: before the client gets its OK, the commit is on
@@ -13,10 +14,12 @@
 mod chart;
 mod cpu_groups;
 mod cpu_time;
-mod haproxy;
+mod idle_pool;
+mod launch;
 mod machine;
 mod mysql_replication;
 mod run;
+mod scale;
 mod server;
 mod slow_disk;
 mod summary;
@@ -24,4 +27,5 @@ mod system;
 mod table;
 mod versus;
 
+pub use scale::scale;
 pub use versus::versus;

@@ -25,13 +25,13 @@ pub(crate) fn describe() -> anyhow::Result<String> {
         >> 20;
     let kernel = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
     let build = if cfg!(debug_assertions) {
-        "DEBUG build: the results are not meaningful"
+        "DEBUG build: the results are not meaningful without --program"
     } else {
         "optimised build"
     };
     Ok(format!(
         "{cpus} CPUs ({model}), {memory_gib} GiB, Linux {}, {}; {}\n\
-         all servers and sysbench share this machine; {build}",
+         all servers and clients share this machine; {build}",
         kernel.trim(),
         measure_sync_latency()?,
         load_average()

@@ -6,13 +6,13 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use quorate_mysqld::{FileLock, machine_lock};
 use quorate_tests::{
-    Cluster, ClusterOptions, SqlClient, Sysbench, client_port_tls_config, eventually,
+    Cluster, ClusterOptions, Haproxy, SqlClient, Sysbench, client_port_tls_config, eventually,
+    free_ports,
 };
 use tempfile::TempDir;
 use tokio::time::Instant;
 
 use crate::cpu_time::{CpuTimes, MachineProcesses};
-use crate::haproxy::Haproxy;
 use crate::mysql_replication::start_servers;
 use crate::run::{Measurement, ReplicationSetupKind, Workload};
 use crate::server::UnmanagedMysqldProcess;
@@ -208,8 +208,9 @@ async fn start_peer(
     };
     let mut haproxy = None;
     if kind.uses_haproxy() {
-        let proxy = haproxy.insert(Haproxy::start(dir, layout.client_port).await?);
-        layout.client_port = proxy.port;
+        let primary_port = std::mem::replace(&mut layout.client_port, free_ports(1)[0]);
+        let config = haproxy_config(layout.client_port, primary_port);
+        let proxy = haproxy.insert(Haproxy::start(dir, &config).await);
         layout.machines[0].sidecar = Some(proxy.pid());
     }
     let members = BenchmarkServers::Servers {
@@ -218,4 +219,12 @@ async fn start_peer(
         _machine_lock: lock,
     };
     Ok((members, layout))
+}
+
+/// Returns a configuration that forwards TCP connections, and so passes TLS through.
+fn haproxy_config(port: u16, primary_port: u16) -> String {
+    format!(
+        "global\n  maxconn 400\nlisten mysql\n  mode tcp\n  timeout connect 5s\n  timeout client 1h\n  \
+         timeout server 1h\n  bind 127.0.0.1:{port}\n  server primary 127.0.0.1:{primary_port}\n"
+    )
 }

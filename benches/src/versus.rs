@@ -4,12 +4,12 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 use clap::Parser;
 use clap::builder::ArgPredicate;
-use tokio::signal::unix::{SignalKind, signal};
 
 use crate::cpu_groups::CpuGroups;
+use crate::launch::{launch, quorate_binary};
 use crate::run::{BenchmarkRun, Condition, ReplicationSetupKind, Workload, name_of};
 use crate::slow_disk::SlowDisk;
 use crate::system::SystemUnderTest;
@@ -92,35 +92,7 @@ impl Args {
 /// Runs the `versus` benchmark with the arguments of this process.
 #[must_use]
 pub fn versus() -> ExitCode {
-    let args = Args::parse();
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(2)
-        .enable_all()
-        .build();
-    let result = runtime
-        .context("failed to start the async runtime")
-        .and_then(|runtime| runtime.block_on(run_until_signal(&args)));
-    match result {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            eprintln!("versus: {error:#}");
-            ExitCode::FAILURE
-        }
-    }
-}
-
-/// Runs the benchmark until it finishes, or until SIGINT or SIGTERM arrives.
-///
-/// The servers run in their own process sessions, so signals from the terminal do not reach them.
-/// Cancelling the benchmark drops their handles, which kills them.
-async fn run_until_signal(args: &Args) -> anyhow::Result<()> {
-    let mut terminated =
-        signal(SignalKind::terminate()).context("failed to install a SIGTERM handler")?;
-    tokio::select! {
-        result = run_benchmark(args) => result,
-        _ = tokio::signal::ctrl_c() => bail!("interrupted"),
-        _ = terminated.recv() => bail!("terminated by SIGTERM"),
-    }
+    launch(run_benchmark)
 }
 
 async fn run_benchmark(args: &Args) -> anyhow::Result<()> {
@@ -157,17 +129,10 @@ async fn measure_system(
         Condition::SlowSync => args.slower_sync_us.unwrap_or(DEFAULT_SYNC_DELAY_US),
         Condition::Plain | Condition::Tls => 0,
     })?;
-    let binary = args
-        .program
-        .as_ref()
-        .map_or_else(std::env::current_exe, std::fs::canonicalize);
-    let binary = binary.context("failed to find the quorate binary")?;
-    let binary = binary
-        .to_str()
-        .context("the binary's path is not valid UTF-8")?;
+    let binary = quorate_binary(args.program.as_deref())?;
     let start = SystemUnderTest::start(
         system,
-        binary,
+        &binary,
         condition == Condition::Tls,
         &disk.environment,
     );

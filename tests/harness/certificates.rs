@@ -11,14 +11,17 @@ use quorate_types::NodeId;
 /// If the command fails.
 pub fn generate_certs(out: &Path, binary: &str, nodes: u64) {
     let hosts = vec!["127.0.0.1"; nodes as usize].join(",");
-    let status = std::process::Command::new(binary)
+    let output = std::process::Command::new(binary)
         .arg("certs")
         .arg("--out")
         .arg(out)
         .args(["--nodes", &hosts])
-        .status()
+        .output()
         .expect("failed to run quorate");
-    assert!(status.success(), "`quorate certs` failed: {status}");
+    assert!(
+        output.status.success(),
+        "`quorate certs` failed: {output:?}"
+    );
 }
 
 /// Generates a certificate for the client ports and returns the `[applications]` config section

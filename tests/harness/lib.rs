@@ -21,6 +21,7 @@ mod equality;
 mod errant;
 mod external_tools;
 mod follow_command;
+mod haproxy;
 mod http;
 mod layout;
 mod logs;
@@ -66,6 +67,7 @@ pub use external_tools::{
     python_with, run_as_root,
 };
 pub use follow_command::{CREATE_ADMIN_SQL, run_follow, write_follow_config};
+pub use haproxy::Haproxy;
 pub use logs::PEER_LOST;
 pub use mock_node::{healthy_view, status_output};
 pub use node_process::{NodeProcess, Signal};

@@ -3,13 +3,11 @@
 //! clients' addresses to the server.
 
 use std::collections::BTreeMap;
-use std::process::{Child, Stdio};
 use std::time::Duration;
 
-use quorate_mysqld::{default_cache, fetch_debian_tool};
 use quorate_net::{BoxIo, Endpoint, Net, TokioNet};
 use quorate_tests::{
-    Cluster, ClusterOptions, NodeProcess, SqlClient, eventually, free_ports, mysql,
+    Cluster, ClusterOptions, Haproxy, NodeProcess, SqlClient, eventually, free_ports, mysql,
 };
 use quorate_types::NodeId;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -29,15 +27,6 @@ const BALANCER_ADDRESS: &str = "127.0.0.9";
 const CLIENT_IP_QUERY: &str = "SELECT ATTR_VALUE FROM performance_schema.session_account_connect_attrs \
     WHERE PROCESSLIST_ID = CONNECTION_ID() AND ATTR_NAME = '_client_ip'";
 const MANUAL: &str = include_str!("../../../docs/applications/load-balancers.md");
-
-pub(super) struct HaProxy(Child);
-
-impl Drop for HaProxy {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn haproxy_finds_the_primary_and_passes_client_addresses() {
@@ -125,7 +114,7 @@ pub(super) async fn start_haproxy(
     cluster: &Cluster,
     health: &BTreeMap<NodeId, u16>,
     frontends: &[u16],
-) -> HaProxy {
+) -> Haproxy {
     let example = MANUAL
         .split("```haproxy\n")
         .nth(1)
@@ -157,22 +146,7 @@ pub(super) async fn start_haproxy(
             );
         }
     }
-    let file = cluster.dir.join("haproxy.cfg");
-    std::fs::write(&file, text).expect("failed to write the HAProxy config file");
-    let tree = fetch_debian_tool("haproxy", &default_cache(), &|line| println!("{line}")).await;
-    let tree = tree.expect("failed to fetch Debian's haproxy package");
-    let log = std::fs::File::create(cluster.dir.join("haproxy.log"))
-        .expect("failed to create the HAProxy log file");
-    let child = tree
-        .tool("haproxy")
-        .arg("-db")
-        .arg("-f")
-        .arg(&file)
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .stderr(log)
-        .spawn();
-    HaProxy(child.expect("failed to start HAProxy"))
+    Haproxy::start(&cluster.dir, &text).await
 }
 
 /// Runs a statement on a new connection, and retries until it succeeds.
