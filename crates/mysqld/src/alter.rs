@@ -97,7 +97,9 @@ impl AlterError {
     #[must_use]
     pub fn is_transient(&self) -> bool {
         /// Lock wait timeouts, deadlocks, killed sessions, server shutdown and `super_read_only`.
-        const TRANSIENT_CODES: [u16; 9] = [1053, 1205, 1213, 1290, 1317, 1792, 1836, 3024, 3169];
+        // A statement that is killed just before its commit fails with 3100 instead of 1317.
+        const TRANSIENT_CODES: [u16; 10] =
+            [1053, 1205, 1213, 1290, 1317, 1792, 1836, 3024, 3100, 3169];
         matches!(self, Self::Server(error) if error.server_code().is_none_or(|code| TRANSIENT_CODES.contains(&code)))
     }
 

@@ -26,6 +26,8 @@ const DIRECT_ALTER_ATTEMPTS: u32 = 20;
 /// The timeout for each wait before the first row is copied: for prepared XA transactions to commit
 /// or roll back, and for mysqld to execute the accepted transactions.
 const START_WAIT_TIMEOUT: Duration = Duration::from_secs(10);
+/// `ER_RUN_HOOK_ERROR`, with which a statement is rolled back if it is killed just before its commit.
+const KILLED_BEFORE_COMMIT: u16 = 3100;
 
 /// The result of trying to start an online schema change.
 pub(super) enum SchemaChangeStartOutcome {
@@ -131,7 +133,12 @@ impl SchemaChangeWorker {
             let id = session.id();
             let statement = pin!(existing.alter_with_algorithm(session, alteration, algorithm));
             match kill_after(LOCK_TIMEOUT, &mut killer, id, statement).await? {
-                Err(error) if error.server_code() == Some(ServerError::INTERRUPTED) => {
+                Err(error)
+                    if matches!(
+                        error.server_code(),
+                        Some(ServerError::INTERRUPTED | KILLED_BEFORE_COMMIT)
+                    ) =>
+                {
                     sleep(LOCK_TIMEOUT * (attempt + 1)).await;
                 }
                 result => return Ok(result?),
