@@ -113,7 +113,7 @@ impl<'t> TableClause<'t> {
     }
 
     /// Returns whether the clause defines a nullable column without any default. MySQL never prints
-    /// `DEFAULT NULL` for `BLOB` and `TEXT`, so the statement does not tell for those.
+    /// `DEFAULT NULL` for `BLOB` and `TEXT`, so the result is always false for those types.
     fn has_dropped_default(&self) -> bool {
         let is_not_null = self
             .token_after("NOT", 1)
