@@ -178,7 +178,9 @@ impl<'s, 'p> ClientSession<'s, 'p> {
         if relay.tracker.must_read_settings() {
             return pre_steps::run(PreStep::ReadSettings, relay).await;
         }
-        let settings_unread = relay.tracker.wait_for_unread_settings();
+        // A pause wakes only the sessions that need a refresh, because there may be thousands.
+        let is_stale = relay.tracker.state.status.is_stale();
+        let needs_query = relay.tracker.wait_until_query_needed();
         let lost = relay.server_lost();
         let (served_by, connected_at) = (relay.server.served_by, relay.server.connected_at);
         let reads = self.reads.as_mut();
@@ -187,12 +189,12 @@ impl<'s, 'p> ClientSession<'s, 'p> {
         let stop = tokio::select! {
             biased;
             () = rare_event(lost) => return Err(Interrupt::ServerLost),
-            () = settings_unread => return Ok(()),
+            () = needs_query => return Ok(()),
             _permit = self.migration.wait_for_replica(served_by, connected_at) => {
                 Box::pin(self.migration.move_to_replica(relay)).await;
                 return Ok(());
             }
-            () = rare_event(pause_changed) => return Ok(()),
+            () = rare_event(pause_changed), if is_stale => return Ok(()),
             () = rare_event(drain_check) => return Ok(()),
             stop = relay.pump() => stop,
         };
@@ -281,9 +283,7 @@ impl<'s, 'p> ClientSession<'s, 'p> {
             command.on_delay();
         }
         if let Some(reads) = &mut self.reads {
-            reads
-                .serve_without_primary(self.relay, &mut self.pending)
-                .await?;
+            Box::pin(reads.serve_without_primary(self.relay, &mut self.pending)).await?;
         }
         let activity = drain::activity(self.relay);
         let is_idle = matches!(activity, SessionActivity::Idle | SessionActivity::Pinned);

@@ -25,7 +25,13 @@ const MAX_ADMISSION_WAIT: Duration = Duration::from_secs(30);
 /// are closed anyway.
 const STOP_STATEMENTS_TIMEOUT: Duration = Duration::from_secs(1);
 
-type StopStatementsFuture = Shared<BoxFuture<'static, ()>>;
+/// An epoch for which the node has closed the gate.
+struct ClosedEpoch {
+    epoch: Epoch,
+    /// Kills all running statements.
+    stop_statements: Shared<BoxFuture<'static, ()>>,
+    revoked_sessions: u64,
+}
 
 /// The basis on which the gate serves a session. The session is closed when the grant no longer
 /// holds.
@@ -60,9 +66,7 @@ pub(super) struct AdmissionControl {
     /// The epoch in which no new sessions are admitted, set during a switchover.
     pub(super) paused_epoch: watch::Sender<Option<Epoch>>,
     orphans: OrphanedSessions,
-    /// The shared future that kills all running statements after the node has closed the gate for
-    /// this epoch.
-    stopping: Mutex<Option<(Epoch, StopStatementsFuture)>>,
+    closed: Mutex<Option<ClosedEpoch>>,
     /// The latest result of [`RoleWatch::may_serve_reads`], shared by all sessions.
     can_serve_reads: watch::Sender<bool>,
 }
@@ -73,31 +77,36 @@ impl AdmissionControl {
             open: SessionCounts::new(),
             paused_epoch: watch::Sender::default(),
             orphans: OrphanedSessions::new(parts.role.clone(), parts.server_sessions.clone()),
-            stopping: Mutex::default(),
+            closed: Mutex::default(),
             can_serve_reads: watch::Sender::new(parts.role.may_serve_reads()),
             parts,
         }
     }
 
     /// Waits until the running statements of this epoch's sessions have been killed. The first
-    /// caller starts killing them.
+    /// caller starts killing them. Returns the number of earlier callers.
     ///
     /// This must happen before any backend connection is closed. Otherwise a statement waiting for
     /// a lock would acquire it when the holder's session closes, and run without the protection
     /// that the lock was meant to give.
-    pub(super) async fn stop_statements_once(&self, epoch: Epoch) {
-        let stopping = {
-            let mut current = locked(&self.stopping);
-            match &*current {
-                Some((stopped_epoch, stopping)) if *stopped_epoch == epoch => stopping.clone(),
-                _ => {
-                    let sessions = self.parts.server_sessions.clone();
-                    let stop = async move { sessions.stop_all_statements().await };
-                    current.insert((epoch, stop.boxed().shared())).1.clone()
+    pub(super) async fn stop_statements_once(&self, epoch: Epoch) -> u64 {
+        let (stop_statements, earlier) = {
+            let mut closed = locked(&self.closed);
+            closed.take_if(|closed| closed.epoch != epoch);
+            let closed = closed.get_or_insert_with(|| {
+                let sessions = self.parts.server_sessions.clone();
+                let stop = async move { sessions.stop_all_statements().await };
+                ClosedEpoch {
+                    epoch,
+                    stop_statements: stop.boxed().shared(),
+                    revoked_sessions: 0,
                 }
-            }
+            });
+            closed.revoked_sessions += 1;
+            (closed.stop_statements.clone(), closed.revoked_sessions - 1)
         };
-        let _ = timeout(STOP_STATEMENTS_TIMEOUT, stopping).await;
+        let _ = timeout(STOP_STATEMENTS_TIMEOUT, stop_statements).await;
+        earlier
     }
 
     /// Admits a connection, waiting for a grant for as long as its handshake request allows.

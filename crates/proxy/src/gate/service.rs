@@ -33,9 +33,13 @@ pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for connecting to mysqld. It runs on this machine, so it accepts immediately or not at
 /// all.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// When the gate closes, the closing of its mysqld connections is spread over this many
-/// milliseconds.
-const CLOSE_SPREAD_MS: u64 = 200;
+/// When the primary's gate closes, this many of its connections to mysqld are closed at once.
+const IMMEDIATE_CLOSES: u64 = 16;
+/// The other connections stay open for this long, which usually covers the rest of a switchover.
+const CLOSE_DELAY: Duration = Duration::from_millis(200);
+/// The closing of many connections is spread over this many milliseconds. A session that holds a
+/// table lock delays the demotion, so the total must stay below its minimum timeout of one second.
+const CLOSE_SPREAD_MS: u64 = 400;
 /// How often a blocked request checks whether the lease has been regained.
 const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -155,13 +159,11 @@ impl GateConnectionHandler {
         match (orphan, server) {
             (Some(orphan), Some(server)) => orphan.terminate(server, id).await,
             (None, Some(_server)) if is_denied => {
-                if let Some(epoch) = hooks.grant.epoch() {
-                    self.admission.stop_statements_once(epoch).await;
-                }
-                // mysqld closes each session in its own thread, and a thousand at once would delay
-                // the demotion.
-                let delay_ms = u64::from(id.unwrap_or_default()) % CLOSE_SPREAD_MS;
-                sleep(Duration::from_millis(delay_ms)).await;
+                let delay = match hooks.grant.epoch() {
+                    Some(epoch) => close_delay(self.admission.stop_statements_once(epoch).await),
+                    None => Duration::from_millis(u64::from(id.unwrap_or(0)) % CLOSE_SPREAD_MS),
+                };
+                sleep(delay).await;
             }
             _ => {}
         }
@@ -215,6 +217,15 @@ impl GateConnectionHandler {
             } => read_guard::serve(client, server, hooks, &*parts.server_sessions).await,
             _ => pump(client, server, hooks).await,
         }
+    }
+}
+
+/// Returns how long a connection to the old primary stays open, if this many were revoked before
+/// it. Ending a thousand sessions takes mysqld longer than all other steps of a switchover.
+fn close_delay(revoked_before: u64) -> Duration {
+    match revoked_before.checked_sub(IMMEDIATE_CLOSES) {
+        Some(position) => CLOSE_DELAY + Duration::from_millis(position % CLOSE_SPREAD_MS),
+        None => Duration::ZERO,
     }
 }
 

@@ -80,6 +80,16 @@ impl<'a> Migration<'a> {
             },
             false => None,
         };
+        // All idle sessions wait above at the same time, so they must not allocate this future yet.
+        Box::pin(self.reconnect(relay, pending, response)).await
+    }
+
+    async fn reconnect(
+        &self,
+        relay: &mut SessionRelay<'_>,
+        pending: &mut Option<PendingCommand>,
+        response: PlannedResponse,
+    ) -> Result<(), CloseReason> {
         let (lost, connection) = (relay.server.served_by, relay.server.connection_id);
         let (state, sent_after) = (&relay.tracker.state, relay.tracker.sent_after);
         let peer = relay.client.peer();

@@ -40,8 +40,8 @@ pub(super) struct SessionTracker<'p> {
     /// read-only port.
     commit_notifier: Option<CommitNotifier>,
     programs: watch::Receiver<Arc<StoredPrograms>>,
-    /// Wakes the main loop when [`Self::must_read_settings`] becomes true while the pump runs.
-    settings_unread: Arc<Notify>,
+    /// Wakes the main loop while the pump runs. See [`Self::wait_until_query_needed`].
+    query_needed: Arc<Notify>,
 }
 
 impl<'p> SessionTracker<'p> {
@@ -59,7 +59,7 @@ impl<'p> SessionTracker<'p> {
             pin: is_writable.then(|| PinnedSessionCountGuard::new(&proxy.migration.pinned)),
             commit_notifier: is_writable.then(|| CommitNotifier::new(&proxy.commit_tracker)),
             programs: proxy.parts.role.stored_programs(),
-            settings_unread: Arc::new(Notify::new()),
+            query_needed: Arc::new(Notify::new()),
         }
     }
 
@@ -100,9 +100,10 @@ impl<'p> SessionTracker<'p> {
         self.state.inherited.may_read_unnoticed() && self.framing.is_between_commands()
     }
 
-    /// Returns a future that resolves when [`Self::must_read_settings`] may have become true.
-    pub(super) fn wait_for_unread_settings(&self) -> impl Future<Output = ()> + use<> {
-        let notify = self.settings_unread.clone();
+    /// Returns a future that resolves when [`Self::must_read_settings`] may have become true, or
+    /// when a response leaves the session state stale.
+    pub(super) fn wait_until_query_needed(&self) -> impl Future<Output = ()> + use<> {
+        let notify = self.query_needed.clone();
         async move { notify.notified().await }
     }
 
@@ -180,8 +181,9 @@ impl PumpHooks for SessionTracker<'_> {
         if let Some(commit_notifier) = &mut self.commit_notifier {
             commit_notifier.end_write(self.state.commits.observed().count);
         }
-        if self.must_read_settings() {
-            self.settings_unread.notify_one();
+        let is_stale = self.state.status.is_stale() && self.framing.is_between_commands();
+        if is_stale || self.must_read_settings() {
+            self.query_needed.notify_one();
         }
         if let Some(pin) = &mut self.pin {
             pin.set_reason(self.state.pinned_by().map(SessionPinReason::label));
