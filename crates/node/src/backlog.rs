@@ -15,7 +15,7 @@ use quorate_net::Net;
 use quorate_replication::CommittedLog;
 use quorate_role::FailoverCandidate;
 use quorate_types::{ClusterView, GtidSet, LogIndex, LogReadError, NodeId, NodeView, Role};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use self::queue::ApplyBacklog;
 use crate::context::NodeContext;
@@ -109,7 +109,7 @@ impl BacklogTracker {
         let log = RaftLogTransactionReader::new(self.context.consensus.clone());
         let (mut next, mut first_unread) = (None, LogIndex::ZERO);
         loop {
-            sleep(POLL_INTERVAL).await;
+            self.context.clock.sleep_aligned(POLL_INTERVAL).await;
             let Some(server) = self.tracked_server() else {
                 continue;
             };
@@ -160,7 +160,8 @@ impl BacklogTracker {
         let mut tracked_successor = false;
         loop {
             let items = u32::try_from(lock(&self.backlog).len()).unwrap_or(u32::MAX);
-            sleep(POLL_INTERVAL + POLL_INTERVAL_PER_ITEM * items).await;
+            let interval = POLL_INTERVAL + POLL_INTERVAL_PER_ITEM * items;
+            self.context.clock.sleep_aligned(interval).await;
             let Some(server) = self.tracked_server() else {
                 continue;
             };

@@ -124,9 +124,11 @@ impl ClientAdmissionState {
                 self.refresh(now);
                 let expiry = self.lease.valid_until(epoch.0.leader, now);
                 let remaining = expiry.map_or(Duration::ZERO, |expiry| expiry.saturating_sub(now));
-                tokio::time::sleep(match remaining {
-                    Duration::ZERO => LEASE_POLL_INTERVAL,
-                    remaining => remaining.min(MAX_LEASE_POLL_INTERVAL),
+                let checked_at = Instant::now();
+                let next_poll = clock.aligned_deadline(checked_at, MAX_LEASE_POLL_INTERVAL);
+                tokio::time::sleep_until(match remaining {
+                    Duration::ZERO => checked_at + LEASE_POLL_INTERVAL,
+                    remaining => next_poll.min(checked_at + remaining),
                 })
                 .await;
             } else if open.changed().await.is_err() {

@@ -14,3 +14,4 @@ pub(crate) mod lag;
 pub(crate) mod own;
 pub(crate) mod reports;
 pub(crate) mod safety;
+pub(crate) mod status_stream;

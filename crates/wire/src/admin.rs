@@ -143,6 +143,7 @@ impl From<&NodeStatusReport> for v1::NodeStatusReply {
             settings_history: None,
             pending_checks: None,
             late_values: None,
+            initial_members: Vec::new(),
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use quorate_net::CallerIdentity;
-use quorate_proxy::ProxyHandle;
+use quorate_proxy::{ProxyHandle, RoleWatch};
 use quorate_types::{GtidSet, Incarnation, Member, NodeId};
 use quorate_wire::v1::admin_server::Admin;
 use quorate_wire::v1::{
@@ -43,6 +43,7 @@ use crate::server::errant::LocalErrantGtidHandler;
 use crate::server::statement_settings::AlterAndSettingsRpcService;
 use crate::verify::{ChecksumResult, ConsistencyChecker, VerifyResult};
 use crate::view::own::LocalNodeStatusBuilder;
+use crate::view::status_stream::{self, StatusStream};
 
 /// Implementation of the gRPC admin service for a node that belongs to a cluster.
 pub(crate) struct AdminService {
@@ -133,6 +134,14 @@ impl Admin for AdminService {
 
     async fn node_status(&self, _: Request<NodeStatusRequest>) -> RpcResult<NodeStatusReply> {
         Ok(Response::new(self.own_view.report()))
+    }
+
+    type WatchNodeStatusStream = StatusStream;
+
+    async fn watch_node_status(&self, _: Request<NodeStatusRequest>) -> RpcResult<StatusStream> {
+        let (own_view, serving) = (self.own_view.clone(), self.context.serving.clone());
+        let stream = status_stream::serve(move || own_view.report(), move || serving.is_stopping());
+        Ok(Response::new(stream))
     }
 
     async fn switchover(&self, request: Request<SwitchoverRequest>) -> RpcResult<SwitchoverReply> {

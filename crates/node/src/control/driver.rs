@@ -93,6 +93,7 @@ impl<N: Net, H: Host> RoleStateMachineDriver<N, H> {
                 true => SETTLED_TICK_INTERVAL,
                 false => TICK_INTERVAL,
             };
+            let next_tick = self.context.clock.aligned_deadline(last_tick, tick);
             let input = tokio::select! {
                 biased;
                 Some(input) = inputs.recv() => input,
@@ -116,7 +117,7 @@ impl<N: Net, H: Host> RoleStateMachineDriver<N, H> {
                     }
                     continue;
                 }
-                () = sleep_until(last_tick + tick) => {
+                () = sleep_until(next_tick) => {
                     last_tick = Instant::now();
                     RoleInput::Tick
                 }

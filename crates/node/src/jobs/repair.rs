@@ -197,7 +197,7 @@ impl<N: Net, H: Host> JobRunner<N, H> {
         let process = state.process();
         let feed = self.server.feed.clone();
         let session = state.session().await?;
-        let mut variables = self.server.variables.read(session).await?;
+        let mut variables = Arc::unwrap_or_clone(self.server.variables.read(session).await?);
         let findings = session.check_variables(&variables).await?;
         if let Some(finding) = findings.first() {
             return Err(JobError::WrongSettings(Box::new(finding.clone())));

@@ -11,7 +11,7 @@ use quorate_mysqld::{AdminSession, Host};
 use quorate_net::Net;
 use quorate_role::MysqldLifecycleState;
 use quorate_types::error_chain;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use crate::context::NodeContext;
 use crate::server::ManagedServer;
@@ -25,7 +25,7 @@ pub(crate) type CheckResult = Result<(), ServerAccessError>;
 pub(crate) trait PeriodicCheck<N: Net, H: Host>: Send + 'static {
     /// The name of the check in the log.
     const NAME: &'static str;
-    /// The pause before each run.
+    /// The approximate pause before each run.
     const INTERVAL: Duration;
     /// The time after which a run is cancelled and counts as failed. It includes the login.
     const TIMEOUT: Option<Duration> = None;
@@ -90,9 +90,10 @@ async fn repeat<N: Net, H: Host, C: PeriodicCheck<N, H>>(
     let mut running = server.running.subscribe();
     running.mark_changed();
     loop {
+        let due = context.clock.aligned_deadline(Instant::now(), C::INTERVAL);
         match C::RUNS_ON_PROCESS_CHANGE {
-            true => drop(timeout(C::INTERVAL, running.changed()).await),
-            false => sleep(C::INTERVAL).await,
+            true => drop(timeout_at(due, running.changed()).await),
+            false => sleep_until(due).await,
         }
         if !C::runs_in(&context.phase()) {
             session = None;

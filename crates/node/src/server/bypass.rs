@@ -18,7 +18,7 @@ use crate::server::{ManagedServer, SERVER_RESPONSE_TIMEOUT};
 use crate::shared_state::NodeRoleStatus;
 use crate::tasks::BackgroundTasks;
 
-/// A manual change is noticed within these polling intervals, plus the time of one query.
+/// A manual change is noticed within about these polling intervals, plus the time of one query.
 const VARIABLES_POLL_INTERVAL: Duration = Duration::from_millis(50);
 const STATUS_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -62,7 +62,7 @@ async fn watch<N: Net, H: Host>(
         // role changes.
         let is_idle = session.is_some() && guarded_epoch(&control.borrow_and_update()).is_none();
         tokio::select! {
-            () = tokio::time::sleep(interval), if !is_idle => {}
+            () = context.clock.sleep_aligned(interval), if !is_idle => {}
             Ok(()) = running.changed(), if is_idle => {}
             Ok(()) = control.changed(), if is_idle => {}
             else => return,

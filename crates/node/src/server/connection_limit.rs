@@ -95,7 +95,9 @@ mod tests {
         let server = TokioNet.listen(&any_port).await.unwrap();
         let variables = ServerVariables::default();
         let limit = |total: &str| {
-            variables.store([("max_connections".to_owned(), total.to_owned())].into());
+            variables.store(std::sync::Arc::new(
+                [("max_connections".to_owned(), total.to_owned())].into(),
+            ));
         };
         let limiter = ConnectionLimiter::new(TokioNet, variables.clone());
         limit("2");

@@ -66,10 +66,16 @@ struct ProcessSettings {
 impl ProcessSettings {
     /// Returns the shared settings among the global `variables`, without the overrides for a
     /// statement, which are not changes by an operator.
-    fn own_settings(&self, mut variables: SharedSettings) -> SharedSettings {
-        variables.extend(self.temporary.original().clone());
-        variables.extend(self.barrier.saved_stopwords().clone());
-        variables.retain(|name, _| is_shared_setting(name));
+    fn own_settings(&self, variables: &SharedSettings) -> SharedSettings {
+        let overridden = self
+            .temporary
+            .original()
+            .iter()
+            .chain(self.barrier.saved_stopwords());
+        let mut variables: SharedSettings = (variables.iter().chain(overridden))
+            .filter(|(name, _)| is_shared_setting(name))
+            .map(|(name, value)| (name.clone(), value.clone()))
+            .collect();
         // A process keeps the time zone that it was started with.
         let zone = self.last_seen.get(TIME_ZONE_KEY);
         variables.extend(zone.map(|zone| (TIME_ZONE_KEY.to_owned(), zone.clone())));
@@ -211,7 +217,7 @@ impl<N: Net, H: Host> SettingsSynchronizer<N, H> {
         // Compare the current values. `performance_schema.variables_info` shows who last set a
         // variable, but that may have been for a session only.
         let variables = self.server.variables.read(session).await?;
-        let mut local = self.process.own_settings(variables.clone());
+        let mut local = self.process.own_settings(&variables);
         let mut missing = match phase {
             MysqldLifecycleState::Primary { .. } => {
                 let zone = local.get(TIME_ZONE_KEY);

@@ -9,20 +9,20 @@ use crate::lock::lock;
 
 /// mysqld's global variables as last read, for callers that must not wait for a query.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct ServerVariables(Arc<Mutex<BTreeMap<String, String>>>);
+pub(crate) struct ServerVariables(Arc<Mutex<Arc<BTreeMap<String, String>>>>);
 
 impl ServerVariables {
     /// Reads the global variables from mysqld, and updates the cache.
     pub(crate) async fn read(
         &self,
         session: &mut AdminSession,
-    ) -> Result<BTreeMap<String, String>, AdminSessionError> {
-        let variables = session.global_variables().await?;
+    ) -> Result<Arc<BTreeMap<String, String>>, AdminSessionError> {
+        let variables = Arc::new(session.global_variables().await?);
         self.store(variables.clone());
         Ok(variables)
     }
 
-    pub(crate) fn store(&self, variables: BTreeMap<String, String>) {
+    pub(crate) fn store(&self, variables: Arc<BTreeMap<String, String>>) {
         *lock(&self.0) = variables;
     }
 

@@ -74,7 +74,7 @@ pub(crate) async fn watch<N: Net, H: Host>(
     let mut session: Option<AdminSession> = None;
     let mut pinged_at = Instant::now();
     loop {
-        sleep(interval).await;
+        context.clock.sleep_aligned(interval).await;
         let Some(process) = watched_process(&context, &server) else {
             session = None;
             continue;

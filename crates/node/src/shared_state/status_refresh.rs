@@ -1,6 +1,6 @@
 //! Lets a status request wait for a cluster view that is newer than the request.
 //!
-//! Peers are polled periodically, so the last view may still show a node that was killed a moment ago. Operators decide
+//! Peers report periodically, so the last view may still show a node that was killed a moment ago. Operators decide
 //! on their next restart by the status, so a status request polls all peers first.
 
 use std::time::Duration;

@@ -33,6 +33,7 @@ use crate::rpc::RpcResult;
 use crate::start::listeners::Listeners;
 use crate::verify::{ChecksumResult, VerifyResult};
 use crate::view::blocked_features::VERSION;
+use crate::view::status_stream::StatusStream;
 
 /// How long in-flight requests may take to finish once the cluster has been discovered.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(500);
@@ -160,6 +161,13 @@ impl Admin for UnjoinedNodeService {
 
     async fn node_status(&self, _: Request<NodeStatusRequest>) -> RpcResult<NodeStatusReply> {
         Ok(Response::new((&self.report).into()))
+    }
+
+    type WatchNodeStatusStream = StatusStream;
+
+    async fn watch_node_status(&self, _: Request<NodeStatusRequest>) -> RpcResult<StatusStream> {
+        // An open stream would delay the node's start, so let the peers poll.
+        Err(Status::unimplemented("this node is not in a cluster yet"))
     }
 
     async fn switchover(&self, _: Request<SwitchoverRequest>) -> RpcResult<SwitchoverReply> {

@@ -11,7 +11,7 @@ use quorate_consensus::RaftNodeStatus;
 use quorate_types::{ClusterView, FaultTolerance, Members, NodeId, NodeView, Role, Standing};
 use quorate_wire::RaftRole;
 use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 
 use crate::context::NodeContext;
 use crate::control::decisions::ClusterViewEvaluator;
@@ -75,8 +75,7 @@ impl ClusterViewBuilder {
     }
 
     async fn run(self, mut control: watch::Receiver<NodeRoleStatus>) {
-        let mut ticker = tokio::time::interval(REFRESH_INTERVAL);
-        ticker.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
+        let mut next_tick = Instant::now();
         let mut set_primary = self.context.consensus.last_set_primary();
         let mut raft = self.context.consensus.view();
         let refresh = &self.context.shared.status_refresh;
@@ -104,14 +103,17 @@ impl ClusterViewBuilder {
                     before != leader
                 }
                 Ok(()) = control.changed() => true,
-                _ = ticker.tick() => true,
+                () = sleep_until(next_tick) => true,
                 Ok(()) = status_requests.changed() => true,
                 Ok(()) = reports.changed() => refresh.is_pending(),
-                else => return,
             };
             if !urgent {
                 continue;
             }
+            next_tick = self
+                .context
+                .clock
+                .aligned_deadline(Instant::now(), REFRESH_INTERVAL);
             let confirmed_at = self.oldest_poll();
             let view = self.build_view(&mut followers);
             let participation = &self.context.participation;

@@ -38,7 +38,7 @@ const UNCHECKED_MESSAGE: &str = "this replica has applied statements whose resul
 /// peers may not have reported yet, and their servers may be starting too.
 const STARTUP_GRACE_PERIOD: Duration = Duration::from_secs(10);
 
-/// Builds this node's [`NodeView`] for the status, and the [`NodeStatusReport`] that its peers poll.
+/// Builds this node's [`NodeView`] for the status, and the [`NodeStatusReport`] for its peers.
 #[derive(Clone)]
 pub(crate) struct LocalNodeStatusBuilder {
     context: Arc<NodeContext>,

@@ -1,24 +1,24 @@
-//! Polls every other node for its status report, and keeps the latest report of each.
+//! Receives the status reports of all other nodes, and keeps the latest report of each.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::StreamExt;
 use quorate_types::{NodeId, NodeView};
 use quorate_wire::NodeStatusReport;
-use quorate_wire::v1::NodeStatusRequest;
+use quorate_wire::v1::NodeStatusReply;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::context::NodeContext;
 use crate::peers::clients::AdminConnection;
 use crate::shared_state::reported_state::ReportedState;
 use crate::shared_state::status_refresh::REPORT_OVERDUE;
 use crate::tasks::BackgroundTasks;
+use crate::view::status_stream::{self, REPEAT_INTERVAL, REPORT_INTERVAL, StatusStream};
 
-/// The interval between two status requests to a peer.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The timeout of a status request to a peer.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
 /// The number of consecutive failed status requests after which the peer's next address is tried.
@@ -34,7 +34,7 @@ pub(crate) type PeerReports = BTreeMap<NodeId, LastPeerStatusReport>;
 /// A peer's last report, and what is known about its age.
 #[derive(Clone, Debug)]
 pub(crate) struct LastPeerStatusReport {
-    pub(crate) report: NodeStatusReport,
+    pub(crate) report: Arc<NodeStatusReport>,
     pub(crate) state: Arc<ReportedState>,
     /// The report reflects everything that happened on the peer before this time.
     pub(crate) requested_at: Instant,
@@ -54,109 +54,138 @@ impl LastPeerStatusReport {
     }
 }
 
-/// Starts polling all other nodes, including those that join later. Returns a receiver of their
+/// Starts watching all other nodes, including those that join later. Returns a receiver of their
 /// latest reports.
 pub(crate) fn start(
     context: &Arc<NodeContext>,
     tasks: &mut BackgroundTasks,
 ) -> watch::Receiver<PeerReports> {
     let reports: Arc<watch::Sender<PeerReports>> = Arc::default();
-    tasks.spawn(poll_peers(context.clone(), reports.clone()));
+    tasks.spawn(watch_peers(context.clone(), reports.clone()));
     reports.subscribe()
 }
 
-async fn poll_peers(context: Arc<NodeContext>, reports: Arc<watch::Sender<PeerReports>>) {
-    // Dropping a `JoinSet` aborts its task, so the pollers stop when this future is dropped.
-    let mut pollers: BTreeMap<NodeId, JoinSet<()>> = BTreeMap::new();
-    let mut ticker = tokio::time::interval(DISCOVERY_INTERVAL);
+async fn watch_peers(context: Arc<NodeContext>, reports: Arc<watch::Sender<PeerReports>>) {
+    // Dropping a `JoinSet` aborts its task, so the watchers stop when this future is dropped.
+    let mut watchers: BTreeMap<NodeId, JoinSet<()>> = BTreeMap::new();
     loop {
-        ticker.tick().await;
         let nodes = context.address_book.nodes();
-        pollers.retain(|node, _| nodes.contains(node));
+        watchers.retain(|node, _| nodes.contains(node));
         if reports.borrow().keys().any(|node| !nodes.contains(node)) {
             reports.send_modify(|reports| reports.retain(|node, _| nodes.contains(node)));
         }
         for node in nodes {
-            if pollers.contains_key(&node) {
+            if watchers.contains_key(&node) {
                 continue;
             }
             if let Some(client) = context.clients.admin(node) {
-                let mut task = JoinSet::new();
-                task.spawn(poll_peer(node, client, context.clone(), reports.clone()));
-                pollers.insert(node, task);
+                let watcher = PeerWatcher {
+                    node,
+                    client,
+                    context: context.clone(),
+                    reports: reports.clone(),
+                    failures: 0,
+                };
+                watchers.entry(node).or_default().spawn(watcher.run());
             }
         }
+        context.clock.sleep_aligned(DISCOVERY_INTERVAL).await;
     }
 }
 
-/// Polls one peer for its status until the task is aborted.
-async fn poll_peer(
+/// The task that receives the reports of one peer.
+struct PeerWatcher {
     node: NodeId,
-    mut client: AdminConnection,
+    client: AdminConnection,
     context: Arc<NodeContext>,
     reports: Arc<watch::Sender<PeerReports>>,
-) {
-    let mut ticker = tokio::time::interval(POLL_INTERVAL);
-    ticker.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let mut failures = 0;
-    let mut status_requests = context.shared.status_refresh.requests();
-    loop {
-        tokio::select! {
-            biased;
-            Ok(()) = status_requests.changed() => {}
-            _ = ticker.tick() => {}
+    /// The number of requests since the last valid report.
+    failures: u32,
+}
+
+impl PeerWatcher {
+    async fn run(mut self) {
+        let mut refreshes = self.context.shared.status_refresh.requests();
+        loop {
+            refreshes.mark_unchanged();
+            let requested_at = Instant::now();
+            let rest = self.open(requested_at).await;
+            let receive = async {
+                if let Some(mut stream) = rest {
+                    let limit = REPEAT_INTERVAL + RESPONSE_TIMEOUT;
+                    while let Ok(Some(Ok(reply))) = timeout(limit, stream.next()).await
+                        && self.store(reply, requested_at)
+                    {}
+                }
+                sleep_until(requested_at + REPORT_INTERVAL).await;
+            };
+            // A refresh needs a new stream, because the reports in transit may be older than it.
+            tokio::select! {
+                biased;
+                Ok(()) = refreshes.changed() => {}
+                () = receive => {}
+            }
         }
-        let requested_at = Instant::now();
-        let mut response =
-            timeout(RESPONSE_TIMEOUT, client.node_status(NodeStatusRequest {})).await;
-        if matches!(response, Ok(Err(_))) {
+    }
+
+    /// Opens a stream and stores its first report. Returns the rest of the stream.
+    async fn open(&mut self, requested_at: Instant) -> Option<StatusStream> {
+        let request = || {
+            let stream = status_stream::request(self.client.clone());
+            timeout(RESPONSE_TIMEOUT, StreamExt::into_future(stream))
+        };
+        let mut response = request().await;
+        if matches!(response, Ok((Some(Err(_)), _))) {
             // Only the connection may have failed. This request opens a new one.
-            response = timeout(RESPONSE_TIMEOUT, client.node_status(NodeStatusRequest {})).await;
+            response = request().await;
         }
-        if matches!(response, Ok(Err(_))) {
-            reports.send_if_modified(|reports| {
-                let last = reports.get_mut(&node);
+        self.failures += 1;
+        if self.failures.is_multiple_of(FAILURES_PER_ADDRESS) {
+            self.context.address_book.rotate_address(self.node);
+        }
+        let (Some(Ok(reply)), rest) = response.ok()? else {
+            self.reports.send_if_modified(|reports| {
+                let last = reports.get_mut(&self.node);
                 last.is_some_and(|last| !std::mem::replace(&mut last.is_unreachable, true))
             });
-        }
-        failures += 1;
-        if failures % FAILURES_PER_ADDRESS == 0 {
-            context.address_book.rotate_address(node);
-        }
-        let Ok(Ok(response)) = response else { continue };
-        let mut reply = response.into_inner();
+            return None;
+        };
+        self.store(reply, requested_at).then_some(rest)
+    }
+
+    /// Stores a report if it is valid, and returns whether it is.
+    fn store(&mut self, mut reply: NodeStatusReply, requested_at: Instant) -> bool {
+        let peer = self.node;
         let state = Arc::new(ReportedState::take_from(&mut reply));
-        match NodeStatusReport::try_from(reply) {
-            Ok(mut report) if report.node == node => {
-                failures = 0;
-                if report.view.program_version.is_empty() {
-                    report.view.program_version = NodeView::OLDEST_PROGRAM.to_owned();
-                }
-                let report = LastPeerStatusReport {
-                    report,
-                    state,
-                    requested_at,
-                    received_at: Instant::now(),
-                    is_unreachable: false,
-                };
-                reports.send_modify(|reports| {
-                    reports.insert(node, report);
-                });
-            }
+        let mut report = match NodeStatusReport::try_from(reply) {
+            Ok(report) if report.node == peer => report,
             Ok(report) => {
                 tracing::warn!(
-                    peer = %node,
+                    %peer,
                     responding_node = %report.node,
                     "a different node responds at the peer's address"
                 );
+                return false;
             }
             Err(error) => {
-                tracing::debug!(
-                    peer = %node,
-                    %error,
-                    "failed to decode the status report of a peer"
-                )
+                tracing::debug!(%peer, %error, "failed to decode the status report of a peer");
+                return false;
             }
+        };
+        self.failures = 0;
+        if report.view.program_version.is_empty() {
+            report.view.program_version = NodeView::OLDEST_PROGRAM.to_owned();
         }
+        let report = LastPeerStatusReport {
+            report: Arc::new(report),
+            state,
+            requested_at,
+            received_at: Instant::now(),
+            is_unreachable: false,
+        };
+        self.reports.send_modify(|reports| {
+            reports.insert(peer, report);
+        });
+        true
     }
 }

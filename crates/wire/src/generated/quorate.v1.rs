@@ -2063,6 +2063,10 @@ pub struct NodeStatusReply {
     /// Unset if the node has none, and by older nodes, which send only `Node.computed_late`.
     #[prost(message, optional, tag = "72")]
     pub late_values: ::core::option::Option<LateValues>,
+    /// The ids of all nodes in this node's config, in ascending order. Set only while the node waits
+    /// for an automatic bootstrap, and has neither a cluster nor any data.
+    #[prost(uint64, repeated, tag = "73")]
+    pub initial_members: ::prost::alloc::vec::Vec<u64>,
 }
 /// A record of an executed admin request, shared with all nodes for their event timelines.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2917,6 +2921,33 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("quorate.v1.Admin", "NodeStatus"));
             self.inner.unary(req, path, codec).await
         }
+        /// Sends this node's own status at once, then every 100 ms if it has changed, and at least every
+        /// 300 ms. The stream ends after a few seconds. If a node responds with UNIMPLEMENTED, poll
+        /// `NodeStatus` instead.
+        pub async fn watch_node_status(
+            &mut self,
+            request: impl tonic::IntoRequest<super::NodeStatusRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::NodeStatusReply>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.v1.Admin/WatchNodeStatus",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.v1.Admin", "WatchNodeStatus"));
+            self.inner.server_streaming(req, path, codec).await
+        }
         /// Makes another node the primary. No commit is lost, and the switchover takes about a second.
         pub async fn switchover(
             &mut self,
@@ -3317,6 +3348,22 @@ pub mod admin_server {
             &self,
             request: tonic::Request<super::NodeStatusRequest>,
         ) -> std::result::Result<tonic::Response<super::NodeStatusReply>, tonic::Status>;
+        /// Server streaming response type for the WatchNodeStatus method.
+        type WatchNodeStatusStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::NodeStatusReply, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Sends this node's own status at once, then every 100 ms if it has changed, and at least every
+        /// 300 ms. The stream ends after a few seconds. If a node responds with UNIMPLEMENTED, poll
+        /// `NodeStatus` instead.
+        async fn watch_node_status(
+            &self,
+            request: tonic::Request<super::NodeStatusRequest>,
+        ) -> std::result::Result<
+            tonic::Response<Self::WatchNodeStatusStream>,
+            tonic::Status,
+        >;
         /// Makes another node the primary. No commit is lost, and the switchover takes about a second.
         async fn switchover(
             &self,
@@ -3609,6 +3656,52 @@ pub mod admin_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.v1.Admin/WatchNodeStatus" => {
+                    #[allow(non_camel_case_types)]
+                    struct WatchNodeStatusSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::ServerStreamingService<super::NodeStatusRequest>
+                    for WatchNodeStatusSvc<T> {
+                        type Response = super::NodeStatusReply;
+                        type ResponseStream = T::WatchNodeStatusStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::NodeStatusRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::watch_node_status(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = WatchNodeStatusSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
