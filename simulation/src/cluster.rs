@@ -83,6 +83,11 @@ impl Cluster {
         }
     }
 
+    /// Makes all sidecars use `auto_bootstrap` from their next start.
+    pub(crate) fn enable_auto_bootstrap(&mut self) {
+        self.world.with(|state| state.auto_bootstrap = true);
+    }
+
     /// Advances simulated time by `time`, and checks the invariants after every millisecond.
     ///
     /// # Errors

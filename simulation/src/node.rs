@@ -177,6 +177,7 @@ async fn start(world: &SharedSimulationState, node: NodeId) -> Result<Node, Erro
             ..CaptureOptions::default()
         },
     };
-    let bootstrap = node.0 == 1 && starts == 1;
+    config.auto_bootstrap = world.with(|state| state.auto_bootstrap);
+    let bootstrap = node.0 == 1 && starts == 1 && !config.auto_bootstrap;
     Ok(Node::start(config, secrets(), parts, bootstrap).await?)
 }

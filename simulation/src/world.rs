@@ -34,6 +34,8 @@ pub(crate) struct SimulationState {
     pub(crate) stale_nodes: BTreeSet<NodeId>,
     /// Number of times each sidecar has started.
     pub(crate) starts: BTreeMap<NodeId, u64>,
+    /// Whether the nodes start with `auto_bootstrap`, instead of node 1 once with `--bootstrap`.
+    pub(crate) auto_bootstrap: bool,
     /// Number of admin requests that are waiting for a response.
     pub(crate) pending_requests: u64,
     /// Number of successful membership changes.
@@ -63,6 +65,7 @@ impl SharedSimulationState {
             exited: BTreeMap::new(),
             stale_nodes: BTreeSet::new(),
             starts: BTreeMap::new(),
+            auto_bootstrap: false,
             pending_requests: 0,
             membership_changes: 0,
             workload_enabled: false,

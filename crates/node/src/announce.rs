@@ -13,7 +13,7 @@ use quorate_net::{Listener, Net};
 
 use crate::context::NodeContext;
 use crate::tasks::BackgroundTasks;
-pub(crate) use health::fail_all_probes;
+pub(crate) use health::serve_unjoined;
 
 /// Starts the hooks, and the health endpoints if they have a listener.
 pub(crate) fn start<N: Net>(

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use prometheus_client::registry::Registry;
 use quorate_consensus::FatalRaftError;
@@ -119,14 +120,10 @@ impl Node {
             server_version: &parts.server_version,
             secrets: &secrets,
         };
-        let mut baseline = None;
-        if identity.cluster.is_none() {
-            let finder = ClusterFinder::new(&parts.net, &config, tls.as_ref());
-            let (id, rng) = (&mut identity, &mut random);
-            let found = find_cluster(finder, &data, bootstrap, id, rng, &mut listeners);
-            baseline = Box::pin(found).await?;
-            identity.save(&mut disk).map_err(StartError::Log)?;
-        }
+        let finder = ClusterFinder::new(&parts.net, &config, tls.as_ref());
+        let (id, rng) = (&mut identity, &mut random);
+        let found = find_cluster(finder, &data, bootstrap, id, &mut disk, rng, &mut listeners);
+        let bootstrap = Box::pin(found).await?;
         identity.update_marker(&mut disk, &parts.host).await?;
         let (config, mut registry) = (Arc::new(config), Registry::default());
         let address_book = AddressBook::new(config.clone());
@@ -166,7 +163,7 @@ impl Node {
             control_inputs: inputs,
             ack_delay,
         });
-        Box::pin(finish_bootstrap(&context, &data, bootstrap, baseline)).await?;
+        Box::pin(finish_bootstrap(&context, &data, bootstrap)).await?;
         let server = MysqldDependencies {
             net: parts.net,
             host: parts.host,
@@ -184,6 +181,16 @@ impl Node {
     #[must_use]
     pub fn probe(&self) -> Probe {
         self.probe.clone()
+    }
+
+    /// Runs `setup` in the background. The `/ready` probe fails until it has finished.
+    pub fn run_before_ready(&mut self, setup: impl Future<Output = ()> + Send + 'static) {
+        let pending = self.probe.roles.pending_setups.clone();
+        pending.fetch_add(1, Ordering::SeqCst);
+        self.components.tasks.spawn(async move {
+            setup.await;
+            pending.fetch_sub(1, Ordering::SeqCst);
+        });
     }
 
     /// Reloads the certificates, keys and CA for new connections on all ports. Returns false if TLS

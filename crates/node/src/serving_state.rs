@@ -2,7 +2,7 @@
 //! this node may forward client traffic to its mysqld (protocol 4.3).
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
@@ -39,6 +39,8 @@ pub(crate) struct ClientAdmissionState {
     expired: Arc<Mutex<Option<(Epoch, Duration)>>>,
     serves_reads: Arc<AtomicBool>,
     is_stopping: Arc<AtomicBool>,
+    /// The number of tasks that must finish before the `/ready` probe passes.
+    pub(crate) pending_setups: Arc<AtomicUsize>,
     /// When a health endpoint was last requested, presumably by a load balancer.
     health_checked_at: Arc<Mutex<Option<Instant>>>,
     /// The implementation of fresh reads. Set once during startup, after the server components
@@ -58,6 +60,7 @@ impl ClientAdmissionState {
             expired: Arc::default(),
             serves_reads: Arc::default(),
             is_stopping: Arc::default(),
+            pending_setups: Arc::default(),
             health_checked_at: Arc::default(),
             fresh_reads: Arc::default(),
             views: Arc::default(),

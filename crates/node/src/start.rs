@@ -5,6 +5,7 @@
 //! implemented here: the preflight checks of `quorate check`, and the forced recovery of
 //! `quorate recover`.
 
+mod auto_bootstrap;
 pub(crate) mod bootstrap;
 pub(crate) mod cluster_id;
 pub(crate) mod error;

@@ -4,6 +4,7 @@
 //! [`SCENARIOS`] lists the built-in ones. To write your own, define a function that takes a
 //! [`Cluster`], and run it with [`run_scenario`].
 
+mod auto_bootstrap;
 mod clones;
 mod crashes;
 mod disks;
@@ -537,6 +538,18 @@ pub const SCENARIOS: &[Scenario] = &[
         "A6: disks restored from when a node was the only member do not create a second cluster",
         members::bootstrap_node_rolled_back,
     ),
+    Scenario::new(
+        "auto-bootstrap-after-disk-loss",
+        "A6: a node that loses its disks while the others are down does not bootstrap a second cluster",
+        auto_bootstrap::disk_lost_while_peers_are_down,
+    )
+    .with_bootstrap(auto_bootstrap::waits_for_all_peers),
+    Scenario::new(
+        "auto-bootstrap-is-interrupted",
+        "an automatic bootstrap completes although its node loses power several times",
+        |_| Ok(()),
+    )
+    .with_bootstrap(auto_bootstrap::loses_power_repeatedly),
     Scenario::new(
         "leader-dies-between-parts",
         "a fragmented transaction is applied completely or not at all when its leader dies",

@@ -4,6 +4,7 @@
 //! check.
 
 use std::convert::Infallible;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use quorate_net::{BoxIo, Listener};
 use quorate_proxy::RoleWatch;
-use quorate_types::{ClusterWriteMode, NodeView, Role};
+use quorate_types::{ClusterWriteMode, NodeView, Role, Standing};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
@@ -31,6 +32,9 @@ const CONNECTION_TIMEOUT: Duration = Duration::from_secs(2);
 const REQUEST_BYTES_MAX: usize = 16 << 10;
 /// The interval between checks of whether this node is in contact with a Raft leader.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The lag above which a replica is not ready. Time without a leader counts too, so this must outlast
+/// an election.
+const READY_LAG_MAX: Duration = Duration::from_secs(2);
 
 /// Decides whether a health probe passes.
 trait ProbeHandler: Send + Sync {
@@ -50,13 +54,13 @@ pub(super) fn start(
     tasks.spawn(async move { serve(&mut listener, evaluator).await });
 }
 
-/// Fails every probe until the future is dropped. This is for a node that is not in a cluster yet.
-pub(crate) async fn fail_all_probes(listener: &mut Listener) {
+/// Serves the probes of a node that is not in a cluster yet, until the future is dropped.
+pub(crate) async fn serve_unjoined(listener: &mut Listener) {
     struct Unavailable;
 
     impl ProbeHandler for Unavailable {
-        fn passes(&self, _: HealthProbe) -> bool {
-            false
+        fn passes(&self, probe: HealthProbe) -> bool {
+            probe == HealthProbe::Live
         }
     }
 
@@ -72,10 +76,11 @@ struct HealthProbeEvaluator {
 
 impl ProbeHandler for HealthProbeEvaluator {
     fn passes(&self, probe: HealthProbe) -> bool {
-        if !self.context.serving.on_health_check() {
-            return false;
-        }
         match probe {
+            // A node that drains its clients must not be killed.
+            HealthProbe::Live => true,
+            _ if !self.context.serving.on_health_check() => false,
+            HealthProbe::Ready => self.is_ready(),
             HealthProbe::Primary => self.is_primary(),
             HealthProbe::Replica { max_lag } => {
                 self.context.serving.may_serve_reads()
@@ -101,6 +106,26 @@ impl HealthProbeEvaluator {
                 *lock(&self.leader_contact_at) = Some(Instant::now());
             }
         }
+    }
+
+    fn is_ready(&self) -> bool {
+        let context = &self.context;
+        let (view, members) = (context.cluster_view(), context.members());
+        let node = context.node();
+        let (Some(own), Some(member)) = (view.nodes.get(&node), members.get(&node)) else {
+            return false;
+        };
+        // While a node with a new disk replays the log, it sees the membership of its predecessor.
+        let has_joined = member.incarnation == context.identity.incarnation
+            && (!own.learner || member.standing == Standing::Learner);
+        let is_current = match own.role {
+            Role::Primary => self.is_primary(),
+            // After a start, the lag in time counts from zero however much is missing.
+            _ if own.lag_transactions > context.config.read_only.max_lag_transactions => false,
+            _ => !own.may_differ() && self.lag().is_some_and(|lag| lag <= READY_LAG_MAX),
+        };
+        let is_set_up = context.serving.pending_setups.load(Ordering::SeqCst) == 0;
+        own.healthy && has_joined && is_current && is_set_up
     }
 
     /// Returns whether this node's gate is open and its leader lease is valid.

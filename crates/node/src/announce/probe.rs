@@ -15,6 +15,10 @@ pub(super) enum HealthProbe {
     ReadWrite,
     /// Passes if this node's read-only port routes to a server that serves reads.
     ReadOnly,
+    /// Passes if this node is healthy and up to date, so that a rollout may stop the next one.
+    Ready,
+    /// Passes whenever the process responds.
+    Live,
 }
 
 /// The reason why an HTTP request is not a valid health probe.
@@ -24,7 +28,7 @@ pub(super) enum ProbeParseError {
     InvalidQuery(String),
 }
 
-pub(super) const PATHS: &str = "/primary, /replica, /read-write, /read-only";
+pub(super) const PATHS: &str = "/primary, /replica, /read-write, /read-only, /ready, /live";
 
 impl HealthProbe {
     pub(super) fn parse(path: &str, query: Option<&str>) -> Result<Self, ProbeParseError> {
@@ -33,6 +37,8 @@ impl HealthProbe {
             "/replica" => Self::Replica { max_lag: None },
             "/read-write" => Self::ReadWrite,
             "/read-only" => Self::ReadOnly,
+            "/ready" => Self::Ready,
+            "/live" => Self::Live,
             _ => return Err(ProbeParseError::UnknownPath),
         };
         let Some(query) = query.filter(|query| !query.is_empty()) else {

@@ -34,6 +34,8 @@ struct RawConfig {
     witness: bool,
     #[serde(default)]
     learner: bool,
+    #[serde(default)]
+    auto_bootstrap: bool,
     listen: ListenConfig<String>,
     mysqld: Option<MysqldConfig>,
     #[serde(default)]
@@ -159,10 +161,21 @@ impl ConfigValidator<'_> {
         }
     }
 
-    fn build_config(&mut self, raw: RawConfig, base_dir: &Path) -> Option<Config> {
+    fn check_node_id(&mut self, raw: &RawConfig) {
         if raw.node == 0 {
             self.report("node", "is 0, but node ids start at 1");
         }
+        let mut peer_ids = raw.peers.keys().filter_map(|id| id.parse::<u64>().ok());
+        if raw.auto_bootstrap && (raw.witness || raw.learner) && peer_ids.all(|id| id >= raw.node) {
+            self.report(
+                "auto_bootstrap",
+                "requires that the node with the lowest id is neither a witness nor a learner",
+            );
+        }
+    }
+
+    fn build_config(&mut self, raw: RawConfig, base_dir: &Path) -> Option<Config> {
+        self.check_node_id(&raw);
         let listen = self.parse_listen(&raw.listen);
         let mut peers = self.parse_peers(&raw.peers);
         let own = peers.remove(&NodeId(raw.node));
@@ -204,6 +217,7 @@ impl ConfigValidator<'_> {
             secrets: base_dir.join(raw.secrets),
             witness: raw.witness,
             learner: raw.learner,
+            auto_bootstrap: raw.auto_bootstrap,
             advertised: advertised_addresses(&listen, own),
             listen,
             mysqld,

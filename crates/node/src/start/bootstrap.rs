@@ -3,53 +3,83 @@
 
 use quorate_mysqld::Host;
 use quorate_net::Net;
-use quorate_types::SplitMix64;
+use quorate_storage::LogDisk;
+use quorate_types::{ClusterId, SplitMix64};
 
 use crate::context::NodeContext;
 use crate::identity::RaftDirIdentity;
+use crate::start::auto_bootstrap::{find_cluster_or_confirm, initial_members, is_empty};
 use crate::start::cluster_id::{BootstrapError, ClusterFinder};
 use crate::start::error::StartError;
 use crate::start::existing_data::{BootstrapDataFingerprint, ExistingDatadir, wait_for_leadership};
 use crate::start::listeners::Listeners;
 use crate::start::waiting::UnjoinedNodeService;
 
-/// Sets the cluster id in `identity`, for a node that has none.
+/// The part of a bootstrap that remains to be done once Raft runs.
+pub(crate) struct PendingBootstrap {
+    initializes_raft: bool,
+    /// The baseline of existing data that has been prepared.
+    baseline: Option<BootstrapDataFingerprint>,
+}
+
+/// Gives `identity` a cluster id if it needs one, and saves it.
 ///
-/// Without `bootstrap`, waits for a peer that belongs to a cluster, and serves a waiting status
-/// meanwhile. With `bootstrap`, generates a new id and, if the data directory has existing data,
-/// prepares it and returns its baseline.
+/// Without `bootstrap`, waits for a peer that belongs to a cluster, or for an automatic bootstrap,
+/// and serves a waiting status meanwhile. With `bootstrap`, generates a new id, and prepares any
+/// existing data in the data directory.
 pub(crate) async fn find_cluster<N: Net, H: Host>(
     finder: ClusterFinder<'_, N>,
     data: &ExistingDatadir<'_, N, H>,
     bootstrap: bool,
     identity: &mut RaftDirIdentity,
+    disk: &mut impl LogDisk,
     random: &mut SplitMix64,
     listeners: &mut Listeners,
-) -> Result<Option<BootstrapDataFingerprint>, StartError> {
-    if !bootstrap {
-        let waiting = UnjoinedNodeService::new(finder.config, identity.incarnation);
-        let cluster = waiting.serve_until(listeners, finder.tls, finder.wait_for_cluster());
-        identity.cluster = Some(cluster.await);
-        return Ok(None);
+) -> Result<PendingBootstrap, StartError> {
+    let config = finder.config;
+    let mut pending = PendingBootstrap {
+        initializes_raft: bootstrap,
+        baseline: None,
+    };
+    // An empty node searches again even if it has an id, which may be from an interrupted bootstrap.
+    let is_automatic = !bootstrap && config.auto_bootstrap && is_empty(disk, data.host)?;
+    if identity.cluster.is_some() && !is_automatic {
+        return Ok(pending);
     }
-    identity.cluster = Some(finder.new_cluster_id(data.host, random).await?);
-    identity.has_existing_data = data.is_present()?;
-    if !identity.has_existing_data {
-        return Ok(None);
+    if bootstrap {
+        identity.cluster = Some(finder.new_cluster_id(data.host, random).await?);
+        identity.has_existing_data = data.is_present()?;
+        if identity.has_existing_data {
+            tracing::info!("found existing data in the data directory, bootstrapping from it");
+            pending.baseline = Some(data.prepare().await?);
+        }
+    } else {
+        let mut waiting = UnjoinedNodeService::new(config, identity.incarnation);
+        if is_automatic {
+            waiting.confirm_empty(initial_members(config));
+        }
+        let search = async {
+            match is_automatic && config.peers.keys().all(|peer| *peer > config.node) {
+                true => find_cluster_or_confirm(&finder).await,
+                false => Some(finder.wait_for_cluster().await),
+            }
+        };
+        let found = waiting.serve_until(listeners, finder.tls, search).await;
+        pending.initializes_raft = found.is_none();
+        identity.cluster = found.or_else(|| Some(ClusterId::generate(random.next_u64(), true)));
     }
-    tracing::info!("found existing data in the data directory, bootstrapping from it");
-    Ok(Some(data.prepare().await?))
+    identity.save(disk).map_err(StartError::Log)?;
+    Ok(pending)
 }
 
-/// With `bootstrap`, initializes Raft with this node as the only voter. Then commits the baseline
+/// For a new cluster, initializes Raft with this node as the only voter. Then commits the baseline
 /// of any existing data, which also completes an interrupted bootstrap.
 pub(crate) async fn finish_bootstrap<N: Net, H: Host>(
     context: &NodeContext,
     data: &ExistingDatadir<'_, N, H>,
-    bootstrap: bool,
-    prepared: Option<BootstrapDataFingerprint>,
+    pending: PendingBootstrap,
 ) -> Result<(), StartError> {
-    if bootstrap {
+    if pending.initializes_raft {
         if context.consensus.is_initialized().await? {
             return Err(BootstrapError::AlreadyMember(context.cluster).into());
         }
@@ -63,7 +93,7 @@ pub(crate) async fn finish_bootstrap<N: Net, H: Host>(
     let Some(leadership) = wait_for_leadership(&context.consensus).await? else {
         return Ok(());
     };
-    let baseline = match prepared {
+    let baseline = match pending.baseline {
         Some(baseline) => baseline,
         // A previous bootstrap was interrupted, so prepare the data again.
         None => data.prepare().await?,

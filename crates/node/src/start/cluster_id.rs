@@ -11,9 +11,9 @@ use crate::config::Config;
 use crate::peers::clients::{admin_client, fetch_report};
 
 /// Interval between two rounds of polling the peers for their cluster id.
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Timeout for a peer's response when the request will be retried.
-const POLL_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for a peer's response in the one-time check that no peer belongs to a cluster. It is
 /// generous so that a slow peer is not missed. A peer that is not listening refuses the connection
 /// immediately.

@@ -23,7 +23,7 @@ use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use crate::announce::fail_all_probes;
+use crate::announce::serve_unjoined;
 use crate::api::export::ExportStreamItem;
 use crate::api::metrics::waiting_node_registry;
 use crate::config::Config;
@@ -43,6 +43,7 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(500);
 #[derive(Clone)]
 pub(crate) struct UnjoinedNodeService {
     report: NodeStatusReport,
+    initial_members: Vec<u64>,
 }
 
 impl UnjoinedNodeService {
@@ -71,7 +72,17 @@ impl UnjoinedNodeService {
             apply_level: APPLY_LEVEL,
             ..NodeStatusReport::default()
         };
-        Self { report }
+        Self {
+            report,
+            initial_members: Vec::new(),
+        }
+    }
+
+    /// Reports to the peers that this node is empty, and that these nodes may form a new cluster.
+    pub(crate) fn confirm_empty(&mut self, initial_members: Vec<u64>) {
+        self.initial_members = initial_members;
+        self.report.view.message +=
+            "; a new cluster is bootstrapped only if all nodes respond and are empty";
     }
 
     /// Serves the status over gRPC and HTTP until `discovery` completes. Then closes its connections,
@@ -122,7 +133,7 @@ impl UnjoinedNodeService {
         let registry = Arc::new(waiting_node_registry(self.node(), self.view()));
         let router = crate::http::router(Arc::new(self.clone()), registry);
         let http = crate::http::serve_incoming(http, router);
-        let health = OptionFuture::from(listeners.health.as_mut().map(fail_all_probes));
+        let health = OptionFuture::from(listeners.health.as_mut().map(serve_unjoined));
         Box::pin(async {
             let http = async {
                 join(http, health).await;
@@ -160,7 +171,10 @@ impl Admin for UnjoinedNodeService {
     }
 
     async fn node_status(&self, _: Request<NodeStatusRequest>) -> RpcResult<NodeStatusReply> {
-        Ok(Response::new((&self.report).into()))
+        Ok(Response::new(NodeStatusReply {
+            initial_members: self.initial_members.clone(),
+            ..(&self.report).into()
+        }))
     }
 
     type WatchNodeStatusStream = StatusStream;

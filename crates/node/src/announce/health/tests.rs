@@ -17,7 +17,10 @@ impl ProbeHandler for LaggingReplica {
             HealthProbe::Replica { max_lag } => {
                 max_lag.is_none_or(|max| max >= Duration::from_secs(1))
             }
-            HealthProbe::ReadWrite | HealthProbe::ReadOnly => true,
+            HealthProbe::ReadWrite
+            | HealthProbe::ReadOnly
+            | HealthProbe::Ready
+            | HealthProbe::Live => true,
         }
     }
 }
@@ -79,13 +82,19 @@ async fn invalid_request_gets_usage_hint() {
 }
 
 #[tokio::test]
-async fn node_without_cluster_fails_probes() {
+async fn node_without_cluster_is_only_live() {
     let endpoint = "127.0.0.1:0".parse().unwrap();
     let mut listener = TokioNet.listen(&endpoint).await.unwrap();
     let endpoint = listener.local.clone();
-    tokio::spawn(async move { fail_all_probes(&mut listener).await });
-    let response = send_request(&endpoint, "GET /read-write HTTP/1.0\r\n\r\n").await;
-    assert!(response.contains(" 503 "), "{response}");
+    tokio::spawn(async move { serve_unjoined(&mut listener).await });
+    for (path, code) in [
+        ("read-write", " 503 "),
+        ("ready", " 503 "),
+        ("live", " 200 "),
+    ] {
+        let response = send_request(&endpoint, &format!("GET /{path} HTTP/1.0\r\n\r\n")).await;
+        assert!(response.contains(code), "{response}");
+    }
 }
 
 #[tokio::test]
