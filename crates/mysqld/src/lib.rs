@@ -92,6 +92,7 @@ pub use session::clone::{
     CloneProgress, OrphanedSchemaCleanupError, isolated_settings, remove_orphaned_schema_dirs,
 };
 pub use session::external_source::{SourceAddress, SourceConnectError};
+pub use session::initial_accounts::InitialAccounts;
 pub use session::new_account::NewAccount;
 pub use session::open_transactions::OpenTransaction;
 pub use session::preflight::{PreflightFinding, ServerFacts, Severity, compare_facts};

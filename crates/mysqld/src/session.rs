@@ -20,6 +20,7 @@ pub(crate) mod events;
 pub(crate) mod external_source;
 pub(crate) mod filters;
 pub(crate) mod foreign_keys;
+pub(crate) mod initial_accounts;
 pub(crate) mod new_account;
 pub(crate) mod open_transactions;
 pub(crate) mod password_hash;

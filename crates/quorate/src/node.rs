@@ -4,6 +4,7 @@
 //! the async runtimes, signals and systemd readiness. The node itself is implemented in
 //! `quorate_node`.
 
+mod container;
 mod readiness;
 mod stale_raft_dir;
 
@@ -21,6 +22,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::files::access;
 use crate::machine::open_files;
 use crate::machine::parts::{server_parts, witness_parts};
+use container::Container;
 
 /// The nice value that the node requests, if permitted. It should run before other processes: every
 /// commit waits for the sidecars, late heartbeats make the lease expire, and a sidecar needs little
@@ -50,6 +52,10 @@ pub(crate) struct NodeArgs {
     /// one node.
     #[arg(long)]
     pub(crate) bootstrap: bool,
+    /// Run as the main process of a container. If QUORATE_NODES is set, the node is configured by
+    /// its host name and environment variables instead of --config.
+    #[arg(long)]
+    container: bool,
     /// Run in a new process session (setsid). Nodes on the same machine then share CPU time like
     /// separate services, and do not receive the terminal's signals.
     #[arg(long)]
@@ -86,7 +92,14 @@ pub(crate) fn run(args: &NodeArgs) -> anyhow::Result<()> {
 }
 
 fn run_node(args: &NodeArgs, log_format: LogFormat) -> anyhow::Result<()> {
-    let config = Config::load(&args.config)?;
+    let container = match args.container {
+        true => Container::prepare(&args.config)?,
+        false => None,
+    };
+    let config = match &container {
+        Some(container) => container.config.clone(),
+        None => Config::load(&args.config)?,
+    };
     let secrets = Secrets::load(&config.secrets)?;
     if let Some(finding) = crate::machine::parts::check_initial_copy(&config) {
         anyhow::bail!("{}; {}", finding.problem, finding.advice);
@@ -97,17 +110,8 @@ fn run_node(args: &NodeArgs, log_format: LogFormat) -> anyhow::Result<()> {
     if was_restricted {
         tracing::info!(dir = %config.dir.display(), "restricted the node directory to its owner");
     }
-    if let Some(finding) = access::check_socket_exposure(&config) {
-        tracing::warn!(
-            problem = %finding.problem,
-            advice = %finding.advice,
-            "mysqld socket is accessible to other users"
-        );
-    }
     open_files::raise_limit();
-    if let Some((problem, advice)) = open_files::low_limit_warning() {
-        tracing::warn!(problem = %problem, advice = %advice, "open file limit is low");
-    }
+    warn_about_host(&config);
     let main = Builder::new_multi_thread()
         .worker_threads(worker_threads())
         .enable_all()
@@ -130,6 +134,12 @@ fn run_node(args: &NodeArgs, log_format: LogFormat) -> anyhow::Result<()> {
     let stop_time =
         config.timing.shutdown_notice + config.timing.shutdown_drain * 2 + SERVER_STOP_TIME;
     let start = start(config, secrets, args.bootstrap, &raft.handle);
+    let start = async {
+        match container {
+            Some(container) => Box::pin(container.start(start)).await,
+            None => start.await,
+        }
+    };
     let exit = main.block_on(serve(id, start, &reload, stop_time));
     raft.stop();
     main.shutdown_timeout(SHUTDOWN_TIMEOUT);
@@ -145,6 +155,19 @@ fn run_node(args: &NodeArgs, log_format: LogFormat) -> anyhow::Result<()> {
             drop(reload);
             Err(stale_raft_dir::reexec())
         }
+    }
+}
+
+fn warn_about_host(config: &Config) {
+    if let Some(finding) = access::check_socket_exposure(config) {
+        tracing::warn!(
+            problem = %finding.problem,
+            advice = %finding.advice,
+            "mysqld socket is accessible to other users"
+        );
+    }
+    if let Some((problem, advice)) = open_files::low_limit_warning() {
+        tracing::warn!(problem = %problem, advice = %advice, "open file limit is low");
     }
 }
 

@@ -32,11 +32,8 @@ impl NewAccount {
     fn statements(&self, names_are_exact: bool) -> [(&'static str, String); 3] {
         // The host is `%`, because mysqld sees every proxied client as a local TCP connection.
         let account = format!("{}@'%'", quote(&self.name));
-        let grant_target = match names_are_exact {
-            true => self.database.clone(),
-            false => self.database.replace('_', "\\_").replace('%', "\\%"),
-        };
-        let (database, grant_target) = (quote_name(&self.database), quote_name(&grant_target));
+        let database = quote_name(&self.database);
+        let grant_target = grant_target(&self.database, names_are_exact);
         let password = quote(self.password.expose());
         let create_database = format!("CREATE DATABASE IF NOT EXISTS {database}");
         let create_user = format!("CREATE USER {account} IDENTIFIED BY {password}");
@@ -46,6 +43,14 @@ impl NewAccount {
             ("create the account", create_user),
             ("grant the account access to the database", grant),
         ]
+    }
+}
+
+/// Returns the quoted name with which `GRANT` matches only `database`.
+pub(super) fn grant_target(database: &str, names_are_exact: bool) -> String {
+    match names_are_exact {
+        true => quote_name(database),
+        false => quote_name(&database.replace('_', "\\_").replace('%', "\\%")),
     }
 }
 

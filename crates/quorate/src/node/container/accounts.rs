@@ -1,0 +1,139 @@
+//! Creates the first accounts from the environment variables of MySQL's own image.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{bail, ensure};
+use quorate_mysqld::InitialAccounts;
+use quorate_node::config::Config;
+use quorate_types::{ClusterView, Role, Secret, error_chain};
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use crate::cluster::local_mysqld::connect_local;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+const ACCESS_DENIED: u16 = 1045;
+
+pub(super) fn from_variables(
+    variable: impl Fn(&str) -> anyhow::Result<Option<String>>,
+) -> anyhow::Result<InitialAccounts> {
+    for name in [
+        "MYSQL_ALLOW_EMPTY_PASSWORD",
+        "MYSQL_RANDOM_ROOT_PASSWORD",
+        "MYSQL_ONETIME_PASSWORD",
+    ] {
+        ensure!(
+            variable(name)?.is_none(),
+            "{name} is not supported: remove it. Without MYSQL_ROOT_PASSWORD, root can log in \
+             only from inside the container"
+        );
+    }
+    let user = match (variable("MYSQL_USER")?, variable("MYSQL_PASSWORD")?) {
+        (Some(name), _) if name == "root" => {
+            bail!("MYSQL_USER cannot be root: set MYSQL_ROOT_PASSWORD instead")
+        }
+        (Some(name), _) if name == "quorate" || name.starts_with("quorate_") => {
+            bail!("MYSQL_USER cannot be `{name}`, which is reserved for Quorate's own accounts")
+        }
+        (Some(name), Some(password)) => Some((name, Secret::new(password))),
+        (None, None) => None,
+        _ => bail!("set both MYSQL_USER and MYSQL_PASSWORD, or neither"),
+    };
+    let database = variable("MYSQL_DATABASE")?;
+    ensure!(
+        !database
+            .as_ref()
+            .is_some_and(|name| name.eq_ignore_ascii_case("mysql")),
+        "MYSQL_DATABASE cannot be `mysql`, because the account could then grant itself any privilege"
+    );
+    let root_host = variable("MYSQL_ROOT_HOST")?.unwrap_or_else(|| "%".to_owned());
+    ensure!(
+        !root_host.eq_ignore_ascii_case("localhost"),
+        "MYSQL_ROOT_HOST cannot be localhost: remove it and MYSQL_ROOT_PASSWORD, so that root can \
+         log in only from inside the container"
+    );
+    let root = variable("MYSQL_ROOT_PASSWORD")?.map(|password| (root_host, Secret::new(password)));
+    Ok(InitialAccounts {
+        database,
+        user,
+        root,
+    })
+}
+
+/// Returns once this node's server has the accounts. Creates them if it is the primary.
+///
+/// That waits until all nodes are healthy voters. Until then, a commit may be on one disk only.
+pub(super) async fn create_once(
+    accounts: InitialAccounts,
+    config: Config,
+    views: watch::Receiver<Arc<ClusterView>>,
+) {
+    loop {
+        sleep(POLL_INTERVAL).await;
+        let view = views.borrow().clone();
+        let Some(own) = view.nodes.get(&config.node).filter(|own| own.healthy) else {
+            continue;
+        };
+        if own.executed.contains(InitialAccounts::marker()) {
+            return;
+        }
+        let is_complete = view.nodes.len() > config.peers.len()
+            && view
+                .nodes
+                .values()
+                .all(|node| node.healthy && !node.learner);
+        let result = match connect_local(&config, "root", Secret::default()).await {
+            Ok(mut root) if own.role == Role::Primary && is_complete => {
+                tracing::info!("creating the initial database and accounts");
+                root.create_initial_accounts(&accounts).await
+            }
+            Err(error) if error.server_code() == Some(ACCESS_DENIED) => {
+                tracing::info!(
+                    "ignoring the MYSQL_* variables, because root already has a password"
+                );
+                return;
+            }
+            result => result.map(drop),
+        };
+        if let Err(error) = result {
+            let error = error_chain(&error);
+            tracing::warn!(error, "failed to apply the MYSQL_* variables, will retry");
+            sleep(RETRY_DELAY).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(environment: &str) -> anyhow::Result<InitialAccounts> {
+        from_variables(|name| {
+            let mut pairs = environment
+                .split(' ')
+                .filter_map(|pair| pair.split_once('='));
+            Ok(pairs
+                .find(|(key, _)| *key == name)
+                .map(|(_, value)| value.to_owned()))
+        })
+    }
+
+    #[test]
+    fn rejects_incomplete_and_unsafe_variables() {
+        assert!(parse("").unwrap().root.is_none());
+        assert_eq!(parse("MYSQL_ROOT_PASSWORD=x").unwrap().root.unwrap().0, "%");
+        for environment in [
+            "MYSQL_USER=app",
+            "MYSQL_PASSWORD=x",
+            "MYSQL_USER=root MYSQL_PASSWORD=x",
+            "MYSQL_USER=quorate MYSQL_PASSWORD=x",
+            "MYSQL_DATABASE=MySQL",
+            "MYSQL_ROOT_HOST=localhost",
+            "MYSQL_ALLOW_EMPTY_PASSWORD=1",
+        ] {
+            assert!(parse(environment).is_err(), "{environment}");
+        }
+    }
+}
