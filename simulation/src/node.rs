@@ -166,6 +166,7 @@ async fn start(world: &SharedSimulationState, node: NodeId) -> Result<Node, Erro
         server_version: VERSION.to_owned(),
         wall_clock: std::sync::Arc::new(wall_clock),
         disk_probe: None,
+        downloaded_mysql: None,
         history: None,
         host_name: String::new(),
         sessions_max: usize::MAX,

@@ -4,8 +4,10 @@
 //! Debian's packages are unpacked into a cache directory. The seed is an initialized, empty data
 //! directory that is copied for each new server.
 
+mod architecture;
 pub(crate) mod debian;
 pub(crate) mod installation;
 pub(crate) mod seed;
 pub(crate) mod sources;
+pub(crate) mod transfer;
 pub(crate) mod version;

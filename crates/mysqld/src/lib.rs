@@ -72,6 +72,7 @@ pub use install::installation::{
     find_installed, find_or_fetch,
 };
 pub use install::seed::{TemplateDatadir, TemplateDatadirError, prepare_seed, prepare_seed_with};
+pub use install::transfer::{PackageTreeReader, PackageTreeWriter};
 pub use install::version::{Version, VersionError};
 pub use run::apparmor::check_apparmor;
 pub use run::exec_server::{EXEC_SERVER, exec_server};

@@ -10,6 +10,7 @@ mod audit;
 pub(crate) mod backup;
 pub(crate) mod export;
 pub(crate) mod grpc;
+pub(crate) mod installation;
 pub(crate) mod member_changes;
 pub(crate) mod metrics;
 pub(crate) mod probe;

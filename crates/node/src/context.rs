@@ -46,6 +46,7 @@ pub(crate) struct NodeContext {
     /// The file on mysqld's disk that the disk probe rewrites periodically. `None` disables the
     /// probe.
     pub(crate) disk_probe: Option<PathBuf>,
+    pub(crate) downloaded_mysql: Option<PathBuf>,
     /// The machine's host name, for display only.
     pub(crate) host_name: String,
 

@@ -6,3 +6,4 @@
 
 pub(crate) mod open_files;
 pub(crate) mod parts;
+mod peer_mysql;

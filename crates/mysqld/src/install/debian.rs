@@ -8,25 +8,13 @@ use std::process::Stdio;
 
 use crate::files::lock::FileLock;
 use crate::files::replace::{ignore_not_found, with_suffix};
+use crate::install::architecture::{IS_SUPPORTED, NATIVE};
 use crate::install::sources::{self, AptRepository};
-
-/// Possible paths of the dynamic loader, relative to the root of a package tree. The legacy layout
-/// comes last.
-const LOADER_PATHS: [&str; 2] = [
-    "usr/lib64/ld-linux-x86-64.so.2",
-    "lib64/ld-linux-x86-64.so.2",
-];
-/// The shared library directories, relative to the root of a package tree.
-const LIBRARY_DIRS: [&str; 3] = [
-    "usr/lib/x86_64-linux-gnu",
-    "lib/x86_64-linux-gnu",
-    "usr/lib/mysql/private",
-];
 
 /// An error in downloading or unpacking Debian packages.
 #[derive(Debug, thiserror::Error)]
 pub enum PackageDownloadError {
-    #[error("downloaded Debian packages can only run on x86-64 Linux")]
+    #[error("downloaded Debian packages can only run on x86-64 or ARM64 Linux")]
     UnsupportedArchitecture,
     #[error("`{0}` was not found; downloading packages requires a Debian system")]
     MissingTool(&'static str),
@@ -61,9 +49,9 @@ impl UnpackedPackageDir {
     /// Opens the package tree at `root`. Returns `None` if there is none.
     #[must_use]
     pub fn open(root: &Path) -> Option<Self> {
-        let loader = LOADER_PATHS
+        let loader = ["usr", ""]
             .iter()
-            .map(|path| root.join(path))
+            .map(|prefix| root.join(prefix).join(NATIVE.loader))
             .find(|path| path.is_file())?;
         Some(Self {
             root: root.to_owned(),
@@ -80,7 +68,12 @@ impl UnpackedPackageDir {
     /// relative to the root of the tree.
     #[must_use]
     pub fn argv(&self, program: &Path) -> Vec<OsString> {
-        let libraries = LIBRARY_DIRS.map(|dir| self.root.join(dir).into_os_string());
+        let libraries = [
+            ("usr/lib", NATIVE.triplet),
+            ("lib", NATIVE.triplet),
+            ("usr/lib", "mysql/private"),
+        ]
+        .map(|(parent, name)| self.root.join(parent).join(name).into_os_string());
         let name = program.file_name().unwrap_or(program.as_os_str());
         vec![
             self.loader.clone().into(),
@@ -104,7 +97,7 @@ impl UnpackedPackageDir {
         let mut command = std::process::Command::new(argv.next().unwrap_or_default());
         command.args(argv);
         // MariaDB's client library loads its authentication plugins from this directory.
-        let plugins = "usr/lib/x86_64-linux-gnu/libmariadb3/plugin";
+        let plugins = format!("usr/lib/{}/libmariadb3/plugin", NATIVE.triplet);
         command.env("MARIADB_PLUGIN_DIR", self.root.join(plugins));
         // sysbench finds its bundled Lua scripts through `LUA_PATH`.
         let scripts = self.root.join("usr/share/sysbench/?.lua");
@@ -165,7 +158,7 @@ async fn fetch(
     if let Some(tree) = UnpackedPackageDir::open(&target) {
         return Ok(tree);
     }
-    if !cfg!(all(target_arch = "x86_64", target_os = "linux")) {
+    if !IS_SUPPORTED {
         return Err(PackageDownloadError::UnsupportedArchitecture);
     }
     let repositories = match release {
@@ -251,7 +244,7 @@ async fn download_and_unpack(
 /// Returns an apt configuration with private package lists, cache and state, and without the
 /// system's preferences.
 fn apt_conf(dir: &Path) -> String {
-    let dir = dir.display();
+    let (dir, architecture) = (dir.display(), NATIVE.name);
     format!(
         "Dir::Etc::sourcelist \"{dir}/sources.list\";\n\
          Dir::Etc::sourceparts \"{dir}/parts\";\n\
@@ -262,8 +255,8 @@ fn apt_conf(dir: &Path) -> String {
          Dir::State::status \"{dir}/status\";\n\
          Dir::Cache \"{dir}/cache\";\n\
          Dir::Log \"{dir}\";\n\
-         APT::Architecture \"amd64\";\n\
-         APT::Architectures {{ \"amd64\"; }};\n\
+         APT::Architecture \"{architecture}\";\n\
+         APT::Architectures {{ \"{architecture}\"; }};\n\
          APT::Sandbox::User \"\";\n\
          APT::Install-Recommends \"false\";\n\
          Acquire::Languages \"none\";\n\

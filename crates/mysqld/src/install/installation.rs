@@ -8,6 +8,8 @@ use crate::child::{path_option, short_lived_command};
 use crate::install::debian::{PackageDownloadError, UnpackedPackageDir, fetch_mysql_packages};
 use crate::install::version::{Version, VersionError};
 
+/// The name of the package tree with MySQL in the cache directory.
+pub(super) const MYSQL_TREE: &str = "mysql";
 /// The path of mysqld, relative to the root of a package tree.
 const MYSQLD_IN_TREE: &str = "usr/sbin/mysqld";
 
@@ -105,7 +107,7 @@ pub async fn find_or_fetch(
         }
     }
     let packages = ["mysql-server-core", "mysql-client-core"];
-    let tree = fetch_mysql_packages("mysql", &packages, &options.cache, progress).await;
+    let tree = fetch_mysql_packages(MYSQL_TREE, &packages, &options.cache, progress).await;
     let tree = tree.map_err(|source| InstallationSearchError::Fetch {
         cache: options.cache.clone(),
         skipped_hint,
@@ -126,7 +128,7 @@ pub async fn find_installed(
     {
         return Ok(Some(installation));
     }
-    match UnpackedPackageDir::open(&options.cache.join("mysql")) {
+    match UnpackedPackageDir::open(&options.cache.join(MYSQL_TREE)) {
         Some(tree) => MysqlInstallation::from_package_tree(tree).await.map(Some),
         None => Ok(None),
     }
@@ -202,6 +204,17 @@ impl MysqlInstallation {
     #[must_use]
     pub fn executable(&self) -> &Path {
         self.mysqld.first().map_or(Path::new(""), Path::new)
+    }
+
+    /// Returns the directory of the packages, if Quorate downloaded this installation to `cache`.
+    #[must_use]
+    pub fn downloaded_dir(&self, cache: &Path) -> Option<&Path> {
+        match &self.location {
+            InstallLocation::Tree(tree) if tree.root() == cache.join(MYSQL_TREE) => {
+                Some(tree.root())
+            }
+            InstallLocation::Tree(_) | InstallLocation::System { .. } => None,
+        }
     }
 
     /// Returns the path of the mysqld binary, for use in messages.

@@ -3,6 +3,8 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+use crate::install::architecture::NATIVE;
+
 const SOURCES_LIST: &str = "/etc/apt/sources.list";
 const SOURCES_DIR: &str = "/etc/apt/sources.list.d";
 
@@ -18,14 +20,30 @@ pub(crate) struct AptRepository {
 impl AptRepository {
     /// Returns whether this is a mirror of Debian's main archive, which has all releases.
     pub(crate) fn is_main_archive(&self) -> bool {
-        self.uri.trim_end_matches('/').ends_with("/debian")
+        self.first_mirror()
+            .trim_end_matches('/')
+            .ends_with("/debian")
             && self.components.iter().any(|c| c == "main")
     }
 
     /// Returns whether this is an official Debian repository. Third-party repositories may be
     /// unreachable or need a signing key.
     fn is_debian(&self) -> bool {
-        self.is_main_archive() || self.uri.contains("/debian-security")
+        self.is_main_archive() || self.first_mirror().contains("/debian-security")
+    }
+
+    /// Returns the URI or, if that names a list of mirrors as on Debian's cloud images, the first
+    /// entry of the list.
+    fn first_mirror(&self) -> String {
+        let Some(file) = self.uri.strip_prefix("mirror+file:") else {
+            return self.uri.clone();
+        };
+        let list = std::fs::read_to_string(file).unwrap_or_default();
+        let mut mirrors = list
+            .lines()
+            .filter_map(|line| line.split_whitespace().next());
+        let first = mirrors.find(|mirror| !mirror.starts_with('#'));
+        first.unwrap_or_default().to_owned()
     }
 
     pub(crate) fn with_suite(mut self, suite: &str) -> Self {
@@ -43,7 +61,10 @@ impl AptRepository {
             .unwrap_or_default();
         let (uri, suite) = (&self.uri, &self.suite);
         let components = self.components.join(" ");
-        format!("deb [arch=amd64{signed_by}] {uri} {suite} {components}")
+        format!(
+            "deb [arch={}{signed_by}] {uri} {suite} {components}",
+            NATIVE.name
+        )
     }
 }
 
@@ -172,9 +193,26 @@ mod tests {
         assert_eq!(from_list, from_deb822);
         assert_eq!(
             from_list[0].clone().with_suite("sid").to_source_line(),
-            "deb [arch=amd64 signed-by=/k.gpg] http://mirror.example/debian sid main"
+            format!(
+                "deb [arch={} signed-by=/k.gpg] http://mirror.example/debian sid main",
+                NATIVE.name
+            )
         );
         assert!(from_list[0].is_main_archive());
+    }
+
+    #[test]
+    fn recognizes_debian_behind_mirror_list() {
+        let list = tempfile::NamedTempFile::new().unwrap();
+        let line = format!("deb mirror+file://{} stable main", list.path().display());
+        let repository = parse_line(&line).unwrap();
+        assert!(!repository.is_debian());
+        std::fs::write(
+            &list,
+            "# mirrors\n\nhttps://mirror.example/debian\tpriority:1\n",
+        )
+        .unwrap();
+        assert!(repository.is_main_archive());
     }
 
     #[test]

@@ -9,10 +9,11 @@ use quorate_wire::v1::admin_server::Admin;
 use quorate_wire::v1::{
     AcceptErrantReply, AcceptErrantRequest, AlterTableReply, AlterTableRequest, ChangeMemberReply,
     ChangeMemberRequest, CheckReply, CheckRequest, ChecksumTableRequest, CloneReply, CloneRequest,
-    ExportRequest, FollowReply, FollowRequest, ForceServerReply, ForceServerRequest, HoldReply,
-    HoldRequest, JoinReply, JoinRequest, JudgeServerReply, JudgeServerRequest, LeaderHint,
-    MembersReply, MembersRequest, NodeStatusReply, NodeStatusRequest, OrderedBy, StatusReply,
-    StatusRequest, SwitchoverReply, SwitchoverRequest, VerdictReply, VerdictRequest, VerifyRequest,
+    CopyInstallationRequest, ExportRequest, FollowReply, FollowRequest, ForceServerReply,
+    ForceServerRequest, HoldReply, HoldRequest, JoinReply, JoinRequest, JudgeServerReply,
+    JudgeServerRequest, LeaderHint, MembersReply, MembersRequest, NodeStatusReply,
+    NodeStatusRequest, OrderedBy, StatusReply, StatusRequest, SwitchoverReply, SwitchoverRequest,
+    VerdictReply, VerdictRequest, VerifyRequest,
 };
 use tokio::time::{Instant, sleep};
 use tokio_stream::wrappers::ReceiverStream;
@@ -24,6 +25,7 @@ use crate::api::audit::{
 };
 use crate::api::backup::BackupService;
 use crate::api::export::{BinlogExporter, ExportStreamItem};
+use crate::api::installation::{self, InstallationStream};
 use crate::api::server_check::check_server;
 use crate::context::NodeContext;
 use crate::follow::FollowHandler;
@@ -264,6 +266,16 @@ impl Admin for AdminService {
             Err(error @ ClonePermitError::NotLeader) => Err(unavailable(error)),
             Err(error) => Ok(Response::new(reply(None, error.to_string()))),
         }
+    }
+
+    type CopyInstallationStream = InstallationStream;
+
+    async fn copy_installation(
+        &self,
+        request: Request<CopyInstallationRequest>,
+    ) -> RpcResult<InstallationStream> {
+        let downloaded = self.context.downloaded_mysql.as_deref();
+        installation::send(downloaded, &require_node_caller(request)?).map(Response::new)
     }
 
     type ExportBinlogStream = ReceiverStream<ExportStreamItem>;

@@ -37,6 +37,8 @@ pub struct NodeDependencies<N: Net, H: Host, D: LogDisk> {
     pub wall_clock: Arc<dyn Fn() -> u64 + Send + Sync>,
     /// A file on mysqld's disk that the node writes periodically to detect a hung disk.
     pub disk_probe: Option<PathBuf>,
+    /// The directory of the MySQL installation, if Quorate downloaded it. New nodes copy it.
+    pub downloaded_mysql: Option<PathBuf>,
     /// The file that stores the last day of history for the dashboard. Without it, the history is
     /// lost when the process exits.
     pub history: Option<PathBuf>,

@@ -12,10 +12,11 @@ use quorate_wire::v1::admin_server::{Admin, AdminServer};
 use quorate_wire::v1::{
     AcceptErrantReply, AcceptErrantRequest, AlterTableReply, AlterTableRequest, ChangeMemberReply,
     ChangeMemberRequest, CheckReply, CheckRequest, ChecksumTableRequest, CloneReply, CloneRequest,
-    ExportRequest, FollowReply, FollowRequest, ForceServerReply, ForceServerRequest, HoldReply,
-    HoldRequest, JoinReply, JoinRequest, JudgeServerReply, JudgeServerRequest, MembersReply,
-    MembersRequest, NodeStatusReply, NodeStatusRequest, StatusReply, StatusRequest,
-    SwitchoverReply, SwitchoverRequest, VerdictReply, VerdictRequest, VerifyRequest,
+    CopyInstallationRequest, ExportRequest, FollowReply, FollowRequest, ForceServerReply,
+    ForceServerRequest, HoldReply, HoldRequest, JoinReply, JoinRequest, JudgeServerReply,
+    JudgeServerRequest, MembersReply, MembersRequest, NodeStatusReply, NodeStatusRequest,
+    StatusReply, StatusRequest, SwitchoverReply, SwitchoverRequest, VerdictReply, VerdictRequest,
+    VerifyRequest,
 };
 use quorate_wire::{NodeStatusReport, RaftRole};
 use tokio::sync::oneshot;
@@ -25,6 +26,7 @@ use tonic::{Request, Response, Status};
 
 use crate::announce::serve_unjoined;
 use crate::api::export::ExportStreamItem;
+use crate::api::installation::InstallationStream;
 use crate::api::metrics::waiting_node_registry;
 use crate::config::Config;
 use crate::http::{HealthCheckError, StatusJson, StatusSource};
@@ -197,6 +199,15 @@ impl Admin for UnjoinedNodeService {
     }
 
     async fn join(&self, _: Request<JoinRequest>) -> RpcResult<JoinReply> {
+        Err(self.not_in_cluster())
+    }
+
+    type CopyInstallationStream = InstallationStream;
+
+    async fn copy_installation(
+        &self,
+        _: Request<CopyInstallationRequest>,
+    ) -> RpcResult<InstallationStream> {
         Err(self.not_in_cluster())
     }
 

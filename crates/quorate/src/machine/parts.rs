@@ -8,7 +8,7 @@ use anyhow::Context;
 use quorate_mysqld::{
     DatadirOrProcessError, Host, InstallationSearchOptions, LocalMysqldManager, LocalMysqldOptions,
     MysqlInstallation, MysqldSettings, PreflightFinding, Severity, TemplateDatadir, Version,
-    check_apparmor, default_cache, find_or_fetch, prepare_seed_with,
+    check_apparmor, default_cache, prepare_seed_with,
 };
 use quorate_net::{Net, TokioNet};
 use quorate_node::NodeDependencies;
@@ -17,7 +17,7 @@ use quorate_storage::{SledDisk, SledOptions};
 use quorate_types::NodeId;
 use tokio::runtime::Handle;
 
-use crate::machine::open_files;
+use crate::machine::{open_files, peer_mysql};
 use crate::output::time::{now, to_unix_ms};
 
 /// Returns the working directory of `quorate follow copy`. It is next to the data directory, so
@@ -127,11 +127,7 @@ pub(crate) async fn server_parts(
 ) -> anyhow::Result<NodeDependencies<TokioNet, LocalMysqldManager, SledDisk>> {
     let cache = default_cache();
     let search = find_options(config);
-    let installation = find_or_fetch(
-        &search,
-        &|step| tracing::info!(step = %step, "locating MySQL"),
-    )
-    .await?;
+    let installation = peer_mysql::find_copy_or_fetch(config, &search).await?;
     let settings = settings(config)?;
     let seed = prepare_seed_with(&installation, &cache, &settings.options_fixed_at_init()).await;
     let seed = seed.map_err(|error| match check_confinement(config, &installation) {
@@ -187,6 +183,8 @@ fn assemble_parts(
         .with_context(|| format!("failed to create directory {}", raft_dir.display()))?;
     Ok(NodeDependencies {
         net: TokioNet,
+        downloaded_mysql: (host.options().installation.downloaded_dir(&default_cache()))
+            .map(Path::to_owned),
         host,
         open_log: Box::new(move || SledDisk::open(&raft_dir, &options)),
         exec: quorate_consensus::LogWriterExecutionMode::WriterThread,

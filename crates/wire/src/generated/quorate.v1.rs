@@ -2228,6 +2228,18 @@ pub struct CloneReply {
     pub leader: ::core::option::Option<LeaderHint>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CopyInstallationRequest {
+    /// The caller's processor architecture: `x86_64` or `aarch64`.
+    #[prost(string, tag = "1")]
+    pub architecture: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CopyInstallationReply {
+    /// The next part of the archive. An empty part marks its end.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub data: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ExportRequest {
     /// The GTIDs that the client already has, which are not exported. Usually empty.
     #[prost(bytes = "bytes", tag = "1")]
@@ -3171,6 +3183,32 @@ pub mod admin_client {
             req.extensions_mut().insert(GrpcMethod::new("quorate.v1.Admin", "Members"));
             self.inner.unary(req, path, codec).await
         }
+        /// Streams the MySQL installation that this node has downloaded, as a tar archive. Fails with
+        /// NOT_FOUND if the node runs another installation, or has another architecture.
+        pub async fn copy_installation(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CopyInstallationRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::CopyInstallationReply>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.v1.Admin/CopyInstallation",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.v1.Admin", "CopyInstallation"));
+            self.inner.server_streaming(req, path, codec).await
+        }
         /// Adds, promotes or removes a member. Any node forwards the request to the leader, which makes
         /// one change at a time.
         pub async fn change_member(
@@ -3444,6 +3482,21 @@ pub mod admin_server {
             &self,
             request: tonic::Request<super::MembersRequest>,
         ) -> std::result::Result<tonic::Response<super::MembersReply>, tonic::Status>;
+        /// Server streaming response type for the CopyInstallation method.
+        type CopyInstallationStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::CopyInstallationReply, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Streams the MySQL installation that this node has downloaded, as a tar archive. Fails with
+        /// NOT_FOUND if the node runs another installation, or has another architecture.
+        async fn copy_installation(
+            &self,
+            request: tonic::Request<super::CopyInstallationRequest>,
+        ) -> std::result::Result<
+            tonic::Response<Self::CopyInstallationStream>,
+            tonic::Status,
+        >;
         /// Adds, promotes or removes a member. Any node forwards the request to the leader, which makes
         /// one change at a time.
         async fn change_member(
@@ -4141,6 +4194,53 @@ pub mod admin_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.v1.Admin/CopyInstallation" => {
+                    #[allow(non_camel_case_types)]
+                    struct CopyInstallationSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::ServerStreamingService<
+                        super::CopyInstallationRequest,
+                    > for CopyInstallationSvc<T> {
+                        type Response = super::CopyInstallationReply;
+                        type ResponseStream = T::CopyInstallationStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CopyInstallationRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::copy_installation(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CopyInstallationSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
