@@ -185,6 +185,13 @@ pub trait Host: Clone + Send + Sync + 'static {
     /// Creates the data directory as a complete, synced copy of the seed, and claims it.
     fn create_datadir(&self) -> impl Future<Output = Result<(), DatadirOrProcessError>> + Send;
 
+    /// Like [`Self::create_datadir`], but the directory never exists without `marker`. After a crash,
+    /// an unmarked directory could not be told from an operator's data.
+    fn create_marked_datadir(
+        &self,
+        marker: &DatadirMarker,
+    ) -> impl Future<Output = Result<(), DatadirOrProcessError>> + Send;
+
     /// Removes the data directory. Fails if it is in use.
     fn remove_datadir(&self) -> impl Future<Output = Result<(), DatadirOrProcessError>> + Send;
 

@@ -132,6 +132,14 @@ impl Host for SimulatedHost {
         Ok(())
     }
 
+    async fn create_marked_datadir(
+        &self,
+        marker: &DatadirMarker,
+    ) -> Result<(), DatadirOrProcessError> {
+        self.create_datadir().await?;
+        self.write_marker(marker)
+    }
+
     async fn remove_datadir(&self) -> Result<(), DatadirOrProcessError> {
         if !self.is_datadir_free()? {
             return Err(DatadirOrProcessError::InUse);

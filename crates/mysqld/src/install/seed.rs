@@ -118,12 +118,27 @@ impl TemplateDatadir {
     /// Copies the seed to `datadir`, which must not exist. The directory appears complete and
     /// synced, or not at all.
     pub fn copy_to(&self, datadir: &Path) -> Result<(), TemplateDatadirError> {
+        self.copy_with(datadir, None)
+    }
+
+    /// Like [`Self::copy_to`], with an additional file that is given by its name and contents.
+    pub(crate) fn copy_with(
+        &self,
+        datadir: &Path,
+        extra_file: Option<(&str, String)>,
+    ) -> Result<(), TemplateDatadirError> {
         if datadir.exists() {
             return Err(TemplateDatadirError::Exists(datadir.to_owned()));
         }
         let partial = with_suffix(datadir, ".partial");
         remove_dir(&partial)?;
         copy_dir(&self.dir, &partial)?;
+        if let Some((name, text)) = extra_file {
+            let file = partial.join(name);
+            std::fs::write(&file, text).map_err(io_error("write", &file))?;
+            sync(&file)?;
+            sync(&partial)?;
+        }
         std::fs::rename(&partial, datadir)
             .map_err(io_error("move the new data directory to", datadir))?;
         datadir.parent().map_or(Ok(()), sync)

@@ -209,6 +209,22 @@ impl LocalMysqldManager {
         version.map_err(io_error("read the last binlog file in", self.datadir()))
     }
 
+    async fn copy_seed(
+        &self,
+        extra_file: Option<(&'static str, String)>,
+    ) -> Result<(), DatadirOrProcessError> {
+        let host = self.clone();
+        let copy = move || {
+            host.options
+                .seed
+                .copy_with(&host.options.datadir, extra_file)
+        };
+        self.run_exclusive(copy).await?;
+        self.claim()?
+            .then_some(())
+            .ok_or(DatadirOrProcessError::NotOwned)
+    }
+
     fn spawn(&self, settings: &MysqldSettings) -> Result<ServerProcess, DatadirOrProcessError> {
         let options = &self.options;
         let open = || {
@@ -372,12 +388,14 @@ impl Host for LocalMysqldManager {
     }
 
     async fn create_datadir(&self) -> Result<(), DatadirOrProcessError> {
-        let host = self.clone();
-        self.run_exclusive(move || host.options.seed.copy_to(&host.options.datadir))
-            .await?;
-        self.claim()?
-            .then_some(())
-            .ok_or(DatadirOrProcessError::NotOwned)
+        self.copy_seed(None).await
+    }
+
+    async fn create_marked_datadir(
+        &self,
+        marker: &DatadirMarker,
+    ) -> Result<(), DatadirOrProcessError> {
+        self.copy_seed(Some((MARKER_FILE, marker.to_text()))).await
     }
 
     async fn remove_datadir(&self) -> Result<(), DatadirOrProcessError> {

@@ -94,11 +94,11 @@ impl<N: Net, H: Host> JobRunner<N, H> {
             return self.start_read_only(state, passwords).await;
         }
         self.set_progress("creating the data directory");
-        state.host.create_datadir().await?;
-        state.host.write_marker(&DatadirMarker {
+        let marker = DatadirMarker {
             executed: Some(GtidSet::new()),
             ..self.context.new_marker()
-        })?;
+        };
+        state.host.create_marked_datadir(&marker).await?;
         self.start_read_only(state, StartupPasswordResetMode::Reset)
             .await
     }
