@@ -15,6 +15,8 @@ const LISTED_KEYS_MAX: usize = 1000;
 const COMPOSITE_KEYS_MAX: usize = 200;
 /// The maximum size of the keys in one condition. A prefix key may have values of any length.
 const KEY_BYTES_MAX: usize = 1 << 20;
+/// The longest prefix that InnoDB can index in `utf8mb4`.
+const SORTED_PREFIX_CHARS: usize = 768;
 
 /// Consecutive rows in the order of the key.
 pub(super) struct KeyRange {
@@ -188,10 +190,14 @@ impl KeyedTable {
                 .iter()
                 .map(|(_, alias, column)| column.kind.select(alias)),
         );
+        // A complete value may not fit into the sort buffer.
         let order = comma_list(
             aliased
                 .iter()
-                .map(|(_, alias, column)| sort_order(alias, column)),
+                .map(|(_, alias, column)| match column.is_prefix {
+                    true => sort_order(&format!("LEFT({alias}, {SORTED_PREFIX_CHARS})"), column),
+                    false => sort_order(alias, column),
+                }),
         );
         let (mut bound, mut within_bound) = (None, "TRUE".to_owned());
         loop {
