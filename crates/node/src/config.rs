@@ -54,7 +54,7 @@ pub struct Config {
     /// Whether this node joins as a non-voting learner until it is promoted. Only used when the
     /// node first joins; afterwards the Raft log records whether it votes. Default: false.
     pub learner: bool,
-    /// Whether the node with the lowest id bootstraps a cluster once all nodes have confirmed that
+    /// Whether the node with the lowest id bootstraps a cluster once all others have confirmed that
     /// they are empty. Default: false.
     pub auto_bootstrap: bool,
     pub listen: ListenConfig,

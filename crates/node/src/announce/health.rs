@@ -120,6 +120,8 @@ impl HealthProbeEvaluator {
             && (!own.learner || member.standing == Standing::Learner);
         let is_current = match own.role {
             Role::Primary => self.is_primary(),
+            // A new voter counts only once the membership change is complete.
+            _ if context.raft_view().joint => false,
             // After a start, the lag in time counts from zero however much is missing.
             _ if own.lag_transactions > context.config.read_only.max_lag_transactions => false,
             _ => !own.may_differ() && self.lag().is_some_and(|lag| lag <= READY_LAG_MAX),

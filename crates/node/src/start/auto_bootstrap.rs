@@ -23,8 +23,9 @@ use crate::start::error::StartError;
 /// cluster, in the response to a request that it has already sent.
 const CONFIRMATION_TIME: Duration = POLL_TIMEOUT.saturating_mul(2);
 
-/// Returns whether this node has no MySQL data, no log entries and no snapshot, and has never voted.
-pub(super) fn is_empty(disk: &impl LogDisk, host: &impl Host) -> Result<bool, StartError> {
+/// Returns whether this node has nothing of a cluster: no vote, log entry or snapshot, and no data
+/// directory with a marker.
+pub(super) fn is_new(disk: &impl LogDisk, host: &impl Host) -> Result<bool, StartError> {
     let log = disk.reader();
     for key in [RaftMetadataKey::Vote, RaftMetadataKey::Snapshot] {
         if log.meta(key).map_err(StartError::Log)?.is_some() {
@@ -33,7 +34,8 @@ pub(super) fn is_empty(disk: &impl LogDisk, host: &impl Host) -> Result<bool, St
     }
     // A clone that was interrupted in its final step has its data under another name.
     host.finish_replacement()?;
-    Ok(log.bounds().map_err(StartError::Log)?.is_none() && !host.datadir_exists())
+    let has_marker = host.datadir_exists() && host.read_marker()?.is_some();
+    Ok(log.bounds().map_err(StartError::Log)?.is_none() && !has_marker)
 }
 
 /// Returns the ids of all configured nodes, in ascending order.
@@ -76,7 +78,7 @@ pub(super) async fn find_cluster_or_confirm<N: Net>(
         } else if round.iter().all(|(_, result)| result.is_ok())
             && requested_at >= unchanged_since + CONFIRMATION_TIME
         {
-            tracing::info!("all nodes are empty, bootstrapping a new cluster");
+            tracing::info!("all peers are empty, bootstrapping a new cluster");
             return None;
         }
         sleep(POLL_INTERVAL).await;

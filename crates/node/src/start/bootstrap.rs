@@ -8,7 +8,7 @@ use quorate_types::{ClusterId, SplitMix64};
 
 use crate::context::NodeContext;
 use crate::identity::RaftDirIdentity;
-use crate::start::auto_bootstrap::{find_cluster_or_confirm, initial_members, is_empty};
+use crate::start::auto_bootstrap::{find_cluster_or_confirm, initial_members, is_new};
 use crate::start::cluster_id::{BootstrapError, ClusterFinder};
 use crate::start::error::StartError;
 use crate::start::existing_data::{BootstrapDataFingerprint, ExistingDatadir, wait_for_leadership};
@@ -25,7 +25,7 @@ pub(crate) struct PendingBootstrap {
 /// Gives `identity` a cluster id if it needs one, and saves it.
 ///
 /// Without `bootstrap`, waits for a peer that belongs to a cluster, or for an automatic bootstrap,
-/// and serves a waiting status meanwhile. With `bootstrap`, generates a new id, and prepares any
+/// and serves a waiting status meanwhile. A bootstrap generates a new id, and prepares any
 /// existing data in the data directory.
 pub(crate) async fn find_cluster<N: Net, H: Host>(
     finder: ClusterFinder<'_, N>,
@@ -41,21 +41,16 @@ pub(crate) async fn find_cluster<N: Net, H: Host>(
         initializes_raft: bootstrap,
         baseline: None,
     };
-    // An empty node searches again even if it has an id, which may be from an interrupted bootstrap.
-    let is_automatic = !bootstrap && config.auto_bootstrap && is_empty(disk, data.host)?;
+    // A new node searches again even if it has an id, which may be from an interrupted bootstrap.
+    let is_automatic = !bootstrap && config.auto_bootstrap && is_new(disk, data.host)?;
     if identity.cluster.is_some() && !is_automatic {
         return Ok(pending);
     }
     if bootstrap {
         identity.cluster = Some(finder.new_cluster_id(data.host, random).await?);
-        identity.has_existing_data = data.is_present()?;
-        if identity.has_existing_data {
-            tracing::info!("found existing data in the data directory, bootstrapping from it");
-            pending.baseline = Some(data.prepare().await?);
-        }
     } else {
         let mut waiting = UnjoinedNodeService::new(config, identity.incarnation);
-        if is_automatic {
+        if is_automatic && !data.host.datadir_exists() {
             waiting.confirm_empty(initial_members(config));
         }
         let search = async {
@@ -67,6 +62,11 @@ pub(crate) async fn find_cluster<N: Net, H: Host>(
         let found = waiting.serve_until(listeners, finder.tls, search).await;
         pending.initializes_raft = found.is_none();
         identity.cluster = found.or_else(|| Some(ClusterId::generate(random.next_u64(), true)));
+    }
+    identity.has_existing_data = pending.initializes_raft && data.is_present()?;
+    if identity.has_existing_data {
+        tracing::info!("found existing data in the data directory, bootstrapping from it");
+        pending.baseline = Some(data.prepare().await?);
     }
     identity.save(disk).map_err(StartError::Log)?;
     Ok(pending)

@@ -17,7 +17,9 @@ use crate::peers::clients::AdminConnection;
 use crate::shared_state::reported_state::ReportedState;
 use crate::shared_state::status_refresh::REPORT_OVERDUE;
 use crate::tasks::BackgroundTasks;
-use crate::view::status_stream::{self, REPEAT_INTERVAL, REPORT_INTERVAL, StatusStream};
+use crate::view::status_stream::{
+    self, REPEAT_INTERVAL, REPORT_INTERVAL, STREAM_DURATION, StatusStream,
+};
 
 /// The timeout of a status request to a peer.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -114,6 +116,7 @@ impl PeerWatcher {
                 if let Some(mut stream) = rest {
                     let limit = REPEAT_INTERVAL + RESPONSE_TIMEOUT;
                     while let Ok(Some(Ok(reply))) = timeout(limit, stream.next()).await
+                        && requested_at.elapsed() < STREAM_DURATION + RESPONSE_TIMEOUT
                         && self.store(reply, requested_at)
                     {}
                 }

@@ -14,8 +14,10 @@ use crate::peers::clients::AdminConnection;
 pub(super) const REPORT_INTERVAL: Duration = Duration::from_millis(100);
 /// The interval at which a node repeats an unchanged status, to show that it is alive.
 pub(super) const REPEAT_INTERVAL: Duration = Duration::from_millis(300);
-/// The number of intervals after which a stream ends. This limits the backlog on a slow link.
+/// The number of intervals after which a stream ends.
 const INTERVALS_PER_STREAM: u32 = 20;
+/// Reports that arrive much later than this after the request are a backlog, and no longer current.
+pub(super) const STREAM_DURATION: Duration = REPORT_INTERVAL.saturating_mul(INTERVALS_PER_STREAM);
 
 pub(crate) type StatusStream = BoxStream<'static, Result<NodeStatusReply, Status>>;
 

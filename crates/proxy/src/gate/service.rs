@@ -38,7 +38,7 @@ const IMMEDIATE_CLOSES: u64 = 16;
 /// The other connections stay open for this long, which usually covers the rest of a switchover.
 const CLOSE_DELAY: Duration = Duration::from_millis(200);
 /// The closing of many connections is spread over this many milliseconds. A session that holds a
-/// table lock delays the demotion, so the total must stay below its minimum timeout of one second.
+/// table lock delays the demotion, so this must stay well below `timing.demote_bound_ms`.
 const CLOSE_SPREAD_MS: u64 = 400;
 /// How often a blocked request checks whether the lease has been regained.
 const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(5);

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use quorate_mysqld::{
-    InstallationSearchOptions, MysqlInstallation, PackageTreeWriter, Version, find_installed,
-    find_or_fetch,
+    InstallationSearchOptions, LocalMysqldManager, MysqlInstallation, PackageTreeWriter, Version,
+    find_installed, find_or_fetch,
 };
 use quorate_net::{ClusterTls, TokioNet};
 use quorate_node::config::Config;
@@ -15,6 +15,7 @@ use quorate_types::{NodeId, Role};
 use quorate_wire::NodeStatusReport;
 use quorate_wire::v1::{CopyInstallationRequest, NodeStatusRequest};
 use tokio::time::timeout;
+use tonic::{Code, Status};
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// The longest wait for the next part of an installation.
@@ -39,18 +40,7 @@ pub(super) async fn find_copy_or_fetch(
     let has_data = config.mysql_dir().exists();
     let is_missing = search.explicit.is_none() && find_installed(search).await?.is_none();
     if is_missing {
-        for mut peer in running_peers(config).await {
-            tracing::info!(peer = %peer.node, version = %peer.version, "copying MySQL from a peer");
-            match copy(&mut peer.client, &search.cache).await {
-                Ok(()) => break,
-                Err(error) => {
-                    tracing::info!(
-                        error = format!("{error:#}"),
-                        "failed to copy MySQL from a peer"
-                    );
-                }
-            }
-        }
+        copy_from_any_peer(config, &search.cache).await?;
     }
     let progress = |step: &str| tracing::info!(step = %step, "locating MySQL");
     let installation = find_or_fetch(search, &progress).await?;
@@ -73,6 +63,35 @@ pub(super) async fn find_copy_or_fetch(
         }
     }
     Ok(installation)
+}
+
+/// Does nothing if no peer offers a suitable installation. Fails if all transfers break off, because
+/// falling back to Debian would cache what may be the wrong series.
+async fn copy_from_any_peer(config: &Config, cache: &Path) -> anyhow::Result<()> {
+    // During an upgrade of MySQL, the peers run different series.
+    let data = LocalMysqldManager::without_server(&config.dir).data_version()?;
+    let mut peers = running_peers(config).await;
+    peers.retain(|peer| data.is_none_or(|data| data.same_series(peer.version)));
+    let mut result = Ok(());
+    for Peer {
+        node,
+        version,
+        mut client,
+        ..
+    } in peers
+    {
+        tracing::info!(peer = %node, %version, "copying MySQL from a peer");
+        let Err(error) = copy(&mut client, cache).await else {
+            return Ok(());
+        };
+        match error.downcast_ref().map(Status::code) {
+            Some(Code::NotFound | Code::Unimplemented) => {
+                tracing::info!(peer = %node, "the peer has no MySQL installation to copy");
+            }
+            _ => result = Err(error.context(format!("failed to copy MySQL from node {node}"))),
+        }
+    }
+    result
 }
 
 /// Returns the peers that report a server version, with the primary last. Returns none without TLS,

@@ -64,7 +64,7 @@ pub(super) fn from_variables(
 
 /// Returns once this node's server has the accounts. Creates them if it is the primary.
 ///
-/// That waits until all nodes are healthy voters. Until then, a commit may be on one disk only.
+/// That waits until a majority of the nodes has joined. Until then, a commit may be on one disk only.
 pub(super) async fn create_once(
     accounts: InitialAccounts,
     config: Config,
@@ -76,16 +76,18 @@ pub(super) async fn create_once(
         let Some(own) = view.nodes.get(&config.node).filter(|own| own.healthy) else {
             continue;
         };
-        if own.executed.contains(InitialAccounts::marker()) {
+        // A cluster that follows an external source gets its accounts from there.
+        let is_following = view.nodes.values().any(|node| node.following.is_some());
+        if is_following || own.executed.contains(InitialAccounts::marker()) {
             return;
         }
-        let is_complete = view.nodes.len() > config.peers.len()
-            && view
-                .nodes
-                .values()
-                .all(|node| node.healthy && !node.learner);
+        let voters = view
+            .nodes
+            .values()
+            .filter(|node| node.healthy && !node.learner);
+        let has_majority = voters.count() * 2 > config.peers.len() + 1;
         let result = match connect_local(&config, "root", Secret::default()).await {
-            Ok(mut root) if own.role == Role::Primary && is_complete => {
+            Ok(mut root) if own.role == Role::Primary && has_majority => {
                 tracing::info!("creating the initial database and accounts");
                 root.create_initial_accounts(&accounts).await
             }
