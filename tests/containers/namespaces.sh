@@ -17,7 +17,7 @@ check_usage() {
 
 require_debian_packages() {
   local package missing=()
-  for package in catatonit iproute2 iptables runc "$@"; do
+  for package in "$@"; do
     [ "$(dpkg-query --show --showformat '${db:Status-Status}' "$package" 2>/dev/null)" = installed ] || missing+=("$package")
   done
   [ ${#missing[@]} = 0 ] || fail "missing Debian packages; run: apt-get install --no-install-recommends ${missing[*]}"

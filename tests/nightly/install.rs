@@ -4,3 +4,4 @@ mod bootstrap;
 mod debian_package;
 mod first_day;
 mod fixed_options;
+mod mysql_copy;
