@@ -15,8 +15,6 @@ const LISTED_KEYS_MAX: usize = 1000;
 const COMPOSITE_KEYS_MAX: usize = 200;
 /// The maximum size of the keys in one condition. A prefix key may have values of any length.
 const KEY_BYTES_MAX: usize = 1 << 20;
-/// The longest prefix that InnoDB can index in `utf8mb4`.
-const SORTED_PREFIX_CHARS: usize = 768;
 
 /// Consecutive rows in the order of the key.
 pub(super) struct KeyRange {
@@ -63,12 +61,8 @@ impl KeyedTable {
             )
         };
         let cheapest = definition.columns.iter().min_by_key(cost);
-        let uncovered = cheapest.map(|column| {
-            format!(
-                ", {name}.{} IS NULL AS quorate_uncovered",
-                quote_name(&column.name)
-            )
-        });
+        let uncovered =
+            cheapest.map(|column| format!(", {name}.{} IS NULL", quote_name(&column.name)));
         Self {
             name,
             index: quote_name(index),
@@ -144,21 +138,17 @@ impl KeyedTable {
             }
             None => "TRUE".to_owned(),
         };
-        let offset = rows.max(1) - 1;
-        let last_key = if self.columns.iter().any(|(_, column)| column.is_prefix) {
-            self.find_key_by_sampling(session, &condition, fixed, offset)
-                .await?
-        } else {
-            let sql = format!(
-                "SELECT /*+ {} */ {}{} FROM {} WHERE {condition} {} LIMIT {offset}, 1",
-                self.hints(),
-                self.key_select_list(),
-                self.uncovered,
-                self.source(),
-                self.order_by(after),
-            );
-            self.query_key(session, &sql).await?
-        };
+        let sql = format!(
+            "SELECT /*+ {} */ {}{} FROM {} WHERE {condition} {} LIMIT {}, 1",
+            self.hints(),
+            self.key_select_list(),
+            self.uncovered,
+            self.source(),
+            self.order_by(after, fixed),
+            rows.max(1) - 1,
+        );
+        let result = session.run("find the next range of rows", &sql).await?;
+        let last_key = result.rows.first().map(|row| self.read_key(row));
         if let Some(last_key) = &last_key {
             condition = format!("{condition} AND {}", self.compare(last_key, fixed, false));
         }
@@ -168,75 +158,19 @@ impl KeyedTable {
         })
     }
 
-    /// Finds the key at `offset` among the rows that match `condition`, for an index with a column prefix. The server
-    /// cannot order by such an index, and in a partitioned table not even by the columns before the prefix.
-    ///
-    /// Each query sorts only a sample of the rows, which gives an upper bound for the key. The next sample is taken
-    /// from the rows up to that bound, until the bound stays the same.
-    async fn find_key_by_sampling(
-        &self,
-        session: &mut AdminSession,
-        condition: &str,
-        fixed: usize,
-        offset: u64,
-    ) -> Result<Option<Vec<KeyText>>, AdminSessionError> {
-        let columns = self.columns.iter().enumerate();
-        let aliased = columns.map(|(at, (name, column))| (name, format!("sample.k{at}"), column));
-        let aliased: Vec<_> = aliased.collect();
-        let sampled = aliased.iter().enumerate();
-        let sampled = comma_list(sampled.map(|(at, (name, ..))| format!("{name} AS k{at}")));
-        let selected = comma_list(
-            aliased
-                .iter()
-                .map(|(_, alias, column)| column.kind.select(alias)),
-        );
-        // A complete value may not fit into the sort buffer.
-        let order = comma_list(
-            aliased
-                .iter()
-                .map(|(_, alias, column)| match column.is_prefix {
-                    true => sort_order(&format!("LEFT({alias}, {SORTED_PREFIX_CHARS})"), column),
-                    false => sort_order(alias, column),
-                }),
-        );
-        let (mut bound, mut within_bound) = (None, "TRUE".to_owned());
-        loop {
-            let sql = format!(
-                "SELECT /*+ {} */ {selected} FROM (SELECT {sampled}{} FROM {} WHERE {condition} \
-                 AND {within_bound} LIMIT {}) AS sample ORDER BY {order} LIMIT {offset}, 1",
-                self.hints(),
-                self.uncovered,
-                self.source(),
-                (offset + 1) * 2,
-            );
-            match self.query_key(session, &sql).await? {
-                Some(key) if bound.as_ref() != Some(&key) => {
-                    within_bound = self.compare(&key, fixed, false);
-                    bound = Some(key);
-                }
-                _ => return Ok(bound),
-            }
-        }
-    }
-
-    async fn query_key(
-        &self,
-        session: &mut AdminSession,
-        sql: &str,
-    ) -> Result<Option<Vec<KeyText>>, AdminSessionError> {
-        let result = session.run("find the next range of rows", sql).await?;
-        Ok(result.rows.first().map(|row| self.read_key(row)))
-    }
-
-    /// Returns the `ORDER BY` clause for the rows after a key, in a form that the server satisfies without sorting.
-    fn order_by(&self, after: Option<&[KeyText]>) -> String {
+    /// Returns the `ORDER BY` clause for the rows after a key, as far as the server can satisfy it without sorting.
+    fn order_by(&self, after: Option<&[KeyText]>, fixed: usize) -> String {
         // Only one value of an `ENUM` or `SET` may be left. The server then sorts if the clause names the column.
         let columns = self.columns.iter().zip(after.unwrap_or_default());
         let constant = columns.take_while(|((name, column), value)| {
             beyond(name, column, value, true, false).is_none()
         });
         let ordered = self.columns.iter().skip(constant.count());
-        let ordered = comma_list(ordered.map(|(name, column)| sort_order(name, column)));
+        let ordered = ordered.take_while(|(_, column)| fixed == 0 && !column.is_prefix);
+        let ordered = comma_list(ordered.map(|(name, column)| match column.is_descending {
+            true => format!("{name} DESC"),
+            false => name.clone(),
+        }));
         match ordered.is_empty() {
             true => ordered,
             false => format!("ORDER BY {ordered}"),
@@ -300,13 +234,6 @@ impl KeyedTable {
             }
         }
         conditions
-    }
-}
-
-fn sort_order(name: &str, column: &KeyColumn) -> String {
-    match column.is_descending {
-        true => format!("{name} DESC"),
-        false => name.to_owned(),
     }
 }
 
