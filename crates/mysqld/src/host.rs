@@ -186,7 +186,7 @@ pub trait Host: Clone + Send + Sync + 'static {
     fn create_datadir(&self) -> impl Future<Output = Result<(), DatadirOrProcessError>> + Send;
 
     /// Like [`Self::create_datadir`], but the directory never exists without `marker`. After a crash,
-    /// an unmarked directory could not be told from an operator's data.
+    /// an unmarked directory would be indistinguishable from an operator's data.
     fn create_marked_datadir(
         &self,
         marker: &DatadirMarker,

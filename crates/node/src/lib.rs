@@ -57,7 +57,7 @@ mod wiring;
 pub use api::probe::Probe;
 pub use identity::{IdentityError, RaftDirIdentity};
 pub use node::{Node, NodeFailure};
-pub use peers::clients::{AdminConnection, admin_client};
+pub use peers::clients::{AdminConnection, admin_client, fetch_report};
 pub use quorate_replication::CaptureOptions;
 pub use start::cluster_id::BootstrapError;
 pub use start::error::StartError;

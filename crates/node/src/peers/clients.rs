@@ -83,7 +83,7 @@ pub fn admin_client<N: Net>(
 }
 
 /// Fetches a node's status report. Returns `None` unless a valid response arrives within `time_limit`.
-pub(crate) async fn fetch_report(
+pub async fn fetch_report(
     mut client: AdminConnection,
     time_limit: Duration,
 ) -> Option<NodeStatusReport> {

@@ -1,7 +1,7 @@
 //! Decides without an operator whether a node bootstraps a new cluster (protocol 3.10).
 //!
-//! An empty node cannot tell a new cluster from the loss of its disk. It bootstraps only after
-//! every peer has confirmed that it is empty too, and silence is never a confirmation.
+//! An empty node cannot distinguish a new cluster from the loss of its disk. It bootstraps only
+//! after every peer has confirmed that it is empty too, and silence is never a confirmation.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -91,13 +91,13 @@ fn confirmation(
     reply: Option<&NodeStatusReply>,
     members: &[u64],
 ) -> Result<u64, &'static str> {
-    let reply = reply.ok_or("it does not respond, or the TLS handshake fails")?;
+    let reply = reply.ok_or("the peer does not respond, or the TLS handshake fails")?;
     if reply.node.as_ref().map(|responder| responder.id) != Some(node.0) {
-        Err("a different node responds at its address")
+        Err("a different node responds at the peer's address")
     } else if reply.initial_members.is_empty() {
-        Err("it has data, or does not have auto_bootstrap = true")
+        Err("the peer has data, or does not have auto_bootstrap = true")
     } else if reply.initial_members != members {
-        Err("its configuration lists different nodes")
+        Err("the peer's configuration lists different nodes")
     } else {
         Ok(reply.incarnation)
     }

@@ -35,7 +35,7 @@ pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// When the primary's gate closes, this many of its connections to mysqld are closed at once.
 const IMMEDIATE_CLOSES: u64 = 16;
-/// The other connections stay open for this long, which usually covers the rest of a switchover.
+/// The other connections stay open for this long, so that a switchover can finish first.
 const CLOSE_DELAY: Duration = Duration::from_millis(200);
 /// The closing of many connections is spread over this many milliseconds. A session that holds a
 /// table lock delays the demotion, so this must stay well below `timing.demote_bound_ms`.

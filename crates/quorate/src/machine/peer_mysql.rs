@@ -10,10 +10,10 @@ use quorate_mysqld::{
 };
 use quorate_net::{ClusterTls, TokioNet};
 use quorate_node::config::Config;
-use quorate_node::{AdminConnection, admin_client};
+use quorate_node::{AdminConnection, admin_client, fetch_report};
 use quorate_types::{NodeId, Role};
 use quorate_wire::NodeStatusReport;
-use quorate_wire::v1::{CopyInstallationRequest, NodeStatusRequest};
+use quorate_wire::v1::CopyInstallationRequest;
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
@@ -105,10 +105,9 @@ async fn running_peers(config: &Config) -> Vec<Peer> {
     };
     let mut peers = Vec::new();
     for (&node, peer) in &config.peers {
-        let mut client = admin_client(&TokioNet, Some(&tls), node, peer.dial_grpc());
-        if let Ok(Ok(reply)) =
-            timeout(STATUS_TIMEOUT, client.node_status(NodeStatusRequest {})).await
-            && let Ok(NodeStatusReport { view, .. }) = reply.into_inner().try_into()
+        let client = admin_client(&TokioNet, Some(&tls), node, peer.dial_grpc());
+        if let Some(NodeStatusReport { view, .. }) =
+            fetch_report(client.clone(), STATUS_TIMEOUT).await
             && let Ok(version) = Version::parse(&view.server_version)
         {
             let is_primary = view.role == Role::Primary;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
+use quorate_mysql_wire::ServerError;
 use quorate_mysqld::InitialAccounts;
 use quorate_node::config::Config;
 use quorate_types::{ClusterView, Role, Secret, error_chain};
@@ -14,7 +15,6 @@ use crate::cluster::local_mysqld::connect_local;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const RETRY_DELAY: Duration = Duration::from_secs(5);
-const ACCESS_DENIED: u16 = 1045;
 
 pub(super) fn from_variables(
     variable: impl Fn(&str) -> anyhow::Result<Option<String>>,
@@ -91,7 +91,7 @@ pub(super) async fn create_once(
                 tracing::info!("creating the initial database and accounts");
                 root.create_initial_accounts(&accounts).await
             }
-            Err(error) if error.server_code() == Some(ACCESS_DENIED) => {
+            Err(error) if error.server_code() == Some(ServerError::ACCESS_DENIED) => {
                 tracing::info!(
                     "ignoring the MYSQL_* variables, because root already has a password"
                 );
