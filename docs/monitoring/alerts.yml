@@ -66,6 +66,29 @@ groups:
           summary: "{{ $labels.instance }} closed client connections because the primary lost its lease"
           manual: docs/troubleshooting/alerts.md#quorateconnectionslost
 
+      - alert: QuorateConnectionsRefused
+        expr: increase(quorate_proxy_refusals_total{reason="too_many_connections"}[10m]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} refused clients because all connections were in use"
+          manual: docs/troubleshooting/alerts.md#quorateconnectionsrefused
+
+      - alert: QuorateDiskSlow
+        expr: quorate_disk_sync_seconds > 0.08
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "A disk of {{ $labels.instance }} needs {{ $value | humanizeDuration }} for a sync"
+          manual: docs/troubleshooting/alerts.md#quoratediskslow
+
+      - alert: QuorateDataDiskNearlyFull
+        expr: quorate_disk_free_bytes < 2e9 unless on (job, instance) quorate_log_free_bytes < 2e9
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "The data disk of {{ $labels.instance }} has less than 2 GB free: commits stop when the disk is full"
+          manual: docs/troubleshooting/alerts.md#quoratedatadisknearlyfull
+
       - alert: QuorateReplicaStale
         expr: quorate_stale == 1
         for: 1m

@@ -96,6 +96,11 @@ impl MachineNet {
         self.stall.set(since);
     }
 
+    /// Sets or removes the size limit for the messages that this machine sends to `peer`.
+    pub(crate) fn set_message_limit(&self, peer: std::net::IpAddr, bytes_max: Option<usize>) {
+        self.stall.set_message_limit(peer, bytes_max);
+    }
+
     /// Returns the machine's clock reading at simulated time `now`. The clock stops during a
     /// freeze, and jumps forward afterwards.
     pub(crate) fn time(&self, now: Duration) -> Duration {

@@ -3,9 +3,14 @@
 //!
 //! Timers still fire during a freeze, but their effects cannot leave the machine until it resumes.
 //! Other machines therefore see the same behavior as if the timers had fired at that point.
+//!
+//! A link that drops large messages blocks connections in the same way: TCP would resend such a message forever, and
+//! deliver nothing that follows it.
 
+use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::io::Result;
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker, ready};
@@ -21,7 +26,9 @@ pub(crate) struct MachineFreezeSwitch(Arc<Mutex<MachineFreezeState>>);
 #[derive(Debug, Default)]
 struct MachineFreezeState {
     since: Option<Duration>,
-    /// Tasks blocked by the freeze, in the order in which they blocked.
+    /// The size of the largest message that reaches each host, for the hosts that have a limit.
+    message_bytes_max: BTreeMap<IpAddr, usize>,
+    /// Tasks blocked by the freeze or by such a limit, in the order in which they blocked.
     waiting: Vec<Waker>,
 }
 
@@ -38,17 +45,40 @@ impl MachineFreezeSwitch {
         let mut state = self.state();
         state.since = since;
         if since.is_none() {
-            let waiting = std::mem::take(&mut state.waiting);
-            drop(state);
-            for waker in waiting {
-                waker.wake();
-            }
+            wake_all(state);
+        }
+    }
+
+    /// Sets or removes the size limit for the messages to `peer`.
+    pub(crate) fn set_message_limit(&self, peer: IpAddr, bytes_max: Option<usize>) {
+        let mut state = self.state();
+        let previous = match bytes_max {
+            Some(bytes_max) => state.message_bytes_max.insert(peer, bytes_max),
+            None => state.message_bytes_max.remove(&peer),
+        };
+        if previous.is_some() {
+            wake_all(state);
         }
     }
 
     fn poll(&self, context: &Context<'_>) -> Poll<()> {
+        self.poll_while(context, |state| state.since.is_some())
+    }
+
+    fn poll_send(&self, context: &Context<'_>, peer: IpAddr, bytes: usize) -> Poll<()> {
+        self.poll_while(context, |state| {
+            let bytes_max = state.message_bytes_max.get(&peer);
+            state.since.is_some() || bytes_max.is_some_and(|max| bytes > *max)
+        })
+    }
+
+    fn poll_while(
+        &self,
+        context: &Context<'_>,
+        is_blocked: impl Fn(&MachineFreezeState) -> bool,
+    ) -> Poll<()> {
         let mut state = self.state();
-        if state.since.is_none() {
+        if !is_blocked(&state) {
             return Poll::Ready(());
         }
         let waker = context.waker();
@@ -75,6 +105,14 @@ impl MachineFreezeSwitch {
     }
 }
 
+fn wake_all(mut state: MutexGuard<'_, MachineFreezeState>) {
+    let waiting = std::mem::take(&mut state.waiting);
+    drop(state);
+    for waker in waiting {
+        waker.wake();
+    }
+}
+
 /// A TCP stream whose I/O blocks while its machine is frozen.
 pub(crate) struct FreezableStream {
     stream: TcpStream,
@@ -98,7 +136,8 @@ impl AsyncWrite for FreezableStream {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<Result<usize>> {
-        ready!(self.stall.poll(context));
+        let peer = self.stream.peer_addr()?.ip();
+        ready!(self.stall.poll_send(context, peer, bytes.len()));
         Pin::new(&mut self.stream).poll_write(context, bytes)
     }
 

@@ -12,6 +12,7 @@ mod convergence;
 mod expected_schema;
 mod faults;
 mod following;
+mod gray_round;
 mod image_restore;
 mod images;
 mod load;

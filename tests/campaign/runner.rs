@@ -11,8 +11,8 @@ use std::time::Duration;
 use clap::Parser;
 use futures_util::FutureExt;
 use quorate_tests::{
-    Cluster, ClusterOptions, PacketFilter, SqlClient, SqlError, client_port_tls_config,
-    exec_in_private_network, mysql, wait_for,
+    Cluster, ClusterOptions, DiskFaultShim, PacketFilter, SqlClient, SqlError,
+    client_port_tls_config, exec_in_private_network, mysql, wait_for,
 };
 use quorate_types::SplitMix64;
 use tokio::time::Instant;
@@ -170,7 +170,12 @@ fn binary_path(args: &Args) -> String {
         .to_owned()
 }
 
-fn cluster_options(args: &Args, binary: &str, certs: &Path) -> ClusterOptions {
+fn cluster_options(
+    args: &Args,
+    binary: &str,
+    certs: &Path,
+    shim: Option<&DiskFaultShim>,
+) -> ClusterOptions {
     let mut config = RETENTION_CONFIG.to_owned();
     if args.keep_sessions {
         config += &client_port_tls_config(&certs.join("ports"), binary);
@@ -180,6 +185,9 @@ fn cluster_options(args: &Args, binary: &str, certs: &Path) -> ClusterOptions {
     ClusterOptions {
         config,
         machines: args.machines,
+        environment: shim
+            .map(|shim| shim.environment.clone())
+            .unwrap_or_default(),
         startup_timeout: Duration::from_secs(args.recovery_timeout),
         ..ClusterOptions::with_production_timing()
     }
@@ -205,7 +213,10 @@ async fn run(args: &Args, duration: Duration) -> Result<(), Violation> {
     }
     let certs =
         tempfile::tempdir().expect("failed to create a temporary directory for certificates");
-    let options = cluster_options(args, binary, certs.path());
+    let shim = args
+        .machines
+        .then(|| DiskFaultShim::build(&test_name(args)));
+    let options = cluster_options(args, binary, certs.path(), shim.as_ref());
     let mut random = SplitMix64::new(args.seed);
     let mut cluster = Cluster::prepare(&test_name(args), binary, options).await;
     match random.below(BOOTSTRAP_WRITES_ONE_IN) {
@@ -239,10 +250,7 @@ async fn run(args: &Args, duration: Duration) -> Result<(), Violation> {
     let deadline = Instant::now() + duration;
     while Instant::now() < deadline {
         let round = test.rounds + 1;
-        let result = match args.machines && round % 2 == 1 {
-            true => Box::pin(test.run_availability_round()).await,
-            false => Box::pin(test.run_round(&planner.next_round())).await,
-        };
+        let result = Box::pin(test.run_next_round(args.machines, &mut planner)).await;
         if let Err(Violation(reason)) = result {
             test.faults.log(&format!("round {round} failed"));
             return Err(Violation(format!("round {round}: {reason}")));
@@ -256,6 +264,19 @@ async fn run(args: &Args, duration: Duration) -> Result<(), Violation> {
 }
 
 impl ChaosTest {
+    /// On separate machines, the three kinds of round take turns.
+    async fn run_next_round(
+        &mut self,
+        on_machines: bool,
+        planner: &mut RoundPlanner,
+    ) -> Result<(), Violation> {
+        match (on_machines, self.rounds % 3) {
+            (true, 0) => Box::pin(self.run_gray_round()).await,
+            (true, 1) => Box::pin(self.run_availability_round()).await,
+            _ => Box::pin(self.run_round(&planner.next_round())).await,
+        }
+    }
+
     /// Runs `operation` on a connection to a read-write port, and retries on a new connection after
     /// any error. Call this only while no fault is active.
     pub(crate) async fn retry_on_port(

@@ -35,6 +35,9 @@ fn view_with_all_fields() -> ClusterView {
         node.message = text();
         node.host = text();
         node.commit_us = 1;
+        node.service.connections_max = 1;
+        node.service.disk_free_bytes = Some(1);
+        node.service.disk_sync_us = 1;
         node.differs.push(text());
         node.computed_late = text();
         node.bound_sessions.insert(text(), 1);

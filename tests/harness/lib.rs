@@ -19,10 +19,12 @@ mod commands;
 mod commit_monitor;
 mod containers;
 mod datadir;
+mod disk_faults;
 mod equality;
 mod errant;
 mod external_tools;
 mod follow_command;
+mod gray_faults;
 mod haproxy;
 mod http;
 mod init_layout;
@@ -67,6 +69,7 @@ pub use commands::run_quorate;
 pub use commit_monitor::{CommitMonitor, CommitTimes};
 pub use containers::{ContainerNetwork, checked_output};
 pub use datadir::{wait_for_binlog_text, wait_for_server_exit};
+pub use disk_faults::{DiskFault, DiskFaultShim};
 pub use equality::{assert_servers_equal, fingerprint};
 pub use errant::{
     ERRANT_ID, assert_no_clone_leftovers, change_without_logging, copy_dir, make_errant,
@@ -77,6 +80,7 @@ pub use external_tools::{
     python_with, run_as_root,
 };
 pub use follow_command::{CREATE_ADMIN_SQL, run_follow, write_follow_config};
+pub use gray_faults::GrayFault;
 pub use haproxy::Haproxy;
 pub use http::http_get;
 pub use logs::PEER_LOST;

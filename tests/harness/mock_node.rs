@@ -6,7 +6,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use quorate_types::{
     ClusterId, ClusterView, Epoch, FaultTolerance, GtidSet, LeaderId, LogId, LogIndex, NodeId,
-    NodeView, RaftLogStats, Role, Term,
+    NodeView, RaftLogStats, Role, ServiceHealth, Term,
 };
 use quorate_wire::v1::StatusRequest;
 use tonic::body::Body;
@@ -27,6 +27,13 @@ pub fn healthy_view() -> ClusterView {
             mysql_address: format!("127.0.0.1:70{id}5"),
             executed: accepted.clone(),
             program_version: "0.2.0".to_owned(),
+            host: format!("db{id}"),
+            service: ServiceHealth {
+                connections: 12,
+                connections_max: 131,
+                disk_free_bytes: Some(310 << 30),
+                ..ServiceHealth::default()
+            },
             log: RaftLogStats {
                 first: LogIndex(1),
                 last: LogIndex(1200),

@@ -4,6 +4,7 @@
 mod chaos;
 mod dead_peers;
 mod examples;
+mod gray_faults;
 mod load_balancer;
 mod name_server;
 mod packet_loss;

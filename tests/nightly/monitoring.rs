@@ -1,5 +1,6 @@
 //! Tests of the status, metrics, alerts and dashboards.
 
+mod connection_limit;
 mod dashboard;
 mod idle_connections;
 mod node_health;

@@ -56,6 +56,10 @@ impl EncodedCommand {
         }
     }
 
+    pub(crate) fn encoded_len(&self) -> usize {
+        self.encoded.len()
+    }
+
     pub(crate) fn decode(encoded: Bytes) -> Result<Self, RaftCodecError> {
         let command = quorate_wire::decode_command(encoded.clone())
             .map_err(|error| RaftCodecError::Payload(Box::new(error)))?;

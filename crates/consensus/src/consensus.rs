@@ -1,9 +1,11 @@
 //! [`Consensus`], the handle through which the rest of a node uses Raft.
 //!
 //! This module starts openraft with its log store, state machine and network, and offers proposals,
-//! read barriers and leadership transfer. Its submodules add membership changes and log retention.
+//! read barriers and leadership transfer. Its submodules add membership changes, log retention and the
+//! monitoring of progress.
 
 mod members;
+mod progress;
 mod retention;
 
 use std::sync::Arc;
@@ -12,7 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use futures_util::future::BoxFuture;
 use openraft::ReadPolicy;
 use openraft::async_runtime::WatchReceiver;
-use openraft::errors::RaftError;
+use openraft::errors::{Fatal, RaftError};
 use quorate_net::Net;
 use quorate_storage::LogDisk;
 use quorate_types::{
@@ -24,8 +26,10 @@ use tokio::time::Instant;
 
 use crate::accepted::AcceptedTransactionIndex;
 use crate::accepted_log::AcceptedTransactionReader;
+use crate::activity::ProposedBytes;
 use crate::candidacy::CandidateIdentity;
 use crate::config::{ConsensusConfig, RaftTimings};
+use crate::election_backoff::ElectionBackoff;
 use crate::elections::ElectionController;
 use crate::error::{RaftRequestError, RaftStartError};
 use crate::fatal::FatalRaftError;
@@ -43,7 +47,7 @@ use crate::raft_dir_monitor::RaftDirMonitor;
 use crate::raft_dir_state::RaftDirIntegrity;
 use crate::runtime::CONTROL_TIMEOUT_MAX;
 use crate::state_machine::{AppliedState, Raft, StateMachine, StateMachineWatchChannels};
-use crate::types::{EncodedCommand, raft_leader_id};
+use crate::types::{EncodedCommand, OpenraftTypeConfig, raft_leader_id};
 use crate::view::RaftNodeStatus;
 
 pub use retention::LogDiskUsage;
@@ -75,6 +79,7 @@ struct ConsensusInner {
     fatal: watch::Receiver<Option<FatalRaftError>>,
     fatal_tx: watch::Sender<Option<FatalRaftError>>,
     metrics: ConsensusMetrics,
+    proposed_bytes: ProposedBytes,
     /// Whether the node is allowed to campaign once its startup vote delay has passed.
     campaign_allowed: Arc<watch::Sender<bool>>,
     vote_delay_until: Option<Instant>,
@@ -141,7 +146,6 @@ impl Consensus {
         ),
     ) -> Result<(Self, RaftService), RaftStartError> {
         let (reader, writer) = (store.reader(), store.writer());
-        let timings = config.timings;
         let lease = network.lease.clone();
         let vote_delay_until = config
             .startup_vote_delay
@@ -154,9 +158,10 @@ impl Consensus {
             store,
             machine,
         );
-        let raft = with_fatal_panics(raft, fatal_tx.clone())
-            .await
-            .map_err(|error| RaftStartError::Raft(Box::new(error)))?;
+        let raft = match with_fatal_panics(raft, fatal_tx.clone()).await {
+            Ok(raft) => raft,
+            Err(error) => return Err(explain_start_failure(error, &reader).await),
+        };
         let candidacy = CandidateIdentity {
             node: config.identity.node,
             incarnation: config.identity.incarnation,
@@ -181,7 +186,7 @@ impl Consensus {
         let inner = ConsensusInner {
             raft,
             candidacy,
-            timings,
+            timings: config.timings,
             lease,
             network,
             writer,
@@ -193,12 +198,14 @@ impl Consensus {
             fatal,
             fatal_tx,
             metrics: config.metrics,
+            proposed_bytes: ProposedBytes::default(),
             campaign_allowed,
             vote_delay_until,
             stopping,
         };
-        let inner = Arc::new(inner);
-        let consensus = Self { inner };
+        let consensus = Self {
+            inner: inner.into(),
+        };
         let service = RaftServer::new(consensus.service())
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
@@ -214,6 +221,7 @@ impl Consensus {
             vote_delay_until: self.inner.vote_delay_until,
             candidacy: self.inner.candidacy,
             lease: self.inner.lease.clone(),
+            backoff: self.inner.network.backoff.clone(),
             boot_time: self.inner.network.boot_time.clone(),
             raft_dir_state: self.inner.raft_dir_state.subscribe(),
             fatal_tx: self.inner.fatal_tx.clone(),
@@ -285,11 +293,13 @@ impl Consensus {
         leader: LeaderId,
         command: Command,
     ) -> oneshot::Receiver<ProposalOutcome> {
-        let (responder, outcome) = new_responder(&self.inner.metrics);
+        let command = EncodedCommand::new(command);
+        let size = self.inner.proposed_bytes.add(command.encoded_len());
+        let (responder, outcome) = new_responder(&self.inner.metrics, size);
         let write = self
             .inner
             .raft
-            .write(EncodedCommand::new(command))
+            .write(command)
             .responder(responder)
             .with_leader(raft_leader_id(leader));
         if let Err(error) = write.await {
@@ -417,6 +427,17 @@ fn start_elections(
     elections.spawn()
 }
 
+/// openraft keeps only the text of a storage error, so this looks for the original one, such as a corrupt entry.
+async fn explain_start_failure(
+    error: Fatal<OpenraftTypeConfig>,
+    log: &LogReader,
+) -> RaftStartError {
+    match log.verify().await {
+        Ok(()) => RaftStartError::Raft(Box::new(error)),
+        Err(error) => RaftStartError::Log(error),
+    }
+}
+
 fn build_network<N: Net>(
     config: &ConsensusConfig,
     net: N,
@@ -434,6 +455,7 @@ fn build_network<N: Net>(
         )),
         peers: Arc::new(peers),
         lease: Arc::new(LeaderLease::new(config.identity.node, lease_length)),
+        backoff: Arc::new(ElectionBackoff::new(lease_length)),
         boot_time: Arc::new(move || net.boot_time()),
         timeouts: Arc::new(AdaptiveTimeouts::new(lease_length, CONTROL_TIMEOUT_MAX)),
     }

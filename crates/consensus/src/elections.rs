@@ -22,6 +22,9 @@ use crate::types::{OpenraftTypeConfig, RaftServerMetrics};
 /// at startup.
 const PEER_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The interval at which an election backoff is checked for its end.
+const BACKOFF_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
 /// Task that enables openraft's elections only while this node may campaign.
 pub(crate) struct ElectionController {
     pub(crate) candidacy: CandidateIdentity,
@@ -61,7 +64,10 @@ impl ElectionController {
         let mut raft_dir_state = self.raft_dir_state;
         loop {
             let is_intact = *raft_dir_state.borrow_and_update() == RaftDirIntegrity::Intact;
-            let is_allowed = *allowed.borrow_and_update() && is_intact;
+            let (backoff, now) = (&self.network.backoff, Instant::now());
+            // Read this first, so that a backoff that ends in between is polled once more.
+            let may_hold = backoff.may_hold(now);
+            let is_allowed = *allowed.borrow_and_update() && is_intact && !backoff.holds(now);
             // Runs inside openraft's core task, so no entry can be appended between the check and
             // the switch.
             let raft = self.raft.clone();
@@ -72,8 +78,15 @@ impl ElectionController {
                 raft.runtime_config().elect(enable);
             });
             request.await?;
-            if !wait_for_change(&mut allowed, &mut server, &mut raft_dir_state).await {
-                return Ok(());
+            tokio::select! {
+                biased;
+                alive = wait_for_change(&mut allowed, &mut server, &mut raft_dir_state) => {
+                    if !alive {
+                        return Ok(());
+                    }
+                }
+                () = backoff.started.notified() => {}
+                () = tokio::time::sleep(BACKOFF_POLL_INTERVAL), if may_hold => {}
             }
         }
     }

@@ -24,12 +24,14 @@ pub mod apply;
 
 mod accepted;
 mod accepted_log;
+mod activity;
 mod candidacy;
 mod codec;
 mod config;
 #[cfg(test)]
 mod conformance;
 mod consensus;
+mod election_backoff;
 mod elections;
 mod error;
 mod fatal;
@@ -52,6 +54,7 @@ mod types;
 mod view;
 
 pub use accepted_log::AcceptedTransactionReader;
+pub use activity::{SyncSample, SyncTimer};
 pub use config::{ConsensusConfig, RaftTimings};
 pub use consensus::{Consensus, LogDiskUsage, RaftService};
 pub use error::{RaftRequestError, RaftStartError};

@@ -7,6 +7,8 @@ use std::time::Duration;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::{Registry, Unit};
 
+use crate::activity::SyncTimer;
+
 /// Metric name for the time from appending an entry in memory until it is synced to this node's
 /// disk.
 pub const LOG_SYNCED: &str = "quorate_log_synced";
@@ -30,6 +32,7 @@ struct LogHistograms {
     applied: Histogram,
     sync: Histogram,
     group: Histogram,
+    sync_timer: SyncTimer,
 }
 
 impl Default for ConsensusMetrics {
@@ -43,6 +46,7 @@ impl Default for ConsensusMetrics {
             applied: seconds(),
             sync: seconds(),
             group: Histogram::new(exponential_buckets(1.0, 2.0, 11)),
+            sync_timer: SyncTimer::default(),
         }))
     }
 }
@@ -83,6 +87,10 @@ impl ConsensusMetrics {
             "Number of Raft log write requests made durable by one sync",
             self.0.group.clone(),
         );
+    }
+
+    pub(crate) fn sync_timer(&self) -> &SyncTimer {
+        &self.0.sync_timer
     }
 
     pub(crate) fn on_synced(&self, latency: Duration) {

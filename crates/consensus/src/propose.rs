@@ -6,6 +6,7 @@ use quorate_types::{LogIndex, ProposalOutcome};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use crate::activity::ProposedBytesGuard;
 use crate::metrics::ConsensusMetrics;
 use crate::types::{OpenraftTypeConfig, ProposalResponder};
 
@@ -14,6 +15,7 @@ type WriteResult = openraft::raft::ClientWriteResult<OpenraftTypeConfig>;
 /// Creates the openraft responder for one proposal, and the channel on which its outcome arrives.
 pub(crate) fn new_responder(
     metrics: &ConsensusMetrics,
+    size: ProposedBytesGuard,
 ) -> (
     alias::WriteResponderOf<OpenraftTypeConfig>,
     oneshot::Receiver<ProposalOutcome>,
@@ -22,6 +24,7 @@ pub(crate) fn new_responder(
     let start = Instant::now();
     let on_applied = metrics.clone();
     let complete = move |result: WriteResult| {
+        drop(size);
         let outcome = to_proposal_outcome(result);
         if matches!(outcome, ProposalOutcome::Applied { .. }) {
             on_applied.on_applied(start.elapsed());

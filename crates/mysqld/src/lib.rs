@@ -95,6 +95,7 @@ pub use session::clone::{
     CloneProgress, OrphanedSchemaCleanupError, isolated_settings, remove_orphaned_schema_dirs,
 };
 pub use session::configuration::ServerConfiguration;
+pub use session::disk_waits::DiskWaits;
 pub use session::events::ScheduledEvent;
 pub use session::external_source::{SourceAddress, SourceConnectError};
 pub use session::initial_accounts::InitialAccounts;

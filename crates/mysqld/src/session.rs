@@ -17,6 +17,7 @@ pub(crate) mod client_accounts;
 pub(crate) mod clone;
 pub(crate) mod configuration;
 pub(crate) mod cutover;
+pub(crate) mod disk_waits;
 pub(crate) mod encryption;
 pub(crate) mod events;
 pub(crate) mod external_source;

@@ -6,6 +6,7 @@
 mod drain_status;
 mod health;
 mod hooks;
+mod port_service;
 mod probe;
 
 use std::sync::Arc;

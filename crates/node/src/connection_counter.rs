@@ -3,7 +3,7 @@
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
@@ -14,14 +14,32 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 
 /// A counter of open connections. Clones share the same count.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct ConnectionCounter(Arc<AtomicUsize>);
+pub(crate) struct ConnectionCounter(Arc<ConnectionCounts>);
+
+#[derive(Debug, Default)]
+struct ConnectionCounts {
+    open: AtomicUsize,
+    refused: AtomicU64,
+}
 
 impl ConnectionCounter {
     /// Reserves a slot for one connection, unless `max_connections` slots are already in use.
     pub(crate) fn try_acquire(&self, max_connections: usize) -> Option<ConnectionSlot> {
         let slot = ConnectionSlot(self.clone());
-        let already_open = self.0.fetch_add(1, Ordering::Relaxed);
-        (already_open < max_connections).then_some(slot)
+        if self.0.open.fetch_add(1, Ordering::Relaxed) < max_connections {
+            return Some(slot);
+        }
+        self.0.refused.fetch_add(1, Ordering::Relaxed);
+        None
+    }
+
+    pub(crate) fn open(&self) -> usize {
+        self.0.open.load(Ordering::Relaxed)
+    }
+
+    /// Returns the number of connections that were refused since the previous call.
+    pub(crate) fn take_refused(&self) -> u64 {
+        self.0.refused.swap(0, Ordering::Relaxed)
     }
 
     /// Wraps `incoming` so that at most `max_connections` connections are open at a time. Any further
@@ -52,6 +70,21 @@ impl ConnectionCounter {
     }
 }
 
+/// The connections that count against one limit.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ConnectionUsage {
+    pub(crate) counter: ConnectionCounter,
+    /// `None` if the limit is not known.
+    pub(crate) max: Option<usize>,
+}
+
+impl ConnectionUsage {
+    /// Returns the limit if it has been reached.
+    pub(crate) fn reached_limit(&self) -> Option<usize> {
+        self.max.filter(|max| self.counter.open() >= *max)
+    }
+}
+
 /// A slot in a [`ConnectionCounter`], which is released on drop.
 #[derive(Debug)]
 pub(crate) struct ConnectionSlot(ConnectionCounter);
@@ -70,7 +103,7 @@ impl ConnectionSlot {
 
 impl Drop for ConnectionSlot {
     fn drop(&mut self) {
-        self.0.0.fetch_sub(1, Ordering::Relaxed);
+        self.0.0.open.fetch_sub(1, Ordering::Relaxed);
     }
 }
 

@@ -16,6 +16,7 @@ use tokio::sync::mpsc;
 
 use crate::clock::Clock;
 use crate::config::{Config, Secrets};
+use crate::connection_counter::ConnectionUsage;
 use crate::history::facts::BackupTimeAndVersionStore;
 use crate::history::recent::EventRecorder;
 use crate::identity::RaftDirIdentity;
@@ -46,6 +47,8 @@ pub(crate) struct NodeContext {
     /// The file on mysqld's disk that the disk probe rewrites periodically. `None` disables the
     /// probe.
     pub(crate) disk_probe: Option<PathBuf>,
+    /// The client connections on the application ports and the gate.
+    pub(crate) port_sessions: ConnectionUsage,
     pub(crate) downloaded_mysql: Option<PathBuf>,
     /// The machine's host name, for display only.
     pub(crate) host_name: String,

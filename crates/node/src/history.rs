@@ -19,7 +19,7 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::Notify;
 
 use self::recent::EventRecorder;
-use crate::http::{ChartSample, HistoryEvent, HistoryJson, LiveSamplesJson};
+use crate::http::{ChartSample, HistoryEvent, HistoryEventKind, HistoryJson, LiveSamplesJson};
 use crate::lock::lock;
 use file::HistoryFileRecord;
 
@@ -29,6 +29,8 @@ const SAMPLES_MAX: usize = 24 * 60;
 const LIVE_SAMPLES_MAX: usize = 150;
 /// The number of events that are retained, enough for several months of a quiet cluster.
 const EVENTS_MAX: usize = 1000;
+/// The number of failovers and switchovers that other events cannot evict.
+const KEPT_PRIMARY_CHANGES: usize = 100;
 /// The number of lines at which the file is rewritten, because at least half of its records have
 /// expired.
 const LINES_MAX: usize = 2 * (SAMPLES_MAX + EVENTS_MAX);
@@ -63,8 +65,25 @@ impl MetricAndEventBuffers {
             HistoryFileRecord::Sample(sample) => {
                 push_bounded(&mut self.samples, sample, SAMPLES_MAX)
             }
-            HistoryFileRecord::Event(event) => push_bounded(&mut self.events, event, EVENTS_MAX),
+            HistoryFileRecord::Event(event) => self.add_event(event),
         }
+    }
+
+    /// Evicts the oldest event if necessary, but keeps the latest changes of the primary.
+    fn add_event(&mut self, event: HistoryEvent) {
+        let is_change = |event: &HistoryEvent| {
+            matches!(
+                event.kind,
+                HistoryEventKind::Failover | HistoryEventKind::Switchover
+            )
+        };
+        if self.events.len() == EVENTS_MAX {
+            let changes = self.events.iter().filter(|event| is_change(event)).count();
+            let is_evictable = |event| changes > KEPT_PRIMARY_CHANGES || !is_change(event);
+            let oldest = self.events.iter().position(is_evictable);
+            self.events.remove(oldest.unwrap_or(0));
+        }
+        self.events.push_back(event);
     }
 
     fn all_records(&self) -> Vec<HistoryFileRecord> {
@@ -221,6 +240,19 @@ pub(crate) async fn persist(recent: Arc<EventRecorder>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn repeated_events_do_not_evict_a_failover() {
+        let history = MetricAndEventHistory::open(None);
+        let event = |kind| HistoryEvent::new(1, kind, None, String::new());
+        history.add_event(event(HistoryEventKind::Failover));
+        (0..2 * EVENTS_MAX).for_each(|_| history.add_event(event(HistoryEventKind::Note)));
+        let events = history.json(1).events;
+        assert_eq!(
+            (events.len(), events[0].kind),
+            (EVENTS_MAX, HistoryEventKind::Failover)
+        );
+    }
     use crate::http::HistoryEventKind;
 
     fn event(at_ms: u64, text: &str) -> HistoryEvent {

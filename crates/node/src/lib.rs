@@ -60,6 +60,7 @@ pub use node::{Node, NodeFailure};
 pub use peers::clients::{AdminConnection, admin_client, fetch_report};
 pub use quorate_replication::CaptureOptions;
 pub use start::cluster_id::BootstrapError;
+pub use start::corrupt_log::{find_log_corruption, wait_for_primary_elsewhere};
 pub use start::error::StartError;
 pub use start::existing_data::{BootstrapFromDatadirError, INITIAL_SOURCE_FILE};
 pub use start::parts::{LogOpener, NodeDependencies};

@@ -8,6 +8,7 @@ mod closed_binlogs;
 mod configuration;
 mod discarded_transactions;
 mod disk;
+mod disk_space;
 mod engine_sync;
 mod health;
 mod health_monitor;
@@ -15,6 +16,7 @@ mod node_accounts;
 mod outdated_secrets;
 pub(crate) mod runner;
 mod scheduled_events;
+mod service_health;
 mod unlogged_sessions;
 mod views;
 
@@ -36,7 +38,9 @@ pub(crate) fn start<N: Net, H: Host>(
     let (context, server) = (checks.context, checks.server);
     if let Some(path) = context.disk_probe.clone() {
         checks.spawn(disk::DiskProbe::new(path));
+        checks.spawn(disk_space::DiskSpaceCheck::default());
     }
+    checks.spawn(service_health::ServiceHealthCheck::default());
     checks.spawn(closed_binlogs::ClosedBinlogCheck);
     checks.spawn(unlogged_sessions::UnloggedWriteCheck::default());
     checks.spawn(node_accounts::NodeAccountCheck::default());

@@ -150,6 +150,7 @@ impl Node {
             raft_runtime: parts.raft,
             capture: parts.capture,
             disk_probe: parts.disk_probe,
+            port_sessions: listeners.sessions.clone(),
             downloaded_mysql: parts.downloaded_mysql,
             host_name: parts.host_name,
             config,

@@ -6,6 +6,7 @@
 
 pub(crate) mod applier_barrier;
 pub(crate) mod backlog;
+pub(crate) mod data_disk;
 pub(crate) mod pending_checks;
 pub(crate) mod reported_state;
 pub(crate) mod scheduled_events;
@@ -21,12 +22,13 @@ use quorate_mysqld::{SettingsHistory, SharedSettings};
 use quorate_role::{MysqldLifecycleState, ReplicationRoleStateMachine};
 use quorate_types::{
     DiscardedTransactions, FollowStatus, GtidSet, LogRetention, NodeId, RaftLogStats, Role,
-    SchemaChangeProgress, Uuid,
+    SchemaChangeProgress, ServiceHealth, Uuid,
 };
 use tokio::sync::watch;
 
 use self::applier_barrier::PendingApplierSettingsChange;
 use self::backlog::LocalApplyBacklog;
+use self::data_disk::DataDiskState;
 use self::pending_checks::PendingConsistencyChecks;
 use self::reported_state::{PeerStates, ReportedState};
 use self::scheduled_events::EventRecord;
@@ -75,6 +77,10 @@ pub(crate) struct NodeStatusChannels {
     pub(crate) health: watch::Sender<ServerHealth>,
     /// Whether the watchdog has seen no sign of life from mysqld for a while.
     pub(crate) unresponsive: watch::Sender<bool>,
+    /// The reason why mysqld refuses or blocks the logins of all clients.
+    pub(crate) refused_logins: watch::Sender<Option<String>>,
+    pub(crate) data_disk: DataDiskState,
+    pub(crate) service: watch::Sender<ServiceHealth>,
     /// The status message, if the secrets file does not match the cluster's passwords.
     pub(crate) outdated_secrets: watch::Sender<Option<String>>,
     /// The reason why the stored programs have not been listed for some time.
@@ -135,6 +141,9 @@ impl NodeStatusChannels {
             control: watch::Sender::new(control),
             health: watch::Sender::default(),
             unresponsive: watch::Sender::default(),
+            refused_logins: watch::Sender::default(),
+            data_disk: DataDiskState::default(),
+            service: watch::Sender::default(),
             outdated_secrets: watch::Sender::default(),
             program_listing_error: watch::Sender::default(),
             configuration: watch::Sender::default(),

@@ -8,6 +8,7 @@
 mod auto_bootstrap;
 pub(crate) mod bootstrap;
 pub(crate) mod cluster_id;
+pub(crate) mod corrupt_log;
 pub(crate) mod error;
 pub(crate) mod existing_data;
 pub(crate) mod joining;

@@ -13,7 +13,8 @@ const BYTES_TO_SERVER: &str = "quorate_proxy_to_server_bytes";
 /// The counter of bytes forwarded from servers to clients, labelled by `port`.
 const BYTES_TO_CLIENT: &str = "quorate_proxy_to_client_bytes";
 /// The counter of rejected connections, labelled by `port` and `reason`. The gate's reasons are
-/// `handshake`, `not_serving`, `wrong_cluster`, `wrong_node`, `not_a_member` and `server_down`. The
+/// `handshake`, `not_serving`, `wrong_cluster`, `wrong_node`, `not_a_member`, `server_down` and
+/// `too_many_connections`. The
 /// application ports use `no_primary`, `no_replica` and `shutdown`.
 const REFUSALS: &str = "quorate_proxy_refusals";
 /// The counter of closed sessions, labelled by `port` and `reason`: `client`, `server`, `fenced`,
@@ -71,6 +72,13 @@ impl ProxyMetrics {
              the server that ran them";
         registry.register(READS, help, metrics.reads.clone());
         metrics
+    }
+
+    /// Counts clients that were refused because all connections were in use. The series exists from the first call,
+    /// also with a count of zero.
+    pub fn record_connection_limit(&self, refused: u64) {
+        let labels = [("port", "gate"), ("reason", "too_many_connections")];
+        self.refusals.get_or_create(&labels).inc_by(refused);
     }
 
     pub(crate) fn record_read(&self, server: &'static str) {

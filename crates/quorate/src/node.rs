@@ -12,9 +12,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Context;
-use quorate_node::Node;
+use quorate_net::TokioNet;
 use quorate_node::config::{Config, Secrets};
 use quorate_node::telemetry::{self, LogFormat, LogWriterGuard};
+use quorate_node::{Node, find_log_corruption, wait_for_primary_elsewhere};
 use quorate_types::NodeId;
 use tokio::runtime::{Builder, Handle};
 use tokio::signal::unix::{SignalKind, signal};
@@ -151,7 +152,7 @@ fn run_node(args: &NodeArgs, log_format: LogFormat) -> anyhow::Result<()> {
     }
     match exit? {
         ExitReason::Requested => Ok(()),
-        ExitReason::StaleRaftDir => {
+        ExitReason::UnusableRaftDir => {
             stale_raft_dir::move_aside(&raft_dir)?;
             // Dropping the logger flushes the remaining log lines before the `exec`.
             drop(reload);
@@ -286,10 +287,15 @@ impl SighupReloadState {
 enum ExitReason {
     /// SIGTERM or SIGINT was received.
     Requested,
-    /// The Raft directory was restored from an older copy, so the node must restart with an empty
-    /// one.
-    StaleRaftDir,
+    /// The Raft directory is corrupt or was restored from an older copy, so the node must restart with an
+    /// empty one.
+    UnusableRaftDir,
 }
+
+/// The result of a start with a corrupt Raft log, once the other nodes have a primary without this one.
+#[derive(Debug, thiserror::Error)]
+#[error("the Raft log is corrupt, and can be replaced")]
+struct ReplaceableCorruptLog;
 
 /// Starts the node and handles signals until it is asked to stop or fails. `stop_time` is the longest
 /// that a shutdown can take.
@@ -316,7 +322,10 @@ async fn serve(
                 reload.messages.reopen();
                 reload_pending = true;
             }
-            node = &mut start => break node?,
+            node = &mut start => match node {
+                Err(error) if error.is::<ReplaceableCorruptLog>() => return Ok(ExitReason::UnusableRaftDir),
+                node => break node?,
+            },
         }
     };
     let _ = views_tx.send(node.view());
@@ -328,7 +337,7 @@ async fn serve(
             biased;
             fatal = node.failed() => {
                 if fatal.is_stale_raft_dir() {
-                    return Ok(ExitReason::StaleRaftDir);
+                    return Ok(ExitReason::UnusableRaftDir);
                 }
                 return Err(fatal).context("node stopped because it can no longer operate safely");
             }
@@ -363,7 +372,18 @@ async fn start(
         true => witness_parts(&config, raft)?,
         false => server_parts(&config, raft).await?,
     };
-    let started = Box::pin(Node::start(config, secrets, parts, bootstrap)).await;
+    let started = Box::pin(Node::start(config.clone(), secrets, parts, bootstrap)).await;
+    if let Err(error) = &started
+        && let Some(corruption) = find_log_corruption(error)
+        && !config.peers.is_empty()
+    {
+        tracing::error!(
+            error = %corruption,
+            "the Raft log is corrupt; check the disk. The node rejoins once the others have a primary"
+        );
+        Box::pin(wait_for_primary_elsewhere(&config, &TokioNet, &corruption)).await?;
+        return Err(ReplaceableCorruptLog.into());
+    }
     started.context("failed to start the node")
 }
 

@@ -270,6 +270,12 @@ pub enum RoleInput {
     Switchover {
         to: NodeId,
     },
+    /// The leader cannot commit although the other voters could. It gives up its term at once, without first ending
+    /// its epoch, which would need a commit. `to` is asked to campaign.
+    Resign {
+        leader: LeaderId,
+        to: NodeId,
+    },
     /// An operator requests [`MysqldJob::ForceRecovery`].
     ForceRecovery,
     /// The node is shutting down: transfer leadership, then stop mysqld.

@@ -7,6 +7,7 @@ use crate::following::{ClusterWriteMode, FollowStatus};
 use crate::gtid::Uuid;
 use crate::gtid_set::GtidSet;
 use crate::ids::{ClusterId, Epoch, Incarnation, LogIndex, NodeId, Term};
+use crate::service::ServiceHealth;
 
 /// The status shows a warning if the predicted failover delay exceeds this many milliseconds.
 const SLOW_FAILOVER_MS: u64 = 2000;
@@ -394,6 +395,7 @@ pub struct NodeView {
     /// The status of replication from an external source. Set only on a primary that refuses client
     /// writes.
     pub following: Option<FollowStatus>,
+    pub service: ServiceHealth,
 }
 
 /// The progress of an online schema change.

@@ -24,6 +24,7 @@ mod position;
 mod rule;
 mod schema_change;
 mod secret;
+mod service;
 mod split_mix;
 mod units;
 
@@ -51,5 +52,6 @@ pub use position::BinlogPosition;
 pub use rule::{DisabledSafetyRuleGuard, Rule};
 pub use schema_change::{GUARD_COLUMN, SchemaChangeSpec};
 pub use secret::Secret;
+pub use service::ServiceHealth;
 pub use split_mix::SplitMix64;
 pub use units::{parse_duration, parse_size};

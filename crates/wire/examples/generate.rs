@@ -15,6 +15,7 @@ pub(crate) fn generate(package: &Path) -> Result<String, Box<dyn Error>> {
         "log",
         "raft",
         "reported_state",
+        "service_health",
         "admin",
         "backup",
         "catalog",

@@ -214,6 +214,7 @@ fn node_to_wire(id: NodeId, view: &NodeView, raft: RaftRole) -> v1::Node {
             .as_ref()
             .map(status_parts::schema_change_to_wire),
         following: view.following.clone().map(Into::into),
+        service: Some(status_parts::service_to_wire(&view.service)),
         raft: v1::RaftRole::from(raft).into(),
         log: retention::log_to_wire(&view.log),
     }
@@ -266,6 +267,7 @@ fn node_from_wire(node: v1::Node) -> Result<(NodeId, NodeView, RaftRole), Decode
             .collect(),
         table_change: node.table_change.map(status_parts::schema_change_from_wire),
         following: node.following.map(Into::into),
+        service: status_parts::service_from_wire(node.service.unwrap_or_default()),
     };
     Ok((NodeId(node.id), view, raft))
 }

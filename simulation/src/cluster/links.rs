@@ -82,12 +82,29 @@ impl Cluster {
             .set_link_fail_rate(sidecar_host(a), sidecar_host(b), 1.0 / one_in as f64);
     }
 
+    /// Drops the messages between two nodes that are larger than `bytes_max`, as a link with too small an MTU does.
+    /// Such a message blocks its connection until [`Cluster::heal_link`].
+    pub fn drop_large_messages(&mut self, a: NodeId, b: NodeId, bytes_max: usize) {
+        self.record(&format!(
+            "FAULT drop messages above {bytes_max} bytes between n{a} and n{b}"
+        ));
+        self.set_message_limit(a, b, Some(bytes_max));
+    }
+
+    fn set_message_limit(&self, a: NodeId, b: NodeId, bytes_max: Option<usize>) {
+        for (from, to) in [(a, b), (b, a)] {
+            let net = self.world.with(|state| state.nets[&from].clone());
+            net.set_message_limit(self.sim.lookup(sidecar_host(to)), bytes_max);
+        }
+    }
+
     /// Heals the link between two nodes: ends partitions, added latency and message loss, and
     /// delivers withheld messages.
     pub fn heal_link(&mut self, a: NodeId, b: NodeId) {
         self.record(&format!("HEAL restore the link between n{a} and n{b}"));
         let latency = self.world.with(|state| state.setup.distance);
         set_node_latency(&self.sim, a, b, latency);
+        self.set_message_limit(a, b, None);
         let (a, b) = (sidecar_host(a), sidecar_host(b));
         self.sim.release(a.as_str(), b.as_str());
         self.sim.repair(a.as_str(), b.as_str());

@@ -9,6 +9,7 @@ mod clones;
 mod crashes;
 mod disks;
 mod fault_tolerance;
+mod limping;
 mod liveness;
 mod members;
 mod partitions;
@@ -571,6 +572,26 @@ pub const SCENARIOS: &[Scenario] = &[
         "log-disk-hangs",
         "R11: a hung log disk does not block the majority, and its node resumes when the disk recovers",
         disks::log_disk_hangs,
+    ),
+    Scenario::new(
+        "large-messages-dropped",
+        "a primary whose links drop only large messages is replaced within 5 s",
+        limping::large_messages_are_dropped,
+    ),
+    Scenario::new(
+        "primary-disk-slow",
+        "a primary with a much slower disk than its peers switches over within 30 s",
+        limping::primary_disk_is_slow,
+    ),
+    Scenario::new(
+        "all-disks-slow",
+        "R11: when all disks are slow or hang, the status says so and leadership stays put",
+        limping::all_disks_are_slow,
+    ),
+    Scenario::new(
+        "every-leader-pauses",
+        "elections back off when each new leader is starved like the last one",
+        limping::every_leader_pauses,
     ),
     Scenario::new(
         "log-disk-fails",

@@ -16,6 +16,9 @@ tests:
       - { series: 'quorate_proxy_closes_total{job="quorate", instance="db1", reason="fenced"}', values: "5x60" }
       - { series: 'quorate_failover_delay_seconds{job="quorate", instance="db1"}', values: "3x60" }
       - { series: 'quorate_stale{job="quorate", instance="db1"}', values: "0x60" }
+      - { series: 'quorate_proxy_refusals_total{job="quorate", instance="db1", reason="too_many_connections"}', values: "5x60" }
+      - { series: 'quorate_disk_sync_seconds{job="quorate", instance="db1"}', values: "0.02x60" }
+      - { series: 'quorate_disk_free_bytes{job="quorate", instance="db1"}', values: "5000000000x60" }
       - { series: 'quorate_ack_delay_seconds{job="quorate", instance="db1"}', values: "0x60" }
       - { series: 'quorate_log_retained_bytes{job="quorate", instance="db1"}', values: "100x60" }
       - { series: 'quorate_log_budget_bytes{job="quorate", instance="db1"}', values: "1000x60" }
@@ -55,6 +58,11 @@ tests:
       - { series: 'quorate_proxy_closes_total{job="quorate", instance="db1", reason="fenced"}', values: "0x20 5x40" }
       - { series: 'quorate_failover_delay_seconds{job="quorate", instance="db1"}', values: "58x60" }
       - { series: 'quorate_stale{job="quorate", instance="db1"}', values: "1x60" }
+      - { series: 'quorate_proxy_refusals_total{job="quorate", instance="db1", reason="too_many_connections"}', values: "0x20 5x40" }
+      - { series: 'quorate_disk_sync_seconds{job="quorate", instance="db1"}', values: "0.5x60" }
+      # On db1, the alert for the log's disk covers the low free space.
+      - { series: 'quorate_disk_free_bytes{job="quorate", instance="db1"}', values: "1000000000x60" }
+      - { series: 'quorate_disk_free_bytes{job="quorate", instance="db2"}', values: "1000000000x60" }
       - { series: 'quorate_ack_delay_seconds{job="quorate", instance="db1"}', values: "0.01x60" }
       - { series: 'quorate_source_lag_seconds{job="quorate", instance="db1"}', values: "61x60" }
       - { series: 'quorate_log_retained_bytes{job="quorate", instance="db1"}', values: "750x60" }
@@ -75,6 +83,9 @@ tests:
           - { labels: '{alertname="QuorateClone"}', value: 1 }
           - { labels: '{alertname="QuorateCommitsDelayed"}', value: 1 }
           - { labels: '{alertname="QuorateConnectionsLost"}', value: 1 }
+          - { labels: '{alertname="QuorateConnectionsRefused"}', value: 1 }
+          - { labels: '{alertname="QuorateDataDiskNearlyFull"}', value: 1 }
+          - { labels: '{alertname="QuorateDiskSlow"}', value: 1 }
           - { labels: '{alertname="QuorateFailover"}', value: 1 }
           - { labels: '{alertname="QuorateFailoverSlow"}', value: 1 }
           - { labels: '{alertname="QuorateLogDiskNearlyFull"}', value: 1 }

@@ -1,12 +1,11 @@
 //! Tests that another node takes over without losing a commit when the primary's disk hangs or
 //! fails a sync. The old primary rejoins when its disk works again.
 
-use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quorate_tests::{
-    Cluster, ClusterOptions, RowWriter, assert_rows_survived, assert_servers_equal, build_preload,
-    eventually, messages, wait_for,
+    Cluster, ClusterOptions, DiskFault, DiskFaultShim, RowWriter, assert_rows_survived,
+    assert_servers_equal, eventually, messages, wait_for,
 };
 use quorate_types::NodeId;
 use std::collections::BTreeSet;
@@ -14,8 +13,7 @@ use tokio::time::Instant;
 
 use crate::BINARY;
 
-/// A failover that takes longer than this means that the fault went undetected. The node probes its
-/// disk once per second, and considers it hung after 4 s.
+/// A failover that takes longer than this means that the fault went undetected.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A cluster under write load with a fault injected into the disk of its original primary.
@@ -23,23 +21,16 @@ struct DiskFaultTest {
     cluster: Cluster,
     primary: NodeId,
     writer: RowWriter,
-    /// The file whose existence makes the preloaded shim inject the fault.
-    fault_file: PathBuf,
-    _shim: tempfile::TempDir,
+    _shim: DiskFaultShim,
 }
 
 impl DiskFaultTest {
-    /// Starts the cluster, injects `fault` (`hang` or `fail`), and waits until a commit succeeds on
+    /// Starts the cluster, injects `fault`, and waits until a commit succeeds on
     /// a new primary.
-    async fn start(name: &str, fault: &str) -> Self {
-        let dir = tempfile::tempdir().expect("create a temp directory");
-        let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("disk_faults/shim.c");
-        let shim = build_preload(&source, dir.path()).expect("build the shim");
+    async fn start(name: &str, fault: DiskFault) -> Self {
+        let shim = DiskFaultShim::build(name);
         let options = ClusterOptions {
-            environment: vec![
-                ("LD_PRELOAD".to_owned(), shim.display().to_string()),
-                ("FAULTS_IN".to_owned(), format!("/stories/{name}/")),
-            ],
+            environment: shim.environment.clone(),
             ..ClusterOptions::default()
         };
         let cluster = Cluster::start(name, BINARY, options).await;
@@ -56,8 +47,7 @@ impl DiskFaultTest {
         writer
             .wait_for_more_than(100, Duration::from_secs(10))
             .await;
-        let fault = cluster.node(primary).dir.join(fault);
-        std::fs::write(&fault, "").expect("inject the fault");
+        cluster.node(primary).set_disk_fault(fault, true);
         let injected_at = Instant::now();
         let others = cluster.others(primary);
         let failed_over = wait_for(FAILOVER_TIMEOUT, async || {
@@ -74,8 +64,7 @@ impl DiskFaultTest {
             cluster,
             primary,
             writer,
-            fault_file: fault,
-            _shim: dir,
+            _shim: shim,
         }
     }
 
@@ -94,20 +83,22 @@ impl DiskFaultTest {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn primary_with_a_hung_disk_is_replaced() {
-    let test = DiskFaultTest::start("disk_hangs", "hang").await;
-    std::fs::remove_file(&test.fault_file).expect("clear the fault");
+    let test = DiskFaultTest::start("disk_hangs", DiskFault::Hang).await;
+    test.cluster
+        .node(test.primary)
+        .set_disk_fault(DiskFault::Hang, false);
     test.finish().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn failed_log_sync_stops_the_node() {
-    let mut test = DiskFaultTest::start("disk_fails", "fail").await;
+    let mut test = DiskFaultTest::start("disk_fails", DiskFault::Fail).await;
     let node = test.cluster.node_mut(test.primary);
     let exit = node.wait_for_exit(Duration::from_secs(10)).await;
     assert_eq!(exit, Some(false), "the node must exit with an error");
     let log = std::fs::read_to_string(node.log()).expect("read the log");
     assert!(log.contains(messages::LOG_WRITE_FAILED));
-    std::fs::remove_file(&test.fault_file).expect("clear the fault");
+    node.set_disk_fault(DiskFault::Fail, false);
     test.cluster.node_mut(test.primary).start(false);
     test.finish().await;
 }

@@ -15,6 +15,7 @@ const DISK_MIB: u32 = 1024;
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 const EXPECTED_WARNINGS: &[&str] = &[
+    messages::COMMITS_BLOCKED,
     messages::DATA_DISK_UNWRITABLE,
     messages::MYSQLD_EXITED_AT_STARTUP,
     messages::RECOVERY_FAILED,

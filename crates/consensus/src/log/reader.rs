@@ -130,6 +130,18 @@ impl LogReader {
         }
     }
 
+    /// Reads the entries on disk, and returns the first error.
+    pub(crate) async fn verify(&self) -> io::Result<()> {
+        let (mut next, end) = (self.first().0, self.state().tail.base());
+        while next < end {
+            let Some(last) = self.read(next..end, APPEND_BYTES_MAX).await?.pop() else {
+                break;
+            };
+            next = last.log_id.index + 1;
+        }
+        Ok(())
+    }
+
     /// Returns consecutive entries from the start of `range`, up to `bytes_max` bytes, but at least
     /// one entry if it exists.
     pub(crate) async fn read(

@@ -365,6 +365,9 @@ impl<D: LogDisk> DiskWriter<D> {
                 completion => waiting.push(completion),
             }
         }
+        if !waiting.is_empty() {
+            self.metrics.sync_timer().start();
+        }
         let mut result = self.check_not_failed();
         if result.is_ok() {
             result = self
@@ -392,6 +395,7 @@ impl<D: LogDisk> DiskWriter<D> {
             result = self.disk.sync().map_err(|error| self.record_failure(error));
         }
         if !waiting.is_empty() {
+            self.metrics.sync_timer().finish();
             self.metrics.on_group(waiting.len(), start.elapsed());
         }
         if let (Ok(()), Some(index)) = (&result, indexed) {

@@ -28,6 +28,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use crate::codec::{self, RaftCodecError};
+use crate::election_backoff::ElectionBackoff;
 use crate::lease::LeaderLease;
 use crate::peer::adaptive_timeout::AdaptiveTimeouts;
 use crate::peer::dialer::{PeerConnectionPurpose, PeerDialer, REPLICATION_TIMEOUT};
@@ -61,6 +62,7 @@ pub(crate) struct RaftNetwork {
     pub(crate) dialer: Arc<PeerDialer>,
     pub(crate) peers: Arc<PeerVerifier>,
     pub(crate) lease: Arc<LeaderLease>,
+    pub(crate) backoff: Arc<ElectionBackoff>,
     pub(crate) boot_time: BootClock,
     pub(crate) timeouts: Arc<AdaptiveTimeouts>,
 }
@@ -199,7 +201,15 @@ impl PeerClient {
         timeout: Duration,
     ) -> AppendResult {
         let leader = leader_id(request.vote.leader_id);
+        let now = (self.network.boot_time)();
+        let lease_end = self.network.lease.valid_until(leader, now);
+        let backoff = &self.network.backoff;
+        if lease_end > Some(now) {
+            // The leader's own pauses extend its other timeouts.
+            backoff.on_heartbeat(leader, Instant::now());
+        }
         let message = v1::HeartbeatRequest {
+            has_recent_lease: lease_end.is_some_and(|end| now <= end + backoff.delay_max()),
             peer: self.own_identity(),
             vote: Some(codec::vote_to_wire(&request.vote)),
             previous: request.prev_log_id.map(codec::log_id_to_wire),

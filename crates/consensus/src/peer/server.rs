@@ -23,6 +23,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::candidacy::CandidateIdentity;
 use crate::codec::{self, RaftCodecError};
+use crate::election_backoff::ElectionBackoff;
 use crate::fatal::FatalRaftError;
 use crate::lease::LeaderLease;
 use crate::log::{LogReader, LogWriter};
@@ -32,7 +33,7 @@ use crate::peer::is_consistent_append;
 use crate::raft_dir_state::RaftDirIntegrity;
 use crate::snapshot::{self, SnapshotData};
 use crate::state_machine::Raft;
-use crate::types::{OpenraftTypeConfig, RaftLogId, RaftVote};
+use crate::types::{OpenraftTypeConfig, RaftLogId, RaftVote, leader_id};
 
 /// Maximum bytes of entries per append stream that are received but not synced yet. At the limit
 /// the leader has to wait, so that a slow disk cannot exhaust memory.
@@ -53,6 +54,7 @@ pub struct RaftPeerService {
     pub(crate) vote_delay_until: Option<Instant>,
     pub(crate) candidacy: CandidateIdentity,
     pub(crate) lease: Arc<LeaderLease>,
+    pub(crate) backoff: Arc<ElectionBackoff>,
     pub(crate) boot_time: BootClock,
     pub(crate) raft_dir_state: watch::Receiver<RaftDirIntegrity>,
     pub(crate) fatal_tx: watch::Sender<Option<FatalRaftError>>,
@@ -455,12 +457,16 @@ impl v1::raft_server::Raft for RaftPeerService {
         let request = request.into_inner();
         let from = self.check_sender(&caller, request.peer, None).await?;
         self.check_not_stale(request.vote.as_ref()).await?;
-        let append = AppendEntriesRequest {
+        let append = AppendEntriesRequest::<OpenraftTypeConfig> {
             vote: codec::vote_from_wire(request.vote).map_err(invalid_argument)?,
             prev_log_id: request.previous.map(codec::log_id_from_wire),
             leader_commit: request.committed.map(codec::log_id_from_wire),
             entries: Vec::new(),
         };
+        if request.has_recent_lease {
+            let leader = leader_id(append.vote.leader_id);
+            self.backoff.on_heartbeat(leader, Instant::now());
+        }
         let response = self.handle_heartbeat(append).await?;
         Ok(self.peers.respond(from, heartbeat_response(response)))
     }

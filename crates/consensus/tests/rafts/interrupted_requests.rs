@@ -37,6 +37,7 @@ impl FakeLeader {
             peer: cluster.peer_identity(NodeId(1), follower),
         };
         let heartbeat = v1::HeartbeatRequest {
+            has_recent_lease: false,
             peer: Some(leader.peer.clone()),
             vote: Some(leader.vote()),
             previous: None,

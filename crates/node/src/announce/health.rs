@@ -17,11 +17,12 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use quorate_net::{BoxIo, Listener};
 use quorate_proxy::{IpNetwork, RoleWatch, skip_proxy_header};
-use quorate_types::{ClusterWriteMode, NodeView, Role, Standing};
+use quorate_types::{Role, Standing};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
 use super::drain_status::RecentPasses;
+use super::port_service::{read_only_problem, read_write_problem};
 use super::probe::{DRAIN_QUERY, HealthProbe, PATHS, ProbeParseError};
 use crate::context::NodeContext;
 use crate::lock::lock;
@@ -47,6 +48,11 @@ pub(crate) struct HealthListener {
 /// Decides whether a health probe passes.
 trait ProbeHandler: Send + Sync {
     fn passes(&self, probe: HealthProbe) -> bool;
+
+    /// Returns the reason why a client of the probed port would not be served.
+    fn failure_cause(&self, _probe: HealthProbe) -> Option<String> {
+        None
+    }
 
     /// Returns the status code for a probe with `?drain`.
     fn drain_status(&self, probe: HealthProbe) -> StatusCode {
@@ -104,13 +110,15 @@ impl ProbeHandler for HealthProbeEvaluator {
                 self.context.serving.may_serve_reads()
                     && max_lag.is_none_or(|max| self.lag().is_some_and(|lag| lag <= max))
             }
-            HealthProbe::ReadWrite => {
-                self.accepts_writes()
-                    && self.context.applied_state().settings.writer == ClusterWriteMode::Clients
-            }
-            HealthProbe::ReadOnly => {
-                self.context.serving.may_serve_reads() || self.can_route_reads()
-            }
+            HealthProbe::ReadWrite | HealthProbe::ReadOnly => self.failure_cause(probe).is_none(),
+        }
+    }
+
+    fn failure_cause(&self, probe: HealthProbe) -> Option<String> {
+        match probe {
+            HealthProbe::ReadWrite => read_write_problem(&self.context),
+            HealthProbe::ReadOnly => read_only_problem(&self.context),
+            _ => None,
         }
     }
 
@@ -173,27 +181,6 @@ impl HealthProbeEvaluator {
             .unwrap_or_default();
         Some(Duration::from_millis(own.lag_ms) + unobserved)
     }
-
-    fn accepts_writes(&self) -> bool {
-        let view = self.context.cluster_view();
-        let assessment = view.safety.as_ref();
-        self.context.participation.has_leader_contact()
-            && assessment.is_some_and(|safety| safety.no_writes.is_empty())
-    }
-
-    /// Returns whether the read-only port can route a session to a healthy replica, or fall back to
-    /// the primary.
-    fn can_route_reads(&self) -> bool {
-        let config = &self.context.config.read_only;
-        let serves_reads = |node: &NodeView| {
-            let lags = node.is_stale || node.lag_transactions > config.max_lag_transactions;
-            node.role == Role::Replica && node.healthy && !node.is_stopping && !lags
-        };
-        let view = self.context.cluster_view();
-        let has_leader_contact = self.context.participation.has_leader_contact();
-        (has_leader_contact && view.nodes.values().any(serves_reads))
-            || (config.fall_back_to_primary && self.accepts_writes())
-    }
 }
 
 /// Serves health probes until the future is dropped. The listener limits the number of connections.
@@ -245,6 +232,10 @@ fn respond<B>(request: &Request<B>, handler: &dyn ProbeHandler) -> Response<Full
     let (path, query) = (request.uri().path(), request.uri().query());
     let probe = HealthProbe::parse(path, query);
     let is_method_allowed = [Method::GET, Method::HEAD, Method::OPTIONS].contains(request.method());
+    let failure_text = |probe| match handler.failure_cause(probe) {
+        Some(cause) => format!("no\n{cause}"),
+        None => "no".to_owned(),
+    };
     let (code, text) = match probe {
         _ if !is_method_allowed => (
             StatusCode::METHOD_NOT_ALLOWED,
@@ -252,10 +243,10 @@ fn respond<B>(request: &Request<B>, handler: &dyn ProbeHandler) -> Response<Full
         ),
         Ok(probe) if query == Some(DRAIN_QUERY) => match handler.drain_status(probe) {
             StatusCode::OK => (StatusCode::OK, "yes".to_owned()),
-            code => (code, "no".to_owned()),
+            code => (code, failure_text(probe)),
         },
         Ok(probe) if handler.passes(probe) => (StatusCode::OK, "yes".to_owned()),
-        Ok(_) => (StatusCode::SERVICE_UNAVAILABLE, "no".to_owned()),
+        Ok(probe) => (StatusCode::SERVICE_UNAVAILABLE, failure_text(probe)),
         Err(ProbeParseError::UnknownPath) => (
             StatusCode::NOT_FOUND,
             format!("unknown path; the health endpoints are {PATHS}"),

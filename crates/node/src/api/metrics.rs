@@ -10,7 +10,7 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::{Registry, Unit};
 use quorate_net::{ApplicationPortTls, ClusterTls};
 use quorate_proxy::RoleWatch;
-use quorate_types::{ClusterView, FollowStatus, NodeId, NodeView, Role};
+use quorate_types::{ClusterView, FollowStatus, NodeId, NodeView, Role, ServiceHealth};
 use tokio::sync::watch;
 
 use crate::context::NodeContext;
@@ -218,7 +218,36 @@ impl MetricWriter<'_> {
         )
     }
 
+    fn service(&mut self, service: &ServiceHealth) -> Result<(), Error> {
+        self.gauge(
+            "quorate_commits_blocked",
+            "1 if commits cannot complete on this node, or could not if it were the primary.",
+            u32::from(!service.commit_problem.is_empty()),
+        )?;
+        self.seconds(
+            "quorate_disk_sync",
+            "Median duration of a sync in the last 5 s, on the slower of this node's disks.",
+            service.disk_sync_us as f64 / 1e6,
+        )?;
+        if let Some(bytes) = service.disk_free_bytes {
+            let help = "Free space on the fuller of this node's disks.";
+            self.gauge("quorate_disk_free_bytes", help, bytes)?;
+        }
+        if service.connections_max > 0 {
+            let help = "Number of client connections to this node's mysqld.";
+            self.gauge("quorate_server_connections", help, service.connections)?;
+            let help = "Number of connections to this node's mysqld that clients may use.";
+            self.gauge(
+                "quorate_server_connections_limit",
+                help,
+                service.connections_max,
+            )?;
+        }
+        Ok(())
+    }
+
     fn local_node(&mut self, own: &NodeView) -> Result<(), Error> {
+        self.service(&own.service)?;
         let lag = own.lag_ms as f64 / 1000.0;
         // Unlike `/healthz`, this ignores replication lag, which `quorate_stale` reports, so that a
         // lagging replica and a broken one raise different alerts.

@@ -212,6 +212,17 @@ pub struct NodeJson {
     /// there is none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub table_change: Option<SchemaChangeJson>,
+    /// The number of client connections to the node's server, and their limit. `None` if unknown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub connections: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub connections_max: Option<u64>,
+    /// The free space on the fuller of the node's disks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disk_free_bytes: Option<u64>,
+    /// The median duration of the recent syncs on the slower of the node's disks, in microseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disk_sync_us: Option<u64>,
 }
 
 /// The progress of an online schema change.
@@ -315,6 +326,8 @@ fn schema_change_json(change: &SchemaChangeProgress) -> SchemaChangeJson {
 }
 
 fn node_json(view: &ClusterView, id: &NodeId, node: &NodeView) -> NodeJson {
+    let service = &node.service;
+    let connections_max = Some(service.connections_max).filter(|max| *max > 0);
     NodeJson {
         id: id.0,
         role: node.role.to_string(),
@@ -345,6 +358,10 @@ fn node_json(view: &ClusterView, id: &NodeId, node: &NodeView) -> NodeJson {
         version: node.program_version.clone(),
         bound_sessions: node.bound_sessions.clone(),
         table_change: node.table_change.as_ref().map(schema_change_json),
+        connections: connections_max.and(Some(service.connections)),
+        connections_max,
+        disk_free_bytes: service.disk_free_bytes,
+        disk_sync_us: Some(service.disk_sync_us).filter(|time| *time > 0),
     }
 }
 

@@ -35,7 +35,11 @@ pub(crate) fn to_candidate(
     FailoverCandidate {
         node,
         healthy: view.healthy && !view.is_stopping && view.role == Role::Replica,
-        lag: view.lag_transactions,
+        // A node that cannot commit is the last choice, but it can still serve reads.
+        lag: match view.service.commit_problem.is_empty() {
+            true => view.lag_transactions,
+            false => u64::MAX,
+        },
         has_mismatch: view.may_differ(),
         series: release_series(&view.server_version).unwrap_or(own_series),
     }

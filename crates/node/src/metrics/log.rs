@@ -18,6 +18,13 @@ pub(crate) struct RaftLogMetrics {
 }
 
 impl RaftLogMetrics {
+    /// Returns the last measured free space on the log's disk, if there is a measurement.
+    pub(crate) fn free_bytes(&self) -> Option<u64> {
+        u64::try_from(self.free.get())
+            .ok()
+            .filter(|bytes| *bytes > 0)
+    }
+
     pub(crate) fn register(&self, registry: &mut Registry) {
         for (name, help, gauge) in [
             (

@@ -75,6 +75,7 @@ impl<N: Net, H: Host> PeriodicCheck<N, H> for HealthMonitor<N, H> {
             self.spare = None;
             self.stall_detector.reset();
             self.publish_unhealthy(None);
+            set_if_changed(&self.context.shared.refused_logins, None);
             return Ok(());
         };
         let had_session = run.has_session();
@@ -96,6 +97,10 @@ impl<N: Net, H: Host> PeriodicCheck<N, H> for HealthMonitor<N, H> {
                     message: assessment.message,
                 };
                 set_if_changed(&self.context.shared.health, health);
+                set_if_changed(
+                    &self.context.shared.refused_logins,
+                    self.offline_mode.problem(),
+                );
                 if observed.is_replica && self.is_replica() {
                     let event = MysqldHealthEvent::ReplicaHealth(is_healthy);
                     self.context.notify_control(RoleInput::Server(event)).await;
@@ -105,6 +110,7 @@ impl<N: Net, H: Host> PeriodicCheck<N, H> for HealthMonitor<N, H> {
                 // Query this before closing the session, whose own statement may be the evidence
                 // of the blockage.
                 let blocked = blocked_logins(&mut self.spare).await;
+                set_if_changed(&self.context.shared.refused_logins, blocked.clone());
                 run.close_session();
                 // A promotion closes all sessions but its own, so one lost session is not a
                 // failure. The next session shows the server's health.

@@ -10,7 +10,7 @@ use std::time::Duration;
 use quorate_net::{BindAddress, BoxIo, Endpoint, Listener, Net};
 use tokio::io::AsyncWriteExt;
 
-use crate::connection_counter::{ConnectionCounter, too_many_connections};
+use crate::connection_counter::{ConnectionCounter, ConnectionUsage, too_many_connections};
 use crate::server::variables::ServerVariables;
 
 /// The number of connections reserved for the node. It normally uses ten, and temporarily more for
@@ -37,12 +37,16 @@ impl<N: Net> ConnectionLimiter<N> {
 
     /// Returns how many connections clients may use. If `max_connections` is small, at most half of
     /// it is reserved.
-    fn client_limit(&self) -> usize {
-        let total = self.variables.get("max_connections");
-        let total = total
-            .and_then(|total| total.parse().ok())
-            .unwrap_or(usize::MAX);
-        total - RESERVED_CONNECTIONS.min(total / 2)
+    fn client_limit(&self) -> Option<usize> {
+        let total: usize = self.variables.get("max_connections")?.parse().ok()?;
+        Some(total - RESERVED_CONNECTIONS.min(total / 2))
+    }
+
+    pub(crate) fn usage(&self) -> ConnectionUsage {
+        ConnectionUsage {
+            counter: self.open_connections.clone(),
+            max: self.client_limit(),
+        }
     }
 
     /// Runs `connect` if a connection is available to clients.
@@ -50,7 +54,8 @@ impl<N: Net> ConnectionLimiter<N> {
         &self,
         connect: impl Future<Output = io::Result<BoxIo>>,
     ) -> io::Result<BoxIo> {
-        let Some(slot) = self.open_connections.try_acquire(self.client_limit()) else {
+        let limit = self.client_limit().unwrap_or(usize::MAX);
+        let Some(slot) = self.open_connections.try_acquire(limit) else {
             let packet = too_many_connections();
             let (mut server, client) = tokio::io::duplex(packet.len());
             server.write_all(&packet).await?;
@@ -111,6 +116,6 @@ mod tests {
         let mut next = limiter.connect(&server.local).await.unwrap();
         next.write_all(b"let in").await.unwrap();
         limit("1000");
-        assert_eq!(limiter.client_limit(), 980);
+        assert_eq!(limiter.client_limit(), Some(980));
     }
 }

@@ -20,10 +20,16 @@ pub(crate) fn has_emergency_successor(view: &ClusterView, own: NodeId) -> bool {
 
 /// Returns the successor with the least lag, leaving out those that still await a comparison after DDL.
 pub(crate) fn switchover_target(view: &ClusterView, own: NodeId) -> Option<NodeId> {
-    ready_servers(view, own)
-        .filter(|(_, node)| !node.may_differ())
-        .min_by_key(|(_, node)| node.lag_transactions)
-        .map(|(id, _)| *id)
+    let targets = switchover_targets(view, own);
+    let nearest = targets.min_by_key(|(_, node)| node.lag_transactions);
+    nearest.map(|(id, _)| *id)
+}
+
+pub(crate) fn switchover_targets(
+    view: &ClusterView,
+    own: NodeId,
+) -> impl Iterator<Item = (&NodeId, &NodeView)> {
+    ready_servers(view, own).filter(|(_, node)| !node.may_differ())
 }
 
 fn ready_servers(view: &ClusterView, own: NodeId) -> impl Iterator<Item = (&NodeId, &NodeView)> {
@@ -31,10 +37,10 @@ fn ready_servers(view: &ClusterView, own: NodeId) -> impl Iterator<Item = (&Node
     nodes.filter(move |(id, node)| **id != own && can_serve_promptly(node))
 }
 
-fn can_serve_promptly(node: &NodeView) -> bool {
+pub(crate) fn can_serve_promptly(node: &NodeView) -> bool {
     let has_caught_up = node.lag_ms.max(node.busy_ms) <= LAG_MAX_MS;
     match node.role {
-        _ if node.is_stopping => false,
+        _ if node.is_stopping || !node.service.can_commit() => false,
         Role::Primary => node.healthy,
         Role::Replica => node.healthy && has_caught_up && !node.learner,
         Role::Promoting => has_caught_up,

@@ -153,7 +153,9 @@ async fn wait_for_hang<N: Net, H: Host>(
             stall >= SERVER_RESPONSE_TIMEOUT,
         );
         let has_successor = has_successor(&context.cluster_view(), context.node());
-        let timeout = kill_timeout(timing, &phase, has_successor);
+        // On an overloaded machine, mysqld gets as much extra time as the Raft leader.
+        let backoff = context.consensus.election_backoff();
+        let timeout = kill_timeout(timing, &phase, has_successor) + backoff;
         if stall >= timeout {
             tracing::warn!(?timeout, "{UNRESPONSIVE}");
             context
@@ -161,7 +163,7 @@ async fn wait_for_hang<N: Net, H: Host>(
                 .await;
             return;
         }
-        if stall >= kill_timeout(timing, &phase, true) && !has_warned {
+        if stall >= kill_timeout(timing, &phase, true) + backoff && !has_warned {
             has_warned = true;
             tracing::warn!(
                 ?timeout,

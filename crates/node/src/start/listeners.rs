@@ -13,7 +13,7 @@ use quorate_proxy::FrontendConfig;
 
 use crate::announce::HealthListener;
 use crate::config::{self, Config};
-use crate::connection_counter::{ConnectionCounter, too_many_connections};
+use crate::connection_counter::{ConnectionUsage, too_many_connections};
 use crate::control::ports::ApplicationListeners;
 use crate::start::error::StartError;
 
@@ -38,13 +38,16 @@ pub(crate) struct Listeners {
     /// The health check port. It needs no authentication, because it only answers yes or no to
     /// probes of the node's role and health.
     pub(crate) health: Option<HealthListener>,
+    /// The client connections on the application ports and the gate.
+    pub(crate) sessions: ConnectionUsage,
 }
 
 impl Listeners {
     /// Limits the total number of client connections on the application ports and the gate to
     /// `max_sessions`, and rejects further ones.
     fn limit_sessions(&mut self, max_sessions: usize) {
-        let limiter = ConnectionCounter::default();
+        self.sessions.max = Some(max_sessions);
+        let limiter = self.sessions.counter.clone();
         let split = self.applications.split.as_mut();
         // The gate closes without an error packet, because its clients are the proxies of other
         // nodes, which retry.
@@ -186,6 +189,7 @@ pub(crate) async fn bind<N: Net>(
             }),
             None => None,
         },
+        sessions: ConnectionUsage::default(),
     };
     listeners.limit_sessions(sessions_max);
     // This must come last, because another wrapper would hide a connection's `PendingSlot`.

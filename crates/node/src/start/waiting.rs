@@ -80,6 +80,10 @@ impl UnjoinedNodeService {
         }
     }
 
+    pub(crate) fn set_message(&mut self, message: String) {
+        self.report.view.message = message;
+    }
+
     /// Reports to the peers that this node is empty, and that these nodes may form a new cluster.
     pub(crate) fn confirm_empty(&mut self, initial_members: Vec<u64>) {
         self.initial_members = initial_members;
@@ -315,6 +319,7 @@ mod tests {
             gate: listener().await,
             grpc: listener().await,
             health: None,
+            sessions: crate::connection_counter::ConnectionUsage::default(),
         }
     }
 

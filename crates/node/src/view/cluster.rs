@@ -297,7 +297,11 @@ impl ClusterViewBuilder {
                 view,
                 is_intended_voter: !is_learner || !view.learner,
                 has_server: member.map_or(view.role != Role::Witness, |member| !member.witness),
-                is_rejected: raft.is_leader && self.context.consensus.is_peer_rejected(*id),
+                // A node without a cluster has an empty or a corrupt Raft directory.
+                is_rejected: (raft.is_leader && self.context.consensus.is_peer_rejected(*id))
+                    || reports
+                        .get(id)
+                        .is_some_and(|peer| peer.report.cluster.is_none()),
                 is_overdue: reports
                     .get(id)
                     .is_some_and(LastPeerStatusReport::is_overdue),

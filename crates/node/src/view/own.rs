@@ -26,6 +26,8 @@ const REMOVED_MESSAGE: &str = "this node was removed from the cluster and serves
 const JUST_STARTED_MESSAGE: &str =
     "this node has just started and briefly does not vote in elections";
 
+const NO_LEADER_MESSAGE: &str = "this witness has no contact with a Raft leader";
+
 const STOPPING_MESSAGE: &str = "shutting down; waiting for client sessions to finish";
 
 const STALE_MESSAGE: &str = "replication lag exceeds the limit; this replica serves no reads until it has \
@@ -95,9 +97,7 @@ impl LocalNodeStatusBuilder {
             _ if removed => Some(REMOVED_MESSAGE.to_owned()),
             _ if raft_dir_problem.is_some() => raft_dir_problem.map(str::to_owned),
             _ if is_abstaining => Some(JUST_STARTED_MESSAGE.to_owned()),
-            Role::Witness if !healthy => {
-                Some("this witness has no contact with a Raft leader".to_owned())
-            }
+            Role::Witness if !healthy => Some(NO_LEADER_MESSAGE.to_owned()),
             role => self.unhealthy_message(role, &control, &health.message),
         };
         let message = message.map(|message| self.with_remedy(message, &control.phase));
@@ -138,6 +138,7 @@ impl LocalNodeStatusBuilder {
             bound_sessions: self.proxy.pinned_sessions(),
             table_change: latest.schema_change.borrow().clone(),
             following: latest.following.borrow().clone(),
+            service: latest.service.borrow().clone(),
         }
     }
 
@@ -146,6 +147,9 @@ impl LocalNodeStatusBuilder {
         let latest = &self.context.shared;
         let mut parts = Vec::from_iter((!message.is_empty()).then(|| message.to_owned()));
         let is_primary = matches!(self.context.phase(), MysqldLifecycleState::Primary { .. });
+        let service = latest.service.borrow().clone();
+        let problems = [service.commit_problem, service.login_problem];
+        parts.extend(problems.into_iter().filter(|problem| !problem.is_empty()));
         parts.extend(latest.repair_blocker.borrow().clone());
         parts.extend(latest.configuration_differences.borrow().iter().cloned());
         parts.extend(latest.program_listing_error.borrow().clone());

@@ -183,6 +183,10 @@ impl PeerWatcher {
             self.context.address_book.rotate_address(self.node);
         }
         let (Some(Ok(reply)), rest) = response.ok()? else {
+            let leader = self.context.raft_view().leader;
+            if leader.is_some_and(|leader| leader.node == self.node) {
+                self.context.consensus.on_leader_exited();
+            }
             self.reports.send_if_modified(|reports| {
                 let last = reports.get_mut(&self.node);
                 last.is_some_and(|last| !std::mem::replace(&mut last.is_unreachable, true))

@@ -17,6 +17,8 @@ use quorate_types::{FaultTolerance, NodeId, NodeView, Role};
 /// a burst of writes or after a large transaction.
 const LOG_LAG_MAX: Duration = Duration::from_secs(5);
 
+const CANNOT_COMMIT: &str = "cannot commit: see its status message";
+
 /// The facts about one node from which the cluster's fault tolerance is computed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct NodeVotingAndLiveness<'a> {
@@ -64,6 +66,9 @@ impl NodeVotingAndLiveness<'_> {
                 "cannot accept writes: its Raft log is near its \
                  disk budget",
             ),
+            Role::Primary | Role::Replica if self.view.healthy && self.cannot_commit() => {
+                Some(CANNOT_COMMIT)
+            }
             Role::Replica if self.view.may_differ() => {
                 Some("has a server whose data may differ from the primary's")
             }
@@ -80,12 +85,17 @@ impl NodeVotingAndLiveness<'_> {
         }
     }
 
+    fn cannot_commit(&self) -> bool {
+        !self.view.service.commit_problem.is_empty()
+    }
+
     fn counts_for_quorum(&self) -> bool {
         self.quorum_problem().is_none()
     }
 
     fn is_intact(&self) -> bool {
-        self.counts_for_quorum() && self.view.healthy && !self.view.is_stopping && !self.is_overdue
+        let is_available = !self.view.is_stopping && !self.is_overdue && !self.cannot_commit();
+        self.counts_for_quorum() && self.view.healthy && is_available
     }
 
     /// Returns the reason why a reachable voter is not fully healthy. A promotion has none here,
@@ -93,6 +103,7 @@ impl NodeVotingAndLiveness<'_> {
     fn impairment(&self) -> Option<&'static str> {
         match self.view.healthy {
             true if self.view.is_stopping => Some("is shutting down"),
+            true if self.cannot_commit() => Some(CANNOT_COMMIT),
             true => self.is_overdue.then_some("is slow to respond"),
             false if self.has_server => self.server_problem(),
             false => Some("is unhealthy"),
@@ -147,7 +158,9 @@ pub(crate) fn assess_safety(nodes: &BTreeMap<NodeId, NodeVotingAndLiveness<'_>>)
     if at_best == 0 {
         reasons.extend(configuration_limits(nodes));
     }
-    let no_writes = match has_majority {
+    // Followers with hung disks do not count as available, but the primary names the cause.
+    let is_blocked = count(|node| node.view.role == Role::Primary && node.cannot_commit()) > 0;
+    let no_writes = match has_majority || is_blocked {
         true => write_block_reason(nodes, servers),
         false => format!(
             "no majority: writes are blocked, and reads will stop too ({available} of {voters} voters \
@@ -215,6 +228,12 @@ fn write_block_reason(
         return match node.view.log.is_full {
             true => {
                 format!("the Raft log of node {id} is near its disk budget: writes are rejected")
+            }
+            false if node.cannot_commit() => {
+                format!(
+                    "commits are blocked on node {id}: {}",
+                    node.view.service.commit_problem
+                )
             }
             false => String::new(),
         };

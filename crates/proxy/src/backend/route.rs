@@ -60,7 +60,7 @@ fn can_serve_reads(node: &NodeView, max_lag_transactions: u64) -> bool {
 ///
 /// Replicas on which the client already has sessions come first, because its sessions may depend on
 /// each other (`KILL`, or the snapshots of a parallel dump). The local replica comes next, then the
-/// others by ascending session count.
+/// others by ascending session count, and last those that are at their connection limit.
 pub(crate) fn ranked_replicas(
     view: &ClusterView,
     local: Option<NodeId>,
@@ -87,7 +87,8 @@ pub(crate) fn ranked_replicas(
             // The view is slightly stale, so also use local counts. Otherwise a burst of
             // connections would all go to one replica.
             let sessions = node.sessions.max(load.sessions(*id));
-            (is_new, Some(*id) != local, sessions, *id)
+            let is_full = !node.service.admits_clients();
+            (is_new, is_full, Some(*id) != local, sessions, *id)
         })
         .collect();
     ranked.sort_unstable();

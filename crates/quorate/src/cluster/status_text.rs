@@ -40,7 +40,17 @@ pub(crate) fn render_status(status: &StatusJson) -> String {
         let _ = writeln!(text, "{}", status.summary);
     }
     text.push('\n');
+    text += &format_node_table(status);
+    append_node_details(status, &mut text);
+    append_versions_and_backup(status, &mut text);
+    append_log_table(status, &mut text);
+    text
+}
+
+fn format_node_table(status: &StatusJson) -> String {
+    let or_dash = |value: Option<String>| value.unwrap_or_else(|| "-".to_owned());
     let rows = status.nodes.iter().map(|node| {
+        let connections = node.connections.zip(node.connections_max);
         [
             node.id.to_string(),
             node.role.clone(),
@@ -52,17 +62,26 @@ pub(crate) fn render_status(status: &StatusJson) -> String {
                 "" => "unknown".to_owned(),
                 version => version.to_owned(),
             },
+            or_dash(Some(node.host.clone()).filter(|host| !host.is_empty())),
+            or_dash(connections.map(|(open, max)| format!("{open}/{max}"))),
+            or_dash(node.disk_free_bytes.map(format_size)),
             node.message.clone(),
         ]
     });
     let header = [
-        "NODE", "ROLE", "HEALTHY", "RAFT", "LAG", "MYSQLD", "VERSION", "",
+        "NODE",
+        "ROLE",
+        "HEALTHY",
+        "RAFT",
+        "LAG",
+        "MYSQLD",
+        "VERSION",
+        "HOST",
+        "CLIENTS",
+        "DISK FREE",
+        "",
     ];
-    let mut text = text + &format_table(header, rows);
-    append_node_details(status, &mut text);
-    append_versions_and_backup(status, &mut text);
-    append_log_table(status, &mut text);
-    text
+    format_table(header, rows)
 }
 
 /// Appends per-node details that do not fit in the table: mismatched tables, pinned sessions,
@@ -233,7 +252,7 @@ mod tests {
         );
         assert!(text.contains("\nwrites wait\n"), "{text}");
         for row in [
-            "1     repairing  no       learner   7, 4 s   127.0.0.1:7015  0.2.0    waits for a donor",
+            "1     repairing  no       learner   7, 4 s   127.0.0.1:7015  0.2.0    -     -        -          waits for a donor",
             "2     down       no       follower  unknown                  unknown",
         ] {
             assert!(text.lines().any(|line| line == row), "{text}");

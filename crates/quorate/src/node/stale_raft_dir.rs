@@ -1,4 +1,4 @@
-//! Handles a Raft directory that was restored from an older copy: moves it aside and restarts the
+//! Handles a Raft directory that is corrupt or was restored from an older copy: moves it aside and restarts the
 //! node with an empty one.
 
 use std::ffi::OsString;
@@ -57,7 +57,7 @@ pub(crate) fn move_aside(raft_dir: &Path) -> anyhow::Result<()> {
     }
     tracing::warn!(
         moved_to = %old_dir.display(),
-        "Raft directory was restored from an older copy; moved it aside (it can be deleted) and \
+        "Raft directory is corrupt or was restored from an older copy; moved it aside (it can be deleted) and \
          restarting to rejoin the cluster"
     );
     Ok(())

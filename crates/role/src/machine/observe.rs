@@ -55,6 +55,7 @@ impl ReplicationRoleStateMachine {
                     self.is_candidate(to) && !self.has_newer_series(to) && self.leading.is_some();
                 self.switchover = possible.then_some(to);
             }
+            RoleInput::Resign { leader, to } => self.resign(now, leader, to, effects),
             RoleInput::Stop => {
                 self.shutdown_deadline = self
                     .shutdown_deadline

@@ -61,6 +61,25 @@ impl ReplicationRoleStateMachine {
         }
     }
 
+    /// Gives up the term of `leader`, whose entries may be unable to reach the other nodes. The transfer then fails,
+    /// so the heartbeats stop at once too.
+    pub(crate) fn resign(
+        &mut self,
+        now: Tick,
+        leader: LeaderId,
+        to: NodeId,
+        effects: &mut Vec<RoleEffect>,
+    ) {
+        if self.leading != Some(leader) || self.is_transferring() {
+            return;
+        }
+        self.close_gate(effects);
+        self.last_transfer_at = Some(now);
+        let attempt = LeadershipTransferAttempt::HeartbeatsStopped;
+        self.transfer_to(now, leader, to, attempt, effects);
+        effects.push(RoleEffect::Heartbeats(false));
+    }
+
     /// Returns the node to which leadership should be transferred now, if any.
     fn next_leader(&self, now: Tick) -> Option<NodeId> {
         let best = self.best_candidate(None)?;

@@ -1,11 +1,35 @@
-//! Protobuf conversions for parts of the status: admin events, outdated nodes and schema change
-//! progress.
+//! Protobuf conversions for parts of the status: admin events, outdated nodes, service health and
+//! schema change progress.
 
 use std::collections::BTreeMap;
 
-use quorate_types::{AdminEvent, NodeId, OutdatedNode, SchemaChangeProgress};
+use quorate_types::{AdminEvent, NodeId, OutdatedNode, SchemaChangeProgress, ServiceHealth};
 
 use crate::v1;
+
+pub(super) fn service_to_wire(service: &ServiceHealth) -> v1::ServiceHealth {
+    v1::ServiceHealth {
+        commit_problem: service.commit_problem.clone(),
+        login_problem: service.login_problem.clone(),
+        disk_sync_us: service.disk_sync_us,
+        disk_wait_ms: service.disk_wait_ms,
+        disk_free_bytes: service.disk_free_bytes,
+        connections: service.connections,
+        connections_max: service.connections_max,
+    }
+}
+
+pub(super) fn service_from_wire(service: v1::ServiceHealth) -> ServiceHealth {
+    ServiceHealth {
+        commit_problem: service.commit_problem,
+        login_problem: service.login_problem,
+        disk_sync_us: service.disk_sync_us,
+        disk_wait_ms: service.disk_wait_ms,
+        disk_free_bytes: service.disk_free_bytes,
+        connections: service.connections,
+        connections_max: service.connections_max,
+    }
+}
 
 pub(super) fn admin_event_to_wire(event: &AdminEvent) -> v1::Order {
     v1::Order {

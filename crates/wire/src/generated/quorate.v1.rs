@@ -468,6 +468,9 @@ pub struct HeartbeatRequest {
     pub previous: ::core::option::Option<LogId>,
     #[prost(message, optional, tag = "4")]
     pub committed: ::core::option::Option<LogId>,
+    /// The sender has had a lease in the last seconds, so the receiver may delay an election for it.
+    #[prost(bool, tag = "5")]
+    pub has_recent_lease: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HeartbeatResponse {
@@ -1627,6 +1630,31 @@ pub struct MismatchedRange {
     #[prost(string, repeated, tag = "4")]
     pub up_to: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
+/// Whether commits and logins complete on a node, and the resources that they depend on. Older nodes send none.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ServiceHealth {
+    /// The human-readable reason why commits cannot complete on this node. Empty if they can.
+    #[prost(string, tag = "1")]
+    pub commit_problem: ::prost::alloc::string::String,
+    /// The human-readable reason why the node's server admits no new client. Empty if it does.
+    #[prost(string, tag = "2")]
+    pub login_problem: ::prost::alloc::string::String,
+    /// The median duration of the recent syncs on the slower of the node's disks. 0 if unknown.
+    #[prost(uint64, tag = "3")]
+    pub disk_sync_us: u64,
+    /// The duration of the longest recent sync, including one that has not finished.
+    #[prost(uint64, tag = "4")]
+    pub disk_wait_ms: u64,
+    /// The free space on the fuller of the node's disks.
+    #[prost(uint64, optional, tag = "5")]
+    pub disk_free_bytes: ::core::option::Option<u64>,
+    /// The number of client connections to the node's server.
+    #[prost(uint64, tag = "6")]
+    pub connections: u64,
+    /// The number of connections that clients may use. 0 if unknown.
+    #[prost(uint64, tag = "7")]
+    pub connections_max: u64,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StatusRequest {}
 /// The status of the cluster as one node sees it.
@@ -1817,6 +1845,8 @@ pub struct Node {
     /// writes.
     #[prost(message, optional, tag = "80")]
     pub following: ::core::option::Option<FollowingView>,
+    #[prost(message, optional, tag = "90")]
+    pub service: ::core::option::Option<ServiceHealth>,
 }
 /// The status of replication from an external source.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

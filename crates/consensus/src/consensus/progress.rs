@@ -1,0 +1,38 @@
+//! What the node needs to tell a stalled leader from a busy or starved one (protocol 4.15).
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::Consensus;
+use crate::activity::SyncTimer;
+
+impl Consensus {
+    /// Returns the timer of the Raft log's syncs. Only one caller may take samples from it.
+    #[must_use]
+    pub fn log_syncs(&self) -> &SyncTimer {
+        self.inner.metrics.sync_timer()
+    }
+
+    /// Returns the total size of this node's proposals whose outcome is not known yet.
+    #[must_use]
+    pub fn proposed_bytes(&self) -> u64 {
+        self.inner.proposed_bytes.get()
+    }
+
+    /// Returns how long a leader may be silent before this node campaigns, or zero if elections are not delayed.
+    #[must_use]
+    pub fn election_backoff(&self) -> Duration {
+        self.inner.network.backoff.delay(Instant::now())
+    }
+
+    /// Reports that the leader's process is gone, so that no backoff delays the next election.
+    pub fn on_leader_exited(&self) {
+        self.inner.network.backoff.on_leader_exited(Instant::now());
+    }
+
+    /// Keeps this node from campaigning for `duration`. It still votes.
+    pub fn abstain(&self, duration: Duration) {
+        self.inner.network.backoff.abstain(Instant::now(), duration);
+    }
+}

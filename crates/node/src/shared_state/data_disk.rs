@@ -1,0 +1,36 @@
+//! What the node has measured about the disk of mysqld's data directory.
+
+use std::time::Duration;
+
+use quorate_consensus::SyncTimer;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+/// A hung file system can block the next measurement.
+const MEASUREMENT_AGE_MAX: Duration = Duration::from_secs(1);
+
+/// The results of the disk probe and of the disk space check.
+#[derive(Default)]
+pub(crate) struct DataDiskState {
+    pub(crate) probe_syncs: SyncTimer,
+    /// Whether the last probe found the disk full.
+    pub(crate) is_probe_full: watch::Sender<bool>,
+    pub(crate) usage: watch::Sender<DataDiskUsage>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct DataDiskUsage {
+    pub(crate) free_bytes: Option<u64>,
+    /// The time of the measurement, if it found that mysqld reads and writes very much.
+    pub(crate) busy_at: Option<Instant>,
+    /// Whether a thread of mysqld sleeps because the disk is or was full.
+    pub(crate) is_server_asleep: bool,
+}
+
+impl DataDiskUsage {
+    /// Returns whether mysqld's own work explains a slow sync.
+    pub(crate) fn is_busy(&self) -> bool {
+        self.busy_at
+            .is_some_and(|at| at.elapsed() < MEASUREMENT_AGE_MAX)
+    }
+}

@@ -1,0 +1,44 @@
+//! What a node reports about its ability to commit and to serve clients.
+
+/// A node whose disk has recently kept a sync waiting this long would be no better as the primary.
+const DISK_WAIT_MAX_MS: u64 = 500;
+
+/// Whether commits and logins complete on a node, and the resources that they depend on.
+///
+/// This is separate from [`NodeView::healthy`](crate::NodeView::healthy), because restarting a node helps against none
+/// of these problems. An older version reports the default.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ServiceHealth {
+    /// The human-readable reason why commits cannot complete on this node. Empty if they can.
+    pub commit_problem: String,
+    /// The human-readable reason why the node's server admits no new client. Empty if it does.
+    pub login_problem: String,
+    /// The median duration of the recent syncs on the slower of the node's disks, in microseconds. 0 if unknown.
+    pub disk_sync_us: u64,
+    /// The duration of the longest recent sync, including one that has not finished, in milliseconds.
+    pub disk_wait_ms: u64,
+    /// The free space on the fuller of the node's disks.
+    pub disk_free_bytes: Option<u64>,
+    /// The number of client connections to the node's server.
+    pub connections: u64,
+    /// The number of connections that clients may use. 0 if unknown.
+    pub connections_max: u64,
+}
+
+impl ServiceHealth {
+    /// Returns whether the node could commit without delay if it were the primary.
+    #[must_use]
+    pub fn can_commit(&self) -> bool {
+        self.commit_problem.is_empty() && !self.has_slow_sync()
+    }
+
+    #[must_use]
+    pub fn has_slow_sync(&self) -> bool {
+        self.disk_wait_ms >= DISK_WAIT_MAX_MS
+    }
+
+    #[must_use]
+    pub fn admits_clients(&self) -> bool {
+        self.login_problem.is_empty()
+    }
+}
