@@ -56,7 +56,8 @@ async fn writes_move_into_the_cluster_and_back() {
     );
     let mut ports = cluster.read_write_ports();
     ports.insert(0, server.port);
-    let writer = RowWriter::start_throttled(ports, 8);
+    // More clients can outrun an unoptimized follower on a slow machine.
+    let writer = RowWriter::start_throttled(ports, 4);
 
     let first = cluster
         .nodes

@@ -314,8 +314,9 @@ async fn check_root_is_socket_only(cluster: &Cluster) {
                 .expect("failed to run mysql");
             let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
             assert!(!output.status.success(), "root logged in on port {port}");
+            // For an unknown account, MySQL 8.4 may pretend that it uses a plugin that is not loaded.
             assert!(
-                stderr.contains("Access denied"),
+                stderr.contains("Access denied") || stderr.contains("ERROR 1524"),
                 "unexpected error for root on port {port}: {stderr}"
             );
         }
