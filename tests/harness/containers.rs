@@ -160,6 +160,19 @@ impl ContainerNetwork {
         shell
     }
 
+    /// Turns a container's installed MySQL into a download in the cache directories of root and of the package. Its
+    /// programs are then not on `PATH`.
+    pub fn move_mysql_to_cache(&self, host: &str) {
+        let commands = format!(
+            "rm /usr/sbin/mysqld /usr/bin/mysql /usr/bin/mysqlbinlog /usr/bin/mysqldump
+            for cache in /var/cache/quorate .cache/quorate; do
+              mkdir -p $cache/mysql
+              mount --bind {MYSQL_DIR} $cache/mysql
+            done"
+        );
+        self.run_on(host, &commands);
+    }
+
     /// Copies a file or directory into root's home directory in a container.
     pub fn copy_to(&self, file: &Path, host: &str) {
         self.run_local(&format!("scp -r '{}' {host}:", file.display()));

@@ -5,4 +5,6 @@ mod debian_package;
 mod distributions;
 mod first_day;
 mod fixed_options;
+mod guide;
 mod mysql_copy;
+mod runbooks;

@@ -7,21 +7,30 @@ use std::collections::BTreeMap;
 const ELLIPSIS: &str = "…";
 
 /// A command from the page with its expected output. The prompt names the machines to run it on.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct GuideStep {
-    pub(super) machines: String,
-    pub(super) command: String,
-    pub(super) output: Vec<String>,
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct GuideStep {
+    pub(crate) machines: String,
+    pub(crate) command: String,
+    pub(crate) output: Vec<String>,
 }
 
-/// Parses the steps in the page's `console` code blocks.
-pub(super) fn parse_steps(page: &str) -> Vec<GuideStep> {
+/// Returns the text from the heading `## {title}` up to the next heading of that level.
+pub(crate) fn section<'a>(page: &'a str, title: &str) -> &'a str {
+    let (_, rest) = page
+        .split_once(&format!("\n## {title}\n"))
+        .unwrap_or_else(|| panic!("the page has no section `{title}`"));
+    rest.split("\n## ").next().unwrap_or_default()
+}
+
+/// Parses the steps in the page's `console` code blocks, which may be indented.
+pub(crate) fn parse_steps(page: &str) -> Vec<GuideStep> {
     let mut steps: Vec<GuideStep> = Vec::new();
     let blocks = page.split("```console\n").skip(1);
     for line in blocks.flat_map(|rest| rest.split("```").next().unwrap_or_default().lines()) {
+        let line = line.trim_start();
         let is_continuation = steps.last().is_some_and(|step| {
             let command = step.command.lines().last().unwrap_or_default();
-            step.output.is_empty() && command.ends_with(['\\', '|', '&'])
+            step.output.is_empty() && (command.ends_with(['\\', '|']) || command.ends_with("&&"))
         });
         match (line.split_once("$ "), steps.last_mut()) {
             (_, Some(step)) if is_continuation => {
@@ -46,12 +55,12 @@ fn is_prompt(text: &str) -> bool {
 
 /// A map from the dates and times shown on the page to those that the commands printed in this run.
 #[derive(Default)]
-pub(super) struct TimestampMap(BTreeMap<String, String>);
+pub(crate) struct TimestampMap(BTreeMap<String, String>);
 
 impl TimestampMap {
     /// Checks that the lines of `page` appear in `output` in order, and records the actual dates and
     /// times. Numbers may differ, but words may not. Returns the first missing line as the error.
-    pub(super) fn match_output(&mut self, page: &[String], output: &str) -> Result<(), String> {
+    pub(crate) fn match_output(&mut self, page: &[String], output: &str) -> Result<(), String> {
         let mut lines = output.lines();
         let mut learned = BTreeMap::new();
         for expected in page.iter().filter(|line| !is_omitted(line)) {
@@ -63,7 +72,7 @@ impl TimestampMap {
     }
 
     /// Returns `command` with the page's dates and times replaced by those of this run.
-    pub(super) fn substitute(&self, command: &str) -> String {
+    pub(crate) fn substitute(&self, command: &str) -> String {
         let is_time_char = |c: char| c.is_ascii_digit() || c == ':' || c == '-';
         let mut result = String::new();
         let mut rest = command;
@@ -130,7 +139,7 @@ fn parses_steps_and_matches_output() {
                 backup$ c \"2026-12-21 10:00:05\" $ x\n```\ntext\n```toml\nx$ y\n```\n";
     let steps = parse_steps(page);
     assert_eq!(steps.len(), 2, "{steps:?}");
-    assert_eq!(steps[0].command, "a \\\n    b");
+    assert_eq!(steps[0].command, "a \\\nb");
     assert_eq!(steps[1].machines, "backup");
     let mut times = TimestampMap::default();
     let lines = &steps[0].output;

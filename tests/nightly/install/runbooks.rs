@@ -1,0 +1,240 @@
+//! Runs the commands of the recovery runbooks on machines whose only MySQL is a download. Each test causes the
+//! incident, follows the page, and checks the data.
+
+use super::guide::{
+    ADMIN_HOST, CLUSTER_OPTIONS, FIRST_DAY, GuideStep, HOSTS, Operator, parse_steps, section,
+};
+
+const RESTORE: &str = include_str!("../../../docs/operations/point-in-time-recovery.md");
+const DISASTER: &str = include_str!("../../../docs/operations/disaster-recovery.md");
+const SECURITY: &str = include_str!("../../../docs/operations/security.md");
+const DEMO_DIR: &str = "~/.local/state/quorate/demo";
+const ALL_CUSTOMERS: &str = "SELECT GROUP_CONCAT(name ORDER BY id) FROM customers";
+
+/// Returns the steps of a section that are, or are not, meant for the demo. Passwords are typed into the commands,
+/// because the test has no terminal.
+fn steps(page: &str, title: &str, for_demo: bool) -> Vec<GuideStep> {
+    let mut steps = parse_steps(section(page, title));
+    steps.retain(|step| (step.machines == "demo") == for_demo);
+    assert!(!steps.is_empty(), "`{title}` has no commands");
+    for step in &mut steps {
+        step.command = step.command.replace(" -p ", " -psecret ");
+        if step.command.ends_with('&') {
+            step.command = format!("{{ {} }} >/dev/null 2>&1", step.command);
+        }
+        if for_demo {
+            step.command = format!("cd {DEMO_DIR}\n{}", step.command);
+        }
+    }
+    steps
+}
+
+/// Splits `steps` before the first command that contains `text`.
+fn split_before<'a>(steps: &'a [GuideStep], text: &str) -> (&'a [GuideStep], &'a [GuideStep]) {
+    let index = steps.iter().position(|step| step.command.contains(text));
+    steps.split_at(index.unwrap_or_else(|| panic!("no command contains `{text}`")))
+}
+
+/// Returns the first code block of `language` in `text`.
+fn code_block<'a>(text: &'a str, language: &str) -> &'a str {
+    let block = text.split(&format!("```{language}\n")).nth(1);
+    let block = block.and_then(|rest| rest.split("```").next());
+    block.expect("the text has such a code block")
+}
+
+fn run_as_app(operator: &Operator, statements: &str) -> String {
+    let client = format!("quorate sql {CLUSTER_OPTIONS} -- -u app -psecret shop -N");
+    let command = format!("{client} -e \"{statements}\"");
+    let output = operator.network.run_on(ADMIN_HOST, &command);
+    output.trim().to_owned()
+}
+
+fn run_as_root(operator: &Operator, host: &str, statements: &str) {
+    let command = format!("sudo -u mysql quorate sql --local <<'END'\n{statements}\nEND");
+    operator.network.run_on(host, &command);
+}
+
+/// Waits until all nodes are healthy, and asserts that the table has the rows `expected`.
+fn assert_recovered(operator: &Operator, expected: &str) {
+    let wait = format!("quorate status {CLUSTER_OPTIONS} --wait 5m");
+    operator.network.run_on(ADMIN_HOST, &wait);
+    assert_eq!(run_as_app(operator, ALL_CUSTOMERS), expected);
+}
+
+/// Waits until the status messages of this many nodes name `command`.
+async fn wait_for_suggestion(operator: &Operator, nodes: usize, command: &str) {
+    let count = format!("quorate status {CLUSTER_OPTIONS} | grep -c '^[1-3] .*{command}'");
+    let condition = format!("[ $({count}) = {nodes} ]");
+    operator.wait_until(ADMIN_HOST, &condition).await;
+}
+
+/// Kills a node's sidecar, and keeps systemd from restarting it. Its mysqld keeps running.
+fn kill_sidecar(operator: &Operator, host: &str) {
+    let commands = "pid=$(systemctl show --property MainPID --value quorate)
+        kill -STOP $pid; systemctl stop --no-block quorate; kill -KILL $pid; systemctl stop quorate";
+    operator.network.run_on(host, commands);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn package_runbooks_run_as_written() {
+    let mut operator = Operator::boot("runbooks", &HOSTS).await;
+    operator.follow(&steps(FIRST_DAY, "Install", false)).await;
+    for host in HOSTS {
+        operator.network.move_mysql_to_cache(host);
+    }
+    for title in [
+        "Create the cluster",
+        "Create an application account",
+        "Take backups",
+    ] {
+        operator.follow(&steps(FIRST_DAY, title, false)).await;
+    }
+    create_dba_account(&operator).await;
+    recover_rows(&mut operator).await;
+    restore_cluster(&mut operator).await;
+    accept_errant_transactions(&mut operator).await;
+    force_server(&mut operator).await;
+    force_new_cluster(&mut operator).await;
+    operator.finish();
+}
+
+async fn create_dba_account(operator: &Operator) {
+    operator.make_node_1_primary().await;
+    let statements = code_block(SECURITY, "sql").replace("10.0.%", "10.21.%");
+    run_as_root(operator, HOSTS[0], &statements.replace('…', "secret"));
+    let as_dba = format!(
+        "quorate sql {CLUSTER_OPTIONS} -- -u dba -psecret \
+         -e 'CREATE DATABASE hr; CREATE USER clerk; GRANT SELECT ON hr.* TO clerk'"
+    );
+    operator.network.run_on(ADMIN_HOST, &as_dba);
+}
+
+async fn recover_rows(operator: &mut Operator) {
+    // The runbook's target is a whole second, which must be later than the backup.
+    run_as_app(operator, "DO SLEEP(2); DELETE FROM customers");
+    for title in ["Prerequisites", "Choose the restore target"] {
+        operator.follow(&steps(RESTORE, title, false)).await;
+    }
+    let recovery = steps(RESTORE, "Recover some rows", false);
+    let (running, exited) = split_before(&recovery, "rm -r");
+    operator.follow(running).await;
+    let has_exited = "! ls /var/lib/quorate/before/*.pid";
+    operator.wait_until(ADMIN_HOST, has_exited).await;
+    operator.follow(exited).await;
+    assert_recovered(operator, "Ada,Grace");
+}
+
+async fn restore_cluster(operator: &mut Operator) {
+    run_as_app(operator, "UPDATE customers SET name = 'wrong'");
+    let recovery = steps(RESTORE, "Restore the whole cluster", false);
+    operator.follow(&recovery).await;
+    assert_recovered(operator, "Ada,Grace");
+}
+
+async fn accept_errant_transactions(operator: &mut Operator) {
+    run_as_app(operator, "CREATE TABLE orders (id INT PRIMARY KEY)");
+    for host in &HOSTS[..3] {
+        let has_table = "sudo -u mysql quorate sql --local -- -e 'TABLE shop.orders'";
+        operator.wait_until(host, has_table).await;
+    }
+    for host in &HOSTS[..3] {
+        kill_sidecar(operator, host);
+    }
+    for (id, host) in (1..).zip(&HOSTS[..3]) {
+        let errant_write = format!(
+            "SET GLOBAL rpl_semi_sync_source_enabled = OFF, GLOBAL read_only = OFF;
+             INSERT INTO shop.orders VALUES ({id}); SET GLOBAL super_read_only = ON;"
+        );
+        run_as_root(operator, host, &errant_write);
+    }
+    for host in &HOSTS[..3] {
+        operator
+            .network
+            .run_on(host, "systemctl start --no-block quorate");
+    }
+    wait_for_suggestion(operator, 3, "recover --accept-errant").await;
+    let recovery = steps(DISASTER, "Every server must be cloned", false);
+    operator.follow(&recovery).await;
+    assert_recovered(operator, "Ada,Grace");
+    assert_eq!(run_as_app(operator, "TABLE orders"), "2");
+    operator
+        .network
+        .run_on(HOSTS[0], "grep -F 'VALUES (1)' orders.sql");
+}
+
+async fn force_server(operator: &mut Operator) {
+    operator.make_node_1_primary().await;
+    // On the replicas, the second UPDATE scans the table and waits forever for the prepared transaction.
+    let blocks_the_replicas = "USE shop; SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED;
+        CREATE TABLE t (a INT, b INT); INSERT INTO t VALUES (1, 0), (2, 0);
+        XA START 'x'; UPDATE t SET b = 1 WHERE a = 1; XA END 'x'; XA PREPARE 'x';
+        UPDATE t SET b = 2 WHERE a = 2; XA COMMIT 'x'; INSERT INTO customers VALUES (3, 'Edsger');";
+    run_as_root(operator, HOSTS[0], blocks_the_replicas);
+    kill_sidecar(operator, HOSTS[0]);
+    wait_for_suggestion(operator, 2, "recover --force-server").await;
+    let recovery = steps(DISASTER, "No server can catch up", false);
+    operator.follow(&recovery).await;
+    operator.network.run_on(HOSTS[0], "systemctl start quorate");
+    assert_recovered(operator, "Ada,Grace,Edsger");
+}
+
+async fn force_new_cluster(operator: &mut Operator) {
+    // The first machine loses its disk, and the third one stands for a survivor that is not chosen.
+    let lose_disk = "systemctl stop quorate; rm -r /var/lib/quorate/*";
+    operator.network.run_on(HOSTS[0], lose_disk);
+    operator.network.run_on(HOSTS[2], "systemctl stop quorate");
+    let recovery = steps(DISASTER, "A majority is lost", false);
+    let (before_backup, backup) = split_before(&recovery, "quorate-backup");
+    operator.follow(before_backup).await;
+    operator.network.run_on(HOSTS[0], "systemctl start quorate");
+    assert_recovered(operator, "Ada,Grace,Edsger");
+    operator.follow(backup).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn demo_runbooks_run_as_written() {
+    let mut operator = Operator::boot("runbooks-demo", &[ADMIN_HOST]).await;
+    operator.follow(&steps(FIRST_DAY, "Install", false)).await;
+    operator.network.move_mysql_to_cache(ADMIN_HOST);
+    let start = "quorate demo >demo.log 2>&1 & echo $! >demo.pid";
+    operator.network.run_on(ADMIN_HOST, start);
+    let is_ready = format!("cd {DEMO_DIR}; ./quorate status --wait 5s; ./mysql -e 'DO 1'");
+    operator.wait_until(ADMIN_HOST, &is_ready).await;
+    let in_demo = |operator: &Operator, commands: &str| {
+        let commands = format!("cd {DEMO_DIR}\n{commands}");
+        operator.network.run_on(ADMIN_HOST, &commands)
+    };
+    let read_rows = format!("./mysql -N -e '{ALL_CUSTOMERS}'");
+    let mistake = steps(RESTORE, "Prerequisites", true);
+    operator.follow(&mistake).await;
+
+    let title = "Recover some rows in the demo";
+    let recovery = steps(RESTORE, title, true);
+    let (restore, rest) = split_before(&recovery, "quorate node");
+    let (running, exited) = split_before(rest, "rm -r");
+    operator.follow(restore).await;
+    let config = code_block(section(RESTORE, title), "toml");
+    in_demo(
+        &operator,
+        &format!("cat >before/node.toml <<'END'\n{config}\nEND"),
+    );
+    operator.follow(running).await;
+    let has_exited = "! grep -qs 'before/node[.]toml' /proc/[0-9]*/cmdline";
+    operator.wait_until(ADMIN_HOST, has_exited).await;
+    operator.follow(exited).await;
+    assert_eq!(in_demo(&operator, &read_rows), "Ada\n");
+
+    in_demo(
+        &operator,
+        "./mysql -e \"UPDATE customers SET name = 'wrong'\"",
+    );
+    let recovery = steps(RESTORE, "Restore the whole cluster in the demo", true);
+    let (running, stopped) = split_before(&recovery, "mkdir old");
+    operator.follow(running).await;
+    operator.network.run_on(ADMIN_HOST, "kill $(cat demo.pid)");
+    let has_exited = "! kill -0 $(cat demo.pid)";
+    operator.wait_until(ADMIN_HOST, has_exited).await;
+    operator.follow(stopped).await;
+    assert_eq!(in_demo(&operator, &read_rows), "Ada\n");
+    operator.finish();
+}
