@@ -253,7 +253,7 @@ mod tests {
         assert!(text.contains("\nwrites wait\n"), "{text}");
         for row in [
             "1     repairing  no       learner   7, 4 s   127.0.0.1:7015  0.2.0    -     -        -          waits for a donor",
-            "2     down       no       follower  unknown                  unknown",
+            "2     down       no       follower  unknown                  unknown  -     -        -",
         ] {
             assert!(text.lines().any(|line| line == row), "{text}");
         }
