@@ -70,8 +70,9 @@ async fn wait_for_suggestion(operator: &Operator, nodes: usize, command: &str) {
 
 /// Kills a node's sidecar, and keeps systemd from restarting it. Its mysqld keeps running.
 fn kill_sidecar(operator: &Operator, host: &str) {
-    let commands = "pid=$(systemctl show --property MainPID --value quorate)
-        kill -STOP $pid; systemctl stop --no-block quorate; kill -KILL $pid; systemctl stop quorate";
+    let commands = r"dir=/run/systemd/system/quorate.service.d; mkdir $dir
+        printf '[Service]\nKillSignal=SIGKILL\n' >$dir/kill.conf; systemctl daemon-reload
+        systemctl stop quorate; rm -r $dir; systemctl daemon-reload";
     operator.network.run_on(host, commands);
 }
 
