@@ -62,7 +62,7 @@ jobs:
 
   image:
     if: inputs.push-image
-    needs: build
+    needs: [build, draft-release]
     runs-on: ubuntu-24.04
     permissions:
       contents: read
