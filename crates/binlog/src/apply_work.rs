@@ -59,7 +59,7 @@ pub struct TableRowChangeCounts {
     pub events: u64,
 }
 
-/// What the first events of a transaction show about it.
+/// The size and duration of a transaction, as recorded in its first events.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct TransactionOutline {
     /// The size of all its events.

@@ -55,9 +55,7 @@ pub struct AppliedState {
     pub settings: ClusterSettings,
     /// Checksum of the baseline, if the cluster was bootstrapped from existing data.
     pub baseline_checksum: Option<u64>,
-    /// Log index of the first fragment of the incomplete fragmented transaction, if there is one.
-    pub first_open_fragment: Option<LogIndex>,
-    /// A cursor with which that fragment can be read.
+    /// A cursor over the first fragment of the incomplete fragmented transaction, if there is one.
     pub open_transaction_start: Option<quorate_types::TransactionFragmentCursor>,
     /// The committed purge point: entries up to and including this index may be removed.
     pub last_purged: LogIndex,
@@ -271,7 +269,6 @@ impl StateMachine {
             members: self.members.clone(),
             settings: self.state.settings().clone(),
             baseline_checksum: self.state.baseline_checksum(),
-            first_open_fragment: self.state.first_open_fragment(),
             open_transaction_start: self.state.open_transaction_start(),
             last_purged: self.state.last_purged(),
             permits: self.state.permits(),

@@ -82,7 +82,8 @@ pub use run::local_host::service_manager::{ServiceManager, exec_requested_server
 pub use run::local_host::{
     LocalMysqldManager, LocalMysqldOptions, datadir_version, is_node_datadir,
 };
-pub use run::progress::{ServerStalledError, while_server_works};
+pub use run::process_io::ProcessIo;
+pub use run::progress::{ServerStalledError, while_server_is_busy, while_server_works};
 pub use run::replacement::retained::{DatadirRemovalReason, RetainDatadirError, RetainedDatadir};
 pub use run::server_process::ServerProcess;
 pub use session::accounts::{

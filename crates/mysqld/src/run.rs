@@ -8,6 +8,7 @@ pub(crate) mod apparmor;
 pub(crate) mod exec_server;
 pub(crate) mod first_session;
 pub(crate) mod local_host;
+pub(crate) mod process_io;
 pub(crate) mod progress;
 pub(crate) mod replacement;
 pub(crate) mod server_process;

@@ -403,7 +403,7 @@ pub struct VerifyConfig {
     /// the check. Default: 60.
     #[serde(rename = "every_s", deserialize_with = "retention::seconds")]
     pub every: Duration,
-    /// Time limit for reading one table on the local mysqld, in seconds. During the read, InnoDB
+    /// Time limit for reading one key range on the local mysqld, in seconds. During the read, InnoDB
     /// must keep old row versions for the snapshot. Default: 3600.
     #[serde(rename = "table_max_s", deserialize_with = "retention::seconds")]
     pub table_max: Duration,

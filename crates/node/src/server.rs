@@ -8,6 +8,7 @@ pub(crate) mod account_list;
 pub(crate) mod applier;
 pub(crate) mod bypass;
 pub(crate) mod client_sessions;
+pub(crate) mod clone_progress;
 pub(crate) mod commit_pause;
 pub(crate) mod connection_limit;
 pub(crate) mod connector;

@@ -21,6 +21,7 @@
 mod after_ddl;
 mod background;
 mod error;
+mod full_table;
 pub(crate) mod late_values;
 mod pending_checks;
 mod position;

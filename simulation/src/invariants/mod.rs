@@ -70,7 +70,7 @@ impl ClusterInvariantChecker {
         self.fragmented.extend(
             states
                 .iter()
-                .filter_map(|(_, state)| state.first_open_fragment),
+                .filter_map(|(_, state)| Some(state.open_transaction_start?.next)),
         );
         let visible: Vec<TransactionVisibleEvent> = world
             .machines

@@ -71,3 +71,40 @@ async fn every_comparison_is_exact_and_no_writer_stalls() {
     clients.shutdown().await;
     cluster.stop();
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn table_that_exceeds_the_time_limit_is_compared_in_ranges() {
+    const ROWS: u64 = 60_000;
+    let options = ClusterOptions {
+        config: "[verify]\nevery_s = 0\ntable_max_s = 1\n".to_owned(),
+        ..ClusterOptions::default()
+    };
+    let cluster = Cluster::start("slow-table", BINARY, options).await;
+    let primary = cluster.wait_for_primary(TIMEOUT).await;
+    let fill = format!("INSERT INTO t SELECT i, 0 FROM {}", numbers(ROWS));
+    // The value is stored only once, but hashed for each row.
+    let filler = "x".repeat(10_000);
+    let widen =
+        format!("ALTER TABLE t ADD w VARBINARY(10000) DEFAULT '{filler}', ALGORITHM = INSTANT");
+    let tables = [
+        RowWriter::CREATE_TABLE,
+        "CREATE TABLE t (id INT PRIMARY KEY, v INT)",
+        &fill,
+        &widen,
+    ];
+    cluster.connect(primary).await.run_all(&tables).await;
+    let writer = RowWriter::start(cluster.read_write_ports(), 2);
+    let verified = cluster.run_command(primary, &["verify"]).await;
+    verified.expect("all tables must be compared, and equal");
+    writer.finish().await;
+
+    let replica = cluster.node(cluster.others(primary)[0]);
+    let change = "UPDATE app.t SET v = 1 ORDER BY id DESC LIMIT 1";
+    change_without_logging(replica, change).await;
+    let is_marked = async || {
+        let _ = cluster.run_command(primary, &["verify"]).await;
+        replica.metric("quorate_differing_tables").await == Some(1.0)
+    };
+    assert!(eventually(TIMEOUT, is_marked).await);
+    cluster.stop();
+}

@@ -5,6 +5,7 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
 use crate::host::{Host, ProcessActivity};
+use crate::run::process_io::ProcessIo;
 
 /// How long mysqld may be idle during its startup or shutdown. One sync of a large file can look like that.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
@@ -20,15 +21,11 @@ impl ProcessActivity {
         let fields = stat.rsplit_once(") ").map_or("", |(_, fields)| fields);
         let user_and_system = fields.split(' ').skip(11).take(2);
         let ticks = user_and_system.filter_map(|ticks| ticks.parse::<u64>().ok());
-        let counter = |name: &str| {
-            let value = io.lines().find_map(|line| line.strip_prefix(name));
-            value.and_then(|value| value.trim().parse::<u64>().ok())
-        };
-        let disk = [counter("read_bytes:"), counter("write_bytes:")];
+        let io = ProcessIo::parse(io);
         Self {
             // Linux reports CPU time in hundredths of a second.
             cpu_time: Duration::from_millis(ticks.sum::<u64>() * 10),
-            disk_bytes: disk.into_iter().flatten().sum(),
+            disk_bytes: io.read_bytes + io.dirtied_bytes,
         }
     }
 
@@ -52,25 +49,37 @@ pub async fn while_server_works<H: Host, T>(
     process: &H::Process,
     work: impl Future<Output = T>,
 ) -> Result<T, ServerStalledError> {
-    while_active(|| host.activity(process), work).await
+    let result = while_server_is_busy(host, process, IDLE_TIMEOUT, work).await;
+    result.ok_or(ServerStalledError)
+}
+
+/// Awaits `work` until `process` has been idle for `idle_timeout`, and returns `None` then.
+pub async fn while_server_is_busy<H: Host, T>(
+    host: &H,
+    process: &H::Process,
+    idle_timeout: Duration,
+    work: impl Future<Output = T>,
+) -> Option<T> {
+    while_active(|| host.activity(process), idle_timeout, work).await
 }
 
 async fn while_active<T>(
     activity: impl Fn() -> ProcessActivity,
+    idle_timeout: Duration,
     work: impl Future<Output = T>,
-) -> Result<T, ServerStalledError> {
+) -> Option<T> {
     let mut work = std::pin::pin!(work);
     let (mut last, mut active_at) = (activity(), Instant::now());
-    while active_at.elapsed() < IDLE_TIMEOUT {
-        if let Ok(result) = timeout(SAMPLE_INTERVAL, &mut work).await {
-            return Ok(result);
+    while active_at.elapsed() < idle_timeout {
+        if let Ok(result) = timeout(SAMPLE_INTERVAL.min(idle_timeout), &mut work).await {
+            return Some(result);
         }
         let before = std::mem::replace(&mut last, activity());
         if last.shows_progress_since(before) {
             active_at = Instant::now();
         }
     }
-    Err(ServerStalledError)
+    None
 }
 
 #[cfg(test)]
@@ -81,11 +90,14 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn waits_only_while_the_process_is_active() {
-        for (cpu_percent, bytes_per_s, active_for, expected) in [
-            (100, 0, HOUR, Ok(())),
-            (0, 1 << 20, HOUR, Ok(())),
-            (100, 1 << 20, HOUR / 2, Err(HOUR / 2 + IDLE_TIMEOUT)),
-            (4, 4096, HOUR, Err(IDLE_TIMEOUT)),
+        let (long, short) = (IDLE_TIMEOUT, Duration::from_secs(2));
+        for (cpu_percent, bytes_per_s, active_for, idle_timeout, expected) in [
+            (100, 0, HOUR, long, Ok(())),
+            (0, 1 << 20, HOUR, long, Ok(())),
+            (100, 1 << 20, HOUR / 2, long, Err(HOUR / 2 + long)),
+            (4, 4096, HOUR, long, Err(long)),
+            (100, 0, HOUR, short, Ok(())),
+            (4, 4096, HOUR, short, Err(short)),
         ] {
             let start = Instant::now();
             let activity = || {
@@ -95,8 +107,8 @@ mod tests {
                     disk_bytes: active.as_secs() * bytes_per_s,
                 }
             };
-            let result = while_active(activity, tokio::time::sleep(HOUR)).await;
-            assert_eq!(result.map_err(|_| start.elapsed()), expected);
+            let result = while_active(activity, idle_timeout, tokio::time::sleep(HOUR)).await;
+            assert_eq!(result.ok_or_else(|| start.elapsed()), expected);
         }
     }
 

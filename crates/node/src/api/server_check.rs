@@ -10,7 +10,7 @@ use crate::rpc::unavailable;
 use crate::server::ServerHandle;
 
 /// Timeout for the check, which inspects all tables and can be slow on a large server.
-const CHECK_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
+const CHECK_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(300);
 
 /// Checks the local mysqld, and returns its settings and the problems found.
 pub(super) async fn check_server(

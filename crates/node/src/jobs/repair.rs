@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use quorate_mysqld::{
     AdminSession, DatadirMarker, Host, SOURCE_CHANNEL, ensure_stopped, is_shared_setting,
-    remove_orphaned_schema_dirs, wait_until_free, with_replica_overrides,
+    remove_orphaned_schema_dirs, wait_until_free, while_server_is_busy, with_replica_overrides,
 };
 use quorate_net::Net;
 use quorate_role::{MysqldHealthEvent, RoleInput};
@@ -21,12 +21,14 @@ use super::gtid_recovery::log_read_error;
 use super::read_only_start::StartupPasswordResetMode;
 use super::{JobError, JobRunner, MustCloneReason};
 use crate::server::applier::has_serving_primary;
+use crate::server::connector::ServerAccessError;
 use crate::server::state::{MysqldProcessAndSessions, RunningMysqldProcess};
 use crate::verify::late_values;
 
-/// A running mysqld must respond within this time to be adopted. Otherwise it is killed (protocol
-/// 4.5).
+/// A running mysqld is killed instead of adopted if it neither responds nor works for this long (protocol 4.5).
 const ADOPT_TIMEOUT: Duration = Duration::from_secs(2);
+/// The limit for a mysqld that keeps working. On a former primary, a waiting commit can block the login forever.
+const BUSY_ADOPT_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl<N: Net, H: Host> JobRunner<N, H> {
     /// Turns the server, whatever its state, into a replica that replicates from the feed.
@@ -118,18 +120,26 @@ impl<N: Net, H: Host> JobRunner<N, H> {
         let Some(process) = state.host.adopt().await? else {
             return Ok(false);
         };
+        let process = Arc::new(process);
         state.running.send_replace(Some(RunningMysqldProcess {
-            process: process.into(),
+            process: process.clone(),
             identity: None,
             initial_settings: Arc::default(),
             is_being_killed: false,
         }));
         let check = async {
-            let mut session = self.server.session().await.ok()?;
+            let mut session = loop {
+                match self.server.session().await {
+                    Err(ServerAccessError::Timeout(..)) => {}
+                    session => break session.ok()?,
+                }
+            };
             let safe = session.is_safe_replica().await.ok()?;
             (safe || !Rule::AdoptOnlyReplicas.holds()).then_some(session)
         };
-        let Ok(Some(session)) = timeout(ADOPT_TIMEOUT, check).await else {
+        let check = while_server_is_busy(&state.host, &process, ADOPT_TIMEOUT, check);
+        let checked = timeout(BUSY_ADOPT_TIMEOUT, check).await.ok().flatten();
+        let Some(session) = checked.flatten() else {
             tracing::warn!(
                 "found a running mysqld that is not a read-only replica; killing it before repair"
             );

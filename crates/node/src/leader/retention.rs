@@ -236,8 +236,8 @@ impl LogRetentionTask {
             let reason = format!("is being cloned from node {}", permit.donor);
             decision.blockers.insert(permit.recipient, reason);
         }
-        if let Some(open) = state.first_open_fragment {
-            decision.upto = decision.upto.min(LogIndex(open.0.saturating_sub(1)));
+        if let Some(open) = state.open_transaction_start {
+            decision.upto = decision.upto.min(LogIndex(open.next.0.saturating_sub(1)));
         }
         retention.held_by = decision.blockers;
         // Never purge during a change of voters, when both the old and the new set count.

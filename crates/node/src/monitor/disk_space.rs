@@ -3,10 +3,9 @@
 //! Such a server would block every commit for up to a minute after space was freed. A primary then fails over like one
 //! whose disk is still full, and a replica is restarted.
 
-use std::path::Path;
 use std::time::Duration;
 
-use quorate_mysqld::{DiskWaits, Host};
+use quorate_mysqld::{DiskWaits, Host, ProcessIo};
 use quorate_net::Net;
 use quorate_role::{MysqldHealthEvent, MysqldLifecycleState, RoleInput};
 use quorate_types::GtidSet;
@@ -139,40 +138,4 @@ async fn read_waits<N: Net, H: Host>(
         session.kill_query(*thread).await?;
     }
     Ok(waits)
-}
-
-/// Linux's I/O counters of a process.
-#[derive(Clone, Copy)]
-struct ProcessIo {
-    read_bytes: u64,
-    /// Too high if a small write dirties a large page of the cache.
-    dirtied_bytes: u64,
-    /// Too high if the process writes to sockets.
-    written_bytes: u64,
-}
-
-impl ProcessIo {
-    fn read(pid_file: &Path) -> Option<Self> {
-        let pid: u32 = std::fs::read_to_string(pid_file)
-            .ok()?
-            .trim()
-            .parse()
-            .ok()?;
-        let counters = std::fs::read_to_string(format!("/proc/{pid}/io")).ok()?;
-        let counter = |name: &str| -> Option<u64> {
-            let value = counters.lines().find_map(|line| line.strip_prefix(name))?;
-            value.trim().parse().ok()
-        };
-        Some(Self {
-            read_bytes: counter("read_bytes:")?,
-            dirtied_bytes: counter("write_bytes:")?,
-            written_bytes: counter("wchar:")?,
-        })
-    }
-
-    fn disk_bytes_since(self, before: Self) -> u64 {
-        let dirtied = self.dirtied_bytes.saturating_sub(before.dirtied_bytes);
-        let written = self.written_bytes.saturating_sub(before.written_bytes);
-        self.read_bytes.saturating_sub(before.read_bytes) + dirtied.min(written)
-    }
 }

@@ -23,7 +23,7 @@ use crate::start::listeners::{
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for checking a mysqld, which inspects all of its tables.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(40);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(310);
 
 /// The reason why a running node did not return the result of checking its mysqld.
 #[derive(Debug, thiserror::Error)]
@@ -233,7 +233,15 @@ impl<N: Net> PreflightCheck<'_, N> {
                 self.facts.extend(facts);
                 self.findings.extend(findings);
             }
-            Ok(None) | Err(_) => self.add_finding(
+            Err(_) => self.add_finding(
+                Severity::Warning,
+                format!(
+                    "failed to check mysqld within {} s",
+                    CHECK_TIMEOUT.as_secs()
+                ),
+                "see its process list and its error log for what blocks the check",
+            ),
+            Ok(None) => self.add_finding(
                 Severity::Info,
                 "mysqld is not running",
                 "no action needed: it is checked when it starts; run this check again then",

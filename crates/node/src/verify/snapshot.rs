@@ -194,6 +194,31 @@ impl TableSnapshot {
         }))
     }
 
+    /// Returns the range of `rows` rows that follows the key `after`, or `None` if the table has no usable key. Aborts
+    /// if this node leaves `epoch`.
+    pub(super) async fn next_key_range(
+        mut self,
+        context: &NodeContext,
+        epoch: Epoch,
+        after: &[String],
+        rows: u64,
+    ) -> Result<Option<KeyRange>, ChecksumError> {
+        let kill_guard = self.begin_scan()?;
+        let read = self.session.next_key_range(&self.table, after, rows);
+        let read = unless_aborted(read, &mut self.monitor, context, epoch, self.time_limit).await?;
+        kill_guard.disarm();
+        Ok(read?)
+    }
+
+    /// Makes sure that the next query is killed if its caller or this process goes away.
+    fn begin_scan(&self) -> Result<KillSessionGuard, ChecksumError> {
+        // The flag file is written only once, so that a stalled disk does not block the runtime at every range.
+        if !self.server.flag_file.exists() {
+            std::fs::write(&self.server.flag_file, "").map_err(ChecksumError::FlagFile)?;
+        }
+        Ok(self.server.kill_on_drop(&self.session))
+    }
+
     /// Computes the checksum of `range`, or of the whole table. Aborts if this node leaves `epoch`.
     pub(super) async fn checksum(
         mut self,
@@ -201,26 +226,14 @@ impl TableSnapshot {
         epoch: Epoch,
         range: Option<&KeyRange>,
     ) -> Result<TableDigest, ChecksumError> {
-        // Create the flag file before the query starts. It is written only once, so that a stalled
-        // disk does not block the runtime at every range.
-        if !self.server.flag_file.exists() {
-            std::fs::write(&self.server.flag_file, "").map_err(ChecksumError::FlagFile)?;
-        }
-        let kill_guard = self.server.kill_on_drop(&self.session);
+        let kill_guard = self.begin_scan()?;
         let read = async {
             match range {
                 Some(range) => self.session.checksum_range(&self.table, range).await,
                 None => self.session.checksum_table(&self.table).await.map(Some),
             }
         };
-        let read = tokio::select! {
-            biased;
-            read = read => read,
-            reason = wait_for_abort_reason(&mut self.monitor, context, epoch) => return Err(reason),
-            () = tokio::time::sleep(self.time_limit) => {
-                return Err(ChecksumError::Timeout(self.time_limit));
-            }
-        };
+        let read = unless_aborted(read, &mut self.monitor, context, epoch, self.time_limit).await?;
         kill_guard.disarm();
         let rows = read?.unwrap_or_else(|| TableDigest::OTHER_KEY.to_owned());
         // The stopwords belong to the table's first range.
@@ -243,6 +256,22 @@ impl TableSnapshot {
             rows,
             stop_words: stop_words.unwrap_or_default(),
         })
+    }
+}
+
+/// Awaits a scan of a table, unless it takes too long, blocks another statement or outlasts `epoch`.
+async fn unless_aborted<T>(
+    scan: impl Future<Output = T>,
+    monitor: &mut AdminSession,
+    context: &NodeContext,
+    epoch: Epoch,
+    time_limit: Duration,
+) -> Result<T, ChecksumError> {
+    tokio::select! {
+        biased;
+        result = scan => Ok(result),
+        reason = wait_for_abort_reason(monitor, context, epoch) => Err(reason),
+        () = tokio::time::sleep(time_limit) => Err(ChecksumError::Timeout(time_limit)),
     }
 }
 

@@ -3,15 +3,14 @@
 
 use std::time::Duration;
 
-use quorate_mysqld::{AdminSession, BaseTable, KeyRange, TableName};
+use quorate_mysqld::{AdminSession, KeyRange, TableName};
 use quorate_proxy::RoleWatch;
-use quorate_types::{Epoch, NodeId, error_chain};
+use quorate_types::{Epoch, NodeId};
 use quorate_wire::v1::{ChecksumTableReply, ChecksumTableRequest};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::error::{ReadTableError, ReplicaChecksumError};
 use super::position::{PositionedSnapshots, checksum_request};
-use super::results::{TableComparison, TableComparisonResult};
 use super::snapshot::{TableDigest, TableSnapshot};
 use super::{ConsistencyChecker, WRITE_BLOCK_MAX};
 
@@ -31,7 +30,7 @@ pub(super) struct TableLockTimeouts {
 }
 
 impl TableLockTimeouts {
-    const FOREGROUND: Self = Self {
+    pub(super) const FOREGROUND: Self = Self {
         wait_max: Duration::from_millis(400),
         replicas_max: Duration::from_millis(800),
         total_max: WRITE_BLOCK_MAX,
@@ -85,51 +84,6 @@ struct ClusterTableSnapshots {
 }
 
 impl ConsistencyChecker {
-    /// Compares one table on the primary with the same table on `nodes`. Returns no results if the
-    /// table was dropped.
-    pub(super) async fn compare_table(
-        &self,
-        table: &BaseTable,
-        nodes: &[NodeId],
-    ) -> Vec<TableComparison> {
-        let outcome = |node: NodeId, verdict| TableComparison {
-            node,
-            table: table.name.to_string(),
-            result: verdict,
-        };
-        let not_compared = |reason: &str| {
-            let verdict = || TableComparisonResult::NotCompared(reason.to_owned());
-            let nodes = nodes.iter();
-            nodes.map(|node| outcome(*node, verdict())).collect()
-        };
-        if nodes.is_empty() {
-            return Vec::new();
-        }
-        if !table.supports_snapshots() {
-            return not_compared(
-                "the table's storage engine does not support consistent snapshots",
-            );
-        }
-        let scope = TableChecksumOptions {
-            range: None,
-            exact: Some(TableLockTimeouts::FOREGROUND),
-        };
-        let read = match self.read_table(&table.name, nodes, &scope).await {
-            Ok(Some(read)) => read,
-            // The table was dropped after the tables were listed.
-            Ok(None) => return Vec::new(),
-            Err(error) => return not_compared(&error_chain(&error)),
-        };
-        let verdict = |reply| match reply {
-            Ok(reply) => TableComparisonResult::compare(&read.primary, &reply),
-            Err(error) => TableComparisonResult::NotCompared(error_chain(&error)),
-        };
-        let replies = read.replicas.into_iter();
-        replies
-            .map(|(node, reply)| outcome(node, verdict(reply)))
-            .collect()
-    }
-
     /// Computes the checksums on the primary and on `nodes`. Returns `None` if the primary has no such table.
     pub(super) async fn read_table(
         &self,

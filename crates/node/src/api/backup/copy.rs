@@ -22,13 +22,13 @@ use super::checksums::ChecksumSnapshot;
 use super::files::{self, DirListing};
 use crate::context::NodeContext;
 use crate::rpc::unavailable;
+use crate::server::clone_progress::CloneProgressPoll;
 use crate::server::{ServerHandle, settings_history};
 
 /// Capacity of the response channel, in file chunks. It lets disk reads run slightly ahead of the
 /// network.
 const REPLY_CHANNEL_CAPACITY: usize = 8;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-const PROGRESS_QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the final message of a backup waits for the deletion of the temporary copy.
 const REMOVAL_WAIT: Duration = Duration::from_secs(20);
 /// How long to wait for a killed `CLONE` statement to clean up.
@@ -341,24 +341,15 @@ impl BackupCopier {
 
 /// Sends the progress of the clone once a second. Returns when the client has disconnected.
 async fn report_progress(server: &dyn ServerHandle, replies: &mpsc::Sender<BackupStreamItem>) {
-    let mut cached = None;
+    let mut poll = CloneProgressPoll::default();
     loop {
         tokio::select! {
             biased;
             () = replies.closed() => return,
             () = tokio::time::sleep(POLL_INTERVAL) => {}
         }
-        // A session whose query has failed or timed out is replaced.
-        let query = async {
-            let mut session = match cached.take() {
-                Some(session) => session,
-                None => server.open_session().await.ok()?,
-            };
-            let progress = session.clone_progress().await.ok()?;
-            cached = Some(session);
-            Some(progress)
-        };
-        let Ok(Some(progress)) = timeout(PROGRESS_QUERY_TIMEOUT, query).await else {
+        let connect = server.open_session();
+        let Some(progress) = poll.read(connect).await else {
             continue;
         };
         let (copied, total) = (progress.copied_bytes >> 20, progress.estimated_bytes >> 20);

@@ -8,7 +8,7 @@ use quorate_mysqld::{CloneProgress, CloneTempDir, Host, Signal};
 use quorate_net::{Endpoint, Net};
 use quorate_proxy::{CloneTunnel, CloneTunnelError};
 use quorate_types::NodeId;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use super::donor::DonorReplicationState;
 use super::isolated_server::TempCloneServerConfig;
@@ -16,9 +16,9 @@ use super::progress::CloneProgressCounter;
 use crate::jobs::{CloneError, JobError, JobRunner};
 use crate::leader::clone_permits::{GrantedClonePermit, stall_timeout};
 use crate::lock::lock;
+use crate::server::clone_progress::CloneProgressPoll;
 
 const PROGRESS_POLL_INTERVAL: Duration = Duration::from_millis(500);
-const PROGRESS_QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// A new copy fails if the donor's gate is unreachable and no data has arrived for this long.
 const DONOR_UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -100,20 +100,11 @@ impl<N: Net, H: Host> JobRunner<N, H> {
         donor: NodeId,
         progress: &CloneProgressCounter,
     ) -> Infallible {
-        let mut cached = None;
+        let mut poll = CloneProgressPoll::default();
         loop {
             tokio::time::sleep(PROGRESS_POLL_INTERVAL).await;
-            // A session whose query has failed or timed out is replaced.
-            let query = async {
-                let mut session = match cached.take() {
-                    Some(session) => session,
-                    None => isolated.connector.root_session(&isolated.net).await.ok()?,
-                };
-                let stage = session.clone_progress().await.ok()?;
-                cached = Some(session);
-                Some(stage)
-            };
-            let Ok(Some(stage)) = timeout(PROGRESS_QUERY_TIMEOUT, query).await else {
+            let connect = isolated.connector.root_session(&isolated.net);
+            let Some(stage) = poll.read(connect).await else {
                 continue;
             };
             progress.set_waiting_for_donor(!stage.is_syncing_locally());

@@ -53,7 +53,7 @@ impl ConnectionWatch {
     }
 }
 
-/// Tells the limiter how many sessions would migrate to this server if it became the primary.
+/// Passes the primary's number of sessions to the limiter, because they would migrate to this server in a failover.
 pub(super) fn expect_sessions_of_primary(context: &NodeContext, limiter: &ConnectionLimiter) {
     let view = context.cluster_view();
     let other = view.primary.filter(|primary| *primary != context.node());
