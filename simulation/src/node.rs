@@ -4,9 +4,9 @@ use std::fmt::Write as _;
 use std::path::Path;
 use std::time::Duration;
 
+use quorate_config::{Config, Secrets};
 use quorate_consensus::LogWriterExecutionMode;
 use quorate_mysqld::{CAPTURE_USER, CLONE_USER, CONTROL_USER, FEED_USER};
-use quorate_node::config::{Config, Secrets};
 use quorate_node::{CaptureOptions, Node, NodeDependencies, NodeFailure};
 use quorate_types::{NodeId, error_chain};
 
@@ -146,7 +146,7 @@ async fn start(world: &SharedSimulationState, node: NodeId) -> Result<Node, Erro
     // set.
     config.retention = retention;
     // Simulated connections have no source addresses.
-    config.applications.host_restrictions = Some(quorate_node::config::HostRestrictions::Ignore);
+    config.applications.host_restrictions = Some(quorate_config::HostRestrictions::Ignore);
     std::fs::create_dir_all(&config.dir)?;
     let settings = quorate_mysqld::MysqldSettings::new(
         node.0 as u32,

@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 
-use quorate_node::config::{Config, Secrets};
+use quorate_config::{Config, Secrets};
 use quorate_tests::ReleasedList;
 use toml::{Table, Value};
 

@@ -9,6 +9,9 @@ use std::path::Path;
 
 use quorate_tests::ReleasedList;
 
+/// Pairs of a released crate and a crate that has since taken over some of its code.
+const MOVED_CODE: &[(&str, &str)] = &[("node", "config"), ("node", "wire")];
+
 /// Returns the Rust code under `path`, without comment lines and test modules.
 pub(crate) fn production_code(path: &Path) -> String {
     let stem = path.file_stem().unwrap_or_default();
@@ -40,7 +43,12 @@ fn rarely_visible_names_are_in_the_code() {
         };
         code_by_crate
             .entry(name.to_owned())
-            .or_insert_with(|| production_code(&crates.join(name).join("src")))
+            .or_insert_with(|| {
+                let moved_to = MOVED_CODE.iter().filter(|(from, _)| *from == name);
+                let names = moved_to.map(|(_, to)| *to).chain([name]);
+                let code = names.map(|name| production_code(&crates.join(name).join("src")));
+                code.collect::<String>()
+            })
             .contains(literal)
     });
 }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
-use quorate_node::config::Secrets;
+use quorate_config::Secrets;
 
 use crate::cluster::Cluster;
 use crate::standalone_server::StandaloneServer;

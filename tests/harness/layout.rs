@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use quorate_node::config::Secrets;
+use quorate_config::Secrets;
 use quorate_types::NodeId;
 
 use crate::certificates::{generate_certs, load_node_tls};
@@ -178,7 +178,7 @@ fn peer_section(peer: NodeId, ports: &NodePorts, relays: Option<[u16; 2]>) -> St
 
 #[cfg(test)]
 mod tests {
-    use quorate_node::config::Config;
+    use quorate_config::Config;
 
     use super::*;
 

@@ -11,7 +11,7 @@ mod schema_changes;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quorate_node::config::Secrets;
+use quorate_config::Secrets;
 use quorate_tests::{
     Cluster, ClusterOptions, RowWriter, SqlClient, SqlError, assert_servers_equal, can_log_in,
     client_port_tls_config, free_ports, mysql,

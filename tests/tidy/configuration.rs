@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use quorate_node::config::Config;
+use quorate_config::Config;
 
 use super::assert_no_violations;
 use super::markdown::{backticked, first_column, read_file, table_rows};

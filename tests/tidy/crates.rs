@@ -23,11 +23,12 @@ const LAYERS: &[(&str, u8)] = &[
     ("replication", 3),
     ("mysqld", 3),
     ("proxy", 3),
-    ("node", 4),
-    ("quorate", 5),
-    ("simulation", 6),
-    ("tests", 6),
-    ("benches", 7),
+    ("config", 4),
+    ("node", 6),
+    ("quorate", 7),
+    ("simulation", 8),
+    ("tests", 8),
+    ("benches", 9),
 ];
 
 /// Third-party packages that only the listed crates may depend on.

@@ -15,7 +15,7 @@ const HEALTH_PROBES: &str = "crates/node/src/announce/probe.rs";
 const HISTORY: &str = "crates/node/src/http/history.rs";
 const HOOKS: &str = "crates/node/src/announce/hooks.rs";
 const OUTCOME: &str = "crates/node/src/outcome/service.rs";
-const STATUS: &str = "crates/node/src/http/status.rs";
+const STATUS: &str = "crates/wire/src/status_json.rs";
 
 /// Each JSON document: the title of its section, and the file and name of its struct.
 const DOCUMENTS: [(&str, &str, &str); 5] = [

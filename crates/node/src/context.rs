@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use quorate_config::{Config, Secrets};
 use quorate_consensus::{AppliedState, Consensus, RaftNodeStatus};
 use quorate_mysqld::{DatadirMarker, replace_file};
 use quorate_net::ClusterTls;
@@ -15,7 +16,6 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
 use crate::clock::Clock;
-use crate::config::{Config, Secrets};
 use crate::connection_counter::ConnectionUsage;
 use crate::history::facts::BackupTimeAndVersionStore;
 use crate::history::recent::EventRecorder;

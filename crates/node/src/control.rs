@@ -9,9 +9,8 @@ pub(crate) mod driver;
 pub(crate) mod flow;
 pub(crate) mod ports;
 
+use quorate_config::{Config, ErrantPolicy};
 use quorate_role::{FailoverTimeouts, ReplicationRoleStateMachine};
-
-use crate::config::{Config, ErrantPolicy};
 
 /// Builds the role state machine from the node's configuration.
 pub(crate) fn new_role_machine(config: &Config) -> ReplicationRoleStateMachine {

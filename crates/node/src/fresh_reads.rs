@@ -13,10 +13,10 @@ use futures_util::future::{BoxFuture, join_all};
 use quorate_mysqld::{AdminSession, Host};
 use quorate_net::Net;
 use quorate_proxy::{
-    ClientProcess, FreshReadError, FreshReadSource, ProxyHandle, ReadFreshness, RoleWatch,
+    ClientProcess, FreshReadError, FreshReadSource, ProxyHandle, RoleWatch,
     ServerDependentViewNames, SessionConnection,
 };
-use quorate_types::{LogIndex, NodeId, Role};
+use quorate_types::{LogIndex, NodeId, ReadFreshness, Role};
 use quorate_wire::v1::reads_client::ReadsClient;
 use quorate_wire::v1::reads_server::Reads;
 use quorate_wire::v1::{

@@ -8,7 +8,6 @@
 mod client;
 mod history;
 mod serve;
-mod status;
 #[cfg(test)]
 mod tests;
 
@@ -16,7 +15,3 @@ pub use client::{FetchStatusError, fetch_status};
 pub use history::{ChartSample, HistoryEvent, HistoryEventKind, HistoryJson, LiveSamplesJson};
 pub(crate) use serve::serve_incoming;
 pub use serve::{HealthCheckError, METRICS_CONTENT_TYPE, StatusSource, router, serve};
-pub use status::{
-    CommittedPositionJson, ExternalSourceJson, NodeJson, OutdatedNodeJson, PurgeBlockerJson,
-    RaftLogJson, RaftRoleJson, RecentEvent, RetentionJson, SchemaChangeJson, StatusJson,
-};

@@ -19,7 +19,6 @@ mod announce;
 mod api;
 mod backlog;
 mod clock;
-pub mod config;
 mod connection_counter;
 mod context;
 mod control;

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use prometheus_client::registry::Registry;
+use quorate_config::{Config, Secrets};
 use quorate_consensus::FatalRaftError;
 use quorate_mysqld::{Host, ServerStalledError};
 use quorate_net::{ApplicationPortTls, ClusterTls, Net, TlsError};
-use quorate_proxy::RoleWatch;
-use quorate_proxy::WriteThrottle;
+use quorate_proxy::{RoleWatch, WriteThrottle};
 use quorate_replication::SemiSyncAckDelay;
 use quorate_role::RoleInput;
 use quorate_storage::LogDisk;
@@ -19,7 +19,6 @@ use tokio::task::JoinSet;
 
 use crate::api::probe::Probe;
 use crate::clock::Clock;
-use crate::config::{Config, Secrets};
 use crate::context::NodeContext;
 use crate::control;
 use crate::history::facts::BackupTimeAndVersionStore;

@@ -67,7 +67,7 @@ impl Drop for LogWriterGuard {
 /// Initializes logging to the configured file, or else to standard error. Colours are used only for
 /// text on a terminal. Panics are logged to the same place. Call this once per process.
 pub fn init(
-    log: &crate::config::LogConfig,
+    log: &quorate_config::LogConfig,
     format: LogFormat,
 ) -> Result<LogWriterGuard, TelemetryError> {
     let filter = log

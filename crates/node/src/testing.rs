@@ -13,6 +13,8 @@ use quorate_types::{
 };
 use tokio::sync::watch;
 
+pub(crate) const VALID_CONFIG: &str = include_str!("../../config/src/valid_config.toml");
+
 /// The server UUID of all GTIDs in these fixtures.
 const SERVER_UUID: &str = "3e11fa47-71ca-11e1-9e33-c80aa9429562";
 

@@ -10,17 +10,16 @@ pub(crate) mod error;
 pub(crate) mod session;
 
 use std::collections::BTreeMap;
-use std::str::FromStr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, ready};
-use quorate_types::{LogIndex, NodeId, parse_duration};
+use quorate_types::{LogIndex, NodeId, ReadFreshness};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::fresh::commit_tracker::ClientCommitTracker;
-use crate::fresh::error::{FreshReadError, FreshnessRequirementError, ParseFreshnessError};
+use crate::fresh::error::{FreshReadError, FreshnessRequirementError};
 use crate::locked::locked;
 use crate::session_directory::SessionConnection;
 use crate::{ClientProcess, ServerDependentViewNames};
@@ -33,47 +32,6 @@ pub(crate) const FRESH_READ_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) const NEW_SESSION_READ_TIMEOUT: Duration = Duration::from_millis(500);
 /// Delay before retrying a failed freshness check, for example while there is no Raft leader.
 const RETRY_DELAY: Duration = Duration::from_millis(25);
-
-/// How recent the data that a read sees on a replica must be.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum ReadFreshness {
-    /// No guarantee: a read sees whatever the replica has applied.
-    #[default]
-    None,
-    /// A read sees the session's own commits. Sessions on the read-only port commit nothing, so
-    /// they never wait.
-    Session,
-    /// A read sees every commit that was acknowledged to any client of this node's proxy.
-    Node,
-    /// A read sees every transaction that was accepted at least this long before the read arrived.
-    /// Zero makes reads linearizable.
-    Within(Duration),
-}
-
-impl FromStr for ReadFreshness {
-    type Err = ParseFreshnessError;
-
-    fn from_str(text: &str) -> Result<Self, ParseFreshnessError> {
-        match text.trim().to_ascii_lowercase().as_str() {
-            "none" => Ok(Self::None),
-            "session" => Ok(Self::Session),
-            "node" => Ok(Self::Node),
-            "linearizable" => Ok(Self::Within(Duration::ZERO)),
-            // Require a unit: a bare number might be meant as milliseconds.
-            other => parse_duration(other)
-                .filter(|_| !other.ends_with(|c: char| c.is_ascii_digit()))
-                .map(Self::Within)
-                .ok_or_else(|| ParseFreshnessError(text.chars().take(64).collect())),
-        }
-    }
-}
-
-impl ReadFreshness {
-    /// Returns whether reads at this level need a read index.
-    pub(crate) fn needs_read_index(self) -> bool {
-        !matches!(self, Self::None | Self::Session)
-    }
-}
 
 /// Provides read indexes and replica progress to reads that wait for fresh data.
 pub trait FreshReadSource: Send + Sync + 'static {

@@ -53,8 +53,8 @@ pub use backend::clone_tunnel::{CloneTunnel, CloneTunnelError};
 pub use backend::dial::GateAddressResolver;
 pub use backend::drain::{DrainStage, PortDrain};
 pub use client_process::ClientProcess;
-pub use fresh::error::{FreshReadError, ParseFreshnessError};
-pub use fresh::{FreshReadSource, ReadFreshness};
+pub use fresh::FreshReadSource;
+pub use fresh::error::FreshReadError;
 pub use gate::dependencies::{
     AccountLister, GateDependencies, GateHostSettings, LastPeerContact, PeerContacts,
     PeerPermissions,
@@ -62,7 +62,7 @@ pub use gate::dependencies::{
 pub use gate::throttle::WriteThrottle;
 pub use gate::{Gate, GateHandle};
 pub use login::FrontendConfig;
-pub use login::proxy_header::{IpNetwork, ParseIpNetworkError, skip_proxy_header};
+pub use login::proxy_header::skip_proxy_header;
 pub use metrics::ProxyMetrics;
 pub use session_directory::SessionConnection;
 pub use sql::split::local_views::{ServerDependentViewNames, ViewDefinition};

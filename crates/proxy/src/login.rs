@@ -16,13 +16,13 @@ use std::io::Result;
 use std::net::IpAddr;
 
 use quorate_mysql_wire::ClientTls;
-use quorate_net::{ApplicationPortTls, BoxIo};
+use quorate_net::{ApplicationPortTls, BoxIo, IpNetwork};
 use tokio::io::empty;
 use tokio::time::timeout;
 
 use crate::MysqldSessionControl;
 use crate::login::attributes::{CLIENT_IP, with_attribute};
-use crate::login::proxy_header::{IpNetwork, is_within};
+use crate::login::proxy_header::is_within;
 use crate::packets::error_packet;
 use crate::packets::frames::{
     HEADER_BYTES, LOGIN_STEP_TIMEOUT, capabilities, read_frame, read_login_frame,

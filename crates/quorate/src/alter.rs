@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
-use quorate_node::http::{SchemaChangeJson, StatusJson};
+use quorate_wire::status_json::{SchemaChangeJson, StatusJson};
 use quorate_wire::v1::AlterTableRequest;
 use quorate_wire::v1::alter_table_request::Order;
 use serde::Serialize;

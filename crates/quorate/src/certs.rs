@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
-use quorate_node::config::Secrets;
+use quorate_config::Secrets;
 use serde::Serialize;
 
 use crate::files::ca::{APPLICATIONS_CERT_NAME, CertificateAuthority, GeneratedFile, write_files};

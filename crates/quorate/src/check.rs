@@ -5,20 +5,20 @@ mod report;
 
 use std::path::PathBuf;
 
+use quorate_config::{Config, Secrets};
 use quorate_mysqld::{
     InstallationSearchError, LocalMysqldManager, MysqlInstallation, MysqlSearch, PreflightFinding,
     ServerFacts, Severity, TemplateDatadir,
 };
 use quorate_net::TokioNet;
-use quorate_node::config::{Config, Secrets};
 use quorate_storage::{dir_bytes, free_bytes};
 use quorate_types::error_chain;
+use report::{MysqldBinary, PreflightCheckReport};
 
 use crate::files::access;
 use crate::machine::{parts, peer_mysql};
 use crate::output::json::OutputArgs;
 use crate::output::size::format_size;
-use report::{MysqldBinary, PreflightCheckReport};
 
 /// Check a node's configuration, host and MySQL settings, and suggest fixes.
 ///

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use clap::Subcommand;
+use quorate_config::Config;
 use quorate_mysqld::sync_dir;
-use quorate_node::config::Config;
 use quorate_storage::{SledDisk, SledOptions};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use serde::Serialize;

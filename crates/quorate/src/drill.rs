@@ -14,8 +14,11 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use clap::ValueEnum;
+use fault::FaultReadyToInject;
+use heartbeat::{HeartbeatDatabase, HeartbeatRecorder, run_heartbeat};
+use quorate_config::Config;
 use quorate_net::Endpoint;
-use quorate_node::config::Config;
+use report::{FailoverDrillReport, to_ms};
 use serde::Serialize;
 use tokio::time::Instant;
 
@@ -25,9 +28,6 @@ use crate::files::password::DRILL_PASSWORD_FILE;
 use crate::output::interrupt::InterruptListener;
 use crate::output::json::OutputArgs;
 use crate::output::time::parse_duration_arg;
-use fault::FaultReadyToInject;
-use heartbeat::{HeartbeatDatabase, HeartbeatRecorder, run_heartbeat};
-use report::{FailoverDrillReport, to_ms};
 
 /// Number of heartbeat commits required before the fault is injected, to show that the primary is
 /// reachable.

@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use anyhow::Context;
+use quorate_config::Config;
 use quorate_mysqld::exec_requested_server;
-use quorate_node::config::Config;
 
 /// Start mysqld at the request of a running node. For use in a service manager's unit.
 ///

@@ -12,8 +12,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Context;
+use container::Container;
+use quorate_config::{Config, Secrets};
 use quorate_net::TokioNet;
-use quorate_node::config::{Config, Secrets};
 use quorate_node::telemetry::{self, LogFormat, LogWriterGuard};
 use quorate_node::{Node, find_log_corruption, wait_for_primary_elsewhere};
 use quorate_types::NodeId;
@@ -24,7 +25,6 @@ use crate::files::access;
 use crate::machine::open_files;
 use crate::machine::parts::{server_parts, witness_parts};
 use crate::replay::RestoreWorkDir;
-use container::Container;
 
 /// The nice value that the node requests, if permitted. It should run before other processes: every
 /// commit waits for the sidecars, late heartbeats make the lease expire, and a sidecar needs little

@@ -12,10 +12,11 @@ mod report;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
+use quorate_config::{Config, Secrets};
 use quorate_mysqld::{AdminSession, AdminSessionError, CONTROL_USER, InternalAccountPasswords};
 use quorate_net::Endpoint;
-use quorate_node::config::{Config, Secrets};
 use quorate_types::Secret;
+use report::{DropOldPasswordsReport, InstallPasswordsReport, NewSecretsReport};
 
 use crate::cluster::local_mysqld::{
     STATEMENT_TIMEOUT, connect_as_root, connect_local, ensure_primary,
@@ -24,7 +25,6 @@ use crate::files::init_dir::{ClusterConfigDirectory, NodeConfigDirectory};
 use crate::files::password::read_password_file;
 use crate::files::replace::replace_files_with;
 use crate::output::json::OutputArgs;
-use report::{DropOldPasswordsReport, InstallPasswordsReport, NewSecretsReport};
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum PasswordsCommand {

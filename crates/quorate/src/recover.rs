@@ -11,9 +11,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use quorate_node::config::Config;
+use quorate_config::Config;
 use quorate_node::force_new_cluster;
 use quorate_wire::v1::{AcceptErrantReply, AcceptErrantRequest};
+use report::{DisasterRecoveryReport, ErrantGtidRecoveryReport, ForceNewClusterReport};
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 
@@ -21,7 +22,6 @@ use crate::cluster::address::NodeAddressArgs;
 use crate::cluster::admin;
 use crate::machine::parts::server_parts;
 use crate::output::json::OutputArgs;
-use report::{DisasterRecoveryReport, ErrantGtidRecoveryReport, ForceNewClusterReport};
 
 /// Timeout of a request. It exceeds the time needed to query all servers and to commit two log
 /// entries.

@@ -5,8 +5,8 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
+use quorate_config::Config;
 use quorate_net::Endpoint;
-use quorate_node::config::Config;
 
 use crate::cluster::address::NodeAddressArgs;
 use crate::cluster::credentials::{connect_address, load_node_config};

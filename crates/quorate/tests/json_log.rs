@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 
-use quorate_node::config::Secrets;
+use quorate_config::Secrets;
 use serde_json::Value;
 
 /// Runs a witness that logs a message and then fails, because its HTTP port is in use. `log` is

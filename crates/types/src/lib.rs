@@ -15,6 +15,7 @@ mod cluster;
 mod command;
 mod error_chain;
 mod following;
+mod freshness;
 mod gtid;
 mod gtid_set;
 mod gtid_wire;
@@ -43,6 +44,7 @@ pub use command::{
 };
 pub use error_chain::error_chain;
 pub use following::{ClusterWriteMode, FollowStatus, SourceLogin};
+pub use freshness::{ParseFreshnessError, ReadFreshness};
 pub use gtid::{Gtid, GtidParseError, GtidSource, Tag, Uuid};
 pub use gtid_set::{GtidInterval, GtidSet};
 pub use gtid_wire::GtidWireError;

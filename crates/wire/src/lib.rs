@@ -3,7 +3,7 @@
 //! This crate contains the code generated from `proto/quorate/v1`, whose comments are the API
 //! reference, and the conversions between the generated types in [`v1`] and the domain types of
 //! `quorate_types`. Raft's own types, such as votes and memberships, are converted in `consensus`,
-//! the only crate that depends on openraft.
+//! the only crate that depends on openraft. [`status_json`] has the JSON form of the status.
 //!
 //! # Invariants
 //! - Decoding bytes from a peer or from disk yields a value or a [`DecodeError`]. It never panics,
@@ -22,6 +22,7 @@ mod following;
 mod ids;
 mod member;
 mod no_binlog;
+pub mod status_json;
 
 /// The protobuf messages and gRPC services generated from `proto/quorate/v1`.
 pub mod v1 {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_node::config::RetentionConfig;
+use quorate_config::RetentionConfig;
 use quorate_types::Rule;
 
 use crate::disk::SyncBehavior;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, OptsBuilder};
-use quorate_node::config::Secrets;
+use quorate_config::Secrets;
 use quorate_tests::{Cluster, ClusterOptions, SqlClient, assert_servers_equal};
 
 use crate::BINARY;

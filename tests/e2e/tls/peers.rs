@@ -4,8 +4,8 @@ use std::path::Path;
 use std::process::{Command, Output};
 use std::time::Duration;
 
+use quorate_config::Secrets;
 use quorate_net::{ClusterTls, Endpoint, Net, TokioNet, node_server_name};
-use quorate_node::config::Secrets;
 use quorate_tests::{
     Cluster, ClusterOptions, NodeProcess, RowWriter, SqlClient, assert_servers_equal, free_ports,
     generate_certs, load_node_tls, make_errant, messages,

@@ -8,8 +8,8 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
+use quorate_config::Secrets;
 use quorate_mysqld::MysqlInstallation;
-use quorate_node::config::Secrets;
 use quorate_tests::{
     Cluster, ClusterOptions, NodeProcess, RowWriter, Signal, SqlClient, WriteOutcomes,
     assert_servers_equal, mysql, python_mysql_replication,

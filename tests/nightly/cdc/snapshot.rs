@@ -8,12 +8,12 @@
 use std::time::Duration;
 
 use quorate_binlog::{EventHeader, EventType};
+use quorate_config::Secrets;
 use quorate_mysql_wire::{
     BinlogDumpPacket, BinlogDumpReader, ConnectOptions, Connection, ReplicaConnection,
     ReplicaOptions, RequestedBinlogChecksum,
 };
 use quorate_net::{Endpoint, Net, TokioNet};
-use quorate_node::config::Secrets;
 use quorate_tests::{
     Cluster, ClusterOptions, NodeProcess, RowWriter, SqlClient, assert_servers_equal,
 };

@@ -7,7 +7,7 @@
 use std::process::Command;
 use std::time::Duration;
 
-use quorate_node::config::Secrets;
+use quorate_config::Secrets;
 use quorate_tests::{
     Cluster, ClusterOptions, SqlClient, StandaloneServer, assert_servers_equal, eventually,
     messages,

@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
+use quorate_config::Secrets;
 use quorate_mysql_wire::{ConnectOptions, Connection};
 use quorate_mysqld::FEED_USER;
 use quorate_net::{Endpoint, Net, TokioNet};
-use quorate_node::config::Secrets;
 use quorate_tests::{Cluster, ClusterOptions, eventually};
 use quorate_types::NodeId;
 

@@ -5,7 +5,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use quorate_node::config::Secrets;
+use quorate_config::Secrets;
 use quorate_tests::{
     Cluster, ClusterOptions, NodeProcess, RowWriter, Signal, SqlClient, SqlError,
     assert_rows_survived, assert_servers_equal, eventually, messages,

@@ -4,8 +4,8 @@
 use std::path::Path;
 use std::time::Duration;
 
+use quorate_config::Secrets;
 use quorate_net::ClusterTls;
-use quorate_node::config::Secrets;
 use quorate_tests::{
     Cluster, ClusterOptions, RowWriter, Signal, assert_rows_survived, assert_servers_equal,
     generate_certs, load_node_tls, messages,

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use quorate_config::AlterTablePolicy;
 use quorate_mysql_wire::ServerError;
 use quorate_mysqld::{AlterDryRun, CLIENT_SETTINGS, TableName, TableSizeEstimate};
 use quorate_proxy::{OnlineAlterStep, OnlineAlterStepResult, OnlineSchemaChanges};
@@ -26,7 +27,6 @@ use super::state::{
     ALTER_NOT_SUPPORTED, SchemaChangeError, SchemaChangeOutcome, SchemaChangeState,
 };
 use super::worker::{LatestSchemaChangeStatus, SchemaChangeWorker};
-use crate::config::AlterTablePolicy;
 use crate::context::NodeContext;
 use crate::rpc::invalid;
 use crate::server::statement_settings::AlterRequestHandler;

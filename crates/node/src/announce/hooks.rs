@@ -9,6 +9,7 @@ use bytes::Bytes;
 use http::{Request, StatusCode, Uri};
 use http_body_util::Full;
 use hyper_util::rt::TokioIo;
+use quorate_config::HooksConfig;
 use quorate_net::{Endpoint, Net};
 use quorate_proxy::RoleWatch;
 use quorate_types::{Epoch, NodeId};
@@ -18,7 +19,6 @@ use tokio::process::Command;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use crate::config::HooksConfig;
 use crate::context::NodeContext;
 use crate::tasks::BackgroundTasks;
 

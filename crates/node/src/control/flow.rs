@@ -6,11 +6,10 @@
 
 use std::time::Duration;
 
+use quorate_config::FlowControlConfig;
 use quorate_proxy::WriteThrottle;
 use quorate_replication::SemiSyncAckDelay;
 use tokio::time::Instant;
-
-use crate::config::FlowControlConfig;
 
 /// The nominal apply cost from which a transaction counts as heavy: about 250 narrow rows or 80 kB.
 const HEAVY_COST: Duration = Duration::from_millis(2);

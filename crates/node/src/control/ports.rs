@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use quorate_binlog::TransactionChangeSummary;
+use quorate_config::HostRestrictions;
 use quorate_consensus::Consensus;
 use quorate_mysqld::Host;
 use quorate_net::{Endpoint, Listener, Net};
@@ -17,7 +18,6 @@ use quorate_proxy::{
 use quorate_types::{Epoch, Gtid, LogIndex, NodeId, Rule};
 use tokio::sync::watch;
 
-use crate::config::HostRestrictions;
 use crate::context::NodeContext;
 use crate::log::RaftLogTransactionReader;
 use crate::outcome::{accepted_by_connection, effects_of, is_epoch_over};

@@ -7,11 +7,12 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use quorate_types::{AdminEvent, Epoch, NodeId};
+use quorate_wire::status_json::RecentEvent;
 use tokio::time::Instant;
 
 use crate::clock::Clock;
 use crate::history::{MetricAndEventHistory, push_bounded};
-use crate::http::{HistoryEvent, HistoryEventKind, RecentEvent};
+use crate::http::{HistoryEvent, HistoryEventKind};
 use crate::lock::lock;
 
 /// The number of recent events in the status. The history retains more.

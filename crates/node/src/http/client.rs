@@ -8,8 +8,7 @@ use http_body_util::{BodyExt, Empty, Limited};
 use hyper::{Request, StatusCode};
 use hyper_util::rt::TokioIo;
 use quorate_net::{BoxIo, Endpoint, Net};
-
-use super::StatusJson;
+use quorate_wire::status_json::StatusJson;
 
 /// An error from fetching a node's status over HTTP.
 #[derive(Debug, thiserror::Error)]

@@ -16,10 +16,11 @@ use hyper_util::service::TowerToHyperService;
 use prometheus_client::registry::Registry;
 use quorate_net::{BoxIo, Listener};
 use quorate_types::{NodeView, Role};
+use quorate_wire::status_json::StatusJson;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::{HistoryJson, LiveSamplesJson, StatusJson};
+use super::{HistoryJson, LiveSamplesJson};
 
 /// The reason why `/healthz` reports this node as unhealthy. Each `message` is the node's status message.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

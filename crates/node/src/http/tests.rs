@@ -8,14 +8,15 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
 use quorate_net::{Endpoint, Net, TokioNet, limit_pending};
 use quorate_types::{
-    ClusterId, ClusterView, LogIndex, NodeId, NodeView, OutdatedNode, RaftLogStats,
+    ClusterId, ClusterView, FaultTolerance, LogIndex, LogRetention, NodeId, NodeView, OutdatedNode,
+    RaftLogStats, Role, Term,
 };
-use quorate_types::{FaultTolerance, LogRetention, Role, Term};
+use quorate_wire::status_json::{RecentEvent, StatusJson};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::{
     ChartSample, HealthCheckError, HistoryEvent, HistoryEventKind, HistoryJson, LiveSamplesJson,
-    RecentEvent, StatusJson, StatusSource, fetch_status, router, serve,
+    StatusSource, fetch_status, router, serve,
 };
 use crate::testing::epoch;
 

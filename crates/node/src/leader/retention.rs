@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_config::RetentionConfig;
 use quorate_consensus::{
     AppliedState, LogDiskUsage, LogReadError, LogSizeHistory, LogSizeSamplingInterval,
     RaftNodeStatus,
@@ -23,7 +24,6 @@ use tokio::time::Instant;
 
 use self::forecast::LogGrowthForecast;
 use self::plan::{LogPurgePlanner, NotCountedAsLogCopyError};
-use crate::config;
 use crate::context::NodeContext;
 use crate::leadership::{LEADER_STEP_TIMEOUT, LeaderHandle};
 use crate::shared_state::set_if_changed;
@@ -161,7 +161,7 @@ impl LogRetentionTask {
         }
     }
 
-    fn config(&self) -> &config::RetentionConfig {
+    fn config(&self) -> &RetentionConfig {
         &self.context.config.retention
     }
 

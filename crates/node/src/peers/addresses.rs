@@ -4,12 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, OnceLock};
 
+use quorate_config::Config;
 use quorate_consensus::AppliedState;
 use quorate_net::Endpoint;
 use quorate_types::{Members, NodeId, Standing};
 use tokio::sync::watch;
 
-use crate::config::Config;
 use crate::lock::lock;
 
 /// The known gRPC and gate addresses of every node.
@@ -139,7 +139,7 @@ impl AddressBook {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::tests::VALID_CONFIG;
+    use crate::testing::VALID_CONFIG;
 
     const THIRD: &str = r#"
 [peers.3]

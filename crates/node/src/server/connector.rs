@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures_util::{FutureExt, TryFutureExt};
+use quorate_config::{Config, Secrets};
 use quorate_mysql_wire::{
     ConnectError, ConnectOptions, Connection, ReplicaConnection, ReplicaOptions, ReplicaSetupError,
     RequestedBinlogChecksum,
@@ -11,8 +12,6 @@ use quorate_mysqld::{AdminSession, AdminSessionError, CAPTURE_USER, CONTROL_USER
 use quorate_net::{Endpoint, Net};
 use quorate_types::{Secret, Uuid};
 use tokio::time::timeout;
-
-use crate::config::{Config, Secrets};
 
 /// The timeout for a login on mysqld's socket. A slower login means that logins are blocked or that
 /// mysqld hangs.

@@ -5,19 +5,19 @@ mod local_server;
 
 use std::sync::Arc;
 
+use local_server::LocalMysqldBackend;
+use quorate_config::Secrets;
 use quorate_mysql_wire::ConnectOptions;
 use quorate_mysqld::{FEED_USER, FOLLOWER_USER, Host, ReplicationSource};
 use quorate_net::{ClusterTls, Endpoint, Listener, Net};
 use quorate_replication::{BinlogServerOptions, Feed, SpecialReplicationAccounts, feed_identity};
 use quorate_types::{GtidSet, error_chain};
 
-use crate::config::Secrets;
 use crate::context::NodeContext;
 use crate::log::RaftLogTransactionReader;
 use crate::server::ManagedServer;
 use crate::server::ddl_barriers::feed_hook;
 use crate::tasks::BackgroundTasks;
-use local_server::LocalMysqldBackend;
 
 /// The accounts with which the node reads its own feed: one for log exports, and one for its
 /// mysqld, which contains only what it received from the feed. External consumers do not know the

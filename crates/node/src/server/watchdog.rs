@@ -6,12 +6,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_config::TimingConfig;
 use quorate_mysqld::{AdminSession, Host};
 use quorate_net::Net;
 use quorate_role::{MysqldHealthEvent, MysqldLifecycleState, RoleInput};
 use tokio::time::{Instant, sleep};
 
-use crate::config::TimingConfig;
 use crate::context::NodeContext;
 use crate::server::state::is_same_process;
 use crate::server::successor::has_successor;

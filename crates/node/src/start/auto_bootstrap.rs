@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quorate_config::Config;
 use quorate_mysqld::Host;
 use quorate_net::Net;
 use quorate_storage::{LogDisk, LogRead, RaftMetadataKey};
@@ -14,7 +15,6 @@ use quorate_types::{ClusterId, NodeId};
 use quorate_wire::v1::{NodeStatusReply, NodeStatusRequest};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::config::Config;
 use crate::peers::clients::admin_client;
 use crate::start::cluster_id::{ClusterFinder, POLL_INTERVAL, POLL_TIMEOUT};
 use crate::start::error::StartError;

@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
+use quorate_config::Config;
 use quorate_mysqld::Host;
 use quorate_net::{ClusterTls, Net};
 use quorate_types::{ClusterId, NodeId, SplitMix64};
 
-use crate::config::Config;
 use crate::peers::clients::{admin_client, fetch_report};
 
 /// Interval between two rounds of polling the peers for their cluster id.

@@ -4,11 +4,11 @@ use std::error::Error;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quorate_config::Config;
 use quorate_net::{ClusterTls, Net};
 use quorate_types::{Incarnation, Role};
 use quorate_wire::{NodeStatusReport, RaftRole};
 
-use crate::config::Config;
 use crate::peers::clients::{admin_client, fetch_report};
 use crate::start::cluster_id::POLL_TIMEOUT;
 use crate::start::error::StartError;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quorate_config::Secrets;
 use quorate_consensus::apply::FOLLOW_LEVEL;
 use quorate_consensus::{AppliedState, Consensus};
 use quorate_mysqld::{
@@ -15,7 +16,6 @@ use quorate_types::{Command, GtidSet};
 use quorate_wire::{decode_message, writer_from_wire};
 use tokio::time::timeout;
 
-use crate::config::Secrets;
 use crate::leadership::LeaderHandle;
 use crate::server::connector::ServerConnector;
 

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use futures_util::stream;
+use quorate_config::{Config, TlsConfig};
 use quorate_net::{
     ApplicationPortTls, ClusterTls, Endpoint, Listener, Net, TlsError, limit_pending,
     require_tls_or_loopback,
@@ -12,7 +13,6 @@ use quorate_net::{
 use quorate_proxy::FrontendConfig;
 
 use crate::announce::HealthListener;
-use crate::config::{self, Config};
 use crate::connection_counter::{ConnectionUsage, too_many_connections};
 use crate::control::ports::ApplicationListeners;
 use crate::start::error::StartError;
@@ -115,7 +115,7 @@ pub(crate) fn client_port_settings(config: &Config) -> Result<FrontendConfig, Tl
 }
 
 pub(crate) fn load_tls(config: &Config) -> Result<Option<ClusterTls>, TlsError> {
-    let load = |tls: &config::TlsConfig| ClusterTls::load(&tls.ca, &tls.cert, &tls.key);
+    let load = |tls: &TlsConfig| ClusterTls::load(&tls.ca, &tls.cert, &tls.key);
     config.tls.as_ref().map(load).transpose()
 }
 

@@ -4,6 +4,7 @@
 use std::io::ErrorKind;
 use std::time::Duration;
 
+use quorate_config::{Config, Secrets};
 use quorate_mysqld::{Host, PreflightFinding, ServerFacts, Severity, compare_facts};
 use quorate_net::{ClusterTls, Endpoint, Net, port_certificate_problems};
 use quorate_types::{ClusterId, NodeId, error_chain};
@@ -12,7 +13,6 @@ use quorate_wire::v1::CheckRequest;
 use tokio::time::timeout;
 
 use crate::api::server_check::from_reply;
-use crate::config::{Config, Secrets};
 use crate::peers::clients::{admin_client, fetch_report};
 use crate::server::connector::ServerConnector;
 use crate::start::error::StartError;

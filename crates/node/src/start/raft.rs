@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use prometheus_client::registry::Registry;
+use quorate_config::Config;
 use quorate_consensus::{
     Consensus, ConsensusConfig, ConsensusMetrics, LogWriterExecutionMode, RaftService, RaftTimings,
 };
@@ -11,7 +12,6 @@ use quorate_storage::LogDisk;
 use quorate_types::Rule;
 use tokio::runtime::Handle;
 
-use crate::config::Config;
 use crate::identity::RaftDirIdentity;
 use crate::peers::addresses::AddressBook;
 use crate::start::error::StartError;
@@ -85,7 +85,7 @@ mod tests {
     use quorate_types::{ClusterId, NodeId};
 
     use super::*;
-    use crate::config::tests::VALID_CONFIG;
+    use crate::testing::VALID_CONFIG;
 
     #[test]
     fn only_first_start_skips_lease_wait() {

@@ -1,13 +1,13 @@
 //! Forced recovery after the permanent loss of a majority (`quorate recover`): turns a stopped,
 //! surviving node into a new single-node cluster.
 
+use quorate_config::Config;
 use quorate_consensus::{RaftLogRecoveryError, SingleVoterRecoveryPlan, plan_sole_voter};
 use quorate_mysqld::{DatadirMarker, DatadirOrProcessError, Host};
 use quorate_net::Net;
 use quorate_storage::LogDisk;
 use quorate_types::{ClusterId, LogId, Member, NodeId, SplitMix64, Standing};
 
-use crate::config::Config;
 use crate::identity::{IdentityError, RaftDirIdentity};
 use crate::start::cluster_id::{ClusterFinder, PEER_CHECK_TIMEOUT};
 use crate::start::listeners::load_tls;

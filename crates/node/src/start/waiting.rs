@@ -5,9 +5,11 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, OptionFuture, join};
+use quorate_config::Config;
 use quorate_consensus::apply::APPLY_LEVEL;
 use quorate_net::ClusterTls;
 use quorate_types::{ClusterView, Incarnation, NodeId, NodeView, Role};
+use quorate_wire::status_json::StatusJson;
 use quorate_wire::v1::admin_server::{Admin, AdminServer};
 use quorate_wire::v1::{
     AcceptErrantReply, AcceptErrantRequest, AlterTableReply, AlterTableRequest, ChangeMemberReply,
@@ -28,8 +30,7 @@ use crate::announce::serve_unjoined;
 use crate::api::export::ExportStreamItem;
 use crate::api::installation::InstallationStream;
 use crate::api::metrics::waiting_node_registry;
-use crate::config::Config;
-use crate::http::{HealthCheckError, StatusJson, StatusSource};
+use crate::http::{HealthCheckError, StatusSource};
 use crate::peers::handshakes::accept_tls;
 use crate::rpc::RpcResult;
 use crate::start::listeners::Listeners;
@@ -305,10 +306,10 @@ mod tests {
     use quorate_net::{Endpoint, Net, TokioNet};
 
     use super::*;
-    use crate::config::tests::VALID_CONFIG;
     use crate::control::ports::ApplicationListeners;
     use crate::http::fetch_status;
     use crate::peers::clients::admin_client;
+    use crate::testing::VALID_CONFIG;
 
     async fn listener() -> quorate_net::Listener {
         let endpoint = Endpoint::Tcp("127.0.0.1:0".to_owned());

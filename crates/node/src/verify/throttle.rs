@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
+use quorate_config::VerifyConfig;
 use tokio::time::Instant;
-
-use crate::config::VerifyConfig;
 
 /// How long the primary should take to read one range.
 const READ_TIME_TARGET: Duration = Duration::from_millis(100);

@@ -10,6 +10,7 @@ use futures_util::future::BoxFuture;
 use quorate_consensus::RaftNodeStatus;
 use quorate_types::{ClusterView, FaultTolerance, Members, NodeId, NodeView, Role, Standing};
 use quorate_wire::RaftRole;
+use quorate_wire::status_json::StatusJson;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
@@ -21,7 +22,7 @@ use crate::history::timeline::EventTimeline;
 use crate::history::{self, facts};
 use crate::http::{
     ChartSample, HealthCheckError, HistoryEvent, HistoryEventKind, HistoryJson, LiveSamplesJson,
-    StatusJson, StatusSource,
+    StatusSource,
 };
 use crate::shared_state::NodeRoleStatus;
 use crate::tasks::BackgroundTasks;

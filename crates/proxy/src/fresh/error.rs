@@ -4,15 +4,7 @@ use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_types::{NodeId, error_chain};
-
-/// The error returned when a string is not a valid [`ReadFreshness`](crate::ReadFreshness).
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "invalid read freshness `{0}`: expected none, session, node, linearizable, or a duration \
-     such as 500ms"
-)]
-pub struct ParseFreshnessError(pub(super) String);
+use quorate_types::{NodeId, ParseFreshnessError, error_chain};
 
 /// The reason why a request to a [`FreshReadSource`](crate::FreshReadSource) failed.
 #[derive(Clone, Debug, thiserror::Error)]

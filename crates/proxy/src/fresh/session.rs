@@ -14,15 +14,13 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use quorate_mysql_wire::HandshakeResponse;
 use quorate_net::BoxIo;
-use quorate_types::NodeId;
+use quorate_types::{NodeId, ReadFreshness};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 
 use crate::ServerDependentViewNames;
 use crate::fresh::error::{FreshReadError, FreshnessRequirementError};
-use crate::fresh::{
-    FRESH_READ_TIMEOUT, NEW_SESSION_READ_TIMEOUT, ReadFreshness, ReplicaCatchUpWaiter,
-};
+use crate::fresh::{FRESH_READ_TIMEOUT, NEW_SESSION_READ_TIMEOUT, ReplicaCatchUpWaiter};
 use crate::locked::locked;
 use crate::packets::frames::{HEADER_BYTES, MAX_LOGIN_BYTES, payload_length};
 

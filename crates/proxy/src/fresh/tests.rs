@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use futures_util::FutureExt;
 use futures_util::future::join_all;
+use quorate_types::ParseFreshnessError;
 
 use super::*;
 use crate::fresh::commit_tracker::CommitNotifier;

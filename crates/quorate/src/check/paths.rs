@@ -7,8 +7,8 @@ use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use quorate_config::Config;
 use quorate_mysqld::{PreflightFinding, Severity};
-use quorate_node::config::Config;
 use rustix::fs::{Access, access};
 use rustix::process::geteuid;
 

@@ -4,8 +4,8 @@ use std::fmt::Write as _;
 use std::path::PathBuf;
 
 use anyhow::ensure;
+use quorate_config::ConfigLoadError;
 use quorate_mysqld::{MysqlInstallation, PreflightFinding, Severity};
-use quorate_node::config::ConfigLoadError;
 use quorate_types::error_chain;
 use serde::Serialize;
 
@@ -126,7 +126,7 @@ impl PreflightCheckReport {
 
 #[cfg(test)]
 mod tests {
-    use quorate_node::config::ConfigProblem;
+    use quorate_config::ConfigProblem;
     use serde_json::json;
 
     use super::*;

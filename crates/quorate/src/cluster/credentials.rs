@@ -4,8 +4,8 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use anyhow::{Context, anyhow, bail};
+use quorate_config::{Config, ConfigLoadError};
 use quorate_net::{ClusterTls, Endpoint, node_server_name};
-use quorate_node::config::{Config, ConfigLoadError};
 use quorate_types::NodeId;
 
 use crate::cluster::client_certificate::choose_client_certificate;

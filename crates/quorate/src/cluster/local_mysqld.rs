@@ -4,10 +4,10 @@
 use std::time::Duration;
 
 use anyhow::bail;
+use quorate_config::Config;
 use quorate_mysql_wire::ConnectOptions;
 use quorate_mysqld::{AdminSession, AdminSessionError};
 use quorate_net::{Endpoint, TokioNet};
-use quorate_node::config::Config;
 use quorate_types::Secret;
 
 use crate::cluster::local_node::LocalNodeClient;

@@ -4,11 +4,11 @@
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
+use quorate_config::Config;
 use quorate_net::{ClusterTls, TokioNet};
 use quorate_node::admin_client;
-use quorate_node::config::Config;
-use quorate_node::http::StatusJson;
 use quorate_types::NodeId;
+use quorate_wire::status_json::StatusJson;
 use quorate_wire::v1::StatusRequest;
 use tokio::time::{Instant, timeout};
 
@@ -102,6 +102,6 @@ impl<'a> LocalNodeClient<'a> {
     }
 }
 
-fn find_node(status: &StatusJson, node: NodeId) -> Option<&quorate_node::http::NodeJson> {
+fn find_node(status: &StatusJson, node: NodeId) -> Option<&quorate_wire::status_json::NodeJson> {
     status.nodes.iter().find(|entry| entry.id == node.0)
 }

@@ -2,12 +2,11 @@
 
 use anyhow::{Context, bail, ensure};
 use quorate_net::Endpoint;
-use quorate_node::http::{NodeJson, RaftRoleJson, StatusJson};
+use quorate_wire::status_json::{NodeJson, RaftRoleJson, StatusJson};
 use quorate_wire::v1::MembersRequest;
 
 use crate::cluster::address::NodeAddressArgs;
-use crate::cluster::admin;
-use crate::cluster::status;
+use crate::cluster::{admin, status};
 
 /// The `--addr` and `--certs` arguments of commands that accept several node addresses.
 #[derive(Clone, Debug, clap::Args)]

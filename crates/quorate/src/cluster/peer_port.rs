@@ -1,7 +1,7 @@
 //! Infers ports of other nodes that the local config file does not list.
 
+use quorate_config::Config;
 use quorate_net::Endpoint;
-use quorate_node::config::Config;
 
 /// Infers the peer's counterpart of the local endpoint `local`, given the peer's gRPC endpoint
 /// `grpc`.

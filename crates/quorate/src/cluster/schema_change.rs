@@ -1,6 +1,6 @@
 //! Formats the state of an online schema change for `quorate alter` and `quorate status`.
 
-use quorate_node::http::SchemaChangeJson;
+use quorate_wire::status_json::SchemaChangeJson;
 
 /// Returns a one-line description of the progress or result of an online schema change.
 pub(crate) fn format_schema_change(change: &SchemaChangeJson) -> String {

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use anyhow::Context;
-use quorate_node::http::StatusJson;
 use quorate_types::NodeView;
+use quorate_wire::status_json::StatusJson;
 use quorate_wire::v1::StatusRequest;
 
 use crate::cluster::address::NodeAddressArgs;

@@ -2,8 +2,8 @@
 
 use std::fmt::Write as _;
 
-use quorate_node::http::{NodeJson, StatusJson};
 use quorate_types::NodeView;
+use quorate_wire::status_json::{NodeJson, StatusJson};
 
 use crate::cluster::schema_change::format_schema_change;
 use crate::output::size::format_size;
@@ -211,11 +211,11 @@ fn format_age(seconds: u64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use quorate_node::http::{
+    use quorate_types::NodeView;
+    use quorate_wire::status_json::{
         NodeJson, OutdatedNodeJson, PurgeBlockerJson, RaftLogJson, RaftRoleJson, RetentionJson,
         StatusJson,
     };
-    use quorate_types::NodeView;
 
     use super::render_status;
 

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
-use quorate_node::config::Secrets;
+use quorate_config::Secrets;
 
 use super::{NodePorts, PortKind, scripts};
 use crate::cluster::demo_location::{MARKER_FILE, default_dir, read_live_pid};
@@ -179,7 +179,7 @@ fn find_running_pid(dir: &Path) -> Option<u32> {
 
 #[cfg(test)]
 mod tests {
-    use quorate_node::config::{AlterTablePolicy, Config};
+    use quorate_config::{AlterTablePolicy, Config};
 
     use super::DemoDir;
 

@@ -6,8 +6,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use quorate_net::{Endpoint, TokioNet};
-use quorate_node::http::{StatusJson, fetch_status};
+use quorate_node::http::fetch_status;
 use quorate_types::NodeView;
+use quorate_wire::status_json::StatusJson;
 
 use super::{DemoArgs, NodePorts, PortKind};
 use crate::output::shell::shell_quote;
@@ -196,8 +197,8 @@ pub(super) fn print_endpoints(args: &DemoArgs, primary: u16, dir: &Path, has_cli
 
 #[cfg(test)]
 mod tests {
-    use quorate_node::http::{NodeJson, StatusJson};
     use quorate_types::NodeView;
+    use quorate_wire::status_json::{NodeJson, StatusJson};
 
     use super::{NodeStatuses, describe_node, primary_if_all_healthy};
 

@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use quorate_node::config::Config;
+use quorate_config::Config;
 use rustix::process::Signal;
 use tokio::time::{Instant, sleep};
 

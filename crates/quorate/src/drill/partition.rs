@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use quorate_node::config::Config;
+use quorate_config::Config;
 
 const TABLE: &str = "inet quorate_drill";
 

@@ -7,8 +7,8 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
+use quorate_config::Config;
 use quorate_mysqld::{PreflightFinding, Severity};
-use quorate_node::config::Config;
 use rustix::fs::{Access, access};
 use rustix::process::geteuid;
 

@@ -6,8 +6,8 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
+use quorate_config::{Config, PeerConfig, Secrets};
 use quorate_net::Endpoint;
-use quorate_node::config::{Config, PeerConfig, Secrets};
 use x509_parser::extensions::GeneralName;
 use x509_parser::pem::parse_x509_pem;
 

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
+use quorate_config::Config;
 use quorate_mysqld::{AdminSession, CopyProgress, InitialCopyOptions, SessionFactory};
 use quorate_net::TokioNet;
-use quorate_node::config::Config;
 use quorate_types::GtidSet;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};

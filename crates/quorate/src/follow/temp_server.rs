@@ -4,6 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
+use quorate_config::Config;
 use quorate_mysql_wire::ConnectOptions;
 use quorate_mysqld::{
     AdminSession, FileLock, Host, LocalMysqldManager, LocalMysqldOptions, PARTIAL_COPY_SCHEMA,
@@ -13,7 +14,6 @@ use quorate_mysqld::{
 };
 use quorate_net::{Endpoint, TokioNet};
 use quorate_node::INITIAL_SOURCE_FILE;
-use quorate_node::config::Config;
 use quorate_types::{ClusterWriteMode, SourceLogin};
 use quorate_wire::{encode_message, writer_to_wire};
 

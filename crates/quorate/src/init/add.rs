@@ -7,7 +7,7 @@ mod node_config;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
-use quorate_node::config::Config;
+use quorate_config::Config;
 
 use super::{GeneratedClusterFilesReport, GeneratedDir, InitArgs, relative_paths, write};
 use crate::files::ca::{CertificateAuthority, GeneratedFile};

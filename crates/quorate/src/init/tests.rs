@@ -2,8 +2,8 @@
 
 use std::os::unix::fs::PermissionsExt;
 
+use quorate_config::Config;
 use quorate_net::certificate_problems;
-use quorate_node::config::Config;
 use quorate_types::NodeId;
 
 use super::*;

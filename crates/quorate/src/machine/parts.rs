@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::Context;
+use quorate_config::Config;
 use quorate_mysqld::{
     InstallationSearchOptions, LocalMysqldManager, LocalMysqldOptions, MysqlInstallation,
     MysqldSettings, PreflightFinding, Severity, TemplateDatadir, check_apparmor, default_cache,
@@ -12,7 +13,6 @@ use quorate_mysqld::{
 };
 use quorate_net::{Net, TokioNet};
 use quorate_node::NodeDependencies;
-use quorate_node::config::Config;
 use quorate_storage::{SledDisk, SledOptions};
 use quorate_types::NodeId;
 use tokio::runtime::Handle;

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use anyhow::Context;
 use futures_util::future::join_all;
+use quorate_config::Config;
 use quorate_mysqld::{
     InstallationSearchOptions, MysqlInstallation, MysqlSearch, PackageTreeWriter, Version,
     VersionRequirement, datadir_version,
 };
 use quorate_net::{ClusterTls, TokioNet};
-use quorate_node::config::Config;
 use quorate_node::{AdminConnection, admin_client, fetch_report};
 use quorate_types::{NodeId, Role};
 use quorate_wire::NodeStatusReport;

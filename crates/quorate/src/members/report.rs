@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use quorate_node::http::StatusJson;
 use quorate_types::{Incarnation, Member, NodeId};
+use quorate_wire::status_json::StatusJson;
 use serde::Serialize;
 
 use crate::output::table::format_table;
@@ -106,8 +106,8 @@ impl MemberEntry {
 
 #[cfg(test)]
 mod tests {
-    use quorate_node::http::NodeJson;
     use quorate_types::Standing;
+    use quorate_wire::status_json::NodeJson;
     use serde_json::json;
 
     use super::*;

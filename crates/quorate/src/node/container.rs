@@ -9,14 +9,14 @@ mod watchers;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
+use config_file::{ContainerSettings, GENERATED_DIR};
+use quorate_config::Config;
 use quorate_mysqld::InitialAccounts;
 use quorate_node::Node;
-use quorate_node::config::Config;
 
 use crate::files::access::restrict_dir;
 use crate::files::ca::write_files;
 use crate::machine::parts::host_name;
-use config_file::{ContainerSettings, GENERATED_DIR};
 
 /// The default directory of the certificates and `secrets.toml`.
 const SECRETS_DIR: &str = "/etc/quorate/secrets";

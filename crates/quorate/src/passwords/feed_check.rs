@@ -4,11 +4,11 @@
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use quorate_config::{Config, Secrets};
 use quorate_mysql_wire::{ClientTls, ConnectError, ConnectOptions, Connection, ServerError};
 use quorate_mysqld::FEED_USER;
 use quorate_net::{ClusterTls, Endpoint, Net, TokioNet, node_server_name};
 use quorate_node::admin_client;
-use quorate_node::config::{Config, Secrets};
 use quorate_types::{Member, NodeId, Secret, Standing};
 use quorate_wire::v1::MembersRequest;
 

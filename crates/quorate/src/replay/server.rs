@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
+use quorate_config::Secrets;
 use quorate_mysql_wire::ConnectOptions;
 use quorate_mysqld::{
     AdminSession, CONTROL_USER, FEED_USER, ForeignKeyCutover, Host, InternalAccountPasswords,
@@ -17,7 +18,6 @@ use quorate_mysqld::{
     startup_options, wait_until_free, with_replica_overrides,
 };
 use quorate_net::{Endpoint, Net, TokioNet};
-use quorate_node::config::Secrets;
 use quorate_replication::{ApplierWorkarounds, BinlogServerOptions, Feed, FeedMetrics};
 use quorate_storage::free_bytes;
 use quorate_types::{GtidSet, Secret, Uuid, error_chain};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::bail;
-use quorate_node::http::StatusJson;
+use quorate_wire::status_json::StatusJson;
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::address::NodeAddressArgs;
@@ -61,7 +61,7 @@ fn unhealthy_reason(status: &StatusJson) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use quorate_node::http::NodeJson;
+    use quorate_wire::status_json::NodeJson;
 
     use super::*;
 

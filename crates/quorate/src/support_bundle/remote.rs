@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
+use quorate_config::Config;
 use quorate_net::{ClusterTls, Endpoint};
-use quorate_node::config::Config;
-use quorate_node::http::StatusJson;
 use quorate_types::NodeId;
+use quorate_wire::status_json::StatusJson;
 use quorate_wire::v1::{Member, MembersRequest};
 
 use super::bundle::SupportBundleContents;

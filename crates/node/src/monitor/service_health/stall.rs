@@ -4,10 +4,9 @@
 
 use std::time::Duration;
 
+use quorate_config::Config;
 use quorate_consensus::SyncSample;
 use tokio::time::Instant;
-
-use crate::config::Config;
 
 pub(super) const SAMPLE_INTERVAL: Duration = Duration::from_millis(200);
 /// The time between the report of a stall and a handover, in which the peers can report a common cause.

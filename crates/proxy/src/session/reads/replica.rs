@@ -6,14 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use quorate_types::NodeId;
+use quorate_types::{NodeId, ReadFreshness};
 use tokio::io::AsyncReadExt;
 use tokio::time::{Instant, timeout};
 
 use super::keepalive::PrimaryKeepalive;
 use crate::ServerDependentViewNames;
 use crate::backend::proxy::Proxy;
-use crate::fresh::ReadFreshness;
 use crate::fresh::session::SessionReadFreshness;
 use crate::packets::frames::HEADER_BYTES;
 use crate::packets::framing::PacketObserver;

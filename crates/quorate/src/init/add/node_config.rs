@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use anyhow::Context;
+use quorate_config::PeerConfig;
 use quorate_net::Endpoint;
-use quorate_node::config::PeerConfig;
 use toml_edit::{Decor, DocumentMut, Item, RawString, Table, value};
 
 use crate::files::hosts::{NodeHost, NodeIdHostAndRole};

@@ -1,7 +1,7 @@
 //! Tests of `quorate init --add`.
 
+use quorate_config::Secrets;
 use quorate_net::port_certificate_problems;
-use quorate_node::config::Secrets;
 use quorate_types::NodeId;
 
 use super::*;

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
+use quorate_config::Config;
 use quorate_mysqld::InitialAccounts;
-use quorate_node::config::Config;
 use quorate_types::{ClusterView, Role, Secret, error_chain};
 use tokio::sync::watch;
 use tokio::time::sleep;

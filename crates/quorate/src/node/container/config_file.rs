@@ -122,7 +122,7 @@ fn merge(base: &mut Table, overrides: Table) {
 mod tests {
     use std::path::Path;
 
-    use quorate_node::config::Config;
+    use quorate_config::Config;
 
     use super::*;
 

@@ -5,7 +5,7 @@ use std::io::{self, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quorate_node::config::Config;
+use quorate_config::Config;
 use rustix::process::{Signal, getpid, kill_process};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;

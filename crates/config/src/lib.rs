@@ -1,7 +1,7 @@
 //! The node's TOML config file, and the secrets file with the passwords of Quorate's own accounts.
 //!
 //! [`Config::load`] parses the file, validates it as a whole and reports all problems at once, each
-//! with its position. The rest of the crate and the `quorate` command can therefore rely on a
+//! with its position. The node and the commands can therefore rely on a
 //! loaded [`Config`] being valid.
 
 mod applications;
@@ -29,8 +29,7 @@ use std::time::Duration;
 
 use quorate_mysqld::ServiceManager;
 use quorate_net::Endpoint;
-use quorate_proxy::ReadFreshness;
-use quorate_types::{NodeId, parse_size};
+use quorate_types::{NodeId, ReadFreshness, parse_size};
 use serde::Deserialize;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::ParseError;
@@ -445,7 +444,7 @@ pub struct LogConfig {
 }
 
 impl LogConfig {
-    pub(crate) fn parsed_filter(&self) -> Result<EnvFilter, ParseError> {
+    pub fn parsed_filter(&self) -> Result<EnvFilter, ParseError> {
         EnvFilter::builder().parse(&self.filter)
     }
 }

@@ -43,14 +43,14 @@ impl FlowControlConfig {
     }
 
     /// Returns the maximum commit delay for enforcing `max_behind_transactions`.
-    pub(crate) fn count_delay_max(&self) -> Duration {
+    pub fn count_delay_max(&self) -> Duration {
         self.delay_max.unwrap_or(Duration::from_millis(20))
     }
 
     /// Returns the maximum commit delay for enforcing `max_backlog`. The default is longer than
     /// that of [`Self::count_delay_max`], because the delay must outweigh the apply time of entire
     /// batches.
-    pub(crate) fn backlog_delay_max(&self) -> Duration {
+    pub fn backlog_delay_max(&self) -> Duration {
         self.delay_max.unwrap_or(Duration::from_millis(500))
     }
 }

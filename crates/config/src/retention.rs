@@ -70,7 +70,7 @@ impl RetentionConfig {
     }
 
     /// Returns a budget with which a server can catch up on `backlog_bytes`, or `None` if the current one suffices.
-    pub(crate) fn budget_needed_for(&self, backlog_bytes: u64) -> Option<u64> {
+    pub fn budget_needed_for(&self, backlog_bytes: u64) -> Option<u64> {
         // Purges proceed in steps, so the log keeps slightly less than its limit.
         let is_too_large = backlog_bytes > self.catch_up_bytes() / 10 * 9;
         // The backlog keeps growing while the server restarts, so allow for twice as much.

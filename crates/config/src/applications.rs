@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use quorate_proxy::IpNetwork;
+use quorate_net::IpNetwork;
 use quorate_types::ClusterId;
 use serde::Deserialize;
 

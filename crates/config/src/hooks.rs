@@ -105,8 +105,8 @@ pub(super) fn make_absolute(command: &mut Option<Vec<String>>, base_dir: &Path) 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Config;
-    use crate::config::tests::VALID_CONFIG;
+    use crate::Config;
+    use crate::tests::VALID_CONFIG;
 
     fn hooks(lines: &str) -> Result<HooksConfig, String> {
         let text = format!("{VALID_CONFIG}[hooks]\n{lines}\n");

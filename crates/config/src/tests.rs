@@ -8,27 +8,7 @@ use super::{
 };
 
 /// A minimal valid config file.
-pub(crate) const VALID_CONFIG: &str = r#"
-node = 1
-dir = "n1"
-secrets = "secrets.toml"
-[listen]
-read_write = "127.0.0.1:7010"
-read_only = "127.0.0.1:7011"
-feed = "127.0.0.1:7012"
-grpc = "127.0.0.1:7013"
-http = "127.0.0.1:7014"
-gate = "127.0.0.1:7016"
-[mysqld]
-port = 7015
-[peers.1]
-grpc = "127.0.0.1:7013"
-gate = "127.0.0.1:7016"
-[peers.2]
-grpc = "127.0.0.1:7023"
-gate = "127.0.0.1:7026"
-dial = { grpc = "127.0.0.1:9001" }
-"#;
+pub(crate) const VALID_CONFIG: &str = concat!("\n", include_str!("valid_config.toml"));
 
 fn problems(text: &str) -> Vec<ConfigProblem> {
     Config::parse(text, Path::new("/demo")).expect_err("the config should be invalid")

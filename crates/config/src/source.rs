@@ -26,7 +26,7 @@ impl ConfigSource {
     }
 
     /// Describes how the file differs now, if it does.
-    pub(crate) async fn pending_edits(&self) -> Option<String> {
+    pub async fn pending_edits(&self) -> Option<String> {
         let text = tokio::fs::read_to_string(&self.path).await;
         let Some(current) = text.ok().and_then(|text| text.parse().ok()) else {
             return Some(
