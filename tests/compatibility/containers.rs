@@ -13,8 +13,10 @@ const CHART_VALUES: &str = include_str!("../../crates/quorate/containers/chart/v
 
 #[test]
 fn released_image_variables_are_read() {
-    let code =
-        production_code(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates/quorate/src"));
+    let crates = Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates");
+    let code = ["quorate/src", "client/src"]
+        .map(|dir| production_code(&crates.join(dir)))
+        .concat();
     ReleasedList::load("image-variables.txt").assert_all(|entry| {
         match entry.strip_suffix("_FILE") {
             // One function appends the suffix to the name of each variable that it reads.

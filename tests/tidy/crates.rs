@@ -24,6 +24,7 @@ const LAYERS: &[(&str, u8)] = &[
     ("mysqld", 3),
     ("proxy", 3),
     ("config", 4),
+    ("client", 5),
     ("node", 6),
     ("quorate", 7),
     ("simulation", 8),
@@ -39,8 +40,11 @@ const RESTRICTED_PACKAGES: &[(&str, &[&str])] = &[
     ("openraft-rt-tokio", &["consensus"]),
     ("mysql_common", &["binlog", "mysql-wire"]),
     ("mysql_async", &["tests", "benches"]),
-    ("clap", &["quorate", "benches", "simulation", "tests"]),
-    ("rcgen", &["quorate", "simulation"]),
+    (
+        "clap",
+        &["client", "quorate", "benches", "simulation", "tests"],
+    ),
+    ("rcgen", &["client", "simulation"]),
     ("turmoil", &["simulation"]),
     ("criterion", &["benches"]),
 ];

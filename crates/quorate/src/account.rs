@@ -5,15 +5,15 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::path::PathBuf;
 
 use anyhow::{Context, ensure};
+use quorate_client::files::password::{read_password_file as password_in, read_password_line};
+use quorate_client::output::json::OutputArgs;
 use quorate_config::Config;
 use quorate_mysqld::NewAccount;
 use quorate_types::Secret;
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 use serde::Serialize;
 
-use crate::cluster::local_mysqld::{STATEMENT_TIMEOUT, connect_as_root, ensure_primary};
-use crate::files::password::{read_password_file as password_in, read_password_line};
-use crate::output::json::OutputArgs;
+use crate::machine::local_mysqld::{STATEMENT_TIMEOUT, connect_as_root, ensure_primary};
 
 /// Create a MySQL account and a database for an application.
 ///

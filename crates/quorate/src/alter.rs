@@ -4,19 +4,18 @@
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
+use quorate_client::cluster::address::NodeAddressArgs;
+use quorate_client::cluster::admin;
+use quorate_client::cluster::schema_change::format_schema_change;
+use quorate_client::cluster::status::fetch;
+use quorate_client::output::json::OutputArgs;
+use quorate_client::output::progress::{ProgressMeter, ProgressTotal, ProgressUnit, print_step};
+use quorate_client::output::time::elapsed_ms;
 use quorate_wire::status_json::{SchemaChangeJson, StatusJson};
 use quorate_wire::v1::AlterTableRequest;
 use quorate_wire::v1::alter_table_request::Order;
 use serde::Serialize;
 use tokio::time::{Instant, sleep, timeout};
-
-use crate::cluster::address::NodeAddressArgs;
-use crate::cluster::admin;
-use crate::cluster::schema_change::format_schema_change;
-use crate::cluster::status::fetch;
-use crate::output::json::OutputArgs;
-use crate::output::progress::{ProgressMeter, ProgressTotal, ProgressUnit, print_step};
-use crate::output::time::elapsed_ms;
 
 /// Timeout for the `AlterTable` request. It is long because the node alters a small table before it
 /// responds.

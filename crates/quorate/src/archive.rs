@@ -8,12 +8,12 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use quorate_client::cluster::nodes::NodeListArgs;
+use quorate_client::output::interrupt::wait_for_interrupt;
 use quorate_types::ClusterId;
 
 use self::follow::{ArchiveStreamStopReason, skip_to_backup, stream_from_node};
 use self::writer::ArchiveWriter;
-use crate::cluster::nodes::NodeListArgs;
-use crate::output::interrupt::wait_for_interrupt;
 use crate::store::archive_dir;
 
 /// Delay before trying the next node after a failure.

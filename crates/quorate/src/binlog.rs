@@ -9,18 +9,17 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
 use clap::Subcommand;
+use quorate_client::cluster::address::NodeAddressArgs;
+use quorate_client::cluster::{admin, status};
+use quorate_client::output::json::OutputArgs;
+use quorate_client::output::progress::{ProgressMeter, ProgressTotal, ProgressUnit, print_step};
+use quorate_client::output::time::elapsed_ms;
 use quorate_mysqld::{AcceptedIndex, LocalBinlogs};
 use quorate_types::{Gtid, GtidSet};
 use quorate_wire::v1::ExportRequest;
 use tokio::time::Instant;
 
 use self::report::{BinlogExportReport, BinlogInspectReport};
-use crate::cluster::address::NodeAddressArgs;
-use crate::cluster::admin;
-use crate::cluster::status;
-use crate::output::json::OutputArgs;
-use crate::output::progress::{ProgressMeter, ProgressTotal, ProgressUnit, print_step};
-use crate::output::time::elapsed_ms;
 use crate::store::parse_gtid_set;
 
 #[derive(Debug, Subcommand)]

@@ -4,11 +4,12 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
+use quorate_client::files::ca::{
+    APPLICATIONS_CERT_NAME, CertificateAuthority, GeneratedFile, write_files,
+};
+use quorate_client::output::json::OutputArgs;
 use quorate_config::Secrets;
 use serde::Serialize;
-
-use crate::files::ca::{APPLICATIONS_CERT_NAME, CertificateAuthority, GeneratedFile, write_files};
-use crate::output::json::OutputArgs;
 
 /// Generate TLS certificates and passwords for a new cluster, or issue more certificates.
 ///

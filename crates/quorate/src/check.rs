@@ -5,6 +5,10 @@ mod report;
 
 use std::path::PathBuf;
 
+use quorate_client::files::access;
+use quorate_client::local_host;
+use quorate_client::output::json::OutputArgs;
+use quorate_client::output::size::format_size;
 use quorate_config::{Config, Secrets};
 use quorate_mysqld::{
     InstallationSearchError, LocalMysqldManager, MysqlInstallation, MysqlSearch, PreflightFinding,
@@ -15,10 +19,7 @@ use quorate_storage::{dir_bytes, free_bytes};
 use quorate_types::error_chain;
 use report::{MysqldBinary, PreflightCheckReport};
 
-use crate::files::access;
 use crate::machine::{parts, peer_mysql};
-use crate::output::json::OutputArgs;
-use crate::output::size::format_size;
 
 /// Check a node's configuration, host and MySQL settings, and suggest fixes.
 ///
@@ -66,7 +67,7 @@ pub(crate) async fn run(args: &CheckArgs) -> anyhow::Result<()> {
     findings.extend(access::check_permissions(&config));
     facts.insert(
         "server_id".to_owned(),
-        parts::server_id(&config).to_string(),
+        local_host::server_id(&config).to_string(),
     );
     if let Some(uuid) = server_uuid(&config) {
         facts.insert("server_uuid".to_owned(), uuid);
@@ -88,7 +89,7 @@ async fn check_mysqld(
     facts: &mut ServerFacts,
     findings: &mut Vec<PreflightFinding>,
 ) -> anyhow::Result<Option<LocalMysqldManager>> {
-    let options = parts::find_options(config);
+    let options = local_host::find_options(config);
     let installation = match find_mysqld(config).await? {
         Ok(installation) => installation,
         Err(finding) => {
@@ -110,7 +111,7 @@ async fn check_mysqld(
 async fn find_mysqld(
     config: &Config,
 ) -> anyhow::Result<Result<MysqlInstallation, PreflightFinding>> {
-    let options = parts::find_options(config);
+    let options = local_host::find_options(config);
     let requirement = peer_mysql::requirement(config, &options).await;
     let search = MysqlSearch::new(&options, requirement.clone());
     let blocking = |error: InstallationSearchError| {
@@ -143,7 +144,9 @@ async fn check_mysqld_options(
     config: &Config,
     host: &LocalMysqldManager,
 ) -> anyhow::Result<Option<PreflightFinding>> {
-    let rejection = host.validate_options(&parts::settings(config)?).await?;
+    let rejection = host
+        .validate_options(&local_host::settings(config)?)
+        .await?;
     Ok(rejection.map(|rejection| {
         PreflightFinding::new(
             Severity::Blocking,

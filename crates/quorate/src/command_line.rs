@@ -18,10 +18,10 @@ use anyhow::Context;
 use clap::builder::Resettable;
 use clap::error::ErrorKind;
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser};
+use quorate_client::cluster::discovery::{ClusterDiscoverySources, FoundCluster};
 use quorate_net::Endpoint;
 
 use crate::args::{Args, Command};
-use crate::cluster::discovery::{ClusterDiscoverySources, FoundCluster};
 
 /// The commands that change nothing. All others print which cluster they found before they run.
 const READ_ONLY_COMMANDS: [&str; 4] = ["status", "members list", "outcome", "binlog export"];

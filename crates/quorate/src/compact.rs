@@ -5,13 +5,12 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use clap::Subcommand;
+use quorate_client::output::json::OutputArgs;
 use quorate_config::Config;
 use quorate_mysqld::sync_dir;
 use quorate_storage::{SledDisk, SledOptions};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use serde::Serialize;
-
-use crate::output::json::OutputArgs;
 
 /// How many times to check whether sled has released a directory before giving up.
 const UNLOCK_POLL_ATTEMPTS: u32 = 250;

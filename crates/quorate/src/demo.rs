@@ -12,13 +12,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use dir::DemoDir;
+use nodes::DemoNodes;
+use quorate_client::output::interrupt::wait_for_interrupt;
 use quorate_mysql_wire::{ConnectOptions, Connection};
 use quorate_mysqld::{InstallationSearchOptions, default_cache, find_or_fetch};
 use quorate_net::{Endpoint, Net, TokioNet};
-
-use crate::output::interrupt::wait_for_interrupt;
-use dir::DemoDir;
-use nodes::DemoNodes;
 use report::StartupProgress;
 
 /// How long the cluster may take to start. Initializing the data directories takes a while on a

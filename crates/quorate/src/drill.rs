@@ -16,18 +16,18 @@ use anyhow::{Context, anyhow, bail, ensure};
 use clap::ValueEnum;
 use fault::FaultReadyToInject;
 use heartbeat::{HeartbeatDatabase, HeartbeatRecorder, run_heartbeat};
+use quorate_client::cluster::peer_port::infer_peer_endpoint;
+use quorate_client::files::password::DRILL_PASSWORD_FILE;
+use quorate_client::output::interrupt::InterruptListener;
+use quorate_client::output::json::OutputArgs;
+use quorate_client::output::time::parse_duration_arg;
 use quorate_config::Config;
 use quorate_net::Endpoint;
 use report::{FailoverDrillReport, to_ms};
 use serde::Serialize;
 use tokio::time::Instant;
 
-use crate::cluster::local_node::LocalNodeClient;
-use crate::cluster::peer_port::infer_peer_endpoint;
-use crate::files::password::DRILL_PASSWORD_FILE;
-use crate::output::interrupt::InterruptListener;
-use crate::output::json::OutputArgs;
-use crate::output::time::parse_duration_arg;
+use crate::machine::local_node::LocalNodeClient;
 
 /// Number of heartbeat commits required before the fault is injected, to show that the primary is
 /// reachable.

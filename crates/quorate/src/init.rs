@@ -14,14 +14,13 @@ use std::io::{ErrorKind, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
+use quorate_client::files::access::create_private_dir;
+use quorate_client::files::ca::{self, CertificateAuthority, GeneratedFile};
+use quorate_client::files::hosts::{self, NodeIdHostAndRole};
+use quorate_client::files::password::DRILL_PASSWORD_FILE;
+use quorate_client::output::json::OutputArgs;
 use quorate_config::Secrets;
 use report::GeneratedClusterFilesReport;
-
-use crate::files::access::create_private_dir;
-use crate::files::ca::{self, CertificateAuthority, GeneratedFile};
-use crate::files::hosts::{self, NodeIdHostAndRole};
-use crate::files::password::DRILL_PASSWORD_FILE;
-use crate::output::json::OutputArgs;
 
 /// Generate the config files, certificates and passwords for a new cluster, and print the setup
 /// steps.

@@ -10,8 +10,6 @@
 //! - The demo deletes a directory only if it contains the demo's marker file, and terminates only
 //!   processes that it started.
 //! - Once a node has started, other users of the machine cannot access its directory.
-//! - Files that hold a key or a password are created with mode 0600, and their permissions are
-//!   never relaxed. When such a file is replaced, the old version is kept next to the new one.
 
 mod account;
 mod alter;
@@ -21,12 +19,10 @@ mod backup;
 mod binlog;
 mod certs;
 mod check;
-mod cluster;
 mod command_line;
 mod compact;
 mod demo;
 mod drill;
-mod files;
 mod follow;
 mod init;
 mod load;
@@ -36,7 +32,6 @@ mod members;
 mod mysqld;
 mod node;
 mod outcome;
-mod output;
 mod passwords;
 mod recover;
 mod replay;

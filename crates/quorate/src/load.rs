@@ -13,13 +13,13 @@ use std::process::{Command, Stdio};
 use std::rc::Rc;
 
 use anyhow::{Context, bail};
+use quorate_client::output::json::OutputArgs;
+use quorate_client::output::progress::{ProgressMeter, ProgressTotal, ProgressUnit};
+use quorate_client::output::time::elapsed_ms;
 use serde::Serialize;
 use tokio::time::Instant;
 
 use crate::machine::mysql_client;
-use crate::output::json::OutputArgs;
-use crate::output::progress::{ProgressMeter, ProgressTotal, ProgressUnit};
-use crate::output::time::elapsed_ms;
 
 const READ_BUFFER_BYTES: usize = 1 << 20;
 

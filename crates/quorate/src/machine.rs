@@ -1,9 +1,11 @@
 //! The resources of the local machine that a node runs on.
 //!
 //! `quorate_node` is generic over its network, mysqld host and disk, so that the simulation can
-//! replace them. This module builds the real implementations and manages the process's open file
-//! limit.
+//! replace them. This module builds the real implementations, manages the process's open file
+//! limit, and connects commands to the node and the mysqld of this machine.
 
+pub(crate) mod local_mysqld;
+pub(crate) mod local_node;
 pub(crate) mod mysql_client;
 pub(crate) mod open_files;
 pub(crate) mod parts;

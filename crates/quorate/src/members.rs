@@ -7,15 +7,14 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use clap::Subcommand;
+use quorate_client::cluster::address::NodeAddressArgs;
+use quorate_client::cluster::admin;
+use quorate_client::cluster::status::fetch;
+use quorate_client::output::json::OutputArgs;
 use quorate_net::Endpoint;
 use quorate_types::{Member, NodeId, Standing};
 use quorate_wire::v1::change_member_request::Change;
 use quorate_wire::v1::{AddMember, ChangeMemberRequest, MembersRequest};
-
-use crate::cluster::address::NodeAddressArgs;
-use crate::cluster::admin;
-use crate::cluster::status::fetch;
-use crate::output::json::OutputArgs;
 use report::{MemberList, MembershipChangeKind, MembershipChangeReport};
 
 /// Timeout of a membership change. A change takes several Raft commits, and removing the primary

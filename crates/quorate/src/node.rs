@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use container::Container;
+use quorate_client::files::access;
 use quorate_config::{Config, Secrets};
 use quorate_net::TokioNet;
 use quorate_node::telemetry::{self, LogFormat, LogWriterGuard};
@@ -21,7 +22,6 @@ use quorate_types::NodeId;
 use tokio::runtime::{Builder, Handle};
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::files::access;
 use crate::machine::open_files;
 use crate::machine::parts::{server_parts, witness_parts};
 use crate::replay::RestoreWorkDir;

@@ -6,16 +6,16 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use chrono::{DateTime, Utc};
+use quorate_client::cluster::address::NodeAddressArgs;
+use quorate_client::cluster::admin;
+use quorate_client::output::json::OutputArgs;
+use quorate_client::output::table::format_table;
+use quorate_client::output::time::{format_time_ms, from_unix_ms, to_unix_ms};
 use quorate_types::{Epoch, Gtid};
 use quorate_wire::v1::outcomes_client::OutcomesClient;
 use quorate_wire::v1::{FoundTransaction, OutcomeReply, OutcomeRequest};
 use serde::Serialize;
 
-use crate::cluster::address::NodeAddressArgs;
-use crate::cluster::admin;
-use crate::output::json::OutputArgs;
-use crate::output::table::format_table;
-use crate::output::time::{format_time_ms, from_unix_ms, to_unix_ms};
 use crate::store::restore_target::RestoreTarget;
 
 /// Timeout for the lookup. The node may have to read gigabytes of its Raft log.

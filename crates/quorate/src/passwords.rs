@@ -12,19 +12,19 @@ mod report;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
+use quorate_client::files::init_dir::{ClusterConfigDirectory, NodeConfigDirectory};
+use quorate_client::files::password::read_password_file;
+use quorate_client::files::replace::replace_files_with;
+use quorate_client::output::json::OutputArgs;
 use quorate_config::{Config, Secrets};
 use quorate_mysqld::{AdminSession, AdminSessionError, CONTROL_USER, InternalAccountPasswords};
 use quorate_net::Endpoint;
 use quorate_types::Secret;
 use report::{DropOldPasswordsReport, InstallPasswordsReport, NewSecretsReport};
 
-use crate::cluster::local_mysqld::{
+use crate::machine::local_mysqld::{
     STATEMENT_TIMEOUT, connect_as_root, connect_local, ensure_primary,
 };
-use crate::files::init_dir::{ClusterConfigDirectory, NodeConfigDirectory};
-use crate::files::password::read_password_file;
-use crate::files::replace::replace_files_with;
-use crate::output::json::OutputArgs;
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum PasswordsCommand {

@@ -11,6 +11,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use quorate_client::cluster::address::NodeAddressArgs;
+use quorate_client::cluster::admin;
+use quorate_client::output::json::OutputArgs;
 use quorate_config::Config;
 use quorate_node::force_new_cluster;
 use quorate_wire::v1::{AcceptErrantReply, AcceptErrantRequest};
@@ -18,10 +21,7 @@ use report::{DisasterRecoveryReport, ErrantGtidRecoveryReport, ForceNewClusterRe
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 
-use crate::cluster::address::NodeAddressArgs;
-use crate::cluster::admin;
 use crate::machine::parts::server_parts;
-use crate::output::json::OutputArgs;
 
 /// Timeout of a request. It exceeds the time needed to query all servers and to commit two log
 /// entries.

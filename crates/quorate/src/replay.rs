@@ -20,17 +20,17 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context, bail, ensure};
+use quorate_client::files::access::create_private_dir;
+use quorate_client::output::interrupt::{run_interruptible, unless_interrupted};
+use quorate_client::output::progress::{ProgressMeter, ProgressTotal, ProgressUnit};
+use quorate_client::output::size::format_size;
+use quorate_client::output::time::{format_time, format_time_ms};
 use quorate_mysqld::{
     FileLock, InstallationSearchOptions, MysqlInstallation, MysqlSearch, RESTORED_SETTINGS_FILE,
     Version, VersionRequirement, default_cache, replace_file, sync_dir, sync_tree,
 };
 use quorate_storage::free_bytes;
 
-use crate::files::access::create_private_dir;
-use crate::output::interrupt::{run_interruptible, unless_interrupted};
-use crate::output::progress::{ProgressMeter, ProgressTotal, ProgressUnit};
-use crate::output::size::format_size;
-use crate::output::time::{format_time, format_time_ms};
 use crate::replay::keyring::{KeyringArgs, KeyringCopy};
 use crate::replay::plan::{BackupsAndBinlogArchive, RestorePlan};
 use crate::replay::report::{DamagedFilesError, RestoredDataSummary};

@@ -5,11 +5,11 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::ensure;
+use quorate_client::output::json::OutputArgs;
+use quorate_client::output::time::elapsed_ms;
 use serde::Serialize;
 use tokio::time::Instant;
 
-use crate::output::json::OutputArgs;
-use crate::output::time::elapsed_ms;
 use crate::replay::keyring::KeyringArgs;
 use crate::replay::plan::BackupsAndBinlogArchive;
 use crate::replay::report::RestoredDataSummary;

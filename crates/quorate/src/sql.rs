@@ -5,12 +5,12 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
+use quorate_client::cluster::address::NodeAddressArgs;
+use quorate_client::cluster::credentials::{connect_address, load_node_config};
+use quorate_client::cluster::discovery::ClusterDiscoverySources;
 use quorate_config::Config;
 use quorate_net::Endpoint;
 
-use crate::cluster::address::NodeAddressArgs;
-use crate::cluster::credentials::{connect_address, load_node_config};
-use crate::cluster::discovery::ClusterDiscoverySources;
 use crate::machine::mysql_client::client_command;
 
 /// The read-write port that `quorate init` configures.

@@ -5,9 +5,9 @@ mod wait;
 use std::io::{IsTerminal, Write as _};
 use std::time::Duration;
 
-use crate::cluster::address::NodeAddressArgs;
-use crate::cluster::status::fetch;
-use crate::cluster::status_text::render_status;
+use quorate_client::cluster::address::NodeAddressArgs;
+use quorate_client::cluster::status::fetch;
+use quorate_client::cluster::status_text::render_status;
 
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -24,7 +24,7 @@ pub(crate) struct StatusArgs {
     pub(crate) watch: bool,
     /// First wait up to this long, such as 10m, for all nodes to be healthy. The exit code is 1 on
     /// timeout. Useful during a rolling restart.
-    #[arg(long, value_name = "TIME", value_parser = crate::output::time::parse_duration_arg, conflicts_with = "watch")]
+    #[arg(long, value_name = "TIME", value_parser = quorate_client::output::time::parse_duration_arg, conflicts_with = "watch")]
     pub(crate) wait: Option<Duration>,
 }
 

@@ -14,15 +14,15 @@ use std::fmt::Write as _;
 use std::path::PathBuf;
 
 use anyhow::{anyhow, ensure};
+use quorate_client::cluster::credentials::{SUDO_ADVICE, load_node_config};
+use quorate_client::cluster::discovery::{AddressSource, ClusterDiscoverySources, FoundCluster};
+use quorate_client::cluster::nodes::NodeListArgs;
+use quorate_client::output::json::OutputArgs;
+use quorate_client::output::size::format_size;
+use quorate_client::output::time::now;
 use serde::Serialize;
 
 use self::bundle::{SupportBundleContents, SupportBundleManifest};
-use crate::cluster::credentials::{SUDO_ADVICE, load_node_config};
-use crate::cluster::discovery::{AddressSource, ClusterDiscoverySources, FoundCluster};
-use crate::cluster::nodes::NodeListArgs;
-use crate::output::json::OutputArgs;
-use crate::output::size::format_size;
-use crate::output::time::now;
 
 /// Collect the status, metrics, config and recent logs into a tar file for a bug report.
 ///

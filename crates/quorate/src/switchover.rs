@@ -3,13 +3,12 @@
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use quorate_client::cluster::address::NodeAddressArgs;
+use quorate_client::cluster::admin;
+use quorate_client::output::json::OutputArgs;
 use quorate_types::Epoch;
 use quorate_wire::v1::SwitchoverRequest;
 use serde::Serialize;
-
-use crate::cluster::address::NodeAddressArgs;
-use crate::cluster::admin;
-use crate::output::json::OutputArgs;
 
 /// Timeout of the request, far longer than a switchover takes. After it, only `quorate status` can
 /// show the outcome.

@@ -5,14 +5,15 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::bail;
+use quorate_client::cluster::address::NodeAddressArgs;
+use quorate_client::cluster::admin;
+use quorate_client::output::json::OutputArgs;
+use quorate_client::output::progress::{
+    ProgressReporter, ProgressTotal, ProgressUnit, format_progress,
+};
 use quorate_wire::v1::{VerifyReply, VerifyRequest};
 use serde::Serialize;
 use tokio::time::{Instant, timeout};
-
-use crate::cluster::address::NodeAddressArgs;
-use crate::cluster::admin;
-use crate::output::json::OutputArgs;
-use crate::output::progress::{ProgressReporter, ProgressTotal, ProgressUnit, format_progress};
 
 /// How often progress is updated while no result arrives, as during the comparison of a large table.
 const PROGRESS_POLL_INTERVAL: Duration = Duration::from_secs(1);

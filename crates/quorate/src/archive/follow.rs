@@ -3,6 +3,9 @@
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
+use quorate_client::cluster::address::NodeAddressArgs;
+use quorate_client::cluster::admin::{self, stream_error};
+use quorate_client::output::time::from_unix_ms;
 use quorate_types::{ClusterId, GtidSet};
 use quorate_wire::BinlogUnavailableReason;
 use quorate_wire::v1::backup_client::BackupClient;
@@ -10,9 +13,6 @@ use quorate_wire::v1::{AcceptedUntil, FollowBinlogReply, FollowBinlogRequest, No
 use tokio::time::{Instant, timeout};
 
 use super::writer::ArchiveWriter;
-use crate::cluster::address::NodeAddressArgs;
-use crate::cluster::admin::{self, stream_error};
-use crate::output::time::from_unix_ms;
 use crate::store::BackupStore;
 
 /// Maximum time without a message from the node. A healthy node reports the cluster's accepted set

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use chrono::{DateTime, Utc};
+use quorate_client::files::access::create_private_dir;
 use quorate_mysqld::{FileLock, sync_dir};
 use quorate_types::{Gtid, GtidSet};
 use tokio::time::Instant;
 
-use crate::files::access::create_private_dir;
 use crate::store::archive::{ARCHIVE_LOCK_FILE, ArchiveCatalog, ArchiveWatermark, ArchivedFile};
 use crate::store::scan::scan_binlog;
 

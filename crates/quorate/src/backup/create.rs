@@ -5,15 +5,15 @@ mod take;
 use std::path::{Path, PathBuf};
 
 use clap::error::ErrorKind;
+use quorate_client::cluster::nodes::NodeListArgs;
+use quorate_client::output::json::OutputArgs;
+use quorate_client::output::time::elapsed_ms;
 use serde::Serialize;
 use tokio::time::Instant;
 
 use super::prune::{self, PruneReport};
 use super::rate::TransferRate;
 use super::retention::RetentionPolicy;
-use crate::cluster::nodes::NodeListArgs;
-use crate::output::json::OutputArgs;
-use crate::output::time::elapsed_ms;
 use crate::store::cluster_dir;
 use crate::store::summary::BackupSummary;
 

@@ -4,6 +4,8 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
+use quorate_client::cluster::nodes::NodeListArgs;
+use quorate_client::output::json::OutputArgs;
 
 use super::BackupCommand;
 use super::create::BackupCreateArgs;
@@ -12,8 +14,6 @@ use super::prune::PruneArgs;
 use super::rate::TransferRate;
 use super::retention::RetentionPolicy;
 use super::verify::VerifyArgs;
-use crate::cluster::nodes::NodeListArgs;
-use crate::output::json::OutputArgs;
 use crate::replay::keyring::KeyringArgs;
 
 #[derive(Debug, clap::Args)]

@@ -3,12 +3,12 @@
 use std::fmt::Write as _;
 use std::path::PathBuf;
 
+use quorate_client::output::json::OutputArgs;
+use quorate_client::output::size::format_size;
+use quorate_client::output::table::format_table;
+use quorate_client::output::time::format_time;
 use serde::Serialize;
 
-use crate::output::json::OutputArgs;
-use crate::output::size::format_size;
-use crate::output::table::format_table;
-use crate::output::time::format_time;
 use crate::replay::plan::{BackupsAndBinlogArchive, RestorableRange, format_ranges};
 use crate::store::BackupStore;
 use crate::store::summary::BackupSummary;
@@ -107,10 +107,10 @@ fn backup_row(backup: &BackupSummary) -> [String; 5] {
 
 #[cfg(test)]
 mod tests {
+    use quorate_client::output::time::from_unix_ms;
     use serde_json::json;
 
     use super::*;
-    use crate::output::time::from_unix_ms;
 
     fn cluster() -> ClusterBackups {
         ClusterBackups {

@@ -2,12 +2,11 @@
 
 use std::time::Duration;
 
+use quorate_client::cluster::address::NodeAddressArgs;
+use quorate_client::cluster::admin;
 use quorate_wire::v1::NoteBackupRequest;
 use quorate_wire::v1::backup_client::BackupClient;
 use tokio::time::{Instant, sleep, timeout};
-
-use crate::cluster::address::NodeAddressArgs;
-use crate::cluster::admin;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to keep retrying the report, since the node may be restarting.

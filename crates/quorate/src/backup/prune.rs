@@ -14,12 +14,13 @@ use chrono::{DateTime, TimeDelta, Utc};
 use quorate_mysqld::{FileLock, sync_dir};
 
 pub(super) use self::report::PruneReport;
+use quorate_client::output::interrupt::run_interruptible;
+use quorate_client::output::json::OutputArgs;
+use quorate_client::output::time::now;
+
 use self::report::RetentionExemptBackup;
 use super::retention::RetentionPolicy;
 use super::sink::BACKUP_LOCK_FILE;
-use crate::output::interrupt::run_interruptible;
-use crate::output::json::OutputArgs;
-use crate::output::time::now;
 use crate::store::expired::{expired_archive_files, sync_catalog_after_prune};
 use crate::store::locks::StoreDeleteLock;
 use crate::store::manifest::{BackupManifest, MANIFEST_FILE};

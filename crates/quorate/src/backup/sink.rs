@@ -5,10 +5,10 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
+use quorate_client::files::access::{OWNER_ONLY_MODE, create_private_dir};
 use quorate_mysqld::{FileLock, sync_dir};
 use quorate_storage::free_bytes;
 
-use crate::files::access::{OWNER_ONLY_MODE, create_private_dir};
 use crate::store::manifest::{BackupManifest, DATA_DIR, MANIFEST_FILE};
 use crate::store::{PARTIAL_SUFFIX, backup_name, cluster_dir, partial_backups};
 

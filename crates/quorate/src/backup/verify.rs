@@ -4,15 +4,15 @@
 use std::path::PathBuf;
 
 use anyhow::Context;
+use quorate_client::cluster::nodes::NodeListArgs;
+use quorate_client::output::json::OutputArgs;
+use quorate_client::output::time::{elapsed_ms, format_time, now, to_unix_ms};
 use quorate_types::ClusterId;
 use quorate_wire::v1::NoteBackupRequest;
 use serde::Serialize;
 use tokio::time::Instant;
 
 use super::notify::report_backup;
-use crate::cluster::nodes::NodeListArgs;
-use crate::output::json::OutputArgs;
-use crate::output::time::{elapsed_ms, format_time, now, to_unix_ms};
 use crate::replay::keyring::KeyringArgs;
 use crate::replay::report::{DamagedFilesError, RestoredDataSummary};
 use crate::replay::trial::trial_restore;

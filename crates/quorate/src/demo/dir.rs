@@ -4,11 +4,11 @@ use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
+use quorate_client::cluster::demo_location::{MARKER_FILE, default_dir, read_live_pid};
+use quorate_client::files::ca::{self, CertificateAuthority};
 use quorate_config::Secrets;
 
 use super::{NodePorts, PortKind, scripts};
-use crate::cluster::demo_location::{MARKER_FILE, default_dir, read_live_pid};
-use crate::files::ca::{self, CertificateAuthority};
 
 /// The demo's working directory, with one subdirectory per node.
 pub(super) struct DemoDir {

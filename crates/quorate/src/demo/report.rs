@@ -5,14 +5,14 @@ use std::io::{IsTerminal, Write};
 use std::path::Path;
 use std::time::Duration;
 
+use quorate_client::output::shell::shell_quote;
+use quorate_client::output::table::format_table;
 use quorate_net::{Endpoint, TokioNet};
 use quorate_node::http::fetch_status;
 use quorate_types::NodeView;
 use quorate_wire::status_json::StatusJson;
 
 use super::{DemoArgs, NodePorts, PortKind};
-use crate::output::shell::shell_quote;
-use crate::output::table::format_table;
 
 /// Timeout of one status request. Nodes are polled four times a second, so a hung node must not
 /// delay the others.

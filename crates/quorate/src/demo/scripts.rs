@@ -8,12 +8,12 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
 
 use anyhow::Context;
+use quorate_client::files::password::DRILL_PASSWORD_FILE;
+use quorate_client::files::replace::replace_files;
+use quorate_client::output::shell::shell_quote;
 use quorate_mysqld::MysqlInstallation;
 
 use super::{NodePorts, PortKind};
-use crate::files::password::DRILL_PASSWORD_FILE;
-use crate::files::replace::replace_files;
-use crate::output::shell::shell_quote;
 
 /// Name of the MySQL client, and of its wrapper script.
 const CLIENT: &str = "mysql";

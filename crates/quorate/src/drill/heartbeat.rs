@@ -7,6 +7,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
+use quorate_client::files::password::read_password_file;
 use quorate_mysql_wire::{ConnectOptions, Connection, QueryResult};
 use quorate_net::{Endpoint, Net, TokioNet};
 use quorate_types::error_chain;
@@ -14,7 +15,6 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::DrillArgs;
 use super::report::{HeartbeatSummary, to_ms};
-use crate::files::password::read_password_file;
 
 /// Delay between two commits, and after an error.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(20);

@@ -4,6 +4,9 @@
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
+use quorate_client::cluster::address::NodeAddressArgs;
+use quorate_client::cluster::admin;
+use quorate_client::output::time::{now, to_unix_ms};
 use quorate_mysqld::{ComparisonStep, ComparisonStepResult};
 use quorate_types::{ClusterWriteMode, Gtid, GtidSet};
 use quorate_wire::v1::admin_client::AdminClient;
@@ -17,9 +20,6 @@ use super::state::{
     GtidAndReplicationStatus, OpenTransactionCheckMode, PendingXaAndDisabledEvents,
     ReplicationStatus, SwitchoverGtidsAndDisabledEvents,
 };
-use crate::cluster::address::NodeAddressArgs;
-use crate::cluster::admin;
-use crate::output::time::{now, to_unix_ms};
 
 /// Timeout of one request. After it, the request is retried on the next node.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);

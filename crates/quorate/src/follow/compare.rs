@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
+use quorate_client::output::json::OutputArgs;
+use quorate_client::output::progress::{ProgressMeter, ProgressUnit, print_step};
 use quorate_mysqld::{ComparisonStep, ComparisonStepResult, TableName};
 use tokio::time::{sleep, timeout};
 
 use super::compared_tables::{ComparedTables, RecheckPlan, RecheckReason, TableObservations};
 use super::report::DataComparisonReport;
 use super::side::ReplicationEndpoint;
-use crate::output::json::OutputArgs;
-use crate::output::progress::{ProgressMeter, ProgressUnit, print_step};
 
 /// The maximum number of comparisons before the pause. Later ones read only some of the tables.
 const ROUNDS_MAX: u32 = 3;

@@ -5,6 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
+use quorate_client::output::interrupt::unless_interrupted;
+use quorate_client::output::json::OutputArgs;
+use quorate_client::output::progress::{ProgressMeter, ProgressTotal, ProgressUnit, print_step};
+use quorate_client::output::size::format_size;
+use quorate_client::output::time::elapsed_ms;
 use quorate_config::Config;
 use quorate_mysqld::{AdminSession, CopyProgress, InitialCopyOptions, SessionFactory};
 use quorate_net::TokioNet;
@@ -18,11 +23,6 @@ use super::side::ReplicationEndpoint;
 use super::side_config::{LoginWithTlsFiles, ReplicationEndpointConfig};
 use super::start::{start_replication, wait_until_caught_up};
 use super::temp_server::{self, TempServer};
-use crate::output::interrupt::unless_interrupted;
-use crate::output::json::OutputArgs;
-use crate::output::progress::{ProgressMeter, ProgressTotal, ProgressUnit, print_step};
-use crate::output::size::format_size;
-use crate::output::time::elapsed_ms;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 /// Server variables that affect application behaviour. A difference between source and follower is

@@ -6,6 +6,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use quorate_client::local_host::server_id_of;
+use quorate_client::output::progress::{ProgressMeter, ProgressTotal, ProgressUnit};
 use quorate_mysqld::{ComparisonStep, ComparisonStepResult};
 use quorate_types::{ClusterWriteMode, Gtid, GtidSet, NodeId};
 use tokio::time::{Instant, sleep};
@@ -19,8 +21,6 @@ use super::state::{
     GtidAndReplicationStatus, OpenTransactionCheckMode, PendingXaAndDisabledEvents,
     SwitchoverGtidsAndDisabledEvents,
 };
-use crate::machine::parts::server_id_of;
-use crate::output::progress::{ProgressMeter, ProgressTotal, ProgressUnit};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a follower may be disconnected from its source before a wait fails. It allows for a

@@ -5,12 +5,11 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow, bail, ensure};
+use quorate_client::cluster::address::NodeAddressArgs;
 use quorate_mysqld::{FEED_USER, FOLLOWER_USER, SourceTlsFiles};
 use quorate_net::Endpoint;
 use quorate_types::{Secret, SourceLogin};
 use serde::Deserialize;
-
-use crate::cluster::address::NodeAddressArgs;
 
 /// MySQL's limit on the password length of a replication channel.
 const PASSWORD_BYTES_MAX: usize = 32;

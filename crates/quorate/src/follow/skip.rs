@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use quorate_client::output::json::OutputArgs;
 use quorate_types::Gtid;
 
 use super::report::SkippedTransactionReport;
 use super::side::ReplicationEndpoint;
-use crate::output::json::OutputArgs;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const MAX_POLLS: u32 = 50;

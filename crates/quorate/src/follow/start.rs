@@ -2,6 +2,9 @@
 //! the source's data.
 
 use anyhow::{Context, bail, ensure};
+use quorate_client::output::json::OutputArgs;
+use quorate_client::output::progress::print_step;
+use quorate_client::output::time::elapsed_ms;
 use quorate_types::GtidSet;
 use tokio::time::Instant;
 
@@ -10,9 +13,6 @@ use super::report::StartReplicationReport;
 use super::server::connect;
 use super::side::{ReplicationEndpoint, SourceAndFollowerArgs};
 use super::state::describe_gtids;
-use crate::output::json::OutputArgs;
-use crate::output::progress::print_step;
-use crate::output::time::elapsed_ms;
 
 /// Start replication on a cluster or server that already has an earlier state of the source's data.
 ///

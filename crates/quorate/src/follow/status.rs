@@ -3,11 +3,11 @@
 use std::fmt::Write as _;
 
 use anyhow::{bail, ensure};
+use quorate_client::output::json::OutputArgs;
 
 use super::report::ReplicationStatusReport;
 use super::side::SourceAndFollowerArgs;
 use super::state::describe_gtids;
-use crate::output::json::OutputArgs;
 
 /// Show which side accepts writes, and how far the follower lags behind.
 ///

@@ -4,6 +4,10 @@
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
+use quorate_client::output::interrupt::{InterruptListener, unless_interrupted};
+use quorate_client::output::json::OutputArgs;
+use quorate_client::output::progress::{ProgressMeter, ProgressUnit, print_step};
+use quorate_client::output::time::{duration_ms, elapsed_ms, parse_duration_arg};
 use quorate_types::GtidSet;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -17,10 +21,6 @@ use super::state::{
     describe_gtids,
 };
 use super::throttle::SourceCommitThrottle;
-use crate::output::interrupt::{InterruptListener, unless_interrupted};
-use crate::output::json::OutputArgs;
-use crate::output::progress::{ProgressMeter, ProgressUnit, print_step};
-use crate::output::time::{duration_ms, elapsed_ms, parse_duration_arg};
 
 /// With `--writes-are-stopped`, how long the source must commit nothing before the operator's claim
 /// is trusted.

@@ -4,6 +4,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use quorate_client::output::json::OutputArgs;
+use quorate_client::output::progress::{
+    ProgressMeter, ProgressReporter, ProgressTotal, ProgressUnit, print_step,
+};
 use quorate_types::{ClusterWriteMode, GtidSet};
 use quorate_wire::v1::FollowReply;
 use tokio::time::sleep;
@@ -15,10 +19,6 @@ use super::side::ReplicationEndpoint;
 use super::side_config::ReplicationEndpointConfig;
 use super::start::{check_gtids_compatible, start_replication, wait_until_caught_up};
 use super::state::describe_gtids;
-use crate::output::json::OutputArgs;
-use crate::output::progress::{
-    ProgressMeter, ProgressReporter, ProgressTotal, ProgressUnit, print_step,
-};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 

@@ -4,6 +4,8 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
+use quorate_client::files::access;
+use quorate_client::local_host;
 use quorate_config::Config;
 use quorate_mysql_wire::ConnectOptions;
 use quorate_mysqld::{
@@ -16,9 +18,6 @@ use quorate_net::{Endpoint, TokioNet};
 use quorate_node::INITIAL_SOURCE_FILE;
 use quorate_types::{ClusterWriteMode, SourceLogin};
 use quorate_wire::{encode_message, writer_to_wire};
-
-use crate::files::access;
-use crate::machine::parts;
 
 /// Extra mysqld options for the load. The redo log and the doublewrite buffer stay enabled, so that
 /// the copy can be resumed after a crash.
@@ -68,10 +67,10 @@ impl TempServer {
         let lock = FileLock::try_acquire(&config.dir.join("first-copy.lock"))?;
         let lock =
             lock.context("another initial copy is already running in the node's directory")?;
-        let find_options = parts::find_options(config);
+        let find_options = local_host::find_options(config);
         let installation = find_or_fetch(&find_options, &|message| eprintln!("{message}")).await?;
-        let work_dir = parts::initial_copy_dir(config);
-        let mut settings = parts::settings(config)?;
+        let work_dir = local_host::initial_copy_dir(config);
+        let mut settings = local_host::settings(config)?;
         let seed = prepare_seed_with(
             &installation,
             &default_cache(),
@@ -84,7 +83,7 @@ impl TempServer {
         settings.defer_named_time_zone();
         settings.extra.extend(BULK_LOAD_OPTIONS.map(str::to_owned));
         let host = LocalMysqldManager::new(LocalMysqldOptions {
-            installation: parts::with_keyring(config, installation).await?,
+            installation: local_host::with_keyring(config, installation).await?,
             seed,
             launcher: std::env::current_exe().context("failed to locate the quorate binary")?,
             datadir: work_dir.join("mysql"),

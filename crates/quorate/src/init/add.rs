@@ -7,14 +7,14 @@ mod node_config;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
+use quorate_client::files::ca::{CertificateAuthority, GeneratedFile};
+use quorate_client::files::hosts::{self, NodeIdHostAndRole};
+use quorate_client::files::init_dir::{self, ClusterConfigDirectory};
+use quorate_client::files::password::DRILL_PASSWORD_FILE;
+use quorate_client::files::replace::{FileReplacement, replace_files};
 use quorate_config::Config;
 
 use super::{GeneratedClusterFilesReport, GeneratedDir, InitArgs, relative_paths, write};
-use crate::files::ca::{CertificateAuthority, GeneratedFile};
-use crate::files::hosts::{self, NodeIdHostAndRole};
-use crate::files::init_dir::{self, ClusterConfigDirectory};
-use crate::files::password::DRILL_PASSWORD_FILE;
-use crate::files::replace::{FileReplacement, replace_files};
 
 pub(super) fn run(args: &InitArgs) -> anyhow::Result<()> {
     let cluster = ClusterConfigDirectory::read(&args.out)?;

@@ -3,8 +3,8 @@
 use std::fmt::Write;
 use std::path::Path;
 
-use crate::files::hosts::NodeIdHostAndRole;
-use crate::output::shell::{local_path_arg, shell_quote};
+use quorate_client::files::hosts::NodeIdHostAndRole;
+use quorate_client::output::shell::{local_path_arg, shell_quote};
 
 /// Renders the remaining manual steps. Indented lines are shell commands.
 pub(super) fn render(out: &Path, machines: &[NodeIdHostAndRole], prometheus: bool) -> String {

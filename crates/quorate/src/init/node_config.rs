@@ -3,7 +3,7 @@
 use std::fmt::Write;
 use std::net::IpAddr;
 
-use crate::files::hosts::{NodeHost, NodeIdHostAndRole};
+use quorate_client::files::hosts::{NodeHost, NodeIdHostAndRole};
 
 /// The start of the first line of a generated `node.toml`, a comment that names the node.
 ///

@@ -3,8 +3,8 @@
 
 use std::fmt::Write;
 
-use crate::files::ca::{CertificateAuthority, GeneratedFile};
-use crate::files::hosts::NodeIdHostAndRole;
+use quorate_client::files::ca::{CertificateAuthority, GeneratedFile};
+use quorate_client::files::hosts::NodeIdHostAndRole;
 
 /// Name of the environment file that the package's backup units read.
 pub(super) const BACKUP_FILE: &str = "backup.env";

@@ -2,9 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use quorate_client::files::hosts::NodeIdHostAndRole;
 use serde::Serialize;
-
-use crate::files::hosts::NodeIdHostAndRole;
 
 /// The nodes and files that were generated, and the remaining manual steps.
 #[derive(Serialize)]
@@ -54,10 +53,10 @@ impl GeneratedClusterFilesReport {
 
 #[cfg(test)]
 mod tests {
+    use quorate_client::files::hosts::NodeHost;
     use serde_json::json;
 
     use super::*;
-    use crate::files::hosts::NodeHost;
 
     #[test]
     fn report_as_json() {

@@ -1,30 +1,24 @@
 //! Builds the production network, mysqld host and log disk that a node runs on.
 
-use std::net::Ipv6Addr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::Context;
+use quorate_client::local_host::{
+    find_options, host_name, initial_copy_dir, server_id, settings, with_keyring,
+};
+use quorate_client::output::time::{now, to_unix_ms};
 use quorate_config::Config;
 use quorate_mysqld::{
-    InstallationSearchOptions, LocalMysqldManager, LocalMysqldOptions, MysqlInstallation,
-    MysqldSettings, PreflightFinding, Severity, TemplateDatadir, check_apparmor, default_cache,
-    prepare_seed_with,
+    LocalMysqldManager, LocalMysqldOptions, MysqlInstallation, MysqldSettings, PreflightFinding,
+    Severity, TemplateDatadir, check_apparmor, default_cache, prepare_seed_with,
 };
-use quorate_net::{Net, TokioNet};
+use quorate_net::TokioNet;
 use quorate_node::NodeDependencies;
 use quorate_storage::{SledDisk, SledOptions};
-use quorate_types::NodeId;
 use tokio::runtime::Handle;
 
 use crate::machine::{open_files, peer_mysql};
-use crate::output::time::{now, to_unix_ms};
-
-/// Returns the working directory of `quorate follow copy`. It is next to the data directory, so
-/// that a rename can move the finished copy into place.
-pub(crate) fn initial_copy_dir(config: &Config) -> PathBuf {
-    config.dir.join("first-copy")
-}
 
 /// Returns a finding if an initial copy has not finished. Starting without it would create an empty
 /// cluster that accepts writes.
@@ -56,16 +50,6 @@ pub(crate) fn witness_parts(
     })
 }
 
-/// Returns where to search for the mysqld binary: `mysqld.binary`, then `$QUORATE_MYSQLD`, then
-/// the default locations.
-pub(crate) fn find_options(config: &Config) -> InstallationSearchOptions {
-    let configured = config.mysqld.binary.clone();
-    InstallationSearchOptions {
-        explicit: configured.or_else(|| std::env::var_os("QUORATE_MYSQLD").map(PathBuf::from)),
-        cache: default_cache(),
-    }
-}
-
 /// Returns a finding if AppArmor denies mysqld access to the node's directory or to the cache,
 /// where new data directories are initialized.
 pub(crate) fn check_confinement(
@@ -94,26 +78,6 @@ pub(crate) fn host(
     }))
 }
 
-/// Gives the installation the keyring file of `mysqld.keyring`, if that is set.
-pub(crate) async fn with_keyring(
-    config: &Config,
-    installation: MysqlInstallation,
-) -> anyhow::Result<MysqlInstallation> {
-    let Some(keyring) = &config.mysqld.keyring else {
-        return Ok(installation);
-    };
-    let (keyring, links) = (
-        std::path::absolute(keyring)?,
-        config.dir.join("keyring-links"),
-    );
-    anyhow::ensure!(
-        !keyring.starts_with(config.mysql_dir()) && !keyring.starts_with(&links),
-        "mysqld.keyring is {}, in a directory that the node replaces: choose another path",
-        keyring.display()
-    );
-    Ok(installation.with_keyring_file(&keyring, &links).await?)
-}
-
 /// Builds the components of a node that runs mysqld, downloading MySQL first if necessary.
 pub(crate) async fn server_parts(
     config: &Config,
@@ -131,29 +95,6 @@ pub(crate) async fn server_parts(
     let server_version = installation.version.to_string();
     let host = host(config, with_keyring(config, installation).await?, seed)?;
     assemble_parts(config, raft, host, settings, server_version)
-}
-
-/// Returns the settings that the node's mysqld is started with.
-pub(crate) fn settings(config: &Config) -> anyhow::Result<MysqldSettings> {
-    let mut settings = MysqldSettings::new(
-        server_id(config),
-        config.mysqld.port,
-        config.mysqld.socket.clone(),
-    );
-    // mysqld would not start on a machine that has IPv6 disabled.
-    let has_ipv6 = || {
-        TokioNet
-            .interface_addresses()
-            .contains(&Ipv6Addr::LOCALHOST.into())
-    };
-    settings.listens_on_ipv6 = config.serves_ipv6_clients() && has_ipv6();
-    settings.buffer_pool_bytes = config.mysqld.buffer_pool;
-    settings.replica_parallel_workers = config.mysqld.parallel_workers();
-    settings.extra.clone_from(&config.mysqld.extra);
-    if let Some(option) = settings.first_reserved_option() {
-        anyhow::bail!("mysqld.extra: {option} is managed by Quorate and cannot be overridden");
-    }
-    Ok(settings)
 }
 
 fn assemble_parts(
@@ -188,22 +129,6 @@ fn assemble_parts(
         history: Some(config.dir.join("history")),
         host_name: host_name(),
     })
-}
-
-/// Returns the kernel's host name.
-pub(crate) fn host_name() -> String {
-    let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    name.trim().to_owned()
-}
-
-/// Returns the MySQL `server_id` of this node. It is unique within the cluster, and IDs below 1000
-/// are left to existing external servers.
-pub(crate) fn server_id(config: &Config) -> u32 {
-    server_id_of(config.node)
-}
-
-pub(crate) fn server_id_of(node: NodeId) -> u32 {
-    1000 + node.0 as u32
 }
 
 fn random_seed() -> anyhow::Result<u64> {

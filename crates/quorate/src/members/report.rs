@@ -2,11 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use quorate_client::output::table::format_table;
 use quorate_types::{Incarnation, Member, NodeId};
 use quorate_wire::status_json::StatusJson;
 use serde::Serialize;
-
-use crate::output::table::format_table;
 
 /// The result of a successful membership change.
 #[derive(Serialize)]

@@ -10,13 +10,12 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
 use config_file::{ContainerSettings, GENERATED_DIR};
+use quorate_client::files::access::restrict_dir;
+use quorate_client::files::ca::write_files;
+use quorate_client::local_host::host_name;
 use quorate_config::Config;
 use quorate_mysqld::InitialAccounts;
 use quorate_node::Node;
-
-use crate::files::access::restrict_dir;
-use crate::files::ca::write_files;
-use crate::machine::parts::host_name;
 
 /// The default directory of the certificates and `secrets.toml`.
 const SECRETS_DIR: &str = "/etc/quorate/secrets";

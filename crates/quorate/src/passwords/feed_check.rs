@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use quorate_client::cluster::peer_port::infer_peer_endpoint;
 use quorate_config::{Config, Secrets};
 use quorate_mysql_wire::{ClientTls, ConnectError, ConnectOptions, Connection, ServerError};
 use quorate_mysqld::FEED_USER;
@@ -12,8 +13,7 @@ use quorate_node::admin_client;
 use quorate_types::{Member, NodeId, Secret, Standing};
 use quorate_wire::v1::MembersRequest;
 
-use crate::cluster::local_node::LocalNodeClient;
-use crate::cluster::peer_port::infer_peer_endpoint;
+use crate::machine::local_node::LocalNodeClient;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 

@@ -4,8 +4,8 @@
 use std::fmt::Write;
 use std::path::Path;
 
-use crate::files::init_dir::ClusterConfigDirectory;
-use crate::output::shell::{local_path_arg, shell_quote};
+use quorate_client::files::init_dir::ClusterConfigDirectory;
+use quorate_client::output::shell::{local_path_arg, shell_quote};
 
 /// Renders the remaining manual steps. Indented lines are shell commands.
 pub(super) fn render(out: &Path, cluster: Option<&ClusterConfigDirectory>) -> String {

@@ -5,15 +5,15 @@
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
+use quorate_client::cluster::address::NodeAddressArgs;
+use quorate_client::cluster::admin;
+use quorate_client::output::json::OutputArgs;
 use quorate_wire::v1::force_server_request::Step;
 use quorate_wire::v1::{ForceServerReply, ForceServerRequest};
 use tokio::time::timeout;
 
 use super::report::{DisasterRecoveryReport, ForceServerDryRunReport};
 use super::{REQUEST_TIMEOUT, print_step};
-use crate::cluster::address::NodeAddressArgs;
-use crate::cluster::admin;
-use crate::output::json::OutputArgs;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 

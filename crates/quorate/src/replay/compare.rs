@@ -3,12 +3,11 @@
 use std::fmt;
 use std::time::Duration;
 
-use anyhow::Context;
-use anyhow::ensure;
+use anyhow::{Context, ensure};
+use quorate_client::output::progress::{ProgressMeter, ProgressTotal, ProgressUnit};
 use quorate_mysqld::AdminSession;
 use serde::Serialize;
 
-use crate::output::progress::{ProgressMeter, ProgressTotal, ProgressUnit};
 use crate::store::checksums::BackupChecksums;
 
 /// Timeout for computing a table's checksum. It can be long because nothing else uses this mysqld.

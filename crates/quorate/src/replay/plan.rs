@@ -14,10 +14,11 @@ use quorate_mysqld::SettingsHistory;
 use quorate_types::{Gtid, GtidSet};
 
 pub(crate) use self::restorable_ranges::{RestorableRange, format_ranges};
+use quorate_client::output::progress::{ProgressMeter, ProgressTotal, ProgressUnit};
+use quorate_client::output::time::format_time_exact;
+
 use self::selection::BinlogRangesToReplay;
 use self::settings_history::read_settings_history;
-use crate::output::progress::{ProgressMeter, ProgressTotal, ProgressUnit};
-use crate::output::time::format_time_exact;
 use crate::store::StoredBackup;
 use crate::store::archive::{ArchiveCatalog, ArchiveWatermark, ArchivedFile};
 use crate::store::restore_target::RestoreTarget;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
+use quorate_client::output::progress::{ProgressMeter, ProgressTotal, ProgressUnit};
 use quorate_config::Secrets;
 use quorate_mysql_wire::ConnectOptions;
 use quorate_mysqld::{
@@ -29,7 +30,6 @@ use super::compare::{ChecksumComparison, compare_checksums};
 use super::keyring::{ensure_has_keys, with_keyring_advice};
 use super::stages::{BinlogReplayStage, BinlogReplayStages};
 use super::time_zone::ensure_time_zone_exists;
-use crate::output::progress::{ProgressMeter, ProgressTotal, ProgressUnit};
 use crate::store::manifest::BackupManifest;
 
 /// The `server_id` of the temporary mysqld. It only has to differ from the feed's.
@@ -416,7 +416,7 @@ impl ArchiveBinlogServer {
             tls: None,
             accounts: Arc::new(move |user| (user == FEED_USER).then(|| feed_password.clone())),
             unix_seconds: Arc::new(|| {
-                u64::try_from(crate::output::time::now().timestamp()).unwrap_or_default()
+                u64::try_from(quorate_client::output::time::now().timestamp()).unwrap_or_default()
             }),
             inert_gtids: Arc::new(GtidSet::new),
             parallel_max: quorate_mysqld::default_parallel_workers(),

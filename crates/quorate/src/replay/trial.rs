@@ -2,10 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
+use quorate_client::files::access::create_private_dir;
+
 use super::keyring::KeyringArgs;
 use super::plan::BackupsAndBinlogArchive;
 use super::report::RestoredDataSummary;
-use crate::files::access::create_private_dir;
 use crate::replay::restore;
 use crate::store::BackupStore;
 use crate::store::restore_target::RestoreTarget;

@@ -3,11 +3,10 @@
 use std::time::Duration;
 
 use anyhow::bail;
+use quorate_client::cluster::address::NodeAddressArgs;
+use quorate_client::cluster::status::fetch;
 use quorate_wire::status_json::StatusJson;
 use tokio::time::{Instant, sleep};
-
-use crate::cluster::address::NodeAddressArgs;
-use crate::cluster::status::fetch;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum replication lag of a healthy cluster. With more, a replica could not take over quickly;

@@ -2,9 +2,8 @@
 
 use anyhow::{Context, bail};
 use chrono::{DateTime, Local, LocalResult, NaiveDateTime, TimeZone, Utc};
+use quorate_client::output::time::format_time_exact;
 use quorate_types::{Gtid, GtidSet};
-
-use crate::output::time::format_time_exact;
 
 const ZONED_FORMATS: [&str; 3] = [
     "%Y-%m-%dT%H:%M:%S%.f%#z",

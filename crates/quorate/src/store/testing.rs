@@ -3,9 +3,9 @@
 use std::path::Path;
 
 use quorate_binlog::build::{EventBuilder, InMemoryBinlogFileBuilder};
+use quorate_client::files::access::create_private_dir;
 use quorate_types::{Gtid, GtidSet};
 
-use crate::files::access::create_private_dir;
 use crate::store::archive::ArchiveCatalog;
 
 const SOURCE_UUID: &str = "30b06607-e52b-11f1-b1db-02fc00000001";

@@ -9,13 +9,13 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
+use quorate_client::cluster::credentials::SUDO_ADVICE;
+use quorate_client::local_host::host_name;
 use rustix::fs::{Mode, OFlags};
 use toml::{Table, Value};
 
 use super::bundle::SupportBundleContents;
 use super::redact::{SecretRedactor, redact_config, redact_log};
-use crate::cluster::credentials::SUDO_ADVICE;
-use crate::machine::parts::host_name;
 
 /// How much of the end of each log to include.
 const LOG_TAIL_BYTES: u64 = 4 << 20;

@@ -4,6 +4,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
+use quorate_client::cluster::address::NodeAddressArgs;
+use quorate_client::cluster::credentials::{ClientCredentials, connect_address, grpc_addresses};
+use quorate_client::cluster::nodes::NodeListArgs;
+use quorate_client::cluster::peer_port::infer_peer_endpoint;
+use quorate_client::cluster::status_text::render_status;
+use quorate_client::cluster::{admin, status};
+use quorate_client::output::table::format_table;
 use quorate_config::Config;
 use quorate_net::{ClusterTls, Endpoint};
 use quorate_types::NodeId;
@@ -12,13 +19,6 @@ use quorate_wire::v1::{Member, MembersRequest};
 
 use super::bundle::SupportBundleContents;
 use super::http::NodeHttpEndpoint;
-use crate::cluster::address::NodeAddressArgs;
-use crate::cluster::credentials::{ClientCredentials, connect_address, grpc_addresses};
-use crate::cluster::nodes::NodeListArgs;
-use crate::cluster::peer_port::infer_peer_endpoint;
-use crate::cluster::status_text::render_status;
-use crate::cluster::{admin, status};
-use crate::output::table::format_table;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 

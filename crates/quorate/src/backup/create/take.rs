@@ -7,6 +7,14 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
+use quorate_client::cluster::address::NodeAddressArgs;
+use quorate_client::cluster::admin::{self, stream_error};
+use quorate_client::output::interrupt::unless_interrupted;
+use quorate_client::output::progress::{
+    ProgressMeter, ProgressReporter, ProgressTotal, ProgressUnit,
+};
+use quorate_client::output::size::format_size;
+use quorate_client::output::time::from_unix_ms;
 use quorate_mysqld::SettingsHistory;
 use quorate_types::{ClusterId, GtidSet};
 use quorate_wire::v1::backup_client::BackupClient;
@@ -19,12 +27,6 @@ use super::BackupCreateArgs;
 use crate::backup::notify::report_backup;
 use crate::backup::rate::{TransferRate, TransferThrottle};
 use crate::backup::sink::{BackupDestination, BackupSink};
-use crate::cluster::address::NodeAddressArgs;
-use crate::cluster::admin::{self, stream_error};
-use crate::output::interrupt::unless_interrupted;
-use crate::output::progress::{ProgressMeter, ProgressReporter, ProgressTotal, ProgressUnit};
-use crate::output::size::format_size;
-use crate::output::time::from_unix_ms;
 use crate::store::checksums::BackupChecksums;
 use crate::store::manifest::{BackupFileEntry, BackupManifest, MANIFEST_FORMAT, ensure_safe_path};
 use crate::store::summary::BackupSummary;

@@ -3,10 +3,10 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+use quorate_client::output::size::format_size;
 use serde::Serialize;
 
 use super::PrunePlan;
-use crate::output::size::format_size;
 use crate::store::summary::BackupSummary;
 
 /// The result of applying a retention policy to one cluster's backup directory.

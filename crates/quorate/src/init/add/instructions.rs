@@ -3,9 +3,9 @@
 use std::fmt::Write;
 use std::path::Path;
 
-use crate::files::hosts::NodeIdHostAndRole;
-use crate::files::init_dir::{ClusterConfigDirectory, normalized_host};
-use crate::output::shell::{local_path_arg, shell_quote};
+use quorate_client::files::hosts::NodeIdHostAndRole;
+use quorate_client::files::init_dir::{ClusterConfigDirectory, normalized_host};
+use quorate_client::output::shell::{local_path_arg, shell_quote};
 
 /// Renders the remaining manual steps. Indented lines are shell commands.
 pub(super) fn render(

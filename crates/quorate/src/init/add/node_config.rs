@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use anyhow::Context;
+use quorate_client::files::hosts::{NodeHost, NodeIdHostAndRole};
+use quorate_client::files::init_dir::{NodeConfigDirectory, normalized_host};
 use quorate_config::PeerConfig;
 use quorate_net::Endpoint;
 use toml_edit::{Decor, DocumentMut, Item, RawString, Table, value};
 
-use crate::files::hosts::{NodeHost, NodeIdHostAndRole};
-use crate::files::init_dir::{NodeConfigDirectory, normalized_host};
 use crate::init::node_config::HEADER_PREFIX;
 
 /// Renders the `node.toml` of a new machine, using an existing node's file as the template.

@@ -10,7 +10,7 @@ use quorate_types::{ClusterView, Role, Secret, error_chain};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use crate::cluster::local_mysqld::connect_local;
+use crate::machine::local_mysqld::connect_local;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const RETRY_DELAY: Duration = Duration::from_secs(5);

@@ -4,10 +4,10 @@
 use std::path::PathBuf;
 
 use chrono::{DateTime, SubsecRound, TimeDelta, Utc};
+use quorate_client::output::time::{format_time, format_time_exact};
 use serde::Serialize;
 
 use super::{BackupsAndBinlogArchive, ContiguousArchiveFiles, TIME_RESOLUTION};
-use crate::output::time::{format_time, format_time_exact};
 use crate::store::StoredBackup;
 use crate::store::archive::ArchivedFile;
 

@@ -1,0 +1,329 @@
+//! Formats the cluster status as text, for `quorate status` and the support bundle.
+
+use std::fmt::Write as _;
+
+use quorate_types::NodeView;
+use quorate_wire::status_json::{NodeJson, StatusJson};
+
+use crate::cluster::schema_change::format_schema_change;
+use crate::output::size::format_size;
+use crate::output::table::format_table;
+
+pub fn render_status(status: &StatusJson) -> String {
+    let mut text = String::new();
+    let describe_holder = |id: Option<u64>, is_active: fn(&NodeJson) -> bool| {
+        let Some(id) = id else {
+            return "none".to_owned();
+        };
+        match status.nodes.iter().find(|node| node.id == id) {
+            Some(node) if is_active(node) => format!("node {id}"),
+            Some(node) if node.role == "promoting" => format!("none (promoting node {id})"),
+            _ => format!("none (last was node {id})"),
+        }
+    };
+    let cluster = if status.cluster.is_empty() {
+        "none yet"
+    } else {
+        &status.cluster
+    };
+    let epoch = status.epoch.as_deref().unwrap_or("none");
+    // Writing to a String cannot fail.
+    let _ = writeln!(
+        text,
+        "cluster {cluster}   primary: {}   leader: {}   term {}   epoch {epoch}   committed {}",
+        describe_holder(status.primary, |node| node.role == "primary"),
+        describe_holder(status.leader, |node| node.role != "down"),
+        status.term,
+        status.committed.index
+    );
+    if !status.summary.is_empty() {
+        let _ = writeln!(text, "{}", status.summary);
+    }
+    text.push('\n');
+    text += &format_node_table(status);
+    append_node_details(status, &mut text);
+    append_versions_and_backup(status, &mut text);
+    append_log_table(status, &mut text);
+    text
+}
+
+fn format_node_table(status: &StatusJson) -> String {
+    let or_dash = |value: Option<String>| value.unwrap_or_else(|| "-".to_owned());
+    let rows = status.nodes.iter().map(|node| {
+        let connections = node.connections.zip(node.connections_max);
+        [
+            node.id.to_string(),
+            node.role.clone(),
+            if node.healthy { "yes" } else { "no" }.to_owned(),
+            node.raft.to_string(),
+            format_lag(node),
+            node.mysql.clone(),
+            match node.version.as_str() {
+                "" => "unknown".to_owned(),
+                version => version.to_owned(),
+            },
+            or_dash(Some(node.host.clone()).filter(|host| !host.is_empty())),
+            or_dash(connections.map(|(open, max)| format!("{open}/{max}"))),
+            or_dash(node.disk_free_bytes.map(format_size)),
+            node.message.clone(),
+        ]
+    });
+    let header = [
+        "NODE",
+        "ROLE",
+        "HEALTHY",
+        "RAFT",
+        "LAG",
+        "MYSQLD",
+        "VERSION",
+        "HOST",
+        "CLIENTS",
+        "DISK FREE",
+        "",
+    ];
+    format_table(header, rows)
+}
+
+/// Appends per-node details that do not fit in the table: mismatched tables, pinned sessions,
+/// online schema changes and discarded transactions.
+fn append_node_details(status: &StatusJson, text: &mut String) {
+    for node in &status.nodes {
+        if !node.differs.is_empty() {
+            let (id, tables) = (node.id, node.differs.join(", "));
+            let _ = writeln!(text, "node {id} differs from the primary in {tables}");
+        }
+        for (reason, count) in &node.bound_sessions {
+            let noun = if *count == 1 { "session" } else { "sessions" };
+            let _ = writeln!(
+                text,
+                "node {} has {count} pinned {noun} that a switchover would close: {reason}",
+                node.id
+            );
+        }
+        if let Some(change) = &node.table_change {
+            let _ = writeln!(text, "{}", format_schema_change(change));
+        }
+        for cut in &node.kept_cuts {
+            let (id, name, bytes) = (node.id, &cut.name, cut.bytes);
+            let _ = writeln!(
+                text,
+                "node {id} keeps {bytes} bytes of transactions that a repair discarded from its \
+                 binlog, in cut/{name}"
+            );
+        }
+    }
+}
+
+/// Appends the features that are blocked by nodes with an older version, and the age of the last
+/// backup.
+fn append_versions_and_backup(status: &StatusJson, text: &mut String) {
+    for held_up in &status.held_up {
+        let _ = writeln!(text, "{}", held_up.why);
+    }
+    let Some(reporter) = status.node else { return };
+    let own = status.nodes.iter().find(|node| node.id == reporter);
+    let is_oldest = own.is_some_and(|own| own.version == NodeView::OLDEST_PROGRAM);
+    let _ = match status.backup_age_s {
+        _ if is_oldest => writeln!(
+            text,
+            "node {reporter} is too old to report the other nodes' versions or the last backup; query a \
+             node with a newer version"
+        ),
+        Some(seconds) => writeln!(
+            text,
+            "the last complete backup is {} old",
+            format_age(seconds)
+        ),
+        None => writeln!(
+            text,
+            "no complete backup by `quorate backup` has been recorded"
+        ),
+    };
+}
+
+/// Formats a server's replication lag: in transactions, and also in time from one second up. The
+/// lag of an unreachable node is unknown.
+fn format_lag(node: &NodeJson) -> String {
+    match node.role.as_str() {
+        "down" => "unknown".to_owned(),
+        _ if node.lag_ms < 1000 => node.lag_transactions.to_string(),
+        _ => format!(
+            "{}, {}",
+            node.lag_transactions,
+            format_age(node.lag_ms / 1000)
+        ),
+    }
+}
+
+/// Appends a table with the size of each node's Raft log, and the reasons why the log cannot be
+/// purged further.
+fn append_log_table(status: &StatusJson, text: &mut String) {
+    let logs = status.nodes.iter().filter_map(|node| {
+        let log = node.log.as_ref()?;
+        let percent = log.bytes / (log.budget_bytes / 100).max(1);
+        Some([
+            node.id.to_string(),
+            format!("{}-{}", log.first, log.last),
+            format_size(log.bytes),
+            format!("{percent} %"),
+            format_size(log.disk_bytes),
+            format_age(log.age_s),
+            if log.full {
+                "full, rejecting writes"
+            } else {
+                ""
+            }
+            .to_owned(),
+        ])
+    });
+    let rows: Vec<_> = logs.collect();
+    if rows.is_empty() {
+        return;
+    }
+    text.push('\n');
+    let header = ["LOG", "ENTRIES", "BYTES", "BUDGET", "FILES", "AGE", ""];
+    text.push_str(&format_table(header, rows.into_iter()));
+    let retention = &status.retention;
+    if retention.wanted > retention.purged {
+        let _ = writeln!(
+            text,
+            "log purged up to entry {}, purge target is {}",
+            retention.purged, retention.wanted
+        );
+    }
+    for holder in &retention.held_by {
+        let _ = writeln!(
+            text,
+            "log retained for node {}, which {}",
+            holder.id, holder.why
+        );
+    }
+}
+
+fn format_age(seconds: u64) -> String {
+    match seconds {
+        0..120 => format!("{seconds} s"),
+        120..7200 => format!("{} min", seconds / 60),
+        7200..172_800 => format!("{} h", seconds / 3600),
+        _ => format!("{} d", seconds / 86_400),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_types::NodeView;
+    use quorate_wire::status_json::{
+        NodeJson, OutdatedNodeJson, PurgeBlockerJson, RaftLogJson, RaftRoleJson, RetentionJson,
+        StatusJson,
+    };
+
+    use super::render_status;
+
+    #[test]
+    fn shows_primary_and_unhealthy_reason() {
+        let status = StatusJson {
+            primary: Some(2),
+            leader: Some(1),
+            summary: "writes wait".to_owned(),
+            nodes: vec![
+                NodeJson {
+                    id: 1,
+                    role: "repairing".to_owned(),
+                    message: "waits for a donor".to_owned(),
+                    mysql: "127.0.0.1:7015".to_owned(),
+                    raft: RaftRoleJson::Learner,
+                    version: "0.2.0".to_owned(),
+                    lag_transactions: 7,
+                    lag_ms: 4200,
+                    ..NodeJson::default()
+                },
+                NodeJson {
+                    id: 2,
+                    role: "down".to_owned(),
+                    ..NodeJson::default()
+                },
+            ],
+            ..StatusJson::default()
+        };
+        let text = render_status(&status);
+        assert!(
+            text.contains("primary: none (last was node 2)   leader: node 1 "),
+            "{text}"
+        );
+        assert!(text.contains("\nwrites wait\n"), "{text}");
+        for row in [
+            "1     repairing  no       learner   7, 4 s   127.0.0.1:7015  0.2.0    -     -        -          waits for a donor",
+            "2     down       no       follower  unknown                  unknown  -     -        -",
+        ] {
+            assert!(text.lines().any(|line| line == row), "{text}");
+        }
+    }
+
+    #[test]
+    fn shows_blocked_features_and_backup_age() {
+        let node = |id, version: &str| NodeJson {
+            id,
+            version: version.to_owned(),
+            ..NodeJson::default()
+        };
+        let mut status = StatusJson {
+            node: Some(1),
+            nodes: vec![node(1, "0.2.0"), node(2, NodeView::OLDEST_PROGRAM)],
+            held_up: vec![OutdatedNodeJson {
+                id: 2,
+                features: Vec::new(),
+                why: "node 2 blocks: backups".to_owned(),
+            }],
+            ..StatusJson::default()
+        };
+        let assert_has_line = |status: &StatusJson, wanted: &str| {
+            let text = render_status(status);
+            assert!(text.lines().any(|line| line == wanted), "{wanted}: {text}");
+        };
+        assert_has_line(&status, "node 2 blocks: backups");
+        assert_has_line(
+            &status,
+            "no complete backup by `quorate backup` has been recorded",
+        );
+        status.backup_age_s = Some(3 * 3600);
+        assert_has_line(&status, "the last complete backup is 3 h old");
+        status.node = Some(2);
+        assert!(render_status(&status).contains("query a node with a newer version"));
+    }
+
+    #[test]
+    fn shows_log_size_and_retention_holders() {
+        let status = StatusJson {
+            nodes: vec![NodeJson {
+                id: 1,
+                log: Some(RaftLogJson {
+                    first: 5,
+                    last: 900,
+                    bytes: 85 << 20,
+                    disk_bytes: 3 << 30,
+                    budget_bytes: 100 << 20,
+                    age_s: 7300,
+                    full: true,
+                }),
+                ..NodeJson::default()
+            }],
+            retention: RetentionJson {
+                purged: 4,
+                wanted: 800,
+                held_by: vec![PurgeBlockerJson {
+                    id: 3,
+                    why: "is down".to_owned(),
+                }],
+            },
+            ..StatusJson::default()
+        };
+        let text = render_status(&status);
+        for line in [
+            "1    5-900    85 MiB  85 %    3.0 GiB  2 h  full, rejecting writes",
+            "log purged up to entry 4, purge target is 800",
+            "log retained for node 3, which is down",
+        ] {
+            assert!(text.lines().any(|found| found == line), "{line}: {text}");
+        }
+    }
+}

@@ -1,0 +1,107 @@
+//! Handles the signals that stop a command: SIGINT, SIGTERM and SIGHUP.
+
+use std::future::pending;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use anyhow::{anyhow, bail};
+use tokio::signal::unix::{Signal, SignalKind, signal};
+
+/// A listener for SIGINT, SIGTERM and SIGHUP. Creating it stops these signals from terminating the
+/// process.
+pub struct InterruptListener {
+    interrupt: Signal,
+    terminate: Signal,
+    /// `None` if SIGHUP is ignored, as under `nohup`, so that the command outlives its terminal.
+    hangup: Option<Signal>,
+}
+
+impl InterruptListener {
+    pub fn new() -> std::io::Result<Self> {
+        let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+        let hangup = match ignores_hangup(&status) {
+            true => None,
+            false => Some(signal(SignalKind::hangup())?),
+        };
+        Ok(Self {
+            interrupt: signal(SignalKind::interrupt())?,
+            terminate: signal(SignalKind::terminate())?,
+            hangup,
+        })
+    }
+
+    /// Waits for one of the signals.
+    pub async fn recv(&mut self) {
+        let hangup = async {
+            match &mut self.hangup {
+                Some(hangup) => hangup.recv().await,
+                None => pending().await,
+            }
+        };
+        tokio::select! {
+            biased;
+            _ = self.interrupt.recv() => {}
+            _ = self.terminate.recv() => {}
+            _ = hangup => {}
+        }
+    }
+}
+
+/// Waits until the process receives a signal to stop.
+pub async fn wait_for_interrupt() -> anyhow::Result<()> {
+    InterruptListener::new()?.recv().await;
+    Ok(())
+}
+
+/// Runs `work` to completion. If a stop signal arrives first, drops `work` and fails with the
+/// message `message`.
+pub async fn unless_interrupted<T>(
+    message: &str,
+    work: impl Future<Output = anyhow::Result<T>>,
+) -> anyhow::Result<T> {
+    tokio::select! {
+        biased;
+        stopped = wait_for_interrupt() => stopped.and(Err(anyhow!("{message}"))),
+        done = work => done,
+    }
+}
+
+/// Runs blocking `work` on another thread. On a stop signal, sets the cancellation flag that was
+/// passed to `work`, waits for it to return, and fails.
+pub async fn run_interruptible<T: Send + 'static>(
+    work: impl FnOnce(&AtomicBool) -> T + Send + 'static,
+) -> anyhow::Result<T> {
+    let cancelled = Arc::new(AtomicBool::new(false));
+    let cancel_flag = cancelled.clone();
+    let mut task = tokio::task::spawn_blocking(move || work(&cancel_flag));
+    tokio::select! {
+        biased;
+        stopped = wait_for_interrupt() => {
+            cancelled.store(true, Ordering::Relaxed);
+            let _ = task.await;
+            stopped?;
+            bail!("interrupted")
+        }
+        done = &mut task => Ok(done?),
+    }
+}
+
+/// Returns true if the contents of `/proc/self/status` show SIGHUP as ignored. It is signal 1, the
+/// lowest bit of the `SigIgn` mask.
+fn ignores_hangup(status: &str) -> bool {
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
+    mask.is_some_and(|mask| mask & 1 != 0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn detects_nohup() {
+        assert!(ignores_hangup("Name:\tq\nSigIgn:\t0000000000001001\n"));
+        assert!(!ignores_hangup("Name:\tq\nSigIgn:\t0000000000001000\n"));
+        assert!(!ignores_hangup(""));
+    }
+}

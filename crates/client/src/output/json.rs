@@ -1,0 +1,32 @@
+//! JSON output for scripts: the `--json` flag that reporting commands share.
+
+use std::io::Write as _;
+
+use anyhow::Context;
+use serde::Serialize;
+
+/// Selects between text for people and JSON for scripts.
+#[derive(Debug, Clone, Copy, Default, clap::Args)]
+pub struct OutputArgs {
+    /// Print the result as one line of JSON. The fields are stable, so scripts can rely on them.
+    #[arg(long)]
+    pub json: bool,
+}
+
+impl OutputArgs {
+    /// Prints a command's result to standard output, as JSON or as the text that `format_text`
+    /// builds from it. The text must end with a newline.
+    pub fn print<T: Serialize>(
+        self,
+        report: &T,
+        format_text: impl FnOnce(&T) -> String,
+    ) -> anyhow::Result<()> {
+        let text = if self.json {
+            serde_json::to_string(report).context("failed to encode the result as JSON")? + "\n"
+        } else {
+            format_text(report)
+        };
+        let written = std::io::stdout().write_all(text.as_bytes());
+        written.context("failed to write to standard output")
+    }
+}
