@@ -10,7 +10,12 @@ use std::path::Path;
 use quorate_tests::ReleasedList;
 
 /// Pairs of a released crate and a crate that has since taken over some of its code.
-const MOVED_CODE: &[(&str, &str)] = &[("node", "config"), ("node", "wire"), ("quorate", "client")];
+const MOVED_CODE: &[(&str, &str)] = &[
+    ("node", "config"),
+    ("node", "wire"),
+    ("quorate", "backup"),
+    ("quorate", "client"),
+];
 
 /// Returns the Rust code under `path`, without comment lines and test modules.
 pub(crate) fn production_code(path: &Path) -> String {

@@ -6,12 +6,13 @@
 use std::ffi::OsString;
 
 use clap::{Parser, Subcommand};
+use quorate_backup::archive::ArchiveArgs;
+use quorate_backup::backup::BackupArgs;
+use quorate_backup::binlog::BinlogCommand;
+use quorate_backup::restore::RestoreArgs;
 
 use crate::account::AccountArgs;
 use crate::alter::AlterArgs;
-use crate::archive::ArchiveArgs;
-use crate::backup::BackupArgs;
-use crate::binlog::BinlogCommand;
 use crate::certs::CertsArgs;
 use crate::check::CheckArgs;
 use crate::compact::LogCommand;
@@ -27,7 +28,6 @@ use crate::node::NodeArgs;
 use crate::outcome::CommitStatusLookupArgs;
 use crate::passwords::PasswordsCommand;
 use crate::recover::RecoverArgs;
-use crate::restore::RestoreArgs;
 use crate::sql::SqlArgs;
 use crate::status::StatusArgs;
 use crate::support_bundle::SupportBundleArgs;

@@ -26,6 +26,8 @@ mod status;
 mod switch;
 mod take_over;
 mod temp_server;
+#[cfg(test)]
+mod testing;
 mod throttle;
 
 use self::copy::InitialDataCopyArgs;

@@ -13,10 +13,7 @@
 
 mod account;
 mod alter;
-mod archive;
 mod args;
-mod backup;
-mod binlog;
 mod certs;
 mod check;
 mod command_line;
@@ -34,11 +31,8 @@ mod node;
 mod outcome;
 mod passwords;
 mod recover;
-mod replay;
-mod restore;
 mod sql;
 mod status;
-mod store;
 mod support_bundle;
 mod switchover;
 mod tool;
@@ -49,10 +43,11 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Context;
-
-use crate::binlog::BinlogCommand;
-use crate::compact::LogCommand;
 use args::Command;
+use quorate_backup::binlog::BinlogCommand;
+use quorate_backup::{archive, backup, binlog, restore};
+
+use crate::compact::LogCommand;
 
 /// Parses the command line, runs the command and prints any error. Every `quorate` binary calls
 /// this from its `main`.

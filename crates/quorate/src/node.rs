@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use container::Container;
+use quorate_backup::RestoreWorkDir;
 use quorate_client::files::access;
 use quorate_config::{Config, Secrets};
 use quorate_net::TokioNet;
@@ -24,7 +25,6 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::machine::open_files;
 use crate::machine::parts::{server_parts, witness_parts};
-use crate::replay::RestoreWorkDir;
 
 /// The nice value that the node requests, if permitted. It should run before other processes: every
 /// commit waits for the sidecars, late heartbeats make the lease expire, and a sidecar needs little

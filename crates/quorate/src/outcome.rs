@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use chrono::{DateTime, Utc};
+use quorate_backup::RestoreTarget;
 use quorate_client::cluster::address::NodeAddressArgs;
 use quorate_client::cluster::admin;
 use quorate_client::output::json::OutputArgs;
@@ -15,8 +16,6 @@ use quorate_types::{Epoch, Gtid};
 use quorate_wire::v1::outcomes_client::OutcomesClient;
 use quorate_wire::v1::{FoundTransaction, OutcomeReply, OutcomeRequest};
 use serde::Serialize;
-
-use crate::store::restore_target::RestoreTarget;
 
 /// Timeout for the lookup. The node may have to read gigabytes of its Raft log.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(600);

@@ -338,7 +338,7 @@ async fn compare_settings(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::testing::set;
+    use crate::follow::testing::set;
 
     #[test]
     fn target_with_extra_gtids_is_refused() {

@@ -172,7 +172,7 @@ mod tests {
 
     use super::*;
     use crate::follow::state::ReplicationStatus;
-    use crate::store::testing::set;
+    use crate::follow::testing::set;
 
     fn side(kind: &'static str) -> ReplicationEndpointLabel {
         let file = format!("{kind}.toml");

@@ -275,7 +275,7 @@ fn copy_file(
 
 /// The temporary `<out>.partial` directory in which a restore builds the data directory. It is
 /// removed on drop.
-pub(crate) struct RestoreWorkDir {
+pub struct RestoreWorkDir {
     path: PathBuf,
     _lock: FileLock,
 }
@@ -301,7 +301,7 @@ impl RestoreWorkDir {
     }
 
     /// Fails if a restore to `out` is running or was killed.
-    pub(crate) fn ensure_no_unfinished_restore(out: &Path) -> anyhow::Result<()> {
+    pub fn ensure_no_unfinished_restore(out: &Path) -> anyhow::Result<()> {
         let path = Self::path_for(out);
         ensure!(
             out.exists() || !path.join(RESTORE_LOCK_FILE).exists(),

@@ -14,7 +14,7 @@ const LOCAL_FORMATS: [&str; 2] = ["%Y-%m-%dT%H:%M:%S%.f", "%Y-%m-%dT%H:%M"];
 
 /// The point up to which a restore applies transactions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RestoreTarget {
+pub enum RestoreTarget {
     /// Everything that the backup and the archive contain.
     Latest,
     /// Everything that was committed at or before this time.
@@ -26,7 +26,7 @@ pub(crate) enum RestoreTarget {
 impl RestoreTarget {
     /// Parses the `--at` argument. Also returns a description of how it was interpreted, to show to
     /// the user.
-    pub(crate) fn parse(text: &str) -> anyhow::Result<(Self, String)> {
+    pub fn parse(text: &str) -> anyhow::Result<(Self, String)> {
         Self::parse_in(text, &Local)
     }
 

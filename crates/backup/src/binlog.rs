@@ -23,7 +23,7 @@ use self::report::{BinlogExportReport, BinlogInspectReport};
 use crate::store::parse_gtid_set;
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum BinlogCommand {
+pub enum BinlogCommand {
     Inspect(InspectArgs),
     Export(ExportArgs),
 }
@@ -33,12 +33,12 @@ pub(crate) enum BinlogCommand {
 /// The export ends at the last transaction that the node knows to be accepted. The files are listed
 /// in order in binlog.index.
 #[derive(Debug, clap::Args)]
-pub(crate) struct ExportArgs {
+pub struct ExportArgs {
     #[command(flatten)]
     pub(crate) at: NodeAddressArgs,
     /// Output directory; must be empty or not exist.
     #[arg(long, value_name = "DIR")]
-    pub(crate) out: PathBuf,
+    pub out: PathBuf,
     /// Exclude these transactions from the export.
     #[arg(long, alias = "without", value_name = "GTID_SET", default_value = "")]
     pub(crate) exclude_gtids: String,
@@ -53,7 +53,7 @@ pub(crate) struct ExportArgs {
 /// corruption is reported.
 #[derive(Debug, clap::Args)]
 #[command(mut_arg("addr", |addr| addr.required(false)))]
-pub(crate) struct InspectArgs {
+pub struct InspectArgs {
     /// A node's directory or a MySQL data directory.
     #[arg(value_name = "DIR")]
     pub(crate) dir: PathBuf,
@@ -71,7 +71,7 @@ pub(crate) struct InspectArgs {
     pub(crate) output: OutputArgs,
 }
 
-pub(crate) async fn inspect(args: InspectArgs) -> anyhow::Result<()> {
+pub async fn inspect(args: InspectArgs) -> anyhow::Result<()> {
     let (accepted, description) = resolve_accepted(&args).await?;
     let binlogs = find_binlogs(&args.dir)?;
     print_step(
@@ -96,7 +96,7 @@ pub(crate) async fn inspect(args: InspectArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-pub(crate) async fn export(args: ExportArgs) -> anyhow::Result<()> {
+pub async fn export(args: ExportArgs) -> anyhow::Result<()> {
     let started = Instant::now();
     let executed = parse_gtid_set(&args.exclude_gtids)?.to_wire().into();
     std::fs::create_dir_all(&args.out)

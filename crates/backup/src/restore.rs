@@ -24,25 +24,25 @@ use crate::store::summary::BackupSummary;
 /// to a copy of the backup, up to the restore target. To bootstrap a cluster from the result, move
 /// it to `mysql/` in the first node's `dir`, and start that node with --bootstrap.
 #[derive(Debug, clap::Args)]
-pub(crate) struct RestoreArgs {
+pub struct RestoreArgs {
     /// The directory that `quorate backup create` and `quorate archive` write to, one cluster's
     /// subdirectory of it, or a single backup.
     #[arg(long, value_name = "DIR")]
-    pub(crate) from: PathBuf,
+    pub from: PathBuf,
     /// The directory with the archive files, if they are not next to the backups.
     #[arg(long, value_name = "DIR")]
-    pub(crate) archive: Option<PathBuf>,
+    pub archive: Option<PathBuf>,
     /// The restore target: a time such as "2026-12-21 10:30:00", or the last transaction to
     /// include, as UUID:NUMBER [default: the end of the archive].
     #[arg(long, value_name = "TIME|GTID")]
     pub(crate) at: Option<String>,
     /// The data directory to create; must be empty or not exist.
     #[arg(long, value_name = "DATADIR")]
-    pub(crate) out: PathBuf,
+    pub out: PathBuf,
     /// The mysqld binary to use, of the same release series as the backup [default: the first in
     /// PATH, then the cache directory; otherwise one is downloaded].
     #[arg(long, env = "QUORATE_MYSQLD", value_name = "PATH")]
-    pub(crate) mysqld: Option<PathBuf>,
+    pub mysqld: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) keyring: KeyringArgs,
     #[command(flatten)]
@@ -61,7 +61,7 @@ struct RestoreReport {
     duration_ms: u64,
 }
 
-pub(crate) async fn run(args: &RestoreArgs) -> anyhow::Result<()> {
+pub async fn run(args: &RestoreArgs) -> anyhow::Result<()> {
     let started = Instant::now();
     let target = match &args.at {
         None => RestoreTarget::Latest,

@@ -28,16 +28,16 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// restart at any time.
 #[derive(Debug, clap::Args)]
 #[command(mut_arg("addr", |addr| addr.required(true)))]
-pub(crate) struct ArchiveArgs {
+pub struct ArchiveArgs {
     #[command(flatten)]
     pub(crate) nodes: NodeListArgs,
     /// Root directory for the backups and archives of all clusters, as for `quorate backup
     /// create`.
     #[arg(long, value_name = "DIR")]
-    pub(crate) out: PathBuf,
+    pub out: PathBuf,
 }
 
-pub(crate) async fn run(args: &ArchiveArgs) -> anyhow::Result<()> {
+pub async fn run(args: &ArchiveArgs) -> anyhow::Result<()> {
     tokio::select! {
         biased;
         // The archive is crash-safe, so no cleanup is needed on a signal.

@@ -28,7 +28,7 @@ use self::verify::VerifyArgs;
     arg_required_else_help = true,
     override_usage = "quorate backup <COMMAND>"
 )]
-pub(crate) struct BackupArgs {
+pub struct BackupArgs {
     #[command(subcommand)]
     command: Option<BackupCommand>,
     #[command(flatten)]
@@ -53,7 +53,7 @@ impl BackupArgs {
     }
 }
 
-pub(crate) async fn run(args: &BackupArgs) -> anyhow::Result<()> {
+pub async fn run(args: &BackupArgs) -> anyhow::Result<()> {
     match args.to_command()? {
         BackupCommand::Create(args) => create::run(&args).await,
         BackupCommand::List(args) => list::run(&args),
