@@ -11,10 +11,12 @@ use quorate_tests::ReleasedList;
 
 /// Pairs of a released crate and a crate that has since taken over some of its code.
 const MOVED_CODE: &[(&str, &str)] = &[
+    ("mysqld", "migration"),
     ("node", "config"),
     ("node", "wire"),
     ("quorate", "backup"),
     ("quorate", "client"),
+    ("quorate", "migration"),
 ];
 
 /// Returns the Rust code under `path`, without comment lines and test modules.

@@ -27,6 +27,7 @@ const LAYERS: &[(&str, u8)] = &[
     ("client", 5),
     ("node", 6),
     ("backup", 6),
+    ("migration", 6),
     ("quorate", 7),
     ("simulation", 8),
     ("tests", 8),

@@ -44,6 +44,10 @@ pub struct ProcessActivity {
     pub disk_bytes: u64,
 }
 
+/// Name of the file that marks a data directory as the initial copy of an external source. It
+/// describes the source that the new cluster will follow, encoded as in the Raft log.
+pub const INITIAL_SOURCE_FILE: &str = "quorate-source.bin";
+
 /// A temporary directory that a clone uses. It is next to the data directory, on the same file
 /// system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 //! Each node is a sidecar process that owns one mysqld. This crate provides the mechanisms: finding
 //! or downloading MySQL, starting and stopping the process, managing its data directory, running
 //! administrative SQL, validating its settings, and inspecting and repairing its binlog. It also
-//! has the SQL side of online schema changes and of the initial copy from an external source. The
+//! has the SQL side of online schema changes. The
 //! `node` crate decides when to use them.
 //!
 //! # Invariants
@@ -21,7 +21,6 @@ mod binlog;
 mod child;
 mod files;
 mod host;
-mod initial_copy;
 mod install;
 mod run;
 mod session;
@@ -57,12 +56,8 @@ pub use files::lock::{FileLock, machine_lock};
 pub use files::replace::{replace_file, sync_dir, sync_tree, wait_for_disk};
 pub use host::marker::{DatadirMarker, MarkerParseError};
 pub use host::{
-    BinlogFiles, CloneTempDir, DatadirOrProcessError, DatadirStateFile, Host, ProcessActivity,
-    ServiceManagerError, Signal,
-};
-pub use initial_copy::{
-    CopyProgress, InitialCopyError, InitialCopyOptions, InitialCopyReport, PARTIAL_COPY_SCHEMA,
-    SessionFactory, SnapshotAttemptError,
+    BinlogFiles, CloneTempDir, DatadirOrProcessError, DatadirStateFile, Host, INITIAL_SOURCE_FILE,
+    ProcessActivity, ServiceManagerError, Signal,
 };
 pub use install::apt::{fetch_debian_packages, fetch_debian_tool, fetch_mysql_packages};
 pub use install::cache::default_cache;
@@ -88,8 +83,9 @@ pub use run::replacement::retained::{DatadirRemovalReason, RetainDatadirError, R
 pub use run::server_process::ServerProcess;
 pub use session::accounts::{
     CAPTURE_USER, CLONE_USER, CONTROL_USER, FEED_USER, FOLLOWER_USER, InternalAccountPasswords,
+    NODE_USERS, RESERVED_USERS,
 };
-pub use session::admin::{AdminSession, AdminSessionError, MysqldIdentity};
+pub use session::admin::{AdminSession, AdminSessionError, MysqldIdentity, comma_list, hex};
 pub use session::applier_activity::{ApplierState, ApplierThreadSample};
 pub use session::apply_cost::RowLookupMethod;
 pub use session::channels::ReplicationChannel;
@@ -99,7 +95,7 @@ pub use session::clone::{
 };
 pub use session::configuration::ServerConfiguration;
 pub use session::disk_waits::DiskWaits;
-pub use session::events::ScheduledEvent;
+pub use session::events::{ScheduledEvent, disabled_on_replica};
 pub use session::external_source::{SourceAddress, SourceConnectError};
 pub use session::initial_accounts::InitialAccounts;
 pub use session::new_account::NewAccount;

@@ -61,7 +61,7 @@ pub use quorate_replication::CaptureOptions;
 pub use start::cluster_id::BootstrapError;
 pub use start::corrupt_log::{find_log_corruption, wait_for_primary_elsewhere};
 pub use start::error::StartError;
-pub use start::existing_data::{BootstrapFromDatadirError, INITIAL_SOURCE_FILE};
+pub use start::existing_data::BootstrapFromDatadirError;
 pub use start::parts::{LogOpener, NodeDependencies};
 pub use start::preflight::preflight;
 pub use start::recover::{ForcedRecoveryError, ForcedRecoverySummary, force_new_cluster};

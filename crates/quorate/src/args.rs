@@ -10,6 +10,7 @@ use quorate_backup::archive::ArchiveArgs;
 use quorate_backup::backup::BackupArgs;
 use quorate_backup::binlog::BinlogCommand;
 use quorate_backup::restore::RestoreArgs;
+use quorate_migration::follow::FollowCommand;
 
 use crate::account::AccountArgs;
 use crate::alter::AlterArgs;
@@ -18,7 +19,6 @@ use crate::check::CheckArgs;
 use crate::compact::LogCommand;
 use crate::demo::DemoArgs;
 use crate::drill::DrillArgs;
-use crate::follow::FollowCommand;
 use crate::init::InitArgs;
 use crate::load::DumpImportArgs;
 use crate::manual::ManualArgs;

@@ -20,7 +20,6 @@ mod command_line;
 mod compact;
 mod demo;
 mod drill;
-mod follow;
 mod init;
 mod load;
 mod machine;
@@ -46,6 +45,7 @@ use anyhow::Context;
 use args::Command;
 use quorate_backup::binlog::BinlogCommand;
 use quorate_backup::{archive, backup, binlog, restore};
+use quorate_migration::follow;
 
 use crate::compact::LogCommand;
 

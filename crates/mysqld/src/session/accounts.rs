@@ -35,10 +35,10 @@ pub const FEED_USER: &str = "quorate_feed";
 pub const FOLLOWER_USER: &str = "quorate_follower";
 
 /// The MySQL users that the node creates on every server.
-pub(crate) const NODE_USERS: [&str; 4] = [CONTROL_USER, CAPTURE_USER, CLONE_USER, FEED_USER];
+pub const NODE_USERS: [&str; 4] = [CONTROL_USER, CAPTURE_USER, CLONE_USER, FEED_USER];
 
 /// MySQL's reserved system users.
-pub(crate) const RESERVED_USERS: [&str; 3] = ["mysql.sys", "mysql.session", "mysql.infoschema"];
+pub const RESERVED_USERS: [&str; 3] = ["mysql.sys", "mysql.session", "mysql.infoschema"];
 
 /// The host parts of the node's accounts: the Unix socket, and loopback TCP without name
 /// resolution.

@@ -178,7 +178,7 @@ impl AdminSession {
     }
 
     /// Runs a statement that is already encoded in the session's client character set.
-    pub(crate) async fn run_encoded(
+    pub async fn run_encoded(
         &mut self,
         action: &'static str,
         sql: &[u8],
@@ -231,11 +231,11 @@ impl AdminSession {
     }
 
     /// Returns the underlying connection, for streaming a result row by row.
-    pub(crate) fn connection(&mut self) -> &mut Connection {
+    pub fn connection(&mut self) -> &mut Connection {
         &mut self.connection
     }
 
-    pub(crate) fn into_connection(self) -> Connection {
+    pub fn into_connection(self) -> Connection {
         self.connection
     }
 
@@ -593,11 +593,11 @@ pub(crate) fn text_pair(row: &Row) -> Option<(String, String)> {
 }
 
 /// Joins the items into a comma-separated SQL list.
-pub(crate) fn comma_list(items: impl IntoIterator<Item = String>) -> String {
+pub fn comma_list(items: impl IntoIterator<Item = String>) -> String {
     Vec::from_iter(items).join(", ")
 }
 
 /// Encodes bytes as uppercase hex, like MySQL's `HEX()`.
-pub(crate) fn hex(bytes: &[u8]) -> String {
+pub fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02X}")).collect()
 }

@@ -14,7 +14,7 @@ const SELECT_EVENTS_SQL: &str = "SELECT EVENT_SCHEMA, EVENT_NAME, DEFINER, SQL_M
                       CHARACTER_SET_CLIENT, COLLATION_CONNECTION FROM information_schema.EVENTS";
 
 /// Returns the clause that disables an event on a replica, in the syntax of `version`.
-pub(crate) fn disabled_on_replica(version: Version) -> &'static str {
+pub fn disabled_on_replica(version: Version) -> &'static str {
     match version < DISABLE_ON_REPLICA_SINCE {
         true => "DISABLE ON SLAVE",
         false => "DISABLE ON REPLICA",

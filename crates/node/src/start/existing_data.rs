@@ -7,9 +7,9 @@ use quorate_consensus::apply::FOLLOW_LEVEL;
 use quorate_consensus::{AppliedState, Consensus};
 use quorate_mysqld::{
     AdminSession, AdminSessionError, BinlogFiles, CONTROL_USER, DatadirMarker,
-    DatadirOrProcessError, Host, InternalAccountPasswords, MysqldSettings, ServerStalledError,
-    Severity, Signal, StartupConnectError, Version, ensure_stopped, isolated_settings,
-    open_first_session, wait_until_free, while_server_works,
+    DatadirOrProcessError, Host, INITIAL_SOURCE_FILE, InternalAccountPasswords, MysqldSettings,
+    ServerStalledError, Severity, Signal, StartupConnectError, Version, ensure_stopped,
+    isolated_settings, open_first_session, wait_until_free, while_server_works,
 };
 use quorate_net::{Endpoint, Net};
 use quorate_types::{Command, GtidSet};
@@ -18,10 +18,6 @@ use tokio::time::timeout;
 
 use crate::leadership::LeaderHandle;
 use crate::server::connector::ServerConnector;
-
-/// Name of the file that marks a data directory as the initial copy of an external source. It
-/// describes the source that the new cluster will follow, encoded as in the Raft log.
-pub const INITIAL_SOURCE_FILE: &str = "quorate-source.bin";
 
 /// Timeout for becoming the Raft leader and committing an entry. This node is the only voter, so it
 /// waits only for its own disk.

@@ -5,7 +5,9 @@ use std::io::ErrorKind;
 use std::time::Duration;
 
 use quorate_config::{Config, Secrets};
-use quorate_mysqld::{Host, PreflightFinding, ServerFacts, Severity, compare_facts};
+use quorate_mysqld::{
+    Host, INITIAL_SOURCE_FILE, PreflightFinding, ServerFacts, Severity, compare_facts,
+};
 use quorate_net::{ClusterTls, Endpoint, Net, port_certificate_problems};
 use quorate_types::{ClusterId, NodeId, error_chain};
 use quorate_wire::NodeStatusReport;
@@ -16,7 +18,6 @@ use crate::api::server_check::from_reply;
 use crate::peers::clients::{admin_client, fetch_report};
 use crate::server::connector::ServerConnector;
 use crate::start::error::StartError;
-use crate::start::existing_data::INITIAL_SOURCE_FILE;
 use crate::start::listeners::{
     certificate_problems, check_listener_security, client_port_settings,
 };

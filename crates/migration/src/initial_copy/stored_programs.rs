@@ -1,13 +1,13 @@
 //! Creates stored routines, views, triggers and events on the target, each under the session
 //! settings with which it was originally defined.
 
+use quorate_mysqld::{Version, comma_list, disabled_on_replica};
+use quorate_sql::quote_name;
+
 use crate::initial_copy::connection::CopyConnection;
 use crate::initial_copy::definitions::{SchemaObjectDefinition, SchemaObjectKind};
 use crate::initial_copy::error::InitialCopyError;
 use crate::initial_copy::sql_text::{find_top_level, hex_literal};
-use crate::install::version::Version;
-use crate::session::admin::{comma_list, quote_name};
-use crate::session::events::disabled_on_replica;
 
 const CREATE_ACTION: &str = "create the object";
 

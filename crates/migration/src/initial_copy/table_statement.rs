@@ -9,12 +9,12 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use quorate_mysqld::comma_list;
 use quorate_sql::{SqlToken, SqlTokenizer, quote_name};
 
 use crate::initial_copy::connection::CopyConnection;
 use crate::initial_copy::error::InitialCopyError;
 use crate::initial_copy::sql_text::SHOW_DIALECT;
-use crate::session::admin::comma_list;
 
 /// The error for creating a temporary table with `transaction_read_only=ON`.
 const READ_ONLY_TRANSACTION: u16 = 1792;

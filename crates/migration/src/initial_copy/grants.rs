@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use quorate_mysqld::{NODE_USERS, RESERVED_USERS};
+use quorate_sql::quote_name;
+
 use crate::initial_copy::connection::CopyConnection;
 use crate::initial_copy::error::InitialCopyError;
 use crate::initial_copy::sql_text::{split_list, split_top_level};
-use crate::session::accounts::{NODE_USERS, RESERVED_USERS};
-use crate::session::admin::quote_name;
 
 pub(crate) const GLOBAL_SCOPE: &str = "*.*";
 /// The errors that `GRANT` returns for a missing column, table or routine. They can occur during

@@ -1,6 +1,6 @@
 //! The errors and preflight findings of the initial copy.
 
-use crate::session::admin::AdminSessionError;
+use quorate_mysqld::AdminSessionError;
 
 /// The findings of the preflight checks and of the trial creation, each in complete sentences.
 #[derive(Debug, Default)]

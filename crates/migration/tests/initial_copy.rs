@@ -1,16 +1,18 @@
 //! Tests of the initial copy. A server is copied under write load, the copy then replicates from
 //! it, and both must end up equal.
 
+#[path = "../../mysqld/tests/fixture/mod.rs"]
 mod fixture;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use fixture::{ServerFixture, login_options, run};
-use quorate_mysqld::{
-    AdminSession, CopyProgress, InitialCopyError, InitialCopyOptions, InitialCopyReport,
-    SessionFactory, SnapshotAttemptError, Version,
+use quorate_migration::{
+    CopyProgress, InitialCopyError, InitialCopyOptions, InitialCopyReport, SessionFactory,
+    SnapshotAttemptError,
 };
+use quorate_mysqld::{AdminSession, Version};
 use quorate_net::TokioNet;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep};

@@ -20,7 +20,7 @@ use super::state::describe_gtids;
 /// password has changed. The follower becomes read-only. The command waits until it has caught up;
 /// Ctrl-C stops waiting but does not stop replication.
 #[derive(Debug, clap::Args)]
-pub(crate) struct StartReplicationArgs {
+pub struct StartReplicationArgs {
     #[command(flatten)]
     sides: SourceAndFollowerArgs,
     /// Ignore these transactions, which exist only on the follower and changed no data (such as

@@ -28,7 +28,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// transactions may be missing, and continues only with --force. If the source comes back, it
 /// accepts writes until it is stopped; see --source.
 #[derive(Debug, clap::Args)]
-pub(crate) struct TakeOverArgs {
+pub struct TakeOverArgs {
     /// TOML file that describes the cluster or server to promote.
     #[arg(long, value_name = "FILE")]
     follower: PathBuf,

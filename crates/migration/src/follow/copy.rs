@@ -11,7 +11,7 @@ use quorate_client::output::progress::{ProgressMeter, ProgressTotal, ProgressUni
 use quorate_client::output::size::format_size;
 use quorate_client::output::time::elapsed_ms;
 use quorate_config::Config;
-use quorate_mysqld::{AdminSession, CopyProgress, InitialCopyOptions, SessionFactory};
+use quorate_mysqld::AdminSession;
 use quorate_net::TokioNet;
 use quorate_types::GtidSet;
 use tokio::sync::watch;
@@ -23,6 +23,7 @@ use super::side::ReplicationEndpoint;
 use super::side_config::{LoginWithTlsFiles, ReplicationEndpointConfig};
 use super::start::{start_replication, wait_until_caught_up};
 use super::temp_server::{self, TempServer};
+use crate::initial_copy::{CopyProgress, InitialCopyOptions, SessionFactory};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 /// Server variables that affect application behaviour. A difference between source and follower is
@@ -47,7 +48,7 @@ const COMPARED_VARIABLES: [&str; 9] = [
 /// at the start. With --config, the copy becomes that node's data directory: bootstrap the cluster
 /// there, and it follows the source from its first start.
 #[derive(Debug, clap::Args)]
-pub(crate) struct InitialDataCopyArgs {
+pub struct InitialDataCopyArgs {
     /// TOML file that describes the source: the server or cluster that currently accepts writes.
     #[arg(long, value_name = "FILE")]
     source: PathBuf,

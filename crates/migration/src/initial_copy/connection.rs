@@ -6,10 +6,10 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use quorate_mysql_wire::{QueryError, QueryResult, Row, ServerError};
+use quorate_mysqld::{AdminSession, AdminSessionError};
 use quorate_types::GtidSet;
 
 use crate::initial_copy::error::InitialCopyError;
-use crate::session::admin::{AdminSession, AdminSessionError};
 
 /// A function that opens a new session on a server each time it is called.
 pub type SessionFactory = Arc<

@@ -38,7 +38,7 @@ use self::switch::WriteSwitchoverArgs;
 use self::take_over::TakeOverArgs;
 
 #[derive(Debug, clap::Subcommand)]
-pub(crate) enum FollowCommand {
+pub enum FollowCommand {
     Copy(InitialDataCopyArgs),
     Start(StartReplicationArgs),
     Status(StatusArgs),
@@ -47,7 +47,7 @@ pub(crate) enum FollowCommand {
     TakeOver(TakeOverArgs),
 }
 
-pub(crate) async fn run(command: FollowCommand) -> anyhow::Result<()> {
+pub async fn run(command: FollowCommand) -> anyhow::Result<()> {
     match command {
         FollowCommand::Copy(args) => Box::pin(copy::run(&args)).await,
         FollowCommand::Start(args) => Box::pin(start::run(&args)).await,

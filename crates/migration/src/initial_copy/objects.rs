@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate_sql::SqlToken;
+use quorate_sql::{SqlToken, quote_name};
 
 use crate::initial_copy::accounts::AccountCopyPlan;
 use crate::initial_copy::connection::CopyConnection;
@@ -14,7 +14,6 @@ use crate::initial_copy::error::{InitialCopyError, PreflightFindings};
 use crate::initial_copy::grants::NO_SUCH_OBJECT;
 use crate::initial_copy::sql_text::{find_top_level, split_top_level};
 use crate::initial_copy::{stored_programs, table_statement};
-use crate::session::admin::quote_name;
 
 /// An object that the target did not create, with the error.
 pub(crate) type RejectedObject<'d> = (&'d SchemaObjectDefinition, InitialCopyError);

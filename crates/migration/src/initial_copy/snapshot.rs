@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::pin::pin;
 use std::time::Duration;
 
+use quorate_mysqld::comma_list;
 use quorate_types::GtidSet;
 use tokio::time::{sleep, timeout};
 
@@ -13,7 +14,6 @@ use crate::initial_copy::connection::CopyConnection;
 use crate::initial_copy::definitions::{SchemaObjectDefinitions, SchemaObjectKind};
 use crate::initial_copy::error::{InitialCopyError, SnapshotAttemptError};
 use crate::initial_copy::grants::{AccountList, ParsedGrantStatement};
-use crate::session::admin::comma_list;
 
 const ATTEMPTS_MAX: u32 = 20;
 /// How long to wait for the read lock. It is short, because writers queue behind a pending lock
@@ -310,9 +310,9 @@ pub(crate) async fn check_tables_unchanged(
 #[cfg(test)]
 mod tests {
     use quorate_mysql_wire::{QueryError, ServerError};
+    use quorate_mysqld::AdminSessionError;
 
     use super::*;
-    use crate::session::admin::AdminSessionError;
 
     fn source_error(code: u16) -> InitialCopyError {
         let source = QueryError::Server(ServerError {

@@ -18,7 +18,7 @@ const MAX_POLLS: u32 = 50;
 /// follower's MySQL version does not support, such as FLUSH HOSTS. If the transaction changed rows
 /// or tables, take a new copy instead.
 #[derive(Debug, clap::Args)]
-pub(crate) struct SkipTransactionArgs {
+pub struct SkipTransactionArgs {
     /// TOML file that describes the follower whose replication is stuck.
     #[arg(long, value_name = "FILE")]
     follower: PathBuf,

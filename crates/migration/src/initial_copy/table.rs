@@ -4,13 +4,14 @@
 use std::io::BufRead;
 
 use quorate_mysql_wire::Row;
+use quorate_mysqld::comma_list;
+use quorate_sql::quote_name;
 
 use crate::initial_copy::connection::CopyConnection;
 use crate::initial_copy::definitions::SchemaObjectName;
 use crate::initial_copy::error::InitialCopyError;
 use crate::initial_copy::json;
 use crate::initial_copy::sql_text::hex_literal;
-use crate::session::admin::{comma_list, quote_name};
 
 /// The kind of SQL literal that represents a column's values in an `INSERT`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -7,6 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_mysqld::hex;
 use sha2::{Digest, Sha256};
 
 use crate::initial_copy::connection::CopyConnection;
@@ -15,7 +16,6 @@ use crate::initial_copy::definitions::{
 };
 use crate::initial_copy::error::InitialCopyError;
 use crate::initial_copy::sql_text::hex_literal;
-use crate::session::admin::hex;
 
 /// The schema that exists on the target for as long as it holds an incomplete initial copy.
 pub const PARTIAL_COPY_SCHEMA: &str = "quorate_partial_copy";

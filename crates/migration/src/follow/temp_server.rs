@@ -9,15 +9,16 @@ use quorate_client::local_host;
 use quorate_config::Config;
 use quorate_mysql_wire::ConnectOptions;
 use quorate_mysqld::{
-    AdminSession, FileLock, Host, LocalMysqldManager, LocalMysqldOptions, PARTIAL_COPY_SCHEMA,
+    AdminSession, FileLock, Host, INITIAL_SOURCE_FILE, LocalMysqldManager, LocalMysqldOptions,
     ServerProcess, Signal, StartupConnectError, default_cache, ensure_stopped, find_or_fetch,
     isolated_settings, open_first_session, prepare_seed_with, replace_file, sync_dir,
     wait_until_free,
 };
 use quorate_net::{Endpoint, TokioNet};
-use quorate_node::INITIAL_SOURCE_FILE;
 use quorate_types::{ClusterWriteMode, SourceLogin};
 use quorate_wire::{encode_message, writer_to_wire};
+
+use crate::initial_copy::PARTIAL_COPY_SCHEMA;
 
 /// Extra mysqld options for the load. The redo log and the doublewrite buffer stay enabled, so that
 /// the copy can be resumed after a crash.

@@ -3,6 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_sql::quote_name;
+
 use crate::initial_copy::connection::CopyConnection;
 use crate::initial_copy::error::{InitialCopyError, PreflightFindings};
 use crate::initial_copy::grants::{
@@ -10,7 +12,6 @@ use crate::initial_copy::grants::{
     active_plugins,
 };
 use crate::initial_copy::sql_text::{split_list, split_top_level};
-use crate::session::admin::quote_name;
 
 /// The privilege that MySQL 8.2 split into the two [`DEFINER_PRIVILEGES`].
 const SET_USER_ID: &str = "SET_USER_ID";

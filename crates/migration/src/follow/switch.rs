@@ -47,7 +47,7 @@ const FINAL_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 /// After the switch, the command waits until reverse replication has caught up. Ctrl-C ends only
 /// that wait: the writes stay switched, and reverse replication keeps running.
 #[derive(Debug, clap::Args)]
-pub(crate) struct WriteSwitchoverArgs {
+pub struct WriteSwitchoverArgs {
     #[command(flatten)]
     sides: SourceAndFollowerArgs,
     /// Maximum write pause. Abort if the follower has not caught up this long after writes were

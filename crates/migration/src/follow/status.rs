@@ -14,7 +14,7 @@ use super::state::describe_gtids;
 /// Nothing is changed. The exit code is 1 if the follower is not receiving transactions, or if both
 /// sides accept writes. Use this to monitor a standalone server that follows a cluster.
 #[derive(Debug, clap::Args)]
-pub(crate) struct StatusArgs {
+pub struct StatusArgs {
     #[command(flatten)]
     sides: SourceAndFollowerArgs,
     #[command(flatten)]
