@@ -2,6 +2,7 @@
 
 mod chaos;
 mod existing_replica;
+mod full_log;
 mod initial_copy;
 mod lagging_cluster;
 mod refusals;

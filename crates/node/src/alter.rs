@@ -31,7 +31,10 @@ mod worker;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_mysqld::{AdminSession, AdminSessionError, ForeignKeyCutover};
 use tokio::sync::mpsc;
+
+use crate::hooks::BeforeWrites;
 
 pub(crate) use self::client_requests::SchemaChangeClient;
 pub(crate) use self::requests::AlterTableHandler;
@@ -51,6 +54,17 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const LOCK_TIMEOUT: Duration = Duration::from_millis(200);
 /// The time for which the lock on a table without partitions may be held at the first attempt.
 const LOCK_HOLD_INITIAL: Duration = Duration::from_millis(700);
+
+/// Completes or undoes the cutover of a table with foreign keys, if the previous primary or the source cluster failed
+/// during it. Until then those keys are not enforced correctly (decision 12).
+pub(crate) struct SettleCutover;
+
+#[tonic::async_trait]
+impl BeforeWrites for SettleCutover {
+    async fn run(&self, session: &mut AdminSession) -> Result<(), AdminSessionError> {
+        ForeignKeyCutover::settle_before_writes(session).await
+    }
+}
 
 /// Spawns the online schema change worker. Returns the handlers for admin requests and for requests
 /// from the proxy.

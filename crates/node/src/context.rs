@@ -10,7 +10,7 @@ use quorate_net::ClusterTls;
 use quorate_proxy::{FrontendConfig, RoleWatch, WriteThrottle};
 use quorate_replication::{CaptureOptions, SemiSyncAckDelay};
 use quorate_role::{MysqldLifecycleState, RoleInput};
-use quorate_types::{ClusterId, ClusterView, GtidSet, Members, NodeId, SplitMix64};
+use quorate_types::{ClusterId, ClusterView, Epoch, GtidSet, Members, NodeId, SplitMix64};
 use serde::Serialize;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
@@ -93,6 +93,12 @@ impl NodeContext {
 
     pub(crate) fn raft_view(&self) -> Arc<RaftNodeStatus> {
         self.consensus.view().borrow().clone()
+    }
+
+    /// Returns the current epoch, if this node is still the Raft leader that began it.
+    pub(crate) fn led_epoch(&self) -> Option<Epoch> {
+        let (view, epoch) = (self.raft_view(), self.applied_state().epoch);
+        epoch.filter(|epoch| view.is_leader && view.leader == Some(epoch.0.leader))
     }
 
     pub(crate) fn phase(&self) -> MysqldLifecycleState {

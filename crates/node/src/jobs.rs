@@ -34,6 +34,7 @@ use self::clone::CloneRecipient;
 use self::error::{CloneError, JobAbortReason, JobError, MustCloneReason};
 use self::gtid_recovery::resume;
 use crate::context::NodeContext;
+use crate::hooks::JobHooks;
 use crate::jobs::connection_hold::ClientConnectionPauser;
 use crate::leader::clone_permits::ClonePermitManager;
 use crate::server::ManagedServer;
@@ -45,6 +46,7 @@ pub(crate) struct JobRunner<N, H: Host> {
     server: Arc<ManagedServer<N, H>>,
     /// The mysqld process and its sessions. The running job holds this lock.
     state: Arc<Mutex<MysqldProcessAndSessions<N, H>>>,
+    hooks: JobHooks,
     recipient: CloneRecipient,
     resume_failures: resume::MysqldStartFailureCounter,
     pub(crate) connections: ClientConnectionPauser,
@@ -62,12 +64,14 @@ impl<N: Net, H: Host> JobRunner<N, H> {
         state: Arc<Mutex<MysqldProcessAndSessions<N, H>>>,
         permits: Arc<ClonePermitManager>,
         connections: ClientConnectionPauser,
+        hooks: JobHooks,
     ) -> Arc<Self> {
         Arc::new(Self {
             recipient: CloneRecipient::new(context, permits),
             context: context.clone(),
             server: server.clone(),
             state,
+            hooks,
             resume_failures: resume::MysqldStartFailureCounter::default(),
             connections,
             awaits_operator: AtomicBool::new(false),

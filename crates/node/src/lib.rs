@@ -12,7 +12,7 @@
 //! - Only jobs change the role of mysqld, one at a time, and never before the gate is closed. Tasks
 //!   that run concurrently with jobs monitor the server, or stop writes on a server that must be
 //!   cloned.
-//! - `super_read_only` is turned off only after the epoch has been synced to the marker file.
+//! - Only `server/writability.rs` makes the primary writable, and only after the epoch has been synced to the marker file.
 
 mod alter;
 mod announce;
@@ -25,6 +25,7 @@ mod control;
 mod follow;
 mod fresh_reads;
 mod history;
+mod hooks;
 pub mod http;
 mod identity;
 mod jobs;
@@ -38,6 +39,7 @@ mod node;
 pub mod outcome;
 mod password_cache;
 mod peers;
+mod proposal_analysis;
 mod rpc;
 mod server;
 mod serving_state;

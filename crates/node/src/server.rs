@@ -25,6 +25,7 @@ pub(crate) mod statement_settings;
 pub(crate) mod successor;
 pub(crate) mod variables;
 pub(crate) mod watchdog;
+pub(crate) mod writability;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,7 +35,6 @@ use quorate_mysqld::{
 };
 use quorate_net::{Endpoint, Net};
 use quorate_replication::ApplierWorkarounds;
-use quorate_types::Epoch;
 use tokio::sync::{Mutex, watch};
 
 use self::client_sessions::ClientSessions;
@@ -44,7 +44,9 @@ use self::login_probe::LoginProbe;
 use self::replica_mode::AllowedBinlogFormats;
 use self::state::{MysqldProcessAndSessions, RunningMysqldProcess};
 use self::variables::ServerVariables;
+use self::writability::{Writability, WriteState};
 use crate::context::NodeContext;
+use crate::hooks::BeforeWrites;
 
 /// The timeout for a request that returns almost immediately unless something is wrong.
 pub(crate) const SERVER_RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -68,11 +70,7 @@ pub(crate) struct ManagedServer<N, H: Host> {
     pub(crate) variables: ServerVariables,
     pub(crate) client_sessions: Arc<ClientSessions<N>>,
     pub(crate) guard_sessions: watch::Sender<GuardSessions>,
-    /// The epoch in which the primary is read-only because the Raft log is near its disk budget.
-    pub(crate) log_full_epoch: watch::Sender<Option<Epoch>>,
-    /// The epoch in which clients may not write, because the cluster's settings name another
-    /// writer. The primary may then have a replication channel from an external source.
-    pub(crate) no_client_writes_epoch: watch::Sender<Option<Epoch>>,
+    pub(crate) writability: Writability,
 }
 
 impl<N: Net, H: Host> ManagedServer<N, H> {
@@ -81,6 +79,7 @@ impl<N: Net, H: Host> ManagedServer<N, H> {
         net: N,
         host: H,
         feed_endpoint: &Endpoint,
+        before_writes: Box<dyn BeforeWrites>,
     ) -> Arc<Self> {
         let connector = ServerConnector::new(&context.config, &context.secrets);
         let variables = ServerVariables::default();
@@ -100,8 +99,7 @@ impl<N: Net, H: Host> ManagedServer<N, H> {
             variables,
             client_sessions: Arc::new(sessions),
             guard_sessions: watch::Sender::default(),
-            log_full_epoch: watch::Sender::default(),
-            no_client_writes_epoch: watch::Sender::default(),
+            writability: Writability::new(before_writes),
         })
     }
 
@@ -167,10 +165,6 @@ impl<N: Net, H: Host> ManagedServer<N, H> {
         Ok(true)
     }
 
-    pub(crate) fn forbids_client_writes(&self, epoch: Epoch) -> bool {
-        *self.no_client_writes_epoch.borrow() == Some(epoch)
-    }
-
     /// Returns the running mysqld process, once a job has validated it.
     pub(crate) fn ready_process(&self) -> Option<Arc<H::Process>> {
         let running = self.running.borrow();
@@ -194,8 +188,8 @@ pub(crate) trait ServerHandle: Send + Sync {
     /// Returns whether there is a mysqld process that a job has validated.
     fn is_ready(&self) -> bool;
 
-    /// Subscribes to [`ManagedServer::no_client_writes_epoch`].
-    fn watch_no_client_writes(&self) -> watch::Receiver<Option<Epoch>>;
+    /// Subscribes to the reasons against client writes.
+    fn watch_write_state(&self) -> watch::Receiver<WriteState>;
 }
 
 #[tonic::async_trait]
@@ -212,7 +206,7 @@ impl<N: Net, H: Host> ServerHandle for ManagedServer<N, H> {
         self.ready_process().is_some()
     }
 
-    fn watch_no_client_writes(&self) -> watch::Receiver<Option<Epoch>> {
-        self.no_client_writes_epoch.subscribe()
+    fn watch_write_state(&self) -> watch::Receiver<WriteState> {
+        self.writability.subscribe()
     }
 }

@@ -9,7 +9,7 @@ use quorate_net::{Listener, Net};
 use quorate_role::RoleInput;
 use tokio::sync::{Mutex, mpsc, watch};
 
-use crate::alter::{self, SchemaChangeClient};
+use crate::alter::{self, SchemaChangeClient, SettleCutover};
 use crate::announce;
 use crate::api::admin::{AdminService, MysqldRequestHandlers};
 use crate::api::backup::BackupService;
@@ -22,6 +22,7 @@ use crate::control::driver::RoleStateMachineDriver;
 use crate::control::ports::{start_gate, start_proxy};
 use crate::follow;
 use crate::fresh_reads;
+use crate::hooks::JobHooks;
 use crate::http;
 use crate::jobs::JobRunner;
 use crate::jobs::connection_hold::ClientConnectionPauser;
@@ -34,6 +35,7 @@ use crate::monitor::runner::CheckRunner;
 use crate::outcome::service::{CommitOutcomeService, router as outcome_router};
 use crate::password_cache::LocalAccountLookup;
 use crate::peers::handshakes::accept_tls;
+use crate::proposal_analysis::ProposalAnalysis;
 use crate::server::errant::LocalErrantGtidHandler;
 use crate::server::shared_settings::SettingsSynchronizer;
 use crate::server::state::MysqldProcessAndSessions;
@@ -43,6 +45,7 @@ use crate::shutdown::ClientDrain;
 use crate::start::joining::ClusterJoinTask;
 use crate::start::listeners::Listeners;
 use crate::tasks::BackgroundTasks;
+use crate::verify::late_values::LateValueTracker;
 use crate::verify::{self, ConsistencyChecker};
 use crate::view::cluster::ClusterViewBuilder;
 use crate::view::own::LocalNodeStatusBuilder;
@@ -73,7 +76,8 @@ pub(crate) fn start_components<N: Net, H: Host>(
     inputs: mpsc::Receiver<RoleInput>,
 ) -> NodeShutdownHandles {
     let local_feed = listeners.local_feed_endpoint();
-    let server = ManagedServer::new(context, mysqld.net, mysqld.host, &local_feed);
+    let before_writes = Box::new(SettleCutover);
+    let server = ManagedServer::new(context, mysqld.net, mysqld.host, &local_feed, before_writes);
     // Only the jobs and the monitoring tasks may hold this, because capture runs until it is
     // dropped.
     let state = server.new_state(mysqld.settings);
@@ -98,13 +102,7 @@ pub(crate) fn start_components<N: Net, H: Host>(
     let verifier = ConsistencyChecker::start(context, server.clone(), &mut tasks);
     let connections = ClientConnectionPauser::new(context, &gate, &proxy);
     let drain = ClientDrain::new(context, &gate, &proxy);
-    let jobs = JobRunner::new(
-        context,
-        &server,
-        state.clone(),
-        permits.clone(),
-        connections,
-    );
+    let jobs = new_job_runner(context, &server, &state, &permits, connections);
     let stopped = RoleStateMachineDriver::start(context, jobs, inputs, &mut tasks);
     let follow = follow::start(context, &server, state.clone(), &mut tasks);
     start_server_monitoring(context, &server, state.clone(), &mut tasks);
@@ -151,6 +149,32 @@ pub(crate) fn start_components<N: Net, H: Host>(
         tasks,
         grpc,
     }
+}
+
+/// Creates the runner of the jobs, and attaches the features to its hooks.
+fn new_job_runner<N: Net, H: Host>(
+    context: &Arc<NodeContext>,
+    server: &Arc<ManagedServer<N, H>>,
+    state: &Arc<Mutex<MysqldProcessAndSessions<N, H>>>,
+    permits: &Arc<ClonePermitManager>,
+    connections: ClientConnectionPauser,
+) -> Arc<JobRunner<N, H>> {
+    let hooks = JobHooks {
+        proposals: Box::new(ProposalAnalysis {
+            context: context.clone(),
+            server: server.clone(),
+            throttle: context.throttle.clone(),
+        }),
+        divergence: Box::new(LateValueTracker(context.clone())),
+    };
+    JobRunner::new(
+        context,
+        server,
+        state.clone(),
+        permits.clone(),
+        connections,
+        hooks,
+    )
 }
 
 fn serve_http(

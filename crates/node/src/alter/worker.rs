@@ -150,8 +150,8 @@ impl SchemaChangeWorker {
     /// Rejects requests for as long as the cluster follows an external source. A progress row on
     /// such a cluster was replicated from the source, and must not be touched.
     async fn wait_until_writable(&self, requests: &mut mpsc::Receiver<AlterWorkerRequest>) {
-        let mut writes_disabled = self.server.watch_no_client_writes();
-        while writes_disabled.borrow_and_update().is_some() {
+        let mut writes_disabled = self.server.watch_write_state();
+        while writes_disabled.borrow_and_update().has_other_writer() {
             self.publish_latest(None);
             tokio::select! {
                 biased;

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use quorate_mysqld::{
     AdminSession, AdminSessionError, ExternalSourceChannelConfig, ExternalSourceChannelStatus,
-    ForeignKeyCutover, Host, SharedSettings, SourceAddress, SourceTlsFiles,
+    Host, SharedSettings, SourceAddress, SourceTlsFiles,
 };
 use quorate_net::Net;
 use quorate_proxy::RoleWatch;
@@ -22,7 +22,7 @@ use crate::context::NodeContext;
 use crate::server::ManagedServer;
 use crate::server::connector::{ServerAccessError, with_timeout};
 use crate::server::state::MysqldProcessAndSessions;
-use crate::shared_state::set_if_changed;
+use crate::server::writability::WriteBlocker;
 
 /// Minimum interval between restarts of a replication channel that stopped with an error. Each
 /// restart writes to mysqld's error log.
@@ -117,7 +117,7 @@ impl<'a, N: Net, H: Host> ExternalReplicationConfigurator<'a, N, H> {
         address: Option<SourceAddress>,
     ) -> Result<(), ExternalReplicationSetupError> {
         if settings.writer == ClusterWriteMode::Clients
-            && !self.server.forbids_client_writes(self.epoch)
+            && !self.server.writability.has_other_writer()
         {
             return Ok(());
         }
@@ -151,7 +151,7 @@ impl<'a, N: Net, H: Host> ExternalReplicationConfigurator<'a, N, H> {
         &self,
         session: &mut AdminSession,
     ) -> Result<(), ExternalReplicationSetupError> {
-        set_if_changed(&self.server.no_client_writes_epoch, Some(self.epoch));
+        self.server.writability.begin_other_writer(self.epoch);
         self.context.shared.events_epoch.send_replace(None);
         if session.global_variable("super_read_only").await?.as_deref() != Some("1") {
             session.set_read_only(LOCK_WAIT_TIMEOUT_S).await?;
@@ -163,34 +163,21 @@ impl<'a, N: Net, H: Host> ExternalReplicationConfigurator<'a, N, H> {
         &mut self,
         session: &mut AdminSession,
     ) -> Result<(), ExternalReplicationSetupError> {
-        self.remove_channel(session).await?;
-        session
-            .restore_after_source(&self.cluster_settings())
-            .await?;
-        if *self.server.log_full_epoch.borrow() != Some(self.epoch) {
-            // As in a promotion, make sure that every commit waits for its semi-sync ACK.
-            session.verify_semi_sync_source().await?;
-            // A source cluster may have failed during the cutover of an online schema change.
-            ForeignKeyCutover::settle_before_writes(session).await?;
-            session.set_writable().await?;
-            if self.context.config.mysqld.enable_events {
-                match session.take_over_events(&self.disabled_events).await {
-                    Ok(_) => drop(
-                        self.context
-                            .shared
-                            .events_epoch
-                            .send_replace(Some(self.epoch)),
-                    ),
-                    Err(error) => {
-                        let error = error_chain(&error);
-                        tracing::warn!(error, "failed to enable scheduled events");
-                    }
-                }
+        let (context, writability) = (self.context, &self.server.writability);
+        if writability.blocker(context, self.epoch) == Some(WriteBlocker::OtherWriter) {
+            self.remove_channel(session).await?;
+            session
+                .restore_after_source(&self.cluster_settings())
+                .await?;
+            writability.end_other_writer(self.epoch, self.disabled_events.clone());
+        }
+        match writability.enable(context, session, self.epoch).await? {
+            // The remaining steps run when the log has room again.
+            None | Some(WriteBlocker::LogFull) => Ok(()),
+            Some(WriteBlocker::EpochEnded | WriteBlocker::OtherWriter) => {
+                Err(ExternalReplicationSetupError::NotPrimary)
             }
         }
-        self.server.no_client_writes_epoch.send_replace(None);
-        tracing::info!("client writes enabled, the cluster is not following a source");
-        Ok(())
     }
 
     async fn remove_channel(
@@ -225,7 +212,7 @@ impl<'a, N: Net, H: Host> ExternalReplicationConfigurator<'a, N, H> {
     ) -> Result<(), ExternalReplicationSetupError> {
         let current = session.source_channel_status().await?;
         self.channel = current.clone().unwrap_or_default();
-        if *self.server.log_full_epoch.borrow() == Some(self.epoch) {
+        if self.server.writability.is_log_full(self.epoch) {
             return Ok(());
         }
         if let Some(configured) = &mut self.configured_for

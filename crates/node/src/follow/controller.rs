@@ -257,7 +257,7 @@ impl<N: Net, H: Host> ExternalReplicationController<'_, N, H> {
             view.lag_ms = progress.lag(&accepted).as_millis() as u64;
             view.silent_ms = progress.since_last_response().as_millis() as u64;
         }
-        let is_full = *self.server.log_full_epoch.borrow() == Some(self.epoch);
+        let is_full = self.server.writability.is_log_full(self.epoch);
         let problems = [
             failure.map(str::to_owned),
             match &settings.writer {

@@ -89,7 +89,10 @@ impl FollowHandler {
         // This confirms that the node is still the leader, and so was during a comparison step.
         let mut reply = build_reply(context, &self.observation).await?;
         reply.comparison_result = comparison_result;
-        let is_closed = server.watch_no_client_writes().borrow().is_some();
+        let is_closed = server
+            .watch_write_state()
+            .borrow()
+            .is_closed_for_other_writer();
         if reply.following.is_none() && is_closed {
             return Err(Status::unavailable(
                 "the primary does not accept writes yet: see the log of its node",

@@ -31,7 +31,6 @@ use super::{CloneError, JobAbortReason, JobError, JobRunner};
 use crate::leader::clone_permits::GrantedClonePermit;
 use crate::server::applier::has_donor;
 use crate::server::state::{MysqldProcessAndSessions, signal_and_wait};
-use crate::verify::late_values;
 
 /// How often the queries on a finished copy are tried before the copy is given up.
 const INSPECTION_ATTEMPTS: u32 = 5;
@@ -130,7 +129,7 @@ impl<N: Net, H: Host> JobRunner<N, H> {
             return Err(CloneError::PermitInvalid.into());
         }
         state.host.replace_datadir(&cloned).await?;
-        late_values::on_cloned(&self.context, permit.donor);
+        self.hooks.divergence.on_cloned(permit.donor);
         Ok(accepted)
     }
 

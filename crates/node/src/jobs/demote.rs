@@ -94,7 +94,7 @@ impl<N: Net, H: Host> JobRunner<N, H> {
         session: &mut AdminSession,
         lock_wait_s: u32,
     ) -> Result<(), JobError> {
-        if self.server.no_client_writes_epoch.borrow().is_some() {
+        if self.server.writability.has_other_writer() {
             session.stop_following().await?;
         }
         Ok(session.set_read_only(lock_wait_s).await?)

@@ -24,19 +24,13 @@ impl<N: Net, H: Host> JobRunner<N, H> {
         let time_limit = self.context.config.timing.demote_bound + Duration::from_secs(1);
         // Recorded first, so it also holds if this job is cancelled. The next job configures mysqld
         // as it needs.
-        let stopped = &self.server.log_full_epoch;
-        stopped.send_replace(stop.then_some(epoch));
+        self.server.writability.set_log_full(epoch, stop);
         let limit = async {
             let session = state.session().await?;
-            if stop {
-                self.stop_writes(session, lock_wait_s).await?;
-            } else if !self.server.forbids_client_writes(epoch) {
-                // Verify that every commit will wait for its ACK, as a promotion does.
-                session.verify_semi_sync_source().await?;
-                self.ensure_epoch_current(epoch)?;
-                session.set_writable().await?;
+            match stop {
+                true => self.stop_writes(session, lock_wait_s).await,
+                false => self.try_enable_writes(session, epoch).await,
             }
-            Ok::<_, JobError>(())
         };
         timeout(time_limit, limit)
             .await

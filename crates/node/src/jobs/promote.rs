@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_mysql_wire::ReplicaConnection;
-use quorate_mysqld::{AdminSession, BinlogFiles, DatadirMarker, ForeignKeyCutover, Host};
+use quorate_mysqld::{AdminSession, BinlogFiles, DatadirMarker, Host};
 use quorate_net::Net;
 use quorate_replication::{Capture, CaptureOptions, feed_identity};
 use quorate_role::{MysqldJobId, RoleInput};
@@ -14,7 +14,7 @@ use super::gtid_recovery::reused_gtids;
 use super::proposer::RaftProposalSubmitter;
 use super::{JobError, JobRunner};
 use crate::server::state::MysqldProcessAndSessions;
-use crate::server::statement_settings::StatementSettingsSender;
+use crate::server::writability::WriteBlocker;
 
 /// The timeout for each step of a promotion. A server that exceeds it is unusable as a primary. If
 /// it is merely slow, leadership has moved to another node before then, which is faster than
@@ -24,8 +24,8 @@ const SESSION_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// How long mysqld may take to start the binlog dump for capture. It does so at once unless it is
 /// overloaded.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(5);
-/// How often a promotion reports progress while it finishes a cutover. Dropping a large table can take seconds.
-const CUTOVER_PROGRESS_INTERVAL: Duration = Duration::from_millis(50);
+/// How often a promotion reports progress while it enables writes. The steps before that can take seconds.
+const ENABLE_PROGRESS_INTERVAL: Duration = Duration::from_millis(50);
 /// A promotion rotates a binlog file of at least this size. mysqld reads the current file from its
 /// start for capture's dump, and the first commit waits for that.
 const ROTATE_FROM_BYTES: u64 = 8 << 20;
@@ -88,7 +88,7 @@ impl<N: Net, H: Host> JobRunner<N, H> {
         )?;
         tracing::debug!("capture is attached");
         self.report_promotion_progress(id).await;
-        let activate = async {
+        let validate = async {
             let session = state.session().await?;
             let executed = session.gtid_executed().await?;
             if executed != accepted && Rule::CatchUpBeforePromotion.holds() {
@@ -97,62 +97,63 @@ impl<N: Net, H: Host> JobRunner<N, H> {
                     missing: accepted.difference(&executed),
                 });
             }
-            self.ensure_epoch_current(epoch)?;
-            capture.release();
-            self.enable_writes(state.session().await?, epoch).await
+            let bytes_max = self.context.config.retention.transaction_bytes_max();
+            session.limit_transaction_size(bytes_max).await?;
+            self.ensure_epoch_current(epoch)
         };
-        timeout(PROMOTION_STEP_TIMEOUT, activate)
+        timeout(PROMOTION_STEP_TIMEOUT, validate)
             .await
-            .map_err(|_| step_timeout("enabling writes"))??;
+            .map_err(|_| step_timeout("checking the executed transactions"))??;
+        capture.release();
         self.watch_capture(&capture, epoch);
         state.capture = Some(capture);
-        if self.server.no_client_writes_epoch.borrow().is_none() {
-            self.settle_cutover(state.session().await?, id).await?;
-        }
+        self.enable_writes(state, id, epoch).await?;
         self.set_progress("");
         Ok(())
     }
 
-    /// Completes or undoes the cutover of a table with foreign keys, if the previous primary failed during it. Until
-    /// then those keys are not enforced correctly, so this must precede the first client write (decision 12).
-    async fn settle_cutover(
+    /// Makes the server writable, unless the cluster's settings name a writer other than the clients.
+    async fn enable_writes(
         &self,
-        session: &mut AdminSession,
+        state: &mut MysqldProcessAndSessions<N, H>,
         id: MysqldJobId,
+        epoch: Epoch,
     ) -> Result<(), JobError> {
+        let writability = &self.server.writability;
+        let writer = &self.context.applied_state().settings.writer;
+        writability.begin_epoch(epoch, *writer != ClusterWriteMode::Clients);
         let report_progress = async {
             loop {
                 self.report_promotion_progress(id).await;
-                tokio::time::sleep(CUTOVER_PROGRESS_INTERVAL).await;
+                tokio::time::sleep(ENABLE_PROGRESS_INTERVAL).await;
             }
         };
-        let settle = ForeignKeyCutover::settle_before_writes(session);
-        let result = tokio::select! {
-            biased;
-            result = timeout(PROMOTION_STEP_TIMEOUT, settle) => result,
-            never = report_progress => never,
+        let enable = async {
+            let session = state.session().await?;
+            self.try_enable_writes(session, epoch).await
         };
-        Ok(result.map_err(|_| step_timeout("finishing the cutover of a schema change"))??)
+        tokio::select! {
+            biased;
+            result = timeout(PROMOTION_STEP_TIMEOUT, enable) => result.map_err(|_| step_timeout("enabling writes"))?,
+            never = report_progress => never,
+        }
     }
 
-    /// Makes the server writable, unless the cluster's settings name a writer other than the
-    /// clients.
-    async fn enable_writes(
+    /// Makes the server writable if there is no reason against that. Fails if the epoch has ended.
+    pub(super) async fn try_enable_writes(
         &self,
         session: &mut AdminSession,
         epoch: Epoch,
     ) -> Result<(), JobError> {
-        let bytes_max = self.context.config.retention.transaction_bytes_max();
-        session.limit_transaction_size(bytes_max).await?;
-        let clients_read_only =
-            self.context.applied_state().settings.writer != ClusterWriteMode::Clients;
-        self.server
-            .no_client_writes_epoch
-            .send_replace(clients_read_only.then_some(epoch));
-        if !clients_read_only {
-            session.set_writable().await?;
+        match self
+            .server
+            .writability
+            .enable(&self.context, session, epoch)
+            .await?
+        {
+            Some(WriteBlocker::EpochEnded) => Err(JobError::EpochEnded),
+            Some(WriteBlocker::OtherWriter | WriteBlocker::LogFull) | None => Ok(()),
         }
-        Ok(())
     }
 
     fn open_capture(
@@ -250,10 +251,7 @@ impl<N: Net, H: Host> JobRunner<N, H> {
         let propose = RaftProposalSubmitter {
             consensus: self.context.consensus.clone(),
             epoch,
-            pending_checks: self.context.shared.pending_checks.clone(),
-            views: self.context.serving.views.clone(),
-            sync_settings: StatementSettingsSender::start(&self.context, &self.server),
-            throttle: self.context.throttle.clone(),
+            observer: self.hooks.proposals.observer_for(epoch),
         };
         let metrics = self.context.metrics.capture.clone();
         let start = Capture::start(
@@ -287,10 +285,7 @@ impl<N: Net, H: Host> JobRunner<N, H> {
     /// Fails unless this node is still the Raft leader that began `epoch`, and the epoch is still
     /// current.
     pub(super) fn ensure_epoch_current(&self, epoch: Epoch) -> Result<(), JobError> {
-        let view = self.context.consensus.view();
-        let leading = view.borrow().is_leader && view.borrow().leader == Some(epoch.0.leader);
-        let current = self.context.consensus.applied_state().borrow().epoch == Some(epoch);
-        if leading && current {
+        if self.context.led_epoch() == Some(epoch) {
             Ok(())
         } else {
             Err(JobError::EpochEnded)

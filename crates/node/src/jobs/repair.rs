@@ -23,7 +23,6 @@ use super::{JobError, JobRunner, MustCloneReason};
 use crate::server::applier::has_serving_primary;
 use crate::server::connector::ServerAccessError;
 use crate::server::state::{MysqldProcessAndSessions, RunningMysqldProcess};
-use crate::verify::late_values;
 
 /// A running mysqld is killed instead of adopted if it neither responds nor works for this long (protocol 4.5).
 const ADOPT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -158,7 +157,7 @@ impl<N: Net, H: Host> JobRunner<N, H> {
         next: LogIndex,
         executed: &GtidSet,
     ) -> Result<Option<MustCloneReason>, JobError> {
-        let catching_up = late_values::before_catching_up(&self.context, next).await;
+        let catching_up = self.hooks.divergence.before_catching_up(next).await;
         let catching_up = catching_up.map_err(log_read_error)?;
         if catching_up.computes_rows && executed.is_empty() {
             return Ok(Some(MustCloneReason::ReplayMayRenumberRows));

@@ -22,7 +22,7 @@ impl<N: Net, H: Host> JobRunner<N, H> {
     /// has opened, because the new primary must now run them. Retries until the epoch ends.
     pub(crate) async fn enable_events(&self, epoch: Epoch) {
         while self.context.config.mysqld.enable_events
-            && !self.server.forbids_client_writes(epoch)
+            && !self.server.writability.has_other_writer()
             && self.ensure_epoch_current(epoch).is_ok()
         {
             let error = match timeout(ENABLE_EVENTS_TIMEOUT, self.take_over_events(epoch)).await {

@@ -109,7 +109,7 @@ async fn convert_hashes<N: Net, H: Host>(
     let mut session = server.session().await?;
     let variable = |name: &str| server.variables.get(name);
     // A cluster that follows a source writes nothing itself.
-    if server.no_client_writes_epoch.borrow().is_none()
+    if !server.writability.has_other_writer()
         && session.has_outdated_hash_format(variable).await?
         // During a rotation, this node's passwords may be the secondary ones.
         && session.has_current_passwords(&(&context.secrets).into()).await?

@@ -55,7 +55,8 @@ impl<N: Net, H: Host> PeriodicCheck<N, H> for EventRecordRefresh {
         let runs_events = || {
             let epoch = *context.shared.events_epoch.borrow();
             epoch == context.applied_state().epoch
-                && epoch.is_some_and(|epoch| !run.server.forbids_client_writes(epoch))
+                && epoch.is_some()
+                && !run.server.writability.has_other_writer()
         };
         let record = if primary != context.node() {
             // If this fails, the previous record remains valid.

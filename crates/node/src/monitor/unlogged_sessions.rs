@@ -47,7 +47,7 @@ impl<N: Net, H: Host> PeriodicCheck<N, H> for UnloggedWriteCheck {
     async fn run(&mut self, mut run: CheckRun<'_, N, H>) -> CheckResult {
         let (context, server) = (run.context, run.server);
         let session = run.session().await?;
-        let follows = server.no_client_writes_epoch.borrow().is_some();
+        let follows = server.writability.has_other_writer();
         let obstacle = match self.check(context, session, follows).await {
             Ok(true) => None,
             Ok(false) => Some("performance_schema is off".to_owned()),

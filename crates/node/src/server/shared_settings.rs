@@ -270,7 +270,7 @@ impl<N: Net, H: Host> SettingsSynchronizer<N, H> {
     ) -> Result<SharedSettings, AdminSessionError> {
         let mut diff =
             SettingsDiff::on_primary(&self.cluster.get(), &self.process.last_seen, local);
-        if self.server.no_client_writes_epoch.borrow().is_some() {
+        if self.server.writability.has_other_writer() {
             diff.ignore_overrides(&self.cluster.get());
         }
         for (name, value) in &diff.changed {

@@ -156,7 +156,7 @@ impl<N: Net, H: Host> StatementSettingsSender<N, H> {
     ) -> Result<(), ReadSettingsError> {
         // A statement from an external source carries a connection id of that server, and the local
         // applier uses the defaults.
-        let client = client.filter(|_| self.server.no_client_writes_epoch.borrow().is_none());
+        let client = client.filter(|_| !self.server.writability.has_other_writer());
         let mut state = self.state.lock().await;
         let cached = state.session.take();
         let result = timeout(READ_SETTINGS_TIMEOUT, self.read_settings(cached, client)).await;

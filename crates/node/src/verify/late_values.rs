@@ -6,24 +6,33 @@
 //! statements. Until the primary has compared the affected tables, the server serves no reads and
 //! other failover candidates are preferred.
 
+use std::sync::Arc;
+
 use quorate_binlog::{NondeterministicChanges, origin_of_statement};
 use quorate_mysqld::{SettingChangePosition, SettingsHistory, is_unlogged_setting};
 use quorate_types::{Gtid, LogIndex, LogReadError, NodeId};
 
 use super::pending_checks::CHECKS_FILE;
 use crate::context::NodeContext;
+use crate::hooks::{DivergenceTracker, NondeterministicReplayRisks};
 use crate::log::scan_transactions;
 use crate::shared_state::pending_checks::PendingConsistencyChecks;
 
-/// The ways in which a server that replays the log could get different results than the other
-/// servers did.
-#[derive(Debug, Default)]
-pub(crate) struct NondeterministicReplayRisks {
-    /// Whether the server would compute row values itself, which may then differ.
-    pub(crate) computes_rows: bool,
-    /// A global setting whose value was different when one of the statements was originally
-    /// executed.
-    pub(crate) changed_setting: Option<String>,
+/// Records the late values of this node's server.
+pub(crate) struct LateValueTracker(pub(crate) Arc<NodeContext>);
+
+#[tonic::async_trait]
+impl DivergenceTracker for LateValueTracker {
+    async fn before_catching_up(
+        &self,
+        next: LogIndex,
+    ) -> Result<NondeterministicReplayRisks, LogReadError> {
+        before_catching_up(&self.0, next).await
+    }
+
+    fn on_cloned(&self, donor: NodeId) {
+        on_cloned(&self.0, donor);
+    }
 }
 
 /// The history of the global settings that affect the result of statements but are not recorded in
@@ -59,7 +68,7 @@ impl GlobalVariableHistory {
 
 /// Scans the log from `next` for statements whose result this server may compute differently, and
 /// records them as pending checks. Must be called before mysqld replicates these entries.
-pub(crate) async fn before_catching_up(
+async fn before_catching_up(
     context: &NodeContext,
     next: LogIndex,
 ) -> Result<NondeterministicReplayRisks, LogReadError> {
@@ -97,7 +106,7 @@ pub(crate) async fn before_catching_up(
 
 /// Replaces this node's late values with those of `donor`. Must be called after mysqld has been
 /// cloned from that node.
-pub(crate) fn on_cloned(context: &NodeContext, donor: NodeId) {
+fn on_cloned(context: &NodeContext, donor: NodeId) {
     let donor = context.shared.peer_state(donor);
     let donor_late = donor.as_ref().and_then(|donor| donor.late.as_ref());
     context.shared.pending_checks.send_modify(|pending| {

@@ -142,8 +142,7 @@ impl<N: Net, H: Host> HealthMonitor<N, H> {
         }
     }
 
-    /// Makes a read-only primary writable again, unless the Raft log is near its disk budget or
-    /// clients may not write. Returns the remaining problem, if any.
+    /// Makes a read-only primary writable again, unless there is a reason against writes. Returns the remaining problem, if any.
     pub(super) async fn restore_writable(
         &self,
         session: &mut AdminSession,
@@ -154,15 +153,17 @@ impl<N: Net, H: Host> HealthMonitor<N, H> {
         let Some(epoch) = self.serving_epoch() else {
             return Ok(None);
         };
-        let is_intended = *self.server.log_full_epoch.borrow() == Some(epoch)
-            || self.server.forbids_client_writes(epoch);
-        if is_intended || !session.is_read_only().await? {
-            return Ok(None);
+        // The end of another writer has more steps than fit into a health check, and `follow` retries them.
+        let writability = &self.server.writability;
+        if !writability.has_other_writer()
+            && session.is_read_only().await?
+            && writability
+                .enable(&self.context, session, epoch)
+                .await?
+                .is_none()
+        {
+            tracing::warn!("the primary was made read-only manually; reverted the change");
         }
-        // Verify that every commit will wait for its ACK, as a promotion does.
-        session.verify_semi_sync_source().await?;
-        session.set_writable().await?;
-        tracing::warn!("the primary was made read-only manually; reverted the change");
         Ok(None)
     }
 
