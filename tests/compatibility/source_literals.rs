@@ -12,7 +12,9 @@ use quorate_tests::ReleasedList;
 /// Pairs of a released crate and a crate that has since taken over some of its code.
 const MOVED_CODE: &[(&str, &str)] = &[
     ("mysqld", "migration"),
+    ("mysqld", "schema-change"),
     ("node", "config"),
+    ("node", "schema-change"),
     ("node", "wire"),
     ("quorate", "backup"),
     ("quorate", "client"),

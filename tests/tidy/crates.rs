@@ -25,6 +25,7 @@ const LAYERS: &[(&str, u8)] = &[
     ("proxy", 3),
     ("config", 4),
     ("client", 5),
+    ("schema-change", 5),
     ("node", 6),
     ("backup", 6),
     ("migration", 6),

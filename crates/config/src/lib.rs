@@ -8,6 +8,7 @@ mod applications;
 mod check;
 mod flow_control;
 mod hooks;
+mod log_filter;
 mod problem;
 mod read;
 mod retention;
@@ -445,7 +446,7 @@ pub struct LogConfig {
 
 impl LogConfig {
     pub fn parsed_filter(&self) -> Result<EnvFilter, ParseError> {
-        EnvFilter::builder().parse(&self.filter)
+        log_filter::parse(&self.filter)
     }
 }
 

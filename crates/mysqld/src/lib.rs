@@ -2,9 +2,8 @@
 //!
 //! Each node is a sidecar process that owns one mysqld. This crate provides the mechanisms: finding
 //! or downloading MySQL, starting and stopping the process, managing its data directory, running
-//! administrative SQL, validating its settings, and inspecting and repairing its binlog. It also
-//! has the SQL side of online schema changes. The
-//! `node` crate decides when to use them.
+//! administrative SQL, validating its settings, and inspecting and repairing its binlog.
+//! The `node` crate decides when to use them.
 //!
 //! # Invariants
 //! - An incomplete download, seed or data directory never appears under its final name.
@@ -16,7 +15,6 @@
 //!   it.
 //! - No binlog file is modified while a process may still have the data directory open.
 
-mod alter;
 mod binlog;
 mod child;
 mod files;
@@ -26,12 +24,6 @@ mod run;
 mod session;
 mod settings;
 
-pub use alter::{
-    AlterClauseError, AlterDryRun, AlterError, AlterTempSchemaSql, CLIENT_SETTINGS,
-    ChunkCopyResult, ExpectedDefinitions, ForeignKeyCutover, ForeignKeyRefusal, InPlaceWork,
-    InterruptedAlterState, KeyText, NoCommonUniqueKeyError, OnlineAlterRejectionReason,
-    RowDifference, RowDifferences, ShadowTableComparison, ShadowTableCopy, TableSizeEstimate,
-};
 pub use binlog::discarded::prune_discarded;
 pub use binlog::error::RepairError;
 pub use binlog::files::LocalBinlogs;

@@ -1,59 +1,59 @@
-//! Online schema change: alters a large table by copying it into a shadow table in small
-//! transactions.
-//!
-//! A plain `ALTER TABLE` would keep every replica busy with one long statement, and none could take
-//! over meanwhile. Instead, a worker on the primary copies the rows in chunks, reads the Raft log
-//! to copy again the rows that changed, checks the result, and finally swaps the tables (the
-//! cutover). Requests come from `quorate alter` and from the proxy, and the SQL is in the `mysqld`
-//! crate. Design decision 9 in `docs/decisions` lists the steps and explains why no row is lost.
-//!
-//! # Invariants
-//! - Everything that the next primary needs in order to resume is written to the progress row in
-//!   the transaction of each step, and nowhere else.
-//! - No client is blocked on the table for longer than [`LOCK_TIMEOUT`] plus [`LOCK_HOLD_INITIAL`], unless
-//!   overlapping transactions never leave the table free, or the cutover needs longer (see the
-//!   `lock_retry` module).
-//! - The tables are swapped only after the row check has passed on the same server.
+//! Connects online schema changes, which are in `quorate_schema_change`, to this node.
 
-mod changed_rows;
-mod client_requests;
-mod lock_retry;
-mod replica_readers;
-mod requests;
-mod row_check;
-mod row_copier;
-mod state;
-mod table_lock;
-mod table_swap;
-mod throttle;
-mod worker;
-
+use std::error::Error;
 use std::sync::Arc;
-use std::time::Duration;
 
-use quorate_mysqld::{AdminSession, AdminSessionError, ForeignKeyCutover};
-use tokio::sync::mpsc;
+use quorate_consensus::apply::{FOREIGN_KEY_CUTOVER_LEVEL, HIDDEN_COPY_LEVEL};
+use quorate_mysqld::{AdminSession, AdminSessionError};
+use quorate_proxy::{OnlineSchemaChanges, RoleWatch};
+use quorate_role::RoleInput;
+use quorate_schema_change::{
+    AlterRequestHandler, AlterTableHandler, ForeignKeyCutover, SchemaChangeClient,
+    SchemaChangeHost, SharedLog,
+};
+use quorate_types::{
+    ClusterId, ClusterView, Epoch, GtidSet, LogIndex, NodeId, SchemaChangeProgress,
+};
+use tokio::sync::watch;
+use tonic::transport::Channel;
 
-use crate::hooks::BeforeWrites;
-
-pub(crate) use self::client_requests::SchemaChangeClient;
-pub(crate) use self::requests::AlterTableHandler;
-use self::worker::SchemaChangeWorker;
 use crate::context::NodeContext;
+use crate::hooks::BeforeWrites;
+use crate::leadership::require_apply_level;
+use crate::log::RaftLogTransactionReader;
 use crate::server::ServerHandle;
-use crate::server::statement_settings::AlterRequestHandler;
+use crate::shared_state::set_if_changed;
 use crate::tasks::BackgroundTasks;
 
-/// The capacity of the worker's request queue. Each operator and each waiting client has at most
-/// one request in flight.
-const REQUEST_QUEUE_CAPACITY: usize = 8;
-/// The interval between polls while there is nothing to copy.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The initial timeout for acquiring the table lock. Later statements on the table queue behind the
-/// pending lock request.
-const LOCK_TIMEOUT: Duration = Duration::from_millis(200);
-/// The time for which the lock on a table without partitions may be held at the first attempt.
-const LOCK_HOLD_INITIAL: Duration = Duration::from_millis(700);
+/// The ways into the schema change worker.
+pub(crate) struct SchemaChangeHandlers {
+    /// For `quorate alter`.
+    pub(crate) admin: AlterTableHandler,
+    /// For the proxies of other nodes.
+    pub(crate) remote: AlterRequestHandler,
+    /// For this node's proxy, unless it passes every `ALTER TABLE` to mysqld unchanged.
+    pub(crate) client: Option<Arc<dyn OnlineSchemaChanges>>,
+}
+
+/// Spawns the online schema change worker.
+pub(crate) fn start(
+    context: &Arc<NodeContext>,
+    server: Arc<dyn ServerHandle>,
+    tasks: &mut BackgroundTasks,
+) -> SchemaChangeHandlers {
+    let log = SharedLog::new(RaftLogTransactionReader::new(context.consensus.clone()));
+    let host: Arc<dyn SchemaChangeHost> = Arc::new(NodeHost {
+        context: context.clone(),
+        server,
+    });
+    let (worker, admin, remote) = quorate_schema_change::start(host.clone(), log);
+    tasks.spawn(worker);
+    SchemaChangeHandlers {
+        client: SchemaChangeClient::if_enabled(&host, &context.config.applications, &remote),
+        admin,
+        remote,
+    }
+}
 
 /// Completes or undoes the cutover of a table with foreign keys, if the previous primary or the source cluster failed
 /// during it. Until then those keys are not enforced correctly (decision 12).
@@ -66,19 +66,71 @@ impl BeforeWrites for SettleCutover {
     }
 }
 
-/// Spawns the online schema change worker. Returns the handlers for admin requests and for requests
-/// from the proxy.
-pub(crate) fn start(
-    context: &Arc<NodeContext>,
+struct NodeHost {
+    context: Arc<NodeContext>,
     server: Arc<dyn ServerHandle>,
-    tasks: &mut BackgroundTasks,
-) -> (AlterTableHandler, AlterRequestHandler) {
-    let (to_worker, receiver) = mpsc::channel(REQUEST_QUEUE_CAPACITY);
-    let worker = Arc::new(SchemaChangeWorker::new(context, server));
-    tasks.spawn(worker.clone().run(receiver));
-    let admin_handler = AlterTableHandler {
-        context: context.clone(),
-        to_worker: to_worker.clone(),
-    };
-    (admin_handler, client_requests::service(worker, to_worker))
+}
+
+#[tonic::async_trait]
+impl SchemaChangeHost for NodeHost {
+    fn node(&self) -> NodeId {
+        self.context.node()
+    }
+
+    fn cluster(&self) -> ClusterId {
+        self.context.cluster
+    }
+
+    fn wall_ms(&self) -> u64 {
+        self.context.clock.wall_ms()
+    }
+
+    fn cluster_view(&self) -> Arc<ClusterView> {
+        self.context.cluster_view()
+    }
+
+    fn applied_position(&self) -> (LogIndex, Arc<GtidSet>) {
+        let state = self.context.applied_state();
+        (state.index(), state.accepted.clone())
+    }
+
+    fn channel_to(&self, node: NodeId) -> Option<Channel> {
+        self.context.clients.channel(node)
+    }
+
+    async fn open_session(&self) -> Result<AdminSession, Box<dyn Error + Send + Sync>> {
+        Ok(self.server.open_session().await?)
+    }
+
+    fn serving_epoch(&self) -> watch::Receiver<Option<Epoch>> {
+        self.context.serving.serving_epoch()
+    }
+
+    fn has_other_writer(&self) -> bool {
+        self.server.watch_write_state().borrow().has_other_writer()
+    }
+
+    async fn wait_for_client_writes(&self) {
+        // This cannot fail, because `self` keeps the sender alive.
+        let mut writes = self.server.watch_write_state();
+        let _ = writes.wait_for(|state| !state.has_other_writer()).await;
+    }
+
+    fn member_without_foreign_key_cutover(&self) -> Option<NodeId> {
+        let supported = require_apply_level(&self.context.members(), FOREIGN_KEY_CUTOVER_LEVEL);
+        supported.err().map(|outdated| outdated.node)
+    }
+
+    fn can_hide_copy(&self) -> bool {
+        require_apply_level(&self.context.members(), HIDDEN_COPY_LEVEL).is_ok()
+    }
+
+    fn publish_progress(&self, change: Option<SchemaChangeProgress>) {
+        set_if_changed(&self.context.shared.schema_change, change);
+    }
+
+    async fn on_cutover_interrupted(&self, epoch: Epoch) {
+        let interrupted = RoleInput::CutoverInterrupted { epoch };
+        self.context.notify_control(interrupted).await;
+    }
 }

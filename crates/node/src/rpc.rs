@@ -1,19 +1,12 @@
 //! Types and checks shared by the node's gRPC services.
 
 use std::error::Error;
-use std::sync::Arc;
 
-use futures_util::future::BoxFuture;
 use quorate_net::CallerIdentity;
 use quorate_types::{ClusterId, error_chain};
 use tonic::{Request, Response, Status};
 
 pub(crate) type RpcResult<T> = Result<Response<T>, Status>;
-
-/// A handler for one kind of gRPC request. It is type-erased over `Net` and `Host`, so that its
-/// service is compiled only once.
-pub(crate) type RpcHandler<Q, A> =
-    Arc<dyn Fn(Q) -> BoxFuture<'static, Result<A, Status>> + Send + Sync>;
 
 /// Unwraps `request` if the caller has a node certificate. Required for requests that change state
 /// or expose data. Other certificates of the cluster, such as those for monitoring, may only read

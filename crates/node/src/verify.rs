@@ -52,7 +52,6 @@ use tonic::Status;
 
 use self::error::{NotPrimaryError, ServeChecksumError, ServerQueryError};
 use self::progress::VerifyReplySender;
-pub(crate) use self::results::clear_obsolete_mismatches;
 use self::results::{TableComparison, TableComparisonResult, update_differing};
 use self::snapshot::ChecksumSessionFactory;
 use crate::context::NodeContext;
@@ -185,6 +184,7 @@ impl ConsistencyChecker {
         // Load this before mysqld starts replicating, which may add pending checks.
         let saved = pending_checks::load(context);
         tasks.spawn(checker.clone().compare_after_ddl(saved));
+        tasks.spawn(results::clear_obsolete_mismatches(context.clone()));
         tasks.spawn(repair::expire_retained_datadir(context.clone()));
         if !context.config.verify.every.is_zero() {
             tasks.spawn(checker.clone().check_in_background());

@@ -9,7 +9,7 @@ use quorate_net::{Listener, Net};
 use quorate_role::RoleInput;
 use tokio::sync::{Mutex, mpsc, watch};
 
-use crate::alter::{self, SchemaChangeClient, SettleCutover};
+use crate::alter::{self, SettleCutover};
 use crate::announce;
 use crate::api::admin::{AdminService, MysqldRequestHandlers};
 use crate::api::backup::BackupService;
@@ -45,8 +45,8 @@ use crate::shutdown::ClientDrain;
 use crate::start::joining::ClusterJoinTask;
 use crate::start::listeners::Listeners;
 use crate::tasks::BackgroundTasks;
+use crate::verify::ConsistencyChecker;
 use crate::verify::late_values::LateValueTracker;
-use crate::verify::{self, ConsistencyChecker};
 use crate::view::cluster::ClusterViewBuilder;
 use crate::view::own::LocalNodeStatusBuilder;
 use crate::view::reports::{self, PeerMessages};
@@ -76,8 +76,8 @@ pub(crate) fn start_components<N: Net, H: Host>(
     inputs: mpsc::Receiver<RoleInput>,
 ) -> NodeShutdownHandles {
     let local_feed = listeners.local_feed_endpoint();
-    let before_writes = Box::new(SettleCutover);
-    let server = ManagedServer::new(context, mysqld.net, mysqld.host, &local_feed, before_writes);
+    let (net, host) = (mysqld.net, mysqld.host);
+    let server = ManagedServer::new(context, net, host, &local_feed, Box::new(SettleCutover));
     // Only the jobs and the monitoring tasks may hold this, because capture runs until it is
     // dropped.
     let state = server.new_state(mysqld.settings);
@@ -91,9 +91,9 @@ pub(crate) fn start_components<N: Net, H: Host>(
     let gate = start_gate(context, &server, contacts, listeners.gate, &mut tasks);
     fresh_reads::start(context, &server);
     let accounts = LocalAccountLookup::new(server.clone());
-    let (alter, alter_handler) = alter::start(context, server.clone(), &mut tasks);
-    let alters = SchemaChangeClient::if_enabled(context, &alter_handler);
+    let alter = alter::start(context, server.clone(), &mut tasks);
     let (net, ports) = (&server.net, listeners.applications);
+    let alters = alter.client;
     let proxy = start_proxy(context, net, &accounts, alters, &gate, ports, &mut tasks);
     let (feed, own_feed) = (listeners.feed, listeners.local_feed);
     feed::start(context, &server, feed, own_feed, &mut tasks);
@@ -107,7 +107,6 @@ pub(crate) fn start_components<N: Net, H: Host>(
     let follow = follow::start(context, &server, state.clone(), &mut tasks);
     start_server_monitoring(context, &server, state.clone(), &mut tasks);
     let execute_with = SettingsSynchronizer::start(context, &server, state, &mut tasks);
-    tasks.spawn(verify::clear_obsolete_mismatches(context.clone()));
 
     // Log retention, the status and cluster membership.
     LogRetentionTask::start(context, &mut tasks);
@@ -133,9 +132,9 @@ pub(crate) fn start_components<N: Net, H: Host>(
             server_validator: LocalErrantGtidHandler::new(context, server.clone()),
             statements: AlterAndSettingsRpcService {
                 execute_with,
-                alter_handler,
+                alter_handler: alter.remote,
             },
-            alter,
+            alter: alter.admin,
             follow,
         },
     };

@@ -19,6 +19,7 @@ mod capture;
 mod contract;
 mod deadline;
 mod feed;
+mod memory_log;
 mod metrics;
 
 pub use ack_delay::SemiSyncAckDelay;
@@ -29,6 +30,7 @@ pub use feed::{
     PURGED_SQLSTATE, PasswordLookup, RowEventWorkaround, START_FILE, ServerVariableLookup,
     SpecialReplicationAccounts, feed_identity, parse_failed_gtid,
 };
+pub use memory_log::MemoryLog;
 pub use metrics::{CaptureMetrics, FeedMetrics};
 
 #[cfg(test)]

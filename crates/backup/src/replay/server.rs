@@ -11,15 +11,16 @@ use quorate_client::output::progress::{ProgressMeter, ProgressTotal, ProgressUni
 use quorate_config::Secrets;
 use quorate_mysql_wire::ConnectOptions;
 use quorate_mysqld::{
-    AdminSession, CONTROL_USER, FEED_USER, ForeignKeyCutover, Host, InternalAccountPasswords,
-    LocalMysqldManager, LocalMysqldOptions, MysqlInstallation, MysqldSettings,
-    ReplicaRowFormatRequirement, ReplicationSource, ReplicationStatus, ServerProcess,
-    SharedSettings, Signal, TIME_ZONE_KEY, TemplateDatadir, affects_apply, ensure_stopped,
-    is_shared_setting, isolated_settings, open_first_session, remove_orphaned_schema_dirs,
-    startup_options, wait_until_free, with_replica_overrides,
+    AdminSession, CONTROL_USER, FEED_USER, Host, InternalAccountPasswords, LocalMysqldManager,
+    LocalMysqldOptions, MysqlInstallation, MysqldSettings, ReplicaRowFormatRequirement,
+    ReplicationSource, ReplicationStatus, ServerProcess, SharedSettings, Signal, TIME_ZONE_KEY,
+    TemplateDatadir, affects_apply, ensure_stopped, is_shared_setting, isolated_settings,
+    open_first_session, remove_orphaned_schema_dirs, startup_options, wait_until_free,
+    with_replica_overrides,
 };
 use quorate_net::{Endpoint, Net, TokioNet};
 use quorate_replication::{ApplierWorkarounds, BinlogServerOptions, Feed, FeedMetrics};
+use quorate_schema_change::ForeignKeyCutover;
 use quorate_storage::free_bytes;
 use quorate_types::{GtidSet, Secret, Uuid, error_chain};
 use tokio::task::JoinHandle;

@@ -102,7 +102,7 @@ impl AdminSessionError {
     }
 
     /// Returns whether this is a server error with one of these codes.
-    pub(crate) fn has_code(&self, codes: &[u16]) -> bool {
+    pub fn has_code(&self, codes: &[u16]) -> bool {
         self.server_code().is_some_and(|code| codes.contains(&code))
     }
 }
@@ -188,7 +188,7 @@ impl AdminSession {
     }
 
     /// Runs a statement and discards its result.
-    pub(crate) async fn execute(
+    pub async fn execute(
         &mut self,
         action: &'static str,
         sql: &str,
@@ -197,7 +197,7 @@ impl AdminSession {
     }
 
     /// Runs a statement. Returns `None` if the server rejects it with one of the error `codes`.
-    pub(crate) async fn run_ignoring(
+    pub async fn run_ignoring(
         &mut self,
         codes: &[u16],
         action: &'static str,
@@ -220,7 +220,7 @@ impl AdminSession {
     }
 
     /// Runs a query and converts each row with `parse_row`. Skips rows for which `parse_row` returns `None`.
-    pub(crate) async fn collect_rows<T, C: FromIterator<T>>(
+    pub async fn collect_rows<T, C: FromIterator<T>>(
         &mut self,
         action: &'static str,
         sql: &str,

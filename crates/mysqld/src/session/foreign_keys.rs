@@ -82,9 +82,7 @@ impl AdminSession {
     }
 
     /// Returns the parent and the child of every foreign key.
-    pub(crate) async fn list_foreign_keys(
-        &mut self,
-    ) -> Result<Vec<[TableName; 2]>, AdminSessionError> {
+    pub async fn list_foreign_keys(&mut self) -> Result<Vec<[TableName; 2]>, AdminSessionError> {
         self.collect_rows("list foreign keys", LIST_FOREIGN_KEYS, both_ends)
             .await
     }

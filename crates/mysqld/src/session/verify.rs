@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_mysql_wire::Row;
-use quorate_types::GtidSet;
+use quorate_types::{GtidSet, SchemaChangeSpec};
 use serde::{Deserialize, Serialize};
 
 pub use self::key_range::KeyRange;
@@ -52,23 +52,28 @@ impl TableName {
         Self { schema, table }
     }
 
+    #[must_use]
+    pub fn from_alteration(alteration: &SchemaChangeSpec) -> Self {
+        Self::new(&alteration.schema, &alteration.table)
+    }
+
     /// Reads a table name from a row whose first two columns are the schema and the table.
-    pub(crate) fn from_row(row: &Row) -> Option<Self> {
+    pub fn from_row(row: &Row) -> Option<Self> {
         text_pair(row).map(|(schema, table)| Self { schema, table })
     }
 
     /// Returns the schema and table names as SQL string literals.
-    pub(crate) fn literals(&self) -> (String, String) {
+    pub fn literals(&self) -> (String, String) {
         (quote(&self.schema), quote(&self.table))
     }
 
     /// Returns the SQL condition that selects this table in most `information_schema` views.
-    pub(crate) fn condition(&self) -> String {
+    pub fn condition(&self) -> String {
         let (schema, table) = self.literals();
         format!("TABLE_SCHEMA = {schema} AND TABLE_NAME = {table}")
     }
 
-    pub(crate) fn quoted(&self) -> String {
+    pub fn quoted(&self) -> String {
         format!("{}.{}", quote_name(&self.schema), quote_name(&self.table))
     }
 }

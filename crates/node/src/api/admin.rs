@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use quorate_net::CallerIdentity;
 use quorate_proxy::{ProxyHandle, RoleWatch};
+use quorate_schema_change::AlterTableHandler;
 use quorate_types::{GtidSet, Incarnation, Member, NodeId};
 use quorate_wire::v1::admin_server::Admin;
 use quorate_wire::v1::{
@@ -19,7 +20,6 @@ use tokio::time::{Instant, sleep};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use crate::alter::AlterTableHandler;
 use crate::api::audit::{
     describe_alter_request, describe_follow_request, describe_requester, identify_requester,
 };

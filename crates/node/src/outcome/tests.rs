@@ -3,11 +3,12 @@
 use bytes::Bytes;
 use quorate_binlog::EventHeader;
 use quorate_binlog::build::EventBuilder;
+use quorate_replication::MemoryLog;
 use quorate_types::NodeId;
 
 use super::search::{CommitOutcomeQuery, TransactionSearchResult, search};
 use super::*;
-use crate::testing::{MemoryLog, gtid};
+use crate::testing::gtid;
 
 const SECOND_US: u64 = 1_000_000;
 const DAY_US: u64 = 86_400 * SECOND_US;

@@ -12,6 +12,7 @@ use futures_util::future::join_all;
 use quorate_binlog::{HIDDEN_COPY_THREAD_ID, TableDdlStatementInfo, origin_of_statement};
 use quorate_mysqld::{AdminSession, Host, SharedSettings};
 use quorate_net::Net;
+use quorate_schema_change::AlterRequestHandler;
 use quorate_types::{Gtid, NodeId, Role, error_chain};
 use quorate_wire::v1::statements_client::StatementsClient;
 use quorate_wire::v1::statements_server::Statements;
@@ -22,12 +23,11 @@ use tokio::time::{Instant, timeout};
 use tonic::{Request, Response, Status};
 
 use crate::context::NodeContext;
-use crate::rpc::{RpcHandler, RpcResult, require_node_caller, unavailable};
-use crate::server::ManagedServer;
+use crate::rpc::{RpcResult, require_node_caller, unavailable};
 use crate::server::connector::ServerAccessError;
 use crate::server::ddl_barriers::load_new_foreign_keys;
-use crate::server::settings_history;
 use crate::server::shared_settings::{OverrideRequest, SettingsOverrideHandle};
+use crate::server::{ManagedServer, settings_history};
 use crate::shared_state::reported_state::{execute_with_request, take_history};
 
 /// The timeout for synchronizing the settings of one statement. All commits wait meanwhile. The
@@ -230,9 +230,6 @@ impl<N: Net, H: Host> StatementSettingsSender<N, H> {
         (node, reply)
     }
 }
-
-/// Handles a proxy's request about an `ALTER TABLE` statement of one of its clients.
-pub(crate) type AlterRequestHandler = RpcHandler<AlterRequest, AlterReply>;
 
 /// The gRPC service through which other nodes request settings overrides and online schema changes.
 #[derive(Clone)]
