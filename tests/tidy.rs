@@ -18,8 +18,8 @@ mod markdown;
 mod messages;
 #[path = "tidy/metrics.rs"]
 mod metrics;
-#[path = "tidy/module_cycles.rs"]
-mod module_cycles;
+#[path = "tidy/module_imports.rs"]
+mod module_imports;
 #[path = "tidy/monitoring.rs"]
 mod monitoring;
 

@@ -12,7 +12,7 @@ use super::messages::{product_code, product_sources};
 const PAGE: &str = "docs/reference/http-api.md";
 
 const HEALTH_PROBES: &str = "crates/node/src/announce/probe.rs";
-const HISTORY: &str = "crates/node/src/http/history.rs";
+const HISTORY: &str = "crates/node/src/history/json.rs";
 const HOOKS: &str = "crates/node/src/announce/hooks.rs";
 const OUTCOME: &str = "crates/node/src/outcome/service.rs";
 const STATUS: &str = "crates/wire/src/status_json.rs";

@@ -7,6 +7,44 @@ use tracing_subscriber::filter::ParseError;
 const MOVED_MODULES: &[(&str, &str)] = &[
     ("quorate_mysqld::alter", "quorate_schema_change::sql"),
     ("quorate_node::alter", "quorate_schema_change::online"),
+    ("quorate_node::context", "quorate_node::core::context"),
+    ("quorate_node::control", "quorate_node::core::control"),
+    ("quorate_node::control::flow", "quorate_node::backlog::flow"),
+    ("quorate_node::control::ports", "quorate_node::ports"),
+    ("quorate_node::identity", "quorate_node::core::identity"),
+    ("quorate_node::jobs", "quorate_node::core::jobs"),
+    ("quorate_node::leader", "quorate_node::core::leader"),
+    ("quorate_node::leadership", "quorate_node::core::leadership"),
+    ("quorate_node::log", "quorate_node::core::log"),
+    ("quorate_node::monitor", "quorate_node::core::monitor"),
+    ("quorate_node::peers", "quorate_node::core::peers"),
+    ("quorate_node::server", "quorate_node::core::server"),
+    (
+        "quorate_node::server::account_list",
+        "quorate_node::ports::account_list",
+    ),
+    (
+        "quorate_node::server::settings_history",
+        "quorate_node::settings::settings_history",
+    ),
+    (
+        "quorate_node::server::shared_settings",
+        "quorate_node::settings::shared_settings",
+    ),
+    (
+        "quorate_node::server::statement_settings",
+        "quorate_node::settings::statement_settings",
+    ),
+    (
+        "quorate_node::serving_state",
+        "quorate_node::core::serving_state",
+    ),
+    (
+        "quorate_node::shared_state",
+        "quorate_node::core::shared_state",
+    ),
+    ("quorate_node::start", "quorate_node::core::start"),
+    ("quorate_node::state_file", "quorate_node::core::state_file"),
 ];
 
 pub(crate) fn parse(filter: &str) -> Result<EnvFilter, ParseError> {

@@ -17,12 +17,12 @@ use quorate_types::{
 use tokio::sync::watch;
 use tonic::transport::Channel;
 
-use crate::context::NodeContext;
-use crate::hooks::BeforeWrites;
-use crate::leadership::require_apply_level;
-use crate::log::RaftLogTransactionReader;
-use crate::server::ServerHandle;
-use crate::shared_state::set_if_changed;
+use crate::core::context::NodeContext;
+use crate::core::hooks::BeforeWrites;
+use crate::core::leadership::require_apply_level;
+use crate::core::log::RaftLogTransactionReader;
+use crate::core::server::ServerHandle;
+use crate::core::shared_state::set_if_changed;
 use crate::tasks::BackgroundTasks;
 
 /// The ways into the schema change worker.

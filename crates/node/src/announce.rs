@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use quorate_net::Net;
 
-use crate::context::NodeContext;
+use crate::core::context::NodeContext;
 use crate::tasks::BackgroundTasks;
 pub(crate) use health::{HealthListener, serve_unjoined};
 

@@ -4,6 +4,7 @@
 //! control. Both read the transactions from the log in the background, so commits do not wait for any of this.
 
 mod cost;
+mod flow;
 mod queue;
 mod reader;
 
@@ -22,15 +23,15 @@ use quorate_types::{
 use tokio::time::Instant;
 
 use self::queue::ApplyBacklog;
-use crate::context::NodeContext;
-use crate::control::flow::{FlowController, ReplicaLag};
-use crate::leader::candidates::to_candidate;
+use crate::backlog::flow::{FlowController, ReplicaLag};
+use crate::core::context::NodeContext;
+use crate::core::leader::candidates::to_candidate;
+use crate::core::log::RaftLogTransactionReader;
+use crate::core::monitor::runner::{CheckResult, CheckRun, CheckRunner, PeriodicCheck};
+use crate::core::server::SERVER_RESPONSE_TIMEOUT;
+use crate::core::shared_state::backlog::LocalApplyBacklog;
+use crate::core::shared_state::set_if_changed;
 use crate::lock::lock;
-use crate::log::RaftLogTransactionReader;
-use crate::monitor::runner::{CheckResult, CheckRun, CheckRunner, PeriodicCheck};
-use crate::server::SERVER_RESPONSE_TIMEOUT;
-use crate::shared_state::backlog::LocalApplyBacklog;
-use crate::shared_state::set_if_changed;
 
 /// The interval at which the log is read and the estimate updated.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

@@ -27,9 +27,9 @@ use tokio::sync::{Mutex, mpsc, watch};
 use self::comparison::ComparisonRunner;
 use self::controller::ExternalReplicationController;
 pub(crate) use self::requests::FollowHandler;
-use crate::context::NodeContext;
-use crate::server::ManagedServer;
-use crate::server::state::MysqldProcessAndSessions;
+use crate::core::context::NodeContext;
+use crate::core::server::ManagedServer;
+use crate::core::server::state::MysqldProcessAndSessions;
 use crate::tasks::BackgroundTasks;
 
 /// Capacity of the queue of writer change requests. A command sends one request at a time, and

@@ -27,9 +27,9 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 use tonic::{Code, Request, Response, Status};
 
-use crate::context::NodeContext;
+use crate::core::context::NodeContext;
+use crate::core::server::ManagedServer;
 use crate::rpc::{RpcResult, require_node_caller};
-use crate::server::ManagedServer;
 
 /// Timeout for each step that a fresh read waits for.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(1);

@@ -8,6 +8,7 @@
 
 pub(crate) mod facts;
 mod file;
+pub(crate) mod json;
 pub(crate) mod recent;
 pub(crate) mod samples;
 pub(crate) mod timeline;
@@ -16,12 +17,14 @@ use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
+use file::HistoryFileRecord;
 use tokio::sync::Notify;
 
 use self::recent::EventRecorder;
-use crate::http::{ChartSample, HistoryEvent, HistoryEventKind, HistoryJson, LiveSamplesJson};
+use crate::history::json::{
+    ChartSample, HistoryEvent, HistoryEventKind, HistoryJson, LiveSamplesJson,
+};
 use crate::lock::lock;
-use file::HistoryFileRecord;
 
 /// The number of samples that are retained: one per minute for a day.
 const SAMPLES_MAX: usize = 24 * 60;
@@ -253,7 +256,7 @@ mod tests {
             (EVENTS_MAX, HistoryEventKind::Failover)
         );
     }
-    use crate::http::HistoryEventKind;
+    use crate::history::json::HistoryEventKind;
 
     fn event(at_ms: u64, text: &str) -> HistoryEvent {
         HistoryEvent::new(at_ms, HistoryEventKind::Note, None, text.to_owned())

@@ -6,12 +6,13 @@
 //! in `announce`.
 
 mod client;
-mod history;
 mod serve;
 #[cfg(test)]
 mod tests;
 
+pub use crate::history::json::{
+    ChartSample, HistoryEvent, HistoryEventKind, HistoryJson, LiveSamplesJson,
+};
 pub use client::{FetchStatusError, fetch_status};
-pub use history::{ChartSample, HistoryEvent, HistoryEventKind, HistoryJson, LiveSamplesJson};
 pub(crate) use serve::serve_incoming;
 pub use serve::{HealthCheckError, METRICS_CONTENT_TYPE, StatusSource, router, serve};

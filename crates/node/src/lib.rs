@@ -9,10 +9,7 @@
 //! - A configuration is fully validated when it is loaded. Later code never encounters a port that
 //!   must not be exposed to the network, or timeouts with which no leader can be elected.
 //! - This crate never prints a [`quorate_types::Secret`].
-//! - Only jobs change the role of mysqld, one at a time, and never before the gate is closed. Tasks
-//!   that run concurrently with jobs monitor the server, or stop writes on a server that must be
-//!   cloned.
-//! - Only `server/writability.rs` makes the primary writable, and only after the epoch has been synced to the marker file.
+//! - The module `core` imports no feature. Its documentation lists the invariants that protect commits.
 
 mod alter;
 mod announce;
@@ -20,33 +17,23 @@ mod api;
 mod backlog;
 mod clock;
 mod connection_counter;
-mod context;
-mod control;
+mod core;
 mod follow;
 mod fresh_reads;
 mod history;
-mod hooks;
 pub mod http;
-mod identity;
-mod jobs;
-mod leader;
-mod leadership;
 mod lock;
-mod log;
 mod metrics;
 mod monitor;
 mod node;
 pub mod outcome;
 mod password_cache;
-mod peers;
+mod ports;
 mod proposal_analysis;
 mod rpc;
-mod server;
-mod serving_state;
-mod shared_state;
+mod settings;
 mod shutdown;
 mod start;
-mod state_file;
 mod tasks;
 pub mod telemetry;
 #[cfg(test)]
@@ -55,15 +42,17 @@ mod verify;
 mod view;
 mod wiring;
 
+pub use crate::core::identity::{IdentityError, RaftDirIdentity};
+pub use crate::core::peers::clients::{AdminConnection, admin_client, fetch_report};
+pub use crate::core::start::cluster_id::BootstrapError;
+pub use crate::core::start::error::StartError;
+pub use crate::core::start::existing_data::BootstrapFromDatadirError;
+pub use crate::core::start::parts::{LogOpener, NodeDependencies};
+pub use crate::core::start::recover::{
+    ForcedRecoveryError, ForcedRecoverySummary, force_new_cluster,
+};
 pub use api::probe::Probe;
-pub use identity::{IdentityError, RaftDirIdentity};
 pub use node::{Node, NodeFailure};
-pub use peers::clients::{AdminConnection, admin_client, fetch_report};
 pub use quorate_replication::CaptureOptions;
-pub use start::cluster_id::BootstrapError;
 pub use start::corrupt_log::{find_log_corruption, wait_for_primary_elsewhere};
-pub use start::error::StartError;
-pub use start::existing_data::BootstrapFromDatadirError;
-pub use start::parts::{LogOpener, NodeDependencies};
 pub use start::preflight::preflight;
-pub use start::recover::{ForcedRecoveryError, ForcedRecoverySummary, force_new_cluster};

@@ -19,24 +19,24 @@ use tokio::task::JoinSet;
 
 use crate::api::probe::Probe;
 use crate::clock::Clock;
-use crate::context::NodeContext;
-use crate::control;
+use crate::core::context::NodeContext;
+use crate::core::control;
+use crate::core::identity::{IdentityError, RaftDirIdentity};
+use crate::core::peers::addresses::AddressBook;
+use crate::core::peers::clients::PeerClients;
+use crate::core::peers::participation::LocalMembershipFlags;
+use crate::core::serving_state::ClientAdmissionState;
+use crate::core::shared_state::{NodeRoleStatus, NodeStatusChannels};
+use crate::core::start::cluster_id::ClusterFinder;
+use crate::core::start::error::StartError;
+use crate::core::start::existing_data::ExistingDatadir;
+use crate::core::start::parts::NodeDependencies;
+use crate::core::start::raft;
 use crate::history::facts::BackupTimeAndVersionStore;
 use crate::history::recent::EventRecorder;
-use crate::identity::{IdentityError, RaftDirIdentity};
 use crate::metrics::NodeMetrics;
-use crate::peers::addresses::AddressBook;
-use crate::peers::clients::PeerClients;
-use crate::peers::participation::LocalMembershipFlags;
-use crate::serving_state::ClientAdmissionState;
-use crate::shared_state::{NodeRoleStatus, NodeStatusChannels};
 use crate::start::bootstrap::{find_cluster, finish_bootstrap};
-use crate::start::cluster_id::ClusterFinder;
-use crate::start::error::StartError;
-use crate::start::existing_data::ExistingDatadir;
 use crate::start::listeners::{bind, client_port_settings, load_node_tls};
-use crate::start::parts::NodeDependencies;
-use crate::start::raft;
 use crate::wiring::{MysqldDependencies, NodeShutdownHandles, start_components};
 
 /// The capacity of role control's input channel. Role control handles inputs as fast as they

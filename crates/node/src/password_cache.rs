@@ -27,7 +27,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::{Request, Response, Status};
 use zeroize::Zeroizing;
 
-use crate::context::NodeContext;
+use crate::core::context::NodeContext;
 use crate::rpc::{RpcResult, require_node_caller, unavailable};
 pub(crate) use check::MysqlPasswordVerifier;
 pub(crate) use local_accounts::LocalAccountLookup;

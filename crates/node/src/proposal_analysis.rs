@@ -9,12 +9,12 @@ use quorate_proxy::WriteThrottle;
 use quorate_types::{Command, Epoch, FRAGMENT_FIRST, Gtid};
 use tokio::sync::watch;
 
-use crate::context::NodeContext;
-use crate::hooks::{ProposalHook, ProposalObserver};
-use crate::server::ManagedServer;
-use crate::server::statement_settings::{StatementBasedTransaction, StatementSettingsSender};
-use crate::shared_state::pending_checks::PendingConsistencyChecks;
-use crate::shared_state::views::SqlViewCache;
+use crate::core::context::NodeContext;
+use crate::core::hooks::{ProposalHook, ProposalObserver};
+use crate::core::server::ManagedServer;
+use crate::core::shared_state::pending_checks::PendingConsistencyChecks;
+use crate::core::shared_state::views::SqlViewCache;
+use crate::settings::statement_settings::{StatementBasedTransaction, StatementSettingsSender};
 
 /// Starts the analysis of the proposals in each epoch.
 pub(crate) struct ProposalAnalysis<N, H: Host> {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use quorate_proxy::{DrainStage, GateHandle, PortDrain, ProxyHandle};
 use tokio::time::{Instant, sleep};
 
-use crate::context::NodeContext;
+use crate::core::context::NodeContext;
 
 /// A node assumes that it is behind a load balancer if a health endpoint was requested within this
 /// time.

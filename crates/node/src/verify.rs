@@ -54,9 +54,9 @@ use self::error::{NotPrimaryError, ServeChecksumError, ServerQueryError};
 use self::progress::VerifyReplySender;
 use self::results::{TableComparison, TableComparisonResult, update_differing};
 use self::snapshot::ChecksumSessionFactory;
-use crate::context::NodeContext;
+use crate::core::context::NodeContext;
+use crate::core::server::ServerHandle;
 use crate::rpc::unavailable;
-use crate::server::ServerHandle;
 use crate::tasks::BackgroundTasks;
 
 /// The maximum total time for which writes to a table are blocked, both while the lock is pending

@@ -24,7 +24,7 @@ use tokio::time::{Instant, timeout};
 use super::drain_status::RecentPasses;
 use super::port_service::{read_only_problem, read_write_problem};
 use super::probe::{DRAIN_QUERY, HealthProbe, PATHS, ProbeParseError};
-use crate::context::NodeContext;
+use crate::core::context::NodeContext;
 use crate::lock::lock;
 use crate::tasks::BackgroundTasks;
 

@@ -19,7 +19,7 @@ use tokio::process::Command;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use crate::context::NodeContext;
+use crate::core::context::NodeContext;
 use crate::tasks::BackgroundTasks;
 
 /// The maximum number of events queued behind a slow hook. Further events are dropped with a

@@ -3,7 +3,7 @@
 use quorate_proxy::RoleWatch;
 use quorate_types::{ClusterView, ClusterWriteMode, NodeId, NodeView, Role};
 
-use crate::context::NodeContext;
+use crate::core::context::NodeContext;
 
 /// Returns the reason why a new client of the read-write port could not commit, if there is one.
 pub(super) fn read_write_problem(context: &NodeContext) -> Option<String> {

@@ -27,22 +27,22 @@ use crate::api::backup::BackupService;
 use crate::api::export::{BinlogExporter, ExportStreamItem};
 use crate::api::installation::{self, InstallationStream};
 use crate::api::server_check::check_server;
-use crate::context::NodeContext;
-use crate::follow::FollowHandler;
-use crate::jobs::connection_hold;
-use crate::leader::accept_errant::{ErrantGtidRecoveryError, ErrantGtidRecoveryHandler};
-use crate::leader::clone_permits::{
+use crate::core::context::NodeContext;
+use crate::core::jobs::connection_hold;
+use crate::core::leader::accept_errant::{ErrantGtidRecoveryError, ErrantGtidRecoveryHandler};
+use crate::core::leader::clone_permits::{
     ClonePermitError, ClonePermitManager, ClonePermitRequest, GrantedClonePermit,
 };
-use crate::leader::membership::{MemberJoinError, MembershipController};
-use crate::leader::switchover::{RETRY_INTERVAL, RetryBudget, Switchover, SwitchoverError};
-use crate::leadership::{LeaderLookupError, current_leader};
+use crate::core::leader::membership::{MemberJoinError, MembershipController};
+use crate::core::leader::switchover::{RETRY_INTERVAL, RetryBudget, Switchover, SwitchoverError};
+use crate::core::leadership::{LeaderLookupError, current_leader};
+use crate::core::peers::clients::AdminConnection;
+use crate::core::server::ServerHandle;
+use crate::core::server::errant::LocalErrantGtidHandler;
+use crate::follow::FollowHandler;
 use crate::password_cache::LocalAccountLookup;
-use crate::peers::clients::AdminConnection;
 use crate::rpc::{RpcResult, invalid, require_node_caller, require_same_cluster, unavailable};
-use crate::server::ServerHandle;
-use crate::server::errant::LocalErrantGtidHandler;
-use crate::server::statement_settings::AlterAndSettingsRpcService;
+use crate::settings::statement_settings::AlterAndSettingsRpcService;
 use crate::verify::{ChecksumResult, ConsistencyChecker, VerifyResult};
 use crate::view::own::LocalNodeStatusBuilder;
 use crate::view::status_stream::{self, StatusStream};

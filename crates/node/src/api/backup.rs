@@ -28,10 +28,10 @@ use tonic::{Request, Response, Status};
 
 use self::copy::BackupCopier;
 use crate::api::export::{BinlogExporter, FollowStreamItem};
-use crate::context::NodeContext;
-use crate::log::RaftLogTransactionReader;
+use crate::core::context::NodeContext;
+use crate::core::log::RaftLogTransactionReader;
+use crate::core::server::ManagedServer;
 use crate::rpc::{RpcResult, invalid, require_node_caller, require_same_cluster};
-use crate::server::ManagedServer;
 
 /// Capacity of the response channel. A message holds at most one chunk of an event, and a slow
 /// client applies backpressure here.

@@ -14,10 +14,10 @@ use quorate_wire::v1::{
 };
 use tonic::{Request, Response, Status};
 
-use crate::context::NodeContext;
+use crate::core::context::NodeContext;
+use crate::core::shared_state::scheduled_events::{EventRecord, RecordedEvent};
+use crate::core::shared_state::stored_programs::ProgramListing;
 use crate::rpc::{RpcResult, require_node_caller};
-use crate::shared_state::scheduled_events::{EventRecord, RecordedEvent};
-use crate::shared_state::stored_programs::ProgramListing;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 

@@ -28,8 +28,8 @@ use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use crate::context::NodeContext;
-use crate::server::feed::export_login;
+use crate::core::context::NodeContext;
+use crate::core::server::feed::export_login;
 
 /// Capacity of the response channel. A message holds at most one chunk of an event, and a slow
 /// client applies backpressure here.

@@ -24,10 +24,10 @@ use tonic::transport::server::Connected;
 
 use crate::api::admin::AdminService;
 use crate::api::catalog::CatalogService;
+use crate::core::peers::handshakes::accept_tls;
 use crate::fresh_reads::ReplicaCatchUpWaitService;
 use crate::outcome::service::CommitOutcomeService;
 use crate::password_cache::PasswordCacheService;
-use crate::peers::handshakes::accept_tls;
 
 /// How long in-flight requests may take to finish at shutdown.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);

@@ -11,9 +11,9 @@ use tonic::Status;
 
 use crate::api::admin::AdminService;
 use crate::api::audit::describe_requester;
-use crate::leader::membership::MemberChangeError;
-use crate::leader::switchover::{SwitchoverError, choose_target, switch_over_once};
-use crate::leadership::LeaderLookupError;
+use crate::core::leader::membership::MemberChangeError;
+use crate::core::leader::switchover::{SwitchoverError, choose_target, switch_over_once};
+use crate::core::leadership::LeaderLookupError;
 use crate::rpc::invalid;
 
 /// How long to wait for the new Raft leader to become known after a switchover.

@@ -13,8 +13,8 @@ use quorate_proxy::RoleWatch;
 use quorate_types::{ClusterView, FollowStatus, NodeId, NodeView, Role, ServiceHealth};
 use tokio::sync::watch;
 
-use crate::context::NodeContext;
-use crate::shared_state::data_disk::DataDiskUsage;
+use crate::core::context::NodeContext;
+use crate::core::shared_state::data_disk::DataDiskUsage;
 use crate::telemetry;
 
 /// Prometheus collector that reads the cluster status on every scrape.

@@ -8,8 +8,8 @@ use quorate_proxy::RoleWatch;
 use quorate_types::{ClusterView, Command, Epoch};
 use tokio::sync::watch;
 
-use crate::leadership::LeaderHandle;
-use crate::serving_state::ClientAdmissionState;
+use crate::core::leadership::LeaderHandle;
+use crate::core::serving_state::ClientAdmissionState;
 
 /// A handle for inspecting a running node from outside. The simulation uses it to check invariants.
 #[derive(Clone)]

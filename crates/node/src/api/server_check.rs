@@ -6,8 +6,8 @@ use quorate_wire::v1;
 use tokio::time::timeout;
 use tonic::Status;
 
+use crate::core::server::ServerHandle;
 use crate::rpc::unavailable;
-use crate::server::ServerHandle;
 
 /// Timeout for the check, which inspects all tables and can be slow on a large server.
 const CHECK_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(300);

@@ -7,9 +7,9 @@ use quorate_types::error_chain;
 use tokio::sync::Mutex;
 use tonic::Status;
 
-use crate::context::NodeContext;
-use crate::server::ServerHandle;
-use crate::server::connector::{ServerAccessError, with_timeout};
+use crate::core::context::NodeContext;
+use crate::core::server::ServerHandle;
+use crate::core::server::connector::{ServerAccessError, with_timeout};
 
 /// How long mysqld may take to execute the transactions that are already accepted.
 const VISIBILITY_TIMEOUT: Duration = Duration::from_secs(5);

@@ -18,11 +18,11 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 use tonic::Status;
 
-use crate::context::NodeContext;
-use crate::server::ManagedServer;
-use crate::server::connector::{ServerAccessError, with_timeout};
-use crate::server::state::MysqldProcessAndSessions;
-use crate::server::writability::WriteBlocker;
+use crate::core::context::NodeContext;
+use crate::core::server::ManagedServer;
+use crate::core::server::connector::{ServerAccessError, with_timeout};
+use crate::core::server::state::MysqldProcessAndSessions;
+use crate::core::server::writability::WriteBlocker;
 
 /// Minimum interval between restarts of a replication channel that stopped with an error. Each
 /// restart writes to mysqld's error log.

@@ -19,14 +19,14 @@ use tonic::Status;
 use super::configurator::{ExternalReplicationConfigurator, ExternalReplicationSetupError};
 use super::requests::{ClusterWriterChangeRequest, ExternalReplicationState};
 use super::source::{self, ExternalSourceGtidSamples};
-use crate::context::NodeContext;
-use crate::leadership::{
+use crate::core::context::NodeContext;
+use crate::core::leadership::{
     LEADER_STEP_TIMEOUT, LeaderHandle, MemberVersionTooOldError, require_apply_level,
 };
+use crate::core::server::ManagedServer;
+use crate::core::server::state::MysqldProcessAndSessions;
+use crate::core::shared_state::set_if_changed;
 use crate::rpc::unavailable;
-use crate::server::ManagedServer;
-use crate::server::state::MysqldProcessAndSessions;
-use crate::shared_state::set_if_changed;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Poll interval in a cluster that has never followed a source. It can be long, because the writer

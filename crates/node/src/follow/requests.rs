@@ -13,11 +13,11 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use super::comparison::{ComparisonRunner, open_current_session};
-use crate::context::NodeContext;
-use crate::leadership::{LEADER_STEP_TIMEOUT, LeaderHandle};
+use crate::core::context::NodeContext;
+use crate::core::leadership::{LEADER_STEP_TIMEOUT, LeaderHandle};
+use crate::core::server::ServerHandle;
+use crate::core::server::connector::{ServerAccessError, with_timeout};
 use crate::rpc::{invalid, unavailable};
-use crate::server::ServerHandle;
-use crate::server::connector::{ServerAccessError, with_timeout};
 
 /// Timeout for a change of the writer. It is long because a replication channel stops only after
 /// its open transactions have finished.

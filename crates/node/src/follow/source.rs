@@ -10,7 +10,7 @@ use quorate_types::{GtidSet, SourceLogin, error_chain};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::context::NodeContext;
+use crate::core::context::NodeContext;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Delay before reconnecting to the source, which counts failed logins against the client.

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use crate::http::{ChartSample, HistoryEvent};
+use crate::history::json::{ChartSample, HistoryEvent};
 
 /// The maximum number of bytes read from the history file. It is far above the normal size, and
 /// guards against an unrelated file at that path.
@@ -67,7 +67,7 @@ fn encode_lines(records: &[HistoryFileRecord]) -> Result<Vec<u8>, Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::http::HistoryEventKind;
+    use crate::history::json::HistoryEventKind;
 
     fn record(at_ms: u64) -> HistoryFileRecord {
         HistoryFileRecord::Event(HistoryEvent {

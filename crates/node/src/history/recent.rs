@@ -11,8 +11,8 @@ use quorate_wire::status_json::RecentEvent;
 use tokio::time::Instant;
 
 use crate::clock::Clock;
+use crate::history::json::{HistoryEvent, HistoryEventKind};
 use crate::history::{MetricAndEventHistory, push_bounded};
-use crate::http::{HistoryEvent, HistoryEventKind};
 use crate::lock::lock;
 
 /// The number of recent events in the status. The history retains more.

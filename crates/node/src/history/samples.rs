@@ -6,7 +6,7 @@ use std::time::Duration;
 use quorate_types::{ClusterView, NodeView, Role};
 use tokio::time::Instant;
 
-use crate::http::ChartSample;
+use crate::history::json::ChartSample;
 
 /// The interval between the samples that are retained for a day.
 pub(crate) const DAY_SAMPLE_INTERVAL: Duration = Duration::from_secs(60);

@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate_types::{ClusterView, Epoch, Members, NodeId, NodeView, Role, Standing};
 use tokio::time::Instant;
 
-use crate::http::{HistoryEvent, HistoryEventKind};
+use crate::history::json::{HistoryEvent, HistoryEventKind};
 
 /// How long a state must last to become an event. This hides the steps of a switchover, and peers
 /// that have not reported yet after a start.

@@ -9,9 +9,9 @@ use quorate_role::MysqldLifecycleState;
 use tonic::Code;
 
 use crate::api::catalog;
-use crate::monitor::runner::{CheckResult, CheckRun, PeriodicCheck};
-use crate::server::connector::ServerAccessError;
-use crate::shared_state::set_if_changed;
+use crate::core::monitor::runner::{CheckResult, CheckRun, PeriodicCheck};
+use crate::core::server::connector::ServerAccessError;
+use crate::core::shared_state::set_if_changed;
 
 /// Publishes its findings in `NodeStatusChannels::configuration_differences`.
 #[derive(Default)]

@@ -6,8 +6,8 @@ use std::time::Duration;
 use quorate_mysqld::{Host, prune_discarded};
 use quorate_net::Net;
 
-use crate::monitor::runner::{CheckResult, CheckRun, PeriodicCheck};
-use crate::shared_state::set_if_changed;
+use crate::core::monitor::runner::{CheckResult, CheckRun, PeriodicCheck};
+use crate::core::shared_state::set_if_changed;
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 

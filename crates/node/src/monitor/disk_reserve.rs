@@ -9,7 +9,7 @@ use quorate_mysqld::Host;
 use quorate_net::Net;
 use rustix::fs::FallocateFlags;
 
-use crate::monitor::runner::{CheckResult, CheckRun, PeriodicCheck};
+use crate::core::monitor::runner::{CheckResult, CheckRun, PeriodicCheck};
 
 /// The name of the file in the node directory.
 const RESERVE_FILE: &str = "reserve";

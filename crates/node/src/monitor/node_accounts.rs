@@ -13,10 +13,10 @@ use quorate_net::Net;
 use quorate_role::MysqldLifecycleState;
 use quorate_types::error_chain;
 
-use crate::context::NodeContext;
-use crate::monitor::runner::{CheckResult, CheckRun, PeriodicCheck};
-use crate::server::ManagedServer;
-use crate::server::connector::{ServerAccessError, with_timeout};
+use crate::core::context::NodeContext;
+use crate::core::monitor::runner::{CheckResult, CheckRun, PeriodicCheck};
+use crate::core::server::ManagedServer;
+use crate::core::server::connector::{ServerAccessError, with_timeout};
 
 /// The timeout for restoring the passwords. Each statement waits for a quorum.
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -17,13 +17,13 @@ use quorate_wire::v1::AccountRequest;
 use quorate_wire::v1::passwords_client::PasswordsClient;
 use tokio::time::timeout;
 
-use crate::context::NodeContext;
+use crate::core::context::NodeContext;
+use crate::core::monitor::runner::{CheckResult, CheckRun, PeriodicCheck};
+use crate::core::server::ManagedServer;
+use crate::core::server::applier::has_serving_primary;
+use crate::core::shared_state::set_if_changed;
 use crate::monitor::node_accounts::find_refused_account;
-use crate::monitor::runner::{CheckResult, CheckRun, PeriodicCheck};
 use crate::password_cache::{RESPONSE_TIMEOUT, unseal};
-use crate::server::ManagedServer;
-use crate::server::applier::has_serving_primary;
-use crate::shared_state::set_if_changed;
 
 const REMEDY: &str = "copy the current secrets file from another node, and restart this node";
 

@@ -9,10 +9,10 @@ use quorate_net::Net;
 use tokio::time::Instant;
 
 use crate::api::catalog;
-use crate::context::NodeContext;
-use crate::monitor::runner::{CheckResult, CheckRun, PeriodicCheck};
-use crate::shared_state::scheduled_events::{EventRecord, RecordedEvent};
-use crate::state_file::StateFile;
+use crate::core::context::NodeContext;
+use crate::core::monitor::runner::{CheckResult, CheckRun, PeriodicCheck};
+use crate::core::shared_state::scheduled_events::{EventRecord, RecordedEvent};
+use crate::core::state_file::StateFile;
 
 const RECORD_INTERVAL: Duration = Duration::from_secs(10);
 

@@ -17,15 +17,15 @@ use quorate_types::{Epoch, GtidSet, LogReadError, error_chain};
 use tokio::time::Instant;
 
 use crate::api::catalog;
-use crate::context::NodeContext;
-use crate::leadership::{LeadershipError, apply_committed};
-use crate::log::scan_transactions;
-use crate::monitor::runner::{CheckResult, CheckRun, PeriodicCheck};
-use crate::server::connector::ServerAccessError;
-use crate::server::state::is_same_process;
-use crate::server::{ManagedServer, SERVER_RESPONSE_TIMEOUT};
-use crate::shared_state::set_if_changed;
-use crate::shared_state::stored_programs::ProgramListing;
+use crate::core::context::NodeContext;
+use crate::core::leadership::{LeadershipError, apply_committed};
+use crate::core::log::scan_transactions;
+use crate::core::monitor::runner::{CheckResult, CheckRun, PeriodicCheck};
+use crate::core::server::connector::ServerAccessError;
+use crate::core::server::state::is_same_process;
+use crate::core::server::{ManagedServer, SERVER_RESPONSE_TIMEOUT};
+use crate::core::shared_state::set_if_changed;
+use crate::core::shared_state::stored_programs::ProgramListing;
 
 /// Listing takes seconds on a server with tens of thousands of routines and views.
 const LISTING_TIMEOUT: Duration = Duration::from_secs(60);

@@ -22,8 +22,8 @@ use tonic::{Code, Request, Response, Status};
 
 use super::cursor::TransactionMetadata;
 use super::search::{CommitOutcomeQuery, TransactionSearchResult, search};
-use crate::context::NodeContext;
-use crate::log::RaftLogTransactionReader;
+use crate::core::context::NodeContext;
+use crate::core::log::RaftLogTransactionReader;
 use crate::rpc::{RpcResult, invalid};
 
 /// Timeout for the Raft read barrier. A node that cannot reach a majority may be missing

@@ -19,10 +19,9 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Code;
 
-use super::client_host;
 use super::local_accounts::LocalAccountLookup;
-use super::{RESPONSE_TIMEOUT, random_bytes, unseal};
-use crate::context::NodeContext;
+use super::{RESPONSE_TIMEOUT, client_host, random_bytes, unseal};
+use crate::core::context::NodeContext;
 use crate::lock::lock;
 
 /// Maximum number of cached comparison results, which take about 1 MB. They are cached because each

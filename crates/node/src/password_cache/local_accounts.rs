@@ -7,8 +7,8 @@ use quorate_mysqld::{AdminSession, ClientAccount, ClientHost};
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
-use crate::server::ServerHandle;
-use crate::server::connector::ServerAccessError;
+use crate::core::server::ServerHandle;
+use crate::core::server::connector::ServerAccessError;
 
 /// Timeout for an account lookup. A running account change blocks all lookups.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);

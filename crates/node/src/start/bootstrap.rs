@@ -7,12 +7,14 @@ use quorate_storage::LogDisk;
 use quorate_types::{ClusterId, SplitMix64};
 
 use crate::announce::serve_unjoined;
-use crate::context::NodeContext;
-use crate::identity::RaftDirIdentity;
-use crate::start::auto_bootstrap::{find_cluster_or_confirm, initial_members, is_new};
-use crate::start::cluster_id::{BootstrapError, ClusterFinder};
-use crate::start::error::StartError;
-use crate::start::existing_data::{BootstrapDataFingerprint, ExistingDatadir, wait_for_leadership};
+use crate::core::context::NodeContext;
+use crate::core::identity::RaftDirIdentity;
+use crate::core::start::auto_bootstrap::{find_cluster_or_confirm, initial_members, is_new};
+use crate::core::start::cluster_id::{BootstrapError, ClusterFinder};
+use crate::core::start::error::StartError;
+use crate::core::start::existing_data::{
+    BootstrapDataFingerprint, ExistingDatadir, wait_for_leadership,
+};
 use crate::start::listeners::Listeners;
 use crate::start::waiting::UnjoinedNodeService;
 

@@ -9,10 +9,11 @@ use quorate_net::{ClusterTls, Net};
 use quorate_types::{Incarnation, Role};
 use quorate_wire::{NodeStatusReport, RaftRole};
 
-use crate::peers::clients::{admin_client, fetch_report};
-use crate::start::cluster_id::POLL_TIMEOUT;
-use crate::start::error::StartError;
-use crate::start::listeners::{bind, load_tls};
+use crate::core::peers::clients::{admin_client, fetch_report};
+use crate::core::peers::handshakes::load_tls;
+use crate::core::start::cluster_id::POLL_TIMEOUT;
+use crate::core::start::error::StartError;
+use crate::start::listeners::bind;
 use crate::start::waiting::UnjoinedNodeService;
 
 /// Returns the description of the damage if a corrupt Raft log is the cause of `error`.

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use futures_util::stream;
-use quorate_config::{Config, TlsConfig};
+use quorate_config::Config;
 use quorate_net::{
     ApplicationPortTls, ClusterTls, Endpoint, Listener, Net, TlsError, limit_pending,
     require_tls_or_loopback,
@@ -14,8 +14,9 @@ use quorate_proxy::FrontendConfig;
 
 use crate::announce::HealthListener;
 use crate::connection_counter::{ConnectionUsage, too_many_connections};
-use crate::control::ports::ApplicationListeners;
-use crate::start::error::StartError;
+use crate::core::peers::handshakes::load_tls;
+use crate::core::start::error::StartError;
+use crate::ports::ApplicationListeners;
 
 /// The bounds of each listener's limit on pending connections.
 const PENDING_MIN: usize = 16;
@@ -112,11 +113,6 @@ pub(crate) fn client_port_settings(config: &Config) -> Result<FrontendConfig, Tl
         // `start_proxy` sets this, because the default depends on the cluster.
         enforces_hosts: true,
     })
-}
-
-pub(crate) fn load_tls(config: &Config) -> Result<Option<ClusterTls>, TlsError> {
-    let load = |tls: &TlsConfig| ClusterTls::load(&tls.ca, &tls.cert, &tls.key);
-    config.tls.as_ref().map(load).transpose()
 }
 
 /// Checks that no internal listener is reachable from the network without TLS. Returns the node's

@@ -15,9 +15,9 @@ use quorate_wire::v1::CheckRequest;
 use tokio::time::timeout;
 
 use crate::api::server_check::from_reply;
-use crate::peers::clients::{admin_client, fetch_report};
-use crate::server::connector::ServerConnector;
-use crate::start::error::StartError;
+use crate::core::peers::clients::{admin_client, fetch_report};
+use crate::core::server::connector::ServerConnector;
+use crate::core::start::error::StartError;
 use crate::start::listeners::{
     certificate_problems, check_listener_security, client_port_settings,
 };

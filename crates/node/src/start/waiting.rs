@@ -30,8 +30,8 @@ use crate::announce::serve_unjoined;
 use crate::api::export::ExportStreamItem;
 use crate::api::installation::InstallationStream;
 use crate::api::metrics::waiting_node_registry;
+use crate::core::peers::handshakes::accept_tls;
 use crate::http::{HealthCheckError, StatusSource};
-use crate::peers::handshakes::accept_tls;
 use crate::rpc::RpcResult;
 use crate::start::listeners::Listeners;
 use crate::verify::{ChecksumResult, VerifyResult};
@@ -306,9 +306,9 @@ mod tests {
     use quorate_net::{Endpoint, Net, TokioNet};
 
     use super::*;
-    use crate::control::ports::ApplicationListeners;
+    use crate::core::peers::clients::admin_client;
     use crate::http::fetch_status;
-    use crate::peers::clients::admin_client;
+    use crate::ports::ApplicationListeners;
     use crate::testing::VALID_CONFIG;
 
     async fn listener() -> quorate_net::Listener {

@@ -33,7 +33,7 @@ use super::error::PostDdlConsistencyCheckError;
 use super::pending_checks::{CHECKS_FILE, scan_log_for_ddl, sync_from_primary};
 use super::results::TableComparisonResult;
 use super::{ConsistencyChecker, TABLE_ATTEMPTS, TABLE_RETRY_DELAY, with_timeout};
-use crate::shared_state::pending_checks::ConsistencyChecksSnapshot;
+use crate::core::shared_state::pending_checks::ConsistencyChecksSnapshot;
 
 /// The poll interval while a replica is known to differ.
 const FAST_POLL_INTERVAL: Duration = Duration::from_millis(50);

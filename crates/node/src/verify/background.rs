@@ -12,8 +12,10 @@ use super::error::ServerQueryError;
 use super::range_check::RangeComparisonResult;
 use super::throttle::{TableChecksumThrottle, duty_percent};
 use super::{ConsistencyChecker, OPERATION_TIMEOUT, with_listing_timeout, with_timeout};
-use crate::context::NodeContext;
-use crate::shared_state::pending_checks::{ConsistencyCheckCheckpoint, ConsistencyCheckCursor};
+use crate::core::context::NodeContext;
+use crate::core::shared_state::pending_checks::{
+    ConsistencyCheckCheckpoint, ConsistencyCheckCursor,
+};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay before a new primary starts checking, so that it first serves the clients that waited

@@ -6,7 +6,7 @@ use std::time::Duration;
 use quorate_mysqld::{AdminSessionError, Version, VersionError};
 use quorate_types::{GtidWireError, LogReadError};
 
-use crate::server::connector::ServerAccessError;
+use crate::core::server::connector::ServerAccessError;
 
 /// The error for a step that only the serving primary may run.
 #[derive(Debug, thiserror::Error)]

@@ -13,10 +13,10 @@ use quorate_mysqld::{SettingChangePosition, SettingsHistory, is_unlogged_setting
 use quorate_types::{Gtid, LogIndex, LogReadError, NodeId};
 
 use super::pending_checks::CHECKS_FILE;
-use crate::context::NodeContext;
-use crate::hooks::{DivergenceTracker, NondeterministicReplayRisks};
-use crate::log::scan_transactions;
-use crate::shared_state::pending_checks::PendingConsistencyChecks;
+use crate::core::context::NodeContext;
+use crate::core::hooks::{DivergenceTracker, NondeterministicReplayRisks};
+use crate::core::log::scan_transactions;
+use crate::core::shared_state::pending_checks::PendingConsistencyChecks;
 
 /// Records the late values of this node's server.
 pub(crate) struct LateValueTracker(pub(crate) Arc<NodeContext>);

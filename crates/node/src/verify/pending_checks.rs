@@ -4,10 +4,10 @@
 use quorate_binlog::NondeterministicChanges;
 use quorate_types::LogReadError;
 
-use crate::context::NodeContext;
-use crate::log::scan_transactions;
-use crate::shared_state::pending_checks::ConsistencyChecksSnapshot;
-use crate::state_file::StateFile;
+use crate::core::context::NodeContext;
+use crate::core::log::scan_transactions;
+use crate::core::shared_state::pending_checks::ConsistencyChecksSnapshot;
+use crate::core::state_file::StateFile;
 
 pub(super) static CHECKS_FILE: StateFile<ConsistencyChecksSnapshot> = StateFile {
     name: "to_compare.json",

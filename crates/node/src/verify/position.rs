@@ -12,7 +12,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::error::{ReadTableError, ReplicaChecksumError};
 use super::snapshot::{SnapshotPosition, TableSnapshot};
 use super::{ConsistencyChecker, with_timeout};
-use crate::server::commit_pause::{COMMIT_PAUSES, pause_commits};
+use crate::core::server::commit_pause::{COMMIT_PAUSES, pause_commits};
 
 /// How long a replica may take to pause its feed. The feeds of the others stay paused meanwhile.
 const PAUSE_TIMEOUT: Duration = Duration::from_secs(1);

@@ -12,8 +12,8 @@ use tokio::time::timeout;
 
 use super::vote::{AutoRepairBlocker, RepairAction, ServersGroupedByChecksum};
 use super::{ConsistencyChecker, with_timeout};
-use crate::context::NodeContext;
-use crate::leader::switchover::switch_over_once;
+use crate::core::context::NodeContext;
+use crate::core::leader::switchover::switch_over_once;
 
 /// The delay before a repair, which lets the other nodes learn which servers are suspect and which
 /// range to compare again.

@@ -9,7 +9,7 @@ use quorate_types::NodeId;
 use quorate_wire::v1::{ChecksumTableReply, VerifyReply};
 
 use super::snapshot::TableDigest;
-use crate::context::NodeContext;
+use crate::core::context::NodeContext;
 
 /// The maximum number of differing tables that the status lists. Every mismatch is logged
 /// regardless.

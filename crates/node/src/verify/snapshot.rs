@@ -16,9 +16,9 @@ use tokio::time::timeout;
 
 use super::error::{ChecksumError, ServerQueryError};
 use super::{OPERATION_TIMEOUT, with_timeout};
-use crate::context::NodeContext;
-use crate::server::ServerHandle;
-use crate::server::connector::ServerAccessError;
+use crate::core::context::NodeContext;
+use crate::core::server::ServerHandle;
+use crate::core::server::connector::ServerAccessError;
 
 /// The interval at which a running checksum checks whether it must be aborted, for example because
 /// it blocks another statement.

@@ -14,8 +14,9 @@ use quorate_wire::status_json::StatusJson;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
-use crate::context::NodeContext;
-use crate::control::decisions::ClusterViewEvaluator;
+use crate::core::context::NodeContext;
+use crate::core::control::decisions::ClusterViewEvaluator;
+use crate::core::shared_state::NodeRoleStatus;
 use crate::history::recent::MessageDebouncer;
 use crate::history::samples::{DAY_SAMPLE_INTERVAL, DashboardMetricsSampler, LIVE_SAMPLE_INTERVAL};
 use crate::history::timeline::EventTimeline;
@@ -24,7 +25,6 @@ use crate::http::{
     ChartSample, HealthCheckError, HistoryEvent, HistoryEventKind, HistoryJson, LiveSamplesJson,
     StatusSource,
 };
-use crate::shared_state::NodeRoleStatus;
 use crate::tasks::BackgroundTasks;
 use crate::view::blocked_features::find_outdated_nodes;
 use crate::view::followers::FollowerLogLag;

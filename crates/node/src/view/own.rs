@@ -11,11 +11,11 @@ use quorate_wire::v1::NodeStatusReply;
 use quorate_wire::{NodeStatusReport, RaftRole};
 use tokio::time::Instant;
 
-use crate::context::NodeContext;
-use crate::server::errant::append_remedy;
-use crate::server::watchdog::UNRESPONSIVE;
-use crate::shared_state::reported_state::{ReportedState, encode_late_values};
-use crate::shared_state::{NodeRoleStatus, ServerHealth};
+use crate::core::context::NodeContext;
+use crate::core::server::errant::append_remedy;
+use crate::core::server::watchdog::UNRESPONSIVE;
+use crate::core::shared_state::reported_state::{ReportedState, encode_late_values};
+use crate::core::shared_state::{NodeRoleStatus, ServerHealth};
 use crate::view::blocked_features::VERSION;
 use crate::view::commit_latency::CommitLatency;
 use crate::view::lag::{ReplicationLagTracker, ReplicationProgress};

@@ -14,10 +14,10 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use crate::context::NodeContext;
-use crate::peers::clients::AdminConnection;
-use crate::shared_state::reported_state::ReportedState;
-use crate::shared_state::status_refresh::REPORT_OVERDUE;
+use crate::core::context::NodeContext;
+use crate::core::peers::clients::AdminConnection;
+use crate::core::shared_state::reported_state::ReportedState;
+use crate::core::shared_state::status_refresh::REPORT_OVERDUE;
 use crate::tasks::BackgroundTasks;
 use crate::view::status_stream::{
     self, REPEAT_INTERVAL, REPORT_INTERVAL, STREAM_DURATION, StatusStream,

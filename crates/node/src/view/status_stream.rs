@@ -8,7 +8,7 @@ use quorate_wire::v1::{NodeStatusReply, NodeStatusRequest};
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Response, Status};
 
-use crate::peers::clients::AdminConnection;
+use crate::core::peers::clients::AdminConnection;
 
 /// The interval at which a node checks whether its status has changed.
 pub(super) const REPORT_INTERVAL: Duration = Duration::from_millis(100);

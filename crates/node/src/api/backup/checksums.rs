@@ -10,10 +10,10 @@ use quorate_types::{GtidSet, error_chain};
 use quorate_wire::v1::{CopyEnd, TableRows};
 use tokio::time::{sleep, timeout};
 
-use crate::context::NodeContext;
-use crate::server::ServerHandle;
-use crate::server::commit_pause::{COMMIT_PAUSES, pause_commits};
-use crate::server::connector::ServerAccessError;
+use crate::core::context::NodeContext;
+use crate::core::server::ServerHandle;
+use crate::core::server::commit_pause::{COMMIT_PAUSES, pause_commits};
+use crate::core::server::connector::ServerAccessError;
 
 /// How long a replica may take to apply the transactions that it received before its feed was paused.
 const CATCH_UP_WAIT_S: f64 = 30.0;

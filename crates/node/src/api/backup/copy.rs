@@ -20,10 +20,11 @@ use tonic::Status;
 use super::BackupStreamItem;
 use super::checksums::ChecksumSnapshot;
 use super::files::{self, DirListing};
-use crate::context::NodeContext;
+use crate::core::context::NodeContext;
+use crate::core::server::ServerHandle;
+use crate::core::server::clone_progress::CloneProgressPoll;
 use crate::rpc::unavailable;
-use crate::server::clone_progress::CloneProgressPoll;
-use crate::server::{ServerHandle, settings_history};
+use crate::settings::settings_history;
 
 /// Capacity of the response channel, in file chunks. It lets disk reads run slightly ahead of the
 /// network.

@@ -1,0 +1,146 @@
+//! The configuration, handles and state that all components of a node share.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use quorate_config::{Config, Secrets};
+use quorate_consensus::{AppliedState, Consensus, RaftNodeStatus};
+use quorate_mysqld::{DatadirMarker, replace_file};
+use quorate_net::ClusterTls;
+use quorate_proxy::{FrontendConfig, RoleWatch, WriteThrottle};
+use quorate_replication::{CaptureOptions, SemiSyncAckDelay};
+use quorate_role::{MysqldLifecycleState, RoleInput};
+use quorate_types::{ClusterId, ClusterView, Epoch, GtidSet, Members, NodeId, SplitMix64};
+use serde::Serialize;
+use tokio::runtime::Handle;
+use tokio::sync::mpsc;
+
+use crate::clock::Clock;
+use crate::connection_counter::ConnectionUsage;
+use crate::core::identity::RaftDirIdentity;
+use crate::core::peers::addresses::AddressBook;
+use crate::core::peers::clients::PeerClients;
+use crate::core::peers::participation::LocalMembershipFlags;
+use crate::core::serving_state::ClientAdmissionState;
+use crate::core::shared_state::NodeStatusChannels;
+use crate::history::facts::BackupTimeAndVersionStore;
+use crate::history::recent::EventRecorder;
+use crate::lock::lock;
+use crate::metrics::NodeMetrics;
+
+/// The configuration, handles and state of a running node. Every component holds an `Arc` of it.
+pub(crate) struct NodeContext {
+    pub(crate) config: Arc<Config>,
+    pub(crate) secrets: Secrets,
+    pub(crate) tls: Option<ClusterTls>,
+    pub(crate) reception: FrontendConfig,
+    pub(crate) identity: RaftDirIdentity,
+    pub(crate) cluster: ClusterId,
+    /// The MySQL version of this node's mysqld.
+    pub(crate) server_version: String,
+    pub(crate) clock: Clock,
+    pub(crate) random: SplitMix64,
+    /// The runtime for Raft, requests from Raft peers, and capture. Sharing one runtime means that
+    /// a commit wakes no other thread between capture and Raft.
+    pub(crate) raft_runtime: Handle,
+    pub(crate) capture: CaptureOptions,
+    /// The file on mysqld's disk that the disk probe rewrites periodically. `None` disables the
+    /// probe.
+    pub(crate) disk_probe: Option<PathBuf>,
+    /// The client connections on the application ports and the gate.
+    pub(crate) port_sessions: ConnectionUsage,
+    pub(crate) downloaded_mysql: Option<PathBuf>,
+    /// The machine's host name, for display only.
+    pub(crate) host_name: String,
+
+    pub(crate) consensus: Consensus,
+    pub(crate) address_book: Arc<AddressBook>,
+    pub(crate) clients: PeerClients,
+    pub(crate) participation: LocalMembershipFlags,
+    pub(crate) serving: ClientAdmissionState,
+    /// The input channel of role control, the state machine that decides the role of mysqld.
+    pub(crate) control_inputs: mpsc::Sender<RoleInput>,
+    pub(crate) ack_delay: SemiSyncAckDelay,
+    pub(crate) throttle: WriteThrottle,
+
+    pub(crate) shared: NodeStatusChannels,
+    pub(crate) recent: Arc<EventRecorder>,
+    pub(crate) memory: Arc<BackupTimeAndVersionStore>,
+    pub(crate) metrics: NodeMetrics,
+}
+
+impl NodeContext {
+    pub(crate) fn node(&self) -> NodeId {
+        self.config.node
+    }
+
+    /// Returns whether this node applies the host part of accounts to the addresses of clients.
+    pub(crate) fn enforces_hosts(&self) -> bool {
+        self.config.applications.enforces_hosts(Some(self.cluster))
+    }
+
+    pub(crate) fn applied_state(&self) -> Arc<AppliedState> {
+        self.consensus.applied_state().borrow().clone()
+    }
+
+    pub(crate) fn accepted(&self) -> Arc<GtidSet> {
+        self.consensus.applied_state().borrow().accepted.clone()
+    }
+
+    pub(crate) fn members(&self) -> Arc<Members> {
+        self.consensus.applied_state().borrow().members.clone()
+    }
+
+    pub(crate) fn raft_view(&self) -> Arc<RaftNodeStatus> {
+        self.consensus.view().borrow().clone()
+    }
+
+    /// Returns the current epoch, if this node is still the Raft leader that began it.
+    pub(crate) fn led_epoch(&self) -> Option<Epoch> {
+        let (view, epoch) = (self.raft_view(), self.applied_state().epoch);
+        epoch.filter(|epoch| view.is_leader && view.leader == Some(epoch.0.leader))
+    }
+
+    pub(crate) fn phase(&self) -> MysqldLifecycleState {
+        self.shared.control.borrow().phase.clone()
+    }
+
+    pub(crate) fn cluster_view(&self) -> Arc<ClusterView> {
+        self.serving.view().borrow().clone()
+    }
+
+    /// Returns the marker for a new data directory that this process takes ownership of.
+    pub(crate) fn new_marker(&self) -> DatadirMarker {
+        DatadirMarker {
+            cluster: self.cluster,
+            node: self.node(),
+            incarnation: self.identity.incarnation,
+            start_counter: self.identity.start_counter,
+            last_epoch: None,
+            executed: None,
+            missing_own_gtids: GtidSet::new(),
+        }
+    }
+
+    /// Writes a value of the shared state as JSON to `file` in the node's directory. The value is
+    /// read under a lock, so the last writer always stores the newest value.
+    pub(crate) fn persist_state<T: Serialize>(
+        &self,
+        file: &str,
+        description: &str,
+        read_latest: impl FnOnce(&NodeStatusChannels) -> T,
+    ) {
+        let _write_guard = quorate_mysqld::wait_for_disk(|| lock(&self.shared.state_file_lock));
+        let json = serde_json::to_vec_pretty(&read_latest(&self.shared))
+            .expect("the state is serializable as JSON");
+        let written = replace_file(&self.config.dir, file, &format!("{file}.new"), &json);
+        if let Err(error) = written {
+            tracing::warn!(%error, file, content = description, "failed to write state file");
+        }
+    }
+
+    /// Sends an input to role control. The input is dropped only if the node has stopped.
+    pub(crate) async fn notify_control(&self, input: RoleInput) {
+        let _ = self.control_inputs.send(input).await;
+    }
+}

@@ -1,0 +1,174 @@
+//! The copy step of a clone: runs MySQL's `CLONE` on a scratch mysqld and reports its progress.
+
+use std::convert::Infallible;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use quorate_mysqld::{CloneProgress, CloneTempDir, Host, Signal};
+use quorate_net::{Endpoint, Net};
+use quorate_proxy::{CloneTunnel, CloneTunnelError};
+use quorate_types::NodeId;
+use tokio::time::Instant;
+
+use super::donor::DonorReplicationState;
+use super::isolated_server::TempCloneServerConfig;
+use super::progress::CloneProgressCounter;
+use crate::core::jobs::{CloneError, JobError, JobRunner};
+use crate::core::leader::clone_permits::{GrantedClonePermit, stall_timeout};
+use crate::core::server::clone_progress::CloneProgressPoll;
+use crate::lock::lock;
+
+const PROGRESS_POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// A new copy fails if the donor's gate is unreachable and no data has arrived for this long.
+const DONOR_UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(5);
+
+impl<N: Net, H: Host> JobRunner<N, H> {
+    /// Runs `CLONE` on a scratch mysqld, which connects to the donor through the donor's gate.
+    /// Returns the donor's state before and after the copy.
+    pub(super) async fn copy_from_donor(
+        &self,
+        host: &H,
+        isolated: &TempCloneServerConfig<N>,
+        permit: GrantedClonePermit,
+        progress: &CloneProgressCounter,
+    ) -> Result<[DonorReplicationState; 2], JobError> {
+        self.set_progress("starting a temporary mysqld for the clone");
+        let scratch = host.sibling(CloneTempDir::Scratch);
+        scratch.create_datadir().await?;
+        let process = isolated.start(&scratch).await?;
+        let mut session = isolated.root_session(&scratch, &process).await?;
+        let any_port = Endpoint::Tcp("127.0.0.1:0".to_owned());
+        let listener = isolated.net.listen(&any_port).await;
+        let listener = listener.map_err(CloneError::Listen)?;
+        let port = listener.local.port().unwrap_or_default();
+        let tunnel = CloneTunnel {
+            net: isolated.net.clone(),
+            tls: self.context.tls.clone(),
+            cluster: self.context.cluster,
+            recipient: self.context.node(),
+            donor: permit.donor,
+            gate: self.context.address_book.gate(permit.donor),
+            received: progress.byte_counter(),
+            failure: Arc::default(),
+        };
+        let failure = tunnel.failure.clone();
+        self.set_progress(&format!("cloning from node {}", permit.donor));
+        progress.set_waiting_for_donor(true);
+        progress.extend_copy_end(self.recipient.total_log_bytes());
+        let (password, target) = (
+            &self.context.secrets.clone,
+            host.sibling(CloneTempDir::Cloned),
+        );
+        let copy = async {
+            let started_at = Instant::now();
+            let before = DonorReplicationState::query(&isolated.net, port, password).await?;
+            let target = target.datadir();
+            session.clone_into(port, password, target).await?;
+            // One failed query must not cost the complete copy.
+            let deadline =
+                Instant::now() + stall_timeout(DONOR_UNREACHABLE_TIMEOUT, started_at.elapsed());
+            loop {
+                match DonorReplicationState::query(&isolated.net, port, password).await {
+                    Err(_) if Instant::now() < deadline => {
+                        tokio::time::sleep(PROGRESS_POLL_INTERVAL).await
+                    }
+                    after => return Ok([before, after?]),
+                }
+            }
+        };
+        let copied = tokio::select! {
+            biased;
+            copied = copy => copied,
+            reason = wait_for_donor_loss(progress, &failure) => Err(reason),
+            never = self.publish_progress(isolated, permit.donor, progress) => match never {},
+            () = tunnel.run(listener) => Err(CloneError::TunnelClosed.into()),
+        };
+        progress.set_waiting_for_donor(false);
+        scratch.signal(&process, Signal::Kill)?;
+        scratch.wait_for_exit(&process).await;
+        copied.map_err(|error| {
+            // Prefer the tunnel's error, because mysqld only sees a closed connection.
+            let reason = lock(&failure).take();
+            reason.map_or(error, |reason| CloneError::Tunnel(reason).into())
+        })
+    }
+
+    /// Publishes the progress of the copy in the status, and to the Raft leader.
+    async fn publish_progress(
+        &self,
+        isolated: &TempCloneServerConfig<N>,
+        donor: NodeId,
+        progress: &CloneProgressCounter,
+    ) -> Infallible {
+        let mut poll = CloneProgressPoll::default();
+        loop {
+            tokio::time::sleep(PROGRESS_POLL_INTERVAL).await;
+            let connect = isolated.connector.root_session(&isolated.net);
+            let Some(stage) = poll.read(connect).await else {
+                continue;
+            };
+            progress.set_waiting_for_donor(!stage.is_syncing_locally());
+            if stage.includes_new_transactions() {
+                progress.extend_copy_end(self.recipient.total_log_bytes());
+            }
+            let job_progress = &self.context.shared.job_progress;
+            job_progress.send_replace(format_progress(donor, &stage));
+        }
+    }
+}
+
+/// Returns an error once the donor's gate is unreachable, and no data has arrived for too long.
+async fn wait_for_donor_loss(
+    progress: &CloneProgressCounter,
+    failure: &Mutex<Option<CloneTunnelError>>,
+) -> JobError {
+    let started_at = Instant::now();
+    let (mut received, mut received_at) = (0, started_at);
+    loop {
+        tokio::time::sleep(PROGRESS_POLL_INTERVAL).await;
+        if progress.received_bytes() != received {
+            (received, received_at) = (progress.received_bytes(), Instant::now());
+        }
+        let limit = stall_timeout(DONOR_UNREACHABLE_TIMEOUT, received_at - started_at);
+        if let Some(reason) = lock(failure).clone()
+            && received_at.elapsed() >= limit
+        {
+            return CloneError::Tunnel(reason).into();
+        }
+    }
+}
+
+fn format_progress(donor: NodeId, progress: &CloneProgress) -> String {
+    let mib = |bytes: u64| bytes >> 20;
+    let CloneProgress {
+        stage,
+        copied_bytes,
+        estimated_bytes,
+    } = progress;
+    let stage = stage.to_lowercase();
+    format!(
+        "cloning from node {donor}: {} of {} MiB {stage}",
+        mib(*copied_bytes),
+        mib(*estimated_bytes),
+    )
+    .trim_end()
+    .to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn formats_clone_progress() {
+        let clone_progress = CloneProgress {
+            stage: "FILE COPY".to_owned(),
+            copied_bytes: 45 << 20,
+            estimated_bytes: 120 << 20,
+        };
+        assert_eq!(
+            format_progress(NodeId(2), &clone_progress),
+            "cloning from node 2: 45 of 120 MiB file copy"
+        );
+    }
+}

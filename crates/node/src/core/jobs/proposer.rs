@@ -1,0 +1,26 @@
+//! Passes capture's transactions to Raft.
+
+use std::sync::Arc;
+
+use quorate_consensus::Consensus;
+use quorate_replication::Propose;
+use quorate_types::{Command, Epoch, ProposalOutcome};
+use tokio::sync::oneshot;
+
+use crate::core::hooks::ProposalObserver;
+
+/// Submits the Raft proposals of one epoch. They are appended only by the leader that began the
+/// epoch.
+#[derive(Clone)]
+pub(super) struct RaftProposalSubmitter {
+    pub(super) consensus: Consensus,
+    pub(super) epoch: Epoch,
+    pub(super) observer: Arc<dyn ProposalObserver>,
+}
+
+impl Propose for RaftProposalSubmitter {
+    async fn propose(&self, command: Command) -> oneshot::Receiver<ProposalOutcome> {
+        self.observer.before_proposal(&command).await;
+        self.consensus.propose(self.epoch.0.leader, command).await
+    }
+}

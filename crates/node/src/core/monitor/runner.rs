@@ -1,0 +1,122 @@
+//! Runs the periodic checks of mysqld.
+//!
+//! Each check has a task and a session of its own, so a slow check delays no other. The session is
+//! opened only if the check asks for it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use quorate_mysqld::{AdminSession, Host};
+use quorate_net::Net;
+use quorate_role::MysqldLifecycleState;
+use quorate_types::error_chain;
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+
+use crate::core::context::NodeContext;
+use crate::core::server::ManagedServer;
+use crate::core::server::connector::ServerAccessError;
+use crate::tasks::BackgroundTasks;
+
+/// The result of one run. After an error, the runner closes the session of the check.
+pub(crate) type CheckResult = Result<(), ServerAccessError>;
+
+/// A check that is repeated for the lifetime of the node.
+pub(crate) trait PeriodicCheck<N: Net, H: Host>: Send + 'static {
+    /// The name of the check in the log.
+    const NAME: &'static str;
+    /// The approximate pause before each run.
+    const INTERVAL: Duration;
+    /// The time after which a run is cancelled and counts as failed. It includes the login.
+    const TIMEOUT: Option<Duration> = None;
+    /// Whether the check also runs at once when the node starts and when the mysqld process changes.
+    const RUNS_ON_PROCESS_CHANGE: bool = false;
+
+    /// Returns whether the check runs in `phase`. In other phases it has no session.
+    fn runs_in(_phase: &MysqldLifecycleState) -> bool {
+        true
+    }
+
+    /// Called instead of [`Self::run`] in the phases in which the check does not run.
+    fn reset(&mut self) {}
+
+    /// Runs the check once. The phase may change meanwhile, and mysqld may not be running.
+    fn run(&mut self, run: CheckRun<'_, N, H>) -> impl Future<Output = CheckResult> + Send;
+}
+
+/// The handles for one run of a check.
+pub(crate) struct CheckRun<'a, N, H: Host> {
+    pub(crate) context: &'a NodeContext,
+    pub(crate) server: &'a ManagedServer<N, H>,
+    session: &'a mut Option<AdminSession>,
+}
+
+impl<N: Net, H: Host> CheckRun<'_, N, H> {
+    /// Returns the session of the check, which stays open between runs. Logs in if there is none.
+    pub(crate) async fn session(&mut self) -> Result<&mut AdminSession, ServerAccessError> {
+        let session = self.server.reuse_or_connect(self.session.take()).await?;
+        Ok(self.session.insert(session))
+    }
+
+    pub(crate) fn has_session(&self) -> bool {
+        self.session.is_some()
+    }
+
+    pub(crate) fn close_session(&mut self) {
+        *self.session = None;
+    }
+}
+
+/// Starts periodic checks as background tasks of the node.
+pub(crate) struct CheckRunner<'a, N, H: Host> {
+    pub(crate) context: &'a Arc<NodeContext>,
+    pub(crate) server: &'a Arc<ManagedServer<N, H>>,
+    pub(crate) tasks: &'a mut BackgroundTasks,
+}
+
+impl<N: Net, H: Host> CheckRunner<'_, N, H> {
+    pub(crate) fn spawn(&mut self, check: impl PeriodicCheck<N, H>) {
+        let (context, server) = (self.context.clone(), self.server.clone());
+        self.tasks.spawn(repeat(check, context, server));
+    }
+}
+
+async fn repeat<N: Net, H: Host, C: PeriodicCheck<N, H>>(
+    mut check: C,
+    context: Arc<NodeContext>,
+    server: Arc<ManagedServer<N, H>>,
+) {
+    let mut session = None;
+    let mut running = server.running.subscribe();
+    running.mark_changed();
+    loop {
+        let due = context.clock.aligned_deadline(Instant::now(), C::INTERVAL);
+        match C::RUNS_ON_PROCESS_CHANGE {
+            true => drop(timeout_at(due, running.changed()).await),
+            false => sleep_until(due).await,
+        }
+        if !C::runs_in(&context.phase()) {
+            session = None;
+            check.reset();
+            continue;
+        }
+        let run = CheckRun {
+            context: &context,
+            server: &server,
+            session: &mut session,
+        };
+        let run = check.run(run).boxed();
+        let result = match C::TIMEOUT {
+            Some(limit) => match timeout(limit, run).await {
+                Ok(result) => result,
+                Err(_) => Err(ServerAccessError::Timeout("the check", limit)),
+            },
+            None => run.await,
+        };
+        if let Err(error) = result {
+            let (check, error) = (C::NAME, error_chain(&error));
+            tracing::debug!(check, error, "periodic check of mysqld failed");
+            session = None;
+        }
+    }
+}

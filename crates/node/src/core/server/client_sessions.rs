@@ -1,0 +1,202 @@
+//! Inspects and controls the client sessions in mysqld on behalf of the gate.
+//!
+//! The gate lists open transactions, stops the statements of sessions that were disconnected when the
+//! lease expired, and kills the sessions of a dead node.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use quorate_mysqld::{AdminSession, AdminSessionError, OpenTransaction};
+use quorate_net::{Net, TlsInterceptor};
+use quorate_proxy::{
+    ConnectionClass, ConnectionPermit, MysqldNotAcceptingClientsError, MysqldSessionControl,
+};
+use quorate_types::error_chain;
+use tokio::sync::Mutex;
+use tokio::time::{Instant, sleep};
+
+use crate::core::server::connection_limit::ConnectionLimiter;
+use crate::core::server::connector::{ServerAccessError, ServerConnector, with_timeout};
+use crate::core::server::login_probe::LoginProbe;
+use crate::core::server::variables::ServerVariables;
+
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// InnoDB refreshes its transaction list only after nobody has read it for 100 ms.
+const TRX_LIST_RETRY_INTERVAL: Duration = Duration::from_millis(110);
+
+/// Queries and controls mysqld's client sessions, through one control session that is opened on
+/// demand.
+pub(crate) struct ClientSessions<N> {
+    net: N,
+    connector: ServerConnector,
+    variables: ServerVariables,
+    login_probe: LoginProbe<N>,
+    pub(crate) limiter: ConnectionLimiter,
+    session: Mutex<Option<AdminSession>>,
+    /// The last list of open transactions, and the time it was requested. The lock is held during a
+    /// query, because two alternating readers would keep InnoDB from refreshing the list.
+    transactions: Mutex<Option<(Instant, Arc<[OpenTransaction]>)>>,
+}
+
+impl<N: Net> ClientSessions<N> {
+    pub(crate) fn new(
+        net: N,
+        connector: ServerConnector,
+        variables: ServerVariables,
+        login_probe: LoginProbe<N>,
+    ) -> Self {
+        Self {
+            net,
+            connector,
+            limiter: ConnectionLimiter::new(variables.clone()),
+            variables,
+            login_probe,
+            session: Mutex::default(),
+            transactions: Mutex::default(),
+        }
+    }
+
+    /// Runs `query` on the control session, with a timeout. A session whose query was cancelled
+    /// is not reused.
+    async fn with_session<T>(
+        &self,
+        query: impl AsyncFnOnce(&mut AdminSession) -> Result<T, AdminSessionError>,
+    ) -> Result<T, ServerAccessError> {
+        let mut cached = self.session.lock().await;
+        let run = async {
+            let mut reusable = cached.take();
+            // A promotion closes all sessions, so check that this one is still alive.
+            if let Some(session) = &mut reusable
+                && session.probe().await.is_err()
+            {
+                reusable = None;
+            }
+            let mut session = match reusable {
+                Some(session) => session,
+                None => self.connector.control_session(&self.net).await?,
+            };
+            let result = query(&mut session).await?;
+            *cached = Some(session);
+            Ok(result)
+        };
+        with_timeout("a query about client sessions", RESPONSE_TIMEOUT, run).await
+    }
+
+    /// Returns the transactions that are open at some point after the call. Retries until mysqld
+    /// returns a fresh list.
+    pub(crate) async fn open_transactions(&self) -> Arc<[OpenTransaction]> {
+        let called_at = Instant::now();
+        let mut last = self.transactions.lock().await;
+        if let Some((requested_at, transactions)) = &*last
+            && *requested_at > called_at
+        {
+            return transactions.clone();
+        }
+        loop {
+            let requested_at = Instant::now();
+            let query = async |session: &mut AdminSession| session.open_transactions().await;
+            match self.with_session(query).await {
+                Ok(Some(transactions)) => {
+                    let transactions: Arc<[_]> = transactions.into();
+                    *last = Some((requested_at, transactions.clone()));
+                    return transactions;
+                }
+                // The list is stale because it was read very recently, possibly by this task.
+                Ok(None) => {}
+                Err(error) => {
+                    tracing::debug!(
+                        error = %error_chain(&error),
+                        "failed to list open transactions"
+                    )
+                }
+            }
+            sleep(TRX_LIST_RETRY_INTERVAL).await;
+        }
+    }
+}
+
+impl<N: Net> MysqldSessionControl for ClientSessions<N> {
+    fn stop_statement(&self, id: u32) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let stop = async |session: &mut AdminSession| session.kill_query(id.into()).await;
+            while let Err(error) = self.with_session(stop).await {
+                tracing::debug!(
+                    id,
+                    error = %error_chain(&error),
+                    "failed to stop a session's statement"
+                );
+                sleep(RETRY_INTERVAL).await;
+            }
+        })
+    }
+
+    fn kill_session(&self, id: u32) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let kill =
+                async |session: &mut AdminSession| session.kill_client_session(id.into()).await;
+            if let Err(error) = self.with_session(kill).await {
+                tracing::debug!(id, error = %error_chain(&error), "failed to kill a session");
+            }
+        })
+    }
+
+    fn stop_all_statements(&self) -> BoxFuture<'_, ()> {
+        async {
+            let stop = async |session: &mut AdminSession| session.kill_client_statements().await;
+            match self.with_session(stop).await {
+                Ok(0) => {}
+                Ok(count) => tracing::info!(count, "stopped running client statements"),
+                // Usually mysqld has exited, which ended the statements too.
+                Err(error) => tracing::debug!(
+                    error = %error_chain(&error),
+                    "failed to stop client statements"
+                ),
+            }
+        }
+        .boxed()
+    }
+
+    fn may_commit(&self, id: u32) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
+            let open = self.open_transactions().await;
+            let mut open = open.iter();
+            open.any(|txn| txn.session == u64::from(id) && !txn.is_rolling_back)
+        })
+    }
+
+    fn check_accepts_clients(&self) -> BoxFuture<'_, Result<(), MysqldNotAcceptingClientsError>> {
+        Box::pin(async {
+            if self
+                .limiter
+                .reserve(ConnectionClass::Reader)
+                .await
+                .is_none()
+            {
+                return Err(MysqldNotAcceptingClientsError::new("Too many connections"));
+            }
+            let checked = self.login_probe.check().await;
+            checked.map_err(MysqldNotAcceptingClientsError::new)
+        })
+    }
+
+    fn reserve_connection(
+        &self,
+        class: ConnectionClass,
+    ) -> BoxFuture<'_, Option<ConnectionPermit>> {
+        Box::pin(async move { Some(Box::new(self.limiter.reserve(class).await?) as _) })
+    }
+
+    fn load_server_tls(&self) -> io::Result<TlsInterceptor> {
+        // The certificate and key paths may be relative to the data directory.
+        let datadir = PathBuf::from(self.variables.get("datadir").unwrap_or_default());
+        let file = |name| self.variables.get(name).map(|file| datadir.join(file));
+        let files = file("ssl_cert").zip(file("ssl_key"));
+        let (certificate, key) = files.ok_or(io::ErrorKind::NotFound)?;
+        TlsInterceptor::load(&certificate, &key).map_err(io::Error::other)
+    }
+}

@@ -1,0 +1,162 @@
+//! Limits the client connections that the gate opens to mysqld.
+//!
+//! Some of `max_connections` is reserved for the node. Otherwise the node could not monitor or promote a server that is
+//! full of client sessions. Administrators get a few of these, and a new primary keeps room for the sessions of the
+//! previous one.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use quorate_proxy::ConnectionClass;
+use tokio::time::{Instant, sleep};
+
+use crate::connection_counter::{ConnectionCounter, ConnectionSlot, ConnectionUsage};
+use crate::core::server::variables::ServerVariables;
+use crate::lock::lock;
+
+/// The number of connections reserved for the node. It normally uses ten, and temporarily more for
+/// a failover, a clone, a backup or a consistency check.
+const RESERVED_CONNECTIONS: usize = 20;
+/// One in this many reserved connections is available to administrators.
+const ADMINISTRATOR_SHARE: usize = 5;
+/// A new primary stops expecting sessions when none has arrived for this long. Idle sessions start after a second.
+const MIGRATION_PAUSE_MAX: Duration = Duration::from_secs(2);
+/// How long a new client waits for a connection that is kept for a migrating session.
+const NEW_CLIENT_WAIT_MAX: Duration = Duration::from_millis(2500);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// A primary closes its connections before it reports another role, so its count is remembered for this long.
+const PEAK_MEMORY: Duration = Duration::from_secs(3);
+
+#[derive(Clone)]
+pub(crate) struct ConnectionLimiter {
+    variables: ServerVariables,
+    clients: ConnectionCounter,
+    administrators: ConnectionCounter,
+    expected: Arc<Mutex<ExpectedSessions>>,
+}
+
+/// The sessions of the previous primary that may still migrate to this server.
+#[derive(Debug, Default)]
+struct ExpectedSessions {
+    count: usize,
+    reported_at: Option<Instant>,
+    /// When this server, as the primary, was first asked for a connection or last received such a session.
+    active_at: Option<Instant>,
+}
+
+impl ExpectedSessions {
+    fn remaining(&mut self) -> usize {
+        if self.active_at.get_or_insert_with(Instant::now).elapsed() >= MIGRATION_PAUSE_MAX {
+            self.count = 0;
+        }
+        self.count
+    }
+}
+
+impl ConnectionLimiter {
+    pub(crate) fn new(variables: ServerVariables) -> Self {
+        Self {
+            variables,
+            clients: ConnectionCounter::default(),
+            administrators: ConnectionCounter::default(),
+            expected: Arc::default(),
+        }
+    }
+
+    /// Returns how many connections clients may use, and how many are reserved. If `max_connections` is small, at most
+    /// half of it is reserved.
+    fn limits(&self) -> Option<(usize, usize)> {
+        let total: usize = self.variables.get("max_connections")?.parse().ok()?;
+        let reserved = RESERVED_CONNECTIONS.min(total / 2);
+        Some((total - reserved, reserved))
+    }
+
+    pub(crate) fn usage(&self) -> ConnectionUsage {
+        ConnectionUsage {
+            counter: self.clients.clone(),
+            max: self.limits().map(|(clients, _)| clients),
+        }
+    }
+
+    /// Records the number of connections that the primary, which is another node, currently reports.
+    pub(crate) fn on_primary_report(&self, count: usize) {
+        let mut expected = lock(&self.expected);
+        let is_recent = expected
+            .reported_at
+            .is_some_and(|at| at.elapsed() < PEAK_MEMORY);
+        if count >= expected.count || !is_recent {
+            (expected.count, expected.reported_at) = (count, Some(Instant::now()));
+        }
+        expected.active_at = None;
+    }
+
+    pub(crate) async fn reserve(&self, class: ConnectionClass) -> Option<ConnectionSlot> {
+        let (limit, reserved) = self.limits().unwrap_or((usize::MAX, 0));
+        match class {
+            ConnectionClass::Reader => {}
+            ConnectionClass::Administrator => {
+                return self
+                    .administrators
+                    .try_acquire(reserved.div_ceil(ADMINISTRATOR_SHARE));
+            }
+            ConnectionClass::Migrating => {
+                let mut expected = lock(&self.expected);
+                expected.count = expected.remaining().saturating_sub(1);
+                expected.active_at = Some(Instant::now());
+            }
+            ConnectionClass::New => {
+                let deadline = Instant::now() + NEW_CLIENT_WAIT_MAX;
+                loop {
+                    let kept = lock(&self.expected).remaining();
+                    let (open, available) = (self.clients.open(), limit.saturating_sub(kept));
+                    if open < available || open >= limit || Instant::now() >= deadline {
+                        return self.clients.try_acquire(available);
+                    }
+                    sleep(POLL_INTERVAL).await;
+                }
+            }
+        }
+        self.clients.try_acquire(limit)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ConnectionClass::{Administrator, Migrating, New};
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    fn limiter(max_connections: &str) -> ConnectionLimiter {
+        let variables = ServerVariables::default();
+        let setting = ("max_connections".to_owned(), max_connections.to_owned());
+        variables.store(Arc::new([setting].into()));
+        ConnectionLimiter::new(variables)
+    }
+
+    #[tokio::test]
+    async fn only_administrators_get_reserved_connections() {
+        assert_eq!(limiter("1000").usage().max, Some(980));
+        let limiter = limiter("2");
+        let first = limiter.reserve(New).await.unwrap();
+        assert!(limiter.reserve(New).await.is_none());
+        let _administrator = limiter.reserve(Administrator).await.unwrap();
+        assert!(limiter.reserve(Administrator).await.is_none());
+        drop(first);
+        assert!(limiter.reserve(New).await.is_some());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn new_clients_wait_until_migrations_have_stopped() {
+        let limiter = limiter("6");
+        limiter.on_primary_report(2);
+        limiter.on_primary_report(0);
+        let _spare = limiter.reserve(New).now_or_never().flatten().unwrap();
+        assert!(limiter.reserve(New).now_or_never().is_none());
+        sleep(Duration::from_secs(1)).await;
+        let _migrated = limiter.reserve(Migrating).await.unwrap();
+        let migrated_at = Instant::now();
+        assert!(limiter.reserve(New).await.is_some());
+        assert_eq!(migrated_at.elapsed(), MIGRATION_PAUSE_MAX);
+    }
+}

@@ -1,0 +1,204 @@
+//! The watchdog: has mysqld killed and restarted when it stops responding.
+//!
+//! A kill is useful only if another server can take over. Otherwise it turns a short stall into a crash recovery, and
+//! may cost the last usable server, so the watchdog then waits much longer.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_config::TimingConfig;
+use quorate_mysqld::{AdminSession, Host};
+use quorate_net::Net;
+use quorate_role::{MysqldHealthEvent, MysqldLifecycleState, RoleInput};
+use tokio::time::{Instant, sleep};
+
+use crate::core::context::NodeContext;
+use crate::core::server::state::is_same_process;
+use crate::core::server::successor::has_successor;
+use crate::core::server::{ManagedServer, SERVER_RESPONSE_TIMEOUT};
+use crate::core::shared_state::set_if_changed;
+
+/// The status message of a server that neither responds to pings nor commits.
+pub(crate) const UNRESPONSIVE: &str = "mysqld is not responding";
+
+/// A hung replica blocks no writes, so its ping interval and timeout are this many times longer.
+const REPLICA_FACTOR: u32 = 10;
+/// The timeout is this many times longer while no other server can take over.
+const LAST_SERVER_FACTOR: u32 = 60;
+
+/// Measures a stall, leaving out the time in which the sidecar itself did not run.
+///
+/// When the whole machine was frozen, mysqld had no chance to respond either.
+#[derive(Debug)]
+struct StallTimer {
+    elapsed: Duration,
+    ticked_at: Instant,
+}
+
+impl StallTimer {
+    fn new(now: Instant) -> Self {
+        Self {
+            elapsed: Duration::ZERO,
+            ticked_at: now,
+        }
+    }
+
+    /// Returns the length of the stall. The caller ticks once per `interval`.
+    fn tick(&mut self, interval: Duration, now: Instant) -> Duration {
+        self.elapsed += now.duration_since(self.ticked_at).min(interval * 2);
+        self.ticked_at = now;
+        self.elapsed
+    }
+}
+
+/// Returns the length of a stall after which mysqld is killed.
+fn kill_timeout(
+    timing: &TimingConfig,
+    phase: &MysqldLifecycleState,
+    has_successor: bool,
+) -> Duration {
+    let factor = match phase {
+        _ if !has_successor => LAST_SERVER_FACTOR,
+        MysqldLifecycleState::Replica => REPLICA_FACTOR,
+        _ => 1,
+    };
+    timing.probe_timeout * factor
+}
+
+/// Pings mysqld on a dedicated session, which cannot queue behind a commit that waits for its ACK.
+pub(crate) async fn watch<N: Net, H: Host>(
+    context: Arc<NodeContext>,
+    server: Arc<ManagedServer<N, H>>,
+) {
+    let interval = context.config.timing.probe_interval;
+    let mut session: Option<AdminSession> = None;
+    let mut pinged_at = Instant::now();
+    loop {
+        context.clock.sleep_aligned(interval).await;
+        let Some(process) = watched_process(&context, &server) else {
+            session = None;
+            continue;
+        };
+        let is_replica = context.phase() == MysqldLifecycleState::Replica;
+        if is_replica && pinged_at.elapsed() < interval * (REPLICA_FACTOR - 1) {
+            continue;
+        }
+        pinged_at = Instant::now();
+        session = tokio::select! {
+            biased;
+            session = ping(&server, session.take(), interval) => Some(session),
+            () = wait_for_hang(&context, &server, &process) => None,
+        };
+        set_if_changed(&context.shared.unresponsive, false);
+    }
+}
+
+/// Returns the mysqld process, unless a job is starting, replacing or stopping it.
+fn watched_process<N: Net, H: Host>(
+    context: &NodeContext,
+    server: &ManagedServer<N, H>,
+) -> Option<Arc<H::Process>> {
+    match context.phase() {
+        MysqldLifecycleState::Repairing { .. }
+        | MysqldLifecycleState::MustClone { .. }
+        | MysqldLifecycleState::Stopping => None,
+        _ => server.ready_process(),
+    }
+}
+
+/// Returns the session once mysqld has responded to a ping. Reconnects after errors.
+async fn ping<N: Net, H: Host>(
+    server: &ManagedServer<N, H>,
+    mut cached: Option<AdminSession>,
+    retry_interval: Duration,
+) -> AdminSession {
+    loop {
+        if let Ok(mut session) = server.reuse_or_connect(cached.take()).await
+            && session.probe().await.is_ok()
+        {
+            return session;
+        }
+        sleep(retry_interval).await;
+    }
+}
+
+/// Runs while a ping is outstanding. Returns after reporting the hang, or when `process` is no longer watched.
+async fn wait_for_hang<N: Net, H: Host>(
+    context: &NodeContext,
+    server: &ManagedServer<N, H>,
+    process: &Arc<H::Process>,
+) {
+    let timing = &context.config.timing;
+    let mut timer = StallTimer::new(Instant::now());
+    let mut accepted = context.accepted();
+    let mut has_warned = false;
+    loop {
+        sleep(timing.probe_interval).await;
+        if !is_same_process(Some(process), watched_process(context, server).as_ref()) {
+            return;
+        }
+        let phase = context.phase();
+        let before = std::mem::replace(&mut accepted, context.accepted());
+        if matches!(
+            phase,
+            MysqldLifecycleState::Primary { .. } | MysqldLifecycleState::Draining { .. }
+        ) && before != accepted
+        {
+            // A primary that commits is overloaded, not hung.
+            timer = StallTimer::new(Instant::now());
+        }
+        let stall = timer.tick(timing.probe_interval, Instant::now());
+        set_if_changed(
+            &context.shared.unresponsive,
+            stall >= SERVER_RESPONSE_TIMEOUT,
+        );
+        let has_successor = has_successor(&context.cluster_view(), context.node());
+        // On an overloaded machine, mysqld gets as much extra time as the Raft leader.
+        let backoff = context.consensus.election_backoff();
+        let timeout = kill_timeout(timing, &phase, has_successor) + backoff;
+        if stall >= timeout {
+            tracing::warn!(?timeout, "{UNRESPONSIVE}");
+            context
+                .notify_control(RoleInput::Server(MysqldHealthEvent::Unresponsive))
+                .await;
+            return;
+        }
+        if stall >= kill_timeout(timing, &phase, true) + backoff && !has_warned {
+            has_warned = true;
+            tracing::warn!(
+                ?timeout,
+                "mysqld is not responding, but no other server can take over; delaying its restart"
+            );
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::epoch;
+
+    #[test]
+    fn timer_leaves_out_time_in_which_the_sidecar_was_frozen() {
+        let (start, ms) = (Instant::now(), Duration::from_millis);
+        let mut timer = StallTimer::new(start);
+        let stalls = [100, 210, 30_000, 30_100].map(|at| timer.tick(ms(100), start + ms(at)));
+        assert_eq!(stalls, [100, 210, 410, 510].map(ms));
+    }
+
+    #[test]
+    fn last_server_gets_the_longest_timeout_in_every_phase() {
+        let epoch = epoch(1, 1, 1);
+        let advanced_at = Duration::ZERO;
+        for (phase, usual_s) in [
+            (MysqldLifecycleState::Primary { epoch }, 1),
+            (MysqldLifecycleState::Promoting { epoch, advanced_at }, 1),
+            (MysqldLifecycleState::Demoting { epoch }, 1),
+            (MysqldLifecycleState::Replica, 10),
+        ] {
+            let timeout = |successor| kill_timeout(&TimingConfig::default(), &phase, successor);
+            let timeouts_s = [true, false].map(|successor| timeout(successor).as_secs());
+            assert_eq!(timeouts_s, [usual_s, 60], "{phase:?}");
+        }
+    }
+}

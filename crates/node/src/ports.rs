@@ -1,0 +1,245 @@
+//! Starts the proxy ports that applications connect to, and the gate in front of the local mysqld.
+
+mod account_list;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use quorate_binlog::TransactionChangeSummary;
+use quorate_config::HostRestrictions;
+use quorate_consensus::Consensus;
+use quorate_mysqld::Host;
+use quorate_net::{Endpoint, Listener, Net};
+use quorate_proxy::{
+    CommitOutcomes, FrontendConfig, Gate, GateAddressResolver, GateDependencies, GateHandle,
+    GateHostSettings, LoggedCommit, OnlineSchemaChanges, PeerContacts, PeerPermissions, Proxy,
+    ProxyDependencies, ProxyHandle, ProxySettings,
+};
+use quorate_types::{Epoch, Gtid, LogIndex, NodeId, Rule};
+use tokio::sync::watch;
+
+use crate::core::context::NodeContext;
+use crate::core::log::RaftLogTransactionReader;
+use crate::core::server::ManagedServer;
+use crate::outcome::{accepted_by_connection, effects_of, is_epoch_over};
+use crate::password_cache::{self, LocalAccountLookup, MysqlPasswordVerifier};
+use crate::ports::account_list::MysqldAccountLister;
+use crate::tasks::BackgroundTasks;
+
+/// How long another node may be silent before the gate closes the sessions of its clients.
+const PEER_SILENCE_TIMEOUT: Duration = Duration::from_secs(3);
+/// On a slow network, that time is at least this many election timeouts.
+const PEER_SILENCE_ELECTIONS: u32 = 3;
+
+/// Looks up in the Raft log whether a commit was accepted, for clients whose server was lost before
+/// it responded.
+struct RaftCommitOutcomeLookup {
+    consensus: Consensus,
+    applied: watch::Receiver<LogIndex>,
+}
+
+impl CommitOutcomes for RaftCommitOutcomeLookup {
+    fn applied_index(&self) -> LogIndex {
+        *self.applied.borrow()
+    }
+
+    fn accepted_commits(
+        &self,
+        epoch: Epoch,
+        connection: u32,
+        after: LogIndex,
+    ) -> BoxFuture<'_, Option<Vec<LoggedCommit>>> {
+        async move {
+            let mut applied = self.applied.clone();
+            if !Rule::LostCommitsAreLookedUp.holds() {
+                return Some(Vec::new());
+            }
+            while !is_epoch_over(epoch, &self.consensus) {
+                applied.changed().await.ok()?;
+            }
+            let log = RaftLogTransactionReader::new(self.consensus.clone());
+            let found =
+                accepted_by_connection(&log, epoch, connection, LogIndex(after.0 + 1)).await;
+            let found = found.inspect_err(|error| {
+                tracing::warn!(
+                    %epoch,
+                    connection,
+                    %error,
+                    "failed to determine the outcome of a commit"
+                );
+            });
+            found.ok()
+        }
+        .boxed()
+    }
+
+    fn wait_until_accepted(&self, gtid: Gtid) -> BoxFuture<'_, ()> {
+        let mut state = self.consensus.applied_state();
+        async move {
+            let is_stopped = state
+                .wait_for(|state| state.accepted.contains(gtid))
+                .await
+                .is_err();
+            if is_stopped {
+                std::future::pending().await
+            }
+        }
+        .boxed()
+    }
+
+    fn effects(
+        &self,
+        gtid: Gtid,
+        after: LogIndex,
+    ) -> BoxFuture<'_, Option<TransactionChangeSummary>> {
+        let log = RaftLogTransactionReader::new(self.consensus.clone());
+        async move {
+            let found = effects_of(&log, gtid, after).await;
+            let found = found.inspect_err(|error| {
+                tracing::debug!(
+                    %gtid,
+                    %error,
+                    "failed to read the effects of a statement from the log"
+                );
+            });
+            found.ok()?
+        }
+        .boxed()
+    }
+}
+
+/// Admits the members and the clone recipients that the Raft log names to this node's gate.
+struct GatePermissions<N: Net, H: Host> {
+    consensus: Consensus,
+    own: NodeId,
+    server: Arc<ManagedServer<N, H>>,
+}
+
+impl<N: Net, H: Host> PeerPermissions for GatePermissions<N, H> {
+    fn is_member(&self, node: NodeId) -> bool {
+        let view = self.consensus.view();
+        let view = view.borrow();
+        node == self.own || view.voters.contains(&node) || view.learners.contains(&node)
+    }
+
+    fn may_clone(&self, node: NodeId) -> bool {
+        let (state, donor) = (self.consensus.applied_state(), &self.server);
+        let permit = state.borrow().permits.open;
+        permit.is_some_and(|permit| (permit.recipient, permit.donor) == (node, self.own))
+            && donor
+                .gtid_reuse_check
+                .is_clean(donor.ready_process().as_ref())
+    }
+}
+
+impl GateAddressResolver for NodeContext {
+    fn gate_address(&self, node: NodeId) -> Option<Endpoint> {
+        match node == self.config.node {
+            true => Some(self.config.listen.gate.clone()),
+            false => self.address_book.gate(node),
+        }
+    }
+}
+
+/// Starts the gate, through which the proxies of all members reach this node's mysqld.
+pub(crate) fn start_gate<N: Net, H: Host>(
+    context: &Arc<NodeContext>,
+    server: &Arc<ManagedServer<N, H>>,
+    peer_contacts: Arc<dyn PeerContacts>,
+    listener: Listener,
+    tasks: &mut BackgroundTasks,
+) -> GateHandle {
+    let config = &context.config;
+    let server_ipv6 = Endpoint::Tcp(format!("[::1]:{}", config.mysqld.port));
+    let (gate, handle) = Gate::new(GateDependencies {
+        net: Arc::new(server.net.clone()),
+        role: Arc::new(context.serving.clone()),
+        tls: context.tls.clone(),
+        node: context.node(),
+        peers: Arc::new(GatePermissions {
+            consensus: context.consensus.clone(),
+            own: context.node(),
+            server: server.clone(),
+        }),
+        peer_contacts,
+        peer_silence_timeout: PEER_SILENCE_TIMEOUT
+            .max(PEER_SILENCE_ELECTIONS * config.timing.election_max),
+        // Use TCP rather than the Unix socket. On the socket, mysqld would let any client log in as
+        // the passwordless root account, and would treat a login without TLS as secure.
+        server: Endpoint::Tcp(format!("127.0.0.1:{}", config.mysqld.port)),
+        hosts: GateHostSettings {
+            is_enforced: context.enforces_hosts(),
+            is_transparent: config.applications.host_restrictions
+                == Some(HostRestrictions::Transparent),
+            server_ipv6: config.serves_ipv6_clients().then_some(server_ipv6),
+            accounts: Arc::new(MysqldAccountLister::new(
+                server.clone(),
+                server.variables.clone(),
+            )),
+        },
+        server_sessions: server.client_sessions.clone(),
+        throttle: context.throttle.clone(),
+        metrics: context.metrics.ports.clone(),
+    });
+    tasks.spawn(gate.run(listener));
+    handle
+}
+
+/// The listeners of the ports that applications connect to.
+pub(crate) struct ApplicationListeners {
+    pub(crate) read_write: Listener,
+    pub(crate) read_only: Listener,
+    pub(crate) split: Option<Listener>,
+}
+
+/// Starts the read-write and read-only ports, and the read/write split port if it is configured.
+pub(crate) fn start_proxy<N: Net>(
+    context: &Arc<NodeContext>,
+    net: &N,
+    accounts: &LocalAccountLookup,
+    table_changes: Option<Arc<dyn OnlineSchemaChanges>>,
+    own_gate: &GateHandle,
+    ports: ApplicationListeners,
+    tasks: &mut BackgroundTasks,
+) -> ProxyHandle {
+    let config = &context.config;
+    let accounts = Arc::new(MysqlPasswordVerifier::new(context, accounts));
+    let (proxy, handle) = Proxy::new(ProxyDependencies {
+        net: Arc::new(net.clone()),
+        role: Arc::new(context.serving.clone()),
+        gate_resolver: context.clone(),
+        tls: context.tls.clone(),
+        frontend: FrontendConfig {
+            enforces_hosts: context.enforces_hosts(),
+            ..context.reception.clone()
+        },
+        node: config.node,
+        local_gate: Some(own_gate.clone()),
+        settings: ProxySettings {
+            connection_wait: config.timing.connection_wait,
+            max_lag_transactions: config.read_only.max_lag_transactions,
+            read_only_falls_back: config.read_only.fall_back_to_primary,
+        },
+        outcomes: Arc::new(RaftCommitOutcomeLookup {
+            consensus: context.consensus.clone(),
+            applied: context.consensus.applied(),
+        }),
+        accounts: accounts.clone(),
+        table_changes,
+        metrics: context.metrics.ports.clone(),
+    });
+    if let Some(split) = ports.split {
+        tasks.spawn(proxy.clone().run_split(split));
+    }
+    tasks.spawn(proxy.run(ports.read_write, ports.read_only));
+    if context.reception.keeps_sessions {
+        tasks.spawn(password_cache::sync_passwords(
+            context.clone(),
+            handle.clone(),
+            accounts,
+        ));
+    }
+    handle
+}

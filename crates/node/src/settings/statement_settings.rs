@@ -1,0 +1,264 @@
+//! Sends the settings of a statement's session from the primary to the replicas (protocol 4.11).
+//!
+//! The result of a statement can depend on settings that the binlog does not record. The primary's
+//! node reads them from its mysqld, and has the other servers use the same values, before the
+//! statement can be accepted.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use quorate_binlog::{HIDDEN_COPY_THREAD_ID, TableDdlStatementInfo, origin_of_statement};
+use quorate_mysqld::{AdminSession, Host, SharedSettings};
+use quorate_net::Net;
+use quorate_schema_change::AlterRequestHandler;
+use quorate_types::{Gtid, NodeId, Role, error_chain};
+use quorate_wire::v1::statements_client::StatementsClient;
+use quorate_wire::v1::statements_server::Statements;
+use quorate_wire::v1::{AlterReply, AlterRequest, ExecuteWithReply, ExecuteWithRequest};
+use tokio::runtime::Handle;
+use tokio::sync::Mutex;
+use tokio::time::{Instant, timeout};
+use tonic::{Request, Response, Status};
+
+use crate::core::context::NodeContext;
+use crate::core::server::ManagedServer;
+use crate::core::server::connector::ServerAccessError;
+use crate::core::server::ddl_barriers::load_new_foreign_keys;
+use crate::core::shared_state::reported_state::{execute_with_request, take_history};
+use crate::rpc::{RpcResult, require_node_caller, unavailable};
+use crate::settings::settings_history;
+use crate::settings::shared_settings::{OverrideRequest, SettingsOverrideHandle};
+
+/// The timeout for synchronizing the settings of one statement. All commits wait meanwhile. The
+/// statement's results are compared later, also on servers that were not ready in time.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(1);
+/// The timeout for reading the settings from the local mysqld. An account statement that waits for
+/// its commit may block the query.
+const READ_SETTINGS_TIMEOUT: Duration = Duration::from_millis(200);
+/// How long a node that was not ready is skipped, so that it does not delay each of many
+/// consecutive statements.
+const NOT_READY_BACKOFF: Duration = Duration::from_secs(5);
+
+/// A transaction that consists of one statement, which every server executes itself instead of
+/// applying row events.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct StatementBasedTransaction {
+    gtid: Gtid,
+    /// The client's connection id, for table DDL only: other statements do not depend on session settings.
+    client: Option<u32>,
+    ddl: Option<TableDdlStatementInfo>,
+}
+
+impl StatementBasedTransaction {
+    /// Returns `None` for a transaction with row events.
+    pub(crate) fn from_events(gtid: Gtid, events: &[u8]) -> Option<Self> {
+        let origin = origin_of_statement(events)?;
+        let ddl = TableDdlStatementInfo::from_events(events);
+        // The session of an online schema change has the default settings, and does not log its real id.
+        let client = origin
+            .connection
+            .filter(|id| ddl.is_some() && *id != HIDDEN_COPY_THREAD_ID);
+        Some(Self { gtid, client, ddl })
+    }
+}
+
+/// Closes the tables with generated columns once `statement` has committed. The statement leaves
+/// its table open with its session's settings, and other sessions would compute values with them.
+async fn close_tables_after<N: Net, H: Host>(server: Arc<ManagedServer<N, H>>, statement: Gtid) {
+    const COMMIT_WAIT_S: f64 = 10.0;
+    let Ok(mut session) = server.session().await else {
+        return;
+    };
+    let statement = [statement].into_iter().collect();
+    if matches!(
+        session.wait_for_gtids(&statement, COMMIT_WAIT_S).await,
+        Ok(true)
+    ) && let Err(error) = session.flush_generated_column_tables().await
+    {
+        tracing::debug!(
+            error = error_chain(&error),
+            "failed to close tables that may still use the settings of another session"
+        );
+    }
+}
+
+/// An error in reading the settings of a statement's session from the local mysqld.
+#[derive(Debug, thiserror::Error)]
+enum ReadSettingsError {
+    #[error("mysqld is not responding")]
+    Timeout,
+    #[error(transparent)]
+    Server(#[from] ServerAccessError),
+}
+
+/// Synchronizes the settings of the primary's statements with the replicas during one epoch.
+pub(crate) struct StatementSettingsSender<N, H: Host> {
+    context: Arc<NodeContext>,
+    server: Arc<ManagedServer<N, H>>,
+    /// The node's main runtime. `send` is called on Raft's, and spawns its work here.
+    runtime: Handle,
+    state: Mutex<SenderState>,
+}
+
+#[derive(Default)]
+struct SenderState {
+    session: Option<AdminSession>,
+    /// The default settings at the previous statement, if all replicas were ready for it.
+    last_defaults: Option<SharedSettings>,
+    previous: Option<Gtid>,
+    not_ready: BTreeMap<NodeId, Instant>,
+}
+
+impl<N: Net, H: Host> StatementSettingsSender<N, H> {
+    pub(crate) fn start(
+        context: &Arc<NodeContext>,
+        server: &Arc<ManagedServer<N, H>>,
+    ) -> Arc<Self> {
+        let sender = Arc::new(Self {
+            context: context.clone(),
+            server: server.clone(),
+            runtime: Handle::current(),
+            state: Mutex::default(),
+        });
+        // Log in now, before clients can write. Later a client's account statement could block every
+        // login while its commit waits for this code.
+        let connecting = sender.clone();
+        tokio::spawn(async move {
+            let mut state = connecting.state.lock().await;
+            state.session = connecting.server.session().await.ok();
+        });
+        sender
+    }
+
+    /// Sends the settings for a statement to the replicas: those of the client's session, or the
+    /// defaults of a new session. Returns when each replica is ready or has failed, or after a
+    /// timeout.
+    pub(crate) async fn send(self: Arc<Self>, statement: StatementBasedTransaction) {
+        let StatementBasedTransaction { gtid, client, ddl } = statement;
+        let runtime = self.runtime.clone();
+        if let Some(ddl) = ddl.filter(|ddl| ddl.adds_foreign_key) {
+            runtime.spawn(load_new_foreign_keys(self.server.clone(), gtid, ddl));
+        }
+        let task = runtime.spawn(timeout(SYNC_TIMEOUT, async move {
+            if let Err(error) = self.sync_statement(gtid, client).await {
+                let error = error_chain(&error);
+                tracing::info!(%gtid, error, "failed to read the session settings of a statement; replicas use their defaults");
+            }
+        }));
+        let _ = task.await;
+    }
+
+    async fn sync_statement(
+        &self,
+        statement: Gtid,
+        client: Option<u32>,
+    ) -> Result<(), ReadSettingsError> {
+        // A statement from an external source carries a connection id of that server, and the local
+        // applier uses the defaults.
+        let client = client.filter(|_| !self.server.writability.has_other_writer());
+        let mut state = self.state.lock().await;
+        let cached = state.session.take();
+        let result = timeout(READ_SETTINGS_TIMEOUT, self.read_settings(cached, client)).await;
+        let (session, settings, defaults) = result.map_err(|_| ReadSettingsError::Timeout)??;
+        state.session = Some(session);
+        settings_history::record_statement(&self.context, statement, &settings, &defaults);
+        let previous = state.previous.replace(statement);
+        // Each node finds this session's settings in the history when its feed reaches the
+        // statement.
+        let is_default = settings == defaults;
+        if !is_default {
+            tokio::spawn(close_tables_after(self.server.clone(), statement));
+        }
+        if defaults.is_empty() || is_default && state.last_defaults.as_ref() == Some(&defaults) {
+            return Ok(());
+        }
+        state.last_defaults = None;
+        state
+            .not_ready
+            .retain(|_, since| is_default && since.elapsed() < NOT_READY_BACKOFF);
+        let targets = self.replicas().into_iter();
+        let targets = targets.filter(|node| !state.not_ready.contains_key(node));
+        let history = self.context.shared.settings_history.borrow().clone();
+        let request = execute_with_request(&defaults, &history, previous);
+        let responses =
+            join_all(targets.map(|node| self.send_request(node, request.clone()))).await;
+        for (node, response) in responses {
+            if let Err(status) = response {
+                tracing::debug!(%node, error = status.message(), "replica may execute a statement \
+                     with different settings than the primary");
+                state.not_ready.insert(node, Instant::now());
+            }
+        }
+        state.last_defaults = state.not_ready.is_empty().then_some(defaults);
+        Ok(())
+    }
+
+    /// Returns the control session, the settings of the client's session, and the default settings
+    /// of a new session.
+    async fn read_settings(
+        &self,
+        cached: Option<AdminSession>,
+        client: Option<u32>,
+    ) -> Result<(AdminSession, SharedSettings, SharedSettings), ServerAccessError> {
+        let mut session = self.server.reuse_or_connect(cached).await?;
+        let defaults = session.new_session_settings().await?;
+        let settings = match client {
+            Some(client) => session.client_session_settings(client, &defaults).await?,
+            None => defaults.clone(),
+        };
+        Ok((session, settings, defaults))
+    }
+
+    fn replicas(&self) -> Vec<NodeId> {
+        let view = self.context.cluster_view();
+        let nodes = view.nodes.iter();
+        let replicas =
+            nodes.filter(|(id, node)| **id != self.context.node() && node.role == Role::Replica);
+        replicas.map(|(id, _)| *id).collect()
+    }
+
+    async fn send_request(
+        &self,
+        node: NodeId,
+        request: ExecuteWithRequest,
+    ) -> (NodeId, RpcResult<ExecuteWithReply>) {
+        let reply = match self.context.clients.channel(node) {
+            Some(channel) => StatementsClient::new(channel).execute_with(request).await,
+            None => Err(Status::unavailable("the node's address is unknown")),
+        };
+        (node, reply)
+    }
+}
+
+/// The gRPC service through which other nodes request settings overrides and online schema changes.
+#[derive(Clone)]
+pub(crate) struct AlterAndSettingsRpcService {
+    pub(crate) execute_with: SettingsOverrideHandle,
+    pub(crate) alter_handler: AlterRequestHandler,
+}
+
+#[tonic::async_trait]
+impl Statements for AlterAndSettingsRpcService {
+    async fn execute_with(
+        &self,
+        request: Request<ExecuteWithRequest>,
+    ) -> RpcResult<ExecuteWithReply> {
+        let mut request = require_node_caller(request)?;
+        let history = take_history(&mut request);
+        let request = OverrideRequest {
+            settings: request.settings.into_iter().collect(),
+            history,
+            after: request.after.parse::<Gtid>().into_iter().collect(),
+        };
+        let result = self.execute_with.send(request).await;
+        result.map_err(unavailable)?;
+        Ok(Response::new(ExecuteWithReply {}))
+    }
+
+    async fn alter(&self, request: Request<AlterRequest>) -> RpcResult<AlterReply> {
+        let reply = (self.alter_handler)(require_node_caller(request)?).await?;
+        Ok(Response::new(reply))
+    }
+}
