@@ -6,7 +6,6 @@ use std::sync::Arc;
 use quorate_consensus::apply::{FOREIGN_KEY_CUTOVER_LEVEL, HIDDEN_COPY_LEVEL};
 use quorate_mysqld::{AdminSession, AdminSessionError};
 use quorate_proxy::{OnlineSchemaChanges, RoleWatch};
-use quorate_role::RoleInput;
 use quorate_schema_change::{
     AlterRequestHandler, AlterTableHandler, ForeignKeyCutover, SchemaChangeClient,
     SchemaChangeHost, SharedLog,
@@ -41,7 +40,7 @@ pub(crate) fn start(
     server: Arc<dyn ServerHandle>,
     tasks: &mut BackgroundTasks,
 ) -> SchemaChangeHandlers {
-    let log = SharedLog::new(RaftLogTransactionReader::new(context.consensus.clone()));
+    let log = SharedLog::new(RaftLogTransactionReader::new(context.raft.clone()));
     let host: Arc<dyn SchemaChangeHost> = Arc::new(NodeHost {
         context: context.clone(),
         server,
@@ -130,7 +129,9 @@ impl SchemaChangeHost for NodeHost {
     }
 
     async fn on_cutover_interrupted(&self, epoch: Epoch) {
-        let interrupted = RoleInput::CutoverInterrupted { epoch };
-        self.context.notify_control(interrupted).await;
+        self.context
+            .role_requests
+            .end_epoch_after_interrupted_cutover(epoch)
+            .await;
     }
 }

@@ -14,7 +14,8 @@ use std::time::Duration;
 use quorate_binlog::TransactionOutline;
 use quorate_mysqld::Host;
 use quorate_net::Net;
-use quorate_replication::CommittedLog;
+use quorate_proxy::WriteThrottle;
+use quorate_replication::{CommittedLog, SemiSyncAckDelay};
 use quorate_role::FailoverCandidate;
 use quorate_types::{
     AcceptedTransaction, ClusterView, GtidSet, LogIndex, LogReadError, NodeId, NodeView, Role,
@@ -47,15 +48,19 @@ const REPORTED_MIN: Duration = Duration::from_millis(100);
 const IDLE_LAG_MS: u64 = 200;
 
 /// Tracks the apply backlog and drives flow control until the node stops. Does nothing on a witness.
-pub(crate) fn start<N: Net, H: Host>(checks: &mut CheckRunner<'_, N, H>) {
+pub(crate) fn start<N: Net, H: Host>(
+    checks: &mut CheckRunner<'_, N, H>,
+    ack_delay: &SemiSyncAckDelay,
+    throttle: &WriteThrottle,
+) {
     let context = checks.context;
     if context.config.witness {
         return;
     }
     let flow = FlowController::new(
         context.config.flow_control,
-        context.ack_delay.clone(),
-        context.throttle.clone(),
+        ack_delay.clone(),
+        throttle.clone(),
     );
     let tracker = Arc::new(BacklogTracker {
         context: context.clone(),
@@ -111,7 +116,7 @@ impl BacklogTracker {
 
     /// Appends newly accepted transactions to the backlog.
     async fn read_log(&self) {
-        let log = RaftLogTransactionReader::new(self.context.consensus.clone());
+        let log = RaftLogTransactionReader::new(self.context.raft.clone());
         let (mut next, mut first_unread) = (None, LogIndex::ZERO);
         loop {
             self.context.clock.sleep_aligned(POLL_INTERVAL).await;
@@ -175,7 +180,7 @@ impl BacklogTracker {
         if !lock(&self.backlog).is_announced(gtid) {
             let first = self
                 .context
-                .consensus
+                .raft
                 .accepted_log()
                 .read_parts(&mut parts)
                 .await?;

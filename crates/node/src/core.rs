@@ -1,6 +1,7 @@
 //! The safety core: the part of a node on which "no acknowledged commit is lost" depends.
 //!
-//! Features call the core, and the core calls them only through `hooks`. `tests/tidy` rejects any other
+//! Features get only the narrow `handles`, and the core calls them only through `hooks`.
+//! `tests/tidy` rejects any other
 //! import of a feature here. `docs/develop/architecture.md` lists the parts of the core in other crates.
 //!
 //! # Invariants
@@ -11,6 +12,7 @@
 
 pub(crate) mod context;
 pub(crate) mod control;
+pub(crate) mod handles;
 pub(crate) mod hooks;
 pub(crate) mod identity;
 pub(crate) mod jobs;

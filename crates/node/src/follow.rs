@@ -20,6 +20,7 @@ mod source;
 
 use std::sync::Arc;
 
+use quorate_consensus::Consensus;
 use quorate_mysqld::Host;
 use quorate_net::Net;
 use tokio::sync::{Mutex, mpsc, watch};
@@ -40,6 +41,7 @@ const REQUEST_QUEUE_CAPACITY: usize = 4;
 /// `quorate follow` requests.
 pub(crate) fn start<N: Net, H: Host>(
     context: &Arc<NodeContext>,
+    consensus: &Consensus,
     server: &Arc<ManagedServer<N, H>>,
     state: Arc<Mutex<MysqldProcessAndSessions<N, H>>>,
     tasks: &mut BackgroundTasks,
@@ -48,6 +50,7 @@ pub(crate) fn start<N: Net, H: Host>(
     let (observation_tx, observation) = watch::channel(None);
     tasks.spawn(ExternalReplicationController::run(
         context.clone(),
+        consensus.clone(),
         server.clone(),
         state,
         request_rx,
@@ -55,6 +58,7 @@ pub(crate) fn start<N: Net, H: Host>(
     ));
     FollowHandler {
         context: context.clone(),
+        consensus: consensus.clone(),
         server: server.clone(),
         request_tx,
         observation,

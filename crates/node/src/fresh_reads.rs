@@ -69,7 +69,7 @@ impl<N: Net, H: Host> FreshReadSource for ConsistentReadWaiter<N, H> {
     fn read_index(&self) -> BoxFuture<'_, Result<LogIndex, FreshReadError>> {
         async {
             let context = self.context.upgrade().ok_or(FreshReadError::ShuttingDown)?;
-            let barrier = timeout(WAIT_TIMEOUT, context.consensus.barrier()).await;
+            let barrier = timeout(WAIT_TIMEOUT, context.raft.barrier()).await;
             let barrier = barrier.map_err(|_| FreshReadError::MajorityTimeout)?;
             barrier.map_err(|error| FreshReadError::ReadIndex(Arc::new(error)))
         }
@@ -211,7 +211,7 @@ impl<N: Net, H: Host> ConsistentReadWaiter<N, H> {
         upto: LogIndex,
     ) -> Result<LogIndex, FreshReadError> {
         let node = context.node();
-        let mut applied = context.consensus.applied_state();
+        let mut applied = context.raft.applied_state();
         let known = timeout(
             WAIT_TIMEOUT,
             applied.wait_for(|state| state.index() >= upto),

@@ -9,8 +9,7 @@ use quorate_config::{Config, Secrets};
 use quorate_consensus::FatalRaftError;
 use quorate_mysqld::{Host, ServerStalledError};
 use quorate_net::{ApplicationPortTls, ClusterTls, Net, TlsError};
-use quorate_proxy::{RoleWatch, WriteThrottle};
-use quorate_replication::SemiSyncAckDelay;
+use quorate_proxy::RoleWatch;
 use quorate_role::RoleInput;
 use quorate_storage::LogDisk;
 use quorate_types::{ClusterView, NodeId, SplitMix64};
@@ -21,12 +20,13 @@ use crate::api::probe::Probe;
 use crate::clock::Clock;
 use crate::core::context::NodeContext;
 use crate::core::control;
+use crate::core::handles::CoreHandles;
 use crate::core::identity::{IdentityError, RaftDirIdentity};
 use crate::core::peers::addresses::AddressBook;
 use crate::core::peers::clients::PeerClients;
 use crate::core::peers::participation::LocalMembershipFlags;
 use crate::core::serving_state::ClientAdmissionState;
-use crate::core::shared_state::{NodeRoleStatus, NodeStatusChannels};
+use crate::core::shared_state::NodeStatusChannels;
 use crate::core::start::cluster_id::ClusterFinder;
 use crate::core::start::error::StartError;
 use crate::core::start::existing_data::ExistingDatadir;
@@ -38,10 +38,6 @@ use crate::metrics::NodeMetrics;
 use crate::start::bootstrap::{find_cluster, finish_bootstrap};
 use crate::start::listeners::{bind, client_port_settings, load_node_tls};
 use crate::wiring::{MysqldDependencies, NodeShutdownHandles, start_components};
-
-/// The capacity of role control's input channel. Role control handles inputs as fast as they
-/// arrive.
-const CONTROL_INPUT_CAPACITY: usize = 256;
 
 /// A failure after which the process must exit without touching mysqld. The next start resolves any
 /// commits that are waiting there.
@@ -79,13 +75,18 @@ pub struct Node {
 }
 
 impl Node {
-    fn new(context: &NodeContext, components: NodeShutdownHandles, pid_file: PathBuf) -> Self {
+    fn new(
+        context: &NodeContext,
+        handles: CoreHandles,
+        components: NodeShutdownHandles,
+        pid_file: PathBuf,
+    ) -> Self {
         Self {
-            inputs: context.control_inputs.clone(),
-            fatal: context.consensus.fatal(),
+            inputs: handles.control_inputs,
+            fatal: handles.consensus.fatal(),
             stalled_shutdown: context.shared.stalled_shutdown.subscribe(),
             probe: Probe {
-                consensus: context.consensus.clone(),
+                consensus: handles.consensus,
                 roles: context.serving.clone(),
             },
             components,
@@ -133,18 +134,15 @@ impl Node {
         let started = raft::start(raft, &parts.net, disk, &parts.raft, &mut registry);
         let (consensus, raft_rpc) = started.await?;
         address_book.track_members(consensus.applied_state());
-        let (inputs, input_rx) = mpsc::channel(CONTROL_INPUT_CAPACITY);
+        let (handles, inputs) = CoreHandles::new(consensus);
         let clock = Clock::new(parts.wall_clock, parts.net.clone());
-        let ack_delay = SemiSyncAckDelay::default();
-        let machine = control::new_role_machine(&config);
         let context = Arc::new(NodeContext {
             clients: PeerClients::new(&parts.net, tls.as_ref(), &address_book),
-            throttle: WriteThrottle::registered(&mut registry),
-            metrics: NodeMetrics::register(&mut registry, &ack_delay),
-            serving: ClientAdmissionState::new(consensus.clone()),
+            metrics: NodeMetrics::register(&mut registry, &handles.ack_delay),
+            serving: ClientAdmissionState::new(handles.consensus.clone()),
             memory: BackupTimeAndVersionStore::open(parts.history.as_deref()).into(),
             recent: EventRecorder::new(config.node, clock.clone(), parts.history).into(),
-            shared: NodeStatusChannels::new(NodeRoleStatus::from_machine(&machine, false)),
+            shared: NodeStatusChannels::new(control::initial_status(&config)),
             participation: LocalMembershipFlags::default(),
             secrets: secrets.clone(),
             server_version: parts.server_version.clone(),
@@ -161,19 +159,24 @@ impl Node {
             identity,
             clock,
             random,
-            consensus,
             address_book,
-            control_inputs: inputs,
-            ack_delay,
+            handles: handles.sealed(),
+            raft: handles.reader(),
+            role_requests: handles.requests(),
         });
-        Box::pin(finish_bootstrap(&context, &data, bootstrap, &mut listeners)).await?;
-        let server = MysqldDependencies {
-            net: parts.net,
-            host: parts.host,
-            settings: parts.settings,
-        };
-        let running = start_components(&context, server, listeners, raft_rpc, registry, input_rx);
-        Ok(Self::new(&context, running, pid_file))
+        let finish = finish_bootstrap(
+            &context,
+            &handles.consensus,
+            &data,
+            bootstrap,
+            &mut listeners,
+        );
+        Box::pin(finish).await?;
+        let server = MysqldDependencies::new(parts.net, parts.host, parts.settings);
+        let running = start_components(
+            &context, &handles, server, listeners, raft_rpc, registry, inputs,
+        );
+        Ok(Self::new(&context, handles, running, pid_file))
     }
 
     #[must_use]

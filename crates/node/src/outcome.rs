@@ -13,13 +13,13 @@ pub(crate) mod service;
 mod tests;
 
 use quorate_binlog::EventError;
-use quorate_consensus::Consensus;
 use quorate_proxy::LoggedCommit;
 use quorate_replication::CommittedLog;
 use quorate_types::{Epoch, Gtid, LogId, LogIndex, LogReadError};
 
 use self::cursor::TransactionCursor;
 pub use self::effects::effects_of;
+use crate::core::handles::RaftReader;
 
 /// An error that prevents determining from the Raft log whether a transaction was committed.
 #[derive(Debug, thiserror::Error)]
@@ -35,9 +35,9 @@ pub enum CommitOutcomeLookupError {
 /// Returns whether this node has applied the end of `epoch`. After that, no node will ever accept
 /// another transaction of the epoch (protocol 3.3), so the result of [`accepted_by_connection`] is final.
 #[must_use]
-pub fn is_epoch_over(epoch: Epoch, consensus: &Consensus) -> bool {
-    let last = *consensus.last_set_primary().borrow();
-    has_ended(epoch, last, *consensus.applied().borrow())
+pub(crate) fn is_epoch_over(epoch: Epoch, raft: &RaftReader) -> bool {
+    let last = *raft.last_set_primary().borrow();
+    has_ended(epoch, last, *raft.applied().borrow())
 }
 
 /// Returns whether a `SetPrimary` entry after `epoch` is visible to log readers. They see entries
@@ -47,7 +47,7 @@ fn has_ended(epoch: Epoch, set_primary: Option<LogId>, applied: LogIndex) -> boo
 }
 
 /// Returns the accepted transactions that `connection` committed on the primary of `epoch`,
-/// starting at log index `after`. More may be accepted later, unless [`is_epoch_over`] returned true
+/// starting at log index `after`. More may be accepted later, unless `is_epoch_over` returned true
 /// before this call.
 ///
 /// A transaction belongs to the connection of its first statement, so an `XA COMMIT` belongs to the

@@ -9,18 +9,18 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use quorate_binlog::TransactionChangeSummary;
 use quorate_config::HostRestrictions;
-use quorate_consensus::Consensus;
 use quorate_mysqld::Host;
 use quorate_net::{Endpoint, Listener, Net};
 use quorate_proxy::{
     CommitOutcomes, FrontendConfig, Gate, GateAddressResolver, GateDependencies, GateHandle,
     GateHostSettings, LoggedCommit, OnlineSchemaChanges, PeerContacts, PeerPermissions, Proxy,
-    ProxyDependencies, ProxyHandle, ProxySettings,
+    ProxyDependencies, ProxyHandle, ProxySettings, WriteThrottle,
 };
 use quorate_types::{Epoch, Gtid, LogIndex, NodeId, Rule};
 use tokio::sync::watch;
 
 use crate::core::context::NodeContext;
+use crate::core::handles::RaftReader;
 use crate::core::log::RaftLogTransactionReader;
 use crate::core::server::ManagedServer;
 use crate::outcome::{accepted_by_connection, effects_of, is_epoch_over};
@@ -36,7 +36,7 @@ const PEER_SILENCE_ELECTIONS: u32 = 3;
 /// Looks up in the Raft log whether a commit was accepted, for clients whose server was lost before
 /// it responded.
 struct RaftCommitOutcomeLookup {
-    consensus: Consensus,
+    raft: RaftReader,
     applied: watch::Receiver<LogIndex>,
 }
 
@@ -56,10 +56,10 @@ impl CommitOutcomes for RaftCommitOutcomeLookup {
             if !Rule::LostCommitsAreLookedUp.holds() {
                 return Some(Vec::new());
             }
-            while !is_epoch_over(epoch, &self.consensus) {
+            while !is_epoch_over(epoch, &self.raft) {
                 applied.changed().await.ok()?;
             }
-            let log = RaftLogTransactionReader::new(self.consensus.clone());
+            let log = RaftLogTransactionReader::new(self.raft.clone());
             let found =
                 accepted_by_connection(&log, epoch, connection, LogIndex(after.0 + 1)).await;
             let found = found.inspect_err(|error| {
@@ -76,7 +76,7 @@ impl CommitOutcomes for RaftCommitOutcomeLookup {
     }
 
     fn wait_until_accepted(&self, gtid: Gtid) -> BoxFuture<'_, ()> {
-        let mut state = self.consensus.applied_state();
+        let mut state = self.raft.applied_state();
         async move {
             let is_stopped = state
                 .wait_for(|state| state.accepted.contains(gtid))
@@ -94,7 +94,7 @@ impl CommitOutcomes for RaftCommitOutcomeLookup {
         gtid: Gtid,
         after: LogIndex,
     ) -> BoxFuture<'_, Option<TransactionChangeSummary>> {
-        let log = RaftLogTransactionReader::new(self.consensus.clone());
+        let log = RaftLogTransactionReader::new(self.raft.clone());
         async move {
             let found = effects_of(&log, gtid, after).await;
             let found = found.inspect_err(|error| {
@@ -112,20 +112,20 @@ impl CommitOutcomes for RaftCommitOutcomeLookup {
 
 /// Admits the members and the clone recipients that the Raft log names to this node's gate.
 struct GatePermissions<N: Net, H: Host> {
-    consensus: Consensus,
+    raft: RaftReader,
     own: NodeId,
     server: Arc<ManagedServer<N, H>>,
 }
 
 impl<N: Net, H: Host> PeerPermissions for GatePermissions<N, H> {
     fn is_member(&self, node: NodeId) -> bool {
-        let view = self.consensus.view();
+        let view = self.raft.view();
         let view = view.borrow();
         node == self.own || view.voters.contains(&node) || view.learners.contains(&node)
     }
 
     fn may_clone(&self, node: NodeId) -> bool {
-        let (state, donor) = (self.consensus.applied_state(), &self.server);
+        let (state, donor) = (self.raft.applied_state(), &self.server);
         let permit = state.borrow().permits.open;
         permit.is_some_and(|permit| (permit.recipient, permit.donor) == (node, self.own))
             && donor
@@ -148,6 +148,7 @@ pub(crate) fn start_gate<N: Net, H: Host>(
     context: &Arc<NodeContext>,
     server: &Arc<ManagedServer<N, H>>,
     peer_contacts: Arc<dyn PeerContacts>,
+    throttle: &WriteThrottle,
     listener: Listener,
     tasks: &mut BackgroundTasks,
 ) -> GateHandle {
@@ -159,7 +160,7 @@ pub(crate) fn start_gate<N: Net, H: Host>(
         tls: context.tls.clone(),
         node: context.node(),
         peers: Arc::new(GatePermissions {
-            consensus: context.consensus.clone(),
+            raft: context.raft.clone(),
             own: context.node(),
             server: server.clone(),
         }),
@@ -180,7 +181,7 @@ pub(crate) fn start_gate<N: Net, H: Host>(
             )),
         },
         server_sessions: server.client_sessions.clone(),
-        throttle: context.throttle.clone(),
+        throttle: throttle.clone(),
         metrics: context.metrics.ports.clone(),
     });
     tasks.spawn(gate.run(listener));
@@ -223,8 +224,8 @@ pub(crate) fn start_proxy<N: Net>(
             read_only_falls_back: config.read_only.fall_back_to_primary,
         },
         outcomes: Arc::new(RaftCommitOutcomeLookup {
-            consensus: context.consensus.clone(),
-            applied: context.consensus.applied(),
+            raft: context.raft.clone(),
+            applied: context.raft.applied(),
         }),
         accounts: accounts.clone(),
         table_changes,

@@ -6,6 +6,7 @@ use prometheus_client::registry::Registry;
 use quorate_consensus::RaftService;
 use quorate_mysqld::{Host, MysqldSettings};
 use quorate_net::{Listener, Net};
+use quorate_proxy::WriteThrottle;
 use quorate_role::RoleInput;
 use tokio::sync::{Mutex, mpsc, watch};
 
@@ -19,6 +20,7 @@ use crate::api::metrics::register_status;
 use crate::backlog;
 use crate::core::context::NodeContext;
 use crate::core::control::driver::RoleStateMachineDriver;
+use crate::core::handles::CoreHandles;
 use crate::core::hooks::JobHooks;
 use crate::core::jobs::JobRunner;
 use crate::core::jobs::connection_hold::ClientConnectionPauser;
@@ -61,59 +63,73 @@ pub(crate) struct NodeShutdownHandles {
 
 /// The dependencies with which a node reaches, controls and starts its mysqld.
 pub(crate) struct MysqldDependencies<N, H> {
-    pub(crate) net: N,
-    pub(crate) host: H,
-    pub(crate) settings: MysqldSettings,
+    net: N,
+    host: H,
+    settings: MysqldSettings,
+}
+
+impl<N, H> MysqldDependencies<N, H> {
+    pub(crate) fn new(net: N, host: H, settings: MysqldSettings) -> Self {
+        Self {
+            net,
+            host,
+            settings,
+        }
+    }
 }
 
 /// Starts all components of a node whose Raft instance is already running.
 pub(crate) fn start_components<N: Net, H: Host>(
     context: &Arc<NodeContext>,
+    handles: &CoreHandles,
     mysqld: MysqldDependencies<N, H>,
     listeners: Listeners,
     raft_service: RaftService,
-    registry: Registry,
+    mut registry: Registry,
     inputs: mpsc::Receiver<RoleInput>,
 ) -> NodeShutdownHandles {
     let local_feed = listeners.local_feed_endpoint();
     let (net, host) = (mysqld.net, mysqld.host);
-    let server = ManagedServer::new(context, net, host, &local_feed, Box::new(SettleCutover));
+    let server = &ManagedServer::new(context, net, host, &local_feed, Box::new(SettleCutover));
     // Only the jobs and the monitoring tasks may hold this, because capture runs until it is
     // dropped.
     let state = server.new_state(mysqld.settings);
-    let mut tasks = BackgroundTasks::default();
+    let throttle = &WriteThrottle::registered(&mut registry);
+    let mut all_tasks = BackgroundTasks::default();
+    let tasks = &mut all_tasks;
 
     // The client ports, the gate and the feed.
     tasks.spawn(context.serving.clone().watch_lease(context.clock.clone()));
-    let permits = ClonePermitManager::start(context, &mut tasks);
-    let reports = reports::start(context, &mut tasks);
+    let permits = ClonePermitManager::start(context, tasks);
+    let reports = reports::start(context, &handles.consensus, tasks);
     let contacts = PeerMessages::new(context, &reports);
-    let gate = start_gate(context, &server, contacts, listeners.gate, &mut tasks);
-    fresh_reads::start(context, &server);
+    let gate = start_gate(context, server, contacts, throttle, listeners.gate, tasks);
+    fresh_reads::start(context, server);
     let accounts = LocalAccountLookup::new(server.clone());
-    let alter = alter::start(context, server.clone(), &mut tasks);
+    let alter = alter::start(context, server.clone(), tasks);
     let (net, ports) = (&server.net, listeners.applications);
-    let alters = alter.client;
-    let proxy = start_proxy(context, net, &accounts, alters, &gate, ports, &mut tasks);
-    let (feed, own_feed) = (listeners.feed, listeners.local_feed);
-    feed::start(context, &server, feed, own_feed, &mut tasks);
+    let proxy = start_proxy(context, net, &accounts, alter.client, &gate, ports, tasks);
+    feed::start(context, server, listeners.feed, listeners.local_feed, tasks);
 
     // Role control, its jobs, and the monitoring of mysqld.
-    let verifier = ConsistencyChecker::start(context, server.clone(), &mut tasks);
+    let verifier = ConsistencyChecker::start(context, server.clone(), tasks);
     let connections = ClientConnectionPauser::new(context, &gate, &proxy);
     let drain = ClientDrain::new(context, &gate, &proxy);
-    let jobs = new_job_runner(context, &server, &state, &permits, connections);
-    let stopped = RoleStateMachineDriver::start(context, jobs, inputs, &mut tasks);
-    let follow = follow::start(context, &server, state.clone(), &mut tasks);
-    start_server_monitoring(context, &server, state.clone(), &mut tasks);
-    let execute_with = SettingsSynchronizer::start(context, &server, state, &mut tasks);
+    let jobs = new_job_runner(context, server, &state, &permits, connections, throttle);
+    let stopped = RoleStateMachineDriver::start(context, jobs, inputs, tasks);
+    let follow = follow::start(context, &handles.consensus, server, state.clone(), tasks);
+    start_server_monitoring(context, server, &state, handles, throttle, tasks);
+    let statements = AlterAndSettingsRpcService {
+        execute_with: SettingsSynchronizer::start(context, server, state, tasks),
+        alter_handler: alter.remote,
+    };
 
     // Log retention, the status and cluster membership.
-    LogRetentionTask::start(context, &mut tasks);
+    LogRetentionTask::start(context, tasks);
     let local_view = LocalNodeStatusBuilder::new(context, gate, proxy.clone());
-    let status = ClusterViewBuilder::start(local_view.clone(), reports, context, &mut tasks);
-    let membership = MembershipController::start(context, &mut tasks);
-    ClusterJoinTask::start(context, &membership, &mut tasks);
+    let status = ClusterViewBuilder::start(local_view.clone(), reports, context, tasks);
+    let membership = MembershipController::start(context, tasks);
+    ClusterJoinTask::start(context, &membership, tasks);
 
     // The gRPC, health check and HTTP endpoints.
     let exporter = BinlogExporter::new(context, server.net.clone(), local_feed);
@@ -124,28 +140,25 @@ pub(crate) fn start_components<N: Net, H: Host>(
         permits,
         proxy,
         handlers: MysqldRequestHandlers {
-            backup: BackupService::new(context, &server, exporter.clone()),
+            backup: BackupService::new(context, server, exporter.clone()),
             exporter,
             server: server.clone(),
             accounts,
             tables: verifier,
             server_validator: LocalErrantGtidHandler::new(context, server.clone()),
-            statements: AlterAndSettingsRpcService {
-                execute_with,
-                alter_handler: alter.remote,
-            },
+            statements,
             alter: alter.admin,
             follow,
         },
     };
     let (tls, runtime) = (context.tls.clone(), &context.raft_runtime);
     let grpc = GrpcServer::start(raft_service, admin, listeners.grpc, tls, runtime);
-    announce::start(context, &server.net, listeners.health, &mut tasks);
-    serve_http(context, listeners.http, status, registry, &mut tasks);
+    announce::start(context, &server.net, listeners.health, tasks);
+    serve_http(context, listeners.http, status, registry, tasks);
     NodeShutdownHandles {
         drain,
         stopped,
-        tasks,
+        tasks: all_tasks,
         grpc,
     }
 }
@@ -157,12 +170,13 @@ fn new_job_runner<N: Net, H: Host>(
     state: &Arc<Mutex<MysqldProcessAndSessions<N, H>>>,
     permits: &Arc<ClonePermitManager>,
     connections: ClientConnectionPauser,
+    throttle: &WriteThrottle,
 ) -> Arc<JobRunner<N, H>> {
     let hooks = JobHooks {
         proposals: Box::new(ProposalAnalysis {
             context: context.clone(),
             server: server.clone(),
-            throttle: context.throttle.clone(),
+            throttle: throttle.clone(),
         }),
         divergence: Box::new(LateValueTracker(context.clone())),
     };
@@ -198,7 +212,9 @@ fn serve_http(
 fn start_server_monitoring<N: Net, H: Host>(
     context: &Arc<NodeContext>,
     server: &Arc<ManagedServer<N, H>>,
-    state: Arc<Mutex<MysqldProcessAndSessions<N, H>>>,
+    state: &Arc<Mutex<MysqldProcessAndSessions<N, H>>>,
+    handles: &CoreHandles,
+    throttle: &WriteThrottle,
     tasks: &mut BackgroundTasks,
 ) {
     tasks.spawn(watchdog::watch(context.clone(), server.clone()));
@@ -213,7 +229,7 @@ fn start_server_monitoring<N: Net, H: Host>(
         server,
         tasks,
     };
-    crate::core::monitor::start(&mut checks, state);
+    crate::core::monitor::start(&mut checks, state.clone());
     monitor::start(&mut checks);
-    backlog::start(&mut checks);
+    backlog::start(&mut checks, &handles.ack_delay, throttle);
 }

@@ -53,7 +53,7 @@ pub(super) fn start<N: Net>(context: &Arc<NodeContext>, net: &N, tasks: &mut Bac
 /// Queues an event each time this node becomes the primary. Never waits for a hook, so that it
 /// misses no change.
 async fn watch_primary(context: Arc<NodeContext>, changes: mpsc::Sender<PrimaryChangeEvent>) {
-    let mut set_primary = context.consensus.last_set_primary();
+    let mut set_primary = context.raft.last_set_primary();
     let mut opened = context.serving.opened_epoch();
     let mut tracker = PrimaryTracker::new(context.node());
     loop {

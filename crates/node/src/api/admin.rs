@@ -75,7 +75,7 @@ impl AdminService {
     /// Returns a connection to the Raft leader for forwarding a request, or `None` if this node is
     /// the leader.
     pub(crate) fn remote_leader(&self) -> Result<Option<AdminConnection>, LeaderLookupError> {
-        let leader = current_leader(&self.context.consensus).ok_or(LeaderLookupError::NoLeader)?;
+        let leader = current_leader(&self.context.raft).ok_or(LeaderLookupError::NoLeader)?;
         if leader == self.context.node() {
             return Ok(None);
         }
@@ -94,7 +94,7 @@ impl AdminService {
     }
 
     pub(crate) fn leader_hint(&self) -> Option<LeaderHint> {
-        let node = current_leader(&self.context.consensus)?;
+        let node = current_leader(&self.context.raft)?;
         Some(LeaderHint {
             node: node.0,
             address: self.context.address_book.display_address(node),

@@ -133,7 +133,7 @@ impl Backup for BackupService {
 /// cannot reach a majority, it ends the stream with an error, so that the client switches to
 /// another node.
 async fn report_accepted_set(context: Arc<NodeContext>, replies: mpsc::Sender<FollowStreamItem>) {
-    let log = RaftLogTransactionReader::new(context.consensus.clone());
+    let log = RaftLogTransactionReader::new(context.raft.clone());
     loop {
         let at_ms = context.clock.wall_ms();
         let reply = match timeout(BARRIER_TIMEOUT, log.barrier()).await {

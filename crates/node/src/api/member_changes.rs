@@ -95,7 +95,7 @@ impl AdminService {
         if let Err(error) = switch_over_once(&self.context, to).await {
             return Ok(self.member_change_reply(Err(MembershipRequestError::Switchover(error))));
         }
-        let (local_node, mut view) = (self.context.node(), self.context.consensus.view());
+        let (local_node, mut view) = (self.context.node(), self.context.raft.view());
         let new_leader = view.wait_for(|view| {
             let leader = view.leader.map(|leader| leader.node);
             leader.is_some_and(|leader| leader != local_node)

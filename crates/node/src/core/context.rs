@@ -7,7 +7,7 @@ use quorate_config::{Config, Secrets};
 use quorate_consensus::{AppliedState, Consensus, RaftNodeStatus};
 use quorate_mysqld::{DatadirMarker, replace_file};
 use quorate_net::ClusterTls;
-use quorate_proxy::{FrontendConfig, RoleWatch, WriteThrottle};
+use quorate_proxy::{FrontendConfig, RoleWatch};
 use quorate_replication::{CaptureOptions, SemiSyncAckDelay};
 use quorate_role::{MysqldLifecycleState, RoleInput};
 use quorate_types::{ClusterId, ClusterView, Epoch, GtidSet, Members, NodeId, SplitMix64};
@@ -17,6 +17,7 @@ use tokio::sync::mpsc;
 
 use crate::clock::Clock;
 use crate::connection_counter::ConnectionUsage;
+use crate::core::handles::{RaftReader, RoleRequests, SealedHandles};
 use crate::core::identity::RaftDirIdentity;
 use crate::core::peers::addresses::AddressBook;
 use crate::core::peers::clients::PeerClients;
@@ -53,15 +54,13 @@ pub(crate) struct NodeContext {
     /// The machine's host name, for display only.
     pub(crate) host_name: String,
 
-    pub(crate) consensus: Consensus,
+    pub(crate) handles: SealedHandles,
+    pub(crate) raft: RaftReader,
+    pub(crate) role_requests: RoleRequests,
     pub(crate) address_book: Arc<AddressBook>,
     pub(crate) clients: PeerClients,
     pub(crate) participation: LocalMembershipFlags,
     pub(crate) serving: ClientAdmissionState,
-    /// The input channel of role control, the state machine that decides the role of mysqld.
-    pub(crate) control_inputs: mpsc::Sender<RoleInput>,
-    pub(crate) ack_delay: SemiSyncAckDelay,
-    pub(crate) throttle: WriteThrottle,
 
     pub(crate) shared: NodeStatusChannels,
     pub(crate) recent: Arc<EventRecorder>,
@@ -80,19 +79,19 @@ impl NodeContext {
     }
 
     pub(crate) fn applied_state(&self) -> Arc<AppliedState> {
-        self.consensus.applied_state().borrow().clone()
+        self.raft.applied_state().borrow().clone()
     }
 
     pub(crate) fn accepted(&self) -> Arc<GtidSet> {
-        self.consensus.applied_state().borrow().accepted.clone()
+        self.raft.applied_state().borrow().accepted.clone()
     }
 
     pub(crate) fn members(&self) -> Arc<Members> {
-        self.consensus.applied_state().borrow().members.clone()
+        self.raft.applied_state().borrow().members.clone()
     }
 
     pub(crate) fn raft_view(&self) -> Arc<RaftNodeStatus> {
-        self.consensus.view().borrow().clone()
+        self.raft.view().borrow().clone()
     }
 
     /// Returns the current epoch, if this node is still the Raft leader that began it.
@@ -139,8 +138,20 @@ impl NodeContext {
         }
     }
 
+    pub(super) fn consensus(&self) -> &Consensus {
+        &self.handles.0.consensus
+    }
+
+    pub(super) fn control_inputs(&self) -> &mpsc::Sender<RoleInput> {
+        &self.handles.0.control_inputs
+    }
+
+    pub(super) fn ack_delay(&self) -> &SemiSyncAckDelay {
+        &self.handles.0.ack_delay
+    }
+
     /// Sends an input to role control. The input is dropped only if the node has stopped.
-    pub(crate) async fn notify_control(&self, input: RoleInput) {
-        let _ = self.control_inputs.send(input).await;
+    pub(super) async fn notify_control(&self, input: RoleInput) {
+        let _ = self.control_inputs().send(input).await;
     }
 }

@@ -9,8 +9,15 @@ pub(crate) mod driver;
 use quorate_config::{Config, ErrantPolicy};
 use quorate_role::{FailoverTimeouts, ReplicationRoleStateMachine};
 
+use crate::core::shared_state::NodeRoleStatus;
+
+/// Returns the status of role control before its first input.
+pub(crate) fn initial_status(config: &Config) -> NodeRoleStatus {
+    NodeRoleStatus::from_machine(&new_role_machine(config), false)
+}
+
 /// Builds the role state machine from the node's configuration.
-pub(crate) fn new_role_machine(config: &Config) -> ReplicationRoleStateMachine {
+fn new_role_machine(config: &Config) -> ReplicationRoleStateMachine {
     let defaults = FailoverTimeouts::default();
     let timing = FailoverTimeouts {
         lease: config.timing.election_max,

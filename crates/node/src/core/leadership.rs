@@ -8,6 +8,8 @@ use quorate_consensus::{Consensus, ProposalOutcome};
 use quorate_types::{ApplyOutcome, Command, Incarnation, LeaderId, Members, NodeId, Standing};
 use tokio::time::timeout;
 
+use crate::core::handles::RaftReader;
+
 /// The default timeout for one step of a leader's operation. Each step needs a quorum, which may be
 /// lost.
 pub(crate) const LEADER_STEP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -91,7 +93,7 @@ impl LeaderHandle {
         time_limit: Duration,
     ) -> Result<Self, LeadershipError> {
         let leadership = Self::current(consensus).ok_or(LeadershipError::NotLeader)?;
-        apply_committed(consensus, time_limit).await?;
+        apply_committed(&RaftReader(consensus.clone()), time_limit).await?;
         Ok(leadership)
     }
 
@@ -147,18 +149,18 @@ pub(crate) fn require_apply_level(
 }
 
 /// Returns the Raft leader as known to this node.
-pub(crate) fn current_leader(consensus: &Consensus) -> Option<NodeId> {
-    let leader = consensus.view().borrow().leader;
+pub(crate) fn current_leader(raft: &RaftReader) -> Option<NodeId> {
+    let leader = raft.view().borrow().leader;
     leader.map(|leader| leader.node)
 }
 
 /// Waits at most `time_limit` until this node has applied everything that any node committed before the
 /// call.
 pub(crate) async fn apply_committed(
-    consensus: &Consensus,
+    raft: &RaftReader,
     time_limit: Duration,
 ) -> Result<(), LeadershipError> {
-    match timeout(time_limit, consensus.barrier()).await {
+    match timeout(time_limit, raft.barrier()).await {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(_)) => Err(LeadershipError::Unconfirmed),
         Err(_) => Err(LeadershipError::Timeout),

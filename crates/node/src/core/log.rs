@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_consensus::{AcceptedTransactionReader, Consensus};
+use quorate_consensus::AcceptedTransactionReader;
 use quorate_mysqld::{AcceptedIndex, BinlogScanCheckpoint};
 use quorate_replication::CommittedLog;
 use quorate_types::{
@@ -13,6 +13,7 @@ use quorate_types::{
 };
 use tokio::sync::watch;
 
+use crate::core::handles::RaftReader;
 use crate::core::shared_state::views::SqlViewCache;
 
 const READ_BATCH_BYTES: usize = 4 << 20;
@@ -20,7 +21,7 @@ const READ_BATCH_BYTES: usize = 4 << 20;
 /// The accepted transactions in the Raft log, exposed to the feed through `CommittedLog`.
 #[derive(Clone)]
 pub(crate) struct RaftLogTransactionReader {
-    consensus: Consensus,
+    raft: RaftReader,
     accepted: AcceptedTransactionReader,
     /// Receives the definitions of views before mysqld creates them. Only readers that feed this
     /// node's mysqld have one.
@@ -28,10 +29,10 @@ pub(crate) struct RaftLogTransactionReader {
 }
 
 impl RaftLogTransactionReader {
-    pub(crate) fn new(consensus: Consensus) -> Self {
+    pub(crate) fn new(raft: RaftReader) -> Self {
         Self {
-            accepted: consensus.accepted_log(),
-            consensus,
+            accepted: raft.accepted_log(),
+            raft,
             views: None,
         }
     }
@@ -44,15 +45,15 @@ impl RaftLogTransactionReader {
 
 impl CommittedLog for RaftLogTransactionReader {
     fn applied(&self) -> watch::Receiver<LogIndex> {
-        self.consensus.applied()
+        self.raft.applied()
     }
 
     fn accepted(&self) -> Arc<GtidSet> {
-        self.consensus.applied_state().borrow().accepted.clone()
+        self.raft.applied_state().borrow().accepted.clone()
     }
 
     async fn barrier(&self) -> Result<(), ReadIndexError> {
-        self.consensus.barrier().await.map(drop)
+        self.raft.barrier().await.map(drop)
     }
 
     async fn seek(&self, executed: &GtidSet) -> Result<LogIndex, LogReadError> {
@@ -92,12 +93,12 @@ impl CommittedLog for RaftLogTransactionReader {
 /// `next..=last`. For a fragmented transaction it passes only the first fragment, which contains
 /// any DDL statement and the start of the transaction.
 pub(crate) async fn scan_transactions(
-    consensus: &Consensus,
+    raft: &RaftReader,
     mut next: LogIndex,
     last: LogIndex,
     mut on_transaction: impl FnMut(Gtid, &[u8]),
 ) -> Result<(), LogReadError> {
-    let log = consensus.accepted_log();
+    let log = raft.accepted_log();
     while next <= last {
         let batch = log.read(next, READ_BATCH_BYTES).await?;
         let entries = batch
@@ -141,10 +142,10 @@ impl AcceptedGtidSnapshot {
     /// verified yet.
     pub(crate) async fn excluding(
         verified: &BinlogScanCheckpoint,
-        consensus: &Consensus,
+        raft: &RaftReader,
     ) -> Result<Self, LogReadError> {
-        let state = consensus.applied_state().borrow().clone();
-        let log = consensus.accepted_log();
+        let state = raft.applied_state().borrow().clone();
+        let log = raft.accepted_log();
         Ok(Self {
             accepted: state.accepted.clone(),
             allows_irreversible: false,

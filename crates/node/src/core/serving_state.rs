@@ -77,7 +77,7 @@ impl ClientAdmissionState {
         });
     }
 
-    pub(crate) fn set_serves_reads(&self, allowed: bool) {
+    pub(super) fn set_serves_reads(&self, allowed: bool) {
         self.serves_reads.store(allowed, Ordering::Release);
     }
 
@@ -97,14 +97,14 @@ impl ClientAdmissionState {
         lock(&self.health_checked_at).is_some_and(|at| at.elapsed() < within)
     }
 
-    pub(crate) fn open_gate(&self, epoch: Epoch, now: Duration) {
+    pub(super) fn open_gate(&self, epoch: Epoch, now: Duration) {
         self.open.send_replace(Some(epoch));
         self.refresh(now);
     }
 
     /// Closes the gate, so that no further chunk passes. The gate's own handle reports when the
     /// last write has finished.
-    pub(crate) fn close_gate(&self) {
+    pub(super) fn close_gate(&self) {
         self.open.send_replace(None);
         self.serving.send_replace(None);
     }

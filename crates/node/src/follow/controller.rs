@@ -5,6 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_consensus::Consensus;
 use quorate_consensus::apply::FOLLOW_LEVEL;
 use quorate_mysqld::Host;
 use quorate_net::Net;
@@ -53,6 +54,7 @@ enum ClusterWriterChangeError {
 /// created for each epoch.
 pub(super) struct ExternalReplicationController<'a, N, H: Host> {
     context: &'a NodeContext,
+    consensus: &'a Consensus,
     server: &'a ManagedServer<N, H>,
     epoch: Epoch,
     observation: &'a watch::Sender<Option<ExternalReplicationState>>,
@@ -64,6 +66,7 @@ pub(super) struct ExternalReplicationController<'a, N, H: Host> {
 impl<N: Net, H: Host> ExternalReplicationController<'_, N, H> {
     pub(super) async fn run(
         context: Arc<NodeContext>,
+        consensus: Consensus,
         server: Arc<ManagedServer<N, H>>,
         state: Arc<Mutex<MysqldProcessAndSessions<N, H>>>,
         mut requests: mpsc::Receiver<ClusterWriterChangeRequest>,
@@ -83,6 +86,7 @@ impl<N: Net, H: Host> ExternalReplicationController<'_, N, H> {
             };
             let mut controller = ExternalReplicationController {
                 context: &context,
+                consensus: &consensus,
                 server: &server,
                 epoch,
                 observation: &observation,
@@ -197,7 +201,7 @@ impl<N: Net, H: Host> ExternalReplicationController<'_, N, H> {
         after: u64,
         required: &GtidSet,
     ) -> Result<(), Status> {
-        let leadership = LeaderHandle::obtain(&self.context.consensus, LEADER_STEP_TIMEOUT).await;
+        let leadership = LeaderHandle::obtain(self.consensus, LEADER_STEP_TIMEOUT).await;
         let leadership = leadership.map_err(unavailable)?;
         if leadership.id() != self.epoch.0.leader {
             return Err(unavailable(ExternalReplicationSetupError::NotPrimary));

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_consensus::Consensus;
 use quorate_mysqld::ExternalSourceChannelStatus;
 use quorate_types::{ClusterWriteMode, FollowStatus, Gtid, GtidSet};
 use quorate_wire::v1::{FollowReply, FollowRequest, WriterChange};
@@ -48,6 +49,7 @@ pub(super) struct ExternalReplicationState {
 /// Handles `quorate follow` requests.
 pub(crate) struct FollowHandler {
     pub(super) context: Arc<NodeContext>,
+    pub(super) consensus: Consensus,
     pub(super) server: Arc<dyn ServerHandle>,
     pub(super) request_tx: mpsc::Sender<ClusterWriterChangeRequest>,
     pub(super) observation: watch::Receiver<Option<ExternalReplicationState>>,
@@ -87,7 +89,7 @@ impl FollowHandler {
             comparison_result = Some(result.await?);
         }
         // This confirms that the node is still the leader, and so was during a comparison step.
-        let mut reply = build_reply(context, &self.observation).await?;
+        let mut reply = build_reply(context, &self.consensus, &self.observation).await?;
         reply.comparison_result = comparison_result;
         let is_closed = server
             .watch_write_state()
@@ -136,10 +138,11 @@ async fn change_writer(
 
 async fn build_reply(
     context: &NodeContext,
+    consensus: &Consensus,
     observation: &watch::Receiver<Option<ExternalReplicationState>>,
 ) -> Result<FollowReply, Status> {
     // Confirm leadership first: a partitioned primary would report stale state.
-    let leadership = LeaderHandle::obtain(&context.consensus, LEADER_STEP_TIMEOUT).await;
+    let leadership = LeaderHandle::obtain(consensus, LEADER_STEP_TIMEOUT).await;
     leadership.map_err(unavailable)?;
     let state = context.applied_state();
     let mut reply = FollowReply {

@@ -193,7 +193,7 @@ async fn refresh_cache<N: Net, H: Host>(
     if is_new {
         // An earlier run of this node may have sent mysqld transactions that this run has not
         // applied yet.
-        apply_committed(&context.consensus, SERVER_RESPONSE_TIMEOUT).await?;
+        apply_committed(&context.raft, SERVER_RESPONSE_TIMEOUT).await?;
     }
     let list = async {
         let mut session = server.session().await?;
@@ -205,10 +205,10 @@ async fn refresh_cache<N: Net, H: Host>(
     let listed = tokio::time::timeout(LISTING_TIMEOUT, list).await;
     let (executed, listed, names) = listed.map_err(|_| ViewRefreshError::Timeout)??;
     if is_new {
-        let log = context.consensus.accepted_log();
-        let last = *context.consensus.applied().borrow();
+        let log = context.raft.accepted_log();
+        let last = *context.raft.applied().borrow();
         let next = log.seek(&executed).await?;
-        let scanned = scan_transactions(&context.consensus, next, last, |gtid, events| {
+        let scanned = scan_transactions(&context.raft, next, last, |gtid, events| {
             views.record_transaction(gtid, events)
         });
         scanned.await?;

@@ -55,7 +55,7 @@ impl CommitOutcomeService {
     }
 
     async fn query(&self, request: OutcomeRequest) -> Result<OutcomeReply, Status> {
-        let log = RaftLogTransactionReader::new(self.context.consensus.clone());
+        let log = RaftLogTransactionReader::new(self.context.raft.clone());
         // Catch up first, because this node may not have applied the server's latest epoch yet.
         if !matches!(timeout(BARRIER_TIMEOUT, log.barrier()).await, Ok(Ok(()))) {
             return Err(Status::unavailable(

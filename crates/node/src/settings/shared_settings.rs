@@ -17,7 +17,7 @@ use quorate_mysqld::{
     AdminSession, AdminSessionError, Host, SharedSettings, TIME_ZONE_KEY, is_shared_setting,
 };
 use quorate_net::Net;
-use quorate_role::{MysqldHealthEvent, MysqldLifecycleState, RoleInput};
+use quorate_role::MysqldLifecycleState;
 use quorate_types::error_chain;
 use tokio::sync::{Mutex, mpsc};
 use tokio::time::timeout;
@@ -375,8 +375,7 @@ impl<N: Net, H: Host> SettingsSynchronizer<N, H> {
         // zone.
         if is_replica && self.logged.insert(format!("{TIME_ZONE_KEY} {zone}")) {
             tracing::info!(zone, other, "restarting mysqld in the cluster's time zone");
-            let event = RoleInput::Server(MysqldHealthEvent::TimeZoneMismatch);
-            self.context.notify_control(event).await;
+            self.context.role_requests.restart_in_new_time_zone().await;
         } else if self
             .logged
             .insert(format!("{TIME_ZONE_KEY} {zone} {other}"))

@@ -1,6 +1,7 @@
 //! Gives a new node its cluster, either by bootstrapping one or by waiting for a peer that belongs
 //! to one.
 
+use quorate_consensus::Consensus;
 use quorate_mysqld::Host;
 use quorate_net::Net;
 use quorate_storage::LogDisk;
@@ -85,22 +86,23 @@ pub(crate) async fn find_cluster<N: Net, H: Host>(
 /// of any existing data, which also completes an interrupted bootstrap.
 pub(crate) async fn finish_bootstrap<N: Net, H: Host>(
     context: &NodeContext,
+    consensus: &Consensus,
     data: &ExistingDatadir<'_, N, H>,
     pending: PendingBootstrap,
     listeners: &mut Listeners,
 ) -> Result<(), StartError> {
     if pending.initializes_raft {
-        if context.consensus.is_initialized().await? {
+        if consensus.is_initialized().await? {
             return Err(BootstrapError::AlreadyMember(context.cluster).into());
         }
         let address = context.config.advertised.grpc.to_string();
-        context.consensus.initialize_single(address).await?;
+        consensus.initialize_single(address).await?;
     }
     // Commit the baseline of the existing data, unless a previous start has done so.
     if !context.identity.has_existing_data || !data.is_present()? {
         return Ok(());
     }
-    let Some(leadership) = wait_for_leadership(&context.consensus).await? else {
+    let Some(leadership) = wait_for_leadership(consensus).await? else {
         return Ok(());
     };
     let baseline = match pending.baseline {

@@ -97,7 +97,7 @@ impl ConsistencyChecker {
             });
         }
         // Every relevant statement up to this index was recorded before it was accepted.
-        let applied = *self.context.consensus.applied().borrow();
+        let applied = *self.context.raft.applied().borrow();
         let peers = self.context.shared.peer_states.borrow().clone();
         pending.send_modify(|pending| {
             pending.set_scanned_to(applied);

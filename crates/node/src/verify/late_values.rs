@@ -72,10 +72,10 @@ async fn before_catching_up(
     context: &NodeContext,
     next: LogIndex,
 ) -> Result<NondeterministicReplayRisks, LogReadError> {
-    let last = *context.consensus.applied().borrow();
+    let last = *context.raft.applied().borrow();
     let settings = GlobalVariableHistory::new((**context.shared.settings_history.borrow()).clone());
     let (mut found, mut changed_setting) = (PendingConsistencyChecks::default(), None);
-    scan_transactions(&context.consensus, next, last, |gtid, events| {
+    scan_transactions(&context.raft, next, last, |gtid, events| {
         let recomputed = NondeterministicChanges::from_events(events);
         if !recomputed.is_empty() {
             found.record(&recomputed);

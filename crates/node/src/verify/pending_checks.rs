@@ -38,7 +38,7 @@ pub(super) fn sync_from_primary(context: &NodeContext) {
 /// that need a check after DDL.
 pub(super) async fn scan_log_for_ddl(context: &NodeContext) -> Result<(), LogReadError> {
     let pending = &context.shared.pending_checks;
-    let last = *context.consensus.applied().borrow();
+    let last = *context.raft.applied().borrow();
     // The position is unknown if the previous primary failed before publishing it, or runs an
     // older version that does not scan.
     let scanned_to = pending.borrow().scanned_to();
@@ -49,7 +49,7 @@ pub(super) async fn scan_log_for_ddl(context: &NodeContext) -> Result<(), LogRea
             pending.send_modify(|pending| pending.record(&found));
         }
     };
-    match scan_transactions(&context.consensus, scanned_to.next(), last, record).await {
+    match scan_transactions(&context.raft, scanned_to.next(), last, record).await {
         Ok(()) => Ok(()),
         Err(LogReadError::Purged { .. }) => {
             tracing::warn!(

@@ -6,7 +6,6 @@ use std::time::Duration;
 use quorate_consensus::write_in_background;
 use quorate_mysqld::{RetainDatadirError, RetainedDatadir, TableName};
 use quorate_proxy::RoleWatch;
-use quorate_role::{CloneRequiredReason, RoleInput};
 use quorate_types::{NodeId, Role, error_chain};
 use tokio::time::timeout;
 
@@ -181,13 +180,8 @@ fn request_clone(context: &NodeContext, reason: String) {
     let blocker = result.as_ref().err().map(describe_blocker);
     context.shared.repair_blocker.send_replace(blocker);
     match result {
-        // A full queue is harmless, because the primary repeats its request while the table
-        // differs.
-        Ok(()) => drop(
-            context
-                .control_inputs
-                .try_send(RoleInput::NeedsClone(CloneRequiredReason::Suspect, reason)),
-        ),
+        // The primary repeats its request while the table differs.
+        Ok(()) => context.role_requests.clone_suspect_server(reason),
         Err(error) => tracing::error!(
             reason,
             error = error_chain(&error),

@@ -104,7 +104,7 @@ impl ConsistencyChecker {
         let Ok(_slot) = self.snapshot_slots.try_acquire() else {
             return Err(ServeChecksumError::Busy);
         };
-        let mut applied = self.context.consensus.applied_state();
+        let mut applied = self.context.raft.applied_state();
         let epoch = applied.borrow().epoch;
         let epoch_ends = async { drop(applied.wait_for(|state| state.epoch != epoch).await) };
         let (job, snapshot) = tokio::select! {

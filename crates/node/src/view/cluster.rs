@@ -77,8 +77,8 @@ impl ClusterViewBuilder {
 
     async fn run(self, mut control: watch::Receiver<NodeRoleStatus>) {
         let mut next_tick = Instant::now();
-        let mut set_primary = self.context.consensus.last_set_primary();
-        let mut raft = self.context.consensus.view();
+        let mut set_primary = self.context.raft.last_set_primary();
+        let mut raft = self.context.raft.view();
         let refresh = &self.context.shared.status_refresh;
         let (mut status_requests, mut reports) = (refresh.requests(), self.reports.clone());
         let mut leader = None;
@@ -288,7 +288,7 @@ impl ClusterViewBuilder {
             .leader
             .filter(|_| !raft.is_leader && self.has_leader_contact());
         let reports = self.reports.borrow();
-        let answered = self.context.consensus.lease().acked_heartbeats();
+        let answered = self.context.raft.acked_heartbeats();
         let boot_time = self.context.clock.boot_time();
         let heartbeat_age = |id| Some(boot_time.saturating_sub(*answered.get(&id)?));
         let inputs = nodes.iter().map(|(id, view)| {
@@ -299,7 +299,7 @@ impl ClusterViewBuilder {
                 is_intended_voter: !is_learner || !view.learner,
                 has_server: member.map_or(view.role != Role::Witness, |member| !member.witness),
                 // A node without a cluster has an empty or a corrupt Raft directory.
-                is_rejected: (raft.is_leader && self.context.consensus.is_peer_rejected(*id))
+                is_rejected: (raft.is_leader && self.context.raft.is_peer_rejected(*id))
                     || reports
                         .get(id)
                         .is_some_and(|peer| peer.report.cluster.is_none()),

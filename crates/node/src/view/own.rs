@@ -85,8 +85,8 @@ impl LocalNodeStatusBuilder {
             false => control.role_without_lease,
         };
         let is_abstaining =
-            matches!(role, Role::Replica | Role::Witness) && context.consensus.is_in_vote_delay();
-        let raft_dir_problem = context.consensus.raft_dir_state().exclusion_reason();
+            matches!(role, Role::Replica | Role::Witness) && context.raft.is_in_vote_delay();
+        let raft_dir_problem = context.raft.raft_dir_state().exclusion_reason();
         let healthy = match role {
             _ if is_abstaining || raft_dir_problem.is_some() => false,
             Role::Primary | Role::Replica => health.is_healthy,
@@ -202,7 +202,7 @@ impl LocalNodeStatusBuilder {
                 true => 0,
                 false => accepted.difference(executed).count(),
             },
-            applied: *context.consensus.applied().borrow(),
+            applied: *context.raft.applied().borrow(),
         }
     }
 
@@ -257,7 +257,7 @@ impl LocalNodeStatusBuilder {
             term: raft.term,
             leader: raft.leader.map(|leader| leader.node),
             last_index: raft.last_log.unwrap_or(LogIndex::ZERO),
-            applied: *context.consensus.applied().borrow(),
+            applied: *context.raft.applied().borrow(),
             apply_level: APPLY_LEVEL,
             members: raft.voters.union(&raft.learners).copied().collect(),
             safety: context.cluster_view().safety.clone(),

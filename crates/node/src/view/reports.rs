@@ -15,6 +15,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::core::context::NodeContext;
+use crate::core::handles::RaftReader;
 use crate::core::peers::clients::AdminConnection;
 use crate::core::shared_state::reported_state::ReportedState;
 use crate::core::shared_state::status_refresh::REPORT_OVERDUE;
@@ -61,21 +62,21 @@ impl LastPeerStatusReport {
 /// The status reports and Raft heartbeats from which the gate concludes that a peer is alive.
 pub(crate) struct PeerMessages {
     reports: watch::Receiver<PeerReports>,
-    consensus: Consensus,
+    raft: RaftReader,
 }
 
 impl PeerMessages {
     pub(crate) fn new(context: &NodeContext, reports: &watch::Receiver<PeerReports>) -> Arc<Self> {
         Arc::new(Self {
             reports: reports.clone(),
-            consensus: context.consensus.clone(),
+            raft: context.raft.clone(),
         })
     }
 }
 
 impl PeerContacts for PeerMessages {
     fn last_contact(&self, node: NodeId) -> LastPeerContact {
-        let heartbeats = self.consensus.lease().acked_heartbeats();
+        let heartbeats = self.raft.acked_heartbeats();
         LastPeerContact {
             status_report: self
                 .reports
@@ -96,14 +97,23 @@ impl PeerContacts for PeerMessages {
 /// latest reports.
 pub(crate) fn start(
     context: &Arc<NodeContext>,
+    consensus: &Consensus,
     tasks: &mut BackgroundTasks,
 ) -> watch::Receiver<PeerReports> {
     let reports: Arc<watch::Sender<PeerReports>> = Arc::default();
-    tasks.spawn(watch_peers(context.clone(), reports.clone()));
+    tasks.spawn(watch_peers(
+        context.clone(),
+        consensus.clone(),
+        reports.clone(),
+    ));
     reports.subscribe()
 }
 
-async fn watch_peers(context: Arc<NodeContext>, reports: Arc<watch::Sender<PeerReports>>) {
+async fn watch_peers(
+    context: Arc<NodeContext>,
+    consensus: Consensus,
+    reports: Arc<watch::Sender<PeerReports>>,
+) {
     // Dropping a `JoinSet` aborts its task, so the watchers stop when this future is dropped.
     let mut watchers: BTreeMap<NodeId, JoinSet<()>> = BTreeMap::new();
     loop {
@@ -121,6 +131,7 @@ async fn watch_peers(context: Arc<NodeContext>, reports: Arc<watch::Sender<PeerR
                     node,
                     client,
                     context: context.clone(),
+                    consensus: consensus.clone(),
                     reports: reports.clone(),
                     failures: 0,
                 };
@@ -136,6 +147,8 @@ struct PeerWatcher {
     node: NodeId,
     client: AdminConnection,
     context: Arc<NodeContext>,
+    /// Starts an election at once when the leader has exited.
+    consensus: Consensus,
     reports: Arc<watch::Sender<PeerReports>>,
     /// The number of requests since the last valid report.
     failures: u32,
@@ -185,7 +198,7 @@ impl PeerWatcher {
         let (Some(Ok(reply)), rest) = response.ok()? else {
             let leader = self.context.raft_view().leader;
             if leader.is_some_and(|leader| leader.node == self.node) {
-                self.context.consensus.on_leader_exited();
+                self.consensus.on_leader_exited();
             }
             self.reports.send_if_modified(|reports| {
                 let last = reports.get_mut(&self.node);

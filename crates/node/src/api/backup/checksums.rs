@@ -35,7 +35,7 @@ impl ChecksumSnapshot {
     /// Opens the snapshot. Returns `None` if every attempt overlaps with a commit or fails; the
     /// backup is also valid without checksums.
     pub(super) async fn begin(context: &NodeContext, server: &dyn ServerHandle) -> Option<Self> {
-        let mut applied = context.consensus.applied_state();
+        let mut applied = context.raft.applied_state();
         let epoch = applied.borrow().epoch;
         let epoch_ends = async { drop(applied.wait_for(|state| state.epoch != epoch).await) };
         tokio::select! {

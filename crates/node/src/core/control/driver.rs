@@ -81,8 +81,8 @@ impl<N: Net, H: Host> RoleStateMachineDriver<N, H> {
 
     async fn run(mut self, mut inputs: mpsc::Receiver<RoleInput>) {
         let started = Instant::now();
-        let mut view = self.context.consensus.view();
-        let mut set_primary = self.context.consensus.last_set_primary();
+        let mut view = self.context.consensus().view();
+        let mut set_primary = self.context.consensus().last_set_primary();
         view.mark_changed();
         set_primary.mark_changed();
         let mut last_tick = started;
@@ -160,7 +160,7 @@ impl<N: Net, H: Host> RoleStateMachineDriver<N, H> {
             }
             RoleEffect::Propose { leader, node } => self.propose_primary(leader, node).await,
             RoleEffect::Transfer { to, .. } => self.transfer_leadership(to).await,
-            RoleEffect::Heartbeats(on) => self.context.consensus.set_heartbeat(on),
+            RoleEffect::Heartbeats(on) => self.context.consensus().set_heartbeat(on),
             RoleEffect::Report(problem) => self.report_problem(problem),
             RoleEffect::Stopped => tracing::info!("mysqld stopped"),
         }
@@ -227,7 +227,7 @@ impl<N: Net, H: Host> RoleStateMachineDriver<N, H> {
     async fn transfer_leadership(&self, to: NodeId) {
         tracing::info!(%to, "transferring Raft leadership");
         self.record_step(&format!(" is transferring leadership to node {to}"));
-        match self.context.consensus.transfer_leader(to).await {
+        match self.context.consensus().transfer_leader(to).await {
             // Having lost the leadership already is as good as a transfer. The next Raft view
             // reports it.
             Ok(()) | Err(RaftRequestError::NotLeader { .. }) => {}
@@ -240,11 +240,11 @@ impl<N: Net, H: Host> RoleStateMachineDriver<N, H> {
     /// Proposes a `SetPrimary` entry, and later sends its outcome to the state machine as an input.
     async fn propose_primary(&self, leader: LeaderId, node: Option<NodeId>) {
         tracing::debug!(?node, "proposing a change of primary");
-        let leadership = LeaderHandle::new(&self.context.consensus, leader);
-        let mut applied = self.context.consensus.applied();
+        let leadership = LeaderHandle::new(self.context.consensus(), leader);
+        let mut applied = self.context.consensus().applied();
         applied.mark_unchanged();
         let outcome = leadership.propose(Command::SetPrimary { node }).await;
-        let inputs = self.context.control_inputs.clone();
+        let inputs = self.context.control_inputs().clone();
         tokio::spawn(async move {
             let mut outcome = outcome.await;
             // A new leader refuses proposals until a majority has responded to it. It then applies

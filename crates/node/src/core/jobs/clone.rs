@@ -171,7 +171,12 @@ impl<N: Net, H: Host> JobRunner<N, H> {
         if !errant.is_empty() {
             return Err(CloneError::Errant(errant).into());
         }
-        let seek = self.context.consensus.accepted_log().seek(&executed).await;
+        let seek = self
+            .context
+            .consensus()
+            .accepted_log()
+            .seek(&executed)
+            .await;
         seek.map_err(CloneError::CannotCatchUp)?;
         signal_and_wait(cloned, &process, signal).await?;
         wait_until_free(cloned).await?;

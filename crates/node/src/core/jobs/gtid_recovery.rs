@@ -52,7 +52,7 @@ impl<N: Net, H: Host> JobRunner<N, H> {
                 "skipping the binlog files that were already verified, up to this file"
             );
         }
-        let index = AcceptedGtidSnapshot::excluding(&verified, &self.context.consensus).await;
+        let index = AcceptedGtidSnapshot::excluding(&verified, &self.context.raft).await;
         let mut index = index.map_err(JobError::ReadAcceptedIndex)?;
         index.allows_irreversible = state.is_forced;
         let resumed = self.resume_if_needed(&state.host, &marker, &label, &index, &verified);
@@ -145,7 +145,7 @@ impl<N: Net, H: Host> JobRunner<N, H> {
 
     /// Reads the facts that depend on `facts.executed` or must be newer than it, and returns the plan.
     async fn complete_and_plan(&self, facts: &mut GtidFacts) -> Result<GtidRecoveryPlan, JobError> {
-        let log = self.context.consensus.accepted_log();
+        let log = self.context.consensus().accepted_log();
         let known = facts.marker_executed.clone().unwrap_or_default();
         let found = log.find_unrecorded(&facts.executed, &known, proves_order);
         let (mut unread, entries) = found.await.map_err(log_read_error)?;
@@ -202,14 +202,14 @@ impl<N: Net, H: Host> JobRunner<N, H> {
     /// Waits until this node has applied a fresh read index and the end of `last_epoch`. Until
     /// then, transactions of that epoch may still be accepted (protocol 4.6).
     pub(super) async fn wait_until_applied(&self, last_epoch: Option<Epoch>) {
-        while let Err(error) = self.context.consensus.barrier().await {
+        while let Err(error) = self.context.consensus().barrier().await {
             tracing::debug!(
                 error = &error as &dyn std::error::Error,
                 "no read index yet"
             );
             tokio::time::sleep(READ_INDEX_RETRY_INTERVAL).await;
         }
-        let mut applied = self.context.consensus.applied_state();
+        let mut applied = self.context.consensus().applied_state();
         let ended = |set_primary| last_epoch.is_none_or(|epoch| set_primary > Some(epoch.0));
         // The first entry of every new leader ends all earlier epochs.
         let _ = applied

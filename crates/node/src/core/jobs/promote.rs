@@ -249,7 +249,7 @@ impl<N: Net, H: Host> JobRunner<N, H> {
         first_number: u64,
     ) -> Result<Capture, JobError> {
         let propose = RaftProposalSubmitter {
-            consensus: self.context.consensus.clone(),
+            consensus: self.context.consensus().clone(),
             epoch,
             observer: self.hooks.proposals.observer_for(epoch),
         };
@@ -263,7 +263,7 @@ impl<N: Net, H: Host> JobRunner<N, H> {
                 first_number,
                 ..self.context.capture
             },
-            self.context.ack_delay.clone(),
+            self.context.ack_delay().clone(),
             metrics,
         );
         let mut capture = on_runtime(&self.context.raft_runtime, start)
@@ -302,7 +302,7 @@ impl<N: Net, H: Host> JobRunner<N, H> {
     }
 
     fn watch_capture(&self, capture: &Capture, epoch: Epoch) {
-        let (mut ended, inputs) = (capture.stop_reason(), self.context.control_inputs.clone());
+        let (mut ended, inputs) = (capture.stop_reason(), self.context.control_inputs().clone());
         tokio::spawn(async move {
             match ended.wait_for(Option::is_some).await {
                 Ok(reason) => {

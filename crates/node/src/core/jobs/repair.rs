@@ -226,7 +226,12 @@ impl<N: Net, H: Host> JobRunner<N, H> {
         let executed = self
             .recover_gtids(state, identity.uuid, executed, started)
             .await?;
-        let position = self.context.consensus.accepted_log().seek(&executed).await;
+        let position = self
+            .context
+            .consensus()
+            .accepted_log()
+            .seek(&executed)
+            .await;
         let next = position.map_err(log_read_error)?;
         if let Some(reason) = self.replay_divergence_risk(next, &executed).await?
             && has_serving_primary(&self.context.cluster_view())
@@ -265,7 +270,7 @@ impl<N: Net, H: Host> JobRunner<N, H> {
         };
         let (host, running) = (state.host.clone(), state.running.clone());
         // Do not capture the context, because this task may outlive the node.
-        let inputs = self.context.control_inputs.clone();
+        let inputs = self.context.control_inputs().clone();
         tokio::spawn(async move {
             host.wait_for_exit(&process).await;
             let is_unexpected = running

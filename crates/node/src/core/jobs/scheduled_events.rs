@@ -90,7 +90,7 @@ impl PreviousPrimary {
         else {
             return Ok(previous);
         };
-        let next = match context.consensus.accepted_log().seek(&executed).await {
+        let next = match context.consensus().accepted_log().seek(&executed).await {
             Err(LogReadError::Purged { .. }) => return Ok(previous),
             next => next?,
         };
@@ -99,7 +99,7 @@ impl PreviousPrimary {
                 .statuses
                 .set(&event.schema, &event.name, event.is_enabled);
         }
-        let scan = scan_transactions(&context.consensus, next, epoch.0.index, |gtid, events| {
+        let scan = scan_transactions(&context.raft, next, epoch.0.index, |gtid, events| {
             if !executed.contains(gtid) {
                 previous.statuses.apply(events);
                 let commit = CommitTimeAndConnectionId::parse(events, ChecksumAlgorithm::Crc32);

@@ -162,7 +162,8 @@ impl ErrantGtidRecoveryHandler<'_> {
     async fn check_preconditions(
         &self,
     ) -> Result<(LeaderHandle, Arc<AppliedState>), ErrantGtidRecoveryError> {
-        let leadership = LeaderHandle::obtain(&self.context.consensus, LEADER_STEP_TIMEOUT).await?;
+        let leadership =
+            LeaderHandle::obtain(self.context.consensus(), LEADER_STEP_TIMEOUT).await?;
         let state = self.context.applied_state();
         if let Some(primary) = state.primary {
             return Err(ErrantGtidRecoveryError::HasPrimary(primary));

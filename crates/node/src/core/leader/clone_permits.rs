@@ -173,7 +173,8 @@ impl ClonePermitManager {
         request: &ClonePermitRequest,
     ) -> Result<GrantedClonePermit, ClonePermitError> {
         let _guard = self.grant_lock.lock().await;
-        let leadership = LeaderHandle::obtain(&self.context.consensus, LEADER_STEP_TIMEOUT).await?;
+        let leadership =
+            LeaderHandle::obtain(self.context.consensus(), LEADER_STEP_TIMEOUT).await?;
         let state = self.context.applied_state();
         let member = state.members.get(&request.node);
         let is_same_incarnation = |member: &Member| {
@@ -193,7 +194,7 @@ impl ClonePermitManager {
         let donor = choose_donor(&view, request).map_err(ClonePermitError::NoDonor)?;
         let executed = &view.nodes[&donor].durable;
         // The Raft log must contain every transaction that the donor is missing.
-        let log = self.context.consensus.accepted_log();
+        let log = self.context.consensus().accepted_log();
         log.first_needed(executed)
             .await
             .map_err(|cause| ClonePermitError::DonorTooFarBehind { donor, cause })?;
@@ -226,7 +227,7 @@ impl ClonePermitManager {
         finished: bool,
     ) -> Result<Option<GrantedClonePermit>, ClonePermitError> {
         let leadership =
-            LeaderHandle::current(&self.context.consensus).ok_or(ClonePermitError::NotLeader)?;
+            LeaderHandle::current(self.context.consensus()).ok_or(ClonePermitError::NotLeader)?;
         let state = self.context.applied_state();
         let open = state.permits.current();
         let open = open.filter(|(open, permit)| *open == sequence && permit.recipient == node);
@@ -249,7 +250,7 @@ impl ClonePermitManager {
     async fn run(self: Arc<Self>) {
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
-            let Some(leadership) = LeaderHandle::current(&self.context.consensus) else {
+            let Some(leadership) = LeaderHandle::current(self.context.consensus()) else {
                 // Progress reports go to the current leader. If this node is elected, the holder
                 // gets a full timeout again.
                 *lock(&self.last_report) = None;

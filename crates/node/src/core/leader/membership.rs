@@ -175,7 +175,7 @@ impl MembershipController {
         node: NodeId,
         mut member: Member,
     ) -> Result<(), MemberJoinError> {
-        LeaderHandle::current(&self.context.consensus).ok_or(MemberJoinError::NotLeader)?;
+        LeaderHandle::current(self.context.consensus()).ok_or(MemberJoinError::NotLeader)?;
         // An unknown node retries forever, so reject it before taking the lock or contacting a
         // quorum.
         let listed = self.context.members();
@@ -225,7 +225,7 @@ impl MembershipController {
                 %node,
                 "member returned with a new Raft directory, re-adding it as a learner"
             );
-            with_timeout(self.context.consensus.remove(node)).await?;
+            with_timeout(self.context.consensus().remove(node)).await?;
         }
         let after = with_member(&members, node, member.clone());
         if existing != Some(&member) {
@@ -234,7 +234,7 @@ impl MembershipController {
         if !is_in_raft_config(&self.raft(), node) {
             tracing::info!(%node, "adding node to Raft as a learner");
             let (address, incarnation) = (member.address.clone(), member.incarnation);
-            let consensus = &self.context.consensus;
+            let consensus = self.context.consensus();
             with_timeout(consensus.add_learner(node, address, incarnation, false)).await?;
         }
         if member.standing == Standing::Voter && !self.raft().voters.contains(&node) {
@@ -350,7 +350,7 @@ impl MembershipController {
         // finish the removal.
         self.commit(&leadership, &after).await?;
         if is_in_raft_config(&self.raft(), node) {
-            with_timeout(self.context.consensus.remove(node)).await?;
+            with_timeout(self.context.consensus().remove(node)).await?;
         }
         tracing::info!(%node, "removed member");
         Ok(format!("node {node} was removed"))
@@ -360,7 +360,7 @@ impl MembershipController {
     async fn run(self: Arc<Self>) {
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
-            if LeaderHandle::current(&self.context.consensus).is_none() {
+            if LeaderHandle::current(self.context.consensus()).is_none() {
                 continue;
             }
             let _guard = self.change_lock.lock().await;
@@ -387,11 +387,11 @@ impl MembershipController {
         let (_, members) = self.current_members().await?;
         if self.raft().joint {
             tracing::info!("finishing an interrupted change of voters");
-            with_timeout(self.context.consensus.finish_membership_change()).await?;
+            with_timeout(self.context.consensus().finish_membership_change()).await?;
         }
         if let Some(node) = pending_removal(&members, &self.raft(), self.context.node()) {
             tracing::info!(%node, "finishing an interrupted member removal");
-            with_timeout(self.context.consensus.remove(node)).await?;
+            with_timeout(self.context.consensus().remove(node)).await?;
         }
         Ok(())
     }
@@ -414,7 +414,7 @@ impl MembershipController {
     /// Makes a learner a Raft voter, once it has caught up and if the resulting set of voters is
     /// safe.
     async fn make_voter(&self, node: NodeId, members: &Members) -> Result<(), MemberJoinError> {
-        let mut view = self.context.consensus.view();
+        let mut view = self.context.consensus().view();
         let caught_up = view.wait_for(|view| entries_behind(view, node) <= PROMOTION_LAG_MAX);
         if !matches!(timeout(LEADER_STEP_TIMEOUT, caught_up).await, Ok(Ok(_))) {
             let behind = entries_behind(&self.raft(), node);
@@ -422,7 +422,7 @@ impl MembershipController {
         }
         self.wait_for_heartbeat(node).await?;
         self.check_new_voter(node, members)?;
-        with_timeout(self.context.consensus.promote(BTreeSet::from([node]))).await?;
+        with_timeout(self.context.consensus().promote(BTreeSet::from([node]))).await?;
         tracing::info!(%node, "promoted node to voter");
         Ok(())
     }
@@ -431,7 +431,7 @@ impl MembershipController {
     /// soon as it is a voter, and without a recent response the gate would close until the next
     /// heartbeat.
     async fn wait_for_heartbeat(&self, node: NodeId) -> Result<(), MemberJoinError> {
-        let lease = self.context.consensus.lease();
+        let lease = self.context.consensus().lease();
         let newest = || lease.acked_heartbeats().get(&node).copied();
         let before = newest();
         let answered = async {
@@ -490,7 +490,8 @@ impl MembershipController {
     /// Confirms this node's leadership and returns the members, including all changes by earlier
     /// leaders. A new list that is based on an older one would undo those changes.
     async fn current_members(&self) -> Result<(LeaderHandle, Arc<Members>), MemberJoinError> {
-        let leadership = LeaderHandle::obtain(&self.context.consensus, LEADER_STEP_TIMEOUT).await?;
+        let leadership =
+            LeaderHandle::obtain(self.context.consensus(), LEADER_STEP_TIMEOUT).await?;
         let members = self.context.members();
         Ok((leadership, members))
     }

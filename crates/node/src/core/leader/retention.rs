@@ -122,7 +122,7 @@ impl LogRetentionTask {
     }
 
     async fn enforce_limits(&self) {
-        let consensus = &self.context.consensus;
+        let consensus = self.context.consensus();
         let mut progress = RetentionLoopState::default();
         let newest_ms = consensus.size_history().0.last_sample_ms();
         let initial_clock_ms =
@@ -244,7 +244,7 @@ impl LogRetentionTask {
         if decision.upto > state.last_purged
             && !raft.joint
             && let Some(leadership) = self.leadership(state)
-            && self.context.consensus.view().borrow().voters == raft.voters
+            && self.context.consensus().view().borrow().voters == raft.voters
         {
             commit_purge(&leadership, decision.upto, forced.is_some()).await;
         }
@@ -294,7 +294,7 @@ impl LogRetentionTask {
                 message: view.message.clone(),
             });
         }
-        let log = self.context.consensus.accepted_log();
+        let log = self.context.consensus().accepted_log();
         match log.first_needed(&view.durable).await {
             Ok(needed) => Ok(needed),
             Err(LogReadError::Purged { .. }) => Err(NotCountedAsLogCopyError::NeedsPurgedEntries),
@@ -311,7 +311,7 @@ impl LogRetentionTask {
     /// Returns this node's leadership, but only once its first log entry has ended the previous
     /// epoch.
     fn leadership(&self, state: &AppliedState) -> Option<LeaderHandle> {
-        let leadership = LeaderHandle::current(&self.context.consensus)?;
+        let leadership = LeaderHandle::current(self.context.consensus())?;
         let has_started = state.last_set_primary.map(|id| id.leader) == Some(leadership.id());
         has_started.then_some(leadership)
     }
@@ -324,10 +324,10 @@ impl LogRetentionTask {
             progress.snapshot = None;
             return;
         }
-        let snapshot = self.context.consensus.view().borrow().snapshot;
+        let snapshot = self.context.consensus().view().borrow().snapshot;
         let newest = snapshot.map(|snapshot| snapshot.index);
         let requested = if newest >= Some(purged) {
-            self.context.consensus.purge_log().await
+            self.context.consensus().purge_log().await
         } else {
             let requested = progress.snapshot.as_ref();
             if requested.is_some_and(|requested| requested.is_awaited(purged, newest)) {
@@ -338,7 +338,7 @@ impl LogRetentionTask {
                 requested_at: Instant::now(),
                 newest,
             });
-            self.context.consensus.snapshot().await
+            self.context.consensus().snapshot().await
         };
         if let Err(error) = requested {
             tracing::debug!(%error, "failed to delete purged Raft log entries");
@@ -349,7 +349,7 @@ impl LogRetentionTask {
         let files = match progress.measured {
             Some((timestamp, bytes)) if timestamp.elapsed() < DISK_USAGE_INTERVAL => bytes,
             _ => {
-                let measured = self.context.consensus.disk_usage().await;
+                let measured = self.context.consensus().disk_usage().await;
                 let measured = measured.unwrap_or_else(|error| {
                     tracing::debug!(%error, "failed to measure the disk usage of the Raft log");
                     LogDiskUsage::default()
@@ -359,7 +359,7 @@ impl LogRetentionTask {
                 measured.used_bytes
             }
         };
-        let (marks, first) = self.context.consensus.size_history();
+        let (marks, first) = self.context.consensus().size_history();
         let written = marks.written_by_ms(first);
         RaftLogStats {
             first,
@@ -376,7 +376,7 @@ impl LogRetentionTask {
     async fn watch_budget(&self) {
         let full_bytes = self.config().stop_writes_bytes();
         loop {
-            self.context.consensus.wait_for_log_size(full_bytes).await;
+            self.context.consensus().wait_for_log_size(full_bytes).await;
             self.on_budget(true).await;
             while self.log_bytes() >= self.config().resume_writes_bytes() {
                 tokio::time::sleep(FAST_POLL_INTERVAL).await;
@@ -387,7 +387,7 @@ impl LogRetentionTask {
 
     /// Returns the total size of the entries in this node's Raft log.
     fn log_bytes(&self) -> u64 {
-        let (marks, first) = self.context.consensus.size_history();
+        let (marks, first) = self.context.consensus().size_history();
         marks.retained_bytes(first)
     }
 

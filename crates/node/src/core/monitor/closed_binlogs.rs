@@ -95,6 +95,6 @@ async fn verify_closed_files(
         return Ok(true);
     }
     // Take the snapshot after listing the files, so that it includes every transaction in them.
-    let index = AcceptedGtidSnapshot::excluding(&verified, &context.consensus).await?;
+    let index = AcceptedGtidSnapshot::excluding(&verified, &context.raft).await?;
     Ok(scan_closed_files(host, files, index, verified).await?)
 }

@@ -221,7 +221,7 @@ impl<N: Net, H: Host> HealthMonitor<N, H> {
         // A promotion cannot restart replication, so it starts again after a repair.
         let repair_event = (needs_statements && self.is_promoting())
             .then_some(MysqldHealthEvent::StatementFormatNeeded);
-        let log = self.context.consensus.accepted_log();
+        let log = self.context.consensus().accepted_log();
         let (code, error) = (replication.apply_error_code, &replication.apply_error);
         Ok(HealthCheckSample {
             is_replica,
@@ -292,7 +292,7 @@ impl<N: Net, H: Host> HealthMonitor<N, H> {
         if unaccepted().is_empty() || !Rule::ErrantIsCloned.holds() {
             return Ok(GtidSet::default());
         }
-        if apply_committed(&self.context.consensus, SERVER_RESPONSE_TIMEOUT)
+        if apply_committed(&self.context.raft, SERVER_RESPONSE_TIMEOUT)
             .await
             .is_err()
         {

@@ -135,11 +135,11 @@ fn is_primary(context: &NodeContext) -> bool {
 
 fn stall_limit(context: &NodeContext) -> Duration {
     let limit = STALL_LIMIT.max(STALL_LIMIT_ELECTIONS * context.config.timing.election_max);
-    limit + context.consensus.election_backoff()
+    limit + context.consensus().election_backoff()
 }
 
 fn sample_commit_path(context: &NodeContext, raft: &RaftNodeStatus) -> CommitPathSample {
-    let (consensus, disk) = (&context.consensus, &context.shared.data_disk);
+    let (consensus, disk) = (context.consensus(), &context.shared.data_disk);
     let applied = *consensus.applied().borrow();
     let leader = raft.leader.filter(|_| raft.is_leader);
     let boot_time = context.clock.boot_time();
@@ -172,7 +172,7 @@ fn sample_commit_path(context: &NodeContext, raft: &RaftNodeStatus) -> CommitPat
 /// Returns the other voters that have just answered a heartbeat. During a membership change there are none.
 fn responsive_voters(context: &NodeContext, raft: &RaftNodeStatus) -> BTreeSet<NodeId> {
     let since = (context.clock.boot_time()).saturating_sub(2 * context.config.timing.election_max);
-    let heartbeats = context.consensus.lease().acked_heartbeats().into_iter();
+    let heartbeats = context.consensus().lease().acked_heartbeats().into_iter();
     heartbeats
         .filter(|(node, sent_at)| !raft.joint && raft.voters.contains(node) && *sent_at >= since)
         .map(|(node, _)| node)
@@ -187,7 +187,7 @@ async fn hand_over(context: &NodeContext, input: RoleInput, sync: Duration) {
             tracing::warn!(problem = %problem, "giving up Raft leadership because commits are blocked");
             recent.record(format!("node {node} gives up leadership: {problem}"));
             let election = context.config.timing.election_max;
-            let consensus = &context.consensus;
+            let consensus = context.consensus();
             consensus.abstain(ABSTAIN_ELECTIONS * election + consensus.election_backoff());
         }
         RoleInput::Switchover { to } => {

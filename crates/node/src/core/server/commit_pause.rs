@@ -15,7 +15,7 @@ pub(crate) const COMMIT_PAUSES: [Duration; 7] = {
 /// Holds back ACKs for `duration`. Returns when the commits that were already acknowledged have probably finished.
 pub(crate) async fn pause_commits(context: &NodeContext, duration: Duration) {
     if !duration.is_zero() {
-        context.ack_delay.pause_for(duration);
+        context.ack_delay().pause_for(duration);
         tokio::time::sleep(duration / 3).await;
     }
 }

@@ -98,9 +98,9 @@ fn serve<N: Net, H: Host>(
         seed: random.next_u64(),
         workarounds: server.workarounds.clone(),
     };
-    let log = RaftLogTransactionReader::new(context.consensus.clone())
+    let log = RaftLogTransactionReader::new(context.raft.clone())
         .with_view_cache(context.serving.views.clone());
-    let state = context.consensus.applied_state();
+    let state = context.consensus().applied_state();
     let server_uuids = move || {
         let members = state.borrow().members.clone();
         members

@@ -154,7 +154,7 @@ async fn wait_for_hang<N: Net, H: Host>(
         );
         let has_successor = has_successor(&context.cluster_view(), context.node());
         // On an overloaded machine, mysqld gets as much extra time as the Raft leader.
-        let backoff = context.consensus.election_backoff();
+        let backoff = context.consensus().election_backoff();
         let timeout = kill_timeout(timing, &phase, has_successor) + backoff;
         if stall >= timeout {
             tracing::warn!(?timeout, "{UNRESPONSIVE}");

@@ -115,7 +115,7 @@ impl ClusterJoinTask {
         if self.context.participation.set_removed(removed) == removed {
             return;
         }
-        self.context.consensus.set_campaign_allowed(!removed);
+        self.context.consensus().set_campaign_allowed(!removed);
         match reason {
             Some(reason) => {
                 tracing::warn!(reason = %reason, "removed from the cluster, not serving")

@@ -128,7 +128,7 @@ impl ClonePermitClient {
     }
 
     fn leader(&self) -> Result<NodeId, ClonePermitRequestError> {
-        current_leader(&self.context.consensus).ok_or(ClonePermitRequestError::NoLeader)
+        current_leader(&self.context.raft).ok_or(ClonePermitRequestError::NoLeader)
     }
 
     fn base_request(&self) -> CloneRequest {

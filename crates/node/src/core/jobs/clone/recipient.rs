@@ -70,7 +70,7 @@ impl CloneRecipient {
         loop {
             match self.client.request_permit(self.failed_donors()).await {
                 Ok(permit) => {
-                    let mut state = self.context.consensus.applied_state();
+                    let mut state = self.context.consensus().applied_state();
                     let applied = state.wait_for(|state| {
                         let current = state.permits.current();
                         current.is_some_and(|(sequence, _)| sequence == permit.sequence)
@@ -121,7 +121,7 @@ impl CloneRecipient {
 
     /// Returns the size of all entries that were ever written to this node's Raft log.
     pub(super) fn total_log_bytes(&self) -> u64 {
-        self.context.consensus.size_history().0.total_bytes()
+        self.context.consensus().size_history().0.total_bytes()
     }
 
     pub(super) fn on_copied(&self, total_log_bytes: u64) {

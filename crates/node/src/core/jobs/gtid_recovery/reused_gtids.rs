@@ -171,7 +171,7 @@ pub(super) async fn find<H: Host>(
         return Ok(GtidSet::new());
     }
     let others = accepted.difference(&local.iter().map(|(gtid, _)| *gtid).collect::<GtidSet>());
-    let log = context.consensus.accepted_log();
+    let log = context.consensus().accepted_log();
     let checksums = log.checksums(&others, LogIndex::ZERO).await?;
     let differs = |(gtid, checksum): &(_, u32)| {
         let accepted = checksums.get(gtid);

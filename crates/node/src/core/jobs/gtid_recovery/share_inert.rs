@@ -81,7 +81,7 @@ impl<N: Net, H: Host> JobRunner<N, H> {
     /// Proposes `batch`, and waits until all of its transactions are accepted.
     async fn propose_batch(&self, batch: TransactionBatch) -> Result<(), JobError> {
         let (epoch, count) = (batch.epoch, batch.transactions.len());
-        let leadership = LeaderHandle::new(&self.context.consensus, epoch.0.leader);
+        let leadership = LeaderHandle::new(self.context.consensus(), epoch.0.leader);
         loop {
             let command = Command::Transactions(batch.clone());
             match leadership.propose(command).await.await {

@@ -96,7 +96,7 @@ impl<N: Net, H: Host> FeedServer for LocalMysqldBackend<N, H> {
             let Some(context) = self.context.upgrade() else {
                 return;
             };
-            let upto = *context.consensus.applied().borrow();
+            let upto = *context.consensus().applied().borrow();
             let primary = context.cluster_view().primary;
             let Some((primary, reads)) = primary.zip(context.serving.fresh_reads()) else {
                 return;
