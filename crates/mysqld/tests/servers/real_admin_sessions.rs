@@ -1,11 +1,8 @@
 //! Tests that other clients and application settings cannot interfere with the node's
 //! administration of a real mysqld.
 
-mod fixture;
-
 use std::time::Duration;
 
-use fixture::{ServerFixture, TestResult, login_options, loopback_source, run};
 use quorate_mysqld::{
     CAPTURE_USER, CLONE_USER, CONTROL_USER, Host, InternalAccountPasswords,
     ReplicaRowFormatRequirement, ServerProcess, StartupConnectError, open_first_session,
@@ -13,6 +10,8 @@ use quorate_mysqld::{
 use quorate_net::TokioNet;
 use quorate_types::Secret;
 use tokio::time::timeout;
+
+use crate::fixture::{ServerFixture, TestResult, login_options, loopback_source, run};
 
 fn secret(user: &str) -> Secret {
     Secret::new(format!("of {user}"))

@@ -8,7 +8,7 @@ use quorate_binlog::{
     ChecksumAlgorithm, EventError, EventType, TableAffectedRows, TransactionChangeSummary,
 };
 
-const ROWS: &str = include_str!("../testdata/rows-9.7.hex");
+const ROWS: &str = include_str!("../../testdata/rows-9.7.hex");
 
 /// Returns the events of the recorded statement that starts with `statement`, and the affected rows
 /// and last insert id of its response.

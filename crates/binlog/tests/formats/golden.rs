@@ -9,7 +9,7 @@ use quorate_binlog::{
     TransactionChecksummer, TransactionEnd, limit_parallelism, parse_previous_gtids,
 };
 
-const DUMP: &str = include_str!("../testdata/dump-9.7.hex");
+const DUMP: &str = include_str!("../../testdata/dump-9.7.hex");
 
 fn raw_events() -> Vec<Bytes> {
     let byte = |pair: &[u8]| u8::from_str_radix(std::str::from_utf8(pair).unwrap(), 16).unwrap();

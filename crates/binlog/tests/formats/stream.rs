@@ -224,7 +224,7 @@ fn generated_stream_events_round_trip() {
 
 #[test]
 fn heartbeat_and_rotate_match_real_server() {
-    let dump = include_str!("../testdata/dump-9.7.hex");
+    let dump = include_str!("../../testdata/dump-9.7.hex");
     let has = |bytes: Bytes| {
         let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
         dump.lines().any(|line| line == hex)

@@ -9,7 +9,7 @@ use quorate_binlog::{
     RowKeyValues, XaOrUntrackedStatement,
 };
 
-const KEYS: &str = include_str!("../testdata/keys-9.7.hex");
+const KEYS: &str = include_str!("../../testdata/keys-9.7.hex");
 
 /// Returns the events listed under `title` in the test data.
 fn transaction(title: &str) -> Vec<u8> {

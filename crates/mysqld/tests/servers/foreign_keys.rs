@@ -1,11 +1,10 @@
 //! Runs random deletes and updates on random tables whose foreign keys cascade along several paths
 //! and in cycles. A replica must end up with the same rows.
 
-mod fixture;
-
-use fixture::{ServerFixture, loopback_source};
 use quorate_mysqld::{AdminSession, Host, ReplicaRowFormatRequirement, TableName};
 use quorate_types::SplitMix64;
+
+use crate::fixture::{ServerFixture, loopback_source};
 
 const SCHEMAS: u64 = 8;
 const STATEMENTS: u64 = 15;

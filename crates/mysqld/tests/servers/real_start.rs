@@ -1,15 +1,14 @@
 //! Tests of configurations that could keep a real mysqld from starting or from joining a cluster.
 
-mod fixture;
-
 use std::time::Duration;
 
-use fixture::{ServerFixture, binlog_end, run};
 use quorate_mysqld::{
     BinlogFiles, CONTROL_USER, Host, InternalAccountPasswords, NewAccount, Signal,
 };
 use quorate_types::Secret;
 use tokio::time::timeout;
+
+use crate::fixture::{ServerFixture, binlog_end, run};
 
 #[tokio::test]
 async fn reports_unknown_option_before_and_after_start() {

@@ -1,13 +1,12 @@
 //! The preflight check warns about accounts whose host part behaves unexpectedly at the application ports,
 //! and the gate gets the hosts of all accounts.
 
-mod fixture;
-
-use fixture::{ServerFixture, run};
 use quorate_mysql_wire::{ConnectOptions, Connection};
 use quorate_mysqld::{AdminSession, InternalAccountPasswords, PreflightFinding, Severity};
 use quorate_net::{Endpoint, Net, TokioNet};
 use quorate_types::Secret;
+
+use crate::fixture::{ServerFixture, run};
 
 const LOOPBACK_HOSTS: [&str; 6] = [
     "127.0.0.1",

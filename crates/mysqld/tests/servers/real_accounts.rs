@@ -1,13 +1,12 @@
 //! Checks that the node predicts which of several matching accounts, and thus which password, a
 //! real mysqld chooses for a client of the gate.
 
-mod fixture;
-
-use fixture::ServerFixture;
 use quorate_mysql_wire::{ConnectOptions, Connection};
 use quorate_mysqld::ClientHost;
 use quorate_net::{Endpoint, Net, TokioNet};
 use quorate_types::Secret;
+
+use crate::fixture::ServerFixture;
 
 const USER: &str = "a_b";
 /// The host patterns of the test accounts, deliberately unsorted.

@@ -13,16 +13,14 @@
     reason = "test code, including its support functions"
 )]
 
-#[path = "../fixture/mod.rs"]
-mod fixture;
-
 mod digest;
 mod forms;
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use fixture::{AcceptedSet, ServerFixture};
+use digest::digest;
+use forms::FORMS;
 use quorate_mysqld::{
     AdminSession, BinlogRepairOutcome, BinlogScanCheckpoint, Host, analyze_binlog, ensure_stopped,
     reset_binlog,
@@ -31,8 +29,7 @@ use quorate_types::GtidSet;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
-use digest::digest;
-use forms::FORMS;
+use crate::fixture::{AcceptedSet, ServerFixture};
 
 /// The maximum number of statement forms that share one crash.
 const BATCH_SIZE_MAX: usize = 6;
@@ -115,7 +112,7 @@ async fn prepare(fixture: &ServerFixture, root: &mut AdminSession, forms: &[Form
             "INSERT INTO {s}.t VALUES (1, 1, 'one'), (2, 2, 'two'), (3, 3, 'three')",
         ];
         for statement in base_setup.iter().chain(instance.form.setup) {
-            fixture::run(root, &instance.sql(statement)).await;
+            crate::fixture::run(root, &instance.sql(statement)).await;
         }
         if matches!(instance.form.name, "XA COMMIT" | "XA ROLLBACK") {
             let mut session = fixture.session("root", "").await.unwrap();
@@ -125,7 +122,7 @@ async fn prepare(fixture: &ServerFixture, root: &mut AdminSession, forms: &[Form
                 "XA END '{s}'",
                 "XA PREPARE '{s}'",
             ] {
-                fixture::run(&mut session, &instance.sql(statement)).await;
+                crate::fixture::run(&mut session, &instance.sql(statement)).await;
             }
         }
     }

@@ -1,14 +1,8 @@
 //! Tests of process control, administrative SQL and repair against a real mysqld. The first test to
 //! run downloads MySQL if necessary.
 
-mod fixture;
-
 use std::time::Duration;
 
-use fixture::{
-    AcceptedSet, ServerFixture, TestResult, binlog_end, launcher, loopback_source, prepare_mysql,
-    run, run_all, wait_for_binlog_growth,
-};
 use quorate_mysqld::{
     AdminSession, AdminSessionError, BinlogRepairOutcome, CONTROL_USER, DatadirMarker,
     DatadirOrProcessError, Host, InternalAccountPasswords, LocalMysqldManager, OpenTransaction,
@@ -18,6 +12,11 @@ use quorate_mysqld::{
 };
 use quorate_types::{BinlogPosition, ClusterId, GtidSet, Incarnation, NodeId, Secret};
 use tokio::time::{Instant, sleep, timeout};
+
+use crate::fixture::{
+    AcceptedSet, ServerFixture, TestResult, binlog_end, launcher, loopback_source, prepare_mysql,
+    run, run_all, wait_for_binlog_growth,
+};
 
 #[tokio::test]
 async fn tools_are_found_or_fetched() {

@@ -6,18 +6,19 @@
     reason = "test code, including its support functions"
 )]
 
-mod fixture;
-
 use std::path::Path;
 use std::time::Duration;
 
-use fixture::{AcceptedSet, ServerFixture, binlog_end, run, run_all, wait_for_binlog_growth};
 use quorate_binlog::{BinlogFileScanner, BinlogScanItem, BinlogTailRepairPlan, ScannedTransaction};
 use quorate_mysqld::{
     BinlogFiles, BinlogRepairOutcome, BinlogScanCheckpoint, LocalBinlogs, analyze_binlog,
     ensure_stopped, inspect, reset_binlog,
 };
 use tokio::time::timeout;
+
+use crate::fixture::{
+    AcceptedSet, ServerFixture, binlog_end, run, run_all, wait_for_binlog_growth,
+};
 
 const COMPRESSED: &str = "SET SESSION binlog_transaction_compression=ON";
 const PLAIN: &str = "SET SESSION binlog_transaction_compression=OFF";

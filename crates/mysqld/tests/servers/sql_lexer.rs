@@ -4,13 +4,11 @@
 //! The text is only roughly valid: a quote or a comment marker inside a literal moves the token
 //! boundaries. Whenever the server accepts a statement, the tokens must predict its result.
 
-#[path = "../../../tests/fuzz/driver.rs"]
+#[path = "../../../../tests/fuzz/driver.rs"]
 mod driver;
-mod fixture;
 
 use bytes::Bytes;
 use driver::FuzzRun;
-use fixture::ServerFixture;
 use quorate_mysql_wire::{CACHING_SHA2, HandshakeResponse, PacketStream, log_in_as_client};
 use quorate_net::{Net, TokioNet};
 use quorate_sql::{
@@ -18,6 +16,8 @@ use quorate_sql::{
     split_statements, unquote,
 };
 use quorate_types::Secret;
+
+use crate::fixture::ServerFixture;
 
 const ER_PARSE_ERROR: u16 = 1064;
 

@@ -1,6 +1,6 @@
 //! Feeds mutations of recorded and generated transactions to every binlog parser. None may panic.
 
-#[path = "../../../tests/fuzz/driver.rs"]
+#[path = "../../../../tests/fuzz/driver.rs"]
 mod driver;
 
 use bytes::Bytes;
@@ -19,9 +19,9 @@ use quorate_types::GtidSet;
 
 const CRC: ChecksumAlgorithm = ChecksumAlgorithm::Crc32;
 const RECORDINGS: [&str; 3] = [
-    include_str!("../testdata/dump-9.7.hex"),
-    include_str!("../testdata/keys-9.7.hex"),
-    include_str!("../testdata/rows-9.7.hex"),
+    include_str!("../../testdata/dump-9.7.hex"),
+    include_str!("../../testdata/keys-9.7.hex"),
+    include_str!("../../testdata/rows-9.7.hex"),
 ];
 const STATEMENTS: [&str; 6] = [
     "/*!50000 ALTER TABLE `app`.plain ADD a INT DEFAULT (CONNECTION_ID()) */",
