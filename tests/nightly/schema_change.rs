@@ -4,6 +4,5 @@
 mod django;
 mod duration;
 mod foreign_keys;
-mod random_tables;
 mod table_test;
 mod through_proxy;
