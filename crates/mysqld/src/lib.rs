@@ -70,9 +70,12 @@ pub use run::local_host::{
     LocalMysqldManager, LocalMysqldOptions, datadir_version, is_node_datadir,
 };
 pub use run::process_io::ProcessIo;
-pub use run::progress::{ServerStalledError, while_server_is_busy, while_server_works};
+pub use run::progress::{
+    ServerStalledError, signal_and_wait, while_server_is_busy, while_server_works,
+};
 pub use run::replacement::retained::{DatadirRemovalReason, RetainDatadirError, RetainedDatadir};
 pub use run::server_process::ServerProcess;
+pub use run::temporary_server::{TemporaryServer, TemporaryServerError, temporary_socket};
 pub use session::accounts::{
     CAPTURE_USER, CLONE_USER, CONTROL_USER, FEED_USER, FOLLOWER_USER, InternalAccountPasswords,
     NODE_USERS, RESERVED_USERS,
@@ -82,9 +85,7 @@ pub use session::applier_activity::{ApplierState, ApplierThreadSample};
 pub use session::apply_cost::RowLookupMethod;
 pub use session::channels::ReplicationChannel;
 pub use session::client_accounts::{ClientAccount, ClientHost};
-pub use session::clone::{
-    CloneProgress, OrphanedSchemaCleanupError, isolated_settings, remove_orphaned_schema_dirs,
-};
+pub use session::clone::{CloneProgress, OrphanedSchemaCleanupError, remove_orphaned_schema_dirs};
 pub use session::configuration::ServerConfiguration;
 pub use session::disk_waits::DiskWaits;
 pub use session::events::{ScheduledEvent, disabled_on_replica};

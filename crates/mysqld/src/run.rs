@@ -13,4 +13,5 @@ pub(crate) mod progress;
 pub(crate) mod replacement;
 pub(crate) mod server_process;
 pub(crate) mod start_error;
+pub(crate) mod temporary_server;
 pub(crate) mod time_zone;

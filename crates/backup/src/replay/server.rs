@@ -9,14 +9,12 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use quorate_client::output::progress::{ProgressMeter, ProgressTotal, ProgressUnit};
 use quorate_config::Secrets;
-use quorate_mysql_wire::ConnectOptions;
 use quorate_mysqld::{
     AdminSession, CONTROL_USER, FEED_USER, Host, InternalAccountPasswords, LocalMysqldManager,
     LocalMysqldOptions, MysqlInstallation, MysqldSettings, ReplicaRowFormatRequirement,
-    ReplicationSource, ReplicationStatus, ServerProcess, SharedSettings, Signal, TIME_ZONE_KEY,
-    TemplateDatadir, affects_apply, ensure_stopped, is_shared_setting, isolated_settings,
-    open_first_session, remove_orphaned_schema_dirs, startup_options, wait_until_free,
-    with_replica_overrides,
+    ReplicationSource, ReplicationStatus, SharedSettings, TIME_ZONE_KEY, TemplateDatadir,
+    TemporaryServer, affects_apply, ensure_stopped, is_shared_setting, remove_orphaned_schema_dirs,
+    startup_options, with_replica_overrides,
 };
 use quorate_net::{Endpoint, Net, TokioNet};
 use quorate_replication::{ApplierWorkarounds, BinlogServerOptions, Feed, FeedMetrics};
@@ -57,10 +55,17 @@ pub(crate) struct RestoreMysqldController {
 
 /// A started mysqld process and its control session.
 struct RunningMysqld {
-    process: ServerProcess,
+    server: TemporaryServer<LocalMysqldManager>,
     session: AdminSession,
     /// The time zone and options that mysqld was started with. Changing them requires a restart.
     startup_settings: (Option<String>, Vec<String>),
+}
+
+impl RunningMysqld {
+    async fn stop(self) -> anyhow::Result<()> {
+        drop(self.session);
+        Ok(self.server.shut_down().await?)
+    }
 }
 
 /// The result of applying the archive to a backup.
@@ -128,7 +133,7 @@ impl RestoreMysqldController {
         });
         Ok(Self {
             host,
-            settings: isolated_settings(&settings),
+            settings,
             secrets: Secrets::generate()?,
         })
     }
@@ -168,7 +173,7 @@ impl RestoreMysqldController {
         let mut progress = ReplayProgress::new(&stages.stages, &initial_gtids);
         for stage in &stages.stages {
             if running.startup_settings != restart_only_settings(&stage.settings) {
-                self.stop(running).await?;
+                running.stop().await?;
                 running = self.start(&stage.settings).await?;
             }
             self.apply_stage(
@@ -179,18 +184,20 @@ impl RestoreMysqldController {
             )
             .await?;
             if let Some(checksums) = manifest.proof.as_ref().filter(|_| stage.compare_checksums) {
-                let session =
-                    AdminSession::open(&TokioNet, &self.socket(), &self.connect_options()).await?;
+                let session = running
+                    .server
+                    .log_in(&TokioNet, CONTROL_USER, &self.secrets.control)
+                    .await?;
                 comparison = compare_checksums(session, checksums).await?;
             }
         }
         ForeignKeyCutover::complete_after_restore(&mut running.session).await?;
         let executed = running.session.gtid_executed().await?;
-        self.stop(running).await?;
+        running.stop().await?;
         // Replayed statements may have changed the passwords of Quorate's accounts. Restart once
         // more, so that the init file resets them and those of the original cluster stop working.
         let running = self.start(&stages.settings).await?;
-        self.stop(running).await?;
+        running.stop().await?;
         self.host.remove_init_file()?;
         Ok(RestoreResult {
             transactions: executed.difference(&initial_gtids).count(),
@@ -232,19 +239,6 @@ impl RestoreMysqldController {
         Ok(())
     }
 
-    fn socket(&self) -> Endpoint {
-        Endpoint::Unix(self.settings.socket.clone())
-    }
-
-    fn connect_options(&self) -> ConnectOptions {
-        ConnectOptions {
-            user: CONTROL_USER.to_owned(),
-            password: self.secrets.control.clone(),
-            secure_transport: true,
-            ..ConnectOptions::default()
-        }
-    }
-
     /// Starts mysqld with throwaway passwords and with the cluster's time zone and startup options.
     /// Scheduled events are disabled.
     async fn start(&self, cluster: &SharedSettings) -> anyhow::Result<RunningMysqld> {
@@ -267,27 +261,20 @@ impl RestoreMysqldController {
             "event-scheduler=OFF".to_owned(),
             format!("relay-log-space-limit={MAX_RELAY_LOG_BYTES}"),
         ]);
-        let process = self.host.start(&settings).await?;
-        let (socket, options) = (self.socket(), self.connect_options());
-        let session = open_first_session(&self.host, &process, &TokioNet, &socket, &options).await;
+        let server = TemporaryServer::start(&self.host, &settings).await?;
+        let session = server
+            .log_in(&TokioNet, CONTROL_USER, &self.secrets.control)
+            .await;
         let mut session = session.context("failed to start mysqld on the copy of the backup")?;
         session.set_writable().await?;
         session.disable_events().await?;
         session.set_read_only(LOCK_WAIT_SECS).await?;
         session.load_tables_for_replay().await?;
         Ok(RunningMysqld {
-            process,
+            server,
             session,
             startup_settings: (zone, startup_options),
         })
-    }
-
-    async fn stop(&self, running: RunningMysqld) -> anyhow::Result<()> {
-        drop(running.session);
-        self.host.signal(&running.process, Signal::Terminate)?;
-        self.host.wait_for_exit(&running.process).await;
-        wait_until_free(&self.host).await?;
-        Ok(())
     }
 
     /// Waits until mysqld has applied all of `required`, and returns its executed GTID set.

@@ -99,10 +99,10 @@ async fn copy_to_new_cluster(
         )
     });
     let work = async {
-        let (process, mut session) = temp.start().await?;
+        let (server, mut session) = temp.start().await?;
         let zone = temp.named_time_zone.as_deref();
         let copied = copy(args, source, target, &mut session, zone).await?;
-        temp.finish((process, session), &source.binlog()?.login)
+        temp.finish((server, session), &source.binlog()?.login)
             .await?;
         Ok(copied)
     };

@@ -10,12 +10,11 @@ use quorate_config::Config;
 use quorate_mysql_wire::ConnectOptions;
 use quorate_mysqld::{
     AdminSession, FileLock, Host, INITIAL_SOURCE_FILE, LocalMysqldManager, LocalMysqldOptions,
-    ServerProcess, Signal, StartupConnectError, default_cache, ensure_stopped, find_or_fetch,
-    isolated_settings, open_first_session, prepare_seed_with, replace_file, sync_dir,
-    wait_until_free,
+    TemporaryServer, default_cache, ensure_stopped, find_or_fetch, prepare_seed_with, replace_file,
+    sync_dir, temporary_socket,
 };
 use quorate_net::{Endpoint, TokioNet};
-use quorate_types::{ClusterWriteMode, SourceLogin};
+use quorate_types::{ClusterWriteMode, Secret, SourceLogin};
 use quorate_wire::{encode_message, writer_to_wire};
 
 use crate::initial_copy::PARTIAL_COPY_SCHEMA;
@@ -44,6 +43,9 @@ pub(super) struct TempServer {
     settings: quorate_mysqld::MysqldSettings,
     _lock: FileLock,
 }
+
+/// The started server, and a session of `root`.
+type RunningServer = (TemporaryServer<LocalMysqldManager>, AdminSession);
 
 /// Returns the options for logging in as `root` of a newly initialized server.
 pub(super) fn root_login() -> ConnectOptions {
@@ -79,7 +81,6 @@ impl TempServer {
         )
         .await?;
         settings.socket = config.dir.join("mysqld.sock");
-        let mut settings = isolated_settings(&settings);
         let named_time_zone = settings.named_time_zone().map(str::to_owned);
         settings.defer_named_time_zone();
         settings.extra.extend(BULK_LOAD_OPTIONS.map(str::to_owned));
@@ -97,7 +98,7 @@ impl TempServer {
             host,
             work_dir,
             final_datadir,
-            socket: Endpoint::Unix(settings.socket.clone()),
+            socket: temporary_socket(&settings),
             named_time_zone,
             settings,
             _lock: lock,
@@ -106,7 +107,7 @@ impl TempServer {
 
     /// Starts the server on the data of an interrupted copy if there is one, and otherwise on a new
     /// data directory.
-    pub(super) async fn start(&self) -> anyhow::Result<(ServerProcess, AdminSession)> {
+    pub(super) async fn start(&self) -> anyhow::Result<RunningServer> {
         let resumed = self.resume().await.with_context(|| {
             let dir = self.work_dir.display();
             format!("failed to resume the interrupted copy (to start over, remove {dir})")
@@ -117,15 +118,14 @@ impl TempServer {
         self.remove().await?;
         access::create_private_dir(&self.work_dir)?;
         self.host.create_datadir().await?;
-        let process = self.host.start(&self.settings).await?;
-        let session = self.first_session(&process).await;
-        let session = session.context("failed to start the temporary server for the copy")?;
+        let running = self.launch().await;
+        let running = running.context("failed to start the temporary server for the copy")?;
         replace_file(&self.work_dir, RESUMABLE_FILE, "resumable.new", b"")?;
-        Ok((process, session))
+        Ok(running)
     }
 
     /// Restarts the server of an interrupted copy. Returns `None` if there is nothing to resume.
-    async fn resume(&self) -> anyhow::Result<Option<(ServerProcess, AdminSession)>> {
+    async fn resume(&self) -> anyhow::Result<Option<RunningServer>> {
         if !self.work_dir.join(RESUMABLE_FILE).exists() || !self.host.datadir_exists() {
             return Ok(None);
         }
@@ -133,16 +133,13 @@ impl TempServer {
         if !self.has_partial_copy() {
             return Ok(None);
         }
-        let process = self.host.start(&self.settings).await?;
-        let session = self.first_session(&process).await?;
-        Ok(Some((process, session)))
+        self.launch().await.map(Some)
     }
 
-    async fn first_session(
-        &self,
-        process: &ServerProcess,
-    ) -> Result<AdminSession, StartupConnectError> {
-        open_first_session(&self.host, process, &TokioNet, &self.socket, &root_login()).await
+    async fn launch(&self) -> anyhow::Result<RunningServer> {
+        let server = TemporaryServer::start(&self.host, &self.settings).await?;
+        let session = server.log_in(&TokioNet, "root", &Secret::default()).await?;
+        Ok((server, session))
     }
 
     /// Returns whether the data directory holds an incomplete copy. The copy drops this schema
@@ -166,13 +163,11 @@ impl TempServer {
     /// directory into place for the node.
     pub(super) async fn finish(
         &self,
-        (process, session): (ServerProcess, AdminSession),
+        (server, session): RunningServer,
         source: &SourceLogin,
     ) -> anyhow::Result<()> {
         drop(session);
-        self.host.signal(&process, Signal::Terminate)?;
-        self.host.wait_for_exit(&process).await;
-        wait_until_free(&self.host).await?;
+        server.shut_down().await?;
         let following = writer_to_wire(&ClusterWriteMode::Source(Box::new(source.clone())));
         let following =
             encode_message(&following.expect("only `Writer::Clients` has no wire message"));

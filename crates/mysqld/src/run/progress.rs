@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
 
-use crate::host::{Host, ProcessActivity};
+use crate::host::{DatadirOrProcessError, Host, ProcessActivity, Signal};
 use crate::run::process_io::ProcessIo;
 
 /// How long mysqld may be idle during its startup or shutdown. One sync of a large file can look like that.
@@ -61,6 +61,25 @@ pub async fn while_server_is_busy<H: Host, T>(
     work: impl Future<Output = T>,
 ) -> Option<T> {
     while_active(|| host.activity(process), idle_timeout, work).await
+}
+
+/// Signals mysqld, and waits until it has exited. Kills it if its shutdown stalls, and returns that cause.
+///
+/// # Errors
+/// If the process cannot be signalled.
+pub async fn signal_and_wait<H: Host>(
+    host: &H,
+    process: &H::Process,
+    signal: Signal,
+) -> Result<Option<ServerStalledError>, DatadirOrProcessError> {
+    host.signal(process, signal)?;
+    let exited = while_server_works(host, process, host.wait_for_exit(process)).await;
+    if let Err(error) = exited {
+        tracing::warn!(%error, "killing mysqld because its shutdown has stalled");
+        host.signal(process, Signal::Kill)?;
+        host.wait_for_exit(process).await;
+    }
+    Ok(exited.err())
 }
 
 async fn while_active<T>(

@@ -9,7 +9,6 @@ use quorate_types::Secret;
 use crate::host::{DatadirOrProcessError, Host};
 use crate::session::accounts::CLONE_USER;
 use crate::session::admin::{AdminSession, AdminSessionError, quote, required_column};
-use crate::settings::MysqldSettings;
 
 /// The progress of a clone, as reported by the recipient in `performance_schema.clone_progress`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -36,16 +35,6 @@ impl CloneProgress {
     pub fn includes_new_transactions(&self) -> bool {
         matches!(self.stage.as_str(), "FILE COPY" | "PAGE COPY")
     }
-}
-
-/// Returns settings for a temporary server that runs a clone or verifies its result. Clients cannot
-/// reach that server: it has networking disabled and uses a separate socket.
-#[must_use]
-pub fn isolated_settings(settings: &MysqldSettings) -> MysqldSettings {
-    let mut isolated = settings.clone();
-    isolated.socket = settings.socket.with_file_name("clone.sock");
-    isolated.extra.push("skip-networking".to_owned());
-    isolated
 }
 
 /// Removes empty directories that belong to no schema, because they would make `CREATE DATABASE`

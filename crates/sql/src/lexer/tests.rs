@@ -1,4 +1,4 @@
-//! Examples and property tests of the lexer. `crates/mysqld/tests/sql_lexer.rs` compares it with a
+//! Examples and property tests of the lexer. `crates/mysqld/tests/servers/sql_lexer.rs` compares it with a
 //! real server.
 
 use proptest::prelude::*;

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_mysqld::{
-    AdminSession, CloneTempDir, DatadirMarker, Host, Signal, ensure_stopped,
+    AdminSession, CONTROL_USER, CloneTempDir, DatadirMarker, Host, Signal, ensure_stopped,
     remove_orphaned_schema_dirs, wait_until_free,
 };
 use quorate_net::Net;
@@ -30,7 +30,7 @@ use self::progress::CloneProgressCounter;
 use super::{CloneError, JobAbortReason, JobError, JobRunner};
 use crate::core::leader::clone_permits::GrantedClonePermit;
 use crate::core::server::applier::has_donor;
-use crate::core::server::state::{MysqldProcessAndSessions, signal_and_wait};
+use crate::core::server::state::MysqldProcessAndSessions;
 
 /// How often the queries on a finished copy are tried before the copy is given up.
 const INSPECTION_ATTEMPTS: u32 = 5;
@@ -149,10 +149,11 @@ impl<N: Net, H: Host> JobRunner<N, H> {
         if let Some(uuid) = member_info.and_then(|member| member.server_uuid) {
             cloned.write_server_uuid(uuid)?;
         }
-        let process = isolated.start(cloned).await?;
+        let server = isolated.start(cloned).await?;
+        let password = &isolated.connector.control_password;
         let mut attempts = 1;
         let (executed, signal) = loop {
-            let session = isolated.control_session(cloned, &process).await?;
+            let session = isolated.log_in(&server, CONTROL_USER, password).await?;
             match inspect_copy(cloned, session).await {
                 Err(error) if attempts < INSPECTION_ATTEMPTS => {
                     let error = error_chain(&error);
@@ -178,8 +179,8 @@ impl<N: Net, H: Host> JobRunner<N, H> {
             .seek(&executed)
             .await;
         seek.map_err(CloneError::CannotCatchUp)?;
-        signal_and_wait(cloned, &process, signal).await?;
-        wait_until_free(cloned).await?;
+        // A copy whose server had to be killed is still usable.
+        server.stop(signal).await?;
         Ok((accepted, executed))
     }
 }

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use quorate_mysqld::{Host, Signal};
+use quorate_mysqld::{Host, Signal, signal_and_wait};
 use quorate_net::Net;
 use tokio::time::timeout;
 
 use super::{JobError, JobRunner};
-use crate::core::server::state::{MysqldProcessAndSessions, signal_and_wait};
+use crate::core::server::state::MysqldProcessAndSessions;
 
 /// How long mysqld may take to confirm that it is a replica. Without that it is killed, which costs a crash recovery.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(10);

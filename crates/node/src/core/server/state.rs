@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_mysqld::{
-    AdminSession, Host, MysqldIdentity, MysqldSettings, ServerStalledError, SharedSettings, Signal,
-    startup_poll_interval, while_server_works,
+    AdminSession, Host, MysqldIdentity, MysqldSettings, SharedSettings, Signal,
+    startup_poll_interval,
 };
 use quorate_net::Net;
 use quorate_replication::Capture;
@@ -136,20 +136,4 @@ impl<N: Net, H: Host> MysqldProcessAndSessions<N, H> {
         self.control = None;
         self.spare = None;
     }
-}
-
-/// Signals mysqld, and waits until it has exited. Kills it if its shutdown stalls, and returns that cause.
-pub(crate) async fn signal_and_wait<H: Host>(
-    host: &H,
-    process: &H::Process,
-    signal: Signal,
-) -> Result<Option<ServerStalledError>, ServerAccessError> {
-    host.signal(process, signal)?;
-    let exited = while_server_works(host, process, host.wait_for_exit(process)).await;
-    if let Err(error) = exited {
-        tracing::warn!(%error, "killing mysqld because its shutdown has stalled");
-        host.signal(process, Signal::Kill)?;
-        host.wait_for_exit(process).await;
-    }
-    Ok(exited.err())
 }

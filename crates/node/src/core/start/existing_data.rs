@@ -8,16 +8,14 @@ use quorate_consensus::{AppliedState, Consensus};
 use quorate_mysqld::{
     AdminSession, AdminSessionError, BinlogFiles, CONTROL_USER, DatadirMarker,
     DatadirOrProcessError, Host, INITIAL_SOURCE_FILE, InternalAccountPasswords, MysqldSettings,
-    ServerStalledError, Severity, Signal, StartupConnectError, Version, ensure_stopped,
-    isolated_settings, open_first_session, wait_until_free, while_server_works,
+    Severity, Signal, TemporaryServer, TemporaryServerError, Version, ensure_stopped,
 };
-use quorate_net::{Endpoint, Net};
+use quorate_net::Net;
 use quorate_types::{Command, GtidSet};
 use quorate_wire::{decode_message, writer_from_wire};
 use tokio::time::timeout;
 
 use crate::core::leadership::LeaderHandle;
-use crate::core::server::connector::ServerConnector;
 
 /// Timeout for becoming the Raft leader and committing an entry. This node is the only voter, so it
 /// waits only for its own disk.
@@ -41,10 +39,8 @@ pub enum BootstrapFromDatadirError {
          its previous configuration, then shut it down (mysqladmin shutdown)"
     )]
     UncleanShutdown(String),
-    #[error("failed to start mysqld on the existing data (see its error log)")]
-    Start(#[from] StartupConnectError),
-    #[error("failed to start or stop mysqld on the existing data")]
-    Stalled(#[from] ServerStalledError),
+    #[error("failed to start mysqld on the existing data, or to stop it (see its error log)")]
+    Server(#[from] TemporaryServerError),
     #[error("failed to read {INITIAL_SOURCE_FILE} in the data directory")]
     Source(#[source] std::io::Error),
     #[error("failed to prepare the existing data")]
@@ -173,26 +169,20 @@ impl<N: Net, H: Host> ExistingDatadir<'_, N, H> {
         self.claim_data_dir().await?;
         let script = InternalAccountPasswords::from(self.secrets).script_for_new_cluster(version);
         host.write_init_file(&script.map_err(AdminSessionError::Random)?)?;
-        let mut settings = isolated_settings(self.settings);
+        let mut settings = self.settings.clone();
         settings.extra.push("event-scheduler=OFF".to_owned());
-        let process = host.start(&settings).await?;
+        let server = TemporaryServer::start(host, &settings).await?;
         let prepared = async {
-            let options = ServerConnector::connect_options(CONTROL_USER, &self.secrets.control);
-            let socket = Endpoint::Unix(settings.socket.clone());
-            let first = open_first_session(host, &process, self.net, &socket, &options);
-            let mut session = while_server_works(host, &process, first).await??;
-            check_and_prepare(&mut session).await
+            let login = server.log_in(self.net, CONTROL_USER, &self.secrets.control);
+            check_and_prepare(&mut login.await?).await
         };
         let prepared = prepared.await;
         // SIGTERM is safe because the server is read-only and not a semi-sync source. After an
         // error, kill it and discard whatever it was doing.
-        let signal = match prepared {
-            Ok(_) => Signal::Terminate,
-            Err(_) => Signal::Kill,
-        };
-        host.signal(&process, signal)?;
-        while_server_works(host, &process, host.wait_for_exit(&process)).await?;
-        wait_until_free(host).await?;
+        match prepared {
+            Ok(_) => server.shut_down().await?,
+            Err(_) => drop(server.stop(Signal::Kill).await?),
+        }
         host.remove_init_file()?;
         prepared
     }

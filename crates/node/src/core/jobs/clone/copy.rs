@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate_mysqld::{CloneProgress, CloneTempDir, Host, Signal};
 use quorate_net::{Endpoint, Net};
 use quorate_proxy::{CloneTunnel, CloneTunnelError};
-use quorate_types::NodeId;
+use quorate_types::{NodeId, Secret};
 use tokio::time::Instant;
 
 use super::donor::DonorReplicationState;
@@ -35,8 +35,9 @@ impl<N: Net, H: Host> JobRunner<N, H> {
         self.set_progress("starting a temporary mysqld for the clone");
         let scratch = host.sibling(CloneTempDir::Scratch);
         scratch.create_datadir().await?;
-        let process = isolated.start(&scratch).await?;
-        let mut session = isolated.root_session(&scratch, &process).await?;
+        let server = isolated.start(&scratch).await?;
+        // The root account of a new data directory has no password.
+        let mut session = isolated.log_in(&server, "root", &Secret::default()).await?;
         let any_port = Endpoint::Tcp("127.0.0.1:0".to_owned());
         let listener = isolated.net.listen(&any_port).await;
         let listener = listener.map_err(CloneError::Listen)?;
@@ -84,8 +85,7 @@ impl<N: Net, H: Host> JobRunner<N, H> {
             () = tunnel.run(listener) => Err(CloneError::TunnelClosed.into()),
         };
         progress.set_waiting_for_donor(false);
-        scratch.signal(&process, Signal::Kill)?;
-        scratch.wait_for_exit(&process).await;
+        server.stop(Signal::Kill).await?;
         copied.map_err(|error| {
             // Prefer the tunnel's error, because mysqld only sees a closed connection.
             let reason = lock(&failure).take();

@@ -1,10 +1,10 @@
 //! Starts the temporary mysqld processes of a clone, which clients and other nodes cannot reach.
 
 use quorate_mysqld::{
-    AdminSession, CONTROL_USER, Host, MysqldSettings, StartupConnectError, isolated_settings,
-    open_first_session, while_server_works,
+    AdminSession, Host, MysqldSettings, StartupConnectError, TemporaryServer, TemporaryServerError,
+    temporary_socket,
 };
-use quorate_net::{Endpoint, Net};
+use quorate_net::Net;
 use quorate_types::Secret;
 
 use crate::core::jobs::JobError;
@@ -20,56 +20,40 @@ pub(super) struct TempCloneServerConfig<N> {
 
 impl<N: Net> TempCloneServerConfig<N> {
     pub(super) fn new<H: Host>(state: &MysqldProcessAndSessions<N, H>) -> Self {
-        let mut settings = isolated_settings(&state.settings);
+        let mut settings = state.settings.clone();
         // The scratch server's time zone tables are empty, and it needs no time zone.
         settings.defer_named_time_zone();
         Self {
             net: state.net.clone(),
             connector: ServerConnector {
-                socket: Endpoint::Unix(settings.socket.clone()),
+                socket: temporary_socket(&settings),
                 ..state.connector.clone()
             },
             settings,
         }
     }
 
-    pub(super) async fn start<H: Host>(&self, host: &H) -> Result<H::Process, JobError> {
-        Ok(host.start(&self.settings).await?)
+    /// Starts a server on the data directory of `host`.
+    pub(super) async fn start<H: Host>(&self, host: &H) -> Result<TemporaryServer<H>, JobError> {
+        Ok(TemporaryServer::start(host, &self.settings).await?)
     }
 
-    /// Logs in to the scratch server, whose root account has no password.
-    pub(super) async fn root_session<H: Host>(
+    pub(super) async fn log_in<H: Host>(
         &self,
-        host: &H,
-        process: &H::Process,
-    ) -> Result<AdminSession, JobError> {
-        self.log_in(host, process, "root", &Secret::default()).await
-    }
-
-    pub(super) async fn control_session<H: Host>(
-        &self,
-        host: &H,
-        process: &H::Process,
-    ) -> Result<AdminSession, JobError> {
-        let password = &self.connector.control_password;
-        self.log_in(host, process, CONTROL_USER, password).await
-    }
-
-    /// Waits for a login for as long as mysqld works on its startup, which includes the crash recovery of a copy.
-    async fn log_in<H: Host>(
-        &self,
-        host: &H,
-        process: &H::Process,
+        server: &TemporaryServer<H>,
         user: &str,
         password: &Secret,
     ) -> Result<AdminSession, JobError> {
-        let options = ServerConnector::connect_options(user, password);
-        let login = open_first_session(host, process, &self.net, &self.connector.socket, &options);
-        let login = while_server_works(host, process, login).await;
-        match login.map_err(ServerAccessError::from)? {
-            Ok(session) => Ok(session),
-            Err(StartupConnectError::LoginRejected(error)) => Err(error.into()),
-            Err(StartupConnectError::Exited(_)) => Err(ServerAccessError::ExitedDuringStart.into()),
-        }
+        let login = server.log_in(&self.net, user, password).await;
+        Ok(login.map_err(|error| match error {
+            TemporaryServerError::Connect(StartupConnectError::LoginRejected(error)) => {
+                error.into()
+            }
+            TemporaryServerError::Connect(StartupConnectError::Exited(_)) => {
+                ServerAccessError::ExitedDuringStart
+            }
+            TemporaryServerError::Host(error) => error.into(),
+            TemporaryServerError::Stalled(error) => error.into(),
+        })?)
     }
 }
