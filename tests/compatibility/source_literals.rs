@@ -14,6 +14,7 @@ const MOVED_CODE: &[(&str, &str)] = &[
     ("mysqld", "migration"),
     ("mysqld", "schema-change"),
     ("node", "config"),
+    ("node", "mysqld"),
     ("node", "schema-change"),
     ("node", "wire"),
     ("quorate", "backup"),

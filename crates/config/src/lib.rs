@@ -2,7 +2,8 @@
 //!
 //! [`Config::load`] parses the file, validates it as a whole and reports all problems at once, each
 //! with its position. The node and the commands can therefore rely on a
-//! loaded [`Config`] being valid.
+//! loaded [`Config`] being valid: it has no port that must not be exposed to the network, and no timeouts with which
+//! no leader can be elected.
 
 mod applications;
 mod check;

@@ -63,17 +63,25 @@ fn translate(filter: &str, old: &str, new: &str) -> Vec<String> {
     let directives = filter
         .split(',')
         .map(|directive| directive.split_at(directive.find(['[', '=']).unwrap_or(directive.len())));
-    let enclosing = directives
+    let (plain, with_span): (Vec<_>, Vec<_>) = directives
         .clone()
-        .filter(|(target, _)| old.starts_with(target));
-    let closest = enclosing.max_by_key(|(target, _)| target.len());
-    let closest = closest.filter(|(target, _)| !new.starts_with(target));
+        .filter(|(target, _)| old.starts_with(target))
+        .partition(|(_, rest)| !rest.starts_with('['));
+    let closest = plain.into_iter().max_by_key(|(target, _)| target.len());
+    // A directive that names the new location takes precedence over one that merely encloses the old one.
+    let names_new = directives
+        .clone()
+        .any(|(target, _)| new.starts_with(target) && !old.starts_with(target));
+    let enclosing = closest
+        .into_iter()
+        .chain(with_span)
+        .filter(|(target, _)| !names_new && !new.starts_with(target));
     let inner = directives.filter_map(|(target, rest)| {
         let submodule = target.strip_prefix(old)?;
         Some(format!("{new}{submodule}{rest}"))
     });
-    let closest = closest.map(|(_, rest)| format!("{new}{rest}"));
-    closest.into_iter().chain(inner).collect()
+    let enclosing = enclosing.map(|(_, rest)| format!("{new}{rest}"));
+    enclosing.chain(inner).collect()
 }
 
 #[cfg(test)]
@@ -91,6 +99,14 @@ mod tests {
             ("info", [false, false]),
             ("quorate=debug", [true, true]),
             ("info,quorate_node=debug", [true, false]),
+            (
+                "quorate_node=warn,quorate_schema_change=debug",
+                [true, true],
+            ),
+            (
+                "quorate_node=debug,quorate_node::alter[{table}]=trace",
+                [true, false],
+            ),
             ("info,quorate_mysqld", [false, true]),
             ("info,quorate_node::alter::worker=debug", [true, false]),
             ("info,quorate_node::alter::state=debug", [false, false]),

@@ -1,7 +1,6 @@
 //! The safety core: the part of a node on which "no acknowledged commit is lost" depends.
 //!
-//! Features get only the narrow `handles`, and the core calls them only through `hooks`.
-//! `tests/tidy` rejects any other
+//! Features call the core through `handles`, and the core calls them only through `hooks`. `tests/tidy` rejects an
 //! import of a feature here. `docs/develop/architecture.md` lists the parts of the core in other crates.
 //!
 //! # Invariants

@@ -1,13 +1,11 @@
 //! A complete Quorate node: the sidecar process that runs next to one mysqld.
 //!
 //! This crate connects the lower layers (consensus, replication, mysqld control and the proxy). It
-//! adds the configuration, the admin gRPC service, the HTTP endpoints, and the jobs that execute
+//! adds the admin gRPC service, the HTTP endpoints, and the jobs that execute
 //! the decisions of role control, the state machine in `quorate_role`. It is generic over the
 //! network, the mysqld host and the log disk, so the simulation runs the same code as the binary.
 //!
 //! # Invariants
-//! - A configuration is fully validated when it is loaded. Later code never encounters a port that
-//!   must not be exposed to the network, or timeouts with which no leader can be elected.
 //! - This crate never prints a [`quorate_types::Secret`].
 //! - The module `core` imports no feature. Its documentation lists the invariants that protect commits.
 

@@ -106,5 +106,33 @@ async fn table_that_exceeds_the_time_limit_is_compared_in_ranges() {
         replica.metric("quorate_differing_tables").await == Some(1.0)
     };
     assert!(eventually(TIMEOUT, is_marked).await);
+
+    // Another table takes the name during a comparison. All its keys precede the current range, and one row differs.
+    let mut sql = cluster.connect(primary).await;
+    sql.run_all(&[
+        "CREATE TABLE u (id INT PRIMARY KEY, v INT)",
+        "INSERT INTO u VALUES (1, 0)",
+    ])
+    .await;
+    let mut on_replica = replica.root().await;
+    let has_row = async || {
+        on_replica
+            .value("SELECT COUNT(*) FROM app.u")
+            .await
+            .is_ok_and(|count| count == "1")
+    };
+    assert!(eventually(TIMEOUT, has_row).await);
+    change_without_logging(replica, "UPDATE app.u SET v = 1").await;
+    let swap = async {
+        let later_range = "SELECT COUNT(*) FROM information_schema.PROCESSLIST WHERE INFO LIKE 'SELECT /* compares%`app`.`t` FORCE%`id` > %'";
+        let mut root = cluster.node(primary).root().await;
+        while root.value(later_range).await.expect("list the sessions") == "0" {}
+        root.run_all(&["RENAME TABLE app.t TO app.old, app.u TO app.t"])
+            .await;
+    };
+    let swap = tokio::time::timeout(TIMEOUT, swap);
+    let (verified, swapped) = tokio::join!(cluster.run_command(primary, &["verify"]), swap);
+    swapped.expect("the comparison must reach a second range");
+    verified.expect_err("rows that were not read must not count as equal");
     cluster.stop();
 }

@@ -11,11 +11,9 @@ use crate::run::progress::{ServerStalledError, signal_and_wait, while_server_wor
 use crate::session::admin::AdminSession;
 use crate::settings::MysqldSettings;
 
-/// An error in logging in to a temporary server, or in shutting it down.
+/// An error in logging in to a temporary server.
 #[derive(Debug, thiserror::Error)]
 pub enum TemporaryServerError {
-    #[error(transparent)]
-    Host(#[from] DatadirOrProcessError),
     #[error(transparent)]
     Connect(#[from] StartupConnectError),
     #[error(transparent)]
@@ -90,12 +88,14 @@ impl<H: Host> TemporaryServer<H> {
         Ok(stalled)
     }
 
-    /// Stops mysqld so that its data directory needs no crash recovery. No commit may be waiting for an ACK.
+    /// Stops mysqld so that its data directory needs no crash recovery, and waits for that without a limit. No commit may
+    /// be waiting for an ACK.
     ///
     /// # Errors
-    /// Like [`Self::stop`], and if mysqld had to be killed.
-    pub async fn shut_down(self) -> Result<(), TemporaryServerError> {
-        let stalled = self.stop(Signal::Terminate).await?;
-        stalled.map_or(Ok(()), |error| Err(error.into()))
+    /// Like [`Self::stop`].
+    pub async fn shut_down(self) -> Result<(), DatadirOrProcessError> {
+        self.host.signal(&self.process, Signal::Terminate)?;
+        self.host.wait_for_exit(&self.process).await;
+        wait_until_free(&self.host).await
     }
 }

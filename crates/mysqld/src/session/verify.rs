@@ -113,6 +113,16 @@ impl AdminSession {
         Ok(tables.map(|table| table.name).collect())
     }
 
+    /// Returns a table's `CREATE_TIME`, which changes when the table is rebuilt. Empty if the table does not exist.
+    pub async fn creation_time(&mut self, table: &TableName) -> Result<String, AdminSessionError> {
+        let sql = format!(
+            "SELECT UNIX_TIMESTAMP(CREATE_TIME) FROM information_schema.TABLES WHERE {}",
+            table.condition()
+        );
+        let result = self.run("read the creation time of a table", &sql).await?;
+        Ok(result.scalar().unwrap_or_default())
+    }
+
     /// Returns the estimated size in bytes of each InnoDB table's rows, without secondary indexes.
     pub async fn table_sizes(&mut self) -> Result<BTreeMap<TableName, u64>, AdminSessionError> {
         let action = "read the sizes of the tables";

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use quorate_consensus::apply::HIDDEN_COPY_LEVEL;
 use quorate_mysqld::{BaseTable, KeyRange, TableName};
 use quorate_types::{NodeId, error_chain};
 
@@ -11,11 +12,16 @@ use super::error::ReadTableError;
 use super::results::{TableComparison, TableComparisonResult};
 use super::snapshot::TableDigest;
 use super::table_compare::{TableChecksumOptions, TableLockTimeouts};
-use super::{ConsistencyChecker, TABLE_ATTEMPTS, TABLE_RETRY_DELAY};
+use super::{ConsistencyChecker, TABLE_ATTEMPTS, TABLE_RETRY_DELAY, with_timeout};
+use crate::core::leadership::require_apply_level;
 
 const RANGE_ROWS_MAX: u64 = 1_000_000;
 /// A range is so small that a server which reads only this many rows per second stays within `verify.table_max_s`.
 const ROWS_PER_S_MIN: u64 = 1000;
+
+/// Members of this apply level can pause their feeds. With an older one, every range would lock the table, so the table
+/// is read as a whole.
+const FEED_PAUSE_LEVEL: u32 = HIDDEN_COPY_LEVEL;
 
 type ResultsByNode = BTreeMap<NodeId, TableComparisonResult>;
 
@@ -62,9 +68,12 @@ impl ConsistencyChecker {
     /// Compares one range after the other, with each replica until it differs or fails.
     async fn compare_ranges(&self, table: &TableName, nodes: &[NodeId]) -> ResultsByNode {
         let (mut results, mut equal) = (ResultsByNode::new(), nodes.to_vec());
-        let (mut after, mut attempts) = (Vec::new(), 0);
+        let (mut after, mut created, mut attempts) = (Vec::new(), None, 0);
         while !equal.is_empty() {
-            let range = match self.compare_range_after(table, &after, &equal).await {
+            let range = match self
+                .compare_range_after(table, &after, &mut created, &equal)
+                .await
+            {
                 Ok(Some(range)) => range,
                 Ok(None) => return ResultsByNode::new(),
                 Err(error) => RangeResults::not_compared(&equal, &error_chain(&error)),
@@ -74,8 +83,8 @@ impl ConsistencyChecker {
                 .results
                 .values()
                 .all(TableComparisonResult::is_compared);
-            // One failure must not discard the earlier ranges. The callers retry a table that fails in its first one.
-            if has_failed && !after.is_empty() && attempts < TABLE_ATTEMPTS {
+            // One failure must not discard the other ranges. The callers retry a table that is a single range.
+            if has_failed && created.is_some() && attempts < TABLE_ATTEMPTS {
                 tokio::time::sleep(TABLE_RETRY_DELAY).await;
                 continue;
             }
@@ -90,10 +99,14 @@ impl ConsistencyChecker {
     }
 
     /// Compares the range that follows the key `after`. Returns `None` if the table was dropped.
+    ///
+    /// Once the table turns out to have several ranges, `created` holds its `CREATE_TIME`. After DDL the bounds could
+    /// belong to another key or another table, and rows would be skipped.
     async fn compare_range_after(
         &self,
         table: &TableName,
         after: &[String],
+        created: &mut Option<String>,
         nodes: &[NodeId],
     ) -> Result<Option<RangeResults>, ReadTableError> {
         let Some(range) = self.find_range_after(table, after).await? else {
@@ -103,11 +116,17 @@ impl ConsistencyChecker {
             range: (range != KeyRange::default()).then(|| range.clone()),
             exact: Some(TableLockTimeouts::FOREGROUND),
         };
+        if scope.range.is_some() && created.is_none() {
+            *created = Some(self.creation_time(table).await?);
+        }
         let Some(read) = self.read_table(table, nodes, &scope).await? else {
             return Ok(None);
         };
-        if read.primary.rows == TableDigest::OTHER_KEY {
-            let reason = "the primary key changed during the comparison";
+        if let Some(created) = created
+            && (read.primary.rows == TableDigest::OTHER_KEY
+                || *created != self.creation_time(table).await?)
+        {
+            let reason = "the table was altered during the comparison";
             return Ok(Some(RangeResults::not_compared(nodes, reason)));
         }
         let classify = |reply| match reply {
@@ -128,18 +147,27 @@ impl ConsistencyChecker {
         }))
     }
 
+    async fn creation_time(&self, table: &TableName) -> Result<String, ReadTableError> {
+        Ok(with_timeout(self.session().await?.creation_time(table)).await?)
+    }
+
     /// Returns `None` if the table was dropped. A table without a usable key is a single range.
     async fn find_range_after(
         &self,
         table: &TableName,
         after: &[String],
     ) -> Result<Option<KeyRange>, ReadTableError> {
+        if after.is_empty()
+            && require_apply_level(&self.context.members(), FEED_PAUSE_LEVEL).is_err()
+        {
+            return Ok(Some(KeyRange::default()));
+        }
         let (epoch, time_limit) = (self.serving_epoch()?, self.table_timeout());
         let rows = time_limit.as_secs().saturating_mul(ROWS_PER_S_MIN);
         let rows = rows.clamp(ROWS_PER_S_MIN, RANGE_ROWS_MAX);
         let (reader, monitor) = (self.session().await?, self.session().await?);
         let snapshot = self.server.snapshot(reader, monitor, table, time_limit);
-        let Some(snapshot) = super::with_timeout(snapshot).await? else {
+        let Some(snapshot) = with_timeout(snapshot).await? else {
             return Ok(None);
         };
         let range = snapshot.next_key_range(&self.context, epoch, after, rows);

@@ -29,6 +29,8 @@ impl<N: Net, H: Host> JobRunner<N, H> {
             let session = state.session().await?;
             match stop {
                 true => self.stop_writes(session, lock_wait_s).await,
+                // The end of another writer has more steps than fit into this job, and `follow` retries them.
+                false if self.server.writability.has_other_writer() => Ok(()),
                 false => self.try_enable_writes(session, epoch).await,
             }
         };

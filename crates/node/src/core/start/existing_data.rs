@@ -179,9 +179,12 @@ impl<N: Net, H: Host> ExistingDatadir<'_, N, H> {
         let prepared = prepared.await;
         // SIGTERM is safe because the server is read-only and not a semi-sync source. After an
         // error, kill it and discard whatever it was doing.
-        match prepared {
-            Ok(_) => server.shut_down().await?,
-            Err(_) => drop(server.stop(Signal::Kill).await?),
+        let signal = match prepared {
+            Ok(_) => Signal::Terminate,
+            Err(_) => Signal::Kill,
+        };
+        if let Some(stalled) = server.stop(signal).await? {
+            return Err(TemporaryServerError::Stalled(stalled).into());
         }
         host.remove_init_file()?;
         prepared

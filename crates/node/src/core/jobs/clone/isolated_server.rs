@@ -52,7 +52,6 @@ impl<N: Net> TempCloneServerConfig<N> {
             TemporaryServerError::Connect(StartupConnectError::Exited(_)) => {
                 ServerAccessError::ExitedDuringStart
             }
-            TemporaryServerError::Host(error) => error.into(),
             TemporaryServerError::Stalled(error) => error.into(),
         })?)
     }
