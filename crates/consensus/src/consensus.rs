@@ -376,6 +376,15 @@ impl Consensus {
         result.map_err(|_| RaftRequestError::Stopped)
     }
 
+    /// Returns when the last heartbeat of `leader` arrived. [`Self::on_leader_exited`] resets that.
+    #[must_use]
+    pub fn last_heartbeat(&self, leader: NodeId) -> Option<Instant> {
+        self.inner
+            .network
+            .backoff
+            .last_heartbeat(leader, Instant::now())
+    }
+
     /// Returns whether this node is still in its startup vote delay, during which it neither votes
     /// nor accepts a leadership transfer.
     #[must_use]

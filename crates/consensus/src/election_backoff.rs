@@ -73,6 +73,10 @@ impl ElectionBackoff {
         }
     }
 
+    pub(crate) fn last_heartbeat(&self, leader: NodeId, now: Instant) -> Option<Instant> {
+        self.state(now).heartbeats.get(&leader).map(|(_, at)| *at)
+    }
+
     /// Forgets the leader's heartbeats, so that an election starts after the normal timeout.
     pub(crate) fn on_leader_exited(&self, now: Instant) {
         self.state(now).heartbeats.clear();

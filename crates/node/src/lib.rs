@@ -26,6 +26,7 @@ mod monitor;
 mod node;
 pub mod outcome;
 mod password_cache;
+mod peer_silence;
 mod ports;
 mod proposal_analysis;
 mod rpc;

@@ -3,7 +3,6 @@
 mod account_list;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -25,13 +24,9 @@ use crate::core::log::RaftLogTransactionReader;
 use crate::core::server::ManagedServer;
 use crate::outcome::{accepted_by_connection, effects_of, is_epoch_over};
 use crate::password_cache::{self, LocalAccountLookup, MysqlPasswordVerifier};
+use crate::peer_silence::peer_silence_timeout;
 use crate::ports::account_list::MysqldAccountLister;
 use crate::tasks::BackgroundTasks;
-
-/// How long another node may be silent before the gate closes the sessions of its clients.
-const PEER_SILENCE_TIMEOUT: Duration = Duration::from_secs(3);
-/// On a slow network, that time is at least this many election timeouts.
-const PEER_SILENCE_ELECTIONS: u32 = 3;
 
 /// Looks up in the Raft log whether a commit was accepted, for clients whose server was lost before
 /// it responded.
@@ -165,8 +160,7 @@ pub(crate) fn start_gate<N: Net, H: Host>(
             server: server.clone(),
         }),
         peer_contacts,
-        peer_silence_timeout: PEER_SILENCE_TIMEOUT
-            .max(PEER_SILENCE_ELECTIONS * config.timing.election_max),
+        peer_silence_timeout: peer_silence_timeout(config),
         // Use TCP rather than the Unix socket. On the socket, mysqld would let any client log in as
         // the passwordless root account, and would treat a login without TLS as secure.
         server: Endpoint::Tcp(format!("127.0.0.1:{}", config.mysqld.port)),

@@ -83,6 +83,12 @@ pub trait RoleWatch: Send + Sync + 'static {
     /// a cluster member, has no errant transactions and has recently heard from the Raft leader.
     fn may_serve_reads(&self) -> bool;
 
+    /// Returns whether the primary's node has been silent for so long that its gate has closed this node's sessions.
+    /// Changes only together with [`Self::view`], under its lock.
+    fn is_primary_silent(&self) -> bool {
+        false
+    }
+
     /// Returns whether this node is shutting down. Its gate then admits no new read-only sessions,
     /// but keeps serving the open ones.
     fn is_stopping(&self) -> bool {

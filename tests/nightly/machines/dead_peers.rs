@@ -180,3 +180,26 @@ async fn vanished_client_is_disconnected_and_slow_clients_are_not() {
     })
     .await;
 }
+
+/// The replica's node never learns that the primary has closed its sessions, and the epoch continues.
+#[tokio::test(flavor = "multi_thread")]
+async fn isolated_replica_disconnects_its_clients() {
+    const CONNECTION_WAIT: Duration = Duration::from_secs(10);
+    run_in_private_network(async {
+        let (cluster, primary) = start_cluster("isolated-replica").await;
+        let node = cluster.others(primary)[0];
+        let mut sql = lock_row(&cluster, node, 0).await;
+        cluster.links.isolate(node, true);
+        let since = Instant::now();
+        let commit = sql.run_within("COMMIT", CLIENT_LIMIT).await;
+        let waited = since.elapsed();
+        commit.expect_err("the commit cannot reach the primary");
+        println!("the client was disconnected after {waited:.1?}");
+        assert!(waited < CONNECTION_WAIT + RECOVERY_LIMIT);
+        cluster.links.isolate(node, false);
+        cluster.wait_until_healthy(TIMEOUT).await;
+        lock_row(&cluster, node, 0).await.run_all(&["COMMIT"]).await;
+        cluster.stop();
+    })
+    .await;
+}

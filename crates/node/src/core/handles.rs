@@ -11,6 +11,7 @@ use quorate_replication::SemiSyncAckDelay;
 use quorate_role::{CloneRequiredReason, MysqldHealthEvent, RoleInput};
 use quorate_types::{Epoch, LogId, LogIndex, NodeId, ReadIndexError};
 use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
 
 /// The capacity of role control's input channel. Role control handles inputs as fast as they arrive.
 const CONTROL_INPUT_CAPACITY: usize = 256;
@@ -84,6 +85,10 @@ impl RaftReader {
 
     pub(crate) fn acked_heartbeats(&self) -> BTreeMap<NodeId, Duration> {
         self.0.lease().acked_heartbeats()
+    }
+
+    pub(crate) fn last_heartbeat(&self, leader: NodeId) -> Option<Instant> {
+        self.0.last_heartbeat(leader)
     }
 
     pub(crate) fn is_peer_rejected(&self, node: NodeId) -> bool {

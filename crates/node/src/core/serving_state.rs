@@ -38,6 +38,7 @@ pub(crate) struct ClientAdmissionState {
     /// noticed.
     expired: Arc<Mutex<Option<(Epoch, Duration)>>>,
     serves_reads: Arc<AtomicBool>,
+    is_primary_silent: Arc<AtomicBool>,
     is_stopping: Arc<AtomicBool>,
     /// The number of tasks that must finish before the `/ready` probe passes.
     pub(crate) pending_setups: Arc<AtomicUsize>,
@@ -59,6 +60,7 @@ impl ClientAdmissionState {
             serving: watch::Sender::default(),
             expired: Arc::default(),
             serves_reads: Arc::default(),
+            is_primary_silent: Arc::default(),
             is_stopping: Arc::default(),
             pending_setups: Arc::default(),
             health_checked_at: Arc::default(),
@@ -67,9 +69,12 @@ impl ClientAdmissionState {
         }
     }
 
-    pub(crate) fn publish(&self, view: ClusterView) {
+    pub(crate) fn publish(&self, view: ClusterView, is_primary_silent: bool) {
         self.view.send_if_modified(|current| {
-            let changed = **current != view;
+            let was_silent = self
+                .is_primary_silent
+                .swap(is_primary_silent, Ordering::SeqCst);
+            let changed = **current != view || was_silent != is_primary_silent;
             if changed {
                 *current = Arc::new(view);
             }
@@ -210,6 +215,10 @@ impl RoleWatch for ClientAdmissionState {
 
     fn may_serve_reads(&self) -> bool {
         self.serves_reads.load(Ordering::Acquire)
+    }
+
+    fn is_primary_silent(&self) -> bool {
+        self.is_primary_silent.load(Ordering::SeqCst)
     }
 
     fn is_stopping(&self) -> bool {

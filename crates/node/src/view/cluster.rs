@@ -25,6 +25,7 @@ use crate::http::{
     ChartSample, HealthCheckError, HistoryEvent, HistoryEventKind, HistoryJson, LiveSamplesJson,
     StatusSource,
 };
+use crate::peer_silence::{PrimarySilence, peer_silence_timeout};
 use crate::tasks::BackgroundTasks;
 use crate::view::blocked_features::find_outdated_nodes;
 use crate::view::followers::FollowerLogLag;
@@ -84,6 +85,7 @@ impl ClusterViewBuilder {
         let mut leader = None;
         let mut decisions = ClusterViewEvaluator::new(&self.context);
         let mut followers = FollowerLogLag::default();
+        let mut silence = PrimarySilence::default();
         let now = Instant::now();
         let mut tracker = ClusterViewChangeTracker {
             primary: None,
@@ -122,9 +124,24 @@ impl ClusterViewBuilder {
             participation.set_excluded(self.is_excluded());
             decisions.on_view(&view).await;
             self.report_changes(&mut tracker, &view);
-            self.context.serving.publish(view);
+            let is_primary_silent = self.is_primary_silent(&mut silence, &view);
+            self.context.serving.publish(view, is_primary_silent);
             refresh.confirm(confirmed_at);
         }
+    }
+
+    fn is_primary_silent(&self, silence: &mut PrimarySilence, view: &ClusterView) -> bool {
+        let context = &self.context;
+        let primary = view.primary.filter(|primary| *primary != context.node());
+        let heard_at = primary.and_then(|primary| {
+            let report = self
+                .reports
+                .borrow()
+                .get(&primary)
+                .map(|peer| peer.received_at);
+            report.max(context.raft.last_heartbeat(primary))
+        });
+        silence.on_poll(primary, heard_at, Instant::now()) >= peer_silence_timeout(&context.config)
     }
 
     /// Returns the time up to which a view that is built now is confirmed by all peers that it

@@ -17,7 +17,7 @@ use crate::backend::drain::PortDrain;
 use crate::backend::lock_holders::LockHolders;
 use crate::backend::migration_state::SharedSessionMigrationState;
 use crate::backend::read_balancer::ReadBalancer;
-use crate::backend::route::{RoutingState, wait_for_epoch_end};
+use crate::backend::route::{RoutingState, wait_for_primary_loss};
 use crate::backend::switchover_pause::{ConnectionPauseRequest, SwitchoverPause};
 use crate::client_process::ClientProcess;
 use crate::fresh::commit_tracker::ClientCommitTracker;
@@ -221,10 +221,13 @@ impl Proxy {
     pub(crate) async fn watch_view(&self) {
         let mut view = self.parts.role.view();
         loop {
-            let route = RoutingState::from_view(
-                &view.borrow_and_update(),
-                self.parts.settings.max_lag_transactions,
-            );
+            let route = {
+                let view = view.borrow_and_update();
+                RoutingState {
+                    is_primary_silent: self.parts.role.is_primary_silent(),
+                    ..RoutingState::from_view(&view, self.parts.settings.max_lag_transactions)
+                }
+            };
             self.route
                 .send_if_modified(|current| std::mem::replace(current, route) != *current);
             if view.changed().await.is_err() {
@@ -280,7 +283,7 @@ impl Proxy {
     pub(crate) async fn wait_until_backend_lost(&self, served_by: BackendPrimaryOrReplica) {
         match served_by {
             BackendPrimaryOrReplica::Primary(epoch) => {
-                wait_for_epoch_end(self.route.subscribe(), epoch).await
+                wait_for_primary_loss(self.route.subscribe(), epoch).await
             }
             BackendPrimaryOrReplica::Replica(node) => {
                 // A closed channel means the same, because the replica's health is then unknown.

@@ -19,6 +19,8 @@ const LAG_EVICTION_FACTOR: u64 = 2;
 pub(crate) struct RoutingState {
     pub(crate) primary: Option<NodeId>,
     pub(crate) epoch: Option<Epoch>,
+    /// See [`RoleWatch::is_primary_silent`](crate::RoleWatch::is_primary_silent).
+    pub(crate) is_primary_silent: bool,
     /// The replicas that are healthy enough to keep their read-only sessions.
     pub(crate) healthy_replicas: BTreeSet<NodeId>,
     /// Those, and the replicas that only lag by too many transactions.
@@ -50,6 +52,7 @@ impl RoutingState {
             stopping: stopping.map(|(id, _)| *id).collect(),
             primary: view.primary,
             epoch: view.epoch,
+            is_primary_silent: false,
             healthy_replicas: replicas_within(eviction_lag),
             serving_replicas: replicas_within(u64::MAX),
         }
@@ -100,15 +103,22 @@ pub(crate) fn ranked_replicas(
     ranked.into_iter().map(|(.., id)| id).collect()
 }
 
-/// Waits until the view shows that this epoch has ended.
+/// Waits until the view shows that this epoch has ended, or that its primary is silent.
 ///
 /// A gate may open before this node has learned of its epoch, so a view that is older than the
 /// epoch does not count as its end.
-pub(crate) async fn wait_for_epoch_end(mut route: watch::Receiver<RoutingState>, epoch: Epoch) {
+pub(crate) async fn wait_for_primary_loss(mut route: watch::Receiver<RoutingState>, epoch: Epoch) {
     let mut reached = false;
     loop {
-        let current = route.borrow_and_update().epoch;
-        if current > Some(epoch) || (reached && current != Some(epoch)) {
+        let (current, is_silent) = {
+            let route = route.borrow_and_update();
+            (route.epoch, route.is_primary_silent)
+        };
+        let is_lost = match current == Some(epoch) {
+            true => is_silent,
+            false => reached || current > Some(epoch),
+        };
+        if is_lost {
             return;
         }
         reached |= current == Some(epoch);

@@ -95,7 +95,7 @@ async fn outdated_view_does_not_end_epoch() {
         ..RoutingState::default()
     };
     let (sender, receiver) = watch::channel(route(Some(3)));
-    let mut ended = Box::pin(wait_for_epoch_end(receiver, epoch(5)));
+    let mut ended = Box::pin(wait_for_primary_loss(receiver, epoch(5)));
     let mut step = async |next: RoutingState| {
         sender.send_replace(next);
         tokio::select! {
@@ -106,6 +106,11 @@ async fn outdated_view_does_not_end_epoch() {
     };
     assert!(!step(route(None)).await);
     assert!(!step(route(Some(4))).await);
+    let silent_predecessor = RoutingState {
+        is_primary_silent: true,
+        ..route(Some(4))
+    };
+    assert!(!step(silent_predecessor).await);
     assert!(!step(route(Some(5))).await);
     assert!(step(route(None)).await);
 }
