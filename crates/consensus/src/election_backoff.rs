@@ -31,12 +31,20 @@ pub(crate) struct ElectionBackoff {
 
 #[derive(Debug, Default)]
 struct BackoffState {
-    /// The term and the time of the last heartbeat of each node that has led.
-    heartbeats: BTreeMap<NodeId, (Term, Instant)>,
+    /// The last heartbeat of each node that has led.
+    heartbeats: BTreeMap<NodeId, LastHeartbeat>,
     /// The end and the length of each recent pause, oldest first.
     pauses: VecDeque<(Instant, Duration)>,
     is_active: bool,
     abstains_until: Option<Instant>,
+}
+
+#[derive(Debug)]
+struct LastHeartbeat {
+    term: Term,
+    at: Instant,
+    /// The pause that followed this heartbeat has been recorded.
+    is_pause_recorded: bool,
 }
 
 impl ElectionBackoff {
@@ -55,13 +63,41 @@ impl ElectionBackoff {
     /// Records a heartbeat, also one of a leader that has been replaced meanwhile.
     pub(crate) fn on_heartbeat(&self, leader: LeaderId, now: Instant) {
         let mut state = self.state(now);
-        let previous = state.heartbeats.insert(leader.node, (leader.term, now));
-        let Some((_, previous_at)) = previous.filter(|(term, _)| *term == leader.term) else {
+        let last = state.heartbeats.get(&leader.node);
+        if last.is_some_and(|last| last.term == leader.term) {
+            self.record_pause(&mut state, leader.node, now);
+        }
+        let heartbeat = LastHeartbeat {
+            term: leader.term,
+            at: now,
+            is_pause_recorded: false,
+        };
+        state.heartbeats.insert(leader.node, heartbeat);
+    }
+
+    /// Records that the process of `node` continues after it has sent nothing since `silent_since`.
+    ///
+    /// A leader that continues may learn of its successor before it sends another heartbeat, so heartbeats alone miss
+    /// some pauses.
+    pub(crate) fn on_resumed(&self, node: NodeId, silent_since: Instant, now: Instant) {
+        let mut state = self.state(now);
+        let last = state.heartbeats.get(&node);
+        // If its heartbeats ended earlier, it was no longer the leader when it paused.
+        if last.is_some_and(|last| silent_since < last.at + self.election_max) {
+            self.record_pause(&mut state, node, now);
+        }
+    }
+
+    /// Records the time since the last heartbeat of `node` as a pause, if it can have caused an election.
+    fn record_pause(&self, state: &mut BackoffState, node: NodeId, now: Instant) {
+        let Some(last) = state.heartbeats.get_mut(&node) else {
             return;
         };
         // No follower campaigns before the lease and the shortest election timeout have passed.
-        let pause = now.duration_since(previous_at);
-        if !(self.election_max * 3 / 2..=self.delay_max()).contains(&pause) {
+        let pause = now.duration_since(last.at);
+        if !(self.election_max * 3 / 2..=self.delay_max()).contains(&pause)
+            || std::mem::replace(&mut last.is_pause_recorded, true)
+        {
             return;
         }
         state.pauses.push_back((now, pause));
@@ -74,7 +110,7 @@ impl ElectionBackoff {
     }
 
     pub(crate) fn last_heartbeat(&self, leader: NodeId, now: Instant) -> Option<Instant> {
-        self.state(now).heartbeats.get(&leader).map(|(_, at)| *at)
+        self.state(now).heartbeats.get(&leader).map(|last| last.at)
     }
 
     /// Forgets the leader's heartbeats, so that an election starts after the normal timeout.
@@ -100,7 +136,7 @@ impl ElectionBackoff {
         let delay = self.delay(now);
         let state = self.state(now);
         let mut heartbeats = state.heartbeats.values();
-        state.abstains_until.is_some() || heartbeats.any(|(_, at)| now.duration_since(*at) < delay)
+        state.abstains_until.is_some() || heartbeats.any(|last| now.duration_since(last.at) < delay)
     }
 
     /// Returns whether [`Self::holds`] can change without a notification.
@@ -148,6 +184,26 @@ mod tests {
         backoff.on_leader_exited(at(5002));
         assert!(!backoff.holds(at(5003)));
         assert_eq!(backoff.delay(at(33_000)), Duration::ZERO);
+    }
+
+    #[test]
+    fn pause_of_a_replaced_leader_counts_once_without_a_later_heartbeat() {
+        let backoff = ElectionBackoff::new(Duration::from_millis(300));
+        let start = Instant::now();
+        let at = |ms| start + Duration::from_millis(ms);
+        // Node 9 hands over, and pauses as a follower.
+        backoff.on_heartbeat(leader(1, 9), at(0));
+        backoff.on_resumed(NodeId(9), at(500), at(1500));
+        for node in 1..=3 {
+            let paused_ms = node * 2000;
+            assert!(!backoff.may_hold(at(paused_ms)), "before node {node}");
+            backoff.on_heartbeat(leader(node + 1, node), at(paused_ms));
+            backoff.on_resumed(NodeId(node), at(paused_ms - 200), at(paused_ms + 900));
+            if node == 1 {
+                backoff.on_heartbeat(leader(node + 1, node), at(paused_ms + 910));
+            }
+        }
+        assert_eq!(backoff.delay(at(7000)), Duration::from_millis(1800));
     }
 
     #[test]

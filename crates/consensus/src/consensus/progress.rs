@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quorate_types::NodeId;
 use tokio::time::Instant;
 
 use super::Consensus;
@@ -29,6 +30,12 @@ impl Consensus {
     /// Reports that the leader's process is gone, so that no backoff delays the next election.
     pub fn on_leader_exited(&self) {
         self.inner.network.backoff.on_leader_exited(Instant::now());
+    }
+
+    /// Reports that the process of `node` continues, after it has sent nothing since `silent_since`.
+    pub fn on_peer_resumed(&self, node: NodeId, silent_since: Instant) {
+        let backoff = &self.inner.network.backoff;
+        backoff.on_resumed(node, silent_since, Instant::now());
     }
 
     /// Keeps this node from campaigning for `duration`. It still votes.

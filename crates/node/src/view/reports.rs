@@ -239,9 +239,14 @@ impl PeerWatcher {
             received_at: Instant::now(),
             is_unreachable: false,
         };
-        self.reports.send_modify(|reports| {
-            reports.insert(peer, report);
-        });
+        let mut previous = None;
+        self.reports
+            .send_modify(|reports| previous = reports.insert(peer, report));
+        if let Some(previous) = previous.filter(|previous| !previous.is_unreachable)
+            && previous.received_at.elapsed() > REPEAT_INTERVAL + REPORT_INTERVAL
+        {
+            self.consensus.on_peer_resumed(peer, previous.received_at);
+        }
         true
     }
 }
