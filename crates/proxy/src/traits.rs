@@ -83,7 +83,7 @@ pub trait RoleWatch: Send + Sync + 'static {
     /// a cluster member, has no errant transactions and has recently heard from the Raft leader.
     fn may_serve_reads(&self) -> bool;
 
-    /// Returns whether the primary's node has been silent for so long that its gate has closed this node's sessions.
+    /// Returns whether the primary's node has been silent for so long that this node gives up its sessions there.
     /// Changes only together with [`Self::view`], under its lock.
     fn is_primary_silent(&self) -> bool {
         false

@@ -17,7 +17,7 @@ use futures_util::FutureExt;
 use futures_util::future::join;
 use quorate_types::LogIndex;
 use tokio::sync::SemaphorePermit;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::error::{CloseReason, MigrationError};
 use super::relay::SessionRelay;
@@ -152,7 +152,13 @@ impl<'a> Migration<'a> {
             return Some(Vec::new());
         };
         let outcomes = &self.proxy.parts.outcomes;
-        outcomes.accepted_commits(epoch, connection, after).await
+        let lookup = outcomes.accepted_commits(epoch, connection, after);
+        if self.port.is_writable() {
+            return lookup.await;
+        }
+        // The lookup waits for the end of the epoch, but a read-only session can leave a primary whose epoch continues.
+        let limit = self.proxy.parts.settings.connection_wait;
+        timeout(limit, lookup).await.ok().flatten()
     }
 
     /// Waits until a read-only session that fell back to the primary may search for a replica

@@ -25,7 +25,20 @@ const ENABLE_TRACKING_IN_TXN: &str = CHECK_BINLOG;
 /// to the value, which a pool would spend again on every reset until the session's next query.
 const MAX_FOUND_ROWS_AFTER_RESET: u64 = 1000;
 
+/// Runs a step, unless the server is lost first.
 pub(super) async fn run(step: PreStep, relay: &mut SessionRelay<'_>) -> Result<(), Interrupt> {
+    let lost = relay.server_lost();
+    tokio::select! {
+        biased;
+        result = run_on_server(step, relay) => result,
+        () = lost => {
+            relay.server.abandon();
+            Err(Interrupt::ServerLost)
+        }
+    }
+}
+
+async fn run_on_server(step: PreStep, relay: &mut SessionRelay<'_>) -> Result<(), Interrupt> {
     let (server, state) = (&mut relay.server, &mut relay.tracker.state);
     match step {
         PreStep::RefreshState => {
@@ -43,15 +56,7 @@ pub(super) async fn run(step: PreStep, relay: &mut SessionRelay<'_>) -> Result<(
                 false => CommitMark::Rejected,
             };
         }
-        PreStep::ReadSettings => {
-            let lost = relay.server_lost();
-            let read = Box::pin(read_settings(&mut relay.server, &mut relay.tracker.state));
-            tokio::select! {
-                biased;
-                () = lost => return Err(Interrupt::ServerLost),
-                result = read => result?,
-            }
-        }
+        PreStep::ReadSettings => Box::pin(read_settings(server, state)).await?,
         PreStep::ReadVariables => read_variables(server, state).await?,
         PreStep::RestoreLockTimeout => restore_lock_timeout(relay).await?,
         PreStep::RestoreInsertId => {

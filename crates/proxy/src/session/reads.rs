@@ -181,7 +181,12 @@ impl<'a> ReadRouter<'a> {
         let (primary, state) = (&mut relay.server, &mut relay.tracker.state);
         if primary.fingerprint(state).is_none() {
             state.found_rows.invalidate();
-            unless_lost(lost, primary.read_fingerprint(state)).await;
+            if unless_lost(lost, primary.read_fingerprint(state))
+                .await
+                .is_none()
+            {
+                primary.abandon();
+            }
         }
         let text = state.sql_text(&command[HEADER_BYTES..])?;
         let fingerprint = primary.fingerprint(state);
@@ -282,12 +287,15 @@ async fn set_found_rows(relay: &mut SessionRelay<'_>, count: u64) -> Option<()> 
     if relay.state().status.is_stale() {
         pre_steps::run(PreStep::RefreshState, relay).await.ok()?;
     }
-    let result = unless_lost(relay.server_lost(), relay.server.query_row(&sql)).await?;
-    result.ok().map(drop)
+    let result = unless_lost(relay.server_lost(), relay.server.query_row(&sql)).await;
+    if result.is_none() {
+        relay.server.abandon();
+    }
+    result?.ok().map(drop)
 }
 
-/// Runs an exchange with the primary until that server is lost. A lost connection is ignored here,
-/// because the next command detects it.
+/// Runs an exchange with the primary until that server is lost. After `None`, the caller must abandon
+/// the connection, and the next command then detects the loss.
 async fn unless_lost<T>(
     lost: impl Future<Output = ()>,
     exchange: impl Future<Output = std::io::Result<T>>,

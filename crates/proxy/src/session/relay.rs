@@ -178,7 +178,12 @@ impl<'p> SessionRelay<'p> {
     /// Forwards the first packet of a `COM_STMT_PREPARE` response, replacing the server's statement
     /// id with one that the client has never received.
     pub(super) async fn forward_prepare_response(&mut self) -> Result<(), Interrupt> {
-        let response = read_frame(&mut self.server.io).await?;
+        let lost = self.server_lost();
+        let response = tokio::select! {
+            biased;
+            response = read_frame(&mut self.server.io) => response?,
+            () = lost => None,
+        };
         let mut response = response.ok_or(Interrupt::ServerLost)?;
         if let [0, i0, i1, i2, i3, ..] = response[HEADER_BYTES..] {
             let server_id = u32::from_le_bytes([i0, i1, i2, i3]);

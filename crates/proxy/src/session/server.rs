@@ -24,7 +24,8 @@ pub(super) const SESSION_ID_ATTRIBUTE: &str = "_quorate_session";
 
 /// A session on one mysqld, with everything that is valid only on that server.
 ///
-/// No exchange is cancellation safe: after one is dropped, the session must not be used again.
+/// No exchange is cancellation safe: after one is dropped, the session must not be used again, unless it is
+/// [abandoned](Self::abandon) first.
 pub(super) struct BackendSession {
     pub(super) io: BoxIo,
     pub(super) served_by: BackendPrimaryOrReplica,
@@ -58,6 +59,15 @@ impl BackendSession {
         let (directory, node) = (&proxy.migration.directory, self.served_by.node());
         self.listing =
             Some(directory.list(&account.session, &account.login.user, node, connection_id));
+    }
+
+    /// Closes the connection after an exchange was dropped, so that every later one fails.
+    ///
+    /// A server that counted as lost can return, as a silent primary does when its link heals. The next command would
+    /// then receive the response to the dropped one.
+    pub(super) fn abandon(&mut self) {
+        let (closed, _) = tokio::io::duplex(1);
+        self.io = BoxIo::new(closed);
     }
 
     pub(super) async fn write(&mut self, bytes: &[u8]) -> Result<()> {

@@ -48,10 +48,49 @@ impl PrimaryKeepalive {
             let lost = proxy.wait_until_backend_lost(primary.served_by);
             tokio::select! {
                 biased;
-                () = lost => {}
+                () = lost => primary.abandon(),
                 _ = primary.run_silently(&[COM_PING]) => {}
             }
             self.on_used();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::AsyncWriteExt;
+    use tokio::time::sleep;
+
+    use super::*;
+    use crate::ProxySettings;
+    use crate::backend::BackendConnection;
+    use crate::testing::{TestCluster, epoch, packet};
+
+    #[tokio::test(start_paused = true)]
+    async fn late_response_to_a_dropped_ping_is_not_taken_for_the_next_one() {
+        let cluster = TestCluster::start(1, ProxySettings::default()).await;
+        cluster.make_primary(1, 5);
+        let (gate, mut server) = tokio::io::duplex(64);
+        let backend = BackendConnection::primary(quorate_net::BoxIo::new(gate), epoch(5));
+        let mut primary = BackendSession::new(backend);
+        let lose_and_regain_primary = async {
+            sleep(2 * PING_INTERVAL).await;
+            cluster.change_view(|view| view.epoch = None);
+            sleep(PING_INTERVAL / 5).await;
+            cluster.make_primary(1, 5);
+        };
+        let (mut keepalive, proxy) = (PrimaryKeepalive::new(), &cluster.node(1).proxy);
+        let read = sleep(PING_INTERVAL * 5 / 2);
+        tokio::join!(
+            keepalive.during(proxy, &mut primary, read),
+            lose_and_regain_primary
+        );
+
+        let _ = server.write_all(&packet(1, &[0, 0, 0, 2, 0, 0, 0])).await;
+        let response = primary.execute("COMMIT").await;
+        assert!(
+            response.is_err(),
+            "COMMIT received the response {response:?}"
+        );
     }
 }
