@@ -206,6 +206,18 @@ impl AdminSession {
         &mut self,
         enforces_hosts: bool,
     ) -> Result<Vec<PreflightFinding>, AdminSessionError> {
+        let mut findings = self.startup_preflight(enforces_hosts).await?;
+        findings.extend(self.check_primary_keys().await?);
+        findings.extend(self.check_external_tablespaces().await?);
+        findings.sort();
+        Ok(findings)
+    }
+
+    /// Like [`Self::preflight`], but without the checks that only give advice and are slow with many tables.
+    pub async fn startup_preflight(
+        &mut self,
+        enforces_hosts: bool,
+    ) -> Result<Vec<PreflightFinding>, AdminSessionError> {
         let mut findings: Vec<PreflightFinding> = Vec::new();
         for finding in self.check_settings().await? {
             let problem = match &finding.value {
@@ -224,8 +236,7 @@ impl AdminSession {
         findings.extend(self.check_accounts().await?);
         findings.extend(self.check_native_passwords().await?);
         findings.extend(self.check_account_hosts(enforces_hosts).await?);
-        findings.extend(self.check_tables().await?);
-        findings.extend(self.check_external_tablespaces().await?);
+        findings.extend(self.check_engines().await?);
         findings.extend(self.check_channels().await?);
         findings.sort();
         Ok(findings)
@@ -345,45 +356,35 @@ impl AdminSession {
         }))
     }
 
-    async fn check_tables(&mut self) -> Result<Vec<PreflightFinding>, AdminSessionError> {
-        let other_engine = format!(
+    async fn check_engines(&mut self) -> Result<Option<PreflightFinding>, AdminSessionError> {
+        let sql = format!(
             "SELECT CONCAT(TABLE_SCHEMA, '.', TABLE_NAME, ' (', ENGINE, ')') \
              FROM information_schema.TABLES WHERE TABLE_TYPE = 'BASE TABLE' \
              AND ENGINE <> 'InnoDB' AND TABLE_SCHEMA NOT IN {SYSTEM_SCHEMAS} ORDER BY 1"
         );
-        let no_key = format!(
+        let names = self
+            .query_name_list("check the storage engines", &sql)
+            .await?;
+        let problem =
+            names.map(|names| format!("tables use storage engines other than InnoDB: {names}"));
+        let advice = "convert them with ALTER TABLE … ENGINE=InnoDB: changes in other engines cannot be \
+             rolled back";
+        Ok(problem.map(|problem| PreflightFinding::new(Severity::Blocking, problem, advice)))
+    }
+
+    async fn check_primary_keys(&mut self) -> Result<Option<PreflightFinding>, AdminSessionError> {
+        let sql = format!(
             "SELECT CONCAT(t.TABLE_SCHEMA, '.', t.TABLE_NAME) FROM information_schema.TABLES t \
              LEFT JOIN information_schema.TABLE_CONSTRAINTS c ON c.TABLE_SCHEMA = t.TABLE_SCHEMA \
              AND c.TABLE_NAME = t.TABLE_NAME AND c.CONSTRAINT_TYPE = 'PRIMARY KEY' \
              WHERE t.TABLE_TYPE = 'BASE TABLE' AND c.CONSTRAINT_NAME IS NULL \
              AND t.TABLE_SCHEMA NOT IN {SYSTEM_SCHEMAS} ORDER BY 1"
         );
-        let mut findings = Vec::new();
-        let checks = [
-            (
-                other_engine,
-                Severity::Blocking,
-                "tables use storage engines other than InnoDB",
-                "convert them with ALTER TABLE … ENGINE=InnoDB: changes in other engines cannot be \
-                 rolled back",
-            ),
-            (
-                no_key,
-                Severity::Info,
-                "tables without a primary key",
-                "add primary keys: without one, a replica may scan the entire table to find each \
-                 changed row",
-            ),
-        ];
-        for (sql, severity, problem, advice) in checks {
-            let names = self
-                .query_name_list("check the table definitions", &sql)
-                .await?;
-            let problem = names.map(|names| format!("{problem}: {names}"));
-            findings
-                .extend(problem.map(|problem| PreflightFinding::new(severity, problem, advice)));
-        }
-        Ok(findings)
+        let names = self.query_name_list("check the primary keys", &sql).await?;
+        let problem = names.map(|names| format!("tables without a primary key: {names}"));
+        let advice = "add primary keys: without one, a replica may scan the entire table to find each \
+             changed row";
+        Ok(problem.map(|problem| PreflightFinding::new(Severity::Info, problem, advice)))
     }
 
     /// Warns about tablespaces outside the data directory. A clone recreates them at the same

@@ -1,4 +1,4 @@
-//! Runs the preflight checks of `quorate check` on mysqld before it starts to replicate.
+//! Runs the quick preflight checks of `quorate check` on mysqld before it starts to replicate.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ impl<N: Net, H: Host> JobRunner<N, H> {
     /// Runs the preflight checks. Fails on a finding that forbids using the server, and logs each
     /// other finding once. After a timeout the session may be unusable.
     pub(super) async fn preflight(&self, session: &mut AdminSession) -> Result<(), JobError> {
-        let checks = session.preflight(self.context.enforces_hosts());
+        let checks = session.startup_preflight(self.context.enforces_hosts());
         let Ok(findings) = timeout(PREFLIGHT_TIMEOUT, checks).await else {
             tracing::warn!(
                 bound = ?PREFLIGHT_TIMEOUT,
