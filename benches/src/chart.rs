@@ -2,23 +2,27 @@
 
 use std::fmt::Write as _;
 
-use crate::run::{BenchmarkRun, ReplicationSetupKind, name_of};
+use crate::run::{BenchmarkRun, Measurement, ReplicationSetupKind, name_of};
 use crate::summary::group_by_case;
 
 /// The system that Quorate is compared with.
 const PEER: ReplicationSetupKind = ReplicationSetupKind::SemisyncHaproxy;
-const LABEL_WIDTH: f64 = 280.0;
+const LABEL_WIDTH: f64 = 360.0;
 const PLOT_WIDTH: f64 = 440.0;
 const TITLE_HEIGHT: usize = 56;
 const ROW_HEIGHT: usize = 22;
 
-/// Draws a bar for each condition and workload, with a line from its lowest to its highest round.
+/// Draws a bar for each condition and workload, with a line for its confidence interval.
 pub(crate) fn draw(runs: &[BenchmarkRun]) -> String {
     let cases = group_by_case(runs).into_iter();
     let bars: Vec<_> = cases
-        .filter_map(|(key, case)| Some((key, case.ratio_to(PEER)?)))
+        .filter(|((_, workload), _)| !workload.is_idle())
+        .filter_map(|(key, case)| {
+            Some((key, case.ratio_to(PEER, Measurement::applied_throughput)?))
+        })
         .collect();
-    let largest = bars.iter().fold(1.0, |max, (_, ratio)| ratio.high.max(max));
+    let largest = bars.iter().fold(1.0, |max, (_, ratio)| ratio.mean.max(max));
+    let largest = largest * 1.15;
     let x_of = |ratio: f64| (LABEL_WIDTH + PLOT_WIDTH * ratio / largest).round();
     let (width, height) = (x_of(largest) + 20.0, TITLE_HEIGHT + ROW_HEIGHT * bars.len());
     let mut svg = format!(
@@ -28,8 +32,9 @@ pub(crate) fn draw(runs: &[BenchmarkRun]) -> String {
     );
     for (row, ((condition, workload), ratio)) in bars.into_iter().enumerate() {
         let y = TITLE_HEIGHT + ROW_HEIGHT * row;
-        let [low, end, high] = [ratio.low, ratio.median, ratio.high].map(x_of);
-        let color = if ratio.median < 1.0 {
+        let (low, high) = ratio.interval.unwrap_or((ratio.mean, ratio.mean));
+        let [low, end, high] = [low, ratio.mean, high].map(x_of);
+        let color = if ratio.mean < 1.0 {
             "#e69f00"
         } else {
             "#56b4e9"
@@ -41,10 +46,10 @@ pub(crate) fn draw(runs: &[BenchmarkRun]) -> String {
         let _ = writeln!(
             svg,
             "<g transform='translate(0 {y})'><text x='10' y='4'>{}</text><text x='85' y='4'>{workload}</text>\
-             <text x='243' y='4'>{:.2}</text><path d='M{LABEL_WIDTH} 0H{end}' stroke='{color}' stroke-width='16'/>\
+             <text x='323' y='4'>{:.2}</text><path d='M{LABEL_WIDTH} 0H{end}' stroke='{color}' stroke-width='16'/>\
              <path d='M{low} 0H{high}' stroke='black'/></g>",
             name_of(condition),
-            ratio.median,
+            ratio.mean,
         );
     }
     let equal = x_of(1.0);

@@ -18,14 +18,15 @@ mod idle_pool;
 mod launch;
 mod machine;
 mod mysql_replication;
+mod preload;
 mod run;
 mod scale;
 mod server;
-mod slow_disk;
 mod summary;
 mod system;
 mod table;
 mod versus;
+mod workload;
 
 pub use scale::scale;
 pub use versus::versus;

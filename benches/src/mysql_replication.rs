@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::bail;
 use quorate_mysqld::{default_cache, prepare_seed};
-use quorate_tests::{free_ports, mysql, wait_for};
+use quorate_tests::{TcpRelay, TrafficMode, free_ports, mysql, wait_for};
 
 use crate::run::ReplicationSetupKind;
 use crate::server::UnmanagedMysqldProcess;
@@ -13,11 +13,12 @@ use crate::server::UnmanagedMysqldProcess;
 const GROUP_NAME: &str = "8a94f357-aab4-11df-86ab-c80aa9429562";
 
 /// Starts three servers and sets up replication between them. The first one is the primary. With `certs`, they use
-/// the certificate in that directory, and replicate over TLS.
+/// the certificate in that directory, and replicate over TLS. `link_delay` applies to the ACKs of semi-sync replicas.
 pub(crate) async fn start_servers(
     kind: ReplicationSetupKind,
     environment: &[(String, String)],
     certs: Option<&Path>,
+    link_delay: Option<TrafficMode>,
 ) -> anyhow::Result<Vec<UnmanagedMysqldProcess>> {
     let installation = mysql().await;
     let seed = prepare_seed(&installation, &default_cache()).await?;
@@ -54,7 +55,7 @@ pub(crate) async fn start_servers(
     }
     match kind.uses_group_replication() {
         true => set_up_group_replication(&servers).await?,
-        false => set_up_semi_sync(&servers, certs.is_some()).await?,
+        false => set_up_semi_sync(&servers, certs.is_some(), link_delay).await?,
     }
     servers[0]
         .execute(&to_strings(&[
@@ -94,16 +95,22 @@ fn replication_account_sql() -> Vec<String> {
 async fn set_up_semi_sync(
     servers: &[UnmanagedMysqldProcess],
     uses_tls: bool,
+    link_delay: Option<TrafficMode>,
 ) -> anyhow::Result<()> {
+    let mut source_port = servers[0].port;
+    if let Some(delay) = link_delay {
+        let relay = TcpRelay::start(source_port).await;
+        relay.set_traffic(delay, TrafficMode::Pass);
+        source_port = relay.port;
+    }
     // With no replica attached yet, a logged commit would wait forever for an ACK. These statements
     // are not logged.
     servers[0].execute(&replication_account_sql()).await?;
     for replica in &servers[1..] {
         let change = format!(
-            "CHANGE REPLICATION SOURCE TO SOURCE_HOST = '127.0.0.1', SOURCE_PORT = {}, \
+            "CHANGE REPLICATION SOURCE TO SOURCE_HOST = '127.0.0.1', SOURCE_PORT = {source_port}, \
              SOURCE_USER = 'repl', SOURCE_PASSWORD = 'repl', SOURCE_AUTO_POSITION = 1, \
              SOURCE_SSL = {}, GET_SOURCE_PUBLIC_KEY = 1, SOURCE_CONNECT_RETRY = 1",
-            servers[0].port,
             u8::from(uses_tls)
         );
         replica

@@ -1,20 +1,20 @@
-//! The systems, conditions and workloads that can be benchmarked, and the result of a single sysbench run.
+//! The systems and conditions that can be benchmarked, and the result of a single sysbench run.
 
-use std::fmt;
-use std::str::FromStr;
 use std::time::Duration;
 
-use anyhow::Context;
 use clap::ValueEnum;
-use quorate_tests::SysbenchReport;
+use quorate_tests::{SysbenchReport, TrafficMode};
 
 use crate::cpu_time::CpuTimes;
+use crate::workload::Workload;
 
 /// A replication setup that the benchmark can measure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub(crate) enum ReplicationSetupKind {
     /// A three-node Quorate cluster, accessed through the read-write port of the primary's node.
     Quorate,
+    /// Like `quorate`, with the binary that --baseline names.
+    Baseline,
     /// Like `semisync`, behind HAProxy.
     SemisyncHaproxy,
     /// Semi-synchronous replication: one source and two replicas, `AFTER_SYNC`, one ACK required.
@@ -29,6 +29,10 @@ pub(crate) enum ReplicationSetupKind {
 }
 
 impl ReplicationSetupKind {
+    pub(crate) fn uses_quorate(self) -> bool {
+        matches!(self, Self::Quorate | Self::Baseline)
+    }
+
     pub(crate) fn uses_haproxy(self) -> bool {
         matches!(self, Self::SemisyncHaproxy | Self::GrHaproxy)
     }
@@ -47,38 +51,30 @@ pub(crate) enum Condition {
     Tls,
     /// Like `plain`, but every sync takes longer (see --slower-sync-us).
     SlowSync,
+    /// `tls` and `slow-sync` together, with a round trip of about 1 ms between the servers.
+    Cloud,
+}
+
+impl Condition {
+    pub(crate) fn uses_tls(self) -> bool {
+        matches!(self, Self::Tls | Self::Cloud)
+    }
+
+    pub(crate) fn delays_syncs(self) -> bool {
+        matches!(self, Self::SlowSync | Self::Cloud)
+    }
+
+    /// Returns what a relay does with one direction of the traffic between two servers, if they use relays.
+    pub(crate) fn link_delay(self) -> Option<TrafficMode> {
+        // The relay's timer rounds this up to its resolution of a millisecond.
+        (self == Self::Cloud).then_some(TrafficMode::Delay(Duration::from_micros(1)))
+    }
 }
 
 /// Returns the name that a system or a condition has on the command line.
 pub(crate) fn name_of(value: impl ValueEnum) -> String {
     let value = value.to_possible_value().expect("no variant is hidden");
     value.get_name().to_owned()
-}
-
-/// A sysbench script with a number of clients.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Workload {
-    pub(crate) script: String,
-    pub(crate) threads: u32,
-}
-
-impl FromStr for Workload {
-    type Err = anyhow::Error;
-
-    fn from_str(text: &str) -> anyhow::Result<Self> {
-        let parts = text.split_once(':');
-        let (script, threads) = parts.context("expected SCRIPT:THREADS, such as oltp_insert:8")?;
-        Ok(Self {
-            script: script.to_owned(),
-            threads: threads.parse()?,
-        })
-    }
-}
-
-impl fmt::Display for Workload {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}", self.script, self.threads)
-    }
 }
 
 /// The results of one sysbench run.
@@ -100,6 +96,14 @@ impl Measurement {
             .duration
             .div_duration_f64(self.duration + self.catch_up_time);
         self.report.transactions_per_second * share
+    }
+
+    pub(crate) fn p99_ms(&self) -> f64 {
+        self.report.percentile_ms(99.0)
+    }
+
+    pub(crate) fn percent_of_core(&self, time: Duration) -> f64 {
+        100.0 * time.div_duration_f64(self.duration)
     }
 
     pub(crate) fn micros_per_transaction(&self, time: Duration) -> f64 {

@@ -1,32 +1,56 @@
 //! Combines the rounds of a benchmark.
 
 use std::collections::BTreeMap;
+use std::fmt;
 
-use crate::run::{BenchmarkRun, Condition, Measurement, ReplicationSetupKind, Workload};
+use crate::run::{BenchmarkRun, Condition, Measurement, ReplicationSetupKind};
+use crate::workload::Workload;
 
-/// The minimum, median and maximum of a set of measurements.
+/// The 97.5th percentiles of Student's t-distribution, for 1 to 9 degrees of freedom.
+const T_PERCENTILES: [f64; 9] = [12.71, 4.30, 3.18, 2.78, 2.57, 2.45, 2.36, 2.31, 2.26];
+
+/// The geometric mean of the ratios of paired runs.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) struct MinMedianMax {
-    pub(crate) low: f64,
-    pub(crate) median: f64,
-    pub(crate) high: f64,
+pub(crate) struct MeanRatio {
+    pub(crate) mean: f64,
+    /// The bounds of the 95 % confidence interval of the mean. A single pair has none.
+    pub(crate) interval: Option<(f64, f64)>,
 }
 
-impl MinMedianMax {
-    fn from_values(values: &[f64]) -> Option<Self> {
-        let mut sorted = values.to_vec();
-        sorted.sort_by(f64::total_cmp);
-        let middle = sorted.len() / 2;
-        let median = match sorted.len() % 2 {
-            1 => *sorted.get(middle)?,
-            _ => (sorted.get(middle.checked_sub(1)?)? + sorted.get(middle)?) / 2.0,
-        };
+impl MeanRatio {
+    fn from_ratios(ratios: impl Iterator<Item = f64>) -> Option<Self> {
+        let logs: Vec<f64> = ratios.map(f64::ln).collect();
+        let freedom = logs.len().checked_sub(1)?;
+        let mean = logs.iter().sum::<f64>() / logs.len() as f64;
+        let interval = freedom.checked_sub(1).map(|row| {
+            let squares: f64 = logs.iter().map(|log| (log - mean).powi(2)).sum();
+            let standard_error = (squares / (freedom * logs.len()) as f64).sqrt();
+            // The formula is within 1 % of the percentiles that the table does not have.
+            let t = T_PERCENTILES.get(row).copied();
+            let margin = standard_error * t.unwrap_or(1.96 + 2.6 / freedom as f64);
+            ((mean - margin).exp(), (mean + margin).exp())
+        });
         Some(Self {
-            low: *sorted.first()?,
-            median,
-            high: *sorted.last()?,
+            mean: mean.exp(),
+            interval,
         })
     }
+}
+
+impl fmt::Display for MeanRatio {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:.2}", self.mean)?;
+        match self.interval {
+            Some((low, high)) => write!(f, " ({low:.2} to {high:.2})"),
+            None => Ok(()),
+        }
+    }
+}
+
+fn median(mut values: Vec<f64>) -> Option<f64> {
+    values.sort_by(f64::total_cmp);
+    let last = values.len().checked_sub(1)?;
+    Some(values[last / 2].midpoint(values[values.len() / 2]))
 }
 
 /// The results of each system for one workload under one condition, by round.
@@ -45,19 +69,25 @@ impl CaseResults<'_> {
         value: fn(&Measurement) -> f64,
     ) -> f64 {
         let values: Vec<_> = self.0[&system].values().copied().map(value).collect();
-        MinMedianMax::from_values(&values).map_or(f64::NAN, |all| all.median)
+        median(values).unwrap_or(f64::NAN)
     }
 
-    /// Returns Quorate's applied throughput divided by that of another system. Only runs of the same round are compared.
-    pub(crate) fn ratio_to(&self, peer: ReplicationSetupKind) -> Option<MinMedianMax> {
+    /// Returns Quorate's `value` divided by that of another system. Only runs of the same round are compared.
+    pub(crate) fn ratio_to(
+        &self,
+        peer: ReplicationSetupKind,
+        value: fn(&Measurement) -> f64,
+    ) -> Option<MeanRatio> {
         if peer == ReplicationSetupKind::Quorate {
             return None;
         }
         let quorate = self.0.get(&ReplicationSetupKind::Quorate)?;
-        let ratios = self.0.get(&peer)?.iter().filter_map(|(round, result)| {
-            Some(quorate.get(round)?.applied_throughput() / result.applied_throughput())
-        });
-        MinMedianMax::from_values(&ratios.collect::<Vec<_>>())
+        let ratios = self
+            .0
+            .get(&peer)?
+            .iter()
+            .filter_map(|(round, result)| Some(value(quorate.get(round)?) / value(result)));
+        MeanRatio::from_ratios(ratios)
     }
 }
 
@@ -82,13 +112,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn computes_min_median_and_max() {
-        let spread =
-            |values: &[f64]| MinMedianMax::from_values(values).map(|s| (s.low, s.median, s.high));
-        assert_eq!(spread(&[]), None);
-        assert_eq!(spread(&[2.0]), Some((2.0, 2.0, 2.0)));
-        assert_eq!(spread(&[3.0, 1.0]), Some((1.0, 2.0, 3.0)));
-        assert_eq!(spread(&[3.0, 9.0, 1.0]), Some((1.0, 3.0, 9.0)));
+    fn computes_the_median() {
+        assert_eq!(median(vec![]), None);
+        assert_eq!(median(vec![3.0, 1.0]), Some(2.0));
+        assert_eq!(median(vec![3.0, 9.0, 1.0]), Some(3.0));
+    }
+
+    #[test]
+    fn interval_narrows_with_more_pairs() {
+        let estimate = |pairs| {
+            let ratios = [1.0, 1.21].into_iter().cycle().take(pairs);
+            MeanRatio::from_ratios(ratios).map(|ratio| ratio.to_string())
+        };
+        assert_eq!(estimate(0), None);
+        assert_eq!(estimate(1).unwrap(), "1.00");
+        assert_eq!(estimate(4).unwrap(), "1.10 (0.92 to 1.31)");
+        assert_eq!(estimate(40).unwrap(), "1.10 (1.07 to 1.13)");
     }
 
     #[test]
@@ -114,10 +153,10 @@ mod tests {
             run(0, Quorate, 100.0, 0),
             run(0, Semisync, 100.0, 10),
             run(1, Semisync, 800.0, 0),
-            run(1, Quorate, 400.0, 0),
+            run(1, Quorate, 6400.0, 0),
         ];
         let case = group_by_case(&runs).pop_first().unwrap().1;
-        let ratio = case.ratio_to(Semisync).unwrap();
-        assert_eq!((ratio.low, ratio.high), (0.5, 2.0));
+        let ratio = case.ratio_to(Semisync, Measurement::applied_throughput);
+        assert!((ratio.unwrap().mean - 4.0).abs() < 1e-9);
     }
 }

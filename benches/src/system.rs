@@ -14,18 +14,33 @@ use tokio::time::Instant;
 
 use crate::cpu_time::{CpuTimes, MachineProcesses};
 use crate::mysql_replication::start_servers;
-use crate::run::{Measurement, ReplicationSetupKind, Workload};
+use crate::preload::Environment;
+use crate::run::{Condition, Measurement, ReplicationSetupKind};
 use crate::server::UnmanagedMysqldProcess;
+use crate::workload::{CREATE_BULK_TABLE, Workload};
 
 /// A replica that needs longer than this to catch up is considered broken.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(300);
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 const TABLES: u32 = 4;
 const TABLE_ROWS: u32 = 10_000;
+/// The time that a system gets to finish the work of the previous run before it counts as idle.
+const SETTLE_TIME: Duration = Duration::from_secs(2);
+
+/// What to start, and under which condition.
+pub(crate) struct SystemOptions {
+    pub(crate) kind: ReplicationSetupKind,
+    /// The path of `quorate`.
+    pub(crate) binary: String,
+    pub(crate) condition: Condition,
+    pub(crate) server_environment: Environment,
+    pub(crate) client_environment: Environment,
+}
 
 /// Three freshly started servers of one replication system, loaded with sysbench's tables.
 pub(crate) struct SystemUnderTest {
     sysbench: Sysbench,
+    sysbench_via_replica: Sysbench,
     members: BenchmarkServers,
     layout: SystemLayout,
     /// Holds sysbench's output, the certificates and HAProxy's config file.
@@ -45,34 +60,21 @@ enum BenchmarkServers {
 /// The addresses and processes of a system. Both lists start with the primary.
 struct SystemLayout {
     client_port: u16,
+    via_replica_port: u16,
     sockets: Vec<PathBuf>,
     machines: Vec<MachineProcesses>,
 }
 
 impl SystemUnderTest {
-    /// Starts the servers, each with the variables in `environment`, and creates sysbench's tables. `binary` is the
-    /// path of `quorate`.
-    pub(crate) async fn start(
-        kind: ReplicationSetupKind,
-        binary: &str,
-        uses_tls: bool,
-        environment: &[(String, String)],
-    ) -> anyhow::Result<Self> {
+    /// Starts the servers, and creates the tables of all workloads.
+    pub(crate) async fn start(options: SystemOptions) -> anyhow::Result<Self> {
         let dir = tempfile::tempdir().context("failed to create a temporary directory")?;
-        let certs = dir.path().join("certs");
+        let (certs, uses_tls) = (dir.path().join("certs"), options.condition.uses_tls());
         // Quorate's ports always get the certificate, because it turns session migration on, as in production.
-        let config = client_port_tls_config(&certs, binary);
-        let (members, layout) = if kind == ReplicationSetupKind::Quorate {
-            let options = ClusterOptions {
-                config,
-                certs: uses_tls,
-                relays: false,
-                environment: environment.to_vec(),
-                ..ClusterOptions::default()
-            };
-            start_quorate(binary, options).await?
-        } else {
-            start_peer(kind, dir.path(), environment, uses_tls.then_some(&certs)).await?
+        let config = client_port_tls_config(&certs, &options.binary);
+        let (members, layout) = match options.kind.uses_quorate() {
+            true => start_quorate(&options, config).await?,
+            false => start_peer(&options, dir.path(), uses_tls.then_some(&certs)).await?,
         };
         // Without TLS, sysbench's client library can log in only if the server has cached the password.
         let can_log_in = async || SqlClient::connect(layout.client_port).await.is_ok();
@@ -80,10 +82,20 @@ impl SystemUnderTest {
             eventually(START_TIMEOUT, can_log_in).await,
             "failed to log in"
         );
-        let mut sysbench = Sysbench::for_port(layout.client_port).await;
-        (sysbench.tables, sysbench.table_size) = (TABLES, TABLE_ROWS);
+        let sysbench_for = async |port| {
+            let mut sysbench = Sysbench::for_port(port).await;
+            (sysbench.tables, sysbench.table_size) = (TABLES, TABLE_ROWS);
+            sysbench.environment.clone_from(&options.client_environment);
+            if uses_tls {
+                sysbench.use_tls(&certs)?;
+            }
+            anyhow::Ok(sysbench)
+        };
+        let sysbench = sysbench_for(layout.client_port).await?;
+        let sysbench_via_replica = sysbench_for(layout.via_replica_port).await?;
+        let mut sql = SqlClient::connect(layout.client_port).await?;
+        sql.run(CREATE_BULK_TABLE).await?;
         if uses_tls {
-            sysbench.use_tls(&certs)?;
             let mut root = SqlClient::connect_root(&layout.sockets[0]).await?;
             root.run("ALTER USER app REQUIRE SSL").await?;
         }
@@ -92,6 +104,7 @@ impl SystemUnderTest {
             .await;
         Ok(Self {
             sysbench,
+            sysbench_via_replica,
             members,
             layout,
             dir,
@@ -109,11 +122,22 @@ impl SystemUnderTest {
         workload: &Workload,
         duration: Duration,
     ) -> anyhow::Result<Measurement> {
-        let mut sysbench = self.sysbench.clone();
+        if workload.is_idle() {
+            return self.measure_idle(duration).await;
+        }
+        let mut sysbench = match workload.is_via_replica {
+            true => self.sysbench_via_replica.clone(),
+            false => self.sysbench.clone(),
+        };
         sysbench.threads = workload.threads;
+        let script = workload.install_script(self.dir.path())?;
         let before = CpuTimes::read(self.machines())?;
-        let running = sysbench.run(&workload.script, duration, &self.dir.path().join("run.log"));
+        let running = sysbench.run(&script, duration, &self.dir.path().join("run.log"));
         let report = running.report(duration + Duration::from_secs(60)).await;
+        ensure!(
+            report.transactions > 0,
+            "{workload} completed no transaction"
+        );
         let catch_up_time = self.wait_for_replicas().await?;
         let cpu = CpuTimes::read(self.machines())? - before;
         Ok(Measurement {
@@ -124,12 +148,15 @@ impl SystemUnderTest {
         })
     }
 
-    /// Returns the share of a core, in per cent, that the primary's sidecar uses without clients.
-    pub(crate) async fn measure_idle_sidecar(&self, duration: Duration) -> anyhow::Result<f64> {
+    async fn measure_idle(&self, duration: Duration) -> anyhow::Result<Measurement> {
+        tokio::time::sleep(SETTLE_TIME).await;
         let before = CpuTimes::read(self.machines())?;
         tokio::time::sleep(duration).await;
-        let used = CpuTimes::read(self.machines())? - before;
-        Ok(100.0 * used.primary_sidecar.div_duration_f64(duration))
+        Ok(Measurement {
+            duration,
+            cpu: CpuTimes::read(self.machines())? - before,
+            ..Measurement::default()
+        })
     }
 
     /// Waits until every replica has applied the primary's current transactions, and returns how
@@ -167,18 +194,33 @@ impl SystemUnderTest {
 }
 
 async fn start_quorate(
-    binary: &str,
-    options: ClusterOptions,
+    system: &SystemOptions,
+    config: String,
 ) -> anyhow::Result<(BenchmarkServers, SystemLayout)> {
-    let cluster = Cluster::start("versus", binary, options).await;
+    let link_delay = system.condition.link_delay();
+    let options = ClusterOptions {
+        config,
+        certs: system.condition.uses_tls(),
+        relays: link_delay.is_some(),
+        environment: system.server_environment.clone(),
+        ..ClusterOptions::default()
+    };
+    let cluster = Cluster::start("versus", &system.binary, options).await;
     let primary = cluster.wait_for_primary(START_TIMEOUT).await;
+    let replicas = cluster.others(primary);
+    if let Some(delay) = link_delay {
+        for &replica in &replicas {
+            cluster.links.set_traffic(replica, primary, delay);
+        }
+    }
     cluster.cache_app_password().await;
     let mut layout = SystemLayout {
         client_port: cluster.node(primary).ports.read_write,
+        via_replica_port: cluster.node(replicas[0]).ports.read_write,
         sockets: Vec::new(),
         machines: Vec::new(),
     };
-    for id in [primary].into_iter().chain(cluster.others(primary)) {
+    for id in [primary].into_iter().chain(replicas) {
         let node = cluster.node(id);
         layout.sockets.push(node.socket());
         layout.machines.push(MachineProcesses {
@@ -190,25 +232,32 @@ async fn start_quorate(
 }
 
 async fn start_peer(
-    kind: ReplicationSetupKind,
+    system: &SystemOptions,
     dir: &Path,
-    environment: &[(String, String)],
     certs: Option<&Path>,
 ) -> anyhow::Result<(BenchmarkServers, SystemLayout)> {
     let lock = machine_lock().await?;
-    let servers = start_servers(kind, environment, certs).await?;
+    let servers = start_servers(
+        system.kind,
+        &system.server_environment,
+        certs,
+        system.condition.link_delay(),
+    )
+    .await?;
     let machines = servers.iter().map(|server| MachineProcesses {
         mysqld: server.pid(),
         sidecar: None,
     });
     let mut layout = SystemLayout {
         client_port: servers[0].port,
+        via_replica_port: servers[0].port,
         sockets: servers.iter().map(UnmanagedMysqldProcess::socket).collect(),
         machines: machines.collect(),
     };
     let mut haproxy = None;
-    if kind.uses_haproxy() {
+    if system.kind.uses_haproxy() {
         let primary_port = std::mem::replace(&mut layout.client_port, free_ports(1)[0]);
+        layout.via_replica_port = layout.client_port;
         let config = haproxy_config(layout.client_port, primary_port);
         let proxy = haproxy.insert(Haproxy::start(dir, &config).await);
         layout.machines[0].sidecar = Some(proxy.pid());

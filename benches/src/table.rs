@@ -1,12 +1,25 @@
-//! Formats benchmark results as a Markdown table.
+//! Formats benchmark results as Markdown tables.
 
 use std::fmt::Write as _;
 
-use crate::run::{BenchmarkRun, name_of};
-use crate::summary::group_by_case;
+use crate::run::{BenchmarkRun, Measurement, ReplicationSetupKind, name_of};
+use crate::summary::{CaseResults, group_by_case};
 
-pub(crate) const HEADER: &str = "| condition | workload | system | acknowledged/s | applied/s | Quorate / system | \
-    P50 ms | P99 ms | CPU µs on the primary | CPU µs in all |\n|---|---|---|--:|--:|---|--:|--:|--:|--:|";
+const LOAD_HEADER: &str = "| condition | workload | system | acknowledged/s | applied/s | Quorate / system | P50 ms | \
+    P99 ms | P99, Quorate / system | CPU µs on the primary | CPU µs in all |\n\
+    |---|---|---|--:|--:|---|--:|--:|---|--:|--:|\n";
+const IDLE_HEADER: &str = "| condition | workload | system | % of a core on the primary | % of a core in all | \
+    Quorate / system |\n|---|---|---|--:|--:|---|\n";
+
+/// Formats one table for the runs with clients, and one for the idle runs.
+pub(crate) fn format_tables(runs: &[BenchmarkRun]) -> String {
+    let (idle, loaded): (Vec<_>, Vec<_>) =
+        runs.iter().cloned().partition(|run| run.workload.is_idle());
+    let tables = [(LOAD_HEADER, loaded), (IDLE_HEADER, idle)].into_iter();
+    let tables = tables.filter(|(_, runs)| !runs.is_empty());
+    let tables = tables.map(|(header, runs)| header.to_owned() + &format_rows(&runs));
+    tables.collect::<Vec<_>>().join("\n")
+}
 
 /// Formats a row for each condition, workload and system, with the medians over the rounds.
 pub(crate) fn format_rows(runs: &[BenchmarkRun]) -> String {
@@ -14,26 +27,49 @@ pub(crate) fn format_rows(runs: &[BenchmarkRun]) -> String {
     for ((condition, workload), case) in group_by_case(runs) {
         let mut label = format!("{} | `{workload}`", name_of(condition));
         for system in case.systems() {
-            let ratio = case.ratio_to(system);
-            let ratio =
-                ratio.map(|it| format!("{:.2} ({:.2} to {:.2})", it.median, it.low, it.high));
-            let _ = writeln!(
-                text,
-                "| {label} | {} | {:.0} | {:.0} | {} | {:.2} | {:.1} | {:.0} + {:.0} | {:.0} |",
-                name_of(system),
-                case.median(system, |it| it.report.transactions_per_second),
-                case.median(system, |it| it.applied_throughput()),
-                ratio.unwrap_or_default(),
-                case.median(system, |it| it.report.percentile_ms(50.0)),
-                case.median(system, |it| it.report.percentile_ms(99.0)),
-                case.median(system, |it| it
-                    .micros_per_transaction(it.cpu.primary_mysqld)),
-                case.median(system, |it| it
-                    .micros_per_transaction(it.cpu.primary_sidecar)),
-                case.median(system, |it| it.micros_per_transaction(it.cpu.total)),
-            );
+            let cells = match workload.is_idle() {
+                true => idle_cells(&case, system),
+                false => load_cells(&case, system),
+            };
+            let _ = writeln!(text, "| {label} | {} | {cells} |", name_of(system));
             "|".clone_into(&mut label);
         }
     }
     text
+}
+
+fn load_cells(case: &CaseResults<'_>, system: ReplicationSetupKind) -> String {
+    let median = |value| case.median(system, value);
+    format!(
+        "{:.0} | {:.0} | {} | {:.2} | {:.1} | {} | {:.0} + {:.0} | {:.0}",
+        median(|it| it.report.transactions_per_second),
+        median(Measurement::applied_throughput),
+        ratio_cell(case, system, Measurement::applied_throughput),
+        median(|it| it.report.percentile_ms(50.0)),
+        median(Measurement::p99_ms),
+        ratio_cell(case, system, Measurement::p99_ms),
+        median(|it| it.micros_per_transaction(it.cpu.primary_mysqld)),
+        median(|it| it.micros_per_transaction(it.cpu.primary_sidecar)),
+        median(|it| it.micros_per_transaction(it.cpu.total)),
+    )
+}
+
+fn idle_cells(case: &CaseResults<'_>, system: ReplicationSetupKind) -> String {
+    let total: fn(&Measurement) -> f64 = |it| it.percent_of_core(it.cpu.total);
+    format!(
+        "{:.1} + {:.1} | {:.1} | {}",
+        case.median(system, |it| it.percent_of_core(it.cpu.primary_mysqld)),
+        case.median(system, |it| it.percent_of_core(it.cpu.primary_sidecar)),
+        case.median(system, total),
+        ratio_cell(case, system, total),
+    )
+}
+
+fn ratio_cell(
+    case: &CaseResults<'_>,
+    system: ReplicationSetupKind,
+    value: fn(&Measurement) -> f64,
+) -> String {
+    let ratio = case.ratio_to(system, value);
+    ratio.map(|ratio| ratio.to_string()).unwrap_or_default()
 }

@@ -4,18 +4,20 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::Context;
+use anyhow::{Context, bail, ensure};
 use clap::Parser;
 use clap::builder::ArgPredicate;
 
 use crate::cpu_groups::CpuGroups;
 use crate::launch::{launch, quorate_binary};
-use crate::run::{BenchmarkRun, Condition, ReplicationSetupKind, Workload, name_of};
-use crate::slow_disk::SlowDisk;
-use crate::system::SystemUnderTest;
+use crate::preload::PreloadLibrary;
+use crate::run::{BenchmarkRun, Condition, ReplicationSetupKind, name_of};
+use crate::system::{SystemOptions, SystemUnderTest};
+use crate::workload::Workload;
 use crate::{chart, machine, table};
 
-const DEFAULT_WORKLOADS: &str = "oltp_point_select:8,oltp_read_write:8,oltp_write_only:8,oltp_insert:1,oltp_insert:8,oltp_insert:32";
+const DEFAULT_WORKLOADS: &str = "idle,oltp_point_select:8,oltp_point_select:8:via-replica,connect_select:8,\
+    oltp_read_write:8,oltp_write_only:8,oltp_insert:1,oltp_insert:8,oltp_insert:32,bulk_load:2";
 const DEFAULT_SYNC_DELAY_US: u32 = 1000;
 /// An unmeasured run that opens the tables and fills the caches of a new system.
 const WARM_UP_WORKLOAD: &str = "oltp_read_write:8";
@@ -29,18 +31,19 @@ struct Args {
     #[arg(
         long,
         value_delimiter = ',',
-        default_value = "quorate,semisync-haproxy,semisync,gr-haproxy"
+        default_value = "quorate,semisync-haproxy"
     )]
     peers: Vec<ReplicationSetupKind>,
     /// Conditions under which to measure them, separated by commas.
     #[arg(
         long,
         value_delimiter = ',',
-        default_value = "plain,tls,slow-sync",
+        default_value = "plain,cloud",
         default_value_if("slower_sync_us", ArgPredicate::IsPresent, "slow-sync")
     )]
     conditions: Vec<Condition>,
-    /// Workloads as SCRIPT:THREADS, separated by commas.
+    /// Workloads, separated by commas: `idle`, or SCRIPT:THREADS with one of sysbench's scripts, `connect_select` or
+    /// `bulk_load`. With the suffix `:via-replica`, Quorate's clients connect to a replica's node.
     #[arg(long, value_delimiter = ',', default_value = DEFAULT_WORKLOADS)]
     workloads: Vec<Workload>,
     /// Instead of --workloads, run each script with these numbers of threads [default: 1,8,32].
@@ -50,13 +53,13 @@ struct Args {
     #[arg(long, value_delimiter = ',', conflicts_with = "workloads")]
     scripts: Option<Vec<String>>,
     /// Duration of each sysbench run, in seconds.
-    #[arg(long, default_value_t = 15, value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u64).range(1..))]
     seconds: u64,
-    /// Number of times to start and measure each system. Use at least three for meaningful results.
-    #[arg(long, default_value_t = 3)]
+    /// Number of times to start and measure each system. Four times as many halve the confidence interval.
+    #[arg(long, default_value_t = 12)]
     rounds: usize,
-    /// Microseconds that `slow-sync` adds to every fsync, to imitate network-attached storage
-    /// [default: 1000]. Makes that condition the default.
+    /// Microseconds that `slow-sync` and `cloud` add to every fsync, to imitate network-attached storage
+    /// [default: 1000]. Makes `slow-sync` the default.
     #[arg(long)]
     slower_sync_us: Option<u32>,
     /// Do not give the machines equal CPU shares, which needs control groups. The results are then biased.
@@ -68,9 +71,30 @@ struct Args {
     /// Path of the `quorate` binary to measure [default: the version built into this benchmark].
     #[arg(long)]
     program: Option<PathBuf>,
+    /// Path of a second `quorate` binary, which is measured as the system `baseline`.
+    #[arg(long, value_name = "PROGRAM")]
+    baseline: Option<PathBuf>,
 }
 
 impl Args {
+    fn systems(&self) -> anyhow::Result<Vec<ReplicationSetupKind>> {
+        let mut systems = self.peers.clone();
+        match (
+            &self.baseline,
+            systems.contains(&ReplicationSetupKind::Baseline),
+        ) {
+            (Some(_), false) => systems.push(ReplicationSetupKind::Baseline),
+            (None, true) => bail!("the system `baseline` needs --baseline PROGRAM"),
+            _ => {}
+        }
+        ensure!(
+            !self.conditions.contains(&Condition::Cloud)
+                || !systems.iter().any(|system| system.uses_group_replication()),
+            "the links of Group Replication cannot be delayed; pass --conditions without `cloud`"
+        );
+        Ok(systems)
+    }
+
     fn workloads(&self) -> Vec<Workload> {
         if self.scripts.is_none() && self.threads.is_none() {
             return self.workloads.clone();
@@ -79,10 +103,7 @@ impl Args {
         let mut workloads = Vec::new();
         for script in self.scripts.as_deref().unwrap_or(&default_scripts) {
             for &threads in self.threads.as_deref().unwrap_or(&[1, 8, 32]) {
-                workloads.push(Workload {
-                    script: script.clone(),
-                    threads,
-                });
+                workloads.push(Workload::new(script, threads));
             }
         }
         workloads
@@ -96,20 +117,25 @@ pub fn versus() -> ExitCode {
 }
 
 async fn run_benchmark(args: &Args) -> anyhow::Result<()> {
+    let systems = args.systems()?;
+    let library = PreloadLibrary::build()?;
     println!("{}", machine::describe()?);
     let groups = (!args.no_cpu_groups).then(CpuGroups::create).transpose()?;
     let mut runs = Vec::new();
     for round in 0..args.rounds {
         // The first system of a round runs on a cooler machine, so rotate the order.
-        let order = args.peers.iter().cycle().skip(round).take(args.peers.len());
+        let order = systems.iter().cycle().skip(round).take(systems.len());
         for &condition in &args.conditions {
             for &system in order.clone() {
                 println!("round {} ({})", round + 1, machine::load_average());
-                runs.extend(measure_system(args, groups.as_ref(), round, condition, system).await?);
+                runs.extend(
+                    measure_system(args, &library, groups.as_ref(), round, condition, system)
+                        .await?,
+                );
             }
         }
     }
-    println!("\n{}\n{}", table::HEADER, table::format_rows(&runs));
+    println!("\n{}", table::format_tables(&runs));
     if let Some(file) = &args.chart {
         std::fs::write(file, chart::draw(&runs))
             .with_context(|| format!("failed to write the chart to {}", file.display()))?;
@@ -120,22 +146,27 @@ async fn run_benchmark(args: &Args) -> anyhow::Result<()> {
 /// Starts a system, runs all workloads on it, and stops it.
 async fn measure_system(
     args: &Args,
+    library: &PreloadLibrary,
     groups: Option<&CpuGroups>,
     round: usize,
     condition: Condition,
     system: ReplicationSetupKind,
 ) -> anyhow::Result<Vec<BenchmarkRun>> {
-    let disk = SlowDisk::with_delay(match condition {
-        Condition::SlowSync => args.slower_sync_us.unwrap_or(DEFAULT_SYNC_DELAY_US),
-        Condition::Plain | Condition::Tls => 0,
-    })?;
-    let binary = quorate_binary(args.program.as_deref())?;
-    let start = SystemUnderTest::start(
-        system,
-        &binary,
-        condition == Condition::Tls,
-        &disk.environment,
-    );
+    let sync_delay_us = match condition.delays_syncs() {
+        true => args.slower_sync_us.unwrap_or(DEFAULT_SYNC_DELAY_US),
+        false => 0,
+    };
+    let program = match system {
+        ReplicationSetupKind::Baseline => &args.baseline,
+        _ => &args.program,
+    };
+    let start = SystemUnderTest::start(SystemOptions {
+        kind: system,
+        binary: quorate_binary(program.as_deref())?,
+        condition,
+        server_environment: library.for_servers(sync_delay_us),
+        client_environment: library.for_clients(),
+    });
     let servers = Box::pin(start)
         .await
         .with_context(|| format!("failed to start {}", name_of(system)))?;
@@ -163,11 +194,7 @@ async fn measure_system(
         runs.push(run);
     }
     if let Some(peak_kib) = servers.peak_memory_kib().into_iter().max() {
-        let idle = servers.measure_idle_sidecar(duration).await?;
-        println!(
-            "  sidecar: {} MiB at most, {idle:.1} % of a core when idle",
-            peak_kib >> 10
-        );
+        println!("  sidecar: {} MiB at most", peak_kib >> 10);
     }
     servers.stop();
     Ok(runs)

@@ -20,6 +20,8 @@ pub struct Sysbench {
     pub tables: u32,
     pub table_size: u32,
     pub threads: u32,
+    /// Additional environment variables.
+    pub environment: Vec<(String, String)>,
 }
 
 /// The statistics that sysbench prints at the end of a run.
@@ -96,6 +98,7 @@ impl Sysbench {
             tables: 4,
             table_size: 1000,
             threads: 8,
+            environment: Vec::new(),
         }
     }
 
@@ -131,7 +134,7 @@ impl Sysbench {
     }
 
     /// Starts the sysbench command `step` (`prepare` or `run`) of a Lua script, with its output
-    /// written to `log`.
+    /// written to `log`. `script` is the name of one of sysbench's scripts, or an absolute path without `.lua`.
     ///
     /// # Panics
     /// If sysbench cannot be started.
@@ -161,6 +164,7 @@ impl Sysbench {
             ])
             .args(extra_args)
             .arg(step)
+            .envs(self.environment.iter().cloned())
             .current_dir(&self.dir)
             .stdin(Stdio::null())
             .stdout(Stdio::from(
