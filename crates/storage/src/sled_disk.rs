@@ -1,13 +1,14 @@
 //! The production Raft log store: the sled database behind a write-ahead journal.
 //!
 //! The journal makes a group of writes durable with a single write and `fdatasync`. An in-memory
-//! overlay serves those writes to readers until they are flushed to sled in larger batches. The
-//! submodules implement these three layers, the checksummed value format, and the detection of lost
+//! overlay serves those writes to readers until they are flushed to sled in larger batches, by
+//! another thread. The submodules implement these three layers, the checksummed value format, and the detection of lost
 //! data and of copied directories.
 
 mod compact;
 mod copy_detection;
 mod failure;
+mod flush;
 mod frame;
 mod journal;
 mod meta_tree;
@@ -17,10 +18,10 @@ mod records;
 mod store;
 mod watermark;
 
-use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
+use self::flush::{FlushingStore, write_frames};
 use self::frame::VALUE_BYTES_MAX;
 use self::journal::Journal;
 use self::overlay::UnflushedWrites;
@@ -34,7 +35,9 @@ pub use self::reader::{dir_bytes, free_bytes};
 
 /// The amount of journaled data at which it is flushed to sled. Large enough for sled to receive
 /// fully packed values.
-const FLUSH_THRESHOLD_BYTES: u64 = 256 << 10;
+const FLUSH_THRESHOLD_BYTES: u64 = 1 << 20;
+/// The most journaled data that the writer flushes by itself, so that it can rewind the journal.
+const REMAINDER_BYTES_MAX: u64 = 64 << 10;
 /// The size above which a group gains nothing from the journal, and is written directly to sled.
 const JOURNALED_BYTES_MAX: u64 = 1 << 20;
 /// The maximum amount of unsynced data to buffer in memory before it is written to sled.
@@ -74,18 +77,22 @@ pub enum SyncMode {
 /// memory, and is flushed to sled later together with other groups. sled records the last journal
 /// frame that it contains completely, and any later frames are replayed when the store opens.
 ///
+/// The journal can be rewound only when sled has all its frames. Under constant load a background
+/// flush never achieves that, so once the journal is half full, the writer flushes the few frames
+/// that arrived during the last one. A full journal makes the writer wait for sled.
+///
 /// Writes that remove data, such as a truncation or a purge, bypass the journal. They go directly
 /// to sled, after all earlier writes.
 #[derive(Debug)]
 pub struct SledDisk {
-    store: SledStore,
+    store: FlushingStore,
     journal: Journal,
     overlay: Arc<UnflushedWrites>,
     bounds: LogBounds,
     /// Writes that are visible to readers, but not in any file yet.
     buffered: Vec<Write>,
     buffered_bytes: u64,
-    /// Writes that are durable in the journal, but not in sled yet.
+    /// Writes that are durable in the journal, and have not been passed to sled or to a flush yet.
     journaled: Vec<Write>,
     journaled_bytes: u64,
     /// Whether sled contains writes that are neither synced nor in the journal.
@@ -122,7 +129,7 @@ impl SledDisk {
             .map_err(|error| error.into_error("read the Raft log's copy detection file", dir))?;
         Ok(Self {
             overlay: Arc::new(UnflushedWrites::new(bounds)),
-            store,
+            store: FlushingStore::new(store),
             journal,
             bounds,
             buffered: Vec::new(),
@@ -135,15 +142,31 @@ impl SledDisk {
         })
     }
 
+    /// Waits for the background flush, if there is one, and drops its writes from memory.
+    fn finish_flush(&mut self) -> Result<(), Error> {
+        if self.store.finish_flush()? {
+            let remaining = self.journaled.iter().chain(&self.buffered);
+            self.overlay.replace(remaining, self.bounds);
+            if self.journaled.is_empty() {
+                self.journal.rewind();
+            }
+        }
+        Ok(())
+    }
+
+    fn take_journaled(&mut self) -> Vec<Write> {
+        self.journaled_bytes = 0;
+        std::mem::take(&mut self.journaled)
+    }
+
     /// Writes the journaled groups to sled, without syncing it.
     fn flush_journal(&mut self) -> Result<(), Error> {
+        self.finish_flush()?;
         if self.journaled.is_empty() {
             return Ok(());
         }
-        let journaled = merge_writes(std::mem::take(&mut self.journaled));
-        self.store.write(journaled)?;
-        self.journaled_bytes = 0;
-        self.store.set_journal_mark(self.journal.last_frame())?;
+        let journaled = self.take_journaled();
+        write_frames(&mut self.store.lock(), journaled, self.journal.last_frame())?;
         self.overlay.replace(&self.buffered, self.bounds);
         Ok(())
     }
@@ -153,7 +176,8 @@ impl SledDisk {
     fn flush_all(&mut self) -> Result<(), Error> {
         self.flush_journal()?;
         if !self.buffered.is_empty() {
-            self.store.write(std::mem::take(&mut self.buffered))?;
+            let buffered = std::mem::take(&mut self.buffered);
+            self.store.lock().write(buffered)?;
             self.buffered_bytes = 0;
             self.store_unsynced = true;
             self.overlay.replace(&[], self.bounds);
@@ -171,7 +195,7 @@ impl SledDisk {
             return Ok(());
         }
         self.flush_all()?;
-        self.store.write(vec![write])?;
+        self.store.lock().write(vec![write])?;
         self.store_unsynced = true;
         self.bounds = bounds;
         self.overlay.record_removal(bounds);
@@ -194,6 +218,9 @@ impl SledDisk {
             self.flush_all()?;
             return self.sync_store();
         }
+        if !self.store.is_busy() {
+            self.finish_flush()?;
+        }
         if self.buffered.is_empty() {
             return Ok(());
         }
@@ -211,13 +238,30 @@ impl SledDisk {
         Ok(())
     }
 
+    fn try_tidy(&mut self) -> Result<(), Error> {
+        if self.store.is_busy() {
+            return Ok(());
+        }
+        self.finish_flush()?;
+        let is_half_full = self.journal.is_half_full();
+        if is_half_full && self.journaled_bytes <= REMAINDER_BYTES_MAX {
+            self.flush_journal()?;
+            self.sync_store()
+        } else if is_half_full || self.journaled_bytes >= FLUSH_THRESHOLD_BYTES {
+            let writes = self.take_journaled();
+            self.store.start_flush(writes, self.journal.last_frame())
+        } else {
+            Ok(())
+        }
+    }
+
     /// Runs one operation, unless an earlier one has failed.
     fn run_operation(
         &mut self,
         operation: impl FnOnce(&mut Self) -> Result<(), Error>,
     ) -> Result<(), Error> {
         if self.failed {
-            return Err(self.store.earlier_failure_error());
+            return Err(self.store.lock().earlier_failure_error());
         }
         let result = operation(self);
         self.failed = result.is_err();
@@ -229,7 +273,7 @@ impl SledDisk {
     /// Writes to sled must be synced soon. sled overwrites old data once it has relocated it, and
     /// assumes that the relocated copy is durable, which is true only after this sync.
     fn sync_store(&mut self) -> Result<(), Error> {
-        self.store.sync()?;
+        self.store.lock().sync()?;
         self.store_unsynced = false;
         self.journal.rewind();
         Ok(())
@@ -247,35 +291,6 @@ fn is_journaled(write: &Write) -> bool {
         | Write::PurgeAcceptedTo(_)
         | Write::ClearAccepted => false,
     }
-}
-
-/// Merges writes into one append, one index update and one write per metadata key. sled persists
-/// each write separately, and packs records into shared values only within one write.
-///
-/// Valid only for writes that are still in the journal. They add independent data, so their order
-/// matters only in a crash, after which the journal replays all of them.
-fn merge_writes(writes: Vec<Write>) -> Vec<Write> {
-    let (mut log, mut accepted, mut meta) = (Vec::new(), Vec::new(), BTreeMap::new());
-    let mut others = Vec::new();
-    for write in writes {
-        match write {
-            Write::Append(mut records) => log.append(&mut records),
-            Write::PutAccepted(mut records) => accepted.append(&mut records),
-            Write::SetMeta(key, value) => {
-                meta.insert(key, value);
-            }
-            other => others.push(other),
-        }
-    }
-    debug_assert!(
-        others.is_empty(),
-        "these writes must not be journaled: {others:?}"
-    );
-    let metas = meta
-        .into_iter()
-        .map(|(key, value)| Write::SetMeta(key, value));
-    let records = [Write::Append(log), Write::PutAccepted(accepted)];
-    records.into_iter().chain(metas).chain(others).collect()
 }
 
 /// Removes from an append the records that a log with these bounds already contains. Returns `None`
@@ -303,13 +318,7 @@ impl LogDisk for SledDisk {
     }
 
     fn tidy(&mut self) -> Result<(), Error> {
-        if self.journaled_bytes < FLUSH_THRESHOLD_BYTES {
-            return Ok(());
-        }
-        self.run_operation(|disk| {
-            disk.flush_journal()?;
-            disk.sync_store()
-        })
+        self.run_operation(Self::try_tidy)
     }
 
     fn is_copy(&self) -> bool {
@@ -317,7 +326,7 @@ impl LogDisk for SledDisk {
     }
 
     fn make_original(&mut self) -> Result<(), Error> {
-        let dir = self.store.dir().to_path_buf();
+        let dir = self.store.lock().dir().to_path_buf();
         copy_detection::mark_original(&dir)
             .map_err(|error| error.into_error("write the Raft log's copy detection file", &dir))?;
         self.copied = false;
@@ -325,6 +334,9 @@ impl LogDisk for SledDisk {
     }
 
     fn reader(&self) -> SledReader {
-        SledReader::new(self.store.reader(), Arc::clone(&self.overlay))
+        SledReader::new(self.store.lock().reader(), Arc::clone(&self.overlay))
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -74,6 +74,7 @@ impl SledDisk {
             new.tidy()?;
         }
         new.sync()?;
+        new.finish_flush()?;
         verify_copy(&reader, &new.reader(), to)?;
         Ok(CompactionStats {
             before: reader.disk_bytes()?,

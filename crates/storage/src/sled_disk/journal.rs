@@ -102,6 +102,10 @@ impl Journal {
         self.offset = FIRST_FRAME_OFFSET;
     }
 
+    pub(super) fn is_half_full(&self) -> bool {
+        self.offset > FILE_BYTES / 2
+    }
+
     /// Encodes a group of writes as the next frame, and returns whether it fits into the rest of
     /// the file.
     pub(super) fn prepare(&mut self, group: &[Write]) -> bool {

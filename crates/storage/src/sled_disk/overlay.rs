@@ -42,9 +42,13 @@ impl UnflushedWrites {
 
     /// Replaces the overlay with the `remaining` writes. Call this only after sled has all others,
     /// because readers check the overlay first and sled second.
-    pub(super) fn replace(&self, remaining: &[Write], bounds: LogBounds) {
+    pub(super) fn replace<'w>(
+        &self,
+        remaining: impl IntoIterator<Item = &'w Write>,
+        bounds: LogBounds,
+    ) {
         let mut added = InMemoryLogContents::default();
-        remaining.iter().for_each(|write| added.apply(write));
+        remaining.into_iter().for_each(|write| added.apply(write));
         let mut state = self.lock_write();
         // Free the old contents after releasing the lock, so that readers do not wait for it.
         let old = std::mem::replace(&mut state.added, added);

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use quorate_types::LogIndex;
 
 use super::failure::{SledStoreError, catch_panic};
+use super::frame::VALUE_BYTES_MAX;
 use super::meta_tree::{ChunkedMetadataVersions, MetaTree, PurgeableTreeKind};
 use super::reader::{SharedSledTrees, SledStoreReader};
 use super::records::LogRecordTree;
@@ -20,9 +21,9 @@ use crate::{EncodedLogRecord, Error, RaftMetadataKey, Write};
 /// file only if it is smaller than a quarter of this. Larger pages go to blob files, which it never
 /// syncs.
 const SEGMENT_BYTES: usize = 8 << 20;
-/// The maximum number of purged values that one write deletes, so that a large purge never blocks a
-/// write.
-const SWEEP_VALUES_MAX: usize = 256;
+/// The number of purged values that one write deletes, so that a large purge never blocks a write.
+/// To keep up, a write also deletes twice as many values as it adds.
+const SWEEP_VALUES: usize = 256;
 /// The number of syncs between two updates of the watermark file. sled's blob directory is checked
 /// at the same interval.
 const SYNCS_PER_WATERMARK: u64 = 256;
@@ -131,7 +132,13 @@ impl SledStore {
     }
 
     fn try_write(&mut self, writes: Vec<Write>) -> Result<(), SledStoreError> {
+        let (mut log_values, mut accepted_values) = (0, 0);
         for write in writes {
+            match &write {
+                Write::Append(_) => log_values += write.bytes() as usize / VALUE_BYTES_MAX,
+                Write::PutAccepted(records) => accepted_values += records.len(),
+                _ => {}
+            }
             match write {
                 Write::Append(records) => self.append(&records)?,
                 Write::TruncateFrom(index) => self.shared.truncate_from(index)?,
@@ -142,7 +149,7 @@ impl SledStore {
                 Write::ClearAccepted => self.purge_accepted_below(LogIndex(u64::MAX))?,
             }
         }
-        self.sweep_some()
+        self.sweep_some(log_values, accepted_values)
     }
 
     fn append(&mut self, records: &[EncodedLogRecord]) -> Result<(), SledStoreError> {
@@ -151,7 +158,7 @@ impl SledStore {
         };
         let state = self.shared.state();
         if state.bounds.is_none() && first.index < state.log_floor {
-            while self.shared.log.sweep(state.log_floor, SWEEP_VALUES_MAX)? {}
+            while self.shared.log.sweep(state.log_floor, SWEEP_VALUES)? {}
             self.shared.set_floor(PurgeableTreeKind::Log, first.index)?;
         }
         self.shared.log.insert(records)?;
@@ -201,20 +208,26 @@ impl SledStore {
         if first < floor {
             // Delete the purged records before lowering the floor, or they would become visible
             // again.
-            while self.shared.accepted.sweep(floor, SWEEP_VALUES_MAX)? {}
+            while self.shared.accepted.sweep(floor, SWEEP_VALUES)? {}
             self.shared.set_floor(PurgeableTreeKind::Accepted, first)?;
         }
         self.shared.accepted.insert(records)
     }
 
-    fn sweep_some(&mut self) -> Result<(), SledStoreError> {
+    fn sweep_some(
+        &mut self,
+        log_added: usize,
+        accepted_added: usize,
+    ) -> Result<(), SledStoreError> {
         let state = self.shared.state();
         if self.log_unswept {
-            self.log_unswept = self.shared.log.sweep(state.log_floor, SWEEP_VALUES_MAX)?;
+            let values_max = SWEEP_VALUES + 2 * log_added;
+            self.log_unswept = self.shared.log.sweep(state.log_floor, values_max)?;
         }
         if self.accepted_unswept {
             let floor = state.accepted_floor;
-            self.accepted_unswept = self.shared.accepted.sweep(floor, SWEEP_VALUES_MAX)?;
+            let values_max = SWEEP_VALUES + 2 * accepted_added;
+            self.accepted_unswept = self.shared.accepted.sweep(floor, values_max)?;
         }
         Ok(())
     }

@@ -17,6 +17,10 @@ fn bytes(random: &mut SplitMix64) -> Bytes {
     Bytes::from(bytes)
 }
 
+/// Phases of this many groups alternate between removing data and only adding it. A removal flushes
+/// everything, so only the others fill the journal and reuse it under load.
+const PHASE_GROUPS: u64 = 80;
+
 /// An endless sequence of write groups. The writer syncs after each group.
 pub(crate) struct Workload {
     random: SplitMix64,
@@ -24,6 +28,7 @@ pub(crate) struct Workload {
     next: u64,
     next_accepted: u64,
     number: u64,
+    first_phase: u64,
 }
 
 impl Workload {
@@ -34,6 +39,7 @@ impl Workload {
             next: 1,
             next_accepted: 1,
             number: 0,
+            first_phase: seed % 2,
         }
     }
 
@@ -74,7 +80,8 @@ impl Iterator for Workload {
     fn next(&mut self) -> Option<Vec<Write>> {
         self.number += 1;
         let mut writes = Vec::new();
-        if self.random.below(12) == 0 {
+        let removes = (self.first_phase + self.number / PHASE_GROUPS).is_multiple_of(2);
+        if removes && self.random.below(12) == 0 {
             self.next -= self.random.below(self.next - self.first + 1).min(5);
             writes.push(Write::TruncateFrom(LogIndex(self.next)));
         }
@@ -86,14 +93,14 @@ impl Iterator for Workload {
             0 => writes.push(Write::SetMeta(RaftMetadataKey::Vote, number)),
             1 => writes.push(Write::SetMeta(RaftMetadataKey::Committed, number)),
             2 => writes.push(self.put_accepted()),
-            3 if self.random.below(6) == 0 => self.purge(&mut writes),
-            4 if self.random.below(10) == 0 => {
+            3 if removes && self.random.below(6) == 0 => self.purge(&mut writes),
+            4 if removes && self.random.below(10) == 0 => {
                 writes.push(Write::SetMeta(
                     RaftMetadataKey::Snapshot,
                     bytes(&mut self.random),
                 ));
             }
-            4 if self.random.below(60) == 0 => writes.push(Write::ClearAccepted),
+            4 if removes && self.random.below(60) == 0 => writes.push(Write::ClearAccepted),
             _ => {}
         }
         Some(writes)

@@ -1,0 +1,65 @@
+//! Tests of the background flush. They stall it by locking the store.
+
+use std::sync::mpsc;
+use std::time::Duration;
+
+use quorate_types::LogIndex;
+
+use super::*;
+use crate::LogRead;
+use crate::suite::records;
+
+const RECORD_BYTES: usize = 32 << 10;
+
+fn commit(disk: &mut SledDisk, index: u64) {
+    let append = Write::Append(records(index..index + 1, RECORD_BYTES));
+    disk.write(vec![append]).unwrap();
+    disk.sync().unwrap();
+    disk.tidy().unwrap();
+}
+
+fn assert_has_records(disk: &SledDisk, last: u64) {
+    let found = disk
+        .reader()
+        .read(LogIndex(1)..LogIndex(u64::MAX), usize::MAX);
+    assert!(found.unwrap() == records(1..last + 1, RECORD_BYTES));
+}
+
+#[test]
+fn syncs_complete_while_sled_is_stalled() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut disk = SledDisk::open(dir.path(), &SledOptions::default()).unwrap();
+    let (store, (done_tx, done)) = (disk.store.shared(), mpsc::channel());
+    let stall = store.lock().unwrap();
+    let last = 5 * FLUSH_THRESHOLD_BYTES / RECORD_BYTES as u64;
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            (1..=last).for_each(|index| commit(&mut disk, index));
+            done_tx.send(()).unwrap();
+        });
+        let result = done.recv_timeout(Duration::from_secs(60));
+        drop(stall);
+        result.expect("a sync waited for sled");
+    });
+    drop(store);
+    assert_has_records(&disk, last);
+    drop(disk);
+    let disk = SledDisk::open(dir.path(), &SledOptions::default()).unwrap();
+    assert_has_records(&disk, last);
+}
+
+#[test]
+fn readers_miss_nothing_while_the_journal_is_reused() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut disk = SledDisk::open(dir.path(), &SledOptions::default()).unwrap();
+    let reader = disk.reader();
+    for index in 1..=800_u64 {
+        commit(&mut disk, index);
+        let first = index.saturating_sub(50).max(1);
+        let found = reader.read(LogIndex(first)..LogIndex(index + 1), usize::MAX);
+        assert_eq!(found.unwrap().len() as u64, index + 1 - first);
+    }
+    drop((reader, disk));
+    let disk = SledDisk::open(dir.path(), &SledOptions::default()).unwrap();
+    assert_has_records(&disk, 800);
+}
