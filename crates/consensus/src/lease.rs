@@ -5,9 +5,10 @@
 //! suspended. This lease uses the boot-time clock, which keeps running.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use arc_swap::ArcSwap;
 use quorate_types::{LeaderId, NodeId};
 
 /// The fraction (numerator, denominator) of the maximum election timeout that the leader uses as
@@ -20,10 +21,12 @@ const LEASE_FRACTION: (u32, u32) = (4, 5);
 pub struct LeaderLease {
     own_id: NodeId,
     duration: Duration,
-    state: Mutex<LeaseState>,
+    /// Read for every statement of every client, so readers take no lock.
+    state: ArcSwap<LeaseState>,
+    update_lock: Mutex<()>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct LeaseState {
     /// The leader id (term and node) that `send_times` belongs to, or `None` while this node is not the
     /// leader.
@@ -43,7 +46,8 @@ impl LeaderLease {
         Self {
             own_id,
             duration: election_timeout_max * LEASE_FRACTION.0 / LEASE_FRACTION.1,
-            state: Mutex::default(),
+            state: ArcSwap::default(),
+            update_lock: Mutex::default(),
         }
     }
 
@@ -56,7 +60,7 @@ impl LeaderLease {
 
     /// Returns whether this node is the leader and holds a valid lease at time `now`.
     pub(crate) fn is_held(&self, now: Duration) -> bool {
-        let leader = self.state().leader;
+        let leader = self.state.load().leader;
         leader.is_some_and(|leader| self.is_valid(leader, now))
     }
 
@@ -64,7 +68,7 @@ impl LeaderLease {
     /// lease. The returned time may already have passed.
     #[must_use]
     pub fn valid_until(&self, leader: LeaderId, now: Duration) -> Option<Duration> {
-        let state = self.state();
+        let state = self.state.load();
         if state.leader != Some(leader)
             || state.revoked >= Some(leader)
             || state.voter_sets.is_empty()
@@ -84,42 +88,50 @@ impl LeaderLease {
     /// this leader's term.
     #[must_use]
     pub fn acked_heartbeats(&self) -> BTreeMap<NodeId, Duration> {
-        self.state().send_times.clone()
+        self.state.load().send_times.clone()
     }
 
     /// Permanently revokes the lease of `leader`. This must precede a leadership transfer, which
     /// lets followers vote immediately.
     pub(crate) fn revoke(&self, leader: LeaderId) {
-        let mut state = self.state();
-        state.revoked = state.revoked.max(Some(leader));
+        self.update(|state| state.revoked = state.revoked.max(Some(leader)));
     }
 
     /// Sets the leader id under which this node leads, or `None` if it is not the leader. A change
     /// discards all recorded heartbeats.
     pub(crate) fn set_leader(&self, leader: Option<LeaderId>) {
-        let mut state = self.state();
-        if state.leader != leader {
-            state.leader = leader;
-            state.send_times.clear();
-        }
+        self.update(|state| {
+            if state.leader != leader {
+                state.leader = leader;
+                state.send_times.clear();
+            }
+        });
     }
 
     pub(crate) fn set_voters(&self, voter_sets: Vec<BTreeSet<NodeId>>) {
-        self.state().voter_sets = voter_sets;
+        self.update(|state| state.voter_sets = voter_sets);
     }
 
     /// Records that `peer` acknowledged a heartbeat of `leader` that was sent no earlier than
     /// `sent_at`.
     pub(crate) fn record_ack(&self, leader: LeaderId, peer: NodeId, sent_at: Duration) {
-        let mut state = self.state();
-        if state.leader == Some(leader) {
-            let newest = state.send_times.entry(peer).or_default();
-            *newest = sent_at.max(*newest);
-        }
+        self.update(|state| {
+            if state.leader == Some(leader) {
+                let newest = state.send_times.entry(peer).or_default();
+                *newest = sent_at.max(*newest);
+            }
+        });
     }
 
-    fn state(&self) -> MutexGuard<'_, LeaseState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Changes the state. Every check that begins after the return sees the change.
+    fn update(&self, change: impl FnOnce(&mut LeaseState)) {
+        let _guard = self
+            .update_lock
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        let mut state = LeaseState::clone(&self.state.load());
+        change(&mut state);
+        self.state.store(Arc::new(state));
     }
 }
 
@@ -132,16 +144,15 @@ impl LeaseState {
         own_id: NodeId,
         now: Duration,
     ) -> Option<Duration> {
-        let mut send_times: Vec<Duration> = voters
-            .iter()
-            .filter_map(|voter| match *voter == own_id {
-                true => Some(now),
-                // A send time in the future means that the clock jumped, so it proves nothing.
-                false => self.send_times.get(voter).copied().filter(|at| *at <= now),
-            })
-            .collect();
-        send_times.sort_unstable_by(|a, b| b.cmp(a));
-        send_times.get(voters.len() / 2).copied()
+        let send_times = voters.iter().filter_map(|voter| match *voter == own_id {
+            true => Some(now),
+            // A send time in the future means that the clock jumped, so it proves nothing.
+            false => self.send_times.get(voter).copied().filter(|at| *at <= now),
+        });
+        let has_quorum = |since: &Duration| {
+            send_times.clone().filter(|at| at >= since).count() > voters.len() / 2
+        };
+        send_times.clone().filter(has_quorum).max()
     }
 }
 

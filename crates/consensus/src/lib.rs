@@ -50,6 +50,7 @@ mod runtime;
 mod single_node;
 mod snapshot;
 mod state_machine;
+mod ticks;
 mod types;
 mod view;
 

@@ -84,7 +84,7 @@ pub use session::admin::{AdminSession, AdminSessionError, MysqldIdentity, comma_
 pub use session::applier_activity::{ApplierState, ApplierThreadSample};
 pub use session::apply_cost::RowLookupMethod;
 pub use session::channels::ReplicationChannel;
-pub use session::client_accounts::{ClientAccount, ClientHost};
+pub use session::client_accounts::{ClientAccount, ClientHost, UserAccounts};
 pub use session::clone::{CloneProgress, OrphanedSchemaCleanupError, remove_orphaned_schema_dirs};
 pub use session::configuration::ServerConfiguration;
 pub use session::disk_waits::DiskWaits;

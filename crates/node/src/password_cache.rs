@@ -23,6 +23,8 @@ use quorate_wire::v1::{AccountReply, AccountRequest, KnownPasswordsReply, KnownP
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::digest;
 use ring::rand::{SecureRandom, SystemRandom};
+use tokio::runtime::Handle;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Request, Response, Status};
 use zeroize::Zeroizing;
@@ -31,6 +33,7 @@ use crate::core::context::NodeContext;
 use crate::rpc::{RpcResult, require_node_caller, unavailable};
 pub(crate) use check::MysqlPasswordVerifier;
 pub(crate) use local_accounts::LocalAccountLookup;
+use local_accounts::LookupTiming;
 
 const SYNC_INTERVAL: Duration = Duration::from_secs(3);
 /// Timeout for a password request to another node. It is longer than the time that the node's
@@ -45,6 +48,9 @@ pub(crate) struct PasswordCacheService {
     context: Arc<NodeContext>,
     proxy: ProxyHandle,
     accounts: LocalAccountLookup,
+    /// The node's main runtime. Requests arrive on the Raft thread, which must not run a query for
+    /// each login.
+    runtime: Handle,
     /// Random base for the version number of the password cache, so that versions differ after each
     /// restart.
     first_version: u64,
@@ -60,6 +66,7 @@ impl PasswordCacheService {
             context: context.clone(),
             proxy: proxy.clone(),
             accounts: accounts.clone(),
+            runtime: Handle::current(),
             first_version: (1 + u64::from(u32::from_le_bytes(random_bytes()))) << 16,
         }
     }
@@ -92,7 +99,18 @@ impl Passwords for PasswordCacheService {
     async fn account(&self, request: Request<AccountRequest>) -> RpcResult<AccountReply> {
         let request = require_node_caller(request)?;
         let host = client_host::from_request(&request, self.context.enforces_hosts());
-        let account = self.accounts.find(&request.user, host).await;
+        let timing = match request.is_after_login {
+            true => LookupTiming::AfterLogin,
+            false => LookupTiming::BeforeLogin,
+        };
+        let accounts = self.accounts.clone();
+        // Dropping the set cancels the lookup if the caller gives up.
+        let mut task = JoinSet::new();
+        let lookup = async move { accounts.find(&request.user, host, timing).await };
+        task.spawn_on(lookup, &self.runtime);
+        let Some(Ok(account)) = task.join_next().await else {
+            return Err(Status::unavailable("the account lookup was interrupted"));
+        };
         let account = account.map_err(unavailable)?;
         Ok(Response::new(AccountReply {
             plugin: account.plugin,

@@ -32,6 +32,7 @@
 mod accept;
 mod account_snapshot;
 mod backend;
+mod cached_watch;
 mod client_process;
 mod fresh;
 mod gate;

@@ -42,6 +42,7 @@ mod statement_ids;
 mod table_definition;
 mod tracker;
 
+use futures_util::future::join;
 use quorate_net::BoxIo;
 
 use crate::backend::BackendConnection;
@@ -63,6 +64,7 @@ use migration::{Migration, reject_command, reject_unsent};
 pub(crate) use pass_through::PassThroughActivity;
 use reads::ReadRouter;
 use relay::SessionRelay;
+use relogin::Relogin;
 use route::{Action, CommandStage, Delivery, PendingCommand, PreStep};
 use schema_change::SchemaChanges;
 use statement_ids::is_connection_error;
@@ -84,9 +86,7 @@ pub(crate) async fn serve_session(
     let login = tokio::select! {
         biased;
         login = Box::pin(first_login::log_in(&mut relay)) => login,
-        () = proxy.drain.wait_for_login_deadline() => {
-            Err(CloseReason::WithError(SHUTDOWN_LABEL, refusal_message(proxy.parts.node)))
-        }
+        reason = wait_for_login_deadline(proxy) => Err(reason),
     };
     let reason = match login {
         Ok(account) => ClientSession::new(&mut relay, &account).run().await,
@@ -101,6 +101,18 @@ pub(crate) async fn serve_session(
     } else if let Some(text) = reason.message(&port, framing.is_between_commands()) {
         close_with_error(relay.client.io, framing, &text).await;
     }
+}
+
+/// Waits until a node that shuts down gives up its unfinished logins.
+async fn wait_for_login_deadline(proxy: &Proxy) -> CloseReason {
+    proxy.drain.wait_for_login_deadline().await;
+    CloseReason::WithError(SHUTDOWN_LABEL, refusal_message(proxy.parts.node))
+}
+
+/// Reads the session's settings while no command is pending.
+async fn read_settings(relay: &mut SessionRelay<'_>) -> Result<(), Interrupt> {
+    relay.tracker.skip_freshness_waits(true);
+    pre_steps::run(PreStep::ReadSettings, relay).await
 }
 
 /// The components of a session whose client has logged in.
@@ -131,8 +143,9 @@ impl<'s, 'p> ClientSession<'s, 'p> {
     }
 
     async fn run(&mut self) -> CloseReason {
+        let mut result = Box::pin(self.finish_login()).await;
         let reason = loop {
-            match self.step().await {
+            match result {
                 Ok(()) => {}
                 Err(Interrupt::ServerLost) => {
                     if let Err(reason) = Box::pin(self.recover()).await {
@@ -141,8 +154,34 @@ impl<'s, 'p> ClientSession<'s, 'p> {
                 }
                 Err(Interrupt::Close(reason)) => break reason,
             }
+            result = self.step().await;
         };
         Box::pin(self.schema_changes.cancel(reason, self.relay.port)).await
+    }
+
+    /// Looks up the session's account and reads its settings, both before its first command. They
+    /// use different connections, and so run at the same time.
+    async fn finish_login(&mut self) -> Result<(), Interrupt> {
+        let relay = &mut *self.relay;
+        let proxy = relay.proxy;
+        // A switchover would cancel the lookup.
+        relay.tracker.pause.set_busy(true);
+        let relogin = Relogin::new(proxy, relay.port, self.account);
+        let lookup = relogin.record_account(relay.server.served_by);
+        let settings = async {
+            match relay.tracker.must_read_settings() {
+                true => read_settings(relay).await,
+                false => Ok(()),
+            }
+        };
+        let result = tokio::select! {
+            biased;
+            ((), result) = join(lookup, settings) => result,
+            reason = wait_for_login_deadline(proxy) => return Err(reason.into()),
+        };
+        relay.tracker.on_account_recorded(self.account);
+        relay.tracker.update_activity();
+        result
     }
 
     /// Performs the next action for the pending command, or forwards bytes if there is none.
@@ -209,8 +248,7 @@ impl<'s, 'p> ClientSession<'s, 'p> {
             relay.tracker.update_activity();
         }
         if relay.tracker.must_read_settings() {
-            relay.tracker.skip_freshness_waits(true);
-            return pre_steps::run(PreStep::ReadSettings, relay).await;
+            return read_settings(relay).await;
         }
         // A pause wakes only the sessions that need a refresh, because there may be thousands.
         let is_stale = relay.tracker.state.status.is_stale();

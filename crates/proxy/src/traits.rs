@@ -247,6 +247,17 @@ pub trait AccountVerifier: Send + Sync + 'static {
         ready(None).boxed()
     }
 
+    /// Like [`Self::snapshot`], after a successful login to that mysqld. The login has already
+    /// waited for any account change that began before it, so the lookup need not.
+    fn snapshot_after_login<'a>(
+        &'a self,
+        node: NodeId,
+        client: Option<IpAddr>,
+        user: &'a str,
+    ) -> BoxFuture<'a, Option<AccountSnapshot>> {
+        self.snapshot(node, client, user)
+    }
+
     /// Returns whether the server of a node is known not to have died. Call it as soon as a session there is lost: a
     /// server that has been restarted since cannot be distinguished from one that kept running.
     fn server_survived(&self, _node: NodeId) -> BoxFuture<'_, bool> {

@@ -345,6 +345,28 @@ impl AdminSession {
             .await
     }
 
+    /// Returns whether these global variables still have the values that [`Self::global_variables`]
+    /// returned for them, at a tenth of its cost. Returns false if one no longer exists.
+    pub async fn has_global_values(
+        &mut self,
+        expected: &[(&str, &str)],
+    ) -> Result<bool, AdminSessionError> {
+        let names = expected.iter().map(|(name, _)| format!("@@GLOBAL.{name}"));
+        let sql = format!("SELECT {}", comma_list(names));
+        let unknown = [ServerError::UNKNOWN_SYSTEM_VARIABLE];
+        let result = self
+            .run_ignoring(&unknown, "read global variables", &sql)
+            .await?;
+        let row = result.as_ref().and_then(|result| result.rows.first());
+        Ok(row.is_some_and(|row| {
+            expected.iter().enumerate().all(|(column, (_, shown))| {
+                // `SHOW` prints booleans as words, and NULL as an empty string.
+                let selected = row.text(column).unwrap_or_default();
+                selected == *shown || matches!((&*selected, *shown), ("1", "ON") | ("0", "OFF"))
+            })
+        }))
+    }
+
     /// Returns all settings of the server that violate Quorate's requirements.
     pub async fn check_settings(&mut self) -> Result<Vec<SettingViolation>, AdminSessionError> {
         let variables = self.global_variables().await?;

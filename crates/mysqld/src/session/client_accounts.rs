@@ -77,6 +77,37 @@ impl ClientAccount {
 }
 
 /// A row of `mysql.user` whose user name matches the client, or is anonymous.
+#[derive(Clone, Debug)]
+struct UserRow {
+    host: String,
+    has_user_name: bool,
+    /// Whether mysqld resolves names, and the host matches the name `localhost`.
+    matches_localhost: bool,
+    account: ClientAccount,
+}
+
+/// The accounts that mysqld considers for one user name, whatever the client's address.
+#[derive(Clone, Debug)]
+pub struct UserAccounts(Vec<UserRow>);
+
+impl UserAccounts {
+    /// Returns the account that mysqld matches for a client that logs in through the gate. If none
+    /// matches, all fields are empty.
+    #[must_use]
+    pub fn for_client(&self, client: ClientHost) -> ClientAccount {
+        let candidates = self.0.iter().map(|row| CandidateMysqlUserRow {
+            specificity: (client.matches(&row.host, row.matches_localhost))
+                .then(|| AccountMatchPriority::for_host(&row.host, row.has_user_name)),
+            account: row.account.clone(),
+        });
+        match client {
+            ClientHost::Address(_) => best_match(candidates.collect()),
+            ClientHost::Any => merge_passwords(candidates.collect()),
+        }
+    }
+}
+
+/// One of the [`UserAccounts`], ranked for a client.
 #[derive(Clone, Debug, Default)]
 struct CandidateMysqlUserRow {
     /// How specifically the account matches. `None` if its host does not match the client.
@@ -98,17 +129,17 @@ impl AdminSession {
             .await
     }
 
-    /// Returns the account that mysqld matches for a client that logs in through the gate as
-    /// `name`. If none matches, all fields are empty.
-    pub async fn client_account(
-        &mut self,
-        name: &str,
-        client: ClientHost,
-    ) -> Result<ClientAccount, AdminSessionError> {
-        // This statement waits for the ACL cache lock, and so for any account change in progress.
-        let wait = "SHOW CREATE USER CURRENT_USER()";
-        self.run("wait for account changes in progress", wait)
-            .await?;
+    /// Waits until no account change is in progress. Such a change takes effect for logins before
+    /// [`Self::user_accounts`] shows it.
+    pub async fn wait_for_account_changes(&mut self) -> Result<(), AdminSessionError> {
+        // This statement needs the ACL cache lock.
+        let sql = "SHOW CREATE USER CURRENT_USER()";
+        self.execute("wait for account changes in progress", sql)
+            .await
+    }
+
+    /// Reads the accounts with the user name `name`, and the anonymous ones.
+    pub async fn user_accounts(&mut self, name: &str) -> Result<UserAccounts, AdminSessionError> {
         let lifetime = "IFNULL(password_lifetime, @@GLOBAL.default_password_lifetime)";
         let sql = format!(
             "SELECT User, Host, plugin, HEX(authentication_string), \
@@ -123,7 +154,7 @@ impl AdminSession {
         );
         let action = "read a client's account";
         let found = self.run(action, &sql).await?;
-        let mut candidates = Vec::new();
+        let mut rows = Vec::new();
         for row in &found.rows {
             let [user, host, plugin, hash] = row.texts();
             // The SQL comparison ignores trailing spaces, so compare the name again exactly.
@@ -142,10 +173,9 @@ impl AdminSession {
                     "the account uses an authentication plugin that the proxy does not support",
                 ),
             };
-            let matches = client.matches(&host, is_set(8));
-            candidates.push(CandidateMysqlUserRow {
-                specificity: matches
-                    .then(|| AccountMatchPriority::for_host(&host, !user.is_empty())),
+            rows.push(UserRow {
+                has_user_name: !user.is_empty(),
+                matches_localhost: is_set(8),
                 account: ClientAccount {
                     plugin,
                     password_hashes: [Some(hash), row.text(4)].into_iter().flatten().collect(),
@@ -154,12 +184,10 @@ impl AdminSession {
                     password_set_at: row.text(9).unwrap_or_default(),
                     tls_requirement: row.text(10).unwrap_or_default(),
                 },
+                host,
             });
         }
-        Ok(match client {
-            ClientHost::Address(_) => best_match(candidates),
-            ClientHost::Any => merge_passwords(candidates),
-        })
+        Ok(UserAccounts(rows))
     }
 }
 

@@ -69,9 +69,10 @@ async fn predicts_account_that_mysqld_chooses() {
     let mut order = Vec::new();
     loop {
         let account = root
-            .client_account(USER, ClientHost::LOOPBACK)
+            .user_accounts(USER)
             .await
-            .expect("look up the client's account");
+            .expect("look up the client's account")
+            .for_client(ClientHost::LOOPBACK);
         if account.plugin.is_empty() {
             break;
         }

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
+use arc_swap::ArcSwapOption;
 use quorate_consensus::{Consensus, LeaderLease};
 use quorate_proxy::{FreshReadSource, RoleWatch, StoredPrograms};
 use quorate_types::{ClusterView, Epoch, Rule};
@@ -32,6 +33,8 @@ pub(crate) struct ClientAdmissionState {
     view: watch::Sender<Arc<ClusterView>>,
     /// The epoch for which role control opened the gate.
     open: watch::Sender<Option<Epoch>>,
+    /// A copy of `open` that the gate reads for every statement, without a lock.
+    open_copy: Arc<ArcSwapOption<Epoch>>,
     /// The epoch for which the gate is open, but only while the lease is valid.
     serving: watch::Sender<Option<Epoch>>,
     /// The epoch whose lease expired while the gate was open, and the boot time at which that was
@@ -57,6 +60,7 @@ impl ClientAdmissionState {
             consensus,
             view: watch::Sender::default(),
             open: watch::Sender::default(),
+            open_copy: Arc::default(),
             serving: watch::Sender::default(),
             expired: Arc::default(),
             serves_reads: Arc::default(),
@@ -103,6 +107,7 @@ impl ClientAdmissionState {
     }
 
     pub(super) fn open_gate(&self, epoch: Epoch, now: Duration) {
+        self.open_copy.store(Some(Arc::new(epoch)));
         self.open.send_replace(Some(epoch));
         self.refresh(now);
     }
@@ -110,6 +115,7 @@ impl ClientAdmissionState {
     /// Closes the gate, so that no further chunk passes. The gate's own handle reports when the
     /// last write has finished.
     pub(super) fn close_gate(&self) {
+        self.open_copy.store(None);
         self.open.send_replace(None);
         self.serving.send_replace(None);
     }
@@ -205,7 +211,8 @@ impl RoleWatch for ClientAdmissionState {
     }
 
     fn may_serve(&self, epoch: Epoch, now: Duration) -> bool {
-        let allowed = *self.open.borrow() == Some(epoch) && self.lease_allows(epoch, now);
+        let is_open = self.open_copy.load().as_deref() == Some(&epoch);
+        let allowed = is_open && self.lease_allows(epoch, now);
         if !allowed {
             // Publish the expiry here too, because `watch_lease` could miss a short one.
             self.refresh(now);

@@ -19,7 +19,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Code;
 
-use super::local_accounts::LocalAccountLookup;
+use super::local_accounts::{LocalAccountLookup, LookupTiming};
 use super::{RESPONSE_TIMEOUT, client_host, random_bytes, unseal};
 use crate::core::context::NodeContext;
 use crate::lock::lock;
@@ -126,7 +126,9 @@ impl MysqlPasswordVerifier {
             return result.clone();
         }
         let started_at = Instant::now();
-        let result = self.fetch_account(node, user, host).await;
+        let result = self
+            .fetch_account(node, user, host, LookupTiming::BeforeLogin)
+            .await;
         *last = Some((started_at, result.clone()));
         result
     }
@@ -136,11 +138,13 @@ impl MysqlPasswordVerifier {
         node: NodeId,
         user: &str,
         host: ClientHost,
+        timing: LookupTiming,
     ) -> AccountLookupResult {
-        let request = client_host::to_request(user, host, self.context.enforces_hosts());
+        let mut request = client_host::to_request(user, host, self.context.enforces_hosts());
+        request.is_after_login = timing == LookupTiming::AfterLogin;
         if node == self.context.node() {
             let host = client_host::from_request(&request, request.enforces_hosts);
-            let result = self.local_accounts.find(user, host).await;
+            let result = self.local_accounts.find(user, host, timing).await;
             return result.map_err(|error| {
                 AccountLookupError::Failed(LoginCheckError::Mysqld(Arc::new(error)))
             });
@@ -259,6 +263,17 @@ impl AccountVerifier for MysqlPasswordVerifier {
         user: &'a str,
     ) -> BoxFuture<'a, Option<AccountSnapshot>> {
         let lookup = self.account(node, user, ClientHost::Address(client));
+        lookup.map(|account| account.ok().map(to_snapshot)).boxed()
+    }
+
+    fn snapshot_after_login<'a>(
+        &'a self,
+        node: NodeId,
+        client: Option<IpAddr>,
+        user: &'a str,
+    ) -> BoxFuture<'a, Option<AccountSnapshot>> {
+        let host = ClientHost::Address(client);
+        let lookup = self.fetch_account(node, user, host, LookupTiming::AfterLogin);
         lookup.map(|account| account.ok().map(to_snapshot)).boxed()
     }
 

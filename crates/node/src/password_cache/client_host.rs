@@ -16,6 +16,7 @@ pub(super) fn to_request(user: &str, host: ClientHost, enforces_hosts: bool) -> 
         },
         enforces_hosts,
         any_host: host == ClientHost::Any,
+        is_after_login: false,
     }
 }
 

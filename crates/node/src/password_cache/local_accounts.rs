@@ -1,17 +1,29 @@
 //! Looks up the authentication data of client accounts on the local mysqld.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_mysqld::{AdminSession, ClientAccount, ClientHost};
+use quorate_mysqld::{AdminSession, AdminSessionError, ClientAccount, ClientHost, UserAccounts};
 use tokio::sync::Mutex;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::core::server::ServerHandle;
 use crate::core::server::connector::ServerAccessError;
 
 /// Timeout for an account lookup. A running account change blocks all lookups.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
+/// The number of results that are kept for the callers that were waiting during their queries.
+const RECENT_RESULTS_MAX: usize = 256;
+
+/// Whether a lookup first waits for an account change that is in progress.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum LookupTiming {
+    /// The proxy is about to log in, so the result must include such a change.
+    BeforeLogin,
+    /// The client's login has already waited for the changes that concern it.
+    AfterLogin,
+}
 
 /// An error in looking up an account on the local mysqld.
 #[derive(Debug, thiserror::Error)]
@@ -26,47 +38,81 @@ pub(crate) enum LocalAccountLookupError {
 #[derive(Clone)]
 pub(crate) struct LocalAccountLookup {
     server: Arc<dyn ServerHandle>,
-    /// A dedicated session, locked by the current caller, so that lookups never block the node's
-    /// other queries.
-    session: Arc<Mutex<Option<AdminSession>>>,
+    /// Locked during a query.
+    state: Arc<Mutex<LookupState>>,
+}
+
+#[derive(Default)]
+struct LookupState {
+    /// A dedicated session, so that lookups never block the node's other queries.
+    session: Option<AdminSession>,
+    /// The last result for each user name, and when its query began.
+    recent: BTreeMap<(String, LookupTiming), (Instant, UserAccounts)>,
 }
 
 impl LocalAccountLookup {
     pub(crate) fn new(server: Arc<dyn ServerHandle>) -> Self {
-        let session = Arc::default();
-        Self { server, session }
+        let state = Arc::default();
+        Self { server, state }
     }
 
+    /// Returns the account as of some time after the call. Concurrent callers with the same user
+    /// name share a query that began after their calls, whatever their client's address and node.
     pub(super) async fn find(
         &self,
         user: &str,
         host: ClientHost,
+        timing: LookupTiming,
     ) -> Result<ClientAccount, LocalAccountLookupError> {
-        let mut cached_session = self.session.lock().await;
-        let query = query_account(&*self.server, &mut cached_session, user, host);
+        let (called_at, key) = (Instant::now(), (user.to_owned(), timing));
+        let mut state = self.state.lock().await;
+        if let Some((started_at, accounts)) = state.recent.get(&key)
+            && *started_at > called_at
+        {
+            return Ok(accounts.for_client(host));
+        }
+        let started_at = Instant::now();
+        let query = query_with_retry(&*self.server, &mut state.session, user, timing);
         let result = timeout(LOOKUP_TIMEOUT, query).await;
         let result = result.map_err(|_| LocalAccountLookupError::Timeout)?;
-        result.map_err(LocalAccountLookupError::Server)
+        let accounts = result.map_err(LocalAccountLookupError::Server)?;
+        let account = accounts.for_client(host);
+        if state.recent.len() >= RECENT_RESULTS_MAX {
+            state.recent.clear();
+        }
+        state.recent.insert(key, (started_at, accounts));
+        Ok(account)
     }
 }
 
-/// Looks up the account of `user`, reusing the session in `cached_session` if possible. The session is taken
+/// Reads the accounts of `user`, reusing the session in `cached_session` if possible. The session is taken
 /// out during the query, so it is discarded if the future is cancelled.
-async fn query_account(
+async fn query_with_retry(
     server: &dyn ServerHandle,
     cached_session: &mut Option<AdminSession>,
     user: &str,
-    host: ClientHost,
-) -> Result<ClientAccount, ServerAccessError> {
+    timing: LookupTiming,
+) -> Result<UserAccounts, ServerAccessError> {
     // Fall back to a new session on error, because a promotion kills all sessions.
     if let Some(mut session) = cached_session.take()
-        && let Ok(account) = session.client_account(user, host).await
+        && let Ok(accounts) = query(&mut session, user, timing).await
     {
         *cached_session = Some(session);
-        return Ok(account);
+        return Ok(accounts);
     }
     let mut session = server.open_session().await?;
-    let account = session.client_account(user, host).await?;
+    let accounts = query(&mut session, user, timing).await?;
     *cached_session = Some(session);
-    Ok(account)
+    Ok(accounts)
+}
+
+async fn query(
+    session: &mut AdminSession,
+    user: &str,
+    timing: LookupTiming,
+) -> Result<UserAccounts, AdminSessionError> {
+    if timing == LookupTiming::BeforeLogin {
+        session.wait_for_account_changes().await?;
+    }
+    session.user_accounts(user).await
 }

@@ -6,16 +6,19 @@
 //! A handover for a shutdown pauses read-only sessions too, because it closes those on the replica
 //! that it promotes.
 
+mod busy_sessions;
+
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quorate_types::Epoch;
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 
+use self::busy_sessions::BusySessions;
+pub(crate) use self::busy_sessions::SessionBusyFlag;
 use crate::backend::route::RoutingState;
-use crate::locked::locked;
 
 /// A request to pause new read-write connections because the primary of this epoch is about to be
 /// replaced.
@@ -47,8 +50,12 @@ impl ConnectionPauseRequest {
         }
     }
 
+    pub(crate) fn has_expired(&self) -> bool {
+        Instant::now() >= self.until
+    }
+
     fn is_in_force(&self, current_epoch: Option<Epoch>) -> bool {
-        current_epoch <= Some(self.epoch) && Instant::now() < self.until
+        current_epoch <= Some(self.epoch) && !self.has_expired()
     }
 }
 
@@ -57,116 +64,25 @@ impl ConnectionPauseRequest {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SwitchoverPause {
     request: watch::Sender<Option<ConnectionPauseRequest>>,
-    sessions: Arc<SharedBusySessionCounters>,
-    read_only_sessions: Arc<SharedBusySessionCounters>,
-}
-
-/// The activity counters shared by all read-write sessions, or by all read-only ones.
-#[derive(Debug, Default)]
-struct SharedBusySessionCounters {
-    busy: Mutex<BusySessionCounts>,
-    /// Notified when no busy sessions remain other than long-running ones.
-    idle_notify: Notify,
+    sessions: Arc<BusySessions>,
+    read_only_sessions: Arc<BusySessions>,
     /// The number of pass-through sessions, whose activity the proxy may be unable to track.
-    opaque_count: AtomicUsize,
-}
-
-impl SharedBusySessionCounters {
-    /// Registers a new session, which starts out busy with its login.
-    fn track_session(self: &Arc<Self>) -> SessionBusyFlag {
-        let mut activity = SessionBusyFlag {
-            sessions: self.clone(),
-            busy_since: None,
-        };
-        activity.set_busy(true);
-        activity
-    }
-
-    /// Returns true once all sessions are idle or, with `skip_long_running`, false once only
-    /// long-running ones are busy.
-    async fn wait_until_idle(&self, skip_long_running: bool) -> bool {
-        loop {
-            let mut notified = std::pin::pin!(self.idle_notify.notified());
-            notified.as_mut().enable();
-            let (all, long_running) = {
-                let busy = locked(&self.busy);
-                (busy.all, busy.long_running)
-            };
-            if all == 0 || skip_long_running && all == long_running {
-                return all == 0;
-            }
-            notified.await;
-        }
-    }
-}
-
-/// The numbers of sessions that are busy with a command, a transaction or their login.
-#[derive(Debug, Default)]
-struct BusySessionCounts {
-    all: usize,
-    /// The sessions that have been busy since before the first pause request of `epoch`.
-    long_running: usize,
-    epoch: Option<Epoch>,
-}
-
-/// Tracks whether one session is busy, and stops counting it when dropped.
-///
-/// A session marks itself busy before it checks for a pause, and a pause is published before the
-/// busy sessions are counted. So either the command waits for the pause, or the switchover waits
-/// for the command.
-pub(crate) struct SessionBusyFlag {
-    sessions: Arc<SharedBusySessionCounters>,
-    /// `None` while the session is idle. Otherwise the epoch of the latest pause request at the
-    /// time it became busy.
-    busy_since: Option<Option<Epoch>>,
-}
-
-impl SessionBusyFlag {
-    pub(crate) fn set_busy(&mut self, is_busy: bool) {
-        if self.busy_since.is_some() == is_busy {
-            return;
-        }
-        let mut busy = locked(&self.sessions.busy);
-        match self.busy_since.take() {
-            None => {
-                busy.all += 1;
-                self.busy_since = Some(busy.epoch);
-            }
-            Some(epoch) => {
-                busy.all -= 1;
-                busy.long_running -= usize::from(epoch != busy.epoch);
-                if busy.all == busy.long_running {
-                    self.sessions.idle_notify.notify_waiters();
-                }
-            }
-        }
-    }
-}
-
-impl Drop for SessionBusyFlag {
-    fn drop(&mut self) {
-        self.set_busy(false);
-    }
+    opaque_count: Arc<AtomicUsize>,
 }
 
 /// A guard that counts a pass-through session, whose activity only the server knows.
-pub(crate) struct PassThroughSessionGuard(Arc<SharedBusySessionCounters>);
+pub(crate) struct PassThroughSessionGuard(Arc<AtomicUsize>);
 
 impl Drop for PassThroughSessionGuard {
     fn drop(&mut self) {
-        self.0.opaque_count.fetch_sub(1, Ordering::SeqCst);
+        self.0.fetch_sub(1, Ordering::SeqCst);
     }
 }
 
 impl SwitchoverPause {
     pub(crate) fn begin(&self, pause: ConnectionPauseRequest) {
-        for sessions in [&self.sessions, &self.read_only_sessions] {
-            let mut busy = locked(&sessions.busy);
-            if busy.epoch < Some(pause.epoch) {
-                busy.epoch = Some(pause.epoch);
-                busy.long_running = busy.all;
-            }
-        }
+        self.sessions.on_pause(pause.epoch);
+        self.read_only_sessions.on_pause(pause.epoch);
         self.request.send_replace(Some(pause));
     }
 
@@ -188,8 +104,8 @@ impl SwitchoverPause {
     }
 
     pub(crate) fn track_opaque_session(&self) -> PassThroughSessionGuard {
-        self.sessions.opaque_count.fetch_add(1, Ordering::SeqCst);
-        PassThroughSessionGuard(self.sessions.clone())
+        self.opaque_count.fetch_add(1, Ordering::SeqCst);
+        PassThroughSessionGuard(self.opaque_count.clone())
     }
 
     /// Waits up to `within` for all sessions to become idle, and returns whether they did. Returns
@@ -204,7 +120,7 @@ impl SwitchoverPause {
         skip_long_running: bool,
     ) -> Option<bool> {
         let sessions = &self.sessions;
-        let has_opaque = || sessions.opaque_count.load(Ordering::SeqCst) > 0;
+        let has_opaque = || self.opaque_count.load(Ordering::SeqCst) > 0;
         let is_shutdown = self.shutdown_epoch().is_some();
         if has_opaque() && !is_shutdown {
             return None;
@@ -230,8 +146,7 @@ impl SwitchoverPause {
         self.request.subscribe()
     }
 
-    /// Returns whether a pause request exists, even if it has expired. Cheap enough to call for
-    /// every command.
+    /// Returns whether a pause request exists, even if it has expired.
     pub(crate) fn is_requested(&self) -> bool {
         self.request.borrow().is_some()
     }

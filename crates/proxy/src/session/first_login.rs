@@ -69,8 +69,6 @@ pub(super) async fn log_in(relay: &mut SessionRelay<'_>) -> Result<ClientAccount
             relay
                 .server
                 .on_login(proxy, &account, account.connection_id);
-            let relogin = Relogin::new(proxy, relay.port, &account);
-            relogin.record_account(served_by).await;
             (account, false)
         }
         AuthOutcome::ServerLost(login) => (finish_interrupted(relay, login).await?, true),

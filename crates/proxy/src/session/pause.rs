@@ -3,12 +3,14 @@
 
 use crate::backend::port_kind::PortKind;
 use crate::backend::proxy::Proxy;
-use crate::backend::switchover_pause::SessionBusyFlag;
+use crate::backend::switchover_pause::{ConnectionPauseRequest, SessionBusyFlag};
+use crate::cached_watch::CachedWatch;
 
 /// A session's view of the switchover pause.
 pub(super) struct SessionPause<'p> {
     proxy: &'p Proxy,
     busy: SessionBusyFlag,
+    request: CachedWatch<Option<ConnectionPauseRequest>>,
     /// On the read-only port, only the handover for a shutdown pauses commands.
     is_writable: bool,
     /// Whether the session has to leave between transactions, because a node shuts down.
@@ -26,6 +28,7 @@ impl<'p> SessionPause<'p> {
         Self {
             proxy,
             busy,
+            request: CachedWatch::new(proxy.switchover_pause.subscribe()),
             is_writable,
             is_draining: false,
         }
@@ -59,7 +62,8 @@ impl<'p> SessionPause<'p> {
     pub(super) fn must_wait(&mut self, in_transaction: bool) -> bool {
         // The session must be busy before the check. See `SessionBusyFlag`.
         self.set_busy(true);
-        let must_wait = !in_transaction && self.is_in_force();
+        let is_requested = self.request.get().is_some_and(|pause| !pause.has_expired());
+        let must_wait = !in_transaction && is_requested && self.is_in_force();
         self.set_busy(!must_wait);
         must_wait
     }

@@ -58,9 +58,12 @@ impl<'a> Relogin<'a> {
     /// Records the account with which the client has just logged in to a server. Call this before
     /// the session's first command. If the lookup fails, the next login records the account.
     pub(super) async fn record_account(self, served_by: BackendPrimaryOrReplica) {
+        if self.account.snapshot.get().is_some() {
+            return;
+        }
         let accounts = &self.proxy.parts.accounts;
-        let client = self.client_address();
-        let lookup = accounts.snapshot(served_by.node(), client, &self.account.login.user);
+        let (client, user) = (self.client_address(), &self.account.login.user);
+        let lookup = accounts.snapshot_after_login(served_by.node(), client, user);
         let snapshot = tokio::select! {
             biased;
             snapshot = timeout(SNAPSHOT_TIMEOUT, lookup) => snapshot.ok().flatten(),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use quorate_types::LogIndex;
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 
 use super::continuity::Continuity;
 use super::pause::SessionPause;
@@ -16,6 +16,7 @@ use crate::backend::lock_holders::LockHolderGuard;
 use crate::backend::pinned::PinnedSessionCountGuard;
 use crate::backend::port_kind::PortKind;
 use crate::backend::proxy::Proxy;
+use crate::cached_watch::CachedWatch;
 use crate::fresh::commit_tracker::CommitNotifier;
 use crate::login::authenticate::ClientAccount;
 use crate::metrics::PortMetrics;
@@ -44,7 +45,7 @@ pub(super) struct SessionTracker<'p> {
     /// Reports to fresh reads when this client may have learned of a commit. `None` on the
     /// read-only port.
     commit_notifier: Option<CommitNotifier>,
-    programs: watch::Receiver<Arc<StoredPrograms>>,
+    programs: CachedWatch<Arc<StoredPrograms>>,
     /// The entries that announce the session's locks to its client's other connections.
     announced_locks: Vec<LockHolderGuard>,
     /// Whether the command in flight takes a lock or starts a snapshot on the read-only port.
@@ -71,7 +72,7 @@ impl<'p> SessionTracker<'p> {
             pause: SessionPause::new(proxy, port),
             pin: is_writable.then(|| PinnedSessionCountGuard::new(&proxy.migration.pinned)),
             commit_notifier: is_writable.then(|| CommitNotifier::new(&proxy.commit_tracker)),
-            programs: proxy.parts.role.stored_programs(),
+            programs: CachedWatch::new(proxy.parts.role.stored_programs()),
             announced_locks: Vec::new(),
             is_coordinating: false,
             query_needed: Arc::new(Notify::new()),
@@ -82,7 +83,7 @@ impl<'p> SessionTracker<'p> {
     /// when it is sent.
     pub(super) fn route(&mut self, bytes: &[u8], stage: CommandStage) -> Action {
         // Stored programs may have been defined since the session's last command.
-        self.state.set_programs(&self.programs.borrow());
+        self.state.set_programs(self.programs.get());
         let mut command = Command::new(bytes, stage);
         let mut state = RouteState {
             session: &self.state,
@@ -140,7 +141,8 @@ impl<'p> SessionTracker<'p> {
         }
     }
 
-    pub(super) fn on_login(&mut self, account: &ClientAccount) {
+    /// Counts the session as pinned if it could not log in again. This depends on the account lookup.
+    pub(super) fn on_account_recorded(&mut self, account: &ClientAccount) {
         if let Some(pin) = &mut self.pin
             && account
                 .credential(&self.proxy.migration.passwords)
@@ -151,6 +153,9 @@ impl<'p> SessionTracker<'p> {
                 None => pin.mark_password_unknown(&account.login.user),
             }
         }
+    }
+
+    pub(super) fn on_login(&mut self, account: &ClientAccount) {
         self.state.on_login(account);
         if self.port.is_writable() {
             self.state.mark = CommitMark::Absent;
@@ -234,8 +239,8 @@ impl PumpHooks for SessionTracker<'_> {
         self.metrics.to_server.inc_by(bytes.len() as u64);
         self.framing.observe_client_bytes(bytes, &mut self.state);
         if self.framing.is_awaiting_response() {
-            self.state.check_programs(&self.programs.borrow());
-            self.state.check_unlisted_programs(&self.programs);
+            self.state.check_programs(self.programs.get());
+            self.state.check_unlisted_programs(self.programs.receiver());
         }
         self.update_activity();
     }

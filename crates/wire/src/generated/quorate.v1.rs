@@ -6306,6 +6306,10 @@ pub struct AccountRequest {
     /// reply's `plugin` is then a comma-separated list.
     #[prost(bool, tag = "4")]
     pub any_host: bool,
+    /// Whether the client has just logged in to this server. The lookup then does not wait for account
+    /// changes in progress.
+    #[prost(bool, tag = "5")]
+    pub is_after_login: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AccountReply {
