@@ -211,6 +211,7 @@ impl<N: Net, H: Host> ConsistentReadWaiter<N, H> {
         upto: LogIndex,
     ) -> Result<LogIndex, FreshReadError> {
         let node = context.node();
+        self.server.feed_pace.hurry();
         let mut applied = context.raft.applied_state();
         let known = timeout(
             WAIT_TIMEOUT,

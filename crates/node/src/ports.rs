@@ -3,6 +3,7 @@
 mod account_list;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -15,9 +16,11 @@ use quorate_proxy::{
     GateHostSettings, LoggedCommit, OnlineSchemaChanges, PeerContacts, PeerPermissions, Proxy,
     ProxyDependencies, ProxyHandle, ProxySettings, WriteThrottle,
 };
+use quorate_replication::LocalFeedPace;
 use quorate_types::{Epoch, Gtid, LogIndex, NodeId, Rule};
 use tokio::sync::watch;
 
+use crate::clock::Clock;
 use crate::core::context::NodeContext;
 use crate::core::handles::RaftReader;
 use crate::core::log::RaftLogTransactionReader;
@@ -27,6 +30,8 @@ use crate::password_cache::{self, LocalAccountLookup, MysqlPasswordVerifier};
 use crate::peer_silence::peer_silence_timeout;
 use crate::ports::account_list::MysqldAccountLister;
 use crate::tasks::BackgroundTasks;
+
+const READER_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Looks up in the Raft log whether a commit was accepted, for clients whose server was lost before
 /// it responded.
@@ -179,7 +184,20 @@ pub(crate) fn start_gate<N: Net, H: Host>(
         metrics: context.metrics.ports.clone(),
     });
     tasks.spawn(gate.run(listener));
+    let (clock, pace) = (context.clock.clone(), server.feed_pace.clone());
+    tasks.spawn(hurry_feed_for_readers(handle.clone(), pace, clock));
     handle
+}
+
+/// Keeps the replication lag short while clients read from this replica. They can wait for a
+/// transaction by SQL, which the node does not notice.
+async fn hurry_feed_for_readers(gate: GateHandle, pace: LocalFeedPace, clock: Clock) {
+    loop {
+        clock.sleep_aligned(READER_POLL_INTERVAL).await;
+        if gate.read_only_sessions() > 0 {
+            pace.hurry();
+        }
+    }
 }
 
 /// The listeners of the ports that applications connect to.

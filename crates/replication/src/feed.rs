@@ -14,6 +14,7 @@
 //! each consumer and they mean nothing to another node's feed.
 
 mod dump;
+mod pace;
 mod query;
 mod session;
 mod sink;
@@ -38,6 +39,7 @@ use crate::metrics::FeedMetrics;
 use visibility::TransactionVisibilityTracker;
 
 pub use dump::PURGED_SQLSTATE;
+pub use pace::LocalFeedPace;
 pub use virtual_file::START_FILE;
 pub use visibility::FeedServer;
 pub use workarounds::{ApplierWorkarounds, RowEventWorkaround, parse_failed_gtid};
@@ -135,6 +137,7 @@ pub struct SpecialReplicationAccounts {
     pub export_user: &'static str,
     pub before_transaction: BeforeTransactionFn,
     pub classify_local_gtids: ClassifyGtidsFn,
+    pub local_pace: LocalFeedPace,
     /// The user name of a following cluster, and a callback that lists this cluster's server UUIDs.
     /// Like a MySQL source, the feed allows this consumer to have extra GTIDs of other UUIDs, for
     /// example from a local `FLUSH`.
@@ -216,39 +219,40 @@ impl<L: CommittedLog> Feed<L> {
         let mut next_id: u32 = 1;
         loop {
             tokio::select! {
-                biased;
-                Some(_) = sessions.join_next() => {}
-                incoming = listener.incoming.next() => match incoming {
-                    None => return,
-                    Some(Err(error)) => {
-                        tracing::warn!(%error, "failed to accept a feed connection");
-                    }
-                    Some(Ok(io)) => {
-                        let session = session::BinlogServerSession {
-                            connection_id: next_id,
-                            log: self.log.clone(),
-                            options: Arc::clone(&self.options),
-                            metrics: Arc::clone(&self.metrics),
-                            server_variable: Arc::clone(&self.server_variable),
-                            visibility: self.visibility.clone(),
-                            special_consumers: self.special_consumers.clone(),
-                            removed: self.removed.clone(),
-                            before_transaction: None,
-                            classify_local_gtids: None,
-                            server_uuids: None,
-                            // A feed without internal accounts serves a restore, whose only
-                            // consumer is the restored server.
-                            is_local_server: self.special_consumers.is_none(),
-                        };
-                        // Use a fresh salt for each login. An attacker who could predict it could
-                        // prepare the response.
-                        let mut salt = [0; 20];
-                        random.fill_bytes(&mut salt);
-                        sessions.spawn(session.serve(io, sanitize_scramble(salt)));
-                        next_id = next_id.wrapping_add(1).max(1);
-                    }
-                }
-            }
+                            biased;
+                            Some(_) = sessions.join_next() => {}
+                            incoming = listener.incoming.next() => match incoming {
+                                None => return,
+                                Some(Err(error)) => {
+                                    tracing::warn!(%error, "failed to accept a feed connection");
+                                }
+                                Some(Ok(io)) => {
+                                    let session = session::BinlogServerSession {
+                                        connection_id: next_id,
+                                        log: self.log.clone(),
+                                        options: Arc::clone(&self.options),
+                                        metrics: Arc::clone(&self.metrics),
+                                        server_variable: Arc::clone(&self.server_variable),
+                                        visibility: self.visibility.clone(),
+                                        special_consumers: self.special_consumers.clone(),
+                                        removed: self.removed.clone(),
+                                        before_transaction: None,
+            local_pace: None,
+                                        classify_local_gtids: None,
+                                        server_uuids: None,
+                                        // A feed without internal accounts serves a restore, whose only
+                                        // consumer is the restored server.
+                                        is_local_server: self.special_consumers.is_none(),
+                                    };
+                                    // Use a fresh salt for each login. An attacker who could predict it could
+                                    // prepare the response.
+                                    let mut salt = [0; 20];
+                                    random.fill_bytes(&mut salt);
+                                    sessions.spawn(session.serve(io, sanitize_scramble(salt)));
+                                    next_id = next_id.wrapping_add(1).max(1);
+                                }
+                            }
+                        }
         }
     }
 }

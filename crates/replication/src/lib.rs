@@ -26,7 +26,7 @@ pub use ack_delay::SemiSyncAckDelay;
 pub use capture::{Capture, CaptureOptions, CaptureStopReason};
 pub use contract::{CommittedLog, Propose};
 pub use feed::{
-    ApplierWorkarounds, BeforeTransactionFn, BinlogServerOptions, Feed, FeedServer,
+    ApplierWorkarounds, BeforeTransactionFn, BinlogServerOptions, Feed, FeedServer, LocalFeedPace,
     PURGED_SQLSTATE, PasswordLookup, RowEventWorkaround, START_FILE, ServerVariableLookup,
     SpecialReplicationAccounts, feed_identity, parse_failed_gtid,
 };

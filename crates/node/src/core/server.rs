@@ -30,7 +30,7 @@ use quorate_mysqld::{
     AdminSession, AdminSessionError, Host, MysqldSettings, ReplicationSource, ReplicationStatus,
 };
 use quorate_net::{Endpoint, Net};
-use quorate_replication::ApplierWorkarounds;
+use quorate_replication::{ApplierWorkarounds, LocalFeedPace};
 use tokio::sync::{Mutex, watch};
 
 use self::client_sessions::ClientSessions;
@@ -58,6 +58,7 @@ pub(crate) struct ManagedServer<N, H: Host> {
     pub(crate) connector: ServerConnector,
     /// The node's feed, from which the server replicates.
     pub(crate) feed: ReplicationSource,
+    pub(crate) feed_pace: LocalFeedPace,
     pub(crate) running: watch::Sender<Option<RunningMysqldProcess<H>>>,
     pub(crate) replica_mode: AllowedBinlogFormats,
     pub(crate) workarounds: ApplierWorkarounds,
@@ -87,6 +88,7 @@ impl<N: Net, H: Host> ManagedServer<N, H> {
             host,
             connector,
             feed: feed::source(feed_endpoint, &context.secrets),
+            feed_pace: LocalFeedPace::default(),
             running: watch::Sender::new(None),
             replica_mode: AllowedBinlogFormats::default(),
             workarounds: ApplierWorkarounds::default(),

@@ -14,7 +14,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_mysqld::{
-    AdminSession, AdminSessionError, Host, SharedSettings, TIME_ZONE_KEY, is_shared_setting,
+    AdminSession, AdminSessionError, Host, SharedSettings, TIME_ZONE_KEY, is_recorded_setting,
+    is_shared_setting,
 };
 use quorate_net::Net;
 use quorate_role::MysqldLifecycleState;
@@ -231,7 +232,10 @@ impl<N: Net, H: Host> SettingsSynchronizer<N, H> {
         }
         // Compare the current values. `performance_schema.variables_info` shows who last set a
         // variable, but that may have been for a session only.
-        let variables = self.server.variables.read(session).await?;
+        let variables = &self.server.variables;
+        let variables = variables
+            .read_if_changed(session, is_recorded_setting)
+            .await?;
         let mut local = self.process.own_settings(&variables);
         let mut missing = match phase {
             MysqldLifecycleState::Primary { .. } => {

@@ -13,6 +13,7 @@ use quorate_types::{
 };
 use tokio::time::{Instant, sleep, timeout};
 
+use super::pace::{self, LocalFeedPace};
 use super::sink::{BinlogEventSender, BinlogSendError, NegotiatedDumpOptions};
 use super::virtual_file::ConsumerPosition;
 use super::visibility::TransactionVisibilityTracker;
@@ -28,10 +29,6 @@ const READ_BYTES_MAX: usize = 1 << 20;
 const BARRIER_RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Timeout for sending the final error packet to a consumer, which may have stopped reading.
 const SEND_ERROR_TIMEOUT: Duration = Duration::from_secs(10);
-/// Minimum interval between sends to a consumer that has caught up. Under load, a replica then
-/// receives several transactions at once, which share wakeups and syncs. An isolated transaction is
-/// not delayed.
-const SEND_INTERVAL: Duration = Duration::from_millis(5);
 /// Maximum length in bytes of a GTID set in an error message, so that the message fits into an ERR
 /// packet.
 const GTID_TEXT_BYTES_MAX: usize = 200;
@@ -76,6 +73,8 @@ pub(super) struct ConsumerBinlogDump<L> {
     pub(super) visibility: Option<Arc<TransactionVisibilityTracker>>,
     /// The callback to run before each transaction. Set only if the consumer is the local mysqld.
     pub(super) before_transaction: Option<BeforeTransactionFn>,
+    /// Set only if the consumer is the local mysqld.
+    pub(super) local_pace: Option<LocalFeedPace>,
     /// Finds the consumer's inert transactions. Set only if the consumer is the local mysqld.
     pub(super) classify_local_gtids: Option<ClassifyGtidsFn>,
     /// Lists the cluster's server UUIDs. Set only if the consumer is a following cluster, which may
@@ -163,7 +162,7 @@ impl<L: CommittedLog> ConsumerBinlogDump<L> {
                 }
                 // Sleep before waiting for a change, so that transactions accepted in the meantime
                 // cause no wakeups.
-                sleep(SEND_INTERVAL).await;
+                pace::pause(self.local_pace.as_ref()).await;
                 let changed = self.wait_with_heartbeats(applied.changed()).await?;
                 changed.map_err(|_| temporary_refusal(&ReadIndexError::Stopped))?;
             } else if self

@@ -15,6 +15,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::dump::{ConsumerBinlogDump, DumpError, DumpRequest};
+use super::pace::LocalFeedPace;
 use super::query::{
     BinlogServerQueryContext, QueryHandler, QueryResponse, needs_gtid_executed,
     replace_server_query,
@@ -50,6 +51,8 @@ pub(super) struct BinlogServerSession<L> {
     pub(super) removed: Option<watch::Receiver<bool>>,
     /// The callback to run before each transaction. Set only if the consumer is the local mysqld.
     pub(super) before_transaction: Option<BeforeTransactionFn>,
+    /// Set only if the consumer is the local mysqld.
+    pub(super) local_pace: Option<LocalFeedPace>,
     /// Finds the consumer's inert transactions. Set only if the consumer is the local mysqld.
     pub(super) classify_local_gtids: Option<ClassifyGtidsFn>,
     /// Lists the cluster's server UUIDs. Set only if the consumer is a following cluster.
@@ -92,6 +95,7 @@ impl<L: CommittedLog> BinlogServerSession<L> {
                 .take_if(|_| user == special_consumers.server_user);
             self.before_transaction = (user == special_consumers.server_user)
                 .then_some(special_consumers.before_transaction);
+            self.local_pace = self.is_local_server.then_some(special_consumers.local_pace);
             self.classify_local_gtids = self
                 .is_local_server
                 .then_some(special_consumers.classify_local_gtids);
@@ -245,6 +249,7 @@ impl<L: CommittedLog> BinlogServerSession<L> {
         // The node's own consumers and a following cluster have all tables, and must not be blocked by a long statement.
         let hides_copies = self.special_consumers.is_some() && self.server_uuids.is_none();
         let dump = ConsumerBinlogDump {
+            local_pace: self.local_pace,
             hides_copies,
             log: self.log,
             sink: BinlogEventSender::new(

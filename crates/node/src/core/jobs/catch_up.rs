@@ -63,6 +63,7 @@ impl<N: Net, H: Host> JobRunner<N, H> {
         promotion: Option<MysqldJobId>,
     ) -> Result<ApplierCatchUpResult, JobError> {
         let sql = format!("SELECT WAIT_FOR_EXECUTED_GTID_SET('{accepted}', {POLL_TIMEOUT_S})");
+        self.server.feed_pace.hurry();
         let mut missing = u64::MAX;
         let mut next_retry = Instant::now();
         let mut failing_since = None;

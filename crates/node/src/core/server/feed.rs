@@ -113,6 +113,7 @@ fn serve<N: Net, H: Host>(
         follower: (FOLLOWER_USER, Arc::new(server_uuids)),
         server_user: SERVER_USER,
         export_user: EXPORT_USER,
+        local_pace: server.feed_pace.clone(),
         before_transaction: feed_hook(context, server),
         classify_local_gtids: Arc::new(move |unaccepted: GtidSet| {
             Box::pin(find_inert(local_server.clone(), unaccepted))

@@ -22,6 +22,25 @@ impl ServerVariables {
         Ok(variables)
     }
 
+    /// Like [`Self::read`], but returns the cached variables if those that `is_needed` selects are
+    /// unchanged. The others are then as old as the last full read.
+    pub(crate) async fn read_if_changed(
+        &self,
+        session: &mut AdminSession,
+        is_needed: fn(&str) -> bool,
+    ) -> Result<Arc<BTreeMap<String, String>>, AdminSessionError> {
+        let cached = lock(&self.0).clone();
+        let needed: Vec<_> = cached
+            .iter()
+            .filter(|(name, _)| is_needed(name))
+            .map(|(name, value)| (name.as_str(), value.as_str()))
+            .collect();
+        match !needed.is_empty() && session.has_global_values(&needed).await? {
+            true => Ok(cached),
+            false => self.read(session).await,
+        }
+    }
+
     pub(crate) fn store(&self, variables: Arc<BTreeMap<String, String>>) {
         *lock(&self.0) = variables;
     }

@@ -31,6 +31,7 @@ fn special_consumers(paused: &watch::Sender<bool>) -> SpecialReplicationAccounts
     SpecialReplicationAccounts {
         server_user: LOCAL_SERVER,
         export_user: EXPORT,
+        local_pace: LocalFeedPace::default(),
         follower: (FOLLOWER, Arc::new(|| vec![gtid(1).source.uuid])),
         before_transaction: Arc::new(move |next, sent, _| {
             let mut paused = paused.clone();
@@ -148,6 +149,35 @@ async fn publishes_only_what_local_server_executed() {
     );
     server.set_executed("1-3");
     assert_eq!(consumer.sequences(1).await, [3]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn local_server_gets_bursts_unless_something_waits_for_it() {
+    let (log, own) = (FakeLog::new(), special_consumers(&watch::Sender::default()));
+    let (pace, ms) = (own.local_pace.clone(), Duration::from_millis);
+    let local_server = Arc::new(FakeServer::new(""));
+    let feed = TestFeed::start_with(&log, |feed| feed.with_server(local_server, own));
+    let (login, checksum) = (
+        feed.login_as(LOCAL_SERVER).await,
+        RequestedBinlogChecksum::SameAsSource,
+    );
+    let mut server = TestConsumer::start_dump(login, &set(""), checksum, 600_000).await;
+    let mut delay_of = async |sequence| {
+        let start = tokio::time::Instant::now();
+        accept(&log, sequence..=sequence);
+        assert_eq!(server.sequences(1).await, [sequence]);
+        start.elapsed()
+    };
+    tokio::time::sleep(SHORT_WAIT).await;
+    assert_eq!([delay_of(1).await, delay_of(2).await], [ms(0), ms(25)]);
+    let hurry = async {
+        tokio::time::sleep(ms(8)).await;
+        pace.hurry();
+    };
+    assert_eq!(tokio::join!(delay_of(3), hurry).0, ms(8));
+    assert_eq!(delay_of(4).await, ms(5));
+    tokio::time::sleep(LONG_WAIT).await;
+    assert_eq!([delay_of(5).await, delay_of(6).await], [ms(0), ms(25)]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -48,6 +48,7 @@ impl<N: Net, H: Host> LocalMysqldBackend<N, H> {
         let mut cached = self.session.lock().await;
         let mut session = self.server.reuse_or_connect(cached.take()).await?;
         if !wanted.is_empty() {
+            self.server.feed_pace.hurry();
             session
                 .wait_for_gtids(wanted, EXECUTED_WAIT.as_secs_f64())
                 .await?;
