@@ -22,17 +22,10 @@ use crate::metrics::CaptureMetrics;
 
 /// Delay before retrying a proposal that Raft refused because the leader had no lease.
 const REFUSED_RETRY_DELAY: Duration = Duration::from_millis(10);
-/// Maximum number of captured transactions to receive in one wakeup.
+/// Maximum number of captured transactions to receive in one wakeup. Each wakeup takes all
+/// available transactions up to this limit, so entries are large when the log is slow and small
+/// when it is fast.
 const RECEIVE_BATCH_MAX: usize = 1024;
-/// The total size up to which the in-flight proposals count as small. Above it, the cost of a
-/// proposal is in its bytes, so batching saves nothing and would limit the throughput.
-const SMALL_BYTES_MAX: usize = 64 << 10;
-/// With this many small proposals in flight, new transactions wait for an outcome and then share
-/// one log entry.
-const SMALL_PROPOSALS_MAX: usize = 2;
-/// The limit for that wait, counted from the last proposal. Without it, a commit could take two
-/// round trips to a distant follower.
-const GATHER_TIME_MAX: Duration = Duration::from_millis(2);
 
 /// Proposes captured transactions to Raft in order, and sends semi-sync ACKs for the accepted ones.
 pub(super) struct RaftTransactionProposer<P> {
@@ -43,7 +36,6 @@ pub(super) struct RaftTransactionProposer<P> {
     delayed_ack: Option<(SemiSyncAck, Instant)>,
     batcher: ProposalBatcher,
     in_flight_bytes_max: usize,
-    submitted_at: Instant,
     /// Submitted proposals whose outcome is not known yet, oldest first.
     in_flight: VecDeque<InFlightProposal>,
     in_flight_bytes: usize,
@@ -73,7 +65,6 @@ impl<P: Propose> RaftTransactionProposer<P> {
             delayed_ack: None,
             batcher: ProposalBatcher::new(epoch, options.first_number, options.entry_bytes_max),
             in_flight_bytes_max: options.in_flight_bytes_max,
-            submitted_at: Instant::now(),
             in_flight: VecDeque::new(),
             in_flight_bytes: 0,
             queued: VecDeque::new(),
@@ -94,8 +85,7 @@ impl<P: Propose> RaftTransactionProposer<P> {
         let mut arrived = Vec::new();
         loop {
             self.submit().await;
-            let gather_deadline = self.gather_deadline();
-            let can_receive = self.queued.is_empty() && gather_deadline.is_none();
+            let can_receive = self.queued.is_empty();
             let ack_deadline = self.delayed_ack.as_ref().map(|(_, until)| *until);
             let result = tokio::select! {
                 biased;
@@ -104,7 +94,6 @@ impl<P: Propose> RaftTransactionProposer<P> {
                     None => Ok(()),
                 },
                 outcome = oldest_outcome(&mut self.in_flight) => self.on_outcome(outcome).await,
-                () = sleep_until_deadline(gather_deadline) => Ok(()),
                 count = captured_rx.recv_many(&mut arrived, RECEIVE_BATCH_MAX), if can_receive => match count {
                     0 => return None,
                     _ => self.on_captured(arrived.drain(..)).await,
@@ -114,15 +103,6 @@ impl<P: Propose> RaftTransactionProposer<P> {
                 return Some(reason);
             }
         }
-    }
-
-    /// Returns until when new transactions are left in the channel, unless an outcome arrives first.
-    /// mysqld commits one group at a time, so it gains little from many small proposals.
-    fn gather_deadline(&self) -> Option<Instant> {
-        let is_gathering =
-            self.in_flight.len() >= SMALL_PROPOSALS_MAX && self.in_flight_bytes <= SMALL_BYTES_MAX;
-        let deadline = self.submitted_at + GATHER_TIME_MAX;
-        (is_gathering && Instant::now() < deadline).then_some(deadline)
     }
 
     async fn on_captured(
@@ -158,7 +138,6 @@ impl<P: Propose> RaftTransactionProposer<P> {
                 // A write error is ignored here, and recurs when the next ACK is sent.
                 let _ = self.send_due_ack().await;
             }
-            self.submitted_at = Instant::now();
             self.in_flight_bytes += proposal.bytes;
             self.in_flight.push_back((proposal, outcome));
         }

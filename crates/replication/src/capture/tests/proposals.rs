@@ -46,37 +46,6 @@ async fn batches_transactions_into_one_proposal_and_ack() {
     primary.assert_no_ack().await;
 }
 
-#[tokio::test(start_paused = true)]
-async fn small_transactions_wait_briefly_and_share_a_proposal() {
-    let (mut script, _capture, mut primary) = attach_and_release(CaptureOptions::default()).await;
-    let (start, ms) = (Instant::now(), Duration::from_millis);
-    primary.commit(1, 10).await;
-    let first = script.next().await;
-    primary.commit(2, 10).await;
-    let second = script.next().await;
-    primary.commit(3, 10).await;
-    tokio::time::sleep(ms(1)).await;
-    primary.commit(4, 10).await;
-    let third = script.next().await;
-    assert_eq!((sequences(&third.0), start.elapsed()), (vec![3, 4], ms(2)));
-    primary.commit(5, 10).await;
-    accept(first);
-    accept(second);
-    let fourth = script.next().await;
-    assert_eq!((sequences(&fourth.0), start.elapsed()), (vec![5], ms(2)));
-}
-
-#[tokio::test(start_paused = true)]
-async fn large_transactions_are_proposed_at_once() {
-    let (mut script, _capture, mut primary) = attach_and_release(CaptureOptions::default()).await;
-    let (start, mut in_flight) = (Instant::now(), Vec::new());
-    for sequence in 1..=5 {
-        primary.commit(sequence, 40 << 10).await;
-        in_flight.push(script.next().await);
-    }
-    assert_eq!((in_flight.len(), start.elapsed()), (5, Duration::ZERO));
-}
-
 /// Covers threat A3.
 #[tokio::test]
 async fn pipelined_acks_never_pass_accepted_position() {
