@@ -103,7 +103,8 @@ pub(super) fn clock_drift(cluster: &mut Cluster) -> Result<(), Violation> {
         wait_for_new_primary(cluster, old, FAILOVER_TIMEOUT)?;
         cluster.run_for(ms(300))?;
         cluster.join_all();
-        cluster.run_for(seconds(2))?;
+        // Quicker rounds would start the election backoff, which hides a lease that lasts too long.
+        cluster.run_for(seconds(10))?;
     }
     Ok(())
 }
