@@ -27,7 +27,7 @@ const TABLE_ROWS: u32 = 10_000;
 /// The time that a system gets to finish the work of the previous run before it counts as idle.
 const SETTLE_TIME: Duration = Duration::from_secs(2);
 
-/// What to start, and under which condition.
+/// The system to start, and the condition under which it runs.
 pub(crate) struct SystemOptions {
     pub(crate) kind: ReplicationSetupKind,
     /// The path of `quorate`.

@@ -47,7 +47,6 @@ use crate::raft_dir_monitor::RaftDirMonitor;
 use crate::raft_dir_state::RaftDirIntegrity;
 use crate::runtime::CONTROL_TIMEOUT_MAX;
 use crate::state_machine::{AppliedState, Raft, StateMachine, StateMachineWatchChannels};
-use crate::ticks::FollowerTicks;
 use crate::types::{EncodedCommand, OpenraftTypeConfig, raft_leader_id};
 use crate::view::RaftNodeStatus;
 
@@ -69,7 +68,6 @@ struct ConsensusInner {
     raft: Raft,
     candidacy: CandidateIdentity,
     timings: RaftTimings,
-    ticks: FollowerTicks,
     lease: Arc<LeaderLease>,
     network: RaftNetwork,
     log: LogReader,
@@ -186,7 +184,6 @@ impl Consensus {
             stopping.clone(),
         );
         let inner = ConsensusInner {
-            ticks: FollowerTicks::spawn(&raft, config.timings.election_min),
             raft,
             candidacy,
             timings: config.timings,
@@ -225,7 +222,6 @@ impl Consensus {
             candidacy: self.inner.candidacy,
             lease: self.inner.lease.clone(),
             backoff: self.inner.network.backoff.clone(),
-            ticks: self.inner.ticks.clone(),
             boot_time: self.inner.network.boot_time.clone(),
             raft_dir_state: self.inner.raft_dir_state.subscribe(),
             fatal_tx: self.inner.fatal_tx.clone(),

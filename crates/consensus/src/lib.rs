@@ -50,7 +50,6 @@ mod runtime;
 mod single_node;
 mod snapshot;
 mod state_machine;
-mod ticks;
 mod types;
 mod view;
 

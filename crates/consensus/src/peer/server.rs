@@ -33,7 +33,6 @@ use crate::peer::is_consistent_append;
 use crate::raft_dir_state::RaftDirIntegrity;
 use crate::snapshot::{self, SnapshotData};
 use crate::state_machine::Raft;
-use crate::ticks::FollowerTicks;
 use crate::types::{OpenraftTypeConfig, RaftLogId, RaftVote, leader_id};
 
 /// Maximum bytes of entries per append stream that are received but not synced yet. At the limit
@@ -56,7 +55,6 @@ pub struct RaftPeerService {
     pub(crate) candidacy: CandidateIdentity,
     pub(crate) lease: Arc<LeaderLease>,
     pub(crate) backoff: Arc<ElectionBackoff>,
-    pub(crate) ticks: FollowerTicks,
     pub(crate) boot_time: BootClock,
     pub(crate) raft_dir_state: watch::Receiver<RaftDirIntegrity>,
     pub(crate) fatal_tx: watch::Sender<Option<FatalRaftError>>,
@@ -465,15 +463,11 @@ impl v1::raft_server::Raft for RaftPeerService {
             leader_commit: request.committed.map(codec::log_id_from_wire),
             entries: Vec::new(),
         };
-        let arrived_at = Instant::now();
         if request.has_recent_lease {
             let leader = leader_id(append.vote.leader_id);
-            self.backoff.on_heartbeat(leader, arrived_at);
+            self.backoff.on_heartbeat(leader, Instant::now());
         }
         let response = self.handle_heartbeat(append).await?;
-        if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
-            self.ticks.on_accepted_heartbeat(arrived_at);
-        }
         Ok(self.peers.respond(from, heartbeat_response(response)))
     }
 

@@ -346,7 +346,7 @@ impl AdminSession {
     }
 
     /// Returns whether these global variables still have the values that [`Self::global_variables`]
-    /// returned for them, at a tenth of its cost. Returns false if one no longer exists.
+    /// returned for them, at a fifth of its cost. Returns false if one no longer exists.
     pub async fn has_global_values(
         &mut self,
         expected: &[(&str, &str)],
