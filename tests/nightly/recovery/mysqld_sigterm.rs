@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use quorate_tests::{
-    Cluster, ClusterOptions, ERRANT_ID, RowWriter, Signal, SqlClient, assert_no_clone_leftovers,
-    assert_servers_equal, eventually, messages, wait_for, written_rows,
+    Cluster, ClusterOptions, DiskFault, DiskFaultShim, ERRANT_ID, RowWriter, Signal, SqlClient,
+    assert_no_clone_leftovers, assert_servers_equal, eventually, messages, wait_for, written_rows,
 };
 
 use crate::BINARY;
@@ -92,5 +92,44 @@ async fn server_that_committed_unaccepted_transactions_is_cloned() {
         cluster.unexpected_log_lines(EXPECTED_WARNINGS),
         [] as [String; 0]
     );
+    cluster.stop();
+}
+
+/// A machine that shuts down signals every process of a container. The replicas' disks hang meanwhile, so the primary
+/// keeps its lease but cannot commit, and no other server can take over.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn waiting_commit_is_not_acknowledged_during_a_reboot() {
+    let name = "sigterm-reboot";
+    let shim = DiskFaultShim::build(name);
+    let options = ClusterOptions {
+        environment: shim.environment.clone(),
+        ..ClusterOptions::default()
+    };
+    let cluster = Cluster::start(name, BINARY, options).await;
+    let primary = cluster.wait_for_primary(SHUTDOWN_TIMEOUT).await;
+    let mut sql = cluster.connect(primary).await;
+    sql.run_all(&[RowWriter::CREATE_TABLE]).await;
+    let mut observer = cluster.node(primary).root().await;
+    let set_hang = |is_active| {
+        for replica in cluster.others(primary) {
+            let node = cluster.node(replica);
+            node.set_disk_fault(DiskFault::Hang, is_active);
+        }
+    };
+    set_hang(true);
+    let insert = "INSERT INTO app.written VALUES (1, 'no majority has it')";
+    let waiting = tokio::spawn(async move { sql.run_within(insert, 2 * SHUTDOWN_TIMEOUT).await });
+    let is_blocked = eventually(SHUTDOWN_TIMEOUT, async || {
+        let status = cluster.node(primary).status().await;
+        matches!(observer.commits_waiting_for_ack().await, Ok(1))
+            && status.is_some_and(|status| status["no_writes"].is_string())
+    });
+    assert!(is_blocked.await, "the cluster still accepts writes");
+
+    cluster.node(primary).signal_mysqld(Signal::TERM);
+    cluster.node(primary).signal(Signal::TERM);
+    let result = waiting.await.expect("the insert task panicked");
+    set_hang(false);
+    assert!(result.is_err(), "the insert was acknowledged");
     cluster.stop();
 }

@@ -1,18 +1,22 @@
 //! The watchdog: has mysqld killed and restarted when it stops responding.
 //!
 //! A kill is useful only if another server can take over. Otherwise it turns a short stall into a crash recovery, and
-//! may cost the last usable server, so the watchdog then waits much longer.
+//! may cost the last usable server, so the watchdog then waits much longer. The exception is a primary that someone else
+//! is shutting down, which would acknowledge its waiting commits eight seconds later (protocol 4.5, A2).
 
+use std::io::ErrorKind;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use quorate_config::TimingConfig;
-use quorate_mysqld::{AdminSession, Host};
+use quorate_mysqld::{AdminSession, AdminSessionError, Host};
 use quorate_net::Net;
 use quorate_role::{MysqldHealthEvent, MysqldLifecycleState, RoleInput};
 use tokio::time::{Instant, sleep};
 
 use crate::core::context::NodeContext;
+use crate::core::server::connector::ServerAccessError;
 use crate::core::server::state::is_same_process;
 use crate::core::server::successor::has_successor;
 use crate::core::server::{ManagedServer, SERVER_RESPONSE_TIMEOUT};
@@ -25,6 +29,11 @@ pub(crate) const UNRESPONSIVE: &str = "mysqld is not responding";
 const REPLICA_FACTOR: u32 = 10;
 /// The timeout is this many times longer while no other server can take over.
 const LAST_SERVER_FACTOR: u32 = 60;
+/// The number of refused connections after which mysqld counts as shutting down. The first may be due to a crash that
+/// has not been reported yet.
+const SHUTDOWN_REFUSALS: u32 = 2;
+/// Noticing a shutdown takes up to five intervals, so a longer `timing.probe_interval` must not count here.
+const INTERVAL_MAX: Duration = Duration::from_millis(500);
 
 /// Measures a stall, leaving out the time in which the sidecar itself did not run.
 ///
@@ -70,7 +79,7 @@ pub(crate) async fn watch<N: Net, H: Host>(
     context: Arc<NodeContext>,
     server: Arc<ManagedServer<N, H>>,
 ) {
-    let interval = context.config.timing.probe_interval;
+    let interval = context.config.timing.probe_interval.min(INTERVAL_MAX);
     let mut session: Option<AdminSession> = None;
     let mut pinged_at = Instant::now();
     loop {
@@ -84,10 +93,11 @@ pub(crate) async fn watch<N: Net, H: Host>(
             continue;
         }
         pinged_at = Instant::now();
+        let refusals = AtomicU32::new(0);
         session = tokio::select! {
             biased;
-            session = ping(&server, session.take(), interval) => Some(session),
-            () = wait_for_hang(&context, &server, &process) => None,
+            session = ping(&server, session.take(), interval, &refusals) => Some(session),
+            () = wait_for_hang(&context, &server, &process, &refusals) => None,
         };
         set_if_changed(&context.shared.unresponsive, false);
     }
@@ -106,17 +116,30 @@ fn watched_process<N: Net, H: Host>(
     }
 }
 
-/// Returns the session once mysqld has responded to a ping. Reconnects after errors.
+/// Returns the session once mysqld has responded to a ping. Reconnects after errors, and counts in `refusals` how often
+/// nothing listened on the socket.
 async fn ping<N: Net, H: Host>(
     server: &ManagedServer<N, H>,
     mut cached: Option<AdminSession>,
     retry_interval: Duration,
+    refusals: &AtomicU32,
 ) -> AdminSession {
     loop {
-        if let Ok(mut session) = server.reuse_or_connect(cached.take()).await
-            && session.probe().await.is_ok()
-        {
-            return session;
+        match server.reuse_or_connect(cached.take()).await {
+            Ok(mut session) => {
+                if session.probe().await.is_ok() {
+                    return session;
+                }
+            }
+            Err(ServerAccessError::Control(AdminSessionError::Connect { source, .. }))
+                if matches!(
+                    source.kind(),
+                    ErrorKind::NotFound | ErrorKind::ConnectionRefused
+                ) =>
+            {
+                refusals.fetch_add(1, Ordering::Relaxed);
+            }
+            Err(_) => {}
         }
         sleep(retry_interval).await;
     }
@@ -127,17 +150,28 @@ async fn wait_for_hang<N: Net, H: Host>(
     context: &NodeContext,
     server: &ManagedServer<N, H>,
     process: &Arc<H::Process>,
+    refusals: &AtomicU32,
 ) {
     let timing = &context.config.timing;
+    let interval = timing.probe_interval.min(INTERVAL_MAX);
     let mut timer = StallTimer::new(Instant::now());
     let mut accepted = context.accepted();
     let mut has_warned = false;
     loop {
-        sleep(timing.probe_interval).await;
+        sleep(interval).await;
         if !is_same_process(Some(process), watched_process(context, server).as_ref()) {
             return;
         }
         let phase = context.phase();
+        if refusals.load(Ordering::Relaxed) >= SHUTDOWN_REFUSALS
+            && phase != MysqldLifecycleState::Replica
+        {
+            tracing::warn!(
+                "{UNRESPONSIVE}, and has closed its socket; killing it, because a shutdown would \
+                 acknowledge the waiting commits"
+            );
+            break;
+        }
         let before = std::mem::replace(&mut accepted, context.accepted());
         if matches!(
             phase,
@@ -147,7 +181,7 @@ async fn wait_for_hang<N: Net, H: Host>(
             // A primary that commits is overloaded, not hung.
             timer = StallTimer::new(Instant::now());
         }
-        let stall = timer.tick(timing.probe_interval, Instant::now());
+        let stall = timer.tick(interval, Instant::now());
         set_if_changed(
             &context.shared.unresponsive,
             stall >= SERVER_RESPONSE_TIMEOUT,
@@ -158,10 +192,7 @@ async fn wait_for_hang<N: Net, H: Host>(
         let timeout = kill_timeout(timing, &phase, has_successor) + backoff;
         if stall >= timeout {
             tracing::warn!(?timeout, "{UNRESPONSIVE}");
-            context
-                .notify_control(RoleInput::Server(MysqldHealthEvent::Unresponsive))
-                .await;
-            return;
+            break;
         }
         if stall >= kill_timeout(timing, &phase, true) + backoff && !has_warned {
             has_warned = true;
@@ -171,6 +202,9 @@ async fn wait_for_hang<N: Net, H: Host>(
             );
         }
     }
+    context
+        .notify_control(RoleInput::Server(MysqldHealthEvent::Unresponsive))
+        .await;
 }
 
 #[cfg(test)]
