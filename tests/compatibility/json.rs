@@ -21,6 +21,7 @@ fn text() -> String {
 fn view_with_all_fields() -> ClusterView {
     let mut view = healthy_view();
     view.archive_age_s = Some(1);
+    view.restorable_from_age_s = Some(1);
     view.backup_proof_age_s = Some(1);
     view.retention.held_by.insert(NodeId(2), text());
     let blocked_features = OutdatedNode {

@@ -2,6 +2,7 @@
 
 mod archive_gap;
 mod encryption;
+mod full_disk;
 mod mixed_load;
 mod object_store;
 mod point_in_time;

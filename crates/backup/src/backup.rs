@@ -8,6 +8,7 @@ mod notify;
 mod prune;
 mod rate;
 mod retention;
+mod schedule;
 mod sink;
 mod verify;
 
@@ -15,6 +16,7 @@ use self::create::BackupCreateArgs;
 use self::legacy::LegacyBackupArgs;
 use self::list::BackupListArgs;
 use self::prune::PruneArgs;
+use self::schedule::ScheduleArgs;
 use self::verify::VerifyArgs;
 
 /// Create, list, verify and prune backups.
@@ -41,6 +43,7 @@ enum BackupCommand {
     List(BackupListArgs),
     Verify(VerifyArgs),
     Prune(PruneArgs),
+    Schedule(ScheduleArgs),
 }
 
 impl BackupArgs {
@@ -59,6 +62,7 @@ pub async fn run(args: &BackupArgs) -> anyhow::Result<()> {
         BackupCommand::List(args) => list::run(&args),
         BackupCommand::Verify(args) => Box::pin(verify::run(&args)).await,
         BackupCommand::Prune(args) => prune::run(&args).await,
+        BackupCommand::Schedule(args) => Box::pin(schedule::run(&args)).await,
     }
 }
 

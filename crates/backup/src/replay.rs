@@ -41,7 +41,7 @@ use crate::store::restore_target::RestoreTarget;
 use crate::store::summary::BackupSummary;
 
 /// Extra disk space that the restore's mysqld needs for its redo log and relay log.
-const MYSQLD_OVERHEAD_BYTES: u64 = 256 << 20;
+pub(crate) const MYSQLD_OVERHEAD_BYTES: u64 = 256 << 20;
 /// Lock file that allows only one restore at a time in a work directory.
 const RESTORE_LOCK_FILE: &str = "restore.lock";
 /// Number of bytes copied between two progress updates and checks for cancellation.

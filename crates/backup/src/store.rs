@@ -28,6 +28,8 @@ const CLUSTER_DIR_PREFIX: &str = "cluster-";
 pub(crate) const ARCHIVE_DIR: &str = "archive";
 /// Prefix of a backup's directory name, followed by the time at which the backup ended.
 const BACKUP_DIR_PREFIX: &str = "backup-";
+/// The file in a cluster's directory that each successful trial restore rewrites.
+pub(crate) const VERIFIED_FILE: &str = "verified";
 /// Suffix of a backup directory that is still being written or is being deleted.
 pub(crate) const PARTIAL_SUFFIX: &str = ".partial";
 

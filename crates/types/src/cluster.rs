@@ -168,6 +168,9 @@ pub struct ClusterView {
     /// Seconds since the point in time up to which a binlog archive is complete. `None` if no node
     /// knows of an archive.
     pub archive_age_s: Option<u64>,
+    /// Seconds since the start of the recovery window, which ends at `archive_age_s`. `None` if the
+    /// archive continues no backup.
+    pub restorable_from_age_s: Option<u64>,
     /// Age of the last complete backup in seconds. `None` if no node knows of a backup.
     pub backup_age_s: Option<u64>,
     /// Seconds since the last trial restore of a backup. `None` if no node knows of one.

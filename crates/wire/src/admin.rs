@@ -47,6 +47,8 @@ pub struct NodeStatusReport {
     /// The latest time up to which the node knows a binlog archive to be complete, as a Unix
     /// timestamp in milliseconds.
     pub last_archive_ms: Option<u64>,
+    /// The start of the recovery window that ends at `last_archive_ms`.
+    pub restorable_from_ms: Option<u64>,
     /// The time of the last complete backup that the node knows of, as a Unix timestamp in
     /// milliseconds.
     pub last_backup_ms: Option<u64>,
@@ -82,6 +84,7 @@ pub fn status_reply(node: NodeId, view: &ClusterView) -> v1::StatusReply {
         safety: view.safety.as_ref().map(fault_tolerance_to_wire),
         held_up: status_parts::outdated_nodes_to_wire(&view.held_up),
         archive_age_s: view.archive_age_s,
+        restorable_from_age_s: view.restorable_from_age_s,
         backup_age_s: view.backup_age_s,
         backup_proof_age_s: view.backup_proof_age_s,
     }
@@ -112,6 +115,7 @@ pub fn cluster_view(reply: v1::StatusReply) -> Result<ClusterView, DecodeError> 
         safety: reply.safety.map(fault_tolerance_from_wire),
         held_up: status_parts::outdated_nodes_from_wire(reply.held_up),
         archive_age_s: reply.archive_age_s,
+        restorable_from_age_s: reply.restorable_from_age_s,
         backup_age_s: reply.backup_age_s,
         backup_proof_age_s: reply.backup_proof_age_s,
     })
@@ -132,6 +136,7 @@ impl From<&NodeStatusReport> for v1::NodeStatusReply {
             members: report.members.iter().map(|node| node.0).collect(),
             safety: report.safety.as_ref().map(fault_tolerance_to_wire),
             last_archive_ms: report.last_archive_ms,
+            restorable_from_ms: report.restorable_from_ms,
             last_backup_ms: report.last_backup_ms,
             last_proof_ms: report.last_trial_restore_ms,
             orders: report
@@ -168,6 +173,7 @@ impl TryFrom<v1::NodeStatusReply> for NodeStatusReport {
             members: reply.members.into_iter().map(NodeId).collect(),
             safety: reply.safety.map(fault_tolerance_from_wire),
             last_archive_ms: reply.last_archive_ms,
+            restorable_from_ms: reply.restorable_from_ms,
             last_backup_ms: reply.last_backup_ms,
             last_trial_restore_ms: reply.last_proof_ms,
             admin_events: reply

@@ -58,6 +58,10 @@ pub struct StatusJson {
     /// if no node knows of an archive.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archive_age_s: Option<u64>,
+    /// The age in seconds of the start of the recovery window, which ends at `archive_age_s`.
+    /// Omitted if the archive continues no backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restorable_from_age_s: Option<u64>,
     /// The age in seconds of the last complete backup by `quorate backup`. Omitted if no node knows
     /// of a backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -401,6 +405,7 @@ impl StatusJson {
             name: String::new(),
             held_up: view.held_up.iter().map(outdated_node_json).collect(),
             archive_age_s: view.archive_age_s,
+            restorable_from_age_s: view.restorable_from_age_s,
             backup_age_s: view.backup_age_s,
             backup_proof_age_s: view.backup_proof_age_s,
             retention: RetentionJson {

@@ -58,6 +58,17 @@ async fn restores_to_a_gtid() {
     });
     assert!(is_archived.await, "the last row is not in the archive");
     archiver.stop();
+    // An archiver reports when it starts, and then only once a minute.
+    let archiver = Archiver::start(BINARY, &cluster, dir.path());
+    let has_window = eventually(TIMEOUT, async || {
+        let mut statuses = cluster.statuses().await.into_values();
+        statuses.all(|status| {
+            status["restorable_from_age_s"].is_u64()
+                && status["restorable_from_age_s"] == status["backup_age_s"]
+        })
+    });
+    assert!(has_window.await, "the recovery window is not reported");
+    archiver.stop();
     cluster.stop();
 
     let listed = run_json(&["backup", "list", &out])["clusters"][0].take();

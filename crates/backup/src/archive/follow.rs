@@ -1,18 +1,21 @@
 //! Streams accepted transactions from one node into the archive.
 
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use quorate_client::cluster::address::NodeAddressArgs;
 use quorate_client::cluster::admin::{self, stream_error};
-use quorate_client::output::time::from_unix_ms;
+use quorate_client::output::time::{from_unix_ms, to_unix_ms};
 use quorate_types::{ClusterId, GtidSet};
 use quorate_wire::BinlogUnavailableReason;
 use quorate_wire::v1::backup_client::BackupClient;
 use quorate_wire::v1::{AcceptedUntil, FollowBinlogReply, FollowBinlogRequest, NoteArchiveRequest};
+use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout};
 
 use super::writer::ArchiveWriter;
+use crate::replay::plan::BackupsAndBinlogArchive;
 use crate::store::BackupStore;
 
 /// Maximum time without a message from the node. A healthy node reports the cluster's accepted set
@@ -81,7 +84,7 @@ pub(super) async fn stream_from_node(
                     && let Some(reached_ms) = watermark.advance(&accepted, writer)?
                 {
                     on_caught_up();
-                    notifier.notify(address, cluster, reached_ms);
+                    notifier.notify(address, cluster, writer.dir(), reached_ms);
                 }
             }
             Ok(None) => return Err(anyhow!("{} closed the binlog stream", address.addr)),
@@ -142,31 +145,52 @@ impl UnarchivedGtidSetAtTime {
     }
 }
 
-/// Reports the archive's watermark to the cluster, for its status and metrics. Holds the time of
-/// the last report.
+/// Reports the archive's watermark and the recovery window to the cluster, for its status and
+/// metrics. Holds the time of the last report.
 #[derive(Default)]
 struct ArchiveProgressReporter(Option<Instant>);
 
 impl ArchiveProgressReporter {
     /// Sends a report in the background, at most once per `NOTIFY_INTERVAL`. Failures are ignored, because the
     /// next report supersedes this one.
-    fn notify(&mut self, address: &NodeAddressArgs, cluster: ClusterId, reached_ms: u64) {
+    fn notify(
+        &mut self,
+        address: &NodeAddressArgs,
+        cluster: ClusterId,
+        archive: &Path,
+        reached_ms: u64,
+    ) {
         if self.0.is_some_and(|last| last.elapsed() < NOTIFY_INTERVAL) {
             return;
         }
         self.0 = Some(Instant::now());
-        let (address, request) = (
-            address.clone(),
-            NoteArchiveRequest {
+        let (address, archive) = (address.clone(), archive.to_owned());
+        tokio::spawn(async move {
+            let from = spawn_blocking(move || restorable_from_ms(&archive, reached_ms)).await;
+            let request = NoteArchiveRequest {
                 cluster_id: cluster.0,
                 reached_ms,
-            },
-        );
-        tokio::spawn(timeout(IDLE_TIMEOUT, async move {
-            let mut client = BackupClient::new(admin::open_channel(&address).await?);
-            admin::check_response(&address, client.note_archive(request).await).await
-        }));
+                restorable_from_ms: from.ok().flatten(),
+            };
+            let send = async {
+                let mut client = BackupClient::new(admin::open_channel(&address).await?);
+                admin::check_response(&address, client.note_archive(request).await).await
+            };
+            timeout(IDLE_TIMEOUT, send).await
+        });
     }
+}
+
+/// Returns the start of the restorable range that contains `reached_ms`. A directory that cannot be
+/// read has none, because a restore could not read it either.
+fn restorable_from_ms(archive: &Path, reached_ms: u64) -> Option<u64> {
+    // Take no read lock, which would make a concurrent prune give up.
+    let store = BackupStore::open(archive.parent()?).ok()?;
+    let sources = BackupsAndBinlogArchive::new(store.backups, store.archive).ok()?;
+    let reached = from_unix_ms(reached_ms);
+    let mut ranges = sources.restorable_ranges().ok()?.into_iter();
+    let range = ranges.find(|range| (range.from..=range.to).contains(&reached))?;
+    Some(to_unix_ms(range.from))
 }
 
 /// Skips transactions that all nodes have purged, so that archiving resumes after the newest

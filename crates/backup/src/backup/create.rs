@@ -42,6 +42,10 @@ pub(super) struct BackupCreateArgs {
     /// 7 backups and every point in time since [default: all].
     #[arg(long, value_name = "TIME|NUMBER")]
     pub(super) keep: Option<RetentionPolicy>,
+    /// If the disk has no room for the backup, a trial restore and the growth of the archive, first
+    /// delete the oldest backups, even if --keep needs them. The newest intact one is never deleted.
+    #[arg(long, requires = "keep")]
+    pub(super) prune_if_full: bool,
     #[command(flatten)]
     pub(super) output: OutputArgs,
 }

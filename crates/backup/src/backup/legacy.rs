@@ -97,6 +97,7 @@ impl LegacyBackupArgs {
             node: self.node,
             rate: self.rate,
             keep: self.keep,
+            prune_if_full: false,
             output,
         }))
     }

@@ -5,6 +5,7 @@
 //! oldest first, and only when no remaining backup needs them.
 
 mod report;
+mod room;
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,6 +15,7 @@ use chrono::{DateTime, TimeDelta, Utc};
 use quorate_mysqld::{FileLock, sync_dir};
 
 pub(super) use self::report::PruneReport;
+pub(super) use self::room::make_room;
 use quorate_client::output::interrupt::run_interruptible;
 use quorate_client::output::json::OutputArgs;
 use quorate_client::output::time::now;
@@ -119,6 +121,15 @@ pub(super) fn prune(
         let reason = format!("a backup is currently being written to {}", dir.display());
         return Ok(PruneOutcome::Busy(reason));
     };
+    prune_locked(dir, policy, cancelled)
+}
+
+/// Does the work of [`prune`] for a caller that holds the directory's backup lock.
+fn prune_locked(
+    dir: &Path,
+    policy: RetentionPolicy,
+    cancelled: &AtomicBool,
+) -> anyhow::Result<PruneOutcome> {
     remove_dirs(partial_backups(dir)?, cancelled)?;
     let archive = dir.join(ARCHIVE_DIR);
     let Some(delete_lock) = StoreDeleteLock::try_acquire(&[dir.to_owned(), archive.clone()])?
@@ -215,6 +226,13 @@ impl PrunePlan {
         Ok(plan)
     }
 
+    /// Returns the total size of the expired backups and archive files.
+    fn size_bytes(&self) -> u64 {
+        let backups = self.backups.iter();
+        let backup_bytes: u64 = backups.map(|backup| backup.manifest.total_bytes()).sum();
+        backup_bytes + self.files.iter().map(|(_, bytes)| bytes).sum::<u64>()
+    }
+
     fn exempt(&mut self, path: &Path, reason: &str) {
         self.exemptions.push(RetentionExemptBackup {
             path: path.to_owned(),
@@ -226,4 +244,4 @@ impl PrunePlan {
 #[cfg(test)]
 mod restorable;
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

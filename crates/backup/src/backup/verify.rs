@@ -17,7 +17,7 @@ use crate::replay::keyring::KeyringArgs;
 use crate::replay::report::{DamagedFilesError, RestoredDataSummary};
 use crate::replay::trial::trial_restore;
 use crate::store::summary::BackupSummary;
-use crate::store::{BackupStore, cluster_dir};
+use crate::store::{BackupStore, VERIFIED_FILE, cluster_dir};
 
 /// Verify the newest backup, and the archive after it, with a trial restore on this host.
 ///
@@ -114,11 +114,16 @@ pub(super) async fn run(args: &VerifyArgs) -> anyhow::Result<()> {
     let newest = store.backups.last().map(BackupSummary::from);
     let backup =
         newest.with_context(|| format!("no complete backup found in {}", store.dir.display()))?;
+    let verified_file = store.dir.join(VERIFIED_FILE);
     let trial = trial_restore(store, args.mysqld.clone(), &args.keyring).await;
     let (report, result) = BackupVerifyReport::new(backup, trial, elapsed_ms(started))?;
     args.output.print(&report, BackupVerifyReport::to_text)?;
     result?;
     let backup = report.backup;
+    if let Err(error) = std::fs::write(&verified_file, format!("{}\n", backup.path.display())) {
+        let path = verified_file.display();
+        eprintln!("warning: failed to record the trial restore in {path}: {error}");
+    }
     let cluster: ClusterId = backup.cluster_id.parse()?;
     if let Some(snapshot) = snapshot.filter(|snapshot| snapshot.status.cluster == backup.cluster_id)
     {

@@ -114,8 +114,8 @@ fn append_node_details(status: &StatusJson, text: &mut String) {
     }
 }
 
-/// Appends the features that are blocked by nodes with an older version, and the age of the last
-/// backup.
+/// Appends the features that are blocked by nodes with an older version, the age of the last
+/// backup, and the recovery window.
 fn append_versions_and_backup(status: &StatusJson, text: &mut String) {
     for held_up in &status.held_up {
         let _ = writeln!(text, "{}", held_up.why);
@@ -139,6 +139,13 @@ fn append_versions_and_backup(status: &StatusJson, text: &mut String) {
             "no complete backup by `quorate backup` has been recorded"
         ),
     };
+    if let Some((from, to)) = status.restorable_from_age_s.zip(status.archive_age_s) {
+        let (from, to) = (format_age(from), format_age(to));
+        let _ = writeln!(
+            text,
+            "point-in-time recovery is possible from {from} ago to {to} ago"
+        );
+    }
 }
 
 /// Formats a server's replication lag: in transactions, and also in time from one second up. The
@@ -287,6 +294,9 @@ mod tests {
         );
         status.backup_age_s = Some(3 * 3600);
         assert_has_line(&status, "the last complete backup is 3 h old");
+        (status.restorable_from_age_s, status.archive_age_s) = (Some(6 * 86_400), Some(40));
+        let window = "point-in-time recovery is possible from 6 d ago to 40 s ago";
+        assert_has_line(&status, window);
         status.node = Some(2);
         assert!(render_status(&status).contains("query a node with a newer version"));
     }

@@ -66,18 +66,27 @@ pub async fn unless_interrupted<T>(
     }
 }
 
+/// Sets a cancellation flag when it is dropped.
+struct CancelOnDrop(Arc<AtomicBool>);
+
+impl Drop for CancelOnDrop {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
 /// Runs blocking `work` on another thread. On a stop signal, sets the cancellation flag that was
-/// passed to `work`, waits for it to return, and fails.
+/// passed to `work`, waits for it to return, and fails. Dropping the future sets the flag too.
 pub async fn run_interruptible<T: Send + 'static>(
     work: impl FnOnce(&AtomicBool) -> T + Send + 'static,
 ) -> anyhow::Result<T> {
-    let cancelled = Arc::new(AtomicBool::new(false));
-    let cancel_flag = cancelled.clone();
+    let cancel = CancelOnDrop(Arc::default());
+    let cancel_flag = cancel.0.clone();
     let mut task = tokio::task::spawn_blocking(move || work(&cancel_flag));
     tokio::select! {
         biased;
         stopped = wait_for_interrupt() => {
-            cancelled.store(true, Ordering::Relaxed);
+            drop(cancel);
             let _ = task.await;
             stopped?;
             bail!("interrupted")

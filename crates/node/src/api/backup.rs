@@ -113,7 +113,7 @@ impl Backup for BackupService {
         let now_ms = context.clock.wall_ms();
         context
             .memory
-            .record_archive(Some(request.reached_ms), now_ms);
+            .record_archive(Some(request.reached_ms), request.restorable_from_ms, now_ms);
         Ok(Response::new(NoteArchiveReply {}))
     }
 

@@ -92,21 +92,7 @@ impl Collector for ClusterStatusCollector {
             "Number of nodes whose older Quorate version keeps the cluster from using newer features.",
             view.held_up.len(),
         )?;
-        if let Some(age) = view.archive_age_s {
-            let help = "Age of the point in time up to which the binlog archive is complete.";
-            writer.seconds("quorate_archive_age", help, age)?;
-        }
-        if let Some(age) = view.backup_age_s {
-            writer.seconds(
-                "quorate_backup_age",
-                "Age of the last complete backup.",
-                age,
-            )?;
-        }
-        if let Some(age) = view.backup_proof_age_s {
-            let help = "Time since a backup was last verified by a test restore.";
-            writer.seconds("quorate_backup_proof_age", help, age)?;
-        }
+        writer.backups(&view)?;
         writer.counter(
             "quorate_messages_lost",
             "Number of log messages dropped because the log output was too slow or failed.",
@@ -221,6 +207,29 @@ impl MetricWriter<'_> {
              after a restart.",
             differences.len(),
         )
+    }
+
+    fn backups(&mut self, view: &ClusterView) -> Result<(), Error> {
+        if let Some(age) = view.archive_age_s {
+            let help = "Age of the point in time up to which the binlog archive is complete.";
+            self.seconds("quorate_archive_age", help, age)?;
+        }
+        if let Some(age) = view.restorable_from_age_s {
+            let help = "Age of the earliest point in time of the recovery window.";
+            self.seconds("quorate_restorable_from_age", help, age)?;
+        }
+        if let Some(age) = view.backup_age_s {
+            self.seconds(
+                "quorate_backup_age",
+                "Age of the last complete backup.",
+                age,
+            )?;
+        }
+        if let Some(age) = view.backup_proof_age_s {
+            let help = "Time since a backup was last verified by a test restore.";
+            self.seconds("quorate_backup_proof_age", help, age)?;
+        }
+        Ok(())
     }
 
     fn data_disk(&mut self, usage: &DataDiskUsage) -> Result<(), Error> {
@@ -342,6 +351,7 @@ mod tests {
                 ..FaultTolerance::default()
             }),
             archive_age_s: Some(40),
+            restorable_from_age_s: Some(9000),
             backup_age_s: Some(3700),
             backup_proof_age_s: Some(7200),
             ..ClusterView::default()
@@ -373,6 +383,7 @@ mod tests {
             "quorate_stale 0",
             "quorate_older_nodes 0",
             "quorate_archive_age_seconds 40",
+            "quorate_restorable_from_age_seconds 9000",
             "quorate_backup_age_seconds 3700",
             "quorate_backup_proof_age_seconds 7200",
             "quorate_kept_cuts 0",

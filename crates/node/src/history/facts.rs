@@ -26,6 +26,8 @@ struct BackupTimesAndNodeVersions {
     /// The point in time up to which the binlog archive is complete, in milliseconds since the Unix
     /// epoch.
     last_archive_ms: Option<u64>,
+    /// The start of the recovery window that ends at `last_archive_ms`.
+    restorable_from_ms: Option<u64>,
     /// The point in time of the data in the last complete backup, in milliseconds since the Unix
     /// epoch.
     last_backup_ms: Option<u64>,
@@ -58,9 +60,24 @@ impl BackupTimeAndVersionStore {
         }
     }
 
-    /// Records that the binlog archive is complete up to `at_ms`.
-    pub(crate) fn record_archive(&self, at_ms: Option<u64>, now_ms: u64) {
-        self.record_timestamp(|stored| &mut stored.last_archive_ms, at_ms, now_ms);
+    /// Records that the binlog archive is complete up to `at_ms`, and that every point from
+    /// `restorable_from_ms` until then can be restored.
+    pub(crate) fn record_archive(
+        &self,
+        at_ms: Option<u64>,
+        restorable_from_ms: Option<u64>,
+        now_ms: u64,
+    ) {
+        let reported = (if_plausible(at_ms, now_ms), restorable_from_ms);
+        self.stored.send_if_modified(|stored| {
+            let known_ms = if_plausible(stored.last_archive_ms, now_ms);
+            // For equal times, the order prefers a window to none: older nodes relay only the time.
+            let is_newer = reported.0.is_some() && reported > (known_ms, stored.restorable_from_ms);
+            if is_newer {
+                (stored.last_archive_ms, stored.restorable_from_ms) = reported;
+            }
+            is_newer
+        });
     }
 
     /// Records a complete backup of the data as of `at_ms`.
@@ -95,6 +112,11 @@ impl BackupTimeAndVersionStore {
 
     pub(crate) fn last_archive_ms(&self, now_ms: u64) -> Option<u64> {
         if_plausible(self.stored.borrow().last_archive_ms, now_ms)
+    }
+
+    pub(crate) fn restorable_from_ms(&self, now_ms: u64) -> Option<u64> {
+        let stored = self.stored.borrow();
+        if_plausible(stored.last_archive_ms, now_ms).and(stored.restorable_from_ms)
     }
 
     pub(crate) fn last_backup_ms(&self, now_ms: u64) -> Option<u64> {
@@ -193,10 +215,29 @@ mod tests {
         facts.record_backup(Some(NOW - HOUR), NOW);
         facts.record_backup(None, NOW);
         facts.record_verification(Some(NOW - 9 * HOUR), NOW);
-        facts.record_archive(Some(NOW - HOUR / 2), NOW);
+        facts.record_archive(Some(NOW - HOUR / 2), None, NOW);
         assert_eq!(age_s(facts.last_backup_ms(NOW), NOW), Some(3600));
         assert_eq!(age_s(facts.last_verification_ms(NOW), NOW), Some(9 * 3600));
         assert_eq!(age_s(facts.last_archive_ms(NOW), NOW), Some(1800));
+    }
+
+    #[test]
+    fn recovery_window_is_that_of_the_newest_report() {
+        let facts = BackupTimeAndVersionStore::open(None);
+        for (at_ms, from_ms, expected) in [
+            (Some(50), None, None),
+            (Some(50), Some(20), Some(20)),
+            (Some(50), None, Some(20)),
+            (Some(40), Some(30), Some(20)),
+            (None, None, Some(20)),
+            // An older backup was copied back.
+            (Some(60), Some(10), Some(10)),
+            // The backups were lost.
+            (Some(70), None, None),
+        ] {
+            facts.record_archive(at_ms, from_ms, NOW);
+            assert_eq!(facts.restorable_from_ms(NOW), expected, "{at_ms:?}");
+        }
     }
 
     #[test]

@@ -264,13 +264,14 @@ impl ClusterViewBuilder {
         let (facts, now_ms) = (&self.context.memory, self.context.clock.wall_ms());
         facts.record_versions(&nodes);
         for LastPeerStatusReport { report, .. } in reports.values() {
-            facts.record_archive(report.last_archive_ms, now_ms);
+            facts.record_archive(report.last_archive_ms, report.restorable_from_ms, now_ms);
             facts.record_backup(report.last_backup_ms, now_ms);
             facts.record_verification(report.last_trial_restore_ms, now_ms);
         }
         ClusterView {
             held_up: find_outdated_nodes(&nodes, &state.members),
             archive_age_s: facts::age_s(facts.last_archive_ms(now_ms), now_ms),
+            restorable_from_age_s: facts::age_s(facts.restorable_from_ms(now_ms), now_ms),
             backup_age_s: facts::age_s(facts.last_backup_ms(now_ms), now_ms),
             backup_proof_age_s: facts::age_s(facts.last_verification_ms(now_ms), now_ms),
             safety: self.assess_safety(&nodes, &raft, &state.members, followers),

@@ -66,6 +66,8 @@ pub(super) const EXAMPLES: &[(&str, &str, &str)] = &[
         "quorate backup verify /var/backups/quorate"),
     ("backup prune", "Show what a retention of 14 days would delete",
         "quorate backup prune /var/backups/quorate --keep 14d --dry-run"),
+    ("backup schedule", "Take a backup every day, and test one every week",
+        "quorate backup schedule /var/backups/quorate --every 1d --verify-every 7d --keep 7"),
     ("archive", "Archive the binlog next to the backups",
         "quorate archive --out /var/backups/quorate"),
     ("restore", "Restore the latest state",

@@ -110,6 +110,7 @@ fn view() -> ClusterView {
         safety: Some(safety()),
         held_up: [(NodeId(3), outdated_node())].into(),
         archive_age_s: Some(3),
+        restorable_from_age_s: Some(900),
         backup_age_s: Some(0),
         backup_proof_age_s: Some(86_400),
     }
@@ -148,6 +149,7 @@ fn node_report_round_trips() {
         members: [NodeId(1), NodeId(2)].into(),
         safety: Some(safety()),
         last_archive_ms: Some(1_700_000_060_000),
+        restorable_from_ms: Some(1_600_000_000_000),
         last_backup_ms: Some(1_700_000_000_000),
         last_trial_restore_ms: Some(1_600_000_000_000),
         admin_events: vec![AdminEvent {

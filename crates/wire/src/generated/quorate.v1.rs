@@ -1785,6 +1785,9 @@ pub struct StatusReply {
     /// knows of an archive.
     #[prost(uint64, optional, tag = "63")]
     pub archive_age_s: ::core::option::Option<u64>,
+    /// Seconds since the start of the recovery window, which ends at `archive_age_s`.
+    #[prost(uint64, optional, tag = "64")]
+    pub restorable_from_age_s: ::core::option::Option<u64>,
     /// Age of the last complete backup in seconds. Unset if no node knows of a backup.
     #[prost(uint64, optional, tag = "61")]
     pub backup_age_s: ::core::option::Option<u64>,
@@ -2161,6 +2164,9 @@ pub struct NodeStatusReply {
     /// in milliseconds.
     #[prost(uint64, optional, tag = "63")]
     pub last_archive_ms: ::core::option::Option<u64>,
+    /// The `NoteArchiveRequest.restorable_from_ms` that was reported with `last_archive_ms`.
+    #[prost(uint64, optional, tag = "64")]
+    pub restorable_from_ms: ::core::option::Option<u64>,
     /// The time of the last complete backup that the node knows of, as a Unix timestamp in
     /// milliseconds.
     #[prost(uint64, optional, tag = "60")]
@@ -4691,6 +4697,10 @@ pub struct NoteArchiveRequest {
     /// The `AcceptedUntil.at_ms` up to which the archive is complete.
     #[prost(uint64, tag = "2")]
     pub reached_ms: u64,
+    /// The earliest time from which every point up to `reached_ms` can be restored, as a Unix timestamp
+    /// in milliseconds. Unset if the archive continues no backup.
+    #[prost(uint64, optional, tag = "3")]
+    pub restorable_from_ms: ::core::option::Option<u64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NoteArchiveReply {}

@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail, ensure};
 use quorate_client::cluster::address::NodeAddressArgs;
 use quorate_client::cluster::admin::{self, stream_error};
-use quorate_client::output::interrupt::unless_interrupted;
+use quorate_client::output::interrupt::{run_interruptible, unless_interrupted};
 use quorate_client::output::progress::{
     ProgressMeter, ProgressReporter, ProgressTotal, ProgressUnit,
 };
@@ -25,9 +25,11 @@ use tonic::Streaming;
 
 use super::BackupCreateArgs;
 use crate::backup::notify::report_backup;
-use crate::backup::rate::{TransferRate, TransferThrottle};
+use crate::backup::prune::make_room;
+use crate::backup::rate::TransferThrottle;
 use crate::backup::sink::{BackupDestination, BackupSink};
 use crate::store::checksums::BackupChecksums;
+use crate::store::cluster_dir;
 use crate::store::manifest::{BackupFileEntry, BackupManifest, MANIFEST_FORMAT, ensure_safe_path};
 use crate::store::summary::BackupSummary;
 
@@ -71,7 +73,7 @@ async fn take_with_retries(args: &BackupCreateArgs) -> anyhow::Result<BackupSumm
     let mut attempts = 0;
     loop {
         let error = match choose_source(args).await {
-            Ok(source) => match take_from_node(&source, &args.dir, args.rate).await {
+            Ok(source) => match take_from_node(&source, args).await {
                 Ok(backup) => return Ok(backup),
                 Err(error) if error.is::<RetryableBackupSourceError>() => error,
                 Err(error) => return Err(error),
@@ -100,9 +102,9 @@ async fn choose_source(args: &BackupCreateArgs) -> anyhow::Result<(NodeAddressAr
 
 async fn take_from_node(
     (address, cluster): &(NodeAddressArgs, String),
-    out: &Path,
-    rate: Option<TransferRate>,
+    args: &BackupCreateArgs,
 ) -> anyhow::Result<BackupSummary> {
+    let (out, rate) = (args.dir.as_path(), args.rate);
     let destination = BackupDestination::reserve(out, cluster)?;
     let request = CopyDataRequest {
         bytes_per_second: rate.map_or(0, |rate| rate.bytes_per_second),
@@ -128,6 +130,14 @@ async fn take_from_node(
             ),
         }
     };
+    if args.prune_if_full {
+        let (dir, bytes) = (cluster_dir(out, cluster), header.bytes);
+        let made = run_interruptible(move |cancelled| make_room(&dir, bytes, cancelled)).await?;
+        // A damaged archive must not prevent a backup that fits.
+        if let Err(error) = made {
+            eprintln!("warning: failed to make room for the backup: {error:#}");
+        }
+    }
     let report = NoteBackupRequest {
         cluster_id: header.cluster_id,
         ended_ms: header.ended_ms,

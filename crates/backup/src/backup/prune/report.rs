@@ -38,8 +38,7 @@ pub(super) struct RetentionExemptBackup {
 impl PruneReport {
     pub(super) fn new(dir: &Path, plan: PrunePlan, dry_run: bool) -> Self {
         let backups: Vec<_> = plan.backups.iter().map(BackupSummary::from).collect();
-        let backup_bytes: u64 = backups.iter().map(|backup| backup.size_bytes).sum();
-        let file_bytes: u64 = plan.files.iter().map(|(_, bytes)| bytes).sum();
+        let size_bytes = plan.size_bytes();
         let files = plan.files.into_iter();
         Self {
             path: dir.to_owned(),
@@ -49,7 +48,7 @@ impl PruneReport {
                 .map(|(path, size_bytes)| ExpiredFile { path, size_bytes })
                 .collect(),
             exempt_backups: plan.exemptions,
-            size_bytes: backup_bytes + file_bytes,
+            size_bytes,
         }
     }
 }

@@ -167,6 +167,29 @@ fn retains_by_period_and_by_count() {
 }
 
 #[test]
+fn makes_room_without_deleting_the_last_good_backup() {
+    // Each backup has 4 bytes.
+    let fixture = HourlyFixture::new();
+    let backups = [10, 20, 30, 40].map(|hour| fixture.add_backup(hour..=hour));
+    let keep = |bytes, free| {
+        room::count_to_keep(&fixture.dir, bytes..=2 * bytes, free, &false.into()).unwrap()
+    };
+    assert_eq!(keep(4, 8), None);
+    assert_eq!(keep(4, 7), Some(3));
+    assert_eq!(keep(4, 0), Some(2));
+    assert_eq!(keep(11, 0), Some(1), "only the backup itself fits");
+    assert_eq!(keep(12, 0), None, "deleting would not help");
+
+    fs::write(backups[3].join("data/ibdata1"), "rots").unwrap();
+    assert_eq!(keep(7, 0), Some(2));
+    assert_eq!(keep(11, 0), None);
+    for backup in &backups {
+        fs::write(backup.join("data/ibdata1"), "rots").unwrap();
+    }
+    assert_eq!(keep(4, 0), None);
+}
+
+#[test]
 fn keeps_archive_margin_for_lagging_replica() {
     let fixture = HourlyFixture::standard();
     fixture.add_backup(71..=71);
