@@ -90,7 +90,7 @@ pub use session::configuration::ServerConfiguration;
 pub use session::disk_waits::DiskWaits;
 pub use session::events::{ScheduledEvent, disabled_on_replica};
 pub use session::external_source::{SourceAddress, SourceConnectError};
-pub use session::initial_accounts::InitialAccounts;
+pub use session::initial_accounts::{InitialAccounts, InitializationMarker};
 pub use session::new_account::NewAccount;
 pub use session::open_transactions::OpenTransaction;
 pub use session::preflight::{PreflightFinding, ServerFacts, Severity, compare_facts};

@@ -1,8 +1,8 @@
-//! Creates the first database and accounts of a new cluster, exactly once.
+//! Creates the first database and accounts of a new cluster, and records its initialization.
 
 use quorate_types::{Gtid, Secret};
 
-use crate::session::admin::{AdminSession, AdminSessionError, quote, quote_name};
+use crate::session::admin::{AdminSession, AdminSessionError, SYSTEM_SCHEMAS, quote, quote_name};
 use crate::session::new_account::grant_target;
 
 /// The privileges with which an account could release or bypass the wait for a majority.
@@ -19,18 +19,25 @@ pub struct InitialAccounts {
     pub root: Option<(String, Secret)>,
 }
 
-impl InitialAccounts {
-    /// Returns the GTID of the empty transaction which records that the accounts have been created.
-    /// Unlike a file, it is replicated, cloned and backed up with the data.
-    ///
+/// An empty transaction that records a step of the initialization. Unlike a file, it is replicated,
+/// cloned and backed up with the data.
+#[derive(Clone, Copy, Debug)]
+pub enum InitializationMarker {
+    Finished = 1,
+    ScriptsStarted = 2,
+}
+
+impl InitializationMarker {
     /// # Panics
-    /// Never: the GTID is a valid constant.
+    /// Never: the GTIDs are valid.
     #[must_use]
-    pub fn marker() -> Gtid {
-        let gtid = "71756f72-6174-4500-8000-000000000001:1";
+    pub fn gtid(self) -> Gtid {
+        let gtid = format!("71756f72-6174-4500-8000-000000000001:{}", self as u8);
         gtid.parse().expect("the GTID is valid")
     }
+}
 
+impl InitialAccounts {
     /// Returns statements that are safe to repeat after a failure at any point.
     fn statements(&self, names_are_exact: bool) -> Vec<String> {
         let create = |account: &str, password: &Secret| {
@@ -60,30 +67,44 @@ impl InitialAccounts {
                 format!("REVOKE {UNSAFE_PRIVILEGES} ON *.* FROM {account}"),
             ]);
         }
-        statements.push(format!("SET gtid_next = '{}'", Self::marker()));
-        statements.extend(["BEGIN", "COMMIT", "SET gtid_next = AUTOMATIC"].map(String::from));
         statements
     }
 }
 
 impl AdminSession {
-    /// Creates the accounts on the primary, unless that has been done before. This session must have
-    /// all privileges.
+    /// Creates the accounts on the primary. This session must have all privileges.
     pub async fn create_initial_accounts(
         &mut self,
         accounts: &InitialAccounts,
     ) -> Result<(), AdminSessionError> {
-        if self
-            .gtid_executed()
-            .await?
-            .contains(InitialAccounts::marker())
-        {
-            return Ok(());
-        }
         let exact = self.global_variable("partial_revokes").await?.as_deref() == Some("1");
         for sql in accounts.statements(exact) {
             self.run("create the initial accounts", &sql).await?;
         }
         Ok(())
+    }
+
+    pub async fn commit_marker(
+        &mut self,
+        marker: InitializationMarker,
+    ) -> Result<(), AdminSessionError> {
+        let set_gtid = format!("SET gtid_next = '{}'", marker.gtid());
+        for sql in [&set_gtid, "BEGIN", "COMMIT", "SET gtid_next = AUTOMATIC"] {
+            self.run("record the initialization", sql).await?;
+        }
+        Ok(())
+    }
+
+    pub async fn has_time_zones(&mut self) -> Result<bool, AdminSessionError> {
+        let sql = "SELECT 1 FROM mysql.time_zone_name LIMIT 1";
+        let found = self.run("read the time zone tables", sql).await?;
+        Ok(!found.rows.is_empty())
+    }
+
+    pub async fn has_application_tables(&mut self) -> Result<bool, AdminSessionError> {
+        let sql = format!(
+            "SELECT 1 FROM information_schema.TABLES WHERE TABLE_SCHEMA NOT IN {SYSTEM_SCHEMAS} LIMIT 1"
+        );
+        Ok(!self.run("list the tables", &sql).await?.rows.is_empty())
     }
 }

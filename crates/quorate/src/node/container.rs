@@ -3,14 +3,15 @@
 
 mod accounts;
 mod config_file;
+mod initial_data;
 mod memory;
 mod watchers;
 
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
-use config_file::{ContainerSettings, GENERATED_DIR};
-use quorate_client::files::access::restrict_dir;
+use config_file::{ContainerSettings, GENERATED_DIR, MYSQLD_TMP_DIR};
+use quorate_client::files::access::{create_private_dir, restrict_dir};
 use quorate_client::files::ca::write_files;
 use quorate_client::local_host::host_name;
 use quorate_config::Config;
@@ -45,6 +46,7 @@ impl Container {
             host_name: host_name(),
             secrets_dir: PathBuf::from(secrets_dir.as_deref().unwrap_or(SECRETS_DIR)),
             buffer_pool: memory::buffer_pool_size(memory::limit()),
+            is_dual_stack: is_dual_stack(),
             extra_config: variable("QUORATE_EXTRA_CONFIG")?.unwrap_or_default(),
         };
         let (config, accounts) = (settings.render()?, accounts::from_variables(variable)?);
@@ -60,6 +62,7 @@ impl Container {
         write_files(dir, &files)?;
         let config = Config::load(&dir.join("node.toml"));
         let config = config.context("check QUORATE_NODES and QUORATE_EXTRA_CONFIG")?;
+        create_private_dir(&config.dir.join(MYSQLD_TMP_DIR))?;
         Ok(Some(Self { config, accounts }))
     }
 
@@ -72,7 +75,7 @@ impl Container {
         tokio::spawn(watchers::reload_changed_certificates(&self.config));
         tokio::spawn(watchers::forward_log(self.config.dir.join("mysqld.log")));
         let mut node = start.await?;
-        node.run_before_ready(accounts::create_once(
+        node.run_before_ready(initial_data::create_once(
             self.accounts,
             self.config,
             node.view(),
@@ -98,6 +101,15 @@ fn variable(name: &str) -> anyhow::Result<Option<String>> {
         (None, None) => String::new(),
     };
     Ok(Some(value).filter(|value| !value.is_empty()))
+}
+
+/// Returns whether the container has IPv6, and IPv6 listeners accept IPv4 too. Docker turns IPv6 off
+/// by default.
+fn is_dual_stack() -> bool {
+    ["conf/lo/disable_ipv6", "bindv6only"].iter().all(|name| {
+        let value = std::fs::read_to_string(format!("/proc/sys/net/ipv6/{name}"));
+        value.is_ok_and(|value| value.trim() == "0")
+    })
 }
 
 fn read_text(file: &Path) -> anyhow::Result<String> {

@@ -1,19 +1,8 @@
-//! Creates the first accounts from the environment variables of MySQL's own image.
-
-use std::sync::Arc;
-use std::time::Duration;
+//! Reads the first accounts from the environment variables of MySQL's own image.
 
 use anyhow::{bail, ensure};
-use quorate_config::Config;
 use quorate_mysqld::InitialAccounts;
-use quorate_types::{ClusterView, Role, Secret, error_chain};
-use tokio::sync::watch;
-use tokio::time::sleep;
-
-use crate::machine::local_mysqld::connect_local;
-
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
-const RETRY_DELAY: Duration = Duration::from_secs(5);
+use quorate_types::Secret;
 
 pub(super) fn from_variables(
     variable: impl Fn(&str) -> anyhow::Result<Option<String>>,
@@ -81,53 +70,6 @@ fn is_valid_name(name: &str, max_chars: usize) -> bool {
     name.chars().count() <= max_chars
         && !name.ends_with(|last: char| last.is_ascii_whitespace())
         && name.chars().all(|character| character.len_utf8() <= 3)
-}
-
-/// Returns once this node's server has the accounts. Creates them if it is the primary.
-///
-/// That waits until a majority of the nodes has joined. Until then, a commit may be on one disk only.
-pub(super) async fn create_once(
-    accounts: InitialAccounts,
-    config: Config,
-    views: watch::Receiver<Arc<ClusterView>>,
-) {
-    loop {
-        sleep(POLL_INTERVAL).await;
-        let view = views.borrow().clone();
-        let Some(own) = view.nodes.get(&config.node).filter(|own| own.healthy) else {
-            continue;
-        };
-        let voters = view.nodes.values().filter(|node| !node.learner);
-        let is_majority = |count: usize| count * 2 > config.peers.len() + 1;
-        // This also applies to restored data, which already has the accounts.
-        if !is_majority(voters.clone().count()) {
-            continue;
-        }
-        // A cluster that follows an external source gets its accounts from there.
-        let is_following = view.nodes.values().any(|node| node.following.is_some());
-        if is_following || own.executed.contains(InitialAccounts::marker()) {
-            return;
-        }
-        let has_majority = is_majority(voters.filter(|node| node.healthy).count());
-        let result = match connect_local(&config, "root", Secret::default()).await {
-            Ok(mut root) if own.role == Role::Primary && has_majority => {
-                tracing::info!("creating the initial database and accounts");
-                root.create_initial_accounts(&accounts).await
-            }
-            Err(error) if error.is_login_refused() => {
-                tracing::info!(
-                    "ignoring the MYSQL_* variables, because root cannot log in without a password"
-                );
-                return;
-            }
-            result => result.map(drop),
-        };
-        if let Err(error) = result {
-            let error = error_chain(&error);
-            tracing::warn!(error, "failed to apply the MYSQL_* variables, will retry");
-            sleep(RETRY_DELAY).await;
-        }
-    }
 }
 
 #[cfg(test)]

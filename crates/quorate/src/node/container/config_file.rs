@@ -17,16 +17,22 @@ secrets = "/tmp/quorate/secrets.toml"
 auto_bootstrap = true
 mysqld.port = 7015
 applications.alter_table = "online_or_plain"
-
-[listen]
-read_write = "0.0.0.0:7010"
-read_only = "0.0.0.0:7011"
-feed = "0.0.0.0:7012"
-grpc = "0.0.0.0:7013"
-http = "0.0.0.0:7014"
-gate = "0.0.0.0:7016"
-health = "0.0.0.0:7017"
 "#;
+
+/// The port of each key in `[listen]`.
+const PORTS: [(&str, u16); 7] = [
+    ("read_write", 7010),
+    ("read_only", 7011),
+    ("feed", 7012),
+    ("grpc", 7013),
+    ("http", 7014),
+    ("gate", 7016),
+    ("health", 7017),
+];
+
+/// The subdirectory of the node directory for mysqld's temporary files. They can be as large as a
+/// table, and Kubernetes evicts a pod that fills the worker's disk through `/tmp`.
+pub(super) const MYSQLD_TMP_DIR: &str = "tmp";
 
 /// The inputs from which the config file is generated.
 pub(super) struct ContainerSettings {
@@ -35,6 +41,8 @@ pub(super) struct ContainerSettings {
     pub(super) host_name: String,
     pub(super) secrets_dir: PathBuf,
     pub(super) buffer_pool: u64,
+    /// Whether a listener on `[::]` accepts both IPv4 and IPv6.
+    pub(super) is_dual_stack: bool,
     /// TOML text whose keys override the generated ones.
     pub(super) extra_config: String,
 }
@@ -51,6 +59,14 @@ impl ContainerSettings {
             }
         };
         set("node", id.into());
+        let any = if self.is_dual_stack {
+            "[::]"
+        } else {
+            "0.0.0.0"
+        };
+        for (name, port) in PORTS {
+            set(&format!("listen.{name}"), format!("{any}:{port}").into());
+        }
         set(
             "mysqld.buffer_pool",
             format!("{}M", self.buffer_pool >> 20).into(),
@@ -77,8 +93,19 @@ impl ContainerSettings {
             )
         })?;
         merge(&mut config, extra);
+        add_tmpdir_option(&mut config);
         Ok(config.to_string())
     }
+}
+
+/// Puts `--tmpdir` first in `mysqld.extra`, where a user's own option overrides it. Values of a wrong
+/// type are left for the config parser to report.
+fn add_tmpdir_option(config: &mut Table) -> Option<()> {
+    let option = format!("--tmpdir={}/{MYSQLD_TMP_DIR}", config.get("dir")?.as_str()?);
+    let mysqld = config.get_mut("mysqld")?.as_table_mut()?;
+    let extra = mysqld.entry("extra").or_insert(Value::Array(Vec::new()));
+    extra.as_array_mut()?.insert(0, option.into());
+    Some(())
 }
 
 /// Returns the position of this host in the list, starting at 1. Domains are ignored.
@@ -133,6 +160,7 @@ mod tests {
             host_name: "DB-1".to_owned(),
             secrets_dir: "/a \"b\"".into(),
             buffer_pool: 256 << 20,
+            is_dual_stack: true,
             extra_config: "[mysqld]\nextra = ['--max-connections=5']".to_owned(),
         };
         let config = Config::parse(&settings.render().unwrap(), Path::new("/")).unwrap();
@@ -144,7 +172,9 @@ mod tests {
         );
         assert_eq!(config.secrets.parent(), Some(Path::new(GENERATED_DIR)));
         assert_eq!(config.mysqld.buffer_pool, 256 << 20);
-        assert_eq!(config.mysqld.extra, ["--max-connections=5"]);
+        let extra = ["--tmpdir=/var/lib/quorate/node/tmp", "--max-connections=5"];
+        assert_eq!(config.mysqld.extra, extra);
+        assert_eq!(config.listen.read_write.to_string(), "[::]:7010");
     }
 
     #[test]
