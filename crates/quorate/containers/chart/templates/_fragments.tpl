@@ -1,3 +1,5 @@
+{{- /* `helm upgrade --reuse-values` ignores the defaults of new values, so the templates must render without them. */}}
+
 {{- define "quorate.labels" -}}
 app.kubernetes.io/name: quorate
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
@@ -6,6 +8,16 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- define "quorate.nodeLabels" -}}
 {{ include "quorate.labels" . }}
 app.kubernetes.io/component: node
+{{- end }}
+
+{{/* The metadata of a pod. Takes the root context and the pod's component. */}}
+{{- define "quorate.podMetadata" -}}
+{{- $root := first . -}}
+{{- $own := include "quorate.labels" $root | fromYaml -}}
+labels: {{ merge (set $own "app.kubernetes.io/component" (last .)) ($root.Values.podLabels | default dict) | toJson }}
+{{- with $root.Values.podAnnotations }}
+annotations: {{ toJson . }}
+{{- end }}
 {{- end }}
 
 {{/* The comma-separated host names of the nodes. Pod 0 is node 1. */}}
@@ -29,6 +41,12 @@ enableServiceLinks: false
 imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
 nodeSelector: {{ toJson .Values.nodeSelector }}
 tolerations: {{ toJson .Values.tolerations }}
+{{- with .Values.priorityClassName }}
+priorityClassName: {{ quote . }}
+{{- end }}
+{{- with .Values.serviceAccountName }}
+serviceAccountName: {{ quote . }}
+{{- end }}
 securityContext:
   runAsNonRoot: true
   runAsUser: 999
@@ -40,6 +58,10 @@ securityContext:
 
 {{- define "quorate.container" -}}
 image: {{ required "set image to the Quorate image that you have built and pushed" .Values.image | quote }}
+{{ include "quorate.hardening" . }}
+{{- end }}
+
+{{- define "quorate.hardening" -}}
 terminationMessagePolicy: FallbackToLogsOnError
 securityContext:
   readOnlyRootFilesystem: true

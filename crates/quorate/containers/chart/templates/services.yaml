@@ -21,7 +21,9 @@ kind: Service
 metadata:
   name: {{ $.Release.Name }}-{{ . }}
   labels: {{- include "quorate.labels" $ | nindent 4 }}
+  annotations: {{ ($.Values.service).annotations | default dict | toJson }}
 spec:
+  type: {{ ($.Values.service).type | default "ClusterIP" | quote }}
   selector: {{- include "quorate.nodeLabels" $ | nindent 4 }}
   ports:
     - { name: mysql, port: 3306, targetPort: {{ . }} }

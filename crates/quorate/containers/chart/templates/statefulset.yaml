@@ -2,6 +2,10 @@
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name }}
 {{- $installed := index .metadata.annotations "quorate/nodes" }}
 {{- if ne (int $installed) (int $.Values.nodes) }}{{ fail (print "nodes cannot be changed after the installation: set it to " $installed) }}{{ end }}
+{{- $size := index .metadata.annotations "quorate/storage-size" }}
+{{- if and $size (ne $size (toString $.Values.storage.size)) }}
+{{- fail (print "Kubernetes cannot change storage.size in a StatefulSet: resize the claims, run `kubectl delete statefulset " $.Release.Name " --cascade=orphan`, and upgrade again") }}
+{{- end }}
 {{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
@@ -10,6 +14,7 @@ metadata:
   labels: {{- include "quorate.labels" . | nindent 4 }}
   annotations:
     quorate/nodes: {{ .Values.nodes | quote }}
+    quorate/storage-size: {{ .Values.storage.size | quote }}
 spec:
   serviceName: {{ .Release.Name }}-nodes
   replicas: {{ .Values.nodes }}
@@ -18,8 +23,7 @@ spec:
   selector:
     matchLabels: {{- include "quorate.nodeLabels" . | nindent 6 }}
   template:
-    metadata:
-      labels: {{- include "quorate.nodeLabels" . | nindent 8 }}
+    metadata: {{- include "quorate.podMetadata" (list . "node") | nindent 6 }}
     spec:
       {{- include "quorate.pod" . | nindent 6 }}
       terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds | default 2100 }}
@@ -47,6 +51,9 @@ spec:
             - name: MYSQL_ROOT_PASSWORD
               valueFrom:
                 secretKeyRef: { name: {{ include "quorate.authSecret" . }}, key: root-password, optional: true }
+            {{- range .Values.extraEnv }}
+            - {{ toJson . }}
+            {{- end }}
           ports:
             - { name: read-write, containerPort: 7010 }
             - { name: read-only, containerPort: 7011 }
@@ -68,10 +75,22 @@ spec:
             - { name: data, mountPath: /var/lib/quorate }
             - { name: tmp, mountPath: /tmp }
             - { name: secrets, mountPath: /etc/quorate/secrets, readOnly: true }
+            {{- if .Values.initScripts }}
+            - { name: init-scripts, mountPath: /docker-entrypoint-initdb.d, readOnly: true }
+            {{- end }}
+            {{- range .Values.extraVolumeMounts }}
+            - {{ toJson . }}
+            {{- end }}
       volumes:
         - { name: tmp, emptyDir: {} }
         - name: secrets
           secret: { secretName: {{ include "quorate.tlsSecret" . }}, defaultMode: 0440 }
+        {{- if .Values.initScripts }}
+        - { name: init-scripts, configMap: { name: {{ .Release.Name }}-init-scripts } }
+        {{- end }}
+        {{- range .Values.extraVolumes }}
+        - {{ toJson . }}
+        {{- end }}
   volumeClaimTemplates:
     - metadata: { name: data }
       spec: {{- include "quorate.claim" .Values.storage | nindent 8 }}
