@@ -182,8 +182,9 @@ async fn build_datadir(
     })
     .await??;
     let in_backup = plan.backup.manifest.guaranteed_gtids()?;
+    // The backup may already have some of them, if they were committed while it was taken.
     eprintln!(
-        "applying {} transactions",
+        "applying at most {} transactions",
         plan.required_gtids.difference(&in_backup).count()
     );
     let (plan, stages) = run_interruptible(move |_| {
