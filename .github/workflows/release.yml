@@ -37,7 +37,7 @@ jobs:
         id: build
         run: |
           crates/quorate/packaging/release
-          echo "version=$(target/x86_64-unknown-linux-gnu/release/quorate --version | cut -d ' ' -f 2)" >>"$GITHUB_OUTPUT"
+          echo "version=$(target/x86_64-unknown-linux-gnu/dist/quorate --version | cut -d ' ' -f 2)" >>"$GITHUB_OUTPUT"
       - uses: actions/upload-artifact@v4
         with:
           name: packages
