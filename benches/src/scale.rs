@@ -45,6 +45,9 @@ struct Args {
     /// Number of times to kill the primary's sidecar and mysqld.
     #[arg(long, default_value_t = 100)]
     failovers: usize,
+    /// Use TLS between the nodes, as an installed cluster does.
+    #[arg(long)]
+    tls: bool,
     /// Path of the `quorate` binary to measure [default: the version built into this benchmark].
     #[arg(long)]
     program: Option<PathBuf>,
@@ -71,6 +74,7 @@ async fn run_benchmark(args: &Args) -> anyhow::Result<()> {
         config: client_port_tls_config(&dir.path().join("certs"), &binary),
         mysqld_extra: vec![format!("--max-connections={connections}")],
         relays: false,
+        certs: args.tls,
         ..ClusterOptions::with_production_timing()
     };
     let mut cluster = Box::pin(Cluster::start("scale", &binary, options)).await;

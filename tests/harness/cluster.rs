@@ -343,12 +343,14 @@ impl Cluster {
     }
 
     fn address_args(&self, node: NodeId) -> Vec<String> {
-        if !self.options.machines {
-            return vec![format!("--addr=127.0.0.1:{}", self.node(node).ports.grpc)];
+        let mut args = vec![match self.options.machines {
+            true => format!("--addr={}:7013", Machines::host_name(node)),
+            false => format!("--addr=127.0.0.1:{}", self.node(node).ports.grpc),
+        }];
+        if self.options.machines || self.options.certs {
+            args.push(format!("--certs={}", self.layout().certs_dir().display()));
         }
-        let certs = self.layout().certs_dir();
-        let address = format!("--addr={}:7013", Machines::host_name(node));
-        vec![address, format!("--certs={}", certs.display())]
+        args
     }
 
     /// Returns the diagnostics for a failed test: the CPU steal time, and each node's state and
