@@ -40,7 +40,7 @@ use crate::verify::VerifyArgs;
 /// To try it, run `quorate demo`, which starts three nodes on this machine, each with its own MySQL
 /// server.
 #[derive(Debug, Parser)]
-#[command(name = "quorate", version, arg_required_else_help = true)]
+#[command(name = "quorate", version = env!("QUORATE_VERSION_AND_COMMIT"), arg_required_else_help = true)]
 pub(crate) struct Args {
     #[command(subcommand)]
     pub(crate) command: Command,

@@ -80,7 +80,7 @@ pub(super) fn describe_versions() -> String {
     let system = lines.find_map(|line| line.strip_prefix("PRETTY_NAME="));
     format!(
         "quorate: {}\nhost: {}\nsystem: {}\nkernel: {} {}\n",
-        env!("CARGO_PKG_VERSION"),
+        env!("QUORATE_VERSION_AND_COMMIT"),
         host_name(),
         system.unwrap_or("unknown").trim_matches('"'),
         kernel.trim(),
