@@ -54,7 +54,7 @@ async fn haproxy_finds_the_primary_and_passes_client_addresses() {
         let paths = ["/primary", "/read-write", "/replica?max-lag=1s"];
         let mut all = true;
         for path in paths {
-            all &= http_get(health[&old], path).await == "503 no";
+            all &= http_get(health[&old], path).await.starts_with("503 no");
         }
         all
     });

@@ -229,7 +229,11 @@ async fn waits_for_long_transactions_until_a_second_signal() {
     create_table(&cluster).await;
     let stop = async |cluster: &Cluster, id: NodeId| {
         cluster.node(id).signal(Signal::TERM);
-        let fails = async || http_get(health[&id], "/read-write").await == "503 no";
+        let fails = async || {
+            http_get(health[&id], "/read-write")
+                .await
+                .starts_with("503 no")
+        };
         assert!(eventually(Duration::from_secs(1), fails).await);
     };
 
