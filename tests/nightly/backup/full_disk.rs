@@ -31,8 +31,6 @@ async fn oldest_backups_make_room() {
     let archiver = Archiver::start(BINARY, &cluster, &store);
     let dir = store.display().to_string();
     let create = |flags: &[&str]| {
-        // A backup is named after its second.
-        std::thread::sleep(Duration::from_secs(1));
         let mut command = Command::new(BINARY);
         command.args(["backup", "create", &dir, "--keep", "9"]);
         let status = command.args(flags).args(cluster.connection_args()).status();

@@ -12,7 +12,7 @@ use quorate_client::output::interrupt::InterruptListener;
 use quorate_client::output::json::OutputArgs;
 use quorate_client::output::time::now;
 use quorate_types::parse_duration;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::create::{self, BackupCreateArgs};
 use super::retention::RetentionPolicy;
@@ -63,46 +63,88 @@ fn parse_interval(text: &str) -> Result<Duration, ParseIntervalError> {
     interval.ok_or(ParseIntervalError)
 }
 
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ScheduledJob {
     Backup,
     TrialRestore,
 }
 
-pub(super) async fn run(args: &ScheduleArgs) -> anyhow::Result<()> {
-    let mut interrupt = InterruptListener::new()?;
-    let mut retry_delay = RETRY_DELAY_MIN;
-    loop {
-        // A job notices the signal itself, and cleans up before it returns.
-        let delay = match run_due_job(args).await {
-            Ok(job) => {
-                retry_delay = RETRY_DELAY_MIN;
-                // A trial restore may be due after a backup.
-                match job {
-                    Some(ScheduledJob::Backup) if args.verify_every.is_some() => RETRY_DELAY_MIN,
-                    _ => POLL_INTERVAL,
-                }
-            }
-            Err(error) => {
-                eprintln!("quorate: {error:#}");
-                retry_delay = (retry_delay * 2).min(RETRY_DELAY_MAX);
-                retry_delay
-            }
+/// Decides when to look for the next job. A failing trial restore has its own delay, so that it delays no backup.
+#[derive(Debug, Default)]
+struct Pacing {
+    failures: u32,
+    failed_trials: u32,
+    /// A wrong clock can make a backup due again at once.
+    next_backup_at: Option<Instant>,
+    next_trial_at: Option<Instant>,
+}
+
+impl Pacing {
+    fn allows(&self, job: ScheduledJob) -> bool {
+        let next_at = match job {
+            ScheduledJob::Backup => self.next_backup_at,
+            ScheduledJob::TrialRestore => self.next_trial_at,
         };
-        tokio::select! {
-            biased;
-            () = interrupt.recv() => return Ok(()),
-            () = sleep(delay) => {}
+        next_at.is_none_or(|at| at <= Instant::now())
+    }
+
+    /// Records the result of an attempt, which has no job if none was due or the check failed. Returns the pause after it.
+    fn record(&mut self, job: Option<ScheduledJob>, has_failed: bool) -> Duration {
+        let failures = match job {
+            Some(ScheduledJob::TrialRestore) => &mut self.failed_trials,
+            _ => &mut self.failures,
+        };
+        *failures = if has_failed {
+            failures.saturating_add(1)
+        } else {
+            0
+        };
+        let delay = (RETRY_DELAY_MIN * 2u32.saturating_pow(*failures)).min(RETRY_DELAY_MAX);
+        match (job, has_failed) {
+            (Some(ScheduledJob::TrialRestore), true) => {
+                self.next_trial_at = Some(Instant::now() + delay);
+                delay.min(POLL_INTERVAL)
+            }
+            (Some(ScheduledJob::Backup), false) => {
+                self.next_backup_at = Some(Instant::now() + POLL_INTERVAL);
+                // A trial restore may be due now.
+                RETRY_DELAY_MIN
+            }
+            (_, true) => delay,
+            (_, false) => POLL_INTERVAL,
         }
     }
 }
 
-async fn run_due_job(args: &ScheduleArgs) -> anyhow::Result<Option<ScheduledJob>> {
+pub(super) async fn run(args: &ScheduleArgs) -> anyhow::Result<()> {
+    let mut interrupt = InterruptListener::new()?;
+    let mut pacing = Pacing::default();
+    loop {
+        let (job, result) = match fetch_due_job(args).await {
+            // A job notices the signal itself, and cleans up before it returns.
+            Ok(Some(job)) if pacing.allows(job) => (Some(job), run_job(args, job).await),
+            checked => (None, checked.map(drop)),
+        };
+        if let Err(error) = &result {
+            eprintln!("quorate: {error:#}");
+        }
+        tokio::select! {
+            biased;
+            () = interrupt.recv() => return Ok(()),
+            () = sleep(pacing.record(job, result.is_err())) => {}
+        }
+    }
+}
+
+async fn fetch_due_job(args: &ScheduleArgs) -> anyhow::Result<Option<ScheduledJob>> {
     let cluster = args.nodes.fetch_status().await?.status.cluster;
-    let job = find_due_job(args, &cluster_dir(&args.dir, &cluster), now())?;
+    find_due_job(args, &cluster_dir(&args.dir, &cluster), now())
+}
+
+async fn run_job(args: &ScheduleArgs, job: ScheduledJob) -> anyhow::Result<()> {
     let (dir, nodes, output) = (args.dir.clone(), args.nodes.clone(), OutputArgs::default());
     match job {
-        Some(ScheduledJob::Backup) => {
+        ScheduledJob::Backup => {
             let args = BackupCreateArgs {
                 dir,
                 nodes,
@@ -114,7 +156,7 @@ async fn run_due_job(args: &ScheduleArgs) -> anyhow::Result<Option<ScheduledJob>
             };
             create::run(&args).await?;
         }
-        Some(ScheduledJob::TrialRestore) => {
+        ScheduledJob::TrialRestore => {
             let args = VerifyArgs {
                 dir,
                 nodes,
@@ -124,9 +166,8 @@ async fn run_due_job(args: &ScheduleArgs) -> anyhow::Result<Option<ScheduledJob>
             };
             verify::run(&args).await?;
         }
-        None => {}
     }
-    Ok(job)
+    Ok(())
 }
 
 /// `dir` is the cluster's directory, which may not exist.
@@ -169,6 +210,22 @@ mod tests {
     struct TestCommand {
         #[command(flatten)]
         args: ScheduleArgs,
+    }
+
+    #[test]
+    fn failing_trial_restore_delays_only_itself() {
+        let mut pacing = Pacing::default();
+        assert!((0..40).all(|_| pacing.record(Some(TrialRestore), true) <= POLL_INTERVAL));
+        assert_eq!(pacing.record(None, false), POLL_INTERVAL);
+        assert!(pacing.allows(Backup) && !pacing.allows(TrialRestore));
+
+        let delays: Vec<_> = (0..40).map(|_| pacing.record(Some(Backup), true)).collect();
+        assert_eq!(
+            [delays[0], delays[39]],
+            [RETRY_DELAY_MIN * 2, RETRY_DELAY_MAX]
+        );
+        assert_eq!(pacing.record(Some(Backup), false), RETRY_DELAY_MIN);
+        assert!(!pacing.allows(Backup));
     }
 
     #[test]

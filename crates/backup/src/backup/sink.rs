@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
+use chrono::TimeDelta;
 use quorate_client::files::access::{OWNER_ONLY_MODE, create_private_dir};
 use quorate_mysqld::{FileLock, sync_dir};
 use quorate_storage::free_bytes;
@@ -151,10 +152,15 @@ impl BackupSink for DirectorySink {
         for path in dirs.chain([PathBuf::from(DATA_DIR)]) {
             sync(&self.partial.join(path))?;
         }
-        let text = serde_json::to_vec_pretty(manifest)?;
+        // A backup is named after the second of its end. A later end is safe: it only rules out earlier restore targets.
+        let mut manifest = manifest.clone();
+        while self.dir.join(backup_name(&manifest)).exists() {
+            manifest.ended += TimeDelta::seconds(1);
+        }
+        let text = serde_json::to_vec_pretty(&manifest)?;
         quorate_mysqld::replace_file(&self.partial, MANIFEST_FILE, "manifest.new", &text)
             .context("failed to write the backup manifest")?;
-        let target = self.dir.join(backup_name(manifest));
+        let target = self.dir.join(backup_name(&manifest));
         std::fs::rename(&self.partial, &target).with_context(|| {
             format!(
                 "failed to rename the completed backup to {}",
@@ -329,6 +335,16 @@ mod tests {
         assert_eq!(
             manifest.verify_files(&list_backups()[0].dir, &false.into(), |_| ()),
             [""; 0]
+        );
+        write().finish(&manifest).unwrap();
+        let are_prunable: Vec<_> = list_backups()
+            .iter()
+            .map(crate::store::StoredBackup::has_original_name)
+            .collect();
+        assert_eq!(
+            are_prunable,
+            [true, true],
+            "two backups may end in one second"
         );
         assert!(
             open(u64::MAX).is_err(),
