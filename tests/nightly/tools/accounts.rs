@@ -59,6 +59,13 @@ async fn full_server_keeps_its_pool_and_admits_administrators() {
     log_in(port, "dba")
         .await
         .expect("the administrator was refused");
+    // A replica keeps room only for the sessions that the primary has reported to it.
+    let is_reported = eventually(TIMEOUT, async || {
+        let statuses = testbed.cluster.statuses().await;
+        let mut primaries = statuses.values().map(|status| status.node(NodeId(1)));
+        statuses.len() == 3 && primaries.all(|primary| primary["connections"] == 40)
+    });
+    assert!(is_reported.await);
 
     let mut newcomers = JoinSet::new();
     for _ in 0..4 {

@@ -19,6 +19,7 @@ use std::sync::Arc;
 
 use quorate_mysqld::Host;
 use quorate_net::Net;
+use quorate_proxy::RoleWatch;
 use tokio::sync::Mutex;
 
 use self::runner::CheckRunner;
@@ -37,6 +38,9 @@ pub(crate) fn start<N: Net, H: Host>(
         checks.spawn(binlog_space::BinlogSpaceCheck::default());
     }
     checks.spawn(service_health::ServiceHealthCheck::default());
+    let limiter = server.client_sessions.limiter.clone();
+    let follow_primary = limiter.follow_primary(context.node(), context.serving.view());
+    checks.tasks.spawn(follow_primary);
     checks.spawn(closed_binlogs::ClosedBinlogCheck::default());
     checks.spawn(unlogged_sessions::UnloggedWriteCheck::default());
     checks.spawn(health_monitor::HealthMonitor::new(context, server, state));

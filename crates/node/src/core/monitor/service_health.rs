@@ -16,7 +16,7 @@ use quorate_role::{MysqldLifecycleState, RoleInput};
 use quorate_types::{NodeId, ServiceHealth};
 use tokio::time::Instant;
 
-use self::connections::{ConnectionWatch, expect_sessions_of_primary};
+use self::connections::ConnectionWatch;
 use self::handover::{HandoverPolicy, LeaderSituation};
 use self::stall::{CommitObstacle, CommitPathSample, CommitStallDetector};
 use self::sync_window::SyncWindow;
@@ -60,9 +60,7 @@ impl<N: Net, H: Host> PeriodicCheck<N, H> for ServiceHealthCheck {
         let obstacle = stall.map(|stall| stall.obstacle);
         self.log_change(context, obstacle);
 
-        let limiter = &run.server.client_sessions.limiter;
-        expect_sessions_of_primary(context, limiter);
-        let server = limiter.usage();
+        let server = run.server.client_sessions.limiter.usage();
         let unresponsive = (*context.shared.unresponsive.borrow()).then(|| UNRESPONSIVE.to_owned());
         let commit_problem = obstacle.map(|obstacle| obstacle.describe(&context.config));
         let login_problem = (self.connections.observe(context, &server, now))

@@ -8,7 +8,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quorate_proxy::ConnectionClass;
-use tokio::time::{Instant, sleep};
+use quorate_types::{ClusterView, NodeId, Role};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::connection_counter::{ConnectionCounter, ConnectionSlot, ConnectionUsage};
 use crate::core::server::variables::ServerVariables;
@@ -78,8 +80,34 @@ impl ConnectionLimiter {
         }
     }
 
-    /// Records the number of connections that the primary, which is another node, currently reports.
-    pub(crate) fn on_primary_report(&self, count: usize) {
+    /// Follows the number of connections of the primary, whose sessions would migrate to the server of node `own`.
+    pub(crate) async fn follow_primary(
+        self,
+        own: NodeId,
+        mut views: watch::Receiver<Arc<ClusterView>>,
+    ) {
+        let record = |count: Option<usize>| {
+            if let Some(count) = count {
+                self.on_primary_report(count);
+            }
+        };
+        loop {
+            let view = views.borrow_and_update().clone();
+            let other = view.primary.filter(|primary| *primary != own);
+            let report = other.and_then(|primary| view.nodes.get(&primary));
+            let report = report.filter(|report| report.role == Role::Primary);
+            let count = report.map(|report| report.service.connections as usize);
+            record(count);
+            // A peak must expire even if the view stays the same.
+            if let Ok(Err(_closed)) = timeout(PEAK_MEMORY, views.changed()).await {
+                return;
+            }
+            // The count held until now, which is when its memory begins.
+            record(count);
+        }
+    }
+
+    fn on_primary_report(&self, count: usize) {
         let mut expected = lock(&self.expected);
         let is_recent = expected
             .reported_at
@@ -126,6 +154,7 @@ mod tests {
     use futures_util::FutureExt;
 
     use super::*;
+    use crate::testing::{cluster, node};
 
     fn limiter(max_connections: &str) -> ConnectionLimiter {
         let variables = ServerVariables::default();
@@ -144,6 +173,27 @@ mod tests {
         assert!(limiter.reserve(Administrator).await.is_none());
         drop(first);
         assert!(limiter.reserve(New).await.is_some());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn peak_is_remembered_from_when_it_ended() {
+        let view = |connections| {
+            let mut primary = node(Role::Primary, true);
+            primary.service.connections = connections;
+            let mut view = cluster([primary]);
+            view.primary = Some(NodeId(1));
+            Arc::new(view)
+        };
+        let (limiter, (views, receiver)) = (limiter("100"), watch::channel(view(40)));
+        tokio::spawn(limiter.clone().follow_primary(NodeId(2), receiver));
+        sleep(PEAK_MEMORY * 9 / 10).await;
+        views.send(view(0)).unwrap();
+        sleep(PEAK_MEMORY / 2).await;
+        views.send(view(1)).unwrap();
+        sleep(POLL_INTERVAL).await;
+        assert_eq!(lock(&limiter.expected).count, 40);
+        sleep(PEAK_MEMORY).await;
+        assert_eq!(lock(&limiter.expected).count, 1);
     }
 
     #[tokio::test(start_paused = true)]

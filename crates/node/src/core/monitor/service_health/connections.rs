@@ -2,12 +2,10 @@
 
 use std::time::Duration;
 
-use quorate_types::Role;
 use tokio::time::Instant;
 
 use crate::connection_counter::ConnectionUsage;
 use crate::core::context::NodeContext;
-use crate::core::server::connection_limit::ConnectionLimiter;
 
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -50,15 +48,5 @@ impl ConnectionWatch {
             )),
             (None, None) => None,
         }
-    }
-}
-
-/// Passes the primary's number of sessions to the limiter, because they would migrate to this server in a failover.
-pub(super) fn expect_sessions_of_primary(context: &NodeContext, limiter: &ConnectionLimiter) {
-    let view = context.cluster_view();
-    let other = view.primary.filter(|primary| *primary != context.node());
-    let report = other.and_then(|primary| view.nodes.get(&primary));
-    if let Some(report) = report.filter(|report| report.role == Role::Primary) {
-        limiter.on_primary_report(report.service.connections as usize);
     }
 }
