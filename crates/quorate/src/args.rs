@@ -79,9 +79,9 @@ pub(crate) enum Command {
     Check(CheckArgs),
     /// Check that the tables on all replicas match the primary.
     ///
-    /// Tables are compared one at a time, each at a single position in the log. Writes to a table
-    /// are blocked for at most one second, until every server has taken a snapshot. The exit code
-    /// is 1 if a table differs or could not be compared.
+    /// Tables are compared one at a time, in key ranges, each at a single position in the log. No
+    /// table is locked, but commits pause briefly for each range. The exit code is 1 if a table
+    /// differs or could not be compared.
     Verify(VerifyArgs),
     /// Inspect and export binlogs.
     #[command(subcommand)]

@@ -54,7 +54,10 @@ async fn haproxy_finds_the_primary_and_passes_client_addresses() {
         let paths = ["/primary", "/read-write", "/replica?max-lag=1s"];
         let mut all = true;
         for path in paths {
-            all &= http_get(health[&old], path).await.starts_with("503 no");
+            let response = http_get(health[&old], path).await;
+            // Only the checks of a port name their cause, in a second line.
+            let lines = if path == "/read-write" { 2 } else { 1 };
+            all &= response.starts_with("503 no") && response.lines().count() == lines;
         }
         all
     });

@@ -232,7 +232,7 @@ async fn waits_for_long_transactions_until_a_second_signal() {
         let fails = async || {
             http_get(health[&id], "/read-write")
                 .await
-                .starts_with("503 no")
+                .starts_with("503 no\nthis node is shutting down")
         };
         assert!(eventually(Duration::from_secs(1), fails).await);
     };

@@ -88,7 +88,7 @@ async fn create(
     if !root.has_time_zones().await? {
         run_shell_step("load_time_zones", config).await?;
     }
-    // As in MySQL's image, the scripts never run on existing data.
+    // The scripts never run on existing data, as in MySQL's image.
     if has_scripts && !root.has_application_tables().await? {
         run_shell_step("check_scripts", config).await?;
         root.commit_marker(InitializationMarker::ScriptsStarted)
