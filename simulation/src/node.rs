@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate_config::{Config, Secrets};
 use quorate_consensus::LogWriterExecutionMode;
 use quorate_mysqld::{CAPTURE_USER, CLONE_USER, CONTROL_USER, FEED_USER};
-use quorate_node::{CaptureOptions, Node, NodeDependencies, NodeFailure};
+use quorate_node::{CaptureOptions, Node, NodeDependencies, NodeFailure, NodeRuntimes};
 use quorate_types::{NodeId, error_chain};
 
 use crate::mysqld::binlog::VERSION;
@@ -160,7 +160,7 @@ async fn start(world: &SharedSimulationState, node: NodeId) -> Result<Node, Erro
         host: SimulatedHost::new(&machine),
         open_log: Box::new(move || Ok(disk)),
         exec: LogWriterExecutionMode::Task,
-        raft: tokio::runtime::Handle::current(),
+        runtimes: NodeRuntimes::current(),
         seed: Random::new(seed ^ node.0 << 32 ^ starts).next_u64(),
         settings,
         server_version: VERSION.to_owned(),

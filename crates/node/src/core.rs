@@ -20,6 +20,7 @@ pub(crate) mod leadership;
 pub(crate) mod log;
 pub(crate) mod monitor;
 pub(crate) mod peers;
+pub(crate) mod runtimes;
 pub(crate) mod server;
 pub(crate) mod serving_state;
 pub(crate) mod shared_state;

@@ -43,6 +43,7 @@ mod wiring;
 
 pub use crate::core::identity::{IdentityError, RaftDirIdentity};
 pub use crate::core::peers::clients::{AdminConnection, admin_client, fetch_report};
+pub use crate::core::runtimes::NodeRuntimes;
 pub use crate::core::start::cluster_id::BootstrapError;
 pub use crate::core::start::error::StartError;
 pub use crate::core::start::existing_data::BootstrapFromDatadirError;

@@ -90,7 +90,7 @@ impl Node {
                 roles: context.serving.clone(),
             },
             components,
-            raft: context.raft_runtime.clone(),
+            raft: context.runtimes.raft.clone(),
             pid_file,
             id: context.node(),
             tls: context.tls.clone(),
@@ -113,7 +113,8 @@ impl Node {
         let mut random = SplitMix64::new(parts.seed);
         let mut disk = (parts.open_log)().map_err(StartError::Log)?;
         let mut identity = count_start(&config, &mut disk, &mut random)?;
-        let mut listeners = bind(&parts.net, &parts.raft, &config, parts.sessions_max).await?;
+        let runtime = &parts.runtimes.raft;
+        let mut listeners = bind(&parts.net, runtime, &config, parts.sessions_max).await?;
         let pid_file = write_pid_file(config.pid_file())?;
         let data = ExistingDatadir {
             net: &parts.net,
@@ -131,7 +132,7 @@ impl Node {
         let address_book = AddressBook::new(config.clone());
         let raft =
             raft::consensus_config(&config, &identity, tls.as_ref(), &address_book, parts.exec);
-        let started = raft::start(raft, &parts.net, disk, &parts.raft, &mut registry);
+        let started = raft::start(raft, &parts.net, disk, runtime, &mut registry);
         let (consensus, raft_rpc) = started.await?;
         address_book.track_members(consensus.applied_state());
         let (handles, inputs) = CoreHandles::new(consensus);
@@ -146,7 +147,7 @@ impl Node {
             participation: LocalMembershipFlags::default(),
             secrets: secrets.clone(),
             server_version: parts.server_version.clone(),
-            raft_runtime: parts.raft,
+            runtimes: parts.runtimes,
             capture: parts.capture,
             disk_probe: parts.disk_probe,
             port_sessions: listeners.sessions.clone(),
@@ -164,13 +165,8 @@ impl Node {
             raft: handles.reader(),
             role_requests: handles.requests(),
         });
-        let finish = finish_bootstrap(
-            &context,
-            &handles.consensus,
-            &data,
-            bootstrap,
-            &mut listeners,
-        );
+        let consensus = &handles.consensus;
+        let finish = finish_bootstrap(&context, consensus, &data, bootstrap, &mut listeners);
         Box::pin(finish).await?;
         let server = MysqldDependencies::new(parts.net, parts.host, parts.settings);
         let running = start_components(

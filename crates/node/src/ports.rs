@@ -183,7 +183,7 @@ pub(crate) fn start_gate<N: Net, H: Host>(
         throttle: throttle.clone(),
         metrics: context.metrics.ports.clone(),
     });
-    tasks.spawn(gate.run(listener));
+    tasks.spawn_on(&context.runtimes.sessions, gate.run(listener));
     let (clock, pace) = (context.clock.clone(), server.feed_pace.clone());
     tasks.spawn(hurry_feed_for_readers(handle.clone(), pace, clock));
     handle
@@ -244,9 +244,12 @@ pub(crate) fn start_proxy<N: Net>(
         metrics: context.metrics.ports.clone(),
     });
     if let Some(split) = ports.split {
-        tasks.spawn(proxy.clone().run_split(split));
+        tasks.spawn_on(&context.runtimes.sessions, proxy.clone().run_split(split));
     }
-    tasks.spawn(proxy.run(ports.read_write, ports.read_only));
+    tasks.spawn_on(
+        &context.runtimes.sessions,
+        proxy.run(ports.read_write, ports.read_only),
+    );
     if context.reception.keeps_sessions {
         tasks.spawn(password_cache::sync_passwords(
             context.clone(),

@@ -2,6 +2,7 @@
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
 /// The background tasks of a node, which are all aborted when this is dropped. Each future is
@@ -11,7 +12,15 @@ pub(crate) struct BackgroundTasks(pub(crate) JoinSet<()>);
 
 impl BackgroundTasks {
     pub(crate) fn spawn(&mut self, task: impl Future<Output = ()> + Send + 'static) {
+        self.spawn_on(&Handle::current(), task);
+    }
+
+    pub(crate) fn spawn_on(
+        &mut self,
+        runtime: &Handle,
+        task: impl Future<Output = ()> + Send + 'static,
+    ) {
         let task: BoxFuture<'static, ()> = task.boxed();
-        self.0.spawn(task);
+        self.0.spawn_on(task, runtime);
     }
 }

@@ -151,7 +151,7 @@ pub(crate) fn start_components<N: Net, H: Host>(
             follow,
         },
     };
-    let (tls, runtime) = (context.tls.clone(), &context.raft_runtime);
+    let (tls, runtime) = (context.tls.clone(), &context.runtimes.raft);
     let grpc = GrpcServer::start(raft_service, admin, listeners.grpc, tls, runtime);
     announce::start(context, &server.net, listeners.health, tasks);
     serve_http(context, listeners.http, status, registry, tasks);

@@ -192,7 +192,7 @@ impl TlsCertificateSource<'_> {
                 }
             }
             Self::Mysqld(sessions) => {
-                let tls = sessions.load_server_tls().inspect_err(|error| {
+                let tls = sessions.load_server_tls().await.inspect_err(|error| {
                     tracing::warn!(%error, "failed to load mysqld's certificate; TLS clients \
                          cannot open read-only sessions on the primary");
                 })?;

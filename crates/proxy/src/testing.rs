@@ -491,8 +491,8 @@ impl MysqldSessionControl for FakeSessions {
         ready(until.is_some_and(|until| Instant::now() < until)).boxed()
     }
 
-    fn load_server_tls(&self) -> Result<TlsInterceptor> {
-        self.tls.clone().ok_or(ErrorKind::Unsupported.into())
+    fn load_server_tls(&self) -> BoxFuture<'_, Result<TlsInterceptor>> {
+        ready(self.tls.clone().ok_or(ErrorKind::Unsupported.into())).boxed()
     }
 }
 

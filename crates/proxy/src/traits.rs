@@ -376,5 +376,5 @@ pub trait MysqldSessionControl: Send + Sync + 'static {
     ///
     /// # Errors
     /// Fails if mysqld has no certificate, or if it cannot be read.
-    fn load_server_tls(&self) -> std::io::Result<TlsInterceptor>;
+    fn load_server_tls(&self) -> BoxFuture<'_, std::io::Result<TlsInterceptor>>;
 }

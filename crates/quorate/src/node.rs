@@ -18,9 +18,9 @@ use quorate_client::files::access;
 use quorate_config::{Config, Secrets};
 use quorate_net::TokioNet;
 use quorate_node::telemetry::{self, LogFormat, LogWriterGuard};
-use quorate_node::{Node, find_log_corruption, wait_for_primary_elsewhere};
+use quorate_node::{Node, NodeRuntimes, find_log_corruption, wait_for_primary_elsewhere};
 use quorate_types::NodeId;
-use tokio::runtime::{Builder, Handle};
+use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::machine::open_files;
@@ -116,11 +116,8 @@ fn run_node(args: &NodeArgs, log_format: LogFormat) -> anyhow::Result<()> {
     }
     open_files::raise_limit();
     warn_about_host(&config);
-    let main = Builder::new_multi_thread()
-        .worker_threads(worker_threads())
-        .enable_all()
-        .thread_name("quorate")
-        .build()?;
+    let main = start_runtime("quorate")?;
+    let sessions = start_runtime("sessions")?;
     if args.own_session {
         // This fails if the process is already a process group leader, which means that a service
         // manager or a shell has already isolated it.
@@ -137,7 +134,11 @@ fn run_node(args: &NodeArgs, log_format: LogFormat) -> anyhow::Result<()> {
     // A handover that is stuck gives up only after another drain timeout.
     let stop_time =
         config.timing.shutdown_notice + config.timing.shutdown_drain * 2 + SERVER_STOP_TIME;
-    let start = start(config, secrets, args.bootstrap, &raft.handle);
+    let runtimes = NodeRuntimes {
+        raft: raft.handle.clone(),
+        sessions: sessions.handle().clone(),
+    };
+    let start = start(config, secrets, args.bootstrap, &runtimes);
     let start = async {
         match container {
             Some(container) => Box::pin(container.start(start)).await,
@@ -145,6 +146,7 @@ fn run_node(args: &NodeArgs, log_format: LogFormat) -> anyhow::Result<()> {
         }
     };
     let exit = main.block_on(serve(id, start, &reload, stop_time));
+    sessions.shutdown_timeout(SHUTDOWN_TIMEOUT);
     raft.stop();
     main.shutdown_timeout(SHUTDOWN_TIMEOUT);
     if has_json_log_file && let Err(error) = &exit {
@@ -175,12 +177,15 @@ fn warn_about_host(config: &Config) {
     }
 }
 
-/// Returns the number of worker threads that serve clients and replicas: half of the CPUs. The rest
-/// are left to mysqld, and more workers would add overhead, because each woken worker wakes another
-/// to look for work.
-fn worker_threads() -> usize {
+/// Starts a runtime with half as many workers as there are CPUs. The rest are left to mysqld, and more workers would add
+/// overhead, because each woken worker wakes another to look for work.
+fn start_runtime(thread_name: &str) -> std::io::Result<Runtime> {
     let processors = std::thread::available_parallelism().map_or(1, usize::from);
-    processors.div_ceil(2)
+    Builder::new_multi_thread()
+        .worker_threads(processors.div_ceil(2))
+        .enable_all()
+        .thread_name(thread_name)
+        .build()
 }
 
 /// Raises the scheduling priority of this process's session. With `sched_autogroup_enabled`, Linux
@@ -373,11 +378,11 @@ async fn start(
     config: Config,
     secrets: Secrets,
     bootstrap: bool,
-    raft: &Handle,
+    runtimes: &NodeRuntimes,
 ) -> anyhow::Result<Node> {
     let parts = match config.witness {
-        true => witness_parts(&config, raft)?,
-        false => server_parts(&config, raft).await?,
+        true => witness_parts(&config, runtimes)?,
+        false => server_parts(&config, runtimes).await?,
     };
     let started = Box::pin(Node::start(config.clone(), secrets, parts, bootstrap)).await;
     if let Err(error) = &started

@@ -15,10 +15,9 @@ use quorate_client::cluster::address::NodeAddressArgs;
 use quorate_client::cluster::admin;
 use quorate_client::output::json::OutputArgs;
 use quorate_config::Config;
-use quorate_node::force_new_cluster;
+use quorate_node::{NodeRuntimes, force_new_cluster};
 use quorate_wire::v1::{AcceptErrantReply, AcceptErrantRequest};
 use report::{DisasterRecoveryReport, ErrantGtidRecoveryReport, ForceNewClusterReport};
-use tokio::runtime::Handle;
 use tokio::time::timeout;
 
 use crate::machine::parts::server_parts;
@@ -176,7 +175,7 @@ async fn send_accept_errant(
 async fn run_force_new_cluster(config: &Path, args: &RecoverArgs) -> anyhow::Result<()> {
     let config = Config::load(config)?;
     eprintln!("{NEW_CLUSTER_WARNING}\n");
-    let parts = server_parts(&config, &Handle::current()).await?;
+    let parts = server_parts(&config, &NodeRuntimes::current()).await?;
     let confirmed = args.confirm_others_lost;
     let forced = force_new_cluster(&config, parts, confirmed).await?;
     let report = ForceNewClusterReport::new(config.node, &forced, confirmed);

@@ -12,7 +12,6 @@ use quorate_replication::{CaptureOptions, SemiSyncAckDelay};
 use quorate_role::{MysqldLifecycleState, RoleInput};
 use quorate_types::{ClusterId, ClusterView, Epoch, GtidSet, Members, NodeId, SplitMix64};
 use serde::Serialize;
-use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
 use crate::clock::Clock;
@@ -22,6 +21,7 @@ use crate::core::identity::RaftDirIdentity;
 use crate::core::peers::addresses::AddressBook;
 use crate::core::peers::clients::PeerClients;
 use crate::core::peers::participation::LocalMembershipFlags;
+use crate::core::runtimes::NodeRuntimes;
 use crate::core::serving_state::ClientAdmissionState;
 use crate::core::shared_state::NodeStatusChannels;
 use crate::history::facts::BackupTimeAndVersionStore;
@@ -41,9 +41,7 @@ pub(crate) struct NodeContext {
     pub(crate) server_version: String,
     pub(crate) clock: Clock,
     pub(crate) random: SplitMix64,
-    /// The runtime for Raft, requests from Raft peers, and capture. Sharing one runtime means that
-    /// a commit wakes no other thread between capture and Raft.
-    pub(crate) raft_runtime: Handle,
+    pub(crate) runtimes: NodeRuntimes,
     pub(crate) capture: CaptureOptions,
     /// The file on mysqld's disk that the disk probe rewrites periodically. `None` disables the
     /// probe.

@@ -14,9 +14,8 @@ use quorate_mysqld::{
     Severity, TemplateDatadir, check_apparmor, default_cache, prepare_seed_with,
 };
 use quorate_net::TokioNet;
-use quorate_node::NodeDependencies;
+use quorate_node::{NodeDependencies, NodeRuntimes};
 use quorate_storage::{SledDisk, SledOptions};
-use tokio::runtime::Handle;
 
 use crate::machine::{open_files, peer_mysql};
 
@@ -39,11 +38,11 @@ pub(crate) fn check_initial_copy(config: &Config) -> Option<PreflightFinding> {
 /// Builds the components of a witness: the real network and disk, but no mysqld.
 pub(crate) fn witness_parts(
     config: &Config,
-    raft: &Handle,
+    runtimes: &NodeRuntimes,
 ) -> anyhow::Result<NodeDependencies<TokioNet, LocalMysqldManager, SledDisk>> {
     let host = LocalMysqldManager::without_server(&config.dir);
     let settings = MysqldSettings::new(server_id(config), 0, config.mysqld.socket.clone());
-    let parts = assemble_parts(config, raft, host, settings, String::new())?;
+    let parts = assemble_parts(config, runtimes, host, settings, String::new())?;
     Ok(NodeDependencies {
         disk_probe: None,
         ..parts
@@ -81,7 +80,7 @@ pub(crate) fn host(
 /// Builds the components of a node that runs mysqld, downloading MySQL first if necessary.
 pub(crate) async fn server_parts(
     config: &Config,
-    raft: &Handle,
+    runtimes: &NodeRuntimes,
 ) -> anyhow::Result<NodeDependencies<TokioNet, LocalMysqldManager, SledDisk>> {
     let cache = default_cache();
     let search = find_options(config);
@@ -94,12 +93,12 @@ pub(crate) async fn server_parts(
     })?;
     let server_version = installation.version.to_string();
     let host = host(config, with_keyring(config, installation).await?, seed)?;
-    assemble_parts(config, raft, host, settings, server_version)
+    assemble_parts(config, runtimes, host, settings, server_version)
 }
 
 fn assemble_parts(
     config: &Config,
-    raft: &Handle,
+    runtimes: &NodeRuntimes,
     host: LocalMysqldManager,
     settings: MysqldSettings,
     server_version: String,
@@ -118,7 +117,7 @@ fn assemble_parts(
         host,
         open_log: Box::new(move || SledDisk::open(&raft_dir, &options)),
         exec: quorate_consensus::LogWriterExecutionMode::WriterThread,
-        raft: raft.clone(),
+        runtimes: runtimes.clone(),
         seed: random_seed()?,
         settings,
         server_version,

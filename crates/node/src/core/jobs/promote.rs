@@ -162,7 +162,7 @@ impl<N: Net, H: Host> JobRunner<N, H> {
     ) -> impl Future<Output = Result<ReplicaConnection, JobError>> + use<N, H> {
         let (server_id, server_uuid) = self.capture_identity();
         let (net, logins) = (state.net.clone(), state.connector.clone());
-        let runtime = self.context.raft_runtime.clone();
+        let runtime = self.context.runtimes.raft.clone();
         async move {
             let login = logins.replica_connection(&net, server_id, server_uuid);
             Ok(on_runtime(&runtime, login).await?)
@@ -266,7 +266,7 @@ impl<N: Net, H: Host> JobRunner<N, H> {
             self.context.ack_delay().clone(),
             metrics,
         );
-        let mut capture = on_runtime(&self.context.raft_runtime, start)
+        let mut capture = on_runtime(&self.context.runtimes.raft, start)
             .await
             .map_err(JobError::StartCapture)?;
         match timeout(ATTACH_TIMEOUT, capture.wait_attached()).await {

@@ -191,12 +191,17 @@ impl<N: Net> MysqldSessionControl for ClientSessions<N> {
         Box::pin(async move { Some(Box::new(self.limiter.reserve(class).await?) as _) })
     }
 
-    fn load_server_tls(&self) -> io::Result<TlsInterceptor> {
+    fn load_server_tls(&self) -> BoxFuture<'_, io::Result<TlsInterceptor>> {
         // The certificate and key paths may be relative to the data directory.
         let datadir = PathBuf::from(self.variables.get("datadir").unwrap_or_default());
         let file = |name| self.variables.get(name).map(|file| datadir.join(file));
         let files = file("ssl_cert").zip(file("ssl_key"));
-        let (certificate, key) = files.ok_or(io::ErrorKind::NotFound)?;
-        TlsInterceptor::load(&certificate, &key).map_err(io::Error::other)
+        Box::pin(async move {
+            let (certificate, key) = files.ok_or(io::ErrorKind::NotFound)?;
+            // A hanging disk must not stop the other sessions.
+            let loaded =
+                tokio::task::spawn_blocking(move || TlsInterceptor::load(&certificate, &key));
+            loaded.await?.map_err(io::Error::other)
+        })
     }
 }

@@ -10,6 +10,8 @@ use quorate_net::Net;
 use quorate_replication::CaptureOptions;
 use quorate_storage::LogDisk;
 
+use crate::core::runtimes::NodeRuntimes;
+
 /// Callback that opens the storage of the Raft log.
 pub type LogOpener<D> = Box<dyn FnOnce() -> Result<D, quorate_storage::Error> + Send>;
 
@@ -21,9 +23,7 @@ pub struct NodeDependencies<N: Net, H: Host, D: LogDisk> {
     pub open_log: LogOpener<D>,
     /// Whether the Raft log is written by a dedicated thread or inline.
     pub exec: LogWriterExecutionMode,
-    /// The runtime for Raft and for requests from peers. In production it has dedicated threads, so
-    /// that a busy node does not lose its leadership.
-    pub raft: tokio::runtime::Handle,
+    pub runtimes: NodeRuntimes,
     /// The seed for this node's random values, such as ids and login scrambles. It comes from the
     /// operating system or from the simulation's seed.
     pub seed: u64,
