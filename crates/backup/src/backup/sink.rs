@@ -26,8 +26,8 @@ pub(super) trait BackupSink {
     fn write(&mut self, data: &[u8]) -> anyhow::Result<()>;
     fn finish_file(&mut self) -> anyhow::Result<()>;
     /// Writes the manifest, which completes the backup, and returns the backup's name. No other
-    /// call may follow.
-    fn finish(&mut self, manifest: &BackupManifest) -> anyhow::Result<String>;
+    /// call may follow. Updates `manifest` to what was stored.
+    fn finish(&mut self, manifest: &mut BackupManifest) -> anyhow::Result<String>;
 }
 
 /// The reserved destination of a backup: a locked directory or standard output.
@@ -144,7 +144,7 @@ impl BackupSink for DirectorySink {
             .with_context(|| format!("failed to sync {}", path.display()))
     }
 
-    fn finish(&mut self, manifest: &BackupManifest) -> anyhow::Result<String> {
+    fn finish(&mut self, manifest: &mut BackupManifest) -> anyhow::Result<String> {
         let dirs = manifest
             .folders
             .iter()
@@ -153,14 +153,13 @@ impl BackupSink for DirectorySink {
             sync(&self.partial.join(path))?;
         }
         // A backup is named after the second of its end. A later end is safe: it only rules out earlier restore targets.
-        let mut manifest = manifest.clone();
-        while self.dir.join(backup_name(&manifest)).exists() {
+        while self.dir.join(backup_name(manifest)).exists() {
             manifest.ended += TimeDelta::seconds(1);
         }
-        let text = serde_json::to_vec_pretty(&manifest)?;
+        let text = serde_json::to_vec_pretty(manifest)?;
         quorate_mysqld::replace_file(&self.partial, MANIFEST_FILE, "manifest.new", &text)
             .context("failed to write the backup manifest")?;
-        let target = self.dir.join(backup_name(&manifest));
+        let target = self.dir.join(backup_name(manifest));
         std::fs::rename(&self.partial, &target).with_context(|| {
             format!(
                 "failed to rename the completed backup to {}",
@@ -284,7 +283,7 @@ impl<W: Write> BackupSink for TarSink<W> {
         }
     }
 
-    fn finish(&mut self, manifest: &BackupManifest) -> anyhow::Result<String> {
+    fn finish(&mut self, manifest: &mut BackupManifest) -> anyhow::Result<String> {
         let text = serde_json::to_vec_pretty(manifest)?;
         self.start_entry(MANIFEST_FILE, text.len() as u64)?;
         self.write(&text)?;
@@ -329,14 +328,16 @@ mod tests {
         // A leftover from a killed backup.
         std::fs::create_dir_all(dir.join("backup-x.partial/data")).unwrap();
         assert!(list_backups().is_empty());
-        write().finish(&manifest).unwrap();
+        let mut finished = manifest.clone();
+        write().finish(&mut finished).unwrap();
         assert_eq!(dir.read_dir().unwrap().count(), 2);
         assert_eq!(list_backups()[0].manifest, manifest);
         assert_eq!(
             manifest.verify_files(&list_backups()[0].dir, &false.into(), |_| ()),
             [""; 0]
         );
-        write().finish(&manifest).unwrap();
+        write().finish(&mut finished).unwrap();
+        assert_eq!(list_backups()[1].manifest, finished);
         let are_prunable: Vec<_> = list_backups()
             .iter()
             .map(crate::store::StoredBackup::has_original_name)
@@ -365,7 +366,7 @@ mod tests {
             tar.write(bytes).unwrap();
             tar.finish_file().unwrap();
         }
-        tar.finish(&manifest).unwrap();
+        tar.finish(&mut manifest).unwrap();
         let root = tempfile::tempdir().unwrap();
         let file = root.path().join("backup.tar");
         std::fs::write(&file, bytes).unwrap();

@@ -189,7 +189,7 @@ async fn receive_backup(
             ),
         }
     }
-    let name = sink.finish(&manifest)?;
+    let name = sink.finish(&mut manifest)?;
     eprintln!(
         "backup {name} is complete: {}, {} files",
         format_size(manifest.total_bytes()),
