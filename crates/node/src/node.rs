@@ -113,8 +113,8 @@ impl Node {
         let mut random = SplitMix64::new(parts.seed);
         let mut disk = (parts.open_log)().map_err(StartError::Log)?;
         let mut identity = count_start(&config, &mut disk, &mut random)?;
-        let runtime = &parts.runtimes.raft;
-        let mut listeners = bind(&parts.net, runtime, &config, parts.sessions_max).await?;
+        let runtimes = &parts.runtimes;
+        let mut listeners = bind(&parts.net, runtimes, &config, parts.sessions_max).await?;
         let pid_file = write_pid_file(config.pid_file())?;
         let data = ExistingDatadir {
             net: &parts.net,
@@ -132,7 +132,7 @@ impl Node {
         let address_book = AddressBook::new(config.clone());
         let raft =
             raft::consensus_config(&config, &identity, tls.as_ref(), &address_book, parts.exec);
-        let started = raft::start(raft, &parts.net, disk, runtime, &mut registry);
+        let started = raft::start(raft, &parts.net, disk, &runtimes.raft, &mut registry);
         let (consensus, raft_rpc) = started.await?;
         address_book.track_members(consensus.applied_state());
         let (handles, inputs) = CoreHandles::new(consensus);

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use tokio::runtime::{Handle, RuntimeFlavor};
 
 /// Runs `work`, which may wait for a slow or hanging disk, while the runtime's other tasks continue on another thread.
-/// They include the ports and the health checks, and a small machine has only one thread for them.
+/// They include the watchdog and the health checks, and a small machine has only one thread for them.
 pub fn wait_for_disk<T>(work: impl FnOnce() -> T) -> T {
     match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
         Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),
@@ -28,11 +28,13 @@ pub(crate) fn sync_file(file: &File) -> io::Result<()> {
 /// If writing, syncing or renaming fails.
 pub fn replace_file(dir: &Path, name: &str, temporary: &str, bytes: &[u8]) -> io::Result<()> {
     let temporary = dir.join(temporary);
-    let mut file = File::create(&temporary)?;
-    file.write_all(bytes)?;
-    sync_file(&file)?;
-    std::fs::rename(&temporary, dir.join(name))?;
-    sync_dir(dir)
+    wait_for_disk(|| {
+        let mut file = File::create(&temporary)?;
+        file.write_all(bytes)?;
+        file.sync_all()?;
+        std::fs::rename(&temporary, dir.join(name))?;
+        sync_dir(dir)
+    })
 }
 
 /// Creates a file that only its owner can access. An existing file is truncated.

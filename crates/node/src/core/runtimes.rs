@@ -23,3 +23,14 @@ impl NodeRuntimes {
         }
     }
 }
+
+/// Polls `future` in the current task, but registers the sockets that it opens and the tasks that
+/// it spawns with `runtime`.
+pub(crate) async fn on_runtime<F: Future>(runtime: &Handle, future: F) -> F::Output {
+    let mut future = std::pin::pin!(future);
+    std::future::poll_fn(|cx| {
+        let _entered = runtime.enter();
+        future.as_mut().poll(cx)
+    })
+    .await
+}

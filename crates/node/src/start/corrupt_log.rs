@@ -11,6 +11,7 @@ use quorate_wire::{NodeStatusReport, RaftRole};
 
 use crate::core::peers::clients::{admin_client, fetch_report};
 use crate::core::peers::handshakes::load_tls;
+use crate::core::runtimes::NodeRuntimes;
 use crate::core::start::cluster_id::POLL_TIMEOUT;
 use crate::core::start::error::StartError;
 use crate::start::listeners::bind;
@@ -45,7 +46,7 @@ pub async fn wait_for_primary_elsewhere<N: Net>(
     corruption: &str,
 ) -> Result<(), StartError> {
     let tls = load_tls(config)?;
-    let mut listeners = bind(net, &tokio::runtime::Handle::current(), config, 0).await?;
+    let mut listeners = bind(net, &NodeRuntimes::current(), config, 0).await?;
     // Clients must fail at once, and try another node.
     let applications = &mut listeners.applications;
     let ports = [

@@ -15,6 +15,7 @@ use quorate_proxy::FrontendConfig;
 use crate::announce::HealthListener;
 use crate::connection_counter::{ConnectionUsage, too_many_connections};
 use crate::core::peers::handshakes::load_tls;
+use crate::core::runtimes::{NodeRuntimes, on_runtime};
 use crate::core::start::error::StartError;
 use crate::ports::ApplicationListeners;
 
@@ -140,7 +141,7 @@ pub(crate) fn certificate_problems(config: &Config) -> Vec<String> {
 
 pub(crate) async fn bind<N: Net>(
     net: &N,
-    raft: &tokio::runtime::Handle,
+    runtimes: &NodeRuntimes,
     config: &Config,
     sessions_max: usize,
 ) -> Result<Listeners, StartError> {
@@ -150,23 +151,15 @@ pub(crate) async fn bind<N: Net>(
             .await
             .map_err(|source| StartError::Listen { name, source })
     };
-    // Bind the gRPC listener on the Raft runtime, so that Raft's connections belong to that runtime
-    // from the start.
-    let (raft_net, grpc) = (net.clone(), listen.grpc.clone());
-    let grpc = raft
-        .spawn(async move { raft_net.listen(&grpc).await })
-        .await;
-    let grpc = grpc.map_err(|_| StartError::RaftRuntime)?;
+    // Only the runtime on which a listener was bound notices its connections, so use the one that accepts them.
+    let bind_for_sessions = |name, endpoint| on_runtime(&runtimes.sessions, bind(name, endpoint));
     let mut listeners = Listeners {
-        grpc: grpc.map_err(|source| StartError::Listen {
-            name: "grpc",
-            source,
-        })?,
+        grpc: on_runtime(&runtimes.raft, bind("grpc", &listen.grpc)).await?,
         applications: ApplicationListeners {
-            read_write: bind("read_write", &listen.read_write).await?,
-            read_only: bind("read_only", &listen.read_only).await?,
+            read_write: bind_for_sessions("read_write", &listen.read_write).await?,
+            read_only: bind_for_sessions("read_only", &listen.read_only).await?,
             split: match &listen.read_write_split {
-                Some(split) => Some(bind("read_write_split", split).await?),
+                Some(split) => Some(bind_for_sessions("read_write_split", split).await?),
                 None => None,
             },
         },
@@ -177,7 +170,7 @@ pub(crate) async fn bind<N: Net>(
             false => Some(bind("feed", &Endpoint::Tcp("127.0.0.1:0".to_owned())).await?),
         },
         http: bind("http", &listen.http).await?,
-        gate: bind("gate", &listen.gate).await?,
+        gate: bind_for_sessions("gate", &listen.gate).await?,
         health: match &listen.health {
             Some(health) => Some(HealthListener {
                 socket: bind("health", health).await?,

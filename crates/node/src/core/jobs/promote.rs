@@ -13,6 +13,7 @@ use tokio::time::timeout;
 use super::gtid_recovery::reused_gtids;
 use super::proposer::RaftProposalSubmitter;
 use super::{JobError, JobRunner};
+use crate::core::runtimes::on_runtime;
 use crate::core::server::state::MysqldProcessAndSessions;
 use crate::core::server::writability::WriteBlocker;
 
@@ -318,17 +319,6 @@ impl<N: Net, H: Host> JobRunner<N, H> {
             }
         });
     }
-}
-
-/// Polls `future` in the current task, but registers the sockets that it opens and the tasks that
-/// it spawns with `runtime`.
-async fn on_runtime<F: Future>(runtime: &tokio::runtime::Handle, future: F) -> F::Output {
-    let mut future = std::pin::pin!(future);
-    std::future::poll_fn(|cx| {
-        let _entered = runtime.enter();
-        future.as_mut().poll(cx)
-    })
-    .await
 }
 
 pub(super) fn step_timeout(step: &'static str) -> JobError {
