@@ -22,5 +22,8 @@ mod tools;
 mod upgrade;
 mod xa;
 
-/// The `quorate` binary under test.
-const BINARY: &str = env!("CARGO_BIN_EXE_quorate-under-test");
+/// The `quorate` binary under test. Some races occur only at the speed of an optimized build, so a full run uses one.
+const BINARY: &str = match option_env!("QUORATE_OPTIMIZED_BINARY") {
+    Some(binary) => binary,
+    None => env!("CARGO_BIN_EXE_quorate-under-test"),
+};

@@ -6,11 +6,9 @@ use std::time::Duration;
 use quorate_tests::{ClusterOptions, SqlClient, StandaloneServer, assert_servers_equal};
 use tokio::time::Instant;
 
-use super::foreign_keys::start_cluster_of;
+use super::foreign_keys::start_cluster;
 use crate::BINARY;
 
-/// Names the binary to measure. A full `.ci/nightly` sets it to a release build.
-const OPTIMIZED_BINARY_VARIABLE: &str = "QUORATE_OPTIMIZED_BINARY";
 const TIMEOUT: Duration = Duration::from_secs(300);
 const BATCHES: u64 = 100;
 const BATCH_ROWS: u64 = 10_000;
@@ -38,14 +36,9 @@ async fn compare_durations(nodes: u64) {
         relays: false,
         ..ClusterOptions::default()
     };
-    let binary = std::env::var(OPTIMIZED_BINARY_VARIABLE).unwrap_or_else(|_| {
-        println!(
-            "the durations are those of an unoptimized build; set {OPTIMIZED_BINARY_VARIABLE}"
-        );
-        BINARY.to_owned()
-    });
+    println!("measuring {BINARY}");
     let name = format!("alter-duration-{nodes}");
-    let (cluster, _certs) = start_cluster_of(&binary, &name, options).await;
+    let (cluster, _certs) = start_cluster(&name, options).await;
     let primary = cluster.wait_for_primary(TIMEOUT).await;
     let online = SqlClient::connect(cluster.node(primary).ports.read_write).await;
     let mut online = online.expect("failed to connect to the cluster");

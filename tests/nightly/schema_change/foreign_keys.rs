@@ -29,11 +29,7 @@ pub(super) async fn start_cluster(name: &str, options: ClusterOptions) -> (Clust
 }
 
 /// Starts such a cluster with the version in `binary`.
-pub(super) async fn start_cluster_of(
-    binary: &str,
-    name: &str,
-    options: ClusterOptions,
-) -> (Cluster, TempDir) {
+async fn start_cluster_of(binary: &str, name: &str, options: ClusterOptions) -> (Cluster, TempDir) {
     let certs = tempfile::tempdir().expect("failed to create a temporary directory");
     let ports = client_port_tls_config(&certs.path().join("ports"), BINARY);
     let options = ClusterOptions {
