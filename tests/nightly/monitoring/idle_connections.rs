@@ -39,7 +39,6 @@ async fn health_checks_respond_within_a_second() {
     let (health, ports) = (health[0], node.ports);
     assert!(eventually(TIMEOUT, async || passes_check(health).await).await);
 
-    let certs = cluster.dir.join("certs").display().to_string();
     let files_before = open_files(node);
     let floods: [(u16, &[u8]); 7] = [
         (health, b""),
@@ -65,8 +64,7 @@ async fn health_checks_respond_within_a_second() {
         let files = open_files(node);
         assert!(files < files_before + FILES_MAX, "port {port}: {files}");
         // This opens a new gRPC connection.
-        let args = ["status", "--certs", certs.as_str()];
-        let status = cluster.run_command(node.id, &args).await;
+        let status = cluster.run_command(node.id, &["status"]).await;
         status.expect("quorate status failed");
     }
     cluster.wait_until_healthy(TIMEOUT).await;

@@ -111,10 +111,7 @@ async fn increment_all(mut session: SqlClient, is_done: Arc<AtomicBool>) {
 
 async fn mydumper() -> Command {
     let package = debian_packages("mydumper", &["mydumper"]).await;
-    let argv = package.argv(Path::new("usr/bin/mydumper"));
-    let mut command = Command::new(&argv[0]);
-    command.args(&argv[1..]);
-    command
+    package.tool("mydumper")
 }
 
 /// Writes a dump of `app` to SQL files in `dir`.
