@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use chrono::TimeDelta;
@@ -154,6 +155,8 @@ impl BackupSink for DirectorySink {
         }
         // A backup is named after the second of its end. A later end is safe: it only rules out earlier restore targets.
         while self.dir.join(backup_name(manifest)).exists() {
+            // The end must not be in the future, or the backup could not be restored to a time right after it.
+            std::thread::sleep(Duration::from_secs(1));
             manifest.ended += TimeDelta::seconds(1);
         }
         let text = serde_json::to_vec_pretty(manifest)?;
