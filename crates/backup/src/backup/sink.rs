@@ -339,7 +339,10 @@ mod tests {
             manifest.verify_files(&list_backups()[0].dir, &false.into(), |_| ()),
             [""; 0]
         );
+        let started = tokio::time::Instant::now();
         write().finish(&mut finished).unwrap();
+        let postponed = (finished.ended - manifest.ended).to_std().unwrap();
+        assert!(postponed <= started.elapsed(), "the end is in the future");
         assert_eq!(list_backups()[1].manifest, finished);
         let are_prunable: Vec<_> = list_backups()
             .iter()

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use tokio::runtime::{Handle, RuntimeFlavor};
 
 /// Runs `work`, which may wait for a slow or hanging disk, while the runtime's other tasks continue on another thread.
-/// They include the watchdog and the health checks, and a small machine has only one thread for them.
+/// Those tasks include the watchdog and the health checks, and a small machine has only one thread for them.
 pub fn wait_for_disk<T>(work: impl FnOnce() -> T) -> T {
     match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
         Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),
