@@ -78,7 +78,7 @@ impl AdminSession {
         }
         // An open table computes generated columns with the settings of the session that opened it. Closing it leaves
         // InnoDB's dictionary cache as it is.
-        self.execute("close the tables", "FLUSH LOCAL TABLES").await
+        self.close_all_tables().await
     }
 
     /// Returns the parent and the child of every foreign key.

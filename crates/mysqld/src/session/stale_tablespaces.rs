@@ -7,10 +7,9 @@
 //! statements, so it can cause this. So can crash recovery, when it undoes the file rename of an
 //! `ALTER`, `RENAME` or `TRUNCATE TABLE`.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quorate_mysql_wire::Row;
+use quorate_types::error_chain;
 use tokio::time::Instant;
 
 use crate::session::admin::{AdminSession, AdminSessionError};
@@ -18,45 +17,36 @@ use crate::session::verify::TableName;
 
 /// "Tablespace is missing", and "Table doesn't exist", which a partitioned table returns instead.
 const STALE_TABLESPACE_ERRORS: [u16; 2] = [1812, 1146];
-const QUERY_TIMEOUT: u16 = 3024;
 /// The limit for the search. The server applies nothing meanwhile.
 const TIME_LIMIT: Duration = Duration::from_secs(3);
+/// Keeps the list of tables below the client's limit for one result.
+const TABLES_MAX: usize = 50_000;
+/// Matches a name that MySQL changes in file names: it has special characters, or is the name of a
+/// Windows device, to which MySQL appends `@@@` on all platforms.
+const ENCODED_NAME: &str = "[^A-Za-z0-9_]|^(?i:con|prn|aux|nul|com[0-9]|lpt[0-9])$";
 
 impl AdminSession {
-    /// Opens the tables whose file names may be encoded, and returns the first one whose tablespace
-    /// InnoDB cannot find. Gives up with a warning after a few seconds. No DDL may run
-    /// meanwhile.
+    /// Opens the tables whose file names are encoded, and returns the first one whose tablespace
+    /// InnoDB cannot find. Gives up with a warning after a few seconds, or if the server cannot
+    /// list the tables. No DDL may run meanwhile.
     ///
     /// # Errors
-    /// If the connection fails, or the tables cannot be listed.
+    /// If the connection fails.
     pub async fn find_stale_tablespace(&mut self) -> Result<Option<TableName>, AdminSessionError> {
         let deadline = Instant::now() + TIME_LIMIT;
-        let select = format!(
-            "SELECT /*+ MAX_EXECUTION_TIME({}) */",
-            TIME_LIMIT.as_millis()
-        );
-        let give_up = || {
-            tracing::warn!(
-                "timed out checking that all tables can be opened; if one returns error 1812, restart this node"
-            );
-            Ok(None)
-        };
-        let sql = format!(
-            "{select} TABLE_SCHEMA, TABLE_NAME, NULL, NULL \
-             FROM information_schema.TABLES WHERE ENGINE = 'InnoDB' \
-             UNION ALL SELECT TABLE_SCHEMA, TABLE_NAME, PARTITION_NAME, SUBPARTITION_NAME \
-             FROM information_schema.PARTITIONS WHERE PARTITION_NAME IS NOT NULL"
-        );
-        let listed = self.collect_rows("list the tables", &sql, table_at_risk);
-        let tables: BTreeSet<TableName> = match listed.await {
-            Err(error) if error.has_code(&[QUERY_TIMEOUT]) => return give_up(),
+        let tables = match self.tables_with_encoded_names().await {
+            Err(error) if error.session_is_usable() => {
+                warn_of_incomplete_search(&error_chain(&error));
+                return Ok(None);
+            }
             result => result?,
         };
-        for table in tables {
-            if Instant::now() >= deadline {
-                return give_up();
+        for (opened, table) in tables.into_iter().enumerate() {
+            if opened == TABLES_MAX || Instant::now() >= deadline {
+                warn_of_incomplete_search("too many tables");
+                break;
             }
-            let sql = format!("{select} 1 FROM {} LIMIT 0", table.quoted());
+            let sql = format!("{} 1 FROM {} LIMIT 0", timed_select(), table.quoted());
             match self.run("open a table", &sql).await {
                 Err(error) if error.has_code(&STALE_TABLESPACE_ERRORS) => return Ok(Some(table)),
                 Err(error) if !error.session_is_usable() => return Err(error),
@@ -66,34 +56,35 @@ impl AdminSession {
         }
         Ok(None)
     }
-}
 
-/// Returns the table of a row if the name of its schema, table, partition or subpartition is encoded.
-fn table_at_risk(row: &Row) -> Option<TableName> {
-    let mut names = (0..4).filter_map(|column| row.text(column));
-    TableName::from_row(row).filter(|_| names.any(|name| is_encoded(&name)))
-}
-
-/// Returns whether MySQL changes `name` in file names: it has special characters, or is the name of
-/// a Windows device, to which MySQL appends `@@@` on all platforms.
-fn is_encoded(name: &str) -> bool {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
-    let lowercase = name.to_ascii_lowercase();
-    let stem = lowercase.trim_end_matches(|character: char| character.is_ascii_digit());
-    !name.bytes().all(is_plain) || ["con", "prn", "aux", "nul", "com", "lpt"].contains(&stem)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn special_characters_and_device_names_are_encoded() {
-        for name in ["größe", "order-items", "t 5", "a$b", "AUX", "com1"] {
-            assert!(is_encoded(name), "{name}");
-        }
-        for name in ["orders", "Order_items2", "config"] {
-            assert!(!is_encoded(name), "{name}");
-        }
+    /// Lists the tables with an encoded schema, table, partition or subpartition name.
+    async fn tables_with_encoded_names(&mut self) -> Result<Vec<TableName>, AdminSessionError> {
+        let either_is_encoded = |columns: [&str; 2]| {
+            let matches = |column| format!("REGEXP_LIKE({column}, '{ENCODED_NAME}', 'c')");
+            columns.map(matches).join(" OR ")
+        };
+        let sql = format!(
+            "{} TABLE_SCHEMA, TABLE_NAME FROM information_schema.TABLES WHERE ENGINE = 'InnoDB' AND ({}) \
+             UNION SELECT TABLE_SCHEMA, TABLE_NAME FROM information_schema.PARTITIONS \
+             WHERE PARTITION_NAME IS NOT NULL AND ({}) LIMIT {}",
+            timed_select(),
+            either_is_encoded(["TABLE_SCHEMA", "TABLE_NAME"]),
+            either_is_encoded(["PARTITION_NAME", "SUBPARTITION_NAME"]),
+            TABLES_MAX + 1,
+        );
+        self.collect_rows("list the tables", &sql, TableName::from_row)
+            .await
     }
+}
+
+fn timed_select() -> String {
+    let limit_ms = TIME_LIMIT.as_millis();
+    format!("SELECT /*+ MAX_EXECUTION_TIME({limit_ms}) */")
+}
+
+fn warn_of_incomplete_search(reason: &str) {
+    tracing::warn!(
+        reason,
+        "did not check that all tables can be opened; if an existing table returns error 1812 or 1146, restart this node"
+    );
 }

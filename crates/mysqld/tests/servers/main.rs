@@ -11,4 +11,5 @@ mod real_binlogs;
 mod real_server;
 mod real_start;
 mod sql_lexer;
+mod stale_tablespaces;
 mod statement_forms;

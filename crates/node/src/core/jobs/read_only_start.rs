@@ -5,7 +5,7 @@
 
 use quorate_mysqld::{
     AdminSessionError, BinlogFiles, CONTROL_USER, Host, InternalAccountPasswords,
-    StartupConnectError, Version, open_first_session, record_boot, while_server_works,
+    StartupConnectError, TableName, Version, open_first_session, record_boot, while_server_works,
 };
 use quorate_net::Net;
 use quorate_types::{GtidSet, Rule};
@@ -37,13 +37,31 @@ impl<N: Net, H: Host> JobRunner<N, H> {
         if !may_have_crashed {
             return Ok(());
         }
-        let session = state.session().await?;
-        let Some(table) = session.find_stale_tablespace().await? else {
-            // The search has opened tables before the server has the cluster's settings.
-            return Ok(session.close_all_tables().await?);
+        let Some(table) = Self::find_unusable_table(state).await? else {
+            return Ok(());
         };
         tracing::info!(%table, "mysqld cannot open a table after crash recovery; restarting it");
         self.restart_and_log_in(state).await
+    }
+
+    /// Searches the started server for a stale tablespace. Fails if the server freezes, because the
+    /// health monitor does not probe it yet.
+    async fn find_unusable_table(
+        state: &mut MysqldProcessAndSessions<N, H>,
+    ) -> Result<Option<TableName>, JobError> {
+        let host = state.host.clone();
+        let process = state
+            .process()
+            .ok_or(ServerAccessError::ExitedDuringStart)?;
+        let search = async {
+            let session = state.session().await?;
+            let table = session.find_stale_tablespace().await?;
+            // The search has opened tables before the server has the cluster's settings.
+            session.close_all_tables().await?;
+            Ok(table)
+        };
+        let searched = while_server_works(&host, &*process, search).await;
+        searched.map_err(ServerAccessError::from)?
     }
 
     /// Restarts mysqld, and resets the node's passwords if the login is then refused.
