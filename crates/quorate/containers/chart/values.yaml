@@ -97,7 +97,8 @@ restore:
   at: ""
   # The directory of one cluster or backup, such as cluster-5eed0000c0ffee00/backup-2026-12-21T03-00-06Z.
   from: ""
-  # Download the newest backup before restore.at, or that in restore.from, and the archive from backup.s3 into a temporary volume.
+  # Download a backup and the archive from backup.s3 into a temporary volume. Unless restore.from names a backup, it is the
+  # cluster's newest. If restore.at is a time in UTC, later backups are skipped.
   fromS3: false
   # The directory in the bucket, such as disk-2026-12-21-144006. Required if there are several.
   disk: ""
