@@ -9,9 +9,9 @@ use quorate_tests::{SqlClient, SqlError};
 /// "table `w1`.`t2`".
 pub(crate) type SchemaSnapshot = BTreeMap<String, String>;
 
-/// Lock timeout errors for rows and tables (1205) and for accounts (3547). They do not reflect the
-/// state of the object.
-const LOCK_TIMEOUT_ERRORS: [u16; 2] = [1205, 3547];
+/// Lock timeouts for rows and tables (1205) and for accounts (3547), and the port's error for a read
+/// whose server failed (1213). They do not reflect the state of the object.
+const TRANSIENT_ERRORS: [u16; 3] = [1205, 3547, 1213];
 
 /// Selects the objects of a snapshot by SQL conditions on schema names and account names.
 pub(crate) struct SnapshotScope {
@@ -105,7 +105,7 @@ pub(crate) async fn take(
         let text = match cached.remove(&key) {
             Some(text) => text,
             None => match read_definition(sql, kind, &name).await {
-                Err(SqlError::Server { code, message }) if !LOCK_TIMEOUT_ERRORS.contains(&code) => {
+                Err(SqlError::Server { code, message }) if !TRANSIENT_ERRORS.contains(&code) => {
                     format!("error {code}: {message}")
                 }
                 text => text?,
@@ -168,8 +168,7 @@ fn strip_default_collations(table: &str) -> String {
     text
 }
 
-/// Removes an event's enabled state. Events are disabled on replicas, and a new primary enables all
-/// of them (see docs/reference/edge-cases.md).
+/// Removes an event's enabled state. Events are disabled on replicas.
 fn strip_event_state(event: &str) -> String {
     let mut text = event.to_owned();
     for state in [
