@@ -17,6 +17,9 @@ use tokio::time::{Instant, sleep};
 /// Access to the local mysqld, to which the feed forwards SQL queries. Implementations must query
 /// the server each time and never assume its state.
 pub trait FeedServer: Send + Sync + 'static {
+    /// Counts a session against the server's connection limit until the result is dropped. Returns `None` at the limit.
+    fn reserve_connection(&self) -> BoxFuture<'_, Option<Box<dyn Send + Sync>>>;
+
     /// Opens a new session for a consumer's SQL queries. Returns `None` if the server is
     /// unreachable.
     fn connect(&self) -> BoxFuture<'_, Option<Connection>>;
@@ -31,6 +34,7 @@ pub trait FeedServer: Send + Sync + 'static {
     fn wait_for_primary(&self) -> BoxFuture<'_, ()>;
 }
 
+const ER_CON_COUNT_ERROR: u16 = 1040;
 /// How long consumers wait for the local mysqld to execute the next transaction, for example while
 /// it restarts or its applier waits for a lock. After that the outage may be long, so consumers
 /// that only read events continue without mysqld.
@@ -188,10 +192,14 @@ impl TransactionVisibilityTracker {
     /// true for as long as the returned guard is held.
     ///
     /// # Errors
-    /// Fails if the local mysqld is unavailable or does not catch up in time.
+    /// Fails if the local mysqld is full or unavailable, or does not catch up in time.
     pub(super) async fn open_sql_session(
         self: &Arc<Self>,
     ) -> Result<(Connection, SqlSessionGuard), ServerError> {
+        let slot =
+            self.server.reserve_connection().await.ok_or_else(|| {
+                ServerError::new(ER_CON_COUNT_ERROR, "08004", "Too many connections")
+            })?;
         let mut server = self
             .server
             .connect()
@@ -202,30 +210,40 @@ impl TransactionVisibilityTracker {
         // all consumers.
         let published = self.state().published.clone();
         wait_until_executed(&mut server, &published, deadline).await?;
-        let (guard, published) = self.register_sql_session();
+        let (guard, published) = self.register_sql_session(slot);
         wait_until_executed(&mut server, &published, deadline).await?;
         Ok((server, guard))
     }
 
     /// Registers a SQL session, after which only transactions that the local mysqld has executed
     /// are published. Returns the guard and the GTIDs published so far.
-    fn register_sql_session(self: &Arc<Self>) -> (SqlSessionGuard, GtidSet) {
+    fn register_sql_session(
+        self: &Arc<Self>,
+        slot: Box<dyn Send + Sync>,
+    ) -> (SqlSessionGuard, GtidSet) {
         let mut state = self.state();
         state.sql_sessions += 1;
         // The cached set may come from a different mysqld process than the one this session is
         // connected to.
         state.executed = GtidSet::new();
-        (SqlSessionGuard(Arc::clone(self)), state.published.clone())
+        let guard = SqlSessionGuard {
+            tracker: Arc::clone(self),
+            _connection_slot: slot,
+        };
+        (guard, state.published.clone())
     }
 }
 
 /// A guard that is held while a consumer has a SQL session on the local mysqld. It prevents the
 /// feed from running ahead of that server.
-pub(super) struct SqlSessionGuard(Arc<TransactionVisibilityTracker>);
+pub(super) struct SqlSessionGuard {
+    tracker: Arc<TransactionVisibilityTracker>,
+    _connection_slot: Box<dyn Send + Sync>,
+}
 
 impl Drop for SqlSessionGuard {
     fn drop(&mut self) {
-        self.0.state().sql_sessions -= 1;
+        self.tracker.state().sql_sessions -= 1;
     }
 }
 

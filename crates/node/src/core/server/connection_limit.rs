@@ -1,4 +1,4 @@
-//! Limits the client connections that the gate opens to mysqld.
+//! Limits the client connections that the gate and the feed open to mysqld.
 //!
 //! Some of `max_connections` is reserved for the node. Otherwise the node could not monitor or promote a server that is
 //! full of client sessions. Administrators get a few of these, and a new primary keeps room for the sessions of the

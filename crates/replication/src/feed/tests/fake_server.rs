@@ -18,6 +18,7 @@ pub(super) struct FakeServer {
     /// The server's `gtid_executed`, or `None` while the server is down.
     pub(super) executed: watch::Sender<Option<GtidSet>>,
     queries: Arc<Mutex<Vec<String>>>,
+    pub(super) connections: Arc<tokio::sync::Semaphore>,
 }
 
 impl FakeServer {
@@ -25,6 +26,7 @@ impl FakeServer {
         Self {
             executed: watch::channel(Some(set(executed))).0,
             queries: Arc::default(),
+            connections: tokio::sync::Semaphore::new(100).into(),
         }
     }
 
@@ -97,6 +99,10 @@ impl FakeServer {
 }
 
 impl FeedServer for FakeServer {
+    fn reserve_connection(&self) -> BoxFuture<'_, Option<Box<dyn Send + Sync>>> {
+        async { Some(Box::new(self.connections.clone().try_acquire_owned().ok()?) as _) }.boxed()
+    }
+
     fn connect(&self) -> BoxFuture<'_, Option<Connection>> {
         async {
             self.executed.borrow().as_ref()?;

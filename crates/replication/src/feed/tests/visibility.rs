@@ -335,3 +335,18 @@ async fn follower_may_have_only_foreign_extra_gtids() {
         }
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn sql_sessions_count_against_the_connection_limit() {
+    let (log, server, feed) = start_feed("1");
+    accept(&log, 1..=1);
+    let connections = &server.connections;
+    connections.forget_permits(connections.available_permits() - 1);
+    let mut reader = feed.login().await;
+    query_scalar(&mut reader, "SHOW TABLES").await;
+    assert_eq!(query_error_code(&feed).await, 1040);
+    let mut consumer = TestConsumer::attach(&feed, &set("")).await;
+    assert_eq!(consumer.sequences(1).await, [1]);
+    drop(reader);
+    assert!(timeout(LONG_WAIT, connections.acquire()).await.is_ok());
+}

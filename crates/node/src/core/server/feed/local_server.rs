@@ -11,7 +11,7 @@ use futures_util::future::BoxFuture;
 use quorate_mysql_wire::Connection;
 use quorate_mysqld::{AdminSession, FEED_USER, Host};
 use quorate_net::Net;
-use quorate_proxy::RoleWatch;
+use quorate_proxy::{ConnectionClass, RoleWatch};
 use quorate_replication::{FeedServer, LocalReplica};
 use quorate_types::{GtidSet, Secret, error_chain};
 use tokio::sync::Mutex;
@@ -89,6 +89,11 @@ impl<N: Net, H: Host> LocalReplica for LocalMysqldBackend<N, H> {
 }
 
 impl<N: Net, H: Host> FeedServer for LocalMysqldBackend<N, H> {
+    fn reserve_connection(&self) -> BoxFuture<'_, Option<Box<dyn Send + Sync>>> {
+        let limiter = &self.server.client_sessions.limiter;
+        async { Some(Box::new(limiter.reserve(ConnectionClass::Reader).await?) as _) }.boxed()
+    }
+
     fn connect(&self) -> BoxFuture<'_, Option<Connection>> {
         async {
             // Until a job has validated the server, it may contain unaccepted transactions.
