@@ -30,10 +30,14 @@ pub enum GrayFault {
     LargePacketsDropped,
     PrimaryDisk(DiskFault),
     AllDisks(DiskFault),
+    /// The disks of this many replicas fill up.
+    ReplicaDisksFull(usize),
+    /// The disks of the primary and of one replica fill up.
+    MajorityOfDisksFull,
 }
 
 impl GrayFault {
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 10] = [
         Self::LargePacketsDropped,
         Self::AllDisks(DiskFault::Full),
         Self::AllDisks(DiskFault::Hang),
@@ -41,6 +45,9 @@ impl GrayFault {
         Self::PrimaryDisk(DiskFault::Full),
         Self::PrimaryDisk(DiskFault::Hang),
         Self::PrimaryDisk(DiskFault::Slow),
+        Self::ReplicaDisksFull(1),
+        Self::ReplicaDisksFull(2),
+        Self::MajorityOfDisksFull,
     ];
 
     /// Injects the fault under load, checks the cluster's reaction, and undoes the fault. Returns the time until another
@@ -76,7 +83,11 @@ impl GrayFault {
         let result = match self {
             Self::AllDisks(DiskFault::Slow) => watch.wait_out(SLOW_HANDOVER_LIMIT).await,
             Self::AllDisks(_) => watch.wait_out(2 * REPORT_LIMIT).await,
-            Self::PrimaryDisk(DiskFault::Slow) => {
+            Self::ReplicaDisksFull(_) => {
+                let waited = watch.wait_out(2 * REPORT_LIMIT).await;
+                watch.check_pauses().and(waited)
+            }
+            Self::PrimaryDisk(DiskFault::Slow) | Self::MajorityOfDisksFull => {
                 watch.wait_for_handover(primary, SLOW_HANDOVER_LIMIT).await
             }
             // Commits need no sync on the primary, so they may continue for a while.
@@ -116,6 +127,15 @@ impl GrayFault {
                 for node in cluster.nodes.values() {
                     node.set_disk_fault(fault, is_active);
                 }
+            }
+            Self::ReplicaDisksFull(count) => {
+                for id in cluster.others(primary).into_iter().take(count) {
+                    cluster.node(id).set_disk_fault(DiskFault::Full, is_active);
+                }
+            }
+            Self::MajorityOfDisksFull => {
+                Self::PrimaryDisk(DiskFault::Full).set(cluster, primary, is_active);
+                Self::ReplicaDisksFull(1).set(cluster, primary, is_active);
             }
             Self::LargePacketsDropped => {
                 let machines = cluster.machines();
