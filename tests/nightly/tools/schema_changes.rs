@@ -73,6 +73,9 @@ async fn copy_spares_reports_and_dumps() {
     let testbed = ToolTestbed::start("tools-bystanders", always_copying()).await;
     let mut sql = testbed.cluster.connect(NodeId(2)).await;
     create_shop(&mut sql).await;
+    // The report must run on a replica, which the port skips while it lags.
+    quorate_tests::assert_servers_equal(&testbed.cluster.sockets(), TIMEOUT).await;
+    testbed.cluster.wait_until_healthy(TIMEOUT).await;
     let ports = &testbed.cluster.node(NodeId(2)).ports;
     let mut report = SqlClient::connect(ports.read_only)
         .await
