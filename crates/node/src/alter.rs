@@ -22,6 +22,7 @@ use crate::core::leadership::require_apply_level;
 use crate::core::log::RaftLogTransactionReader;
 use crate::core::server::ServerHandle;
 use crate::core::shared_state::set_if_changed;
+use crate::feature_state::FeatureState;
 use crate::tasks::BackgroundTasks;
 
 /// The ways into the schema change worker.
@@ -125,7 +126,7 @@ impl SchemaChangeHost for NodeHost {
     }
 
     fn publish_progress(&self, change: Option<SchemaChangeProgress>) {
-        set_if_changed(&self.context.shared.schema_change, change);
+        set_if_changed(&FeatureState::of(&self.context).schema_change, change);
     }
 
     async fn on_cutover_interrupted(&self, epoch: Epoch) {

@@ -28,8 +28,9 @@ use crate::core::context::NodeContext;
 use crate::core::log::RaftLogTransactionReader;
 use crate::core::monitor::runner::{CheckResult, CheckRun, CheckRunner, PeriodicCheck};
 use crate::core::server::SERVER_RESPONSE_TIMEOUT;
-use crate::core::shared_state::backlog::LocalApplyBacklog;
 use crate::core::shared_state::set_if_changed;
+use crate::feature_state::FeatureState;
+use crate::feature_state::backlog::LocalApplyBacklog;
 use crate::lock::lock;
 
 /// The interval at which the log is read and the estimate updated.
@@ -103,7 +104,7 @@ impl BacklogTracker {
                 reports_idle: successor.lag_ms < IDLE_LAG_MS,
             });
         }
-        let health = self.context.shared.health.borrow();
+        let health = self.context.shared.health();
         health.uuid.map(|_| ServerApplyStatus {
             executed: health.executed.clone(),
             is_applying: health.is_healthy && matches!(role, Role::Replica | Role::Promoting),
@@ -223,7 +224,7 @@ impl BacklogTracker {
                     .map(|name| name.to_string())
                     .unwrap_or_default();
             }
-            set_if_changed(&self.context.shared.backlog, own);
+            set_if_changed(&FeatureState::of(&self.context).backlog, own);
         }
     }
 }

@@ -16,6 +16,7 @@ mod backlog;
 mod clock;
 mod connection_counter;
 mod core;
+mod feature_state;
 mod follow;
 mod fresh_reads;
 mod history;

@@ -33,6 +33,7 @@ use crate::core::start::error::StartError;
 use crate::core::start::existing_data::ExistingDatadir;
 use crate::core::start::parts::NodeDependencies;
 use crate::core::start::raft;
+use crate::feature_state::FeatureState;
 use crate::history::facts::BackupTimeAndVersionStore;
 use crate::history::recent::EventRecorder;
 use crate::metrics::NodeMetrics;
@@ -147,6 +148,7 @@ impl Node {
             memory: BackupTimeAndVersionStore::open(parts.history.as_deref()).into(),
             recent: EventRecorder::new(config.node, clock.clone(), parts.history).into(),
             shared: NodeStatusChannels::new(control::initial_status(&config)),
+            features: Box::<FeatureState>::default(),
             participation: LocalMembershipFlags::default(),
             secrets: secrets.clone(),
             server_version: parts.server_version.clone(),

@@ -25,6 +25,7 @@ use crate::core::context::NodeContext;
 use crate::core::handles::RaftReader;
 use crate::core::log::RaftLogTransactionReader;
 use crate::core::server::ManagedServer;
+use crate::feature_state::FeatureState;
 use crate::outcome::{accepted_by_connection, effects_of, is_epoch_over};
 use crate::password_cache::{self, LocalAccountLookup, MysqlPasswordVerifier};
 use crate::peer_silence::peer_silence_timeout;
@@ -251,7 +252,10 @@ pub(crate) fn start_proxy<N: Net>(
         table_changes: services.table_changes,
         metrics: context.metrics.ports.clone(),
     });
-    let (prober, problem) = (proxy.clone(), context.shared.unreachable_gate.clone());
+    let (prober, problem) = (
+        proxy.clone(),
+        FeatureState::of(context).unreachable_gate.clone(),
+    );
     tasks.spawn(async move { prober.watch_primary_gate(&problem).await });
     if let Some(split) = ports.split {
         tasks.spawn_on(&context.runtimes.sessions, proxy.clone().run_split(split));

@@ -57,6 +57,7 @@ use self::snapshot::ChecksumSessionFactory;
 use crate::core::context::NodeContext;
 use crate::core::server::ServerHandle;
 use crate::core::shared_state::warnings::WarningKind;
+use crate::feature_state::FeatureState;
 use crate::rpc::unavailable;
 use crate::tasks::BackgroundTasks;
 
@@ -200,7 +201,7 @@ impl ConsistencyChecker {
     }
 
     fn set_table_differs(&self, table: &str, differs: bool) {
-        let differing = &self.context.shared.mismatched_tables;
+        let differing = &FeatureState::of(&self.context).mismatched_tables;
         differing.send_if_modified(|differing| update_differing(differing, table, differs));
         if differing.borrow().is_empty() {
             self.context

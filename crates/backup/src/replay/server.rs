@@ -266,6 +266,7 @@ impl RestoreMysqldController {
             .log_in(&TokioNet, CONTROL_USER, &self.secrets.control)
             .await;
         let mut session = session.context("failed to start mysqld on the copy of the backup")?;
+        #[expect(clippy::disallowed_methods, reason = "the server belongs to no node")]
         session.set_writable().await?;
         session.disable_events().await?;
         session.set_read_only(LOCK_WAIT_SECS).await?;

@@ -20,6 +20,7 @@ impl AdminSession {
     }
 
     /// Undoes [`AdminSession::persist_read_only`], and makes the server writable.
+    #[expect(clippy::disallowed_methods, reason = "the server belongs to no node")]
     pub async fn persist_writable(&mut self) -> Result<(), AdminSessionError> {
         let action = "reset the persisted super_read_only setting";
         self.run(action, "RESET PERSIST IF EXISTS super_read_only")

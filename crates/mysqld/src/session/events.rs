@@ -144,6 +144,10 @@ impl AdminSession {
             "SET GLOBAL event_scheduler = OFF",
         )
         .await?;
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "the server serves no clients yet"
+        )]
         self.set_writable().await?;
         self.disable_events().await?;
         self.set_read_only(LOCK_WAIT_S).await

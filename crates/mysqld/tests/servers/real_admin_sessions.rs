@@ -217,6 +217,7 @@ async fn run_admin_lifecycle(fixture: &ServerFixture, root: u64) -> TestResult<(
     control.enable_semi_sync_source().await?;
     control.find_bypass().await?;
     control.open_transactions().await?;
+    #[expect(clippy::disallowed_methods, reason = "the server belongs to no node")]
     control.set_writable().await?;
     control.scheduled_events().await?;
     control.take_over_events(&[]).await?;

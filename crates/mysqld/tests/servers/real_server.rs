@@ -167,6 +167,7 @@ async fn admin_session_controls_replication_and_semi_sync() {
             .unwrap();
         assert_eq!(limit, Some(set.to_string()));
     }
+    #[expect(clippy::disallowed_methods, reason = "the server belongs to no node")]
     control.set_writable().await.unwrap();
     run(
         &mut fixture.wait_for_root(&process).await,

@@ -166,6 +166,7 @@ async fn run_batch(
     let (process, mut root) = fixture.start().await;
     let accepted = root.gtid_executed().await.unwrap();
     let before = digest(&mut root, &host.options().datadir).await;
+    #[expect(clippy::disallowed_methods, reason = "the server belongs to no node")]
     root.set_writable().await.unwrap();
     let count = batch.len();
     for sql in [

@@ -4,6 +4,7 @@ use quorate_proxy::RoleWatch;
 use quorate_types::{ClusterView, ClusterWriteMode, NodeId, NodeView, Role};
 
 use crate::core::context::NodeContext;
+use crate::feature_state::FeatureState;
 
 /// Returns the reason why a new client of the read-write port could not commit, if there is one.
 pub(super) fn read_write_problem(context: &NodeContext) -> Option<String> {
@@ -57,9 +58,8 @@ fn primary_problem(context: &NodeContext, view: &ClusterView) -> Option<String> 
         .iter()
         .find(|(_, node)| node.role == Role::Primary)
     {
-        Some((id, node)) => {
-            login_problem(*id, node).or_else(|| context.shared.unreachable_gate.borrow().clone())
-        }
+        Some((id, node)) => login_problem(*id, node)
+            .or_else(|| FeatureState::of(context).unreachable_gate.borrow().clone()),
         None => Some("no node is the primary".to_owned()),
     }
 }

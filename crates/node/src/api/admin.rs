@@ -39,6 +39,7 @@ use crate::core::leadership::{LeaderLookupError, current_leader};
 use crate::core::peers::clients::AdminConnection;
 use crate::core::server::ServerHandle;
 use crate::core::server::errant::LocalErrantGtidHandler;
+use crate::feature_state::FeatureState;
 use crate::follow::FollowHandler;
 use crate::password_cache::LocalAccountLookup;
 use crate::rpc::{RpcResult, invalid, require_node_caller, require_same_cluster, unavailable};
@@ -326,9 +327,7 @@ impl Admin for AdminService {
 
     async fn check(&self, _: Request<CheckRequest>) -> RpcResult<CheckReply> {
         let reply = check_server(&*self.handlers.server, self.context.enforces_hosts());
-        let differences = self
-            .context
-            .shared
+        let differences = FeatureState::of(&self.context)
             .configuration_differences
             .borrow()
             .clone();

@@ -17,6 +17,7 @@ use tonic::{Request, Response, Status};
 use crate::core::context::NodeContext;
 use crate::core::shared_state::scheduled_events::{EventRecord, RecordedEvent};
 use crate::core::shared_state::stored_programs::ProgramListing;
+use crate::feature_state::FeatureState;
 use crate::rpc::{RpcResult, require_node_caller};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
@@ -32,7 +33,10 @@ impl Catalog for CatalogService {
         request: Request<ConfigurationRequest>,
     ) -> RpcResult<ConfigurationReply> {
         require_node_caller(request)?;
-        let own = self.context.shared.configuration.borrow().clone();
+        let own = FeatureState::of(&self.context)
+            .configuration
+            .borrow()
+            .clone();
         let own = own
             .ok_or_else(|| Status::not_found("the node has not read its server's configuration"))?;
         let settings = own.settings.into_iter();

@@ -16,6 +16,7 @@ use tokio::sync::watch;
 
 use crate::core::context::NodeContext;
 use crate::core::shared_state::data_disk::DataDiskUsage;
+use crate::feature_state::FeatureState;
 use crate::telemetry;
 
 /// Prometheus collector that reads the cluster status on every scrape.
@@ -35,7 +36,9 @@ pub(crate) fn register_status(context: &NodeContext, registry: &mut Registry) {
     registry.register_collector(Box::new(ClusterStatusCollector {
         node: context.node(),
         view: context.serving.view(),
-        configuration_differences: context.shared.configuration_differences.subscribe(),
+        configuration_differences: FeatureState::of(context)
+            .configuration_differences
+            .subscribe(),
         data_disk: context.shared.data_disk.usage.subscribe(),
         certificate_expiry: tls
             .map_or_else(|| watch::channel(None).1, ClusterTls::certificate_expiry),

@@ -1,5 +1,6 @@
 //! The configuration, handles and state that all components of a node share.
 
+use std::any::Any;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -61,6 +62,8 @@ pub(crate) struct NodeContext {
     pub(crate) serving: ClientAdmissionState,
 
     pub(crate) shared: NodeStatusChannels,
+    /// The features' state, whose type the core may not name.
+    pub(crate) features: Box<dyn Any + Send + Sync>,
     pub(crate) recent: Arc<EventRecorder>,
     pub(crate) memory: Arc<BackupTimeAndVersionStore>,
     pub(crate) metrics: NodeMetrics,

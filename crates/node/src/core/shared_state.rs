@@ -5,39 +5,29 @@
 //! other components read it.
 
 pub(crate) mod applier_barrier;
-pub(crate) mod backlog;
 pub(crate) mod data_disk;
 pub(crate) mod feed_pause;
 pub(crate) mod pending_checks;
-pub(crate) mod reported_state;
 pub(crate) mod scheduled_events;
 pub(crate) mod status_refresh;
 pub(crate) mod stored_programs;
-pub(crate) mod unchecked_tables;
 pub(crate) mod unlogged_writes;
 pub(crate) mod views;
 pub(crate) mod warnings;
 
-use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
 use quorate_mysqld::{ServerStalledError, SettingsHistory, SharedSettings};
 use quorate_role::{MysqldLifecycleState, ReplicationRoleStateMachine};
-use quorate_types::{
-    DiscardedTransactions, FollowStatus, GtidSet, LogRetention, NodeId, RaftLogStats, Role,
-    SchemaChangeProgress, ServiceHealth, Uuid,
-};
+use quorate_types::{GtidSet, LogRetention, RaftLogStats, Role, ServiceHealth, Uuid};
 use tokio::sync::watch;
 
 use self::applier_barrier::PendingApplierSettingsChange;
-use self::backlog::LocalApplyBacklog;
 use self::data_disk::DataDiskState;
 use self::feed_pause::FeedPauses;
 use self::pending_checks::PendingConsistencyChecks;
-use self::reported_state::{PeerStates, ReportedState};
 use self::scheduled_events::EventRecord;
 use self::status_refresh::StatusRefreshSignal;
-use self::unchecked_tables::UncheckedTables;
 use self::unlogged_writes::UnloggedWriteReport;
 use self::warnings::RaisedWarnings;
 
@@ -77,27 +67,23 @@ pub(crate) struct ServerHealth {
 }
 
 /// The latest values that the node's components have published for the status and for each other.
-/// Each value is written by one component.
+///
+/// Features can only read `control`, `health` and `durable`, on which promotions and purges rely. Values that the core
+/// does not use belong in `feature_state.rs`.
 pub(crate) struct NodeStatusChannels {
-    pub(crate) control: watch::Sender<NodeRoleStatus>,
-    pub(crate) health: watch::Sender<ServerHealth>,
+    pub(super) control: watch::Sender<NodeRoleStatus>,
+    pub(super) health: watch::Sender<ServerHealth>,
     /// Whether the watchdog has seen no sign of life from mysqld for a while.
     pub(crate) unresponsive: watch::Sender<bool>,
     /// The reason why mysqld refuses or blocks the logins of all clients.
     pub(crate) refused_logins: watch::Sender<Option<String>>,
     /// The status message, if a lock has blocked the primary's commits for a long time.
     pub(crate) commit_lock: watch::Sender<Option<String>>,
-    /// The status message, if this node's ports cannot reach the primary.
-    pub(crate) unreachable_gate: watch::Sender<Option<String>>,
     pub(crate) warnings: RaisedWarnings,
     pub(crate) data_disk: DataDiskState,
     pub(crate) service: watch::Sender<ServiceHealth>,
     /// The status message, if the secrets file does not match the cluster's passwords.
     pub(crate) outdated_secrets: watch::Sender<Option<String>>,
-    /// The configuration of the running server, for the other nodes to compare theirs with.
-    pub(crate) configuration: watch::Sender<Option<quorate_mysqld::ServerConfiguration>>,
-    /// How this node's configuration differs from the primary's, or from that after a restart.
-    pub(crate) configuration_differences: watch::Sender<Vec<String>>,
     /// When the node's last restart of the applier for new settings ended, or will have ended.
     pub(crate) applier_restarted_at: watch::Sender<Option<tokio::time::Instant>>,
     pub(crate) event_record: watch::Sender<Option<EventRecord>>,
@@ -106,28 +92,18 @@ pub(crate) struct NodeStatusChannels {
     pub(crate) unlogged_writes: watch::Sender<UnloggedWriteReport>,
     pub(crate) status_refresh: StatusRefreshSignal,
     /// The transactions that mysqld has executed and synced to disk.
-    pub(crate) durable: watch::Sender<GtidSet>,
+    pub(super) durable: watch::Sender<GtidSet>,
     /// Progress of the running job, shown in the status.
     pub(crate) job_progress: watch::Sender<String>,
-    pub(crate) discarded_transactions: watch::Sender<Vec<DiscardedTransactions>>,
     pub(crate) log: watch::Sender<RaftLogStats>,
     pub(crate) retention: watch::Sender<LogRetention>,
     /// The status message, if this node's last clone has failed.
     pub(crate) clone_warning: watch::Sender<Option<String>>,
     /// Set if mysqld was killed during its shutdown.
     pub(crate) stalled_shutdown: watch::Sender<Option<ServerStalledError>>,
-    /// The tables whose rows on this node's server differ from those on the primary.
-    pub(crate) mismatched_tables: watch::Sender<BTreeSet<String>>,
-    /// The online schema change that this node runs as the primary.
-    pub(crate) schema_change: watch::Sender<Option<SchemaChangeProgress>>,
-    /// The state of `quorate follow`. `Some` only on a primary that does not accept client writes.
-    pub(crate) following: watch::Sender<Option<FollowStatus>>,
-    pub(crate) backlog: watch::Sender<LocalApplyBacklog>,
-    /// The tables that the background check could not compare completely.
-    pub(crate) unchecked_tables: watch::Sender<UncheckedTables>,
     /// The pauses of the feed for this node's server, which consistency checks request.
     pub(crate) feed_pauses: FeedPauses,
-    /// The tables that may differ between servers and still need a consistency check.
+    /// The tables that may differ between servers and still need a consistency check. Several components write this.
     pub(crate) pending_checks: watch::Sender<PendingConsistencyChecks>,
     /// Serializes writes to the files that persist some of these values.
     pub(crate) state_file_lock: Mutex<()>,
@@ -137,8 +113,6 @@ pub(crate) struct NodeStatusChannels {
     pub(crate) settings: watch::Sender<Arc<SharedSettings>>,
     /// The history of the primary's MySQL settings, for backups and archives.
     pub(crate) settings_history: watch::Sender<Arc<SettingsHistory>>,
-    /// The state in the peers' current status reports. It is never older than the cluster view.
-    pub(crate) peer_states: watch::Sender<PeerStates>,
 }
 
 /// Stores `value`, and notifies the receivers only if it differs from the current value.
@@ -158,13 +132,10 @@ impl NodeStatusChannels {
             unresponsive: watch::Sender::default(),
             refused_logins: watch::Sender::default(),
             commit_lock: watch::Sender::default(),
-            unreachable_gate: watch::Sender::default(),
             warnings: RaisedWarnings::default(),
             data_disk: DataDiskState::default(),
             service: watch::Sender::default(),
             outdated_secrets: watch::Sender::default(),
-            configuration: watch::Sender::default(),
-            configuration_differences: watch::Sender::default(),
             applier_restarted_at: watch::Sender::default(),
             event_record: watch::Sender::default(),
             events_epoch: watch::Sender::default(),
@@ -172,27 +143,28 @@ impl NodeStatusChannels {
             status_refresh: StatusRefreshSignal::default(),
             durable: watch::Sender::default(),
             job_progress: watch::Sender::default(),
-            discarded_transactions: watch::Sender::default(),
             log: watch::Sender::default(),
             retention: watch::Sender::default(),
             clone_warning: watch::Sender::default(),
             stalled_shutdown: watch::Sender::default(),
-            mismatched_tables: watch::Sender::default(),
-            schema_change: watch::Sender::default(),
-            following: watch::Sender::default(),
-            backlog: watch::Sender::default(),
-            unchecked_tables: watch::Sender::default(),
             feed_pauses: FeedPauses::default(),
             pending_checks: watch::Sender::default(),
             state_file_lock: Mutex::default(),
             applier_barrier: watch::Sender::default(),
             settings: watch::Sender::default(),
             settings_history: watch::Sender::default(),
-            peer_states: watch::Sender::default(),
         }
     }
 
-    pub(crate) fn peer_state(&self, node: NodeId) -> Option<Arc<ReportedState>> {
-        self.peer_states.borrow().get(&node).cloned()
+    pub(crate) fn control(&self) -> watch::Receiver<NodeRoleStatus> {
+        self.control.subscribe()
+    }
+
+    pub(crate) fn health(&self) -> watch::Ref<'_, ServerHealth> {
+        self.health.borrow()
+    }
+
+    pub(crate) fn durable(&self) -> watch::Ref<'_, GtidSet> {
+        self.durable.borrow()
     }
 }

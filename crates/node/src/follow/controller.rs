@@ -27,6 +27,7 @@ use crate::core::leadership::{
 use crate::core::server::ManagedServer;
 use crate::core::server::state::MysqldProcessAndSessions;
 use crate::core::shared_state::set_if_changed;
+use crate::feature_state::FeatureState;
 use crate::rpc::unavailable;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -72,7 +73,7 @@ impl<N: Net, H: Host> ExternalReplicationController<'_, N, H> {
         mut requests: mpsc::Receiver<ClusterWriterChangeRequest>,
         observation: watch::Sender<Option<ExternalReplicationState>>,
     ) {
-        let mut control = context.shared.control.subscribe();
+        let mut control = context.shared.control();
         loop {
             let phase = control.borrow_and_update().phase.clone();
             let Some(epoch) = primary_epoch(&phase) else {
@@ -216,7 +217,10 @@ impl<N: Net, H: Host> ExternalReplicationController<'_, N, H> {
             return Ok(());
         }
         let missing = required.difference(&state.accepted);
-        let change = self.context.shared.schema_change.borrow().clone();
+        let change = FeatureState::of(self.context)
+            .schema_change
+            .borrow()
+            .clone();
         let running = change.filter(|change| change.ended.is_none());
         let refusal = check_writer_change(
             state.settings.writer_changes == after,
@@ -294,7 +298,7 @@ impl<N: Net, H: Host> ExternalReplicationController<'_, N, H> {
         let view = observation
             .as_ref()
             .map(|observation| observation.view.clone());
-        set_if_changed(&self.context.shared.following, view);
+        set_if_changed(&FeatureState::of(self.context).following, view);
         self.observation.send_replace(observation);
     }
 }

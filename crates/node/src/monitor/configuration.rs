@@ -12,8 +12,9 @@ use crate::api::catalog;
 use crate::core::monitor::runner::{CheckResult, CheckRun, PeriodicCheck};
 use crate::core::server::connector::ServerAccessError;
 use crate::core::shared_state::set_if_changed;
+use crate::feature_state::FeatureState;
 
-/// Publishes its findings in `NodeStatusChannels::configuration_differences`.
+/// Publishes its findings in `FeatureState::configuration_differences`.
 #[derive(Default)]
 pub(super) struct ConfigurationCheck {
     /// The findings about the server in the previous run.
@@ -45,7 +46,10 @@ impl<N: Net, H: Host> PeriodicCheck<N, H> for ConfigurationCheck {
         if let Some(source) = &context.config.source {
             differences.extend(source.pending_edits().await);
         }
-        set_if_changed(&context.shared.configuration_differences, differences);
+        set_if_changed(
+            &FeatureState::of(context).configuration_differences,
+            differences,
+        );
         result
     }
 }
@@ -58,7 +62,9 @@ async fn check_server<N: Net, H: Host>(
     let own = session
         .configuration(&config.extra, &config.may_differ)
         .await?;
-    context.shared.configuration.send_replace(Some(own.clone()));
+    FeatureState::of(context)
+        .configuration
+        .send_replace(Some(own.clone()));
     let persisted = session.persisted_in_vain(&config.extra).await?.into_iter();
     let mut found: Vec<_> = persisted
         .map(|name| {

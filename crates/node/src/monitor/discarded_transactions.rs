@@ -8,6 +8,7 @@ use quorate_net::Net;
 
 use crate::core::monitor::runner::{CheckResult, CheckRun, PeriodicCheck};
 use crate::core::shared_state::set_if_changed;
+use crate::feature_state::FeatureState;
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
@@ -25,7 +26,9 @@ impl<N: Net, H: Host> PeriodicCheck<N, H> for DiscardedTransactionScan {
         let keep_ms = u64::from(context.config.repair.keep_discarded_days) * DAY_MS;
         let since_ms = context.clock.wall_ms().saturating_sub(keep_ms);
         match prune_discarded(&run.server.host, since_ms).await {
-            Ok(remaining) => set_if_changed(&context.shared.discarded_transactions, remaining),
+            Ok(remaining) => {
+                set_if_changed(&FeatureState::of(context).discarded_transactions, remaining)
+            }
             Err(error) => {
                 tracing::warn!(%error, "failed to list or prune the files of discarded transactions")
             }

@@ -164,7 +164,7 @@ impl<N: Net, H: Host> PeriodicCheck<N, H> for ViewCacheRefresh<H> {
             let mut random = context.random;
             views.invalidate(random.next_u64() >> 1);
         }
-        let is_due = is_new || views.is_stale(&context.shared.health.borrow().executed);
+        let is_due = is_new || views.is_stale(&context.shared.health().executed);
         if self.has_server != process.is_some() {
             (self.has_server, self.borrowed, self.failures) = (process.is_some(), None, None);
         }

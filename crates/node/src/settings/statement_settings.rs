@@ -26,7 +26,7 @@ use crate::core::context::NodeContext;
 use crate::core::server::ManagedServer;
 use crate::core::server::connector::ServerAccessError;
 use crate::core::server::ddl_barriers::load_new_foreign_keys;
-use crate::core::shared_state::reported_state::{execute_with_request, take_history};
+use crate::feature_state::reported_state::{execute_with_request, take_history};
 use crate::rpc::{RpcResult, require_node_caller, unavailable};
 use crate::settings::settings_history;
 use crate::settings::shared_settings::{OverrideRequest, SettingsOverrideHandle};

@@ -34,6 +34,7 @@ use super::pending_checks::{CHECKS_FILE, scan_log_for_ddl, sync_from_primary};
 use super::results::TableComparisonResult;
 use super::{ConsistencyChecker, TABLE_ATTEMPTS, TABLE_RETRY_DELAY, with_timeout};
 use crate::core::shared_state::pending_checks::ConsistencyChecksSnapshot;
+use crate::feature_state::FeatureState;
 
 /// The poll interval while a replica is known to differ.
 const FAST_POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -98,7 +99,7 @@ impl ConsistencyChecker {
         }
         // Every relevant statement up to this index was recorded before it was accepted.
         let applied = *self.context.raft.applied().borrow();
-        let peers = self.context.shared.peer_states.borrow().clone();
+        let peers = FeatureState::of(&self.context).peer_states.borrow().clone();
         pending.send_modify(|pending| {
             pending.set_scanned_to(applied);
             state.collect_suspects(pending, &view, own, &peers);
@@ -131,7 +132,10 @@ impl ConsistencyChecker {
         state: &mut PostDdlCheckState,
     ) {
         let TableMismatch { table, difference } = mismatch;
-        let is_outvoted = !self.context.shared.mismatched_tables.borrow().is_empty();
+        let is_outvoted = !FeatureState::of(&self.context)
+            .mismatched_tables
+            .borrow()
+            .is_empty();
         let may_clone = self.context.config.verify.repair
             && !is_outvoted
             && self.context.cluster_view().has_other_candidate(node);

@@ -16,6 +16,7 @@ use crate::core::context::NodeContext;
 use crate::core::shared_state::pending_checks::{
     ConsistencyCheckCheckpoint, ConsistencyCheckCursor,
 };
+use crate::feature_state::FeatureState;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay before a new primary starts checking, so that it first serves the clients that waited
@@ -163,7 +164,7 @@ impl BackgroundConsistencyCheck<'_> {
         }
         if self.compare_next_range(&mut position).await {
             if !position.is_table_in_doubt {
-                let unchecked = &self.checker.context.shared.unchecked_tables;
+                let unchecked = &FeatureState::of(&self.checker.context).unchecked_tables;
                 unchecked.send_modify(|unchecked| unchecked.remove(&position.table));
                 let (name, view) = (
                     position.table.to_string(),
@@ -265,7 +266,7 @@ impl BackgroundConsistencyCheck<'_> {
         // The status already reports an unavailable replica.
         let replicas = self.checker.member_replicas();
         if replicas.available.len() == replicas.total {
-            let unchecked = &context.shared.unchecked_tables;
+            let unchecked = &FeatureState::of(context).unchecked_tables;
             unchecked.send_modify(|unchecked| unchecked.insert(table, cause));
         }
     }
@@ -297,7 +298,7 @@ impl BackgroundConsistencyCheck<'_> {
         let comparable = tables.into_iter().filter(BaseTable::supports_snapshots);
         let mut names: Vec<_> = comparable.map(|table| table.name).collect();
         names.sort();
-        let unchecked = &self.checker.context.shared.unchecked_tables;
+        let unchecked = &FeatureState::of(&self.checker.context).unchecked_tables;
         unchecked.send_modify(|unchecked| unchecked.retain(&names));
         Some(names)
     }

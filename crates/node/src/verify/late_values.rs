@@ -17,6 +17,7 @@ use crate::core::context::NodeContext;
 use crate::core::hooks::{DivergenceTracker, NondeterministicReplayRisks};
 use crate::core::log::scan_transactions;
 use crate::core::shared_state::pending_checks::PendingConsistencyChecks;
+use crate::feature_state::FeatureState;
 
 /// Records the late values of this node's server.
 pub(crate) struct LateValueTracker(pub(crate) Arc<NodeContext>);
@@ -107,7 +108,7 @@ async fn before_catching_up(
 /// Replaces this node's late values with those of `donor`. Must be called after mysqld has been
 /// cloned from that node.
 fn on_cloned(context: &NodeContext, donor: NodeId) {
-    let donor = context.shared.peer_state(donor);
+    let donor = FeatureState::of(context).peer_state(donor);
     let donor_late = donor.as_ref().and_then(|donor| donor.late.as_ref());
     context.shared.pending_checks.send_modify(|pending| {
         pending.late = None;

@@ -8,6 +8,7 @@ use crate::core::context::NodeContext;
 use crate::core::log::scan_transactions;
 use crate::core::shared_state::pending_checks::ConsistencyChecksSnapshot;
 use crate::core::state_file::StateFile;
+use crate::feature_state::FeatureState;
 
 pub(super) static CHECKS_FILE: StateFile<ConsistencyChecksSnapshot> = StateFile {
     name: "to_compare.json",
@@ -27,7 +28,7 @@ pub(super) fn load(context: &NodeContext) -> ConsistencyChecksSnapshot {
 /// publish them.
 pub(super) fn sync_from_primary(context: &NodeContext) {
     let primary = context.cluster_view().primary;
-    let state = primary.and_then(|primary| context.shared.peer_state(primary));
+    let state = primary.and_then(|primary| FeatureState::of(context).peer_state(primary));
     if let Some(published) = state.and_then(|state| state.checks.clone()) {
         let pending = &context.shared.pending_checks;
         pending.send_modify(|pending| pending.apply_snapshot(published, Some(context.node())));

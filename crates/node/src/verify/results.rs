@@ -11,6 +11,7 @@ use quorate_wire::v1::{ChecksumTableReply, VerifyReply};
 use super::snapshot::TableDigest;
 use crate::core::context::NodeContext;
 use crate::core::shared_state::warnings::WarningKind;
+use crate::feature_state::FeatureState;
 
 /// The maximum number of differing tables that the status lists. Every mismatch is logged
 /// regardless.
@@ -91,7 +92,7 @@ pub(crate) fn update_differing(
 /// Clears this node's set of differing tables whenever it becomes obsolete: after a clone has
 /// replaced the data, and when the node is the primary, whose rows are then the reference.
 pub(crate) async fn clear_obsolete_mismatches(context: Arc<NodeContext>) {
-    let mut control = context.shared.control.subscribe();
+    let mut control = context.shared.control();
     let mut was_to_be_cloned = false;
     loop {
         let phase = control.borrow_and_update().phase.clone();
@@ -99,7 +100,7 @@ pub(crate) async fn clear_obsolete_mismatches(context: Arc<NodeContext>) {
         if was_to_be_cloned && !is_to_be_cloned
             || matches!(phase, MysqldLifecycleState::Primary { .. })
         {
-            let differs = &context.shared.mismatched_tables;
+            let differs = &FeatureState::of(&context).mismatched_tables;
             differs.send_if_modified(|differing| !std::mem::take(differing).is_empty());
             context
                 .shared

@@ -17,6 +17,7 @@ use tokio::time::{Instant, sleep_until};
 use crate::core::context::NodeContext;
 use crate::core::control::decisions::ClusterViewEvaluator;
 use crate::core::shared_state::NodeRoleStatus;
+use crate::feature_state::FeatureState;
 use crate::history::recent::MessageDebouncer;
 use crate::history::samples::{DAY_SAMPLE_INTERVAL, DashboardMetricsSampler, LIVE_SAMPLE_INTERVAL};
 use crate::history::timeline::EventTimeline;
@@ -69,7 +70,7 @@ impl ClusterViewBuilder {
             own,
             reports,
         };
-        let control = context.shared.control.subscribe();
+        let control = context.shared.control();
         tasks.spawn(builder.clone().run(control));
         tasks.spawn(history::persist(context.recent.clone()));
         tasks.spawn(facts::persist(context.memory.clone()));
@@ -226,7 +227,7 @@ impl ClusterViewBuilder {
         let reports = self.reports.borrow().clone();
         let current = reports.iter().filter(|(_, peer)| peer.is_current());
         let states = current.map(|(id, peer)| (*id, peer.state.clone()));
-        let peer_states = &self.context.shared.peer_states;
+        let peer_states = &FeatureState::of(&self.context).peer_states;
         peer_states.send_replace(states.collect());
         if let Some(leader) = raft.leader.filter(|_| self.has_leader_contact())
             && let Some(LastPeerStatusReport { report, .. }) = reports.get(&leader.node)

@@ -14,8 +14,9 @@ use tokio::time::Instant;
 use crate::core::context::NodeContext;
 use crate::core::server::errant::append_remedy;
 use crate::core::server::watchdog::UNRESPONSIVE;
-use crate::core::shared_state::reported_state::{ReportedState, encode_late_values};
 use crate::core::shared_state::{NodeRoleStatus, ServerHealth};
+use crate::feature_state::FeatureState;
+use crate::feature_state::reported_state::{ReportedState, encode_late_values};
 use crate::view::blocked_features::VERSION;
 use crate::view::commit_latency::CommitLatency;
 use crate::view::lag::{ReplicationLagTracker, ReplicationProgress};
@@ -72,7 +73,7 @@ impl LocalNodeStatusBuilder {
 
     pub(crate) fn view(&self) -> NodeView {
         let (context, latest) = (&self.context, &self.context.shared);
-        let control = latest.control.borrow().clone();
+        let control = latest.control().borrow().clone();
         let health = self.health();
         let has_lease = context.serving.has_valid_lease(context.clock.boot_time());
         let raft = context.raft_view();
@@ -107,7 +108,8 @@ impl LocalNodeStatusBuilder {
         let (lag, exceeds_max_lag) = self.lag.observe(progress, lag_max, Instant::now());
         let is_stale = exceeds_max_lag && role == Role::Replica;
         let computed_late = encode_late_values(latest.pending_checks.borrow().late.as_ref());
-        let backlog = latest.backlog.borrow().clone();
+        let features = FeatureState::of(context);
+        let backlog = features.backlog.borrow().clone();
         NodeView {
             role,
             healthy,
@@ -124,21 +126,21 @@ impl LocalNodeStatusBuilder {
             busy_ms: u64::try_from(backlog.remaining.as_millis()).unwrap_or(u64::MAX),
             busy_table: backlog.table,
             executed: health.executed,
-            durable: latest.durable.borrow().clone(),
+            durable: latest.durable().clone(),
             server_version: health.version,
             learner: raft.learners.contains(&context.node()),
             sessions: self.gate.read_only_sessions(),
-            kept_cuts: latest.discarded_transactions.borrow().clone(),
+            kept_cuts: features.discarded_transactions.borrow().clone(),
             log: *latest.log.borrow(),
-            differs: latest.mismatched_tables.borrow().iter().cloned().collect(),
+            differs: Vec::from_iter(features.mismatched_tables.borrow().clone()),
             computed_late,
             settings: (**latest.settings.borrow()).clone(),
             host: context.host_name.clone(),
             commit_us: self.mean_commit_us(),
             program_version: VERSION.to_owned(),
             bound_sessions: self.proxy.pinned_sessions(),
-            table_change: latest.schema_change.borrow().clone(),
-            following: latest.following.borrow().clone(),
+            table_change: features.schema_change.borrow().clone(),
+            following: features.following.borrow().clone(),
             service: self.service(),
         }
     }
@@ -182,7 +184,7 @@ impl LocalNodeStatusBuilder {
     /// Returns the last health check, overridden by the watchdog, which notices a hang sooner.
     fn health(&self) -> ServerHealth {
         let latest = &self.context.shared;
-        let mut health = latest.health.borrow().clone();
+        let mut health = latest.health().clone();
         if health.is_healthy && *latest.unresponsive.borrow() {
             (health.is_healthy, health.message) = (false, UNRESPONSIVE.to_owned());
         }
@@ -249,7 +251,7 @@ impl LocalNodeStatusBuilder {
                 _ => RaftRole::Learner,
             },
             incarnation: context.identity.incarnation,
-            server_uuid: context.shared.health.borrow().uuid,
+            server_uuid: context.shared.health().uuid,
             term: raft.term,
             leader: raft.leader.map(|leader| leader.node),
             last_index: raft.last_log.unwrap_or(LogIndex::ZERO),

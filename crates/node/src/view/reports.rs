@@ -17,8 +17,8 @@ use tokio::time::{Instant, sleep_until, timeout};
 use crate::core::context::NodeContext;
 use crate::core::handles::RaftReader;
 use crate::core::peers::clients::AdminConnection;
-use crate::core::shared_state::reported_state::ReportedState;
 use crate::core::shared_state::status_refresh::REPORT_OVERDUE;
+use crate::feature_state::reported_state::ReportedState;
 use crate::tasks::BackgroundTasks;
 use crate::view::status_stream::{
     self, REPEAT_INTERVAL, REPORT_INTERVAL, STREAM_DURATION, StatusStream,

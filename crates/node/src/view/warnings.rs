@@ -5,25 +5,32 @@ use quorate_types::NodeWarning;
 
 use crate::core::context::NodeContext;
 use crate::core::shared_state::warnings::WarningKind::*;
+use crate::feature_state::FeatureState;
 
 pub(super) fn current_warnings(context: &NodeContext) -> Vec<NodeWarning> {
-    let latest = &context.shared;
+    let (latest, features) = (&context.shared, FeatureState::of(context));
     let is_primary = matches!(context.phase(), MysqldLifecycleState::Primary { .. });
     let service = latest.service.borrow().clone();
     let unlogged = latest.unlogged_writes.borrow().clone();
     let derived = [
         (CommitsBlocked, Some(service.commit_problem)),
         (LoginsRefused, Some(service.login_problem)),
-        (TablesUnchecked, latest.unchecked_tables.borrow().message()),
+        (
+            TablesUnchecked,
+            features.unchecked_tables.borrow().message(),
+        ),
         (DiskLow, latest.data_disk.usage.borrow().low_space_warning()),
-        (PrimaryUnreachable, latest.unreachable_gate.borrow().clone()),
+        (
+            PrimaryUnreachable,
+            features.unreachable_gate.borrow().clone(),
+        ),
         (UnloggedWrite, unlogged.recent_finding()),
         (
             CheckFailing,
             unlogged.obstacle_message().filter(|_| is_primary),
         ),
     ];
-    let differences = latest.configuration_differences.borrow().clone();
+    let differences = features.configuration_differences.borrow().clone();
     let mut all = latest.warnings.list();
     all.extend(
         derived

@@ -162,6 +162,7 @@ impl Writability {
         if let Some(blocker) = self.blocker(context, epoch) {
             return Ok(Some(blocker));
         }
+        #[expect(clippy::disallowed_methods, reason = "this is the one permitted call")]
         session.set_writable().await?;
         // A promotion enables the events itself, after it has opened the gate.
         if let Writer::ClientsAfterOther { disabled_events } = &writer {

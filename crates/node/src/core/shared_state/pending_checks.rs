@@ -21,7 +21,7 @@ pub(crate) use self::checkpoint::{ConsistencyCheckCheckpoint, ConsistencyCheckCu
 #[serde(default)]
 pub(crate) struct TablesToVerifyAfterCatchUp {
     /// A unique id that distinguishes this recomputation from earlier ones on the same node.
-    pub(super) number: String,
+    pub(crate) number: String,
     pub(crate) suspects: PossiblyDivergedTables,
 }
 
@@ -60,9 +60,9 @@ pub(crate) struct PendingConsistencyChecks {
 #[serde(default)]
 pub(crate) struct ConsistencyChecksSnapshot {
     pub(crate) open: PossiblyDivergedTables,
-    pub(super) looked_to: Option<u64>,
+    pub(crate) looked_to: Option<u64>,
     pub(crate) late: Option<TablesToVerifyAfterCatchUp>,
-    pub(super) compared: BTreeMap<u64, String>,
+    pub(crate) compared: BTreeMap<u64, String>,
     pub(crate) checkpoint: ConsistencyCheckCheckpoint,
 }
 

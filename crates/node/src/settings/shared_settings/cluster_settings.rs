@@ -10,6 +10,7 @@ use quorate_mysqld::{
 use crate::core::context::NodeContext;
 use crate::core::server::applier::has_serving_primary;
 use crate::core::state_file::{self, StateFile};
+use crate::feature_state::FeatureState;
 use crate::settings::settings_history;
 
 static SETTINGS_FILE: StateFile<SharedSettings> = StateFile {
@@ -73,7 +74,7 @@ impl<H: Host> ClusterSettings<H> {
         let Some(primary) = view.primary.filter(|_| has_serving_primary(&view)) else {
             return;
         };
-        let state = self.context.shared.peer_state(primary);
+        let state = FeatureState::of(&self.context).peer_state(primary);
         if let Some(history) = state.and_then(|state| state.history.clone()) {
             settings_history::store(&self.context, Arc::unwrap_or_clone(history));
         }

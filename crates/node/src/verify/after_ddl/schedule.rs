@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use crate::core::shared_state::pending_checks::{
     PendingConsistencyChecks, TablesToVerifyAfterCatchUp,
 };
-use crate::core::shared_state::reported_state::PeerStates;
+use crate::feature_state::reported_state::PeerStates;
 
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a replica that is being cloned may delay the checks and clones of the other replicas.

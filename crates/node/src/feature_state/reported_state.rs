@@ -15,7 +15,9 @@ use quorate_types::{Gtid, NodeId};
 use quorate_wire::v1::{ExecuteWithRequest, NodeStatusReply};
 
 pub(crate) use self::legacy::encode_late_values;
-use super::pending_checks::{ConsistencyChecksSnapshot, TablesToVerifyAfterCatchUp};
+use crate::core::shared_state::pending_checks::{
+    ConsistencyChecksSnapshot, TablesToVerifyAfterCatchUp,
+};
 
 pub(crate) type PeerStates = BTreeMap<NodeId, Arc<ReportedState>>;
 

@@ -1,0 +1,49 @@
+//! The latest state that features have published for the status and for each other. The core cannot see it.
+
+pub(crate) mod backlog;
+pub(crate) mod reported_state;
+pub(crate) mod unchecked_tables;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use quorate_types::{DiscardedTransactions, FollowStatus, NodeId, SchemaChangeProgress};
+use tokio::sync::watch;
+
+use self::backlog::LocalApplyBacklog;
+use self::reported_state::{PeerStates, ReportedState};
+use self::unchecked_tables::UncheckedTables;
+use crate::core::context::NodeContext;
+
+#[derive(Default)]
+pub(crate) struct FeatureState {
+    /// The status message, if this node's ports cannot reach the primary.
+    pub(crate) unreachable_gate: watch::Sender<Option<String>>,
+    /// The configuration of the running server, for the other nodes to compare theirs with.
+    pub(crate) configuration: watch::Sender<Option<quorate_mysqld::ServerConfiguration>>,
+    /// How this node's configuration differs from the primary's, or from that after a restart.
+    pub(crate) configuration_differences: watch::Sender<Vec<String>>,
+    pub(crate) discarded_transactions: watch::Sender<Vec<DiscardedTransactions>>,
+    /// The tables whose rows on this node's server differ from those on the primary.
+    pub(crate) mismatched_tables: watch::Sender<BTreeSet<String>>,
+    /// The online schema change that this node runs as the primary.
+    pub(crate) schema_change: watch::Sender<Option<SchemaChangeProgress>>,
+    /// The state of `quorate follow`. `Some` only on a primary that does not accept client writes.
+    pub(crate) following: watch::Sender<Option<FollowStatus>>,
+    pub(crate) backlog: watch::Sender<LocalApplyBacklog>,
+    /// The tables that the background check could not compare completely.
+    pub(crate) unchecked_tables: watch::Sender<UncheckedTables>,
+    /// The state in the peers' current status reports. It is never older than the cluster view.
+    pub(crate) peer_states: watch::Sender<PeerStates>,
+}
+
+impl FeatureState {
+    pub(crate) fn of(context: &NodeContext) -> &Self {
+        let state = context.features.downcast_ref();
+        state.expect("a node's context is created with its feature state")
+    }
+
+    pub(crate) fn peer_state(&self, node: NodeId) -> Option<Arc<ReportedState>> {
+        self.peer_states.borrow().get(&node).cloned()
+    }
+}
