@@ -43,6 +43,8 @@ pub(crate) enum ClusterHazard {
     /// Harmless on the primary, so only the read-only port refuses it.
     ChangesReplica,
     ChangesRequiredSetting,
+    /// MySQL stores an empty account on the primary, but writes the real one to the binlog.
+    ProxiesCurrentUser,
     RemovesNodeAccount,
     StopsServer,
     ResetsGtids,
@@ -89,6 +91,16 @@ impl ClusterHazard {
                 Self::RemovesNodeAccount
             }
             b"revoke" if names_node_user_after("from") => Self::RemovesNodeAccount,
+            b"grant" | b"revoke"
+                if rest.windows(3).any(|words| {
+                    words
+                        .iter()
+                        .zip(["proxy", "on", "current_user"])
+                        .all(|(token, word)| token.is_word(word))
+                }) =>
+            {
+                Self::ProxiesCurrentUser
+            }
             _ => return None,
         })
     }
@@ -137,6 +149,9 @@ impl ClusterHazard {
             Self::ChangesRequiredSetting => {
                 "it would change settings or plugins on which replication, crash recovery or TLS depend. \
                  Leave it out"
+            }
+            Self::ProxiesCurrentUser => {
+                "the primary and the replicas would store different accounts. Name the account"
             }
             Self::RemovesNodeAccount => {
                 "the nodes need their accounts and privileges. Leave the quorate accounts out"
