@@ -31,6 +31,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long an admin request waits for another membership change to finish.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 const HEARTBEAT_POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// A voter that has answered no heartbeat for this many election timeouts counts as unreachable.
+const SILENT_ELECTION_TIMEOUTS_MAX: u32 = 5;
 /// The maximum number of log entries that a learner may be missing when it is promoted to a voter.
 /// Under load a learner is always slightly behind, and it receives this many entries quickly.
 const PROMOTION_LAG_MAX: u64 = 256;
@@ -475,7 +477,16 @@ impl MembershipController {
 
     fn voters(&self, members: &Members) -> VoterStates {
         let (cluster_view, raft) = (self.cluster_view(), self.raft());
-        let voter = |node: &NodeId| (*node, voter_state(*node, members, &cluster_view));
+        // A node with a corrupt or empty Raft directory reports its status, but casts no vote.
+        let heartbeats = self.context.raft.acked_heartbeats();
+        let silence_max = self.context.config.timing.election_max * SILENT_ELECTION_TIMEOUTS_MAX;
+        let since = self.context.clock.boot_time().saturating_sub(silence_max);
+        let voter = |node: &NodeId| {
+            let mut state = voter_state(*node, members, &cluster_view);
+            state.is_reachable &=
+                *node == self.context.node() || heartbeats.get(node).is_some_and(|at| *at >= since);
+            (*node, state)
+        };
         raft.voters.iter().map(voter).collect()
     }
 
