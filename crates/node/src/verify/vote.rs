@@ -132,9 +132,12 @@ impl ServersGroupedByChecksum {
             return Err(AutoRepairBlocker::RepairInProgress);
         }
         let mut candidates = majority.iter().copied();
+        // The primary never moves to a newer release series while it has a choice.
+        let is_allowed =
+            |node| majority.contains(&self.primary) || view.voter_older_than(node).is_none();
         let candidate = |id: &NodeId| {
             view.successors(TakeoverPurpose::Standby)
-                .any(|(other, _)| other == id)
+                .any(|(other, node)| other == id && is_allowed(node))
         };
         let to = candidates
             .find(candidate)

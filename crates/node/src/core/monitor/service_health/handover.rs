@@ -60,11 +60,17 @@ impl LeaderSituation<'_> {
             .filter(|(id, node)| self.responsive_voters.contains(id) && is_able(node))
             .collect();
         let has_server = |id| self.members.get(id).is_some_and(|member| !member.witness);
-        let successor = able.iter().find(|(id, node)| {
+        let successors = able.iter().filter(|(id, node)| {
             node.takeover_obstacle(TakeoverPurpose::Emergency).is_none()
                 || (node.role == Role::Down && has_server(*id))
         });
-        successor
+        successors
+            .min_by_key(|(_, node)| {
+                (
+                    node.role == Role::Down,
+                    node.takeover_rank(0, Default::default()),
+                )
+            })
             .filter(|_| able.len() > self.voters / 2)
             .map(|(id, _)| **id)
     }
