@@ -92,6 +92,14 @@ fn append_node_details(status: &StatusJson, text: &mut String) {
             let (id, tables) = (node.id, node.differs.join(", "));
             let _ = writeln!(text, "node {id} differs from the primary in {tables}");
         }
+        // The message of a healthy node includes its warnings.
+        for warning in node
+            .warnings
+            .iter()
+            .filter(|warning| !node.message.contains(&warning.text))
+        {
+            let _ = writeln!(text, "node {}: {}", node.id, warning.text);
+        }
         for (reason, count) in &node.bound_sessions {
             let noun = if *count == 1 { "session" } else { "sessions" };
             let _ = writeln!(

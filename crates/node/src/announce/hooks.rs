@@ -20,6 +20,7 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use crate::core::context::NodeContext;
+use crate::core::shared_state::warnings::{RaisedWarnings, WarningKind};
 use crate::tasks::BackgroundTasks;
 
 /// The maximum number of events queued behind a slow hook. Further events are dropped with a
@@ -47,7 +48,12 @@ pub(super) fn start<N: Net>(context: &Arc<NodeContext>, net: &N, tasks: &mut Bac
     }
     let (sender, changes) = mpsc::channel(EVENT_QUEUE_CAPACITY);
     tasks.spawn(watch_primary(context.clone(), sender));
-    tasks.spawn(deliver_events(hooks, net.clone(), changes));
+    tasks.spawn(deliver_events(
+        hooks,
+        net.clone(),
+        changes,
+        context.shared.warnings.clone(),
+    ));
 }
 
 /// Queues an event each time this node becomes the primary. Never waits for a hook, so that it
@@ -124,18 +130,32 @@ async fn deliver_events<N: Net>(
     hooks: HooksConfig,
     net: N,
     mut changes: mpsc::Receiver<PrimaryChangeEvent>,
+    warnings: RaisedWarnings,
 ) {
+    // The status names the config key, because a hook's arguments and URL may be secret.
+    let report = |key: &'static str, hook: &str, result: HookResult| {
+        let text = result
+            .as_ref()
+            .err()
+            .map(|error| format!("{key} failed for this primary, and is not retried: {error}"));
+        warnings.set_about(WarningKind::TakeoverIncomplete, key, text);
+        log_result(hook, result);
+    };
     while let Some(change) = changes.recv().await {
         let command = async {
             if let Some(args) = &hooks.on_primary_change {
-                log_result(&args[0], run_command(args, &change, hooks.timeout).await);
+                report(
+                    "hooks.on_primary_change",
+                    &args[0],
+                    run_command(args, &change, hooks.timeout).await,
+                );
             }
         };
         let webhook = async {
             if let Some(url) = &hooks.webhook {
                 let posted = timeout(hooks.timeout, post_webhook(&net, url, &change)).await;
                 let posted = posted.unwrap_or(Err(HookError::Timeout(hooks.timeout)));
-                log_result(&url.to_string(), posted);
+                report("hooks.webhook", &url.to_string(), posted);
             }
         };
         tokio::join!(command, webhook);

@@ -25,6 +25,7 @@ use crate::core::peers::participation::LocalMembershipFlags;
 use crate::core::runtimes::NodeRuntimes;
 use crate::core::serving_state::ClientAdmissionState;
 use crate::core::shared_state::NodeStatusChannels;
+use crate::core::shared_state::warnings::WarningKind;
 use crate::history::facts::BackupTimeAndVersionStore;
 use crate::history::recent::EventRecorder;
 use crate::lock::lock;
@@ -126,7 +127,7 @@ impl NodeContext {
     /// read under a lock, so the last writer always stores the newest value.
     pub(crate) fn persist_state<T: Serialize>(
         &self,
-        file: &str,
+        file: &'static str,
         description: &str,
         read_latest: impl FnOnce(&NodeStatusChannels) -> T,
     ) {
@@ -134,9 +135,28 @@ impl NodeContext {
         let json = serde_json::to_vec_pretty(&read_latest(&self.shared))
             .expect("the state is serializable as JSON");
         let written = replace_file(&self.config.dir, file, &format!("{file}.new"), &json);
+        let text = written
+            .as_ref()
+            .err()
+            .map(|error| format!("failed to write {file}: {error}"));
+        self.shared
+            .warnings
+            .set_about(WarningKind::StateNotSaved, file, text);
         if let Err(error) = written {
             tracing::warn!(%error, file, content = description, "failed to write state file");
         }
+    }
+
+    /// Publishes that this primary has taken over the scheduled events, or else the `error`.
+    pub(super) fn report_events_enabled(&self, epoch: Epoch, error: Option<String>) {
+        match &error {
+            None => drop(self.shared.events_epoch.send_replace(Some(epoch))),
+            Some(error) => tracing::warn!(error, "failed to enable scheduled events"),
+        }
+        let text = error.map(|error| format!("failed to enable scheduled events: {error}"));
+        self.shared
+            .warnings
+            .set_about(WarningKind::TakeoverIncomplete, "events", text);
     }
 
     pub(super) fn consensus(&self) -> &Consensus {

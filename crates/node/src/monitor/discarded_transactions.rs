@@ -7,6 +7,7 @@ use quorate_mysqld::{Host, prune_discarded};
 use quorate_net::Net;
 
 use crate::core::monitor::runner::{CheckResult, CheckRun, PeriodicCheck};
+use crate::core::server::connector::ServerAccessError;
 use crate::core::shared_state::set_if_changed;
 use crate::feature_state::FeatureState;
 
@@ -30,7 +31,8 @@ impl<N: Net, H: Host> PeriodicCheck<N, H> for DiscardedTransactionScan {
                 set_if_changed(&FeatureState::of(context).discarded_transactions, remaining)
             }
             Err(error) => {
-                tracing::warn!(%error, "failed to list or prune the files of discarded transactions")
+                tracing::warn!(%error, "failed to list or prune the files of discarded transactions");
+                return Err(ServerAccessError::Files(std::io::Error::other(error)));
             }
         }
         Ok(())

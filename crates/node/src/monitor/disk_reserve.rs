@@ -10,6 +10,7 @@ use quorate_net::Net;
 use rustix::fs::FallocateFlags;
 
 use crate::core::monitor::runner::{CheckResult, CheckRun, PeriodicCheck};
+use crate::core::server::connector::ServerAccessError;
 
 const RESERVE_BYTES_MAX: u64 = 256 << 20;
 /// The reserve is created only with this much free space, so it does not return right after its deletion.
@@ -36,10 +37,9 @@ impl<N: Net, H: Host> PeriodicCheck<N, H> for DiskReserveCheck {
             .borrow()
             .then(|| *disk.excess_binlog_bytes.borrow());
         let updated = tokio::task::spawn_blocking(move || update_reserve(&path, purgeable)).await;
-        if let Ok(Err(error)) = updated {
-            tracing::debug!(%error, "failed to create or delete the disk reserve");
-        }
-        Ok(())
+        updated
+            .unwrap_or_else(|error| Err(error.into()))
+            .map_err(ServerAccessError::Files)
     }
 }
 

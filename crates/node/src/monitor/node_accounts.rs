@@ -57,7 +57,7 @@ impl<N: Net, H: Host> PeriodicCheck<N, H> for NodeAccountCheck {
                 user,
                 "mysqld refused one of the node's accounts; restored the passwords of all of them"
             ),
-            Err(_) if self.is_logged => {}
+            Err(error) if self.is_logged => return Err(error),
             Err(error) => {
                 tracing::error!(
                     user,

@@ -31,6 +31,7 @@ use self::temporary_override::{QueuedOverride, SettingsOverrideError, TemporaryO
 use crate::core::context::NodeContext;
 use crate::core::server::state::{MysqldProcessAndSessions, is_same_process};
 use crate::core::server::{ManagedServer, SERVER_RESPONSE_TIMEOUT};
+use crate::core::shared_state::warnings::WarningKind;
 use crate::settings::settings_history;
 use crate::tasks::BackgroundTasks;
 
@@ -254,6 +255,9 @@ impl<N: Net, H: Host> SettingsSynchronizer<N, H> {
             // The server's role is changing, so wait for the job to finish.
             _ => return Ok(()),
         };
+        if missing.is_empty() {
+            self.report_unapplied(None);
+        }
         if let Some(zone) = missing.remove(TIME_ZONE_KEY)
             && let Some(other) = local.get(TIME_ZONE_KEY)
         {
@@ -342,6 +346,15 @@ impl<N: Net, H: Host> SettingsSynchronizer<N, H> {
                 }
                 // An older MySQL release may not have this setting.
                 Err(error) if error.session_is_usable() => {
+                    if self.process.last_seen.contains_key(&name) {
+                        let text = format!(
+                            "mysqld refuses the cluster's value of {name}; see the node's log"
+                        );
+                        self.context
+                            .shared
+                            .warnings
+                            .set(WarningKind::SettingNotApplied, Some(text));
+                    }
                     if self.logged.insert(name.clone()) {
                         let error = error_chain(&error);
                         tracing::warn!(
@@ -390,6 +403,16 @@ impl<N: Net, H: Host> SettingsSynchronizer<N, H> {
                 "mysqld's time zone differs from the cluster's; statements may compute \
                  different times"
             );
+            self.report_unapplied(Some(format!(
+                "mysqld runs in the time zone {other} instead of {zone}; restart the node"
+            )));
         }
+    }
+
+    fn report_unapplied(&self, text: Option<String>) {
+        self.context
+            .shared
+            .warnings
+            .set(WarningKind::SettingNotApplied, text);
     }
 }

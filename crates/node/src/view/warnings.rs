@@ -10,6 +10,7 @@ use crate::feature_state::FeatureState;
 pub(super) fn current_warnings(context: &NodeContext) -> Vec<NodeWarning> {
     let (latest, features) = (&context.shared, FeatureState::of(context));
     let is_primary = matches!(context.phase(), MysqldLifecycleState::Primary { .. });
+    let is_cloning = matches!(context.phase(), MysqldLifecycleState::MustClone { .. });
     let service = latest.service.borrow().clone();
     let unlogged = latest.unlogged_writes.borrow().clone();
     let derived = [
@@ -23,6 +24,10 @@ pub(super) fn current_warnings(context: &NodeContext) -> Vec<NodeWarning> {
         (
             PrimaryUnreachable,
             features.unreachable_gate.borrow().clone(),
+        ),
+        (
+            CloneFailed,
+            latest.clone_warning.borrow().clone().filter(|_| is_cloning),
         ),
         (UnloggedWrite, unlogged.recent_finding()),
         (
@@ -42,9 +47,10 @@ pub(super) fn current_warnings(context: &NodeContext) -> Vec<NodeWarning> {
             .into_iter()
             .map(|text| (ConfigurationDiffers, text)),
     );
-    // Only a primary keeps these two up to date.
+    // Only a primary keeps these up to date.
     all.retain(|(kind, text)| {
-        !text.is_empty() && (is_primary || !matches!(kind, LogGrowing | TablesUnchecked))
+        !text.is_empty()
+            && (is_primary || !matches!(kind, LogGrowing | TablesUnchecked | TakeoverIncomplete))
     });
     all.sort_by_key(|(kind, _)| *kind);
     all.into_iter()

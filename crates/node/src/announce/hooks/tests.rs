@@ -62,7 +62,7 @@ async fn command_receives_events_in_order_unexpanded() {
         sender.try_send(change(old)).unwrap();
     }
     drop(sender);
-    deliver_events(hooks, TokioNet, changes).await;
+    deliver_events(hooks, TokioNet, changes, RaisedWarnings::default()).await;
     let text = std::fs::read_to_string(out).unwrap();
     let line = |old: &str| format!("shop; $(false)|{old}|2|4-17\n");
     assert_eq!(text, [line(""), line("1"), line("3")].concat());
@@ -148,4 +148,28 @@ async fn webhook_posts_json_and_fails_on_error_status() {
         matches!(&result, Err(HookError::WebhookStatus(status)) if status.as_u16() == 500),
         "{result:?}"
     );
+}
+
+#[tokio::test]
+async fn failed_hook_is_a_warning_until_it_succeeds() {
+    let warnings = RaisedWarnings::default();
+    for (program, expected) in [("false", 1), ("true", 0)] {
+        let hooks = HooksConfig {
+            on_primary_change: Some(vec![program.to_owned()]),
+            webhook: None,
+            timeout: Duration::from_secs(30),
+        };
+        let (sender, changes) = mpsc::channel(1);
+        let event = PrimaryChangeEvent {
+            event: "primary_changed",
+            cluster: String::new(),
+            old_primary: None,
+            new_primary: 1,
+            epoch: String::new(),
+        };
+        sender.try_send(event).unwrap();
+        drop(sender);
+        deliver_events(hooks, TokioNet, changes, warnings.clone()).await;
+        assert_eq!(warnings.list().len(), expected, "{program}");
+    }
 }

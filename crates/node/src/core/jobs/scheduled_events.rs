@@ -26,16 +26,13 @@ impl<N: Net, H: Host> JobRunner<N, H> {
             && self.ensure_epoch_current(epoch).is_ok()
         {
             let error = match timeout(ENABLE_EVENTS_TIMEOUT, self.take_over_events(epoch)).await {
-                Ok(Ok(())) => {
-                    self.context.shared.events_epoch.send_replace(Some(epoch));
-                    return;
-                }
+                Ok(Ok(())) => return self.context.report_events_enabled(epoch, None),
                 // The next primary enables them.
                 _ if self.ensure_epoch_current(epoch).is_err() => return,
                 Ok(Err(error)) => error_chain(&error),
                 Err(elapsed) => elapsed.to_string(),
             };
-            tracing::warn!(error, "failed to enable scheduled events");
+            self.context.report_events_enabled(epoch, Some(error));
             sleep(RETRY_INTERVAL).await;
         }
     }

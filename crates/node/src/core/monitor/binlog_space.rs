@@ -54,13 +54,13 @@ impl<N: Net, H: Host> PeriodicCheck<N, H> for BinlogSpaceCheck {
         let result = self.limit_binlog(&mut run).await;
         run.close_session();
         let had_failed = std::mem::replace(&mut self.has_failed, result.is_err());
-        if let (Err(error), false) = (result, had_failed) {
+        if let (Err(error), false) = (&result, had_failed) {
             tracing::info!(
-                error = error_chain(&error),
+                error = error_chain(error),
                 "failed to purge binlog files; retrying"
             );
         }
-        Ok(())
+        result.map_err(|error| ServerAccessError::Files(std::io::Error::other(error)))
     }
 }
 

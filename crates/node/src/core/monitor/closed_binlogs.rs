@@ -15,6 +15,7 @@ use tokio::time::Instant;
 use crate::core::context::NodeContext;
 use crate::core::log::AcceptedGtidSnapshot;
 use crate::core::monitor::runner::{CheckResult, CheckRun, PeriodicCheck};
+use crate::core::server::connector::ServerAccessError;
 
 /// The interval between checks for newly closed binlog files.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -29,6 +30,8 @@ const URGENT_FAILURE_BACKOFF: Duration = Duration::from_secs(10);
 pub(super) struct ClosedBinlogCheck {
     /// When the last verification ended, and whether it succeeded.
     last: Option<(Instant, bool)>,
+    /// The error of the last verification, which remains the result until the next one.
+    error: Option<String>,
 }
 
 impl<N: Net, H: Host> PeriodicCheck<N, H> for ClosedBinlogCheck {
@@ -53,15 +56,24 @@ impl<N: Net, H: Host> PeriodicCheck<N, H> for ClosedBinlogCheck {
             (false, false) => FAILURE_BACKOFF,
         };
         if ended_at.elapsed() < pause {
-            return Ok(());
+            return self.result();
         }
+        self.error = None;
         let is_verified = !restart_if_numbers_run_out(context, host).await
             && verify_closed_files(context, host).await.unwrap_or_else(|error| {
                 tracing::warn!(error = %error_chain(&*error), "failed to verify closed binlog files");
+                self.error = Some(error_chain(&*error));
                 false
             });
         self.last = Some((Instant::now(), is_verified));
-        Ok(())
+        self.result()
+    }
+}
+
+impl ClosedBinlogCheck {
+    fn result(&self) -> CheckResult {
+        let error = self.error.clone().map(std::io::Error::other);
+        error.map_or(Ok(()), |error| Err(ServerAccessError::Files(error)))
     }
 }
 

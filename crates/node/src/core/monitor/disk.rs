@@ -11,6 +11,7 @@ use quorate_net::Net;
 use quorate_role::MysqldLifecycleState;
 
 use crate::core::monitor::runner::{CheckResult, CheckRun, PeriodicCheck};
+use crate::core::server::connector::ServerAccessError;
 use crate::core::shared_state::set_if_changed;
 
 const PROBE_BYTES: usize = 16 << 10;
@@ -50,11 +51,11 @@ impl<N: Net, H: Host> PeriodicCheck<N, H> for DiskProbe {
         let written = write.await.unwrap_or_else(|error| Err(error.into()));
         set_if_changed(&disk.is_probe_full, written.as_ref().is_err_and(is_full));
         let had_failed = std::mem::replace(&mut self.has_failed, written.is_err());
-        if let (Err(error), false) = (written, had_failed) {
+        if let (Err(error), false) = (&written, had_failed) {
             let dir = self.path.parent().unwrap_or(&self.path).display();
             tracing::warn!(%error, dir = %dir, "failed to write to mysqld's disk");
         }
-        Ok(())
+        written.map_err(ServerAccessError::Files)
     }
 }
 

@@ -39,6 +39,8 @@ pub(crate) enum ServerAccessError {
     Login(#[source] ConnectError),
     #[error("failed to register as a replica of mysqld")]
     RegisterReplica(#[source] ReplicaSetupError),
+    #[error(transparent)]
+    Files(std::io::Error),
 }
 
 /// Runs `work` with the timeout `time_limit`. `operation` names the operation in the timeout error.

@@ -183,13 +183,8 @@ async fn enable_events(
     if !context.config.mysqld.enable_events {
         return;
     }
-    match session.take_over_events(disabled).await {
-        Ok(_) => drop(context.shared.events_epoch.send_replace(Some(epoch))),
-        Err(error) => tracing::warn!(
-            error = error_chain(&error),
-            "failed to enable scheduled events"
-        ),
-    }
+    let error = session.take_over_events(disabled).await.err();
+    context.report_events_enabled(epoch, error.map(|error| error_chain(&error)));
 }
 
 #[cfg(test)]

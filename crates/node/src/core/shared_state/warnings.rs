@@ -19,6 +19,10 @@ pub(crate) enum WarningKind {
     UnloggedWrite,
     CheckFailing,
     ReloadFailed,
+    CloneFailed,
+    TakeoverIncomplete,
+    StateNotSaved,
+    SettingNotApplied,
 }
 
 impl WarningKind {
@@ -36,6 +40,10 @@ impl WarningKind {
             Self::UnloggedWrite => "unlogged_write",
             Self::CheckFailing => "check_failing",
             Self::ReloadFailed => "reload_failed",
+            Self::CloneFailed => "clone_failed",
+            Self::TakeoverIncomplete => "takeover_incomplete",
+            Self::StateNotSaved => "state_not_saved",
+            Self::SettingNotApplied => "setting_not_applied",
         }
     }
 }
