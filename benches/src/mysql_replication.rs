@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::bail;
 use quorate_mysqld::{default_cache, prepare_seed};
-use quorate_tests::{TcpRelay, TrafficMode, free_ports, mysql, wait_for};
+use quorate_tests::{TrafficMode, free_ports, mysql, start_relay, wait_for};
 
 use crate::run::ReplicationSetupKind;
 use crate::server::UnmanagedMysqldProcess;
@@ -99,7 +99,7 @@ async fn set_up_semi_sync(
 ) -> anyhow::Result<()> {
     let mut source_port = servers[0].port;
     if let Some(delay) = link_delay {
-        let relay = TcpRelay::start(source_port).await;
+        let relay = start_relay(source_port).await;
         relay.set_traffic(delay, TrafficMode::Pass);
         source_port = relay.port;
     }

@@ -1,7 +1,7 @@
 //! Decides whether a script justifies the disconnect of its session.
 //!
 //! The port names a reason whenever it closes a session. The reason must be one that
-//! `docs/applications/session-migration.md` lists, and the session must have sent a command that
+//! `docs/reference/proxy.md` lists, and the session must have sent a command that
 //! can cause it. Otherwise a port that closed every session at a primary change would pass the test.
 
 use crate::response::Response;

@@ -23,6 +23,7 @@ mod peer_addresses;
 mod pending;
 mod pending_slot;
 mod port_tls;
+mod relay;
 mod source_tls;
 mod tcp_io;
 mod tls;
@@ -39,6 +40,7 @@ pub use ip_network::{IpNetwork, ParseIpNetworkError};
 pub use pending::limit_pending;
 pub use pending_slot::PendingSlot;
 pub use port_tls::ApplicationPortTls;
+pub use relay::{TcpRelay, TrafficMode};
 pub use source_tls::{SourceTlsError, source_tls_config};
 pub use tls::{
     ClusterTls, InsecureListenerError, TlsError, certificate_expiry, certificate_has_key,

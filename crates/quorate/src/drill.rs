@@ -4,9 +4,7 @@
 //! partitioned. Afterwards the drill checks that every acknowledged commit is present.
 
 mod fault;
-mod heartbeat;
 mod partition;
-mod process;
 mod report;
 
 use std::path::PathBuf;
@@ -15,18 +13,18 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail, ensure};
 use clap::ValueEnum;
 use fault::FaultReadyToInject;
-use heartbeat::{HeartbeatDatabase, HeartbeatRecorder, run_heartbeat};
 use quorate_client::cluster::peer_port::infer_peer_endpoint;
-use quorate_client::files::password::DRILL_PASSWORD_FILE;
+use quorate_client::files::password::{DRILL_PASSWORD_FILE, read_password_file};
 use quorate_client::output::interrupt::InterruptListener;
 use quorate_client::output::json::OutputArgs;
 use quorate_client::output::time::parse_duration_arg;
 use quorate_config::Config;
 use quorate_net::Endpoint;
-use report::{FailoverDrillReport, to_ms};
+use report::FailoverDrillReport;
 use serde::Serialize;
 use tokio::time::Instant;
 
+use crate::machine::heartbeat::{HeartbeatDatabase, HeartbeatRecorder, run_heartbeat, to_ms};
 use crate::machine::local_node::LocalNodeClient;
 
 /// Number of heartbeat commits required before the fault is injected, to show that the primary is
@@ -131,7 +129,9 @@ enum FaultKind {
 
 pub(crate) async fn run(args: &DrillArgs) -> anyhow::Result<()> {
     let config = Config::load(&args.config)?;
-    let database = HeartbeatDatabase::new(args, args.write_endpoint(&config)?)?;
+    let endpoint = args.write_endpoint(&config)?;
+    let password = read_password_file(&args.password_file()?)?;
+    let database = HeartbeatDatabase::new(endpoint, &args.user, password, &args.database);
     let cluster = LocalNodeClient::new(&config)?;
     let fault = FaultReadyToInject::prepare(args.how, &config, args.lasts)?;
     let fault_duration = match fault.is_restarted_by_service() {

@@ -4,9 +4,11 @@
 //! replace them. This module builds the real implementations, manages the process's open file
 //! limit, and connects commands to the node and the mysqld of this machine.
 
+pub(crate) mod heartbeat;
 pub(crate) mod local_mysqld;
 pub(crate) mod local_node;
 pub(crate) mod mysql_client;
 pub(crate) mod open_files;
 pub(crate) mod parts;
 pub(crate) mod peer_mysql;
+pub(crate) mod process;

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use quorate_tests::{
     CREATE_ADMIN_SQL, Cluster, ClusterOptions, RowWriter, SqlClient, TcpRelay, TrafficMode,
-    assert_rows_survived, assert_servers_equal, messages, run_follow, write_follow_config,
-    written_rows,
+    assert_rows_survived, assert_servers_equal, messages, run_follow, start_relay,
+    write_follow_config, written_rows,
 };
 use quorate_types::NodeId;
 
@@ -106,7 +106,7 @@ async fn force_failover(cluster: &mut Cluster) {
 async fn add_latency(cluster: &Cluster, file: &Path) -> Vec<TcpRelay> {
     let mut relays = Vec::new();
     let side = cluster.follow_config(async |port| {
-        let relay = TcpRelay::start(port).await;
+        let relay = start_relay(port).await;
         relay.set_traffic(ONE_WAY_DELAY, ONE_WAY_DELAY);
         relays.push(relay.clone());
         relay.port

@@ -1,9 +1,7 @@
 //! The faults that a drill can inject (kill, hang and network partition), and how each one is
 //! undone.
 
-use std::ffi::OsStr;
 use std::future::pending;
-use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
@@ -14,7 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use super::FaultKind;
 use super::partition::NetworkPartition;
-use super::process::{LocalProcess, ProcessLaunchSpec};
+use crate::machine::process::{NodeProcesses, ProcessLaunchSpec};
 
 /// How long to wait for a killed node to exit, which can be slow on a busy disk, or for its service
 /// manager to restart it.
@@ -31,47 +29,6 @@ pub(super) enum FaultReadyToInject {
     Partition(NetworkPartition),
 }
 
-/// The sidecar and mysqld processes of the local node.
-pub(super) struct NodeProcesses {
-    sidecar: LocalProcess,
-    /// The mysqld process. `None` on a witness.
-    server: Option<LocalProcess>,
-    pid_file: PathBuf,
-}
-
-impl NodeProcesses {
-    fn find(config: &Config) -> anyhow::Result<Self> {
-        let pid_file = config.pid_file();
-        let sidecar = LocalProcess::find(&pid_file, OsStr::new("node"))?;
-        let sidecar = sidecar.context("the node is not running on this machine")?;
-        let datadir = config.mysql_dir();
-        let server = LocalProcess::find(&config.mysqld_pid_file(), datadir.as_os_str())?;
-        ensure!(
-            server.is_some() || config.witness,
-            "the node's mysqld is not running; see `quorate status`"
-        );
-        Ok(Self {
-            sidecar,
-            server,
-            pid_file,
-        })
-    }
-
-    fn signal(&self, signal: Signal) -> anyhow::Result<()> {
-        // Signal the sidecar first. Otherwise it would start to repair mysqld.
-        self.sidecar.signal(signal)?;
-        self.server
-            .as_ref()
-            .map_or(Ok(()), |server| server.signal(signal))
-    }
-
-    /// Returns whether a new sidecar process has been started in place of the original one.
-    fn was_restarted(&self) -> bool {
-        let found = LocalProcess::find(&self.pid_file, OsStr::new("node"));
-        found.is_ok_and(|found| found.is_some_and(|found| found.id != self.sidecar.id))
-    }
-}
-
 impl FaultReadyToInject {
     /// Returns whether a service manager is known to restart the node, which ends the fault early.
     pub(super) fn is_restarted_by_service(&self) -> bool {
@@ -85,6 +42,10 @@ impl FaultReadyToInject {
         duration: Duration,
     ) -> anyhow::Result<Self> {
         let node = NodeProcesses::find(config)?;
+        ensure!(
+            node.server.is_some() || config.witness,
+            "the node's mysqld is not running; see `quorate status`"
+        );
         Ok(match kind {
             FaultKind::Kill => {
                 let launch = ProcessLaunchSpec::from_process(&node.sidecar)?;

@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde::Serialize;
 
 use super::FaultKind;
+use crate::machine::heartbeat::HeartbeatSummary;
 
 /// The injected failure and its impact.
 #[derive(Serialize)]
@@ -21,20 +22,6 @@ pub(super) struct FailoverDrillReport {
     pub(super) heartbeats: HeartbeatSummary,
     /// Time from the end of the failure until the node was healthy. `None` if it did not recover.
     pub(super) recovery_ms: Option<u64>,
-}
-
-/// The impact of the failure on the heartbeat client.
-#[derive(Debug, PartialEq, Eq, Serialize)]
-pub(super) struct HeartbeatSummary {
-    pub(super) longest_write_outage_ms: u64,
-    pub(super) client_errors: usize,
-    pub(super) last_client_error: Option<String>,
-    pub(super) commits_acknowledged: usize,
-    pub(super) commits_lost: usize,
-}
-
-pub(super) fn to_ms(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 impl FailoverDrillReport {

@@ -1,4 +1,4 @@
-//! The drill's heartbeat client, which commits rows in a loop and records the result of each
+//! The heartbeat client of drills and of the demo, which commits rows in a loop and records the result of each
 //! commit.
 
 use std::cell::RefCell;
@@ -7,14 +7,11 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
-use quorate_client::files::password::read_password_file;
 use quorate_mysql_wire::{ConnectOptions, Connection, QueryResult};
 use quorate_net::{Endpoint, Net, TokioNet};
-use quorate_types::error_chain;
+use quorate_types::{Secret, error_chain};
+use serde::Serialize;
 use tokio::time::{Instant, sleep, timeout};
-
-use super::DrillArgs;
-use super::report::{HeartbeatSummary, to_ms};
 
 /// Delay between two commits, and after an error.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(20);
@@ -37,25 +34,23 @@ const SETUP_STATEMENTS: [&str; 3] = [
 ];
 
 /// The address and credentials of the database that heartbeats are written to.
-pub(super) struct HeartbeatDatabase {
+pub(crate) struct HeartbeatDatabase {
     endpoint: Endpoint,
     options: ConnectOptions,
 }
 
 impl HeartbeatDatabase {
-    pub(super) fn new(args: &DrillArgs, endpoint: Endpoint) -> anyhow::Result<Self> {
-        Ok(Self {
-            endpoint,
-            options: ConnectOptions {
-                user: args.user.clone(),
-                password: read_password_file(&args.password_file()?)?,
-                database: Some(args.database.clone()),
-                ..ConnectOptions::default()
-            },
-        })
+    pub(crate) fn new(endpoint: Endpoint, user: &str, password: Secret, database: &str) -> Self {
+        let options = ConnectOptions {
+            user: user.to_owned(),
+            password,
+            database: Some(database.to_owned()),
+            ..ConnectOptions::default()
+        };
+        Self { endpoint, options }
     }
 
-    async fn connect(&self) -> anyhow::Result<Connection> {
+    pub(crate) async fn connect(&self) -> anyhow::Result<Connection> {
         let connect = async {
             let io = TokioNet.connect(&self.endpoint).await?;
             anyhow::Ok(Connection::connect(io, &self.options).await?)
@@ -89,7 +84,7 @@ impl HeartbeatDatabase {
     }
 
     /// Creates and locks the heartbeat table. Fails if another drill holds the lock.
-    pub(super) async fn set_up_table(&self) -> anyhow::Result<()> {
+    pub(crate) async fn set_up_table(&self) -> anyhow::Result<()> {
         let mut connection = self.connect().await?;
         for statement in SETUP_STATEMENTS {
             let response = timeout(RESPONSE_TIMEOUT, connection.query(statement)).await;
@@ -118,7 +113,7 @@ impl HeartbeatDatabase {
     }
 
     /// Returns the number of acknowledged commits that are missing from the table.
-    pub(super) async fn count_lost(&self, recorder: &HeartbeatRecorder) -> anyhow::Result<usize> {
+    pub(crate) async fn count_lost(&self, recorder: &HeartbeatRecorder) -> anyhow::Result<usize> {
         let rows = self
             .run_with_retries("SELECT id FROM quorate_drill WHERE id > 0")
             .await?;
@@ -127,7 +122,7 @@ impl HeartbeatDatabase {
         Ok(recorder.0.borrow().acknowledged.difference(&found).count())
     }
 
-    pub(super) async fn drop_table(&self) -> anyhow::Result<()> {
+    pub(crate) async fn drop_table(&self) -> anyhow::Result<()> {
         let dropped = self
             .run_with_retries("DROP TABLE IF EXISTS quorate_drill")
             .await;
@@ -136,9 +131,23 @@ impl HeartbeatDatabase {
     }
 }
 
+/// The impact of the failure on the heartbeat client.
+#[derive(Debug, PartialEq, Eq, Serialize)]
+pub(crate) struct HeartbeatSummary {
+    pub(crate) longest_write_outage_ms: u64,
+    pub(crate) client_errors: usize,
+    pub(crate) last_client_error: Option<String>,
+    pub(crate) commits_acknowledged: usize,
+    pub(crate) commits_lost: usize,
+}
+
+pub(crate) fn to_ms(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
 /// Records the commits and errors that the heartbeat client observes.
 #[derive(Default)]
-pub(super) struct HeartbeatRecorder(RefCell<HeartbeatStats>);
+pub(crate) struct HeartbeatRecorder(RefCell<HeartbeatStats>);
 
 #[derive(Default)]
 struct HeartbeatStats {
@@ -165,14 +174,14 @@ impl HeartbeatRecorder {
     }
 
     /// Waits until at least `commits` commits have been acknowledged.
-    pub(super) async fn wait_for_commits(&self, commits: usize) {
+    pub(crate) async fn wait_for_commits(&self, commits: usize) {
         while self.0.borrow().acknowledged.len() < commits {
             sleep(HEARTBEAT_INTERVAL).await;
         }
     }
 
     /// Returns an error that explains why heartbeats are not being committed.
-    pub(super) fn no_progress_error(&self, database: &HeartbeatDatabase) -> anyhow::Error {
+    pub(crate) fn no_progress_error(&self, database: &HeartbeatDatabase) -> anyhow::Error {
         let error = self.0.borrow().last_error.clone();
         anyhow!(
             "refused: failed to commit heartbeats through {}: {error}",
@@ -180,7 +189,7 @@ impl HeartbeatRecorder {
         )
     }
 
-    pub(super) fn summary(&self, commits_lost: usize) -> HeartbeatSummary {
+    pub(crate) fn summary(&self, commits_lost: usize) -> HeartbeatSummary {
         let stats = self.0.borrow();
         // Include the current gap: the drill may have finished before the next commit.
         let current_gap = stats
@@ -198,7 +207,7 @@ impl HeartbeatRecorder {
 }
 
 /// Commits one heartbeat row after another, until the future is dropped.
-pub(super) async fn run_heartbeat(
+pub(crate) async fn run_heartbeat(
     database: &HeartbeatDatabase,
     recorder: &HeartbeatRecorder,
 ) -> Infallible {

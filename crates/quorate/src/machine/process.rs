@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, bail, ensure};
+use quorate_config::Config;
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 
 /// Environment variable that systemd sets for every service. Processes started from within a
@@ -18,14 +19,14 @@ const INVOCATION_ID_VAR: &[u8] = b"INVOCATION_ID=";
 const EXEC_PID_VAR: &[u8] = b"SYSTEMD_EXEC_PID=";
 
 #[derive(Clone, Debug)]
-pub(super) struct LocalProcess {
-    pub(super) id: Pid,
+pub(crate) struct LocalProcess {
+    pub(crate) id: Pid,
 }
 
 impl LocalProcess {
     /// Returns the running process whose PID is in `pid_file`, if one of its arguments ends with
     /// `arg_suffix`. The argument check guards against a stale PID file.
-    pub(super) fn find(pid_file: &Path, arg_suffix: &OsStr) -> anyhow::Result<Option<Self>> {
+    pub(crate) fn find(pid_file: &Path, arg_suffix: &OsStr) -> anyhow::Result<Option<Self>> {
         let text = std::fs::read_to_string(pid_file).unwrap_or_default();
         let Some(id) = text.trim().parse().ok().and_then(Pid::from_raw) else {
             return Ok(None);
@@ -63,7 +64,7 @@ impl LocalProcess {
 
     /// Returns whether the process is running. An exited process stays in `/proc` as a zombie until
     /// its parent reaps it.
-    pub(super) fn is_alive(&self) -> bool {
+    pub(crate) fn is_alive(&self) -> bool {
         let stat = std::fs::read_to_string(self.proc_path("stat")).unwrap_or_default();
         let state = stat
             .rsplit_once(") ")
@@ -71,27 +72,64 @@ impl LocalProcess {
         state.is_some_and(|state| !matches!(state, 'Z' | 'X'))
     }
 
-    pub(super) fn signal(&self, signal: Signal) -> anyhow::Result<()> {
+    pub(crate) fn signal(&self, signal: Signal) -> anyhow::Result<()> {
         kill_process(self.id, signal)
             .with_context(|| format!("failed to signal process {:?}", self.id))
+    }
+}
+
+/// The sidecar and mysqld processes of the local node.
+pub(crate) struct NodeProcesses {
+    pub(crate) sidecar: LocalProcess,
+    /// The mysqld process. `None` on a witness, or while mysqld is down.
+    pub(crate) server: Option<LocalProcess>,
+    pid_file: PathBuf,
+}
+
+impl NodeProcesses {
+    pub(crate) fn find(config: &Config) -> anyhow::Result<Self> {
+        let pid_file = config.pid_file();
+        let sidecar = LocalProcess::find(&pid_file, OsStr::new("node"))?;
+        let sidecar = sidecar.context("the node is not running on this machine")?;
+        let datadir = config.mysql_dir();
+        let server = LocalProcess::find(&config.mysqld_pid_file(), datadir.as_os_str())?;
+        Ok(Self {
+            sidecar,
+            server,
+            pid_file,
+        })
+    }
+
+    pub(crate) fn signal(&self, signal: Signal) -> anyhow::Result<()> {
+        // Signal the sidecar first. Otherwise it would start to repair mysqld.
+        self.sidecar.signal(signal)?;
+        self.server
+            .as_ref()
+            .map_or(Ok(()), |server| server.signal(signal))
+    }
+
+    /// Returns whether a new sidecar process has been started in place of the original one.
+    pub(crate) fn was_restarted(&self) -> bool {
+        let found = LocalProcess::find(&self.pid_file, OsStr::new("node"));
+        found.is_ok_and(|found| found.is_some_and(|found| found.id != self.sidecar.id))
     }
 }
 
 /// Everything needed to restart a sidecar as it was launched: binary, arguments, environment,
 /// working directory and output files.
 #[derive(Debug)]
-pub(super) struct ProcessLaunchSpec {
+pub(crate) struct ProcessLaunchSpec {
     binary: PathBuf,
     arguments: Vec<OsString>,
     environment: Vec<OsString>,
     working_dir: PathBuf,
     output: [Option<File>; 2],
     /// Whether a service manager runs the process, and will restart it.
-    pub(super) is_service: bool,
+    pub(crate) is_service: bool,
 }
 
 impl ProcessLaunchSpec {
-    pub(super) fn from_process(process: &LocalProcess) -> anyhow::Result<Self> {
+    pub(crate) fn from_process(process: &LocalProcess) -> anyhow::Result<Self> {
         let read = || {
             let binary = std::fs::read_link(process.proc_path("exe"))?;
             let environment = process.read_strings("environ")?;
@@ -139,7 +177,7 @@ impl ProcessLaunchSpec {
         })
     }
 
-    pub(super) fn spawn(self) -> anyhow::Result<()> {
+    pub(crate) fn spawn(self) -> anyhow::Result<()> {
         let [stdout, stderr] = self
             .output
             .map(|file| file.map_or_else(Stdio::null, Stdio::from));
