@@ -1,10 +1,18 @@
 //! `quorate demo`: runs a complete cluster on this machine, in the foreground.
 //!
 //! The demo writes a config file for each node and starts the nodes as child processes on loopback
-//! ports. It then polls their HTTP status and reports changes until it is interrupted.
+//! ports. They reach each other through relays in the demo's process, which can partition them.
 
+mod balancer;
+mod cleanup;
+mod cluster;
+mod commands;
 mod dir;
+mod interactive;
+mod light_load;
+mod network;
 mod nodes;
+mod packet;
 mod report;
 mod scripts;
 
@@ -13,16 +21,9 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use dir::DemoDir;
-use nodes::DemoNodes;
-use quorate_client::output::interrupt::wait_for_interrupt;
-use quorate_mysql_wire::{ConnectOptions, Connection};
-use quorate_mysqld::{InstallationSearchOptions, default_cache, find_or_fetch};
-use quorate_net::{Endpoint, Net, TokioNet};
-use report::StartupProgress;
+use quorate_mysqld::{InstallationSearchOptions, MysqlInstallation, default_cache, find_or_fetch};
+use quorate_net::{Endpoint, Listener, Net, TokioNet};
 
-/// How long the cluster may take to start. Initializing the data directories takes a while on a
-/// slow machine.
-const STARTUP_TIMEOUT: Duration = Duration::from_secs(180);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The block of consecutive ports of one demo node, stored as its first port. Scripts rely on this
@@ -37,6 +38,10 @@ impl NodePorts {
 
     fn address(self, purpose: PortKind) -> String {
         format!("127.0.0.1:{}", self.number(purpose))
+    }
+
+    fn endpoint(self, purpose: PortKind) -> Endpoint {
+        Endpoint::Tcp(self.address(purpose))
     }
 
     fn number(self, purpose: PortKind) -> u16 {
@@ -77,7 +82,10 @@ impl PortKind {
 /// each node as a separate process and prints the addresses to connect to. The data is kept for the
 /// next run.
 #[derive(Debug, clap::Args)]
+#[command(args_conflicts_with_subcommands = true)]
 pub(crate) struct DemoArgs {
+    #[command(subcommand)]
+    command: Option<commands::DemoCommand>,
     /// Number of nodes. A majority must be running, so an odd number is recommended.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
     pub(crate) nodes: u16,
@@ -86,7 +94,7 @@ pub(crate) struct DemoArgs {
     #[arg(long)]
     pub(crate) dir: Option<PathBuf>,
     /// Node i uses the ports from BASE_PORT + 10*i: +0 read-write, +1 read-only, +2 feed, +3 gRPC,
-    /// +4 HTTP, +5 mysqld, +6 gate, +8 read/write split.
+    /// +4 HTTP, +5 mysqld, +6 gate, +8 read/write split. BASE_PORT itself leads to any working node.
     #[arg(long, default_value_t = 7000, value_parser = clap::value_parser!(u16).range(1..=65000))]
     pub(crate) base_port: u16,
     /// Path to the mysqld binary [default: search PATH, then the cache directory, otherwise
@@ -96,133 +104,50 @@ pub(crate) struct DemoArgs {
     /// Delete the data of a previous demo in the directory before starting.
     #[arg(long)]
     pub(crate) fresh: bool,
+    /// Run a light load of writes and reads, so that the dashboard has something to show.
+    #[arg(long)]
+    load: bool,
 }
 
-pub(crate) async fn run(args: DemoArgs) -> anyhow::Result<()> {
-    let ids: Vec<u16> = (1..=args.nodes).collect();
-    let demo_dir = DemoDir::open(args.dir.as_deref(), args.fresh)?;
-    let is_new = demo_dir.is_new();
-    ensure_ports_free(args.base_port, &ids, &demo_dir).await?;
-    let mut progress = StartupProgress::new();
-
-    let options = InstallationSearchOptions {
-        explicit: args.mysqld.clone(),
-        cache: default_cache(),
-    };
-    let installation = find_or_fetch(&options, &|line| println!("  {line}"))
-        .await
-        .context("failed to find or download MySQL")?;
-    println!(
-        "MySQL {} in {}",
-        installation.version,
-        installation.mysqld_path().display()
-    );
-    demo_dir.write_configs(args.base_port, &ids, args.mysqld.as_deref())?;
-    let has_client = scripts::write(demo_dir.path(), args.base_port, &installation)?;
-
-    println!(
-        "Starting {} nodes in {}",
-        ids.len(),
-        demo_dir.path().display()
-    );
-    let mut nodes = DemoNodes::start(&demo_dir, &ids, is_new)?;
-    let result = tokio::select! {
-        biased;
-        stopped = wait_for_interrupt() => stopped,
-        result = await_startup_and_monitor(&args, &demo_dir, &mut nodes, &mut progress, has_client) => result,
-    };
-    println!("\nStopping the cluster …");
-    nodes.stop().await;
-    // Kills the nodes that did not stop in time.
-    drop(nodes);
-    for id in &ids {
-        if let Some(pid) = demo_dir.running_node_pid(*id) {
-            println!(
-                "  node {id} is still running, because the demo did not start it. To stop it: kill \
-                 {pid}"
-            );
-        } else if let Some(pid) = demo_dir.running_mysqld_pid(*id) {
-            println!(
-                "  mysqld of node {id} is still running, because its node was killed. The next \
-                 start will handle it. To stop it now: kill -9 {pid}"
-            );
-        }
+impl DemoArgs {
+    fn ids(&self) -> Vec<u16> {
+        (1..=self.nodes).collect()
     }
-    result
-}
 
-async fn await_startup_and_monitor(
-    args: &DemoArgs,
-    demo_dir: &DemoDir,
-    nodes: &mut DemoNodes,
-    progress: &mut StartupProgress,
-    has_client: bool,
-) -> anyhow::Result<()> {
-    let deadline = tokio::time::Instant::now() + STARTUP_TIMEOUT;
-    let primary = loop {
-        if let Some((id, status)) = nodes.poll_exited().first().copied() {
-            let log = demo_dir.node_dir(id).join("quorate.log");
-            bail!(
-                "node {id} exited ({status}) during cluster startup; see {}",
-                log.display()
-            );
-        }
-        let statuses = report::fetch_all(args.base_port, args.nodes).await;
-        progress.show(&statuses);
-        if let Some(primary) = report::primary_if_all_healthy(&statuses) {
-            break primary;
-        }
-        if tokio::time::Instant::now() > deadline {
-            let timeout_secs = STARTUP_TIMEOUT.as_secs();
-            bail!(
-                "the cluster did not start within {timeout_secs} s; see the logs in {}",
-                demo_dir.path().display()
-            );
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    };
-    progress.finish();
-    create_demo_accounts(&demo_dir.node_dir(primary).join("mysql.sock")).await?;
-    report::print_endpoints(args, primary, demo_dir.path(), has_client);
-    loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
-        for (id, status) in nodes.poll_exited() {
-            println!(
-                "Node {id} exited ({status}). The demo does not restart nodes. To restart it:"
-            );
-            println!("  ./quorate node --config n{id}/node.toml");
-        }
-        progress.show_changes(&report::fetch_all(args.base_port, args.nodes).await);
-    }
-}
-
-/// Creates the demo's databases and users on the primary, from where they are replicated. They
-/// already exist if the demo has run before.
-async fn create_demo_accounts(socket: &std::path::Path) -> anyhow::Result<()> {
-    let create = async {
-        let io = TokioNet.connect(&Endpoint::Unix(socket.to_owned())).await?;
-        let options = ConnectOptions {
-            user: "root".to_owned(),
-            secure_transport: true,
-            ..ConnectOptions::default()
+    async fn find_mysql(&self) -> anyhow::Result<MysqlInstallation> {
+        let options = InstallationSearchOptions {
+            explicit: self.mysqld.clone(),
+            cache: default_cache(),
         };
-        let mut connection = Connection::connect(io, &options).await?;
-        for (name, password) in [("app", "app"), ("drill", scripts::DRILL_PASSWORD)] {
-            for statement in [
-                format!("CREATE DATABASE IF NOT EXISTS {name}"),
-                format!("CREATE USER IF NOT EXISTS {name}@'%' IDENTIFIED BY '{password}'"),
-                format!("GRANT ALL ON {name}.* TO {name}@'%'"),
-            ] {
-                connection.execute(&statement).await?;
-            }
-        }
-        connection.close().await?;
-        anyhow::Ok(())
-    };
-    tokio::time::timeout(Duration::from_secs(30), create)
+        let mysql = find_or_fetch(&options, &|line| println!("  {line}"))
+            .await
+            .context("failed to find or download MySQL")?;
+        println!(
+            "MySQL {} in {}",
+            mysql.version,
+            mysql.mysqld_path().display()
+        );
+        Ok(mysql)
+    }
+}
+
+pub(crate) async fn run(mut args: DemoArgs) -> anyhow::Result<()> {
+    match args.command.take() {
+        Some(command) => commands::run(command).await,
+        None => Box::pin(interactive::run(&args)).await,
+    }
+}
+
+/// Returns the path from which this binary was started, even if a build has replaced the file since.
+fn own_binary() -> anyhow::Result<PathBuf> {
+    let binary = std::env::current_exe().context("failed to locate the quorate binary")?;
+    Ok(crate::machine::process::strip_deleted_suffix(binary))
+}
+
+async fn listen_on(port: u16) -> std::io::Result<Listener> {
+    TokioNet
+        .listen(&Endpoint::Tcp(format!("127.0.0.1:{port}")))
         .await
-        .context("timed out after 30 s waiting for a majority to commit the demo users")?
-        .context("failed to create the `app` and `drill` databases and users")
 }
 
 /// Checks that every port is free before any node is started, to avoid starting only part of a
@@ -236,8 +161,7 @@ async fn ensure_ports_free(base: u16, ids: &[u16], demo_dir: &DemoDir) -> anyhow
             if purpose == PortKind::Mysqld && demo_dir.running_mysqld_pid(*id).is_some() {
                 continue;
             }
-            let address = NodePorts::for_node(base, *id).address(purpose);
-            if let Err(error) = TokioNet.listen(&Endpoint::Tcp(address)).await {
+            if let Err(error) = listen_on(NodePorts::for_node(base, *id).number(purpose)).await {
                 unavailable.push(format!("  node {id}, {name}: {error}"));
             }
         }

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use quorate_net::Endpoint;
+use quorate_wire::status_json::StatusJson;
 use serde::Deserialize;
 
 use crate::cluster::address::NodeAddressArgs;
@@ -159,6 +160,11 @@ impl ClusterDiscoverySources {
             .unwrap_or_default()
     }
 
+    /// Returns the demo that contains the current directory, or else the default directory of demos.
+    pub fn demo_dir(&self) -> Option<&Path> {
+        self.current_demo_dir().or(self.default_demo_dir.as_deref())
+    }
+
     fn current_demo_dir(&self) -> Option<&Path> {
         let mut dirs = self.current_dir.as_deref()?.ancestors();
         dirs.find(|dir| dir.join(demo_location::MARKER_FILE).is_file())
@@ -220,7 +226,7 @@ impl FoundCluster {
         }
     }
 
-    /// Returns the first address at which a member of a cluster responds.
+    /// Returns the first address at which a member of a cluster responds. In a demo, a partitioned node comes last.
     ///
     /// Falls back to a node that has not joined a cluster yet, and then to the first address, for
     /// which the command reports the failure or waits.
@@ -228,20 +234,31 @@ impl FoundCluster {
         if let [only] = &self.addresses[..] {
             return Some(only);
         }
-        let mut unjoined = None;
+        let (mut isolated, mut unjoined) = (None, None);
+        let is_demo = matches!(self.source, AddressSource::Demo(_));
         for addr in &self.addresses {
             let node = NodeAddressArgs {
                 addr: addr.clone(),
                 certs: self.certs.clone(),
             };
             match tokio::time::timeout(PROBE_TIMEOUT, status::fetch(&node)).await {
-                Ok(Ok(status)) if !status.cluster.is_empty() => return Some(addr),
-                Ok(Ok(_)) => unjoined = unjoined.or(Some(addr)),
+                Ok(Ok(status)) if status.cluster.is_empty() => unjoined = unjoined.or(Some(addr)),
+                Ok(Ok(status)) if is_demo && !sees_primary(&status) => {
+                    isolated = isolated.or(Some(addr))
+                }
+                Ok(Ok(_)) => return Some(addr),
                 Ok(Err(_)) | Err(_) => {}
             }
         }
-        unjoined.or(self.addresses.first())
+        isolated.or(unjoined).or(self.addresses.first())
     }
+}
+
+fn sees_primary(status: &StatusJson) -> bool {
+    status
+        .nodes
+        .iter()
+        .any(|node| node.role == "primary" && node.healthy)
 }
 
 /// The contents of `client.toml`.

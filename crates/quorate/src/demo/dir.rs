@@ -8,7 +8,12 @@ use quorate_client::cluster::demo_location::{MARKER_FILE, default_dir, read_live
 use quorate_client::files::ca::{self, CertificateAuthority};
 use quorate_config::Secrets;
 
+use super::network::DemoNetwork;
 use super::{NodePorts, PortKind, scripts};
+use crate::machine::demo_control::is_demo_running;
+
+/// Ends each line of a config file that names a relay.
+const RELAY_COMMENT: &str = " # only while the demo runs\n";
 
 /// The demo's working directory, with one subdirectory per node.
 pub(super) struct DemoDir {
@@ -33,6 +38,12 @@ impl DemoDir {
         if occupied && !has_marker {
             bail!(
                 "{} is not empty and was not created by `quorate demo`; choose another --dir",
+                path.display()
+            );
+        }
+        if is_demo_running(&path) {
+            bail!(
+                "a demo is already running in {}; stop it, or choose another --dir and --base-port",
                 path.display()
             );
         }
@@ -92,6 +103,7 @@ impl DemoDir {
         base: u16,
         ids: &[u16],
         mysqld: Option<&Path>,
+        network: &DemoNetwork,
     ) -> anyhow::Result<()> {
         let secrets = self.path.join("secrets.toml");
         if !secrets.exists() {
@@ -109,7 +121,7 @@ impl DemoDir {
         }
         for id in ids {
             let dir = self.node_dir(*id);
-            let text = self.render_config(base, *id, ids, mysqld)?;
+            let text = self.render_config(base, *id, ids, mysqld, network)?;
             std::fs::create_dir_all(&dir)
                 .and_then(|()| std::fs::write(dir.join("node.toml"), text))
                 .with_context(|| format!("failed to write to {}", dir.display()))?;
@@ -124,6 +136,7 @@ impl DemoDir {
         id: u16,
         ids: &[u16],
         mysqld: Option<&Path>,
+        network: &DemoNetwork,
     ) -> anyhow::Result<String> {
         let ports = NodePorts::for_node(base, id);
         let quoted = |path: &Path| -> anyhow::Result<String> {
@@ -163,9 +176,33 @@ impl DemoDir {
                 text,
                 "\n[peers.{peer}]\ngrpc = \"{grpc}\"\ngate = \"{gate}\""
             )?;
+            if let Some([grpc, gate]) = network.ports(id, *peer) {
+                write!(
+                    text,
+                    "dial = {{ grpc = \"127.0.0.1:{grpc}\", gate = \"127.0.0.1:{gate}\" }}{RELAY_COMMENT}"
+                )?;
+            }
         }
         Ok(text)
     }
+}
+
+/// Lets the nodes in `dir` reach each other directly from their next start.
+pub(super) fn remove_relays(dir: &Path) -> std::io::Result<()> {
+    for file in dir
+        .read_dir()?
+        .flatten()
+        .map(|entry| entry.path().join("node.toml"))
+    {
+        let text = std::fs::read_to_string(&file).unwrap_or_default();
+        if text.contains(RELAY_COMMENT) {
+            let kept = text
+                .split_inclusive('\n')
+                .filter(|line| !line.ends_with(RELAY_COMMENT));
+            std::fs::write(file, kept.collect::<String>())?;
+        }
+    }
+    Ok(())
 }
 
 /// Returns the PID of any node or mysqld of a previous demo that is still running, according to the
@@ -181,7 +218,7 @@ fn find_running_pid(dir: &Path) -> Option<u32> {
 mod tests {
     use quorate_config::{AlterTablePolicy, Config};
 
-    use super::DemoDir;
+    use super::{DemoDir, DemoNetwork, remove_relays};
 
     #[test]
     fn never_touches_foreign_directory() {
@@ -221,12 +258,18 @@ mod tests {
         assert!(!open().is_new());
     }
 
-    #[test]
-    fn generated_configs_are_valid() {
+    #[tokio::test]
+    async fn generated_configs_are_valid() {
+        let network = DemoNetwork::start(7000, &[1, 2, 3]).await.unwrap();
         let dir = tempfile::tempdir().unwrap();
         let demo = DemoDir::open(Some(dir.path()), false).unwrap();
-        demo.write_configs(7000, &[1, 2, 3], Some("/opt/my \"sql\"/mysqld".as_ref()))
-            .unwrap();
+        demo.write_configs(
+            7000,
+            &[1, 2, 3],
+            Some("/opt/my \"sql\"/mysqld".as_ref()),
+            &network,
+        )
+        .unwrap();
         assert!(dir.path().join("ca.pem").exists());
         assert!(!dir.path().join("ca-key.pem").exists());
         for id in 1..=3 {
@@ -236,6 +279,10 @@ mod tests {
             assert_eq!(policy, AlterTablePolicy::OnlineOrPlain);
             assert!(config.applications.cert.unwrap().exists());
             assert_eq!(config.mysqld.port, 7005 + 10 * id);
+            assert!(config.peers.values().all(|peer| peer.dial.is_some()));
         }
+        remove_relays(dir.path()).unwrap();
+        let config = Config::load(&demo.node_dir(3).join("node.toml")).unwrap();
+        assert!(config.peers.values().all(|peer| peer.dial.is_none()));
     }
 }

@@ -21,50 +21,73 @@ struct NodeProcess {
 /// The node processes that the demo started. Dropping this kills those that are still running.
 pub(super) struct DemoNodes {
     processes: Vec<NodeProcess>,
+    /// The environment variable that marks the demo's processes.
+    marker: (&'static str, String),
 }
 
 impl DemoNodes {
-    /// Starts every node as a child process. If `bootstrap` is set, the first node bootstraps the
-    /// cluster.
-    pub(super) fn start(demo_dir: &DemoDir, ids: &[u16], bootstrap: bool) -> anyhow::Result<Self> {
-        let binary = std::env::current_exe().context("failed to locate the quorate binary")?;
-        // If a later node fails to start, dropping `nodes` kills those already started.
-        let mut nodes = Self {
+    pub(super) fn new(marker: (&'static str, String)) -> Self {
+        Self {
             processes: Vec::new(),
-        };
-        for id in ids {
-            let node_dir = demo_dir.node_dir(*id);
-            let log = node_dir.join("quorate.log");
-            let log_file = OpenOptions::new()
-                .create(true)
-                .append(true)
-                .open(&log)
-                .with_context(|| format!("failed to open {}", log.display()))?;
-            let mut command = Command::new(&binary);
-            command
-                .arg("node")
-                .arg("--config")
-                .arg(node_dir.join("node.toml"));
-            if bootstrap && *id == ids[0] {
-                command.arg("--bootstrap");
-            }
-            // With each node in its own session, Ctrl-C reaches only the demo, which then stops the
-            // nodes. The kernel also shares CPU time between the nodes as if they were separate
-            // machines.
-            command.arg("--own-session");
-            let child = command
-                .stdin(Stdio::null())
-                .stdout(log_file.try_clone()?)
-                .stderr(log_file)
-                .spawn()
-                .with_context(|| format!("failed to start node {id}"))?;
-            nodes.processes.push(NodeProcess {
-                id: *id,
-                child,
-                exit_status: None,
-            });
+            marker,
         }
-        Ok(nodes)
+    }
+
+    /// Starts a node as a child process, unless the previous one is still running.
+    pub(super) fn start(
+        &mut self,
+        demo_dir: &DemoDir,
+        id: u16,
+        bootstrap: bool,
+    ) -> anyhow::Result<()> {
+        if self
+            .running()
+            .any(|process| process.id == id && matches!(process.child.try_wait(), Ok(None)))
+        {
+            return Ok(());
+        }
+        let node_dir = demo_dir.node_dir(id);
+        let log = node_dir.join("quorate.log");
+        let log_file = OpenOptions::new()
+            .create(true)
+            .append(true)
+            .open(&log)
+            .with_context(|| format!("failed to open {}", log.display()))?;
+        let mut command = Command::new(super::own_binary()?);
+        command
+            .envs([self.marker.clone()])
+            .arg("node")
+            .arg("--config")
+            .arg(node_dir.join("node.toml"));
+        if bootstrap {
+            command.arg("--bootstrap");
+        }
+        // With each node in its own session, Ctrl-C reaches only the demo, which then stops the
+        // nodes. The kernel also shares CPU time between the nodes as if they were separate
+        // machines.
+        command.arg("--own-session");
+        let child = command
+            .stdin(Stdio::null())
+            .stdout(log_file.try_clone()?)
+            .stderr(log_file)
+            .spawn()
+            .with_context(|| format!("failed to start node {id}"))?;
+        self.processes.retain(|process| process.id != id);
+        self.processes.push(NodeProcess {
+            id,
+            child,
+            exit_status: None,
+        });
+        self.processes.sort_by_key(|process| process.id);
+        Ok(())
+    }
+
+    /// Kills a node if the demo has started it. [`Self::poll_exited`] does not report that.
+    pub(super) fn kill(&mut self, id: u16) {
+        for process in self.running().filter(|process| process.id == id) {
+            let _ = process.child.kill();
+            process.exit_status = process.child.wait().ok();
+        }
     }
 
     /// Returns the nodes that have exited since the last call.

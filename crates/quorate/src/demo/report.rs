@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use quorate_client::output::shell::shell_quote;
 use quorate_client::output::table::format_table;
-use quorate_net::{Endpoint, TokioNet};
+use quorate_net::TokioNet;
 use quorate_node::http::fetch_status;
 use quorate_types::NodeView;
-use quorate_wire::status_json::StatusJson;
+use quorate_wire::status_json::{NodeJson, StatusJson};
 
 use super::{DemoArgs, NodePorts, PortKind};
 
@@ -22,10 +22,10 @@ const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 pub(super) type NodeStatuses = BTreeMap<u16, Option<StatusJson>>;
 
 /// Fetches the status of all nodes concurrently.
-pub(super) async fn fetch_all(base: u16, nodes: u16) -> NodeStatuses {
+pub(super) async fn fetch_all(base: u16, ids: &[u16]) -> NodeStatuses {
     let mut requests = tokio::task::JoinSet::new();
-    for id in 1..=nodes {
-        let endpoint = Endpoint::Tcp(NodePorts::for_node(base, id).address(PortKind::Http));
+    for id in ids.iter().copied() {
+        let endpoint = NodePorts::for_node(base, id).endpoint(PortKind::Http);
         requests.spawn(async move {
             let response =
                 tokio::time::timeout(STATUS_TIMEOUT, fetch_status(&TokioNet, &endpoint)).await;
@@ -35,23 +35,26 @@ pub(super) async fn fetch_all(base: u16, nodes: u16) -> NodeStatuses {
     requests.join_all().await.into_iter().collect()
 }
 
-/// Returns the ID of the primary if there is one, and every node responds and reports itself as
-/// healthy.
+fn own_entry(id: u16, status: Option<&StatusJson>) -> Option<&NodeJson> {
+    status?.nodes.iter().find(|node| node.id == u64::from(id))
+}
+
+/// Returns the node that reports itself as the primary.
+pub(super) fn primary(statuses: &NodeStatuses) -> Option<u16> {
+    let is_primary =
+        |id: &u16| own_entry(*id, statuses[id].as_ref()).is_some_and(|node| node.role == "primary");
+    statuses.keys().copied().find(is_primary)
+}
+
+/// Returns the primary if every node reports itself as healthy.
 pub(super) fn primary_if_all_healthy(statuses: &NodeStatuses) -> Option<u16> {
-    let mut primary = None;
-    for (id, view) in statuses {
-        let status = view.as_ref()?;
-        let own_entry = status.nodes.iter().find(|node| node.id == u64::from(*id))?;
-        if !own_entry.healthy
-            || !matches!(own_entry.role.as_str(), "primary" | "replica" | "witness")
-        {
-            return None;
-        }
-        if own_entry.role == "primary" {
-            primary = Some(*id);
-        }
-    }
-    primary
+    let is_ready = |node: &NodeJson| {
+        node.healthy && matches!(node.role.as_str(), "primary" | "replica" | "witness")
+    };
+    let are_ready = statuses
+        .iter()
+        .all(|(id, status)| own_entry(*id, status.as_ref()).is_some_and(is_ready));
+    primary(statuses).filter(|_| are_ready)
 }
 
 /// Describes the state of node `id` in one line, based on the status that it reported itself.
@@ -59,7 +62,7 @@ fn describe_node(id: u16, view: Option<&StatusJson>) -> String {
     let Some(status) = view else {
         return "starting".to_owned();
     };
-    match status.nodes.iter().find(|node| node.id == u64::from(id)) {
+    match own_entry(id, view) {
         None => "joining".to_owned(),
         // The node is waiting for the bootstrap node.
         Some(_) if status.cluster.is_empty() => "joining".to_owned(),
@@ -147,7 +150,7 @@ impl StartupProgress {
     }
 }
 
-pub(super) fn print_endpoints(args: &DemoArgs, primary: u16, dir: &Path, has_client: bool) {
+pub(super) fn print_endpoints(args: &DemoArgs, balancer_port: u16, dir: &Path, has_client: bool) {
     let base = args.base_port;
     let rows = (1..=args.nodes).map(|id| {
         let ports = NodePorts::for_node(base, id);
@@ -162,6 +165,9 @@ pub(super) fn print_endpoints(args: &DemoArgs, primary: u16, dir: &Path, has_cli
         ]
     });
     println!("\nThe cluster is up. The read-write port of any node routes to the primary.");
+    println!(
+        "127.0.0.1:{balancer_port} leads to that port of any working node, like a load balancer."
+    );
     println!("The split port sends reads to replicas and everything else to the primary.\n");
     let header = [
         "NODE",
@@ -187,8 +193,9 @@ pub(super) fn print_endpoints(args: &DemoArgs, primary: u16, dir: &Path, has_cli
         None => println!("  ./quorate status     (finds this demo, like --addr {grpc_address})"),
         Some(_) => println!("  ./quorate status --addr {grpc_address}"),
     }
-    println!("Kill the primary and watch another node take over:");
-    println!("  kill -9 $(cat n{primary}/quorate.pid)");
+    println!("Break the primary, watch another node take over, and bring it back:");
+    println!("  ./quorate demo partition     (or freeze, or crash)");
+    println!("  ./quorate demo heal");
     println!(
         "Ctrl-C stops the cluster. The data is kept in {}.\n",
         dir.display()

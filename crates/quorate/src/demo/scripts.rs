@@ -13,8 +13,6 @@ use quorate_client::files::replace::replace_files;
 use quorate_client::output::shell::shell_quote;
 use quorate_mysqld::MysqlInstallation;
 
-use super::{NodePorts, PortKind};
-
 /// Name of the MySQL client, and of its wrapper script.
 const CLIENT: &str = "mysql";
 /// The tools that point-in-time recovery needs. Their wrapper scripts read no option file.
@@ -22,11 +20,11 @@ const RECOVERY_TOOLS: [&str; 2] = ["mysqldump", "mysqlbinlog"];
 /// Option file that the client reads instead of the user's own option files.
 const OPTION_FILE: &str = "mysql.cnf";
 
-/// Writes a `mysql` wrapper script that connects to node 1's read-write port, and a `quorate`
+/// Writes a `mysql` wrapper script that connects to `port`, and a `quorate`
 /// symlink to this binary. Returns `false` if no MySQL client is available on this machine.
 pub(super) fn write(
     dir: &Path,
-    base: u16,
+    port: u16,
     installation: &MysqlInstallation,
 ) -> anyhow::Result<bool> {
     let binary = std::env::current_exe().context("failed to locate the quorate binary")?;
@@ -37,17 +35,13 @@ pub(super) fn write(
         .with_context(|| format!("failed to create symlink {}", link.display()))?;
 
     let options = dir.join(OPTION_FILE);
-    let port = NodePorts::for_node(base, 1).number(PortKind::ReadWrite);
-    let text = format!(
-        "[client]\nhost=127.0.0.1\nport={port}\nuser=app\npassword=app\n\n[mysql]\ndatabase=app\n"
-    );
     let write_script = |tool: &str, options: &Path| {
         let script = dir.join(tool);
         std::fs::write(&script, render_script(&installation.tool(tool), options)?)?;
         std::fs::set_permissions(&script, Permissions::from_mode(0o755))
     };
     let no_options = Path::new("/dev/null");
-    std::fs::write(&options, text)
+    write_options(dir, port)
         .and_then(|()| write_script(CLIENT, &options))
         .and_then(|()| {
             let mut tools = RECOVERY_TOOLS.iter();
@@ -55,6 +49,14 @@ pub(super) fn write(
         })
         .with_context(|| format!("failed to write to {}", dir.display()))?;
     Ok(is_installed(installation.tool(CLIENT).get_program()))
+}
+
+/// Writes the option file with which `./mysql` connects to `port`.
+pub(super) fn write_options(dir: &Path, port: u16) -> std::io::Result<()> {
+    let text = format!(
+        "[client]\nhost=127.0.0.1\nport={port}\nuser=app\npassword=app\n\n[mysql]\ndatabase=app\n"
+    );
+    std::fs::write(dir.join(OPTION_FILE), text)
 }
 
 /// Writes the password file that `quorate drill` reads for the `drill` account, unless it exists.

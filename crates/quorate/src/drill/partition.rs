@@ -1,24 +1,41 @@
-//! Partitions the local node from its peers by dropping packets with nftables.
+//! Partitions the local node from its peers by dropping packets with nftables, or through a demo's relays.
 
 use std::collections::BTreeSet;
 use std::io::Write;
+use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use quorate_config::Config;
 
+use crate::machine::demo_control::{DemoRequest, FaultTarget, NodeFault, is_demo_running};
+
 const TABLE: &str = "inet quorate_drill";
 
-/// The nftables rules for a network partition. The ports in the rules expire, so the partition ends
-/// even if this process is killed.
+/// A network partition. It expires, so that it ends even if this process is killed.
 #[derive(Debug)]
-pub(super) struct NetworkPartition {
-    rules: String,
+pub(super) enum NetworkPartition {
+    Firewall {
+        rules: String,
+    },
+    Demo {
+        dir: PathBuf,
+        node: u16,
+        duration: Duration,
+    },
 }
 
 impl NetworkPartition {
     pub(super) fn prepare(config: &Config, duration: Duration) -> anyhow::Result<Self> {
+        if let Some(dir) = config.dir.parent().filter(|dir| is_demo_running(dir)) {
+            let (dir, node) = (dir.to_owned(), config.node.0.try_into()?);
+            return Ok(Self::Demo {
+                dir,
+                node,
+                duration,
+            });
+        }
         let peers = config.peers.values();
         let peers = peers.flat_map(|peer| [peer.dial_grpc(), peer.dial_gate()]);
         let peers: Vec<_> = peers.collect();
@@ -34,20 +51,35 @@ impl NetworkPartition {
                 .collect();
             ports
         };
-        let partition = Self {
-            rules: render_rules(&ports(&own_ports), &ports(&peers), duration),
-        };
+        let rules = render_rules(&ports(&own_ports), &ports(&peers), duration);
         // Validate the rules and the permission to install them.
-        run_nft(&["--check"], &partition.rules)?;
-        Ok(partition)
+        run_nft(&["--check"], &rules)?;
+        Ok(Self::Firewall { rules })
     }
 
     pub(super) fn install(&self) -> anyhow::Result<()> {
-        run_nft(&[], &self.rules)
+        match self {
+            Self::Firewall { rules } => run_nft(&[], rules),
+            Self::Demo {
+                dir,
+                node,
+                duration,
+            } => {
+                let request = DemoRequest::Inject {
+                    fault: NodeFault::Partition,
+                    target: FaultTarget::Node(*node),
+                    heal_after: Some(*duration),
+                };
+                request.send(dir).map(drop)
+            }
+        }
     }
 
     pub(super) fn remove(&self) -> anyhow::Result<()> {
-        run_nft(&[], &format!("delete table {TABLE}\n"))
+        match self {
+            Self::Firewall { .. } => run_nft(&[], &format!("delete table {TABLE}\n")),
+            Self::Demo { dir, node, .. } => DemoRequest::Heal(Some(*node)).send(dir).map(drop),
+        }
     }
 }
 

@@ -211,7 +211,7 @@ impl ProcessLaunchSpec {
     }
 }
 
-fn strip_deleted_suffix(binary: PathBuf) -> PathBuf {
+pub(crate) fn strip_deleted_suffix(binary: PathBuf) -> PathBuf {
     let bytes = binary.as_os_str().as_bytes();
     match bytes.strip_suffix(b" (deleted)") {
         Some(bytes) => PathBuf::from(OsStr::from_bytes(bytes)),

@@ -1,0 +1,127 @@
+//! The demo's single address, which forwards each connection to a working node, as a load balancer would.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use quorate_net::{BoxIo, Endpoint, Listener, Net, TokioNet};
+use tokio::io::{AsyncWriteExt, copy_bidirectional};
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use super::packet::RawPacket;
+use super::{NodePorts, PortKind};
+use crate::machine::demo_control::NodeFault;
+
+/// How long a node may take to greet a client before the next node is tried as well.
+const GREETING_WAIT: Duration = Duration::from_millis(300);
+/// Longer than the wait of a port for a primary, after which the port sends an error.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
+/// The sessions of a frozen node are closed after this time, as with the manual's HAProxy configuration.
+const SILENCE_MAX: Duration = Duration::from_secs(3);
+
+#[derive(Clone)]
+pub(super) struct Balancer {
+    pub(super) port: u16,
+    base: u16,
+    faults: Arc<BTreeMap<u16, watch::Sender<Option<NodeFault>>>>,
+}
+
+/// A connection to a node's read-write port, of which only the first packet has been read.
+struct Backend {
+    node: u16,
+    io: BoxIo,
+    greeting: RawPacket,
+}
+
+impl Balancer {
+    pub(super) fn start(mut listener: Listener, base: u16, ids: &[u16]) -> Self {
+        let faults = ids.iter().map(|id| (*id, watch::Sender::default()));
+        let balancer = Self {
+            port: listener.local.port().unwrap_or_default(),
+            base,
+            faults: Arc::new(faults.collect()),
+        };
+        let (handle, mut order) = (balancer.clone(), ids.to_vec());
+        tokio::spawn(async move {
+            while let Some(client) = listener.incoming.next().await {
+                if let Ok(client) = client {
+                    tokio::spawn(balancer.clone().serve(client, order.clone()));
+                    order.rotate_left(1);
+                }
+            }
+        });
+        handle
+    }
+
+    pub(super) fn endpoint(&self) -> Endpoint {
+        Endpoint::Tcp(format!("127.0.0.1:{}", self.port))
+    }
+
+    /// Records the current fault of a node, and returns the previous one.
+    pub(super) fn set_fault(&self, id: u16, fault: Option<NodeFault>) -> Option<NodeFault> {
+        self.faults.get(&id)?.send_replace(fault)
+    }
+
+    async fn serve(self, mut client: BoxIo, mut order: Vec<u16>) {
+        order.sort_by_key(|id| self.faults[id].borrow().is_some());
+        let Some(mut backend) = self.connect(order).await else {
+            return;
+        };
+        let fault = self.faults[&backend.node].subscribe();
+        let forward = async {
+            client.write_all(backend.greeting.bytes()).await?;
+            copy_bidirectional(&mut client, &mut backend.io)
+                .await
+                .map(drop)
+        };
+        tokio::select! {
+            biased;
+            () = wait_until_lost(fault.clone()) => {}
+            _ = forward => {}
+        }
+    }
+
+    /// Returns the first node that sends a greeting, which shows that it reaches the primary. If none does, returns
+    /// one that sent an error instead.
+    async fn connect(&self, order: Vec<u16>) -> Option<Backend> {
+        let (mut order, mut attempts, mut refusal) =
+            (order.into_iter(), FuturesUnordered::new(), None);
+        loop {
+            attempts.extend(
+                order
+                    .next()
+                    .map(|node| timeout(CONNECT_TIMEOUT, self.connect_to(node))),
+            );
+            match timeout(GREETING_WAIT, attempts.next()).await {
+                Ok(None) => return refusal,
+                Ok(Some(Ok(Ok(backend)))) if backend.greeting.error().is_none() => {
+                    return Some(backend);
+                }
+                Ok(Some(Ok(Ok(backend)))) => refusal = Some(backend),
+                Ok(Some(_)) | Err(_) => {}
+            }
+        }
+    }
+
+    async fn connect_to(&self, node: u16) -> io::Result<Backend> {
+        let endpoint = NodePorts::for_node(self.base, node).endpoint(PortKind::ReadWrite);
+        let mut io = TokioNet.connect(&endpoint).await?;
+        let greeting = RawPacket::read(&mut io).await?;
+        Ok(Backend { node, io, greeting })
+    }
+}
+
+/// Waits until a load balancer would close the sessions of a node.
+async fn wait_until_lost(mut fault: watch::Receiver<Option<NodeFault>>) {
+    while fault.changed().await.is_ok() {
+        let has_thawed = fault.wait_for(|fault| *fault != Some(NodeFault::Freeze));
+        match timeout(SILENCE_MAX, has_thawed).await {
+            Ok(Ok(fault)) if *fault != Some(NodeFault::Crash) => {}
+            _ => return,
+        }
+    }
+}
