@@ -5,6 +5,7 @@
 mod backup;
 mod cdc;
 mod consistency;
+mod demo;
 mod failover;
 mod install;
 mod membership;

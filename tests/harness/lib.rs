@@ -19,6 +19,7 @@ mod commands;
 mod commit_monitor;
 mod containers;
 mod datadir;
+mod demo;
 mod disk_faults;
 mod equality;
 mod errant;
@@ -69,6 +70,7 @@ pub use commands::run_quorate;
 pub use commit_monitor::{CommitMonitor, CommitTimes};
 pub use containers::{ContainerNetwork, checked_output};
 pub use datadir::{wait_for_binlog_text, wait_for_server_exit};
+pub use demo::DemoSandbox;
 pub use disk_faults::{DiskFault, DiskFaultShim};
 pub use equality::{assert_servers_equal, fingerprint};
 pub use errant::{

@@ -4,6 +4,7 @@ mod backup;
 mod cdc;
 mod consistency;
 mod ddl;
+mod demo;
 mod failover;
 mod install;
 mod liveness;

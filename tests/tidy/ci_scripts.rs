@@ -48,7 +48,7 @@ fn changed_files_select_their_features() {
         ("crates/proxy/src/fresh/session.rs", "proxy"),
         (
             "crates/quorate/src/drill.rs tests/nightly/xa.rs",
-            "failover xa",
+            "demo failover xa",
         ),
         ("docs/operations/backup.md", "backup"),
         ("docs/develop/glossary.md tests/e2e/xa.rs", ""),

@@ -15,6 +15,8 @@ mod nodes;
 mod packet;
 mod report;
 mod scripts;
+mod test_run;
+mod traffic;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -23,6 +25,7 @@ use anyhow::{Context, bail};
 use dir::DemoDir;
 use quorate_mysqld::{InstallationSearchOptions, MysqlInstallation, default_cache, find_or_fetch};
 use quorate_net::{Endpoint, Listener, Net, TokioNet};
+pub(crate) use test_run::RunFailure;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -76,11 +79,15 @@ impl PortKind {
     ];
 }
 
-/// Run a complete demo cluster on this machine until Ctrl-C.
+/// Run a demo cluster on this machine, or test a program against its faults.
 ///
 /// Finds a MySQL installation, or downloads one into the cache directory on first use. Then starts
 /// each node as a separate process and prints the addresses to connect to. The data is kept for the
 /// next run.
+///
+/// With a program after `--`, starts a throwaway cluster on free ports instead, and injects faults until the program
+/// exits. The data is kept only with --dir. The exit code is 3 if the program failed, 4 if an invariant is broken, 5 if
+/// the cluster failed, and 6 if no fault met the program.
 #[derive(Debug, clap::Args)]
 #[command(args_conflicts_with_subcommands = true)]
 pub(crate) struct DemoArgs {
@@ -107,6 +114,8 @@ pub(crate) struct DemoArgs {
     /// Run a light load of writes and reads, so that the dashboard has something to show.
     #[arg(long)]
     load: bool,
+    #[command(flatten)]
+    test: test_run::TestRunArgs,
 }
 
 impl DemoArgs {
@@ -134,7 +143,8 @@ impl DemoArgs {
 pub(crate) async fn run(mut args: DemoArgs) -> anyhow::Result<()> {
     match args.command.take() {
         Some(command) => commands::run(command).await,
-        None => Box::pin(interactive::run(&args)).await,
+        None if args.test.program.is_empty() => Box::pin(interactive::run(&args)).await,
+        None => Box::pin(test_run::run(args)).await,
     }
 }
 

@@ -24,7 +24,9 @@ use report::FailoverDrillReport;
 use serde::Serialize;
 use tokio::time::Instant;
 
-use crate::machine::heartbeat::{HeartbeatDatabase, HeartbeatRecorder, run_heartbeat, to_ms};
+use crate::machine::heartbeat::{
+    HEARTBEAT_INTERVAL, HeartbeatDatabase, HeartbeatRecorder, run_heartbeat, to_ms,
+};
 use crate::machine::local_node::LocalNodeClient;
 
 /// Number of heartbeat commits required before the fault is injected, to show that the primary is
@@ -148,7 +150,7 @@ pub(crate) async fn run(args: &DrillArgs) -> anyhow::Result<()> {
         let role = cluster.ensure_failure_is_safe().await?;
         tokio::select! {
             biased;
-            never = run_heartbeat(&database, &recorder) => match never {},
+            never = run_heartbeat(&database, &recorder, HEARTBEAT_INTERVAL) => match never {},
             healed = inject_and_restore(fault_duration, &cluster, fault, (&database, &recorder), &mut interrupt) => {
                 Ok((role, healed?))
             }

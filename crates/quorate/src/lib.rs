@@ -65,7 +65,8 @@ pub fn main() -> ExitCode {
         Err(error) => {
             let note = invocation.failure_note;
             print_exit_message(format!("quorate: {error:#}\n{note}"));
-            ExitCode::FAILURE
+            let failure = error.downcast_ref::<demo::RunFailure>();
+            failure.map_or(ExitCode::FAILURE, |failure| failure.exit_code().into())
         }
     }
 }

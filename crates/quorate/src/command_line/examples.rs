@@ -14,6 +14,8 @@ pub(super) const EXAMPLES: &[(&str, &str, &str)] = &[
         "quorate demo"),
     ("demo", "Start again with five nodes and no data",
         "quorate demo --nodes 5 --fresh"),
+    ("demo", "Run your tests while the cluster is partitioned and crashes",
+        "quorate demo --faults partition,crash --seed 7 -- npm test"),
     ("demo partition", "Cut the primary off for ten seconds",
         "quorate demo partition --for 10s"),
     ("demo freeze", "Suspend node 2",

@@ -2,17 +2,18 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use quorate_net::{BoxIo, Endpoint, Listener, Net, TokioNet};
+use quorate_net::{BoxIo, Listener, Net, TokioNet};
 use tokio::io::{AsyncWriteExt, copy_bidirectional};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::packet::RawPacket;
+use super::traffic::{ObservedSession, Traffic};
 use super::{NodePorts, PortKind};
 use crate::machine::demo_control::NodeFault;
 
@@ -28,6 +29,7 @@ pub(super) struct Balancer {
     pub(super) port: u16,
     base: u16,
     faults: Arc<BTreeMap<u16, watch::Sender<Option<NodeFault>>>>,
+    traffic: Arc<OnceLock<Arc<Traffic>>>,
 }
 
 /// A connection to a node's read-write port, of which only the first packet has been read.
@@ -44,6 +46,7 @@ impl Balancer {
             port: listener.local.port().unwrap_or_default(),
             base,
             faults: Arc::new(faults.collect()),
+            traffic: Arc::default(),
         };
         let (handle, mut order) = (balancer.clone(), ids.to_vec());
         tokio::spawn(async move {
@@ -57,8 +60,9 @@ impl Balancer {
         handle
     }
 
-    pub(super) fn endpoint(&self) -> Endpoint {
-        Endpoint::Tcp(format!("127.0.0.1:{}", self.port))
+    /// Records all later sessions in `traffic`.
+    pub(super) fn observe(&self, traffic: Arc<Traffic>) {
+        let _ = self.traffic.set(traffic);
     }
 
     /// Records the current fault of a node, and returns the previous one.
@@ -67,6 +71,10 @@ impl Balancer {
     }
 
     async fn serve(self, mut client: BoxIo, mut order: Vec<u16>) {
+        let session = self
+            .traffic
+            .get()
+            .map(|traffic| ObservedSession::new(traffic));
         order.sort_by_key(|id| self.faults[id].borrow().is_some());
         let Some(mut backend) = self.connect(order).await else {
             return;
@@ -74,9 +82,21 @@ impl Balancer {
         let fault = self.faults[&backend.node].subscribe();
         let forward = async {
             client.write_all(backend.greeting.bytes()).await?;
-            copy_bidirectional(&mut client, &mut backend.io)
-                .await
-                .map(drop)
+            match &session {
+                Some(session) => {
+                    session
+                        .forward(
+                            (client, backend.io),
+                            &backend.greeting,
+                            backend.node,
+                            fault.clone(),
+                        )
+                        .await
+                }
+                None => copy_bidirectional(&mut client, &mut backend.io)
+                    .await
+                    .map(drop),
+            }
         };
         tokio::select! {
             biased;

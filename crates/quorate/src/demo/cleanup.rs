@@ -11,9 +11,10 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::Context;
+use quorate_client::cluster::demo_location::MARKER_FILE;
 use quorate_client::output::interrupt::InterruptListener;
 use quorate_config::Secrets;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
@@ -30,6 +31,9 @@ pub(super) struct CleanupPlan {
     /// The value of the variable, which is unique to this run.
     marker: String,
     pub(super) kills_processes: bool,
+    /// The process group of the user's program, whose processes may clear their environment.
+    pub(super) program_group: Option<i32>,
+    pub(super) deletes_dir: bool,
 }
 
 /// The demo's handle of the second process. Dropping it executes the plan, and waits for that.
@@ -52,6 +56,8 @@ impl Cleanup {
             base_port,
             marker,
             kills_processes: true,
+            program_group: None,
+            deletes_dir: false,
         };
         let mut cleanup = Self { plan, process };
         cleanup.update(|_| {});
@@ -94,9 +100,16 @@ pub(super) async fn run() -> anyhow::Result<()> {
     let Some(plan): Option<CleanupPlan> = plan else {
         return Ok(());
     };
+    if let Some(group) = plan.program_group.and_then(Pid::from_raw) {
+        let _ = kill_process_group(group, Signal::KILL);
+    }
     if plan.kills_processes {
         let killed = timeout(EXIT_TIMEOUT, plan.kill_processes()).await;
         killed.context("some of the demo's processes have not exited")??;
+    }
+    if plan.deletes_dir && plan.dir.join(MARKER_FILE).is_file() {
+        return std::fs::remove_dir_all(&plan.dir)
+            .with_context(|| format!("failed to delete {}", plan.dir.display()));
     }
     // Nodes that are started by hand must not need the demo's relays.
     dir::remove_relays(&plan.dir)?;

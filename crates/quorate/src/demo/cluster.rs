@@ -73,9 +73,10 @@ impl DemoCluster {
         report::fetch_all(self.base_port, &self.ids).await
     }
 
-    /// Waits until all nodes are healthy, and returns the primary.
+    /// Waits until `find_primary` accepts the state of the nodes, and returns the primary.
     pub(super) async fn wait_until_healthy(
         &mut self,
+        find_primary: fn(&NodeStatuses) -> Option<u16>,
         mut progress: Option<&mut StartupProgress>,
     ) -> anyhow::Result<u16> {
         let deadline = Instant::now() + HEALTH_TIMEOUT;
@@ -88,7 +89,7 @@ impl DemoCluster {
             if let Some(progress) = &mut progress {
                 progress.show(&statuses);
             }
-            if let Some(primary) = report::primary_if_all_healthy(&statuses) {
+            if let Some(primary) = find_primary(&statuses) {
                 return Ok(primary);
             }
             ensure!(

@@ -63,7 +63,9 @@ pub(super) async fn run(args: &DemoArgs) -> anyhow::Result<()> {
 impl InteractiveDemo {
     async fn serve(&mut self, args: &DemoArgs, mut requests: Listener) -> anyhow::Result<()> {
         let (cluster, mut progress) = (&mut self.cluster, StartupProgress::new());
-        let primary = cluster.wait_until_healthy(Some(&mut progress)).await?;
+        let primary = cluster
+            .wait_until_healthy(report::primary_if_all_healthy, Some(&mut progress))
+            .await?;
         progress.finish();
         cluster
             .create_account(primary, "drill", scripts::DRILL_PASSWORD)

@@ -6,6 +6,15 @@ use quorate_mysql_wire::ServerError;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 const HEADER_BYTES: usize = 4;
+const PAYLOAD_BYTES_MAX: usize = 0xff_ffff;
+const CLIENT_SSL: u16 = 1 << 11;
+const SERVER_STATUS_IN_TRANS: u8 = 1;
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct OkResponse {
+    pub(super) has_changed_rows: bool,
+    pub(super) is_in_transaction: bool,
+}
 
 /// A header and its payload of at most 16 MiB.
 pub(super) struct RawPacket(Vec<u8>);
@@ -14,7 +23,7 @@ impl RawPacket {
     /// Reads exactly one packet, so that a TLS handshake can follow.
     pub(super) async fn read(from: &mut (impl AsyncRead + Unpin)) -> io::Result<Self> {
         let header = from.read_u32_le().await?;
-        let mut bytes = vec![0; HEADER_BYTES + (header & 0xff_ffff) as usize];
+        let mut bytes = vec![0; HEADER_BYTES + (header as usize & PAYLOAD_BYTES_MAX)];
         bytes[..HEADER_BYTES].copy_from_slice(&header.to_le_bytes());
         from.read_exact(&mut bytes[HEADER_BYTES..]).await?;
         Ok(Self(bytes))
@@ -28,9 +37,68 @@ impl RawPacket {
         &self.0[HEADER_BYTES..]
     }
 
+    /// Returns whether the next packet belongs to the same message.
+    pub(super) fn is_continued(&self) -> bool {
+        self.payload().len() == PAYLOAD_BYTES_MAX
+    }
+
+    /// Returns whether a client's first packet requests TLS.
+    pub(super) fn requests_tls(&self) -> bool {
+        self.payload()
+            .first_chunk()
+            .is_some_and(|flags| u16::from_le_bytes(*flags) & CLIENT_SSL != 0)
+    }
+
+    /// Returns the code of the command that a client's packet begins.
+    pub(super) fn command(&self) -> Option<u8> {
+        self.payload()
+            .first()
+            .copied()
+            .filter(|_| self.0[HEADER_BYTES - 1] == 0)
+    }
+
+    /// Parses the first packet of the response to a statement.
+    pub(super) fn ok(&self) -> Option<OkResponse> {
+        let rows = self.payload().strip_prefix(&[0])?;
+        let status = skip_number(skip_number(rows)?)?.first()?;
+        Some(OkResponse {
+            has_changed_rows: rows[0] != 0,
+            is_in_transaction: status & SERVER_STATUS_IN_TRANS != 0,
+        })
+    }
+
     /// Parses a server's error. No other message of a server starts with 0xff.
     pub(super) fn error(&self) -> Option<ServerError> {
         let payload = Some(self.payload()).filter(|payload| payload.starts_with(&[0xff]))?;
         ServerError::parse(&payload.to_vec().into()).ok()
+    }
+}
+
+/// Returns the bytes after a length-encoded integer.
+fn skip_number(bytes: &[u8]) -> Option<&[u8]> {
+    let len = match bytes.first()? {
+        0xfc => 3,
+        0xfd => 4,
+        0xfe => 9,
+        _ => 1,
+    };
+    bytes.get(len..)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parses_ok_only_with_its_status() {
+        let bytes = [8, 0, 0, 1, 0, 0xfc, 0, 1, 0xfc, 0, 2, 3];
+        let expected = OkResponse {
+            has_changed_rows: true,
+            is_in_transaction: true,
+        };
+        assert_eq!(RawPacket(bytes.to_vec()).ok(), Some(expected));
+        for len in HEADER_BYTES..bytes.len() {
+            assert_eq!(RawPacket(bytes[..len].to_vec()).ok(), None);
+        }
     }
 }

@@ -10,7 +10,7 @@ use quorate_client::output::table::format_table;
 use quorate_net::TokioNet;
 use quorate_node::http::fetch_status;
 use quorate_types::NodeView;
-use quorate_wire::status_json::{NodeJson, StatusJson};
+use quorate_wire::status_json::{NodeJson, RaftRoleJson, StatusJson};
 
 use super::{DemoArgs, NodePorts, PortKind};
 
@@ -55,6 +55,19 @@ pub(super) fn primary_if_all_healthy(statuses: &NodeStatuses) -> Option<u16> {
         .iter()
         .all(|(id, status)| own_entry(*id, status.as_ref()).is_some_and(is_ready));
     primary(statuses).filter(|_| are_ready)
+}
+
+/// Returns the primary if all nodes are healthy voters and agree on it.
+pub(super) fn settled_primary(statuses: &NodeStatuses) -> Option<u16> {
+    primary_if_all_healthy(statuses).filter(|primary| {
+        statuses.values().flatten().all(|status| {
+            status.primary == Some(u64::from(*primary))
+                && status
+                    .nodes
+                    .iter()
+                    .all(|node| node.healthy && node.raft != RaftRoleJson::Learner)
+        })
+    })
 }
 
 /// Describes the state of node `id` in one line, based on the status that it reported itself.

@@ -99,7 +99,7 @@ fn render_script(command: &std::process::Command, options: &Path) -> std::io::Re
     Ok(text)
 }
 
-fn is_installed(program: &OsStr) -> bool {
+pub(super) fn is_installed(program: &OsStr) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let mut path_dirs = std::env::split_paths(&path);
     // `join` returns an absolute path unchanged.

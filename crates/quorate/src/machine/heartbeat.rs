@@ -14,7 +14,7 @@ use serde::Serialize;
 use tokio::time::{Instant, sleep, timeout};
 
 /// Delay between two commits, and after an error.
-const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(20);
+pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(20);
 /// How long the client waits for a response before it gives up, as the application ports also do.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long to retry the statements that read or drop the heartbeat table, since the primary may
@@ -152,6 +152,7 @@ pub(crate) struct HeartbeatRecorder(RefCell<HeartbeatStats>);
 #[derive(Default)]
 struct HeartbeatStats {
     acknowledged: BTreeSet<u64>,
+    last_id: u64,
     errors: usize,
     last_error: String,
     last_commit: Option<Instant>,
@@ -159,6 +160,19 @@ struct HeartbeatStats {
 }
 
 impl HeartbeatRecorder {
+    fn next_id(&self) -> u64 {
+        let stats = &mut *self.0.borrow_mut();
+        stats.last_id += 1;
+        stats.last_id
+    }
+
+    /// Returns the longest time without a commit since the last call.
+    pub(crate) fn take_longest_gap(&self) -> Duration {
+        let stats = &mut *self.0.borrow_mut();
+        let current_gap = stats.last_commit.map(|at| at.elapsed()).unwrap_or_default();
+        std::mem::take(&mut stats.longest_gap).max(current_gap)
+    }
+
     fn record_commit(&self, id: u64) {
         let stats = &mut *self.0.borrow_mut();
         stats.acknowledged.insert(id);
@@ -173,9 +187,10 @@ impl HeartbeatRecorder {
         stats.last_error = error_chain(&**error);
     }
 
-    /// Waits until at least `commits` commits have been acknowledged.
+    /// Waits until at least `commits` more commits have been acknowledged.
     pub(crate) async fn wait_for_commits(&self, commits: usize) {
-        while self.0.borrow().acknowledged.len() < commits {
+        let before = self.0.borrow().acknowledged.len();
+        while self.0.borrow().acknowledged.len() < before + commits {
             sleep(HEARTBEAT_INTERVAL).await;
         }
     }
@@ -206,16 +221,15 @@ impl HeartbeatRecorder {
     }
 }
 
-/// Commits one heartbeat row after another, until the future is dropped.
+/// Commits one heartbeat row after another, until the future is dropped. Several clients may share a recorder.
 pub(crate) async fn run_heartbeat(
     database: &HeartbeatDatabase,
     recorder: &HeartbeatRecorder,
+    interval: Duration,
 ) -> Infallible {
-    let mut next_id = 1;
     let mut connection = None;
     loop {
-        let id = next_id;
-        next_id += 1;
+        let id = recorder.next_id();
         let commit = async {
             let connection = match &mut connection {
                 Some(connection) => connection,
@@ -232,7 +246,7 @@ pub(crate) async fn run_heartbeat(
                 connection = None;
             }
         }
-        sleep(HEARTBEAT_INTERVAL).await;
+        sleep(interval).await;
     }
 }
 
