@@ -18,6 +18,7 @@ mod writes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use quorate_config::TimingConfig;
 use quorate_consensus::seed_thread;
 use quorate_node::Probe;
 use quorate_types::{DisabledSafetyRuleGuard, NodeId, Rule};
@@ -95,6 +96,12 @@ impl Cluster {
         self.world.with(|state| state.auto_bootstrap = true);
     }
 
+    /// Configures the sidecars. Call this before time advances.
+    pub(crate) fn configure(&mut self, witnesses: BTreeSet<NodeId>, timing: TimingConfig) {
+        self.world
+            .with(|state| (state.witnesses, state.timing) = (witnesses, Some(timing)));
+    }
+
     /// Advances simulated time by `time`, and checks the invariants after every millisecond.
     ///
     /// # Errors
@@ -124,7 +131,7 @@ impl Cluster {
 
     /// Steps the simulation until `condition` is true or `timeout` expires, and returns whether the
     /// condition was met.
-    fn step_until(
+    pub(crate) fn step_until(
         &mut self,
         timeout: Duration,
         mut condition: impl FnMut(&Self) -> bool,

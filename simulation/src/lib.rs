@@ -4,7 +4,8 @@
 //! simulated disks and simulated MySQL servers. A [`Cluster`] injects faults and checks the
 //! protocol's invariants while clients read and write. [`run`] draws the faults from a seed,
 //! [`scenarios`] scripts them, and [`mutation`] disables safety rules to show that the checks
-//! detect their absence. [`model`] is a separate, exhaustive model checker. The `sim` binary is the
+//! detect their absence. [`deployment`] reads a user's setup and faults from a file.
+//! [`model`] is a separate, exhaustive model checker. The `sim` binary is the
 //! command line for all of them.
 //!
 //! # Invariants
@@ -16,6 +17,7 @@
 
 pub mod chaos;
 pub mod cluster;
+pub mod deployment;
 mod disk;
 pub mod history;
 mod invariants;

@@ -27,7 +27,17 @@ const WALL_CLOCK_START_MS: u64 = 1_767_225_600_000;
 
 pub(crate) type Error = Box<dyn std::error::Error>;
 
-fn config_text(node: NodeId, nodes: &[NodeId], timing_factor: u64) -> String {
+fn scaled_timing(factor: u64) -> String {
+    format!(
+        "election_min_ms = {}\nelection_max_ms = {}\nquorum_loss_probe_ms = {}",
+        150 * factor,
+        300 * factor,
+        600 * factor
+    )
+}
+
+/// `timing` has the lines of the `[timing]` section.
+pub(crate) fn config_text(node: NodeId, nodes: &[NodeId], timing: &str) -> String {
     let mut text = format!("node = {node}\ndir = \"n{node}\"\nsecrets = \"secrets\"\n[listen]\n");
     // The feed may listen only on this machine, so it needs a loopback address.
     for (name, port) in [
@@ -44,13 +54,7 @@ fn config_text(node: NodeId, nodes: &[NodeId], timing_factor: u64) -> String {
         text,
         "[mysqld]\nport = {SERVER_PORT}\nreplica_parallel_workers = 16"
     );
-    let _ = writeln!(
-        text,
-        "[timing]\nelection_min_ms = {}\nelection_max_ms = {}\nquorum_loss_probe_ms = {}",
-        150 * timing_factor,
-        300 * timing_factor,
-        600 * timing_factor
-    );
+    let _ = writeln!(text, "[timing]\n{timing}");
     for peer in nodes.iter().filter(|peer| **peer != node) {
         let (grpc, gate) = (address(*peer, GRPC_PORT), address(*peer, GATE_PORT));
         let _ = writeln!(text, "[peers.{peer}]\ngrpc = \"{grpc}\"\ngate = \"{gate}\"");
@@ -123,7 +127,7 @@ async fn start(world: &SharedSimulationState, node: NodeId) -> Result<Node, Erro
     let nodes = world.nodes();
     let setup = world.with(|state| state.setup.clone());
     let (retention, entry_bytes_max) = (setup.retention(), setup.entry_bytes_max);
-    let mut text = config_text(node, &nodes, setup.timing_factor());
+    let mut text = config_text(node, &nodes, &scaled_timing(setup.timing_factor()));
     let (dir, machine, disk, net, starts, seed) = world.with(|state| {
         let starts = state.starts.entry(node).or_default();
         *starts += 1;
@@ -145,6 +149,10 @@ async fn start(world: &SharedSimulationState, node: NodeId) -> Result<Node, Erro
     // Bypass config validation, because a short run needs smaller limits than a config file may
     // set.
     config.retention = retention;
+    config.witness = world.with(|state| state.witnesses.contains(&node));
+    config.timing = world
+        .with(|state| state.timing.clone())
+        .unwrap_or(config.timing);
     // Simulated connections have no source addresses.
     config.applications.host_restrictions = Some(quorate_config::HostRestrictions::Ignore);
     std::fs::create_dir_all(&config.dir)?;
@@ -163,7 +171,7 @@ async fn start(world: &SharedSimulationState, node: NodeId) -> Result<Node, Erro
         runtimes: NodeRuntimes::current(),
         seed: Random::new(seed ^ node.0 << 32 ^ starts).next_u64(),
         settings,
-        server_version: VERSION.to_owned(),
+        server_version: if config.witness { "" } else { VERSION }.to_owned(),
         wall_clock: std::sync::Arc::new(wall_clock),
         disk_probe: None,
         downloaded_mysql: None,

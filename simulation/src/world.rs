@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use quorate_config::TimingConfig;
 use quorate_node::Probe;
 use quorate_types::NodeId;
 
@@ -36,6 +37,12 @@ pub(crate) struct SimulationState {
     pub(crate) starts: BTreeMap<NodeId, u64>,
     /// Whether the nodes start with `auto_bootstrap`, instead of node 1 once with `--bootstrap`.
     pub(crate) auto_bootstrap: bool,
+    /// The nodes that run no mysqld.
+    pub(crate) witnesses: BTreeSet<NodeId>,
+    /// Replaces the timing of the [`Setup`].
+    pub(crate) timing: Option<TimingConfig>,
+    /// The one-way latencies that replace the distance of the [`Setup`], with the lower node first.
+    pub(crate) latencies: BTreeMap<(NodeId, NodeId), Duration>,
     /// Number of admin requests that are waiting for a response.
     pub(crate) pending_requests: u64,
     /// Number of successful membership changes.
@@ -47,6 +54,15 @@ pub(crate) struct SimulationState {
     /// Temporary directory for the files that nodes write to the real file system.
     pub(crate) temp_dir: PathBuf,
     pub(crate) setup: Setup,
+}
+
+impl SimulationState {
+    /// Returns the machines that run a mysqld.
+    pub(crate) fn servers(&self) -> BTreeMap<NodeId, Machine> {
+        let mut machines = self.machines.clone();
+        machines.retain(|node, _| !self.witnesses.contains(node));
+        machines
+    }
 }
 
 /// A cloneable handle to the state that all simulated hosts share.
@@ -66,6 +82,9 @@ impl SharedSimulationState {
             stale_nodes: BTreeSet::new(),
             starts: BTreeMap::new(),
             auto_bootstrap: false,
+            witnesses: BTreeSet::new(),
+            timing: None,
+            latencies: BTreeMap::new(),
             pending_requests: 0,
             membership_changes: 0,
             workload_enabled: false,

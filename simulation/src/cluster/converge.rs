@@ -141,9 +141,11 @@ impl Cluster {
         let agreed = idle
             && accepted.len() == nodes.len()
             && accepted.iter().all(|set| *set == accepted[0])
-            && nodes
-                .iter()
-                .all(|node| self.machine(*node).has_executed(&accepted[0]));
+            && self
+                .world
+                .with(|state| state.servers())
+                .values()
+                .all(|machine| machine.has_executed(&accepted[0]));
         // Compare the rows last, because `data` copies all of a server's rows.
         let engines = || nodes.iter().filter_map(|node| self.data(*node));
         agreed

@@ -102,13 +102,26 @@ impl Cluster {
     /// delivers withheld messages.
     pub fn heal_link(&mut self, a: NodeId, b: NodeId) {
         self.record(&format!("HEAL restore the link between n{a} and n{b}"));
-        let latency = self.world.with(|state| state.setup.distance);
+        let latency = self.world.with(|state| {
+            *state
+                .latencies
+                .get(&(a.min(b), a.max(b)))
+                .unwrap_or(&state.setup.distance)
+        });
         set_node_latency(&self.sim, a, b, latency);
         self.set_message_limit(a, b, None);
         let (a, b) = (sidecar_host(a), sidecar_host(b));
         self.sim.release(a.as_str(), b.as_str());
         self.sim.repair(a.as_str(), b.as_str());
         self.sim.set_link_fail_rate(a, b, 0.0);
+    }
+
+    /// Gives each link a lasting round-trip time, which must not be zero.
+    pub(crate) fn set_round_trips(&mut self, round_trip: impl Fn(NodeId, NodeId) -> Duration) {
+        let links = pairs(&self.nodes()).into_iter();
+        let latencies = links.map(|(a, b)| ((a, b), round_trip(a, b) / 2)).collect();
+        self.world.with(|state| state.latencies = latencies);
+        self.join_all();
     }
 
     /// Heals the links between all nodes, as [`Cluster::heal_link`] does for one link.

@@ -24,6 +24,10 @@ const SCRIPT_ROWS: u64 = 3;
 const SCRIPT_ATTEMPTS_MAX: u64 = 3000;
 const SCRIPT_RETRY_DELAY: Duration = Duration::from_millis(1);
 
+/// The pause of a steady writer, which limits the precision of a measured outage.
+const WRITER_PAUSE: Duration = Duration::from_millis(20);
+const WRITER_KEYS: u64 = 1 << 24;
+
 /// Allocates row keys for a scenario's writes, from a range that the workload does not use.
 pub(super) struct RowKeyAllocator {
     last: u64,
@@ -132,6 +136,44 @@ impl Cluster {
                 tokio::time::sleep(SCRIPT_RETRY_DELAY).await;
             }
         });
+    }
+
+    /// Starts a client that inserts rows through one node for as long as the workload runs. The workload's own clients
+    /// can all be stuck on a faulty node.
+    pub(crate) fn start_steady_writer(&mut self, through: NodeId) {
+        let (mut key, world) = (self.keys.reserve(WRITER_KEYS), self.world.clone());
+        self.spawn_near(through, &format!("writer{through}"), async move {
+            let mut connection = None;
+            while world.with(|state| state.workload_enabled) {
+                if let Some(session) = &mut connection {
+                    key += 1;
+                    let request = Request::Write(Change::Insert { key, value: key });
+                    if execute(&world, SCENARIO_CLIENT_ID + through.0, session, request).await
+                        != Reply::Done
+                    {
+                        connection = None;
+                    }
+                } else {
+                    connection = open(through, READ_WRITE_PORT).await;
+                }
+                tokio::time::sleep(WRITER_PAUSE).await;
+            }
+        });
+    }
+
+    /// Returns when each acknowledged write began and ended, in the order of the acknowledgements.
+    pub(crate) fn acknowledged_writes(&self) -> Vec<std::ops::Range<Duration>> {
+        let mut writes: Vec<_> = self.world.with(|state| {
+            let operations = state.history.operations.iter();
+            operations
+                .filter_map(|operation| match operation.ended {
+                    Some((ended, Reply::Done)) => Some(operation.begun..ended),
+                    _ => None,
+                })
+                .collect()
+        });
+        writes.sort_by_key(|write| write.end);
+        writes
     }
 
     /// Sends one request over a new connection, in the background.

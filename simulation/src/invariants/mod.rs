@@ -104,7 +104,7 @@ impl ClusterInvariantChecker {
             if let Some(line) = violation {
                 return Err(Violation(line.clone()));
             }
-            acknowledged_writes::check(&state.history, &state.machines)?;
+            acknowledged_writes::check(&state.history, &state.servers())?;
             refused_writes::check(&state.history, &state.machines)?;
             missing_rows::check(&state.history, &state.machines)?;
             linearizability::check(&state.history)

@@ -1,6 +1,8 @@
 //! The `sim` command: runs seeds with random faults, replays a seed, and runs scenarios, mutation
 //! tests and the model checker.
 
+mod check;
+
 use std::path::PathBuf;
 use std::process::{Command as Process, ExitCode, Stdio};
 use std::sync::Mutex;
@@ -10,6 +12,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use clap::{Args, Parser, Subcommand};
 use quorate_simulation::Setup;
+use quorate_simulation::deployment::DeploymentFileError;
 use quorate_simulation::model::{self, ModelCheckerVerdict};
 use quorate_simulation::mutation::{self, MUTATIONS};
 use quorate_simulation::report::{Summary, Total, failure, html};
@@ -26,6 +29,8 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
+    /// Simulate your own nodes, round-trip times and timing under the faults in a file, and check its expectations.
+    Check(check::CheckArgs),
     /// Run many seeds with random faults, each in a separate process, and print totals.
     Run {
         /// Number of seeds to run.
@@ -188,7 +193,11 @@ fn main() -> ExitCode {
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
             eprintln!("{error:#}");
-            ExitCode::FAILURE
+            ExitCode::from(if error.is::<DeploymentFileError>() {
+                2
+            } else {
+                1
+            })
         }
     }
 }
@@ -196,6 +205,7 @@ fn main() -> ExitCode {
 /// Runs a subcommand, and returns whether all of its checks passed.
 fn execute(command: Command) -> anyhow::Result<bool> {
     match command {
+        Command::Check(args) => check::run(&args),
         Command::Run {
             seeds,
             from,
