@@ -58,6 +58,7 @@ fi
 %files
 %defattr(-,root,root)
 /usr/bin/quorate
+/usr/bin/quorate-sim
 /usr/lib/systemd/system/*
 /usr/share/bash-completion/completions/*
 /usr/share/fish/vendor_completions.d/*

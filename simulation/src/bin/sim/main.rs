@@ -19,9 +19,12 @@ use quorate_simulation::report::{Summary, Total, failure, html};
 use quorate_simulation::run::{Report, run};
 use quorate_simulation::scenarios::{self, SCENARIOS, Scenario};
 
+const CARGO_COMMAND: &str = "cargo run --release -p quorate-simulation --bin sim --";
+const PACKAGED_NAME: &str = "quorate-sim";
+
 /// Simulate Quorate clusters deterministically, inject faults and check invariants.
 #[derive(Parser)]
-#[command(name = "sim")]
+#[command(name = "sim", version)]
 struct Cli {
     #[command(subcommand)]
     command: Command,
@@ -296,7 +299,19 @@ fn format_options(options: &SimRunArgs) -> String {
     args.iter().map(|arg| format!(" {arg}")).collect()
 }
 
+/// Returns the command that runs this binary again.
+fn own_command() -> &'static str {
+    match std::env::current_exe().is_ok_and(|binary| binary.ends_with(PACKAGED_NAME)) {
+        true => PACKAGED_NAME,
+        false => CARGO_COMMAND,
+    }
+}
+
 fn git_commit() -> String {
+    // A packaged binary runs in the user's repository.
+    if own_command() == PACKAGED_NAME {
+        return concat!("of release ", env!("CARGO_PKG_VERSION")).to_owned();
+    }
     let output = Process::new("git")
         .args(["describe", "--always", "--dirty"])
         .output();
@@ -349,7 +364,8 @@ fn print_failures(total: &Total, options: &SimRunArgs) -> u64 {
     let mut failed = 0;
     for run in total.failed() {
         failed += 1;
-        print!("{}", failure(run, &git_commit(), &format_options(options)));
+        let text = failure(run, &git_commit(), &format_options(options));
+        print!("{}", text.replace(CARGO_COMMAND, own_command()));
     }
     failed
 }
@@ -481,10 +497,7 @@ fn run_all_scenarios(seed: u64, mutation: Option<&str>) -> anyhow::Result<bool> 
             for line in last.iter().rev() {
                 println!("    {line}");
             }
-            println!(
-                "    replay with: cargo run --release -p quorate-simulation --bin sim -- {}",
-                args.join(" ")
-            );
+            println!("    replay with: {} {}", own_command(), args.join(" "));
         }
     }
     let passed = SCENARIOS.len() as u64 - failed;
