@@ -28,6 +28,7 @@ pub struct ApplicationPortsConfig<N = IpNetwork> {
     pub alter_table: AlterTablePolicy,
     /// With `online_or_plain`, a change that MySQL makes without blocking writes is passed to mysqld if its estimated
     /// duration is below this.
+    #[serde(deserialize_with = "crate::units::millisecond_count")]
     pub plain_alter_max_ms: u64,
     /// Networks of load balancers that start each connection with a PROXY protocol header. Default:
     /// none.

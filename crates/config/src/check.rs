@@ -369,10 +369,14 @@ impl ConfigValidator<'_> {
                 continue;
             }
             if quorate_mysqld::conflicts_with_quorate(option) {
-                let message = format!(
-                    "contains `{option}`, but Quorate manages this option, because replication or \
-                     durability depends on it: remove it"
-                );
+                let advice = match replacing_key(option) {
+                    Some(key) => format!(": set `{key}` instead"),
+                    None => {
+                        ", because replication or durability depends on it: remove it".to_owned()
+                    }
+                };
+                let message =
+                    format!("contains `{option}`, but Quorate manages this option{advice}");
                 self.report("mysqld.extra", message);
             }
         }
@@ -474,6 +478,19 @@ impl ConfigValidator<'_> {
             }
         }
     }
+}
+
+/// Returns the config key that takes the place of a reserved mysqld option.
+fn replacing_key(option: &str) -> Option<&'static str> {
+    Some(match quorate_mysqld::variable_name(option).as_str() {
+        "innodb_buffer_pool_size" => "mysqld.buffer_pool",
+        "replica_parallel_workers" => "mysqld.replica_parallel_workers",
+        "port" => "mysqld.port",
+        "socket" => "mysqld.socket",
+        "bind_address" => "listen.read_write",
+        "datadir" => "dir",
+        _ => return None,
+    })
 }
 
 /// Returns the addresses to advertise to other nodes. They cannot connect to a wildcard listen

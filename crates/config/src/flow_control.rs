@@ -56,5 +56,5 @@ impl FlowControlConfig {
 }
 
 fn some_milliseconds<'de, D: Deserializer<'de>>(input: D) -> Result<Option<Duration>, D::Error> {
-    super::milliseconds(input).map(Some)
+    crate::units::milliseconds(input).map(Some)
 }

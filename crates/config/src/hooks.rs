@@ -17,7 +17,7 @@ pub struct HooksConfig<U = Uri> {
     /// An `http://` URL that receives a POST request with a JSON body. Default: none.
     pub webhook: Option<U>,
     /// Timeout for each hook, in seconds. Default: 10.
-    #[serde(rename = "timeout_s", deserialize_with = "super::retention::seconds")]
+    #[serde(rename = "timeout_s", deserialize_with = "crate::units::seconds")]
     pub timeout: Duration,
 }
 

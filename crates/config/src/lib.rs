@@ -17,6 +17,7 @@ mod secrets;
 mod source;
 #[cfg(test)]
 pub(crate) mod tests;
+mod units;
 
 pub use applications::{AlterTablePolicy, ApplicationPortsConfig, HostRestrictions};
 pub use flow_control::FlowControlConfig;
@@ -31,7 +32,7 @@ use std::time::Duration;
 
 use quorate_mysqld::ServiceManager;
 use quorate_net::Endpoint;
-use quorate_types::{NodeId, ReadFreshness, parse_size};
+use quorate_types::{NodeId, ReadFreshness};
 use serde::Deserialize;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::ParseError;
@@ -145,7 +146,7 @@ pub struct MysqldConfig {
     #[serde(default)]
     pub socket: PathBuf,
     /// `innodb_buffer_pool_size` in bytes. The file accepts suffixes, as in `1G`. Default: `128M`.
-    #[serde(default = "default_buffer_pool", deserialize_with = "size")]
+    #[serde(default = "default_buffer_pool", deserialize_with = "units::bytes")]
     pub buffer_pool: u64,
     /// Number of parallel applier threads while the server is a replica. Default:
     /// [`quorate_mysqld::default_parallel_workers`].
@@ -188,14 +189,6 @@ impl MysqldConfig {
 
 fn default_buffer_pool() -> u64 {
     128 << 20
-}
-
-/// Deserializes a size in MySQL's notation, such as `128M`, into bytes.
-fn size<'de, D: serde::Deserializer<'de>>(input: D) -> Result<u64, D::Error> {
-    let text = String::deserialize(input)?;
-    let invalid =
-        || format!("invalid size `{text}`: expected a number with K, M or G, such as 128M");
-    parse_size(&text, 1024).ok_or_else(|| serde::de::Error::custom(invalid()))
 }
 
 fn default_enable_events() -> bool {
@@ -258,45 +251,57 @@ pub struct TlsConfig {
 #[serde(deny_unknown_fields, default)]
 pub struct TimingConfig {
     /// Interval between the Raft leader's heartbeats. Default: 50.
-    #[serde(rename = "heartbeat_ms", deserialize_with = "milliseconds")]
+    #[serde(rename = "heartbeat_ms", deserialize_with = "units::milliseconds")]
     pub heartbeat: Duration,
     /// Minimum election timeout: how long a follower waits for a heartbeat before it starts an
     /// election. Default: 150.
-    #[serde(rename = "election_min_ms", deserialize_with = "milliseconds")]
+    #[serde(rename = "election_min_ms", deserialize_with = "units::milliseconds")]
     pub election_min: Duration,
     /// Maximum election timeout, which is also the duration of the leader's lease. Default: 300.
-    #[serde(rename = "election_max_ms", deserialize_with = "milliseconds")]
+    #[serde(rename = "election_max_ms", deserialize_with = "units::milliseconds")]
     pub election_max: Duration,
     /// How long a Raft leader may go without responses from a quorum before it lets another node be
     /// elected. Default: 600.
-    #[serde(rename = "quorum_loss_probe_ms", deserialize_with = "milliseconds")]
+    #[serde(
+        rename = "quorum_loss_probe_ms",
+        deserialize_with = "units::milliseconds"
+    )]
     pub quorum_loss_probe: Duration,
     /// Interval between liveness probes of mysqld. Default: 100.
-    #[serde(rename = "probe_interval_ms", deserialize_with = "milliseconds")]
+    #[serde(rename = "probe_interval_ms", deserialize_with = "units::milliseconds")]
     pub probe_interval: Duration,
     /// How long mysqld may take to respond to a liveness probe before it is considered hung.
     /// Default: 1000.
-    #[serde(rename = "probe_timeout_ms", deserialize_with = "milliseconds")]
+    #[serde(rename = "probe_timeout_ms", deserialize_with = "units::milliseconds")]
     pub probe_timeout: Duration,
     /// How long a new client connection waits for a primary to become available. Default: 10000.
-    #[serde(rename = "connection_wait_ms", deserialize_with = "milliseconds")]
+    #[serde(
+        rename = "connection_wait_ms",
+        deserialize_with = "units::milliseconds"
+    )]
     pub connection_wait: Duration,
     /// How long a node continues to serve reads without hearing from a Raft leader. Default: 10000.
-    #[serde(rename = "ro_stale_max_ms", deserialize_with = "milliseconds")]
+    #[serde(rename = "ro_stale_max_ms", deserialize_with = "units::milliseconds")]
     pub ro_stale_max: Duration,
     /// How long `super_read_only=ON` may take before mysqld is killed and repaired. Default: 2000.
-    #[serde(rename = "demote_bound_ms", deserialize_with = "milliseconds")]
+    #[serde(rename = "demote_bound_ms", deserialize_with = "units::milliseconds")]
     pub demote_bound: Duration,
     /// How long a switchover waits for running transactions to finish. Default: 500.
-    #[serde(rename = "switchover_drain_ms", deserialize_with = "milliseconds")]
+    #[serde(
+        rename = "switchover_drain_ms",
+        deserialize_with = "units::milliseconds"
+    )]
     pub switchover_drain: Duration,
     /// How long a node that shuts down keeps accepting clients, so that a load balancer can notice
     /// its failed health checks. Default: 4000.
-    #[serde(rename = "shutdown_notice_ms", deserialize_with = "milliseconds")]
+    #[serde(
+        rename = "shutdown_notice_ms",
+        deserialize_with = "units::milliseconds"
+    )]
     pub shutdown_notice: Duration,
     /// How long a node that shuts down waits for open transactions, after the notice. Default:
     /// 10000.
-    #[serde(rename = "shutdown_drain_ms", deserialize_with = "milliseconds")]
+    #[serde(rename = "shutdown_drain_ms", deserialize_with = "units::milliseconds")]
     pub shutdown_drain: Duration,
 }
 
@@ -320,10 +325,6 @@ impl Default for TimingConfig {
     }
 }
 
-fn milliseconds<'de, D: serde::Deserializer<'de>>(input: D) -> Result<Duration, D::Error> {
-    u64::deserialize(input).map(Duration::from_millis)
-}
-
 /// The `[read_only]` section: lag limits and read consistency of the read-only port.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
@@ -333,7 +334,7 @@ pub struct ReadOnlyConfig {
     pub max_lag_transactions: u64,
     /// Maximum replication lag in seconds, or 0 for no limit. A replica that is further behind
     /// serves no reads. Default: 30.
-    #[serde(rename = "max_lag_s", deserialize_with = "retention::seconds")]
+    #[serde(rename = "max_lag_s", deserialize_with = "units::seconds")]
     pub max_lag: Duration,
     /// Whether the primary serves reads when no replica can. Default: true.
     pub fall_back_to_primary: bool,
@@ -372,6 +373,7 @@ pub struct RepairConfig {
     /// How many days to keep copies of the transactions that a repair discarded from the binlog.
     /// Default: 30.
     #[serde(alias = "keep_cuts_days")]
+    #[serde(deserialize_with = "crate::units::days")]
     pub keep_discarded_days: u32,
 }
 
@@ -402,11 +404,11 @@ pub enum ErrantPolicy {
 pub struct VerifyConfig {
     /// The minimum time between the starts of two passes over all tables, in seconds. 0 disables
     /// the check. Default: 60.
-    #[serde(rename = "every_s", deserialize_with = "retention::seconds")]
+    #[serde(rename = "every_s", deserialize_with = "units::seconds")]
     pub every: Duration,
     /// Time limit for reading one key range on the local mysqld, in seconds. During the read, InnoDB
     /// must keep old row versions for the snapshot. Default: 3600.
-    #[serde(rename = "table_max_s", deserialize_with = "retention::seconds")]
+    #[serde(rename = "table_max_s", deserialize_with = "units::seconds")]
     pub table_max: Duration,
     /// The percentage of time during which the consistency check runs, from 1 to 100. Default: 1.
     pub duty_percent: u32,
@@ -415,6 +417,7 @@ pub struct VerifyConfig {
     /// Whether to clone a server that a majority of the servers disagrees with. Default: true.
     pub repair: bool,
     /// How long to keep the previous data directory of a repaired server, in days. Default: 7.
+    #[serde(deserialize_with = "crate::units::days")]
     pub keep_data_days: u32,
 }
 
@@ -442,6 +445,7 @@ pub struct LogConfig {
     pub file: Option<PathBuf>,
     /// Size in bytes of the page cache of sled, the Raft log's storage engine. Default: 16777216
     /// (16 MiB).
+    #[serde(deserialize_with = "crate::units::bytes")]
     pub cache_bytes: u64,
 }
 

@@ -45,10 +45,15 @@ gate = "127.0.0.1:0"
 pub(super) fn deserialize_leniently<T: DeserializeOwned>(
     text: &str,
 ) -> (Option<T>, Vec<ConfigProblem>) {
-    let to_problem = |error: &Error| ConfigProblem {
+    let to_problem = |error: &Error| {
+        ConfigProblem {
         position: error.span().map(|span| line_column(text, span.start)),
         key: String::new(),
-        message: hide_quoted_url(error.message()),
+        message: match error.message() {
+            "duplicate key" => "duplicate key: each section and key may appear only once, so move these lines to the earlier one".to_owned(),
+            message => hide_quoted_url(message),
+        },
+    }
     };
     let (mut tree, syntax_errors) = DeTable::parse_recoverable(text);
     if !syntax_errors.is_empty() {

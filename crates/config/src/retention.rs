@@ -11,17 +11,20 @@ use serde::Deserialize;
 pub struct RetentionConfig {
     /// Log size in bytes above which the oldest entries are purged, once enough servers have
     /// executed them. 0 means no limit. Default: 4294967296 (4 GiB).
+    #[serde(deserialize_with = "crate::units::bytes")]
     pub log_bytes: u64,
     /// Age in seconds above which log entries are purged. 0 means no limit. Default: 604800 (7
     /// days).
-    #[serde(rename = "log_age_s", deserialize_with = "seconds")]
+    #[serde(rename = "log_age_s", deserialize_with = "crate::units::seconds")]
     pub log_age: Duration,
     /// Size budget for log entries, in bytes. The primary stops accepting writes at 80 % of it, and
     /// resumes below 70 %. The files on disk take up to three times as much. Default: 17179869184
     /// (16 GiB).
+    #[serde(deserialize_with = "crate::units::bytes")]
     pub budget_bytes: u64,
     /// The largest transaction that the primary accepts, in binlog bytes. Default: the largest that the log can hold,
     /// which is an eighth of `budget_bytes` and at most 2 GiB.
+    #[serde(deserialize_with = "crate::units::some_bytes")]
     pub max_transaction_bytes: Option<u64>,
 }
 
@@ -34,10 +37,6 @@ impl Default for RetentionConfig {
             max_transaction_bytes: None,
         }
     }
-}
-
-pub(super) fn seconds<'de, D: serde::Deserializer<'de>>(input: D) -> Result<Duration, D::Error> {
-    u64::deserialize(input).map(Duration::from_secs)
 }
 
 /// Minimum for `log_bytes`: room for two full log entries and their overhead.

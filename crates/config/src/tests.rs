@@ -298,10 +298,10 @@ fn reports_unknown_missing_and_mistyped_keys_at_once() {
         (line("[listen]"), "missing field `feed`"),
         (line("prt = 7015"), "unknown field `prt`"),
         (line("[mysqld]"), "missing field `port`"),
-        (line("buffer_pool"), "invalid size `much`"),
+        (line("buffer_pool"), "a size such as"),
         (line("extra"), "expected a string"),
         (line("\"7026\""), "must be HOST:PORT"),
-        (line("heartbeat_ms"), "expected u64"),
+        (line("heartbeat_ms"), "whole milliseconds"),
         (line("[timing]"), "greater than election_min_ms"),
     ] {
         let named = |text: &&String| text.starts_with(&position) && text.contains(expected);

@@ -113,7 +113,7 @@ pub use settings::history::{
     StatementSessionVariables, TIME_ZONE_KEY, affects_apply, is_recorded_setting, is_startup_only,
     startup_options,
 };
-pub use settings::options::conflicts_with_quorate;
+pub use settings::options::{conflicts_with_quorate, variable_name};
 pub use settings::shared::{
     SharedSettings, is_replica_override, is_shared_setting, setting_for_apply_error,
     with_replica_overrides,

@@ -19,7 +19,7 @@ use quorate_storage::{dir_bytes, free_bytes};
 use quorate_types::error_chain;
 use report::{MysqldBinary, PreflightCheckReport};
 
-use crate::machine::{parts, peer_mysql};
+use crate::machine::{buffer_pool, parts, peer_mysql};
 
 /// Check a node's configuration, host and MySQL settings, and suggest fixes.
 ///
@@ -62,6 +62,7 @@ pub(crate) async fn run(args: &CheckArgs) -> anyhow::Result<()> {
         false => check_mysqld(&config, &mut facts, &mut findings).await?,
     };
     findings.extend(check_disk_space(&config));
+    findings.extend(buffer_pool::check(&config));
     findings.extend(parts::check_initial_copy(&config));
     findings.extend(paths::check_paths(&config));
     findings.extend(access::check_permissions(&config));

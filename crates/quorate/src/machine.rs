@@ -4,6 +4,7 @@
 //! replace them. This module builds the real implementations, manages the process's open file
 //! limit, and connects commands to the node and the mysqld of this machine.
 
+pub(crate) mod buffer_pool;
 pub(crate) mod demo_control;
 pub(crate) mod heartbeat;
 pub(crate) mod local_mysqld;

@@ -24,8 +24,8 @@ use quorate_types::NodeId;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::machine::open_files;
 use crate::machine::parts::{server_parts, witness_parts};
+use crate::machine::{buffer_pool, open_files};
 
 /// The nice value that the node requests, if permitted. It should run before other processes: every
 /// commit waits for the sidecars, late heartbeats make the lease expire, and a sidecar needs little
@@ -172,6 +172,9 @@ fn warn_about_host(config: &Config) {
             advice = %finding.advice,
             "mysqld socket is accessible to other users"
         );
+    }
+    if let Some(finding) = buffer_pool::check(config) {
+        tracing::warn!(problem = %finding.problem, advice = %finding.advice, "unsuitable buffer pool size");
     }
     if let Some((problem, advice)) = open_files::low_limit_warning() {
         tracing::warn!(problem = %problem, advice = %advice, "open file limit is low");

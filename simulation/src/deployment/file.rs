@@ -244,7 +244,7 @@ impl SourceFile {
         let mut values = BTreeMap::new();
         for file in config.into_iter().chain([self]) {
             file.parse::<TimingSection<TimingConfig>>()?;
-            let section: TimingSection<BTreeMap<String, Spanned<u32>>> = file.parse()?;
+            let section: TimingSection<BTreeMap<String, Spanned<Value>>> = file.parse()?;
             values.extend(
                 section
                     .timing

@@ -35,7 +35,7 @@ impl FromStr for RetentionPolicy {
                 .contains(&number)
                 .then_some(Self::Count(number)),
             // Accept only hours, days and weeks: `m` could be mistaken for months.
-            Err(_) if !text.ends_with(['h', 'd', 'w']) => None,
+            Err(_) if !text.ends_with(['h', 'd', 'w']) || text.contains(['m', 's']) => None,
             Err(_) => parse_duration(text)
                 .and_then(|time| TimeDelta::from_std(time).ok())
                 .filter(|time| *time > TimeDelta::zero() && *time <= MAX_RETENTION)
@@ -88,7 +88,9 @@ mod tests {
             "0d",
             "-1",
             "-1d",
-            "1.5d",
+            "1.5",
+            "6m2w",
+            "1second",
             "14m",
             "14D",
             "d",

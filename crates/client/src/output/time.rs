@@ -103,7 +103,7 @@ mod tests {
         let text = |text| parse_duration_arg(text).ok();
         assert_eq!(text("500ms"), Some(Duration::from_millis(500)));
         assert_eq!(text("1h"), Some(Duration::from_secs(3600)));
-        for invalid in ["", "0s", "3601s", "2d", "1.5s"] {
+        for invalid in ["", "0s", "3601s", "2d", "1,5s"] {
             assert_eq!(text(invalid), None, "{invalid}");
         }
     }

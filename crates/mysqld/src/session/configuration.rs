@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::session::accounts::CONTROL_USER;
 use crate::session::admin::{AdminSession, AdminSessionError};
-use crate::settings::options::is_reserved_option;
+use crate::settings::options::{is_reserved_option, variable_name};
 use crate::settings::shared::{is_replica_override, is_shared_setting};
 
 /// The settings that depend on the machine or on the server's role.
@@ -105,16 +105,6 @@ impl AdminSession {
     ) -> Result<BTreeSet<String>, AdminSessionError> {
         self.collect_rows(action, sql, |row| row.text(0)).await
     }
-}
-
-/// Returns the variable that a mysqld option sets.
-fn variable_name(option: &str) -> String {
-    let name = option.split('=').next().unwrap_or_default();
-    let name = name
-        .trim_start_matches('-')
-        .replace('-', "_")
-        .to_ascii_lowercase();
-    name.strip_prefix("loose_").unwrap_or(&name).to_owned()
 }
 
 fn is_compared(name: &str, value: &str) -> bool {

@@ -120,3 +120,14 @@ pub(super) fn is_redundant(option: &str) -> bool {
     };
     is_reserved_option(option) && own_values.any(is_same)
 }
+
+/// Returns the variable that a mysqld option sets.
+#[must_use]
+pub fn variable_name(option: &str) -> String {
+    let name = option.split('=').next().unwrap_or_default();
+    let name = name
+        .trim_start_matches('-')
+        .replace('-', "_")
+        .to_ascii_lowercase();
+    name.strip_prefix("loose_").unwrap_or(&name).to_owned()
+}

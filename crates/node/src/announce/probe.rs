@@ -105,7 +105,7 @@ mod tests {
             "max-lag=",
             "max-lag=s",
             "max-lag=-1",
-            "max-lag=1.5s",
+            "max-lag=1,5s",
             "maxlag=2s",
             "max-lag=2s&x=1",
             "max-lag=99999999999999999999",
