@@ -15,3 +15,4 @@ pub(crate) mod server_process;
 pub(crate) mod start_error;
 pub(crate) mod temporary_server;
 pub(crate) mod time_zone;
+mod trial_start;

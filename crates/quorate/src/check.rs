@@ -1,18 +1,22 @@
 //! `quorate check`: preflight checks of a node's configuration, host and MySQL settings.
 
+mod owners;
 mod paths;
 mod report;
 
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 
 use quorate_client::files::access;
 use quorate_client::local_host;
+use quorate_client::output::interrupt::unless_interrupted;
 use quorate_client::output::json::OutputArgs;
 use quorate_client::output::size::format_size;
 use quorate_config::{Config, Secrets};
 use quorate_mysqld::{
     InstallationSearchError, LocalMysqldManager, MysqlInstallation, MysqlSearch, PreflightFinding,
-    ServerFacts, Severity, TemplateDatadir,
+    ServerFacts, Severity, TemplateDatadir, default_cache,
 };
 use quorate_net::TokioNet;
 use quorate_storage::{dir_bytes, free_bytes};
@@ -37,6 +41,11 @@ pub(crate) struct CheckArgs {
 }
 
 pub(crate) async fn run(args: &CheckArgs) -> anyhow::Result<()> {
+    // Dropping the check stops its scratch server.
+    unless_interrupted("interrupted", Box::pin(check(args))).await
+}
+
+async fn check(args: &CheckArgs) -> anyhow::Result<()> {
     let config = match Config::load(&args.config) {
         Ok(config) => config,
         Err(error) => {
@@ -77,6 +86,8 @@ pub(crate) async fn run(args: &CheckArgs) -> anyhow::Result<()> {
     let node_findings =
         quorate_node::preflight(&TokioNet, &config, secrets, host.as_ref(), facts).await;
     findings.extend(node_findings);
+    findings.extend(owners::check_raft_dir(&config, host.as_ref()));
+    owners::check_files(&args.config, &config, &mut findings);
     findings.sort();
     let mysqld = host.map(|host| MysqldBinary::new(&host.options().installation));
     let report = PreflightCheckReport::new(mysqld, findings);
@@ -84,7 +95,7 @@ pub(crate) async fn run(args: &CheckArgs) -> anyhow::Result<()> {
     report.ensure_can_start()
 }
 
-/// Checks the mysqld binary that the node would use, without starting a server.
+/// Checks the mysqld binary that the node would use, and its options.
 async fn check_mysqld(
     config: &Config,
     facts: &mut ServerFacts,
@@ -145,9 +156,35 @@ async fn check_mysqld_options(
     config: &Config,
     host: &LocalMysqldManager,
 ) -> anyhow::Result<Option<PreflightFinding>> {
-    let rejection = host
-        .validate_options(&local_host::settings(config)?)
-        .await?;
+    let settings = local_host::settings(config)?;
+    let mut rejection = host.validate_options(&settings).await?;
+    if rejection.is_none() && !settings.extra.is_empty() {
+        let trial = async {
+            let scratch = tempfile::Builder::new()
+                .permissions(Permissions::from_mode(access::OWNER_ONLY_MODE))
+                .tempdir()?;
+            // A user who only runs this check may have no cache.
+            let cache = default_cache();
+            let is_usable = rustix::fs::access(&cache, rustix::fs::Access::WRITE_OK).is_ok();
+            host.try_options(
+                &settings,
+                if is_usable { &cache } else { scratch.path() },
+                scratch.path(),
+            )
+            .await
+        };
+        match Box::pin(trial).await {
+            Ok(result) => rejection = result,
+            Err(error) => {
+                let problem = format!("failed to try mysqld.extra on a scratch server ({error})");
+                return Ok(Some(PreflightFinding::new(
+                    Severity::Info,
+                    problem,
+                    "set TMPDIR to a directory that mysqld may use",
+                )));
+            }
+        }
+    }
     Ok(rejection.map(|rejection| {
         PreflightFinding::new(
             Severity::Blocking,

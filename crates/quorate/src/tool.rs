@@ -10,7 +10,14 @@ use quorate_mysqld::{VersionRequirement, datadir_version, is_node_datadir};
 
 use crate::machine::mysql_client::{client_command, installation};
 
-const PROGRAMS: [&str; 5] = ["mysql", "mysqladmin", "mysqlbinlog", "mysqld", "mysqldump"];
+const PROGRAMS: [&str; 6] = [
+    "mysql",
+    "mysql_tzinfo_to_sql",
+    "mysqladmin",
+    "mysqlbinlog",
+    "mysqld",
+    "mysqldump",
+];
 
 /// Run one of MySQL's programs, even if MySQL is not installed.
 ///

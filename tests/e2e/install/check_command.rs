@@ -66,6 +66,7 @@ async fn reports_problems_and_sets_the_exit_code() {
         has_finding(&text, messages::CHECK_NOTE, &["app.keyless"]),
         "{text}"
     );
+    check_edited_options(binary, &config);
     check_stopped_node(&mut cluster, binary, node, peer).await;
     cluster.wait_until_healthy(Duration::from_secs(60)).await;
     let log = std::fs::read_to_string(cluster.node(node).log()).expect("failed to read the log");
@@ -113,6 +114,38 @@ async fn check_changed_settings(binary: &str, config: &Path, sql: &mut SqlClient
             "{statement}: {text}"
         );
         sql.run(undo).await.expect(undo);
+    }
+}
+
+/// Each of the wrong options would keep mysqld from restarting.
+fn check_edited_options(binary: &str, config: &Path) {
+    let mut table: toml::Table = std::fs::read_to_string(config)
+        .expect("no config")
+        .parse()
+        .expect("invalid config");
+    let edited = config.with_file_name("edited.toml");
+    for (option, cause) in [
+        ("--tmp-table-size=64M", None),
+        ("--lower-case-table-names=1", Some("lower_case_table_names")),
+        ("--default-time-zone=Europe/Berlin", Some("Europe/Berlin")),
+        ("--default-storage-engine=rocks", Some("rocks")),
+        ("--tmpdir=/no/such/dir", Some("/no/such/dir")),
+        ("--log-error=/no/such/dir/log", Some("/no/such/dir")),
+    ] {
+        table["mysqld"]
+            .as_table_mut()
+            .expect("no section")
+            .insert("extra".to_owned(), vec![option].into());
+        std::fs::write(&edited, table.to_string()).expect("failed to write the config");
+        let (ok, text) = check(binary, &edited);
+        assert!(
+            cause.map_or(ok, |cause| has_finding(
+                &text,
+                messages::CHECK_ERROR,
+                &[cause]
+            )),
+            "{option}: {text}"
+        );
     }
 }
 

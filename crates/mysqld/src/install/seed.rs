@@ -87,6 +87,8 @@ async fn initialize(
         .args(&installation.options)
         .args(fixed_options)
         .arg("--initialize-insecure")
+        // mysqld would delete the temporary tables of other servers in a shared directory.
+        .envs(dir.parent().map(|cache| ("TMPDIR", cache)))
         // Keep the transactions that create the system tables out of the binlog.
         .args([
             "--skip-log-bin",

@@ -6,7 +6,9 @@ use crate::run::local_host::{LocalMysqldManager, io_error};
 use crate::settings::MysqldSettings;
 
 /// The code of mysqld's "ready for connections" message. If it was logged, the startup succeeded.
-const READY_MESSAGE_CODE: &str = "[MY-010931]";
+pub(super) const READY_MESSAGE_CODE: &str = "[MY-010931]";
+/// The code of "Aborting", which gives no reason.
+const ABORT_MESSAGE_CODE: &str = "[MY-010119]";
 /// The maximum number of log bytes to search. A startup error appears within the first lines.
 const LOG_SCAN_BYTES_MAX: u64 = 1 << 20;
 
@@ -16,11 +18,15 @@ pub(crate) fn first_error(log: &str) -> Option<String> {
     if log.contains(READY_MESSAGE_CODE) {
         return None;
     }
-    let Some((_, error)) = log.lines().find_map(|line| line.split_once("[ERROR] ")) else {
-        // The launcher and the dynamic loader print their errors as plain lines, not in MySQL's log
-        // format.
-        let is_plain_line = |line: &&str| !line.trim().is_empty() && !line.contains("] [");
-        return log.lines().rfind(is_plain_line).map(str::to_owned);
+    // The launcher, the dynamic loader and mysqld's earliest checks print plain lines, not MySQL's log format.
+    let plain_line = log
+        .lines()
+        .rfind(|line| !line.trim().is_empty() && !line.contains("] ["));
+    let error = log.lines().find_map(|line| line.split_once("[ERROR] "));
+    let Some((_, error)) =
+        error.filter(|(_, error)| plain_line.is_none() || !error.starts_with(ABORT_MESSAGE_CODE))
+    else {
+        return plain_line.map(str::to_owned);
     };
     // Skip the error code and the subsystem, which precede the message in brackets.
     let text = error.splitn(3, "] ").last()?;

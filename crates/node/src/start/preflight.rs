@@ -1,6 +1,8 @@
 //! The preflight checks of `quorate check`, which find problems in a node's configuration, data
 //! directory, mysqld and peers.
 
+mod data_options;
+
 use std::io::ErrorKind;
 use std::time::Duration;
 
@@ -9,9 +11,9 @@ use quorate_mysqld::{
     Host, INITIAL_SOURCE_FILE, PreflightFinding, ServerFacts, Severity, compare_facts,
 };
 use quorate_net::{ClusterTls, Endpoint, Net, port_certificate_problems};
-use quorate_types::{ClusterId, NodeId, error_chain};
+use quorate_types::{ClusterId, Member, NodeId, Standing, error_chain};
 use quorate_wire::NodeStatusReport;
-use quorate_wire::v1::CheckRequest;
+use quorate_wire::v1::{CheckRequest, MembersRequest};
 use tokio::time::timeout;
 
 use crate::api::server_check::from_reply;
@@ -85,6 +87,7 @@ pub async fn preflight<N: Net, H: Host>(
     let is_running = check.check_running_node(&config.listen.grpc).await;
     if !is_running {
         check.check_listeners().await;
+        check.check_runs_elsewhere().await;
         if let Some(host) = host {
             check.check_data_dir(host).await;
         }
@@ -92,7 +95,14 @@ pub async fn preflight<N: Net, H: Host>(
             check.check_local_mysqld(secrets).await;
         }
     }
-    check.check_peers().await;
+    let mut facts = check.check_peers().await;
+    if !config.witness {
+        facts.append(&mut check.facts);
+        let knows_zone = check.knows_time_zone(secrets).await;
+        check
+            .findings
+            .extend(data_options::check(config, &facts, knows_zone));
+    }
     check.findings.sort();
     check.findings
 }
@@ -250,8 +260,78 @@ impl<N: Net> PreflightCheck<'_, N> {
         }
     }
 
-    async fn check_peers(&mut self) {
-        for (node, peer) in &self.config.peers {
+    /// Returns whether the local mysqld knows the named time zone in the config file, if both exist.
+    async fn knows_time_zone(&self, secrets: Option<&Secrets>) -> Option<bool> {
+        let (zone, logins) = (
+            data_options::named_time_zone(self.config)?,
+            ServerConnector::new(self.config, secrets?),
+        );
+        let query = async {
+            logins
+                .control_session(self.net)
+                .await
+                .ok()?
+                .knows_time_zone(&zone)
+                .await
+                .ok()
+        };
+        timeout(STATUS_TIMEOUT, query).await.ok()?
+    }
+
+    async fn check_runs_elsewhere(&mut self) {
+        let (node, address) = (self.config.node, &self.config.advertised.grpc);
+        if *address != self.config.listen.grpc
+            && self
+                .fetch_report(node, address)
+                .await
+                .is_some_and(|report| report.node == node)
+        {
+            let advice = "these are the files of another machine; create those of a new node with `quorate init --add`";
+            self.add_finding(
+                Severity::Blocking,
+                format!("node {node} is already running at {address}"),
+                advice,
+            );
+        }
+    }
+
+    /// Returns the nodes that were removed, according to the first member that responds.
+    async fn removed_nodes(&self) -> Vec<NodeId> {
+        let peers = self
+            .config
+            .peers
+            .iter()
+            .map(|(node, peer)| (*node, peer.dial_grpc()));
+        for (node, endpoint) in [(self.config.node, &self.config.listen.grpc)]
+            .into_iter()
+            .chain(peers)
+        {
+            let mut client = admin_client(self.net, self.tls.as_ref(), node, endpoint);
+            if let Ok(Ok(reply)) = timeout(STATUS_TIMEOUT, client.members(MembersRequest {})).await
+            {
+                let members = reply
+                    .into_inner()
+                    .members
+                    .into_iter()
+                    .flat_map(<(NodeId, Member)>::try_from);
+                return members
+                    .filter(|(_, member)| member.standing == Standing::Removed)
+                    .map(|(node, _)| node)
+                    .collect();
+            }
+        }
+        Vec::new()
+    }
+
+    /// Returns the facts of the peers' servers.
+    async fn check_peers(&mut self) -> ServerFacts {
+        let (removed, mut facts) = (self.removed_nodes().await, ServerFacts::new());
+        for (node, peer) in self
+            .config
+            .peers
+            .iter()
+            .filter(|(node, _)| !removed.contains(node))
+        {
             let (node, endpoint) = (*node, peer.dial_grpc());
             let key = format!("peers.{node}.grpc");
             let Some(report) = self.fetch_report(node, endpoint).await else {
@@ -278,6 +358,7 @@ impl<N: Net> PreflightCheck<'_, N> {
                 Ok((peer_facts, _)) => {
                     let other = format!("node {node}");
                     let findings = compare_facts(&self.facts, &other, &peer_facts);
+                    facts.extend(peer_facts);
                     self.findings.extend(findings);
                 }
                 Err(error) => self.add_finding(
@@ -287,6 +368,7 @@ impl<N: Net> PreflightCheck<'_, N> {
                 ),
             }
         }
+        facts
     }
 
     fn check_cluster_id(&mut self, report: &NodeStatusReport) {

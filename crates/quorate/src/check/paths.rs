@@ -8,7 +8,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use quorate_config::Config;
-use quorate_mysqld::{PreflightFinding, Severity};
+use quorate_mysqld::{PreflightFinding, Severity, variable_name};
 use rustix::fs::{Access, access};
 use rustix::process::geteuid;
 
@@ -18,6 +18,13 @@ pub(super) fn check_paths(config: &Config) -> Vec<PreflightFinding> {
     findings.extend(check_node_dir(&config.dir));
     findings.extend(check_log_file(config));
     findings.extend(check_socket_dir(config));
+    findings.extend(
+        config
+            .mysqld
+            .extra
+            .iter()
+            .filter_map(|option| check_option_path(option, config)),
+    );
     // A node runs without its hook, and falls back to signals to stop or kill mysqld.
     let commands = [
         (
@@ -90,6 +97,23 @@ fn check_log_file(config: &Config) -> Option<PreflightFinding> {
         Err(_) => parent_dir_problem(file, &config.dir)?,
     };
     Some(problem.into_finding(Severity::Blocking, "log.file"))
+}
+
+/// Checks a log file or a directory in `mysqld.extra`, which the scratch server does not get.
+fn check_option_path(option: &str, config: &Config) -> Option<PreflightFinding> {
+    let path = Some(Path::new(option.split_once('=')?.1)).filter(|path| path.is_absolute())?;
+    let (severity, file) = match variable_name(option).as_str() {
+        "log_error" | "relay_log" => (Severity::Blocking, path.to_owned()),
+        "tmpdir" if !option.contains(':') => (Severity::Blocking, path.join("file")),
+        "general_log_file" | "slow_query_log_file" => (Severity::Warning, path.to_owned()),
+        "innodb_data_home_dir" | "innodb_log_group_home_dir" | "innodb_temp_tablespaces_dir" => {
+            (Severity::Blocking, path.join("file"))
+        }
+        _ => return None,
+    };
+    let problem = parent_dir_problem(&file, &config.mysql_dir())
+        .filter(|_| access(&file, Access::WRITE_OK).is_err())?;
+    Some(problem.into_finding(severity, option))
 }
 
 fn check_socket_dir(config: &Config) -> Option<PreflightFinding> {
