@@ -145,7 +145,7 @@ impl Node {
             clients: PeerClients::new(&parts.net, tls.as_ref(), &address_book),
             metrics: NodeMetrics::register(&mut registry, &handles.ack_delay),
             serving: ClientAdmissionState::new(handles.consensus.clone()),
-            memory: BackupTimeAndVersionStore::open(parts.history.as_deref()).into(),
+            memory: BackupTimeAndVersionStore::open_for(identity.cluster, parts.history.as_deref()),
             recent: EventRecorder::new(config.node, clock.clone(), parts.history).into(),
             shared: NodeStatusChannels::new(control::initial_status(&config)),
             features: Box::<FeatureState>::default(),

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_mysqld::replace_file;
-use quorate_types::{NodeId, NodeView, Role};
+use quorate_types::{ClusterId, NodeId, NodeView, Role};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -23,6 +23,8 @@ const CLOCK_SKEW_MAX_MS: u64 = 3_600_000;
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 struct BackupTimesAndNodeVersions {
+    /// The cluster that these facts and the history describe. Older versions do not record it.
+    cluster: Option<u64>,
     /// The point in time up to which the binlog archive is complete, in milliseconds since the Unix
     /// epoch.
     last_archive_ms: Option<u64>,
@@ -46,9 +48,25 @@ pub(crate) struct BackupTimeAndVersionStore {
 }
 
 impl BackupTimeAndVersionStore {
+    /// Opens the store, but forgets what it knows of another cluster, as before a restore or a forced recovery. That
+    /// cluster's history file is renamed, so call this before reading the history.
+    pub(crate) fn open_for(cluster: Option<ClusterId>, history: Option<&Path>) -> Arc<Self> {
+        let (store, cluster) = (Self::open(history), cluster.map(|cluster| cluster.0));
+        store.stored.send_modify(|stored| {
+            if let Some(history) =
+                history.filter(|_| stored.cluster.is_some() && stored.cluster != cluster)
+            {
+                *stored = BackupTimesAndNodeVersions::default();
+                let _ = std::fs::rename(history, history.with_extension("previous"));
+            }
+            stored.cluster = cluster;
+        });
+        Arc::new(store)
+    }
+
     /// Loads the facts that an earlier process stored next to the `history` file. A missing or
     /// damaged file counts as empty.
-    pub(crate) fn open(history: Option<&Path>) -> Self {
+    fn open(history: Option<&Path>) -> Self {
         let dir = history.and_then(Path::parent).map(Path::to_owned);
         let bytes = dir
             .as_ref()
@@ -161,6 +179,7 @@ pub(crate) fn age_s(at_ms: Option<u64>, now_ms: u64) -> Option<u64> {
 pub(crate) async fn persist(facts: Arc<BackupTimeAndVersionStore>) {
     let Some(dir) = &facts.dir else { return };
     let mut stored = facts.stored.subscribe();
+    stored.mark_changed();
     while stored.changed().await.is_ok() {
         let text = serde_json::to_vec(&*stored.borrow_and_update())
             .expect("strings and numbers always serialize");
@@ -277,6 +296,25 @@ mod tests {
             std::fs::write(dir.path().join(FILE_NAME), text).unwrap();
             let facts = BackupTimeAndVersionStore::open(Some(&history));
             assert_eq!(facts.last_backup_ms(NOW), last, "{text}");
+        }
+    }
+
+    #[test]
+    fn backups_of_another_cluster_are_forgotten() {
+        let dir = tempfile::tempdir().unwrap();
+        let history = dir.path().join("history");
+        std::fs::write(&history, "").unwrap();
+        for (cluster, last) in [("null", Some(7)), ("1", Some(7)), ("2", None)] {
+            std::fs::write(
+                dir.path().join(FILE_NAME),
+                format!(r#"{{"last_backup_ms":7,"cluster":{cluster}}}"#),
+            )
+            .unwrap();
+            let facts = BackupTimeAndVersionStore::open_for(Some(ClusterId(1)), Some(&history));
+            assert_eq!(
+                (facts.last_backup_ms(NOW), history.exists()),
+                (last, last.is_some())
+            );
         }
     }
 }

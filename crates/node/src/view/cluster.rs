@@ -38,6 +38,9 @@ use crate::view::safety::{NodeVotingAndLiveness, assess_safety, more_cautious};
 /// as lag or a silent peer.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(50);
 
+const NOT_JOINED: &str =
+    "has not joined this cluster: start it, or drop it with `quorate members remove`";
+
 /// The state against which each new view is compared, to produce log lines, events and chart
 /// samples.
 struct ClusterViewChangeTracker {
@@ -244,7 +247,14 @@ impl ClusterViewBuilder {
                 last => {
                     let member = state.members.get(&id).cloned().unwrap_or_default();
                     NodeView {
-                        message: unreachable_message(last.map(|peer| peer.received_at.elapsed())),
+                        message: match state.members.contains_key(&id)
+                            || !state.members.contains_key(&own)
+                        {
+                            true => {
+                                unreachable_message(last.map(|peer| peer.received_at.elapsed()))
+                            }
+                            false => NOT_JOINED.to_owned(),
+                        },
                         gate_address: member.gate_address,
                         mysql_address: member.mysql_address,
                         host: last.map_or_else(String::new, |peer| peer.report.view.host.clone()),

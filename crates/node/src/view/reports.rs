@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use quorate_consensus::Consensus;
 use quorate_proxy::{LastPeerContact, PeerContacts};
-use quorate_types::{NodeId, NodeView};
+use quorate_types::{NodeId, NodeView, Role};
 use quorate_wire::NodeStatusReport;
 use quorate_wire::v1::NodeStatusReply;
 use tokio::sync::watch;
@@ -212,7 +212,7 @@ impl PeerWatcher {
     /// Stores a report if it is valid, and returns whether it is.
     fn store(&mut self, mut reply: NodeStatusReply, requested_at: Instant) -> bool {
         let peer = self.node;
-        let state = Arc::new(ReportedState::take_from(&mut reply));
+        let mut state = Arc::new(ReportedState::take_from(&mut reply));
         let mut report = match NodeStatusReport::try_from(reply) {
             Ok(report) if report.node == peer => report,
             Ok(report) => {
@@ -228,7 +228,37 @@ impl PeerWatcher {
                 return false;
             }
         };
-        self.failures = 0;
+        match report
+            .cluster
+            .filter(|cluster| *cluster != self.context.cluster)
+        {
+            None => self.failures = 0,
+            // Its roles, settings and backups say nothing about this cluster.
+            Some(other) => {
+                let writes = if report.view.role == Role::Primary {
+                    ", and accepts writes as its primary"
+                } else {
+                    ""
+                };
+                let message = format!(
+                    "belongs to another cluster, {other}{writes}. Clusters cannot be merged: keep one, and replace the nodes of the other"
+                );
+                let view = NodeView {
+                    message,
+                    host: report.view.host,
+                    program_version: report.view.program_version,
+                    ..NodeView::default()
+                };
+                (report, state) = (
+                    NodeStatusReport {
+                        node: peer,
+                        view,
+                        ..NodeStatusReport::default()
+                    },
+                    Arc::default(),
+                );
+            }
+        }
         if report.view.program_version.is_empty() {
             report.view.program_version = NodeView::OLDEST_PROGRAM.to_owned();
         }

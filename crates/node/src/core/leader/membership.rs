@@ -24,12 +24,14 @@ use tokio::time::{Instant, timeout};
 use crate::core::context::NodeContext;
 use crate::core::leader::switchover::choose_target;
 use crate::core::leadership::{CommitError, LEADER_STEP_TIMEOUT, LeaderHandle, LeadershipError};
+use crate::core::peers::clients::fetch_report;
 use crate::tasks::BackgroundTasks;
 
 /// The interval between checks for an unfinished membership change.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long an admin request waits for another membership change to finish.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 const HEARTBEAT_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// A voter that has answered no heartbeat for this many election timeouts counts as unreachable.
 const SILENT_ELECTION_TIMEOUTS_MAX: u32 = 5;
@@ -67,6 +69,10 @@ pub(crate) enum MemberJoinError {
          running node first if it is being replaced"
     )]
     IdInUse(NodeId, String),
+    #[error(
+        "the leader cannot reach the joining node at {0}; check that this is the address of its machine"
+    )]
+    NotAtAddress(String),
     #[error("node {node} is {behind} entries behind the leader's Raft log")]
     Lagging { node: NodeId, behind: u64 },
     #[error("node {0} is not responding to Raft heartbeats")]
@@ -109,6 +115,8 @@ pub(crate) enum LearnerNotReadyError {
     Lagging { missing: u64 },
     #[error("no status report has been received from it")]
     NoReport,
+    #[error("it has not acknowledged any entry of the Raft log")]
+    NoEntries,
     #[error("its server is unhealthy ({role}): {message}")]
     Unhealthy { role: Role, message: String },
 }
@@ -184,6 +192,7 @@ impl MembershipController {
         if !listed.contains_key(&node) && !self.is_configured(node) {
             return Err(MemberJoinError::UnknownNode(node));
         }
+        let responder = self.responding_incarnation(node, &member).await;
         let _guard = self.change_lock.lock().await;
         let (leadership, members) = self.current_members().await?;
         let existing = members.get(&node);
@@ -213,11 +222,10 @@ impl MembershipController {
             };
             return Err(MemberJoinError::KindChanged(node, kind));
         }
-        if let Some(existing) = joined_before
-            && replaced
-            && serves_elsewhere(existing, &member, self.cluster_view().nodes.get(&node))
+        if let Some(existing) =
+            joined_before.filter(|_| replaced && is_in_raft_config(&self.raft(), node))
         {
-            return Err(MemberJoinError::IdInUse(node, existing.address.clone()));
+            check_successor(node, existing, &member, responder)?;
         }
         if replaced && is_in_raft_config(&self.raft(), node) {
             rules::check_replacement(&self.voters(&members), node)?;
@@ -247,6 +255,23 @@ impl MembershipController {
             self.make_voter(node, &after).await?;
         }
         Ok(())
+    }
+
+    /// If `newcomer` would replace a member, returns the Raft directory of the node that responds at that member's address.
+    async fn responding_incarnation(&self, node: NodeId, newcomer: &Member) -> Option<Incarnation> {
+        self.context
+            .members()
+            .get(&node)
+            .filter(|known| known.incarnation != newcomer.incarnation)?;
+        let report = fetch_report(self.context.clients.admin(node)?, REPORT_TIMEOUT).await?;
+        // An outdated address may lead to another cluster, which must not keep the newcomer out.
+        match report
+            .cluster
+            .is_some_and(|cluster| cluster != self.context.cluster)
+        {
+            true => Some(newcomer.incarnation),
+            false => (report.node == node).then_some(report.incarnation),
+        }
     }
 
     /// Acquires the membership lock for an admin request. The timeout is long enough to outlast a
@@ -328,7 +353,14 @@ impl MembershipController {
     pub(crate) async fn remove(&self, node: NodeId) -> Result<String, MemberChangeError> {
         let _guard = self.lock_for_change().await?;
         let (leadership, members) = self.settled_members().await?;
-        let member = members.get(&node);
+        // The status lists a configured peer that has not joined, such as one that was lost before a recovery.
+        let configured = self.context.config.peers.get(&node).map(|peer| Member {
+            address: peer.grpc.to_string(),
+            gate_address: peer.gate.to_string(),
+            standing: Standing::Learner,
+            ..Member::default()
+        });
+        let member = members.get(&node).or(configured.as_ref());
         let raft = self.raft();
         let Some(member) = member.filter(|member| {
             member.standing != Standing::Removed || is_in_raft_config(&raft, node)
@@ -419,8 +451,10 @@ impl MembershipController {
         let mut view = self.context.consensus().view();
         let caught_up = view.wait_for(|view| entries_behind(view, node) <= PROMOTION_LAG_MAX);
         if !matches!(timeout(LEADER_STEP_TIMEOUT, caught_up).await, Ok(Ok(_))) {
-            let behind = entries_behind(&self.raft(), node);
-            return Err(MemberJoinError::Lagging { node, behind });
+            return Err(match entries_behind(&self.raft(), node) {
+                u64::MAX => MemberJoinError::NoHeartbeat(node),
+                behind => MemberJoinError::Lagging { node, behind },
+            });
         }
         self.wait_for_heartbeat(node).await?;
         self.check_new_voter(node, members)?;
@@ -459,7 +493,9 @@ impl MembershipController {
     /// or a witness.
     fn check_ready(&self, node: NodeId, member: &Member) -> Result<(), LearnerNotReadyError> {
         let missing = entries_behind(&self.raft(), node);
-        if missing > PROMOTION_LAG_MAX {
+        if missing == u64::MAX {
+            return Err(LearnerNotReadyError::NoEntries);
+        } else if missing > PROMOTION_LAG_MAX {
             return Err(LearnerNotReadyError::Lagging { missing });
         }
         let cluster_view = self.cluster_view();
@@ -583,13 +619,21 @@ fn voter_state(node: NodeId, members: &Members, cluster_view: &ClusterView) -> V
     }
 }
 
-/// Returns whether the member is still healthy at its old address, which means that the joining
-/// node uses its id by mistake. Admitting that node would permanently cost the real member its
-/// vote.
-fn serves_elsewhere(existing: &Member, newcomer: &Member, report: Option<&NodeView>) -> bool {
-    let serves =
-        |report: &NodeView| report.healthy && matches!(report.role, Role::Primary | Role::Replica);
-    existing.address != newcomer.address && report.is_some_and(serves)
+/// Checks that a node with a new Raft directory really takes the place of a member. Admitting a machine that was started
+/// with the member's files by mistake would permanently cost the member its vote.
+fn check_successor(
+    node: NodeId,
+    existing: &Member,
+    newcomer: &Member,
+    responder: Option<Incarnation>,
+) -> Result<(), MemberJoinError> {
+    if responder == Some(existing.incarnation) {
+        Err(MemberJoinError::IdInUse(node, existing.address.clone()))
+    } else if existing.address == newcomer.address && responder != Some(newcomer.incarnation) {
+        Err(MemberJoinError::NotAtAddress(existing.address.clone()))
+    } else {
+        Ok(())
+    }
 }
 
 /// Returns another node that already owns the server UUID of `member`. A UUID must belong to one
@@ -610,19 +654,26 @@ mod tests {
     use crate::testing::{cluster, node, up_to};
 
     #[test]
-    fn detects_member_still_serving_at_old_address() {
-        let at = |address: &str| Member {
+    fn only_the_machine_at_a_members_address_or_a_new_one_replaces_it() {
+        let at = |address: &str, incarnation| Member {
             address: address.to_owned(),
+            incarnation: Incarnation(incarnation),
             ..Member::default()
         };
-        for (address, report, is_refused) in [
-            ("db4:7013", node(Role::Replica, true), true),
-            ("db4:7013", node(Role::Down, false), false),
-            ("db4:7013", node(Role::Repairing, false), false),
-            ("db2:7013", node(Role::Replica, true), false),
+        for (address, responder, is_allowed) in [
+            ("db2", Some(1), false),
+            ("db2", None, false),
+            ("db2", Some(2), true),
+            ("db4", Some(1), false),
+            ("db4", None, true),
         ] {
-            let found = serves_elsewhere(&at("db2:7013"), &at(address), Some(&report));
-            assert_eq!(found, is_refused, "{address}, {}", report.role);
+            let result = check_successor(
+                NodeId(2),
+                &at("db2", 1),
+                &at(address, 2),
+                responder.map(Incarnation),
+            );
+            assert_eq!(result.is_ok(), is_allowed, "{address}, {responder:?}");
         }
     }
 
