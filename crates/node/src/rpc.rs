@@ -42,3 +42,14 @@ pub(crate) fn unavailable(error: impl Error) -> Status {
 pub(crate) fn invalid(reason: impl ToString) -> Status {
     Status::invalid_argument(reason.to_string())
 }
+
+/// Explains a request that this node could not forward to the leader. The leader's own errors have no source.
+pub(crate) fn forwarding_error(status: Status) -> Status {
+    match status.source() {
+        None => status,
+        Some(_) => Status::unavailable(
+            "this node has lost contact with the Raft leader, so the request may not have been executed. \
+             Check with `quorate status` that a majority of the nodes is running",
+        ),
+    }
+}

@@ -13,13 +13,14 @@ use std::process::{Command, Stdio};
 use std::rc::Rc;
 
 use anyhow::{Context, bail};
+use quorate_client::cluster::address::NodeAddressArgs;
 use quorate_client::output::json::OutputArgs;
 use quorate_client::output::progress::{ProgressMeter, ProgressTotal, ProgressUnit};
 use quorate_client::output::time::elapsed_ms;
 use serde::Serialize;
 use tokio::time::Instant;
 
-use crate::machine::mysql_client;
+use crate::machine::{client_options, mysql_client};
 
 const READ_BUFFER_BYTES: usize = 1 << 20;
 
@@ -39,8 +40,11 @@ const SOURCE_ONLY_PREFIXES: &[&str] = &[
 /// skipped: its GTIDs, global variables and replication position, and the `mysql` schema with its
 /// accounts. Everything else is piped to the `mysql` client, which stops at the first error.
 #[derive(Debug, clap::Args)]
+#[command(mut_arg("addr", |addr| addr.required(false).help("The gRPC address of a node, to connect as `quorate sql` does [default: connect as OPTIONS say]")))]
 pub(crate) struct DumpImportArgs {
-    /// The dump file; `-` reads standard input.
+    #[command(flatten)]
+    node: Option<NodeAddressArgs>,
+    /// The dump file, which may be compressed with gzip or zstd; `-` reads standard input.
     #[arg(value_name = "FILE")]
     pub(crate) dump: PathBuf,
     /// Options for the `mysql` client, after `--`: -h HOST -P 7010 -u USER -p
@@ -116,10 +120,18 @@ pub(crate) async fn run(args: &DumpImportArgs) -> anyhow::Result<()> {
         .with_context(|| format!("failed to open dump file {}", args.dump.display()))?;
     let read_bytes = dump.read_bytes.clone();
     let dump = Box::new(BufReader::with_capacity(READ_BUFFER_BYTES, dump));
-    let dump = encoding::decode_to_utf8(dump).context("failed to read the dump")?;
-    let mut client = mysql_client_command().await?;
+    let dump = encoding::decompress(dump)
+        .and_then(encoding::decode_to_utf8)
+        .context("failed to read the dump")?;
+    let (mut client, connection) = match &args.node {
+        Some(node) => (
+            mysql_client::client_command("mysql").await?,
+            client_options::cluster_options(node)?,
+        ),
+        None => (mysql_client_command().await?, Vec::new()),
+    };
     client
-        .args(&args.client)
+        .args(client_options::merge(&connection, &args.client))
         .args(password)
         .stdin(Stdio::piped());
     if args.output.json {

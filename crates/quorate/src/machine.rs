@@ -5,6 +5,7 @@
 //! limit, and connects commands to the node and the mysqld of this machine.
 
 pub(crate) mod buffer_pool;
+pub(crate) mod client_options;
 pub(crate) mod demo_control;
 pub(crate) mod heartbeat;
 pub(crate) mod local_mysqld;

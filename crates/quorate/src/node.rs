@@ -20,7 +20,6 @@ use quorate_config::{Config, Secrets};
 use quorate_net::TokioNet;
 use quorate_node::telemetry::{self, LogFormat, LogWriterGuard};
 use quorate_node::{Node, NodeRuntimes, find_log_corruption, wait_for_primary_elsewhere};
-use quorate_types::NodeId;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -131,10 +130,7 @@ fn run_node(args: &NodeArgs, log_format: LogFormat) -> anyhow::Result<()> {
         secrets_file: config.secrets.clone(),
         secrets: secrets.clone(),
     };
-    let (id, raft_dir) = (config.node, config.raft_dir());
-    // A handover that is stuck gives up only after another drain timeout.
-    let stop_time =
-        config.timing.shutdown_notice + config.timing.shutdown_drain * 2 + SERVER_STOP_TIME;
+    let own_config = config.clone();
     let runtimes = NodeRuntimes {
         raft: raft.handle.clone(),
         sessions: sessions.handle().clone(),
@@ -146,7 +142,7 @@ fn run_node(args: &NodeArgs, log_format: LogFormat) -> anyhow::Result<()> {
             None => start.await,
         }
     };
-    let exit = main.block_on(serve(id, start, &reload, stop_time));
+    let exit = main.block_on(serve(&own_config, args.bootstrap, start, &reload));
     sessions.shutdown_timeout(SHUTDOWN_TIMEOUT);
     raft.stop();
     main.shutdown_timeout(SHUTDOWN_TIMEOUT);
@@ -157,7 +153,7 @@ fn run_node(args: &NodeArgs, log_format: LogFormat) -> anyhow::Result<()> {
     match exit? {
         ExitReason::Requested => Ok(()),
         ExitReason::UnusableRaftDir => {
-            stale_raft_dir::move_aside(&raft_dir)?;
+            stale_raft_dir::move_aside(&own_config.raft_dir())?;
             // Dropping the logger flushes the remaining log lines before the `exec`.
             drop(reload);
             Err(stale_raft_dir::reexec())
@@ -311,18 +307,20 @@ enum ExitReason {
 #[error("the Raft log is corrupt, and can be replaced")]
 struct ReplaceableCorruptLog;
 
-/// Starts the node and handles signals until it is asked to stop or fails. `stop_time` is the longest
-/// that a shutdown can take.
+/// Starts the node and handles signals until it is asked to stop or fails.
 async fn serve(
-    id: NodeId,
+    config: &Config,
+    bootstrap: bool,
     start: impl Future<Output = anyhow::Result<Node>>,
     reload: &SighupReloadState,
-    stop_time: Duration,
 ) -> anyhow::Result<ExitReason> {
+    // A handover that is stuck gives up only after another drain timeout.
+    let stop_time =
+        config.timing.shutdown_notice + config.timing.shutdown_drain * 2 + SERVER_STOP_TIME;
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut hangup = signal(SignalKind::hangup())?;
-    let views_tx = readiness::notify_when_ready(id);
+    let views_tx = readiness::notify_when_ready(config.clone(), bootstrap);
     let mut start = std::pin::pin!(start);
     let mut reload_pending = false;
     let mut node = loop {

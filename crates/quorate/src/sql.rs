@@ -6,15 +6,11 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
 use quorate_client::cluster::address::NodeAddressArgs;
-use quorate_client::cluster::credentials::{connect_address, load_node_config};
+use quorate_client::cluster::credentials::load_node_config;
 use quorate_client::cluster::discovery::ClusterDiscoverySources;
-use quorate_config::Config;
-use quorate_net::Endpoint;
 
+use crate::machine::client_options::{cluster_options, merge, path_option};
 use crate::machine::mysql_client::client_command;
-
-/// The read-write port that `quorate init` configures.
-const DEFAULT_PORT: u16 = 7010;
 
 /// Open a MySQL shell to the cluster, or as root to the local server.
 ///
@@ -45,23 +41,8 @@ pub(crate) async fn run(args: &SqlArgs) -> anyhow::Result<()> {
         Some(node) => cluster_options(node)?,
         None => local_options(args.config.as_deref())?,
     };
-    // The client accepts the options that select option files only before all others.
-    let selects_files = |option: &&OsString| {
-        let prefixes = [
-            "--no-defaults",
-            "--defaults-",
-            "--login-path",
-            "--no-login-paths",
-        ];
-        prefixes
-            .iter()
-            .any(|prefix| option.to_string_lossy().starts_with(prefix))
-    };
-    let (first, rest) = args
-        .client
-        .split_at(args.client.iter().take_while(selects_files).count());
     let mut client = client_command("mysql").await?;
-    Err(client.args(first).args(connection).args(rest).exec())
+    Err(client.args(merge(&connection, &args.client)).exec())
         .context("failed to run the mysql client")
 }
 
@@ -91,59 +72,4 @@ fn local_options(file: Option<&Path>) -> anyhow::Result<Vec<OsString>> {
         socket,
         "--user=root".into(),
     ])
-}
-
-fn cluster_options(node: &NodeAddressArgs) -> anyhow::Result<Vec<OsString>> {
-    let address = match local_node_at(node) {
-        Some(config) => connect_address(&config.listen.read_write),
-        None => {
-            let host = node.addr.to_string();
-            let host = host.rsplit_once(':').map_or("", |(host, _)| host);
-            Endpoint::Tcp(format!("{host}:{DEFAULT_PORT}"))
-        }
-    };
-    let (host, port) = address
-        .host()
-        .zip(address.port())
-        .with_context(|| format!("{address} is not a TCP address"))?;
-    let mut options = vec![
-        "--protocol=TCP".into(),
-        format!("--host={host}").into(),
-        format!("--port={port}").into(),
-    ];
-    let ca = match &node.certs {
-        Some(file) if file.is_file() => load_node_config(file)?.tls.map(|tls| tls.ca),
-        dir => dir.as_ref().map(|dir| dir.join("ca.pem")),
-    };
-    if let Some(ca) = ca {
-        // The certificate does not name loopback addresses.
-        let mode = if address.is_local() {
-            "VERIFY_CA"
-        } else {
-            "VERIFY_IDENTITY"
-        };
-        options.extend([
-            path_option("--ssl-ca=", &ca),
-            format!("--ssl-mode={mode}").into(),
-        ]);
-    }
-    Ok(options)
-}
-
-/// Returns the configuration of the node at this address, if that node is on this machine.
-fn local_node_at(node: &NodeAddressArgs) -> Option<Config> {
-    let found = ClusterDiscoverySources::from_environment().local_node_configs(true);
-    let files = node
-        .certs
-        .iter()
-        .filter(|file| file.is_file())
-        .chain(&found);
-    let mut configs = files.filter_map(|file| load_node_config(file).ok());
-    configs.find(|config| connect_address(&config.listen.grpc) == node.addr)
-}
-
-fn path_option(prefix: &str, path: &Path) -> OsString {
-    let mut option = OsString::from(prefix);
-    option.push(path);
-    option
 }

@@ -137,8 +137,19 @@ async fn diagnose_connection(address: &NodeAddressArgs) -> Option<&'static str> 
         .as_ref()
         .map(|credentials| credentials.server_name(&address.addr));
     let tls = credentials.map(|credentials| credentials.tls);
-    let io = timeout(CONNECT_TIMEOUT, TokioNet.connect(&address.addr))
-        .await
-        .ok()?;
-    protocol_probe::diagnose_port(io.ok()?, &name.unwrap_or_default(), tls.as_ref()).await
+    let name = name.unwrap_or_default();
+    let connect = || async {
+        timeout(CONNECT_TIMEOUT, TokioNet.connect(&address.addr))
+            .await
+            .ok()?
+            .ok()
+    };
+    let reason = protocol_probe::diagnose_port(connect().await?, &name, tls.as_ref()).await?;
+    match reason == protocol_probe::NO_TLS {
+        // The port may not be a gRPC port at all.
+        true => protocol_probe::diagnose_port(connect().await?, &name, None)
+            .await
+            .or(Some(reason)),
+        false => Some(reason),
+    }
 }

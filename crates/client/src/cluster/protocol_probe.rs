@@ -10,6 +10,7 @@ use tokio::time::timeout;
 /// The probe request. Every server that we recognize either replies to it immediately or sends a
 /// greeting first.
 const PROBE_REQUEST: &[u8] = b"GET / HTTP/1.1\r\nHost: quorate\r\nConnection: close\r\n\r\n";
+pub(crate) const NO_TLS: &str = "the port does not use TLS: omit --certs";
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The protocol that a port speaks, detected from the first bytes that it sends.
@@ -49,7 +50,7 @@ pub(crate) async fn diagnose_port(
         io = match timeout(PROBE_TIMEOUT, tls.connect(io, host)).await.ok()? {
             Ok(io) => io,
             Err(error) if error.to_string().contains("InvalidContentType") => {
-                return Some("the port does not use TLS: omit --certs");
+                return Some(NO_TLS);
             }
             Err(_) => return None,
         };

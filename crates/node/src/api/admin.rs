@@ -42,7 +42,9 @@ use crate::core::server::errant::LocalErrantGtidHandler;
 use crate::feature_state::FeatureState;
 use crate::follow::FollowHandler;
 use crate::password_cache::LocalAccountLookup;
-use crate::rpc::{RpcResult, invalid, require_node_caller, require_same_cluster, unavailable};
+use crate::rpc::{
+    RpcResult, forwarding_error, invalid, require_node_caller, require_same_cluster, unavailable,
+};
 use crate::settings::statement_settings::AlterAndSettingsRpcService;
 use crate::verify::{ChecksumResult, ConsistencyChecker, VerifyResult};
 use crate::view::own::LocalNodeStatusBuilder;
@@ -158,7 +160,9 @@ impl Admin for AdminService {
         let switched = loop {
             let result = match self.remote_leader() {
                 Ok(None) => switchover.attempt(&budget).await,
-                Ok(Some(mut leader)) => return leader.switchover(request).await,
+                Ok(Some(mut leader)) => {
+                    return leader.switchover(request).await.map_err(forwarding_error);
+                }
                 Err(error) => Err(SwitchoverError::NoLeader(error)),
             };
             match result {
@@ -371,7 +375,12 @@ impl Admin for AdminService {
         };
         match self.remote_leader() {
             Ok(None) => {}
-            Ok(Some(mut leader)) => return leader.accept_errant(request).await,
+            Ok(Some(mut leader)) => {
+                return leader
+                    .accept_errant(request)
+                    .await
+                    .map_err(forwarding_error);
+            }
             Err(error) => return Ok(Response::new(refused(error.into()))),
         }
         let expected = request.executed_gtid_set.as_deref();
@@ -404,7 +413,9 @@ impl Admin for AdminService {
         };
         match self.remote_leader() {
             Ok(None) => {}
-            Ok(Some(mut leader)) => return leader.force_server(request).await,
+            Ok(Some(mut leader)) => {
+                return leader.force_server(request).await.map_err(forwarding_error);
+            }
             Err(error) => return Ok(Response::new(refused(error.into()))),
         }
         let acceptance = ErrantGtidRecoveryHandler {

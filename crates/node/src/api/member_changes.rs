@@ -14,7 +14,7 @@ use crate::api::audit::describe_requester;
 use crate::core::leader::membership::MemberChangeError;
 use crate::core::leader::switchover::{SwitchoverError, choose_target, switch_over_once};
 use crate::core::leadership::LeaderLookupError;
-use crate::rpc::invalid;
+use crate::rpc::{forwarding_error, invalid};
 
 /// How long to wait for the new Raft leader to become known after a switchover.
 const NEW_LEADER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -47,7 +47,13 @@ impl AdminService {
             .ok_or_else(|| invalid("the request has no membership change"))?;
         match self.remote_leader() {
             Ok(None) => {}
-            Ok(Some(mut leader)) => return Ok(leader.change_member(request).await?.into_inner()),
+            Ok(Some(mut leader)) => {
+                return Ok(leader
+                    .change_member(request)
+                    .await
+                    .map_err(forwarding_error)?
+                    .into_inner());
+            }
             Err(error) => return Ok(self.member_change_reply(Err(error.into()))),
         }
         let (node, description, result) = match change {
@@ -102,7 +108,11 @@ impl AdminService {
         });
         let _ = timeout(NEW_LEADER_TIMEOUT, new_leader).await;
         match self.remote_leader() {
-            Ok(Some(mut leader)) => Ok(leader.change_member(request).await?.into_inner()),
+            Ok(Some(mut leader)) => Ok(leader
+                .change_member(request)
+                .await
+                .map_err(forwarding_error)?
+                .into_inner()),
             Ok(None) => Ok(self.member_change_reply(Err(MembershipRequestError::NoNewLeader))),
             Err(error) => Ok(self.member_change_reply(Err(error.into()))),
         }

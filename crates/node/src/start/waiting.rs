@@ -41,6 +41,9 @@ use crate::view::status_stream::StatusStream;
 /// How long in-flight requests may take to finish once the cluster has been discovered.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(500);
 
+const BOOTSTRAP_HINT: &str = ". If the cluster is new, bootstrap exactly one node: `systemctl start quorate-bootstrap`, \
+    or `quorate node --bootstrap`";
+
 /// A minimal admin and HTTP service for a node that is not in a cluster yet. It reports that the
 /// node is waiting, and rejects all other requests.
 #[derive(Clone)]
@@ -58,8 +61,13 @@ impl UnjoinedNodeService {
         let view = NodeView {
             role: Role::Repairing,
             message: format!(
-                "not in a cluster yet, waiting for a peer that belongs to one: {}",
-                peer_names.join(", ")
+                "not in a cluster yet, waiting for a peer that belongs to one: {}{}",
+                peer_names.join(", "),
+                if config.auto_bootstrap {
+                    ""
+                } else {
+                    BOOTSTRAP_HINT
+                }
             ),
             gate_address: config.advertised.gate.to_string(),
             mysql_address: config.mysql_address(),

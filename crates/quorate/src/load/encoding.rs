@@ -1,9 +1,30 @@
-//! Converts dumps with a byte order mark to plain UTF-8 for the `mysql` client. PowerShell, for
+//! Decompresses dumps, and converts those with a byte order mark to plain UTF-8 for the `mysql` client. PowerShell, for
 //! example, writes `mysqldump > dump.sql` as UTF-16.
 
 use std::io::{self, BufRead, BufReader, Read};
 
 const READ_BUFFER_BYTES: usize = 1 << 20;
+
+/// Recognizes a compressed dump by its first bytes.
+pub(super) fn decompress(mut dump: Box<dyn BufRead>) -> io::Result<Box<dyn BufRead>> {
+    let decoder: Box<dyn Read> = match dump.fill_buf()? {
+        [0x1f, 0x8b, ..] => Box::new(flate2::bufread::MultiGzDecoder::new(dump)),
+        [0x28, 0xb5, 0x2f, 0xfd, ..] => Box::new(zstd::Decoder::with_buffer(dump)?),
+        [0xfd, b'7', b'z', ..]
+        | [b'B', b'Z', b'h', ..]
+        | [b'P', b'K', 3, 4, ..]
+        | [4, 0x22, 0x4d, 0x18, ..] => {
+            return Err(io::Error::other(
+                "only gzip and zstd are supported; decompress the dump into a pipe, and load `-`",
+            ));
+        }
+        _ => return Ok(dump),
+    };
+    Ok(Box::new(BufReader::with_capacity(
+        READ_BUFFER_BYTES,
+        decoder,
+    )))
+}
 
 /// Strips the dump's byte order mark and converts UTF-16 to UTF-8. A dump without a byte order mark
 /// is returned unchanged.
@@ -115,5 +136,21 @@ mod tests {
         for bytes in [&b"\xff\xfea"[..], b"\xff\xfe\x00\xd8"] {
             assert!(read(bytes.to_vec()).is_err());
         }
+    }
+
+    #[test]
+    fn decompresses_complete_dumps_only() {
+        let read = |bytes: &[u8]| {
+            io::read_to_string(decompress(Box::new(io::Cursor::new(bytes.to_vec())))?)
+        };
+        let (text, mut gzip) = (&b"DO 1;"[..], Vec::new());
+        flate2::read::GzEncoder::new(text, flate2::Compression::fast())
+            .read_to_end(&mut gzip)
+            .unwrap();
+        for packed in [gzip, zstd::encode_all(text, 1).unwrap()] {
+            assert_eq!(read(&packed.repeat(2)).unwrap(), "DO 1;DO 1;");
+            assert!(read(&packed[..packed.len() - 1]).is_err());
+        }
+        assert!(read(b"BZh91AY").is_err());
     }
 }

@@ -9,9 +9,12 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_config::Config;
 use quorate_types::{ClusterView, NodeId, Role};
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, timeout};
+
+use crate::machine::local_node::LocalNodeClient;
 
 /// After this time the node reports readiness even if it is still waiting for its cluster, a clone
 /// or a repair, so that it never blocks other units from starting.
@@ -24,12 +27,14 @@ type ViewReceiver = watch::Receiver<Arc<ClusterView>>;
 
 /// Spawns the task that notifies systemd, if `NOTIFY_SOCKET` is set. The caller sends the node's
 /// cluster view through the returned channel once the node has started.
-pub(super) fn notify_when_ready(node: NodeId) -> oneshot::Sender<ViewReceiver> {
+pub(super) fn notify_when_ready(config: Config, bootstrap: bool) -> oneshot::Sender<ViewReceiver> {
     let (views_tx, views) = oneshot::channel();
     if let Some(socket) = std::env::var_os("NOTIFY_SOCKET") {
         tokio::spawn(async move {
-            if let Ok(None) = timeout(READY_TIMEOUT, wait_until_ready(node, views)).await {
-                return;
+            tokio::select! {
+                biased;
+                ready = timeout(READY_TIMEOUT, wait_until_ready(config.node, views)) => if ready == Ok(None) { return },
+                message = wait_until_alone(&config), if !bootstrap => tracing::info!(status = message, "this node has found no cluster"),
             }
             if let Err(error) = send(&socket, b"READY=1") {
                 tracing::warn!(%error, "failed to notify systemd that the node is ready");
@@ -69,6 +74,23 @@ async fn wait_until_ready(node: NodeId, views: oneshot::Receiver<ViewReceiver>) 
         healthy || (no_quorum && started_at.elapsed() >= NO_QUORUM_TIMEOUT)
     };
     views.wait_for(is_ready).await.ok().map(drop)
+}
+
+/// Returns the node's status message once it has searched for a cluster for `NO_QUORUM_TIMEOUT`.
+async fn wait_until_alone(config: &Config) -> String {
+    let mut since = Instant::now();
+    loop {
+        tokio::time::sleep(NO_QUORUM_TIMEOUT / 10).await;
+        let status = async { LocalNodeClient::new(config).ok()?.status().await.ok() }.await;
+        match status
+            .filter(|status| status.cluster.is_empty())
+            .and_then(|mut status| status.nodes.pop())
+        {
+            Some(own) if since.elapsed() >= NO_QUORUM_TIMEOUT => return own.message,
+            Some(_) => {}
+            None => since = Instant::now(),
+        }
+    }
 }
 
 fn send(socket: &OsStr, state: &[u8]) -> io::Result<()> {
