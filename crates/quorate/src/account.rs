@@ -15,7 +15,7 @@ use serde::Serialize;
 
 use crate::machine::local_mysqld::{STATEMENT_TIMEOUT, connect_as_root, ensure_primary};
 
-/// Create a MySQL account and a database for an application.
+/// Create a MySQL account for an application or an administrator.
 ///
 /// Run this on the primary's machine, as the user that runs the node. The password is prompted for,
 /// or read from standard input. This command works only while MySQL's `root` account has no
@@ -23,14 +23,28 @@ use crate::machine::local_mysqld::{STATEMENT_TIMEOUT, connect_as_root, ensure_pr
 #[derive(Debug, clap::Args)]
 pub(crate) struct AccountArgs {
     /// Path to the node's config file.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", default_value = crate::machine::NODE_CONFIG)]
     pub(crate) config: PathBuf,
     /// Account name, without a host part. The account can log in through the ports of any node.
-    #[arg(long)]
+    #[arg(
+        long,
+        required = false,
+        required_unless_present = "dba",
+        default_value_if("dba", "true", "dba")
+    )]
     pub(crate) name: String,
     /// Database on which the account gets all privileges. It is created if it does not exist.
-    #[arg(long, value_name = "NAME")]
+    #[arg(
+        long,
+        value_name = "NAME",
+        required = false,
+        required_unless_present = "dba",
+        default_value_if("dba", "true", "*")
+    )]
     pub(crate) database: String,
+    /// Create an administrator, named dba by default, who manages all databases and accounts.
+    #[arg(long, conflicts_with = "database")]
+    dba: bool,
     /// Read the password from the first line of this file, which must not be readable by other
     /// users [default: prompt for the password]
     #[arg(long, value_name = "FILE")]
@@ -49,10 +63,14 @@ struct CreatedAccountReport {
 
 impl CreatedAccountReport {
     fn format(&self) -> String {
+        let scope = match self.database.as_str() {
+            "*" => "all databases".to_owned(),
+            name => format!("database {name}"),
+        };
         format!(
-            "Account {} can now use database {} through the read-write port of any node ({} on this \
+            "Account {} can now use {scope} through the read-write port of any node ({} on this \
              node).\n",
-            self.name, self.database, self.read_write_port
+            self.name, self.read_write_port
         )
     }
 }
@@ -80,7 +98,16 @@ pub(crate) async fn run(args: &AccountArgs) -> anyhow::Result<()> {
         },
         database: args.database.clone(),
     };
-    tokio::time::timeout(STATEMENT_TIMEOUT, root.create_account(&account))
+    let create = async {
+        match args.dba {
+            true => {
+                root.create_administrator(&account.name, &account.password)
+                    .await
+            }
+            false => root.create_account(&account).await,
+        }
+    };
+    tokio::time::timeout(STATEMENT_TIMEOUT, create)
         .await
         .with_context(|| {
             let limit = STATEMENT_TIMEOUT.as_secs();

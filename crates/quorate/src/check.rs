@@ -34,7 +34,7 @@ use crate::machine::{buffer_pool, parts, peer_mysql};
 #[derive(Debug, clap::Args)]
 pub(crate) struct CheckArgs {
     /// Path to the node's config file.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", default_value = crate::machine::NODE_CONFIG)]
     pub(crate) config: PathBuf,
     #[command(flatten)]
     output: OutputArgs,

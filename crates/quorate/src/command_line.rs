@@ -80,7 +80,12 @@ fn parse_with(
             .ok()
             .flatten();
         let addresses: Option<Vec<_>> = addresses.map(|addresses| addresses.cloned().collect());
-        addresses.and_then(|addresses| search.certs_for(&addresses).map(Path::to_owned))
+        addresses.and_then(|addresses| {
+            search
+                .certs_for(&addresses)
+                .map(Path::to_owned)
+                .or_else(|| search.init_certs_for(&addresses))
+        })
     };
     let args = match certs.filter(|_| explicit_certs(parsed.leaf()).is_none()) {
         Some(certs) => {

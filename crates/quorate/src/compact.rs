@@ -29,7 +29,7 @@ pub(crate) enum LogCommand {
 #[derive(Debug, clap::Args)]
 pub(crate) struct CompactArgs {
     /// The node's config file.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", default_value = crate::machine::NODE_CONFIG)]
     pub(crate) config: PathBuf,
     #[command(flatten)]
     output: OutputArgs,

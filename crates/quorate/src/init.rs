@@ -157,6 +157,7 @@ fn generate(
     dirs.append(&mut extra_dirs);
     shared.extend(authority.issue_admin("admin")?);
     shared.extend(monitoring_cert);
+    shared.push(operations::client_config(machines));
     let secrets = Secrets::generate()?;
 
     let is_new = !out.exists();

@@ -15,3 +15,6 @@ pub(crate) mod open_files;
 pub(crate) mod parts;
 pub(crate) mod peer_mysql;
 pub(crate) mod process;
+
+/// The config file of a node that was installed from a package.
+pub(crate) const NODE_CONFIG: &str = "/etc/quorate/node.toml";

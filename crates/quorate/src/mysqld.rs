@@ -15,7 +15,7 @@ use quorate_mysqld::exec_requested_server;
 #[derive(Debug, clap::Args)]
 pub(crate) struct MysqldArgs {
     /// Path to the node's config file.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", default_value = crate::machine::NODE_CONFIG)]
     pub(crate) config: PathBuf,
 }
 

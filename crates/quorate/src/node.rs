@@ -49,7 +49,7 @@ const FATAL_MESSAGE: &str = "node exited with an error";
 #[derive(Debug, clap::Args)]
 pub(crate) struct NodeArgs {
     /// Path to the node's TOML config file. All errors in it are reported with their line numbers.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", default_value = crate::machine::NODE_CONFIG)]
     pub(crate) config: PathBuf,
     /// Bootstrap a new cluster with this node as its first member. Use this only once, and on only
     /// one node.

@@ -83,7 +83,7 @@ pub(crate) struct DropOldPasswordsArgs {
 #[derive(Debug, clap::Args)]
 struct LocalNodeArgs {
     /// Path to the node's config file.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", default_value = crate::machine::NODE_CONFIG)]
     config: PathBuf,
     /// Read the password of MySQL's root@localhost from the first line of this file, which must not
     /// be readable by other users [default: no password, as in a new cluster].

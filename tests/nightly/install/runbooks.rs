@@ -101,13 +101,22 @@ async fn package_runbooks_run_as_written() {
 
 async fn create_dba_account(operator: &Operator) {
     operator.make_node_1_primary().await;
-    let statements = code_block(SECURITY, "sql").replace("10.0.%", "10.21.%");
-    run_as_root(operator, HOSTS[0], &statements.replace('…', "secret"));
-    let as_dba = format!(
-        "quorate sql {CLUSTER_OPTIONS} -- -u dba -psecret \
-         -e 'CREATE DATABASE hr; CREATE USER clerk; GRANT SELECT ON hr.* TO clerk'"
-    );
-    operator.network.run_on(ADMIN_HOST, &as_dba);
+    let create = &parse_steps(
+        SECURITY
+            .split_once("# Create a DBA account")
+            .expect("no such section")
+            .1,
+    )[0]
+    .command;
+    operator
+        .network
+        .run_on(HOSTS[0], &format!("echo secret | {create}"));
+    operator
+        .network
+        .run_on(HOSTS[1], "sudo quorate sql -- -u dba -psecret -e 'DO 1'");
+    let as_dba = "quorate sql -- -u dba -psecret \
+         -e 'CREATE DATABASE hr; CREATE USER clerk; GRANT SELECT ON hr.* TO clerk'";
+    operator.network.run_on(ADMIN_HOST, as_dba);
 }
 
 async fn recover_rows(operator: &mut Operator) {

@@ -9,6 +9,7 @@ mod tests;
 
 use std::fmt;
 use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -17,7 +18,7 @@ use quorate_net::Endpoint;
 use quorate_wire::status_json::StatusJson;
 use serde::Deserialize;
 
-use crate::cluster::address::NodeAddressArgs;
+use crate::cluster::address::{NodeAddressArgs, parse_node_address};
 use crate::cluster::credentials::{SUDO_ADVICE, grpc_addresses, load_node_config};
 use crate::cluster::{demo_location, status};
 
@@ -136,6 +137,10 @@ impl ClusterDiscoverySources {
             }
             tried.push(format!("{}: no demo is running", dir.display()));
         }
+        if let Some(file) = self.init_client_config() {
+            return self.read_client_config(&file);
+        }
+        tried.push("client.toml, cluster/client.toml: not in the current directory".to_owned());
         bail!(
             "no cluster found. Tried:\n  {}\nPass --addr HOST:PORT (and --certs DIR for a cluster \
              with TLS), set QUORATE_ADDR, or set `addr` in a client config file.",
@@ -163,6 +168,29 @@ impl ClusterDiscoverySources {
     /// Returns the demo that contains the current directory, or else the default directory of demos.
     pub fn demo_dir(&self) -> Option<&Path> {
         self.current_demo_dir().or(self.default_demo_dir.as_deref())
+    }
+
+    /// Returns the client config that `quorate init` has written in or below the current directory. In a directory such
+    /// as /tmp, anyone could have put one.
+    fn init_client_config(&self) -> Option<PathBuf> {
+        let dir = self
+            .current_dir
+            .as_ref()
+            .filter(|dir| dir.metadata().is_ok_and(|dir| dir.mode() & 0o002 == 0))?;
+        ["client.toml", "cluster/client.toml"]
+            .map(|name| dir.join(name))
+            .into_iter()
+            .find(|file| file.is_file())
+    }
+
+    /// Returns the certificate of that client config, if it lists all `addresses`.
+    pub fn init_certs_for(&self, addresses: &[Endpoint]) -> Option<PathBuf> {
+        let found = self.read_client_config(&self.init_client_config()?).ok()?;
+        found.certs.filter(|_| {
+            addresses
+                .iter()
+                .all(|address| found.addresses.contains(address))
+        })
     }
 
     fn current_demo_dir(&self) -> Option<&Path> {
@@ -282,8 +310,8 @@ fn parse_addresses(list: &str) -> anyhow::Result<Vec<Endpoint>> {
     ensure!(!list.trim().is_empty(), "the list of addresses is empty");
     let addresses = list
         .split(',')
-        .map(|address| address.trim().parse::<Endpoint>());
-    Ok(addresses.collect::<Result<_, _>>()?)
+        .map(|address| parse_node_address(address.trim()));
+    addresses.collect()
 }
 
 /// Returns whether `file` is known to exist. Otherwise adds the reason to `tried`.

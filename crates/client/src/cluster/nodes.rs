@@ -5,7 +5,7 @@ use quorate_net::Endpoint;
 use quorate_wire::status_json::{NodeJson, RaftRoleJson, StatusJson};
 use quorate_wire::v1::MembersRequest;
 
-use crate::cluster::address::NodeAddressArgs;
+use crate::cluster::address::{NodeAddressArgs, parse_node_address};
 use crate::cluster::{admin, status};
 
 /// The `--addr` and `--certs` arguments of commands that accept several node addresses.
@@ -14,7 +14,7 @@ pub struct NodeListArgs {
     /// Comma-separated gRPC addresses of nodes. The first reachable node is queried for the other
     /// members. If the command needs a node, the default comes from QUORATE_ADDR, the client config
     /// file, this machine's node, or the running demo.
-    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
+    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', value_parser = parse_node_address)]
     pub addr: Vec<Endpoint>,
     /// For a cluster with TLS: a directory with ca.pem and the certificate and key of either a node
     /// (node-N.pem, node-N-key.pem) or an administrator (admin.pem, admin-key.pem). A node's config

@@ -15,6 +15,27 @@ pub struct NewAccount {
 }
 
 impl AdminSession {
+    /// Creates an account with all privileges, except those with which a mistake can lose commits.
+    pub async fn create_administrator(
+        &mut self,
+        name: &str,
+        password: &Secret,
+    ) -> Result<(), AdminSessionError> {
+        let (account, password) = (format!("{}@'%'", quote(name)), quote(password.expose()));
+        let unsafe_privileges =
+            "REPLICATION SLAVE, SYSTEM_VARIABLES_ADMIN, SESSION_VARIABLES_ADMIN, SUPER, SHUTDOWN";
+        // The account is locked until it has the right privileges.
+        for sql in [
+            format!("CREATE USER {account} IDENTIFIED BY {password} ACCOUNT LOCK"),
+            format!("GRANT ALL ON *.* TO {account} WITH GRANT OPTION"),
+            format!("REVOKE {unsafe_privileges} ON *.* FROM {account}"),
+            format!("ALTER USER {account} ACCOUNT UNLOCK"),
+        ] {
+            self.run("create the account", &sql).await?;
+        }
+        Ok(())
+    }
+
     /// Creates the account, which must not exist yet. This session must have administrator
     /// privileges.
     pub async fn create_account(&mut self, account: &NewAccount) -> Result<(), AdminSessionError> {

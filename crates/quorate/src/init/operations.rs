@@ -54,3 +54,16 @@ fn addresses_with_port<'a>(
         .map(|machine| format!("{}:{port}", machine.host.bracketed()))
         .collect()
 }
+
+/// Returns the file with which commands find the cluster from the directory of `quorate init`.
+pub(super) fn client_config(machines: &[NodeIdHostAndRole]) -> GeneratedFile {
+    let addresses: Vec<_> = machines
+        .iter()
+        .map(|machine| format!("{}:7013", machine.host.bracketed()))
+        .collect();
+    let text = format!(
+        "# Commands that run in this directory use these nodes, unless they find a cluster in another way.\naddr = {}\ncerts = \".\"\n",
+        toml::Value::from(addresses)
+    );
+    ("client.toml".to_owned(), text, 0o644)
+}

@@ -98,7 +98,7 @@ fn broken_source_does_not_fall_through_to_another_cluster() {
     assert!(error(&search).contains("quorate check"));
     for text in [
         "addr =",
-        "addr = 'a'",
+        "addr = 'a:x'",
         "addr = []",
         "certs = 'c'",
         "addr = 'a:1'\ncert = 'c'",
@@ -153,4 +153,28 @@ fn certificates_stay_with_their_cluster() {
     }
     write_demo(&root, "current", "127.0.0.1:5");
     assert_eq!(search.find().unwrap().certs, None);
+}
+
+#[test]
+fn directory_of_init_is_the_last_source() {
+    let dir = tempfile::tempdir().unwrap();
+    let write = |name: &str, host| {
+        std::fs::create_dir(dir.path().join(name)).unwrap();
+        std::fs::write(
+            dir.path().join(name).join("client.toml"),
+            format!("addr = '{host}'\ncerts = '.'"),
+        )
+        .unwrap();
+    };
+    let search = ClusterDiscoverySources {
+        current_dir: Some(dir.path().into()),
+        system_dir: dir.path().join("etc"),
+        ..Default::default()
+    };
+    for (name, host) in [("cluster", "new"), ("etc", "old")] {
+        write(name, host);
+        let addresses = search.find().unwrap().addresses;
+        assert_eq!(addresses[0].to_string(), format!("{host}:7013"));
+        assert_eq!(search.init_certs_for(&addresses).is_some(), host == "new");
+    }
 }
