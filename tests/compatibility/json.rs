@@ -74,6 +74,9 @@ fn history_with_all_fields() -> HistoryJson {
         HistoryEventKind::Note,
     ];
     let event = |kind| HistoryEvent {
+        epoch: None,
+        cause: None,
+        write_pause_ms: None,
         at_ms: 1,
         kind,
         node: Some(1),

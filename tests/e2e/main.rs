@@ -2,6 +2,7 @@
 //!
 //! Each cluster holds a machine-wide lock, so the tests run one at a time.
 
+mod administration;
 mod backup;
 mod cdc;
 mod consistency;

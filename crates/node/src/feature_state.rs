@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use quorate_types::{DiscardedTransactions, FollowStatus, NodeId, SchemaChangeProgress};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use self::backlog::LocalApplyBacklog;
 use self::reported_state::{PeerStates, ReportedState};
@@ -17,6 +17,8 @@ use crate::core::context::NodeContext;
 
 #[derive(Default)]
 pub(crate) struct FeatureState {
+    /// Signals that the timeline has a new event.
+    pub(crate) history_changed: Notify,
     /// The status message, if this node's ports cannot reach the primary.
     pub(crate) unreachable_gate: watch::Sender<Option<String>>,
     /// The configuration of the running server, for the other nodes to compare theirs with.

@@ -9,6 +9,7 @@
 pub(crate) mod facts;
 mod file;
 pub(crate) mod json;
+pub(crate) mod outage;
 pub(crate) mod recent;
 pub(crate) mod samples;
 pub(crate) mod timeline;
@@ -18,6 +19,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
 use file::HistoryFileRecord;
+use quorate_wire::v1::HistoryEntry;
 use tokio::sync::Notify;
 
 use self::recent::EventRecorder;
@@ -34,6 +36,8 @@ const LIVE_SAMPLES_MAX: usize = 150;
 const EVENTS_MAX: usize = 1000;
 /// The number of failovers and switchovers that other events cannot evict.
 const KEPT_PRIMARY_CHANGES: usize = 100;
+/// The number of minor events, such as role changes, that major ones cannot evict early.
+const KEPT_MINOR_EVENTS: usize = 300;
 /// The number of lines at which the file is rewritten, because at least half of its records have
 /// expired.
 const LINES_MAX: usize = 2 * (SAMPLES_MAX + EVENTS_MAX);
@@ -72,8 +76,11 @@ impl MetricAndEventBuffers {
         }
     }
 
-    /// Evicts the oldest event if necessary, but keeps the latest changes of the primary.
+    /// Evicts the oldest event if necessary, but keeps the latest changes of the primary. Minor events go first.
     fn add_event(&mut self, event: HistoryEvent) {
+        // The new primary's record of a failover replaces that of an observer.
+        self.events
+            .retain(|known| known.epoch.is_none() || known.epoch != event.epoch);
         let is_change = |event: &HistoryEvent| {
             matches!(
                 event.kind,
@@ -83,7 +90,11 @@ impl MetricAndEventBuffers {
         if self.events.len() == EVENTS_MAX {
             let changes = self.events.iter().filter(|event| is_change(event)).count();
             let is_evictable = |event| changes > KEPT_PRIMARY_CHANGES || !is_change(event);
-            let oldest = self.events.iter().position(is_evictable);
+            let mut minor = (0..EVENTS_MAX).filter(|index| !self.events[*index].kind.is_major());
+            let oldest = minor
+                .next()
+                .filter(|_| minor.count() >= KEPT_MINOR_EVENTS)
+                .or_else(|| self.events.iter().position(is_evictable));
             self.events.remove(oldest.unwrap_or(0));
         }
         self.events.push_back(event);
@@ -97,7 +108,10 @@ impl MetricAndEventBuffers {
 }
 
 fn truncate_texts(mut event: HistoryEvent) -> HistoryEvent {
-    for text in std::iter::once(&mut event.what).chain(&mut event.by) {
+    for text in std::iter::once(&mut event.what)
+        .chain(&mut event.by)
+        .chain(&mut event.cause)
+    {
         if let Some((end, _)) = text.char_indices().nth(TEXT_CHARS_MAX) {
             text.replace_range(end.., "…");
         }
@@ -141,14 +155,32 @@ impl MetricAndEventHistory {
         self.add(HistoryFileRecord::Event(truncate_texts(event)));
     }
 
-    /// Adds an event unless an identical one is already recorded. Returns whether it was added.
+    /// Adds an event unless it is already recorded. Returns whether it was added.
     pub(crate) fn add_unique_event(&self, event: HistoryEvent) -> bool {
         let event = truncate_texts(event);
-        let is_new = !lock(&self.state).events.contains(&event);
+        let is_same = |known: &HistoryEvent| match event.epoch {
+            Some(_) => {
+                known.epoch == event.epoch && (known.cause.is_some() || event.cause.is_none())
+            }
+            None => *known == event,
+        };
+        let is_new = !lock(&self.state).events.iter().any(is_same);
         if is_new {
             self.add(HistoryFileRecord::Event(event));
         }
         is_new
+    }
+
+    pub(crate) fn last_failover(&self) -> Option<HistoryEntry> {
+        let state = lock(&self.state);
+        let failovers = state
+            .events
+            .iter()
+            .filter(|event| event.kind == HistoryEventKind::Failover);
+        failovers
+            .max_by_key(|event| event.at_ms)
+            .cloned()
+            .map(Into::into)
     }
 
     pub(crate) fn add_sample(&self, sample: ChartSample) {
@@ -341,5 +373,34 @@ mod tests {
         // The duplicate is also detected after a restart, while the other node still reports the
         // request.
         assert!(!MetricAndEventHistory::open(Some(file)).add_unique_event(request));
+    }
+
+    #[test]
+    fn new_primarys_record_of_a_failover_wins_and_outlives_minor_events() {
+        let history = MetricAndEventHistory::default();
+        for (at_ms, cause) in [(1, None), (2, Some("crash".to_owned())), (3, None)] {
+            history.add_unique_event(HistoryEvent {
+                kind: HistoryEventKind::Failover,
+                epoch: Some("2-9".to_owned()),
+                cause,
+                ..event(at_ms, "")
+            });
+        }
+        history.add_event(HistoryEvent {
+            kind: HistoryEventKind::Warning,
+            ..event(4, "")
+        });
+        for at_ms in 5..2000 {
+            history.add_event(HistoryEvent {
+                kind: HistoryEventKind::Role,
+                ..event(at_ms, "")
+            });
+        }
+        let major = history
+            .json(0)
+            .events
+            .into_iter()
+            .filter(|event| event.kind.is_major());
+        assert_eq!(major.map(|event| event.at_ms).collect::<Vec<_>>(), [2, 4]);
     }
 }

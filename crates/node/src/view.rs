@@ -14,5 +14,6 @@ pub(crate) mod lag;
 pub(crate) mod own;
 pub(crate) mod reports;
 pub(crate) mod safety;
+pub(crate) mod shared_history;
 pub(crate) mod status_stream;
 mod warnings;

@@ -19,6 +19,7 @@ use crate::check::CheckArgs;
 use crate::compact::LogCommand;
 use crate::demo::DemoArgs;
 use crate::drill::DrillArgs;
+use crate::history::HistoryArgs;
 use crate::init::InitArgs;
 use crate::load::DumpImportArgs;
 use crate::manual::ManualArgs;
@@ -63,6 +64,7 @@ pub(crate) enum Command {
     Tool(ToolArgs),
     Outcome(CommitStatusLookupArgs),
     Switchover(SwitchoverArgs),
+    History(HistoryArgs),
     Alter(AlterArgs),
     /// Replicate between a cluster and an external MySQL server or cluster, and switch writes
     /// between them.

@@ -24,7 +24,13 @@ use quorate_net::Endpoint;
 use crate::args::{Args, Command};
 
 /// The commands that change nothing. All others print which cluster they found before they run.
-const READ_ONLY_COMMANDS: [&str; 4] = ["status", "members list", "outcome", "binlog export"];
+const READ_ONLY_COMMANDS: [&str; 5] = [
+    "status",
+    "history",
+    "members list",
+    "outcome",
+    "binlog export",
+];
 
 /// A command that is ready to run.
 pub(crate) struct Invocation {

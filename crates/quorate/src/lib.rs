@@ -20,6 +20,7 @@ mod command_line;
 mod compact;
 mod demo;
 mod drill;
+mod history;
 mod init;
 mod load;
 mod machine;
@@ -116,6 +117,7 @@ fn execute(command: Command) -> anyhow::Result<()> {
         Command::SupportBundle(args) => block_on(support_bundle::run(&args)),
         Command::Outcome(args) => block_on(outcome::run(&args)),
         Command::Switchover(args) => block_on(switchover::run(&args)),
+        Command::History(args) => block_on(history::run(&args)),
         Command::Alter(args) => block_on(alter::run(&args)),
         Command::Follow(command) => block_on(follow::run(command)),
         Command::Recover(args) => block_on(recover::run(&args)),

@@ -71,6 +71,7 @@ pub fn status_reply(node: NodeId, view: &ClusterView) -> v1::StatusReply {
         node_to_wire(*id, node_view, raft)
     });
     v1::StatusReply {
+        last_failover: None,
         node: node.0,
         cluster_id: view.cluster.map(|id| id.0),
         term: view.term.0,

@@ -47,6 +47,12 @@ pub struct StatusJson {
     /// The id of the responding node. Omitted while that node is not in a cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<u64>,
+    /// The last failover that the responding node knows of.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_failover: Option<FailoverJson>,
+    /// The listen addresses of the responding node's application ports, by config key. Only over HTTP.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub ports: BTreeMap<String, String>,
     /// The cluster name from this node's configuration. Omitted if none is set.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub name: String,
@@ -208,6 +214,9 @@ pub struct NodeJson {
     /// The node's Quorate version. Omitted if unknown.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub version: String,
+    /// The version of the node's MySQL server. Omitted if unknown.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub mysql_version: String,
     /// The number of pinned sessions on the node's read-write port, by reason. A switchover would
     /// close them. Omitted if there are none.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -236,6 +245,28 @@ pub struct NodeJson {
 pub struct WarningJson {
     pub kind: String,
     pub text: String,
+}
+
+/// A failover. Its cause and its write pause are known only if the new primary has measured them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FailoverJson {
+    pub at_ms: u64,
+    pub what: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cause: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub write_pause_ms: Option<u64>,
+}
+
+impl From<crate::v1::HistoryEntry> for FailoverJson {
+    fn from(entry: crate::v1::HistoryEntry) -> Self {
+        Self {
+            at_ms: entry.at_ms,
+            what: entry.what,
+            cause: entry.cause,
+            write_pause_ms: entry.write_pause_ms,
+        }
+    }
 }
 
 /// The progress of an online schema change.
@@ -369,6 +400,7 @@ fn node_json(view: &ClusterView, id: &NodeId, node: &NodeView) -> NodeJson {
         host: node.host.clone(),
         commit_us: Some(node.commit_us).filter(|time| *time > 0),
         version: node.program_version.clone(),
+        mysql_version: node.server_version.clone(),
         bound_sessions: node.bound_sessions.clone(),
         table_change: node.table_change.as_ref().map(schema_change_json),
         connections: connections_max.and(Some(service.connections)),
@@ -416,6 +448,8 @@ impl StatusJson {
             },
             nodes: view.nodes.iter().map(node).collect(),
             recent: Vec::new(),
+            last_failover: None,
+            ports: BTreeMap::new(),
             node: None,
             name: String::new(),
             held_up: view.held_up.iter().map(outdated_node_json).collect(),

@@ -107,6 +107,12 @@ pub async fn check_response<T>(
 
 /// Converts the gRPC status of a failed request or stream into an error that names the node.
 pub fn status_error(address: &NodeAddressArgs, status: &Status) -> Error {
+    if status.code() == tonic::Code::Unimplemented && status.message().is_empty() {
+        return anyhow!(
+            "the node at {} is too old for this command; upgrade it first",
+            address.addr
+        );
+    }
     anyhow!(
         "request to {} failed with status {:?}: {}",
         address.addr,

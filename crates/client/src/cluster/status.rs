@@ -20,11 +20,12 @@ pub async fn fetch(address: &NodeAddressArgs) -> anyhow::Result<StatusJson> {
             client.status(StatusRequest {}).await
         })
         .await?;
-        let responder_id = reply.node;
+        let (responder_id, last_failover) = (reply.node, reply.last_failover.clone());
         let view = quorate_wire::cluster_view(reply).with_context(|| {
             format!("failed to decode the status response from {}", address.addr)
         })?;
         let mut status = StatusJson::from_view(&view);
+        status.last_failover = last_failover.map(Into::into);
         status.node = view.cluster.map(|_| responder_id);
         // The oldest release reports no versions, not even its own.
         let responder = status.nodes.iter_mut().find(|node| node.id == responder_id);

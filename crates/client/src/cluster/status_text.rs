@@ -8,6 +8,7 @@ use quorate_wire::status_json::{NodeJson, StatusJson};
 use crate::cluster::schema_change::format_schema_change;
 use crate::output::size::format_size;
 use crate::output::table::format_table;
+use crate::output::time::{format_time, from_unix_ms};
 
 pub fn render_status(status: &StatusJson) -> String {
     let mut text = String::new();
@@ -42,9 +43,27 @@ pub fn render_status(status: &StatusJson) -> String {
     text.push('\n');
     text += &format_node_table(status);
     append_node_details(status, &mut text);
+    if let Some(last) = &status.last_failover {
+        let details = describe_failover(last.cause.as_deref(), last.write_pause_ms);
+        let _ = writeln!(
+            text,
+            "last failover at {}: {}{details}",
+            format_time(from_unix_ms(last.at_ms)),
+            last.what
+        );
+    }
     append_versions_and_backup(status, &mut text);
     append_log_table(status, &mut text);
     text
+}
+
+/// Returns the text that follows the description of a failover.
+pub fn describe_failover(cause: Option<&str>, write_pause_ms: Option<u64>) -> String {
+    let pause = write_pause_ms.map(|ms| format!("; writes paused for {:.1} s", ms as f64 / 1000.0));
+    pause
+        .into_iter()
+        .chain(cause.map(|cause| format!("; cause: {cause}")))
+        .collect()
 }
 
 fn format_node_table(status: &StatusJson) -> String {

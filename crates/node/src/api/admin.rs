@@ -11,10 +11,10 @@ use quorate_wire::v1::{
     AcceptErrantReply, AcceptErrantRequest, AlterTableReply, AlterTableRequest, ChangeMemberReply,
     ChangeMemberRequest, CheckReply, CheckRequest, ChecksumTableRequest, CloneReply, CloneRequest,
     CopyInstallationRequest, ExportRequest, FollowReply, FollowRequest, ForceServerReply,
-    ForceServerRequest, HoldReply, HoldRequest, JoinReply, JoinRequest, JudgeServerReply,
-    JudgeServerRequest, LeaderHint, MembersReply, MembersRequest, NodeStatusReply,
-    NodeStatusRequest, OrderedBy, StatusReply, StatusRequest, SwitchoverReply, SwitchoverRequest,
-    VerdictReply, VerdictRequest, VerifyRequest,
+    ForceServerRequest, HistoryReply, HistoryRequest, HoldReply, HoldRequest, JoinReply,
+    JoinRequest, JudgeServerReply, JudgeServerRequest, LeaderHint, MembersReply, MembersRequest,
+    NodeStatusReply, NodeStatusRequest, OrderedBy, StatusReply, StatusRequest, SwitchoverReply,
+    SwitchoverRequest, VerdictReply, VerdictRequest, VerifyRequest,
 };
 use tokio::time::{Instant, sleep};
 use tokio_stream::wrappers::ReceiverStream;
@@ -48,6 +48,7 @@ use crate::rpc::{
 use crate::settings::statement_settings::AlterAndSettingsRpcService;
 use crate::verify::{ChecksumResult, ConsistencyChecker, VerifyResult};
 use crate::view::own::LocalNodeStatusBuilder;
+use crate::view::shared_history;
 use crate::view::status_stream::{self, StatusStream};
 
 /// Implementation of the gRPC admin service for a node that belongs to a cluster.
@@ -133,8 +134,15 @@ impl Admin for AdminService {
     async fn status(&self, _: Request<StatusRequest>) -> RpcResult<StatusReply> {
         self.context.shared.status_refresh.wait().await;
         let view = self.context.cluster_view();
-        let reply = quorate_wire::status_reply(self.context.node(), &view);
+        let mut reply = quorate_wire::status_reply(self.context.node(), &view);
+        reply.last_failover = self.context.recent.history().last_failover();
         Ok(Response::new(reply))
+    }
+
+    async fn history(&self, request: Request<HistoryRequest>) -> RpcResult<HistoryReply> {
+        Ok(Response::new(
+            shared_history::reply(&self.context, request.into_inner()).await,
+        ))
     }
 
     async fn node_status(&self, _: Request<NodeStatusRequest>) -> RpcResult<NodeStatusReply> {

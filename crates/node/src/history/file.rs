@@ -71,6 +71,9 @@ mod tests {
 
     fn record(at_ms: u64) -> HistoryFileRecord {
         HistoryFileRecord::Event(HistoryEvent {
+            epoch: None,
+            cause: None,
+            write_pause_ms: None,
             at_ms,
             kind: HistoryEventKind::Note,
             node: Some(2),

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use quorate_types::NodeId;
+use quorate_wire::v1::HistoryEntry;
 use serde::{Deserialize, Serialize};
 
 /// The response of `/api/history`: the cluster's history as this node saw it. Fields and event
@@ -70,6 +71,15 @@ pub struct HistoryEvent {
     /// `order`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<String>,
+    /// The new primary's epoch, which identifies a failover or a switchover on all nodes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub epoch: Option<String>,
+    /// Why a failover happened.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cause: Option<String>,
+    /// How long a failover stopped the writes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub write_pause_ms: Option<u64>,
 }
 
 impl HistoryEvent {
@@ -88,6 +98,47 @@ impl HistoryEvent {
             healthy: None,
             what: text,
             by: None,
+            epoch: None,
+            cause: None,
+            write_pause_ms: None,
+        }
+    }
+
+    /// Returns `None` for a kind that only a later version knows.
+    #[must_use]
+    pub fn from_entry(entry: HistoryEntry) -> Option<Self> {
+        let HistoryEntry {
+            at_ms,
+            kind,
+            node,
+            what,
+            by,
+            epoch,
+            cause,
+            write_pause_ms,
+        } = entry;
+        let kind = serde_json::from_value(kind.into()).ok()?;
+        Some(Self {
+            by,
+            epoch,
+            cause,
+            write_pause_ms,
+            ..Self::new(at_ms, kind, node.map(NodeId), what)
+        })
+    }
+}
+
+impl From<HistoryEvent> for HistoryEntry {
+    fn from(event: HistoryEvent) -> Self {
+        Self {
+            at_ms: event.at_ms,
+            kind: event.kind.name(),
+            node: event.node,
+            what: event.what,
+            by: event.by,
+            epoch: event.epoch,
+            cause: event.cause,
+            write_pause_ms: event.write_pause_ms,
         }
     }
 }
@@ -114,4 +165,20 @@ pub enum HistoryEventKind {
     Safety,
     /// Any other message from this node, such as a warning from role control.
     Note,
+    /// A node raised or cleared a warning.
+    Warning,
+}
+
+impl HistoryEventKind {
+    /// Returns the name in JSON.
+    #[must_use]
+    pub fn name(self) -> String {
+        format!("{self:?}").to_lowercase()
+    }
+
+    /// Returns whether the event matters beyond the details of one incident.
+    #[must_use]
+    pub fn is_major(self) -> bool {
+        !matches!(self, Self::Start | Self::Role | Self::Safety | Self::Note)
+    }
 }

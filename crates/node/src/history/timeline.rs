@@ -49,6 +49,8 @@ pub(crate) struct EventTimeline {
     changes: VecDeque<PrimaryChange>,
     nodes: BTreeMap<NodeId, DebouncedValue<(Role, bool)>>,
     standings: BTreeMap<NodeId, Standing>,
+    /// Whether this node has a warning, by kind.
+    warnings: BTreeMap<String, DebouncedValue<bool>>,
 }
 
 /// A failover or a switchover.
@@ -57,6 +59,7 @@ struct PrimaryChange {
     to: NodeId,
     /// The last epoch of `from`.
     last_epoch: Epoch,
+    epoch: Epoch,
     at: Instant,
 }
 
@@ -98,6 +101,32 @@ impl EventTimeline {
         events
     }
 
+    /// Returns an event for each kind of warning that this node has raised or cleared. The peers collect them.
+    pub(crate) fn observe_warnings(
+        &mut self,
+        own: NodeId,
+        view: &ClusterView,
+        now: Instant,
+    ) -> Vec<TimedEvent> {
+        let current = view
+            .nodes
+            .get(&own)
+            .map_or(&[][..], |node| &node.service.warnings);
+        for warning in current {
+            self.warnings.entry(warning.kind.clone()).or_default();
+        }
+        let changes = self.warnings.iter_mut().filter_map(|(kind, state)| {
+            let warning = current.iter().find(|warning| warning.kind == *kind);
+            let (before, since) = state.observe(warning.is_some(), now)?;
+            let text = match warning {
+                Some(warning) => format!("node {own} raised {kind}: {}", warning.text),
+                None => before.map(|_| format!("node {own} cleared {kind}"))?,
+            };
+            Some((event(HistoryEventKind::Warning, own, text), since))
+        });
+        changes.collect()
+    }
+
     /// Returns the next change of the primary that is old enough to be described. Every change is reported, however
     /// soon the next one follows.
     fn next_primary_change(
@@ -119,6 +148,7 @@ impl EventTimeline {
                 from,
                 to,
                 last_epoch,
+                epoch,
                 at: now,
             });
         }
@@ -129,6 +159,7 @@ impl EventTimeline {
             from,
             to,
             last_epoch,
+            epoch,
             at,
         } = self.changes.pop_front()?;
         let took_over = format!("node {to} took over from node {from}");
@@ -143,7 +174,13 @@ impl EventTimeline {
                 format!("{took_over}, which {old_state}"),
             ),
         };
-        Some((event(kind, to, text), at))
+        Some((
+            HistoryEvent {
+                epoch: Some(epoch.to_string()),
+                ..event(kind, to, text)
+            },
+            at,
+        ))
     }
 
     /// Returns an event for each member whose standing in the Raft log changed. The first member

@@ -15,10 +15,10 @@ use quorate_wire::v1::{
     AcceptErrantReply, AcceptErrantRequest, AlterTableReply, AlterTableRequest, ChangeMemberReply,
     ChangeMemberRequest, CheckReply, CheckRequest, ChecksumTableRequest, CloneReply, CloneRequest,
     CopyInstallationRequest, ExportRequest, FollowReply, FollowRequest, ForceServerReply,
-    ForceServerRequest, HoldReply, HoldRequest, JoinReply, JoinRequest, JudgeServerReply,
-    JudgeServerRequest, MembersReply, MembersRequest, NodeStatusReply, NodeStatusRequest,
-    StatusReply, StatusRequest, SwitchoverReply, SwitchoverRequest, VerdictReply, VerdictRequest,
-    VerifyRequest,
+    ForceServerRequest, HistoryReply, HistoryRequest, HoldReply, HoldRequest, JoinReply,
+    JoinRequest, JudgeServerReply, JudgeServerRequest, MembersReply, MembersRequest,
+    NodeStatusReply, NodeStatusRequest, StatusReply, StatusRequest, SwitchoverReply,
+    SwitchoverRequest, VerdictReply, VerdictRequest, VerifyRequest,
 };
 use quorate_wire::{NodeStatusReport, RaftRole};
 use tokio::sync::oneshot;
@@ -197,6 +197,10 @@ impl Admin for UnjoinedNodeService {
     async fn watch_node_status(&self, _: Request<NodeStatusRequest>) -> RpcResult<StatusStream> {
         // An open stream would delay the node's start, so let the peers poll.
         Err(Status::unimplemented("this node is not in a cluster yet"))
+    }
+
+    async fn history(&self, _: Request<HistoryRequest>) -> RpcResult<HistoryReply> {
+        Err(self.not_in_cluster())
     }
 
     async fn switchover(&self, _: Request<SwitchoverRequest>) -> RpcResult<SwitchoverReply> {

@@ -18,6 +18,7 @@ use crate::core::context::NodeContext;
 use crate::core::control::decisions::ClusterViewEvaluator;
 use crate::core::shared_state::NodeRoleStatus;
 use crate::feature_state::FeatureState;
+use crate::history::outage::OutageTracker;
 use crate::history::recent::MessageDebouncer;
 use crate::history::samples::{DAY_SAMPLE_INTERVAL, DashboardMetricsSampler, LIVE_SAMPLE_INTERVAL};
 use crate::history::timeline::EventTimeline;
@@ -33,6 +34,7 @@ use crate::view::followers::FollowerLogLag;
 use crate::view::own::LocalNodeStatusBuilder;
 use crate::view::reports::{LastPeerStatusReport, PeerReports, REPORT_AGE_MAX};
 use crate::view::safety::{NodeVotingAndLiveness, assess_safety, more_cautious};
+use crate::view::shared_history;
 
 /// The interval at which the view is rebuilt, to pick up changes that cause no notification, such
 /// as lag or a silent peer.
@@ -48,6 +50,7 @@ struct ClusterViewChangeTracker {
     is_stale: bool,
     safety: MessageDebouncer,
     timeline: EventTimeline,
+    outages: OutageTracker,
     /// The samplers for the last day and for the last five minutes.
     samplers: [DashboardMetricsSampler; 2],
 }
@@ -76,6 +79,7 @@ impl ClusterViewBuilder {
         let control = context.shared.control();
         tasks.spawn(builder.clone().run(control));
         tasks.spawn(history::persist(context.recent.clone()));
+        tasks.spawn(shared_history::collect_after_events(context.clone()));
         tasks.spawn(facts::persist(context.memory.clone()));
         builder
     }
@@ -96,6 +100,7 @@ impl ClusterViewBuilder {
             is_stale: false,
             safety: MessageDebouncer::default(),
             timeline: EventTimeline::default(),
+            outages: OutageTracker::default(),
             samplers: [DAY_SAMPLE_INTERVAL, LIVE_SAMPLE_INTERVAL]
                 .map(|every| DashboardMetricsSampler::new(every, now)),
         };
@@ -212,12 +217,21 @@ impl ClusterViewBuilder {
         let events = tracker
             .timeline
             .observe(view, &members, &recent.switchover_epochs(), now);
-        for (event, since) in events {
+        let warnings = tracker.timeline.observe_warnings(context.node(), view, now);
+        tracker.outages.observe(
+            context.node(),
+            view,
+            |node| context.raft.last_heartbeat(node),
+            now,
+        );
+        for (mut event, since) in events.into_iter().chain(warnings) {
+            FeatureState::of(context).history_changed.notify_one();
             if event.kind == HistoryEventKind::Failover {
                 context.metrics.failovers.inc();
+                tracker.outages.annotate(&mut event, since);
             }
             let age = u64::try_from(now.duration_since(since).as_millis()).unwrap_or_default();
-            recent.history().add_event(HistoryEvent {
+            recent.history().add_unique_event(HistoryEvent {
                 at_ms: wall_ms.saturating_sub(age),
                 ..event
             });
@@ -404,6 +418,22 @@ impl StatusSource for ClusterViewBuilder {
         let mut status = StatusJson::from_view(&self.context.cluster_view());
         status.recent = self.context.recent.recent_events();
         status.node = Some(self.context.node().0);
+        status.last_failover = self
+            .context
+            .recent
+            .history()
+            .last_failover()
+            .map(Into::into);
+        let ports = self
+            .context
+            .config
+            .listen
+            .addresses()
+            .into_iter()
+            .filter(|(name, _)| name.starts_with("read_"));
+        status.ports = ports
+            .map(|(name, address)| (name.to_owned(), address.to_string()))
+            .collect();
         let name = &self.context.config.cluster_name;
         status.name = name.clone().unwrap_or_default();
         status

@@ -13,7 +13,7 @@ pub(super) const GROUPS: &[(&str, &[&str])] = &[
     ("Running nodes", &["node", "check", "mysqld", "log"]),
     (
         "Cluster administration",
-        &["status", "switchover", "members", "alter"],
+        &["status", "history", "switchover", "members", "alter"],
     ),
     (
         "Backup and recovery",

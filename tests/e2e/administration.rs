@@ -1,0 +1,66 @@
+//! The commands for routine administration.
+
+use std::process::Command;
+use std::time::Duration;
+
+use quorate_tests::{Cluster, ClusterOptions, eventually};
+use quorate_types::NodeId;
+use serde_json::Value;
+
+use crate::BINARY;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Runs a command through `node`, and returns its JSON if it succeeds.
+fn run(cluster: &Cluster, node: NodeId, args: &[&str]) -> Option<Value> {
+    let address = format!("--addr=127.0.0.1:{}", cluster.node(node).ports.grpc);
+    let output = tokio::task::block_in_place(|| {
+        Command::new(BINARY)
+            .args(args)
+            .args(["--json", &address])
+            .output()
+    });
+    let output = output.expect("failed to run quorate");
+    println!("{}", String::from_utf8_lossy(&output.stderr));
+    output
+        .status
+        .success()
+        .then(|| serde_json::from_slice(&output.stdout).expect("invalid JSON"))
+}
+
+fn events(cluster: &Cluster, node: NodeId, kind: &str) -> Vec<Value> {
+    let history = run(cluster, node, &["history"]).expect("no history");
+    let all = history["events"].as_array().expect("no events").iter();
+    all.filter(|event| event["kind"] == kind).cloned().collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn failed_primary_learns_of_its_failover() {
+    let mut cluster = Cluster::start("history", BINARY, ClusterOptions::default()).await;
+    let old = cluster.wait_for_primary(TIMEOUT).await;
+    let started = tokio::time::Instant::now();
+    cluster.node_mut(old).kill();
+    cluster
+        .wait_for_primary_among(&cluster.others(old), TIMEOUT)
+        .await;
+    let outage_ms = started.elapsed().as_millis() as u64;
+    cluster.node_mut(old).start(false);
+    cluster.wait_until_healthy(TIMEOUT).await;
+    assert!(
+        eventually(TIMEOUT, async || {
+            run(&cluster, old, &["status"]).unwrap()["last_failover"]["cause"].is_string()
+        })
+        .await
+    );
+    let failovers = events(&cluster, old, "failover");
+    assert_eq!(failovers.len(), 1, "{failovers:?}");
+    // The last heartbeat precedes the kill by less than an election timeout.
+    assert!(
+        (1..outage_ms + 1000).contains(&failovers[0]["write_pause_ms"].as_u64().unwrap()),
+        "{failovers:?}"
+    );
+    for node in cluster.others(old) {
+        assert_eq!(events(&cluster, node, "failover"), failovers);
+    }
+    cluster.stop();
+}
