@@ -64,3 +64,55 @@ async fn failed_primary_learns_of_its_failover() {
     }
     cluster.stop();
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restart_checks_all_files_and_moves_the_primary_once() {
+    let cluster = Cluster::start("restart-command", BINARY, ClusterOptions::default()).await;
+    let primary = cluster.wait_for_primary(TIMEOUT).await;
+    let [edited, unchanged] = cluster.others(primary)[..] else {
+        panic!("expected two replicas")
+    };
+    let set_option = |node, option: &str| {
+        let file = cluster.node(node).config();
+        let mut table: toml::Table = std::fs::read_to_string(&file).unwrap().parse().unwrap();
+        table["mysqld"]
+            .as_table_mut()
+            .unwrap()
+            .insert("extra".to_owned(), vec![option].into());
+        std::fs::write(file, table.to_string()).unwrap();
+    };
+    let servers = || [edited, unchanged, primary].map(|node| cluster.node(node).mysqld_pid());
+    let before = servers();
+    set_option(edited, "--back-log=77");
+    set_option(primary, "--back-logg=77");
+    assert_eq!(run(&cluster, edited, &["restart"]), None);
+    assert_eq!(servers(), before);
+
+    set_option(primary, "--back-log=77");
+    let report = run(&cluster, edited, &["restart", "--pending", "--wait=90s"]).unwrap();
+    assert_eq!(
+        report["restarted"],
+        serde_json::json!([edited.0, primary.0])
+    );
+    assert_eq!(servers()[1], before[1]);
+    for node in [edited, primary] {
+        assert_eq!(
+            cluster
+                .node(node)
+                .root()
+                .await
+                .rows("SELECT @@back_log")
+                .await
+                .unwrap(),
+            [["77"]]
+        );
+    }
+    assert!(
+        eventually(TIMEOUT, async || events(&cluster, primary, "switchover")
+            .len()
+            == 1)
+        .await
+    );
+    assert_eq!(events(&cluster, primary, "failover").len(), 0);
+    cluster.stop();
+}

@@ -15,3 +15,4 @@ pub(crate) mod protocol_probe;
 pub mod schema_change;
 pub mod status;
 pub mod status_text;
+pub mod wait;

@@ -1,7 +1,7 @@
 //! Finds the edits of a config file that a running node has not loaded.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use toml::Table;
 
@@ -23,6 +23,11 @@ impl ConfigSource {
     pub(super) fn new(path: PathBuf, text: &str) -> Self {
         let loaded = text.parse().unwrap_or_default();
         Self { path, loaded }
+    }
+
+    #[must_use]
+    pub fn path(&self) -> &Path {
+        &self.path
     }
 
     /// Describes how the file differs now, if it does.

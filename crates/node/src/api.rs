@@ -15,4 +15,5 @@ pub(crate) mod installation;
 pub(crate) mod member_changes;
 pub(crate) mod metrics;
 pub(crate) mod probe;
+pub(crate) mod restart;
 pub(crate) mod server_check;

@@ -17,6 +17,8 @@ use crate::core::context::NodeContext;
 
 #[derive(Default)]
 pub(crate) struct FeatureState {
+    /// Signals that an administrator wants the process to restart.
+    pub(crate) restart_requested: Arc<Notify>,
     /// Signals that the timeline has a new event.
     pub(crate) history_changed: Notify,
     /// The status message, if this node's ports cannot reach the primary.

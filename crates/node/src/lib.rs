@@ -53,6 +53,7 @@ pub use crate::core::start::recover::{
     ForcedRecoveryError, ForcedRecoverySummary, force_new_cluster,
 };
 pub use api::probe::Probe;
+pub use api::restart::next_binary;
 pub use node::{Node, NodeFailure};
 pub use quorate_replication::CaptureOptions;
 pub use start::corrupt_log::{find_log_corruption, wait_for_primary_elsewhere};

@@ -13,7 +13,7 @@ use quorate_proxy::RoleWatch;
 use quorate_role::RoleInput;
 use quorate_storage::LogDisk;
 use quorate_types::{ClusterView, NodeId, SplitMix64, error_chain};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::JoinSet;
 
 use crate::api::probe::Probe;
@@ -68,6 +68,7 @@ pub struct Node {
     fatal: watch::Receiver<Option<FatalRaftError>>,
     stalled_shutdown: watch::Receiver<Option<ServerStalledError>>,
     warnings: RaisedWarnings,
+    restart_requested: Arc<Notify>,
     probe: Probe,
     components: NodeShutdownHandles,
     raft: tokio::runtime::Handle,
@@ -89,6 +90,7 @@ impl Node {
             fatal: handles.consensus.fatal(),
             stalled_shutdown: context.shared.stalled_shutdown.subscribe(),
             warnings: context.shared.warnings.clone(),
+            restart_requested: FeatureState::of(context).restart_requested.clone(),
             probe: Probe {
                 consensus: handles.consensus,
                 roles: context.serving.clone(),
@@ -271,6 +273,11 @@ impl Node {
         let _ = std::fs::remove_file(&self.pid_file);
         let stalled = *self.stalled_shutdown.borrow();
         stalled.map_or(Ok(()), Err)
+    }
+
+    /// Resolves when `quorate restart` asks for this node. The caller must then stop it, and start it again.
+    pub fn restart_requested(&self) -> impl Future<Output = ()> + use<> {
+        self.restart_requested.clone().notified_owned()
     }
 
     /// Waits for a failure after which the node cannot uphold its guarantees. The process must then

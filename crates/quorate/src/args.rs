@@ -29,6 +29,7 @@ use crate::node::NodeArgs;
 use crate::outcome::CommitStatusLookupArgs;
 use crate::passwords::PasswordsCommand;
 use crate::recover::RecoverArgs;
+use crate::restart::RestartArgs;
 use crate::sql::SqlArgs;
 use crate::status::StatusArgs;
 use crate::support_bundle::SupportBundleArgs;
@@ -65,6 +66,7 @@ pub(crate) enum Command {
     Outcome(CommitStatusLookupArgs),
     Switchover(SwitchoverArgs),
     History(HistoryArgs),
+    Restart(RestartArgs),
     Alter(AlterArgs),
     /// Replicate between a cluster and an external MySQL server or cluster, and switch writes
     /// between them.

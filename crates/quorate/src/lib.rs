@@ -31,6 +31,7 @@ mod node;
 mod outcome;
 mod passwords;
 mod recover;
+mod restart;
 mod sql;
 mod status;
 mod support_bundle;
@@ -118,6 +119,7 @@ fn execute(command: Command) -> anyhow::Result<()> {
         Command::Outcome(args) => block_on(outcome::run(&args)),
         Command::Switchover(args) => block_on(switchover::run(&args)),
         Command::History(args) => block_on(history::run(&args)),
+        Command::Restart(args) => block_on(restart::run(&args)),
         Command::Alter(args) => block_on(alter::run(&args)),
         Command::Follow(command) => block_on(follow::run(command)),
         Command::Recover(args) => block_on(recover::run(&args)),

@@ -14,6 +14,8 @@ use std::time::Duration;
 
 use anyhow::Context;
 use container::Container;
+use futures_util::FutureExt;
+use futures_util::future::select_all;
 use quorate_backup::RestoreWorkDir;
 use quorate_client::files::access;
 use quorate_config::{Config, Secrets};
@@ -21,7 +23,7 @@ use quorate_net::TokioNet;
 use quorate_node::telemetry::{self, LogFormat, LogWriterGuard};
 use quorate_node::{Node, NodeRuntimes, find_log_corruption, wait_for_primary_elsewhere};
 use tokio::runtime::{Builder, Handle, Runtime};
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::machine::parts::{server_parts, witness_parts};
 use crate::machine::{buffer_pool, open_files};
@@ -100,7 +102,11 @@ fn run_node(args: &NodeArgs, log_format: LogFormat) -> anyhow::Result<()> {
         false => None,
     };
     let config = match &container {
-        Some(container) => container.config.clone(),
+        // Its file is generated, so neither an edit nor a restart in place would apply anything.
+        Some(container) => Config {
+            source: None,
+            ..container.config.clone()
+        },
         None => Config::load(&args.config)?,
     };
     let secrets = Secrets::load(&config.secrets)?;
@@ -142,23 +148,28 @@ fn run_node(args: &NodeArgs, log_format: LogFormat) -> anyhow::Result<()> {
             None => start.await,
         }
     };
-    let exit = main.block_on(serve(&own_config, args.bootstrap, start, &reload));
+    let mut terminate = main.block_on(async { signal(SignalKind::terminate()) })?;
+    let mut exit = main.block_on(serve(&own_config, args.bootstrap, start, &reload));
     sessions.shutdown_timeout(SHUTDOWN_TIMEOUT);
     raft.stop();
-    main.shutdown_timeout(SHUTDOWN_TIMEOUT);
+    // A restart must not swallow a request to stop, so it follows this check without another wait.
+    if !matches!(exit, Ok(ExitReason::Restart)) {
+        main.shutdown_timeout(SHUTDOWN_TIMEOUT);
+    } else if terminate.recv().now_or_never().is_some() {
+        exit = Ok(ExitReason::Requested);
+    }
     if has_json_log_file && let Err(error) = &exit {
         // The error is also printed to standard error, which a log collector may not read.
         tracing::error!(error = format!("{error:#}"), "{FATAL_MESSAGE}");
     }
     match exit? {
-        ExitReason::Requested => Ok(()),
-        ExitReason::UnusableRaftDir => {
-            stale_raft_dir::move_aside(&own_config.raft_dir())?;
-            // Dropping the logger flushes the remaining log lines before the `exec`.
-            drop(reload);
-            Err(stale_raft_dir::reexec())
-        }
+        ExitReason::Requested => return Ok(()),
+        ExitReason::Restart => {}
+        ExitReason::UnusableRaftDir => stale_raft_dir::move_aside(&own_config.raft_dir())?,
     }
+    // Dropping the logger flushes the remaining log lines before the `exec`.
+    drop(reload);
+    Err(stale_raft_dir::reexec())
 }
 
 fn warn_about_host(config: &Config) {
@@ -297,6 +308,8 @@ impl SighupReloadState {
 enum ExitReason {
     /// SIGTERM or SIGINT was received.
     Requested,
+    /// `quorate restart` has asked for a restart. The process keeps its ID, so no service manager is involved.
+    Restart,
     /// The Raft directory is corrupt or was restored from an older copy, so the node must restart with an
     /// empty one.
     UnusableRaftDir,
@@ -314,9 +327,6 @@ async fn serve(
     start: impl Future<Output = anyhow::Result<Node>>,
     reload: &SighupReloadState,
 ) -> anyhow::Result<ExitReason> {
-    // A handover that is stuck gives up only after another drain timeout.
-    let stop_time =
-        config.timing.shutdown_notice + config.timing.shutdown_drain * 2 + SERVER_STOP_TIME;
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut hangup = signal(SignalKind::hangup())?;
@@ -344,7 +354,8 @@ async fn serve(
     if reload_pending {
         reload.apply(&node);
     }
-    loop {
+    let is_restart = loop {
+        let restart = node.restart_requested();
         tokio::select! {
             biased;
             fatal = node.failed() => {
@@ -355,29 +366,50 @@ async fn serve(
             }
             _ = terminate.recv() => tracing::info!("received SIGTERM, shutting down"),
             _ = interrupt.recv() => tracing::info!("received SIGINT, shutting down"),
+            () = restart => break true,
             _ = hangup.recv() => {
                 reload.apply(&node);
                 continue;
             }
         }
-        let second_signal = async {
-            tokio::select! {
-                biased;
-                _ = terminate.recv() => {}
-                _ = interrupt.recv() => {}
-            }
-            tracing::info!("received a second signal, no longer waiting for open transactions");
-        };
-        let stopped = tokio::select! {
-            biased;
-            never = readiness::report_stopping(stop_time) => match never {},
-            stopped = node.stop_or_hurry(second_signal) => stopped,
-        };
-        stopped.context(
-            "mysqld was killed during its shutdown; start the node again before you upgrade MySQL",
-        )?;
-        return Ok(ExitReason::Requested);
+        break false;
+    };
+    Box::pin(stop(node, config, is_restart, [terminate, interrupt])).await
+}
+
+/// Stops the node. One of `signals` hurries that, and turns a restart into an exit.
+async fn stop(
+    node: Node,
+    config: &Config,
+    is_restart: bool,
+    mut signals: [Signal; 2],
+) -> anyhow::Result<ExitReason> {
+    // A handover that is stuck gives up only after another drain timeout.
+    let stop_time =
+        config.timing.shutdown_notice + config.timing.shutdown_drain * 2 + SERVER_STOP_TIME;
+    let signal = async move {
+        select_all(signals.iter_mut().map(|signal| Box::pin(signal.recv()))).await;
+        tracing::info!("received a second signal, no longer waiting for open transactions");
     }
+    .shared();
+    let report_stopping = async {
+        if is_restart {
+            signal.clone().await;
+        }
+        readiness::report_stopping(stop_time).await
+    };
+    let stopped = tokio::select! {
+        biased;
+        never = report_stopping => match never {},
+        stopped = node.stop_or_hurry(signal.clone()) => stopped,
+    };
+    if is_restart && signal.peek().is_none() {
+        return Ok(ExitReason::Restart);
+    }
+    stopped.context(
+        "mysqld was killed during its shutdown; start the node again before you upgrade MySQL",
+    )?;
+    Ok(ExitReason::Requested)
 }
 
 async fn start(

@@ -1,13 +1,12 @@
 //! `quorate status`: prints the cluster status as a table or as JSON.
 
-mod wait;
-
 use std::io::{IsTerminal, Write as _};
 use std::time::Duration;
 
 use quorate_client::cluster::address::NodeAddressArgs;
 use quorate_client::cluster::status::fetch;
 use quorate_client::cluster::status_text::render_status;
+use quorate_client::cluster::wait;
 
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 

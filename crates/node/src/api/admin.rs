@@ -13,8 +13,8 @@ use quorate_wire::v1::{
     CopyInstallationRequest, ExportRequest, FollowReply, FollowRequest, ForceServerReply,
     ForceServerRequest, HistoryReply, HistoryRequest, HoldReply, HoldRequest, JoinReply,
     JoinRequest, JudgeServerReply, JudgeServerRequest, LeaderHint, MembersReply, MembersRequest,
-    NodeStatusReply, NodeStatusRequest, OrderedBy, StatusReply, StatusRequest, SwitchoverReply,
-    SwitchoverRequest, VerdictReply, VerdictRequest, VerifyRequest,
+    NodeStatusReply, NodeStatusRequest, OrderedBy, RestartReply, RestartRequest, StatusReply,
+    StatusRequest, SwitchoverReply, SwitchoverRequest, VerdictReply, VerdictRequest, VerifyRequest,
 };
 use tokio::time::{Instant, sleep};
 use tokio_stream::wrappers::ReceiverStream;
@@ -26,6 +26,7 @@ use crate::api::audit::{
 use crate::api::backup::BackupService;
 use crate::api::export::{BinlogExporter, ExportStreamItem};
 use crate::api::installation::{self, InstallationStream};
+use crate::api::restart;
 use crate::api::server_check::check_server;
 use crate::core::context::NodeContext;
 use crate::core::jobs::connection_hold;
@@ -155,6 +156,13 @@ impl Admin for AdminService {
         let (own_view, serving) = (self.own_view.clone(), self.context.serving.clone());
         let stream = status_stream::serve(move || own_view.report(), move || serving.is_stopping());
         Ok(Response::new(stream))
+    }
+
+    async fn restart(&self, request: Request<RestartRequest>) -> RpcResult<RestartReply> {
+        let request = authorize_admin_request(request, |request| &mut request.by)?;
+        Box::pin(restart::handle(&self.context, request))
+            .await
+            .map(Response::new)
     }
 
     async fn switchover(&self, request: Request<SwitchoverRequest>) -> RpcResult<SwitchoverReply> {

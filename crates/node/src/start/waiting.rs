@@ -17,8 +17,8 @@ use quorate_wire::v1::{
     CopyInstallationRequest, ExportRequest, FollowReply, FollowRequest, ForceServerReply,
     ForceServerRequest, HistoryReply, HistoryRequest, HoldReply, HoldRequest, JoinReply,
     JoinRequest, JudgeServerReply, JudgeServerRequest, MembersReply, MembersRequest,
-    NodeStatusReply, NodeStatusRequest, StatusReply, StatusRequest, SwitchoverReply,
-    SwitchoverRequest, VerdictReply, VerdictRequest, VerifyRequest,
+    NodeStatusReply, NodeStatusRequest, RestartReply, RestartRequest, StatusReply, StatusRequest,
+    SwitchoverReply, SwitchoverRequest, VerdictReply, VerdictRequest, VerifyRequest,
 };
 use quorate_wire::{NodeStatusReport, RaftRole};
 use tokio::sync::oneshot;
@@ -200,6 +200,10 @@ impl Admin for UnjoinedNodeService {
     }
 
     async fn history(&self, _: Request<HistoryRequest>) -> RpcResult<HistoryReply> {
+        Err(self.not_in_cluster())
+    }
+
+    async fn restart(&self, _: Request<RestartRequest>) -> RpcResult<RestartReply> {
         Err(self.not_in_cluster())
     }
 

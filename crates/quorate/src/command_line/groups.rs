@@ -13,7 +13,14 @@ pub(super) const GROUPS: &[(&str, &[&str])] = &[
     ("Running nodes", &["node", "check", "mysqld", "log"]),
     (
         "Cluster administration",
-        &["status", "history", "switchover", "members", "alter"],
+        &[
+            "status",
+            "history",
+            "restart",
+            "switchover",
+            "members",
+            "alter",
+        ],
     ),
     (
         "Backup and recovery",

@@ -16,10 +16,10 @@ const OLD_CONTENTS: &str = "old";
 /// The name of that subdirectory until it has all files.
 const MOVING_CONTENTS: &str = "old.partial";
 
-/// Re-executes this binary, so that no in-memory Raft state from the stale directory survives.
+/// Re-executes this binary, so that no in-memory state survives.
 /// Returns only on failure, with the error.
 pub(crate) fn reexec() -> anyhow::Error {
-    let binary = match std::env::current_exe() {
+    let binary = match quorate_node::next_binary() {
         Ok(binary) => binary,
         Err(error) => {
             return anyhow::Error::new(error).context("failed to locate the quorate binary");

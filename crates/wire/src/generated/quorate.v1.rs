@@ -2730,6 +2730,33 @@ pub struct AlterTableReply {
     #[prost(uint64, optional, tag = "3")]
     pub id: ::core::option::Option<u64>,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestartRequest {
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    /// Whether to check the config file, as `quorate check` does.
+    #[prost(bool, tag = "2")]
+    pub checks: bool,
+    /// Restarts the node if this is its start counter, so that the request can be repeated.
+    #[prost(uint64, optional, tag = "3")]
+    pub restarts_from: ::core::option::Option<u64>,
+    /// Allows the restart in a cluster that is too small to survive it.
+    #[prost(bool, tag = "4")]
+    pub allows_downtime: bool,
+    #[prost(message, optional, tag = "5")]
+    pub by: ::core::option::Option<OrderedBy>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestartReply {
+    #[prost(uint64, tag = "1")]
+    pub start_counter: u64,
+    /// Whether the config file or the binary has changed since the start.
+    #[prost(bool, tag = "2")]
+    pub is_pending: bool,
+    /// Why the node would not start again, or must not stop now.
+    #[prost(string, repeated, tag = "3")]
+    pub problems: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
 /// The current replication role of a node's mysqld.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -3018,6 +3045,25 @@ pub mod admin_client {
             let path = http::uri::PathAndQuery::from_static("/quorate.v1.Admin/History");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("quorate.v1.Admin", "History"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Prepares or starts the restart of a node. Any node forwards the request to it.
+        pub async fn restart(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RestartRequest>,
+        ) -> std::result::Result<tonic::Response<super::RestartReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/quorate.v1.Admin/Restart");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("quorate.v1.Admin", "Restart"));
             self.inner.unary(req, path, codec).await
         }
         /// Returns this node's own status.
@@ -3527,6 +3573,11 @@ pub mod admin_server {
             &self,
             request: tonic::Request<super::HistoryRequest>,
         ) -> std::result::Result<tonic::Response<super::HistoryReply>, tonic::Status>;
+        /// Prepares or starts the restart of a node. Any node forwards the request to it.
+        async fn restart(
+            &self,
+            request: tonic::Request<super::RestartRequest>,
+        ) -> std::result::Result<tonic::Response<super::RestartReply>, tonic::Status>;
         /// Returns this node's own status.
         async fn node_status(
             &self,
@@ -3860,6 +3911,49 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = HistorySvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.v1.Admin/Restart" => {
+                    #[allow(non_camel_case_types)]
+                    struct RestartSvc<T: Admin>(pub Arc<T>);
+                    impl<T: Admin> tonic::server::UnaryService<super::RestartRequest>
+                    for RestartSvc<T> {
+                        type Response = super::RestartReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RestartRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::restart(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RestartSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -1,19 +1,20 @@
-//! `quorate status --wait`: waits until it is safe to stop the next node during a rolling restart.
+//! Waits until it is safe to stop the next node during a rolling restart.
 
 use std::time::Duration;
 
 use anyhow::bail;
-use quorate_client::cluster::address::NodeAddressArgs;
-use quorate_client::cluster::status::fetch;
 use quorate_wire::status_json::StatusJson;
 use tokio::time::{Instant, sleep};
+
+use crate::cluster::address::NodeAddressArgs;
+use crate::cluster::status::fetch;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum replication lag of a healthy cluster. With more, a replica could not take over quickly;
 /// a server that lost its disk may be missing everything.
 const LAG_MAX_MS: u64 = 5000;
 
-pub(super) async fn until_healthy(at: &NodeAddressArgs, timeout: Duration) -> anyhow::Result<()> {
+pub async fn until_healthy(at: &NodeAddressArgs, timeout: Duration) -> anyhow::Result<()> {
     let deadline = Instant::now() + timeout;
     loop {
         let reason = match fetch(at).await {
@@ -32,7 +33,7 @@ pub(super) async fn until_healthy(at: &NodeAddressArgs, timeout: Duration) -> an
 
 /// Returns the reason why the next node must not be stopped yet, or `None` if the cluster is fully
 /// healthy.
-fn unhealthy_reason(status: &StatusJson) -> Option<String> {
+pub fn unhealthy_reason(status: &StatusJson) -> Option<String> {
     if status.cluster.is_empty() {
         return Some(
             "the node is not in a cluster yet; its log says what it is waiting for".to_owned(),
