@@ -15,6 +15,7 @@ use crate::disk_faults::DiskFault;
 use crate::http::http_get;
 use crate::machines::{Machines, Packets};
 use crate::polling::wait_for;
+use crate::sql::SqlClient;
 
 /// After this long without any commit, no node may claim that the cluster accepts writes.
 const REPORT_LIMIT: Duration = Duration::from_secs(5);
@@ -60,6 +61,7 @@ impl GrayFault {
         let mut sql = cluster.connect(primary).await;
         let create = "CREATE TABLE IF NOT EXISTS wide (id INT PRIMARY KEY, payload BLOB)";
         sql.run_all(&[create]).await;
+        self.wait_for_page_flush(&mut sql).await;
         let mut monitor = CommitMonitor::default();
         let others = cluster.others(primary).into_iter().enumerate();
         let add_client =
@@ -117,6 +119,18 @@ impl GrayFault {
             false => Err(format!(
                 "the terms and mysqld processes changed from {before:?} to {after:?}"
             )),
+        }
+    }
+
+    /// InnoDB syncs the tablespaces of earlier work one by one while it holds a page's latch. On a slow disk that would
+    /// block statements for longer than [`REPORT_LIMIT`], before they reach their commit.
+    async fn wait_for_page_flush(self, sql: &mut SqlClient) {
+        let dirty = "SHOW GLOBAL STATUS LIKE 'Innodb_buffer_pool_pages_dirty'";
+        if self == Self::AllDisks(DiskFault::Slow) {
+            wait_for(RESUME_LIMIT, async || {
+                sql.rows(dirty).await.is_ok_and(|rows| rows[0][1] == "0")
+            })
+            .await;
         }
     }
 
